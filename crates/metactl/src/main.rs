@@ -39,7 +39,12 @@ fn main() -> ExitCode {
         }
     };
     let is_json = cli.flags.offline().json();
-    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
+    let runtime = if matches!(cli.command, cli::Command::Backup(_)) {
+        // These commands block on storage, so another thread has to serve their connections and signals.
+        tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()
+    } else {
+        tokio::runtime::Builder::new_current_thread().enable_all().build()
+    };
     let result = match &runtime {
         Ok(runtime) => runtime.block_on(commands::run(cli)),
         Err(error) => Err(exit::Failure::failed(format!("failed to start the async runtime: {error}"))),

@@ -30,7 +30,7 @@ use serde::de::DeserializeOwned;
 pub use self::{
     job_name::{JobName, LONG_PREFIX, SHORT_PREFIX},
     nodes::{NodeState, NodeSummary, Presence},
-    rest::{Dispatchers, PackageFile},
+    rest::{Dispatchers, PackageFile, Sink},
     runs::{Report, find_job},
     source::{Live, load_at, load_from},
     tokens::TokenSummary,

@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::time::Duration;
 
+use bytes::Bytes;
 use clap::{Args, Subcommand, ValueEnum};
 use meta_api::pb::etcdserverpb as pb;
 use meta_api::snapshot::{FORMAT_HEADER, Summary};
@@ -143,41 +144,60 @@ async fn save(globals: &Globals, file: &Path, format: Option<Format>) -> Command
     print(globals, file, &summary)
 }
 
-/// Streams the snapshot into `out`, which is the file `path`, and shows the progress on a terminal. Without a
-/// `format`, it asks for the native one and accepts either.
-pub async fn receive(
-    store: &Store,
+/// Streams the snapshot into `out`, which is the file `path`.
+async fn receive(store: &Store, format: Option<Format>, out: &mut File, path: &Path) -> Result<(), Failure> {
+    let mut download = Download::start(store, format).await?;
+    while let Some(chunk) = download.next().await? {
+        out.write_all(&chunk).map_err(|error| Failure::of_file(path, error))?;
+    }
+    Ok(())
+}
+
+/// A snapshot that is being received. It shows its progress on a terminal.
+pub struct Download<'a> {
+    store: &'a Store,
     format: Option<Format>,
-    out: &mut File,
-    path: &Path,
-) -> Result<(), Failure> {
-    let failure = |status: tonic::Status| store.failure(&status, "");
-    let mut request = tonic::Request::new(pb::SnapshotRequest {});
-    let asked = MetadataValue::from_static(format.unwrap_or(Format::Native).name());
-    request.metadata_mut().insert(FORMAT_HEADER, asked);
-    let mut stream = store.snapshots().snapshot(request).await.map_err(failure)?.into_inner();
-    let (mut received, mut progress) = (0, show::Progress::new());
-    loop {
-        let next = tokio::time::timeout(STALL_TIMEOUT, stream.message()).await;
+    stream: tonic::Streaming<pb::SnapshotResponse>,
+    received: u64,
+    /// The size of a native snapshot, known from its first chunk on.
+    pub size: u64,
+    progress: show::Progress,
+}
+
+impl<'a> Download<'a> {
+    /// Requests a snapshot. Without a `format`, it asks for the native one and accepts either.
+    pub async fn start(store: &'a Store, format: Option<Format>) -> Result<Self, Failure> {
+        let mut request = tonic::Request::new(pb::SnapshotRequest {});
+        let asked = MetadataValue::from_static(format.unwrap_or(Format::Native).name());
+        request.metadata_mut().insert(FORMAT_HEADER, asked);
+        let stream = store.call("", store.snapshots().snapshot(request)).await?;
+        Ok(Self { store, format, stream, received: 0, size: 0, progress: show::Progress::new() })
+    }
+
+    /// Returns the next chunk, or `None` at the end.
+    pub async fn next(&mut self) -> Result<Option<Bytes>, Failure> {
+        let (store, next) = (self.store, tokio::time::timeout(STALL_TIMEOUT, self.stream.message()).await);
         let stalled = |_| {
             Failure::unavailable(format!(
                 "{}: no snapshot data received for {STALL_TIMEOUT:?}",
                 store.endpoint
             ))
         };
-        let Some(part) = next.map_err(stalled)?.map_err(failure)? else { break };
-        if let Some(format) = format.filter(|_| received == 0) {
+        let Some(part) = next.map_err(stalled)?.map_err(|status| store.failure(&status, ""))? else {
+            return Ok(None);
+        };
+        if let Some(format) = self.format.take() {
             format.check(&store.endpoint, &part.blob)?;
         }
-        out.write_all(&part.blob).map_err(|error| Failure::of_file(path, error))?;
-        received += part.blob.len() as u64;
-        progress.bytes("saving", received, received + part.remaining_bytes);
+        self.received += part.blob.len() as u64;
+        self.size = self.received.saturating_add(part.remaining_bytes);
+        self.progress.bytes("saving", self.received, self.size);
+        Ok(Some(part.blob))
     }
-    Ok(())
 }
 
 /// Verifies a snapshot file of either format, and returns its summary. etcd's format names no cluster or member.
-pub fn read(file: &Path) -> Result<Summary, Failure> {
+fn read(file: &Path) -> Result<Summary, Failure> {
     let failed = |error: &dyn std::fmt::Display| Failure::of_file(file, error);
     if !etcd_snapshot::is_etcd(file) {
         let opened = File::open(file).map_err(|error| failed(&error))?;

@@ -101,7 +101,7 @@ fn a_changed_truncated_missing_or_linked_file_is_named() {
 fn foreign_content_and_escaping_paths_are_rejected() {
     for (field, value, cause) in [
         ("/format", json!("other"), "not a Metastore backup"),
-        ("/version", json!(2), "format version 2 is not supported"),
+        ("/version", json!(3), "format version 3 is not supported"),
         ("/store/revision", json!(1), "belongs to another backup"),
         ("/packages/0/name", json!(".."), "invalid package"),
         ("/packages/0/version", json!("/tmp"), "invalid package"),

@@ -1,7 +1,9 @@
 //! Tests `metactl` as a process: its output, its exit codes and its effects.
 
 mod alarms;
+mod backup_encryption;
 mod backup_files;
+mod backup_s3;
 mod backup_saving;
 mod backups;
 mod class_paths;

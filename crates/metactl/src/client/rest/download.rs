@@ -1,15 +1,16 @@
 //! Downloads one file of a package through a dispatcher, and verifies it.
 
-use std::{path::Path, time::Duration};
+use std::{
+    fs::File,
+    io::{Seek as _, Write as _},
+    path::Path,
+    time::Duration,
+};
 
 use futures_util::TryStreamExt as _;
 use records::{UnitId, keys::encode_value};
 use reqwest::{Method, StatusCode, header};
-use tokio::{
-    fs::File,
-    io::{AsyncSeekExt as _, AsyncWriteExt as _},
-    time::timeout,
-};
+use tokio::time::timeout;
 
 use super::Dispatchers;
 use crate::client::packages::path_of;
@@ -32,16 +33,40 @@ pub struct PackageFile<'a> {
     pub hash: &'a str,
 }
 
+/// The destination of a download.
+pub trait Sink {
+    fn append(&mut self, bytes: &[u8]) -> Result<(), Failure>;
+
+    /// Discards everything that was appended.
+    fn restart(&mut self) -> Result<(), Failure>;
+}
+
+struct LocalFile<'a>(File, &'a Path);
+
+impl Sink for LocalFile<'_> {
+    fn append(&mut self, bytes: &[u8]) -> Result<(), Failure> {
+        self.0.write_all(bytes).map_err(|error| Failure::of_file(self.1, error))
+    }
+
+    fn restart(&mut self) -> Result<(), Failure> {
+        self.0.set_len(0).and_then(|()| self.0.rewind()).map_err(|error| Failure::of_file(self.1, error))
+    }
+}
+
 impl Dispatchers {
+    /// Like [`Self::download_into`], for a local file.
+    pub async fn download(&self, file: &PackageFile<'_>, to: &Path) -> Result<(), Failure> {
+        let local = File::create(to).map_err(|error| Failure::of_file(to, error))?;
+        self.download_into(file, &mut LocalFile(local, to)).await
+    }
+
     /// Writes a file to `to`. After a broken connection it resumes at the last offset, and after a checksum mismatch
     /// it starts again. Each request goes to a random node with a copy.
-    pub async fn download(&self, file: &PackageFile<'_>, to: &Path) -> Result<(), Failure> {
+    pub async fn download_into(&self, file: &PackageFile<'_>, to: &mut dyn Sink) -> Result<(), Failure> {
         let PackageFile { unit, path, .. } = file;
         let query = file.op.map(|op| format!("?op={}", encode_value(op))).unwrap_or_default();
         let route = format!("{}/files/{}{query}", path_of(unit), file.hash);
-        let of_disk = |error| Failure::of_file(to, error);
         let stalled = || Failure::unavailable(format!("{path}: no data received for {STALL_TIMEOUT:?}"));
-        let mut local = File::create(to).await.map_err(of_disk)?;
         let (mut hasher, mut received, mut tries) = (blake3::Hasher::new(), 0u64, 0);
         loop {
             let from = format!("bytes={received}-");
@@ -51,8 +76,7 @@ impl Dispatchers {
             let response = timeout(STALL_TIMEOUT, response).await.map_err(|_| stalled())??;
             if received == 0 || response.status() != StatusCode::PARTIAL_CONTENT {
                 (hasher, received) = (blake3::Hasher::new(), 0);
-                local.set_len(0).await.map_err(of_disk)?;
-                local.rewind().await.map_err(of_disk)?;
+                to.restart()?;
             }
             let mut chunks = response.bytes_stream();
             let failure = loop {
@@ -60,12 +84,12 @@ impl Dispatchers {
                     Ok(Ok(Some(chunk))) if received + chunk.len() as u64 <= file.size => {
                         received += chunk.len() as u64;
                         hasher.update(&chunk);
-                        local.write_all(&chunk).await.map_err(of_disk)?;
+                        to.append(&chunk)?;
                     }
                     Ok(Ok(None))
                         if received == file.size && hasher.finalize().to_hex().as_str() == file.hash =>
                     {
-                        return local.flush().await.map_err(of_disk);
+                        return Ok(());
                     }
                     Ok(Ok(_)) => {
                         received = 0;

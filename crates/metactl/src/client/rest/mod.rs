@@ -21,7 +21,7 @@ use reqwest::{
 };
 
 pub use self::{
-    download::PackageFile,
+    download::{PackageFile, Sink},
     reply::{Reply, parse, success},
     upload::JarUpload,
 };

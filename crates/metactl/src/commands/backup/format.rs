@@ -1,4 +1,4 @@
-//! Defines the files of one backup, and verifies them.
+//! Defines the files of one backup, and its index.
 //!
 //! ```text
 //! backup.json          the index: origin, snapshot summary and packages
@@ -7,38 +7,62 @@
 //! manifests/DIGEST     a package's file list, named by its digest
 //! files/HASH           a package file, named by its BLAKE3 hash
 //! ```
+//! That is version 1. Version 2 adds two options:
+//!
+//! - *Encrypted*: every file but the index is an age file with the suffix `.age`. The list of packages moves from the
+//!   index to `packages.json.age`, and the names in `manifests` and `files` are keyed hashes.
+//! - *Shared*, in a bucket: `manifests` and `files` are in `metastore-packages` beside the backups, and `shared.txt`
+//!   lists those that this backup needs.
+//!
 //! Every path within a backup is a constant or a parsed digest, and symbolic links are rejected, so a backup cannot
 //! name a file outside itself. The paths within packages are validated when a manifest is parsed.
 
-use std::{
-    collections::HashSet,
-    fmt::Display,
-    fs::{DirBuilder, File},
-    io::{Read as _, Write as _},
-    os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _},
-    path::{Path, PathBuf},
-};
-
-use icp_store::{Digest, FileEntry, Manifest, check_id, limits::MAX_MANIFEST_BYTES};
+use icp_store::{Digest, check_id};
 use meta_api::snapshot::Summary;
 use records::UnitId;
 use serde::{Deserialize, Serialize};
 use serde_json::{Value, json};
 
-use crate::{cli::Globals, commands::snapshot, exit::Failure, show};
+use super::storage::{Location, at, failure};
+use crate::{cli::Globals, exit::Failure, show};
 
 pub const INDEX: &str = "backup.json";
 const INDEX_CHECKSUM: &str = "backup.json.b3";
 pub const SNAPSHOT: &str = "store.snap";
 pub const MANIFESTS: &str = "manifests";
 pub const FILES: &str = "files";
-/// Everything at the top level of a backup.
-pub const PARTS: [&str; 5] = [INDEX, INDEX_CHECKSUM, SNAPSHOT, MANIFESTS, FILES];
+pub const PACKAGE_LIST: &str = "packages.json";
+pub const SHARED_LIST: &str = "shared.txt";
+/// The sibling of shared backups that holds their `manifests` and `files`.
+pub const SHARED: &str = "metastore-packages";
+pub const ENCRYPTED: &str = ".age";
 
 const FORMAT: &str = "metastore backup";
-const VERSION: u32 = 1;
-/// Maximum size of the index, which is enough for about 250,000 packages.
-const MAX_INDEX_BYTES: usize = 64 * 1024 * 1024;
+const NEWEST_VERSION: u32 = 2;
+/// Maximum size of the index and of the list of packages, which is enough for about 250,000 packages.
+pub const MAX_INDEX_BYTES: usize = 64 * 1024 * 1024;
+
+/// True for the name of something at the top level of a backup.
+pub fn is_part(name: &str) -> bool {
+    [INDEX, INDEX_CHECKSUM, SNAPSHOT, MANIFESTS, FILES, SHARED_LIST].contains(&name)
+        || name.strip_suffix(ENCRYPTED).is_some_and(|plain| [SNAPSHOT, PACKAGE_LIST].contains(&plain))
+}
+
+/// Returns the path of the manifest or file with a digest. `name_key` is that of an encrypted backup.
+pub fn blob_path(directory: &str, digest: &Digest, name_key: Option<&Digest>) -> String {
+    match name_key {
+        Some(key) => format!("{directory}/{}{ENCRYPTED}", blake3::keyed_hash(&key.0, &digest.0)),
+        None => format!("{directory}/{digest}"),
+    }
+}
+
+/// True for a path that [`blob_path`] can return.
+pub fn is_blob_path(path: &str) -> bool {
+    path.split_once('/').is_some_and(|(directory, name)| {
+        let digest = name.strip_suffix(ENCRYPTED).unwrap_or(name);
+        [MANIFESTS, FILES].contains(&directory) && digest.parse::<Digest>().is_ok()
+    })
+}
 
 /// The fields that every version of the index has.
 #[derive(Serialize, Deserialize)]
@@ -50,7 +74,7 @@ struct Envelope<T> {
 }
 
 /// The content of `backup.json`.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Default, Serialize, Deserialize)]
 pub struct Index {
     /// When the snapshot was requested, in Unix milliseconds.
     pub created_ms: u64,
@@ -63,6 +87,30 @@ pub struct Index {
     pub package_bytes: u64,
     pub packages: Vec<Package>,
     /// The packages that `--allow-missing-packages` left out.
+    pub missing: Vec<Missing>,
+    /// Set in an encrypted backup, whose stored index has empty `packages` and `missing`.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub encrypted: Option<Encrypted>,
+    /// The hash of `shared.txt`, in a shared backup.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub shared: Option<Digest>,
+}
+
+/// What the index of an encrypted backup shows of its packages.
+#[derive(Debug, Serialize, Deserialize)]
+pub struct Encrypted {
+    pub packages: usize,
+    pub missing: usize,
+    /// The hash of the decrypted [`PackageList`], which ties it to this index.
+    pub package_list: Digest,
+}
+
+/// The content of `packages.json.age`.
+#[derive(Serialize, Deserialize)]
+pub struct PackageList {
+    /// The key of the hash that names manifests and files.
+    pub name_key: Digest,
+    pub packages: Vec<Package>,
     pub missing: Vec<Missing>,
 }
 
@@ -77,7 +125,7 @@ pub struct Package {
 }
 
 /// A package that the snapshot names, but whose files are not in the backup.
-#[derive(Debug, Serialize, Deserialize)]
+#[derive(Debug, Clone, Serialize, Deserialize)]
 pub struct Missing {
     pub package: String,
     pub reason: String,
@@ -85,38 +133,45 @@ pub struct Missing {
 
 impl Index {
     /// Reads and validates the index of a backup.
-    pub fn read(backup: &Path) -> Result<Self, Failure> {
+    pub fn read(backup: &Location) -> Result<Self, Failure> {
         let path = backup.join(INDEX);
-        let bytes = read_limited(&path, MAX_INDEX_BYTES)?;
+        let bytes = path.read(MAX_INDEX_BYTES)?;
         let damaged = |error| failure(&path, format!("damaged, or not a Metastore backup: {error}"));
         let Envelope { format, version, content: () } = serde_json::from_slice(&bytes).map_err(damaged)?;
         if format != FORMAT {
             return Err(failure(&path, format!("not a Metastore backup: its format is {format:?}")));
         }
-        if version != VERSION {
+        if !(1..=NEWEST_VERSION).contains(&version) {
             let text = format!("format version {version} is not supported: use the metactl that wrote it");
             return Err(failure(&path, text));
         }
         let checksum = checksum_line(&bytes);
-        if read_limited(&backup.join(INDEX_CHECKSUM), checksum.len())? != checksum.as_bytes() {
+        if backup.join(INDEX_CHECKSUM).read(checksum.len())? != checksum.as_bytes() {
             return Err(failure(
                 &path,
                 format!("damaged: it does not match the checksum in {INDEX_CHECKSUM}"),
             ));
         }
         let index: Self = serde_json::from_slice(&bytes).map_err(damaged)?;
-        // These become directory names in a work directory.
-        for Package { unit, op, .. } in &index.packages {
-            let checked = [&unit.name, &unit.version, op].into_iter().try_for_each(|id| check_id(id));
-            checked.map_err(|error| failure(&path, format!("invalid package: {error}")))?;
-        }
+        index.check_names(&path)?;
         Ok(index)
     }
 
-    /// Durably writes the index and its checksum.
-    pub fn write(&self, backup: &Path) -> Result<(), Failure> {
+    /// Validates the names that become directories in a work directory. They were read from `path`.
+    pub fn check_names(&self, path: &Location) -> Result<(), Failure> {
+        for Package { unit, op, .. } in &self.packages {
+            let checked = [&unit.name, &unit.version, op].into_iter().try_for_each(|id| check_id(id));
+            checked.map_err(|error| failure(path, format!("invalid package: {error}")))?;
+        }
+        Ok(())
+    }
+
+    /// Durably writes the checksum, and then the index, whose presence marks the backup as complete.
+    pub fn write(&self, backup: &Location) -> Result<(), Failure> {
         let path = backup.join(INDEX);
-        let envelope = Envelope { format: FORMAT.to_owned(), version: VERSION, content: self };
+        // Earlier releases can restore a backup that uses neither option.
+        let version = if self.encrypted.is_some() || self.shared.is_some() { NEWEST_VERSION } else { 1 };
+        let envelope = Envelope { format: FORMAT.to_owned(), version, content: self };
         let mut bytes = serde_json::to_vec_pretty(&envelope).map_err(at(&path))?;
         bytes.push(b'\n');
         if bytes.len() > MAX_INDEX_BYTES {
@@ -125,28 +180,40 @@ impl Index {
                 format!("too many packages: the index exceeds {MAX_INDEX_BYTES} bytes"),
             ));
         }
-        write_file(&backup.join(INDEX_CHECKSUM), checksum_line(&bytes).as_bytes())?;
-        write_file(&path, &bytes)
+        backup.join(INDEX_CHECKSUM).write(checksum_line(&bytes).as_bytes())?;
+        path.write(&bytes)
+    }
+
+    /// Returns the number of packages, which is known without an identity.
+    pub fn package_count(&self) -> usize {
+        self.encrypted.as_ref().map_or(self.packages.len(), |encrypted| encrypted.packages)
+    }
+
+    /// Returns the number of missing packages, which is known without an identity.
+    pub fn missing_count(&self) -> usize {
+        self.encrypted.as_ref().map_or(self.missing.len(), |encrypted| encrypted.missing)
     }
 
     /// Describes the backup for `-o json`.
-    pub fn to_json(&self, backup: &Path) -> Value {
+    pub fn to_json(&self, backup: &Location) -> Value {
         json!({
-            "backup": backup.display().to_string(),
+            "backup": backup.to_string(),
             "created": show::time(self.created_ms),
             "scheduled": self.scheduled,
             "cluster_id": self.store.cluster_id,
             "revision": self.store.revision,
             "keys": self.store.keys,
             "snapshot_bytes": self.snapshot_bytes,
-            "packages": self.packages.len(),
+            "packages": self.package_count(),
             "package_bytes": self.package_bytes,
             "missing": self.missing,
+            "missing_count": self.missing_count(),
+            "encrypted": self.encrypted.is_some(),
         })
     }
 
     /// Prints one line about the backup, and a warning for each missing package.
-    pub fn print(&self, globals: &Globals, backup: &Path, outcome: &str) -> Result<(), Failure> {
+    pub fn print(&self, globals: &Globals, backup: &Location, outcome: &str) -> Result<(), Failure> {
         for Missing { package, reason } in &self.missing {
             eprintln!(
                 "{}",
@@ -157,8 +224,7 @@ impl Index {
             return Ok(show::json_line(&self.to_json(backup))?);
         }
         Ok(show::line(format_args!(
-            "{} {outcome}: revision {}, {} keys, {} packages, {}",
-            backup.display(),
+            "{backup} {outcome}: revision {}, {} keys, {} packages, {}",
             self.store.revision,
             self.store.keys,
             self.packages.len(),
@@ -167,124 +233,6 @@ impl Index {
     }
 }
 
-impl Package {
-    /// Reads the package's manifest, and verifies its digest.
-    pub fn read_manifest(&self, backup: &Path) -> Result<Manifest, Failure> {
-        let path = manifest_path(backup, &self.manifest);
-        let bytes = read_limited(&path, MAX_MANIFEST_BYTES)?;
-        let damaged =
-            |cause: &dyn Display| failure(&path, format!("damaged manifest of {}: {cause}", self.unit));
-        let manifest: Manifest = serde_json::from_slice(&bytes).map_err(|error| damaged(&error))?;
-        if manifest.digest() == self.manifest { Ok(manifest) } else { Err(damaged(&"checksum mismatch")) }
-    }
-}
-
-/// Verifies every file of a backup, and returns its index. The error names the first bad file.
-pub fn verify(backup: &Path) -> Result<Index, Failure> {
-    let index = Index::read(backup)?;
-    let path = backup.join(SNAPSHOT);
-    open_sized(&path, index.snapshot_bytes)?;
-    if snapshot::read(&path)? != index.store {
-        return Err(failure(&path, "this snapshot belongs to another backup"));
-    }
-    for path in [MANIFESTS, FILES].map(|part| backup.join(part)) {
-        // Object stores drop empty directories.
-        if !index.packages.is_empty() && !path.symlink_metadata().map_err(at(&path))?.is_dir() {
-            return Err(failure(&path, "not a directory"));
-        }
-    }
-    let (mut verified, mut done, mut progress) = (HashSet::new(), 0, show::Progress::new());
-    for package in &index.packages {
-        for file in package.read_manifest(backup)?.files() {
-            if verified.insert((file.blake3, file.size)) {
-                let user = format!("it is {} of package {}", file.path, package.unit);
-                verify_file(backup, file).map_err(|failure| failure.with_note(&show::one_line(&user)))?;
-                done += file.size;
-                progress.bytes("verifying", done, index.package_bytes);
-            }
-        }
-    }
-    Ok(index)
-}
-
-/// Verifies the size and the hash of one package file.
-pub fn verify_file(backup: &Path, file: &FileEntry) -> Result<(), Failure> {
-    let path = file_path(backup, file);
-    let mut hasher = blake3::Hasher::new();
-    hasher.update_reader(open_sized(&path, file.size)?).map_err(at(&path))?;
-    if Digest::from(hasher.finalize()) == file.blake3 {
-        Ok(())
-    } else {
-        Err(failure(&path, "damaged: checksum mismatch"))
-    }
-}
-
-pub fn file_path(backup: &Path, file: &FileEntry) -> PathBuf {
-    backup.join(FILES).join(file.blake3.to_string())
-}
-
-pub fn manifest_path(backup: &Path, digest: &Digest) -> PathBuf {
-    backup.join(MANIFESTS).join(digest.to_string())
-}
-
 fn checksum_line(index: &[u8]) -> String {
     format!("{}  {INDEX}\n", Digest::of(index))
-}
-
-/// Opens a regular file. A symbolic link could lead out of the backup, and a FIFO would block forever.
-pub fn open(path: &Path) -> Result<File, Failure> {
-    if !path.symlink_metadata().map_err(at(path))?.is_file() {
-        return Err(failure(path, "not a regular file"));
-    }
-    File::open(path).map_err(at(path))
-}
-
-fn open_sized(path: &Path, size: u64) -> Result<File, Failure> {
-    let file = open(path)?;
-    match file.metadata().map_err(at(path))?.len() {
-        found if found == size => Ok(file),
-        found if found < size => Err(failure(path, format!("truncated: it has {found} of {size} bytes"))),
-        found => Err(failure(path, format!("damaged: it has {found} bytes instead of {size}"))),
-    }
-}
-
-fn read_limited(path: &Path, limit: usize) -> Result<Vec<u8>, Failure> {
-    let mut bytes = Vec::new();
-    open(path)?.take(limit as u64 + 1).read_to_end(&mut bytes).map_err(at(path))?;
-    if bytes.len() > limit {
-        Err(failure(path, format!("damaged: it exceeds {limit} bytes")))
-    } else {
-        Ok(bytes)
-    }
-}
-
-/// Creates a new file that only its owner can read.
-pub fn create_file(path: &Path) -> Result<File, Failure> {
-    File::options().write(true).create_new(true).mode(0o600).open(path).map_err(at(path))
-}
-
-/// Creates a directory and its missing parents, which only their owner can enter.
-pub fn create_dirs(path: &Path) -> Result<(), Failure> {
-    DirBuilder::new().recursive(true).mode(0o700).create(path).map_err(at(path))
-}
-
-/// Durably writes a new file.
-pub fn write_file(path: &Path, bytes: &[u8]) -> Result<(), Failure> {
-    let mut file = create_file(path)?;
-    file.write_all(bytes).and_then(|()| file.sync_all()).map_err(at(path))
-}
-
-/// Syncs a file or a directory.
-pub fn sync(path: &Path) -> Result<(), Failure> {
-    File::open(path).and_then(|file| file.sync_all()).map_err(at(path))
-}
-
-/// Reports a problem with a file. The cause may quote a backup's content, so it is escaped.
-pub fn failure(path: &Path, cause: impl Display) -> Failure {
-    Failure::of_file(path, show::one_line(&cause.to_string()))
-}
-
-/// Returns a function for `map_err` that names the file.
-pub fn at<E: Display>(path: &Path) -> impl Fn(E) -> Failure {
-    move |error| failure(path, error)
 }

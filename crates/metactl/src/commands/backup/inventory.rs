@@ -1,6 +1,6 @@
 //! Finds the packages that a snapshot needs, by reading their records at the snapshot's revision.
 
-use std::{cmp::Reverse, path::Path};
+use std::cmp::Reverse;
 
 use icp_store::{Digest, FileEntry, Manifest, Modes};
 use meta_client::TypedKey as _;
@@ -11,7 +11,7 @@ use records::{
     record::{self, Unit, UnitOrigin, UnitState},
 };
 
-use super::format::{Missing, Package, manifest_path, write_file};
+use super::format::{Missing, Package};
 use crate::{exit::Failure, store::Store};
 
 /// The packages at one revision.
@@ -24,8 +24,8 @@ pub struct Inventory {
 }
 
 impl Inventory {
-    /// Reads the packages at `revision`, and writes their manifests into `backup`.
-    pub async fn collect(store: &Store, revision: Revision, backup: &Path) -> Result<Self, Failure> {
+    /// Reads the packages at `revision`.
+    pub async fn collect(store: &Store, revision: Revision) -> Result<Self, Failure> {
         let scope = Scope::default().and_all::<UnitKey>().and_all::<PinKey>();
         let view = crate::client::load_at(store, scope, revision).await?;
         let mut inventory = Self::default();
@@ -44,17 +44,6 @@ impl Inventory {
                 inventory.add_unreadable(&unit, "its record names no manifest".to_owned());
                 continue;
             };
-            let path = manifest_path(backup, &digest);
-            if !path.exists() {
-                let key = ManifestKey { digest: digest.to_string() };
-                let stored = crate::client::load_at(store, Scope::default().and_key(&key), revision).await?;
-                let manifest = stored.readable(&key)?.and_then(|stored| convert(&stored));
-                let Some(manifest) = manifest.filter(|manifest| manifest.digest() == digest) else {
-                    inventory.add_unreadable(&unit, format!("{} is missing or damaged", key.encode()));
-                    continue;
-                };
-                write_file(&path, &manifest.to_json())?;
-            }
             inventory.packages.push(Package { unit, op: found.op.clone(), manifest: digest });
         }
         Ok(inventory)
@@ -82,6 +71,23 @@ pub async fn is_obsolete(store: &Store, package: &Package) -> Result<bool, Failu
         Some(found) if found.op == package.op => Ok(!is_needed(&view, &package.unit, &found)?),
         _ => Ok(true),
     }
+}
+
+/// Reads a package's manifest. Returns `None` if its record is missing or damaged.
+pub async fn manifest(
+    store: &Store,
+    package: &Package,
+    revision: Revision,
+) -> Result<Option<Manifest>, Failure> {
+    let key = ManifestKey { digest: package.manifest.to_string() };
+    let scope = || Scope::default().and_key(&key);
+    let view = match crate::client::load_at(store, scope(), revision).await {
+        // A digest has the same manifest at every revision.
+        Err(failure) if failure.is_compacted() => crate::client::load_from(store, scope()).await?,
+        loaded => loaded?,
+    };
+    let manifest = view.readable(&key)?.and_then(|stored| convert(&stored));
+    Ok(manifest.filter(|manifest| manifest.digest() == package.manifest))
 }
 
 /// Converts a manifest record to the form that nodes store. Returns `None` if it is invalid.

@@ -47,7 +47,7 @@ impl BackupMetrics {
     }
 
     pub fn succeeded(&self, index: &Index) {
-        self.missing_packages.set(index.missing.len() as i64);
+        self.missing_packages.set(index.missing_count() as i64);
         self.last_success.set((index.created_ms / 1000) as i64);
     }
 
@@ -68,21 +68,8 @@ impl BackupMetrics {
             let listener = TcpListener::bind(address)?;
             listener.set_nonblocking(true)?;
             let bound = listener.local_addr()?;
-            // A separate thread, because a backup blocks its own on file I/O.
-            let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-            let listener = {
-                let _context = runtime.enter();
-                tokio::net::TcpListener::from_std(listener)?
-            };
-            std::thread::spawn(move || {
-                runtime.block_on(serve_with(
-                    ListenerKind::Metrics,
-                    listener,
-                    None,
-                    routes,
-                    CancellationToken::new(),
-                ));
-            });
+            let listener = tokio::net::TcpListener::from_std(listener)?;
+            tokio::spawn(serve_with(ListenerKind::Metrics, listener, None, routes, CancellationToken::new()));
             Ok(bound)
         };
         start().map_err(|error| Failure::failed(format!("{FLAG} {address}: {error}")))

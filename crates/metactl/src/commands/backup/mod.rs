@@ -2,29 +2,47 @@
 //!
 //! | module | responsibility |
 //! |---|---|
-//! | `format` | the files of one backup, and their verification |
-//! | `directory` | a directory of backups: names, the lock, publishing and retention |
+//! | `storage`, `encryption` | single files, local or in S3, and their encryption with age |
+//! | `format`, `catalog` | the files of one backup; the names and the list of backups |
+//! | `reader`, `writer` | reading and verifying a backup; writing, publishing and deleting one |
 //! | `inventory` | the packages that a snapshot's records name |
-//! | `save`, `schedule`, `metrics` | taking backups |
+//! | `save`, `schedule`, `metrics`, `copy` | taking backups |
 //! | `restore`, `work_dir` | restoring the store, and the packages of one node |
 
-mod directory;
+mod catalog;
+mod copy;
+mod encryption;
 mod format;
 mod inventory;
 mod metrics;
+mod reader;
 mod restore;
 mod save;
 mod schedule;
+mod storage;
 mod work_dir;
+mod writer;
 
-use std::path::{Path, PathBuf};
+use std::{io, path::PathBuf};
 
-use clap::Subcommand;
+use clap::{Args, Subcommand};
+use process_kit::Shutdown;
+use tokio_util::sync::CancellationToken;
 
-use self::{directory::Entry, restore::Restore, save::Save, schedule::Schedule};
+use self::{
+    catalog::Entry,
+    copy::CopyBackup,
+    encryption::{IdentityFlags, RecipientFlags, Recipients},
+    reader::Reader,
+    restore::Restore,
+    save::Save,
+    schedule::Schedule,
+    storage::Location,
+    writer::Writer,
+};
 use crate::{
     cli::Globals,
-    exit::{CommandResult, OK},
+    exit::{CommandResult, Failure, OK},
     show,
 };
 
@@ -34,33 +52,86 @@ const EXAMPLES: &str = "Examples:
   metactl backup list /var/backups/metastore
   metactl backup verify /var/backups/metastore              the newest backup in the directory
   metactl backup restore /var/backups/metastore --config replica.toml --work-dir /var/lib/metastore/work
+  metactl backup save s3://backups/metastore --recipient age1...
+  metactl backup verify s3://backups/metastore --identity backup.key
 
-A backup contains every value, password hash and package file. Only its owner can read it.";
+A backup contains every value, password hash and package file. It is encrypted only if it has a recipient.
+S3 is configured by the AWS_* variables, such as AWS_ACCESS_KEY_ID, AWS_REGION and AWS_ENDPOINT_URL, or by AWS_PROFILE.";
 
 /// Save, verify and restore backups of the store and its packages.
 #[derive(Debug, Subcommand)]
 #[command(after_help = EXAMPLES)]
 pub enum Backup {
-    /// Add a backup to a directory while the cluster keeps serving.
+    /// Add a backup to a directory or a bucket while the cluster keeps serving.
     Save(Save),
     /// Save backups at an interval and delete the oldest, until stopped.
     Schedule(Schedule),
-    /// List the backups in a directory, without verifying their content.
+    /// List the backups in a directory or a bucket, without verifying their content. Needs no identity.
     List {
-        /// Directory of backups.
+        /// Directory of backups, or s3://BUCKET/PREFIX.
         directory: PathBuf,
     },
     /// Verify every byte of a backup. Needs no cluster.
-    Verify {
-        /// A backup, or a directory of backups to verify the newest.
-        backup: PathBuf,
-    },
+    Verify(Source),
     /// Restore a backup into the directories of a stopped replica and of stopped nodes.
     Restore(Restore),
+    /// Copy a backup to another directory or bucket, and decrypt or encrypt it on the way. Needs no cluster.
+    Copy(CopyBackup),
+}
+
+/// The arguments that select a backup to read.
+#[derive(Debug, Args)]
+pub struct Source {
+    /// A backup, or a directory of backups to use the newest. Either may be an s3:// URL.
+    backup: PathBuf,
+    #[command(flatten)]
+    identities: IdentityFlags,
+}
+
+impl Source {
+    fn open(&self) -> Result<Reader, Failure> {
+        Reader::open(&Location::parse(&self.backup, CancellationToken::new())?, self.identities.load()?)
+    }
+}
+
+/// The arguments that say where to write backups, and for whom.
+#[derive(Debug, Args)]
+struct Target {
+    /// Directory of backups, which is created if necessary, or s3://BUCKET/PREFIX.
+    directory: PathBuf,
+    #[command(flatten)]
+    recipients: RecipientFlags,
+}
+
+impl Target {
+    fn load(&self, shutdown: &Shutdown) -> Result<(Location, Option<Recipients>), Failure> {
+        Ok((Location::parse(&self.directory, shutdown.token())?, self.recipients.load()?))
+    }
+}
+
+/// Writes one backup with `write`, and prints it. A signal abandons it.
+async fn write_one(
+    globals: &Globals,
+    target: &Target,
+    write: impl AsyncFnOnce(&mut Writer) -> Result<(Location, format::Index), Failure>,
+) -> CommandResult {
+    let shutdown = Shutdown::on_signals(process_kit::shutdown::GRACE)?;
+    let (location, recipients) = target.load(&shutdown)?;
+    let mut writer = Writer::open(&location, recipients)?;
+    let (backup, index) = match shutdown.token().run_until_cancelled(Box::pin(write(&mut writer))).await {
+        Some(Ok(written)) => written,
+        Some(Err(failure)) if !shutdown.token().is_cancelled() => return Err(failure),
+        _ => return Err(Failure::failed("interrupted; no backup was saved")),
+    };
+    index.print(globals, &backup, "saved")?;
+    if let Err(failure) = writer.sweep() {
+        eprintln!("warning: failed to delete unused files: {failure}");
+    }
+    Ok(OK)
 }
 
 impl Backup {
-    /// False for the commands that work on local files only.
+    /// False for the commands that work on stored backups only.
     pub fn needs_cluster(&self) -> bool {
         matches!(self, Self::Save(_) | Self::Schedule(_))
     }
@@ -69,20 +140,24 @@ impl Backup {
         match self {
             Self::Save(save) => save.run(globals).await,
             Self::Schedule(schedule) => schedule.run(globals).await,
-            Self::List { directory } => list(globals, &directory),
-            Self::Verify { backup } => {
-                let backup = directory::resolve(&backup)?;
-                format::verify(&backup)?.print(globals, &backup, "is intact")?;
+            Self::List { directory } => {
+                list(globals, &Location::parse(&directory, CancellationToken::new())?)
+            }
+            Self::Verify(source) => {
+                let backup = source.open()?;
+                backup.verify(&mut io::sink())?;
+                backup.index.print(globals, &backup.location, "is intact")?;
                 Ok(OK)
             }
             Self::Restore(restore) => restore.run(globals),
+            Self::Copy(copy) => copy.run(globals).await,
         }
     }
 }
 
-fn list(globals: &Globals, directory: &Path) -> CommandResult {
+fn list(globals: &Globals, directory: &Location) -> CommandResult {
     let (mut objects, mut rows) = (Vec::new(), Vec::new());
-    for Entry { path, name, index } in directory::entries(directory)? {
+    for Entry { location, name, index } in catalog::entries(directory)? {
         let index = match index {
             Ok(index) => index,
             Err(failure) => {
@@ -90,18 +165,19 @@ fn list(globals: &Globals, directory: &Path) -> CommandResult {
                 continue;
             }
         };
-        objects.push(index.to_json(&path));
+        objects.push(index.to_json(&location));
         rows.push(vec![
             name,
             show::age(index.created_ms),
             if index.scheduled { "schedule" } else { "save" }.to_owned(),
             index.store.cluster_id.clone(),
             index.store.revision.to_string(),
-            index.packages.len().to_string(),
-            index.missing.len().to_string(),
+            index.package_count().to_string(),
+            index.missing_count().to_string(),
             show::size(index.snapshot_bytes.saturating_add(index.package_bytes)),
+            if index.encrypted.is_some() { "yes" } else { "no" }.to_owned(),
         ]);
     }
-    let columns = ["backup", "age", "by", "cluster", "revision", "packages", "missing", "size"];
+    let columns = ["backup", "age", "by", "cluster", "revision", "packages", "missing", "size", "encrypted"];
     show::rows(globals, &objects, &columns, &rows)
 }

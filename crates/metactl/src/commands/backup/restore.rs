@@ -3,13 +3,18 @@
 //! Packages are written into work directories instead of uploaded, because no node can register in a frozen cluster.
 //! They are therefore in place before the first restored job starts.
 
-use std::path::{Path, PathBuf};
+use std::{
+    fs::File,
+    io::{self, BufWriter, Seek as _},
+    path::{Path, PathBuf},
+};
 
 use clap::{ArgGroup, Args};
 
 use super::{
-    directory,
-    format::{self, SNAPSHOT},
+    Source,
+    reader::{Named, Reader},
+    storage::at,
     work_dir,
 };
 use crate::{
@@ -24,15 +29,18 @@ Stop the cluster first. Restore the store on one replica with --config or --set,
 with --work-dir. If these are different hosts, run the command on each with the same backup. The other replicas start
 with empty data directories, and the other nodes fetch the packages.
 
-For a cluster that start-cluster.sh runs, use start-cluster.sh --restore BACKUP.";
+The snapshot of a backup that is encrypted or in S3 needs space in TMPDIR while the store is restored.
+
+For a cluster that start-cluster.sh runs, use start-cluster.sh --restore BACKUP. It takes a local backup that is not
+encrypted, which metactl backup copy makes from any other.";
 
 /// The flags of `backup restore`.
 #[derive(Debug, Args)]
 #[command(after_help = ABOUT)]
 #[command(group = ArgGroup::new("target").required(true).multiple(true).args(["config", "sets", "work_dirs"]))]
 pub struct Restore {
-    /// A backup, or a directory of backups to restore the newest.
-    backup: PathBuf,
+    #[command(flatten)]
+    source: Source,
     #[command(flatten)]
     replica: ReplicaFlags,
     /// The work-dir of a stopped node, which receives all packages. May be repeated.
@@ -42,19 +50,20 @@ pub struct Restore {
 
 impl Restore {
     pub fn run(self, globals: &Globals) -> CommandResult {
-        let backup = directory::resolve(&self.backup)?;
+        let backup = self.source.open()?;
         self.work_dirs.iter().try_for_each(|dir| work_dir::check_stopped(dir))?;
-        let index = format::verify(&backup)?;
+        let (index, has_store) = (&backup.index, self.replica.names_a_replica());
+        let snapshot = verify(&backup, has_store)?;
         // The store comes first: if its directory is not empty, this may be the wrong host.
-        let has_store = self.replica.names_a_replica();
-        let (summary, next_steps) = if has_store { self.restore_store(&backup)? } else { Default::default() };
+        let (summary, next_steps) =
+            snapshot.map(|it| self.restore_store(it)).transpose()?.unwrap_or_default();
         for dir in &self.work_dirs {
-            work_dir::restore(&backup, &index.packages, dir).map_err(|failure| match has_store {
+            work_dir::restore(&backup, dir).map_err(|failure| match has_store {
                 true => failure.with_note("the store is restored: repeat the command with only --work-dir"),
                 false => failure,
             })?;
         }
-        index.print(globals, &backup, "is intact")?;
+        index.print(globals, &backup.location, "is intact")?;
         if !globals.json() {
             summary.lines().try_for_each(show::line)?;
             for dir in &self.work_dirs {
@@ -64,8 +73,9 @@ impl Restore {
         if self.work_dirs.is_empty() && !index.packages.is_empty() {
             eprintln!(
                 "this command restored no packages; unless that is done, run on one node's host: metactl backup \
-                 restore {} --work-dir DIR",
-                backup.display()
+                 restore {} --work-dir DIR{}",
+                backup.location,
+                if index.encrypted.is_some() { " --identity FILE" } else { "" }
             );
         }
         eprint!("{next_steps}");
@@ -73,8 +83,13 @@ impl Restore {
     }
 
     /// Runs `metastored restore`, and returns its stdout and stderr. Its next steps apply only after the packages.
-    fn restore_store(&self, backup: &Path) -> Result<(String, String), Failure> {
-        let output = self.replica.restore(&backup.join(SNAPSHOT), std::process::Command::output)?;
+    fn restore_store(&self, snapshot: Snapshot) -> Result<(String, String), Failure> {
+        let output = match snapshot {
+            Snapshot::Stored(path) => self.replica.restore(&path, std::process::Command::output)?,
+            Snapshot::Temporary(file) => {
+                self.replica.restore(Path::new("/proc/self/fd/0"), |command| command.stdin(file).output())?
+            }
+        };
         let [out, err] =
             [output.stdout, output.stderr].map(|bytes| String::from_utf8_lossy(&bytes).into_owned());
         if output.status.success() {
@@ -89,4 +104,26 @@ impl Restore {
             },
         ))
     }
+}
+
+/// The snapshot as a file that `metastored restore` can read.
+enum Snapshot {
+    Stored(PathBuf),
+    /// A file without a name, so that not even SIGKILL leaves decrypted data behind.
+    Temporary(File),
+}
+
+/// Verifies the whole backup, and returns its snapshot if it is `needed`.
+fn verify(backup: &Reader, needed: bool) -> Result<Option<Snapshot>, Failure> {
+    let stored = backup.plain_snapshot();
+    if !needed || stored.is_some() {
+        backup.verify(&mut io::sink())?;
+        return Ok(stored.filter(|_| needed).map(|path| Snapshot::Stored(path.as_ref().to_owned())));
+    }
+    let name = PathBuf::from(format!("a temporary file in {} (TMPDIR)", std::env::temp_dir().display()));
+    let mut copy = Named(BufWriter::new(tempfile::tempfile().map_err(at(&name))?), &name);
+    backup.verify(&mut copy)?;
+    let mut file = copy.0.into_inner().map_err(at(&name))?;
+    file.rewind().map_err(at(&name))?;
+    Ok(Some(Snapshot::Temporary(file)))
 }

@@ -3,34 +3,40 @@
 //! Nothing prevents the removal of a package between the snapshot and its download. The backup then starts again from
 //! a newer snapshot, and reuses the files that it has.
 
-use std::{
-    collections::HashMap,
-    fs, io,
-    path::{Path, PathBuf},
+use std::io::{self, Read};
+
+use bytes::{Buf as _, Bytes};
+use clap::Args;
+use icp_store::{FileEntry, Manifest};
+use meta_api::snapshot::Summary;
+use meta_client::TypedKey as _;
+use meta_types::Revision;
+use records::{
+    Scope,
+    keys::{FrozenKey, ManifestKey},
 };
 
-use clap::Args;
-use icp_store::{Digest, FileEntry};
-use process_kit::{Shutdown, shutdown::GRACE};
-use records::{Scope, keys::FrozenKey};
-
 use super::{
-    directory::Writer,
-    format::{self, Index, Missing, Package, SNAPSHOT, at, create_file, file_path, sync, verify_file},
-    inventory::{Inventory, is_obsolete},
+    Target,
+    format::{Index, Missing, Package},
+    inventory::{self, Inventory, is_obsolete},
+    reader::copy_snapshot,
+    storage::Location,
+    write_one,
+    writer::{Draft, Output, Writer},
 };
 use crate::{
     cli::Globals,
     client::{Dispatchers, PackageFile},
-    commands::snapshot,
-    exit::{CONFLICT, CommandResult, Failure, OK},
+    commands::snapshot::{Download, Format},
+    exit::{CONFLICT, CommandResult, Failure},
     show,
     store::Store,
 };
 
 const ABOUT: &str = "\
-The backup is a new subdirectory, which appears only once it is complete. Package files that an earlier backup in the
-directory has are hard-linked; the others are downloaded through a dispatcher. A secured cluster requires an admin.";
+The backup is a new subdirectory, which is listed only once it is complete. It shares the package files that an earlier
+backup has; the others are downloaded through a dispatcher. A secured cluster requires an admin.";
 
 /// Maximum number of snapshots for one backup.
 const MAX_ATTEMPTS: u32 = 5;
@@ -39,8 +45,8 @@ const MAX_ATTEMPTS: u32 = 5;
 #[derive(Debug, Args)]
 #[command(after_help = ABOUT)]
 pub struct Save {
-    /// Directory of backups. It is created if necessary.
-    pub directory: PathBuf,
+    #[command(flatten)]
+    pub(super) target: Target,
     /// Leave out packages whose files are unavailable, such as LOST ones, instead of failing. The backup lists them.
     #[arg(long)]
     allow_missing_packages: bool,
@@ -55,38 +61,29 @@ enum Outcome {
 
 impl Save {
     pub async fn run(self, globals: &Globals) -> CommandResult {
-        let shutdown = Shutdown::on_signals(GRACE)?;
-        let writer = Writer::lock(&self.directory)?;
-        let (path, index) = tokio::select! {
-            saved = Box::pin(self.save(globals, &writer, false)) => saved?,
-            () = shutdown.begun() => return Err(Failure::failed("interrupted; no backup was saved")),
-        };
-        index.print(globals, &path, "saved")?;
-        Ok(OK)
+        write_one(globals, &self.target, async |writer| self.save(globals, writer, false).await).await
     }
 
-    /// Saves one backup, and returns its path and its index.
-    pub async fn save(
+    /// Saves one backup, and returns its location and its index.
+    pub(super) async fn save(
         &self,
         globals: &Globals,
-        writer: &Writer,
+        writer: &mut Writer,
         scheduled: bool,
-    ) -> Result<(PathBuf, Index), Failure> {
-        let (mut earlier, mut number) = (writer.backups()?, 1);
+    ) -> Result<(Location, Index), Failure> {
+        let mut number = 1;
         loop {
-            let staged = writer.stage(number)?;
+            let (store, created_ms) = (Store::connect(globals).await?, show::now_ms());
+            let mut draft = writer.draft(created_ms)?;
             let attempt = Attempt {
                 globals,
-                store: Store::connect(globals).await?,
-                staged: &staged,
-                earlier: &earlier,
+                store,
                 allow_missing: self.allow_missing_packages,
                 is_last: number == MAX_ATTEMPTS,
                 dispatchers: None,
-                present: HashMap::new(),
             };
-            match attempt.run(scheduled).await? {
-                Outcome::Complete(index) => return Ok((writer.publish(&staged, &index)?, *index)),
+            match Box::pin(attempt.run(&mut draft)).await? {
+                Outcome::Complete(index) => return draft.publish(Index { created_ms, scheduled, ..*index }),
                 Outcome::Outdated(failure) if number == MAX_ATTEMPTS => {
                     return Err(failure.with_note(&format!("gave up after {MAX_ATTEMPTS} snapshots")));
                 }
@@ -94,9 +91,6 @@ impl Save {
                     eprintln!("{}; taking a new snapshot", show::one_line(&failure.to_string()));
                 }
             }
-            let outdated = staged.join(SNAPSHOT);
-            fs::remove_file(&outdated).map_err(at(&outdated))?;
-            earlier.insert(0, staged);
             number += 1;
         }
     }
@@ -106,29 +100,18 @@ impl Save {
 struct Attempt<'a> {
     globals: &'a Globals,
     store: Store,
-    staged: &'a Path,
-    /// The backups and earlier attempts whose files may be reused.
-    earlier: &'a [PathBuf],
     allow_missing: bool,
     is_last: bool,
     /// Looked up at the first download, because a backup without new files needs no dispatcher.
     dispatchers: Option<Dispatchers>,
-    /// The sizes of the verified files in `staged`.
-    present: HashMap<Digest, u64>,
 }
 
 impl Attempt<'_> {
-    async fn run(mut self, scheduled: bool) -> Result<Outcome, Failure> {
-        let created_ms = show::now_ms();
-        // A replica serves snapshots from its local state. This linearizable read ensures that the state is current.
-        crate::client::load_from(&self.store, Scope::default().and_all::<FrozenKey>()).await?;
-        let path = self.staged.join(SNAPSHOT);
-        let mut file = create_file(&path)?;
-        snapshot::receive(&self.store, Some(snapshot::Format::Native), &mut file, &path).await?;
-        file.sync_all().map_err(at(&path))?;
-        let snapshot_bytes = file.metadata().map_err(at(&path))?.len();
-        let store = snapshot::read(&path)?;
-        let inventory = match Inventory::collect(&self.store, store.revision, self.staged).await {
+    async fn run(mut self, draft: &mut Draft<'_>) -> Result<Outcome, Failure> {
+        let (store, snapshot_bytes) = self.add_snapshot(draft).await?;
+        // The upload of the snapshot may have outlasted the login.
+        self.store = Store::connect(self.globals).await?;
+        let inventory = match Inventory::collect(&self.store, store.revision).await {
             Err(failure) if failure.is_compacted() => return Ok(Outcome::Outdated(failure)),
             collected => collected?,
         };
@@ -142,7 +125,8 @@ impl Attempt<'_> {
             if progress.is_live() {
                 progress.status(format!("saving {name}"));
             }
-            let Err(failure) = self.add_package(&package).await else {
+            let manifest = self.manifest(&package, store.revision).await?;
+            let Err(failure) = self.add_package(draft, &package, manifest).await else {
                 packages.push(package);
                 continue;
             };
@@ -158,65 +142,87 @@ impl Attempt<'_> {
                 return Err(incomplete(&name, failure));
             }
         }
-        let package_bytes = self.present.values().sum();
-        let index = Index { created_ms, scheduled, store, snapshot_bytes, package_bytes, packages, missing };
+        let index = Index { store, snapshot_bytes, packages, missing, ..Index::default() };
         Ok(outdated.map_or_else(|| Outcome::Complete(Box::new(index)), Outcome::Outdated))
     }
 
-    async fn add_package(&mut self, package: &Package) -> Result<(), Failure> {
-        for file in package.read_manifest(self.staged)?.files() {
-            if self.present.contains_key(&file.blake3) {
-                continue;
-            }
-            let path = file_path(self.staged, file);
-            if !self.reuse(file)
-                && let Err(failure) = self.download(package, file, &path).await
-            {
-                // Another package may have the same file.
-                let _ = fs::remove_file(&path);
-                return Err(failure);
-            }
-            sync(&path)?;
-            self.present.insert(file.blake3, file.size);
-            // Hashing blocks, so let a signal be handled between files.
-            tokio::task::yield_now().await;
+    /// Streams a snapshot into the draft, and returns its summary and its size.
+    async fn add_snapshot(&self, draft: &Draft<'_>) -> Result<(Summary, u64), Failure> {
+        // A replica serves snapshots from its local state. This linearizable read ensures that the state is current.
+        crate::client::load_from(&self.store, Scope::default().and_all::<FrozenKey>()).await?;
+        let mut download = Download::start(&self.store, Some(Format::Native)).await?;
+        let (chunk, size) = (download.next().await?.unwrap_or_default(), download.size);
+        let mut output = draft.snapshot(size);
+        let location = output.location.clone();
+        let summary =
+            copy_snapshot(&location, Chunks { download, chunk, location: &location }, size, &mut output)?;
+        output.finish()?;
+        Ok((summary, size))
+    }
+
+    /// Reads a manifest, and reconnects once: a long transfer may have outlasted the login or the replica.
+    async fn manifest(&mut self, package: &Package, revision: Revision) -> Result<Option<Manifest>, Failure> {
+        if let Ok(manifest) = inventory::manifest(&self.store, package, revision).await {
+            return Ok(manifest);
         }
-        Ok(())
+        self.store = Store::connect(self.globals).await?;
+        inventory::manifest(&self.store, package, revision).await
     }
 
-    /// Links an intact file from an earlier backup, or copies it on a file system without hard links.
-    fn reuse(&self, file: &FileEntry) -> bool {
-        let to = file_path(self.staged, file);
-        self.earlier.iter().any(|backup| {
-            let from = file_path(backup, file);
-            let copy = || -> Result<u64, Failure> {
-                Ok(io::copy(&mut format::open(&from)?, &mut create_file(&to)?)?)
-            };
-            let is_taken = fs::hard_link(&from, &to).is_ok() || copy().is_ok();
-            let is_intact = is_taken && verify_file(self.staged, file).is_ok();
-            if !is_intact {
-                let _ = fs::remove_file(&to);
-            }
-            is_intact
-        })
+    async fn add_package(
+        &mut self,
+        draft: &mut Draft<'_>,
+        package: &Package,
+        manifest: Option<Manifest>,
+    ) -> Result<(), Failure> {
+        let key = ManifestKey { digest: package.manifest.to_string() }.encode();
+        let manifest = manifest.ok_or_else(|| Failure::failed(format!("{key} is missing or damaged")))?;
+        for file in manifest.files() {
+            draft.add_file(file, async |output| self.download(package, file, output).await).await?;
+        }
+        draft.add_manifest(&manifest).await
     }
 
-    async fn download(&mut self, package: &Package, file: &FileEntry, to: &Path) -> Result<(), Failure> {
+    async fn download(
+        &mut self,
+        package: &Package,
+        file: &FileEntry,
+        to: &mut Output,
+    ) -> Result<(), Failure> {
         let dispatchers = match &self.dispatchers {
             Some(dispatchers) => dispatchers,
             None => self.dispatchers.insert(self.globals.client().dispatchers().await?),
         };
-        create_file(to)?;
         let hash = file.blake3.to_string();
         let wanted =
             PackageFile { unit: &package.unit, op: None, path: &file.path, size: file.size, hash: &hash };
-        match dispatchers.download(&wanted, to).await {
+        match dispatchers.download_into(&wanted, to).await {
             // The package is being removed. Earlier releases reject `op`, so it is sent only now.
             Err(failure) if failure.code == CONFLICT => {
-                dispatchers.download(&PackageFile { op: Some(&package.op), ..wanted }, to).await
+                dispatchers.download_into(&PackageFile { op: Some(&package.op), ..wanted }, to).await
             }
             downloaded => downloaded,
         }
+    }
+}
+
+/// A snapshot's stream as a blocking reader.
+struct Chunks<'a> {
+    download: Download<'a>,
+    /// The unread bytes of the last chunk.
+    chunk: Bytes,
+    location: &'a Location,
+}
+
+impl Read for Chunks<'_> {
+    fn read(&mut self, buffer: &mut [u8]) -> io::Result<usize> {
+        while self.chunk.is_empty() {
+            match self.location.wait(self.download.next()).flatten().map_err(io::Error::other)? {
+                Some(chunk) => self.chunk = chunk,
+                None => return Ok(0),
+            }
+        }
+        (&mut self.chunk).reader().read(buffer)
     }
 }
 

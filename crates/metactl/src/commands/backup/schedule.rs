@@ -3,17 +3,20 @@
 //! The directory is its only state. After a restart, the newest scheduled backup determines the time of the last
 //! success and when the next backup is due.
 
-use std::{net::SocketAddr, path::Path, sync::Arc, time::Duration};
+use std::{net::SocketAddr, sync::Arc, time::Duration};
 
 use clap::Args;
 use process_kit::{Shutdown, shutdown::GRACE};
 use tokio::time::{Instant, sleep_until};
 
 use super::{
-    directory::{self, Writer},
-    format::{Index, create_dirs},
+    catalog,
+    encryption::Recipients,
+    format::Index,
     metrics::BackupMetrics,
     save::Save,
+    storage::{Location, local::create_dirs},
+    writer::Writer,
 };
 use crate::{
     cli::{Globals, duration},
@@ -54,10 +57,21 @@ fn interval(text: &str) -> Result<Duration, String> {
 impl Schedule {
     pub async fn run(self, globals: &Globals) -> CommandResult {
         let shutdown = Shutdown::on_signals(GRACE)?;
-        create_dirs(&self.save.directory)?;
+        let (location, recipients) = self.save.target.load(&shutdown)?;
+        if location.in_bucket().is_none() {
+            create_dirs(location.as_ref())?;
+        }
         let metrics = BackupMetrics::new(self.every);
         let mut due = Instant::now();
-        if let Some(last) = last_success(&self.save.directory)? {
+        let last = match last_success(&location) {
+            // An outage of S3 must show in the metrics as failed backups, not end the schedule.
+            Err(failure) if location.in_bucket().is_some() => {
+                log(&format!("failed to find the newest backup: {failure}"));
+                None
+            }
+            last => last?,
+        };
+        if let Some(last) = last {
             metrics.succeeded(&last);
             let age = Duration::from_millis(show::now_ms().saturating_sub(last.created_ms));
             due += self.every.saturating_sub(age);
@@ -68,19 +82,30 @@ impl Schedule {
         let wait = due.saturating_duration_since(Instant::now());
         log(&format!("the next backup starts in {}", show::span(wait.as_secs() * 1000)));
         tokio::select! {
-            () = Box::pin(self.repeat(globals, &metrics, due)) => {}
+            () = Box::pin(self.repeat(globals, &location, recipients.as_ref(), &metrics, due)) => {}
             () = shutdown.begun() => {}
         }
         Ok(OK)
     }
 
-    async fn repeat(&self, globals: &Globals, metrics: &BackupMetrics, mut due: Instant) {
+    async fn repeat(
+        &self,
+        globals: &Globals,
+        location: &Location,
+        recipients: Option<&Recipients>,
+        metrics: &BackupMetrics,
+        mut due: Instant,
+    ) {
         loop {
             sleep_until(due).await;
             due = Instant::now() + self.every;
             // A new client uses renewed certificates.
             let globals = Globals { rest: Arc::default(), ..globals.clone() };
-            if let Err(failure) = self.save_and_expire(&globals, metrics).await {
+            let saved = match Writer::open(location, recipients.cloned()) {
+                Ok(writer) => self.save_and_expire(&globals, writer, metrics).await,
+                Err(failure) => Err(failure),
+            };
+            if let Err(failure) = saved {
                 metrics.failed();
                 let delay = self.every.min(RETRY_DELAY);
                 due = Instant::now() + delay;
@@ -89,28 +114,33 @@ impl Schedule {
         }
     }
 
-    async fn save_and_expire(&self, globals: &Globals, metrics: &BackupMetrics) -> Result<(), Failure> {
-        let writer = Writer::lock(&self.save.directory)?;
-        let (path, index) = self.save.save(globals, &writer, true).await?;
+    async fn save_and_expire(
+        &self,
+        globals: &Globals,
+        mut writer: Writer,
+        metrics: &BackupMetrics,
+    ) -> Result<(), Failure> {
+        let (path, index) = self.save.save(globals, &mut writer, true).await?;
         metrics.succeeded(&index);
         // A closed stdout must not stop the backups.
         let _ = index.print(globals, &path, "saved");
-        match writer.expire(&index, self.keep as usize) {
-            Ok(expired) => expired.iter().for_each(|path| log(&format!("deleted {}", path.display()))),
-            // An early retry would add backups while none can be deleted.
-            Err(failure) => {
-                metrics.failed();
-                log(&format!("failed to delete an expired backup: {failure}"));
-            }
+        let deleted = writer.expire(&index, self.keep as usize).and_then(|expired| {
+            expired.iter().for_each(|backup| log(&format!("deleted {backup}")));
+            writer.sweep()
+        });
+        // An early retry would add backups while none can be deleted.
+        if let Err(failure) = deleted {
+            metrics.failed();
+            log(&format!("failed to delete an expired backup: {failure}"));
         }
         Ok(())
     }
 }
 
 /// Returns the newest scheduled backup. One from the future is ignored: it would delay backups and hide their absence.
-fn last_success(directory: &Path) -> Result<Option<Index>, Failure> {
+fn last_success(directory: &Location) -> Result<Option<Index>, Failure> {
     let now_ms = show::now_ms();
-    let mut indexes = directory::entries(directory)?.filter_map(|entry| entry.index.ok());
+    let mut indexes = catalog::entries(directory)?.filter_map(|entry| entry.index.ok());
     Ok(indexes.rfind(|index| index.scheduled && index.created_ms <= now_ms))
 }
 

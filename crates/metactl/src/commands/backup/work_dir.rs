@@ -13,8 +13,9 @@ use std::{
 use icp_store::{Manifest, PackageStore, Sealed, StoreError, StoreOptions};
 
 use super::{
-    directory::lock_file,
-    format::{self, Package, at, failure, file_path},
+    format::Package,
+    reader::{Named, Reader},
+    storage::{at, failure, local::lock_file},
 };
 use crate::exit::{CONFLICT, Failure};
 
@@ -33,7 +34,8 @@ fn lock(work_dir: &Path) -> Result<File, Failure> {
 }
 
 /// Restores the packages of a verified backup, and creates the directory if necessary.
-pub fn restore(backup: &Path, packages: &[Package], work_dir: &Path) -> Result<(), Failure> {
+pub fn restore(backup: &Reader, work_dir: &Path) -> Result<(), Failure> {
+    let packages = &backup.index.packages;
     let work_dir = &std::path::absolute(work_dir).map_err(at(work_dir))?;
     let created: Vec<&Path> = work_dir.ancestors().take_while(|dir| !dir.exists()).collect();
     let existing = created.last().and_then(|dir| dir.parent()).unwrap_or(work_dir);
@@ -65,14 +67,14 @@ pub fn restore(backup: &Path, packages: &[Package], work_dir: &Path) -> Result<(
     restored
 }
 
-fn restore_package(store: &PackageStore, backup: &Path, package: &Package) -> Result<(), Failure> {
+fn restore_package(store: &PackageStore, backup: &Reader, package: &Package) -> Result<(), Failure> {
     let (name, version, op) = (&package.unit.name, &package.unit.version, &package.op);
     let installed = store.installed(name, version).map_err(of_store)?;
     let is_same = installed.as_ref().is_some_and(|found| found.op == *op);
     if is_same && store.verify(name, version).is_ok_and(|report| report.is_clean()) {
         return Ok(());
     }
-    let manifest = package.read_manifest(backup)?;
+    let manifest = backup.manifest(package)?;
     let publish = || {
         let sealed = stage(store, backup, op, manifest)?;
         // The copy is damaged, or was created after the backup. The node would delete it too.
@@ -91,14 +93,14 @@ fn restore_package(store: &PackageStore, backup: &Path, package: &Package) -> Re
 }
 
 /// Copies the package's files into a staging directory, and verifies them again.
-fn stage(store: &PackageStore, backup: &Path, op: &str, manifest: Manifest) -> Result<Sealed, Failure> {
+fn stage(store: &PackageStore, backup: &Reader, op: &str, manifest: Manifest) -> Result<Sealed, Failure> {
     let mut staging = store.stage(op).map_err(of_store)?;
     for file in manifest.files() {
         if staging.reuse(file).map_err(of_store)? {
             continue;
         }
-        let (mut from, part) = (format::open(&file_path(backup, file))?, staging.part(file));
-        File::create(&part).and_then(|mut to| io::copy(&mut from, &mut to)).map_err(at(&part))?;
+        let part = staging.part(file);
+        backup.copy_file(file, &mut Named(File::create(&part).map_err(at(&part))?, &part))?;
         staging.add_part(file).map_err(of_store)?;
     }
     let mut sealed = staging.seal().map_err(of_store)?;

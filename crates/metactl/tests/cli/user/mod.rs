@@ -38,15 +38,20 @@ impl User {
         std::fs::set_permissions(self.path(name), std::fs::Permissions::from_mode(mode)).unwrap();
     }
 
-    /// Runs a line in the home directory. Leading `NAME=VALUE` words are variables.
-    pub fn run(&self, line: &str) -> Did {
+    /// Returns the command for a line, in the home directory. Leading `NAME=VALUE` words are variables.
+    pub fn command(&self, line: &str) -> Command {
         let mut words = line.split(' ').peekable();
         let mut command = Command::new(env!("CARGO_BIN_EXE_metactl"));
         command.env_clear().env("HOME", self.home.path()).env("METACTL_COMMAND_TIMEOUT", "15s");
         while let Some(variable) = words.next_if(|word| word.contains('=')) {
             command.envs(variable.split_once('='));
         }
-        let output = command.current_dir(self.home.path()).args(words).output().unwrap();
+        command.current_dir(self.home.path()).args(words);
+        command
+    }
+
+    pub fn run(&self, line: &str) -> Did {
+        let output = self.command(line).output().unwrap();
         let text = |bytes| String::from_utf8(bytes).unwrap();
         Did { code: output.status.code().unwrap(), out: text(output.stdout), err: text(output.stderr) }
     }

@@ -1,0 +1,225 @@
+//! Adds backups to a directory or a bucket, and deletes expired ones.
+//!
+//! [`Writer`] lays out and encrypts the files. A [`Repository`] decides how they are shared between backups, and how a
+//! backup appears only once it is complete.
+
+mod directory;
+mod marker;
+mod output;
+mod prefix;
+
+use std::collections::HashMap;
+
+use icp_store::{Digest, FileEntry, Manifest};
+
+pub use self::output::Output;
+use super::{
+    catalog::{self, Entry, name_of},
+    encryption::Recipients,
+    format::{
+        ENCRYPTED, Encrypted, FILES, INDEX, Index, MANIFESTS, MAX_INDEX_BYTES, PACKAGE_LIST, PackageList,
+        SNAPSHOT, blob_path, is_part,
+    },
+    storage::{Location, at, failure},
+};
+use crate::{
+    client::Sink as _,
+    exit::{CONFLICT, Failure},
+};
+
+/// A manifest or a package file.
+struct Blob {
+    /// The path below the parent of `manifests` and `files`.
+    path: String,
+    /// The size before encryption.
+    size: u64,
+    /// The hash of the stored bytes. `None` if they are encrypted.
+    hash: Option<Digest>,
+}
+
+/// The place of a backup that is being written.
+struct Staged {
+    backup: Location,
+    /// The parent of `manifests` and `files`.
+    blobs: Location,
+}
+
+/// Storage for backups, with one backup staged at a time.
+trait Repository {
+    /// Starts a backup that will have this name, and abandons the previous one unless it was published.
+    fn stage(&mut self, name: &str) -> Result<Staged, Failure>;
+
+    /// Adds a blob that is already stored to the staged backup. Returns false if it has to be written.
+    fn reuse(&mut self, staged: &Staged, blob: &Blob) -> Result<bool, Failure>;
+
+    /// Notes that a blob was written, and that its stored bytes have this hash.
+    fn add(&mut self, staged: &Staged, blob: &Blob, hash: Digest) -> Result<(), Failure>;
+
+    /// Writes the index, and makes the backup appear as `target`.
+    fn publish(&mut self, staged: &Staged, index: &mut Index, target: &Location) -> Result<(), Failure>;
+
+    /// Returns the names at the top level of a backup.
+    fn contents(&self, backup: &Location) -> Result<Vec<String>, Failure>;
+
+    /// Deletes a backup, so that no interruption leaves it incomplete but listed.
+    fn delete(&mut self, backup: &Entry) -> Result<(), Failure>;
+
+    /// Deletes what no backup needs.
+    fn sweep(&mut self) -> Result<(), Failure>;
+}
+
+/// The right to add backups to a directory or under a prefix.
+pub struct Writer {
+    location: Location,
+    repository: Box<dyn Repository>,
+    recipients: Option<Recipients>,
+}
+
+impl Writer {
+    /// Opens the location for writing, and creates a local directory if necessary.
+    pub fn open(location: &Location, recipients: Option<Recipients>) -> Result<Self, Failure> {
+        let repository: Box<dyn Repository> = match location.in_bucket() {
+            Some((bucket, key)) => Box::new(prefix::Prefix::open(location, bucket, key)?),
+            None => Box::new(directory::Directory::lock(location)?),
+        };
+        Ok(Self { location: location.clone(), repository, recipients })
+    }
+
+    /// Starts a backup. It reuses the files of earlier drafts.
+    pub fn draft(&mut self, created_ms: u64) -> Result<Draft<'_>, Failure> {
+        let name = name_of(created_ms);
+        let target = self.location.join(&name);
+        if target.join(INDEX).exists()? {
+            return Err(Failure::new(CONFLICT, format!("{target} already exists")));
+        }
+        let staged = self.repository.stage(&name)?;
+        Ok(Draft { writer: self, staged, target, sizes: HashMap::new() })
+    }
+
+    /// Deletes the backups that `keep` newer ones have replaced, counting `newest`, and returns their locations.
+    pub fn expire(&mut self, newest: &Index, keep: usize) -> Result<Vec<Location>, Failure> {
+        let (mut kept, mut expired) = (1, Vec::new());
+        for entry in catalog::entries(&self.location)?.rev() {
+            let is_older = |index: &Index| {
+                index.scheduled
+                    && index.store.cluster_id == newest.store.cluster_id
+                    && index.created_ms < newest.created_ms
+                    && entry.name == name_of(index.created_ms)
+            };
+            // A backup that was renamed or added to is the operator's.
+            if !entry.index.as_ref().is_ok_and(is_older)
+                || !self.repository.contents(&entry.location)?.iter().all(|name| is_part(name))
+            {
+                continue;
+            }
+            if kept < keep {
+                kept += 1;
+            } else {
+                self.repository.delete(&entry)?;
+                expired.push(entry.location);
+            }
+        }
+        Ok(expired)
+    }
+
+    /// Deletes the files that no backup needs, and ends the writer.
+    pub fn sweep(mut self) -> Result<(), Failure> {
+        self.repository.sweep()
+    }
+}
+
+/// Fails if backups are to be written into a backup.
+fn reject_backup(location: &Location) -> Result<(), Failure> {
+    if location.join(INDEX).exists()? {
+        return Err(failure(location, "this is a backup: pass the directory that contains it"));
+    }
+    Ok(())
+}
+
+/// A backup that is being written.
+pub struct Draft<'a> {
+    writer: &'a mut Writer,
+    staged: Staged,
+    target: Location,
+    /// The sizes of the package files that the backup has.
+    sizes: HashMap<Digest, u64>,
+}
+
+impl Draft<'_> {
+    /// Starts the snapshot file.
+    pub fn snapshot(&self, size: u64) -> Output {
+        self.top_level(SNAPSHOT, size)
+    }
+
+    fn top_level(&self, name: &str, size: u64) -> Output {
+        let suffix = if self.writer.recipients.is_some() { ENCRYPTED } else { "" };
+        Output::new(self.staged.backup.join(&format!("{name}{suffix}")), size, self.writer.recipients.clone())
+    }
+
+    fn blob(&self, directory: &str, name: &Digest, size: u64, hash: Digest) -> Blob {
+        let name_key = self.writer.recipients.as_ref().map(|recipients| &recipients.name_key);
+        Blob { path: blob_path(directory, name, name_key), size, hash: name_key.is_none().then_some(hash) }
+    }
+
+    /// Adds a blob, and calls `fill` for its content unless it is already stored.
+    async fn add(
+        &mut self,
+        blob: Blob,
+        fill: impl AsyncFnOnce(&mut Output) -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        if self.writer.repository.reuse(&self.staged, &blob)? {
+            return Ok(());
+        }
+        let location = self.staged.blobs.join(&blob.path);
+        let mut output = Output::new(location, blob.size, self.writer.recipients.clone());
+        fill(&mut output).await?;
+        self.writer.repository.add(&self.staged, &blob, output.finish()?)
+    }
+
+    pub async fn add_manifest(&mut self, manifest: &Manifest) -> Result<(), Failure> {
+        let bytes = manifest.to_json();
+        let blob = self.blob(MANIFESTS, &manifest.digest(), bytes.len() as u64, Digest::of(&bytes));
+        self.add(blob, async |output| output.append(&bytes)).await
+    }
+
+    /// Adds a package file. `fill` must fail unless it has written exactly that file.
+    pub async fn add_file(
+        &mut self,
+        file: &FileEntry,
+        fill: impl AsyncFnOnce(&mut Output) -> Result<(), Failure>,
+    ) -> Result<(), Failure> {
+        if !self.sizes.contains_key(&file.blake3) {
+            self.add(self.blob(FILES, &file.blake3, file.size, file.blake3), fill).await?;
+            self.sizes.insert(file.blake3, file.size);
+            // Hashing blocks, so let a signal be handled between files.
+            tokio::task::yield_now().await;
+        }
+        Ok(())
+    }
+
+    /// Completes the index and the backup, and returns both.
+    pub fn publish(self, mut index: Index) -> Result<(Location, Index), Failure> {
+        index.package_bytes = self.sizes.values().sum();
+        let mut hidden = None;
+        if let Some(Recipients { name_key, .. }) = self.writer.recipients {
+            let (packages, missing) =
+                (std::mem::take(&mut index.packages), std::mem::take(&mut index.missing));
+            let list = hidden.insert(PackageList { name_key, packages, missing });
+            let bytes = serde_json::to_vec_pretty(list).map_err(at(&self.target))?;
+            if bytes.len() > MAX_INDEX_BYTES {
+                let text = format!("too many packages: their list exceeds {MAX_INDEX_BYTES} bytes");
+                return Err(failure(&self.target, text));
+            }
+            let mut output = self.top_level(PACKAGE_LIST, bytes.len() as u64);
+            output.append(&bytes)?;
+            output.finish()?;
+            let (packages, missing) = (list.packages.len(), list.missing.len());
+            index.encrypted = Some(Encrypted { packages, missing, package_list: Digest::of(&bytes) });
+        }
+        self.writer.repository.publish(&self.staged, &mut index, &self.target)?;
+        if let Some(list) = hidden {
+            (index.packages, index.missing) = (list.packages, list.missing);
+        }
+        Ok((self.target, index))
+    }
+}

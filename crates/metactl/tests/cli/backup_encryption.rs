@@ -1,0 +1,158 @@
+//! Tests encrypted backups in a local directory, also against the `age` program.
+
+use std::{
+    fs,
+    os::unix::fs::MetadataExt as _,
+    path::{Path, PathBuf},
+    process::Command,
+};
+
+use serde_json::Value;
+
+use crate::{
+    site::{end, with_lib},
+    user::User,
+};
+
+/// The public key of `testdata/backup-v2.key`.
+pub const RECIPIENT: &str = "age1nlp2cqu3lku3hnuqg8ntxaef482lz07qum033wyezr5j9dfxc90qxz5nt0";
+
+pub fn stored(name: &str) -> PathBuf {
+    Path::new(env!("CARGO_MANIFEST_DIR")).join("testdata").join(name)
+}
+
+/// Returns a user with the stored encrypted backup in `backup`, and its identity in `key`.
+fn with_backup() -> User {
+    let user = User::new();
+    assert!(
+        Command::new("cp")
+            .arg("-r")
+            .args([stored("backup-v2"), user.path("backup")])
+            .status()
+            .unwrap()
+            .success()
+    );
+    user.write("key", fs::read(stored("backup-v2.key")).unwrap());
+    user
+}
+
+/// Returns the age files of a backup, by their paths within it.
+fn age_files(backup: &Path) -> Vec<String> {
+    let within = |part: &'static str| {
+        let names = fs::read_dir(backup.join(part)).unwrap().map(|it| it.unwrap().file_name());
+        names.map(move |name| format!("{part}{}", name.display()))
+    };
+    ["", "manifests/", "files/"].into_iter().flat_map(within).filter(|name| name.ends_with(".age")).collect()
+}
+
+fn saved(user: &User, line: &str) -> PathBuf {
+    let saved: Value = serde_json::from_str(&user.expect(&format!("{line} -o json"), 0, "")).unwrap();
+    user.path(saved["backup"].as_str().unwrap())
+}
+
+#[test]
+fn a_stored_encrypted_backup_decrypts_to_its_original() {
+    let user = with_backup();
+    let plain = saved(&user, "backup copy backup plain --identity key");
+    let original =
+        Command::new("diff").args(["-r", "-x", "backup.json*"]).args([plain, stored("backup-v1")]).status();
+    assert!(original.unwrap().success());
+    user.expect("backup copy backup plain --identity key", 4, "already exists");
+
+    // The names of the files depend only on the content and the recipients.
+    let again = saved(&user, &format!("backup copy plain again --recipient {RECIPIENT}"));
+    assert!(age_files(&again).iter().all(|name| user.path("backup").join(name).exists()));
+    user.expect("backup list again", 0, "yes");
+}
+
+#[test]
+fn a_changed_truncated_or_swapped_file_is_named() {
+    let user = with_backup();
+    let names = age_files(&user.path("backup"));
+    assert_eq!(names.len(), 5);
+    for (name, other) in names.iter().zip(names.iter().cycle().skip(1)) {
+        let [intact, swapped] = [name, other].map(|it| fs::read(user.path("backup").join(it)).unwrap());
+        let mut changed = intact.clone();
+        *changed.last_mut().unwrap() ^= 1;
+        for bytes in [&changed[..], &intact[..intact.len() - 1], &intact[..30], &swapped] {
+            user.write(&format!("backup/{name}"), bytes);
+            user.expect("backup restore backup --identity key --set data-dir=new --work-dir new", 1, name);
+            assert!(!user.path("new").exists());
+        }
+        user.write(&format!("backup/{name}"), intact);
+    }
+}
+
+#[test]
+fn bad_keys_are_rejected_and_never_printed() {
+    let user = with_backup();
+    let key = fs::read_to_string(user.path("key")).unwrap().lines().last().unwrap().to_owned();
+    user.write("empty", "# no key yet\n");
+    user.write("public", RECIPIENT);
+    let other = age::x25519::Identity::generate();
+    user.write("other", age::secrecy::ExposeSecret::expose_secret(&other.to_string()));
+    for (line, code, text) in [
+        ("verify backup", 2, "pass --identity"),
+        ("verify backup --identity other", 1, "no given identity can decrypt it"),
+        ("verify backup --identity other --identity key", 0, "is intact"),
+        ("verify backup --identity public", 2, "public:1: expected an X25519 private key"),
+        (&format!("verify backup --identity {key}"), 2, "not the private key itself"),
+        ("copy backup out --identity key --recipients-file empty", 2, "has no key"),
+        ("copy backup out --identity key --recipients-file key", 2, "expected an X25519 public key"),
+        (&format!("copy backup out --identity key --recipient {key}"), 2, "expected an X25519 public key"),
+    ] {
+        assert!(!user.expect(&format!("backup {line}"), code, text).contains(&key), "{line}");
+    }
+    assert!(!user.path("out").exists());
+}
+
+#[test]
+fn the_age_program_decrypts_every_file_for_each_recipient() {
+    if testkit::lacks_program("age") {
+        return;
+    }
+    let user = with_backup();
+    let run = |program: &str, args: &[&str]| {
+        let output = Command::new(program).args(args).current_dir(user.path("")).output().unwrap();
+        assert!(output.status.success(), "{output:?}");
+        output.stdout
+    };
+    run("age-keygen", &["-o", "second"]);
+    user.write("recipients", run("age-keygen", &["-y", "second"]));
+    let line = format!(
+        "backup copy backup both --identity key --recipients-file recipients --recipient {RECIPIENT}"
+    );
+    let backup = saved(&user, &line);
+    user.expect("backup verify both --identity second", 0, "is intact");
+    for key in ["key", "second"] {
+        let decrypt = |name: &String| run("age", &["-d", "-i", key, backup.join(name).to_str().unwrap()]);
+        let contents: Vec<_> = age_files(&backup).iter().map(decrypt).collect();
+        assert!(contents.contains(&fs::read(stored("backup-v1/store.snap")).unwrap()));
+        assert!(contents.contains(&b"one".to_vec()));
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn encrypted_backups_share_the_intact_files_of_the_same_recipients() {
+    let (site, nodes) = with_lib().await;
+    let directory = site.dir.path().join("backups");
+    let save = async |recipient: &str| {
+        let saved = site.json(&format!("backup save {} --recipient {recipient}", directory.display())).await;
+        let backup = PathBuf::from(saved["backup"].as_str().unwrap());
+        let file = age_files(&backup).into_iter().filter(|name| name.starts_with("files/")).min().unwrap();
+        (backup.join(&file).metadata().unwrap().ino(), backup.join(file))
+    };
+    let (first, file) = save(RECIPIENT).await;
+    assert_eq!(save(RECIPIENT).await.0, first);
+    let other = save(&age::x25519::Identity::generate().to_public().to_string()).await;
+    assert_ne!(other.1.file_name(), file.file_name());
+    crate::site::flip(&file);
+    assert_ne!(save(RECIPIENT).await.0, first);
+    site.ok(&format!(
+        "backup verify {} --identity {}",
+        directory.display(),
+        stored("backup-v2.key").display()
+    ))
+    .await;
+    end(site, nodes).await;
+}
