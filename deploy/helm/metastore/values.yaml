@@ -137,11 +137,23 @@ networkPolicy:
   jobEgress: []
 
 backup:
-  # Saves the store and its packages to a volume on a schedule.
+  # Saves the store and its packages to a volume or to S3 on a schedule.
   enabled: false
   every: 1h
   # Number of backups to retain.
   keep: 24
+  # age public keys (age1...) to encrypt to. Empty = backups are not encrypted.
+  recipients: []
+  # s3://BUCKET/PREFIX, in place of a volume.
+  url: ""
+  # A Secret whose keys become variables, such as AWS_ACCESS_KEY_ID and AWS_SECRET_ACCESS_KEY.
+  credentialsSecret: ""
+  # An existing ServiceAccount that has a cloud role, in place of that Secret.
+  serviceAccountName: ""
+  # Such as AWS_REGION and AWS_ENDPOINT_URL, or AWS_CA_BUNDLE with its volume. The restore gets them too.
+  extraEnv: []
+  extraVolumes: []
+  extraVolumeMounts: []
   # An existing PersistentVolumeClaim. Empty = the chart creates one, which `helm uninstall` keeps.
   existingClaim: ""
   storage:
@@ -157,9 +169,11 @@ backup:
 restore:
   # Starts no server, and instead restores the newest backup into new volumes. Follow the manual's procedure.
   enabled: false
-  # A backup's name, as `metactl backup list` shows it. Empty = the newest; required if the volume has backups from
+  # A backup's name, as `metactl backup list` shows it. Empty = the newest; required if there are backups from
   # before an earlier restore.
   backup: ""
+  # A Secret whose key `identity` holds an age private key. Required for an encrypted backup.
+  identitySecret: ""
 
 # These objects need the Prometheus Operator.
 monitoring:

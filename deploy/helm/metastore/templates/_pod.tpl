@@ -128,6 +128,31 @@ resources:
     storage: {{ .size }}
 {{- end }}
 
-{{- define "metastore.backupClaim" -}}
-{{- default (print (include "metastore.name" .) "-backup") .Values.backup.existingClaim -}}
+{{/* The directory or the URL of the backups. The backup pod and the restore share this and the next three templates. */}}
+{{- define "metastore.backupLocation" -}}
+{{- default "/backup/metastore" .Values.backup.url | trimSuffix "/" -}}
+{{- end }}
+
+{{- define "metastore.backupEnvFrom" -}}
+{{- with .Values.backup.credentialsSecret }}[{secretRef: {name: {{ quote . }}}}]{{ else }}[]{{ end -}}
+{{- end }}
+
+{{- define "metastore.backupMounts" -}}
+{{- if not .Values.backup.url }}
+- {name: backup, mountPath: /backup}
+{{- end }}
+{{- range .Values.backup.extraVolumeMounts }}
+- {{ toJson . }}
+{{- end }}
+{{- end }}
+
+{{- define "metastore.backupVolumes" -}}
+{{- if not .Values.backup.url }}
+- name: backup
+  persistentVolumeClaim:
+    claimName: {{ default (print (include "metastore.name" .) "-backup") .Values.backup.existingClaim }}
+{{- end }}
+{{- range .Values.backup.extraVolumes }}
+- {{ toJson . }}
+{{- end }}
 {{- end }}

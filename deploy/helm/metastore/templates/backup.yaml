@@ -1,6 +1,9 @@
 {{- $backup := .Values.backup }}
 {{- $of := list $ "backup" }}
-{{- if and $backup.enabled (not $backup.existingClaim) }}
+{{- if and $backup.url $backup.existingClaim }}
+{{- fail "backup.url and backup.existingClaim are both set: choose S3 or a volume" }}
+{{- end }}
+{{- if and $backup.enabled (not $backup.existingClaim) (not $backup.url) }}
 apiVersion: v1
 kind: PersistentVolumeClaim
 metadata:
@@ -30,17 +33,27 @@ spec:
       annotations: {{ toJson $backup.podAnnotations }}
     spec:
       {{- include "metastore.podSpec" $of | nindent 6 }}
+      {{- with .Values.backup.serviceAccountName }}
+      serviceAccountName: {{ quote . }}
+      {{- end }}
       containers:
         - name: backup
           {{- include "metastore.container" $of | nindent 10 }}
           command: [metactl, backup, schedule]
           args:
-            - /backup/metastore
+            - {{ include "metastore.backupLocation" $ | quote }}
             - --every={{ $backup.every }}
             - --keep={{ int $backup.keep }}
+            {{- range $backup.recipients }}
+            - --recipient={{ . }}
+            {{- end }}
             - "--listen-metrics={{ .Values.bindAddress }}:9479"
           env:
             {{- include "metastore.adminEnv" $ | nindent 12 }}
+            {{- range $backup.extraEnv }}
+            - {{ toJson . }}
+            {{- end }}
+          envFrom: {{ include "metastore.backupEnvFrom" $ }}
           ports:
             - {name: metrics, containerPort: 9479}
           livenessProbe:
@@ -51,14 +64,12 @@ spec:
             httpGet: {path: /readyz, port: metrics, scheme: HTTP}
             timeoutSeconds: 5
           volumeMounts:
-            - {name: backup, mountPath: /backup}
+            {{- include "metastore.backupMounts" $ | trim | nindent 12 }}
             {{- if include "metastore.secured" $ }}
             - {name: admin, mountPath: /etc/metastore/admin, readOnly: true}
             {{- end }}
       volumes:
-        - name: backup
-          persistentVolumeClaim:
-            claimName: {{ include "metastore.backupClaim" $ }}
+        {{- include "metastore.backupVolumes" $ | trim | nindent 8 }}
         {{- if include "metastore.secured" $ }}
         - name: admin
           {{- include "metastore.secretVolume" (list $ "admin") | nindent 10 }}

@@ -1,6 +1,6 @@
 {{- if .Values.restore.enabled }}
-{{- if not (or .Values.backup.enabled .Values.backup.existingClaim) }}
-{{- fail "restore.enabled needs the volume with the backups: set backup.enabled or backup.existingClaim" }}
+{{- if not (or .Values.backup.enabled .Values.backup.existingClaim .Values.backup.url) }}
+{{- fail "restore.enabled needs the backups: set backup.enabled, backup.existingClaim or backup.url" }}
 {{- end }}
 {{- $name := include "metastore.name" . }}
 {{- $of := list $ "backup" }}
@@ -36,25 +36,43 @@ spec:
         {{- include "metastore.selector" (list $ "restore") | nindent 8 }}
     spec:
       {{- include "metastore.podSpec" $of | nindent 6 }}
+      {{- with .Values.backup.serviceAccountName }}
+      serviceAccountName: {{ quote . }}
+      {{- end }}
       restartPolicy: Never
       containers:
         - name: restore
           {{- include "metastore.container" $of | nindent 10 }}
           command: [metactl, backup, restore]
           args:
-            - /backup/metastore{{ with .Values.restore.backup }}/{{ . }}{{ end }}
+            - {{ list (include "metastore.backupLocation" $) .Values.restore.backup | compact | join "/" | quote }}
+            {{- if .Values.restore.identitySecret }}
+            - --identity=/etc/metastore/age/identity
+            {{- end }}
             - --work-dir=/node/work
             {{- include "metastore.configArgs" (list $ "replica" (print $name "-replica-0")) | nindent 12 }}
+          env:
+            # The node's volume holds the snapshot until the store is restored.
+            - {name: TMPDIR, value: /node}
+            {{- range .Values.backup.extraEnv }}
+            - {{ toJson . }}
+            {{- end }}
+          envFrom: {{ include "metastore.backupEnvFrom" $ }}
           volumeMounts:
             {{- include "metastore.configMounts" $ | nindent 12 }}
-            - {name: backup, mountPath: /backup}
+            {{- include "metastore.backupMounts" $ | trim | nindent 12 }}
+            {{- if .Values.restore.identitySecret }}
+            - {name: identity, mountPath: /etc/metastore/age, readOnly: true}
+            {{- end }}
             - {name: replica, mountPath: /var/lib/metastore}
             - {name: node, mountPath: /node}
       volumes:
         {{- include "metastore.configVolumes" (list $ "replica") | nindent 8 }}
-        - name: backup
-          persistentVolumeClaim:
-            claimName: {{ include "metastore.backupClaim" $ }}
+        {{- include "metastore.backupVolumes" $ | trim | nindent 8 }}
+        {{- with .Values.restore.identitySecret }}
+        - name: identity
+          secret: {secretName: {{ quote . }}, defaultMode: 0440}
+        {{- end }}
         {{- range $role := list "replica" "node" }}
         - name: {{ $role }}
           persistentVolumeClaim:

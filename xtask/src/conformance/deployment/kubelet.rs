@@ -73,6 +73,11 @@ impl Cluster {
         Ok(())
     }
 
+    /// Starts a container that is not part of the release, at the address that ends in `host`.
+    pub fn start_other(&mut self, name: &str, host: u8, spec: Spec) -> anyhow::Result<Container> {
+        self.network.start(name, host, spec)
+    }
+
     /// Starts every pod of a StatefulSet that does not run, and waits until all are ready. Their names resolve only
     /// once every pod is live.
     pub fn start_servers(&mut self) -> anyhow::Result<()> {
@@ -155,6 +160,12 @@ impl Cluster {
         let mut spec = Spec { uid: id("runAsUser")?, gid: id("runAsGroup")?, ..Spec::default() };
         spec.capabilities = items(&rights["capabilities"]["add"]).map(|name| text(name).to_owned()).collect();
         spec.allows_user_namespaces = security["seccompProfile"]["type"] == "Unconfined";
+        for source in items(&container["envFrom"]) {
+            let secret = json!({ "secret": { "secretName": source["secretRef"]["name"] } });
+            for (name, value) in self.files(&secret)? {
+                spec.env.insert(name, String::from_utf8(value)?);
+            }
+        }
         for variable in items(&container["env"]) {
             let is_pod_name = variable["valueFrom"]["fieldRef"]["fieldPath"] == "metadata.name";
             let value =

@@ -4,6 +4,7 @@ mod objects;
 mod pods;
 mod releases;
 mod rollout;
+mod s3;
 
 use super::{Ended, binaries, containers, lacking};
 use crate::tools::step;
@@ -11,6 +12,9 @@ use crate::tools::step;
 /// Runs every check. The short form needs no control plane, and runs only the default installation's pods.
 pub fn run(is_short: bool) -> anyhow::Result<Ended> {
     if let Some(lacks) = containers::unavailable(&["helm", "java", "openssl"]) {
+        return Ok(lacks);
+    }
+    if let Some(lacks) = lacking(&["minio"]).filter(|_| !is_short) {
         return Ok(lacks);
     }
     let binaries = binaries()?;

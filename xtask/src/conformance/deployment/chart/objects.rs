@@ -6,7 +6,9 @@ use std::path::Path;
 use anyhow::{Context as _, ensure};
 use serde_json::{Value, json};
 
-use crate::conformance::deployment::manifests::{CHART, EVERYTHING, NAMESPACE, RELEASE, find, helm, render};
+use crate::conformance::deployment::manifests::{
+    CHART, EVERYTHING, NAMESPACE, RELEASE, S3, find, helm, render,
+};
 use crate::conformance::deployment::{certificates, items, scratch, text};
 use crate::tools;
 
@@ -21,6 +23,9 @@ pub fn lint() -> anyhow::Result<()> {
         ("fullnameOverride=1st", "starting with a letter"),
         ("monitoring.podMonitor=true", "networkPolicy.metricsFrom"),
         ("restore.enabled=true", "backup.existingClaim"),
+        ("backup.url=s3://b,backup.existingClaim=c", "choose S3 or a volume"),
+        ("backup.url=https://b", "url"),
+        ("backup.recipients[0]=AGE-SECRET-KEY-1", "recipients"),
     ] {
         let error = render(values).err().with_context(|| format!("the chart accepts {values}"))?.to_string();
         let message = error.split_once("Error:").unwrap_or_default().1;
@@ -38,6 +43,7 @@ pub fn check(binaries: &Path) -> anyhow::Result<()> {
     let results = [
         holds_back_restarts(&objects),
         rejects_rollback_to_restore(),
+        backs_up_to_s3(),
         requires_user_namespaces(),
         states_landlock(),
         leaves_user_to_platform(),
@@ -79,6 +85,25 @@ fn rejects_rollback_to_restore() -> anyhow::Result<()> {
         !output.status.success() && output.stderr.starts_with(b"rollback rejected"),
         "the hook does not reject the rollback: {output:?}"
     );
+    Ok(())
+}
+
+fn backs_up_to_s3() -> anyhow::Result<()> {
+    for (kind, role) in [("Deployment", "backup"), ("Job", "restore")] {
+        let objects = render(&format!("{S3},restore.enabled={}", role == "restore"))?;
+        ensure!(named(&objects, "PersistentVolumeClaim", "backup").is_err(), "backups in S3 have a volume");
+        let pod = &named(&objects, kind, role)?["spec"]["template"]["spec"];
+        let container = &pod["containers"][0];
+        let is_configured = container["args"][0] == "s3://backups/site"
+            && container["envFrom"][0]["secretRef"]["name"] == "aws"
+            && items(&container["env"]).any(|it| it["name"] == "AWS_REGION")
+            && pod["serviceAccountName"] == "backup";
+        ensure!(is_configured, "the {role} pod lacks a setting for S3: {pod}");
+        ensure!(
+            pod.to_string().contains("age-key") == (role == "restore"),
+            "only a restore may get the identity"
+        );
+    }
     Ok(())
 }
 

@@ -6,8 +6,9 @@ use std::path::Path;
 use anyhow::{Context as _, ensure};
 use serde_json::{Value, json};
 
+use super::s3;
 use crate::conformance::deployment::kubelet::Cluster;
-use crate::conformance::deployment::manifests::{NAMESPACE, RELEASE};
+use crate::conformance::deployment::manifests::{NAMESPACE, RELEASE, S3};
 use crate::conformance::deployment::{
     HELLO, certificates, eventually, expect_hidden_from_jobs, items, run_hello, text,
 };
@@ -24,7 +25,12 @@ pub fn run(binaries: &Path, is_short: bool) -> anyhow::Result<()> {
     if !is_short {
         step("the nodes' host vanishes", || lose_nodes(&mut cluster))?;
         step("all pods lose power and swap addresses", || swap_addresses(&mut cluster))?;
-        step("backup and restore", || backup_and_restore(&mut cluster))?;
+        tools::output(&mut cluster.metactl(&["icp", "create", "lib:1.0", HELLO]))?;
+        step("backup and restore", || backup_and_restore(&mut cluster, "backup.enabled=true"))?;
+        step("an encrypted backup in S3, and its restore", || {
+            let _server = s3::start(&mut cluster)?;
+            backup_and_restore(&mut cluster, S3)
+        })?;
         drop(cluster);
         step("cluster init, the full sandbox and five replicas", || grow_with_secrets(binaries))?;
         step("jobs as another user", || run_job_with(binaries, "node.sandbox=user"))?;
@@ -133,9 +139,8 @@ fn swap_addresses(cluster: &mut Cluster) -> anyhow::Result<()> {
 }
 
 /// Follows the procedure of `docs/operate/kubernetes.md`.
-fn backup_and_restore(cluster: &mut Cluster) -> anyhow::Result<()> {
-    tools::output(&mut cluster.metactl(&["icp", "create", "lib:1.0", HELLO]))?;
-    cluster.apply("backup.enabled=true")?;
+fn backup_and_restore(cluster: &mut Cluster, values: &str) -> anyhow::Result<()> {
+    cluster.apply(values)?;
     cluster.start("backup")?;
     cluster.until_all_pass("livenessProbe")?;
     cluster.until_all_pass("readinessProbe")?;
@@ -155,10 +160,10 @@ fn backup_and_restore(cluster: &mut Cluster) -> anyhow::Result<()> {
             fs::remove_dir_all(claim.path())?;
         }
     }
-    cluster.apply("backup.enabled=true,restore.enabled=true")?;
+    cluster.apply(&format!("{values},restore.enabled=true"))?;
     cluster.start("restore")?;
     cluster.take("restore")?.wait()?;
-    cluster.apply("backup.enabled=true")?;
+    cluster.apply(values)?;
     for name in ["replica-2", "replica-1", "node-1", "node-0", "dispatcher-0", "replica-0"] {
         cluster.start(name)?;
     }
