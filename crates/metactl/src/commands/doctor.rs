@@ -1,12 +1,15 @@
 //! Implements `metactl doctor`: checks the record invariants and the package copies of a live cluster.
 
+mod paged;
+mod reads;
+
 use clap::Args;
-use meta_api::convert::{range_reply_from_wire, range_request_to_wire};
-use meta_client::{Snapshot, Stored, TypedKey as _};
+use meta_api::convert::range_request_to_wire;
+use meta_client::{Stored, TypedKey as _};
 use meta_types::{KeyRange, RangeRequest};
 use records::keys::FlinkApplicationKey;
 use records::{
-    Scope, View, Violation,
+    View, Violation,
     deployments::Status,
     health::Replica,
     invariants,
@@ -34,18 +37,14 @@ Exits 1 if there is a violation: records that contradict each other or cannot be
 A package that lacks only some copies, or whose nodes are down, is a warning. So are unrepaired damage on a
 replica's disk, a secret whose key a dispatcher lacks, and a Flink cluster that has jobs and no leader.";
 
-/// The keys in one response. The store walks the rest of the range for each page, so pages are large.
-const PAGE_KEYS: i64 = 10_000;
-
-/// Check that all records are consistent at one revision, and that every package has an intact copy.
+/// Check that all records are consistent, and that every package has an intact copy.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct Doctor {}
 
 impl Doctor {
     pub async fn run(self, globals: &Globals) -> CommandResult {
-        let view = load_in_pages(globals, &Scope::everything().and_indexes()).await?;
-        let mut violations = invariants(&view);
+        let (mut violations, view) = Box::pin(paged::check(&Store::connect(globals).await?)).await?;
         let (unreadable, unchecked) = check_details(globals).await?;
         violations.extend(unreadable);
         let (lost, mut warnings) = match globals.client().freeze_advice().await {
@@ -91,25 +90,6 @@ impl Doctor {
         }
         Ok(if violations.is_empty() { OK } else { FAILED })
     }
-}
-
-/// Reads a scope at one revision. A long history does not fit into one response.
-async fn load_in_pages(globals: &Globals, scope: &Scope) -> Result<View, Failure> {
-    // A linearizable read that fails over between the endpoints.
-    let revision = globals.client().load(Scope::nodes()).await?.revision();
-    let (store, mut kvs) = (Store::connect(globals).await?, Vec::new());
-    for range in scope.ranges() {
-        let mut rest = Some(range.clone());
-        while let Some(from) = rest {
-            let request = RangeRequest { range: from, revision, limit: PAGE_KEYS, ..RangeRequest::default() };
-            let reply = store.call("", store.kv().range(range_request_to_wire(request))).await?;
-            let page = range_reply_from_wire(reply);
-            let last = page.kvs.last().filter(|_| page.more);
-            rest = last.map(|last| KeyRange::between([&last.key[..], b"\0"].concat(), range.end.clone()));
-            kvs.extend(page.kvs);
-        }
-    }
-    Ok(Snapshot::new(revision, scope.ranges().to_vec(), kvs).into())
 }
 
 /// Returns the unreadable records of the kinds that no other invariant needs, and a warning for each kind that the

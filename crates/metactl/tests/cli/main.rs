@@ -11,6 +11,7 @@ mod cluster_init;
 mod contexts;
 mod coordinator_loss;
 mod describe;
+mod doctor;
 mod exit_codes;
 mod flink_leaders;
 mod flink_runs;

@@ -1,0 +1,90 @@
+//! Reads ranges in pages, and single keys in batches, at one revision.
+
+use std::sync::Arc;
+
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use meta_types::{
+    KeyRange, KeyValue, Op, OpReply, RangeReply, RangeRequest, Revision, Txn, limits::MAX_TXN_OPS,
+};
+use records::Reader as _;
+
+use crate::{exit::Failure, store::Store};
+
+/// The keys in one page.
+const PAGE_KEYS: i64 = 2_000;
+/// The batches of single keys that are in flight together.
+const CONCURRENT_BATCHES: usize = 4;
+
+pub type Records = Vec<Arc<KeyValue>>;
+
+/// The store at one revision.
+#[derive(Clone, Copy)]
+pub struct At<'a> {
+    pub store: &'a Store,
+    pub revision: Revision,
+}
+
+impl<'a> At<'a> {
+    /// Selects the current revision, with a linearizable read.
+    pub async fn now(store: &'a Store) -> Result<Self, Failure> {
+        let revision = crate::client::load_from(store, records::Scope::nodes()).await?.revision();
+        Ok(Self { store, revision })
+    }
+
+    async fn read(self, requests: Vec<RangeRequest>) -> Result<Vec<RangeReply>, Failure> {
+        let txn = Txn { success: requests.into_iter().map(Op::Range).collect(), ..Txn::default() };
+        let replies = self.store.read_txn(txn).await?.value.replies.into_iter();
+        Ok(replies
+            .filter_map(|reply| if let OpReply::Range(range) = reply { Some(range) } else { None })
+            .collect())
+    }
+
+    async fn range(self, request: RangeRequest) -> Result<RangeReply, Failure> {
+        Ok(self.read(vec![request]).await?.pop().unwrap_or_default())
+    }
+
+    /// Returns the first page of a range, and the rest of the range.
+    pub async fn page(self, range: &KeyRange) -> Result<(Records, Option<KeyRange>), Failure> {
+        let after = |reply: &RangeReply| {
+            let last = reply.kvs.last().filter(|_| reply.more)?;
+            Some(KeyRange::between([&last.key[..], b"\0"].concat(), range.end.clone()))
+        };
+        // A read at a past revision walks its whole range, so the current keys first narrow it to about one page.
+        let request = RangeRequest { range: range.clone(), limit: PAGE_KEYS, ..RangeRequest::default() };
+        let beyond = after(&self.range(RangeRequest { keys_only: true, ..request.clone() }).await?);
+        let end = beyond.as_ref().map_or(&range.end, |beyond| &beyond.key).clone();
+        let narrowed = KeyRange::between(range.key.clone(), end);
+        let page = self.range(RangeRequest { range: narrowed, revision: self.revision, ..request }).await?;
+        let rest = after(&page).or(beyond);
+        Ok((page.kvs, rest))
+    }
+
+    /// Returns all records of the ranges.
+    pub async fn all(self, ranges: &[KeyRange]) -> Result<Records, Failure> {
+        let (mut records, mut pending) = (Vec::new(), ranges.to_vec());
+        while let Some(range) = pending.pop() {
+            let (page, rest) = self.page(&range).await?;
+            records.extend(page);
+            pending.extend(rest);
+        }
+        Ok(records)
+    }
+
+    /// Returns the records of the keys that exist.
+    pub async fn keys(self, keys: &[String]) -> Result<Records, Failure> {
+        let request = |key: &String| RangeRequest {
+            range: KeyRange::one(key.clone()),
+            revision: self.revision,
+            ..RangeRequest::default()
+        };
+        let batches = keys.chunks(MAX_TXN_OPS).map(|batch| self.read(batch.iter().map(request).collect()));
+        let replies: Vec<_> = stream::iter(batches).buffered(CONCURRENT_BATCHES).try_concat().await?;
+        Ok(replies.into_iter().flat_map(|reply| reply.kvs).collect())
+    }
+
+    /// Returns the current number of keys with a prefix.
+    pub async fn count(self, prefix: &'static str) -> Result<u64, Failure> {
+        let request = RangeRequest { count_only: true, ..RangeRequest::prefix(prefix) };
+        Ok(self.range(request).await?.count.unsigned_abs())
+    }
+}

@@ -1,0 +1,105 @@
+//! Tests that `doctor`, which reads the history in pages, finds what a check of all records at once finds.
+
+use std::collections::BTreeSet;
+
+use meta_client::TypedKey as _;
+use meta_types::{Op, Txn, limits::MAX_TXN_OPS};
+use rand::{Rng as _, SeedableRng as _, rngs::StdRng};
+use records::{
+    Scope, View,
+    index::{NewestFirst, facets},
+    invariants,
+    keys::{JobIndexKey, RunIndexKey},
+};
+use serde_json::{Value, json};
+
+use crate::site::{PATIENCE, Site};
+
+/// Their index entries fill two pages.
+const RUNS: u64 = 700;
+
+/// Returns the consistent records of a run that has ended or, for every tenth, is running on the node `n1`.
+fn records_of(number: u64, node_revision: i64) -> Vec<(String, Value)> {
+    let (trigger, id, is_live) = (format!("t{number}"), format!("{number:032x}"), number.is_multiple_of(10));
+    let package = json!({ "unit": { "name": "app", "version": "1" }, "op": "o" });
+    let mut job = json!({
+        "v": 1, "spec": { "name": "Main", "program": package, "jar_file": "a.jar", "parallelism": 1 },
+        "trigger": trigger, "state": "RUNNING", "admitted_at_ms": number, "created_by": "alice",
+    });
+    let mut run = json!({ "v": 1, "stated": {}, "program": package, "job": id, "phase": "SUBMITTED", "accepted_at_ms": number });
+    let (entry, time) = (json!({ "v": 1 }), NewestFirst::of(number));
+    let owner = json!({ "v": 1, "node": "n1", "incarnation": node_revision });
+    let mut records = Vec::new();
+    if is_live {
+        records.extend(
+            [format!("/job-live/{id}"), format!("/run-live/{trigger}")].map(|key| (key, entry.clone())),
+        );
+        records.extend(
+            [format!("/job-owner/{id}"), format!("/run-owner/{trigger}")].map(|key| (key, owner.clone())),
+        );
+        records.push((format!("/icp/pin/app/1/{id}"), json!({ "v": 1, "op": "o", "trigger": trigger })));
+    } else {
+        let result = json!({ "jobid": id });
+        (job["state"], job["exit"], job["ended_at_ms"]) =
+            (json!("FINISHED"), json!({ "text": "" }), json!(1));
+        (run["phase"], run["result"], run["completed_at_ms"]) =
+            (json!("COMPLETED"), result.clone(), json!(1));
+        for facet in facets(&serde_json::from_value(job.clone()).unwrap()) {
+            records.push((JobIndexKey::new(&facet, &time, &id.parse().unwrap()).encode(), entry.clone()));
+        }
+        records.push((RunIndexKey::new(&time, &trigger.parse().unwrap()).encode(), entry));
+        records.push((
+            format!("/run-token/{trigger}"),
+            json!({ "v": 1, "stated": {}, "job": id, "end": { "completed": result }, "ended_at_ms": 1 }),
+        ));
+    }
+    records.extend([(format!("/run/{trigger}"), run), (format!("/job/{id}"), job)]);
+    records
+}
+
+/// Loses, damages or alters about one record in twelve.
+fn corrupt((key, mut record): (String, Value), random: &mut StdRng) -> Option<Op> {
+    let other = random.random_range(0..20);
+    match random.random_range(0..60) {
+        0 => return None,
+        1 => record = json!("damaged"),
+        2 if key.starts_with("/run") => record["job"] = json!(format!("{other:032x}")),
+        2 => record["trigger"] = json!(format!("t{other}")),
+        3..=5 if key.contains("-owner/") => record["incarnation"] = json!(0),
+        3 => record["state"] = json!("FAILED"),
+        4 => record["attempt"] = json!(3),
+        _ => {}
+    }
+    Some(Op::put(key, record.to_string()))
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn pages_find_the_violations_of_the_whole() {
+    let site = Site::start().await;
+    // A dispatcher would repair the records.
+    site.shutdown.finish(PATIENCE).await;
+    // With these two keys, the indexes are trusted.
+    let node = site
+        .json(r#"put /node/n1 {"v":1,"roles":["jobmaster"],"boot":"b","capabilities":["indexes"]}"#)
+        .await;
+    site.ok(r#"put /job-index-status/v1 {"v":1,"verified":1}"#).await;
+    let (revision, mut random) = (node["header"]["revision"].as_i64().unwrap(), StdRng::seed_from_u64(1));
+    let records = (0..RUNS).flat_map(|number| records_of(number, revision));
+    let mut puts: Vec<_> = records.filter_map(|record| corrupt(record, &mut random)).collect();
+    puts.extend([&b"/icp/other"[..], b"/icp/req/\xff", b"/job/short"].map(|key| Op::put(key, "")));
+    for success in puts.chunks(MAX_TXN_OPS) {
+        site.kv.txn(Txn { success: success.to_vec(), ..Txn::default() }).await.unwrap();
+    }
+
+    let whole = invariants(&View::load(&*site.kv, Scope::everything().and_indexes()).await.unwrap());
+    let broken: BTreeSet<_> = whole.iter().map(|it| it.invariant).collect();
+    for invariant in ["I1", "I5", "I7", "I8", "I9", "I10", "I11", "I13", "I15", "I16", "I19"] {
+        assert!(broken.contains(invariant), "the records break only {broken:?}");
+    }
+    assert!(whole.iter().any(|it| it.text.contains("has the same job")) && whole.len() < puts.len() / 4);
+    let expected: BTreeSet<_> = whole.iter().map(ToString::to_string).collect();
+    let report = site.fails("doctor", 1, "").await;
+    let found: BTreeSet<_> = report.lines().filter(|line| line.starts_with('I')).map(str::to_owned).collect();
+    assert_eq!(Vec::from_iter(found.symmetric_difference(&expected)), [""; 0]);
+    site.replica.shutdown().await;
+}
