@@ -16,7 +16,7 @@ use reqwest::header::HeaderValue;
 use crate::commands::{
     alarm, auth, backup, cluster, compact, completion, defrag, del, deployment, doctor, endpoint, get, icp,
     jar, job, lease, member, mirror, move_leader, node, put, quota, role, run, schedule, secret, snapshot,
-    token, txn, user, watch,
+    token, txn, user, watch, whoami,
 };
 use crate::context::{
     Layer, Settings,
@@ -254,6 +254,7 @@ pub enum Command {
     Role(role::Role),
     #[command(subcommand)]
     Token(token::Token),
+    Whoami(whoami::WhoAmI),
     #[command(subcommand)]
     Backup(backup::Backup),
     #[command(subcommand)]

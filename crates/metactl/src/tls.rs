@@ -1,9 +1,18 @@
 //! Loads the TLS files of the client, and finds out why a connection failed.
 
-use std::{error::Error, io, path::PathBuf};
+use std::{
+    error::Error,
+    fs::{self, File},
+    io::{self, Write as _},
+    os::fd::AsRawFd as _,
+    path::PathBuf,
+    sync::Arc,
+};
 
+use base64::{Engine as _, prelude::BASE64_STANDARD};
 use meta_api::socket_url::SocketUrl;
 use process_kit::address::strip_https;
+use rustix::fs::{MemfdFlags, memfd_create};
 use tls_kit::{ALPN_GRPC, Connector, Identity, Remedy, Role, Setting, Tls, TlsOptions};
 use tokio::{
     io::{AsyncReadExt as _, AsyncWriteExt as _},
@@ -15,11 +24,24 @@ use crate::{context::address::without_scheme, exit::Failure};
 /// The first bytes of an HTTP/2 client: the preface and an empty SETTINGS frame.
 const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";
 
+const PEM_BEGIN: &str = "-----BEGIN CERTIFICATE-----";
+const PEM_END: &str = "-----END CERTIFICATE-----";
+const PEM_LINE_LENGTH: usize = 64;
+
+/// Where the CAs come from.
+pub enum Ca {
+    File(PathBuf),
+    /// PEM text in a context.
+    Embedded(String),
+}
+
 /// The CAs that servers are verified with, and the client certificate.
 #[derive(Debug, Clone, Default)]
 pub struct Credentials {
     /// `None` if no file is given.
     tls: Option<Tls>,
+    /// The in-memory file with embedded CAs. `tls` keeps reading it, so it has to stay open.
+    _embedded: Option<Arc<File>>,
     /// What follows `--` in the names of the flags.
     flag_prefix: &'static str,
 }
@@ -27,27 +49,65 @@ pub struct Credentials {
 impl Credentials {
     /// Loads a CA bundle, revocation lists, and a certificate with its key.
     pub fn load(
-        ca: Option<PathBuf>,
+        ca: Option<Ca>,
         crl: Option<PathBuf>,
         pair: Option<(PathBuf, PathBuf)>,
         flag_prefix: &'static str,
     ) -> Result<Self, Failure> {
         if ca.is_none() && crl.is_none() && pair.is_none() {
-            return Ok(Self { tls: None, flag_prefix });
+            return Ok(Self { flag_prefix, ..Self::default() });
         }
         let (cert, key) = pair.unwrap_or_default();
         let mut options = TlsOptions::default();
-        options.ca = Setting::new("CA file", ca.unwrap_or_default());
+        let mut embedded = None;
+        match ca {
+            Some(Ca::File(path)) => options.ca = Setting::new("CA file", path),
+            Some(Ca::Embedded(pem)) => {
+                let mut file = File::from(memfd_create("ca", MemfdFlags::CLOEXEC).map_err(io::Error::from)?);
+                file.write_all(pem.as_bytes())?;
+                options.ca = Setting::new("the context's ca", format!("/proc/self/fd/{}", file.as_raw_fd()));
+                embedded = Some(Arc::new(file));
+            }
+            None => {}
+        }
         options.crl = Setting::new("CRL file", crl.unwrap_or_default());
         options.cert = Setting::new("certificate file", cert);
         options.key = Setting::new("key file", key);
         let tls = Tls::load(options).map_err(|error| Failure::usage(error.to_string()))?;
-        Ok(Self { tls: Some(tls), flag_prefix })
+        Ok(Self { tls: Some(tls), _embedded: embedded, flag_prefix })
     }
 
     /// Whether a CA, a CRL or a certificate is given.
     pub fn is_configured(&self) -> bool {
         self.tls.is_some()
+    }
+
+    /// Returns the given CAs as PEM, without any key that their file also holds. `None` selects the system's CAs.
+    pub fn ca_pem(&self) -> Result<Option<String>, Failure> {
+        let Some(ca) = self.tls.as_ref().map(|tls| &tls.options().ca).filter(|ca| ca.is_set()) else {
+            return Ok(None);
+        };
+        let bytes = fs::read(&ca.path).map_err(|error| Failure::of_file(&ca.path, error))?;
+        // This also reads UTF-16.
+        let text: String =
+            bytes.iter().map(|byte| char::from(*byte)).filter(char::is_ascii_graphic).collect();
+        let [begin, end] = [PEM_BEGIN, PEM_END].map(|line| line.replace(' ', ""));
+        let sections = text.split(&begin).skip(1).filter_map(|rest| rest.split_once(&end));
+        let mut certificates: Vec<_> =
+            sections.filter_map(|(body, _)| BASE64_STANDARD.decode(body).ok()).collect();
+        // A file that was loaded and has no PEM section is one certificate in DER.
+        if !text.contains("-----BEGIN") {
+            certificates.push(bytes);
+        }
+        if certificates.is_empty() {
+            return Err(Failure::of_file(&ca.path, "found no plain CERTIFICATE section to copy"));
+        }
+        let pem = |der: &Vec<u8>| {
+            let lines: String =
+                der.chunks(PEM_LINE_LENGTH / 4 * 3).map(|line| BASE64_STANDARD.encode(line) + "\n").collect();
+            format!("{PEM_BEGIN}\n{lines}{PEM_END}\n")
+        };
+        Ok(Some(certificates.iter().map(pem).collect()))
     }
 
     /// The holder of the client certificate.

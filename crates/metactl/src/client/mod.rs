@@ -4,6 +4,7 @@
 //! [`Client`] reads records from the store or through a dispatcher, as the context selects (`source`). It changes runs,
 //! jobs, JARs, packages, quotas and secrets through a dispatcher (`rest`), and nodes and tokens in the store.
 
+mod caller;
 mod changes;
 mod compat;
 mod deployments;

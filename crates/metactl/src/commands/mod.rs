@@ -38,6 +38,7 @@ pub mod token;
 pub mod txn;
 pub mod user;
 pub mod watch;
+pub mod whoami;
 
 use crate::{
     cli::{Cli, Command, Globals},
@@ -101,6 +102,7 @@ fn works_without_store(command: &Command) -> bool {
             | Command::Schedule(_)
             | Command::Secret(_)
             | Command::Quota(_)
+            | Command::Whoami(_)
             | Command::Node(node::Node::List(_))
     )
 }
@@ -123,7 +125,8 @@ async fn execute(command: Command, globals: &Globals) -> CommandResult {
         Command::User(command) => command.run(globals).await,
         Command::Role(command) => command.run(globals).await,
         Command::Token(command) => command.run(globals).await,
-        Command::Backup(command) => command.run(globals).await,
+        Command::Whoami(command) => command.run(globals).await,
+        Command::Backup(command) => Box::pin(command.run(globals)).await,
         Command::Snapshot(command) => command.run(globals).await,
         Command::Mirror(command) => command.run(globals).await,
         Command::Icp(command) => command.run(globals).await,

@@ -1,18 +1,20 @@
 //! Implements `metactl token`: creates, lists and revokes the bearer tokens of the REST API.
 
-use std::time::Duration;
+use std::{path::PathBuf, time::Duration};
 
 use clap::{Args, Subcommand};
 use records::record::UserRole;
 use records::tokens::{self, NewToken, Secret};
 use serde_json::json;
 
-use crate::cli::{Globals, duration};
+use crate::cli::{Globals, duration, path};
+use crate::context::{address::dispatcher_url, portable::PortableContext};
 use crate::exit::{CommandResult, Failure, OK};
 use crate::{client::TokenSummary, show};
 
 const EXAMPLES: &str = "Examples:
   metactl token create alice --role submitter --ttl 90d > alice.token
+  metactl token create bob --role submitter --write-context bob.toml
   metactl token list
   metactl token revoke alice
 
@@ -54,6 +56,12 @@ pub struct Create {
     /// Create an additional token for a user who already has one.
     #[arg(long)]
     add: bool,
+    /// Write a new context file with the token, the dispatchers and the CA, instead of printing the token.
+    #[arg(long, value_name = "FILE", value_parser = path)]
+    write_context: Option<PathBuf>,
+    /// Comma-separated dispatcher URLs for that file, such as a load balancer's [default: those that you use]
+    #[arg(long, value_name = "URL", value_delimiter = ',', requires = "write_context")]
+    context_dispatcher: Vec<String>,
 }
 
 impl Token {
@@ -72,6 +80,7 @@ impl Create {
         if self.ttl.is_some_and(|ttl| ttl.is_zero()) {
             return Err(Failure::usage("--ttl must be above 0; omit it for a token that does not expire"));
         }
+        let context = self.prepare_context(globals).await?;
         // The default generator of `rand` is a CSPRNG that the operating system seeds.
         let secret = Secret::from_random(rand::random());
         let now_ms = show::now_ms();
@@ -79,11 +88,35 @@ impl Create {
         request.expires_at_ms = self.ttl.map(|ttl| now_ms + ttl.as_millis() as u64);
         (request.created_by, request.is_additional) = (creator(globals), self.add);
         globals.client().create_token(&request).await?;
-        let created = json!({
+        let mut created = json!({
             "token": secret.expose(), "id": secret.key().id, "name": self.name, "role": self.role,
             "expiresAt": request.expires_at_ms.map(show::time),
         });
-        show::result(globals, &created, secret.expose())
+        let Some((context, path)) = context.zip(self.write_context) else {
+            return show::result(globals, &created, secret.expose());
+        };
+        let (name, id) = (&self.name, secret.key().id);
+        context.finish(secret.expose()).map_err(|failure| {
+            failure.with_note(&format!("the token was created: run metactl token revoke {name} --id {id}"))
+        })?;
+        (created["token"], created["context"]) = (json!(null), json!(path.to_string_lossy()));
+        let text = format!(
+            "wrote the context of {name} to {0}; to try it, run: metactl --context {0} whoami",
+            path.display()
+        );
+        show::result(globals, &created, text)
+    }
+
+    async fn prepare_context(&self, globals: &Globals) -> Result<Option<PortableContext>, Failure> {
+        let Some(path) = &self.write_context else { return Ok(None) };
+        let invalid = |reason| Failure::usage(format!("--context-dispatcher: {reason}"));
+        let given =
+            self.context_dispatcher.iter().map(|item| dispatcher_url(item.trim(), true).map_err(invalid));
+        let mut urls: Vec<_> = given.collect::<Result<_, _>>()?;
+        if urls.is_empty() {
+            urls = globals.client().dispatchers().await?.urls().to_vec();
+        }
+        PortableContext::prepare(path, &urls, &globals.tls).map(Some)
     }
 }
 

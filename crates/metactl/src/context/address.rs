@@ -75,9 +75,14 @@ pub fn dispatcher_url(item: &str, tls: bool) -> Result<String, String> {
 
 /// Whether a token may be sent to this URL: over TLS, or to this host.
 pub fn protects_token(url: &str) -> bool {
+    Url::parse(url).is_ok_and(|url| url.scheme() == "https") || is_loopback(url)
+}
+
+/// Whether a URL names this host by a loopback address.
+pub fn is_loopback(url: &str) -> bool {
     let Ok(url) = Url::parse(url) else { return false };
     let host = url.host_str().unwrap_or_default().trim_matches(['[', ']']);
-    url.scheme() == "https" || host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
+    host == "localhost" || host.parse().is_ok_and(|ip: IpAddr| ip.is_loopback())
 }
 
 #[cfg(test)]

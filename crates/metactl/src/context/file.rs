@@ -15,6 +15,8 @@ process_kit::config! {
         "dispatchers" => dispatchers: Vec<String> = Vec::new(),
         /// The CAs that servers are verified with.
         "ca-file" => ca_file: Option<String> = None,
+        /// The same CAs as PEM text, in place of `ca-file`.
+        "ca" => ca: Option<String> = None,
         /// Lists of revoked server certificates. The default is `crl.pem` beside `ca-file`, if it exists.
         "crl-file" => crl_file: Option<String> = None,
         /// The client certificate.
@@ -57,6 +59,8 @@ pub fn read(path: &Path) -> Result<Context, Failure> {
         "the context is empty; set endpoints or dispatchers"
     } else if context.token.is_some() && context.token_file.is_some() {
         "token and token-file are both set; remove one"
+    } else if context.ca.is_some() && context.ca_file.is_some() {
+        "ca and ca-file are both set; remove one"
     } else if context.user.as_ref().is_some_and(|user| user.contains(':')) {
         "user must be a name alone; put the password in a password-file"
     } else {

@@ -5,6 +5,7 @@
 
 pub mod address;
 mod file;
+pub mod portable;
 mod secrets;
 
 use std::path::{Path, PathBuf};
@@ -16,7 +17,11 @@ use self::{
     file::Context,
     secrets::Secret,
 };
-use crate::{cli::Globals, exit::Failure, tls::Credentials};
+use crate::{
+    cli::Globals,
+    exit::Failure,
+    tls::{Ca, Credentials},
+};
 
 const DEFAULT_ENDPOINT: &str = "127.0.0.1:2379";
 
@@ -49,6 +54,8 @@ pub struct Settings {
     pub dispatchers_layer: Layer,
     /// The CAs that servers are verified with.
     pub ca_file: Option<PathBuf>,
+    /// The CAs that the context embeds. They apply only without `ca_file`.
+    pub embedded_ca: Option<String>,
     /// Lists of revoked server certificates.
     pub crl_file: Option<PathBuf>,
     /// The client certificate.
@@ -141,8 +148,9 @@ impl Settings {
 
     /// Whether the context lists every given address. An address that turns its TLS off is a different one.
     fn is_described_by(&self, context: &Context) -> bool {
-        let has_files =
-            context.ca_file.is_some() || context.crl_file.is_some() || context.cert_file.is_some();
+        let has_files = [&context.ca, &context.ca_file, &context.crl_file, &context.cert_file]
+            .iter()
+            .any(|it| it.is_some());
         let endpoints: Vec<_> =
             context.endpoints.iter().filter_map(|item| store_endpoint(item).ok()).collect();
         let tls = |endpoint: &str| is_tls(endpoint) || (has_files && !endpoint.contains("://"));
@@ -182,6 +190,7 @@ impl Settings {
             crl_beside_ca =
                 self.ca_file.as_ref().map(|ca| ca.with_file_name("crl.pem")).filter(|crl| crl.exists());
         }
+        self.embedded_ca = context.ca;
         if self.crl_file.is_none() {
             self.crl_file = resolve("crl-file", &context.crl_file)?.or(crl_beside_ca);
         }
@@ -218,7 +227,7 @@ impl Settings {
             secrets::warn_if_shared(key, "private key");
         }
         Credentials::load(
-            self.ca_file.take(),
+            self.ca_file.take().map(Ca::File).or(self.embedded_ca.take().map(Ca::Embedded)),
             self.crl_file.take(),
             self.cert_file.take().zip(self.key_file.take()),
             self.flag_prefix,

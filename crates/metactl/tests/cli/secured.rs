@@ -109,6 +109,7 @@ async fn a_secured_cluster() {
 
     cluster.addresses_from_the_store_use_tls();
     cluster.a_token_is_enough_for_its_role();
+    cluster.a_written_context_works_in_another_home();
     cluster.errors_name_the_cause_and_the_remedy();
     cluster.a_revoked_server_is_rejected();
     cluster.a_node_cannot_pose_as_a_dispatcher(&node.address().to_string());
@@ -134,6 +135,37 @@ impl Secured {
         self.admin("snapshot save s.snap", "");
         self.admin(&format!("icp create base:1 {JAR}"), "READY");
         self.admin("doctor", "0 violations");
+    }
+
+    fn a_written_context_works_in_another_home(&self) {
+        let (user, colleague) = (&self.user, User::new());
+        self.admin("whoami", "user: admin\nrole: admin\nexpires: 2");
+        // The key beside the CA must stay here.
+        let bundle = ["admin.key", "ca.crt"].map(|name| std::fs::read(user.path(name)).unwrap());
+        user.write("bundle.pem", bundle.concat());
+        let create = "--cacert bundle.pem token create carol --role submitter --ttl 1h --write-context";
+        user.expect(&format!("--context admin.toml {create} admin.toml"), 4, "already exists");
+        user.expect(&format!("--context admin.toml {create} absent/carol.toml"), 1, "absent");
+        user.expect(
+            &format!("--context admin.toml {create} x --context-dispatcher http://d1"),
+            2,
+            "plain HTTP",
+        );
+        assert!(!self.admin("token list", "").contains("carol"), "a failed command created a token");
+        assert!(!self.admin(&format!("{create} carol.toml"), "loopback").contains("mst_"));
+        assert_eq!(user.path("carol.toml").metadata().unwrap().permissions().mode() & 0o777, 0o600);
+
+        let context = std::fs::read_to_string(user.path("carol.toml")).unwrap();
+        assert!(!context.contains("-file") && !context.contains("PRIVATE"), "{context}");
+        colleague.write(crate::user::DEFAULT_CONTEXT, context);
+        let shown = colleague.expect("whoami", 0, "user: carol\nrole: submitter\nexpires: 2");
+        assert!(shown.ends_with(&format!("credential: token\nserver: https://{}\n", self.rest)), "{shown}");
+        colleague.expect("icp list", 0, "base");
+        self.admin("token revoke carol", "");
+        eventually(PATIENCE, "the token is rejected", || match colleague.run("whoami") {
+            did if did.code == 1 => Ok(()),
+            did => Err(format!("{did:?}")),
+        });
     }
 
     fn a_token_is_enough_for_its_role(&self) {

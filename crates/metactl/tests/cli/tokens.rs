@@ -2,7 +2,7 @@
 
 use records::tokens::Secret;
 
-use crate::site::Site;
+use crate::site::{PATIENCE, Site};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn tokens_are_created_listed_rotated_and_revoked() {
@@ -17,6 +17,7 @@ async fn tokens_are_created_listed_rotated_and_revoked() {
     assert!(listed[0]["expiresAt"].is_string() && listed[1]["expiresAt"].is_null(), "{listed}");
     let shown = site.ok("token list").await + &site.ok("get /token/ --prefix").await;
     assert!(shown.contains("VALID") && !shown.contains(&first.expose()[4..]), "{shown}");
+    assert!(site.ok("whoami").await.starts_with("user: anonymous"));
     assert!(site.ok("doctor").await.contains("0 violations"));
 
     site.ok(&format!("token revoke alice --id {}", first.key().id)).await;
@@ -25,5 +26,9 @@ async fn tokens_are_created_listed_rotated_and_revoked() {
     site.fails(&format!("token revoke {}", first.expose()), 2, "not a token").await;
     site.fails("token create bob --role root", 2, "viewer, submitter or admin").await;
     site.fails("token create bob --role admin --ttl 0", 2, "above 0").await;
-    site.stop().await;
+
+    // Without a dispatcher, the store responds.
+    site.shutdown.finish(PATIENCE).await;
+    assert_eq!(site.json("whoami").await["server"], site.replica.client_addr().to_string());
+    site.replica.shutdown().await;
 }

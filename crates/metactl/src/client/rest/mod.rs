@@ -47,6 +47,10 @@ pub struct Dispatchers {
 }
 
 impl Dispatchers {
+    pub fn urls(&self) -> &[String] {
+        &self.urls
+    }
+
     /// Returns each URL with a client that does not fail over.
     pub(super) fn each(&self) -> impl Iterator<Item = (String, Self)> {
         self.urls
