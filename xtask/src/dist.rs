@@ -1,4 +1,4 @@
-//! `cargo xtask dist`: the archive that operators unpack.
+//! Implements `cargo xtask dist`: writes the archive that operators unpack, and checks that it runs a job.
 
 use std::{
     fs,
@@ -9,18 +9,19 @@ use std::{
 use anyhow::{Context as _, bail};
 
 use crate::shipped::{self, BINARIES};
-use crate::{flink_plugin, tidy, tools};
+use crate::{flink_plugin, installed, tidy, tools};
 
 /// What `meta_types::controls` leaves in a binary that has the known bugs in it.
 const MARK: &[u8] = concat!("known bugs are ", "built in").as_bytes();
 
 /// Builds and writes `metastore-VERSION-linux-ARCH.tar.gz` into `out`.
-pub fn run(out: &Path) -> anyhow::Result<()> {
-    println!("{}", write(out, None)?.display());
+pub fn run(out: &Path, prebuilt: Option<&Path>) -> anyhow::Result<()> {
+    println!("{}", write(out, prebuilt)?.display());
     Ok(())
 }
 
-/// Writes the archive with the binaries in `prebuilt`, or else with a release build. Returns its path.
+/// Writes the archive with the binaries in `prebuilt`, or else with a release build. Returns its path, which it gets
+/// only after it has passed its check.
 pub fn write(out: &Path, prebuilt: Option<&Path>) -> anyhow::Result<PathBuf> {
     let root = tools::root();
     let built = prebuilt.map_or_else(shipped::build_release, |dir| Ok(dir.to_owned()))?;
@@ -36,8 +37,16 @@ pub fn write(out: &Path, prebuilt: Option<&Path>) -> anyhow::Result<PathBuf> {
     lay_out(&root, &built, &flink_plugin::build()?, &tree)?;
     write_sums(&tree)?;
     let archive = out.join(format!("{name}.tar.gz"));
-    pack(&out, &name, &archive)?;
+    let unchecked = out.join(format!("{name}.unchecked"));
+    // An earlier archive must not pass for this one.
+    if archive.exists() {
+        fs::remove_file(&archive)?;
+    }
+    pack(&out, &name, &unchecked)?;
     fs::remove_dir_all(&tree)?;
+    installed::check_archive(&unchecked)
+        .with_context(|| format!("{} failed its check", unchecked.display()))?;
+    fs::rename(&unchecked, &archive)?;
     Ok(archive)
 }
 

@@ -6,6 +6,7 @@ mod conformance;
 mod dist;
 mod flink_plugin;
 mod generate;
+mod installed;
 mod lint;
 mod npm;
 mod prove;
@@ -42,11 +43,14 @@ enum Xtask {
     },
     /// Build the manual as a searchable site in target/site, and check its links. Needs mdBook.
     Site,
-    /// Build metastore-VERSION-linux-ARCH.tar.gz.
+    /// Build metastore-VERSION-linux-ARCH.tar.gz, unpack it elsewhere and run a job with it. Needs Maven and Java.
     Dist {
         /// The output directory.
         #[arg(long, value_name = "DIR", default_value = "dist")]
         out: PathBuf,
+        /// Pack the binaries in this directory instead of a release build.
+        #[arg(long, value_name = "DIR")]
+        binaries: Option<PathBuf>,
     },
     /// Run the deterministic simulation and print its results.
     Prove(prove::Prove),
@@ -63,7 +67,7 @@ fn main() -> ExitCode {
         Xtask::Tidy => tidy::run(),
         Xtask::Conf { check } => generate::run(check),
         Xtask::Site => site::run(),
-        Xtask::Dist { out } => dist::run(&out),
+        Xtask::Dist { out, binaries } => dist::run(&out, binaries.as_deref()),
         Xtask::Prove(prove) => prove::run(&prove),
         Xtask::Bench(bench) => bench::run(&bench),
         Xtask::Conformance(args) => return code_of(conformance::run(&args)),

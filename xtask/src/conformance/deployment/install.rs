@@ -2,13 +2,13 @@
 
 use std::fs;
 use std::path::{Path, PathBuf};
-use std::process::Command;
 
 use anyhow::{Context as _, ensure};
 
 use super::containers::Process;
 use super::{Ended, eventually, lacking, prebuilt, run_hello};
 use crate::conformance::place;
+use crate::installed::{check_allocator, user_command};
 use crate::shipped::BINARIES;
 use crate::{dist, tools};
 
@@ -54,39 +54,11 @@ fn cargo_install(outside: &Path) -> anyhow::Result<PathBuf> {
     Ok(root.join("bin"))
 }
 
-/// Writes the archive, unpacks it, and runs its demo. `METASTORE_BIN` names the binaries to pack.
+/// Writes and checks the archive, as `cargo xtask dist` does. `METASTORE_BIN` names the binaries to pack.
 pub fn from_archive() -> anyhow::Result<Ended> {
     if let Some(lacks) = lacking(&["java", "mvn"]) {
         return Ok(lacks);
     }
-    let outside = tempfile::tempdir()?;
-    let archive = dist::write(&place().join("dist"), prebuilt()?.as_deref())?;
-    let run = |program: &Path, args: &[&str]| tools::run(&mut user_command(program, args, outside.path()));
-    run(Path::new("tar"), &["--strip-components=1", "-xf", &archive.to_string_lossy()])?;
-    run(Path::new("sha256sum"), &["--quiet", "--check", "SHA256SUMS"])?;
-    check_allocator(&outside.path().join("bin/metastored"))?;
-    run(&outside.path().join("bin/demo.sh"), &["--no-install"])?;
+    dist::write(&place().join("dist"), prebuilt()?.as_deref())?;
     Ok(Ended::Passed)
-}
-
-/// Returns a command that runs in `dir`, with no variable that could lead to the checkout or to a user's cluster.
-fn user_command(program: &Path, args: &[&str], dir: &Path) -> Command {
-    let mut command = Command::new(program);
-    let kept = std::env::vars_os().filter(|(name, _)| name == "PATH" || name == "JAVA_HOME");
-    command.args(args).current_dir(dir).env_clear().envs(kept).env("HOME", dir);
-    command
-}
-
-/// Compares jemalloc's own report of its options with those in `crates/metastored/src/allocator.rs`.
-fn check_allocator(metastored: &Path) -> anyhow::Result<()> {
-    let source = fs::read_to_string(tools::root().join("crates/metastored/src/allocator.rs"))?;
-    let settings = source.split_once("b\"").and_then(|(_, rest)| rest.split_once("\\0"));
-    let output =
-        Command::new(metastored).arg("--version").env("_RJEM_MALLOC_CONF", "stats_print:true").output()?;
-    let report = String::from_utf8_lossy(&output.stderr);
-    for setting in settings.context("allocator.rs has no settings")?.0.split(',') {
-        let line = format!("opt.{}\n", setting.replace(':', ": "));
-        ensure!(report.contains(&line), "{} lacks the allocator's setting {setting}", metastored.display());
-    }
-    Ok(())
 }
