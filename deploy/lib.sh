@@ -18,6 +18,17 @@ absolute_path() {
 
 in_checkout() { [ -f "$root_dir/Cargo.toml" ]; }
 
+# exec_metactl SCRIPT ARG...: replaces a start script with metactl, which implements it.
+exec_metactl() {
+  export METASTORE_HOME=${METASTORE_HOME:-$root_dir}
+  [ -x "$METASTORE_HOME/bin/metastored" ] ||
+    die "there is no $METASTORE_HOME/bin/metastored: set METASTORE_HOME to an unpacked archive (in a checkout: local-cluster.sh)"
+  # The one beside the script is of the same release.
+  local metactl=$deploy_dir/metactl
+  [ -x "$metactl" ] || metactl=$METASTORE_HOME/bin/metactl
+  exec "$metactl" --script "$@"
+}
+
 # bin_dir debug|release: builds the binaries in a checkout and prints the directory they are in. METASTORE_BIN names
 # a directory of binaries to use instead.
 bin_dir() {

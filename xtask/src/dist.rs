@@ -193,8 +193,6 @@ mod tests {
             "helm/metastore/files/alerts.yml",
             "monitoring/dashboard.json",
             "bin/lib.sh",
-            "bin/lists.sh",
-            "bin/names.sh",
             "conf/REPLICAS",
             "conf/DISPATCHERS",
             "conf/JOB_MASTERS",

@@ -23,7 +23,11 @@ mod txn_text;
 use std::process::ExitCode;
 
 fn main() -> ExitCode {
-    let args = commands::run::separate_program_arguments(std::env::args_os().collect());
+    let args: Vec<_> = std::env::args_os().collect();
+    if let Some(code) = commands::cluster::scripts::run_if_requested(&args) {
+        return ExitCode::from(code);
+    }
+    let args = commands::run::separate_program_arguments(args);
     let cli = match cli::Cli::read(args.clone()) {
         Ok(cli) => cli,
         Err(error)

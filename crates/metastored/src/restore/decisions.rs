@@ -6,7 +6,7 @@ use meta_replica::restore::Beginning;
 use records::keys::{JobKey, NodeKey, TokenKey};
 use records::record::Node;
 
-/// Returns one line for each decision. `deploy/restore.sh` matches the words `was secured`.
+/// Returns one line for each decision. `start-cluster.sh --restore` matches the words `was secured`.
 pub(super) fn of(state: &Beginning<'_>, options: &ReplicaOptions) -> Vec<&'static str> {
     let is_secured = |value: &[u8]| from_bytes::<Node>(value).is_ok_and(|node| node.security().secured);
     let (is_open, has_tokens) = (!options.security.enable, state.has(TokenKey::PREFIX));

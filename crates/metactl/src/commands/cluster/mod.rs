@@ -1,7 +1,9 @@
 //! Implements `metactl cluster`: status, unfreezing after a restore, and the setup of a secured cluster.
 
+mod installation;
 mod probe;
 mod reconcilers;
+pub mod scripts;
 mod security;
 pub(super) mod setup;
 mod status;
@@ -41,7 +43,7 @@ pub enum Cluster {
     Cert(Cert),
     /// Replace the CA in three steps.
     RotateCa(RotateCa),
-    /// Request an https:// URL, for the start scripts.
+    /// Request an https:// URL, for local-cluster.sh.
     #[command(hide = true)]
     Probe(Probe),
 }

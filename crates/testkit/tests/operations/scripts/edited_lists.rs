@@ -1,7 +1,6 @@
 //! Host lists that are edited after the first start, or saved by another editor: a host keeps the name on its disk.
 
 use std::fs;
-use std::process::Command;
 
 use testkit::{Ctl, own_address};
 
@@ -13,14 +12,6 @@ while [ "$1" != -- ]; do shift; done
 [ -d "$METASTORE_HOME/disks/$2" ] || { echo "ssh: connect to host $2: Connection refused" >&2; exit 255; }
 exec env -i PATH="$PATH" METASTORE_DATA="$METASTORE_HOME/disks/$2" sh -c "$3"
 "#;
-
-/// Prints what start-cluster.sh would start from one list, without starting it.
-const PLAN: &str = r#"set -euo pipefail; . "$1/lists.sh"; read_lists
-declare -n names=$2
-survey "${names[@]}"; assign_all_names
-for name in "${names[@]}"; do
-  if may_start "$name"; then echo "$name=$(endpoint_of "$name")/${place_of[$name]}"; else echo failed; fi
-done"#;
 
 /// 127.0.0.1 to 127.0.0.4 as numbers, which the scripts take for other hosts. Nothing connects to them.
 const HOSTS: [(&str, &str); 4] =
@@ -47,16 +38,28 @@ fn write_files(home: &Home, files: &[&str]) {
     }
 }
 
-/// The plan for the lines of `list`, as `NAME=HOST:PORT/PLACE` each, and the errors.
+/// The plan for the lines of `list`, as `NAME=HOST:PORT/PLACE` each, and the text that it was read from.
 fn plan(home: &Home, list: &str, lines: &[u8]) -> (String, String) {
     fs::write(home.path("conf").join(list), lines).unwrap();
-    let mut bash = Command::new("bash");
-    bash.args(["-c", PLAN, "plan"]).arg(home.path("bin")).arg(list.to_lowercase().replace('_', ""));
-    let did = Did::of(bash.env_remove("METASTORE_HOME").envs(&home.env).output().unwrap());
+    let mut command = home.command("start-cluster.sh --dry-run");
+    // Only a dispatcher that runs jobs has a node port, which shows its place.
+    command.env("METASTORED_JOBMANAGER_JOBMASTER_SINGLE_ENABLE", (list != "DISPATCHERS").to_string());
+    let did = Did::of(command.output().unwrap());
     assert_eq!(did.code, 0, "{did:?}");
+    let role = list.to_lowercase().replace('_', "");
+    let planned = |line: &str| match line.split(' ').collect::<Vec<_>>()[..] {
+        ["would", "start", name, "at", address, ref rest @ ..]
+            if name.starts_with(role.trim_end_matches('s')) =>
+        {
+            let place = rest.last().map_or(0, |port| (port.parse::<u16>().unwrap() - 8093) / 10);
+            Some(format!("{name}={address}/{place}"))
+        }
+        ["would", "not", ..] => Some("failed".to_owned()),
+        _ => None,
+    };
     let letters =
         |text: String| HOSTS.iter().fold(text, |text, (letter, number)| text.replace(number, letter));
-    (letters(did.out.trim().replace('\n', " ")), letters(did.err))
+    (letters(did.out.lines().filter_map(planned).collect::<Vec<_>>().join(" ")), letters(did.out))
 }
 
 #[track_caller]

@@ -8,10 +8,10 @@ use process_kit::{address, text};
 use super::state::{Kind, Process, State};
 use crate::exit::Failure;
 
-/// The first node port of dispatchers that run jobs. Ports are assigned as in `deploy/lists.sh`.
-const HOSTING_PORT: u16 = 8093;
+/// The first node port of dispatchers that run jobs.
+pub const HOSTING_PORT: u16 = 8093;
 /// The distance between the default ports of a host's processes of one kind.
-const PORT_STEP: usize = 10;
+pub const PORT_STEP: usize = 10;
 /// The config key that is true if jobs run in JobMaster processes.
 pub const SEPARATE_JOBMASTERS: &str = "jobmanager.jobmaster.single.enable";
 
@@ -136,11 +136,7 @@ fn new_process(state: &State, kind: Kind, entry: &str) -> Result<Process, Failur
         names.find(|name| !is_used(name)).unwrap_or_default()
     });
     state.check_new_name(&name)?;
-    let (first, count) = match kind {
-        Kind::Replica => (2379, 2),
-        Kind::Dispatcher => (8081, 1),
-        Kind::Jobmaster => (8092, 1),
-    };
+    let (first, count) = (kind.default_port(), if kind == Kind::Replica { 2 } else { 1 });
     let port = match port {
         Some(port) => port,
         None => {

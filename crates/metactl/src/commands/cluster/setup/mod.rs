@@ -14,9 +14,11 @@ mod state;
 
 pub use cert::Cert;
 pub use directory::Location;
+pub use hosts::{HOSTING_PORT, PORT_STEP, SEPARATE_JOBMASTERS};
 pub use init::{AddHost, Init, RemoveHost};
 pub use issuer::{Issuer, read_keys};
 pub use rotate::RotateCa;
+pub use state::{Kind, Process};
 
 /// The last sentence of a command that changed files of processes.
 const DISTRIBUTE: &str =

@@ -94,7 +94,7 @@ pub fn flink_config(state: &State, cluster: &str) -> String {
     )
 }
 
-/// The file `PROCESSES`, which `deploy/secure.sh` reads.
+/// The file `PROCESSES`, which the start scripts read.
 pub fn inventory(state: &State) -> String {
     let line = |process: &Process| {
         let second = process.second_port.map_or("-".to_owned(), |port| port.to_string());

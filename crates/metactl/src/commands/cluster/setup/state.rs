@@ -36,7 +36,7 @@ pub struct State {
 }
 
 /// The role of `metastored`.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub enum Kind {
     Replica,
@@ -45,6 +45,27 @@ pub enum Kind {
 }
 
 impl Kind {
+    /// In the order in which a cluster starts.
+    pub const ALL: [Self; 3] = [Self::Replica, Self::Dispatcher, Self::Jobmaster];
+
+    pub fn of_role(role: &str) -> Option<Self> {
+        Self::ALL.into_iter().find(|kind| kind.name() == role)
+    }
+
+    /// The role with which a name such as `replica-1` starts.
+    pub fn of_process(name: &str) -> Option<Self> {
+        Self::of_role(name.split_once('-')?.0)
+    }
+
+    /// The client, REST or node port of a host's first process of this role.
+    pub fn default_port(self) -> u16 {
+        match self {
+            Self::Replica => 2379,
+            Self::Dispatcher => 8081,
+            Self::Jobmaster => 8092,
+        }
+    }
+
     pub fn name(self) -> &'static str {
         match self {
             Self::Replica => "replica",
@@ -63,7 +84,7 @@ impl Kind {
 }
 
 /// A process of the cluster.
-#[derive(Debug, Clone, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 pub struct Process {
     pub name: String,

@@ -1,0 +1,51 @@
+# Prints what this host has of the installation in $METASTORE_HOME, one fact per line, for survey.rs to interpret.
+# It is sent over ssh, because the host may have an earlier release or none. $1 is the config directory of a systemd
+# installation.
+# shellcheck shell=sh
+home=$(realpath -m -- "$METASTORE_HOME") || exit
+server=$home/bin/metastored
+
+# instance PID: prints its start time, its id, and whether it runs the installed binary.
+instance() {
+  binary=replaced
+  [ "$(stat -Lc %d.%i "/proc/$1/exe")" != "$(stat -Lc %d.%i "$server")" ] || binary=installed
+  printf '%s %s %s' "$(sed 's/.*) //' "/proc/$1/stat" | cut -d ' ' -f 20)" "$1" "$binary"
+}
+
+if [ -x "$server" ]; then
+  echo installed
+  # The digest holds only until the binary is replaced by hand.
+  sed -n "s/^$(stat -Lc %i-%s-%Y "$server") /release /p" "$home/bin/.release" 2> /dev/null
+  sed 's/^/staged /' "$home/bin/.staged/.digest" 2> /dev/null
+fi
+
+if [ -n "${1:-}" ]; then
+  for role in replica dispatcher jobmaster; do
+    [ -e "$1/$role.toml" ] || continue
+    printed=$("$server" "$role" --config "$1/$role.toml" --print-config) || exit
+    printf '%s\n' "$printed" | sed "s/^/config $role /"
+    pid=$(systemctl show --property MainPID --value "metastore-$role") || exit
+    [ "$pid" = 0 ] || echo "unit $role $(instance "$pid" 2> /dev/null)"
+  done
+else
+  grep -lszxF -e "$home/conf/replica.toml" -e "$home/conf/dispatcher.toml" -e "$home/conf/jobmaster.toml" \
+    /proc/[0-9]*/cmdline | cut -d / -f 3 | while read -r pid; do
+    printf 'process %s %s\n' "$(instance "$pid")" "$(tr '\0\n' '  ' < "/proc/$pid/cmdline")"
+  done 2> /dev/null
+  data=${METASTORE_DATA:-$home/data}
+  [ "${data%%/*}" != '~' ] || [ -e "$data" ] || data=$HOME${data#?}
+  for dir in "$data"/replica-* "$data"/dispatcher-* "$data"/jobmaster-*; do
+    [ -d "$dir" ] || continue
+    name=${dir##*/}
+    printf 'directory %s\n' "$name"
+    for file in "$dir/identity" "$dir/work/id"; do
+      [ ! -f "$file" ] || printf 'id %s %s\n' "$name" "$(cksum < "$file")"
+    done
+    if [ -s "$dir/addresses" ]; then
+      printf 'addresses %s %s\n' "$name" "$(tr '\n' ' ' < "$dir/addresses")"
+    else
+      printf 'log %s %s\n' "$name" "$(tac "$home/log/$name.log" 2> /dev/null | grep -am 1 '^ready [a-z]* [a-z]*=')"
+    fi
+  done
+fi
+echo 'end of records'
