@@ -1,5 +1,6 @@
-//! Implements `metactl cluster`: status, unfreezing after a restore, and the setup of a secured cluster.
+//! Implements `metactl cluster`: status, unfreezing, the setup of a secured cluster, and changes to a running one.
 
+mod change;
 mod installation;
 mod probe;
 mod reconcilers;
@@ -11,6 +12,7 @@ mod unfreeze;
 
 use clap::Subcommand;
 
+use self::change::{Grow, Replace, Restart, Shrink, Upgrade};
 use self::probe::Probe;
 use self::setup::{AddHost, Cert, Init, RemoveHost, RotateCa};
 use self::status::Status;
@@ -20,11 +22,12 @@ use crate::{cli::Globals, exit::CommandResult};
 const EXAMPLES: &str = "Examples:
   metactl cluster init --hosts a,b,c           write the certificates and configs of a secured cluster
   metactl cluster status
+  metactl cluster replace b d --dry-run        list the steps that move the processes of host b to d
   metactl cluster unfreeze                     after a restore: list the unfinished runs and jobs
   metactl cluster unfreeze --resume            continue them
   metactl cluster unfreeze --fail-unfinished   or fail them";
 
-/// Inspect, set up and secure a cluster.
+/// Inspect, set up, secure, resize and upgrade a cluster.
 #[derive(Debug, Subcommand)]
 #[command(after_help = EXAMPLES)]
 pub enum Cluster {
@@ -32,6 +35,16 @@ pub enum Cluster {
     Status(Status),
     /// Resume a cluster that was restored from a snapshot.
     Unfreeze(Unfreeze),
+    /// Replace a host or a process of a running cluster, whether it is dead or alive.
+    Replace(Replace),
+    /// Add replicas, dispatchers or JobMaster processes to a running cluster.
+    Grow(Grow),
+    /// Drain and remove hosts or processes of a running cluster.
+    Shrink(Shrink),
+    /// Restart the processes one at a time, with the leader last among the replicas.
+    Restart(Restart),
+    /// Install a release on the hosts, and restart the processes one at a time.
+    Upgrade(Upgrade),
     /// Generate a CA, a certificate and a config for each process, and an administrator's context file.
     Init(Init),
     /// Generate certificates and configs for additional processes.
@@ -51,13 +64,26 @@ pub enum Cluster {
 impl Cluster {
     /// True if the command needs the addresses and the credential of a context.
     pub fn needs_context(&self) -> bool {
-        matches!(self, Self::Status(_) | Self::Unfreeze(_))
+        !matches!(
+            self,
+            Self::Init(_)
+                | Self::AddHost(_)
+                | Self::RemoveHost(_)
+                | Self::Cert(_)
+                | Self::RotateCa(_)
+                | Self::Probe(_)
+        )
     }
 
     pub async fn run(self, globals: &Globals) -> CommandResult {
         match self {
             Self::Status(status) => status.run(globals).await,
             Self::Unfreeze(unfreeze) => unfreeze.run(globals).await,
+            Self::Replace(replace) => Box::pin(replace.run(globals)).await,
+            Self::Grow(grow) => Box::pin(grow.run(globals)).await,
+            Self::Shrink(shrink) => Box::pin(shrink.run(globals)).await,
+            Self::Restart(restart) => Box::pin(restart.run(globals)).await,
+            Self::Upgrade(upgrade) => Box::pin(upgrade.run(globals)).await,
             Self::Init(init) => init.run(globals),
             Self::AddHost(add) => add.run(globals),
             Self::RemoveHost(remove) => remove.run(globals),

@@ -2,6 +2,7 @@
 //! address of the test's own, so that the usual ports are free there; `over_ssh` has those that are reached by ssh.
 
 mod bin_dir;
+mod changes;
 mod closed_connection;
 mod edited_lists;
 mod find_java;

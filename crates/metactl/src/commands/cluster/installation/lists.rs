@@ -1,7 +1,7 @@
 //! Reads and edits the host lists in `conf/`, which have one `HOST` or `HOST:PORT` for each process.
 
 use std::fs;
-use std::io::Write as _;
+use std::io::{self, Write};
 use std::path::{Path, PathBuf};
 
 use super::{Entry, Home, Layout, same_host};
@@ -141,6 +141,15 @@ fn with_ports(text: &str, kind: Kind, host: &str, ports: &[u16]) -> String {
     let line = |port| if ports == [kind.default_port()] { host.to_owned() } else { format!("{host}:{port}") };
     lines.splice(at..at, ports.iter().map(line));
     lines.iter().flat_map(|line| [line, "\n"]).collect()
+}
+
+/// Writes the three lists as a tar archive.
+pub fn pack(home: &Home, to: &mut dyn Write) -> io::Result<()> {
+    let mut archive = tar::Builder::new(to);
+    Kind::ALL
+        .into_iter()
+        .try_for_each(|kind| archive.append_path_with_name(path(home, kind), file_name(kind)))?;
+    archive.finish()
 }
 
 /// Writes a file atomically. It keeps its permissions.

@@ -2,8 +2,11 @@
 
 use std::collections::BTreeMap;
 
+use process_kit::address::host_port;
+
 use super::{Home, address_of, config, in_parallel, lists::is_name, same_host};
 use crate::commands::cluster::setup::{Kind, Process};
+use crate::context::address::without_scheme;
 
 const SCRIPT: &str = include_str!("survey.sh");
 
@@ -32,7 +35,7 @@ pub struct Running {
     pub instance: (u64, u64),
     /// False if the binary on the disk was replaced after its start.
     pub has_installed_binary: bool,
-    /// Its `store.endpoints`.
+    /// Its `store.endpoints`, as `HOST:PORT`.
     pub endpoints: Vec<String>,
 }
 
@@ -168,8 +171,14 @@ impl Host {
 fn running(text: &str, endpoints: &str) -> Option<Running> {
     let mut words = text.split(' ');
     let instance = (words.next()?.parse().ok()?, words.next()?.parse().ok()?);
-    let endpoints = serde_json::from_str(endpoints)
-        .unwrap_or_else(|_| endpoints.split_terminator(',').map(str::to_owned).collect());
+    let urls: Vec<&str> =
+        serde_json::from_str(endpoints).unwrap_or_else(|_| endpoints.split_terminator(',').collect());
+    let address = |url| host_port(without_scheme(url), Some(Kind::Replica.default_port())).ok();
+    let endpoints = urls
+        .into_iter()
+        .filter_map(address)
+        .map(|it| it.to_lowercase().replace("localhost:", "127.0.0.1:"))
+        .collect();
     Some(Running { instance, has_installed_binary: words.next()? == "installed", endpoints })
 }
 

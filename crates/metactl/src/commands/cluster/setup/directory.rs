@@ -26,6 +26,15 @@ pub struct Location {
 }
 
 impl Location {
+    pub fn at(path: &Path) -> Self {
+        Self { dir: Some(path.to_owned()) }
+    }
+
+    /// The directory, unless it is the default.
+    pub fn named(&self) -> Option<&Path> {
+        self.dir.as_deref()
+    }
+
     fn path(&self) -> Result<PathBuf, Failure> {
         let path = self.dir.clone().unwrap_or_else(|| home().join("secure"));
         std::path::absolute(&path).map_err(|error| Failure::of_file(&path, error))

@@ -1,11 +1,12 @@
 //! Turns the host flags, or the host lists of `conf/`, into named processes with ports.
 
+use std::fmt;
 use std::path::Path;
 
 use clap::Args;
 use process_kit::{address, text};
 
-use super::state::{Kind, Process, State};
+use super::state::{Kind, Process, State, User, UserRole};
 use crate::exit::Failure;
 
 /// The first node port of dispatchers that run jobs.
@@ -32,7 +33,71 @@ pub struct Hosts {
     jobmasters: Vec<String>,
 }
 
+impl fmt::Display for Hosts {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        let lists = [&self.complete, &self.replicas, &self.dispatchers, &self.jobmasters];
+        let flags = ["hosts", "replicas", "dispatchers", "jobmasters"].into_iter().zip(lists);
+        let given = flags.filter(|(_, list)| !list.is_empty());
+        f.write_str(
+            &given.map(|(flag, list)| format!("--{flag} {}", list.join(","))).collect::<Vec<_>>().join(" "),
+        )
+    }
+}
+
 impl Hosts {
+    pub fn push(&mut self, kind: Kind, entry: String) {
+        match kind {
+            Kind::Replica => self.replicas.push(entry),
+            Kind::Dispatcher => self.dispatchers.push(entry),
+            Kind::Jobmaster => self.jobmasters.push(entry),
+        }
+    }
+
+    fn by_kind(&self) -> [(Kind, &Vec<String>); 3] {
+        [
+            (Kind::Replica, &self.replicas),
+            (Kind::Dispatcher, &self.dispatchers),
+            (Kind::Jobmaster, &self.jobmasters),
+        ]
+    }
+
+    fn check_complete(&self) -> Result<(), Failure> {
+        match self.complete.iter().find(|host| !matches!(parse(host), Ok((None, _, None)))) {
+            None => Ok(()),
+            Some(host) => Err(Failure::usage(format!(
+                "--hosts {host:?} must be only a host: set names and ports with --replicas, --dispatchers or --jobmasters"
+            ))),
+        }
+    }
+
+    /// The entries that `existing` lacks. `--hosts` stands for the roles that it has.
+    pub fn missing_from(&self, existing: &[Process]) -> Result<Self, Failure> {
+        self.check_complete()?;
+        let mut missing = Self::default();
+        for (kind, list) in self.by_kind() {
+            let of_kind = || existing.iter().filter(|process| process.kind == kind);
+            let complete = self.complete.iter().filter(|_| of_kind().next().is_some());
+            for entry in complete.chain(list).filter(|entry| !text::trim(entry).is_empty()) {
+                let (_, host, port) = parse(entry)?;
+                let is_there = |it: &Process| parse(&it.host).is_ok_and(|(_, own, _)| own == host);
+                if !of_kind().any(|it| is_there(it) && port.is_none_or(|port| port == it.port)) {
+                    missing.push(kind, entry.clone());
+                }
+            }
+        }
+        Ok(missing)
+    }
+
+    /// Returns the processes with ports that `existing` leaves free, and with none of the `used` names.
+    pub fn allocate(&self, existing: &[Process], used: &[String]) -> Result<Vec<Process>, Failure> {
+        let mut state = State::default();
+        for process in existing {
+            state.processes.push(Process { host: parse(&process.host)?.1, ..process.clone() });
+        }
+        state.users = used.iter().map(|name| User { name: name.clone(), role: UserRole::Viewer }).collect();
+        self.add_to(&mut state)
+    }
+
     pub fn is_empty(&self) -> bool {
         [&self.complete, &self.replicas, &self.dispatchers, &self.jobmasters]
             .iter()
@@ -74,21 +139,11 @@ impl Hosts {
 
     /// Adds the processes to `state` and returns them.
     pub fn add_to(&self, state: &mut State) -> Result<Vec<Process>, Failure> {
-        if let Some(host) = self.complete.iter().find(|host| !matches!(parse(host), Ok((None, _, None)))) {
-            let text = format!(
-                "--hosts {host:?} must be only a host: set names and ports with --replicas, --dispatchers or --jobmasters"
-            );
-            return Err(Failure::usage(text));
-        }
+        self.check_complete()?;
         let first = state.processes.len();
         let hosting =
             state.of_kind(Kind::Dispatcher).next().map(|dispatcher| dispatcher.second_port.is_some());
-        let lists = [
-            (Kind::Replica, &self.replicas),
-            (Kind::Dispatcher, &self.dispatchers),
-            (Kind::Jobmaster, &self.jobmasters),
-        ];
-        for (kind, list) in lists {
+        for (kind, list) in self.by_kind() {
             for entry in self.complete.iter().chain(list).filter(|entry| !text::trim(entry).is_empty()) {
                 let process = new_process(state, kind, entry)?;
                 state.processes.push(process);

@@ -10,7 +10,7 @@ use super::DISTRIBUTE;
 use super::directory::{Directory, Location, home};
 use super::hosts::{self, Hosts};
 use super::issuer::{Issuer, Validity};
-use super::state::{Kind, Process, State, User, UserRole};
+use super::state::{DATA_DIR, Kind, Process, SECRETS_DIR, State, User, UserRole};
 use crate::cli::Globals;
 use crate::exit::{CONFLICT, CommandResult, Failure, OK};
 use crate::show;
@@ -36,10 +36,10 @@ pub struct Init {
     #[arg(long, value_name = "NAME", value_delimiter = ',')]
     rest_names: Vec<String>,
     /// Directory on the hosts where the generated configs expect TLS files. start-cluster.sh uses its own secrets/.
-    #[arg(long, value_name = "DIR", default_value = "/etc/metastore/secrets", value_parser = host_path)]
+    #[arg(long, value_name = "DIR", default_value = SECRETS_DIR, value_parser = host_path)]
     secrets_dir: PathBuf,
     /// Directory on the hosts where the generated configs store data. start-cluster.sh uses its own data/.
-    #[arg(long, value_name = "DIR", default_value = "/var/lib/metastore", value_parser = host_path)]
+    #[arg(long, value_name = "DIR", default_value = DATA_DIR, value_parser = host_path)]
     data_dir: PathBuf,
     #[command(flatten)]
     validity: Validity,
@@ -146,21 +146,19 @@ impl RemoveHost {
         let (directory, mut issuer) = Issuer::open(&self.location)?;
         let state = &mut issuer.state;
         let address = hosts::parse(&self.target).ok();
-        let is_meant = |process: &mut Process| {
+        let is_meant = |process: &&Process| {
             let is_there = |(_, host, port): &(_, String, Option<u16>)| {
                 *host == process.host && port.is_none_or(|port| port == process.port)
             };
             process.name == self.target || address.as_ref().is_some_and(is_there)
         };
-        let removed: Vec<_> = state.processes.extract_if(.., is_meant).map(|process| process.name).collect();
+        let removed: Vec<_> = state.processes.iter().filter(is_meant).map(|it| it.name.clone()).collect();
+        state.remove(&removed);
         if removed.is_empty() {
             return Err(Failure::not_found(format!("the cluster has no host or process {:?}", self.target)));
         }
         if state.of_kind(Kind::Replica).next().is_none() {
             return Err(Failure::new(CONFLICT, "the cluster would have no replica: add another one first"));
-        }
-        for certificate in state.certificates.iter_mut().filter(|it| removed.contains(&it.name)) {
-            certificate.revoked = true;
         }
         issuer.save(&directory)?;
         show::done(globals, format!("Removed and revoked {}. {DISTRIBUTE}", removed.join(", ")))

@@ -11,7 +11,7 @@ use tls_kit::secrets::KeyRing;
 
 use super::directory::{Directory, Location, NewFile};
 use super::render::{self, KEY_FILE};
-use super::state::{self, Certificate, Kind, Process, State, User, UserRole};
+use super::state::{self, Certificate, Kind, Process, State, User};
 use crate::cli::duration;
 use crate::exit::Failure;
 
@@ -23,6 +23,12 @@ pub struct Validity {
     /// Lifetime of the new certificates. It is capped by the expiry of the CA, which is valid for ten years.
     #[arg(long, value_name = "TIME", default_value = "365d", value_parser = lifetime)]
     valid_for: Duration,
+}
+
+impl Default for Validity {
+    fn default() -> Self {
+        Self { valid_for: Duration::from_secs(365 * 86_400) }
+    }
 }
 
 fn lifetime(text: &str) -> Result<Duration, String> {
@@ -88,11 +94,7 @@ impl Issuer {
         }
         self.state.check_new_name(&user.name)?;
         self.state.users.push(user.clone());
-        let (file, content) = match user.role {
-            UserRole::Flink => ("flink.yaml", render::flink_config(&self.state, &user.name)),
-            role => ("context.toml", render::context(&self.state, role)),
-        };
-        let context = format!("users/{}/{file}", user.name);
+        let (context, content) = render::user_file(&self.state, user);
         self.write(context.clone(), content);
         self.issue(&user.name, validity)?;
         Ok(context)
@@ -180,7 +182,7 @@ impl Issuer {
         directory.commit(&self.files)
     }
 
-    fn write(&mut self, path: String, content: String) {
+    pub(super) fn write(&mut self, path: String, content: String) {
         self.files.retain(|file| file.path != path);
         self.files.push(NewFile { path, content });
     }

@@ -8,15 +8,16 @@ mod directory;
 mod hosts;
 mod init;
 mod issuer;
+pub mod members;
 mod render;
 mod rotate;
 mod state;
 
 pub use cert::Cert;
-pub use directory::Location;
-pub use hosts::{HOSTING_PORT, PORT_STEP, SEPARATE_JOBMASTERS};
+pub use directory::{Location, home};
+pub use hosts::{HOSTING_PORT, Hosts, PORT_STEP, SEPARATE_JOBMASTERS, parse as parse_host};
 pub use init::{AddHost, Init, RemoveHost};
-pub use issuer::{Issuer, read_keys};
+pub use issuer::{Issuer, Validity, read_keys};
 pub use rotate::RotateCa;
 pub use state::{Kind, Process};
 

@@ -6,7 +6,7 @@ use std::path::Path;
 use serde_json::{Value, json};
 
 use super::hosts::SEPARATE_JOBMASTERS;
-use super::state::{Kind, Process, State, UserRole};
+use super::state::{Kind, Process, State, User, UserRole};
 
 const CONFIG_HEAD: &str = "\
 # Written by `metactl cluster init`, which never rewrites it. conf/ in the archive describes every key.
@@ -64,8 +64,16 @@ pub fn config(state: &State, process: &Process) -> String {
     format!("{CONFIG_HEAD}{}", lines.concat())
 }
 
+/// The path and the content of a user's context file, or of a Flink cluster's settings.
+pub fn user_file(state: &State, User { name, role }: &User) -> (String, String) {
+    match role {
+        UserRole::Flink => (format!("users/{name}/flink.yaml"), flink_config(state, name)),
+        role => (format!("users/{name}/context.toml"), context(state, *role)),
+    }
+}
+
 /// The context file of a user. Its paths are relative, so the user's directory can be moved.
-pub fn context(state: &State, role: UserRole) -> String {
+fn context(state: &State, role: UserRole) -> String {
     let line = |key: &str, kind, is_allowed: bool| {
         let urls: Vec<_> =
             state.of_kind(kind).map(|process| format!("https://{}", process.address())).collect();
@@ -79,7 +87,7 @@ pub fn context(state: &State, role: UserRole) -> String {
 }
 
 /// The lines for the `config.yaml` of a Flink cluster, whose hosts keep its files beside those of the processes.
-pub fn flink_config(state: &State, cluster: &str) -> String {
+fn flink_config(state: &State, cluster: &str) -> String {
     let endpoints: Vec<_> = state.of_kind(Kind::Replica).map(Process::address).collect();
     let files = [("ca", "ca.crt"), ("cert", "tls.crt"), ("key", "tls.key")].map(|(key, file)| {
         let path = state.secrets_dir.join(cluster).join(file);

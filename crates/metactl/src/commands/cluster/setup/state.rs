@@ -10,6 +10,9 @@ use crate::exit::Failure;
 
 /// The name of the file in the cluster directory.
 pub const FILE: &str = "cluster.json";
+/// The default directories on the hosts.
+pub const SECRETS_DIR: &str = "/etc/metastore/secrets";
+pub const DATA_DIR: &str = "/var/lib/metastore";
 const VERSION: u32 = 1;
 /// The limit of a common name in X.509.
 const MAX_NAME_LENGTH: usize = 64;
@@ -158,6 +161,12 @@ pub struct Certificate {
     pub revoked: bool,
 }
 
+impl Default for State {
+    fn default() -> Self {
+        Self::new(SECRETS_DIR.into(), DATA_DIR.into(), Vec::new())
+    }
+}
+
 impl State {
     pub fn new(secrets_dir: PathBuf, data_dir: PathBuf, rest_names: Vec<String>) -> Self {
         let (trusted, processes, users, certificates) = Default::default();
@@ -185,6 +194,14 @@ impl State {
 
     pub fn of_kind(&self, kind: Kind) -> impl Iterator<Item = &Process> {
         self.processes.iter().filter(move |process| process.kind == kind)
+    }
+
+    /// Unlists the processes of these names, and revokes their certificates.
+    pub fn remove(&mut self, names: &[String]) {
+        self.processes.retain(|process| !names.contains(&process.name));
+        for certificate in self.certificates.iter_mut().filter(|it| names.contains(&it.name)) {
+            certificate.revoked = true;
+        }
     }
 
     /// The names of all processes and users.

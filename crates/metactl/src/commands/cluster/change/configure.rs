@@ -1,0 +1,180 @@
+//! Writes the config of a new process, with the settings that the cluster's processes of its role have.
+
+use std::io::Write;
+use std::path::Path;
+
+use serde_json::json;
+
+use super::hosts::Hosts;
+use crate::commands::cluster::installation::inventory::{self, KEY_FILE};
+use crate::commands::cluster::installation::{config, same_host};
+use crate::commands::cluster::setup::{Process, members};
+use crate::exit::Failure;
+
+/// The keys that identify a process, or that depend on the members. They are never copied from another process.
+const OWN_KEYS: [&str; 12] = [
+    "node.name",
+    "listen.client",
+    "listen.peer",
+    "listen.rest",
+    "listen.node",
+    "advertise.client",
+    "advertise.peer",
+    "advertise.rest",
+    "advertise.node",
+    "cluster.initial",
+    "cluster.discovery-srv",
+    "store.endpoints",
+];
+
+type Keys = Vec<(String, String)>;
+
+impl Hosts<'_> {
+    pub fn configure(&self, process: &Process) -> Result<(), Failure> {
+        let (site, name) = (self.site, &process.name);
+        let known: Vec<_> = self
+            .intent
+            .wanted()
+            .chain(self.intent.remove.iter().filter(|_| !self.intent.is_in_place()))
+            .cloned()
+            .collect();
+        let generated = members::generated_config(site.directory.as_deref(), &known, process)?;
+        let pairs =
+            generated.lines().filter(|line| !line.starts_with('#')).filter_map(|line| line.split_once(" = "));
+        let mut keys: Keys = pairs.map(|(key, value)| (key.to_owned(), value.to_owned())).collect();
+        let has_key_file = site.directory.as_ref().is_some_and(|it| it.join(KEY_FILE).exists());
+        keys.retain(|(key, _)| match key.as_str() {
+            "secrets.key-file" => has_key_file,
+            _ => site.directory.is_some() || !key.starts_with("tls."),
+        });
+        let (model, model_keys) = self.model(process)?;
+        // The start scripts take all but the security settings from conf/.
+        let keys =
+            merge(keys, process, &model_keys, model, site.systemd.is_some() && model.kind == process.kind);
+        let lines: String = keys.iter().flat_map(|(key, value)| [key, " = ", value, "\n"]).collect();
+        let text = format!("# Written by `metactl cluster`, with the settings of {}.\n{lines}", model.name);
+        let text = with_endpoints(&text, &self.intent.endpoints()).unwrap_or(text);
+        if let Some(directory) = &site.directory {
+            members::edit_config(directory, name, |_| Some(text.clone()))?;
+        }
+        if site.systemd.is_none() {
+            return Ok(());
+        }
+        let secrets = site.directory.as_deref().map(|it| members::secrets_on_host(it, name)).transpose()?;
+        let send = |to: &mut dyn Write| match &site.directory {
+            Some(directory) => inventory::pack(directory, name, to),
+            None => {
+                let (mut archive, mut header) = (tar::Builder::new(to), tar::Header::new_gnu());
+                header.set_size(text.len() as u64);
+                header.set_mode(0o644);
+                archive
+                    .append_data(&mut header, "config.toml", text.as_bytes())
+                    .and_then(|()| archive.finish())
+            }
+        };
+        let arguments =
+            ["configure-unit", process.kind.name(), &site.config(process.kind), &secrets.unwrap_or_default()];
+        site.operate(&process.host, &arguments, Some(&send))?;
+        site.check_config(process, "bin")
+    }
+
+    /// An existing process, of the same role if possible, and the keys that its config file sets.
+    fn model(&self, process: &Process) -> Result<(&Process, Keys), Failure> {
+        let model = self.models(process.kind).next();
+        let model = model
+            .ok_or_else(|| Failure::failed("no host is reachable from which the settings can be copied"))?;
+        let keys = |printed: &str, file: &Path| {
+            config::set_in(printed, file).map(|(key, value)| (key.to_owned(), value.to_owned())).collect()
+        };
+        match self.site.directory.as_ref().filter(|_| self.site.systemd.is_none()) {
+            Some(directory) => {
+                let file = directory.join("processes").join(&model.name).join("config.toml");
+                Ok((model, keys(&config::print(&self.site.home.path, model.kind, &file)?, &file)))
+            }
+            None => Ok((model, keys(self.printed_config(model), self.site.config(model.kind).as_ref()))),
+        }
+    }
+}
+
+/// Replaces the generated keys with the model's: all but the process's own, or only those for security.
+fn merge(mut keys: Keys, process: &Process, model_keys: &Keys, model: &Process, copies_all: bool) -> Keys {
+    let is_copied =
+        |key: &str| if copies_all { !OWN_KEYS.contains(&key) } else { config::is_security_key(key) };
+    keys.retain(|(key, _)| !is_copied(key));
+    // A replica that started with this key would leave the cluster.
+    for (key, value) in model_keys.iter().filter(|(key, _)| is_copied(key) && key != "force-new-cluster") {
+        let mut value =
+            value.replace(&format!("\"{}:", same_host(&model.host)), &format!("\"{}:", process.host));
+        for end in ['/', '"', '.'] {
+            value = value.replace(&format!("/{}{end}", model.name), &format!("/{}{end}", process.name));
+        }
+        keys.push((key.clone(), value));
+    }
+    keys
+}
+
+/// Replaces the line that sets `store.endpoints`. Returns `None` unless there is one that holds the whole value.
+pub fn with_endpoints(config: &str, endpoints: &[String]) -> Option<String> {
+    let (mut lines, mut table): (Vec<_>, &str) = (config.lines().map(str::to_owned).collect(), "");
+    for (number, line) in config.lines().enumerate() {
+        let setting = line.split('#').next().unwrap_or_default().trim();
+        table = if setting.starts_with('[') && !setting.contains('"') { setting } else { table };
+        let Some((key, value)) = setting.split_once('=') else { continue };
+        let is_whole = !value.trim().starts_with('[') || value.ends_with(']');
+        if [("", "store.endpoints"), ("[store]", "endpoints")].contains(&(table, key.trim())) && is_whole {
+            // The scheme overrides tls.mode, so it stays.
+            let scheme =
+                ["https://", "http://"].into_iter().find(|scheme| value.contains(scheme)).unwrap_or_default();
+            let urls: Vec<_> = endpoints.iter().map(|endpoint| format!("{scheme}{endpoint}")).collect();
+            lines[number] = format!("{} = {}", key.trim(), json!(urls));
+            return Some(lines.join("\n") + "\n");
+        }
+    }
+    None
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+    use crate::commands::cluster::{installation::lists::at_place, setup::Kind};
+
+    #[test]
+    fn a_new_process_gets_the_settings_of_its_model_under_its_own_name() {
+        let keys = |text: &str| -> Keys {
+            text.split(' ')
+                .filter_map(|it| it.split_once('='))
+                .map(|(key, value)| (key.into(), value.into()))
+                .collect()
+        };
+        let [old, new] = [("r1", "a"), ("r4", "d")]
+            .map(|(name, host)| at_place(name.into(), Kind::Replica, host, 2379, 0));
+        let generated = keys(r#"node.name="r4" data-dir="/default" security.node-identity=true"#);
+        let model = keys(
+            r#"node.name="r1" data-dir="/r10/r1" listen.metrics="a:1" force-new-cluster=true security.enable=true"#,
+        );
+        assert_eq!(
+            merge(generated.clone(), &new, &model, &old, true),
+            keys(r#"node.name="r4" data-dir="/r10/r4" listen.metrics="d:1" security.enable=true"#)
+        );
+        assert_eq!(
+            merge(generated, &new, &model, &old, false),
+            keys(r#"node.name="r4" data-dir="/default" security.enable=true"#)
+        );
+    }
+
+    #[test]
+    fn endpoints_are_replaced_only_where_one_line_holds_them() {
+        let edit = |config| with_endpoints(config, &["d:1".to_owned()]);
+        assert_eq!(
+            edit("a = 1 # x\nstore.endpoints = [\"a:1\"]\n").unwrap(),
+            "a = 1 # x\nstore.endpoints = [\"d:1\"]\n"
+        );
+        assert_eq!(
+            edit("[store]\nendpoints='https://a:1'").unwrap(),
+            "[store]\nendpoints = [\"https://d:1\"]\n"
+        );
+        for config in ["store.endpoints = [\n\"a:1\"]", "# store.endpoints = []", "[flink]\nendpoints = []"] {
+            assert_eq!(edit(config), None, "{config}");
+        }
+    }
+}

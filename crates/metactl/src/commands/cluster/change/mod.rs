@@ -1,0 +1,171 @@
+//! Implements `metactl cluster replace`, `grow`, `shrink`, `restart` and `upgrade`, which change a running cluster.
+//!
+//! A command first resolves its arguments into an intent (`request`), and stores it (`intent`). Then it repeats:
+//! observe the store and the hosts (`observe`), derive the remaining steps (`plan`), check that they keep the quorum,
+//! and execute the first (`run`). Progress is not stored: every step is idempotent, or is planned only while its
+//! effect is missing. So the same command continues after it was killed at any point.
+
+mod configure;
+mod hosts;
+mod intent;
+mod observe;
+mod plan;
+mod release;
+mod request;
+mod run;
+mod store;
+
+use std::path::PathBuf;
+use std::time::Duration;
+
+use clap::Args;
+use process_kit::config::expand_path;
+
+use self::request::Request;
+use super::setup::{Hosts, Location, Validity};
+use crate::cli::{Globals, duration};
+use crate::exit::CommandResult;
+
+/// The flags that all these commands have.
+#[derive(Debug, Args)]
+pub struct Options {
+    /// Print the remaining steps, and change nothing.
+    #[arg(long)]
+    dry_run: bool,
+    /// The processes run as the systemd units metastore-ROLE, and not under start-cluster.sh.
+    #[arg(long, env = "METASTORE_SYSTEMD", value_parser = clap::builder::BoolishValueParser::new())]
+    systemd: bool,
+    /// Path of the unpacked archive on every host [default: the archive that contains this program]
+    #[arg(long, value_name = "DIR", env = "METASTORE_HOME", value_parser = expand_path)]
+    home: Option<PathBuf>,
+    /// Directory with ROLE.toml on the hosts, with --systemd.
+    #[arg(long, value_name = "DIR", default_value = "/etc/metastore")]
+    config_dir: String,
+    /// Directory on this machine that records an unfinished command [default: run/ in the archive]
+    #[arg(long, value_name = "DIR", value_parser = expand_path)]
+    state_dir: Option<PathBuf>,
+    /// Maximum time that one step waits, as for a drain or for a replica to catch up.
+    #[arg(long, value_name = "TIME", default_value = "10m", value_parser = duration)]
+    timeout: Duration,
+    /// Stop nodes without draining them. Running jobs with restart strategy none then fail.
+    #[arg(long)]
+    no_drain: bool,
+    /// Discard an unfinished command instead of continuing it. Its completed steps stay in effect.
+    #[arg(long)]
+    abandon: bool,
+    #[command(flatten)]
+    location: Location,
+}
+
+/// The flags of `cluster replace`.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  metactl cluster replace 10.0.0.2 10.0.0.4     every process of a host, dead or alive
+  metactl cluster replace replica-2 10.0.0.2    a replica that lost its data, on the same host")]
+pub struct Replace {
+    /// Host whose processes to replace, or one process.
+    #[arg(value_name = "OLD")]
+    old: String,
+    /// Host of the new processes. For one process, it may also be HOST:PORT, and start with NAME=.
+    #[arg(value_name = "NEW")]
+    new: String,
+    #[command(flatten)]
+    validity: Validity,
+    #[command(flatten)]
+    options: Options,
+}
+
+/// The flags of `cluster grow`.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  metactl cluster grow --replicas 10.0.0.4,10.0.0.5
+  metactl cluster grow --hosts 10.0.0.6 --dry-run
+
+A host that already has a process of the role gets another only if you name its port.")]
+pub struct Grow {
+    #[command(flatten)]
+    hosts: Hosts,
+    #[command(flatten)]
+    validity: Validity,
+    #[command(flatten)]
+    options: Options,
+}
+
+/// The flags of `cluster shrink`.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  metactl cluster shrink replica-4 replica-5
+  metactl cluster shrink 10.0.0.6")]
+pub struct Shrink {
+    /// Hosts whose processes to remove, or single processes.
+    #[arg(value_name = "HOST|NAME", required = true)]
+    targets: Vec<String>,
+    #[command(flatten)]
+    options: Options,
+}
+
+/// The flags of `cluster restart`.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  metactl cluster restart
+  metactl cluster restart --systemd 10.0.0.2 jobmaster-3")]
+pub struct Restart {
+    /// Hosts or processes to restart [default: all]
+    #[arg(value_name = "HOST|NAME")]
+    targets: Vec<String>,
+    /// Restart the replicas of a cluster that has only one or two, which interrupts the store.
+    #[arg(long)]
+    allow_downtime: bool,
+    #[command(flatten)]
+    options: Options,
+}
+
+/// The flags of `cluster upgrade`.
+#[derive(Debug, Args)]
+#[command(after_help = "Examples:
+  metactl cluster upgrade metastore-0.2.0-linux-x86_64.tar.gz
+  metactl cluster upgrade metastore-0.2.0-linux-x86_64.tar.gz replica-1    only this process, to observe it")]
+pub struct Upgrade {
+    /// Archive of the release on this machine, or its unpacked directory. Its bin/ is copied to the hosts.
+    #[arg(value_name = "RELEASE", value_parser = expand_path)]
+    release: PathBuf,
+    #[command(flatten)]
+    restart: Restart,
+}
+
+impl Replace {
+    pub async fn run(self, globals: &Globals) -> CommandResult {
+        let request = Request::Replace { old: self.old, new: self.new };
+        run::run(globals, &self.options, request, self.validity).await
+    }
+}
+
+impl Grow {
+    pub async fn run(self, globals: &Globals) -> CommandResult {
+        run::run(globals, &self.options, Request::Grow(self.hosts), self.validity).await
+    }
+}
+
+impl Shrink {
+    pub async fn run(self, globals: &Globals) -> CommandResult {
+        run::run(globals, &self.options, Request::Shrink(self.targets), Validity::default()).await
+    }
+}
+
+impl Restart {
+    pub async fn run(self, globals: &Globals) -> CommandResult {
+        self.run_with(globals, None).await
+    }
+
+    async fn run_with(self, globals: &Globals, release: Option<release::Release>) -> CommandResult {
+        let request =
+            Request::Restart { targets: self.targets, release, allow_downtime: self.allow_downtime };
+        run::run(globals, &self.options, request, Validity::default()).await
+    }
+}
+
+impl Upgrade {
+    pub async fn run(self, globals: &Globals) -> CommandResult {
+        self.restart.run_with(globals, Some(release::Release::open(&self.release)?)).await
+    }
+}

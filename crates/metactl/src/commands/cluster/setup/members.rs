@@ -1,0 +1,93 @@
+//! Reads and changes the processes of a cluster directory for the commands that change a running cluster.
+//!
+//! Unlike `add-host` and `remove-host`, each change can be repeated.
+
+use std::path::Path;
+
+use super::directory::{Directory, Location};
+use super::issuer::{Issuer, Validity};
+use super::render;
+use super::state::{Process, State};
+use crate::exit::Failure;
+
+fn state(directory: &Path) -> Result<State, Failure> {
+    Directory::open(&Location::at(directory)).map(|(_, state)| state)
+}
+
+pub fn listed(directory: &Path) -> Result<Vec<Process>, Failure> {
+    Ok(state(directory)?.processes)
+}
+
+/// The names to which a certificate was ever issued.
+pub fn certified(directory: &Path) -> Result<Vec<String>, Failure> {
+    Ok(state(directory)?.certificates.into_iter().map(|certificate| certificate.name).collect())
+}
+
+pub fn read(directory: &Path, file: &str) -> Result<String, Failure> {
+    Directory::open(&Location::at(directory))?.0.read(file)
+}
+
+/// Where the generated configs expect the files of a process on its host.
+pub fn secrets_on_host(directory: &Path, name: &str) -> Result<String, Failure> {
+    Ok(state(directory)?.secrets_dir.join(name).display().to_string())
+}
+
+/// The config that `cluster init` would write for one of `processes`.
+pub fn generated_config(
+    directory: Option<&Path>,
+    processes: &[Process],
+    process: &Process,
+) -> Result<String, Failure> {
+    let mut state = directory.map(state).transpose()?.unwrap_or_default();
+    state.processes = processes.to_vec();
+    Ok(render::config(&state, process))
+}
+
+/// Replaces the config of a listed process, if `edit` returns one.
+pub fn edit_config(
+    directory: &Path,
+    name: &str,
+    edit: impl Fn(&str) -> Option<String>,
+) -> Result<(), Failure> {
+    let (directory, mut issuer) = Issuer::open(&Location::at(directory))?;
+    let file = format!("processes/{name}/config.toml");
+    let Some(text) = directory.read(&file).ok().and_then(|text| edit(&text)) else { return Ok(()) };
+    issuer.write(file, text);
+    issuer.save(&directory)
+}
+
+/// Lists those of `processes` that are new, and issues their certificates.
+pub fn add(directory: &Path, processes: &[Process], validity: Validity) -> Result<(), Failure> {
+    change(directory, |issuer| {
+        let new: Vec<_> =
+            processes.iter().filter(|process| !issuer.state.processes.contains(process)).collect();
+        for &process in &new {
+            issuer.state.check_new_name(&process.name)?;
+            issuer.state.processes.push(process.clone());
+        }
+        new.into_iter().try_for_each(|process| issuer.add_process(process, validity))
+    })
+}
+
+/// Unlists `processes`, and revokes their certificates.
+pub fn remove(directory: &Path, processes: &[Process]) -> Result<(), Failure> {
+    change(directory, |issuer| {
+        issuer.state.remove(&processes.iter().map(|process| process.name.clone()).collect::<Vec<_>>());
+        Ok(())
+    })
+}
+
+/// Applies a change, and updates the addresses in those files of users that have not been edited.
+fn change(directory: &Path, apply: impl FnOnce(&mut Issuer) -> Result<(), Failure>) -> Result<(), Failure> {
+    let (directory, mut issuer) = Issuer::open(&Location::at(directory))?;
+    let files =
+        |state: &State| state.users.iter().map(|user| render::user_file(state, user)).collect::<Vec<_>>();
+    let before = files(&issuer.state);
+    apply(&mut issuer)?;
+    for ((file, old), (_, new)) in before.into_iter().zip(files(&issuer.state)) {
+        if directory.read(&file).is_ok_and(|text| text == old) {
+            issuer.write(file, new);
+        }
+    }
+    issuer.save(&directory)
+}
