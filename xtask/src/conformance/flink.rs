@@ -64,7 +64,7 @@ fn lacking(more: &[&str]) -> Option<Ended> {
     programs.find(|program| !has(program)).map(|program| Ended::Lacks(format!("no {program}")))
 }
 
-fn binaries() -> anyhow::Result<PathBuf> {
+pub(super) fn binaries() -> anyhow::Result<PathBuf> {
     match std::env::var_os("METASTORE_BIN") {
         Some(directory) => Ok(std::path::absolute(directory)?),
         None => shipped::build_debug(),

@@ -13,6 +13,7 @@ mod gateway;
 mod golden;
 mod mixed;
 mod monitoring;
+mod operations;
 mod robustness;
 mod round_trip;
 
@@ -62,7 +63,7 @@ pub struct Conformance {
     #[arg(long, default_value_t = 1)]
     rounds: u32,
     /// Only the tour, on the newest version (flink, flink-applications); only one failover (flink-ha); only the default
-    /// installation (chart).
+    /// installation (chart); only one installation, without an older release (operations).
     #[arg(long)]
     short: bool,
 }
@@ -95,6 +96,8 @@ enum Part {
     RoundTrip,
     /// Replicas of an older version are replaced one by one while a client writes.
     Mixed,
+    /// `metactl cluster` replaces, grows and upgrades clusters under load, over sshd. Needs root.
+    Operations,
     /// The alert rules and the dashboard, with promtool and a Prometheus that scrapes real clusters.
     Monitoring,
     /// etcd's own alert rules and dashboards, with a Prometheus that scrapes three members.
@@ -139,6 +142,7 @@ pub fn run(args: &Conformance) -> anyhow::Result<ExitCode> {
             Part::Robustness => robustness::run(args),
             Part::RoundTrip => round_trip::run(args.mib),
             Part::Mixed => mixed::run(),
+            Part::Operations => operations::run(args.short),
             Part::Monitoring => monitoring::run(),
             Part::Mixin => monitoring::mixin::run(),
             Part::Console => console::run(),
