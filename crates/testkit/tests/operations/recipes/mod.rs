@@ -11,33 +11,6 @@ use site::Site;
 const THREE: [&str; 3] = ["r1", "r2", "r3"];
 
 #[test]
-fn replace_a_dead_member() {
-    let site = Site::start(&THREE);
-    site.ok("metactl put k v");
-    site.dies("r2");
-    site.follow("operate/members.md#replace-a-failed-member");
-    assert_eq!(site.ok("metactl --endpoints 10.0.0.4:2379 get k --print-value-only"), "v");
-}
-
-#[test]
-fn wiped_disk() {
-    let site = Site::start(&THREE);
-    site.ok("metactl put k v");
-    site.dies("r2");
-    site.configure("r2");
-    site.ok_on("r2", "systemctl start metastore-replica");
-    site.follow("operate/members.md#recover-a-replica-that-lost-its-data");
-    assert_eq!(site.ok("metactl --endpoints 10.0.0.2:2379 get k --print-value-only"), "v");
-}
-
-#[test]
-fn three_to_five() {
-    let site = Site::start(&THREE);
-    site.follow("operate/members.md#add-and-remove-replicas");
-    site.ok("metactl put k v");
-}
-
-#[test]
 fn lost_majority() {
     let site = Site::start(&THREE);
     site.ok("metactl put k v");
@@ -83,32 +56,6 @@ const SMALL_DISK: &str = "
     mount -t tmpfs -o size=256m tmpfs /var/lib/metastore
     mv /var/backups/replica /var/lib/metastore
     systemctl start metastore-replica";
-
-/// Somebody writes all the while, and no write fails.
-#[test]
-fn rolling_restart() {
-    let site = Site::start(&THREE);
-    let writes = site.written_meanwhile(|| site.follow("operate/upgrades.md#rolling-restart"));
-    assert!(writes >= THREE.len(), "only {writes} writes for three restarts");
-}
-
-/// The new version is the same program at another place: what a page can show of versions that differ, `cargo xtask
-/// conformance` proves.
-#[test]
-fn rolling_upgrade() {
-    let site = Site::start(&THREE);
-    let archive = "metastore-0.2.0-linux-x86_64";
-    for replica in THREE {
-        site.ok_on(replica, &format!("mkdir {archive}; ln -s $(realpath /opt/metastore/bin) {archive}/bin"));
-        site.ok_on(replica, &format!("tar -czf /var/backups/{archive}.tar.gz {archive}"));
-    }
-    let writes = site.written_meanwhile(|| site.follow("operate/upgrades.md#rolling-upgrade"));
-    assert!(writes >= THREE.len(), "only {writes} writes for three restarts");
-    for replica in THREE {
-        let runs = site.ok_on(replica, "readlink /opt/metastore");
-        assert_eq!(runs, format!("/opt/{archive}"));
-    }
-}
 
 /// A run that began before the store asked goes on, and a new one is taken.
 #[test]

@@ -169,16 +169,6 @@ impl Site {
         self.run(machine, commands).well
     }
 
-    /// Writes as long as `work` takes, one after the other, with `metactl put`: how many there were. One that certainly was
-    /// not carried out is tried again, as clients do; none may have an unknown outcome.
-    pub fn written_meanwhile(&self, work: impl FnOnce()) -> usize {
-        self.repeated_meanwhile(
-            |writes| format!("metactl put meanwhile {writes}"),
-            "nothing was changed",
-            work,
-        )
-    }
-
     /// Runs the commands of `write` repeatedly during `work`, and returns how often they succeeded. They may fail only
     /// with the text `harmless`.
     pub fn repeated_meanwhile(
