@@ -1,0 +1,63 @@
+#!/usr/bin/env bash
+# check.sh [--airflow]: lints the Python package, builds its wheel, and tests that against real clusters.
+#
+# --airflow also tests the provider in a real Airflow, which takes about 7 minutes. The script needs Python 3.11 or newer
+# with pip, and a JDK. It uses the binaries in METASTORE_BIN, or else builds them. Its files are in .cache/python.
+set -euo pipefail
+cd "$(dirname "${BASH_SOURCE[0]}")"
+root=$(cd ../.. && pwd)
+cache=$root/.cache/python
+bin=$cache/venv/bin
+
+case $* in
+  '' | --airflow) ;;
+  *) echo "usage: check.sh [--airflow]" >&2 && exit 2 ;;
+esac
+
+outside=$(mktemp -d)
+clean_up() {
+  [ ! -e "$outside/cluster/cluster" ] || "$root/deploy/local-cluster.sh" stop --dir "$outside/cluster"
+  rm -rf "$outside"
+}
+trap clean_up EXIT
+
+# uv installs Airflow, whose types mypy needs, in a few seconds. pip takes a minute.
+install_uv() {
+  local index
+  [ -x "$cache/uv/bin/uv" ] || python3 -m pip install --quiet --root-user-action=ignore --target "$cache/uv" uv
+  # uv does not read pip's settings.
+  index=${PIP_INDEX_URL:-$(python3 -m pip config get global.index-url 2> /dev/null || true)}
+  [ -z "$index" ] || export UV_DEFAULT_INDEX=${UV_DEFAULT_INDEX:-$index}
+}
+
+uv() { UV_PYTHON_DOWNLOADS=never "$cache/uv/bin/uv" --quiet "$@"; }
+
+# Runs a job outside the checkout, without Airflow, and with the oldest dependencies that the package allows.
+check_wheel() {
+  local dispatchers
+  uv venv --python python3 "$outside/venv"
+  uv pip install --python "$outside/venv" --resolution lowest-direct --requirements pyproject.toml "$wheel"
+  cp tests/installed.py "$root/examples/hello.jar" "$outside"
+  dispatchers=$("$root/deploy/local-cluster.sh" start --replicas 1 --dispatchers 1 --jobmasters 0 --dir "$outside/cluster" |
+    sed -n 's/^dispatchers=//p')
+  (cd "$outside" && env -i METACTL_CONTEXT= METACTL_DISPATCHER="$dispatchers" venv/bin/python installed.py hello.jar)
+  "$root/deploy/local-cluster.sh" stop --dir "$outside/cluster"
+  echo "the wheel ran a job outside the checkout"
+}
+
+# shellcheck disable=SC2016 # The inner shell expands $0.
+METASTORE_BIN=$(cd "$OLDPWD" && bash -euc '. "$0" && bin_dir debug' "$root/deploy/lib.sh")
+export METASTORE_BIN PYTHONPYCACHEPREFIX=$cache/bytecode
+
+install_uv
+uv build --wheel --python python3 --out-dir "$outside"
+wheel=$(echo "$outside"/*.whl)
+uv venv --allow-existing --python python3 "$cache/venv"
+uv pip install --python "$cache/venv" --group check --reinstall-package metastore-client "${wheel}[airflow]"
+
+"$bin/ruff" check --no-cache
+"$bin/ruff" format --check --no-cache
+"$bin/mypy" --cache-dir "$cache/mypy"
+check_wheel
+"$bin/pytest" --quiet
+[ $# = 0 ] || "$bin/pytest" --verbose tests/provider/test_airflow.py

@@ -1,0 +1,42 @@
+"""A client for the runs, packages, deployments and schedules of a Metastore cluster."""
+
+from .client import AsyncClient, Client
+from .errors import (
+    AccessDeniedError,
+    ConflictError,
+    ExpiredError,
+    InvalidRequestError,
+    JobFailedError,
+    MetastoreError,
+    NotFoundError,
+    SettingsError,
+    TlsError,
+    UnavailableError,
+    WaitTimeoutError,
+)
+from .models.deployments import Deployment
+from .models.packages import Package
+from .models.runs import Run
+from .models.spec import RunSpec
+from .output import Line
+
+__all__ = [
+    "AccessDeniedError",
+    "AsyncClient",
+    "Client",
+    "ConflictError",
+    "Deployment",
+    "ExpiredError",
+    "InvalidRequestError",
+    "JobFailedError",
+    "Line",
+    "MetastoreError",
+    "NotFoundError",
+    "Package",
+    "Run",
+    "RunSpec",
+    "SettingsError",
+    "TlsError",
+    "UnavailableError",
+    "WaitTimeoutError",
+]

@@ -1,0 +1,144 @@
+"""Applies, watches and changes deployments."""
+
+from __future__ import annotations
+
+import builtins
+import logging
+import uuid
+from typing import Literal
+
+from ._io import Blocking, blocking
+from ._session import Deadline, Session
+from .errors import ConflictError, JobFailedError, NotFoundError
+from .models._base import parse
+from .models.deployments import Deployment, DeploymentChange, DeploymentList, DeploymentRow
+from .models.spec import Duration, RunSpec, duration_text
+
+_log = logging.getLogger("metastore")
+
+_POLL_INTERVAL = 0.5
+
+
+class AsyncDeployments:
+    """The deployments of a cluster, by name. A change returns once it is stored, and `wait` once it has taken effect."""
+
+    def __init__(self, session: Session) -> None:
+        self._session = session
+
+    async def apply(
+        self,
+        name: str,
+        spec: RunSpec,
+        *,
+        upgrade_mode: Literal["savepoint", "last-state", "stateless"] | None = None,
+        health_timeout: Duration | None = None,
+        healthy_after: Duration | None = None,
+        savepoint_interval: Duration | None = None,
+        savepoint_keep: int | None = None,
+        savepoint_dir: str | None = None,
+        from_savepoint: str | None = None,
+        without_state: bool = False,
+        adopt: str | None = None,
+        dry_run: bool = False,
+    ) -> DeploymentChange:
+        """Creates a deployment, or changes it. A setting that is not given returns to its default."""
+        policy = {
+            "upgrade-mode": upgrade_mode,
+            "health-timeout": duration_text(health_timeout),
+            "healthy-after": duration_text(healthy_after),
+            "savepoint-interval": duration_text(savepoint_interval),
+            "savepoint-keep": savepoint_keep,
+            "savepoint-dir": savepoint_dir,
+        }
+        body = {key: value for key, value in policy.items() if value is not None} | {"run": spec.body()}
+        query = _query(from_savepoint, without_state) | {"adopt": adopt, "dry-run": dry_run}
+        response = await self._session.request(
+            "PUT", "/deployments/{name}", name, query=query, body=body, jar=spec.attachment()
+        )
+        return parse(DeploymentChange, response)
+
+    async def get(self, name: str) -> Deployment:
+        """Returns a deployment with its generations and savepoints."""
+        return parse(Deployment, await self._session.request("GET", "/deployments/{name}", name))
+
+    async def list(self) -> builtins.list[DeploymentRow]:
+        """Returns the deployments, and logs a warning for each whose record is damaged."""
+        listed = parse(DeploymentList, await self._session.request("GET", "/deployments"))
+        for record in listed.unreadable:
+            _log.warning("skipped an unreadable deployment: %s", record)
+        return listed.deployments
+
+    async def wait(self, name: str, generation: int | None = None, *, timeout: float | None = None) -> Deployment:
+        """Waits until a generation, by default the desired one, is healthy and runs. A failure raises `JobFailedError`."""
+        deadline = Deadline(timeout)
+        while True:
+            deployment = await self.get(name)
+            generation = deployment.generation if generation is None else generation
+            subject = f"generation {generation} of deployment {name}"
+            found = next((row for row in deployment.generations if row.number == generation), None)
+            if found is None:
+                raise NotFoundError(f"{subject} does not exist, or is no longer retained", "NOT_FOUND")
+            # A generation stays healthy while its job is suspended or starting again.
+            has_job = deployment.status in ("RUNNING", "FINISHED") or generation != deployment.generation
+            if found.verdict == "healthy" and has_job:
+                return deployment
+            if found.verdict == "failed":
+                raise JobFailedError(f"{subject} failed: {found.failure}", "FAILED")
+            if found.verdict == "superseded":
+                raise ConflictError(f"{subject} was replaced by generation {deployment.generation}", "FENCED")
+            if deployment.status in ("BLOCKED", "SUSPENDED"):
+                reason = deployment.waiting or deployment.failure or "resume it"
+                raise ConflictError(f"deployment {name} is {deployment.status}: {reason}", "WRONG_STATE")
+            deadline.check(f"{subject} is {found.verdict} and not ready ({deployment.waiting or deployment.status})")
+            await self._session.io.sleep(min(_POLL_INTERVAL, deadline.left()))
+
+    async def suspend(self, name: str) -> DeploymentChange:
+        """Stops the job as for an upgrade, and starts no other."""
+        return await self._act(name, "suspend", _query())
+
+    async def resume(self, name: str, *, from_savepoint: str | None = None, without_state: bool = False) -> DeploymentChange:
+        """Starts the job of a suspended or blocked deployment."""
+        return await self._act(name, "resume", _query(from_savepoint, without_state))
+
+    async def restart(
+        self, name: str, *, from_savepoint: str | None = None, without_state: bool = False
+    ) -> DeploymentChange:
+        """Replaces the job with one of the same run."""
+        return await self._act(name, "restart", _query(from_savepoint, without_state))
+
+    async def rollback(
+        self, name: str, *, to: int | None = None, from_savepoint: str | None = None, without_state: bool = False
+    ) -> DeploymentChange:
+        """Upgrades to the run of generation `to`, by default the last healthy one with another run."""
+        return await self._act(name, "rollback", _query(from_savepoint, without_state) | {"to": to})
+
+    async def savepoint(self, name: str) -> DeploymentChange:
+        """Requests a savepoint, which then appears in `Deployment.savepoints`."""
+        return await self._act(name, "savepoint", _query())
+
+    async def delete(self, name: str, *, force: bool = False) -> None:
+        """Deletes a deployment once its job has stopped. `force` cancels the job without a savepoint."""
+        await self._session.request("DELETE", "/deployments/{name}", name, query={"force": force})
+
+    async def _act(self, name: str, action: str, query: dict[str, object]) -> DeploymentChange:
+        response = await self._session.request("POST", "/deployments/{name}/{action}", name, action, query=query)
+        return parse(DeploymentChange, response)
+
+
+class Deployments(Blocking[AsyncDeployments]):
+    """The deployments of a cluster, by name. A change returns once it is stored, and `wait` once it has taken effect."""
+
+    apply = blocking(AsyncDeployments.apply)
+    get = blocking(AsyncDeployments.get)
+    list = blocking(AsyncDeployments.list)
+    wait = blocking(AsyncDeployments.wait)
+    suspend = blocking(AsyncDeployments.suspend)
+    resume = blocking(AsyncDeployments.resume)
+    restart = blocking(AsyncDeployments.restart)
+    rollback = blocking(AsyncDeployments.rollback)
+    savepoint = blocking(AsyncDeployments.savepoint)
+    delete = blocking(AsyncDeployments.delete)
+
+
+def _query(from_savepoint: str | None = None, without_state: bool = False) -> dict[str, object]:
+    return {"request-id": uuid.uuid4().hex, "from-savepoint": from_savepoint, "without-state": without_state}

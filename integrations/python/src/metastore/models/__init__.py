@@ -1,0 +1,1 @@
+"""The types that the client takes and returns. The OpenAPI document describes each field."""

@@ -1,0 +1,39 @@
+"""Defines what all response bodies have in common."""
+
+from __future__ import annotations
+
+from datetime import UTC, datetime, timedelta
+from typing import Annotated, TypeVar
+
+import httpx
+from pydantic import BaseModel, BeforeValidator, ConfigDict, TypeAdapter, ValidationError
+
+from ..errors import MetastoreError
+
+T = TypeVar("T")
+
+_EPOCH = datetime(1970, 1, 1, tzinfo=UTC)
+
+
+def _from_millis(value: object) -> object:
+    return _EPOCH + timedelta(milliseconds=value) if isinstance(value, int) else value
+
+
+Time = Annotated[datetime, BeforeValidator(_from_millis)]
+
+
+class Model(BaseModel):
+    """A response body. Unknown fields are ignored and states are plain strings, so that a newer server can add both."""
+
+    model_config = ConfigDict(frozen=True, alias_generator=lambda name: name.replace("_", "-"), populate_by_name=True)
+
+
+def parse(shape: type[T], response: httpx.Response) -> T:
+    """Parses a response as a model, or as a list of models."""
+    try:
+        return TypeAdapter(shape).validate_json(response.content)
+    except ValidationError as error:
+        first = error.errors()[0]
+        where = ".".join(map(str, first["loc"])) or "body"
+        message = f"unexpected response from {response.url}: {where}: {first['msg']}; is this a dispatcher?"
+        raise MetastoreError(message, status=response.status_code) from None

@@ -1,0 +1,99 @@
+"""Defines the status of deployments."""
+
+from __future__ import annotations
+
+from pydantic import Field
+
+from ._base import Model, Time
+
+
+class DeploymentRow(Model):
+    """A row of the list of deployments."""
+
+    name: str
+    status: str
+    generation: int
+    engine: str
+    job_id: str | None = Field(default=None, validation_alias="job")
+    waiting: str | None = None
+    failure: str | None = None
+    created_by: str | None = None
+
+
+class DeploymentList(Model):
+    """The body of a list."""
+
+    deployments: list[DeploymentRow]
+    unreadable: list[str]
+
+
+class Generation(Model):
+    """One version of a deployment's run. `verdict` is pending, healthy, failed or superseded."""
+
+    number: int
+    verdict: str
+    cause: str
+    changed: list[str]
+    jar: str
+    job_id: str | None = Field(default=None, validation_alias="job")
+    failure: str | None = None
+    created_at: Time
+    created_by: str | None = None
+
+
+class Savepoint(Model):
+    """A savepoint that a deployment took."""
+
+    path: str
+    generation: int
+    manual: bool
+    taken_at: Time
+    disposal_failed_at: Time | None = None
+
+
+class Checkpoint(Model):
+    """The latest checkpoint of a deployment's job."""
+
+    id: int | None = None
+    path: str | None = None
+    completed_at: Time | None = None
+
+
+class Policy(Model):
+    """How a deployment upgrades its job and keeps its savepoints."""
+
+    upgrade_mode: str | None = None
+    health_timeout: str | None = None
+    healthy_after: str | None = None
+    savepoint_dir: str | None = None
+    savepoint_interval: str | None = None
+    savepoint_keep: int | None = None
+
+
+class Deployment(DeploymentRow):
+    """A deployment with its generations and savepoints. `run` describes the job for users."""
+
+    policy: Policy
+    run: dict[str, str]
+    starts_from: str
+    generations: list[Generation]
+    savepoints: list[Savepoint]
+    checkpoint: Checkpoint | None = None
+
+
+class Difference(Model):
+    """A field that a request changes."""
+
+    field: str
+    old: str | None = None
+    new: str | None = None
+
+
+class DeploymentChange(Model):
+    """What a request has changed. `generation` is the one that is to run."""
+
+    generation: int
+    is_new: bool
+    starts_from: str
+    differences: list[Difference]
+    warnings: list[str]

@@ -1,0 +1,85 @@
+"""Reads the output of a job's attempts as lines."""
+
+from __future__ import annotations
+
+from collections.abc import AsyncIterator
+from dataclasses import dataclass
+from typing import Literal
+
+from ._session import Session
+
+Stream = Literal["stdout", "stderr"]
+
+_CHUNK_BYTES = 1 << 20
+MAX_LINE_BYTES = 64 << 10
+
+
+@dataclass(frozen=True)
+class Line:
+    """A line of output without its line break. The stream "notice" reports a new attempt, or output that is lost."""
+
+    attempt: int
+    stream: Stream | Literal["notice"]
+    text: str
+
+
+class StreamReader:
+    """The position in one stream of one attempt."""
+
+    def __init__(self, session: Session, job_id: str, attempt: int, stream: Stream) -> None:
+        self._session, self._job_id, self._attempt = session, job_id, attempt
+        self.stream = stream
+        self._offset = 0
+        self._partial = b""
+
+    async def read(self) -> AsyncIterator[Line]:
+        """Yields the complete lines up to the stream's length at the first request."""
+        size = None
+        while size is None or self._offset < size:
+            response = await self._session.request(
+                "GET",
+                "/jobs/{jobid}/attempts/{attempt}/{stream}",
+                self._job_id,
+                str(self._attempt),
+                self.stream,
+                query={"offset": self._offset, "limit": _CHUNK_BYTES},
+                retry=False,
+            )
+            start = int(response.headers.get("x-log-offset", self._offset))
+            size = int(response.headers.get("x-log-size", 0)) if size is None else size
+            if start > self._offset:
+                for line in self.flush():
+                    yield line
+                is_tail = "x-log-tail-only" in response.headers
+                reason = "the node cannot serve them" if is_tail else "the node dropped them"
+                yield Line(self._attempt, "notice", f"{start - self._offset} bytes of {self.stream} are missing: {reason}")
+            self._offset = start + len(response.content)
+            for line in self._split(response.content):
+                yield line
+            if not response.content:
+                return
+
+    def flush(self) -> list[Line]:
+        """Returns the last line, if it has no line break."""
+        rest, self._partial = self._partial, b""
+        return [self._line(rest)] if rest else []
+
+    def _split(self, chunk: bytes) -> list[Line]:
+        data, start, lines = self._partial + chunk, 0, []
+        while True:
+            end = data.find(b"\n", start, start + MAX_LINE_BYTES + 1)
+            if end >= 0:
+                lines.append(self._line(data[start:end].removesuffix(b"\r")))
+                start = end + 1
+            elif len(data) - start > MAX_LINE_BYTES:
+                limit = start + MAX_LINE_BYTES
+                # The cut must not come before a continuation byte of UTF-8.
+                end = next((at for at in range(limit, limit - 4, -1) if data[at] & 0xC0 != 0x80), limit)
+                lines.append(self._line(data[start:end]))
+                start = end
+            else:
+                self._partial = data[start:]
+                return lines
+
+    def _line(self, data: bytes) -> Line:
+        return Line(self._attempt, self.stream, data.decode(errors="replace"))

@@ -1,0 +1,1 @@
+"""Clusters, proxies and checks that the tests share."""

@@ -1,0 +1,39 @@
+"""Tests deployments against a real cluster."""
+
+from datetime import timedelta
+
+import pytest
+from support.cluster import HELLO, LIMIT, endless, unique, until
+
+import metastore
+
+
+def test_the_life_of_a_deployment(client):
+    name, deployments = unique(), client.deployments
+    policy = {"upgrade_mode": "stateless", "healthy_after": timedelta(seconds=1), "health_timeout": "2m"}
+    assert deployments.apply(name, endless(), **policy).is_new
+    assert deployments.wait(name, timeout=LIMIT).policy.healthy_after == "1s"
+    assert not deployments.apply(name, endless(), **policy).is_new
+    preview = deployments.apply(name, endless(priority=70), dry_run=True, **policy)
+    assert [(each.field, each.new) for each in preview.differences] == [("run.priority", "70")]
+    assert [row.generation for row in deployments.list() if row.name == name] == [1]
+
+    crashing = metastore.RunSpec(jar=HELLO, args=["not a number"], config={"engine.process.created": "signal"})
+    broken = deployments.apply(name, crashing, **policy)
+    with pytest.raises(metastore.JobFailedError, match="generation 2"):
+        deployments.wait(name, broken.generation, timeout=LIMIT)
+    with pytest.raises(metastore.ConflictError):
+        deployments.savepoint(name)
+    with pytest.raises(metastore.NotFoundError):
+        deployments.rollback(name, to=99)
+
+    deployments.suspend(name)
+    until(lambda: deployments.get(name).status == "SUSPENDED")
+    with pytest.raises(metastore.ConflictError, match="SUSPENDED"):
+        deployments.wait(name)
+    assert deployments.wait(name, deployments.resume(name).generation, timeout=LIMIT).job_id
+    upgrade = deployments.apply(name, endless(priority=70), **policy)
+    assert deployments.wait(name, upgrade.generation, timeout=LIMIT).run["run.priority"] == "70"
+    assert "run.priority" not in deployments.wait(name, deployments.rollback(name, to=1).generation, timeout=LIMIT).run
+    deployments.delete(name)
+    until(lambda: name not in {row.name for row in deployments.list()})

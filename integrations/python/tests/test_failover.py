@@ -1,0 +1,117 @@
+"""Tests failover and retries, with lost responses, killed processes and faulty proxies."""
+
+import json
+import pickle
+import time
+
+import pytest
+from support.cluster import HELLO, LIMIT, endless, hello, started, unique, until
+from support.servers import forward, losing_first_responses, reserved_port, serving
+
+import metastore
+from metastore import Client, packages
+
+
+def test_a_lost_response_starts_no_second_job(connect, cluster):
+    labels = {"set": unique()}
+    with losing_first_responses(cluster.dispatchers[0]) as (url, seen):
+        client = connect(url)
+        trigger_id = client.runs.submit(hello(labels=labels))
+        assert [HELLO.read_bytes() in request.body for request in seen] == [True, True]
+        assert [row.trigger_id for row in client.runs.list(labels=labels)] == [trigger_id]
+        client.runs.wait(trigger_id, timeout=LIMIT)
+        client.runs.delete(trigger_id)
+    with pytest.raises(metastore.NotFoundError):
+        connect(cluster.dispatchers).runs.delete(unique())
+
+
+def test_lost_responses_repeat_no_other_change(connect, cluster, tmp_path):
+    name = unique()
+    (tmp_path / "file").write_text(name)
+    with losing_first_responses(cluster.dispatchers[0]) as (url, _):
+        client = connect(url)
+        assert client.packages.create(name, "1.0.0", tmp_path).status == "READY"
+        client.packages.remove(name, "1.0.0", wait=True, timeout=LIMIT)
+        client.packages.delete_jar(client.packages.upload_jar(HELLO))
+        assert client.deployments.apply(name, endless()).generation == 1
+        assert client.deployments.restart(name).generation == 2
+        client.deployments.delete(name, force=True)
+
+
+def test_dead_and_failing_dispatchers_are_skipped_and_the_good_one_is_kept(connect, cluster):
+    with reserved_port() as dead, serving(lambda _: (502, {}, b"<html>")) as (failing, seen):
+        client = connect([dead, failing, cluster.dispatchers[0]])
+        assert client.runs.wait(client.runs.submit(hello()), timeout=LIMIT).has_succeeded
+        assert len(seen) == 1
+
+
+def test_a_silent_dispatcher_is_skipped(connect):
+    with reserved_port(listens=True) as silent, serving(lambda _: (200, {}, b"[]")) as (url, _):
+        assert list(connect([silent, url], timeout=0.5).runs.list()) == []
+
+
+def test_a_retry_respects_retry_after(connect, cluster):
+    times = []
+
+    def respond(request):
+        times.append(time.monotonic())
+        return (429, {"retry-after": "1"}, b"") if len(times) == 1 else forward(request, cluster.dispatchers[0])
+
+    with serving(respond) as (url, _):
+        connect(url).runs.submit(hello())
+    assert times[1] - times[0] >= 1
+
+
+def test_giving_up_reports_the_code_and_the_trigger_id(connect):
+    frozen = 503, {"x-error-code": "FROZEN"}, json.dumps({"errors": ["FROZEN: restored"]}).encode()
+    with reserved_port() as dead, serving(lambda _: frozen) as (url, seen):
+        client = connect([dead, url], retry_timeout=1)
+        with pytest.raises(metastore.UnavailableError, match=f"{dead}.*restored.*trigger id") as raised:
+            client.runs.submit(metastore.RunSpec(jar_id="a.jar"))
+    (trigger_id,) = {json.loads(request.body)["triggerId"] for request in seen}
+    error = pickle.loads(pickle.dumps(raised.value))
+    assert (error.code, error.status, len(seen) > 1, trigger_id in str(error)) == ("FROZEN", 503, True, True)
+
+
+@pytest.mark.parametrize(
+    ("response", "message"),
+    [
+        ((301, {"location": "/moved"}, b""), "not redirected"),
+        ((200, {}, b"<html>"), "is this a dispatcher"),
+        ((507, {}, b'{"errors": ["full"], "reason": "ENOSPC"}'), "full"),
+    ],
+)
+def test_other_responses_are_not_retried(connect, response, message):
+    with serving(lambda _: response) as (url, seen), pytest.raises(metastore.MetastoreError, match=message):
+        connect(url).runs.submit(hello())
+    assert len(seen) == 1
+
+
+def test_follow_survives_the_loss_of_its_dispatcher_and_of_the_node(tmp_path):
+    with started(tmp_path) as cluster, Client(cluster.dispatchers) as client:
+        trigger_id = client.runs.submit(endless())
+        lines = client.runs.follow(trigger_id, poll_interval=0.1, timeout=LIMIT)
+        assert next(lines).text.startswith("Hello")
+        cluster.script("kill", "dispatcher-1")
+        assert [next(lines).text.split()[1] for _ in range(10)] == [str(step) for step in range(1, 11)]
+        until(lambda: client.runs.get(trigger_id).state == "RUNNING")
+        node = client.runs.get(trigger_id).details.job_node
+        cluster.script("kill", node)
+        assert "attempt 2" in next(line for line in lines if line.attempt == 2 and line.stream == "stdout").text
+
+
+def test_a_package_is_created_although_its_coordinator_is_killed(tmp_path, monkeypatch):
+    monkeypatch.setattr(packages, "_CHUNK_BYTES", 1000)
+    (tmp_path / "file").write_bytes(bytes(3000))
+    killed = []
+
+    def respond(request):
+        if "offset=1000" in request.path and not killed:
+            killed.append(client.packages.get("lib", "1.0.0").coordinator)
+            cluster.script("kill", killed[0])
+        return forward(request, cluster.dispatchers[0])
+
+    with started(tmp_path / "cluster", dispatchers=1) as cluster, serving(respond) as (url, _), Client(url) as client:
+        created = client.packages.create("lib", "1.0.0", tmp_path / "file", timeout=LIMIT)
+    assert created.coordinator != killed[0]
+    assert (created.status, created.bytes) == ("DEGRADED", 3000)
