@@ -1,0 +1,134 @@
+"""Runs Airflow's API server, scheduler and triggerer on loopback, and calls its REST API as a user would."""
+
+import json
+import os
+import signal
+import subprocess
+import sys
+from contextlib import suppress
+from pathlib import Path
+from urllib.parse import urlsplit
+
+import httpx
+import psutil
+from support.cluster import LIMIT, run, unique, until
+from support.servers import reserved_port
+
+AIRFLOW = Path(sys.executable).with_name("airflow")
+
+
+class Airflow:
+    def __init__(self, home, variables):
+        with reserved_port() as url:
+            self.url = url
+        self.home, self.processes = home, {}
+        settings = {
+            "CORE__DAGS_FOLDER": Path(__file__).with_name("dags.py"),
+            "CORE__LOAD_EXAMPLES": False,
+            "CORE__DAGS_ARE_PAUSED_AT_CREATION": False,
+            "CORE__PARALLELISM": 4,
+            "CORE__SIMPLE_AUTH_MANAGER_ALL_ADMINS": True,
+            "CORE__EXECUTION_API_SERVER_URL": f"{url}/execution/",
+            "API__BASE_URL": url,
+            "API__HOST": "127.0.0.1",
+            "API__PORT": urlsplit(url).port,
+            "SCHEDULER__TASK_INSTANCE_HEARTBEAT_TIMEOUT": 30,
+            "SCHEDULER__TASK_INSTANCE_HEARTBEAT_TIMEOUT_DETECTION_INTERVAL": 2,
+            "SCHEDULER__TRIGGER_TIMEOUT_CHECK_INTERVAL": 2,
+            "TRIGGERER__TRIGGERER_HEALTH_CHECK_THRESHOLD": 20,
+            "WORKERS__MIN_HEARTBEAT_INTERVAL": 2,
+        }
+        ambient = {name: value for name, value in os.environ.items() if not name.startswith("AIRFLOW")}
+        own = {f"AIRFLOW__{name}": str(value) for name, value in settings.items()}
+        self.environment = ambient | own | variables | {"AIRFLOW_HOME": str(home)}
+        self.http = httpx.Client(base_url=url, timeout=LIMIT, trust_env=False)
+
+    def boot(self):
+        self.command("db", "migrate")
+        self.command("dags", "reserialize")
+        self.start("api-server")
+        until(self._log_in)
+        self.start("scheduler")
+        self.start("triggerer")
+
+    def close(self):
+        for name in list(self.processes):
+            self.kill(name)
+        self.http.close()
+
+    def command(self, *arguments):
+        return run(AIRFLOW, *arguments, env=self.environment)
+
+    def start(self, name):
+        """Starts a component. A suffix after a colon tells several of a kind apart."""
+        component = name.partition(":")[0]
+        flags = [] if component == "api-server" else ["--skip-serve-logs"]
+        with (self.home / f"{name}.log").open("ab") as log:
+            self.processes[name] = subprocess.Popen(
+                [AIRFLOW, component, *flags], env=self.environment, stdout=log, stderr=log
+            )
+
+    def signal(self, name, number):
+        """Sends a signal to a component and all of its descendants."""
+        root = psutil.Process(self.processes[name].pid)
+        for process in [root, *root.children(recursive=True)]:
+            with suppress(psutil.NoSuchProcess):
+                process.send_signal(number)
+
+    def kill(self, name):
+        self.signal(name, signal.SIGKILL)
+        self.processes.pop(name).wait()
+
+    def call(self, method, path, body=None):
+        response = self.http.request(method, f"/api/v2{path}", json=body)
+        assert response.is_success, f"{method} {path}: {response.status_code} {response.text}"
+        return response.json() if response.content else None
+
+    def trigger(self, dag, run_id=None):
+        run_id = run_id or unique()
+        self.call("POST", f"/dags/{dag}/dagRuns", {"dag_run_id": run_id, "logical_date": None})
+        return Task(self, dag, run_id)
+
+    def _log_in(self):
+        assert self.processes["api-server"].poll() is None, (self.home / "api-server.log").read_text()
+        with suppress(httpx.TransportError):
+            self.http.headers["Authorization"] = f"Bearer {self.http.get('/auth/token').json()['access_token']}"
+            return True
+        return False
+
+
+class Task:
+    """The task of one DAG run."""
+
+    def __init__(self, airflow, dag, run_id):
+        self.airflow, self.dag, self.run_id = airflow, dag, run_id
+        self.run_path = f"/dags/{dag}/dagRuns/{run_id}"
+        self.path = f"{self.run_path}/taskInstances/job"
+
+    def get(self, suffix=""):
+        return self.airflow.call("GET", self.path + suffix)
+
+    def await_state(self, state, try_number=1):
+        until(lambda: (task := self.get()) and (task["state"], task["try_number"]) == (state, try_number))
+
+    def await_dag_run(self, state):
+        until(lambda: self.airflow.call("GET", self.run_path)["state"] == state)
+
+    def log(self, try_number=1):
+        """Returns the messages in a try's log files, those of its triggers included."""
+        directory = self.airflow.home / f"logs/dag_id={self.dag}/run_id={self.run_id}/task_id=job"
+        texts = [path.read_text() for path in sorted(directory.glob(f"attempt={try_number}.log*"))]
+        return [json.loads(line).get("event") for text in texts for line in text.split("\n")[:-1]]
+
+    def mark(self, state):
+        self.airflow.call("PATCH", self.path, {"new_state": state})
+
+    def clear(self):
+        body = {"dry_run": False, "only_failed": False, "dag_run_id": self.run_id, "task_ids": ["job"]}
+        self.airflow.call("POST", f"/dags/{self.dag}/clearTaskInstances", body)
+
+    def processes(self):
+        """Returns the worker and the task's process, which are descendants of our scheduler."""
+        pid, scheduler = self.get()["pid"], psutil.Process(self.airflow.processes["scheduler"].pid)
+        (task,) = [process for process in scheduler.children(recursive=True) if process.pid == pid]
+        return task.parent(), task
