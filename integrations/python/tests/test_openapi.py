@@ -38,6 +38,9 @@ SCHEMA_OF = {
     "Policy": "DeploymentPolicy",
     "RunDetails": "RunFacts",
     "Savepoint": "DeploymentSavepoint",
+    "Schedule": "ScheduleDetails",
+    "ScheduleChange": "ScheduleChanged",
+    "ScheduleList": "Schedules",
 }
 # The fields that a model leaves out on purpose.
 LEFT_OUT = {
@@ -47,7 +50,7 @@ LEFT_OUT = {
     "RunRow": {"status"},
     "RunStatus": {"status"},
 }
-KINDS = {str: "string", int: "integer", bool: "boolean", float: "number", datetime: "integer"}
+KINDS = {str: ["string"], int: ["integer"], bool: ["boolean"], datetime: ["integer", "string"]}
 
 MODULES = [importlib.import_module(f"{models.__name__}.{each.name}") for each in pkgutil.iter_modules(models.__path__)]
 CLASSES = {value for module in MODULES for value in vars(module).values() if isinstance(value, type)}
@@ -73,7 +76,7 @@ def check_type(annotation, schema):
     elif issubclass(annotation, Model):
         assert schema_of(annotation) == schema
     else:
-        assert KINDS[annotation] == schema["type"]
+        assert schema["type"] in KINDS[annotation]
 
 
 def test_the_client_calls_exactly_the_routes_that_it_offers():

@@ -17,6 +17,7 @@ from .errors import (
 from .models.deployments import Deployment
 from .models.packages import Package
 from .models.runs import Run
+from .models.schedules import Schedule
 from .models.spec import RunSpec
 from .output import Line
 
@@ -35,6 +36,7 @@ __all__ = [
     "Package",
     "Run",
     "RunSpec",
+    "Schedule",
     "SettingsError",
     "TlsError",
     "UnavailableError",

@@ -10,6 +10,7 @@ from ._session import Session
 from .deployments import AsyncDeployments, Deployments
 from .packages import AsyncPackages, Packages
 from .runs import AsyncRuns, Runs
+from .schedules import AsyncSchedules, Schedules
 from .settings import Credentials, StrPath, resolve
 
 
@@ -36,6 +37,7 @@ class Client:
         self.runs = Runs(AsyncRuns(self._session))
         self.packages = Packages(AsyncPackages(self._session))
         self.deployments = Deployments(AsyncDeployments(self._session))
+        self.schedules = Schedules(AsyncSchedules(self._session))
 
     def close(self) -> None:
         """Closes the connections."""
@@ -64,6 +66,7 @@ class AsyncClient:
         self.runs = AsyncRuns(self._session)
         self.packages = AsyncPackages(self._session)
         self.deployments = AsyncDeployments(self._session)
+        self.schedules = AsyncSchedules(self._session)
 
     async def close(self) -> None:
         """Closes the connections."""
