@@ -1,7 +1,7 @@
 #!/usr/bin/env bash
 # check.sh [--airflow]: lints the Python package, builds its wheel, and tests that against real clusters.
 #
-# --airflow also tests the provider in a real Airflow, which takes about 7 minutes. The script needs Python 3.11 or newer
+# --airflow also tests the provider in a real Airflow, which takes about 10 minutes. The script needs Python 3.11 or newer
 # with pip, and a JDK. It uses the binaries in METASTORE_BIN, or else builds them. Its files are in .cache/python.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")"

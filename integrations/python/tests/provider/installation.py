@@ -2,6 +2,7 @@
 
 import json
 import os
+import re
 import signal
 import subprocess
 import sys
@@ -113,6 +114,11 @@ class Task:
 
     def await_dag_run(self, state):
         until(lambda: self.airflow.call("GET", self.run_path)["state"] == state)
+
+    def await_worker_exit(self, try_number=1, count=1):
+        """Waits for the scheduler to see a worker's exit. If the task is queued again before that, Airflow fails the try."""
+        pattern = f"Received executor event.*{self.run_id}.* try_number={try_number},"
+        until(lambda: len(re.findall(pattern, (self.airflow.home / "scheduler.log").read_text())) >= count)
 
     def log(self, try_number=1):
         """Returns the messages in a try's log files, those of its triggers included."""

@@ -1,7 +1,6 @@
 """Tests the provider in a real Airflow, against a secured cluster. `check.sh --airflow` runs it."""
 
 import json
-import re
 import signal
 from dataclasses import dataclass
 from pathlib import Path
@@ -36,6 +35,8 @@ class World:
         row = until(lambda: self.runs(task)[number - 1 : number])[0]
         until(lambda: f"[stdout] gate is closed for {row.job_id}" in task.log(try_number))
         task.await_state(WAITING[task.dag], try_number)
+        if task.dag == "deferred":
+            task.await_worker_exit(try_number)
         return row
 
     def end(self, row, exit_code=0):
@@ -186,8 +187,7 @@ def test_a_dag_run_that_is_deleted_and_created_again_has_its_own_run(world):
     task = world.airflow.trigger("worker")
     world.end(world.await_job(task))
     task.await_dag_run("success")
-    # Airflow would apply a late event of the deleted task to the new one.
-    until(lambda: re.search(f"TaskInstance Finished.*{task.run_id}", (world.airflow.home / "scheduler.log").read_text()))
+    task.await_worker_exit()
     world.airflow.call("DELETE", task.run_path)
     world.airflow.trigger("worker", task.run_id)
     world.end(world.await_job(task, number=2))
@@ -214,6 +214,8 @@ def test_a_timeout_cancels_the_run(world, mode):
 def test_each_mapped_task_has_its_own_run(world, mode):
     task = world.airflow.trigger(f"{mode}-mapped")
     until(lambda: world.states(task) == ["RUNNING"] * 2)
+    if mode == "deferred":
+        task.await_worker_exit(count=2)
     world.end(world.runs(task)[0])
     until(lambda: world.states(task) == ["FINISHED", "RUNNING"])
     until(lambda: sorted(task.get(f"/{index}")["state"] for index in (0, 1)) == [WAITING[mode], "success"])

@@ -5,7 +5,7 @@ from __future__ import annotations
 from collections.abc import Iterator, Mapping
 from contextlib import contextmanager
 from functools import cached_property
-from typing import TYPE_CHECKING, Any
+from typing import TYPE_CHECKING, Any, NoReturn
 
 from airflow.sdk import BaseOperator, BaseOperatorLink, Context, conf
 from airflow.sdk.exceptions import AirflowException, AirflowTaskTimeout, TaskDeferralTimeout
@@ -87,16 +87,18 @@ class MetastoreRunOperator(BaseOperator):
             self._publish_link(context, client, trigger_id)
             with self._interruptible():
                 if self.deferrable:
-                    trigger = MetastoreRunTrigger(trigger_id, self.conn_id, self.poll_interval)
-                    self.defer(trigger=trigger, method_name="execute_complete", timeout=self.execution_timeout)
+                    self._defer(trigger_id)
                 for line in client.runs.follow(trigger_id, poll_interval=self.poll_interval):
                     self.log.info("[%s] %s", line.stream, line.text)
             return self._outcome(client, trigger_id)
 
-    def execute_complete(self, context: Context, event: Mapping[str, str]) -> dict[str, str]:
+    def execute_complete(self, context: Context, event: object, trigger_id: str) -> dict[str, str]:
         """Reports the outcome of the run whose trigger has fired."""
         with self.hook.get_conn() as client:
-            return self._outcome(client, event["trigger_id"])
+            # SQLite reuses the ids of triggers, so the event can be that of a try before a clear.
+            if not client.runs.get(trigger_id).has_ended:
+                self._defer(trigger_id)
+            return self._outcome(client, trigger_id)
 
     def resume_execution(self, next_method: str, next_kwargs: dict[str, Any] | None, context: Context) -> Any:
         """Also cancels the run if the task has timed out while it was deferred."""
@@ -134,6 +136,14 @@ class MetastoreRunOperator(BaseOperator):
                 raise AirflowException("the worker was stopped; the next try attaches to the run") from None
             self._cancel(context)
             raise AirflowException("the task was stopped, and its run is cancelled") from None
+
+    def _defer(self, trigger_id: str) -> NoReturn:
+        self.defer(
+            trigger=MetastoreRunTrigger(trigger_id, self.conn_id, self.poll_interval),
+            method_name="execute_complete",
+            kwargs={"trigger_id": trigger_id},
+            timeout=self.execution_timeout,
+        )
 
     def _runs(self, context: Context) -> TaskRuns:
         return TaskRuns.of(context, self.hook.extra.namespace)
