@@ -131,6 +131,8 @@ fn schedules() {
     site.ok(&format!("cp {} report.jar", testkit::binaries::root().join("examples/hello.jar").display()));
     site.follow("jobs/schedules.md#create-a-schedule");
     site.follow("jobs/schedules.md#run-past-due-times");
+    // The triggered job never ends, and the backfill waits for it.
+    site.ok("metactl run cancel $(metactl run list | grep -o '^nightly-[^ ]*-m1')");
     site.soon("metactl schedule describe nightly | grep nightly-20260101T013000Z");
 }
 
