@@ -1,7 +1,7 @@
 //! Checks the record invariants with memory that does not grow with the history.
 //!
 //! The kinds that accumulate, such as jobs, runs and their indexes, are read one page at a time. The *resident* kinds
-//! are held whole. [`invariants`] runs on a view of one page, the records that it refers to, and the resident ones.
+//! are held whole. [`invariants()`] runs on a view of one page, the records that it refers to, and the resident ones.
 //! Such a view lacks most of the history, so only the violations of the page's own keys count.
 //!
 //! An invariant that reads one paged record on behalf of another needs that reference in [`references`].
