@@ -29,6 +29,7 @@ use std::path::PathBuf;
 use std::sync::{Arc, OnceLock};
 
 use futures_util::FutureExt as _;
+use futures_util::future::BoxFuture;
 use meta_store::DirectoryLock;
 use meta_types::controls::{Control, active};
 use meta_types::limits::FEATURE_LEVEL;
@@ -115,8 +116,18 @@ impl Startup {
 /// Starts a replica's Raft layer, and returns once the replica is a running member. While it waits to form or join a
 /// cluster, it logs what is missing. Dropping the future cancels the start.
 pub async fn start_member(startup: Startup) -> Result<RaftHandle, StartError> {
+    boxed_start(startup).await
+}
+
+/// Erases the future's type. Otherwise every crate that awaits it compiles all of openraft again, and its size inflates
+/// the future of every caller.
+#[inline(never)]
+fn boxed_start(startup: Startup) -> BoxFuture<'static, Result<RaftHandle, StartError>> {
+    Box::pin(launch_and_run(startup))
+}
+
+async fn launch_and_run(startup: Startup) -> Result<RaftHandle, StartError> {
     let mut tasks = JoinSet::new();
-    // Boxed, because this large future would otherwise inflate the future of every caller.
     match Box::pin(launch(startup, &mut tasks)).await {
         Ok((launch, raft, flusher, log)) => Ok(launch.run(raft, tasks, flusher, log)),
         Err(error) => {

@@ -130,7 +130,10 @@ impl Routes {
 }
 
 /// Serves a port until shutdown. Closes the listener before draining, so that new clients go to another replica.
-pub(crate) async fn serve(
+///
+/// The future is boxed, so that the HTTP server is compiled here and not in each crate that starts a replica.
+#[inline(never)]
+pub(crate) fn serve(
     kind: ListenerKind,
     listener: Box<dyn Listener>,
     port: Arc<HttpPort>,
@@ -138,28 +141,31 @@ pub(crate) async fn serve(
     routes: Routes,
     traffic: Arc<Traffic>,
     shutdown: CancellationToken,
-) {
-    let (builder, ping_min_time) = (builder(&options), options.keepalive_min_time);
-    let connections = TaskTracker::new();
-    let limiter = Limiter::new(kind);
-    let begin = |(incoming, permit): (meta_raft::Incoming, Permit)| {
-        let (port, routes, traffic, end) = (port.clone(), routes.clone(), traffic.clone(), shutdown.clone());
-        let opened = async move {
-            let address = port.address(incoming.address_index);
-            let (stream, mut peer) =
-                handshake(address.acceptor.clone(), incoming.stream, incoming.remote, end).await?;
-            peer.process = incoming.process;
-            let stream = Inspected::new(stream, ping_min_time, peer.process.is_some());
-            let caller = Caller { listener: kind.name(), guard: address.guard(peer.is_tls), peer };
-            Some((stream, counted(Arc::new(caller), routes, traffic)))
+) -> futures_util::future::BoxFuture<'static, ()> {
+    Box::pin(async move {
+        let (builder, ping_min_time) = (builder(&options), options.keepalive_min_time);
+        let connections = TaskTracker::new();
+        let limiter = Limiter::new(kind);
+        let begin = |(incoming, permit): (meta_raft::Incoming, Permit)| {
+            let (port, routes, traffic, end) =
+                (port.clone(), routes.clone(), traffic.clone(), shutdown.clone());
+            let opened = async move {
+                let address = port.address(incoming.address_index);
+                let (stream, mut peer) =
+                    handshake(address.acceptor.clone(), incoming.stream, incoming.remote, end).await?;
+                peer.process = incoming.process;
+                let stream = Inspected::new(stream, ping_min_time, peer.process.is_some());
+                let caller = Caller { listener: kind.name(), guard: address.guard(peer.is_tls), peer };
+                Some((stream, counted(Arc::new(caller), routes, traffic)))
+            };
+            let (builder, end) = (builder.clone(), shutdown.clone());
+            connections.spawn(limited_handshake(permit, HANDSHAKE_TIMEOUT, builder, opened, end, DRAIN));
         };
-        let (builder, end) = (builder.clone(), shutdown.clone());
-        connections.spawn(limited_handshake(permit, HANDSHAKE_TIMEOUT, builder, opened, end, DRAIN));
-    };
-    accept(|| limiter.accept(|| listener.accept_incoming()).map(Ok), begin, &shutdown).await;
-    drop(listener);
-    connections.close();
-    connections.wait().await;
+        accept(|| limiter.accept(|| listener.accept_incoming()).map(Ok), begin, &shutdown).await;
+        drop(listener);
+        connections.close();
+        connections.wait().await;
+    })
 }
 
 fn builder(options: &ConnectionOptions) -> auto::Builder<TokioExecutor> {
