@@ -104,10 +104,10 @@ def compile_jobs(home, place):
 class Flink:
     """A JobManager and a TaskManager; or, to be available, two JobManagers of which ZooKeeper elects one.
 
-    With the settings `elected_by`, there are two JobManagers and no ZooKeeper of its own.
+    With the settings `elected_by`, there are two JobManagers and no ZooKeeper of its own. `more` overrides settings.
     """
 
-    def __init__(self, home, place, is_available=False, elected_by=None):
+    def __init__(self, home, place, is_available=False, elected_by=None, more=None):
         self.home, self.place, self.processes, self.began = Path(home), place, {}, {}
         self.ports = {"jobmanager": free_port()}
         if is_available or elected_by:
@@ -130,6 +130,7 @@ class Flink:
             settings |= self.elections(conf)
         if elected_by:
             settings |= {"jobmanager.rpc.port": 0, **elected_by}
+        settings |= more or {}
         (place / "tmp").mkdir(exist_ok=True)
         name = "flink-conf.yaml" if (conf / "flink-conf.yaml").exists() else "config.yaml"
         (conf / name).write_text("".join(f"{key}: {value}\n" for key, value in settings.items()))

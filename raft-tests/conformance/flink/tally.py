@@ -1,6 +1,8 @@
-"""Drives a deployment of jobs/Tally.java with metactl, and reads what that job writes."""
+"""Drives a deployment with metactl, and reads what jobs/Tally.java writes."""
 import json
 import subprocess
+from collections.abc import Iterator
+from contextlib import contextmanager
 from itertools import pairwise
 from pathlib import Path
 from typing import NamedTuple
@@ -16,17 +18,18 @@ class Line(NamedTuple):
     millis: int
 
 
-class Tally:
+class Deployment:
+    """Runs metactl for the deployment of a JAR. `timeout` is the number of seconds that a command may take."""
+
     def __init__(self, metactl, endpoints, jar, name, context=None):
         self.command = [metactl, *(["--context", context] if context else ["--endpoints", ",".join(endpoints)])]
         self.jar, self.name = jar, name
-        self.file, self.yaml = jar.parent / f"{name}.txt", jar.parent / f"{name}.yaml"
-        self.checkpoints = (jar.parent / "checkpoints").as_uri()
-        self.file.touch()
+        self.yaml = jar.parent / f"{name}.yaml"
+        self.timeout = 180
 
     def ctl(self, *args):
         """The exit code and the output of metactl, with stderr if it fails."""
-        done = subprocess.run([*self.command, *args], capture_output=True, text=True, timeout=180, check=False)
+        done = subprocess.run([*self.command, *args], capture_output=True, text=True, timeout=self.timeout, check=False)
         return done.returncode, done.stdout + (done.stderr if done.returncode else "")
 
     def ok(self, *args):
@@ -34,16 +37,36 @@ class Tally:
         check_quietly(" ".join(map(str, args)), code == 0, output)
         return output.strip()
 
-    def write(self, version, more=None, **policy):
-        """Writes the deployment's file, with `more` keys in its run, and returns the command that applies it."""
-        config = {"execution.checkpointing.dir": self.checkpoints}
-        run = {"engine": "flink", "jar": self.jar.name, "args": [str(self.file), version], "config": config} | (more or {})
+    def write_file(self, run: dict[str, object], **policy: object) -> list[str | Path]:
+        """Writes the deployment's file, and returns the command that applies it."""
+        run = {"engine": "flink", "jar": self.jar.name} | run
         settings = {key.replace("_", "-"): value for key, value in policy.items()}
         self.yaml.write_text(json.dumps({"name": self.name, "run": run, **settings}))
         return ["deployment", "apply", "-f", self.yaml]
 
     def describe(self):
         return json.loads(self.ok("-o", "json", "deployment", "describe", self.name))
+
+    @contextmanager
+    def described_on_failure(self) -> Iterator[None]:
+        try:
+            yield
+        except (SystemExit, subprocess.TimeoutExpired):
+            print(self.ctl("deployment", "describe", self.name)[1], flush=True)
+            raise
+
+
+class Tally(Deployment):
+    def __init__(self, metactl, endpoints, jar, name, context=None):
+        super().__init__(metactl, endpoints, jar, name, context)
+        self.file = jar.parent / f"{name}.txt"
+        self.checkpoints = (jar.parent / "checkpoints").as_uri()
+        self.file.touch()
+
+    def write(self, version, more=None, **policy):
+        """Writes the deployment's file, with `more` keys in its run, and returns the command that applies it."""
+        run = {"args": [str(self.file), version], "config": {"execution.checkpointing.dir": self.checkpoints}}
+        return self.write_file(run | (more or {}), **policy)
 
     def lines(self):
         rows = [line.split() for line in self.file.read_text().splitlines()]

@@ -2,7 +2,9 @@
 
 use std::path::{Path, PathBuf};
 
-use super::{Ended, has, place, scripts};
+use anyhow::Context as _;
+
+use super::{Conformance, Ended, has, place, scripts};
 use crate::{flink_plugin, shipped, tools};
 
 /// The newest of each line that is still in use.
@@ -10,6 +12,9 @@ pub const VERSIONS: [&str; 2] = ["1.20.5", "2.3.0"];
 
 /// Rounds in which a process is killed; `rounds.py` says how to run more.
 const ROUNDS: &str = "8";
+
+/// Rounds with a random configuration, on each version.
+const RECOVERY_ROUNDS: &str = "8";
 
 /// What is run on each version.
 const RUNS: [(&str, &[&str]); 8] = [
@@ -59,6 +64,24 @@ pub(super) fn applications(is_short: bool) -> anyhow::Result<Ended> {
     on_versions(is_short, &binaries()?, &[("applications.py", if is_short { &["tour"] } else { &[] })])
 }
 
+/// Runs random rounds and the Kafka pipeline on each version, and then the round with large state on the newest.
+pub(super) fn recovery(args: &Conformance) -> anyhow::Result<Ended> {
+    if let Some(lacks) = lacking(&["mvn", "minio", "curl"]) {
+        return Ok(lacks);
+    }
+    let binaries = binaries()?;
+    if args.short {
+        return on_versions(true, &binaries, &[("recovery.py", &["--short"])]);
+    }
+    if args.pipeline {
+        return on_versions(true, &binaries, &[("pipeline.py", &[])]);
+    }
+    let seed = args.seed.map(|seed| format!("--seed={seed}"));
+    let rounds: Vec<_> = ["--rounds", RECOVERY_ROUNDS].into_iter().chain(seed.as_deref()).collect();
+    on_versions(false, &binaries, &[("recovery.py", &rounds), ("pipeline.py", &[])])?;
+    on_versions(true, &binaries, &[("recovery.py", &["--large", &args.state_mib.to_string()])])
+}
+
 fn lacking(more: &[&str]) -> Option<Ended> {
     let mut programs = ["python3", "javac", "jar"].iter().chain(more);
     programs.find(|program| !has(program)).map(|program| Ended::Lacks(format!("no {program}")))
@@ -73,10 +96,7 @@ pub(super) fn binaries() -> anyhow::Result<PathBuf> {
 
 fn on_versions(only_newest: bool, binaries: &Path, runs: &[(&str, &[&str])]) -> anyhow::Result<Ended> {
     for version in &VERSIONS[usize::from(only_newest)..] {
-        let home = match fetch(version) {
-            Ok(home) => home,
-            Err(error) => return Ok(Ended::Lacks(format!("no Flink {version}: {error:#}"))),
-        };
+        let home = fetch(version)?;
         eprintln!("Flink {version}");
         runs.iter().try_for_each(|(name, more)| script(name, &home, binaries, more))?;
     }
@@ -87,12 +107,15 @@ fn on_versions(only_newest: bool, binaries: &Path, runs: &[(&str, &[&str])]) -> 
 pub fn fetch(version: &str) -> anyhow::Result<PathBuf> {
     let mut get = tools::program("bash", &[]);
     get.arg(tools::root().join("deploy/get-flink.sh")).arg(place()).arg(version);
-    Ok(tools::output(&mut get)?.trim().into())
+    let home = tools::output(&mut get).with_context(|| format!("failed to download Flink {version}"))?;
+    Ok(home.trim().into())
 }
 
 /// Runs one of the scripts with that installation.
 pub fn script(name: &str, home: &Path, binaries: &Path, more: &[&str]) -> anyhow::Result<()> {
-    let scratch = place().join(format!("jobs-on-{}", home.file_name().unwrap_or_default().display()));
+    // Each script has its own directory, so that several can run at once.
+    let flink = home.file_name().unwrap_or_default().display();
+    let scratch = place().join(format!("{}-on-{flink}", name.trim_end_matches(".py")));
     let mut program = tools::program("python3", &[]);
     program.arg(scripts().join("flink").join(name)).arg(home).arg(binaries.join("metastored"));
     tools::run(program.arg(scratch).args(more))

@@ -35,7 +35,7 @@ const LACKING: u8 = 3;
 pub struct Conformance {
     /// One part; all without it.
     part: Option<Part>,
-    /// What chance begins with (differential).
+    /// The random seed (differential), or that of the first round (flink-recovery).
     #[arg(long)]
     seed: Option<u64>,
     /// How many calls are made (differential).
@@ -63,9 +63,16 @@ pub struct Conformance {
     #[arg(long, default_value_t = 1)]
     rounds: u32,
     /// Only the tour, on the newest version (flink, flink-applications); only one failover (flink-ha); only the default
-    /// installation (chart); only one installation, without an older release (operations).
+    /// installation (chart); only one installation, without an older release (operations); only two fixed rounds, on the
+    /// newest version (flink-recovery).
     #[arg(long)]
     short: bool,
+    /// Only the Kafka pipeline, on the newest version (flink-recovery).
+    #[arg(long, conflicts_with = "short")]
+    pipeline: bool,
+    /// MiB of RocksDB state in the large round (flink-recovery).
+    #[arg(long, default_value_t = 2048)]
+    state_mib: u32,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, ValueEnum)]
@@ -108,6 +115,8 @@ enum Part {
     FlinkHa,
     /// Flink applications on nodes in network namespaces, under faults. Needs root.
     FlinkApplications,
+    /// Deployments in random configurations, with large state, and with Kafka, through upgrades, kills and a restore.
+    FlinkRecovery,
     /// The web console in headless Chromium.
     Console,
     /// The limits of jobs on cgroup v2 under systemd, with Debian's kernel in QEMU.
@@ -149,6 +158,7 @@ pub fn run(args: &Conformance) -> anyhow::Result<ExitCode> {
             Part::Cgroup => cgroup::run(),
             Part::Flink => flink::run(args.short),
             Part::FlinkApplications => flink::applications(args.short),
+            Part::FlinkRecovery => flink::recovery(args),
             Part::FlinkHa => flink::high_availability(args.short),
         };
         match ended {

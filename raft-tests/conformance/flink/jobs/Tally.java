@@ -2,13 +2,18 @@ import java.io.IOException;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.nio.file.StandardOpenOption;
+import java.util.Arrays;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.SplittableRandom;
 import org.apache.flink.api.common.functions.RichFilterFunction;
 import org.apache.flink.api.common.state.CheckpointListener;
 import org.apache.flink.api.common.state.ListState;
 import org.apache.flink.api.common.state.ListStateDescriptor;
+import org.apache.flink.api.common.state.ValueState;
+import org.apache.flink.api.common.state.ValueStateDescriptor;
+import org.apache.flink.api.common.typeinfo.Types;
 import org.apache.flink.runtime.state.FunctionInitializationContext;
 import org.apache.flink.runtime.state.FunctionSnapshotContext;
 import org.apache.flink.streaming.api.checkpoint.CheckpointedFunction;
@@ -17,9 +22,11 @@ import org.apache.flink.streaming.api.environment.StreamExecutionEnvironment;
 /**
  * Counts the numbers 1, 2, 3 and so on, and reports any that is not the next one.
  *
- * <p>Arguments: {@code FILE VERSION}. Each line of the file is {@code VERSION TASK EVENT COUNT MILLIS}. A version that
- * starts with "crash" fails in every task, and one that starts with "alien" cannot use the state of the others. With
- * "wide", the numbers then go to a filter with the run's parallelism, and with "wide-fast" they do so at full speed.
+ * <p>Arguments: {@code FILE VERSION [CHECKPOINT_MILLIS [STATE_MIB]]}. Each line of the file is
+ * {@code VERSION TASK EVENT COUNT MILLIS}. A version that starts with "crash" fails in every task, and one that starts
+ * with "alien" cannot use the state of the others. With "wide", the numbers then go to a filter with the run's
+ * parallelism, and with "wide-fast" they do so at full speed. That filter keeps STATE_MIB of keyed state. The interval
+ * of checkpoints is 1 s by default, and 0 turns them off.
  */
 public final class Tally {
     private Tally() {}
@@ -28,17 +35,56 @@ public final class Tally {
         StreamExecutionEnvironment env = StreamExecutionEnvironment.getExecutionEnvironment();
         int width = env.getParallelism();
         env.setParallelism(1);
-        env.enableCheckpointing(1000);
+        long interval = args.length > 2 ? Long.parseLong(args[2]) : 1000;
+        long blocks = args.length > 3 ? (Long.parseLong(args[3]) << 20) / Ballast.BLOCK_BYTES : 0;
+        if (interval > 0) {
+            env.enableCheckpointing(interval);
+        }
         String uid = args[1].startsWith("alien") ? "alien" : "count";
         var numbers = env.fromSequence(1, Long.MAX_VALUE - 1).uid("numbers");
         var counted = numbers.filter(new Count(args[0], args[1])).uid(uid);
         if (args[1].startsWith("wide")) {
             numbers.setMaxParallelism(1);
-            counted.setMaxParallelism(1).rebalance().filter(it -> false).setParallelism(width).print().setParallelism(width);
+            counted.setMaxParallelism(1);
+            var filtered = blocks == 0
+                    ? counted.rebalance().filter(it -> false)
+                    : counted.keyBy(number -> number % blocks, Types.LONG).filter(new Ballast(args[0], blocks)).uid("ballast");
+            filtered.setParallelism(width).print().setParallelism(width);
         } else {
             counted.print();
         }
         env.execute("tally");
+    }
+
+    /** Stores an incompressible block for each of the first numbers. Every later number reads one block and verifies it. */
+    private static final class Ballast extends RichFilterFunction<Long> {
+        static final int BLOCK_BYTES = 256 << 10;
+        private static final long serialVersionUID = 1;
+
+        private final String file;
+        private final long blocks;
+        private transient ValueState<byte[]> block;
+
+        Ballast(String file, long blocks) {
+            this.file = file;
+            this.blocks = blocks;
+        }
+
+        @Override
+        public boolean filter(Long number) throws IOException {
+            if (block == null) {
+                block = getRuntimeContext().getState(new ValueStateDescriptor<>("block", byte[].class));
+            }
+            byte[] expected = new byte[BLOCK_BYTES];
+            new SplittableRandom(number % blocks).nextBytes(expected);
+            if (number <= blocks) {
+                block.update(expected);
+            } else if (!Arrays.equals(block.value(), expected)) {
+                String line = "ballast 0 wrong " + number + " " + System.currentTimeMillis() + "\n";
+                Files.writeString(Path.of(file), line, StandardOpenOption.APPEND);
+            }
+            return false;
+        }
     }
 
     private static final class Count extends RichFilterFunction<Long> implements CheckpointedFunction, CheckpointListener {
