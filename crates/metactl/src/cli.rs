@@ -1,159 +1,25 @@
-//! Defines the global flags and the command tree. Each command defines its own flags in its module.
+//! Defines what commands get from the command line: the resolved global settings, and the parsers of common flag values.
 
 use std::{
-    ffi::OsString,
     path::PathBuf,
-    sync::{Arc, OnceLock},
+    sync::{Arc, OnceLock, atomic::AtomicUsize},
     time::Duration,
 };
 
-use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand, ValueEnum, parser::ValueSource};
+use clap::ValueEnum;
 use meta_api::socket_url::SocketUrl;
 use meta_client::etcd::Login;
 use process_kit::{config, text};
 use reqwest::header::HeaderValue;
 
-use crate::commands::{
-    alarm, auth, backup, cluster, compact, completion, defrag, del, deployment, doctor, endpoint, get, icp,
-    jar, job, lease, member, mirror, move_leader, node, put, quota, role, run, schedule, secret, snapshot,
-    token, txn, user, watch, whoami,
+use crate::{
+    address::{is_tls, with_tls, without_scheme},
+    exit::Failure,
+    tls::Credentials,
 };
-use crate::context::{
-    Layer, Settings,
-    address::{is_tls, store_endpoint, with_tls, without_scheme},
-};
-use crate::{client::Dispatchers, exit::Failure, tls::Credentials};
 
 /// Longer timeouts are reduced to this, so that deadlines computed from them cannot overflow.
 const MAX_DURATION: Duration = Duration::from_secs(100 * 365 * 24 * 3600);
-
-const EXIT_CODES: &str = "\
-Exit codes:
-  0 success   1 failure   2 usage error   3 unavailable or timed out   4 conflict   5 not found   141 stdout closed
-  run wait, run submit --wait: 0 job finished, 10 job failed, 11 job cancelled
-  cluster status --check: 0 healthy, 6 degraded, 3 no quorum or unavailable
-  icp create, icp import: 130 interrupted by SIGINT, 143 by SIGTERM
-
-One replica's address is enough; metactl discovers the other processes through the store.
-  metactl --endpoints 127.0.0.1:2379 cluster status
-A context file holds the addresses, the CA and a credential.
-  metactl --context admin.toml cluster status
-The run, job, jar, icp, secret and quota commands need only a dispatcher, and in a secured cluster a token in METACTL_TOKEN.
-  metactl --dispatcher https://d1:8081 --cacert ca.crt run list";
-
-/// The heading of the global flags that select a cluster and a credential.
-const CONNECTION: &str = "Global connection options";
-/// The heading of the other global flags.
-const GLOBAL: &str = "Global options";
-
-/// Manage a Metastore cluster: its keys, members, packages, runs and jobs.
-#[derive(Debug, Parser)]
-#[command(name = "metactl", version, after_help = EXIT_CODES, disable_help_subcommand = true)]
-pub struct Cli {
-    /// The flags that every command accepts.
-    #[command(flatten)]
-    pub flags: GlobalFlags,
-    /// The command to run.
-    #[command(subcommand)]
-    pub command: Command,
-}
-
-impl Cli {
-    /// Parses a command line, and notes which values came from the environment.
-    pub fn read(args: Vec<OsString>) -> Result<Self, clap::Error> {
-        let mut command = crate::help::shorten(Self::command());
-        let matches = command.try_get_matches_from_mut(args)?;
-        crate::empty_flags::reject(&command, &matches)?;
-        let mut cli = Self::from_arg_matches(&matches)?;
-        let layer = |id| match matches.value_source(id) {
-            Some(ValueSource::CommandLine) => Layer::Flag,
-            Some(ValueSource::EnvVariable) => Layer::Variable,
-            _ => Layer::Context,
-        };
-        cli.flags.layers = ["endpoints", "dispatcher_urls", "user", "password_file"].map(layer);
-        Ok(cli)
-    }
-}
-
-/// Flags of every command. Their ids differ from those of the commands' own arguments, which would replace them.
-#[derive(Debug, clap::Args)]
-pub struct GlobalFlags {
-    /// Context file with the addresses, the CA and a credential; '' for none [default: ~/.config/metastore/context.toml]
-    #[arg(long = "context", global = true, env = "METACTL_CONTEXT", value_name = "FILE", value_parser = path, help_heading = CONNECTION)]
-    context_file: Option<PathBuf>,
-    /// Comma-separated client addresses of replicas, as HOST:PORT, https://HOST:PORT, unix://PATH or unixs://PATH. One
-    /// is enough; the others are used for failover [default: 127.0.0.1:2379]
-    #[arg(long, global = true, env = "METACTL_ENDPOINTS", value_delimiter = ',', value_parser = store_endpoint, help_heading = CONNECTION)]
-    endpoints: Vec<String>,
-    /// Comma-separated dispatcher URLs, tried in order. The commands for runs, packages and secrets use them, not the store.
-    #[arg(long = "dispatcher", global = true, env = "METACTL_DISPATCHER", hide_env_values = true, value_name = "URL", value_delimiter = ',', help_heading = CONNECTION)]
-    dispatcher_urls: Vec<String>,
-    /// CA bundle for verifying servers. If it is set, HOST:PORT addresses use TLS [default: the system's CAs]
-    #[arg(long = "cacert", global = true, env = "METACTL_CACERT", value_name = "FILE", value_parser = path, help_heading = CONNECTION)]
-    client_ca: Option<PathBuf>,
-    /// Certificate revocation lists (PEM or DER). A server with a revoked certificate is rejected.
-    #[arg(long = "crl", global = true, env = "METACTL_CRL", value_name = "FILE", value_parser = path, help_heading = CONNECTION)]
-    client_crl: Option<PathBuf>,
-    /// Client certificate file.
-    #[arg(long = "cert", global = true, env = "METACTL_CERT", value_name = "FILE", value_parser = path, help_heading = CONNECTION)]
-    client_cert: Option<PathBuf>,
-    /// Private key file of the client certificate.
-    #[arg(long = "key", global = true, env = "METACTL_KEY", value_name = "FILE", value_parser = path, help_heading = CONNECTION)]
-    client_key: Option<PathBuf>,
-    /// File with the bearer token for dispatchers [default: METACTL_TOKEN, then the file in METACTL_TOKEN_FILE]
-    #[arg(long, global = true, value_name = "FILE", value_parser = path, help_heading = CONNECTION)]
-    token_file: Option<PathBuf>,
-    /// Store user to log in as. The password comes from --password-file, METACTL_PASSWORD or a prompt. NAME:PASSWORD also
-    /// works, but exposes the password in the process list.
-    #[arg(long, global = true, env = "METACTL_USER", hide_env_values = true, value_name = "NAME", help_heading = CONNECTION)]
-    user: Option<String>,
-    /// File with the password of --user.
-    #[arg(long, global = true, env = "METACTL_PASSWORD_FILE", value_name = "FILE", value_parser = path, help_heading = CONNECTION)]
-    password_file: Option<PathBuf>,
-    /// Output format [default: table]
-    #[arg(short, long, global = true, env = "METACTL_OUTPUT", value_enum, ignore_case = true, help_heading = GLOBAL)]
-    output: Option<Output>,
-    /// Timeout of each request, such as 500ms or 1m.
-    #[arg(long, global = true, env = "METACTL_COMMAND_TIMEOUT", default_value = "5s", value_parser = duration, help_heading = GLOBAL)]
-    command_timeout: Duration,
-    /// Where the endpoints, the dispatchers, the user and the password file were given.
-    #[arg(skip)]
-    layers: [Layer; 4],
-}
-
-impl GlobalFlags {
-    /// Returns the settings for a command that contacts no cluster. Reads no file.
-    pub fn offline(&self) -> Globals {
-        Globals::offline(self.output, self.command_timeout)
-    }
-
-    /// Combines the flags with the context, and loads the credentials.
-    pub fn resolve(self) -> Result<Globals, Failure> {
-        let (base, [endpoints_layer, dispatchers_layer, user_layer, password_layer]) =
-            (self.offline(), self.layers);
-        let mut settings = Settings {
-            context: self.context_file,
-            endpoints: without_empty(self.endpoints, "--endpoints")?,
-            endpoints_layer,
-            dispatchers: self.dispatcher_urls,
-            dispatchers_layer,
-            ca_file: given(self.client_ca),
-            crl_file: given(self.client_crl),
-            cert_file: given(self.client_cert),
-            key_file: given(self.client_key),
-            ..Settings::default()
-        };
-        settings.set_token(given(self.token_file));
-        let password_file = given(self.password_file);
-        settings.set_user(
-            self.user.as_deref(),
-            user_layer >= password_layer,
-            password_file,
-            "METACTL_PASSWORD",
-        );
-        settings.resolve(&base)
-    }
-}
 
 /// The resolved settings of a command: the addresses of one cluster, the credentials and the output format.
 #[derive(Debug, Clone, Default)]
@@ -174,12 +40,21 @@ pub struct Globals {
     pub user: Option<Login>,
     /// The default context, if it was skipped because other addresses were given.
     pub unused_context: Option<PathBuf>,
-    /// The client of `dispatchers`, created at its first use.
-    pub rest: Arc<OnceLock<Dispatchers>>,
+    /// The connections to `dispatchers`, created at their first use.
+    pub rest: Arc<OnceLock<Connections>>,
     /// The output format; a table by default.
     pub output: Option<Output>,
     /// The timeout of each request.
     pub command_timeout: Duration,
+}
+
+/// What all requests to one list of dispatchers share.
+#[derive(Debug, Clone)]
+pub struct Connections {
+    /// The connection pool.
+    pub http: reqwest::Client,
+    /// The index of the URL that responded last.
+    pub first: Arc<AtomicUsize>,
 }
 
 /// The value of `--output`.
@@ -226,64 +101,6 @@ impl Globals {
     }
 }
 
-/// The top-level commands. Their help is the doc comment of each variant's type.
-#[derive(Debug, Subcommand)]
-#[allow(missing_docs)]
-pub enum Command {
-    Put(put::Put),
-    Get(get::Get),
-    Del(del::Del),
-    Txn(txn::TxnCommand),
-    Watch(watch::Watch),
-    #[command(subcommand)]
-    Lease(lease::Lease),
-    #[command(subcommand)]
-    Member(member::Member),
-    #[command(subcommand)]
-    Endpoint(endpoint::Endpoint),
-    MoveLeader(move_leader::MoveLeader),
-    Compact(compact::Compact),
-    Defrag(defrag::Defrag),
-    #[command(subcommand)]
-    Alarm(alarm::Alarm),
-    #[command(subcommand)]
-    Auth(auth::Auth),
-    #[command(subcommand)]
-    User(user::User),
-    #[command(subcommand)]
-    Role(role::Role),
-    #[command(subcommand)]
-    Token(token::Token),
-    Whoami(whoami::WhoAmI),
-    #[command(subcommand)]
-    Backup(backup::Backup),
-    #[command(subcommand)]
-    Snapshot(snapshot::Snapshot),
-    Mirror(mirror::Mirror),
-    #[command(subcommand)]
-    Icp(icp::Icp),
-    #[command(subcommand)]
-    Run(run::Run),
-    #[command(subcommand)]
-    Job(job::Job),
-    #[command(subcommand)]
-    Deployment(deployment::Deployment),
-    #[command(subcommand)]
-    Schedule(schedule::Schedule),
-    #[command(subcommand)]
-    Jar(jar::Jar),
-    #[command(subcommand)]
-    Node(node::Node),
-    #[command(subcommand)]
-    Secret(secret::Secret),
-    #[command(subcommand)]
-    Quota(quota::Quota),
-    #[command(subcommand)]
-    Cluster(cluster::Cluster),
-    Doctor(doctor::Doctor),
-    Completion(completion::Completion),
-}
-
 /// Parses a file flag. An empty value stays empty.
 pub fn path(text: &str) -> Result<PathBuf, String> {
     let path = PathBuf::from(text);
@@ -317,23 +134,6 @@ pub fn duration(text: &str) -> Result<Duration, String> {
 #[cfg(test)]
 mod tests {
     use super::*;
-
-    #[test]
-    fn the_tree_is_consistent() {
-        Cli::command().debug_assert();
-    }
-
-    #[test]
-    fn every_command_of_the_tool_is_there() {
-        let command = Cli::command();
-        let names: Vec<_> = command.get_subcommands().map(|it| it.get_name().to_owned()).collect();
-        for name in [
-            "put", "get", "del", "watch", "txn", "lease", "member", "endpoint", "icp", "run", "job", "node",
-            "user",
-        ] {
-            assert!(names.iter().any(|it| it == name), "{name}");
-        }
-    }
 
     #[test]
     fn durations_need_a_unit() {

@@ -31,7 +31,7 @@ pub fn reject(command: &Command, matches: &ArgMatches) -> Result<(), Error> {
 
 #[cfg(test)]
 mod tests {
-    use crate::cli::Cli;
+    use crate::commands::Cli;
 
     #[test]
     fn an_empty_value_is_an_error_unless_it_has_a_meaning() {

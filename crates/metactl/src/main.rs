@@ -6,6 +6,7 @@
 // `println!` panics on a closed pipe, so all output goes through `show`.
 #![warn(clippy::print_stdout)]
 
+mod address;
 mod cli;
 mod client;
 mod commands;
@@ -28,7 +29,7 @@ fn main() -> ExitCode {
         return ExitCode::from(code);
     }
     let args = commands::run::separate_program_arguments(args);
-    let cli = match cli::Cli::read(args.clone()) {
+    let cli = match commands::Cli::read(args.clone()) {
         Ok(cli) => cli,
         Err(error)
             if error.use_stderr() && errors::asks_for_json(&args, std::env::var_os("METACTL_OUTPUT")) =>
@@ -43,7 +44,7 @@ fn main() -> ExitCode {
         }
     };
     let is_json = cli.flags.offline().json();
-    let runtime = if matches!(cli.command, cli::Command::Backup(_)) {
+    let runtime = if matches!(cli.command, commands::Command::Backup(_)) {
         // These commands block on storage, so another thread has to serve their connections and signals.
         tokio::runtime::Builder::new_multi_thread().worker_threads(1).enable_all().build()
     } else {

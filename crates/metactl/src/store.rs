@@ -16,8 +16,8 @@ use tonic::{
     transport::{Channel, Endpoint},
 };
 
+use crate::address::{is_tls, without_scheme};
 use crate::cli::Globals;
-use crate::context::address::{is_tls, without_scheme};
 use crate::exit::Failure;
 
 /// Timeout for connecting to one endpoint, unless `--command-timeout` is shorter.

@@ -19,7 +19,7 @@ use tokio::{
     net::TcpStream,
 };
 
-use crate::{context::address::without_scheme, exit::Failure};
+use crate::{address::without_scheme, exit::Failure};
 
 /// The first bytes of an HTTP/2 client: the preface and an empty SETTINGS frame.
 const HTTP2_PREFACE: &[u8] = b"PRI * HTTP/2.0\r\n\r\nSM\r\n\r\n\0\0\0\x04\0\0\0\0\0";

@@ -130,7 +130,7 @@ macro_rules! rows {
             Index, WithRecord, dispatcher: Write, node: Deny, rest: Status
         }
         /// Says that the indexes of one layout are complete.
-        IndexStatusKey("/job-index-status/", layout: String) => index::IndexStatus {
+        IndexStatusKey("/job-index-status/", layout: String) => record::IndexStatus {
             IndexStatus, UntilDeleted, dispatcher: Write, node: Read, rest: Status, cached_by: [Dispatcher, Node]
         }
         /// An asynchronous operation that was forwarded to a Flink cluster.

@@ -3,30 +3,19 @@
 //! The restored run and job records are as old as the snapshot. Until an operator has reviewed them and unfreezes the
 //! cluster, no process can register, so nothing is placed, adopted or garbage collected.
 
-use meta_client::{Stored, TypedKey as _};
+use meta_client::Stored;
 
 use crate::jobs::{self, Cancel, CancelResponse, Ending, terminate};
 use crate::keys::{FrozenKey, JobKey, JobOwnerKey};
+pub use crate::nodes::freeze::refuse_if_frozen;
 use crate::plan::{Plan, Steps};
 use crate::record::{Frozen, Job, JobState};
-use crate::refusal::{Class, Rejection};
+use crate::refusal::Rejection;
 use crate::view::View;
 
 /// Returns the freeze marker, if there is a readable one. Scope: every [`FrozenKey`].
 pub fn frozen(view: &View) -> Result<Option<(FrozenKey, Stored<Frozen>)>, Rejection> {
     Ok(view.all::<FrozenKey>()?.into_iter().next())
-}
-
-/// Fails with [`Class::Frozen`] if a freeze marker exists, even an unreadable one. Scope: every [`FrozenKey`].
-pub fn refuse_if_frozen(view: &View) -> Result<(), Rejection> {
-    if view.count(FrozenKey::PREFIX)? == 0 {
-        return Ok(());
-    }
-    Err(Rejection::new(
-        Class::Frozen,
-        "the cluster was restored from a snapshot and is frozen: review the restored runs and jobs, then run \
-         metactl cluster unfreeze",
-    ))
 }
 
 /// Deletes the freeze markers, so that processes can register. Scope: every [`FrozenKey`].

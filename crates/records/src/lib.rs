@@ -9,6 +9,19 @@
 //! [`carry_out`] loads a view, plans and commits, and plans again if a precondition fails. Planners are idempotent:
 //! they recognize their own effect, so planning again recovers the result after a lost response.
 //! [`carry_out_from`] saves the read if the caller can guess the view.
+//!
+//! The modules form layers. A module imports only from its own row and the rows below it, and never in a cycle.
+//!
+//! | layer | modules |
+//! |---|---|
+//! | reports and repairs | `listing`, `export`, `live`, `health`, `invariants`, `budget`, `damaged`, `frozen` |
+//! | controllers, which admit runs from a template | `deployments`, `schedules` |
+//! | runs | `runs`, with the run template |
+//! | jobs | `applications`, `jobs`, with the scheduler |
+//! | what a job needs | `packages`, `nodes`, `quotas`, `secrets`, `tokens`, `launch`, `history`, `index`, `ownership` |
+//! | reading and planning | `reader`, `plan`, `parsed`, `view`, `scan` |
+//! | stored forms | `keys`, `record`, with a folder for each subsystem |
+//! | values | `names`, `refusal`, `time`, `rank` |
 
 pub mod applications;
 pub mod budget;
@@ -17,13 +30,13 @@ pub mod damaged;
 pub mod deployments;
 pub mod export;
 pub mod frozen;
-mod guess;
 pub mod health;
 pub mod history;
 pub mod index;
 pub mod invariants;
 pub mod jobs;
 pub mod keys;
+mod launch;
 pub mod listing;
 pub mod live;
 pub mod names;
@@ -45,11 +58,10 @@ pub mod time;
 pub mod tokens;
 pub mod view;
 
-pub use guess::{carry_out_from, commit_guess};
 pub use invariants::{Violation, invariants, step_violations};
 pub use names::{JobId, TriggerId, UnitId};
 pub use parsed::{Changes, Parsed, mod_revision};
-pub use plan::{Executed, Failure, Plan, Steps, carry_out};
+pub use plan::{Executed, Failure, Plan, Steps, carry_out, carry_out_from, commit_guess};
 pub use reader::Reader;
 pub use record_kinds as kinds;
 pub use refusal::{Class, Rejection};

@@ -12,14 +12,9 @@ use crate::keys::{
 };
 use crate::names::{JobId, TriggerId, UnitId};
 use crate::record::fields::CREATED_BY;
+pub use crate::record::fields::Owned;
 use crate::refusal::Rejection;
 use crate::view::{Scope, View};
-
-/// A record that names the user who created it.
-pub trait Owned {
-    /// Returns the creator, or `None` if the record was created without authentication.
-    fn created_by(&self) -> Option<&str>;
-}
 
 /// The key of an [`Owned`] record.
 pub trait OwnedKey: TypedKey<Value: Owned> {

@@ -10,8 +10,8 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use meta_client::TypedKey as _;
 
-use crate::jobs::LaunchSettings;
 use crate::keys::{NodeKey, SealedSecretsKey, SecretGrantKey, SecretKey};
+use crate::launch::LaunchSettings;
 use crate::names::JobId;
 use crate::ownership::{Actor, Owned as _};
 use crate::plan::{Plan, Steps};

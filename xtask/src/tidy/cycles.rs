@@ -11,8 +11,16 @@ use super::imports::Source;
 use crate::tools;
 
 /// The crates that are checked. A crate that does not exist is skipped.
-const CRATES: &[&str] =
-    &["cluster-member", "dispatcher", "icp-store", "jobmaster", "meta-raft", "meta-replica"];
+const CRATES: &[&str] = &[
+    "cluster-member",
+    "dispatcher",
+    "icp-store",
+    "jobmaster",
+    "meta-raft",
+    "meta-replica",
+    "metactl",
+    "records",
+];
 /// Top-level modules that are not part of the layering.
 const IGNORED: &[&str] = &["bin", "compat", "main"];
 

@@ -6,7 +6,7 @@ use clap::{Args, CommandFactory as _};
 use clap_complete::{Shell, generate};
 
 use crate::{
-    cli::Cli,
+    commands::Cli,
     exit::{CommandResult, OK},
 };
 

@@ -6,8 +6,8 @@ use process_kit::address::{host_port, strip_https};
 use serde_json::{Value, json};
 
 use crate::{
+    address::without_scheme,
     cli::Globals,
-    context::address::without_scheme,
     exit::{CommandResult, Failure, OK},
     show,
     store::Store,

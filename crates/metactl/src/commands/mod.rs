@@ -35,13 +35,15 @@ pub mod secret;
 mod selection;
 pub mod snapshot;
 pub mod token;
+mod tree;
 pub mod txn;
 pub mod user;
 pub mod watch;
 pub mod whoami;
 
+pub use self::tree::{Cli, Command};
 use crate::{
-    cli::{Cli, Command, Globals},
+    cli::Globals,
     exit::{CommandResult, Failure},
     store,
 };

@@ -7,8 +7,9 @@ use records::record::UserRole;
 use records::tokens::{self, NewToken, Secret};
 use serde_json::json;
 
+use crate::address::dispatcher_url;
 use crate::cli::{Globals, duration, path};
-use crate::context::{address::dispatcher_url, portable::PortableContext};
+use crate::context::portable::PortableContext;
 use crate::exit::{CommandResult, Failure, OK};
 use crate::{client::TokenSummary, show};
 

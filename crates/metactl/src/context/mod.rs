@@ -3,8 +3,8 @@
 //! A flag overrides a variable, and a variable overrides the context. The default context applies only if every address
 //! that was given elsewhere is one of its own, so that its credentials never reach another cluster by accident.
 
-pub mod address;
 mod file;
+pub mod flags;
 pub mod portable;
 mod secrets;
 
@@ -12,12 +12,9 @@ use std::path::{Path, PathBuf};
 
 use meta_client::etcd::Login;
 
-use self::{
-    address::{dispatcher_url, is_tls, list_item, protects_token, store_endpoint, with_tls, without_scheme},
-    file::Context,
-    secrets::Secret,
-};
+use self::{file::Context, secrets::Secret};
 use crate::{
+    address::{dispatcher_url, is_tls, list_item, protects_token, store_endpoint, with_tls, without_scheme},
     cli::Globals,
     exit::Failure,
     tls::{Ca, Credentials},

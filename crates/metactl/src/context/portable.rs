@@ -8,7 +8,7 @@ use std::{
 use serde_json::json;
 use tempfile::NamedTempFile;
 
-use super::address::{is_loopback, protects_token};
+use crate::address::{is_loopback, protects_token};
 use crate::{
     exit::{CONFLICT, Failure},
     tls::Credentials,

@@ -20,6 +20,5 @@ pub(crate) use size::JOB_MANAGER_RESTARTS;
 pub use size::{MAX_TASK_MANAGERS, size};
 pub use status::TaskManagerRow;
 pub use steps::{Credential, Preparation, clean_up, prepare, prepare_scope, report, resize, resize_scope};
-pub(crate) use task_managers::new_task_manager;
 pub use task_managers::{job_manager_process, task_manager_process};
 pub use tracker::{Due, Tracker};

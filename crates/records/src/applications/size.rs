@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use crate::jobs::task_manager::BACKOFF;
 use crate::record::{Application, Backoff, Cpus, Memory, Resources, RestartStrategy, RunOptions};
 use crate::refusal::Rejection;
 
@@ -15,15 +16,6 @@ const JOB_MANAGER_CPUS: &str = "jobmanager.cpus";
 /// The sizes in the configuration that Flink ships.
 const DEFAULT_TASK_MANAGER_BYTES: u64 = 1728 << 20;
 const DEFAULT_JOB_MANAGER_BYTES: u64 = 1600 << 20;
-
-pub(super) const BACKOFF: Backoff = Backoff {
-    initial_ms: 50,
-    max_ms: 30_000,
-    multiplier_permille: 3000,
-    reset_ms: 30_000,
-    jitter_permille: 100,
-    attempts: None,
-};
 
 /// The first restart is immediate. A JobManager that keeps failing fails its job after about three minutes.
 pub(crate) const JOB_MANAGER_RESTARTS: RestartStrategy =

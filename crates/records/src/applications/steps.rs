@@ -3,7 +3,7 @@
 use meta_client::{Stored, TypedKey as _};
 use meta_types::Revision;
 
-use super::new_task_manager;
+use crate::jobs::task_manager::new_task_manager;
 use crate::jobs::update;
 use crate::keys::{FlinkApplicationKey, FlinkTokenKey, JobCancelKey, JobKey, SecretGrantKey, SecretKey};
 use crate::kinds;

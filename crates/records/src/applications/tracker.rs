@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use crate::deployments::{Sibling, sibling};
+use crate::jobs::sibling::{Sibling, sibling};
 use crate::keys::{FlinkApplicationKey, JobCancelKey, JobKey};
 use crate::names::JobId;
 use crate::parsed::{Changes, mod_revision};

@@ -4,7 +4,7 @@ use meta_client::Stored;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::difference::{Difference, between, policy_fields, run_fields};
+use super::difference::policy_fields;
 use super::validate::{check_name, check_run};
 use crate::jobs::{check_path, check_request_id};
 use crate::keys::{DeploymentKey, JobKey, PinKey};
@@ -14,6 +14,7 @@ use crate::record::{
     Deployment, DeploymentPolicy, Generation, Pin, RunTemplate, SavedState, StartFrom, Verdict,
 };
 use crate::refusal::Rejection;
+use crate::runs::template::{Difference, between, run_fields};
 use crate::view::{Scope, View};
 
 const MAX_GENERATIONS: usize = 10;

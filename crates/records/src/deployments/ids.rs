@@ -7,23 +7,6 @@ use crate::names::{JobId, TriggerId};
 use crate::record::{Deployment, StartFrom};
 use crate::refusal::Rejection;
 
-/// How another job of the same deployment relates to a job.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-#[non_exhaustive]
-pub enum Sibling {
-    /// It has been replaced.
-    Earlier,
-    /// It replaces the job, or a restored store does not know it.
-    Later,
-}
-
-/// Compares `other` with the job `own` of a deployment. Returns `None` if it is that job, or an unrelated one.
-pub fn sibling(own: &JobId, other: &str) -> Option<Sibling> {
-    let own = own.as_str();
-    let is_related = other != own && other.get(16..) == own.get(16..);
-    is_related.then(|| if other.get(8..16) < own.get(8..16) { Sibling::Earlier } else { Sibling::Later })
-}
-
 /// Returns the trigger id and the job id of the deployment's next run.
 pub(super) fn next(name: &str, record: &Deployment) -> Result<(TriggerId, JobId), Rejection> {
     let sequence = record.sequence + 1;

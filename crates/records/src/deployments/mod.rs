@@ -25,9 +25,10 @@ mod stop;
 mod validate;
 
 pub use change::{Change, ChangeRequest, Changed, change, change_scope, mark_restored, preview};
-pub use difference::{Difference, policy_fields, run_fields};
-pub(crate) use difference::{between, flatten};
-pub use ids::{Sibling, sibling};
-pub use reconcile::{Tick, reconcile, reconcile_scope};
+pub use difference::policy_fields;
+pub use reconcile::{reconcile, reconcile_scope};
 pub use status::Status;
 pub use validate::{MAX_DEPLOYMENTS, check_name};
+
+pub use crate::jobs::sibling::{Sibling, sibling};
+pub use crate::runs::template::{Difference, Tick, run_fields};

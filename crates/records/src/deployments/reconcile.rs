@@ -1,35 +1,14 @@
 //! Plans the next step of one deployment.
 
-use meta_types::LeaseId;
-
-use super::ids;
+use super::{Tick, ids};
 use crate::keys::{DeploymentKey, JobKey, PinKey, SecretKey};
 use crate::plan::{Plan, Steps};
-use crate::record::{Deployment, Generation, NodeRef, Verdict};
+use crate::record::{Deployment, Generation, Verdict};
 use crate::refusal::{Class, Rejection};
 use crate::view::{Scope, View};
 
 /// The longest failure that the record keeps. The job's record has the whole text.
 const MAX_REASON_CHARS: usize = 2000;
-
-/// The inputs of a step besides the view.
-#[derive(Debug, Clone)]
-#[non_exhaustive]
-pub struct Tick {
-    /// The dispatcher, which owns the run that the step admits.
-    pub dispatcher: NodeRef,
-    /// That dispatcher's lease.
-    pub lease: LeaseId,
-    /// The wall-clock time.
-    pub now_ms: u64,
-}
-
-impl Tick {
-    /// Creates the inputs from their fields.
-    pub fn new(dispatcher: NodeRef, lease: LeaseId, now_ms: u64) -> Self {
-        Self { dispatcher, lease, now_ms }
-    }
-}
 
 /// Selects the input of [`reconcile`], given the deployment's record as it was just read.
 pub fn reconcile_scope(key: &DeploymentKey, record: &Deployment) -> Result<Scope, Rejection> {

@@ -1,25 +1,11 @@
 //! Determines from a job's fields whether and how an attempt has ended.
 
-use serde::{Deserialize, Serialize};
-
 use super::AttemptOutcome;
+use crate::record::jobs::log::AttemptEnd;
 use crate::record::{Attempt, Engine, Exit, Job, JobState, Placed};
 
 /// The maximum length of a stored reason or cause, in bytes.
 const MAX_TEXT_BYTES: usize = 300;
-
-/// How an attempt ended, in its stored form.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(super) struct AttemptEnd {
-    pub outcome: AttemptOutcome,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub code: Option<i32>,
-    #[serde(default, skip_serializing_if = "Option::is_none")]
-    pub signal: Option<i32>,
-    /// One line of the exit's text, or the reason for a release.
-    #[serde(default, skip_serializing_if = "String::is_empty")]
-    pub text: String,
-}
 
 impl AttemptEnd {
     pub fn bare(outcome: AttemptOutcome) -> Self {

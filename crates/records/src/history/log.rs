@@ -3,51 +3,15 @@
 //! The stored log is a prefix of the job's history. [`Log::catch_up`] derives the rest from the fields, whichever
 //! release wrote them. A writer stores a longer prefix only if its write would otherwise lose an event or its time.
 
-use serde::{Deserialize, Serialize};
-
 use super::AttemptOutcome;
-use super::attempt_end::{AttemptEnd, led_to, one_line};
-use crate::record::fields::is_default;
+use super::attempt_end::{led_to, one_line};
+use crate::record::jobs::log::{AttemptEnd, Entry, Log};
 use crate::record::{Attempt, Job, Placed};
 
 /// The number of entries that a log keeps from its start.
 const KEPT_FIRST: usize = 16;
 /// The number of entries that a log keeps from its end.
 const KEPT_LAST: usize = 48;
-
-/// An event in its stored form. `at` is in Unix milliseconds, and 0 if the writer did not know the time.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "lowercase")]
-pub(super) enum Entry {
-    Wait {
-        at: u64,
-        reason: String,
-    },
-    Place {
-        at: u64,
-        node: String,
-    },
-    Start {
-        at: u64,
-        attempt: u32,
-        node: String,
-        epoch: i64,
-    },
-    Create {
-        at: u64,
-    },
-    End {
-        at: u64,
-        attempt: u32,
-        node: String,
-        how: AttemptEnd,
-    },
-    /// Stands for this number of events.
-    Dropped(u64),
-    /// An event of a later release. It is preserved, but not shown.
-    #[serde(untagged)]
-    Unknown(serde_json::Value),
-}
 
 impl Entry {
     /// Returns the number of events of a timeline that the entry stands for.
@@ -60,28 +24,6 @@ impl Entry {
             Self::Unknown(_) => 0,
         }
     }
-}
-
-/// The events between a job's admission and its end, in causal order.
-#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
-#[serde(default)]
-pub(crate) struct Log {
-    pub(super) entries: Vec<Entry>,
-    // The other fields say what the log covers, because the entries that would show it may have been dropped.
-    /// The number of the last attempt that started.
-    #[serde(skip_serializing_if = "is_default")]
-    started: u32,
-    /// The number of the last attempt that ended.
-    #[serde(skip_serializing_if = "is_default")]
-    ended: u32,
-    #[serde(skip_serializing_if = "is_default")]
-    created: bool,
-    /// The fingerprint of the current placement.
-    #[serde(skip_serializing_if = "is_default")]
-    placed: Option<u32>,
-    /// The fingerprint of the current wait reason.
-    #[serde(skip_serializing_if = "is_default")]
-    waiting: Option<u32>,
 }
 
 /// Updates the log of `after`, which replaces `before` at `now_ms`. Pass 0 if the time is unknown.

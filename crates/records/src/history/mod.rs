@@ -18,9 +18,11 @@ mod timeline;
 mod types;
 
 pub(crate) use attempt_end::exit_status;
-pub(crate) use log::{Log, record, record_ownerless_end};
+pub(crate) use log::{record, record_ownerless_end};
 pub use output::{output_scope, stored_output, with_output};
 pub use repeats::{RepeatedRequest, record_repeat};
 pub(crate) use stderr::error_line;
 pub use timeline::{scope, timeline};
-pub use types::{AttemptOutcome, AttemptSummary, Event, EventKind, JobFailure, Timeline};
+pub use types::{AttemptSummary, Event, EventKind, JobFailure, Timeline};
+
+pub use crate::record::jobs::log::AttemptOutcome;

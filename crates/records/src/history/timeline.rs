@@ -1,12 +1,11 @@
 //! Builds a job's timeline from its records.
 
-use super::attempt_end::AttemptEnd;
-use super::log::{Entry, Log};
 use super::repeats::repeats_of;
 use super::{AttemptOutcome, AttemptSummary, Event, EventKind, JobFailure, Timeline};
 use crate::keys::{JobCancelKey, JobKey, JobOwnerKey, JobRepeatKey, RunKey, RunTokenKey};
 use crate::names::JobId;
 use crate::ownership::Owned as _;
+use crate::record::jobs::log::{AttemptEnd, Entry, Log};
 use crate::record::{Attempt, Engine, Exit, Job, JobState, Repeats, display_wait_reason};
 use crate::refusal::Rejection;
 use crate::view::{Scope, View};

@@ -5,6 +5,7 @@ use std::collections::BTreeMap;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use super::AttemptOutcome;
 use crate::names::{JobId, TriggerId};
 use crate::record::{JobState, Usage};
 
@@ -134,43 +135,6 @@ pub struct AttemptSummary {
     /// What its processes used, once it has ended on a node that measures that.
     #[serde(flatten)]
     pub usage: Usage,
-}
-
-/// How an attempt ended.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
-pub enum AttemptOutcome {
-    /// It has not ended.
-    Running,
-    /// It ended successfully.
-    Finished,
-    /// main() or the job failed.
-    Failed,
-    /// The job was cancelled.
-    Canceled,
-    /// Its node released the job, for example for a drain or a shutdown.
-    Stopped,
-    /// Its node died or lost its lease.
-    Lost,
-    /// It has ended, but no record says how.
-    #[serde(other)]
-    Unknown,
-}
-
-impl AttemptOutcome {
-    /// Returns the name that the REST API uses.
-    pub fn as_str(self) -> &'static str {
-        match self {
-            Self::Running => "running",
-            Self::Finished => "finished",
-            Self::Failed => "failed",
-            Self::Canceled => "canceled",
-            Self::Stopped => "stopped",
-            Self::Lost => "lost",
-            Self::Unknown => "unknown",
-        }
-    }
 }
 
 /// Why a job or its run failed.

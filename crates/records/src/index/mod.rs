@@ -16,14 +16,15 @@
 
 mod entries;
 mod indexer;
-mod keys;
 mod repair;
 mod status;
 mod write;
 
 pub(crate) use entries::{Entries, RawKey, Subject, job_entries, run_entries};
 pub use indexer::{Checked, Indexer};
-pub use keys::{Facet, NewestFirst, assigned_to};
 pub use repair::{publish, repair, withdraw};
-pub use status::{IndexStatus, all_maintain_indexes, is_trusted};
+pub use status::{all_maintain_indexes, is_trusted};
 pub use write::facets;
+
+pub use crate::keys::index::{Facet, NewestFirst, assigned_to};
+pub use crate::record::IndexStatus;

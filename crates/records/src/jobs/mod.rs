@@ -21,18 +21,18 @@ mod claim;
 mod drive;
 mod flink;
 mod id_prefix;
-mod jvm_options;
 mod keep;
-mod launch_settings;
 mod list;
 mod lost_package;
 mod owner;
 mod placement;
 mod restart;
 mod restart_settings;
+pub(crate) mod sibling;
 mod slots;
 mod snapshots;
 mod start;
+pub(crate) mod task_manager;
 mod terminal;
 mod wait_reason;
 
@@ -43,7 +43,6 @@ pub use drive::{Drive, Driven, Step, drive, ownerless};
 pub use flink::{main_ended, report_health_at};
 pub use id_prefix::JobIdPrefix;
 pub use keep::{ON_LOST_STORE, cancel_by_force, is_kept, lost_host, on_lost_store, resume};
-pub use launch_settings::LaunchSettings;
 pub use list::{JobView, job, jobs, jobs_among, readable_job};
 pub(crate) use owner::update;
 pub use owner::{
@@ -60,6 +59,7 @@ pub use terminal::{Ending, TIME_LIMIT, time_limit_exit};
 
 #[doc(hidden)]
 pub use crate::compat::{CancelAnswer, jobs::*};
+pub use crate::launch::LaunchSettings;
 pub(crate) use drive::{drive_on, wait_step};
 pub(crate) use lost_package::lost_package;
 pub(crate) use placement::{Fleet, Server};

@@ -1,6 +1,7 @@
 //! Registers and drains nodes, and reports which are alive and which have left.
 
 mod departures;
+pub(crate) mod freeze;
 mod register;
 
 use meta_client::Stored;

@@ -6,8 +6,8 @@
 use meta_client::TypedKey as _;
 use meta_types::LeaseId;
 
+use super::freeze::refuse_if_frozen;
 use super::{registration, servers_line};
-use crate::frozen::refuse_if_frozen;
 use crate::keys::{FrozenKey, NodeDrainKey, NodeKey, NodeSeenKey};
 use crate::names::check_node;
 use crate::plan::{Plan, Steps, put_kept};
@@ -97,7 +97,7 @@ pub fn drain(view: &View, node: &str, now_ms: u64) -> Result<Plan<()>, Rejection
 pub fn cancel_drain(view: &View, node: &str) -> Result<Plan<()>, Rejection> {
     let key = NodeDrainKey { node: node.into() };
     if view.is_damaged(&key)? {
-        return crate::damaged::discard(view, &key);
+        return Ok(Steps::new().as_in(view, &key).delete(&key).answer(()));
     }
     let Some(held) = view.get(&key)? else { return Ok(Plan::already(())) };
     Ok(Steps::new().unchanged(&key, &held).delete(&key).answer(()))

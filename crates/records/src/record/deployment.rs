@@ -7,14 +7,9 @@ use meta_client::Extra;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::capability::Capabilities;
 use super::fields::fields;
-use super::job::JobSpec;
-use super::options::RunOptions;
-use super::quantity::TimeLimit;
-use super::run::{PackageRef, StatedRequest};
+use super::{PinnedRuns, RunTemplate, TimeLimit};
 use crate::names::{JobId, UnitId};
-use crate::runs::PinnedRuns;
 
 /// How the state of a Flink job passes from one generation to the next.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -59,40 +54,6 @@ impl Default for DeploymentPolicy {
             savepoint_keep: None,
             savepoint_dir: None,
         }
-    }
-}
-
-/// A validated run request, from which runs are admitted later.
-#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
-#[non_exhaustive]
-pub struct RunTemplate {
-    /// The request as the client sent it, with the JAR's digest.
-    pub stated: StatedRequest,
-    /// The submitter's options.
-    pub options: RunOptions,
-    /// The job's specification, with every default and `latest` resolved.
-    pub spec: JobSpec,
-    /// The capabilities that the JAR requires of a node.
-    pub requires: Capabilities,
-    /// The JAR's file name.
-    pub jar_name: String,
-}
-
-impl RunTemplate {
-    /// Creates a template from its fields.
-    pub fn new(
-        stated: StatedRequest,
-        options: RunOptions,
-        spec: JobSpec,
-        requires: Capabilities,
-        jar_name: String,
-    ) -> Self {
-        Self { stated, options, spec, requires, jar_name }
-    }
-
-    /// Returns the packages of the JAR and of the class path.
-    pub(crate) fn packages(&self) -> BTreeSet<&PackageRef> {
-        std::iter::once(&self.spec.program).chain(&self.spec.class_path).collect()
     }
 }
 

@@ -9,6 +9,12 @@ use serde::{Deserialize, Serialize};
 /// The field that names the user who created a record.
 pub(crate) const CREATED_BY: &str = "created_by";
 
+/// A record that names the user who created it.
+pub trait Owned {
+    /// Returns the creator, or `None` if the record was created without authentication.
+    fn created_by(&self) -> Option<&str>;
+}
+
 /// Implements `Record` for a struct, and declares its fields in `extra` as `"stored name": Type => getter, setter;`.
 ///
 /// An absent field has its type's default, and the default is not stored. A record in which a field has another type
@@ -49,7 +55,7 @@ macro_rules! fields {
     };
     (@first $first:ty, $($rest:ty,)*) => { $first };
     (@impl Creator $record:ident) => {
-        impl $crate::ownership::Owned for $record {
+        impl $crate::record::fields::Owned for $record {
             fn created_by(&self) -> Option<&str> {
                 $crate::record::fields::get(&self.extra, $crate::record::fields::CREATED_BY)
             }

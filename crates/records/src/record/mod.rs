@@ -3,69 +3,54 @@
 //! Timestamps are wall-clock Unix milliseconds. A token's expiry, a job's time limit and a deployment's delays depend
 //! on them; retention and liveness depend on leases.
 
-mod application;
-mod capability;
-mod copy;
+mod access;
 mod deployment;
 pub(crate) mod fields;
 mod flink;
-mod history;
-mod job;
-mod labels;
-mod launch_key;
-mod manifest;
-mod misc;
-mod node;
-mod node_security;
-mod node_seen;
-mod options;
-mod placement_hold;
-mod quantity;
-mod quota;
-mod resources;
-mod restart;
-mod run;
+pub(crate) mod jobs;
+mod nodes;
+mod packages;
+pub(crate) mod runs;
 mod schedule;
-mod secret;
-mod snapshots;
-mod token;
-mod unit;
-mod wait_text;
 
-pub use application::{Application, FlinkApplication, Mode, TaskManager};
-pub use capability::{Capabilities, Capability};
-pub use copy::{Copy, CopyState, Use};
+pub use access::quota::{Caps, Quota};
+pub use access::secret::{Encrypted, SealedSecrets, Secret, SecretGrant, secret_reference};
+pub use access::token::{Token, UserRole};
 pub(crate) use deployment::{Activity, CurrentJob, SavedState};
 pub use deployment::{
-    Deployment, DeploymentPolicy, DeploymentSavepoint, Generation, Membership, RunTemplate, StartFrom,
-    UpgradeMode, Verdict,
+    Deployment, DeploymentPolicy, DeploymentSavepoint, Generation, Membership, StartFrom, UpgradeMode,
+    Verdict,
 };
-pub use flink::{FlinkJob, FlinkLeader, FlinkOperation};
-pub use history::{OutputTail, Repeat, Repeats, StreamTail};
-pub use job::{Attempt, CancelIntent, Engine, Exit, Job, JobOwner, JobSpec, JobState, Placed};
-pub use labels::Labels;
-pub use launch_key::ENV_PREFIX;
-pub(crate) use launch_key::LaunchKey;
-pub use manifest::{Manifest, ManifestFile};
-pub use misc::{Frozen, IndexEntry, Jar, NameHolder, Pin, Req, ReqOutcome};
-pub use node::{Node, NodeDrain, NodeRef, Role};
-pub use node_security::SecurityStatus;
-pub use node_seen::NodeSeen;
-pub use options::RunOptions;
-pub use quantity::{Cpus, Memory, TimeLimit};
-pub use quota::{Caps, Quota};
-pub use resources::{Enforcement, Offer, Resources, Usage};
-pub use restart::{Backoff, OnLostStore, Restart, RestartStrategy};
-pub use run::{
+pub use flink::application::{Application, FlinkApplication, Mode, TaskManager};
+pub use flink::cluster::{FlinkJob, FlinkLeader, FlinkOperation};
+pub(crate) use flink::snapshots::keep_last;
+pub use flink::snapshots::{SnapshotAction, SnapshotRequest, Snapshots, StateSnapshot};
+pub use jobs::history::{OutputTail, Repeat, Repeats, StreamTail};
+pub use jobs::index::{IndexEntry, IndexStatus};
+pub use jobs::job::{Attempt, CancelIntent, Engine, Exit, Job, JobOwner, JobSpec, JobState, Placed};
+pub use jobs::resources::{Enforcement, Offer, Resources, Usage};
+pub use jobs::restart::{Backoff, OnLostStore, Restart, RestartStrategy};
+pub use jobs::wait_text::display_wait_reason;
+pub use nodes::capability::{Capabilities, Capability};
+pub use nodes::frozen::Frozen;
+pub use nodes::node::{Node, NodeDrain, NodeRef, Role};
+pub use nodes::security::SecurityStatus;
+pub use nodes::seen::NodeSeen;
+pub use packages::copy::{Copy, CopyState, Use};
+pub use packages::manifest::{Manifest, ManifestFile};
+pub use packages::references::{Jar, NameHolder, Pin, Req, ReqOutcome};
+pub use packages::unit::{Policy, Unit, UnitOrigin, UnitState};
+pub use runs::labels::Labels;
+pub use runs::launch_key::ENV_PREFIX;
+pub(crate) use runs::launch_key::LaunchKey;
+pub use runs::options::RunOptions;
+pub use runs::quantity::{Cpus, Memory, TimeLimit};
+pub use runs::run::{
     FailureCause, PackageRef, Phase, RestoreMode, Run, RunOwner, RunResult, RunToken, StatedRequest, TokenEnd,
 };
+pub(crate) use runs::template::PinnedRuns;
+pub use runs::template::RunTemplate;
 pub(crate) use schedule::{Backfill, ManualRun, SCHEDULE_VARIABLES};
 pub use schedule::{
     Overlap, RunOrigin, Schedule, ScheduleEntry, ScheduleOutcome, SchedulePolicy, SkipReason,
 };
-pub use secret::{Encrypted, SealedSecrets, Secret, SecretGrant, secret_reference};
-pub(crate) use snapshots::keep_last;
-pub use snapshots::{SnapshotAction, SnapshotRequest, Snapshots, StateSnapshot};
-pub use token::{Token, UserRole};
-pub use unit::{Policy, Unit, UnitOrigin, UnitState};
-pub use wait_text::display_wait_reason;

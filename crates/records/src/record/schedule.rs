@@ -7,11 +7,9 @@ use meta_client::Extra;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use super::deployment::RunTemplate;
 use super::fields::fields;
-use super::quantity::TimeLimit;
+use super::{RunTemplate, TimeLimit};
 use crate::names::{JobId, TriggerId, UnitId};
-use crate::ownership::Actor;
 
 /// The environment variables with the schedule's name and the due time.
 pub(crate) const SCHEDULE_VARIABLES: [&str; 2] = ["JOB_SCHEDULE", "JOB_SCHEDULED_TIME"];
@@ -210,11 +208,6 @@ pub struct Schedule {
 fields!(Schedule with Creator {});
 
 impl Schedule {
-    /// Returns the user on whose behalf it admits runs.
-    pub fn actor(&self) -> Actor {
-        Actor::recorded(self.user.as_ref(), self.restricted)
-    }
-
     /// Iterates over its jobs that are not known to have ended.
     pub fn active_jobs(&self) -> impl Iterator<Item = &JobId> {
         self.history.iter().filter_map(ScheduleEntry::active_job)

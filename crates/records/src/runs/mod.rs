@@ -18,7 +18,7 @@ mod hold;
 mod list;
 mod request;
 mod state;
-mod template;
+pub(crate) mod template;
 
 pub use admit::{Admission, Admitted, Lookup, admit_run, find_admitted};
 pub use adopt::{adopt, mine, orphans};
@@ -28,8 +28,8 @@ pub use hold::{hold, release, tokens_written_after};
 pub use list::{RunView, run, runs};
 pub use request::differing_fields;
 pub use state::{RunState, job_of};
-pub use template::PinnedRuns;
 pub(crate) use template::check_template_name;
 
 #[doc(hidden)]
 pub use crate::compat::runs::*;
+pub use crate::record::runs::template::PinnedRuns;

@@ -2,7 +2,6 @@
 
 use super::run::{self, pin_holder, trigger_id};
 use super::timetable::Timetable;
-use crate::deployments::Tick;
 use crate::keys::{JobCancelKey, JobKey, NodeKey, RunKey, RunOwnerKey, RunTokenKey, ScheduleKey};
 use crate::names::{JobId, TriggerId};
 use crate::ownership::Owned as _;
@@ -10,6 +9,7 @@ use crate::plan::{Plan, Steps};
 use crate::record::{CancelIntent, Overlap, RunOrigin, Schedule, ScheduleEntry, ScheduleOutcome, SkipReason};
 use crate::refusal::{Class, Rejection};
 use crate::runs::admit_run;
+use crate::runs::template::Tick;
 use crate::view::{Scope, View};
 
 /// The most active runs of a schedule. One transaction reads all their jobs.

@@ -9,7 +9,6 @@ use utoipa::ToSchema;
 use super::run::{check_run, pin_holder, trigger_id};
 use super::status::policy_fields;
 use super::timetable::{MAX_COUNTED, Timetable};
-use crate::deployments::{Difference, between, run_fields};
 use crate::jobs::check_request_id;
 use crate::keys::{JobKey, PinKey, ScheduleKey};
 use crate::names::TriggerId;
@@ -20,6 +19,7 @@ use crate::record::{
 };
 use crate::refusal::Rejection;
 use crate::runs::check_template_name;
+use crate::runs::template::{Difference, between, run_fields};
 use crate::scan::KeyScan;
 use crate::time::rfc3339;
 use crate::view::{Scope, View};
@@ -280,6 +280,11 @@ fn plan_backfill(table: &Timetable, from: &str, to: &str, now_ms: u64) -> Result
 }
 
 impl Schedule {
+    /// Returns the user on whose behalf it admits runs.
+    pub fn actor(&self) -> Actor {
+        Actor::recorded(self.user.as_ref(), self.restricted)
+    }
+
     fn withdraw(&mut self) {
         (self.manual, self.backfill, self.obstacle) = (Vec::new(), None, None);
     }

@@ -6,11 +6,11 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::timetable::MAX_COUNTED;
-use crate::deployments::flatten;
 use crate::rank::rank;
 use crate::record::{
     Overlap, RunOrigin, Schedule, ScheduleEntry, ScheduleOutcome, SchedulePolicy, SkipReason,
 };
+use crate::runs::template::flatten;
 use crate::time::rfc3339;
 
 /// A dispatcher's clock is wrong if it has handled a due time that is this far in the future.

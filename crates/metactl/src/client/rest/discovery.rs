@@ -10,9 +10,9 @@ use records::{
 
 use super::{Dispatchers, proxy};
 use crate::{
-    cli::Globals,
+    address::{protects_token, without_scheme},
+    cli::{Connections, Globals},
     client::Client,
-    context::address::{protects_token, without_scheme},
     exit::Failure,
 };
 
@@ -71,14 +71,23 @@ impl Dispatchers {
                 "refusing to send a token over plain HTTP to {url}: use https://, or a tunnel on localhost"
             )));
         }
+        let urls = globals.dispatchers.clone();
         if let Some(shared) = globals.rest.get() {
-            return Ok(shared.clone());
+            return Ok(Self::over(shared.clone(), globals, urls));
         }
-        let created = Self::new(globals, globals.dispatchers.clone())?;
-        Ok(globals.rest.get_or_init(|| created).clone())
+        let created = Self::connect(globals, &urls)?;
+        Ok(Self::over(globals.rest.get_or_init(|| created).clone(), globals, urls))
     }
 
     pub(super) fn new(globals: &Globals, urls: Vec<String>) -> Result<Self, Failure> {
+        Ok(Self::over(Self::connect(globals, &urls)?, globals, urls))
+    }
+
+    fn over(Connections { http, first }: Connections, globals: &Globals, urls: Vec<String>) -> Self {
+        Self { urls, first, http, token: globals.token.clone(), tls: globals.tls.clone() }
+    }
+
+    fn connect(globals: &Globals, urls: &[String]) -> Result<Connections, Failure> {
         let uses_tls = urls.iter().any(|url| url.starts_with("https://"));
         let http = reqwest::Client::builder()
             .connect_timeout(if uses_tls { 2 * CONNECT_TIMEOUT } else { CONNECT_TIMEOUT })
@@ -87,7 +96,7 @@ impl Dispatchers {
             .tls_backend_preconfigured(globals.tls.connector().config(&[]))
             .build()
             .map_err(|error| Failure::failed(error.to_string()))?;
-        Ok(Self { urls, first: Arc::default(), http, token: globals.token.clone(), tls: globals.tls.clone() })
+        Ok(Connections { http, first: Arc::default() })
     }
 }
 

@@ -26,7 +26,7 @@ pub use self::{
     upload::JarUpload,
 };
 use crate::{
-    context::address::{protects_token, without_scheme},
+    address::{protects_token, without_scheme},
     exit::Failure,
     show,
     tls::Credentials,

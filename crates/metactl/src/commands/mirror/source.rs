@@ -5,8 +5,9 @@ use std::path::PathBuf;
 use clap::Args;
 
 use crate::{
+    address::store_endpoint,
     cli::{Globals, given, path, without_empty},
-    context::{Layer, Settings, address::store_endpoint},
+    context::{Layer, Settings},
     exit::Failure,
     store::diagnose_all,
 };

@@ -5,7 +5,7 @@ use std::ffi::OsString;
 use clap::{Args as _, Parser as _};
 
 use super::{Run, submit::Submit};
-use crate::cli::{Cli, Command};
+use crate::commands::{Cli, Command};
 
 /// The global flags that select a cluster. Programs often have the others, such as `--output`.
 const CLUSTER_FLAGS: [&str; 3] = ["--context", "--dispatcher", "--endpoints"];

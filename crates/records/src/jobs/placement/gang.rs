@@ -4,8 +4,8 @@ use meta_client::Stored;
 
 use super::fleet::Fleet;
 use super::server::{Server, Shape};
-use crate::applications::new_task_manager;
 use crate::jobs::drive::{Step, place_step};
+use crate::jobs::task_manager::new_task_manager;
 use crate::keys::{JobKey, NodeKey};
 use crate::names::JobId;
 use crate::plan::Steps;

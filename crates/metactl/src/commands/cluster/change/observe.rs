@@ -10,11 +10,11 @@ use meta_api::status::member_problem;
 use records::record::Role;
 
 use super::intent::Intent;
+use crate::address::without_scheme;
 use crate::cli::Globals;
 use crate::client::{NodeState, NodeSummary};
 use crate::commands::cluster::installation::same_host;
 use crate::commands::cluster::setup::{Kind, Process};
-use crate::context::address::without_scheme;
 use crate::exit::Failure;
 use crate::store::Store;
 

@@ -5,8 +5,8 @@ use std::collections::BTreeMap;
 use process_kit::address::host_port;
 
 use super::{Home, address_of, config, in_parallel, lists::is_name, same_host};
+use crate::address::without_scheme;
 use crate::commands::cluster::setup::{Kind, Process};
-use crate::context::address::without_scheme;
 
 const SCRIPT: &str = include_str!("survey.sh");
 

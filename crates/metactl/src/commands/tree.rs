@@ -1,0 +1,130 @@
+//! Defines the command tree. Each command defines its own flags in its module.
+
+use std::ffi::OsString;
+
+use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
+
+use super::{
+    alarm, auth, backup, cluster, compact, completion, defrag, del, deployment, doctor, endpoint, get, icp,
+    jar, job, lease, member, mirror, move_leader, node, put, quota, role, run, schedule, secret, snapshot,
+    token, txn, user, watch, whoami,
+};
+use crate::context::flags::GlobalFlags;
+
+const EXIT_CODES: &str = "\
+Exit codes:
+  0 success   1 failure   2 usage error   3 unavailable or timed out   4 conflict   5 not found   141 stdout closed
+  run wait, run submit --wait: 0 job finished, 10 job failed, 11 job cancelled
+  cluster status --check: 0 healthy, 6 degraded, 3 no quorum or unavailable
+  icp create, icp import: 130 interrupted by SIGINT, 143 by SIGTERM
+
+One replica's address is enough; metactl discovers the other processes through the store.
+  metactl --endpoints 127.0.0.1:2379 cluster status
+A context file holds the addresses, the CA and a credential.
+  metactl --context admin.toml cluster status
+The run, job, jar, icp, secret and quota commands need only a dispatcher, and in a secured cluster a token in METACTL_TOKEN.
+  metactl --dispatcher https://d1:8081 --cacert ca.crt run list";
+
+/// Manage a Metastore cluster: its keys, members, packages, runs and jobs.
+#[derive(Debug, Parser)]
+#[command(name = "metactl", version, after_help = EXIT_CODES, disable_help_subcommand = true)]
+pub struct Cli {
+    /// The flags that every command accepts.
+    #[command(flatten)]
+    pub flags: GlobalFlags,
+    /// The command to run.
+    #[command(subcommand)]
+    pub command: Command,
+}
+
+impl Cli {
+    /// Parses a command line, and notes which values came from the environment.
+    pub fn read(args: Vec<OsString>) -> Result<Self, clap::Error> {
+        let mut command = crate::help::shorten(Self::command());
+        let matches = command.try_get_matches_from_mut(args)?;
+        crate::empty_flags::reject(&command, &matches)?;
+        let mut cli = Self::from_arg_matches(&matches)?;
+        cli.flags.note_sources(&matches);
+        Ok(cli)
+    }
+}
+
+/// The top-level commands. Their help is the doc comment of each variant's type.
+#[derive(Debug, Subcommand)]
+#[allow(missing_docs)]
+pub enum Command {
+    Put(put::Put),
+    Get(get::Get),
+    Del(del::Del),
+    Txn(txn::TxnCommand),
+    Watch(watch::Watch),
+    #[command(subcommand)]
+    Lease(lease::Lease),
+    #[command(subcommand)]
+    Member(member::Member),
+    #[command(subcommand)]
+    Endpoint(endpoint::Endpoint),
+    MoveLeader(move_leader::MoveLeader),
+    Compact(compact::Compact),
+    Defrag(defrag::Defrag),
+    #[command(subcommand)]
+    Alarm(alarm::Alarm),
+    #[command(subcommand)]
+    Auth(auth::Auth),
+    #[command(subcommand)]
+    User(user::User),
+    #[command(subcommand)]
+    Role(role::Role),
+    #[command(subcommand)]
+    Token(token::Token),
+    Whoami(whoami::WhoAmI),
+    #[command(subcommand)]
+    Backup(backup::Backup),
+    #[command(subcommand)]
+    Snapshot(snapshot::Snapshot),
+    Mirror(mirror::Mirror),
+    #[command(subcommand)]
+    Icp(icp::Icp),
+    #[command(subcommand)]
+    Run(run::Run),
+    #[command(subcommand)]
+    Job(job::Job),
+    #[command(subcommand)]
+    Deployment(deployment::Deployment),
+    #[command(subcommand)]
+    Schedule(schedule::Schedule),
+    #[command(subcommand)]
+    Jar(jar::Jar),
+    #[command(subcommand)]
+    Node(node::Node),
+    #[command(subcommand)]
+    Secret(secret::Secret),
+    #[command(subcommand)]
+    Quota(quota::Quota),
+    #[command(subcommand)]
+    Cluster(cluster::Cluster),
+    Doctor(doctor::Doctor),
+    Completion(completion::Completion),
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_tree_is_consistent() {
+        Cli::command().debug_assert();
+    }
+
+    #[test]
+    fn every_command_of_the_tool_is_there() {
+        let command = Cli::command();
+        let names: Vec<_> = command.get_subcommands().map(|it| it.get_name().to_owned()).collect();
+        for name in [
+            "put", "get", "del", "watch", "txn", "lease", "member", "endpoint", "icp", "run", "job", "node",
+            "user",
+        ] {
+            assert!(names.iter().any(|it| it == name), "{name}");
+        }
+    }
+}

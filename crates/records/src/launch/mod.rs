@@ -1,0 +1,153 @@
+//! Reads and validates the JVM options and environment variables in a run's configuration.
+
+mod jvm_options;
+
+use std::collections::BTreeMap;
+
+use crate::record::{Engine, LaunchKey, secret_reference};
+use crate::refusal::Rejection;
+
+/// The most bytes of JVM options in one run, over all keys.
+const MAX_OPTION_BYTES: usize = 32 << 10;
+/// The most bytes of variable names and values in one run. Linux passes at most 128 KiB in one variable.
+const MAX_ENVIRONMENT_BYTES: usize = 64 << 10;
+const MAX_NAME_BYTES: usize = 255;
+
+/// The variables that every engine sets.
+const RESERVED: [&str; 8] = [
+    "JOB_ALLOW_NON_RESTORED_STATE",
+    "JOB_ATTEMPT",
+    "JOB_CREATED_FILE",
+    "JOB_EPOCH",
+    "JOB_ID",
+    "JOB_PARALLELISM",
+    "JOB_RESTORE_MODE",
+    "JOB_SAVEPOINT_PATH",
+];
+/// Prefixes of the variables that mark a job's processes and configure its job guard.
+const RESERVED_PREFIXES: [&str; 2] = ["METASTORE_", "JOB_GUARD_"];
+/// The variables through which engine `flink` configures Flink's client.
+const RESERVED_BY_FLINK: [&str; 2] = ["FLINK_CONF_DIR", "JVM_ARGS"];
+
+/// What a run sets for the JVM that runs its main(). It has no `Debug`, because values may be secrets.
+#[derive(Clone, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct LaunchSettings {
+    /// The JVM options in command-line order, one argument each.
+    pub jvm_options: Vec<String>,
+    /// The environment variables.
+    pub environment: BTreeMap<String, String>,
+    /// One message for each key that has no effect under the run's engine.
+    pub warnings: Vec<String>,
+}
+
+impl LaunchSettings {
+    /// Reads the settings of a run. An error names the key and never quotes its value.
+    pub fn of(configuration: &BTreeMap<String, String>, engine: Engine) -> Result<Self, Rejection> {
+        let mut settings = Self::default();
+        let mut ranked = BTreeMap::new();
+        for (key, value) in configuration {
+            let invalid = |reason: String| Rejection::bad_request(format!("{key}: {reason}"));
+            match LaunchKey::of(key, engine) {
+                None => {}
+                Some(LaunchKey::NoEffect) => settings.warnings.push(no_effect(key, engine)),
+                Some(_) if value.contains('\0') => {
+                    return Err(invalid("the value contains a NUL character".into()));
+                }
+                Some(LaunchKey::JvmOptions { .. }) if secret_reference(value).is_some() => {
+                    return Err(invalid(
+                        "JVM options cannot refer to a secret: use secretEnv or secretFiles".into(),
+                    ));
+                }
+                Some(LaunchKey::JvmOptions { rank }) => {
+                    ranked.insert(rank, jvm_options::parse(value).map_err(invalid)?);
+                }
+                Some(LaunchKey::Variable(name)) => settings.set(name, value, engine).map_err(invalid)?,
+            }
+        }
+        settings.jvm_options = ranked.into_values().flatten().collect();
+        let option_bytes = settings.jvm_options.iter().map(|option| option.len() + 1).sum();
+        check_size("JVM options", option_bytes, MAX_OPTION_BYTES)?;
+        let variable_bytes = settings.environment.iter().map(|(name, value)| name.len() + value.len()).sum();
+        check_size("environment variables", variable_bytes, MAX_ENVIRONMENT_BYTES)?;
+        Ok(settings)
+    }
+
+    /// Validates the settings of a Flink application, which has a JVM for each of its processes.
+    pub fn check_application(configuration: &BTreeMap<String, String>) -> Result<(), Rejection> {
+        for (key, value) in configuration {
+            let setting = BTreeMap::from([(key.clone(), value.clone())]);
+            for name in Self::of(&setting, Engine::Process)?.environment.keys() {
+                check_name(name, Engine::Flink)
+                    .map_err(|reason| Rejection::bad_request(format!("{key}: {reason}")))?;
+            }
+        }
+        Self::of(configuration, Engine::Flink).map(drop)
+    }
+
+    /// Returns true for a key that configures a JVM or its environment, whether or not an engine applies it.
+    pub fn is_key(key: &str) -> bool {
+        LaunchKey::of(key, Engine::Process).is_some()
+    }
+
+    /// Returns the environment variable that a key sets under `engine`, if it sets one.
+    pub fn variable_of(key: &str, engine: Engine) -> Option<&str> {
+        if let LaunchKey::Variable(name) = LaunchKey::of(key, engine)? { Some(name) } else { None }
+    }
+
+    /// Validates the name of an environment variable.
+    pub(crate) fn check_variable(name: &str, engine: Engine) -> Result<(), String> {
+        check_name(name, engine)
+    }
+
+    fn set(&mut self, name: &str, value: &str, engine: Engine) -> Result<(), String> {
+        check_name(name, engine)?;
+        match self.environment.insert(name.to_owned(), value.to_owned()) {
+            Some(other) if other != value => Err(format!(
+                "the master and the taskmanager key give {name} different values, but engine process runs one JVM"
+            )),
+            _ => Ok(()),
+        }
+    }
+}
+
+fn check_name(name: &str, engine: Engine) -> Result<(), String> {
+    let is_valid = name.len() <= MAX_NAME_BYTES
+        && name.starts_with(|first: char| !first.is_ascii_digit())
+        && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || byte == b'_');
+    if !is_valid {
+        return Err(format!(
+            "the name of an environment variable has 1 to {MAX_NAME_BYTES} ASCII letters, digits and underscores, and \
+             does not start with a digit"
+        ));
+    }
+    let is_reserved = RESERVED.contains(&name)
+        || RESERVED_PREFIXES.iter().any(|prefix| name.starts_with(prefix))
+        || (engine == Engine::Flink && RESERVED_BY_FLINK.contains(&name));
+    if is_reserved {
+        return Err(format!("the environment variable {name} is reserved for engine {}", engine.as_str()));
+    }
+    Ok(())
+}
+
+fn check_size(what: &str, bytes: usize, limit: usize) -> Result<(), Rejection> {
+    if bytes <= limit {
+        return Ok(());
+    }
+    Err(Rejection::bad_request(format!(
+        "the {what} take {bytes} bytes, and the limit is {limit}; put large values into a file of a package"
+    )))
+}
+
+fn no_effect(key: &str, engine: Engine) -> String {
+    let reason = match engine {
+        Engine::Process => {
+            "set JVM options with env.java.opts.all, and the JVM with engine.process.java on the node"
+        }
+        Engine::Flink => {
+            "a run configures only the client JVM that runs main(); configure JobManagers and TaskManagers in the \
+             Flink cluster"
+        }
+    };
+    format!("{key} has no effect under engine {}: {reason}", engine.as_str())
+}

@@ -1,0 +1,115 @@
+//! Commits plans without reading their scope first.
+//!
+//! A *guess* is a view that no read has confirmed. It is built from a watch cache, or from the view of the caller's
+//! previous transaction. A plan's preconditions cover the records that it depends on, so a plan on a wrong guess
+//! conflicts and changes nothing. A rejection or an empty plan has no such check, and is never taken from a guess.
+
+use std::sync::Arc;
+
+use meta_client::{Commit, Kv, KvError, Snapshot, commit};
+use meta_types::{Event, EventKind, KeyRange, KeyValue, Op, Revision, Txn};
+
+use super::{Executed, Failure, MAX_REPLANS, Plan};
+use crate::refusal::Rejection;
+use crate::view::{Scope, View};
+
+impl View {
+    /// Guesses the records of `scope`. Each range is copied from the first source that covers it, and is assumed to be
+    /// empty if none does.
+    pub fn guess(scope: &Scope, sources: &[&Self]) -> Self {
+        let copy = |range: &KeyRange| {
+            let mut snapshots = sources.iter().map(|source| source.snapshot());
+            if range.is_single() {
+                let source = snapshots.find(|snapshot| snapshot.covers_key(&range.key));
+                return source.and_then(|source| source.get(&range.key)).cloned().into_iter().collect();
+            }
+            let source = snapshots.find(|snapshot| snapshot.covers_prefix(&range.key));
+            source.map_or_else(Vec::new, |source| source.scan(&range.key).cloned().collect())
+        };
+        let revision = sources.iter().map(|source| source.revision()).max().unwrap_or(0);
+        Snapshot::new(revision, scope.ranges().to_vec(), scope.ranges().iter().flat_map(copy)).into()
+    }
+
+    /// Guesses the records after a plan's transaction has committed at `revision`.
+    pub fn after(&self, txn: &Txn, revision: Revision) -> Self {
+        let mut events = Vec::new();
+        let mut push = |kind, kv| events.push(Event { kind, kv: Arc::new(kv), prev: None });
+        for op in &txn.success {
+            match op {
+                Op::Put(put) => {
+                    let before = self.snapshot().get(&put.key);
+                    let kv = KeyValue {
+                        key: put.key.clone(),
+                        value: put.value.clone(),
+                        create_revision: before.map_or(revision, |before| before.create_revision),
+                        mod_revision: revision,
+                        version: before.map_or(1, |before| before.version + 1),
+                        lease: put.lease,
+                    };
+                    push(EventKind::Put, kv);
+                }
+                Op::DeleteRange(delete) => {
+                    let range = &delete.range;
+                    for kv in self.snapshot().scan(&range.key).filter(|kv| range.contains(&kv.key)) {
+                        push(EventKind::Delete, KeyValue { mod_revision: revision, ..KeyValue::clone(kv) });
+                    }
+                }
+                // Plans contain no nested transactions.
+                Op::Range(_) | Op::Txn(_) => {}
+            }
+        }
+        let mut snapshot = self.snapshot().clone();
+        snapshot.advance(revision, &events);
+        snapshot.into()
+    }
+}
+
+/// Plans on a guess and commits. Returns the result and a guess for the caller's next plan, or `None` if the planner
+/// rejected the request, had nothing to write, or was misled. Plan again on a loaded view then.
+pub async fn commit_guess<T: Send>(
+    kv: &dyn Kv,
+    guess: &View,
+    planner: impl FnOnce(&View) -> Result<Plan<T>, Rejection> + Send,
+) -> Result<Option<(Executed<T>, View)>, KvError> {
+    match planner(guess) {
+        Ok(plan) if !plan.is_empty() => commit_plan(kv, guess, plan).await,
+        Ok(_) | Err(_) => Ok(None),
+    }
+}
+
+/// Like [`crate::carry_out`], but tries `guess` before it loads the scope. Also returns a guess for the next plan.
+pub async fn carry_out_from<T: Send>(
+    kv: &dyn Kv,
+    guess: Option<&View>,
+    scope: &Scope,
+    planner: impl Fn(&View) -> Result<Plan<T>, Rejection> + Send + Sync,
+) -> Result<(Executed<T>, View), Failure> {
+    if let Some(guess) = guess
+        && let Some(done) = commit_guess(kv, guess, &planner).await?
+    {
+        return Ok(done);
+    }
+    for _ in 0..MAX_REPLANS {
+        let view = View::load(kv, scope.clone()).await?;
+        let plan = planner(&view)?;
+        if plan.is_empty() {
+            let revision = view.revision();
+            return Ok((Executed { answer: plan.answer(revision), revision, wrote: false }, view));
+        }
+        if let Some(done) = commit_plan(kv, &view, plan).await? {
+            return Ok(done);
+        }
+    }
+    Err(Failure::Contended)
+}
+
+/// Returns `None` after a conflict.
+async fn commit_plan<T: Send>(
+    kv: &dyn Kv,
+    view: &View,
+    plan: Plan<T>,
+) -> Result<Option<(Executed<T>, View)>, KvError> {
+    let Commit::Done(revision) = commit(kv, plan.txn(), view.revision()).await? else { return Ok(None) };
+    let after = view.after(plan.txn(), revision);
+    Ok(Some((Executed { answer: plan.answer(revision), revision, wrote: true }, after)))
+}

@@ -1,0 +1,102 @@
+//! Defines `/run-secret/<name>` and the records under `/job-secrets/`. [`crate::secrets`] describes their life cycle.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use meta_client::{Extra, Record};
+use serde::{Deserialize, Serialize};
+
+use crate::record::fields::fields;
+use crate::record::{Engine, Job, RunOptions};
+
+/// A value that is encrypted under one of the dispatchers' keys.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Encrypted {
+    /// The id of the key.
+    pub key_id: String,
+    /// The nonce and the encrypted value, in Base64.
+    pub ciphertext: String,
+}
+
+impl Encrypted {
+    /// Creates the value from its fields.
+    pub fn new(key_id: String, ciphertext: String) -> Self {
+        Self { key_id, ciphertext }
+    }
+}
+
+/// `/run-secret/<name>`: a value that runs refer to by name.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct Secret {
+    /// The current value.
+    pub value: Encrypted,
+    /// The users who may use it besides its creator and the admins.
+    #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
+    pub allowed: BTreeSet<String>,
+    /// When the value was last put.
+    pub updated_at_ms: u64,
+    /// The creator, and fields of newer releases.
+    #[serde(flatten)]
+    pub extra: Extra,
+}
+
+fields!(Secret with Creator {});
+
+/// `/job-secrets/grant/<job>`: what a job was admitted with. Its node can change the job's record, but not this one.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct SecretGrant {
+    /// The names of the secrets that the run refers to.
+    pub names: BTreeSet<String>,
+    /// The submitter whose rights apply. `None` for an admin, and without authentication.
+    pub restricted_to: Option<String>,
+    /// Fields added by newer releases, preserved on rewrite.
+    #[serde(flatten)]
+    pub extra: Extra,
+}
+
+impl Record for SecretGrant {}
+
+/// `/job-secrets/sealed/<job>`: the values for one placement. It is attached to the node's lease.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct SealedSecrets {
+    /// Each value by its secret's name, encrypted for the node's public key, in Base64.
+    pub values: BTreeMap<String, String>,
+    /// Fields added by newer releases, preserved on rewrite.
+    #[serde(flatten)]
+    pub extra: Extra,
+}
+
+impl Record for SealedSecrets {}
+
+/// Returns the secret that a value of a run's configuration refers to, if the whole value is `${secret:NAME}`.
+pub fn secret_reference(value: &str) -> Option<&str> {
+    value.trim().strip_prefix("${secret:")?.strip_suffix('}')
+}
+
+impl RunOptions {
+    /// Returns the names of the secrets that a run with these options and this configuration refers to.
+    pub fn secret_names(&self, configuration: &BTreeMap<String, String>) -> BTreeSet<String> {
+        let stated = self.secret_env.values().chain(self.secret_files.values()).map(String::as_str);
+        stated
+            .chain(configuration.values().filter_map(|value| secret_reference(value)))
+            .map(Into::into)
+            .collect()
+    }
+}
+
+impl Job {
+    /// Returns the names of the secrets that the job refers to.
+    pub fn secret_names(&self) -> BTreeSet<String> {
+        let mut names = self.options().secret_names(&self.spec.configuration);
+        names.extend(self.application_credential());
+        names
+    }
+
+    /// True if a Flink cluster has the job, so that its owner only monitors it.
+    pub(crate) fn is_on_flink(&self) -> bool {
+        self.spec.engine == Engine::Flink && self.is_created() && !self.is_application()
+    }
+}

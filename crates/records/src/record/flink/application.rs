@@ -1,0 +1,160 @@
+//! Defines the records of a Flink application: a job whose JobManager and TaskManagers run on the server nodes.
+//!
+//! The application's job runs the JobManager. Each TaskManager is a job of engine `process` that has no run.
+
+use std::str::FromStr;
+
+use meta_client::{Extra, Record};
+use serde::{Deserialize, Serialize};
+
+use crate::names::JobId;
+use crate::record::{Exit, Job, JobState, Resources};
+
+/// Where a job of engine `flink` runs.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, utoipa::ToSchema)]
+#[serde(rename_all = "lowercase")]
+#[non_exhaustive]
+pub enum Mode {
+    /// On the Flink cluster that the nodes are configured with.
+    Session,
+    /// On a JobManager and TaskManagers of its own, which the nodes start.
+    Application,
+}
+
+impl Mode {
+    /// Returns the name in requests and files.
+    pub fn as_str(self) -> &'static str {
+        match self {
+            Self::Session => "session",
+            Self::Application => "application",
+        }
+    }
+}
+
+impl FromStr for Mode {
+    type Err = String;
+
+    fn from_str(text: &str) -> Result<Self, String> {
+        let found = [Self::Session, Self::Application]
+            .into_iter()
+            .find(|it| it.as_str().eq_ignore_ascii_case(text.trim()));
+        found.ok_or_else(|| "expected session or application".to_owned())
+    }
+}
+
+/// The size and the progress of an application, in the record of its job.
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Application {
+    /// What the JobManager takes of its node.
+    pub job_manager: Resources,
+    /// What each TaskManager takes. It has as many Flink slots as slots of its node.
+    pub task_manager: Resources,
+    /// True once a dispatcher has written its [`FlinkApplication`], after which it can be placed.
+    pub prepared: bool,
+    /// The secret with its credentials, if its processes use TLS and a store token.
+    pub credential: Option<String>,
+    /// The line of Flink, such as `1.20`. Unless the run states it, it is that of the JobManager's first node.
+    pub version: Option<String>,
+    /// The numbers of its TaskManagers.
+    pub task_managers: Vec<u32>,
+    /// The last number that a TaskManager got; 0 before the first placement. No number is used twice.
+    pub last_number: u32,
+    /// The parallelism that the job has reached, which differs from its spec's during a rescale.
+    pub running_parallelism: u32,
+    /// How the job has ended. It is written before Flink deletes its HA data, so that no JobManager starts again.
+    pub outcome: Option<(JobState, Exit)>,
+}
+
+impl Application {
+    /// Returns how many TaskManagers a parallelism needs.
+    pub fn task_managers_for(&self, parallelism: u32) -> usize {
+        usize::try_from(u64::from(parallelism).div_ceil(self.task_manager.slots.max(1))).unwrap_or(usize::MAX)
+    }
+}
+
+/// Makes a job one TaskManager of an application.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct TaskManager {
+    /// The application's job.
+    pub application: JobId,
+    /// Its number in the application, from 1.
+    pub number: u32,
+    /// As [`Application::version`].
+    pub version: String,
+    /// As [`Application::credential`].
+    pub credential: Option<String>,
+    /// The application's deployment, if it has one.
+    pub deployment: Option<String>,
+}
+
+impl TaskManager {
+    /// Returns the job of an application's TaskManager.
+    pub fn job_id(application: &JobId, number: u32) -> JobId {
+        let hash = blake3::hash(format!("{application}/taskmanager/{number}").as_bytes());
+        JobId::from_random(hash.as_bytes()[..16].iter().fold(0, |id, byte| id << 8 | u128::from(*byte)))
+    }
+}
+
+/// `/job-application/<jobId>`: exists from before an application's first process until its keys are deleted.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct FlinkApplication {
+    /// A random key that signs the links to its web UI.
+    pub ui_key: String,
+    /// Fields added by newer releases, preserved on rewrite.
+    #[serde(flatten)]
+    pub extra: Extra,
+}
+
+impl Record for FlinkApplication {}
+
+impl FlinkApplication {
+    /// Returns a ticket for its web UI that is valid until that time.
+    pub fn ticket(&self, until_ms: u64) -> String {
+        format!("{until_ms}-{}", self.signature(until_ms).to_hex())
+    }
+
+    /// True for one of its tickets that has not expired.
+    pub fn accepts(&self, ticket: &str, now_ms: u64) -> bool {
+        let Some((until_ms, signature)) = ticket.split_once('-') else { return false };
+        // Hashes are compared in constant time.
+        let is_signed =
+            |until_ms| blake3::Hash::from_hex(signature).is_ok_and(|it| it == self.signature(until_ms));
+        until_ms.parse().is_ok_and(|until_ms| now_ms < until_ms && is_signed(until_ms))
+    }
+
+    fn signature(&self, until_ms: u64) -> blake3::Hash {
+        blake3::keyed_hash(blake3::hash(self.ui_key.as_bytes()).as_bytes(), &until_ms.to_be_bytes())
+    }
+
+    /// Names the secret with an application's store token and CA. Because of the colon, no run can refer to it.
+    pub fn secret_name(application: &JobId) -> String {
+        format!("flink-application:{application}")
+    }
+}
+
+impl Job {
+    /// True if the job runs the JobManager of an application.
+    pub fn is_application(&self) -> bool {
+        self.extra.contains_key("application")
+    }
+
+    /// True if the job runs one of its TaskManagers.
+    pub fn is_task_manager(&self) -> bool {
+        self.extra.contains_key("task_manager")
+    }
+
+    /// Returns the name of the secret with the credentials of the job's application.
+    pub fn application_credential(&self) -> Option<String> {
+        self.application().map_or_else(|| self.task_manager()?.credential, |it| it.credential)
+    }
+
+    /// Returns the numbers and the jobs of an application's TaskManagers. `id` is this job's.
+    pub fn task_manager_jobs(&self, id: &JobId) -> Vec<(u32, JobId)> {
+        let numbers = self.application().unwrap_or_default().task_managers;
+        numbers.into_iter().map(|number| (number, TaskManager::job_id(id, number))).collect()
+    }
+}

@@ -1,0 +1,5 @@
+//! Defines what the store keeps about Flink: applications, clusters, and the snapshots of jobs.
+
+pub(super) mod application;
+pub(super) mod cluster;
+pub(super) mod snapshots;

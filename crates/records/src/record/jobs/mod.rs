@@ -1,0 +1,10 @@
+//! Defines the records of jobs, with their resources, restarts, history and indexes.
+
+pub(super) mod history;
+pub(super) mod index;
+pub(super) mod job;
+pub(crate) mod log;
+mod placement_hold;
+pub(super) mod resources;
+pub(super) mod restart;
+pub(super) mod wait_text;

@@ -1,0 +1,6 @@
+//! Defines the records of packages, their copies and their users.
+
+pub(super) mod copy;
+pub(super) mod manifest;
+pub(super) mod references;
+pub(super) mod unit;

@@ -1,0 +1,49 @@
+//! Defines the run that a deployment or a schedule stores. `runs::template` validates, compares and admits it.
+
+use std::collections::BTreeSet;
+
+use serde::{Deserialize, Serialize};
+
+use crate::names::JobId;
+use crate::record::{Capabilities, JobSpec, PackageRef, RunOptions, StatedRequest};
+
+/// A validated run request, from which runs are admitted later.
+#[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[non_exhaustive]
+pub struct RunTemplate {
+    /// The request as the client sent it, with the JAR's digest.
+    pub stated: StatedRequest,
+    /// The submitter's options.
+    pub options: RunOptions,
+    /// The job's specification, with every default and `latest` resolved.
+    pub spec: JobSpec,
+    /// The capabilities that the JAR requires of a node.
+    pub requires: Capabilities,
+    /// The JAR's file name.
+    pub jar_name: String,
+}
+
+impl RunTemplate {
+    /// Creates a template from its fields.
+    pub fn new(
+        stated: StatedRequest,
+        options: RunOptions,
+        spec: JobSpec,
+        requires: Capabilities,
+        jar_name: String,
+    ) -> Self {
+        Self { stated, options, spec, requires, jar_name }
+    }
+
+    /// Returns the packages of the JAR and of the class path.
+    pub(crate) fn packages(&self) -> BTreeSet<&PackageRef> {
+        std::iter::once(&self.spec.program).chain(&self.spec.class_path).collect()
+    }
+}
+
+/// The runs of one deployment or schedule, whose packages it pins.
+#[derive(Debug, Clone)]
+pub struct PinnedRuns<'a> {
+    pub(crate) holder: JobId,
+    pub(crate) runs: Vec<&'a RunTemplate>,
+}
