@@ -4,7 +4,7 @@ use flink_rest::sensitive;
 use records::deployments::{Difference, check_name, run_fields};
 use records::keys::{DeploymentKey, JobKey};
 use records::ownership::Actor;
-use records::record::{Deployment, Job, display_wait_reason};
+use records::record::{Deployment, ENV_PREFIX, Job, display_wait_reason};
 use records::{Rejection, Scope, View};
 use rest_model::{DeploymentDetails, DeploymentRow, Deployments};
 
@@ -64,14 +64,15 @@ pub(crate) async fn details(
     Ok(details)
 }
 
-/// Hides the value of a configuration key that looks like a credential.
+/// Hides the value of a configuration key or a variable that looks like a credential.
 pub(crate) fn mask(field: &str, value: &mut String) {
-    if let Some(key) = field.strip_prefix("run.config.") {
+    let variable = field.strip_prefix("run.env.").map(|name| format!("{ENV_PREFIX}{name}"));
+    if let Some(key) = variable.as_deref().or(field.strip_prefix("run.config.")) {
         *value = sensitive::shown(key, value).to_owned();
     }
 }
 
-/// Hides the values of configuration keys that look like credentials.
+/// Hides the values of configuration keys and variables that look like credentials.
 pub(crate) fn mask_all(differences: &mut [Difference]) {
     for difference in differences {
         difference.old.iter_mut().chain(&mut difference.new).for_each(|value| mask(&difference.field, value));
@@ -83,5 +84,19 @@ pub(crate) fn may_see_run(app: &AppState, actor: &Actor, owner: Option<&str>) ->
     match actor.name() {
         Some(user) => !actor.is_restricted() || owner == Some(user),
         None => app.options.web_submit,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn variables_are_masked_like_their_configuration_keys() {
+        for (field, shown) in
+            [("run.env.SIGNING_KEY", "******"), ("run.config.db.password", "******"), ("run.env.TZ", "x")]
+        {
+            let mut value = "x".to_owned();
+            super::mask(field, &mut value);
+            assert_eq!(value, shown, "{field}");
+        }
     }
 }

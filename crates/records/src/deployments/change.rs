@@ -27,7 +27,7 @@ const MAX_PINS: usize = 96;
 pub enum Change {
     /// Creates the deployment, or gives it these settings and this run.
     Apply(DeploymentPolicy, Box<RunTemplate>),
-    /// Replaces the job with an equal one.
+    /// Replaces the job with an equal one. Packages that are named without a version are resolved again.
     Restart,
     /// Returns to the run of this generation, by default of the last healthy one with another run. The state stays.
     Rollback(Option<u32>),
@@ -93,6 +93,13 @@ pub fn change_scope(request: &ChangeRequest, known: Option<&Deployment>) -> Scop
     }
     let run = match &request.change {
         Change::Apply(_, run) => run,
+        Change::Restart => {
+            let desired =
+                known.and_then(|record| Some((record.generation(record.desired)?, record.pin_holder())));
+            return desired
+                .iter()
+                .fold(scope, |scope, (desired, holder)| desired.run.add_versions(scope, holder));
+        }
         Change::ForceDelete => return scope.and_all::<PinKey>(),
         _ => return scope,
     };
@@ -129,8 +136,10 @@ pub fn change(view: &View, request: &ChangeRequest) -> Result<Plan<Changed>, Rej
     }
     let (mut steps, holder) =
         (Steps::new().as_read(&key, stored.as_ref()).put(&key, &record), record.pin_holder());
-    if let (Change::Apply(_, run), true) = (&request.change, changed.is_new) {
-        steps = run.pin(view, steps, &holder, &request.name)?;
+    if let (Change::Apply(..) | Change::Restart, true, Some(desired)) =
+        (&request.change, changed.is_new, record.generation(record.desired))
+    {
+        steps = desired.run.pin(view, steps, &holder, &request.name)?;
     }
     for unit in stored.map(|stored| stored.pinned()).unwrap_or_default().difference(&record.pinned()) {
         steps = steps.delete(&PinKey::new(unit, &holder));
@@ -263,7 +272,7 @@ fn repeat(view: &View, record: &mut Deployment, request: &ChangeRequest) -> Resu
         Change::Rollback(None) => record.generations.iter().rfind(is_other),
         _ => desired,
     };
-    let source = source.cloned().ok_or_else(|| {
+    let mut source = source.cloned().ok_or_else(|| {
         Rejection::not_found(format!(
             "there is no such generation to return to: see metactl deployment describe {name}"
         ))
@@ -273,7 +282,10 @@ fn repeat(view: &View, record: &mut Deployment, request: &ChangeRequest) -> Resu
         Change::Restart if record.suspended => {
             return Err(Rejection::wrong_state(format!("deployment {name} is suspended: resume it")));
         }
-        Change::Restart => "restart".to_owned(),
+        Change::Restart => {
+            source.run = source.run.resolved_again(view)?;
+            "restart".to_owned()
+        }
         _ => {
             record.suspended = false;
             "resume".to_owned()

@@ -117,7 +117,12 @@ impl SchedulePolicy {
 pub fn change_scope(request: &ScheduleRequest, known: Option<&Schedule>) -> Scope {
     let scope = Scope::default().and_key(&ScheduleKey::new(&request.name));
     match (&request.change, known) {
-        (ScheduleChange::Apply(_, run), _) => run.add_packages(scope, &pin_holder(&request.name)),
+        (ScheduleChange::Apply(_, run), known) => {
+            let holder = pin_holder(&request.name);
+            known
+                .iter()
+                .fold(run.add_packages(scope, &holder), |scope, known| known.run.add_pins(scope, &holder))
+        }
         (ScheduleChange::Trigger(_), Some(known)) => {
             known.active_jobs().fold(scope, |scope, job| scope.and_key(&JobKey::new(job)))
         }
@@ -140,7 +145,7 @@ pub fn change(view: &View, request: &ScheduleRequest) -> Result<Plan<ScheduleCha
     }
     let (stored, (record, changed)) = (view.get(&key)?, decide(view, request)?);
     let mut steps = Steps::new();
-    if matches!(request.change, ScheduleChange::Apply(..)) {
+    if changed.differences.iter().any(|difference| difference.field.starts_with("run.")) {
         steps = record.run.pin(view, steps, &holder, &request.name)?;
     }
     if steps.is_empty() && stored.as_ref().is_some_and(|stored| stored.value == record) {
@@ -176,8 +181,12 @@ fn decide(view: &View, request: &ScheduleRequest) -> Result<(Schedule, ScheduleC
     check_request_id(&request.id)?;
     request.actor.check(view, &key)?;
     let (before, mut changed) = (view.get(&key)?.map(|stored| stored.value), ScheduleChanged::default());
-    let mut record = match (before.clone(), &request.change) {
-        (before, ScheduleChange::Apply(policy, run)) => apply(before, request, policy, run)?,
+    let mut record = match (before, &request.change) {
+        (before, ScheduleChange::Apply(policy, run)) => {
+            let (record, differences) = apply(view, before, request, policy, run)?;
+            changed.differences = differences;
+            record
+        }
         (Some(before), _) => before,
         (None, _) => return Err(Rejection::not_found(format!("there is no schedule {name}"))),
     };
@@ -202,27 +211,25 @@ fn decide(view: &View, request: &ScheduleRequest) -> Result<(Schedule, ScheduleC
             }
         }
     }
-    let fields = |record: &Schedule| {
-        run_fields(&record.run).into_iter().chain(policy_fields(&record.policy)).collect()
-    };
-    changed.differences = between(&before.as_ref().map(fields).unwrap_or_default(), &fields(&record));
     changed.next_due = record.next_due();
     Ok((record, changed))
 }
 
+/// Returns the record with these settings and this run, and the fields that differ from those `before`.
 fn apply(
+    view: &View,
     before: Option<Schedule>,
     request: &ScheduleRequest,
     policy: &SchedulePolicy,
     run: &RunTemplate,
-) -> Result<Schedule, Rejection> {
+) -> Result<(Schedule, Vec<Difference>), Rejection> {
     let (table, now_ms) = (Timetable::parse(&policy.cron, &policy.time_zone)?, request.now_ms);
     let next_ms = table.upcoming(now_ms, 1)?.first().copied();
     policy.check_catch_up()?;
     check_run(&request.name, run, &table)?;
     let (user, restricted) = (request.actor.name().map(Into::into), request.actor.is_restricted());
     let Some(mut record) = before else {
-        return Ok(Schedule {
+        let record = Schedule {
             policy: policy.clone(),
             run: run.clone(),
             user,
@@ -239,7 +246,9 @@ fn apply(
             missed_at_ms: None,
             obstacle: None,
             extra: request.actor.stamp(),
-        });
+        };
+        let fields = run_fields(run).into_iter().chain(policy_fields(policy)).collect();
+        return Ok((record, between(&Default::default(), &fields)));
     };
     if (&record.policy.cron, &record.policy.time_zone) != (&policy.cron, &policy.time_zone) {
         if let Ok(old) = record.timetable() {
@@ -253,11 +262,15 @@ fn apply(
         record.next_ms = table.after(now_ms.max(record.handled_ms));
         record.continue_backfill(&table, record.backfill.map_or(0, |rest| rest.next_ms.saturating_sub(1)));
     }
-    if record.run != *run {
+    let mut differences =
+        between(&record.run.stored_fields(view, &pin_holder(&request.name))?, &run_fields(run));
+    if !differences.is_empty() {
         (record.run, record.user, record.restricted, record.failures) = (run.clone(), user, restricted, 0);
     }
-    record.policy = policy.clone();
-    Ok(record)
+    let before = std::mem::replace(&mut record.policy, policy.clone());
+    differences.extend(between(&policy_fields(&before), &policy_fields(&record.policy)));
+    differences.sort_by(|one, other| one.field.cmp(&other.field));
+    Ok((record, differences))
 }
 
 fn paused() -> (SkipReason, String) {

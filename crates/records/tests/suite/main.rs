@@ -42,6 +42,7 @@ mod sim_jobs;
 mod sim_literal;
 mod sim_packages;
 mod sim_register;
+mod templates;
 mod tokens;
 mod upkeep;
 mod world;

@@ -54,7 +54,8 @@ pub(crate) async fn act(
     }
     check_name(&name)?;
     let request = change_request(&app, name, change, &query, actor_of(&request)).await?;
-    Ok(respond_with(commit(&app, &request, None).await?))
+    let known = read(&app, &request.name).await?;
+    Ok(respond_with(commit(&app, &request, known.as_ref()).await?))
 }
 
 async fn savepoint(app: &AppState, name: &str, query: &Query) -> Result<Response, ApiError> {

@@ -69,14 +69,14 @@ pub(crate) async fn apply(
     let pinned = known.as_ref().map(|record| pinned_runs(&name, record));
     let (template, is_new_jar) = run_template(&app, run, jar.as_ref(), pinned, &actor).await?;
     let mut request = request_of(name, ScheduleChange::Apply(policy, Box::new(template)), &query, actor);
-    let mut changed = preview(&app.fresh(change_scope(&request, None)).await?, &request)?;
+    let mut changed = preview(&app.fresh(change_scope(&request, known.as_ref())).await?, &request)?;
     if !flag_of(&query, "dry-run")? {
         // If the change then fails, the package reconciler removes the package, because nothing pins it.
         if let (ScheduleChange::Apply(_, run), Some(file), true) = (&mut request.change, &jar, is_new_jar) {
             run.spec.program = jar_deploy::deploy_jar(&app, "private", file, &request.actor).await?.package;
         }
         request.now_ms = now_ms();
-        changed = commit(&app, &request, None).await?;
+        changed = commit(&app, &request, known.as_ref()).await?;
     }
     changed.warnings.extend(warnings);
     mask_all(&mut changed.differences);

@@ -6,7 +6,7 @@ use maud::{Markup, html};
 use records::history::JobFailure;
 use records::keys::encode_segment;
 use records::ownership::Owned as _;
-use records::record::{Engine, Job};
+use records::record::{ENV_PREFIX, Engine, Job, JobSpec};
 use records::schedules::check_name;
 use records::{JobId, TriggerId};
 
@@ -261,11 +261,22 @@ fn request(context: &Context, id: &JobId, job: &Job) -> Markup {
             @if !spec.class_path.is_empty() { (fact("Packages", html! { @for it in &spec.class_path { (package(&it.unit)) } })) }
             @if !job.labels().is_empty() { (fact("Labels", labels(context, &job.labels()))) }
             @if let Some(path) = spec.savepoint_path.as_ref().filter(|_| shows_secrets) { (fact("Savepoint", path)) }
-            @if !spec.configuration.is_empty() {
-                (fact("Configuration", html! {
-                    @for (key, value) in &spec.configuration { div { code { (key) " = " (sensitive::shown(key, value)) } } }
-                }))
-            }
+            (settings("Environment", spec, |key| key.strip_prefix(ENV_PREFIX)))
+            (settings("Configuration", spec, |key| (!key.starts_with(ENV_PREFIX)).then_some(key)))
+        }
+    }
+}
+
+/// Lists the configuration keys for which `name_of` has a name, with sensitive values masked.
+fn settings(title: &str, spec: &JobSpec, name_of: fn(&str) -> Option<&str>) -> Markup {
+    let shown: Vec<_> = spec
+        .configuration
+        .iter()
+        .filter_map(|(key, value)| Some((name_of(key)?, sensitive::shown(key, value))))
+        .collect();
+    html! {
+        @if !shown.is_empty() {
+            (fact(title, html! { @for (name, value) in &shown { div { code { (name) " = " (value) } } } }))
         }
     }
 }

@@ -6,7 +6,7 @@ use flink_rest::sensitive;
 use records::{
     TriggerId,
     ownership::Owned as _,
-    record::{Job, PackageRef, RestartStrategy, RunOptions, StatedRequest, secret_reference},
+    record::{ENV_PREFIX, Job, PackageRef, RestartStrategy, RunOptions, StatedRequest, secret_reference},
 };
 use serde::Serialize;
 
@@ -114,6 +114,8 @@ impl Submission {
         };
         let deleted = if report.is_deleted() { " (the run is deleted)" } else { "" };
         let options = &self.options;
+        let (variables, configuration): (Vec<_>, Vec<_>) =
+            pairs(&self.configuration).into_iter().partition(|pair| pair.starts_with(ENV_PREFIX));
         let fields = [
             ("Trigger id", vec![format!("{trigger}{deleted}")]),
             ("Job id", vec![report.job_id.to_string()]),
@@ -139,7 +141,8 @@ impl Submission {
             ("Secret files", pairs(&options.secret_files)),
             ("Restarts", one(self.restart_strategy.clone())),
             ("On lost store", one(self.on_lost_store.filter(|it| *it != "kill").map(str::to_owned))),
-            ("Configuration", pairs(&self.configuration)),
+            ("Environment", variables.iter().map(|pair| pair[ENV_PREFIX.len()..].to_owned()).collect()),
+            ("Configuration", configuration),
         ];
         for (name, values) in fields {
             let mut label = format!("{name}:");

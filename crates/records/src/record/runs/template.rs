@@ -35,6 +35,11 @@ impl RunTemplate {
         Self { stated, options, spec, requires, jar_name }
     }
 
+    /// Returns the stored form.
+    pub(crate) fn known_fields(&self) -> serde_json::Value {
+        serde_json::json!(self)
+    }
+
     /// Returns the packages of the JAR and of the class path.
     pub(crate) fn packages(&self) -> BTreeSet<&PackageRef> {
         std::iter::once(&self.spec.program).chain(&self.spec.class_path).collect()

@@ -1,6 +1,7 @@
 //! Validates, compares and pins the run of a deployment or a schedule, from which runs are admitted later.
 
 mod difference;
+mod resolve;
 
 use meta_types::LeaseId;
 
@@ -99,6 +100,13 @@ impl RunTemplate {
         })
     }
 
+    /// Adds the holder's pins on the run's packages.
+    pub(crate) fn add_pins(&self, scope: Scope, holder: &JobId) -> Scope {
+        self.packages()
+            .into_iter()
+            .fold(scope, |scope, package| scope.and_key(&PinKey::new(&package.unit, holder)))
+    }
+
     /// Returns a package that has lost its pin, because it was removed by force.
     pub(crate) fn unpinned(&self, view: &View, holder: &JobId) -> Result<Option<&PackageRef>, Rejection> {
         for package in self.packages() {
@@ -118,9 +126,11 @@ impl RunTemplate {
         name: &str,
     ) -> Result<Steps, Rejection> {
         for package in self.packages() {
-            if !is_pinned(view, holder, package)? {
+            let key = PinKey::new(&package.unit, holder);
+            // The scope cannot have the pin of a version that was resolved from the same view.
+            if !view.knows(&key) || !is_pinned(view, holder, package)? {
                 let pin = Pin { op: package.op.clone(), trigger: name.parse()?, extra: Default::default() };
-                steps = guard_ready(view, steps, package)?.put(&PinKey::new(&package.unit, holder), &pin);
+                steps = guard_ready(view, steps, package)?.put(&key, &pin);
             }
         }
         Ok(steps)

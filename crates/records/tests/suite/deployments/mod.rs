@@ -1,7 +1,7 @@
 //! Tests deployments against a model of Flink.
 
 mod crashes;
-mod model;
+pub mod model;
 mod windows;
 
 use meta_client::record::{from_bytes, to_bytes};

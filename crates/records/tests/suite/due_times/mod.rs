@@ -1,6 +1,6 @@
 //! Tests the overlap rules, the catch-up limits and the requests of schedules, and that no due time runs twice.
 
-mod model;
+pub mod model;
 
 use meta_client::TypedKey as _;
 use meta_client::record::{from_bytes, to_bytes};

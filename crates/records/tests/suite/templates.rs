@@ -1,0 +1,115 @@
+//! Tests the comparison of run templates, and when a deployment or a schedule resolves its packages.
+
+use records::deployments::{Change, Difference, run_fields};
+use records::keys::PinKey;
+use records::record::{ENV_PREFIX, Overlap, PackageRef, RestoreMode, RunOptions, RunTemplate};
+
+use crate::world::World;
+use crate::{deployments, due_times};
+
+fn with_lib(mut run: RunTemplate, named: &str, package: &PackageRef) -> RunTemplate {
+    (run.stated.packages, run.spec.class_path) = (Some(vec![named.into()]), vec![package.clone()]);
+    run
+}
+
+fn listed(differences: &[Difference]) -> Vec<String> {
+    let text = |value: &Option<String>| value.clone().unwrap_or_default();
+    differences.iter().map(|it| format!("{}: {} -> {}", it.field, text(&it.old), text(&it.new))).collect()
+}
+
+fn pinned_libs(world: &World) -> Vec<String> {
+    let pins = world.view().keys::<PinKey>().unwrap().into_iter();
+    pins.filter(|pin| pin.unit.name == "lib").map(|pin| pin.unit.version).collect()
+}
+
+#[test]
+fn a_run_has_the_field_names_of_a_file() {
+    let model = due_times::model::Model::new(Overlap::Skip);
+    let mut run = with_lib(model.run, "p:latest", &model.program);
+    (run.stated.jar_id, run.stated.jar_digest) = (Some("id".into()), Some("d".repeat(64)));
+    (run.stated.entry_class, run.stated.parallelism) = (Some("A".into()), Some(2));
+    (run.stated.program_args, run.stated.savepoint_path) = (Some(vec!["x".into()]), Some("/s".into()));
+    (run.stated.restore_mode, run.spec.allow_non_restored_state) = (Some(RestoreMode::Claim), true);
+    let config = [("engine", "process"), ("aB_c", ""), (&format!("{ENV_PREFIX}TZ"), "UTC")];
+    run.stated.flink_configuration = Some(config.map(|(key, value)| (key.into(), value.into())).into());
+    run.options.time_limit = Some("1m".parse().unwrap());
+    run.options.secret_env.insert("DB_PASS".into(), "db".into());
+    let fields: Vec<_> =
+        run_fields(&run).into_iter().map(|(name, value)| format!("{name}={value}")).collect();
+    let expected = [
+        "run.allow-non-restored-state=true",
+        r#"run.args=["x"]"#,
+        "run.class=A",
+        r#"run.classpath=["p:latest"]"#,
+        "run.classpath.p=1",
+        "run.config.aB_c=",
+        "run.engine=process",
+        "run.env.TZ=UTC",
+        &format!("run.jar={}", "d".repeat(32)),
+        "run.parallelism=2",
+        "run.restore-mode=CLAIM",
+        "run.savepoint=/s",
+        "run.secret-env.DB_PASS=db",
+        "run.time-limit=1m",
+    ];
+    assert_eq!(fields, expected);
+}
+
+#[test]
+fn every_option_makes_another_run() {
+    let run = due_times::model::Model::new(Overlap::Skip).run;
+    let values = serde_json::json!([{ "a": "b" }, 2, "1GiB", "1m", "session"]);
+    for name in RunOptions::default().fields().keys() {
+        let parse = |value| serde_json::from_value(serde_json::json!({ name: value })).ok();
+        let mut other = run.clone();
+        other.options = values.as_array().unwrap().iter().find_map(parse).expect(name);
+        assert_ne!(run_fields(&other), run_fields(&run), "{name}");
+    }
+}
+
+#[test]
+fn a_schedule_stores_what_it_reports() {
+    let mut model = due_times::model::Model::new(Overlap::Skip);
+    model.run = with_lib(model.run, "lib", &model.world.package("lib:1.0.0", &model.node, "l1"));
+    model.apply().unwrap();
+    model.run.spec.class_path = vec![model.world.package("lib:2.0.0", &model.node, "l2")];
+    assert_eq!(listed(&model.apply().unwrap().differences), ["run.classpath.lib: 1.0.0 -> 2.0.0"]);
+    assert_eq!((model.record().run, pinned_libs(&model.world)), (model.run.clone(), vec!["2.0.0".into()]));
+
+    // Another copy of the JAR, and another default of the dispatcher.
+    model.run.spec.program = model.world.package("copy:1", &model.node, "c");
+    model.run.spec.parallelism = 2;
+    let revision = model.world.view().revision();
+    assert!(model.apply().unwrap().differences.is_empty());
+    assert_eq!(model.world.view().revision(), revision);
+
+    let pins = model.world.view().keys::<PinKey>().unwrap();
+    let pin = pins.iter().find(|pin| pin.unit == model.program.unit).unwrap();
+    model.world.commit(records::Steps::new().delete(pin).answer(())).unwrap();
+    assert_eq!(listed(&model.apply().unwrap().differences), ["run.jar: d (p:1 was removed) -> d"]);
+    assert_eq!(model.record().run, model.run);
+}
+
+#[test]
+fn a_restart_resolves_packages_again_and_a_rollback_does_not() {
+    let mut model = deployments::model::Model::new();
+    let holder = model.world.server("holder");
+    let first = model.world.package("lib:1.0.0", &holder, "l1");
+    let apply = |model: &mut deployments::model::Model, named, package| {
+        let run = with_lib(model.run("v1"), named, package);
+        model.request(Change::Apply(model.policy.clone(), Box::new(run)), None).unwrap()
+    };
+    apply(&mut model, "lib", &first);
+    let second = model.world.package("lib:2.0.0", &holder, "l2");
+    let restarted = model.request(Change::Restart, None).unwrap();
+    assert_eq!(listed(&restarted.differences), ["run.classpath.lib: 1.0.0 -> 2.0.0"]);
+    assert_eq!(pinned_libs(&model.world), ["1.0.0", "2.0.0"]);
+    assert!(!apply(&mut model, "lib", &second).is_new);
+
+    let rolled_back = model.request(Change::Rollback(Some(1)), None).unwrap();
+    assert_eq!(listed(&rolled_back.differences), ["run.classpath.lib: 2.0.0 -> 1.0.0"]);
+    assert!(apply(&mut model, "lib", &second).is_new);
+
+    apply(&mut model, "lib:1.0.0", &first);
+    assert!(model.request(Change::Restart, None).unwrap().differences.is_empty());
+}
