@@ -252,7 +252,7 @@ fn apply(
         is_same = run_fields(&desired.run) == run_fields(&run)
             && desired.run.unpinned(view, &record.pin_holder())?.is_none();
     }
-    record.policy = policy.clone();
+    record.policy = DeploymentPolicy { extra: record.policy.extra.clone(), ..policy.clone() };
     if !is_same || start.is_some() {
         let user = (request.actor.name().map(Into::into), request.actor.is_restricted());
         add(view, record, request, (run, user), "apply".into(), start)?;
@@ -319,6 +319,7 @@ fn add(
         created_at_ms,
         verdict: Verdict::Pending,
         job: None,
+        extra: Default::default(),
     });
     (record.desired, record.failures, record.retry_at_ms) = (number, 0, 0);
     let needed = [Some(number), record.stable, record.current.as_ref().map(|current| current.generation)];

@@ -39,6 +39,7 @@ impl Step<'_> {
                         taken_at: request.requested_at,
                         manual,
                         disposal_failed_at: None,
+                        extra: Default::default(),
                     });
                     keep_last(savepoints, MAX_LISTED);
                     self.record.failure.take_if(|failure| failure.starts_with(PERIODIC_FAILED));

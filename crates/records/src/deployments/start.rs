@@ -84,6 +84,7 @@ impl Step<'_> {
             deployment: self.name.to_owned(),
             adopted,
             unconfirmed: self.record.unconfirmed.clone(),
+            extra: Default::default(),
         };
         let (generation, now_ms) = (self.record.desired, self.tick.now_ms);
         let steps = match &existing {

@@ -42,6 +42,10 @@ pub struct DeploymentPolicy {
     pub savepoint_keep: Option<u32>,
     /// The directory for savepoints. The default is that of the Flink cluster.
     pub savepoint_dir: Option<String>,
+    /// Fields added by newer releases, preserved on rewrite.
+    #[serde(flatten)]
+    #[schema(ignore)]
+    pub(crate) extra: Extra,
 }
 
 impl Default for DeploymentPolicy {
@@ -53,6 +57,7 @@ impl Default for DeploymentPolicy {
             savepoint_interval: None,
             savepoint_keep: None,
             savepoint_dir: None,
+            extra: Extra::new(),
         }
     }
 }
@@ -92,6 +97,9 @@ pub struct Generation {
     pub verdict: Verdict,
     /// Its latest job.
     pub job: Option<JobId>,
+    /// Fields added by newer releases, preserved on rewrite.
+    #[serde(flatten)]
+    pub(crate) extra: Extra,
 }
 
 /// Where a user tells a deployment to take its state from.
@@ -163,6 +171,10 @@ pub struct DeploymentSavepoint {
     pub manual: bool,
     /// When its deletion last failed, in milliseconds since the Unix epoch.
     pub disposal_failed_at: Option<u64>,
+    /// Fields added by newer releases, preserved on rewrite.
+    #[serde(flatten)]
+    #[schema(ignore)]
+    pub(crate) extra: Extra,
 }
 
 /// A job that is kept running. [`crate::deployments`] describes its life cycle.
@@ -267,4 +279,7 @@ pub struct Membership {
     pub adopted: bool,
     /// Earlier jobs of the deployment whose end Flink has not confirmed.
     pub unconfirmed: Vec<JobId>,
+    /// Fields added by newer releases, preserved on rewrite.
+    #[serde(flatten)]
+    pub(crate) extra: Extra,
 }

@@ -12,6 +12,7 @@ mod nodes;
 mod packages;
 pub(crate) mod runs;
 mod schedule;
+mod unknown;
 
 pub use access::quota::{Caps, Quota};
 pub use access::secret::{Encrypted, SealedSecrets, Secret, SecretGrant, secret_reference};

@@ -47,6 +47,10 @@ pub struct SchedulePolicy {
     pub catch_up_runs: u32,
     /// Whether to catch up after the store is restored, although those due times may have run. The default is false.
     pub catch_up_after_restore: bool,
+    /// Fields added by newer releases, preserved on rewrite.
+    #[serde(flatten)]
+    #[schema(ignore)]
+    pub(crate) extra: Extra,
 }
 
 impl Default for SchedulePolicy {
@@ -58,6 +62,7 @@ impl Default for SchedulePolicy {
             catch_up_window: Duration::from_secs(86_400).into(),
             catch_up_runs: 10,
             catch_up_after_restore: false,
+            extra: Extra::new(),
         }
     }
 }
@@ -142,6 +147,10 @@ pub struct ScheduleEntry {
     pub reason: Option<SkipReason>,
     /// The same, as a message for users.
     pub note: Option<String>,
+    /// Fields added by newer releases, preserved on rewrite.
+    #[serde(flatten)]
+    #[schema(ignore)]
+    pub(crate) extra: Extra,
 }
 
 impl ScheduleEntry {
@@ -158,13 +167,19 @@ impl ScheduleEntry {
 pub(crate) struct ManualRun {
     pub due_ms: u64,
     pub trigger: TriggerId,
+    /// Fields added by newer releases, preserved on rewrite.
+    #[serde(flatten)]
+    pub extra: Extra,
 }
 
 /// The rest of a backfill. Both ends are included.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub(crate) struct Backfill {
     pub next_ms: u64,
     pub to_ms: u64,
+    /// Fields added by newer releases, preserved on rewrite.
+    #[serde(flatten)]
+    pub extra: Extra,
 }
 
 /// A run that is admitted at each due time. [`crate::schedules`] describes how.

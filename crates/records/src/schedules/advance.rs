@@ -66,7 +66,8 @@ impl Schedule {
         });
         let clock =
             self.next_due().filter(|due_ms| *due_ms <= now_ms).map(|due_ms| (RunOrigin::Clock, due_ms));
-        let timed = clock.into_iter().chain(self.backfill.map(|rest| (RunOrigin::Backfill, rest.next_ms)));
+        let timed =
+            clock.into_iter().chain(self.backfill.as_ref().map(|rest| (RunOrigin::Backfill, rest.next_ms)));
         let timed = timed
             .map(|(origin, due_ms)| Ok(Wanted { origin, due_ms, trigger: trigger_id(name, due_ms, None)? }));
         manual.map(Ok).into_iter().chain(timed).collect()

@@ -260,15 +260,19 @@ fn apply(
             record.skip_until(&old, now_ms, why, now_ms);
         }
         record.next_ms = table.after(now_ms.max(record.handled_ms));
-        record.continue_backfill(&table, record.backfill.map_or(0, |rest| rest.next_ms.saturating_sub(1)));
+        record.continue_backfill(
+            &table,
+            record.backfill.as_ref().map_or(0, |rest| rest.next_ms.saturating_sub(1)),
+        );
     }
     let mut differences =
         between(&record.run.stored_fields(view, &pin_holder(&request.name))?, &run_fields(run));
     if !differences.is_empty() {
         (record.run, record.user, record.restricted, record.failures) = (run.clone(), user, restricted, 0);
     }
-    let before = std::mem::replace(&mut record.policy, policy.clone());
-    differences.extend(between(&policy_fields(&before), &policy_fields(&record.policy)));
+    let policy = SchedulePolicy { extra: record.policy.extra.clone(), ..policy.clone() };
+    differences.extend(between(&policy_fields(&record.policy), &policy_fields(&policy)));
+    record.policy = policy;
     differences.sort_by(|one, other| one.field.cmp(&other.field));
     Ok((record, differences))
 }
@@ -289,7 +293,7 @@ fn plan_backfill(table: &Timetable, from: &str, to: &str, now_ms: u64) -> Result
             "the schedule has more than {MAX_COUNTED} due times {range}: backfill it in parts"
         ))
     })?;
-    Ok((Backfill { next_ms, to_ms }, count))
+    Ok((Backfill { next_ms, to_ms, extra: Default::default() }, count))
 }
 
 impl Schedule {
@@ -339,7 +343,7 @@ impl Schedule {
         }
         self.sequence = self.sequence.wrapping_add(1);
         let trigger = trigger_id(name, due_ms, Some(self.sequence))?;
-        self.manual.push(ManualRun { due_ms, trigger: trigger.clone() });
+        self.manual.push(ManualRun { due_ms, trigger: trigger.clone(), extra: Default::default() });
         self.remember(request, Some(trigger.clone()));
         Ok(trigger)
     }

@@ -22,6 +22,7 @@ impl ScheduleEntry {
             job: None,
             reason: None,
             note: None,
+            extra: Default::default(),
         }
     }
 
@@ -78,7 +79,7 @@ impl Schedule {
 
     /// Moves the backfill to its first due time after `ms`, or ends it.
     pub(super) fn continue_backfill(&mut self, table: &Timetable, ms: u64) {
-        self.backfill = self.backfill.and_then(|mut rest| {
+        self.backfill = self.backfill.take().and_then(|mut rest| {
             rest.next_ms = table.after(ms).filter(|next| *next <= rest.to_ms)?;
             Some(rest)
         });

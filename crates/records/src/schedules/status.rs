@@ -119,7 +119,7 @@ impl Schedule {
 
     /// Returns the next and the last time of its backfill.
     pub fn backfill(&self) -> Option<(u64, u64)> {
-        self.backfill.map(|rest| (rest.next_ms, rest.to_ms))
+        self.backfill.as_ref().map(|rest| (rest.next_ms, rest.to_ms))
     }
 
     /// Returns what a run that is asked for waits for.

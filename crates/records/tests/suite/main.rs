@@ -23,6 +23,7 @@ mod indexer;
 mod interleave;
 mod keep;
 mod labels;
+mod later_fields;
 mod latest;
 mod launch_settings;
 mod listing;

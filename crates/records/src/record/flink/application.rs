@@ -8,6 +8,7 @@ use meta_client::{Extra, Record};
 use serde::{Deserialize, Serialize};
 
 use crate::names::JobId;
+use crate::record::unknown::{Unknown, keep_unknown};
 use crate::record::{Exit, Job, JobState, Resources};
 
 /// Where a job of engine `flink` runs.
@@ -44,7 +45,7 @@ impl FromStr for Mode {
 
 /// The size and the progress of an application, in the record of its job.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(default)]
+#[serde(default, remote = "Self")]
 #[non_exhaustive]
 pub struct Application {
     /// What the JobManager takes of its node.
@@ -65,7 +66,12 @@ pub struct Application {
     pub running_parallelism: u32,
     /// How the job has ended. It is written before Flink deletes its HA data, so that no JobManager starts again.
     pub outcome: Option<(JobState, Exit)>,
+    /// Fields added by newer releases, preserved on rewrite.
+    #[serde(skip)]
+    pub(crate) unknown: Unknown,
 }
+
+keep_unknown!(Application);
 
 impl Application {
     /// Returns how many TaskManagers a parallelism needs.
@@ -88,6 +94,9 @@ pub struct TaskManager {
     pub credential: Option<String>,
     /// The application's deployment, if it has one.
     pub deployment: Option<String>,
+    /// Fields added by newer releases, preserved on rewrite.
+    #[serde(flatten)]
+    pub(crate) extra: Extra,
 }
 
 impl TaskManager {

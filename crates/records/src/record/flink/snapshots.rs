@@ -1,5 +1,6 @@
 //! Defines what a job's record keeps of its state on a Flink cluster: checkpoints, savepoints and the requests for them.
 
+use meta_client::Extra;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -18,12 +19,16 @@ pub struct StateSnapshot {
     pub path: Option<String>,
     /// When it completed, in milliseconds since the Unix epoch.
     pub completed_at: u64,
+    /// Fields added by newer releases, preserved on rewrite.
+    #[serde(flatten)]
+    #[schema(ignore)]
+    pub(crate) extra: Extra,
 }
 
 impl StateSnapshot {
     /// Creates a snapshot from its fields.
     pub fn new(id: u64, path: Option<String>, completed_at: u64) -> Self {
-        Self { id, path, completed_at }
+        Self { id, path, completed_at, extra: Extra::new() }
     }
 }
 
@@ -63,6 +68,10 @@ pub struct SnapshotRequest {
     pub savepoint: Option<String>,
     /// Why it failed.
     pub error: Option<String>,
+    /// Fields added by newer releases, preserved on rewrite.
+    #[serde(flatten)]
+    #[schema(ignore)]
+    pub(crate) extra: Extra,
 }
 
 impl SnapshotRequest {
@@ -98,6 +107,10 @@ pub struct Snapshots {
     pub confirmed: bool,
     /// The last 5 requests, oldest first. Only the last can be pending.
     pub requests: Vec<SnapshotRequest>,
+    /// Fields added by newer releases, preserved on rewrite.
+    #[serde(flatten)]
+    #[schema(ignore)]
+    pub(crate) extra: Extra,
 }
 
 impl Snapshots {
@@ -175,6 +188,7 @@ impl Snapshots {
             started: false,
             savepoint: None,
             error: None,
+            extra: Extra::new(),
         });
         keep_last(&mut self.requests, MAX_REQUESTS);
     }

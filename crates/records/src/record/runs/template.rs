@@ -5,10 +5,12 @@ use std::collections::BTreeSet;
 use serde::{Deserialize, Serialize};
 
 use crate::names::JobId;
+use crate::record::unknown::{Unknown, keep_unknown};
 use crate::record::{Capabilities, JobSpec, PackageRef, RunOptions, StatedRequest};
 
 /// A validated run request, from which runs are admitted later.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(remote = "Self")]
 #[non_exhaustive]
 pub struct RunTemplate {
     /// The request as the client sent it, with the JAR's digest.
@@ -21,7 +23,12 @@ pub struct RunTemplate {
     pub requires: Capabilities,
     /// The JAR's file name.
     pub jar_name: String,
+    /// Fields added by newer releases, preserved on rewrite.
+    #[serde(skip)]
+    pub(crate) unknown: Unknown,
 }
+
+keep_unknown!(RunTemplate);
 
 impl RunTemplate {
     /// Creates a template from its fields.
@@ -32,12 +39,7 @@ impl RunTemplate {
         requires: Capabilities,
         jar_name: String,
     ) -> Self {
-        Self { stated, options, spec, requires, jar_name }
-    }
-
-    /// Returns the stored form.
-    pub(crate) fn known_fields(&self) -> serde_json::Value {
-        serde_json::json!(self)
+        Self { stated, options, spec, requires, jar_name, unknown: Unknown::default() }
     }
 
     /// Returns the packages of the JAR and of the class path.

@@ -1,0 +1,82 @@
+//! Tests that a rewrite keeps the fields that a later release has added to the nested values of a record.
+
+use meta_client::record::{from_bytes, to_bytes};
+use records::Steps;
+use records::deployments::Change;
+use records::record::{Application, Deployment, Membership, Overlap, Schedule, Snapshots, TaskManager};
+use records::schedules::ScheduleChange;
+use serde::Serialize;
+use serde::de::DeserializeOwned;
+use serde_json::{Value, json};
+
+use crate::{deployments, due_times};
+
+const TEMPLATE: [&str; 5] = ["", "/stated", "/options", "/spec", "/spec/program"];
+
+/// Adds a field to each of these objects, and to each part of the template at `run`.
+fn with_later(mut stored: Value, objects: &[&str], run: Option<&str>) -> Value {
+    let parts = run.into_iter().flat_map(|run| TEMPLATE.map(|part| format!("{run}{part}")));
+    for pointer in objects.iter().map(ToString::to_string).chain(parts) {
+        stored.pointer_mut(&pointer).expect(&pointer)["later"] = json!({ "at": pointer });
+    }
+    stored
+}
+
+fn assert_kept<T: Serialize + DeserializeOwned>(stored: Value, objects: &[&str], run: Option<&str>) {
+    let known = json!(serde_json::from_value::<T>(stored).unwrap());
+    let later = with_later(known, objects, run);
+    assert_eq!(json!(serde_json::from_value::<T>(later.clone()).unwrap()), later);
+}
+
+fn of_a_later_release<T: meta_client::Record>(record: &T, run: &str) -> T {
+    let stored = with_later(serde_json::from_slice(&to_bytes(record)).unwrap(), &["/policy"], Some(run));
+    from_bytes(stored.to_string().as_bytes()).unwrap()
+}
+
+#[test]
+fn nested_values_keep_unknown_fields() {
+    let schedule = serde_json::from_str(include_str!("../../testdata/schedule.json")).unwrap();
+    assert_kept::<Schedule>(schedule, &["/policy", "/manual/0", "/backfill", "/history/1"], Some("/run"));
+    let deployment = serde_json::from_str(include_str!("../../testdata/deployment.json")).unwrap();
+    let objects = ["/policy", "/generations/0", "/savepoints/0"];
+    assert_kept::<Deployment>(deployment, &objects, Some("/generations/1/run"));
+
+    assert_kept::<Application>(json!({}), &["", "/task_manager"], None);
+    assert_kept::<Membership>(json!({}), &[""], None);
+    assert_kept::<TaskManager>(
+        json!({ "application": "a".repeat(32), "number": 1, "version": "" }),
+        &[""],
+        None,
+    );
+    let request = json!({ "number": 1, "action": "stop", "requested-at": 1, "started": false });
+    let snapshots = json!({ "checkpoint": {}, "savepoints": [{}], "requests": [request] });
+    assert_kept::<Snapshots>(snapshots, &["", "/checkpoint", "/savepoints/0", "/requests/0"], None);
+}
+
+#[test]
+fn an_equal_apply_changes_nothing_in_a_later_schedule() {
+    let mut model = due_times::model::Model::new(Overlap::Skip);
+    let later = of_a_later_release(&model.record(), "/run");
+    model.world.commit(Steps::new().put(&due_times::model::key(), &later).answer(())).unwrap();
+    assert!(model.apply().unwrap().differences.is_empty());
+    assert_eq!(model.record(), later);
+
+    model.request(ScheduleChange::Trigger(None)).unwrap();
+    model.at(1);
+    model.policy.overlap = Overlap::Queue;
+    assert_eq!(model.apply().unwrap().differences.len(), 1);
+    assert_eq!(model.record().run, later.run);
+    assert_eq!(json!(model.record().policy)["later"], json!({ "at": "/policy" }));
+}
+
+#[test]
+fn an_equal_apply_changes_nothing_in_a_later_deployment() {
+    let mut model = deployments::model::Model::running();
+    let later = of_a_later_release(&model.record(), "/generations/0/run");
+    model.world.commit(Steps::new().put(&deployments::model::key(), &later).answer(())).unwrap();
+    assert!(model.apply("v1").differences.is_empty());
+    assert_eq!(model.record(), later);
+
+    model.request(Change::Restart, None).unwrap();
+    assert_eq!(model.record().generations[1].run, later.generations[0].run);
+}
