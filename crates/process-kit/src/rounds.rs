@@ -27,6 +27,7 @@ pub struct RoundReport {
     counts: BTreeMap<&'static str, u64>,
     skipped: BTreeMap<String, String>,
     is_partial: bool,
+    has_failure: bool,
 }
 
 impl RoundReport {
@@ -40,6 +41,18 @@ impl RoundReport {
     /// Notes that the round skipped `record` because of an error, and continued with the other records.
     pub fn leave_aside(&mut self, record: impl Into<String>, why: impl ToString) {
         self.skipped.insert(record.into(), why.to_string());
+    }
+
+    /// Makes the round count as failed, although it continues with the other records.
+    #[doc(hidden)]
+    pub fn note_failure(&mut self) {
+        self.has_failure = true;
+    }
+
+    /// True after [`Self::note_failure`].
+    #[doc(hidden)]
+    pub fn has_failure(&self) -> bool {
+        self.has_failure
     }
 
     /// Marks the round as partial: it did not visit every record, so those that earlier rounds skipped stay listed.

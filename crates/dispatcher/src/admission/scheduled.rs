@@ -5,9 +5,10 @@ use meta_client::TypedKey as _;
 use meta_types::KeyRange;
 use records::deployments::Tick;
 use records::keys::{RunOwnerKey, ScheduleKey};
+use records::plan::unless_stale;
 use records::record::Schedule;
 use records::schedules::{Advance, Advanced, advance, advance_scope};
-use records::{Class, Executed, Failure, JobId, Scope, quotas};
+use records::{Executed, Failure, JobId, Scope, View, quotas};
 
 use super::sharing::{Submitter, user_of};
 use crate::error::ApiError;
@@ -59,18 +60,18 @@ pub(crate) async fn step(
         };
     }
     let scope = advance_scope(key, record, &request)?;
+    let planner = |view: &View| unless_stale(view, (key, record), || advance(view, key, &request));
     // The watch cache has no job that has ended.
     let done = match record.active_jobs().next() {
-        None => app.carry_from_cache(&scope, |view| advance(view, key, &request)).await,
-        Some(_) => app.carry(&scope, |view| advance(view, key, &request)).await,
+        None => app.carry_from_cache(&scope, planner).await,
+        Some(_) => app.carry(&scope, planner).await,
     };
     match done {
-        Ok(done) => {
-            report(app, &key.name, &done.answer);
-            Ok(Some(done))
+        Ok(Executed { answer: Some(answer), revision, wrote }) => {
+            report(app, &key.name, &answer);
+            Ok(Some(Executed { answer, revision, wrote }))
         }
-        Err(Failure::Refused(rejection)) if rejection.class == Class::Internal => Ok(None),
-        Err(Failure::Contended) => Ok(None),
+        Ok(Executed { answer: None, .. }) | Err(Failure::Contended) => Ok(None),
         Err(Failure::Refused(rejection)) => Err(rejection.into()),
         Err(Failure::Store(error)) => Err(error.into()),
     }

@@ -9,8 +9,9 @@ use meta_types::Revision;
 use process_kit::RoundReport;
 use records::deployments::{Tick, reconcile, reconcile_scope};
 use records::keys::{DeploymentKey, JobKey};
+use records::plan::unless_stale;
 use records::record::Deployment;
-use records::{Class, Failure, Parsed, View, mod_revision};
+use records::{Failure, Parsed, View, mod_revision};
 
 use crate::error::ApiError;
 use crate::limits::RECONCILE_EVERY;
@@ -47,14 +48,12 @@ impl DeploymentReconciler {
         {
             return Ok(plan.answer(view.revision()));
         }
-        match self.app.carry(&reconcile_scope(key, record)?, |view| reconcile(view, key, &tick)).await {
+        let planner = |view: &View| unless_stale(view, (key, record), || reconcile(view, key, &tick));
+        match self.app.carry(&reconcile_scope(key, record)?, planner).await {
             Ok(done) => {
                 report.add("steps", u64::from(done.wrote));
-                Ok(done.answer)
-            }
-            // Another dispatcher has taken the step, and the record now needs another scope.
-            Err(Failure::Refused(rejection)) if rejection.class == Class::Internal => {
-                Ok(Some(tick.now_ms + 1_000))
+                // Without a result, another dispatcher has taken the step, and the record now needs another scope.
+                Ok(done.answer.unwrap_or(Some(tick.now_ms + 1_000)))
             }
             Err(Failure::Refused(rejection)) => Err(rejection.into()),
             Err(Failure::Contended) => Ok(Some(tick.now_ms)),

@@ -190,7 +190,7 @@ impl PackageReconciler {
     }
 
     /// Commits a plan and returns whether it wrote anything. A rejection means that the state has changed, and is
-    /// ignored unless a record is unreadable.
+    /// ignored unless a record is unreadable or the error is internal.
     async fn carry(
         &self,
         scope: &Scope,
@@ -198,7 +198,11 @@ impl PackageReconciler {
     ) -> Result<bool, ApiError> {
         match self.app.carry(scope, planner).await {
             Ok(done) => Ok(done.wrote),
-            Err(Failure::Refused(rejection)) if rejection.class == Class::Unreadable => Err(rejection.into()),
+            Err(Failure::Refused(rejection))
+                if matches!(rejection.class, Class::Unreadable | Class::Internal) =>
+            {
+                Err(rejection.into())
+            }
             Err(failure @ (Failure::Refused(_) | Failure::Contended)) => {
                 tracing::debug!(%failure, "skipped a package cleanup; the records have changed");
                 Ok(false)

@@ -3,7 +3,7 @@
 use cluster_member::reconciler::{self, Reconciler};
 use meta_client::TypedKey;
 use process_kit::{RoundReport, Shutdown};
-use records::View;
+use records::{Class, View};
 use tokio::sync::watch;
 
 use crate::error::ApiError;
@@ -11,10 +11,13 @@ use crate::state::AppState;
 use crate::state::metrics::Reconciler as Label;
 
 /// Skips the record if `error` concerns only that record, so that the round continues. Returns any other error, which
-/// the next record would run into as well.
+/// the next record would run into as well. After an internal error, the round counts as failed.
 pub fn skip_record(report: &mut RoundReport, key: &impl TypedKey, error: ApiError) -> Result<(), ApiError> {
     if !error.is_of_its_records() {
         return Err(error);
+    }
+    if matches!(&error, ApiError::Refused(rejection) if rejection.class == Class::Internal) {
+        report.note_failure();
     }
     report.leave_aside(key.encode(), error);
     Ok(())
@@ -31,9 +34,26 @@ pub async fn run<R: Reconciler>(
     let label = Label { name: R::NAME };
     let count = move |report: &RoundReport, failed: bool| {
         metrics.reconciled.get_or_create(&label).inc_by(report.total());
-        if failed {
+        if failed || report.has_failure() {
             metrics.reconcile_failures.get_or_create(&label).inc();
         }
     };
     reconciler::run(reconciler, views, session, rounds, shutdown, count).await;
+}
+
+#[cfg(test)]
+mod tests {
+    use records::Rejection;
+    use records::keys::ScheduleKey;
+
+    use super::*;
+
+    #[test]
+    fn only_an_internal_error_makes_a_skipped_record_a_failure() {
+        for (class, is_failure) in [(Class::Unreadable, false), (Class::Internal, true)] {
+            let (mut report, key) = (RoundReport::default(), ScheduleKey { name: "s".into() });
+            assert!(skip_record(&mut report, &key, Rejection::new(class, "why").into()).is_ok());
+            assert_eq!(report.has_failure(), is_failure);
+        }
+    }
 }

@@ -166,14 +166,19 @@ impl Indexer {
 
     /// Reads the records to learn the keys of their entries, and then repairs them from a view of both.
     async fn examine(&mut self, kv: &dyn Kv, mut keys: Vec<String>) -> Result<(), Failure> {
+        let mut insufficient = Vec::new();
         for _ in 0..MAX_REPLANS {
             for batch in batches(kv, &std::mem::take(&mut keys)).await? {
                 let scope = batch.read.iter().fold(Scope::default(), Scope::and_key);
                 match carry_out(kv, &scope, |view| repair(view, &batch.keys)).await {
                     Ok(done) => self.checked.repaired += done.answer,
-                    // A record has changed, and now calls for an entry outside the scope.
-                    Err(Failure::Refused(rejection)) if rejection.class == Class::Internal => {
-                        keys.extend(batch.keys)
+                    // A record has changed, and now calls for an entry outside the scope. If reading the
+                    // records again has led to the same scope, that was not the cause.
+                    Err(Failure::Refused(rejection))
+                        if rejection.class == Class::Internal && !insufficient.contains(&batch.read) =>
+                    {
+                        insufficient.push(batch.read);
+                        keys.extend(batch.keys);
                     }
                     Err(failure) => return Err(failure),
                 }

@@ -10,7 +10,7 @@ use meta_types::{Compare, CompareResult, CompareTarget, KeyRange, LeaseId, Op, R
 use thiserror::Error;
 
 pub use self::guess::{carry_out_from, commit_guess};
-use crate::refusal::Rejection;
+use crate::refusal::{Class, Rejection};
 use crate::view::{Scope, View};
 
 #[doc(hidden)]
@@ -252,6 +252,26 @@ where
     K::Value: Record,
 {
     steps.put_leased(key, record, read.lease)
+}
+
+/// Runs a planner whose scope was selected from the record `known`. The result is `None` if the planner read outside that
+/// scope because the record has changed since. With an unchanged record, such a read is a bug and remains an error.
+#[doc(hidden)]
+pub fn unless_stale<K: TypedKey<Value: PartialEq>, T: Send + 'static>(
+    view: &View,
+    (key, known): (&K, &K::Value),
+    planner: impl FnOnce() -> Result<Plan<T>, Rejection>,
+) -> Result<Plan<Option<T>>, Rejection> {
+    match planner() {
+        Ok(plan) => Ok(plan.map(Some)),
+        Err(rejection)
+            if rejection.class == Class::Internal
+                && view.get(key)?.is_none_or(|stored| stored.value != *known) =>
+        {
+            Ok(Plan::already(None))
+        }
+        Err(rejection) => Err(rejection),
+    }
 }
 
 /// Why [`carry_out`] failed.

@@ -9,8 +9,10 @@ use proptest::collection::vec;
 use proptest::test_runner::{Config, RngSeed, TestRunner};
 use records::keys::{JobKey, PinKey};
 use records::packages::{self, Remove};
+use records::plan::unless_stale;
 use records::record::{Capability, ENV_PREFIX, Engine, JobState, Overlap, RunOrigin, Schedule};
 use records::schedules::{ScheduleChange, ScheduleStatus, mark_all_restored};
+use records::{Class, Plan, Rejection};
 
 use self::model::{MINUTE, Model, START, key};
 
@@ -295,4 +297,20 @@ fn the_stored_form_is_pinned() {
     let stored = include_str!("../../../testdata/schedule.json").trim_end();
     let record: Schedule = from_bytes(stored.as_bytes()).unwrap();
     assert_eq!((&record, to_bytes(&record)), (&model.record(), stored.into()));
+}
+
+#[test]
+fn a_read_outside_the_scope_is_a_lost_race_only_if_the_record_has_changed() {
+    let mut model = Model::new(Overlap::Skip);
+    let known = model.record();
+    let plan = |model: &Model, class| {
+        let planner = || Err::<Plan<()>, _>(Rejection::new(class, "why"));
+        unless_stale(&model.world.view(), (&key(), &known), planner)
+            .map(|plan| plan.answer(0))
+            .map_err(|error| error.class)
+    };
+    assert_eq!(plan(&model, Class::Internal), Err(Class::Internal));
+    model.at(1);
+    assert_eq!(plan(&model, Class::Internal), Ok(None));
+    assert_eq!(plan(&model, Class::Unreadable), Err(Class::Unreadable));
 }
