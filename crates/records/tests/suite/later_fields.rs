@@ -57,7 +57,8 @@ fn nested_values_keep_unknown_fields() {
 fn an_equal_apply_changes_nothing_in_a_later_schedule() {
     let mut model = due_times::model::Model::new(Overlap::Skip);
     let later = of_a_later_release(&model.record(), "/run");
-    model.world.commit(Steps::new().put(&due_times::model::key(), &later).answer(())).unwrap();
+    let key = due_times::model::key();
+    model.world.must(|view| Ok(Steps::new().as_in(view, &key).put(&key, &later).answer(())));
     assert!(model.apply().unwrap().differences.is_empty());
     assert_eq!(model.record(), later);
 
@@ -73,7 +74,8 @@ fn an_equal_apply_changes_nothing_in_a_later_schedule() {
 fn an_equal_apply_changes_nothing_in_a_later_deployment() {
     let mut model = deployments::model::Model::running();
     let later = of_a_later_release(&model.record(), "/generations/0/run");
-    model.world.commit(Steps::new().put(&deployments::model::key(), &later).answer(())).unwrap();
+    let key = deployments::model::key();
+    model.world.must(|view| Ok(Steps::new().as_in(view, &key).put(&key, &later).answer(())));
     assert!(model.apply("v1").differences.is_empty());
     assert_eq!(model.record(), later);
 

@@ -85,7 +85,7 @@ fn a_schedule_stores_what_it_reports() {
 
     let pins = model.world.view().keys::<PinKey>().unwrap();
     let pin = pins.iter().find(|pin| pin.unit == model.program.unit).unwrap();
-    model.world.commit(records::Steps::new().delete(pin).answer(())).unwrap();
+    model.world.must(|view| Ok(records::Steps::new().as_in(view, pin).delete(pin).answer(())));
     assert_eq!(listed(&model.apply().unwrap().differences), ["run.jar: d (p:1 was removed) -> d"]);
     assert_eq!(model.record().run, model.run);
 }
