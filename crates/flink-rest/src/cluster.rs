@@ -10,6 +10,7 @@ mod connection;
 mod dedicated;
 mod election;
 mod forward;
+mod rescale;
 mod run;
 mod snapshots;
 mod transfer;
@@ -38,6 +39,14 @@ const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 const OLDEST: (u32, u32) = (1, 18);
 /// The prefix of each cause in a Java stack trace.
 const CAUSE: &str = "Caused by: ";
+/// Exceptions that say only that something else has failed.
+const WRAPPERS: [&str; 5] = [
+    "java.util.concurrent.CompletionException",
+    "java.util.concurrent.ExecutionException",
+    "org.apache.flink.client.deployment.application.ApplicationExecutionException",
+    "org.apache.flink.runtime.JobException",
+    "org.apache.flink.runtime.client.JobInitializationException",
+];
 /// The prefix with which a JobManager reports one of its own exceptions.
 const ON_SERVER_SIDE: &str = "<Exception on server side:";
 /// The maximum length of a JobManager's process name, in bytes. A longer name is ignored.
@@ -252,7 +261,8 @@ impl Cluster {
         let entry = &found["exceptionHistory"]["entries"][0];
         let trace = entry["stacktrace"].as_str().or_else(|| found["root-exception"].as_str());
         let cause = root_cause(trace.unwrap_or_default());
-        let class = entry["exceptionName"].as_str().map_or_else(|| class_of(&cause), Into::into);
+        let thrown = || class_of(trace.unwrap_or_default().trim_start());
+        let class = entry["exceptionName"].as_str().map_or_else(thrown, Into::into);
         Ok((class, cause))
     }
 
@@ -342,6 +352,9 @@ fn innermost(error: &(dyn std::error::Error + 'static)) -> String {
 
 /// Reduces a Java stack trace to its first line and the first line of its last cause. If that cause wraps a server-side
 /// exception, the wrapped exception is used. A cause in between is kept if it shows that a network error is Flink's own.
+///
+/// If the first line is only a wrapper, such as `CompletionException`, the last cause comes first, and the lines that add
+/// to it follow indented.
 pub fn root_cause(trace: &str) -> String {
     let lines: Vec<&str> = trace.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
     let first = lines.first().copied().unwrap_or_default();
@@ -353,6 +366,12 @@ pub fn root_cause(trace: &str) -> String {
         last.is_some_and(|last| last.starts_with("java.net.") || last.contains("ConnectException"));
     let mut causes = lines.iter().filter_map(|line| line.strip_prefix(CAUSE));
     let submission = causes.rfind(|cause| is_network_error && is_failed_submission(cause));
+    if WRAPPERS.contains(&class_of(first).as_str()) {
+        let outer = without_future_wrappers(first);
+        let root = without_future_wrappers(last.unwrap_or(outer));
+        let context = submission.into_iter().chain([outer]).filter(|line| !line.ends_with(root));
+        return context.fold(root.to_owned(), |text, line| format!("{text}\n  reported as {line}"));
+    }
     let mut text = first.to_owned();
     for cause in submission.into_iter().chain(last) {
         if !text.contains(cause) {
@@ -360,6 +379,16 @@ pub fn root_cause(trace: &str) -> String {
         }
     }
     text
+}
+
+/// Removes the names of the exceptions in which Java's futures wrap a failure.
+fn without_future_wrappers(line: &str) -> &str {
+    match line.split_once(": ") {
+        Some((class, rest)) if class.starts_with("java.") && WRAPPERS.contains(&class) => {
+            without_future_wrappers(rest)
+        }
+        _ => line,
+    }
 }
 
 /// True if the text has an error with which Flink's client, or a JobManager, fails to hand a job to the leader.
@@ -423,5 +452,16 @@ mod tests {
                       End of exception on server side>]\n\tat w";
         assert_eq!(root_cause(remote), "a.B: it failed\nCaused by: x.Y: away");
         assert_eq!(root_cause(""), "");
+    }
+
+    #[test]
+    fn the_root_cause_precedes_a_wrapper() {
+        let wrapped = |rest: &str| root_cause(&format!("java.util.concurrent.CompletionException: {rest}"));
+        assert_eq!(
+            wrapped("a.B: no job\n\tat x\nCaused by: a.B: no job\nCaused by: c.D: boom"),
+            "c.D: boom\n  reported as a.B: no job"
+        );
+        assert_eq!(wrapped("a.B: c.D: boom\nCaused by: a.B: c.D: boom\nCaused by: c.D: boom"), "c.D: boom");
+        assert_eq!(wrapped("c.D: boom\n\tat x"), "c.D: boom");
     }
 }
