@@ -17,7 +17,8 @@ const JOB_MANAGER_CPUS: &str = "jobmanager.cpus";
 const DEFAULT_TASK_MANAGER_BYTES: u64 = 1728 << 20;
 const DEFAULT_JOB_MANAGER_BYTES: u64 = 1600 << 20;
 
-/// The first restart is immediate. A JobManager that keeps failing fails its job after about three minutes.
+/// The first restart is immediate. A JobManager that keeps failing fails its job after about three minutes of delays.
+/// Its node reports only the time for which it ran the job, so a slow start does not reset the count.
 pub(crate) const JOB_MANAGER_RESTARTS: RestartStrategy =
     RestartStrategy::ExponentialDelay(Backoff { attempts: Some(10), ..BACKOFF });
 

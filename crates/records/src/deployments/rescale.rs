@@ -17,8 +17,8 @@ impl Step<'_> {
         job: &Stored<Job>,
     ) -> Result<Option<Steps>, Rejection> {
         let scheduler = job.spec.configuration.get("jobmanager.scheduler");
-        let is_adaptive =
-            job.is_application() && scheduler.is_some_and(|it| it.trim().eq_ignore_ascii_case("adaptive"));
+        let is_adaptive = job.application().is_some_and(|it| !it.rescales_by_upgrade)
+            && scheduler.is_some_and(|it| it.trim().eq_ignore_ascii_case("adaptive"));
         let has_run = current.healthy || job.snapshots().latest().is_some();
         if !is_adaptive || !has_run || current.stopping || self.record.start.is_some() {
             return Ok(None);

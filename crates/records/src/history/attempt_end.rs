@@ -47,7 +47,7 @@ impl AttemptEnd {
     fn of_release(job: &Job, attempt: &Attempt) -> Self {
         let is_latest_write = attempt.number == job.attempt && job.placed.is_none();
         let has_failed = job.failures == attempt.number || (is_latest_write && job.pause_ms.is_some());
-        let ran_main = job.spec.engine == Engine::Process && !attempt.not_started;
+        let ran_main = (job.spec.engine == Engine::Process || job.is_application()) && !attempt.not_started;
         match (&job.last_failure, &job.waiting) {
             (Some(exit), _) if has_failed && ran_main => Self::of_exit(AttemptOutcome::Failed, exit),
             (_, Some(reason)) if is_latest_write => {

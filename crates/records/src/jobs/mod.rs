@@ -22,6 +22,7 @@ mod drive;
 mod flink;
 mod id_prefix;
 mod keep;
+mod killed;
 mod list;
 mod lost_package;
 mod owner;
@@ -43,6 +44,8 @@ pub use drive::{Drive, Driven, Step, drive, ownerless};
 pub use flink::{main_ended, report_health_at};
 pub use id_prefix::JobIdPrefix;
 pub use keep::{ON_LOST_STORE, cancel_by_force, is_kept, lost_host, on_lost_store, resume};
+#[doc(hidden)]
+pub use killed::{KILLED, UNRESPONSIVE, may_restart_unstarted};
 pub use list::{JobView, job, jobs, jobs_among, readable_job};
 pub(crate) use owner::update;
 pub use owner::{

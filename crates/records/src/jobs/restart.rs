@@ -7,6 +7,7 @@
 use meta_types::Revision;
 
 use super::Ending;
+use super::killed::{UNRESPONSIVE, may_restart_unstarted};
 use super::owner::{ended_using, owned};
 use crate::keys::{JobCancelKey, JobKey};
 use crate::names::JobId;
@@ -39,7 +40,8 @@ pub enum AfterFailure {
 }
 
 /// Records that main() failed and left no process. The job ends if it was not yet created or a cancel request is
-/// pending. Otherwise its restart strategy decides. Scope: the job ([`crate::Scope::and_job`]).
+/// pending. Otherwise its restart strategy decides, as it does for a JobManager that was killed during its start.
+/// Scope: the job ([`crate::Scope::and_job`]).
 pub fn main_failed(
     view: &View,
     job: &JobId,
@@ -64,8 +66,10 @@ pub fn main_failed_using(
     }
     let cancel = JobCancelKey::new(job);
     let is_not_cancelled = view.get(&cancel)?.is_none();
+    let is_created = |job: &Job| job.is_created() || request.ending.created;
+    let may_restart = |job: &Job| is_created(job) || may_restart_unstarted(job, &request.ending.exit);
     let restart = match view.get(&JobKey::new(job))? {
-        Some(found) if is_not_cancelled && (found.is_created() || request.ending.created) => {
+        Some(found) if is_not_cancelled && may_restart(&found) => {
             found.spec.restart.after_failure(found.failures, request.ran_ms, request.dice)
         }
         _ => None,
@@ -77,8 +81,10 @@ pub fn main_failed_using(
     owned.started()?;
     let mut record = owned.released_record(epoch);
     record.note_usage(epoch, usage);
-    record.state = JobState::Restarting;
-    record.created_at_ms = record.created_at_ms.or(Some(request.ending.now_ms));
+    if is_created(&record) {
+        record.state = JobState::Restarting;
+        record.created_at_ms = record.created_at_ms.or(Some(request.ending.now_ms));
+    }
     record.failures = restart.failures;
     record.pause_ms = Some(restart.pause_ms);
     record.waiting = Some(waiting(&record, &request.ending.exit, restart.pause_ms));
@@ -88,10 +94,16 @@ pub fn main_failed_using(
 }
 
 fn waiting(job: &Job, exit: &Exit, pause_ms: u64) -> String {
+    let process = match (job.is_application(), job.is_task_manager()) {
+        (true, _) => "the JobManager",
+        (false, true) => "the TaskManager",
+        (false, false) => "main()",
+    };
     let cause = match (exit.code, exit.signal) {
-        (Some(code), _) => format!("main() ended with exit code {code}"),
-        (None, Some(signal)) => format!("main() was killed by signal {signal}"),
-        (None, None) => "main() failed".to_owned(),
+        (Some(code), _) => format!("{process} ended with exit code {code}"),
+        (None, Some(signal)) => format!("{process} was killed by signal {signal}"),
+        (None, None) if exit.class.as_deref() == Some(UNRESPONSIVE) => format!("{process} was unresponsive"),
+        (None, None) => format!("{process} failed"),
     };
     let budget = job.spec.restart.budget().map_or_else(String::new, |budget| format!(" of {budget}"));
     let in_a_row = match job.spec.restart {

@@ -64,6 +64,9 @@ pub struct Application {
     pub last_number: u32,
     /// The parallelism that the job has reached, which differs from its spec's during a rescale.
     pub running_parallelism: u32,
+    /// True if a rescale in place would not give each operator the parallelism that main() would give it.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub rescales_by_upgrade: bool,
     /// How the job has ended. It is written before Flink deletes its HA data, so that no JobManager starts again.
     pub outcome: Option<(JobState, Exit)>,
     /// Fields added by newer releases, preserved on rewrite.

@@ -4,9 +4,10 @@ use std::collections::BTreeSet;
 
 use records::JobId;
 use records::applications::{self, Credential, Due, Preparation, Tracker};
-use records::jobs::{Cancel, request_cancel};
-use records::keys::FlinkApplicationKey;
-use records::record::{Encrypted, FlinkApplication, Job, Resources};
+use records::history::{AttemptOutcome, timeline};
+use records::jobs::{AfterFailure, Cancel, Ending, MainFailed, main_failed, request_cancel};
+use records::keys::{FlinkApplicationKey, JobOwnerKey};
+use records::record::{Encrypted, Exit, FlinkApplication, Job, JobState, Resources};
 use serde_json::{Value, json};
 
 use super::read;
@@ -118,6 +119,52 @@ fn an_ended_task_manager_is_replaced_and_nothing_outlives_the_application() {
     for prefix in ["/flink-", "/job-application/", "/run-secret/"] {
         assert_eq!(view.snapshot().scan(prefix.as_bytes()).count(), 0, "{prefix}");
     }
+}
+
+/// Reports that the JobManager was killed without having run its job.
+fn kill_job_manager(site: &Site, id: &JobId, class: &str, created: bool) -> AfterFailure {
+    let epoch = site.world.view().get(&JobOwnerKey::new(id)).unwrap().unwrap().create_revision;
+    let exit = Exit { signal: Some(9), class: Some(class.into()), ..Exit::default() };
+    let ending = Ending { state: JobState::Failed, exit, created, retention: 0, now_ms: site.now_ms };
+    site.world
+        .must(|view| main_failed(view, id, epoch, &MainFailed { ending: ending.clone(), ran_ms: 0, dice: 0 }))
+}
+
+#[test]
+fn a_job_manager_that_never_starts_its_job_is_replaced_ten_times() {
+    let mut site = with_nodes(&["2.3"; 2]);
+    let id = submit(&mut site, 1);
+    for failures in 0..=10 {
+        assert!((0..60).any(|_| site.tick().contains(&id)), "after {failures} failures");
+        let record = site.record(&id);
+        assert_eq!(
+            (record.failures, record.state, record.is_created()),
+            (failures, JobState::Initializing, false)
+        );
+        let class = [records::jobs::KILLED, records::jobs::UNRESPONSIVE][failures as usize % 2];
+        let after = kill_job_manager(&site, &id, class, false);
+        assert_eq!(after == AfterFailure::Over(JobState::Failed), failures == 10);
+    }
+}
+
+#[test]
+fn a_crash_of_the_job_manager_is_a_failed_attempt() {
+    let mut site = with_nodes(&["2.3"; 2]);
+    let id = submit(&mut site, 1);
+    site.tick();
+    kill_job_manager(&site, &id, "MAIN_FAILED", true);
+    let record = site.record(&id);
+    assert!(
+        record
+            .waiting
+            .as_ref()
+            .unwrap()
+            .starts_with("the JobManager was killed by signal 9: restart 1 of 10")
+    );
+    assert_eq!(
+        timeline(&site.world.view(), &id).unwrap().unwrap().attempts[0].outcome,
+        AttemptOutcome::Failed
+    );
 }
 
 #[test]
