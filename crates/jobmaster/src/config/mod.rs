@@ -83,6 +83,12 @@ process_kit::config! {
         /// How long a reachable Flink cluster may lack a job before the job fails with ENGINE_FORGOT. Keep it above the
         /// time that a new JobManager needs to recover its jobs.
         "engine.flink.forgotten-after" => flink_forgotten_after: Duration = Duration::from_secs(30),
+        /// How long an application's JobManager may take to respond, or its TaskManager to register, while it starts. The
+        /// process is then killed and replaced. A JobManager responds during main() and a restore, so they do not count.
+        "engine.flink.start-timeout" => flink_start_timeout: Duration = Duration::from_secs(180),
+        /// How long a started JobManager of an application may fail to respond, or a TaskManager stay unregistered,
+        /// before it is killed and replaced. Outages of the store do not count. Keep it above the longest GC pause.
+        "engine.flink.unresponsive-after" => flink_unresponsive_after: Duration = Duration::from_secs(60),
         /// What to do if a node failed while it submitted a job, and the Flink cluster cannot tell whether the job ran:
         /// "fail" (with OUTCOME_UNKNOWN) or "resubmit" (the job may run twice).
         "engine.flink.on-unknown" => flink_on_unknown: String = "fail".to_owned(),

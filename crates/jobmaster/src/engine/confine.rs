@@ -1,5 +1,6 @@
 //! Puts the program that runs a job's main() into the node's sandbox, with the files that its engine needs.
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
@@ -37,33 +38,37 @@ fn flink_paths(program: &Path) -> Vec<PathBuf> {
     paths
 }
 
-/// Creates an application's state directory for the sandbox's user, and adds it to the writable paths.
-fn share(state: &Path, level: &Level, config: &mut HostConfig) -> std::io::Result<()> {
-    if config.sandbox.write_paths.iter().any(|path| state.starts_with(path)) {
+/// Creates a directory of an application for the sandbox's user, and adds it to the writable paths.
+fn share(dir: &Path, level: &Level, config: &mut HostConfig) -> std::io::Result<()> {
+    if config.sandbox.write_paths.iter().any(|path| dir.starts_with(path)) {
         return Ok(());
     }
-    fs::create_dir_all(state)?;
-    if level.changes_user && state.metadata()?.uid() != level.account.uid {
-        std::os::unix::fs::lchown(state, Some(level.account.uid), Some(level.account.gid))?;
+    fs::create_dir_all(dir)?;
+    if level.changes_user && dir.metadata()?.uid() != level.account.uid {
+        std::os::unix::fs::lchown(dir, Some(level.account.uid), Some(level.account.gid))?;
     }
-    config.sandbox.write_paths.push(state.display().to_string());
+    config.sandbox.write_paths.push(dir.display().to_string());
     Ok(())
 }
 
 impl Start<'_> {
     /// Writes the attempt's secret files and its sandbox. Every other file that the program reads must exist by now.
     pub(super) fn confine(&self, spec: &mut Spec) -> Result<(), LaunchError> {
-        self.confine_with(spec, None)
+        self.confine_with(spec, &BTreeSet::new())
     }
 
-    /// Like [`Self::confine`]. The program may also write to the directory `state`.
-    pub(super) fn confine_with(&self, spec: &mut Spec, state: Option<&Path>) -> Result<(), LaunchError> {
+    /// Like [`Self::confine`]. The program may also write to the directories `writable`.
+    pub(super) fn confine_with(
+        &self,
+        spec: &mut Spec,
+        writable: &BTreeSet<PathBuf>,
+    ) -> Result<(), LaunchError> {
         self.write_secret_files()?;
-        self.write_sandbox(spec, state)?;
+        self.write_sandbox(spec, writable)?;
         self.link_secret_files()
     }
 
-    fn write_sandbox(&self, spec: &mut Spec, state: Option<&Path>) -> Result<(), LaunchError> {
+    fn write_sandbox(&self, spec: &mut Spec, writable: &BTreeSet<PathBuf>) -> Result<(), LaunchError> {
         let Some(level) = &self.options.sandbox.level else { return Ok(()) };
         let is_client = spec.submits;
         let failed = |reason: String| {
@@ -74,9 +79,8 @@ impl Start<'_> {
         let program = PathBuf::from(&spec.program);
         let tools = if is_client { flink_paths(&program) } else { java_paths(&program) };
         let mut config = self.options.host.clone();
-        if let Some(state) = state {
-            share(state, level, &mut config)
-                .map_err(|error| failed(format!("{}: {error}", state.display())))?;
+        for dir in writable {
+            share(dir, level, &mut config).map_err(|error| failed(format!("{}: {error}", dir.display())))?;
         }
         let sandbox = Sandbox::new(&config, level, self.dir, &tools);
         let sandbox = sandbox.map_err(|error| failed(error.to_string()))?;

@@ -114,7 +114,7 @@ fn guard(dir: PathBuf, deadline: Boottime) -> Result<(), String> {
     let _ = remove::remove_tree(&dir.launch_dir());
     let written = dir.write_exit(&end, usage);
     // After the record: a job's temporary files can take long to delete.
-    let _ = remove::remove_tree(&dir.tmp_dir());
+    dir.remove_temporary_files();
     written.map_err(|e| format!("failed to write the attempt's exit record: {e}"))?;
     drop(lock);
     Ok(())

@@ -10,6 +10,7 @@
 //!   exit.json      how it ended and what it used, written durably by the guard before it releases the lock
 //!   stdout, stdout.<offset>, stderr, ...   captured output, head and tail
 //!   launch/        extracted and generated JARs, and files with secrets, deleted when the attempt ends
+//!   external-dirs.json   its temporary directories outside this one, deleted when the attempt ends
 //!   cwd/           the program's working directory
 //!   sandbox.json   with a sandbox: what the guard sets up
 //!   root/          with a sandbox: where its root file system is assembled
@@ -17,7 +18,7 @@
 //!   tmp/           with a sandbox: the program's temporary files, deleted when the attempt ends
 //! ```
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 use std::fs::{self, File, OpenOptions};
 use std::io::{self, Write};
 use std::os::unix::fs::DirBuilderExt as _;
@@ -39,6 +40,7 @@ pub const ATTEMPT_VERSION: u32 = 1;
 const EXIT_RESERVED_BYTES: usize = 8 * 1024;
 /// The empty file that records a kill for exceeding the memory limit.
 const OUT_OF_MEMORY: &str = "out-of-memory";
+const EXTERNAL_DIRS: &str = "external-dirs.json";
 const SANDBOX: &str = "sandbox.json";
 const SPEC: &str = "spec.json";
 const EXIT: &str = "exit.json";
@@ -247,10 +249,26 @@ impl AttemptDir {
         self.path.join("root")
     }
 
-    /// Deletes [`Self::launch_dir`] and [`Self::tmp_dir`]. If that fails, they are deleted with the attempt's output.
+    /// Records temporary directories outside this one. Call it before they are created.
+    pub(crate) fn note_external_dirs(&self, dirs: &BTreeSet<PathBuf>) -> io::Result<()> {
+        if dirs.is_empty() { Ok(()) } else { self.write_unsynced(EXTERNAL_DIRS, dirs) }
+    }
+
+    /// Deletes [`Self::launch_dir`] and the temporary files. What is left inside this directory after a failure is
+    /// deleted with the attempt's output.
     pub(crate) fn remove_launch_files(&self) {
         let _ = remove_tree(&self.launch_dir());
+        self.remove_temporary_files();
+    }
+
+    /// Deletes [`Self::tmp_dir`] and the external directories. The node's next start retries after a failure.
+    pub(super) fn remove_temporary_files(&self) {
         let _ = remove_tree(&self.tmp_dir());
+        let Ok(Some(mut dirs)) = self.read::<Vec<PathBuf>>(EXTERNAL_DIRS) else { return };
+        dirs.retain(|dir| remove_tree(dir).is_err());
+        if dirs.is_empty() {
+            let _ = fs::remove_file(self.path.join(EXTERNAL_DIRS));
+        }
     }
 
     /// Returns the marker in the environment of the attempt's processes. No attempt's marker is a prefix of another's.
@@ -378,4 +396,23 @@ impl AttemptDir {
 /// Does not truncate the file, which would release its reserved space.
 fn open_to_write(path: &Path) -> io::Result<File> {
     OpenOptions::new().create(true).truncate(false).write(true).open(path)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn external_directories_are_deleted_with_the_launch_files() {
+        let (attempt, disk) = (tempfile::tempdir().unwrap(), tempfile::tempdir().unwrap());
+        let dir = AttemptDir::at(attempt.path());
+        let [own, never_created, other] =
+            ["own", "never-created", "other"].map(|name| disk.path().join(name));
+        dir.note_external_dirs(&[own.clone(), never_created].into()).unwrap();
+        for path in [&own, &other] {
+            fs::create_dir_all(path.join("tm_taskmanager-1")).unwrap();
+        }
+        dir.remove_launch_files();
+        assert!(!own.exists() && other.exists() && !attempt.path().join(EXTERNAL_DIRS).exists());
+    }
 }

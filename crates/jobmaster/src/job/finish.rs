@@ -130,7 +130,7 @@ impl JobMaster {
         match self.write_last(progress, planner).await? {
             AfterFailure::Over(state) => tracing::info!(state = state.as_str(), "job ended"),
             AfterFailure::Restarts { pause_ms } => {
-                tracing::info!(pause_ms, "main() failed; restarting the job after a delay");
+                tracing::info!(pause_ms, "the attempt failed; restarting the job after a delay");
             }
         }
         Ok(())

@@ -29,6 +29,7 @@ use tracing::field::Empty;
 use crate::blocking::blocking;
 use crate::config::limits::{ALIVE_AFTER, MAX_FALSE_STARTS, RELEASE_PAUSE, RENEWAL_POLL, SUCCESSOR_PAUSE};
 use crate::engine::failure;
+use crate::engine::flink::application::store_ca;
 use crate::engine::process::{
     LaunchError, Start, is_present, judge, lost_its_container, poll_interval, was_created,
 };
@@ -370,8 +371,12 @@ impl JobMaster {
         progress: &mut JobProgress,
     ) -> (StopReason, Option<&'static str>) {
         let RunningAttempt { job, attempt, spec, is_created, is_left, .. } = &mut running;
+        let store_ca = store_ca::keep_current(self.host.applications.as_deref(), attempt.dir().clone());
+        let is_task_manager = job.is_task_manager();
         let stop = tokio::select! {
             exit = attempt.exited() => Ok(exit),
+            never = store_ca, if is_task_manager => match never {},
+            halt = async { Box::pin(self.until_task_manager_hangs(job)).await }, if is_task_manager => Err(halt),
             halt = self.until_stop_reason(job, true) => Err(halt),
             halt = self.record_created(spec, is_created) => Err(halt),
             halt = self.take(job, spec.attempt, progress), if *is_left => Err(halt),

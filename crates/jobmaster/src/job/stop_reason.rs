@@ -70,9 +70,9 @@ impl std::fmt::Display for StopReason {
                 None => f.write_str(state.as_str()),
             },
             Self::MainFailed { exit, .. } => match (exit.code, exit.signal) {
-                (Some(code), _) => write!(f, "main() exited with code {code}"),
-                (None, Some(signal)) => write!(f, "main() was killed by signal {signal}"),
-                (None, None) => f.write_str("main() failed"),
+                (Some(code), _) => write!(f, "the process exited with code {code}"),
+                (None, Some(signal)) => write!(f, "the process was killed by signal {signal}"),
+                (None, None) => write!(f, "failed: {}", exit.text),
             },
         }
     }

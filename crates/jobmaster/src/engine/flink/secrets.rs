@@ -1,12 +1,14 @@
 //! Passes a run's passwords and keys to `bin/flink` in a private copy of its configuration, because every user of the
 //! host can read a command line.
 
+use std::collections::BTreeMap;
 use std::fs;
 use std::io::{self, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::Path;
 
 use flink_rest::sensitive::is_secret;
+use process_kit::yaml::{Documents, Node, Pair};
 use serde_json::Value;
 
 /// The file that Flink 1.18 reads, and that 1.19 and 1.20 read if it exists. A `#` in it starts a comment.
@@ -54,6 +56,28 @@ pub fn copy_with(settings: &[Setting], conf: &Path, private: &Path) -> io::Resul
     Ok(())
 }
 
+/// Returns the settings in `conf` that have a single value, from the file that Flink reads.
+pub fn read(conf: &Path) -> Result<BTreeMap<String, String>, String> {
+    if let Ok(text) = fs::read_to_string(conf.join(LEGACY_FILE)) {
+        let pairs = text.lines().filter_map(|line| line.split('#').next()?.split_once(": "));
+        return Ok(pairs.map(|(key, value)| (key.trim().into(), value.trim().into())).collect());
+    }
+    let path = conf.join(YAML_FILE);
+    let failed = |error: &dyn std::fmt::Display| format!("failed to read {}: {error}", path.display());
+    let text = fs::read_to_string(&path).map_err(|error| failed(&error))?;
+    let pairs = Documents::new(&text).next_mapping().map_err(|error| failed(&error))?;
+    Ok(flatten("", &pairs.unwrap_or_default()).into_iter().collect())
+}
+
+fn flatten(prefix: &str, pairs: &[Pair]) -> Vec<Setting> {
+    let settings = pairs.iter().flat_map(|Pair { key, value, .. }| match &**value {
+        Node::Scalar(text) => vec![(format!("{prefix}{key}"), text.clone())],
+        Node::Map(nested) => flatten(&format!("{prefix}{key}."), nested),
+        Node::Null | Node::List(_) => Vec::new(),
+    });
+    settings.collect()
+}
+
 /// Writes a file that only its owner can read.
 pub fn write_private(path: &Path, content: &[u8]) -> io::Result<()> {
     fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(path)?.write_all(content)
@@ -93,6 +117,15 @@ mod tests {
         assert_eq!(made, "rest:\n  port: 1\n\"s3.secret-key\": \"a\\\"#b\"\n");
         assert!(private.join("log4j-cli.properties").exists());
         assert_eq!(private.metadata().unwrap().permissions().mode() & 0o777, 0o700);
+    }
+
+    #[test]
+    fn nested_and_legacy_settings_are_read() {
+        let conf = tempfile::tempdir().unwrap();
+        fs::write(conf.path().join(YAML_FILE), "io:\n  tmp.dirs: /a # fast\nlist: [x]\n").unwrap();
+        assert_eq!(read(conf.path()).unwrap(), [setting("io.tmp.dirs", "/a")].into());
+        fs::write(conf.path().join(LEGACY_FILE), "# a: b\nio.tmp.dirs: /b:/c # fast\n").unwrap();
+        assert_eq!(read(conf.path()).unwrap(), [setting("io.tmp.dirs", "/b:/c")].into());
     }
 
     #[test]

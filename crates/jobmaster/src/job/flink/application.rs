@@ -6,23 +6,22 @@
 //! Flink keeps an ended job's result until the shutdown, and the record has the outcome from before it. So a JobManager
 //! that dies at any point is replaced by one that does not run the job again, or by none.
 
-use std::convert::Infallible;
 use std::time::Duration;
 
 use cluster_member::{flink_leader, now_ms};
-use flink_rest::cluster::Cluster;
 use records::applications::report;
-use records::jobs::created;
-use records::keys::JobKey;
+use records::jobs::{KILLED, created, may_restart_unstarted};
 use records::record::{Exit, Job, JobState, SnapshotAction};
 use rustix::process::Signal;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::observer::ClusterObserver;
+use super::rescale::rescale;
 use super::snapshots::SnapshotTracker;
+use super::watchdog::Uptime;
 use crate::blocking::blocking;
 use crate::engine::failure;
-use crate::engine::flink::application::{credential, log};
+use crate::engine::flink::application::{client, log, store_ca};
 use crate::engine::flink::{Flink, PERIOD};
 use crate::engine::process::lost_its_container;
 use crate::guard::control::Order;
@@ -37,6 +36,13 @@ const NOT_STARTED: [&str; 3] =
 
 /// How long a JobManager has to cancel its job and to report the last checkpoint, before it is killed.
 const END_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// How a JobManager ended before its job did.
+enum Death {
+    Exited(Option<ExitRecord>),
+    /// It must be killed, for this reason.
+    Hung(Exit),
+}
 
 /// One attempt of an application's JobManager.
 struct Session<'a> {
@@ -74,8 +80,10 @@ impl JobMaster {
             has_finished: false,
         };
         self.host.metrics.running.inc();
+        let store_ca = store_ca::keep_current(self.host.applications.as_deref(), attempt.dir().clone());
         let halt = tokio::select! {
             halt = session.run(&mut attempt, progress) => halt,
+            never = store_ca => match never {},
             (_, never) = async { tokio::join!(flink_leader::follow(&*self.host.kv, &flink.cluster), flink.poll_jobs(None)) } => match never {},
         };
         self.host.metrics.running.dec();
@@ -98,10 +106,7 @@ impl JobMaster {
                 Ok(secrets) => secrets,
                 Err(error) => return Err(self.blocked(job, error).await),
             };
-            let tls = credential(job, &secrets)
-                .map(|it| it.issue("node", None).map_err(|error| error.to_string()))
-                .transpose();
-            let cluster = tls.and_then(|tls| Cluster::elected(self.id.as_str(), tls));
+            let cluster = client(&self.id, job, &secrets);
             let cluster = cluster.map_err(|reason| not_started(job, failure("CANNOT_START", reason)))?;
             Ok((Flink::observing(cluster), self.launch(job, number).await?.0))
         };
@@ -112,20 +117,28 @@ impl JobMaster {
 impl Session<'_> {
     /// Returns when the JobManager has no live processes.
     async fn run(&mut self, attempt: &mut Attempt, progress: &mut JobProgress) -> StopReason {
-        let (master, flink, job, started) = (self.master, self.flink, self.job, Instant::now());
+        let (master, flink, job, uptime) = (self.master, self.flink, self.job, Uptime::default());
         let (mut observer, mut tracker) =
             (ClusterObserver::new(master, flink), SnapshotTracker::new(master, flink, job));
         let stop = tokio::select! {
-            exit = attempt.exited() => Err(exit),
+            exit = attempt.exited() => Err(Death::Exited(exit)),
+            exit = master.until_job_manager_hangs(flink, &uptime) => Err(Death::Hung(exit)),
             halt = master.until_stop_reason(job, true) => Ok(halt),
             halt = self.follow(&mut observer, &mut tracker) => Ok(halt),
         };
         let halt = match stop {
             Ok(halt) => halt.with_created(self.is_created),
-            Err(exit) => {
-                let halt = self.exited(exit, started, progress).await;
+            Err(death) => {
+                let halt = match death {
+                    Death::Exited(exit) => self.exited(exit, uptime.get(), progress).await,
+                    Death::Hung(exit) => {
+                        attempt.tell(Order::Kill);
+                        attempt.exited().await;
+                        StopReason::MainFailed { exit, created: self.is_created, ran: uptime.get() }
+                    }
+                };
                 // The job may fail now, and no JobManager has said which checkpoint is its last.
-                if !self.is_listed && matches!(halt, StopReason::MainFailed { .. }) {
+                if !self.is_listed && self.may_fail_job(&halt) {
                     let _ = tracker.note_forgotten().await;
                 }
                 return halt;
@@ -136,6 +149,13 @@ impl Session<'_> {
         }
         master.stop(attempt, &halt).await;
         halt
+    }
+
+    /// A job that is not created must not be recorded as one that never ran, if another JobManager will start it.
+    fn may_fail_job(&self, halt: &StopReason) -> bool {
+        let StopReason::MainFailed { exit, .. } = halt else { return false };
+        let has_restarts = self.job.spec.restart.after_failure(self.job.failures, 0, 0).is_some();
+        self.is_created || !(has_restarts && may_restart_unstarted(self.job, exit))
     }
 
     /// Waits until the JobManager has the job, and follows that to its end.
@@ -235,11 +255,11 @@ impl Session<'_> {
         blocking(move || log::main_failure(&dir)).await
     }
 
-    /// Decides what follows a JobManager that has exited by itself.
+    /// Decides what follows a JobManager that has exited by itself, after it ran its job for `ran`.
     async fn exited(
         &self,
         exit: Option<ExitRecord>,
-        started: Instant,
+        ran: Duration,
         progress: &mut JobProgress,
     ) -> StopReason {
         let node = &self.master.host.options.name;
@@ -254,15 +274,14 @@ impl Session<'_> {
         if let Some(exit) = self.main_failure().await.filter(|_| self.has_finished) {
             return StopReason::failed(exit, true);
         }
-        let (dir, ran) = (self.dir.clone(), started.elapsed());
+        let dir = self.dir.clone();
         let was_killed =
             exit.signal == Some(Signal::KILL.as_raw()) || exit.code == Some(128 + Signal::TERM.as_raw());
-        let (exit, is_out_of_memory) =
+        let (mut exit, is_out_of_memory) =
             blocking(move || (log::judge(&dir, &exit), dir.exceeded_memory())).await;
         if !self.is_created && was_killed && !is_out_of_memory {
-            return StopReason::Released(format!(
-                "the JobManager on node {node} was killed before it started the job"
-            ));
+            exit.class = Some(KILLED.into());
+            exit.text = format!("the JobManager on node {node} was killed before it started the job");
         }
         StopReason::MainFailed { exit, created: self.is_created, ran }
     }
@@ -308,31 +327,5 @@ impl Session<'_> {
         attempt.tell(Order::Kill);
         attempt.exited().await;
         halt
-    }
-}
-
-/// Brings the job to the parallelism in its record, whenever that changes.
-async fn rescale(master: &JobMaster, flink: &Flink) -> Infallible {
-    let note = |reached: u32| {
-        master.note(move |view| report(view, &master.id, master.epoch, |it| it.running_parallelism = reached))
-    };
-    loop {
-        sleep(PERIOD).await;
-        let job = master.host.views.borrow().readable(&JobKey::new(&master.id)).ok().flatten();
-        let Some((running, wanted)) =
-            job.and_then(|job| Some((job.application()?.running_parallelism, job.spec.parallelism)))
-        else {
-            continue;
-        };
-        if running == wanted {
-            continue;
-        }
-        // Written first, so that a rollback to the old parallelism also reaches Flink.
-        note(0).await;
-        match flink.cluster.rescale(master.id.as_str(), wanted).await {
-            Ok(true) => note(wanted).await,
-            Ok(false) => {}
-            Err(error) => tracing::warn!(%error, parallelism = wanted, "failed to rescale the job; retrying"),
-        }
     }
 }

@@ -42,6 +42,11 @@ pub(super) struct Health {
 }
 
 impl Health {
+    /// Keeps the restarts so far from counting towards a loop, because they were requested.
+    pub fn forget_restarts(&mut self) {
+        (self.last_restart, self.looping_until) = (None, None);
+    }
+
     pub fn observe(&mut self, seen: &Observation, last_outage: Option<Instant>, now: Instant) -> Condition {
         let Some(state) = seen.state.as_deref() else {
             // A JobManager that has just started needs time to recover its jobs, so an outage resets the clock.
@@ -110,6 +115,17 @@ mod tests {
             false,
             &polls.map(|(second, modified_ms, expected)| (second, "RUNNING", modified_ms, expected)),
         );
+    }
+
+    #[test]
+    fn the_restarts_of_a_rescale_are_no_loop() {
+        let (now, mut health) = (Instant::now(), Health::default());
+        for state in ["RESTARTING", "RUNNING", "RESTARTING"] {
+            health.observe(&Observation { state: Some(state.into()), ..Observation::default() }, None, now);
+        }
+        health.forget_restarts();
+        let running = Observation { state: Some("RUNNING".into()), ..Observation::default() };
+        assert_eq!(health.observe(&running, None, now + Duration::from_secs(1)), Running);
     }
 
     #[test]

@@ -13,9 +13,11 @@ mod application;
 mod health;
 mod observer;
 mod operations;
+mod rescale;
 mod siblings;
 mod snapshots;
 mod submit;
+mod watchdog;
 
 use std::time::Duration;
 
@@ -129,6 +131,9 @@ impl JobMaster {
                 }
                 return self.ended_on_cluster(flink, state).await;
             }
+            if rescale::is_in_progress(self) {
+                health.forget_restarts();
+            }
             let condition = health.observe(&seen, observer.last_outage, Instant::now());
             let waiting = match condition {
                 Condition::Running => further,
@@ -159,7 +164,8 @@ impl JobMaster {
     async fn restart_reason(&self, flink: &Flink, health: &Health, known: &mut RestartCause) -> String {
         if known.text.is_empty() || known.restart != health.last_restart {
             let (_, trace) = flink.cluster.failure(self.id.as_str()).await.unwrap_or_default();
-            let root = trace.lines().last().unwrap_or_default().trim_start_matches("Caused by: ");
+            let root = trace.lines().rfind(|line| !line.starts_with(' ')).unwrap_or_default();
+            let root = root.trim_start_matches("Caused by: ");
             let text = root.chars().take(RESTART_CAUSE_CHARS).collect();
             *known = RestartCause { restart: health.last_restart, text };
         }

@@ -36,6 +36,7 @@ pub(crate) fn judge(dir: &AttemptDir, exit: &ExitRecord) -> Exit {
             "the JobManager exceeded its memory: raise jobmanager.memory.process.size".to_owned()
         }
         Some(cause) if exit.signal.is_none() => cause,
+        _ if exit.signal.is_some() => "the JobManager has crashed or was killed".to_owned(),
         // A start script reports its errors there.
         _ => format!("the JobManager has exited\n{}", logs::last_lines(dir.path(), "stderr", 3))
             .trim_end()

@@ -2,19 +2,24 @@
 //!
 //! Each process gets a private copy of its installation's configuration, with the [`settings`] in it.
 
+mod local_dirs;
 pub(crate) mod log;
 mod settings;
+pub(crate) mod store_ca;
 
+use std::collections::BTreeSet;
 use std::fs;
 use std::net::IpAddr;
 use std::path::{Path, PathBuf};
 
+use flink_rest::cluster::Cluster;
 use flink_rest::startable::check_class_name;
 use records::JobId;
 use records::applications::{job_manager_process, task_manager_process};
 use records::record::Job;
 use tls_kit::ApplicationCredential;
 
+use self::local_dirs::{LocalDirs, Process};
 use super::installations::Installations;
 use super::restore::Restore;
 use super::secrets;
@@ -65,8 +70,14 @@ impl Member {
 }
 
 /// Returns the credentials of the job's application, if it has any.
-pub(crate) fn credential(job: &Job, secrets: &Secrets) -> Option<ApplicationCredential> {
+fn credential(job: &Job, secrets: &Secrets) -> Option<ApplicationCredential> {
     secrets.get(&job.application_credential()?).map(|bytes| ApplicationCredential::from_bytes(bytes))
+}
+
+/// Returns a client of an application's JobManager, with the credentials of one of its jobs.
+pub(crate) fn client(application: &JobId, job: &Job, secrets: &Secrets) -> Result<Cluster, String> {
+    let tls = credential(job, secrets).map(|credential| credential.issue("node", None)).transpose();
+    Cluster::elected(application.as_str(), tls.map_err(|error| error.to_string())?)
 }
 
 impl Start<'_> {
@@ -85,7 +96,7 @@ impl Start<'_> {
         };
         let program = find_program(&home.join("bin").join(script).to_string_lossy())
             .map_err(|reason| self.cannot_start(reason))?;
-        let private = self.write_configuration(node, &member, &configuration(&program))?;
+        let (private, mut writable) = self.write_configuration(node, &member, &configuration(&program))?;
         let (start, args) =
             (Start { job: &process, ..*self }, [vec!["start-foreground".to_owned()], args].concat());
         let mut spec = Spec { submits: true, limits: start.limits(), ..start.program(&program, args) };
@@ -104,7 +115,8 @@ impl Start<'_> {
             .state_dir
             .strip_prefix("file://")
             .map(|root| Path::new(root).join(&member.directory));
-        start.confine_with(&mut spec, state.as_deref())?;
+        writable.extend(state);
+        start.confine_with(&mut spec, &writable)?;
         Ok((spec, start.extras()?))
     }
 
@@ -126,22 +138,26 @@ impl Start<'_> {
         Ok(args)
     }
 
-    /// Writes the private configuration and the files that it names, and returns its directory.
+    /// Writes the private configuration and the files that it names, and returns its directory and the local
+    /// directories that a sandbox must make writable.
     fn write_configuration(
         &self,
         node: &ApplicationHost,
         member: &Member,
         original: &Path,
-    ) -> Result<PathBuf, LaunchError> {
+    ) -> Result<(PathBuf, BTreeSet<PathBuf>), LaunchError> {
         let private = self.dir.path().join(PRIVATE_CONFIGURATION);
         let stated = [self.settings(), self.secret_settings()?].concat();
         let mut all = settings::merged(node, member, self.job, stated);
         // Nothing deletes a killed process's files from the host's /tmp. A sandbox with its own root mounts this directory there.
         let has_own_root = self.options.sandbox.level.as_ref().is_some_and(|level| level.has_own_root);
         let tmp = if has_own_root { "/tmp".into() } else { self.dir.tmp_dir() };
-        for key in ["io.tmp.dirs", "process.working-dir", "web.tmpdir"] {
-            all.entry(key.into()).or_insert_with(|| tmp.display().to_string());
-        }
+        all.entry("web.tmpdir".into()).or_insert_with(|| tmp.display().to_string());
+        let installation = secrets::read(original).map_err(|reason| self.cannot_start(reason))?;
+        let name = format!("metastore-{}-{}-{:016x}", self.id, self.attempt, rand::random::<u64>());
+        let process = Process { name: &name, current_dir: &self.dir.current_dir(), default_tmp: &tmp };
+        let local = LocalDirs::of(&process, &installation, &all);
+        all.extend(local.settings);
         all.insert("high-availability.metastore.epoch".into(), self.epoch.to_string());
         let (own, files) =
             settings::security(node, credential(self.job, self.secrets), &self.dir.launch_dir())
@@ -157,13 +173,14 @@ impl Start<'_> {
         }
         let write = || {
             self.dir.create().and_then(|()| fs::create_dir_all(self.dir.tmp_dir()))?;
+            self.dir.note_external_dirs(&local.all)?;
             secrets::copy_with(&all, original, &private)?;
             files.iter().try_for_each(|(path, content)| secrets::write_private(path, content))
         };
         write().map_err(|error| {
             self.cannot_start(format_args!("failed to copy {}: {error}", original.display()))
         })?;
-        Ok(private)
+        Ok((private, local.granted))
     }
 
     fn cannot_start(&self, reason: impl std::fmt::Display) -> LaunchError {

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use records::record::Job;
 use tls_kit::{ApplicationCredential, JAVA_STORE_PASSWORD};
 
-use super::{ApplicationHost, Member};
+use super::{ApplicationHost, Member, store_ca};
 use crate::engine::flink::secrets::Setting;
 
 const PLUGIN: &str = "high-availability.metastore.";
@@ -122,7 +122,7 @@ pub(super) fn security(
         directory.join(name).display().to_string()
     };
     let read = |path: &PathBuf| std::fs::read(path).map_err(|error| format!("{}: {error}", path.display()));
-    let ca = node.ca_file.as_ref().map(read).transpose()?.map(|content| file("store-ca.pem", content));
+    let ca = node.ca_file.as_ref().map(read).transpose()?.map(|content| file(store_ca::COPY, content));
     settings.push((format!("{PLUGIN}tls.ca-file"), ca.unwrap_or_default()));
     for port in ["internal", "rest"] {
         settings.push((format!("security.ssl.{port}.enabled"), credential.is_some().to_string()));
