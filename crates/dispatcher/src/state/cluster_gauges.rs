@@ -142,8 +142,10 @@ fn of_jobs(jobs: &JobSnapshot, now_ms: u64) -> Result<Vec<Sample>, Rejection> {
         free += if node.closed { 0 } else { node.free.max(0) };
     }
     let jobs = jobs.joined()?;
-    let in_state = |state| jobs.iter().filter(|job| job.state() == state).count() as i64;
-    let waiting = || jobs.iter().filter(|job| !job.job.state.is_terminal() && !job.job.is_created());
+    // A TaskManager is part of its application's job.
+    let jobs = || jobs.iter().filter(|job| !job.job.is_task_manager());
+    let in_state = |state| jobs().filter(|job| job.state() == state).count() as i64;
+    let waiting = || jobs().filter(|job| !job.job.state.is_terminal() && !job.job.is_created());
     let longest_ms = waiting().map(|job| now_ms.saturating_sub(job.job.admitted_at_ms)).max().unwrap_or(0);
     Ok(vec![
         (SLOTS, Some("used"), used),

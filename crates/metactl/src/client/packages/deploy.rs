@@ -74,7 +74,10 @@ impl Deployment {
             query: format!("nodes={nodes}&private={}", self.is_private),
             id: format!("{:032x}", rand::random::<u128>()),
             deadline: Instant::now() + self.timeout,
-            progress: Progress::new(&self.unit),
+            progress: match self.is_private {
+                true => Progress::without_events(&self.unit),
+                false => Progress::new(&self.unit),
+            },
         };
         let mut signals = Signals::listen()?;
         let mut op = None;

@@ -15,6 +15,7 @@ pub struct Progress {
     reported: HashMap<String, &'static str>,
     /// The notes that were printed. A wait repeats the same ones.
     notes: HashSet<String>,
+    prints_events: bool,
 }
 
 impl Progress {
@@ -25,7 +26,13 @@ impl Progress {
             line: show::Progress::new(),
             reported: HashMap::new(),
             notes: HashSet::new(),
+            prints_events: true,
         }
+    }
+
+    /// Creates a reporter without JSON events, for a deployment that is only a step of another command.
+    pub fn without_events(unit: &UnitId) -> Self {
+        Self { prints_events: false, ..Self::new(unit) }
     }
 
     /// Reports that `sent` of `total` bytes are uploaded.
@@ -61,7 +68,7 @@ impl Progress {
             return self.line.status(format!("{}: {}", self.unit, nodes.join(", ")));
         }
         for row in &status.nodes {
-            if self.reported.insert(row.node.clone(), row.status) != Some(row.status) {
+            if self.prints_events && self.reported.insert(row.node.clone(), row.status) != Some(row.status) {
                 let event = match row.status {
                     "PRESENT" | "FAILED" => "UploadNewICPDone",
                     _ => "UploadNewICP",

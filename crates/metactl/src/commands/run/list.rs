@@ -4,6 +4,7 @@ use clap::Args;
 use records::{
     View,
     listing::{Kind, Row},
+    record::Phase,
 };
 use serde_json::Value;
 
@@ -34,7 +35,7 @@ const LAYOUT: Layout = Layout {
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct List {
-    /// Select by the run's status. A run completes when its job is created.
+    /// Select by the run's status. A run completes when its job is created, and is listed as STARTED until that job ends.
     #[arg(long, value_parser = ["IN_PROGRESS", "COMPLETED"], ignore_case = true)]
     status: Option<String>,
     #[command(flatten)]
@@ -50,10 +51,15 @@ impl List {
 
 fn cells(view: &View, row: &Row) -> Option<Vec<String>> {
     let state = row.run_state(view, show::now_ms());
+    let has_live_job = state.job.as_ref().is_some_and(|job| !job.state().is_terminal());
     let mut cells = vec![
         row.trigger.to_string(),
-        state.status().to_owned(),
-        show::word(&state.phase()),
+        match state.status() {
+            // A run completes when its job is created, but the word would suggest that the job has ended.
+            "COMPLETED" if has_live_job => "STARTED".to_owned(),
+            status => status.to_owned(),
+        },
+        if state.phase() == Phase::Completed { String::new() } else { show::word(&state.phase()) },
         row.job_id.to_string(),
         state.job_state().unwrap_or_default().to_owned(),
         row.node().unwrap_or_default().to_owned(),

@@ -143,7 +143,7 @@ fn with_a_run() -> Site {
     let jar = testkit::binaries::root().join("examples/hello.jar");
     site.ok(&format!("metactl run submit --trigger-id nightly {}", jar.display()));
     site.soon("metactl job list | grep RUNNING");
-    site.soon("metactl run list | grep COMPLETED");
+    site.soon("metactl run list | grep STARTED");
     site
 }
 
