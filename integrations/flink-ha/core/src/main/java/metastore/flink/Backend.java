@@ -1,15 +1,22 @@
 package metastore.flink;
 
+import java.io.IOException;
 import java.io.Serializable;
+import java.io.UncheckedIOException;
 import java.util.Collection;
+import java.util.Comparator;
+import java.util.List;
 import java.util.Locale;
+import java.util.Optional;
 import java.util.concurrent.Executor;
 import java.util.function.Function;
 import org.apache.flink.api.common.JobID;
+import org.apache.flink.api.common.JobStatus;
 import org.apache.flink.configuration.Configuration;
 import org.apache.flink.core.fs.Path;
 import org.apache.flink.runtime.checkpoint.CheckpointIDCounter;
 import org.apache.flink.runtime.checkpoint.CheckpointStoreUtil;
+import org.apache.flink.runtime.checkpoint.CheckpointsCleaner;
 import org.apache.flink.runtime.checkpoint.CompletedCheckpoint;
 import org.apache.flink.runtime.checkpoint.CompletedCheckpointStore;
 import org.apache.flink.runtime.checkpoint.DefaultCompletedCheckpointStore;
@@ -39,6 +46,7 @@ final class Backend {
     final Keys keys;
     final Election election;
     private final Path directory;
+    private final Optional<DeploymentState> deployment;
 
     Backend(Configuration configuration) {
         Settings settings = new Settings(configuration);
@@ -46,16 +54,38 @@ final class Backend {
         store = Store.connect(settings);
         keys = store.keys;
         election = new Election(store);
+        deployment = DeploymentState.of(store, configuration);
+    }
+
+    /** Returns the state of the deployment that a job belongs to. */
+    Optional<DeploymentState> deployment(JobID job) {
+        return deployment.filter(state -> state.owns(job));
+    }
+
+    /** Flink creates this store first after an election, before it recovers any job. */
+    <T extends Serializable> HandleStore<T> plans(HandleStore.Observer<T> observer) {
+        try {
+            if (deployment.isPresent()) {
+                deployment.get().settleInterruptedStop(election.term());
+            }
+        } catch (IOException e) {
+            throw new UncheckedIOException(e);
+        }
+        return handles(keys.plans(), "plan", observer);
     }
 
     <T extends Serializable> HandleStore<T> handles(String prefix, String kind) {
+        return handles(prefix, kind, state -> List.of());
+    }
+
+    private <T extends Serializable> HandleStore<T> handles(String prefix, String kind, HandleStore.Observer<T> observer) {
         Term term = election.term();
-        return new HandleStore<>(store, () -> term, prefix, directory, kind);
+        return new HandleStore<>(store, () -> term, prefix, directory, kind, observer);
     }
 
     /** A result store lives as long as the process, so it writes in whichever term is current. */
     <T extends Serializable> DirtyResults<T> results(String prefix) {
-        return new DirtyResults<>(new HandleStore<>(store, election::term, prefix, directory, "result"));
+        return new DirtyResults<>(new HandleStore<>(store, election::term, prefix, directory, "result", result -> List.of()));
     }
 
     CheckpointIDCounter counter(JobID job) {
@@ -64,10 +94,24 @@ final class Backend {
 
     CompletedCheckpointStore checkpoints(JobID job, int retained, Executor executor,
             Function<Collection<CompletedCheckpoint>, SharedStateRegistry> registry) throws Exception {
-        HandleStore<CompletedCheckpoint> handles = handles(keys.checkpoints(job), "checkpoint");
+        Optional<DeploymentState> state = deployment(job);
+        HandleStore<CompletedCheckpoint> handles = handles(keys.checkpoints(job), "checkpoint",
+                checkpoint -> state.isPresent() ? state.get().completing(checkpoint) : List.of());
         Collection<CompletedCheckpoint> recovered =
                 DefaultCompletedCheckpointStoreUtils.retrieveCompletedCheckpoints(handles, CHECKPOINT_NAMES);
+        Optional<CompletedCheckpoint> newest = recovered.stream().max(Comparator.comparing(CompletedCheckpoint::getCheckpointID));
+        if (state.isPresent() && newest.isPresent()) {
+            state.get().recovering(newest.get());
+        }
         return new DefaultCompletedCheckpointStore<>(
-                retained, handles, CHECKPOINT_NAMES, recovered, registry.apply(recovered), executor);
+                retained, handles, CHECKPOINT_NAMES, recovered, registry.apply(recovered), executor) {
+            @Override
+            public void shutdown(JobStatus status, CheckpointsCleaner cleaner) throws Exception {
+                if (state.isPresent() && status == JobStatus.FINISHED) {
+                    state.get().finished();
+                }
+                super.shutdown(status, cleaner);
+            }
+        };
     }
 }

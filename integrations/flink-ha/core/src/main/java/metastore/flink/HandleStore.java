@@ -30,6 +30,12 @@ import org.slf4j.LoggerFactory;
  * are not needed, because only the leader can delete.
  */
 final class HandleStore<T extends Serializable> implements StateHandleStore<T, StringResourceVersion> {
+    /** Sees each new object before it is stored. */
+    interface Observer<T> {
+        /** May change the object. Returns further writes for the transaction that adds its pointer. */
+        List<JsonNode> adding(T state) throws IOException;
+    }
+
     private static final Logger LOG = LoggerFactory.getLogger(HandleStore.class);
 
     private final Store store;
@@ -38,26 +44,29 @@ final class HandleStore<T extends Serializable> implements StateHandleStore<T, S
     private final Path directory;
     /** The start of each file's name. */
     private final String kind;
+    private final Observer<T> observer;
 
-    HandleStore(Store store, Supplier<Term> term, String prefix, Path directory, String kind) {
+    HandleStore(Store store, Supplier<Term> term, String prefix, Path directory, String kind, Observer<T> observer) {
         this.store = store;
         this.term = term;
         this.prefix = prefix;
         this.directory = directory;
         this.kind = kind;
+        this.observer = observer;
     }
 
     @Override
     public RetrievableStateHandle<T> addAndLock(String name, T state)
             throws IOException, AlreadyExistException, PossibleInconsistentStateException {
-        return putIf(name, 0, state).orElseThrow(() -> new AlreadyExistException(prefix + name + " already exists"));
+        return putIf(name, 0, state, observer.adding(state))
+                .orElseThrow(() -> new AlreadyExistException(prefix + name + " already exists"));
     }
 
     @Override
     public void replace(String name, StringResourceVersion version, T state)
             throws IOException, NotExistException, PossibleInconsistentStateException {
         Entry old = existing(name);
-        if (!versionOf(old).equals(version) || putIf(name, old.revision, state).isEmpty()) {
+        if (!versionOf(old).equals(version) || putIf(name, old.revision, state, List.of()).isEmpty()) {
             throw new IOException(prefix + name + " has changed since revision " + version.getValue());
         }
         discard(old);
@@ -116,14 +125,14 @@ final class HandleStore<T extends Serializable> implements StateHandleStore<T, S
     }
 
     /** Returns nothing if the key has another revision. */
-    private Optional<RetrievableStateHandle<T>> putIf(String name, long revision, T state)
+    private Optional<RetrievableStateHandle<T>> putIf(String name, long revision, T state, List<JsonNode> others)
             throws IOException, PossibleInconsistentStateException {
         Path file = new Path(directory, FileUtils.getRandomFilename(kind + "-"));
         boolean mayBeReferenced = false;
         try {
             long bytes = write(file, state);
             JsonNode pointer = Json.record().put("path", file.toString()).put("bytes", bytes);
-            mayBeReferenced = term.get().putIf(prefix + name, revision, pointer);
+            mayBeReferenced = term.get().putIf(prefix + name, revision, pointer, others);
             return mayBeReferenced ? Optional.of(new RetrievableStreamStateHandle<>(file, bytes)) : Optional.empty();
         } catch (StoreException e) {
             mayBeReferenced = e.outcome == Outcome.UNKNOWN;

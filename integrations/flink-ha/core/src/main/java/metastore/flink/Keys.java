@@ -50,6 +50,11 @@ final class Keys {
         return root() + "application-results/";
     }
 
+    /** The newest state of a deployment's application. It outlives the job, until a dispatcher has read it. */
+    String state() {
+        return root() + "state";
+    }
+
     String job(JobID job) {
         return root() + "jobs/" + job + "/";
     }

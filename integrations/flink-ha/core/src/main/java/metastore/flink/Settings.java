@@ -31,6 +31,11 @@ final class Settings {
     static final ConfigOption<Long> EPOCH = ConfigOptions.key(PREFIX + "epoch").longType().defaultValue(0L);
     static final ConfigOption<Boolean> RETAIN_RESULTS =
             ConfigOptions.key(PREFIX + "retain-results").booleanType().defaultValue(false);
+    // And these for the JobManager of a deployment: see DeploymentState.
+    static final ConfigOption<String> STATE_INDEX = text("deployment.state-index");
+    static final ConfigOption<Boolean> STATEFUL =
+            ConfigOptions.key(PREFIX + "deployment.stateful").booleanType().defaultValue(false);
+    static final ConfigOption<String> INTERRUPTED_STOP_DIR = text("deployment.interrupted-stop-dir");
 
     private static final int DEFAULT_PORT = 2379;
     private static final Duration MIN_LEASE = Duration.ofSeconds(2);

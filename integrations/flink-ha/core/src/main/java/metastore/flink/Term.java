@@ -105,10 +105,15 @@ final class Term {
         commit(Json.txn(List.of(), List.of(operation), List.of()), true);
     }
 
-    /** Puts a value if the key has that revision. A retry recognizes its effect by the value, which must be unique. */
-    boolean putIf(String key, long revision, JsonNode value) throws StoreException {
-        JsonNode response = commit(Json.txn(List.of(Json.hasRevision(key, revision)), List.of(Json.put(key, value, 0)),
-                List.of(Json.get(key))), false);
+    /**
+     * Puts a value, and applies {@code others}, if the key has that revision. A retry recognizes its effect by the value,
+     * which must be unique.
+     */
+    boolean putIf(String key, long revision, JsonNode value, List<JsonNode> others) throws StoreException {
+        List<JsonNode> operations = new ArrayList<>(others);
+        operations.add(Json.put(key, value, 0));
+        JsonNode response =
+                commit(Json.txn(List.of(Json.hasRevision(key, revision)), operations, List.of(Json.get(key))), false);
         return response.path("succeeded").asBoolean()
                 || Entry.readBy(response).filter(entry -> entry.value.equals(value.toString())).isPresent();
     }

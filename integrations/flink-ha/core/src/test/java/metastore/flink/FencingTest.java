@@ -145,7 +145,7 @@ class FencingTest {
     }
 
     private HandleStore<String> handles(Term of) {
-        return new HandleStore<>(store, () -> of, store.keys.plans(), new Path(files.toURI()), "plan");
+        return new HandleStore<>(store, () -> of, store.keys.plans(), new Path(files.toURI()), "plan", plan -> List.of());
     }
 
     private IdCounter counter(Term of) {

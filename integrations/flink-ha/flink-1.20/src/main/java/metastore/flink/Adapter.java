@@ -1,6 +1,8 @@
 package metastore.flink;
 
 import java.io.IOException;
+import java.util.List;
+import java.util.Optional;
 import java.util.concurrent.Executor;
 import org.apache.flink.api.common.JobID;
 import org.apache.flink.configuration.Configuration;
@@ -10,11 +12,13 @@ import org.apache.flink.runtime.checkpoint.CheckpointIDCounter;
 import org.apache.flink.runtime.checkpoint.CheckpointRecoveryFactory;
 import org.apache.flink.runtime.checkpoint.CompletedCheckpointStore;
 import org.apache.flink.runtime.highavailability.AbstractHaServices;
+import org.apache.flink.runtime.jobgraph.JobGraph;
 import org.apache.flink.runtime.jobmanager.DefaultJobGraphStore;
 import org.apache.flink.runtime.jobmanager.JobGraphStore;
 import org.apache.flink.runtime.jobmanager.JobGraphStoreUtil;
 import org.apache.flink.runtime.jobmanager.NoOpJobGraphStoreWatcher;
 import org.apache.flink.runtime.state.SharedStateRegistryFactory;
+import org.apache.flink.shaded.jackson2.com.fasterxml.jackson.databind.JsonNode;
 
 /** The services whose signatures are those of Flink 1.20. */
 abstract class Adapter extends AbstractHaServices {
@@ -41,8 +45,18 @@ abstract class Adapter extends AbstractHaServices {
                 return JobID.fromHexString(name);
             }
         };
-        return new DefaultJobGraphStore<>(
-                backend.handles(backend.keys.plans(), "plan"), NoOpJobGraphStoreWatcher.INSTANCE, names);
+        return new DefaultJobGraphStore<>(backend.plans(this::submitting), NoOpJobGraphStoreWatcher.INSTANCE, names);
+    }
+
+    /** Flink runs the same object that it stores. */
+    private List<JsonNode> submitting(JobGraph plan) throws IOException {
+        Optional<DeploymentState> state = backend.deployment(plan.getJobID());
+        if (state.isEmpty()) {
+            return List.of();
+        }
+        plan.setSavepointRestoreSettings(state.get().restoreSettings(plan.getSavepointRestoreSettings()));
+        return state.get().starting(plan.getSavepointRestoreSettings().getRestorePath(), plan.getJobType(),
+                plan.isCheckpointingEnabled(), plan.getJobConfiguration());
     }
 
     @Override

@@ -1,6 +1,8 @@
 package metastore.flink;
 
 import java.io.IOException;
+import java.util.List;
+import java.util.Optional;
 import java.util.concurrent.Executor;
 import org.apache.flink.api.common.ApplicationID;
 import org.apache.flink.api.common.JobID;
@@ -19,6 +21,8 @@ import org.apache.flink.runtime.jobmanager.ExecutionPlanStore;
 import org.apache.flink.runtime.jobmanager.ExecutionPlanStoreUtil;
 import org.apache.flink.runtime.jobmanager.NoOpExecutionPlanStoreWatcher;
 import org.apache.flink.runtime.state.SharedStateRegistryFactory;
+import org.apache.flink.shaded.jackson2.com.fasterxml.jackson.databind.JsonNode;
+import org.apache.flink.streaming.api.graph.ExecutionPlan;
 
 /** The services whose signatures are those of Flink 2.3. */
 abstract class Adapter extends AbstractHaServices {
@@ -45,8 +49,18 @@ abstract class Adapter extends AbstractHaServices {
                 return JobID.fromHexString(name);
             }
         };
-        return new DefaultExecutionPlanStore<>(
-                backend.handles(backend.keys.plans(), "plan"), NoOpExecutionPlanStoreWatcher.INSTANCE, names);
+        return new DefaultExecutionPlanStore<>(backend.plans(this::submitting), NoOpExecutionPlanStoreWatcher.INSTANCE, names);
+    }
+
+    /** Flink runs the same object that it stores. */
+    private List<JsonNode> submitting(ExecutionPlan plan) throws IOException {
+        Optional<DeploymentState> state = backend.deployment(plan.getJobID());
+        if (state.isEmpty()) {
+            return List.of();
+        }
+        plan.setSavepointRestoreSettings(state.get().restoreSettings(plan.getSavepointRestoreSettings()));
+        return state.get().starting(plan.getSavepointRestoreSettings().getRestorePath(), plan.getJobType(),
+                plan.isCheckpointingEnabled(), plan.getJobConfiguration());
     }
 
     @Override
