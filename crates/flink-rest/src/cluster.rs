@@ -29,7 +29,7 @@ use tls_kit::Tls;
 
 use self::address::Address;
 use self::election::Election;
-pub use self::snapshots::{CheckpointSettings, Completed, Progress, Statistics};
+pub use self::snapshots::{CheckpointSettings, Completed, Execution, Progress, SavepointRequest, Statistics};
 
 /// The timeout of one request. It allows for a JobManager that is starting or collecting garbage.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);

@@ -49,3 +49,21 @@ impl RestError {
         self
     }
 }
+
+impl crate::cluster::Cluster {
+    #[doc(hidden)]
+    #[deprecated(note = "use `request_savepoint`")]
+    pub async fn trigger_savepoint(
+        &self,
+        job: &str,
+        trigger: &str,
+        dir: Option<&str>,
+        stops: bool,
+    ) -> Result<(), crate::cluster::ClusterError> {
+        self.request_savepoint(
+            job,
+            crate::cluster::SavepointRequest { trigger, dir, stops, is_native: false },
+        )
+        .await
+    }
+}

@@ -36,6 +36,13 @@ pub fn may_have_started(job: &Job) -> bool {
     !job.state.is_terminal() && !job.spec.may_move() && job.may_start()
 }
 
+/// True for the application of a deployment. Its JobManager would recover the job from the snapshot's checkpoint, so the
+/// job ends, and the deployment starts another.
+#[doc(hidden)]
+pub fn is_replaced(job: &Job) -> bool {
+    job.is_application() && job.membership().is_some()
+}
+
 /// Ends a job that was active when the snapshot was taken, because its outcome is unknown. A job that a node may still
 /// be running (`on-lost-store: keep`) is cancelled by force. Any other job becomes FAILED, and its run fails too if the
 /// job was not yet created. Scope: the job and the nodes.

@@ -6,7 +6,7 @@ use records::JobId;
 use records::deployments::{Status, run_fields};
 use records::ownership::Owned as _;
 use records::record::{
-    Deployment, DeploymentPolicy, DeploymentSavepoint, Generation, StateSnapshot, Verdict,
+    Deployment, DeploymentEvent, DeploymentPolicy, DeploymentSavepoint, Generation, StateSnapshot, Verdict,
 };
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -65,7 +65,7 @@ impl DeploymentRow {
             name: name.to_owned(),
             status: record.status(),
             waiting: record.waits_for(name).or(job_waits),
-            failure: record.failure.clone(),
+            failure: record.last_failure().map(Into::into),
             generation: record.desired,
             engine: engine.as_str().to_owned(),
             job: record.job().cloned(),
@@ -94,6 +94,9 @@ pub struct DeploymentDetails {
     pub savepoints: Vec<DeploymentSavepoint>,
     /// Its recent generations, oldest first.
     pub generations: Vec<GenerationRow>,
+    /// Its last 20 events, oldest first.
+    #[serde(default)]
+    pub events: Vec<DeploymentEvent>,
 }
 
 impl DeploymentDetails {
@@ -115,8 +118,14 @@ impl DeploymentDetails {
                 created_by: it.user.clone(),
                 created_at: it.created_at_ms,
                 job: it.job.clone(),
+                flink_version: it.flink().map(Into::into),
+                outcome: None,
             }
         };
+        let mut generations: Vec<_> = record.generations.iter().map(generation).collect();
+        for generation in &mut generations {
+            generation.outcome = Some(GenerationOutcome::of(&row, generation));
+        }
         Self {
             row,
             policy: record.policy.clone(),
@@ -124,7 +133,8 @@ impl DeploymentDetails {
             starts_from: record.describe_start(),
             checkpoint: None,
             savepoints: record.savepoints.clone(),
-            generations: record.generations.iter().map(generation).collect(),
+            generations,
+            events: record.events.clone(),
         }
     }
 }
@@ -152,4 +162,79 @@ pub struct GenerationRow {
     pub created_at: u64,
     /// Its latest job.
     pub job: Option<JobId>,
+    /// The line of Flink that its application runs on, once that is known.
+    #[serde(default)]
+    pub flink_version: Option<String>,
+    /// What has become of it, for a client that waits. Null from a dispatcher of an earlier release.
+    #[serde(default)]
+    pub outcome: Option<GenerationOutcome>,
+}
+
+/// Whether a wait for a generation is over.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum GenerationResult {
+    /// It is not over.
+    Pending,
+    /// The generation is healthy, and its job runs, has finished or has been replaced by a later one.
+    Succeeded,
+    /// The generation has failed, or its job keeps failing.
+    Failed,
+    /// Another generation has replaced it before it was healthy.
+    Superseded,
+    /// The deployment's state is missing.
+    Blocked,
+    /// The deployment is suspended or being deleted.
+    Suspended,
+}
+
+/// What has become of a generation.
+#[derive(Debug, Clone, Serialize, Deserialize, ToSchema)]
+#[non_exhaustive]
+pub struct GenerationOutcome {
+    /// The result, for programs.
+    pub result: GenerationResult,
+    /// The same as a message for users.
+    pub message: String,
+}
+
+impl GenerationOutcome {
+    /// Decides what has become of one generation of a deployment.
+    #[doc(hidden)]
+    pub fn of(row: &DeploymentRow, generation: &GenerationRow) -> Self {
+        use GenerationResult::{Blocked, Failed, Pending, Succeeded, Superseded, Suspended};
+        let (number, desired, state) = (generation.number, row.generation, row.status.as_str());
+        let failure = generation.failure.as_deref().unwrap_or_default();
+        let (result, message) = match (generation.verdict.as_str(), row.status) {
+            ("failed", _) if desired == number => {
+                (Failed, format!("generation {number} failed, and is retried: {failure}"))
+            }
+            ("failed", _) => (
+                Failed,
+                format!(
+                    "generation {number} failed, and the deployment returns to generation {desired}: {failure}"
+                ),
+            ),
+            ("superseded", _) => {
+                (Superseded, format!("generation {number} was replaced by generation {desired}"))
+            }
+            ("healthy", status)
+                if desired > number || matches!(status, Status::Running | Status::Finished) =>
+            {
+                (Succeeded, format!("generation {number} is healthy"))
+            }
+            (_, Status::Blocked) => (Blocked, row.waiting.clone().unwrap_or_default()),
+            (_, Status::Suspended | Status::Suspending) => (
+                Suspended,
+                format!("the deployment is {state}, and generation {number} starts when it is resumed"),
+            ),
+            (_, Status::Deleting) => (Suspended, "the deployment is being deleted".to_owned()),
+            ("healthy", Status::Restarting) if row.failure.is_some() || row.waiting.is_some() => {
+                (Failed, row.failure.clone().or_else(|| row.waiting.clone()).unwrap_or_default())
+            }
+            _ => (Pending, row.waiting.clone().unwrap_or_else(|| format!("the deployment is {state}"))),
+        };
+        Self { result, message }
+    }
 }

@@ -18,7 +18,10 @@ mod sharing;
 mod uploads;
 
 pub use caller::WhoAmI;
-pub use deployments::{DeploymentDetails, DeploymentRequest, DeploymentRow, Deployments, GenerationRow};
+pub use deployments::{
+    DeploymentDetails, DeploymentRequest, DeploymentRow, Deployments, GenerationOutcome, GenerationResult,
+    GenerationRow,
+};
 pub use error::{ErrorCode, ErrorResponse};
 pub use flink::{FlinkClusterRow, FlinkClusters};
 pub use lists::{JobSummary, MatchingJobIds, RecordChanges, RunRow, RunSummary};

@@ -7,7 +7,7 @@ use cluster_member::now_ms;
 use cluster_member::reconciler::{Reconciler, skip_unreadable};
 use meta_types::Revision;
 use process_kit::RoundReport;
-use records::deployments::{Tick, reconcile, reconcile_scope};
+use records::deployments::{Tick, reconcile_scope, step};
 use records::keys::{DeploymentKey, JobKey};
 use records::plan::unless_stale;
 use records::record::Deployment;
@@ -43,17 +43,24 @@ impl DeploymentReconciler {
         let session = self.app.session()?;
         let tick = Tick::new(session.me, session.lease, now_ms());
         // Most steps write nothing. The cache lacks ended jobs and new runs, so the others need a read.
-        if let Ok(plan) = reconcile(view, key, &tick)
+        if let Ok(plan) = step(view, key, &tick, Some(view))
             && plan.is_empty()
         {
-            return Ok(plan.answer(view.revision()));
+            return Ok(plan.answer(view.revision()).due_ms);
         }
-        let planner = |view: &View| unless_stale(view, (key, record), || reconcile(view, key, &tick));
+        let planner = |read: &View| unless_stale(read, (key, record), || step(read, key, &tick, Some(view)));
         match self.app.carry(&reconcile_scope(key, record)?, planner).await {
             Ok(done) => {
                 report.add("steps", u64::from(done.wrote));
                 // Without a result, another dispatcher has taken the step, and the record now needs another scope.
-                Ok(done.answer.unwrap_or(Some(tick.now_ms + 1_000)))
+                let Some(stepped) = done.answer else { return Ok(Some(tick.now_ms + 1_000)) };
+                for event in stepped.events {
+                    match event.is_warning {
+                        true => tracing::warn!(deployment = key.name, "{}", event.text),
+                        false => tracing::info!(deployment = key.name, "{}", event.text),
+                    }
+                }
+                Ok(stepped.due_ms)
             }
             Err(Failure::Refused(rejection)) => Err(rejection.into()),
             Err(Failure::Contended) => Ok(Some(tick.now_ms)),

@@ -28,7 +28,7 @@ fn cached_job(cache: &View, record: &Deployment) -> Option<Job> {
 }
 
 fn row(name: &str, record: &Deployment, job: Option<&Job>) -> DeploymentRow {
-    DeploymentRow::new(name, record, job.and_then(|job| job.waiting.as_deref()).map(display_wait_reason))
+    DeploymentRow::new(name, record, job.and_then(Job::wait_or_failure).map(display_wait_reason))
 }
 
 pub(crate) async fn list(app: &AppState) -> Result<Deployments, ApiError> {

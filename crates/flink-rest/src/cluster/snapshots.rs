@@ -24,6 +24,40 @@ pub struct CheckpointSettings {
     pub retained_on_failure: bool,
     /// True if it outlives a cancellation.
     pub retained_on_cancellation: bool,
+    /// The time after which Flink abandons a checkpoint or savepoint, or 0 if it is unknown.
+    pub timeout_ms: u64,
+    /// True if the state backend fails its task when it is asked for a canonical savepoint.
+    pub is_native_only: bool,
+    /// True if the job uses the state changelog.
+    pub has_changelog: bool,
+}
+
+/// What a JobManager knows of a job's tasks.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+#[non_exhaustive]
+pub struct Execution {
+    /// False if it has only the job's result.
+    pub has_tasks: bool,
+    /// True for a batch job. Flink reports that since 1.20.
+    pub is_batch: bool,
+    /// When a running job last became RUNNING, by the JobManager's clock, and how long ago. For an ended job, that
+    /// counts as very long.
+    pub running: Option<(u64, Duration)>,
+}
+
+/// A request for a savepoint.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy)]
+pub struct SavepointRequest<'a> {
+    /// The id under which the operation can be found again.
+    pub trigger: &'a str,
+    /// The savepoint's parent directory. The default is the cluster's.
+    pub dir: Option<&'a str>,
+    /// True if the job stops with it.
+    pub stops: bool,
+    /// True for the state backend's own format.
+    pub is_native: bool,
 }
 
 /// A completed checkpoint or savepoint.
@@ -48,6 +82,10 @@ pub struct Statistics {
     pub checkpoint: Option<Completed>,
     /// The savepoints, oldest first.
     pub savepoints: Vec<Completed>,
+    /// What the tasks were last started from, with the time of that restore.
+    pub restored: Option<Completed>,
+    /// True if this JobManager has triggered a checkpoint or savepoint.
+    pub has_triggered: bool,
 }
 
 /// The state of an asynchronous operation.
@@ -64,18 +102,14 @@ pub enum Progress {
 
 impl Statistics {
     fn of(response: &Value) -> Self {
+        let path = |entry: &Value| {
+            let path = entry["external_path"].as_str();
+            path.filter(|path| *path != IN_MEMORY && path.len() <= MAX_PATH_BYTES).map(Into::into)
+        };
         let completed = |entry: &Value| {
-            let path = entry["external_path"]
-                .as_str()
-                .filter(|path| *path != IN_MEMORY && path.len() <= MAX_PATH_BYTES);
             let (id, at_ms) = (entry["id"].as_u64()?, entry["latest_ack_timestamp"].as_u64().unwrap_or(0));
             let stops = entry["checkpoint_type"] == "SYNC_SAVEPOINT";
-            (entry["status"] == "COMPLETED").then(|| Completed {
-                id,
-                path: path.map(Into::into),
-                at_ms,
-                stops,
-            })
+            (entry["status"] == "COMPLETED").then(|| Completed { id, path: path(entry), at_ms, stops })
         };
         let history = response["history"]
             .as_array()
@@ -86,7 +120,14 @@ impl Statistics {
             history.chain([&response["latest"]["savepoint"]]).filter_map(completed).collect();
         savepoints.sort_by_key(|savepoint| savepoint.id);
         savepoints.dedup();
-        Self { checkpoint: completed(&response["latest"]["completed"]), savepoints }
+        let entry = &response["latest"]["restored"];
+        let at_ms = entry["restore_timestamp"].as_u64().unwrap_or(0);
+        Self {
+            checkpoint: completed(&response["latest"]["completed"]),
+            savepoints,
+            restored: entry["id"].as_u64().map(|id| Completed { id, path: path(entry), at_ms, stops: false }),
+            has_triggered: response["counts"]["total"].as_u64().is_some_and(|count| count > 0),
+        }
     }
 }
 
@@ -96,6 +137,11 @@ fn or_null(response: Result<Value, ClusterError>) -> Result<Value, ClusterError>
         Err(ClusterError::Refused { status: StatusCode::NOT_FOUND, .. }) => Ok(Value::Null),
         other => other,
     }
+}
+
+fn trigger_of(response: &Value) -> Result<String, ClusterError> {
+    let trigger = response["request-id"].as_str().and_then(crate::job_id::parse);
+    trigger.ok_or_else(|| ClusterError::Silent("the response has no trigger id".into()))
 }
 
 impl Cluster {
@@ -108,6 +154,27 @@ impl Cluster {
             retained_on_failure,
             retained_on_cancellation: retained_on_failure
                 && config["externalization"]["delete_on_cancellation"] == false,
+            timeout_ms: config["timeout"].as_u64().unwrap_or(0),
+            is_native_only: config["state_backend"].as_str().is_some_and(|name| name.contains("ForSt")),
+            has_changelog: config["state_changelog_enabled"] == true,
+        })
+    }
+
+    /// Returns what the JobManager knows of a job's tasks, as it was up to [`Self::cache_time`] ago.
+    #[doc(hidden)]
+    pub async fn execution(&self, job: &str) -> Result<Execution, ClusterError> {
+        let details = or_null(self.get(&format!("/jobs/{job}")).await)?;
+        let now_ms = match details["state"].as_str() {
+            Some("RUNNING") => details["now"].as_u64(),
+            Some("FINISHED" | "FAILED" | "CANCELED") => Some(u64::MAX),
+            _ => None,
+        };
+        let times = details["timestamps"]["RUNNING"].as_u64().filter(|since_ms| *since_ms > 0).zip(now_ms);
+        Ok(Execution {
+            has_tasks: details["vertices"].as_array().is_some_and(|vertices| !vertices.is_empty()),
+            is_batch: details["job-type"] == "BATCH",
+            running: times
+                .map(|(since_ms, now_ms)| (since_ms, Duration::from_millis(now_ms.saturating_sub(since_ms)))),
         })
     }
 
@@ -124,19 +191,22 @@ impl Cluster {
     }
 
     /// Triggers a savepoint. A stop does not drain the job, which would fire all its event-time timers.
-    pub async fn trigger_savepoint(
+    #[doc(hidden)]
+    pub async fn request_savepoint(
         &self,
         job: &str,
-        trigger: &str,
-        dir: Option<&str>,
-        stops: bool,
+        request: SavepointRequest<'_>,
     ) -> Result<(), ClusterError> {
-        let (route, body) = match stops {
+        let SavepointRequest { trigger, dir, stops, is_native } = request;
+        let (route, mut body) = match stops {
             true => ("stop", json!({ "triggerId": trigger, "targetDirectory": dir, "drain": false })),
             false => {
                 ("savepoints", json!({ "triggerId": trigger, "target-directory": dir, "cancel-job": false }))
             }
         };
+        if is_native {
+            body["formatType"] = "NATIVE".into();
+        }
         self.send_any(Method::POST, &format!("/jobs/{job}/{route}"), Some(&body)).await.map(drop)
     }
 
@@ -145,13 +215,24 @@ impl Cluster {
         self.progress(&format!("/jobs/{job}/savepoints/{trigger}")).await
     }
 
+    /// Triggers a checkpoint, and returns the trigger id that Flink has chosen.
+    #[doc(hidden)]
+    pub async fn trigger_checkpoint(&self, job: &str) -> Result<String, ClusterError> {
+        trigger_of(&self.send_any(Method::POST, &format!("/jobs/{job}/checkpoints"), Some(&json!({}))).await?)
+    }
+
+    /// Returns the state of such a checkpoint.
+    #[doc(hidden)]
+    pub async fn checkpoint_progress(&self, job: &str, trigger: &str) -> Result<Progress, ClusterError> {
+        self.progress(&format!("/jobs/{job}/checkpoints/{trigger}")).await
+    }
+
     /// Triggers the deletion of a savepoint, and returns the trigger id that Flink has chosen.
     pub async fn trigger_disposal(&self, path: &str) -> Result<String, ClusterError> {
         let response = self
             .send_any(Method::POST, "/savepoint-disposal", Some(&json!({ "savepoint-path": path })))
             .await?;
-        let trigger = response["request-id"].as_str().and_then(crate::job_id::parse);
-        trigger.ok_or_else(|| ClusterError::Silent("the response has no trigger id".into()))
+        trigger_of(&response)
     }
 
     /// Returns the state of a deletion.

@@ -1,6 +1,7 @@
 //! Claims the jobs that are placed on this node and supervises each with a JobMaster.
 
 pub(crate) mod claims;
+mod drain;
 pub(crate) mod finish;
 pub(crate) mod flink;
 mod local_jobs;

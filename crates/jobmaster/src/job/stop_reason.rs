@@ -15,6 +15,9 @@ use crate::engine::failure;
 use crate::job::master::JobMaster;
 use crate::state::kept::out_of_time;
 
+/// The interval at which a process that stays on a draining node checks whether it still must.
+const DRAIN_RECHECK: Duration = Duration::from_secs(1);
+
 /// Why a JobMaster stops supervising its job.
 #[derive(Debug, Clone)]
 pub enum StopReason {
@@ -171,7 +174,8 @@ impl JobMaster {
         let may_move = !main_started || job.spec.may_move();
         loop {
             let view = views.borrow_and_update().clone();
-            if let Some(halt) = reason_in(&view, &self.id, self.epoch, job, may_move) {
+            let stays = main_started && self.must_outstay_drain(&view, job).await;
+            if let Some(halt) = reason_in(&view, &self.id, self.epoch, job, may_move && !stays) {
                 return halt;
             }
             tokio::select! {
@@ -182,6 +186,7 @@ impl JobMaster {
                 () = self.stop.cancelled() => {
                     return StopReason::Released(format!("node {} is stopping", self.host.options.name));
                 }
+                () = sleep(DRAIN_RECHECK), if stays => {}
                 changed = views.changed() => if changed.is_err() {
                     return StopReason::Released(format!("node {} is stopping", self.host.options.name));
                 }

@@ -55,7 +55,10 @@ impl Client<'_> {
     ) -> Result<Changed, Failure> {
         let (dispatchers, path) =
             (self.deploying_dispatchers().await?, with_query(&format!("/deployments/{name}"), query));
-        parse(self.send_with_jar(&dispatchers, Method::PUT, &path, request, jar).await?).await
+        let mut body = serde_json::json!(request);
+        // A dispatcher of an earlier release rejects a setting that it does not know, even without a value.
+        body.as_object_mut().into_iter().for_each(|settings| settings.retain(|_, value| !value.is_null()));
+        parse(self.send_with_jar(&dispatchers, Method::PUT, &path, &body, jar).await?).await
     }
 
     pub async fn act_on_deployment(

@@ -10,7 +10,6 @@ use meta_types::{KeyRange, RangeRequest};
 use records::keys::FlinkApplicationKey;
 use records::{
     View, Violation,
-    deployments::Status,
     health::Replica,
     invariants,
     keys::{DeploymentKey, ScheduleKey, SecretKey, UnitKey},
@@ -129,10 +128,8 @@ async fn check_packages(globals: &Globals, view: &View) -> Result<(Vec<Violation
 /// Returns a warning for each deployment that cannot start or keeps failing.
 fn check_deployments(view: &View) -> Result<Vec<String>, Failure> {
     let warning = |(DeploymentKey { name }, record): (DeploymentKey, Stored<Deployment>)| {
-        // After an upgrade that was given up, the old job is as healthy as before.
-        let is_abandoned =
-            record.status() == Status::Running && record.generations.last()?.number > record.desired;
-        let reason = record.waits_for(&name).or_else(|| record.failure.clone()).filter(|_| !is_abandoned)?;
+        let job = record.job().and_then(|job| view.readable(&records::keys::JobKey::new(job)).ok()?);
+        let reason = record.problem(&name, job.as_deref())?;
         Some(format!("deployment {name} is {}: {}", record.status().as_str(), show::one_line(&reason)))
     };
     Ok(view.all::<DeploymentKey>()?.into_iter().filter_map(warning).collect())

@@ -3,7 +3,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 
 use crate::jobs::sibling::{Sibling, sibling};
-use crate::keys::{FlinkApplicationKey, JobCancelKey, JobKey};
+use crate::keys::{DeploymentKey, FlinkApplicationKey, JobCancelKey, JobKey};
 use crate::names::JobId;
 use crate::parsed::{Changes, mod_revision};
 use crate::record::Application;
@@ -36,7 +36,7 @@ pub struct Tracker {
 }
 
 impl Tracker {
-    /// Returns the steps that are due in a view with all live jobs, cancel requests and application records.
+    /// Returns the steps that are due in a view with all live jobs, cancel requests, application records and deployments.
     pub fn due(&mut self, view: &View) -> Result<Vec<(JobId, Due)>, Rejection> {
         self.update(view);
         let (recorded, mut due) = (view.keys::<FlinkApplicationKey>()?, Vec::new());
@@ -72,9 +72,15 @@ impl Tracker {
         let is_over = |id: &JobId| {
             !self.applications.contains_key(id) && !live.contains_key(id) && !self.unreadable.contains(id)
         };
-        due.extend(
-            recorded.iter().filter(|key| is_over(&key.job)).map(|key| (key.job.clone(), Due::CleanUp)),
-        );
+        let mut over: BTreeSet<&JobId> =
+            recorded.iter().map(|key| &key.job).filter(|id| is_over(id)).collect();
+        if !over.is_empty() {
+            // A deployment has yet to read its job's newest state from Flink's keys.
+            for (_, deployment) in view.all::<DeploymentKey>()? {
+                over.retain(|id| deployment.job() != Some(id));
+            }
+        }
+        due.extend(over.into_iter().map(|id| (id.clone(), Due::CleanUp)));
         Ok(due)
     }
 

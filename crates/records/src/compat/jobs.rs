@@ -12,7 +12,7 @@ use crate::jobs::{
 };
 use crate::keys::JobKey;
 use crate::nodes::registration;
-use crate::record::{Capabilities, Job, NodeRef, Resources};
+use crate::record::{Capabilities, Job, NodeRef, Resources, Snapshots};
 use crate::{JobId, Plan, Rejection, View};
 
 #[deprecated(note = "use `report_health_at`")]
@@ -134,4 +134,20 @@ pub fn wait_for_lost_package(
     now_ms: u64,
 ) -> Result<Option<Step>, Rejection> {
     Ok(lost_package(view, found)?.map(|reason| wait_step(id, found, reason, now_ms)))
+}
+
+#[deprecated(note = "a job's owner records its observations itself")]
+pub fn update_snapshots(
+    view: &View,
+    job: &JobId,
+    epoch: Revision,
+    change: impl FnOnce(&mut Snapshots),
+) -> Result<Plan<Snapshots>, Rejection> {
+    let mut snapshots = Snapshots::default();
+    let plan = crate::jobs::update(view, job, epoch, 0, |record| {
+        snapshots = record.snapshots();
+        change(&mut snapshots);
+        record.set_snapshots(snapshots.clone());
+    })?;
+    Ok(plan.map(|()| snapshots))
 }

@@ -2,6 +2,7 @@
 
 #![allow(deprecated, missing_docs)]
 
+pub(crate) mod deployments;
 mod health;
 pub(crate) mod jobs;
 pub(crate) mod packages;

@@ -80,6 +80,7 @@ pub fn admit_labeled(
         view,
         &Admission {
             membership: None,
+            state_policy: Default::default(),
             pin_holder: None,
             trigger,
             stated,

@@ -5,13 +5,13 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::difference::policy_fields;
-use super::validate::{check_name, check_run};
+use super::validate::{check_name, check_run, lacks_checkpoints};
 use crate::jobs::{check_path, check_request_id};
 use crate::keys::{DeploymentKey, JobKey, PinKey};
 use crate::ownership::Actor;
 use crate::plan::{Plan, Steps};
 use crate::record::{
-    Deployment, DeploymentPolicy, Generation, Pin, RunTemplate, SavedState, StartFrom, Verdict,
+    Deployment, DeploymentPolicy, Generation, Goal, Pin, RunTemplate, SavedState, StartFrom, Verdict,
 };
 use crate::refusal::Rejection;
 use crate::runs::template::{Difference, between, run_fields};
@@ -103,6 +103,10 @@ pub fn change_scope(request: &ChangeRequest, known: Option<&Deployment>) -> Scop
         Change::ForceDelete => return scope.and_all::<PinKey>(),
         _ => return scope,
     };
+    scope = known
+        .and_then(Deployment::job)
+        .into_iter()
+        .fold(scope, |scope, job| scope.and_key(&JobKey::new(job)));
     let holder = known.map_or_else(|| new_record(request).pin_holder(), Deployment::pin_holder);
     let desired = known.and_then(|record| record.generation(record.desired)).map(|it| it.run.packages());
     for package in desired.into_iter().flatten() {
@@ -157,8 +161,8 @@ fn new_record(request: &ChangeRequest) -> Deployment {
         initial_savepoint: None,
         start: None,
         state: SavedState::Empty,
-        suspended: false,
-        deleting: None,
+        goal: Goal::Run,
+        replaced_policy: None,
         finished: None,
         sequence: 0,
         current: None,
@@ -169,7 +173,8 @@ fn new_record(request: &ChangeRequest) -> Deployment {
         failure: None,
         obstacle: None,
         restored_at_ms: 0,
-        maybe_stale: false,
+        savepoint_failure: None,
+        events: Vec::new(),
         extra: request.actor.stamp(),
     }
 }
@@ -189,23 +194,25 @@ fn decide(view: &View, request: &ChangeRequest) -> Result<(Deployment, Changed),
     let own = before.generations.iter().find(|it| it.request.is_some() && it.request == request.id);
     match &request.change {
         _ if own.is_some() => {}
-        Change::Delete => record.deleting = record.deleting.or(Some(false)),
-        Change::ForceDelete => record.deleting = Some(true),
-        _ if record.deleting.is_some() => {
+        Change::Delete if record.goal.is_deletion() => {}
+        Change::Delete => record.goal = Goal::Delete,
+        Change::ForceDelete => record.goal = Goal::ForceDelete,
+        _ if record.goal.is_deletion() => {
             return Err(Rejection::wrong_state(format!("deployment {name} is being deleted")));
         }
         Change::Apply(policy, run) => changed.warnings = apply(view, &mut record, request, policy, run)?,
-        Change::Suspend => record.suspended = true,
+        Change::Suspend => record.goal = Goal::Suspend,
         Change::Resume if request.start.is_none() => {
             if let Some(advice) = record.missing_state(name) {
                 return Err(Rejection::wrong_state(advice));
             }
-            (record.suspended, record.retry_at_ms) = (false, 0);
+            (record.goal, record.retry_at_ms) = (Goal::Run, 0);
         }
         Change::Resume | Change::Restart | Change::Rollback(_) => repeat(view, &mut record, request)?,
     }
     if record != before {
         record.failure = None;
+        record.note(request.now_ms, false, &describe(request, &before, &record));
     }
     let fields = |record: &Deployment| {
         let run = record.generation(record.desired).map(|it| run_fields(&it.run));
@@ -216,6 +223,21 @@ fn decide(view: &View, request: &ChangeRequest) -> Result<(Deployment, Changed),
     changed.differences = between(&fields(&before), &fields(&record));
     changed.starts_from = record.describe_start();
     Ok((record, changed))
+}
+
+/// Describes a request that has changed the record.
+fn describe(request: &ChangeRequest, before: &Deployment, after: &Deployment) -> String {
+    let created = after.generation(after.desired).filter(|_| after.desired != before.desired);
+    let text = match (created, &request.change) {
+        (Some(generation), _) => {
+            format!("generation {} was created by {}", generation.number, generation.cause)
+        }
+        (None, Change::Suspend) => "suspending".to_owned(),
+        (None, Change::Resume) => "resuming".to_owned(),
+        (None, Change::Delete | Change::ForceDelete) => "deleting".to_owned(),
+        (None, _) => "the settings were changed".to_owned(),
+    };
+    request.actor.name().map_or_else(|| text.clone(), |user| format!("{text} (user {user})"))
 }
 
 /// Returns the warnings.
@@ -252,10 +274,18 @@ fn apply(
         is_same = run_fields(&desired.run) == run_fields(&run)
             && desired.run.unpinned(view, &record.pin_holder())?.is_none();
     }
-    record.policy = DeploymentPolicy { extra: record.policy.extra.clone(), ..policy.clone() };
+    warnings.extend(lacks_checkpoints(view, record, &run, policy));
+    let policy = DeploymentPolicy { extra: record.policy.extra.clone(), ..policy.clone() };
+    let before = std::mem::replace(&mut record.policy, policy);
     if !is_same || start.is_some() {
         let user = (request.actor.name().map(Into::into), request.actor.is_restricted());
         add(view, record, request, (run, user), "apply".into(), start)?;
+        if before != record.policy && record.desired > 1 {
+            record.replaced_policy.get_or_insert((record.desired, before));
+        }
+    } else {
+        // These settings are for the generation that the deployment is returning to.
+        record.replaced_policy.take_if(|(number, _)| *number > record.desired);
     }
     Ok(warnings)
 }
@@ -279,7 +309,7 @@ fn repeat(view: &View, record: &mut Deployment, request: &ChangeRequest) -> Resu
     })?;
     let cause = match request.change {
         Change::Rollback(_) => format!("rollback to {}", source.number),
-        Change::Restart if record.suspended => {
+        Change::Restart if record.goal == Goal::Suspend => {
             return Err(Rejection::wrong_state(format!("deployment {name} is suspended: resume it")));
         }
         Change::Restart => {
@@ -287,11 +317,17 @@ fn repeat(view: &View, record: &mut Deployment, request: &ChangeRequest) -> Resu
             "restart".to_owned()
         }
         _ => {
-            record.suspended = false;
+            record.goal = Goal::Run;
             "resume".to_owned()
         }
     };
-    add(view, record, request, (source.run, (source.user, source.restricted)), cause, request.start.clone())
+    add(view, record, request, (source.run, (source.user, source.restricted)), cause, request.start.clone())?;
+    // Like its packages, only a restart resolves the line of Flink again.
+    if let Some(added) = record.generations.last_mut().filter(|_| !matches!(request.change, Change::Restart))
+    {
+        added.flink_line = source.flink_line;
+    }
+    Ok(())
 }
 
 /// Adds a generation and makes it the desired one. It runs on behalf of a user, who may be restricted.
@@ -319,6 +355,7 @@ fn add(
         created_at_ms,
         verdict: Verdict::Pending,
         job: None,
+        flink_line: None,
         extra: Default::default(),
     });
     (record.desired, record.failures, record.retry_at_ms) = (number, 0, 0);
@@ -352,19 +389,4 @@ fn check_start(
             })
         }
     }
-}
-
-/// Records that the store was restored from a snapshot, after which the deployment may have moved on to newer state.
-/// Scope: the key.
-pub fn mark_restored(view: &View, key: &DeploymentKey, now_ms: u64) -> Result<Plan<()>, Rejection> {
-    let Some(stored) = view.readable(key)?.filter(|it| it.restored_at_ms != now_ms) else {
-        return Ok(Plan::already(()));
-    };
-    let record = Deployment {
-        restored_at_ms: now_ms,
-        maybe_stale: stored.is_stateful(),
-        start: None,
-        ..stored.value.clone()
-    };
-    Ok(Steps::new().unchanged(key, &stored).put(key, &record).answer(()))
 }

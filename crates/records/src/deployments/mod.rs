@@ -1,13 +1,15 @@
 //! Plans the life cycle of deployments (P9).
 //!
-//! A user's request only changes what is desired ([`change()`]). [`reconcile()`] then takes one step at a time, each in one
-//! transaction, so any dispatcher continues after any other:
+//! A user's request only changes what is desired ([`change()`]). [`step()`] then takes one step at a time, each in one
+//! transaction, so any dispatcher continues after any other. A deployment has at most one job, in one of these phases:
 //!
 //! ```text
-//! admit a run -> watch its health -> ask its owner to stop it -> record the state that it left -> admit the next
+//! no job -admit-> Starting -checkpoint-> Running -upgrade, suspend, delete-> Stopping -record its state-> no job
+//!                    ^---rescale in place---+ ^------------the stop failed------+
+//! any phase -restore of the store-> Confirming -Flink still runs it-> Starting or Running
 //! ```
-//! A deployment has at most one job, and the transaction that forgets a job records its state. The job's owner is the
-//! only process that talks to Flink, and writes what it sees into the job's record ([`crate::record::Snapshots`]).
+//! The transaction that forgets a job records its state, as `jobs::continuation` derives it. The job's owner is the only
+//! process that talks to Flink, and writes what it sees into the job's record ([`crate::record::Snapshots`]).
 //!
 //! Delays and timeouts are wall-clock times. A wrong clock changes when a step is taken, never the state that is used.
 
@@ -16,19 +18,24 @@ mod difference;
 mod end;
 mod health;
 mod ids;
+mod readiness;
 mod reconcile;
 mod rescale;
+mod restore;
 mod savepoints;
 mod start;
 mod status;
 mod stop;
 mod validate;
 
-pub use change::{Change, ChangeRequest, Changed, change, change_scope, mark_restored, preview};
+pub use change::{Change, ChangeRequest, Changed, change, change_scope, preview};
 pub use difference::policy_fields;
-pub use reconcile::{reconcile, reconcile_scope};
+pub use reconcile::{Stepped, reconcile_scope, step};
+pub use restore::mark_restored;
 pub use status::Status;
 pub use validate::{MAX_DEPLOYMENTS, check_name};
 
+#[doc(hidden)]
+pub use crate::compat::deployments::*;
 pub use crate::jobs::sibling::{Sibling, sibling};
 pub use crate::runs::template::{Difference, Tick, run_fields};

@@ -1,32 +1,49 @@
 //! Plans the next step of one deployment.
 
 use super::{Tick, ids};
-use crate::keys::{DeploymentKey, JobKey, PinKey, SecretKey};
+use crate::keys::{DeploymentKey, JobKey, NewestStateKey, PinKey, SecretKey};
 use crate::plan::{Plan, Steps};
-use crate::record::{Deployment, Generation, Verdict};
+use crate::record::{Deployment, DeploymentEvent, Generation, Verdict};
 use crate::refusal::{Class, Rejection};
 use crate::view::{Scope, View};
 
 /// The longest failure that the record keeps. The job's record has the whole text.
 const MAX_REASON_CHARS: usize = 2000;
 
-/// Selects the input of [`reconcile`], given the deployment's record as it was just read.
+/// The result of a step.
+#[derive(Debug, Clone, Default)]
+#[non_exhaustive]
+pub struct Stepped {
+    /// When another step is due even if neither the deployment nor its job changes.
+    pub due_ms: Option<u64>,
+    /// What the step has done or observed.
+    pub events: Vec<DeploymentEvent>,
+}
+
+/// Selects the input of [`step`], given the deployment's record as it was just read.
 pub fn reconcile_scope(key: &DeploymentKey, record: &Deployment) -> Result<Scope, Rejection> {
     let (trigger, next) = ids::next(&key.name, record)?;
     let mut scope = Scope::run(&trigger).and_key(&JobKey::new(&next)).and_key(key).and_nodes();
-    scope = record.job().into_iter().fold(scope, Scope::and_job);
+    if let Some(job) = record.job() {
+        scope = scope.and_job(job).and_key(&NewestStateKey(job.clone()));
+    }
     let Some(Generation { run, .. }) = record.generation(record.desired) else { return Ok(scope) };
     scope = run.add_packages(scope, &record.pin_holder());
     let secrets = run.options.secret_names(&run.spec.configuration);
     Ok(secrets.iter().fold(scope, |scope, name| scope.and_key(&SecretKey::new(name))))
 }
 
-/// Plans a deployment's next step. Its result is the time at which another is due even if neither the deployment nor
-/// its job changes. Scope: [`reconcile_scope`].
-pub fn reconcile(view: &View, key: &DeploymentKey, tick: &Tick) -> Result<Plan<Option<u64>>, Rejection> {
-    let Some(stored) = view.get(key)? else { return Ok(Plan::already(None)) };
+/// Plans a deployment's next step. `live` is a dispatcher's watch cache, from which it estimates whether the next job
+/// would start. Without it, the nodes count as idle. Scope: [`reconcile_scope`].
+pub fn step(
+    view: &View,
+    key: &DeploymentKey,
+    tick: &Tick,
+    live: Option<&View>,
+) -> Result<Plan<Stepped>, Rejection> {
+    let Some(stored) = view.get(key)? else { return Ok(Plan::already(Stepped::default())) };
     let record = Deployment { obstacle: None, ..stored.value.clone() };
-    let mut step = Step { view, name: &key.name, tick, record, due_ms: None };
+    let mut step = Step { view, live, name: &key.name, tick, record, due_ms: None };
     let mut steps = Steps::new();
     if let Some(mut current) = step.record.current.take() {
         match view.get(&JobKey::new(&current.job))? {
@@ -38,27 +55,34 @@ pub fn reconcile(view: &View, key: &DeploymentKey, tick: &Tick) -> Result<Plan<O
                 }
                 step.record.current = Some(current);
             }
-            job => step.conclude(current, job.as_deref()),
+            job => step.conclude(current, job.map(|job| job.value))?,
         }
     }
-    if step.record.current.is_none() && step.record.deleting.is_some() {
-        let (holder, steps) = (stored.pin_holder(), Steps::new().unchanged(key, &stored).delete(key));
-        return Ok(stored
+    step.settle_policy();
+    let is_deleted = step.record.current.is_none() && step.record.goal.is_deletion();
+    if is_deleted {
+        step.info("deleted");
+        let holder = stored.pin_holder();
+        steps = stored
             .pinned()
             .iter()
-            .fold(steps, |steps, unit| steps.delete(&PinKey::new(unit, &holder)))
-            .answer(None));
-    }
-    if step.record.current.is_none() && step.record.desired == stored.desired {
+            .fold(steps.delete(key), |steps, unit| steps.delete(&PinKey::new(unit, &holder)));
+    } else if step.record.current.is_none() && step.record.desired == stored.desired {
         steps = step.start()?;
     }
-    let steps = steps.when(step.record != stored.value, |steps| steps.put(key, &step.record));
-    Ok(steps.unchanged(key, &stored).answer(step.due_ms))
+    if let Some(obstacle) = step.record.obstacle.clone().filter(|_| stored.obstacle.is_none()) {
+        step.warn(&format!("generation {} cannot start: {obstacle}", stored.desired));
+    }
+    let known = stored.events.last().map_or(0, |last| last.number);
+    let events = step.record.events.iter().filter(|event| event.number > known).cloned().collect();
+    let steps = steps.when(!is_deleted && step.record != stored.value, |steps| steps.put(key, &step.record));
+    Ok(steps.unchanged(key, &stored).answer(Stepped { due_ms: step.due_ms, events }))
 }
 
 /// A step that is being planned. The other modules add its parts. The current job is passed to them beside the record.
 pub(super) struct Step<'a> {
     pub view: &'a View,
+    pub live: Option<&'a View>,
     pub name: &'a str,
     pub tick: &'a Tick,
     pub record: Deployment,
@@ -74,6 +98,14 @@ impl Step<'_> {
         at_ms <= self.tick.now_ms
     }
 
+    pub fn info(&mut self, text: &str) {
+        self.record.note(self.tick.now_ms, false, text);
+    }
+
+    pub fn warn(&mut self, text: &str) {
+        self.record.note(self.tick.now_ms, true, text);
+    }
+
     pub fn desired(&self) -> Result<&Generation, Rejection> {
         let text = || format!("deployment {} lacks its generation {}", self.name, self.record.desired);
         self.record.generation(self.record.desired).ok_or_else(|| Rejection::new(Class::Unreadable, text()))
@@ -83,27 +115,40 @@ impl Step<'_> {
         self.record.generation(generation).is_some_and(|it| it.verdict == Verdict::Pending)
     }
 
-    pub fn set_verdict(&mut self, generation: u32, verdict: Verdict) {
-        if let Some(found) = self.record.generations.iter_mut().find(|it| it.number == generation) {
-            found.verdict = verdict;
-        }
+    pub fn update_generation(&mut self, number: u32, change: impl FnOnce(&mut Generation)) {
+        self.record.generations.iter_mut().find(|generation| generation.number == number).map(change);
     }
 
     /// Records a failure, and returns its text as it is kept.
     pub fn note_failure(&mut self, reason: &str) -> String {
+        self.warn(reason);
         self.record.failure.insert(reason.chars().take(MAX_REASON_CHARS).collect()).clone()
     }
 
     /// Fails a generation that has not been healthy. If it is the desired one, `fallback` takes its place.
-    pub fn fail(&mut self, generation: u32, reason: &str, fallback: Option<u32>) {
+    pub fn fail(&mut self, number: u32, reason: &str, fallback: Option<u32>) {
         let reason = self.note_failure(reason);
-        if !self.is_pending(generation) {
+        if !self.is_pending(number) {
             return;
         }
-        self.set_verdict(generation, Verdict::Failed(reason));
-        if let Some(fallback) = fallback.filter(|_| self.record.desired == generation) {
+        self.update_generation(number, |generation| generation.verdict = Verdict::Failed(reason));
+        if let Some(fallback) = fallback.filter(|_| self.record.desired == number) {
+            self.warn(&format!("generation {number} has failed; returning to generation {fallback}"));
             self.record.desired = fallback;
             self.record.start.take_if(|(from, _)| *from > fallback);
+        }
+    }
+
+    /// Keeps the settings of a generation that has become healthy, and withdraws those of one that has failed. That
+    /// waits for the end of its job, because a checkpoint may still turn up that makes it healthy.
+    fn settle_policy(&mut self) {
+        let record = &mut self.record;
+        let running = record.current.as_ref().map_or(0, |current| current.generation);
+        let (stable, newest) = (record.stable, record.desired.max(running));
+        record.replaced_policy.take_if(|(number, _)| Some(*number) <= stable);
+        if let Some((number, policy)) = record.replaced_policy.take_if(|(number, _)| newest < *number) {
+            record.policy = policy;
+            self.info(&format!("restored the settings from before generation {number}"));
         }
     }
 }

@@ -3,9 +3,9 @@
 use meta_client::Stored;
 
 use super::reconcile::Step;
-use crate::keys::JobKey;
+use crate::jobs::Restart;
 use crate::plan::Steps;
-use crate::record::{CurrentJob, Job, RunTemplate};
+use crate::record::{CurrentJob, Job, JobPhase, RunTemplate};
 use crate::refusal::Rejection;
 
 impl Step<'_> {
@@ -19,8 +19,15 @@ impl Step<'_> {
         let scheduler = job.spec.configuration.get("jobmanager.scheduler");
         let is_adaptive = job.application().is_some_and(|it| !it.rescales_by_upgrade)
             && scheduler.is_some_and(|it| it.trim().eq_ignore_ascii_case("adaptive"));
-        let has_run = current.healthy || job.snapshots().latest().is_some();
-        if !is_adaptive || !has_run || current.stopping || self.record.start.is_some() {
+        let has_run = current.phase.is_healthy() || job.snapshots().latest().is_some();
+        // Flink rescales by a restart from the last checkpoint. A job without one is upgraded through a savepoint.
+        let keeps_state = job.forbids(Restart::Move).is_none();
+        if !is_adaptive
+            || !has_run
+            || !keeps_state
+            || current.phase.is_stopping()
+            || self.record.start.is_some()
+        {
             return Ok(None);
         }
         let (desired, running) = (self.desired()?, self.record.generation(current.generation));
@@ -31,14 +38,16 @@ impl Step<'_> {
         if !is_rescale || parallelism == job.spec.parallelism {
             return Ok(None);
         }
-        (current.generation, current.healthy, current.admitted_at_ms) = (number, false, self.tick.now_ms);
-        for generation in self.record.generations.iter_mut().filter(|it| it.number == number) {
-            generation.job = Some(current.job.clone());
-        }
+        (current.generation, current.phase, current.admitted_at_ms) =
+            (number, JobPhase::Starting, self.tick.now_ms);
+        self.update_generation(number, |generation| generation.job = Some(current.job.clone()));
+        self.info(&format!(
+            "generation {number}: rescaling job {} to a parallelism of {parallelism}",
+            current.job
+        ));
         let mut record = job.value.clone();
         record.spec.parallelism = parallelism;
-        let steps = Steps::new().unchanged(&JobKey::new(&current.job), job);
-        Ok(Some(steps.put_job(&current.job, Some(&job.value), &record).wake_node(&current.job, job)))
+        Ok(Some(self.rewrite(current, job, &record)))
     }
 }
 

@@ -6,8 +6,8 @@ use super::reconcile::Step;
 use crate::jobs::send;
 use crate::plan::Steps;
 use crate::record::{
-    Activity, CurrentJob, DeploymentSavepoint, Job, SavedState, SnapshotAction, Snapshots, StartFrom,
-    keep_last,
+    Activity, CurrentJob, DeploymentSavepoint, Job, JobPhase, SavedState, SnapshotAction, Snapshots,
+    StartFrom, keep_last,
 };
 
 /// Older savepoints leave the record, and keep their files.
@@ -23,6 +23,7 @@ impl Step<'_> {
         let (known, now_ms) = (current.last_result, self.tick.now_ms);
         for request in snapshots.requests.iter().filter(|it| it.number > known && !it.is_pending()) {
             current.last_result = request.number;
+            let error = request.error.as_deref().unwrap_or_default();
             let savepoints = &mut self.record.savepoints;
             match (request.action, &request.savepoint) {
                 // The entry goes last, so that files whose deletion failed are not forgotten.
@@ -32,9 +33,9 @@ impl Step<'_> {
                     failed.for_each(|it| it.disposal_failed_at = Some(now_ms));
                 }
                 (_, Some(path)) => {
-                    let (path, generation, manual) = (path.clone(), current.generation, request.id.is_some());
+                    let (generation, manual) = (current.generation, request.id.is_some());
                     savepoints.push(DeploymentSavepoint {
-                        path,
+                        path: path.clone(),
                         generation,
                         taken_at: request.requested_at,
                         manual,
@@ -42,17 +43,23 @@ impl Step<'_> {
                         extra: Default::default(),
                     });
                     keep_last(savepoints, MAX_LISTED);
+                    self.record.savepoint_failure = None;
+                    // An earlier release records it there.
                     self.record.failure.take_if(|failure| failure.starts_with(PERIODIC_FAILED));
+                    self.info(&format!("job {} has taken savepoint {path}", current.job));
                 }
                 (SnapshotAction::Stop, None) => {
-                    (current.stopping, current.failed_stops) = (false, current.failed_stops + 1);
+                    self.warn(&format!("failed to stop job {} with a savepoint: {error}", current.job));
+                    current.failed_stops += 1;
+                    if let JobPhase::Stopping { was_healthy } = current.phase {
+                        current.phase = JobPhase::active(was_healthy);
+                    }
                     self.record.retry_at_ms = now_ms + STOP_RETRY_MS * u64::from(current.failed_stops);
                 }
                 (_, None) if request.id.is_none() => {
-                    self.note_failure(&format!(
-                        "{PERIODIC_FAILED}: {}",
-                        request.error.as_deref().unwrap_or_default()
-                    ));
+                    let failure = format!("{PERIODIC_FAILED}: {error}");
+                    self.warn(&failure);
+                    self.record.savepoint_failure = Some(failure);
                 }
                 (_, None) => {}
             }
@@ -60,16 +67,15 @@ impl Step<'_> {
     }
 
     /// Returns the request for the savepoint or the deletion that is due, for a job without a pending request.
-    pub(super) fn maintain_savepoints(
-        &mut self,
-        current: &CurrentJob,
-        job: &Stored<Job>,
-        snapshots: &Snapshots,
-    ) -> Steps {
-        if !current.healthy || current.activity != Activity::Running || !self.record.is_on_flink() {
+    pub(super) fn maintain_savepoints(&mut self, current: &CurrentJob, job: &Stored<Job>) -> Steps {
+        if current.phase != JobPhase::Running
+            || current.activity != Activity::Running
+            || !self.record.is_on_flink()
+        {
             return Steps::new();
         }
         let (policy, now_ms) = (self.record.policy.clone(), self.tick.now_ms);
+        let snapshots = job.snapshots();
         let tried = snapshots
             .requests
             .iter()
@@ -103,7 +109,7 @@ impl Step<'_> {
             let is_same = |path: &str| directory_name(path) == directory_name(savepoint);
             [&self.record.state, &current.from]
                 .iter()
-                .any(|state| matches!(state, SavedState::At { path, .. } if is_same(path)))
+                .any(|state| matches!(state, SavedState::At(path) if is_same(path)))
                 || matches!(&self.record.start, Some((_, StartFrom::Savepoint(path))) if is_same(path))
         };
         let old = self.record.savepoints.iter().filter(|it| !it.manual).rev().skip(keep);

@@ -1,26 +1,22 @@
 //! Admits the next run of a deployment that has no job, or adopts a job.
 
-use super::end::probed;
 use super::ids;
 use super::reconcile::Step;
 use super::validate::labelled;
-use crate::keys::{JobKey, RunKey, RunTokenKey, SecretKey};
+use crate::keys::{JobKey, RunKey, RunTokenKey};
 use crate::names::{JobId, TriggerId};
-use crate::nodes::{is_draining, live_servers};
 use crate::ownership::Actor;
 use crate::plan::Steps;
-use crate::record::Capabilities;
 use crate::record::{
-    Activity, Capability, CurrentJob, Deployment, Job, Membership, RestoreMode, SavedState, StartFrom,
+    Activity, CurrentJob, Deployment, Goal, Job, JobPhase, Membership, RestoreMode, SavedState, StartFrom,
+    StatePolicy,
 };
 use crate::refusal::Rejection;
-use crate::runs::admit_run;
+use crate::runs::{Admission, admit_run};
 
 /// Flink's key that makes the last checkpoint outlive a job that fails or is cancelled.
 const RETENTION: (&str, &str) =
     ("execution.checkpointing.externalized-checkpoint-retention", "RETAIN_ON_CANCELLATION");
-/// The interval at which an obstacle is checked again.
-const RECHECK_MS: u64 = 1_000;
 
 /// Returns why a deployment cannot take over the job of a run.
 pub(super) fn not_adoptable(job: &Job) -> Option<String> {
@@ -35,7 +31,7 @@ impl Deployment {
     /// Returns the state that the next job starts from, unless the current one leaves another.
     pub(super) fn next_state(&self) -> SavedState {
         match &self.start {
-            Some((_, StartFrom::Savepoint(path))) => SavedState::At { path: path.clone(), probes: 0 },
+            Some((_, StartFrom::Savepoint(path))) => SavedState::At(path.clone()),
             Some((_, StartFrom::Adopt(job))) => {
                 SavedState::Missing(format!("the adopted job {job} has left no checkpoint or savepoint"))
             }
@@ -48,20 +44,13 @@ impl Deployment {
 impl Step<'_> {
     /// Returns the writes that give the deployment a job, if it is to have one now.
     pub(super) fn start(&mut self) -> Result<Steps, Rejection> {
-        let record = &mut self.record;
-        if std::mem::take(&mut record.maybe_stale) {
-            let known =
-                if let SavedState::At { path, .. } = &record.state { path } else { "what it records" };
-            record.state = SavedState::Missing(format!(
-                "the store was restored from a snapshot, and there may be newer state than {known}"
-            ));
-        }
+        let record = &self.record;
         let (from, retry_at_ms, stable) = (record.next_state(), record.retry_at_ms, record.stable);
         let adopted = matches!(record.start, Some((_, StartFrom::Adopt(_))));
-        let is_idle = record.suspended
+        let is_idle = record.goal != Goal::Run
             || record.finished == Some(record.desired)
             || record.missing_state(self.name).is_some();
-        if is_idle || !self.has_reached(retry_at_ms) || !self.may_start(stable)? {
+        if is_idle || !self.has_reached(retry_at_ms) || !self.may_start(None)? {
             return Ok(Steps::new());
         }
         let (trigger, id) = ids::next(self.name, &self.record)?;
@@ -80,30 +69,30 @@ impl Step<'_> {
             (self.record.start, self.record.state) = (None, from.clone());
             self.record.unconfirmed.retain(|job| *job != id);
         }
-        let member = Membership {
-            deployment: self.name.to_owned(),
-            adopted,
-            unconfirmed: self.record.unconfirmed.clone(),
-            extra: Default::default(),
-        };
         let (generation, now_ms) = (self.record.desired, self.tick.now_ms);
         let steps = match &existing {
-            None => self.admit(trigger, id.clone(), &from, member)?,
+            None => {
+                let mut request = self.admission(trigger, id.clone())?;
+                request.membership = Some(self.membership(adopted));
+                admit_run(self.view, &request)?.into_steps()
+            }
             Some(job) => {
                 if let Some(reason) = not_adoptable(job) {
                     self.fail(generation, &format!("cannot adopt job {id}: {reason}"), stable);
                     return Ok(Steps::new());
                 }
                 let mut record = job.value.clone();
-                record.set_membership(Some(member));
+                record.set_membership(Some(self.membership(adopted)));
                 Steps::new().unchanged(&JobKey::new(&id), job).put_job(&id, Some(&job.value), &record)
             }
         };
-        self.record
-            .generations
-            .iter_mut()
-            .filter(|it| it.number == generation)
-            .for_each(|it| it.job = Some(id.clone()));
+        self.update_generation(generation, |generation| generation.job = Some(id.clone()));
+        let action = match &from {
+            _ if adopted => format!("adopting job {id}"),
+            _ if self.record.is_on_flink() => format!("starting job {id} from {}", from.describe()),
+            _ => format!("starting job {id}"),
+        };
+        self.info(&format!("generation {generation}: {action}"));
         self.record.current = Some(CurrentJob {
             job: id,
             generation,
@@ -111,90 +100,36 @@ impl Step<'_> {
             admitted_at_ms: now_ms,
             activity: Activity::Waiting,
             activity_since_ms: now_ms,
-            healthy: false,
-            stopping: false,
+            phase: JobPhase::Starting,
             failed_stops: 0,
             last_result: 0,
+            extra: Default::default(),
         });
         Ok(steps)
     }
 
-    fn admit(
-        &self,
-        trigger: TriggerId,
-        id: JobId,
-        from: &SavedState,
-        member: Membership,
-    ) -> Result<Steps, Rejection> {
+    fn membership(&self, adopted: bool) -> Membership {
+        let (deployment, unconfirmed) = (self.name.to_owned(), self.record.unconfirmed.clone());
+        Membership { deployment, adopted, unconfirmed, extra: Default::default() }
+    }
+
+    /// Returns the request for the next run of the desired generation.
+    pub(super) fn admission(&self, trigger: TriggerId, id: JobId) -> Result<Admission, Rejection> {
         let generation = self.desired()?;
         let mut request = generation.run.admission(trigger, id, self.record.pin_holder(), self.tick);
         let (stated, spec) = (&mut request.stated, &mut request.spec);
-        if let SavedState::At { path, probes } = from {
-            (spec.savepoint_path, spec.restore_mode) =
-                (probed(path, *probes).or(Some(path.clone())), Some(RestoreMode::NoClaim));
+        if let SavedState::At(path) = self.record.next_state() {
+            (spec.savepoint_path, spec.restore_mode) = (Some(path), Some(RestoreMode::NoClaim));
             stated.savepoint_path.clone_from(&spec.savepoint_path);
         }
         if self.record.is_stateful() {
             spec.configuration.entry(RETENTION.0.to_owned()).or_insert_with(|| RETENTION.1.to_owned());
         }
         request.options = labelled(&generation.run, self.name, generation.number);
+        request.options.flink_version = generation.flink().map(Into::into);
         request.actor = Actor::recorded(generation.user.as_ref(), generation.restricted);
-        request.membership = Some(member);
-        Ok(admit_run(self.view, &request)?.into_steps())
-    }
-
-    /// True if nothing keeps the desired generation from starting. One that has waited too long for that fails, in favor
-    /// of `fallback`.
-    pub(super) fn may_start(&mut self, fallback: Option<u32>) -> Result<bool, Rejection> {
-        let Some(obstacle) = self.obstacle()? else { return Ok(true) };
-        let (number, created_at_ms) = self.desired().map(|it| (it.number, it.created_at_ms))?;
-        self.has_reached(self.tick.now_ms + RECHECK_MS);
-        if self.is_pending(number)
-            && self.has_reached(created_at_ms + self.record.policy.health_timeout.millis())
-        {
-            self.fail(number, &obstacle, fallback);
-        }
-        self.record.obstacle = Some(obstacle);
-        Ok(false)
-    }
-
-    fn obstacle(&self) -> Result<Option<String>, Rejection> {
-        let run = &self.desired()?.run;
-        if let Some(package) = run.unpinned(self.view, &self.record.pin_holder())? {
-            return Ok(Some(format!(
-                "package {} was removed by force: apply the deployment again",
-                package.unit
-            )));
-        }
-        for name in run.options.secret_names(&run.spec.configuration) {
-            if self.view.created_at(&SecretKey::new(&name))?.is_none() {
-                return Ok(Some(format!("secret {name} does not exist: run metactl secret put {name}")));
-            }
-        }
-        let mut application = Capabilities::from(Capability::FLINK_APPLICATIONS);
-        run.options.flink_version.as_ref().inspect(|line| application.insert_flink(line));
-        for (node, record) in live_servers(self.view)? {
-            let has_engine = if run.options.is_application() {
-                record.capabilities().covers(&application)
-            } else {
-                run.spec.engine.is_process()
-                    || (record.flink.is_some() && record.capabilities().contains(Capability::DEPLOYMENTS))
-            };
-            let has_labels =
-                run.options.require.iter().all(|(key, value)| record.labels().get(key) == Some(value));
-            if has_engine && has_labels && !is_draining(self.view, &node.node)? {
-                return Ok(None);
-            }
-        }
-        if run.options.is_application() {
-            return Ok(Some(format!(
-                "no server node has the capabilities {application} and the required labels: set engine.flink.home and \
-                 engine.flink.state-dir, and run integrations/flink-ha/install.sh"
-            )));
-        }
-        Ok(Some(format!(
-            "no server node of this release has engine {} and the required labels: see metactl node list",
-            run.spec.engine.as_str()
-        )))
+        request.membership = Some(self.membership(false));
+        request.state_policy = self.record.state_policy(StatePolicy::default());
+        Ok(request)
     }
 }

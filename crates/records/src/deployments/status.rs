@@ -3,7 +3,10 @@
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use crate::record::{Activity, Deployment, Generation, SavedState, StartFrom, UpgradeMode, Verdict};
+use crate::jobs::NEWEST_STATE;
+use crate::record::{
+    Activity, Deployment, Generation, Goal, Job, JobState, SavedState, StartFrom, UpgradeMode, Verdict,
+};
 
 /// What a deployment is doing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -68,20 +71,21 @@ impl Status {
 impl Deployment {
     /// Returns what the deployment is doing.
     pub fn status(&self) -> Status {
-        let own = self.current.as_ref().filter(|it| it.generation == self.desired && !it.stopping);
+        let own = self.current.as_ref().filter(|it| it.generation == self.desired && !it.phase.is_stopping());
         let verdict = self.generation(self.desired).map(|it| &it.verdict);
         let has_fallen_back =
             self.failure.is_some() && self.generations.last().is_some_and(|last| last.number > self.desired);
         match own {
-            _ if self.deleting.is_some() => Status::Deleting,
-            _ if self.suspended && self.current.is_some() => Status::Suspending,
-            _ if self.suspended => Status::Suspended,
+            _ if self.goal.is_deletion() => Status::Deleting,
+            _ if self.goal == Goal::Suspend && self.current.is_some() => Status::Suspending,
+            _ if self.goal == Goal::Suspend => Status::Suspended,
             None if self.finished == Some(self.desired) => Status::Finished,
             None if self.missing_state("").is_some() => Status::Blocked,
             Some(own) if own.activity == Activity::Restarting && verdict != Some(&Verdict::Pending) => {
                 Status::Restarting
             }
-            Some(own) if own.healthy => Status::Running,
+            Some(own) if own.phase.is_confirming() => Status::Starting,
+            Some(own) if own.phase.is_healthy() => Status::Running,
             _ if verdict == Some(&Verdict::Pending) && self.stable.is_some() => Status::Upgrading,
             _ if has_fallen_back && self.failures == 0 => Status::RollingBack,
             _ if self.failure.is_some() => Status::Restarting,
@@ -94,6 +98,24 @@ impl Deployment {
         self.missing_state(name)
             .filter(|_| self.finished != Some(self.desired))
             .or_else(|| self.obstacle.clone())
+    }
+
+    /// Returns its last failure or, while its job runs, that of its last periodic savepoint.
+    pub fn last_failure(&self) -> Option<&str> {
+        let savepoint = self.savepoint_failure.as_deref().filter(|_| self.status() == Status::Running);
+        self.failure.as_deref().or(savepoint)
+    }
+
+    /// Returns what needs an operator's attention. `job` is its live job.
+    pub fn problem(&self, name: &str, job: Option<&Job>) -> Option<String> {
+        // After an upgrade that was given up, the old job is as healthy as before.
+        let is_abandoned = self.generations.last().is_some_and(|last| last.number > self.desired);
+        let cause = match self.status() {
+            Status::Running if is_abandoned => self.savepoint_failure.as_deref(),
+            Status::Restarting => job.and_then(Job::wait_or_failure).or(self.last_failure()),
+            _ => self.last_failure(),
+        };
+        self.waits_for(name).or_else(|| cause.map(Into::into))
     }
 
     /// Returns the advice for a deployment that has no job and no state to start one from.
@@ -118,9 +140,7 @@ impl Deployment {
                 format!("the last checkpoint of job {job}")
             }
             (_, Some(job), _) => format!("the savepoint with which job {job} stops"),
-            (.., SavedState::Empty) => "empty state".to_owned(),
-            (.., SavedState::At { path, .. }) => path,
-            (.., SavedState::Missing(reason)) => format!("nothing, because {reason}"),
+            (.., state) => state.describe(),
         }
     }
 
@@ -140,5 +160,26 @@ impl Deployment {
 
     fn is_current(&self, generation: &Generation) -> bool {
         self.current.as_ref().is_some_and(|current| current.generation == generation.number)
+    }
+}
+
+impl SavedState {
+    /// Describes it as what a job starts from.
+    pub(super) fn describe(&self) -> String {
+        match self {
+            Self::Empty => "empty state".to_owned(),
+            Self::At(path) if path == NEWEST_STATE => "the newest state in its state directory".to_owned(),
+            Self::At(path) => path.clone(),
+            Self::Missing(reason) => format!("nothing, because {reason}"),
+        }
+    }
+}
+
+impl Job {
+    /// Returns what the job waits for. While its next attempt starts, that is the failure of the last one.
+    #[doc(hidden)]
+    pub fn wait_or_failure(&self) -> Option<&str> {
+        let failure = self.last_failure.as_ref().filter(|_| self.state != JobState::Running);
+        self.waiting.as_deref().or(failure.map(|exit| exit.text.as_str()).filter(|text| !text.is_empty()))
     }
 }

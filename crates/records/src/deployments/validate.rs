@@ -2,10 +2,15 @@
 
 use std::time::Duration;
 
-use crate::jobs::check_path;
-use crate::record::{DeploymentPolicy, RestoreMode, RunOptions, RunTemplate, TimeLimit};
+use super::health::WITHOUT_CHECKPOINTS;
+use crate::jobs::{NO_CHANGELOG, check_path};
+use crate::keys::JobKey;
+use crate::record::{
+    Deployment, DeploymentPolicy, RestoreMode, RunOptions, RunTemplate, TimeLimit, UpgradeMode,
+};
 use crate::refusal::Rejection;
 use crate::runs::check_template_name;
+use crate::view::View;
 
 /// The most deployments in a cluster. Every dispatcher holds them in memory.
 pub const MAX_DEPLOYMENTS: usize = 1000;
@@ -19,6 +24,9 @@ const RESERVED_KEYS: [&str; 4] = [
     "execution.savepoint-restore-mode",
 ];
 
+const CHANGELOG_KEYS: [&str; 2] = ["state.changelog.enabled", "state.backend.changelog.enabled"];
+const INTERVAL_KEY: &str = "execution.checkpointing.interval";
+
 /// Validates a deployment's name.
 pub fn check_name(name: &str) -> Result<(), Rejection> {
     check_template_name("deployment", name)
@@ -31,6 +39,7 @@ impl DeploymentPolicy {
             ("health-timeout", Some(self.health_timeout)),
             ("healthy-after", Some(self.healthy_after)),
             ("savepoint-interval", self.savepoint_interval),
+            ("restore-timeout", self.restore_timeout),
         ];
         let range = TimeLimit::from(Duration::from_secs(1))..=Duration::from_secs(365 * 86_400).into();
         if let Some((name, Some(time))) =
@@ -63,7 +72,11 @@ pub(super) fn check_run(name: &str, run: &RunTemplate, policy: &DeploymentPolicy
     run.check_size("deployment")?;
     let has_savepoints = policy.savepoint_interval.is_some()
         || policy.savepoint_keep.is_some()
-        || policy.savepoint_dir.is_some();
+        || policy.savepoint_dir.is_some()
+        || policy.savepoint_format.is_some();
+    let is_on = |key: &&str| {
+        run.spec.configuration.get(*key).is_some_and(|it| it.trim().eq_ignore_ascii_case("true"))
+    };
     let reason = if run.stated.job_id.is_some() {
         "jobId: a deployment chooses the ids of its jobs; to take over a running job, adopt it".to_owned()
     } else if run.stated.restore_mode.is_some_and(|mode| mode != RestoreMode::NoClaim) {
@@ -74,8 +87,36 @@ pub(super) fn check_run(name: &str, run: &RunTemplate, policy: &DeploymentPolicy
         )
     } else if run.spec.engine.is_process() && has_savepoints {
         "the savepoint settings need engine flink".to_owned()
+    } else if is_stateful(run, policy) && CHANGELOG_KEYS.iter().any(is_on) {
+        NO_CHANGELOG.to_owned()
     } else {
         return Ok(());
     };
     Err(Rejection::bad_request(reason))
+}
+
+fn is_stateful(run: &RunTemplate, policy: &DeploymentPolicy) -> bool {
+    !run.spec.engine.is_process() && policy.upgrade_mode != UpgradeMode::Stateless
+}
+
+/// Returns a warning if a stateful run may take no checkpoints. Its program or its cluster can enable them too, which the
+/// deployment's job shows. Scope: that job.
+pub(super) fn lacks_checkpoints(
+    view: &View,
+    record: &Deployment,
+    run: &RunTemplate,
+    policy: &DeploymentPolicy,
+) -> Option<String> {
+    if !is_stateful(run, policy) || run.spec.configuration.contains_key(INTERVAL_KEY) {
+        return None;
+    }
+    let job = record.job().and_then(|job| view.readable(&JobKey::new(job)).ok()?);
+    let job = job.filter(|job| !job.spec.configuration.contains_key(INTERVAL_KEY));
+    match job.and_then(|job| job.snapshots().interval_ms) {
+        Some(0) => Some(format!("the deployment's job takes no checkpoints, so {WITHOUT_CHECKPOINTS}")),
+        Some(_) => None,
+        None => Some(format!(
+            "the run does not enable checkpoints. Unless its program or its Flink does, {WITHOUT_CHECKPOINTS}"
+        )),
+    }
 }

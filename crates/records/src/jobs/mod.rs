@@ -18,6 +18,7 @@
 
 mod cancel;
 mod claim;
+mod continuity;
 mod drive;
 mod flink;
 mod id_prefix;
@@ -35,12 +36,18 @@ mod snapshots;
 mod start;
 pub(crate) mod task_manager;
 mod terminal;
+mod tracking;
+mod verify;
 mod wait_reason;
 
 pub(crate) use cancel::cancel_live;
 pub use cancel::{Cancel, CancelResponse, request_cancel};
 pub use claim::{claim, claim_within, claimable, is_claimable, taken};
+#[doc(hidden)]
+pub use continuity::{Continuation, NEWEST_STATE, RECOVERY_REFUSED, Restart, continuation};
 pub use drive::{Drive, Driven, Step, drive, ownerless};
+#[doc(hidden)]
+pub use flink::{FLINK_RESTARTS, RESTORING};
 pub use flink::{main_ended, report_health_at};
 pub use id_prefix::JobIdPrefix;
 pub use keep::{ON_LOST_STORE, cancel_by_force, is_kept, lost_host, on_lost_store, resume};
@@ -56,15 +63,18 @@ pub use placement::{CLAIM_WITHIN, Planned, Round, STATUS_DELAY, STEP_IN_AFTER, S
 pub use restart::{AfterFailure, MainFailed, main_failed, main_failed_using};
 pub use restart_settings::{STRATEGY_TYPE, restart_strategy};
 pub use slots::{NodeLoad, NodeSlots, count_load, count_slots, free_slots};
-pub use snapshots::{TakeSavepoint, request_savepoint, update_snapshots};
+pub use snapshots::{TakeSavepoint, request_savepoint};
 pub use start::start_with_uses;
 pub use terminal::{Ending, TIME_LIMIT, time_limit_exit};
+#[doc(hidden)]
+pub use tracking::{Checkpointing, Observed, Report, Restored, observe};
 
 #[doc(hidden)]
 pub use crate::compat::{CancelAnswer, jobs::*};
 pub use crate::launch::LaunchSettings;
 pub(crate) use drive::{drive_on, wait_step};
 pub(crate) use lost_package::lost_package;
-pub(crate) use placement::{Fleet, Server};
+pub(crate) use placement::{Fleet, Server, default_flink_lines, why_unplaceable};
 pub(crate) use snapshots::{check_path, check_request_id, send};
 pub(crate) use terminal::terminate;
+pub(crate) use tracking::NO_CHANGELOG;

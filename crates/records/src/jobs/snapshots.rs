@@ -1,15 +1,13 @@
-//! Stores the requests for savepoints of a job on a Flink cluster, and what its owner observes of its state.
+//! Stores the requests for savepoints of a job on a Flink cluster.
 //!
 //! A request is part of the job's record, so it survives every process, and the job's next owner continues it.
 
 use meta_client::Stored;
-use meta_types::Revision;
 
-use super::owner::update;
 use crate::keys::JobKey;
 use crate::names::JobId;
 use crate::plan::{Plan, Steps};
-use crate::record::{Job, SnapshotAction, Snapshots};
+use crate::record::{Job, SnapshotAction};
 use crate::refusal::{Class, Rejection};
 use crate::view::View;
 
@@ -104,21 +102,4 @@ pub(crate) fn send(
     snapshots.request(action, key, target, now_ms);
     record.set_snapshots(snapshots);
     Steps::new().unchanged(&JobKey::new(id), job).put_job(id, Some(&job.value), &record).wake_node(id, job)
-}
-
-/// Records what a job's owner has observed or done, and returns the result. Scope: the job
-/// ([`crate::Scope::and_job`]).
-pub fn update_snapshots(
-    view: &View,
-    job: &JobId,
-    epoch: Revision,
-    change: impl FnOnce(&mut Snapshots),
-) -> Result<Plan<Snapshots>, Rejection> {
-    let mut snapshots = Snapshots::default();
-    let plan = update(view, job, epoch, 0, |record| {
-        snapshots = record.snapshots();
-        change(&mut snapshots);
-        record.set_snapshots(snapshots.clone());
-    })?;
-    Ok(plan.map(|()| snapshots))
 }

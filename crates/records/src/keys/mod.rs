@@ -5,6 +5,7 @@
 //! version and node names unchanged.
 
 pub(crate) mod index;
+mod newest_state;
 
 use std::str::FromStr;
 
@@ -13,6 +14,7 @@ use meta_types::KeyValue;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 
 use self::index::{Facet, NewestFirst};
+pub use self::newest_state::NewestStateKey;
 use crate::names::{JobId, TriggerId, UnitId};
 use crate::record;
 

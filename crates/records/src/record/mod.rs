@@ -17,15 +17,16 @@ mod unknown;
 pub use access::quota::{Caps, Quota};
 pub use access::secret::{Encrypted, SealedSecrets, Secret, SecretGrant, secret_reference};
 pub use access::token::{Token, UserRole};
-pub(crate) use deployment::{Activity, CurrentJob, SavedState};
-pub use deployment::{
-    Deployment, DeploymentPolicy, DeploymentSavepoint, Generation, Membership, StartFrom, UpgradeMode,
-    Verdict,
-};
+pub(crate) use deployment::RESTORED;
+pub use deployment::phase::DeploymentEvent;
+pub(crate) use deployment::phase::{Activity, CurrentJob, Goal, Phase as JobPhase, SavedState};
+pub use deployment::policy::{DeploymentPolicy, UpgradeMode};
+pub use deployment::{Deployment, DeploymentSavepoint, Generation, Membership, StartFrom, Verdict};
 pub use flink::application::{Application, FlinkApplication, Mode, TaskManager};
 pub use flink::cluster::{FlinkJob, FlinkLeader, FlinkOperation};
 pub(crate) use flink::snapshots::keep_last;
 pub use flink::snapshots::{SnapshotAction, SnapshotRequest, Snapshots, StateSnapshot};
+pub use flink::tracking::{Backend, NewestState, SavepointFormat, StatePolicy, Tracking};
 pub use jobs::history::{OutputTail, Repeat, Repeats, StreamTail};
 pub use jobs::index::{IndexEntry, IndexStatus};
 pub use jobs::job::{Attempt, CancelIntent, Engine, Exit, Job, JobOwner, JobSpec, JobState, Placed};

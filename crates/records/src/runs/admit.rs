@@ -18,7 +18,7 @@ use crate::packages::guard_ready;
 use crate::plan::{Plan, Steps};
 use crate::record::{
     Capabilities, Job, JobSpec, Membership, NodeRef, PackageRef, Phase, Pin, Run, RunOptions, RunOwner,
-    StatedRequest, TokenEnd,
+    StatePolicy, StatedRequest, TokenEnd,
 };
 use crate::refusal::{Class, Rejection};
 use crate::time::rfc3339;
@@ -56,6 +56,8 @@ pub struct Admission {
     pub now_ms: u64,
     /// The job's tie to its deployment.
     pub(crate) membership: Option<Membership>,
+    /// That deployment's settings for the job's owner.
+    pub(crate) state_policy: StatePolicy,
     /// The id under which a deployment or a schedule has pinned the packages.
     pub(crate) pin_holder: Option<JobId>,
 }
@@ -84,6 +86,7 @@ impl Admission {
             hidden: false,
             now_ms: 0,
             membership: None,
+            state_policy: StatePolicy::default(),
             pin_holder: None,
         }
     }
@@ -223,21 +226,7 @@ pub fn admit_run(view: &View, request: &Admission) -> Result<Plan<Admitted>, Rej
     let steps = secrets::grant(steps, &request.job, secret_names, &request.actor);
     let mut extra = request.actor.stamp();
     extra.extend(options.stated());
-    let mut job = Job::new(request.spec.clone(), request.trigger.clone(), request.now_ms);
-    job.extra.clone_from(&extra);
-    job.set_flinks_parallelism(leaves_parallelism_to_flink(request));
-    if options.is_application() {
-        job.set_application(Some(applications::size(
-            &request.spec.configuration,
-            request.spec.parallelism,
-            &options,
-        )?));
-        job.spec.restart = applications::JOB_MANAGER_RESTARTS;
-    }
-    job.set_accepted_by(Some(&request.dispatcher.node));
-    job.set_membership(request.membership.clone());
-    job.require(request.requires.clone());
-    job.require(package_requirements(view, &job)?);
+    let job = new_job(view, request)?;
     let owner = RunOwner {
         node: request.dispatcher.node.clone(),
         incarnation: request.dispatcher.incarnation,
@@ -250,6 +239,26 @@ pub fn admit_run(view: &View, request: &Admission) -> Result<Plan<Admitted>, Rej
         .put_job(&request.job, None, &job)
         .put_leased(&owner_key, &owner, request.lease)
         .answer(outcome))
+}
+
+/// Returns the job that [`admit_run`] creates. Scope: the key of every package of the spec.
+pub(crate) fn new_job(view: &View, request: &Admission) -> Result<Job, Rejection> {
+    let options = request.options.clone().validated()?;
+    let mut job = Job::new(request.spec.clone(), request.trigger.clone(), request.now_ms);
+    job.extra = request.actor.stamp();
+    job.extra.extend(options.stated());
+    job.set_flinks_parallelism(leaves_parallelism_to_flink(request));
+    if options.is_application() {
+        let size = applications::size(&request.spec.configuration, request.spec.parallelism, &options)?;
+        job.set_application(Some(size));
+        job.spec.restart = applications::JOB_MANAGER_RESTARTS;
+    }
+    job.set_accepted_by(Some(&request.dispatcher.node));
+    job.set_membership(request.membership.clone());
+    job.set_state_policy(request.state_policy.clone());
+    job.require(request.requires.clone());
+    job.require(package_requirements(view, &job)?);
+    Ok(job)
 }
 
 /// True for a job on Flink whose parallelism neither the request nor the dispatcher's `parallelism.default` sets.

@@ -20,6 +20,7 @@ mod request;
 mod state;
 pub(crate) mod template;
 
+pub(crate) use admit::new_job;
 pub use admit::{Admission, Admitted, Lookup, admit_run, find_admitted};
 pub use adopt::{adopt, mine, orphans};
 pub use advance::{Advance, Advanced, advance, main_failure, shown_phase, would_complete};

@@ -36,6 +36,8 @@ class AsyncDeployments:
         savepoint_interval: Duration | None = None,
         savepoint_keep: int | None = None,
         savepoint_dir: str | None = None,
+        savepoint_format: Literal["canonical", "native"] | None = None,
+        restore_timeout: Duration | None = None,
         from_savepoint: str | None = None,
         without_state: bool = False,
         adopt: str | None = None,
@@ -49,6 +51,8 @@ class AsyncDeployments:
             "savepoint-interval": duration_text(savepoint_interval),
             "savepoint-keep": savepoint_keep,
             "savepoint-dir": savepoint_dir,
+            "savepoint-format": savepoint_format,
+            "restore-timeout": duration_text(restore_timeout),
         }
         body = {key: value for key, value in policy.items() if value is not None} | {"run": spec.body()}
         query = _query(from_savepoint, without_state) | {"adopt": adopt, "dry-run": dry_run}
@@ -78,18 +82,16 @@ class AsyncDeployments:
             found = next((row for row in deployment.generations if row.number == generation), None)
             if found is None:
                 raise NotFoundError(f"{subject} does not exist, or is no longer retained", "NOT_FOUND")
-            # A generation stays healthy while its job is suspended or starting again.
-            has_job = deployment.status in ("RUNNING", "FINISHED") or generation != deployment.generation
-            if found.verdict == "healthy" and has_job:
+            if found.outcome is None:
+                raise ConflictError("the dispatcher is of an earlier release, and cannot be waited on", "WRONG_STATE")
+            result, message = found.outcome.result, f"deployment {name} is {deployment.status}: {found.outcome.message}"
+            if result == "succeeded":
                 return deployment
-            if found.verdict == "failed":
-                raise JobFailedError(f"{subject} failed: {found.failure}", "FAILED")
-            if found.verdict == "superseded":
-                raise ConflictError(f"{subject} was replaced by generation {deployment.generation}", "FENCED")
-            if deployment.status in ("BLOCKED", "SUSPENDED"):
-                reason = deployment.waiting or deployment.failure or "resume it"
-                raise ConflictError(f"deployment {name} is {deployment.status}: {reason}", "WRONG_STATE")
-            deadline.check(f"{subject} is {found.verdict} and not ready ({deployment.waiting or deployment.status})")
+            if result == "failed":
+                raise JobFailedError(message, "FAILED")
+            if result != "pending":
+                raise ConflictError(message, "FENCED" if result == "superseded" else "WRONG_STATE")
+            deadline.check(f"{subject} is {found.verdict} and not ready ({found.outcome.message})")
             await self._session.io.sleep(min(_POLL_INTERVAL, deadline.left()))
 
     async def suspend(self, name: str) -> DeploymentChange:

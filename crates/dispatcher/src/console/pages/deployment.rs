@@ -1,4 +1,4 @@
-//! Renders one deployment: its state, its generations, its savepoints and its settings.
+//! Renders one deployment: its state, its generations, its events, its savepoints and its settings.
 
 use axum::extract::Path;
 use maud::{Markup, html};
@@ -19,6 +19,12 @@ pub(in crate::console) async fn show(context: Context, Path(name): Path<String>)
     let savepoints = html! { @for it in details.savepoints.iter().rev() {
         tr { td.name { code { (it.path) } } td { (it.generation) } td.wide.nowrap { (ago(it.taken_at, context.now_ms)) } }
     } };
+    let events = html! { @for event in details.events.iter().rev() {
+        tr {
+            td.nowrap { (ago(event.at, context.now_ms)) }
+            td { @if event.is_warning { strong { "Warning: " } } (event.text) }
+        }
+    } };
     let content = html! {
         header.page-head {
             div.title { h1 { (name) } (badge(row.status.as_str())) }
@@ -30,6 +36,9 @@ pub(in crate::console) async fn show(context: Context, Path(name): Path<String>)
             (callout(Tone::Warning, "The last failure", html! { pre tabindex="0" { (failure) } }))
         }
         (card("generations", "Generations", html! {}, table("History", &["Generation", "State", "Cause", "~Changed", "~Created", "Actions"], generations)))
+        @if !details.events.is_empty() {
+            (card("events", "Events", html! {}, table("Recent events", &["Time", "Event"], events)))
+        }
         @if !details.savepoints.is_empty() {
             (card("savepoints", "Savepoints", html! {}, table("Recent savepoints", &["Path", "Generation", "~Taken"], savepoints)))
         }

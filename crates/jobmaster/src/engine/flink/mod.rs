@@ -53,12 +53,14 @@ pub struct JobsPoll {
 }
 
 /// The data that the cluster's `/jobs/overview` has on a running job.
-#[derive(Debug, Clone, Copy)]
+#[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Activity {
     /// When the state of one of its tasks last changed, by the JobManager's clock.
     pub modified_ms: i64,
     /// True if a task is on its way to RUNNING.
     pub is_starting: bool,
+    /// True if such a task has its slot.
+    pub is_initializing: bool,
     pub finished_tasks: u64,
     pub has_unscheduled_tasks: bool,
 }
@@ -180,6 +182,7 @@ impl Flink {
                 is_starting: ["created", "scheduled", "deploying", "initializing"]
                     .into_iter()
                     .any(|state| tasks(state) > 0),
+                is_initializing: tasks("deploying") > 0 || tasks("initializing") > 0,
                 finished_tasks: tasks("finished"),
                 modified_ms: job["last-modification"].as_i64()?,
                 has_unscheduled_tasks: tasks("scheduled") > 0,

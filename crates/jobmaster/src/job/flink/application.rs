@@ -10,7 +10,7 @@ use std::time::Duration;
 
 use cluster_member::{flink_leader, now_ms};
 use records::applications::report;
-use records::jobs::{KILLED, created, may_restart_unstarted};
+use records::jobs::{KILLED, RECOVERY_REFUSED, created, may_restart_unstarted};
 use records::record::{Exit, Job, JobState, SnapshotAction};
 use rustix::process::Signal;
 use tokio::time::{Instant, sleep, timeout};
@@ -60,7 +60,9 @@ struct Session<'a> {
 impl JobMaster {
     /// Supervises a claimed job that has Flink processes of its own.
     pub(crate) async fn supervise_application(&self, mut job: Job, progress: &mut JobProgress) -> StopReason {
-        if let Some((state, exit)) = job.application().and_then(|it| it.outcome) {
+        if let Some((state, exit)) =
+            job.application().and_then(|it| it.outcome).or_else(|| job.instead_of_recovery())
+        {
             return StopReason::Over { state, exit, created: job.is_created() };
         }
         let (flink, mut attempt) = match self.start_job_manager(&job, progress).await {
@@ -269,6 +271,13 @@ impl Session<'_> {
         if let Some(reason) = &exit.error {
             (progress.main_started, progress.cannot_start) = (false, true);
             return not_started(self.job, failure("CANNOT_START", format!("node {node}: {reason}")));
+        }
+        let dir = self.dir.clone();
+        if self.job.has_unsettled_stop() && blocking(move || log::has_settled_stop(&dir)).await {
+            return StopReason::failed(
+                failure(RECOVERY_REFUSED, "it has lost its JobManager while it was stopping"),
+                true,
+            );
         }
         // Flink exits after a failure of main(), which would only repeat.
         if let Some(exit) = self.main_failure().await.filter(|_| self.has_finished) {

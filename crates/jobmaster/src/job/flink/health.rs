@@ -13,6 +13,8 @@ const LOOP_WINDOW: Duration = Duration::from_secs(60);
 const MIN_STABLE: Duration = Duration::from_secs(5);
 /// Tasks pass through SCHEDULED in every deployment. After this time they are short of slots.
 const SLOTS_DUE: Duration = Duration::from_secs(3);
+/// Likewise for DEPLOYING and INITIALIZING. A shorter start is not worth a write.
+const START_DUE: Duration = Duration::from_secs(3);
 
 /// The condition of a job that has not ended.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -22,6 +24,8 @@ pub(super) enum Condition {
     Restarting,
     /// Some tasks have no slot.
     Unscheduled,
+    /// Some tasks have their slot, and are still loading their state or opening their connections.
+    Initializing,
     /// Flink reports another state, such as INITIALIZING or SUSPENDED.
     Transitional,
     /// The cluster has been reachable for this long without having the job.
@@ -38,6 +42,7 @@ pub(super) struct Health {
     pub last_restart: Option<Instant>,
     looping_until: Option<Instant>,
     unscheduled_since: Option<Instant>,
+    starting_since: Option<Instant>,
     missing_since: Option<Instant>,
 }
 
@@ -72,12 +77,16 @@ impl Health {
         }
         let is_unscheduled = activity.is_some_and(|activity| activity.has_unscheduled_tasks);
         self.unscheduled_since = is_unscheduled.then(|| self.unscheduled_since.unwrap_or(now));
+        let is_initializing = activity.is_some_and(|activity| activity.is_initializing);
+        self.starting_since = is_initializing.then(|| self.starting_since.unwrap_or(now));
         if state == "RESTARTING" || (is_running && self.looping_until.is_some_and(|until| now < until)) {
             Condition::Restarting
         } else if !is_running {
             Condition::Transitional
         } else if self.unscheduled_since.is_some_and(|since| now - since >= SLOTS_DUE) {
             Condition::Unscheduled
+        } else if self.starting_since.is_some_and(|since| now - since >= START_DUE) {
+            Condition::Initializing
         } else {
             Condition::Running
         }
@@ -86,15 +95,14 @@ impl Health {
 
 #[cfg(test)]
 mod tests {
-    use super::Condition::{Missing, Restarting, Running, Transitional, Unscheduled};
+    use super::Condition::{Initializing, Missing, Restarting, Running, Transitional, Unscheduled};
     use super::*;
 
     /// Feeds polls of (second, state, time of the last state change) and checks the condition after each.
     fn check(has_unscheduled_tasks: bool, polls: &[(u64, &str, i64, Condition)]) {
         let (start, mut health) = (Instant::now(), Health::default());
         for &(second, state, modified_ms, expected) in polls {
-            let activity =
-                Some(Activity { modified_ms, has_unscheduled_tasks, is_starting: false, finished_tasks: 0 });
+            let activity = Some(Activity { modified_ms, has_unscheduled_tasks, ..Activity::default() });
             let seen = Observation { state: Some(state.into()), activity, further: Vec::new() };
             let condition = health.observe(&seen, None, start + Duration::from_secs(second));
             assert_eq!(condition, expected, "at second {second}");
@@ -133,8 +141,7 @@ mod tests {
         let (now, mut health) = (Instant::now(), Health::default());
         let polls = [(true, 0), (true, 0), (false, 0), (false, 1), (false, 2)];
         for (modified_ms, (is_starting, finished_tasks)) in (1..).zip(polls) {
-            let activity =
-                Some(Activity { modified_ms, has_unscheduled_tasks: false, is_starting, finished_tasks });
+            let activity = Some(Activity { modified_ms, is_starting, finished_tasks, ..Activity::default() });
             let seen = Observation { state: Some("RUNNING".into()), activity, further: Vec::new() };
             assert_eq!(health.observe(&seen, None, now), Running, "poll {modified_ms}");
         }
@@ -146,6 +153,19 @@ mod tests {
             true,
             &[(0, "CREATED", 1, Transitional), (1, "RUNNING", 2, Running), (4, "RUNNING", 2, Unscheduled)],
         );
+    }
+
+    #[test]
+    fn tasks_that_keep_initializing_are_reported() {
+        let (start, mut health) = (Instant::now(), Health::default());
+        for (second, is_initializing, expected) in
+            [(0, true, Running), (3, true, Initializing), (4, false, Running)]
+        {
+            let activity =
+                Some(Activity { is_initializing, is_starting: is_initializing, ..Activity::default() });
+            let seen = Observation { state: Some("RUNNING".into()), activity, further: Vec::new() };
+            assert_eq!(health.observe(&seen, None, start + Duration::from_secs(second)), expected);
+        }
     }
 
     #[test]

@@ -10,9 +10,11 @@
 //! the run.
 
 mod application;
+mod disk;
 mod health;
 mod observer;
 mod operations;
+mod report;
 mod rescale;
 mod siblings;
 mod snapshots;
@@ -21,7 +23,7 @@ mod watchdog;
 
 use std::time::Duration;
 
-use records::jobs::{TIME_LIMIT, main_ended};
+use records::jobs::{FLINK_RESTARTS, RESTORING, TIME_LIMIT, main_ended};
 use records::record::{Exit, Job, JobState};
 use records::{Plan, Rejection, View};
 use tokio::time::{Instant, sleep, timeout};
@@ -139,6 +141,7 @@ impl JobMaster {
                 Condition::Running => further,
                 Condition::Restarting => Some(self.restart_reason(flink, &health, &mut restart).await),
                 Condition::Unscheduled => Some("waiting for free task slots on the Flink cluster".into()),
+                Condition::Initializing => Some(RESTORING.into()),
                 Condition::Transitional => Some(format!("the job is {state} on the Flink cluster")),
                 Condition::Missing(time) if time >= options.flink_forgotten_after => {
                     return StopReason::failed(failure("ENGINE_FORGOT", FORGOTTEN), true);
@@ -170,8 +173,8 @@ impl JobMaster {
             *known = RestartCause { restart: health.last_restart, text };
         }
         match known.text.as_str() {
-            "" => "Flink is restarting the job".into(),
-            cause => format!("Flink is restarting the job; last failure: {cause}"),
+            "" => FLINK_RESTARTS.into(),
+            cause => format!("{FLINK_RESTARTS}; last failure: {cause}"),
         }
     }
 

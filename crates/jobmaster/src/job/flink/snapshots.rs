@@ -1,21 +1,21 @@
-//! Keeps a Flink job's checkpoints and savepoints in its record, and executes the requests in that record.
+//! Reads a Flink job's checkpoints and savepoints for its record, and executes the requests in that record.
+//! `records::jobs::observe` decides what the observations mean.
 //!
 //! A JobManager caches a job's statistics. Only a read that begins a cache time after an event is sure to show it.
 
 use std::convert::Infallible;
-use std::path::Path;
 use std::time::Duration;
 
 use cluster_member::now_ms;
-use flink_rest::cluster::{CheckpointSettings, ClusterError, Completed, Progress, Statistics};
-use records::jobs::update_snapshots;
+use flink_rest::cluster::{ClusterError, Progress};
+use records::jobs::{Observed, Report, observe};
 use records::keys::JobKey;
-use records::record::{Job, SnapshotAction, SnapshotRequest, Snapshots, StateSnapshot};
+use records::record::{Job, JobState, SnapshotAction, SnapshotRequest};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::operations;
+use super::{disk, operations, report};
 use crate::blocking::blocking;
-use crate::engine::flink::{Flink, PERIOD};
+use crate::engine::flink::{Flink, PERIOD, is_over};
 use crate::job::master::JobMaster;
 use crate::job::stop_reason::StopReason;
 
@@ -28,9 +28,8 @@ pub(super) const CACHE_MARGIN: Duration = Duration::from_millis(200);
 pub(super) struct SnapshotTracker<'a> {
     master: &'a JobMaster,
     flink: &'a Flink,
-    /// The record's snapshots as of this owner's last read or write.
-    known: Snapshots,
-    restored_from: Option<String>,
+    /// The job's record as of this owner's last read or write.
+    known: Job,
     /// True if the job is known to have been on the cluster.
     was_created: bool,
     /// When this owner last read the statistics.
@@ -39,8 +38,7 @@ pub(super) struct SnapshotTracker<'a> {
 
 impl<'a> SnapshotTracker<'a> {
     pub fn new(master: &'a JobMaster, flink: &'a Flink, job: &Job) -> Self {
-        let (known, restored_from) = (job.snapshots(), job.spec.savepoint_path.clone());
-        Self { master, flink, known, restored_from, was_created: job.is_created(), read_at: None }
+        Self { master, flink, known: job.clone(), was_created: job.is_created(), read_at: None }
     }
 
     /// Runs while the cluster has the job.
@@ -49,19 +47,32 @@ impl<'a> SnapshotTracker<'a> {
         let (mut views, mut due) = (self.master.host.views.clone(), Instant::now());
         loop {
             let cached = views.borrow_and_update().readable(&JobKey::new(&self.master.id)).ok().flatten();
-            // The watch cache does not follow this owner's own writes, so it may show a request that has ended.
-            let number = |snapshots: &Snapshots| snapshots.requests.last().map(|last| last.number);
-            if let Some(cached) =
-                cached.map(|job| job.snapshots()).filter(|it| number(it) > number(&self.known))
+            // The watch cache does not follow this owner's own writes, so it only tells when to read the record.
+            let number = |job: &Job| job.snapshots().requests.last().map(|last| last.number);
+            let has_news = |job: &Job| {
+                number(job) > number(&self.known) || job.state_policy() != self.known.state_policy()
+            };
+            if cached.is_some_and(|job| has_news(&job))
+                && let Ok(job) = self.master.read().await
             {
-                self.known.requests = cached.requests;
+                self.known = job;
             }
-            if let Some(request) = self.known.pending().cloned() {
+            let request = self.known.snapshots().pending().cloned();
+            // Also before a savepoint, which must not be taken of the wrong state.
+            if due <= Instant::now() || request.as_ref().is_some_and(|request| !request.started) {
+                due = Instant::now() + self.poll().await.unwrap_or(PERIOD);
+            }
+            if let Some(reason) = self.known.tracking().rejection {
+                tracing::error!(reason, "the job runs on the wrong state; cancelling it");
+                match operations::cancel(self.flink, self.master.id.as_str()).await {}
+            }
+            if let Some(request) = request {
                 self.execute(&request).await;
+                due = Instant::now();
                 continue;
             }
-            if due <= Instant::now() {
-                due = Instant::now() + self.poll().await.unwrap_or(PERIOD);
+            if self.master.must_stop_for_drain(&self.known).await {
+                self.write(Observed::Draining(now_ms())).await;
             }
             tokio::select! {
                 Ok(()) = views.changed() => {}
@@ -72,108 +83,125 @@ impl<'a> SnapshotTracker<'a> {
 
     /// Reads the settings once, and then the statistics. Returns the time until the next read.
     async fn poll(&mut self) -> Result<Duration, ClusterError> {
-        if self.known.interval_ms.is_none() {
+        if self.known.tracking().backend.is_none() {
             if self.flink.status(&self.master.id).await?.is_none_or(|state| state == "INITIALIZING") {
                 return Ok(PERIOD);
             }
-            let settings = self.flink.cluster.checkpoint_settings(self.master.id.as_str()).await?;
-            self.write(|snapshots| apply_settings(snapshots, settings)).await;
-        } else {
-            let statistics = self.statistics().await?;
-            self.write(|snapshots| merge(snapshots, &statistics)).await;
+            self.note_settings().await?;
         }
-        Ok(match self.known.interval_ms {
-            Some(0) => IDLE_POLL,
+        let report = self.report().await?;
+        self.write(Observed::Running(report)).await;
+        let snapshots = self.known.snapshots();
+        Ok(match snapshots.interval_ms {
+            Some(0) if !self.known.keeps_state() => IDLE_POLL,
             // The first checkpoint decides on the health of a deployment.
-            Some(ms) if self.known.checkpoint.is_some() => {
+            Some(ms) if snapshots.checkpoint.is_some() => {
                 Duration::from_millis(ms / 4).clamp(PERIOD, IDLE_POLL)
             }
             _ => PERIOD,
         })
     }
 
-    async fn statistics(&mut self) -> Result<Statistics, ClusterError> {
-        let mut statistics = self.flink.cluster.statistics(self.master.id.as_str()).await?;
-        self.read_at = Some(Instant::now());
-        let is_restored = |it: &Completed| it.path.is_some() && it.path == self.restored_from;
-        statistics.checkpoint.take_if(|it| is_restored(it));
-        statistics.savepoints.retain(|it| !is_restored(it));
-        Ok(statistics)
+    async fn note_settings(&mut self) -> Result<(), ClusterError> {
+        let settings = report::settings(self.flink, &self.master.id, &self.known).await?;
+        self.write(Observed::Settings(settings)).await;
+        Ok(())
     }
 
-    /// Returns statistics that show everything up to `since`, or that have the savepoint `wanted`. `None` means that the
+    async fn report(&mut self) -> Result<Report, ClusterError> {
+        let report = report::read(self.flink, &self.master.id, &self.known).await?;
+        self.read_at = Some(Instant::now());
+        Ok(report)
+    }
+
+    /// Returns a report that shows everything up to `since`, or that has the savepoint `wanted`. `None` means that the
     /// cluster no longer has the job.
-    async fn statistics_since(
+    async fn report_since(
         &mut self,
         since: Instant,
         wanted: Option<&str>,
-    ) -> Result<Option<Statistics>, ClusterError> {
+    ) -> Result<Option<Report>, ClusterError> {
         let fresh_at = since + self.flink.cluster.cache_time().await? + CACHE_MARGIN;
         loop {
-            let (is_fresh, statistics) = (fresh_at <= Instant::now(), self.statistics().await);
+            let (is_fresh, report) = (fresh_at <= Instant::now(), self.report().await);
             if self.flink.status(&self.master.id).await?.is_none() {
                 return Ok(None);
             }
-            let statistics = statistics?;
-            if is_fresh
-                || statistics.savepoints.iter().any(|it| wanted.is_some() && it.path.as_deref() == wanted)
+            let report = report?;
+            if is_fresh || report.savepoints.iter().any(|it| wanted.is_some() && it.path.as_deref() == wanted)
             {
-                return Ok(Some(statistics));
+                return Ok(Some(report));
             }
             // A read fills the cache for at most a cache time, with what was true after `since`.
             sleep_until(fresh_at.min(Instant::now() + PERIOD / 4)).await;
         }
     }
 
-    /// Changes the record, unless that changes nothing. Returns false if this owner may no longer write.
-    async fn write(&mut self, change: impl Fn(&mut Snapshots) + Send + Sync) -> bool {
+    /// Records an observation, unless it changes nothing. Returns false if this owner may no longer write.
+    async fn write(&mut self, seen: Observed) -> bool {
         let (master, mut expected) = (self.master, self.known.clone());
-        change(&mut expected);
+        expected.observe(&master.id, &seen);
         if expected == self.known {
             return true;
         }
-        let scope = master.scope();
-        let planner = |view: &records::View| update_snapshots(view, &master.id, master.epoch, &change);
-        let written = master.host.commit(&master.session, &scope, planner).await;
-        written.map(|snapshots| self.known = snapshots).is_ok()
+        let planner = |view: &records::View| observe(view, &master.id, master.epoch, &seen);
+        let Ok(Some(job)) = master.host.commit(&master.session, &master.scope(), planner).await else {
+            return false;
+        };
+        self.known = job;
+        true
     }
 
     async fn execute(&mut self, request: &SnapshotRequest) {
         let (flink, id, number) = (self.flink, self.master.id.as_str(), request.number);
         // Written first: if Flink then loses the job, the record shows that a savepoint may exist.
-        if !self.write(|snapshots| snapshots.start(number)).await {
+        if !self.write(Observed::Sending(number)).await {
             return sleep(PERIOD).await;
         }
         let result = match request.action {
-            SnapshotAction::Cancel => operations::cancel(flink, id).await,
+            SnapshotAction::Cancel => match operations::cancel(flink, id).await {},
             SnapshotAction::Dispose => {
                 operations::dispose(flink, request.target.as_deref().unwrap_or_default()).await
             }
-            action => operations::savepoint(flink, id, request, action == SnapshotAction::Stop).await,
+            _ => operations::savepoint(flink, id, &self.known, request).await,
         };
-        let is_written = match (request.action, &result) {
+        let seen = match (request.action, &result) {
             (SnapshotAction::Stop, Ok(path)) => {
                 flink.hurry();
-                self.write(|snapshots| snapshots.note_stop(path, now_ms())).await
+                Some(Observed::Stopped(path.clone(), now_ms())).filter(|_| !self.known.must_verify_stop())
             }
-            (SnapshotAction::Dispose, _) => {
-                self.write(|snapshots| snapshots.complete(number, result.clone())).await
-            }
+            // A new JobManager also fails a stop that its predecessor has completed. `confirm` tells the two apart.
+            (SnapshotAction::Stop, Err(_)) if self.known.keeps_state() && !self.is_live().await => None,
+            (SnapshotAction::Dispose, _) => Some(Observed::Completed(number, result, Report::default())),
             // Only the statistics order a savepoint among the checkpoints, and show one whose stop then failed.
-            _ => match self.statistics_since(Instant::now(), result.as_deref().ok()).await {
-                Ok(Some(statistics)) => {
-                    self.write(|snapshots| {
-                        merge(snapshots, &statistics);
-                        snapshots.complete(number, result.clone());
-                    })
-                    .await
-                }
-                Ok(None) | Err(_) => false,
+            _ => match self.report_since(Instant::now(), result.as_deref().ok()).await {
+                Ok(Some(report)) => Some(Observed::Completed(number, result, report)),
+                Ok(None) | Err(_) => None,
             },
+        };
+        let is_written = match seen {
+            Some(seen) => self.write(seen).await,
+            None => false,
         };
         if !is_written {
             sleep(PERIOD).await;
         }
+    }
+
+    async fn is_live(&self) -> bool {
+        self.flink
+            .status(&self.master.id)
+            .await
+            .is_ok_and(|state| state.is_some_and(|state| !is_over(&state)))
+    }
+
+    /// False if the report is from a JobManager that started after the job's end, and has only its result.
+    async fn has_history(&self, report: &Report) -> Result<bool, ClusterError> {
+        if report.has_triggered || report.restored.is_some() || !self.was_created {
+            return Ok(true);
+        }
+        let is_member = self.known.membership().is_some();
+        Ok(!is_member || self.flink.cluster.execution(self.master.id.as_str()).await?.has_tasks)
     }
 
     /// Records the last snapshots of a job that is about to end, and returns its stop reason. The job of a deployment does
@@ -185,13 +213,12 @@ impl<'a> SnapshotTracker<'a> {
             StopReason::Cancelled(_) => false,
             StopReason::Fenced(_) | StopReason::Released(_) | StopReason::MainFailed { .. } => return halt,
         };
-        let job = match master.read().await {
+        self.known = match master.read().await {
             Ok(job) => job,
             Err(fenced) => return fenced,
         };
-        let is_member = job.membership().is_some();
-        self.known = job.snapshots();
-        if is_unknown || self.known.confirmed || !(is_member || self.was_created) {
+        let is_member = self.known.membership().is_some();
+        if is_unknown || self.known.snapshots().confirmed || !(is_member || self.was_created) {
             return halt;
         }
         while let Err(error) = self.confirm(is_member).await {
@@ -210,109 +237,52 @@ impl<'a> SnapshotTracker<'a> {
     }
 
     async fn confirm(&mut self, is_member: bool) -> Result<(), ClusterError> {
-        let (id, ended_at) = (self.master.id.as_str(), Instant::now());
-        if let Some(stop) = self.known.pending().filter(|it| it.action == SnapshotAction::Stop && it.started)
+        let (id, ended_at, snapshots) = (&self.master.id, Instant::now(), self.known.snapshots());
+        if let Some(stop) =
+            snapshots.pending().filter(|_| self.known.has_unsettled_stop() && !self.known.must_verify_stop())
             && let Progress::Ended(Ok(path)) =
-                self.flink.cluster.savepoint_progress(id, &stop.flink_trigger()).await?
+                self.flink.cluster.savepoint_progress(id.as_str(), &stop.flink_trigger()).await?
         {
-            self.write(|snapshots| snapshots.note_stop(&path, now_ms())).await;
+            self.write(Observed::Stopped(path, now_ms())).await;
             return Ok(());
         }
-        let Some(state) = self.flink.status(&self.master.id).await? else {
-            return self.note_forgotten().await;
+        let state = match self.flink.status(id).await?.as_deref() {
+            None => return self.note_forgotten().await,
+            Some("FINISHED") => JobState::Finished,
+            Some("CANCELED") => JobState::Canceled,
+            Some(_) => JobState::Failed,
         };
         // Others read the statistics too. Only a deployment, which restores from them, waits for that.
-        let statistics = match if is_member && self.was_created { Some(ended_at) } else { self.read_at } {
-            Some(since) => self.statistics_since(since, None).await?,
+        let report = match if is_member && self.was_created { Some(ended_at) } else { self.read_at } {
+            Some(since) => self.report_since(since, None).await?,
             // A job that failed to initialize has no statistics.
-            None => Some(self.statistics().await.unwrap_or_default()),
+            None => Some(self.report().await.unwrap_or_default()),
         };
-        let Some(statistics) = statistics else { return self.note_forgotten().await };
-        // A JobManager that started after the job's end has only its result.
-        if statistics.checkpoint.is_none() && self.known.checkpoint.is_some() {
+        let Some(report) = report else { return self.note_forgotten().await };
+        // The adaptive scheduler has no statistics either, for a job that ends between two executions.
+        let lacks_checkpoint =
+            snapshots.checkpoint.is_some() && report.checkpoint.is_none() && report.restored.is_none();
+        if lacks_checkpoint || !self.has_history(&report).await? {
             self.note_forgotten().await?;
+            if is_member {
+                return Ok(());
+            }
         }
-        let lacks_settings = self.known.interval_ms.is_none() && statistics.checkpoint.is_some();
-        let settings =
-            if lacks_settings { Some(self.flink.cluster.checkpoint_settings(id).await?) } else { None };
-        self.write(|snapshots| {
-            settings.into_iter().for_each(|settings| apply_settings(snapshots, settings));
-            merge(snapshots, &statistics);
-            note_end(snapshots, &statistics, &state);
-        })
-        .await;
+        if snapshots.interval_ms.is_none() && report.has_triggered {
+            self.note_settings().await?;
+        }
+        let stop =
+            report.savepoints.last().filter(|_| report.ends_with_stop).and_then(|stop| stop.path.clone());
+        let is_undrained = blocking(move || stop.is_some_and(|path| disk::is_undrained(&path))).await;
+        self.write(Observed::Ended { state, report, is_undrained }).await;
         Ok(())
     }
 
     /// Handles a job that the cluster does not have. If this node sees its checkpoints, it looks for the last one.
     pub async fn note_forgotten(&mut self) -> Result<(), ClusterError> {
-        let (recorded, never_ran) =
-            (self.known.checkpoint.as_ref().and_then(|it| it.path.clone()), !self.was_created);
-        let found = blocking(move || newest_on_disk(&recorded?)).await;
-        self.write(|snapshots| {
-            found.iter().for_each(|checkpoint| snapshots.note_checkpoint(checkpoint.clone()));
-            snapshots.confirmed = never_ran;
-        })
-        .await;
+        let directory = report::checkpoint_directory(self.flink, &self.master.id, &self.known).await;
+        let on_disk = blocking(move || disk::newest_checkpoint(&directory?)).await;
+        self.write(Observed::Forgotten { never_ran: !self.was_created, on_disk }).await;
         Ok(())
-    }
-}
-
-fn apply_settings(snapshots: &mut Snapshots, settings: CheckpointSettings) {
-    snapshots.interval_ms = Some(settings.interval_ms);
-    snapshots.retained_on_failure = settings.retained_on_failure;
-    snapshots.retained_on_cancellation = settings.retained_on_cancellation;
-}
-
-fn merge(snapshots: &mut Snapshots, statistics: &Statistics) {
-    let snapshot = |it: &Completed| StateSnapshot::new(it.id, it.path.clone(), it.at_ms);
-    statistics.checkpoint.iter().for_each(|it| snapshots.note_checkpoint(snapshot(it)));
-    statistics.savepoints.iter().for_each(|it| snapshots.note_savepoint(snapshot(it)));
-}
-
-/// Records what Flink does with the snapshots of a job that ends in `state`.
-fn note_end(snapshots: &mut Snapshots, statistics: &Statistics, state: &str) {
-    let is_retained = match state {
-        "FINISHED" => false,
-        "CANCELED" => snapshots.retained_on_cancellation,
-        _ => snapshots.retained_on_failure,
-    };
-    if let Some(checkpoint) = snapshots.checkpoint.as_mut().filter(|_| !is_retained) {
-        checkpoint.path = None;
-    }
-    let is_latest =
-        |stop: &&Completed| stop.stops && snapshots.latest().is_some_and(|latest| latest.id == stop.id);
-    if let Some(path) = statistics.savepoints.last().filter(is_latest).and_then(|stop| stop.path.as_ref()) {
-        snapshots.note_stop(path, now_ms());
-    }
-    snapshots.confirmed = true;
-}
-
-/// Returns the newest complete checkpoint beside `recorded`, if that is a `file:` path that this node can read.
-fn newest_on_disk(recorded: &str) -> Option<StateSnapshot> {
-    let (directory, _) = recorded.rsplit_once("/chk-")?;
-    let entries = Path::new(directory.strip_prefix("file:")?).read_dir().ok()?.flatten();
-    let complete = entries.filter(|entry| entry.path().join("_metadata").is_file());
-    let id: u64 =
-        complete.filter_map(|entry| entry.file_name().to_str()?.strip_prefix("chk-")?.parse().ok()).max()?;
-    Some(StateSnapshot::new(id, Some(format!("{directory}/chk-{id}")), now_ms()))
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_newest_checkpoint_on_disk_is_the_highest_with_metadata() {
-        let dir = tempfile::tempdir().unwrap();
-        for name in ["chk-9", "chk-10", "chk-11", "shared"] {
-            std::fs::create_dir(dir.path().join(name)).unwrap();
-        }
-        for name in ["chk-9/_metadata", "chk-10/_metadata"] {
-            std::fs::write(dir.path().join(name), "").unwrap();
-        }
-        let path = |id: u32| format!("file:{}/chk-{id}", dir.path().display());
-        assert_eq!(newest_on_disk(&path(7)).unwrap().path, Some(path(10)));
-        assert_eq!(newest_on_disk(&path(7).replace("file:", "s3:")), None);
     }
 }

@@ -27,8 +27,11 @@ A run that was accepted after the snapshot is unknown to the restored cluster, s
 A run in the snapshot may have ended since. --resume restarts its job as after a node failure, subject to its restart
 strategy. A job with restart strategy none fails, also if it was still queued, because its main() may have run since.
 A token that was revoked after the snapshot is valid again.
-A stateful deployment goes on only if its job is still running. Otherwise it waits for you to name its state.
+A deployment's Flink application continues from the newest checkpoint in its state directory. A stateful deployment on
+a session cluster goes on only if its job is still running. Otherwise either waits for you to name its state.
 A schedule skips its due times since the snapshot, because they may have run, unless it sets catch-up-after-restore.";
+
+const REPLACED: &str = "the store was restored, and its deployment starts another job from the newest state";
 
 /// The flags of `cluster unfreeze`.
 #[derive(Debug, Args)]
@@ -45,7 +48,7 @@ pub struct Unfreeze {
     job_retention: Duration,
 }
 
-/// A run, job or package operation that was in progress when the snapshot was taken.
+/// A run, job, deployment or package operation that was in progress when the snapshot was taken.
 struct Unfinished {
     kind: &'static str,
     id: String,
@@ -57,7 +60,9 @@ impl Unfreeze {
     pub async fn run(self, globals: &Globals) -> CommandResult {
         let view = globals
             .client()
-            .load_live(Scope::default().and_all::<UnitKey>().and_all::<FrozenKey>())
+            .load_live(
+                Scope::default().and_all::<UnitKey>().and_all::<FrozenKey>().and_all::<DeploymentKey>(),
+            )
             .await?
             .view;
         let Some((_, frozen)) = frozen::frozen(&view)? else {
@@ -65,7 +70,7 @@ impl Unfreeze {
         };
         let found = unfinished(&view)?;
         warn_of_tokens(globals).await;
-        let in_flight = found.iter().filter(|it| it.kind != "package").count();
+        let in_flight = found.iter().filter(|it| matches!(it.kind, "run" | "job")).count();
         if in_flight > 0 && !self.resume && !self.fail_unfinished {
             print(globals, true, &found)?;
             return Err(Failure::new(
@@ -84,8 +89,8 @@ impl Unfreeze {
         if !self.fail_unfinished {
             reason += "; its main() may have run since, and restart-strategy none starts it at most once";
         }
-        self.fail(&kv, &view, &reason).await?;
         mark_deployments(&kv).await.map_err(|failure| Failure::of_plan(failure, "cluster status"))?;
+        self.fail(&kv, &view, &reason).await?;
         let marked = records::schedules::mark_all_restored(&kv, show::now_ms()).await;
         marked.map_err(|failure| Failure::of_plan(failure, "cluster status"))?;
         let written = carry_out(&kv, &Scope::default().and_all::<FrozenKey>(), frozen::unfreeze).await;
@@ -96,7 +101,9 @@ impl Unfreeze {
     async fn fail(&self, kv: &meta_client::EtcdKv, view: &View, reason: &str) -> Result<(), Failure> {
         let jobs = view.all::<JobKey>()?;
         let fails = |job: &Job| {
-            if self.fail_unfinished { !job.state.is_terminal() } else { frozen::may_have_started(job) }
+            let is_given_up =
+                self.fail_unfinished || frozen::may_have_started(job) || frozen::is_replaced(job);
+            is_given_up && !job.state.is_terminal()
         };
         let mut jobs = jobs.into_iter().filter(|(_, job)| fails(job)).peekable();
         if jobs.peek().is_none() {
@@ -109,7 +116,8 @@ impl Unfreeze {
             keep => kv.lease_grant(0, keep).await.map_err(of_store)?.id,
         };
         let now_ms = show::now_ms();
-        for (JobKey { job }, _) in jobs {
+        for (JobKey { job }, record) in jobs {
+            let reason = if frozen::is_replaced(&record) { REPLACED } else { reason };
             let scope = Scope::default().and_job(&job).and_nodes();
             let request = Cancel { job, reason: reason.to_owned(), retention, now_ms };
             let ended = carry_out(kv, &scope, |view| frozen::give_up(view, &request)).await;
@@ -139,20 +147,30 @@ async fn warn_of_tokens(globals: &Globals) {
     }
 }
 
-/// Lists the runs and jobs that have not ended, and the packages that are being created or removed.
+/// Lists the runs and jobs that have not ended, the deployments, and the packages that are being created or removed.
 fn unfinished(view: &View) -> Result<Vec<Unfinished>, Failure> {
     let mut found = Vec::new();
     for (key, run) in view.all::<RunKey>()?.into_iter().filter(|(_, run)| run.phase != Phase::Completed) {
         let state = show::word(&run.phase);
         found.push(Unfinished { kind: "run", id: key.trigger.to_string(), state, note: run.job.to_string() });
     }
-    for (key, _) in view.all::<JobKey>()?.into_iter().filter(|(_, job)| !job.state.is_terminal()) {
+    for (key, _) in view
+        .all::<JobKey>()?
+        .into_iter()
+        .filter(|(_, job)| !job.state.is_terminal() && !job.is_task_manager())
+    {
         let Some(seen) = job_view(view, &key.job)? else { continue };
         let at_most_once =
             if seen.job.spec.may_move() { "" } else { "; restart strategy none: never started again" };
-        let note = format!("{} (attempt {}{at_most_once})", seen.job.spec.name, seen.job.attempt);
+        let owner = seen.job.membership().map(|member| format!(" of deployment {}", member.deployment));
+        let owner = owner.unwrap_or_default();
+        let note = format!("{}{owner} (attempt {}{at_most_once})", seen.job.spec.name, seen.job.attempt);
         let state = seen.state().as_str().to_owned();
         found.push(Unfinished { kind: "job", id: seen.id.to_string(), state, note });
+    }
+    for (key, record) in view.all::<DeploymentKey>()? {
+        let (state, note) = (record.status().as_str().to_owned(), record.describe_restore().to_owned());
+        found.push(Unfinished { kind: "deployment", id: key.name, state, note });
     }
     for (key, unit) in view.all::<UnitKey>()?.into_iter().filter(|(_, unit)| unit.state != UnitState::Ready) {
         let state = unit.state.as_str().to_owned();

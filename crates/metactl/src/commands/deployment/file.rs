@@ -1,7 +1,7 @@
 //! Reads the settings in a deployment's file.
 
 use records::Rejection;
-use records::record::{DeploymentPolicy, UpgradeMode};
+use records::record::{DeploymentPolicy, SavepointFormat, UpgradeMode};
 
 use crate::commands::job_file::{Entry, Settings};
 use crate::exit::Failure;
@@ -13,9 +13,11 @@ impl Settings for DeploymentPolicy {
         "upgrade-mode",
         "health-timeout",
         "healthy-after",
+        "restore-timeout",
         "savepoint-interval",
         "savepoint-keep",
         "savepoint-dir",
+        "savepoint-format",
         "run",
     ];
 
@@ -31,9 +33,14 @@ impl Settings for DeploymentPolicy {
             }
             "health-timeout" => self.health_timeout = entry.parsed()?,
             "healthy-after" => self.healthy_after = entry.parsed()?,
+            "restore-timeout" => self.restore_timeout = Some(entry.parsed()?),
             "savepoint-interval" => self.savepoint_interval = Some(entry.parsed()?),
             "savepoint-keep" => self.savepoint_keep = Some(entry.count()?),
             "savepoint-dir" => self.savepoint_dir = Some(entry.text()?),
+            "savepoint-format" => {
+                let formats = [SavepointFormat::Canonical, SavepointFormat::Native];
+                self.savepoint_format = Some(formats[entry.one_of(&["canonical", "native"])?]);
+            }
             _ => {}
         }
         self.check().map_err(|error| entry.at_line(error))

@@ -50,7 +50,7 @@ pub enum Deployment {
     },
     /// List the deployments.
     List,
-    /// Show a deployment's state, settings, generations and savepoints.
+    /// Show a deployment's state, settings, generations, events and savepoints.
     Describe(Name),
     /// Print the output of the deployment's latest job.
     Logs {

@@ -11,6 +11,17 @@ use crate::{
     show::{self, Tone},
 };
 
+/// The widest note in a table. `describe` has the whole text of the deployment's own.
+const MAX_NOTE_CHARS: usize = 100;
+
+fn shortened(note: &str) -> String {
+    let line = note.lines().next().unwrap_or_default();
+    match line.char_indices().nth(MAX_NOTE_CHARS) {
+        Some((end, _)) => format!("{}...", &line[..end]),
+        None => line.to_owned(),
+    }
+}
+
 pub fn changed(globals: &Globals, name: &str, changed: &Changed, dry_run: bool) -> io::Result<()> {
     changed.warnings.iter().for_each(|warning| eprintln!("warning: {}", show::plain(warning)));
     if globals.json() {
@@ -44,7 +55,7 @@ pub fn list(globals: &Globals, list: &Deployments) -> CommandResult {
         eprintln!("warning: cannot read deployment {}: run metactl doctor", show::plain(name));
     }
     let cells = |row: &DeploymentRow| {
-        let note = row.waiting.as_deref().or(row.failure.as_deref()).and_then(|note| note.lines().next());
+        let note = row.waiting.as_deref().or(row.failure.as_deref());
         let job = row.job.as_ref().map(ToString::to_string).unwrap_or_default();
         vec![
             row.name.clone(),
@@ -52,7 +63,7 @@ pub fn list(globals: &Globals, list: &Deployments) -> CommandResult {
             row.generation.to_string(),
             row.engine.clone(),
             job,
-            note.unwrap_or_default().into(),
+            shortened(note.unwrap_or_default()),
         ]
     };
     let rows: Vec<_> = list.deployments.iter().map(cells).collect();
@@ -66,6 +77,7 @@ pub fn describe(globals: &Globals, details: &DeploymentDetails) -> CommandResult
     }
     let checkpoint =
         details.checkpoint.as_ref().map(|it| format!("{} ({} ago)", it.id, show::age(it.completed_at)));
+    let desired = details.generations.iter().find(|generation| generation.number == row.generation);
     let facts = [
         ("name", Some(row.name.clone())),
         ("state", Some(row.status.as_str().to_owned())),
@@ -73,6 +85,7 @@ pub fn describe(globals: &Globals, details: &DeploymentDetails) -> CommandResult
         ("failure", row.failure.clone()),
         ("generation", Some(row.generation.to_string())),
         ("job", row.job.as_ref().map(ToString::to_string)),
+        ("flink", desired.and_then(|generation| generation.flink_version.clone())),
         ("checkpoint", checkpoint),
         ("next start from", Some(details.starts_from.clone()).filter(|_| row.engine == "flink")),
         ("owner", row.created_by.clone()),
@@ -83,7 +96,7 @@ pub fn describe(globals: &Globals, details: &DeploymentDetails) -> CommandResult
     }
     let generation = |it: &GenerationRow| {
         let job = it.job.as_ref().map(|job| job.as_str()[..8].to_owned()).unwrap_or_default();
-        let note = it.failure.clone().unwrap_or_else(|| it.changed.join(", "));
+        let note = it.failure.as_deref().map_or_else(|| it.changed.join(", "), shortened);
         vec![
             it.number.to_string(),
             it.verdict.clone(),
@@ -97,6 +110,13 @@ pub fn describe(globals: &Globals, details: &DeploymentDetails) -> CommandResult
     show::toned_line("\n", Some(Tone::Strong), "Generations", "")?;
     let rows: Vec<_> = details.generations.iter().map(generation).collect();
     show::table(&["generation", "state", "cause", "created", "jar", "job", "note"], &rows)?;
+    if !details.events.is_empty() {
+        show::toned_line("\n", Some(Tone::Strong), "Events", "")?;
+    }
+    for event in &details.events {
+        let level = if event.is_warning { "warning: " } else { "" };
+        show::line(format_args!("{}  {level}{}", show::time(event.at), show::one_line(&event.text)))?;
+    }
     if !details.savepoints.is_empty() {
         show::toned_line("\n", Some(Tone::Strong), "Savepoints", "")?;
     }

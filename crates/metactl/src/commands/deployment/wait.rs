@@ -4,11 +4,11 @@ use std::time::{Duration, Instant};
 
 use clap::Args;
 use records::deployments::Status;
-use rest_model::DeploymentDetails;
+use rest_model::{DeploymentDetails, GenerationOutcome, GenerationResult};
 
 use crate::{
     cli::{Globals, duration},
-    exit::{CommandResult, Failure, JOB_FAILED, NOT_FOUND, OK, UNAVAILABLE},
+    exit::{CONFLICT, CommandResult, Failure, JOB_FAILED, NOT_FOUND, OK, UNAVAILABLE},
     show,
 };
 
@@ -19,7 +19,7 @@ const OUTAGE_LIMIT: Duration = Duration::from_secs(60);
 /// The flags that make a command wait.
 #[derive(Debug, Args)]
 pub struct Wait {
-    /// Wait for the result. Exits 10 if the generation fails or its state is missing.
+    /// Wait for the result. Exits 10 if the generation fails or its state is missing, and 4 if the deployment is suspended.
     #[arg(long = "wait", id = "wait")]
     is_on: bool,
     /// Maximum time to wait; exits 3 after that, and the deployment goes on [default: no limit]
@@ -28,7 +28,7 @@ pub struct Wait {
 }
 
 /// The result of a wait, as a message, or `None` while there is none.
-type Outcome = Option<Result<String, String>>;
+type Outcome = Option<Result<String, Failure>>;
 
 impl Wait {
     pub async fn until_healthy(&self, globals: &Globals, name: &str, generation: u32) -> CommandResult {
@@ -39,7 +39,7 @@ impl Wait {
         let check = |details: &DeploymentDetails| match details.row.status {
             Status::Suspending => None,
             Status::Suspended => Some(Ok(format!("it resumes from {}", details.starts_from))),
-            _ => Some(Err(withdrawn(details))),
+            _ => Some(Err(failed(withdrawn(details)))),
         };
         self.until(globals, name, check).await
     }
@@ -54,12 +54,14 @@ impl Wait {
             return Ok(OK);
         }
         let (started, mut responded, mut shown) = (Instant::now(), Instant::now(), String::new());
+        let mut known_event = None;
         while self.timeout.is_none_or(|timeout| started.elapsed() < timeout) {
             match globals.client().deployment(name).await {
                 Err(failure) if failure.code == UNAVAILABLE && responded.elapsed() < OUTAGE_LIMIT => {}
                 Err(failure) => return Err(failure),
                 Ok(details) => {
                     responded = Instant::now();
+                    print_events(&details, &mut known_event);
                     let reason =
                         details.row.waiting.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();
                     let progress = format!("deployment {name} is {}", details.row.status.as_str());
@@ -68,7 +70,7 @@ impl Wait {
                             eprintln!("{progress}; {}", show::plain(&text));
                             return Ok(OK);
                         }
-                        Some(Err(text)) => return Err(Failure::new(JOB_FAILED, text)),
+                        Some(Err(failure)) => return Err(failure),
                         None if shown == progress.clone() + &reason => {}
                         None => {
                             shown = progress + &reason;
@@ -88,38 +90,40 @@ fn withdrawn(details: &DeploymentDetails) -> String {
 }
 
 fn health(details: &DeploymentDetails, number: u32) -> Outcome {
-    let row = &details.row;
-    let generation = details.generations.iter().find(|it| it.number == number);
-    let failure = generation.and_then(|it| it.failure.as_deref()).unwrap_or_default();
-    Some(match (generation.map(|it| it.verdict.as_str()), row.status) {
-        (Some("failed"), _) if row.generation == number => {
-            Err(format!("generation {number} failed, and is retried: {failure}"))
-        }
-        (Some("failed"), _) => Err(format!(
-            "generation {number} failed, and the deployment returns to generation {}: {failure}",
-            row.generation
-        )),
-        (None | Some("superseded"), _) => {
-            Err(format!("generation {number} was replaced by generation {}", row.generation))
-        }
-        (_, Status::Blocked) => Err(row.waiting.clone().unwrap_or_default()),
-        (_, Status::Suspended | Status::Suspending) => {
-            Ok(format!("generation {number} starts when it is resumed"))
-        }
-        (Some("healthy"), status)
-            if matches!(status, Status::Running | Status::Finished) || row.generation > number =>
-        {
-            Ok(format!("generation {number} is healthy"))
-        }
-        (Some("healthy"), Status::Restarting) => Err(row.failure.clone().or_else(|| row.waiting.clone())?),
-        _ => return None,
-    })
+    let Some(generation) = details.generations.iter().find(|it| it.number == number) else {
+        return Some(Err(failed(format!(
+            "generation {number} was replaced by generation {}",
+            details.row.generation
+        ))));
+    };
+    // A dispatcher of an earlier release does not decide it.
+    let outcome =
+        generation.outcome.clone().unwrap_or_else(|| GenerationOutcome::of(&details.row, generation));
+    match outcome.result {
+        GenerationResult::Pending => None,
+        GenerationResult::Succeeded => Some(Ok(outcome.message)),
+        GenerationResult::Suspended => Some(Err(Failure::new(CONFLICT, outcome.message))),
+        _ => Some(Err(failed(outcome.message))),
+    }
+}
+
+fn failed(text: String) -> Failure {
+    Failure::new(JOB_FAILED, text)
+}
+
+/// Prints the events after the one with the number `known`, which is `None` at the first call.
+fn print_events(details: &DeploymentDetails, known: &mut Option<u64>) {
+    let last = details.events.last().map_or(0, |last| last.number);
+    let known = known.replace(last).unwrap_or(last);
+    for event in details.events.iter().filter(|event| event.number > known) {
+        eprintln!("{}{}", if event.is_warning { "warning: " } else { "" }, show::one_line(&event.text));
+    }
 }
 
 pub async fn until_deleted(globals: &Globals, name: &str) -> Result<(), Failure> {
     let check = |details: &DeploymentDetails| {
         (details.row.status != Status::Deleting)
-            .then(|| Err(format!("{}; to skip the savepoint, pass --force", withdrawn(details))))
+            .then(|| Err(failed(format!("{}; to skip the savepoint, pass --force", withdrawn(details)))))
     };
     match (Wait { is_on: true, timeout: None }).until(globals, name, check).await {
         Err(failure) if failure.code != NOT_FOUND => Err(failure),

@@ -13,6 +13,7 @@
 //! | `fleet`, `ranking` | the nodes with their load; their order for each shape of job |
 //! | `reservation`, `explain` | when a node will have capacity for a job; the wait reasons |
 //! | `server` | one node, and what a job needs of it |
+//! | `trial` | the same test for one job that is not admitted yet |
 //!
 //! A round costs time for each changed record and for each line, but not for each node or waiting job.
 
@@ -25,7 +26,9 @@ mod ranking;
 mod reservation;
 mod scheduler;
 mod server;
+mod trial;
 
 pub(crate) use fleet::Fleet;
 pub use scheduler::{CLAIM_WITHIN, Planned, Round, STATUS_DELAY, STEP_IN_AFTER, Scheduled, Scheduler};
 pub(crate) use server::{Server, Shape};
+pub(crate) use trial::{default_flink_lines, why_unplaceable};

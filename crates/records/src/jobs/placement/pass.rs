@@ -82,7 +82,8 @@ impl<'a> Pass<'a> {
         decisions
     }
 
-    fn assign(
+    /// Holds capacity for one job and its TaskManagers, or returns why it must wait.
+    pub fn assign(
         &mut self,
         key: &'a LineKey,
         id: &JobId,

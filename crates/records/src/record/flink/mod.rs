@@ -3,3 +3,4 @@
 pub(super) mod application;
 pub(super) mod cluster;
 pub(super) mod snapshots;
+pub(super) mod tracking;

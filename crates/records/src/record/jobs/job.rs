@@ -12,7 +12,8 @@ use super::restart::{OnLostStore, RestartStrategy};
 use crate::names::TriggerId;
 use crate::record::fields::{fields, is_default};
 use crate::record::{
-    Application, Capabilities, Membership, NodeRef, PackageRef, RestoreMode, Snapshots, TaskManager,
+    Application, Capabilities, Membership, NodeRef, PackageRef, RestoreMode, Snapshots, StatePolicy,
+    TaskManager, Tracking,
 };
 
 /// A job's state, with Flink's names.
@@ -258,6 +259,12 @@ fields!(Job with Creator, Options {
     "usage": BTreeMap<u32, Usage> => pub(crate) usage, pub(in crate::record) set_usage;
     /// Returns the checkpoints and savepoints of a job on a Flink cluster.
     "snapshots": Snapshots => pub snapshots, pub(crate) set_snapshots;
+    /// Returns what the owner has found out about the state that the job runs on.
+    #[doc(hidden)]
+    "tracking": Tracking => pub tracking, pub(crate) set_tracking;
+    /// Returns the settings of the job's deployment that its owner acts on.
+    #[doc(hidden)]
+    "state_policy": StatePolicy => pub state_policy, pub(crate) set_state_policy;
     /// Returns the job's tie to its deployment, if it has one.
     "deployment": Option<Membership> => pub membership, pub(crate) set_membership;
     /// Returns the state of the Flink application whose JobManager the job runs.

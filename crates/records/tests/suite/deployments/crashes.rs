@@ -1,19 +1,20 @@
-//! Crashes processes at every step of an upgrade, and at random. The model's cluster checks P9.
+//! Crashes processes at every step of an upgrade, and at random in a random configuration. The model's Flink checks P9.
 
 use proptest::collection::vec;
-use proptest::test_runner::{Config, RngSeed, TestRunner};
+use proptest::prelude::{Strategy, any};
+use proptest::test_runner::{self, RngSeed, TestRunner};
 use records::deployments::{Change, Status};
-use records::record::{JobState, UpgradeMode};
+use records::record::{JobState, StartFrom, UpgradeMode};
 
-use super::model::Model;
+use super::model::{Config, Model};
 
 /// More steps than a failed upgrade and its rollback take.
 const STEPS: usize = 30;
 
 fn is_settled(model: &Model) -> bool {
-    let is_live = model.job().is_some_and(|(id, _)| model.flink.live() == [id]);
+    let is_sound = |id: &_| model.flink.live() == [Clone::clone(id)] && !model.flink.jobs[id].is_wrong;
     match model.record().status() {
-        Status::Running => is_live,
+        Status::Running => model.job().is_some_and(|(id, _)| is_sound(&id)),
         status => matches!(status, Status::Blocked | Status::Suspended),
     }
 }
@@ -22,13 +23,13 @@ fn is_settled(model: &Model) -> bool {
 fn a_crash_at_any_step_of_an_upgrade_loses_no_state() {
     let crashes: [fn(&mut Model); 3] = [Model::kill_dispatcher, Model::kill_node, Model::kill_job_manager];
     let mut blocked = 0;
-    for (mode, version) in
-        [(UpgradeMode::Savepoint, "v2"), (UpgradeMode::Savepoint, "broken"), (UpgradeMode::LastState, "v2")]
+    let upgrades =
+        [(UpgradeMode::Savepoint, "v2"), (UpgradeMode::Savepoint, "broken"), (UpgradeMode::LastState, "v2")];
+    for (base, (mode, version)) in
+        [Config::default(), Config::application()].into_iter().flat_map(|it| upgrades.map(|up| (it, up)))
     {
         for (kind, step) in (0..crashes.len()).flat_map(|kind| (0..STEPS).map(move |step| (kind, step))) {
-            let mut model = Model::running();
-            let before = model.flink.jobs.values().next().unwrap().state;
-            model.policy.upgrade_mode = mode;
+            let mut model = Model::running_with(Config { mode, ..base });
             model.apply(version);
             (0..step).for_each(|_| model.step());
             let late = model.plan();
@@ -37,10 +38,14 @@ fn a_crash_at_any_step_of_an_upgrade_loses_no_state() {
             model.world.commit(late);
             model.until(is_settled);
             if model.record().status() == Status::Blocked {
-                assert_eq!(kind, 2, "only the loss of a JobManager can hide the state (step {step})");
+                let is_expected = kind == 2 && !base.is_application;
+                assert!(
+                    is_expected,
+                    "only a session cluster can hide the state: {:#?}",
+                    model.record().events
+                );
                 blocked += 1;
             } else {
-                assert!(model.last_start().1 >= before, "{mode:?} {version} {kind} {step}");
                 assert_eq!(model.last_start().0, if version == "broken" { "v1" } else { version });
             }
         }
@@ -48,34 +53,98 @@ fn a_crash_at_any_step_of_an_upgrade_loses_no_state() {
     assert!((1..20).contains(&blocked), "{blocked}");
 }
 
-#[test]
-fn random_requests_and_crashes_keep_the_promise() {
-    let config =
-        Config { cases: 60, rng_seed: RngSeed::Fixed(53), failure_persistence: None, ..Config::default() };
-    let outcome = TestRunner::new(config).run(&vec((0..16_usize, 0..8_usize), 40), |events| {
-        let mut model = Model::running();
-        (model.policy.savepoint_interval, model.policy.savepoint_keep) = ("5s".parse().ok(), Some(1));
-        let mut late = model.plan();
-        for (number, (event, steps)) in events.into_iter().enumerate() {
-            let changes = [Change::Suspend, Change::Resume, Change::Restart, Change::Rollback(None)];
-            match event {
-                0..4 => drop(model.request(changes[event].clone(), None)),
-                4 => drop(model.apply(&format!("v{number}"))),
-                5 => drop(model.apply(["broken", "crash"][steps % 2])),
-                6 => model.policy.upgrade_mode = [UpgradeMode::Savepoint, UpgradeMode::LastState][steps % 2],
-                7 => model.kill_dispatcher(),
-                8 => model.kill_node(),
-                9 if steps < 3 => model.kill_job_manager(),
-                10 => model.flink.live().iter().for_each(|id| model.flink.end(id, JobState::Failed)),
-                11 => (model.flink.savepoints_fail, model.flink.stops_fail) = (steps == 0, steps == 1),
-                12 => drop(model.world.commit(std::mem::replace(&mut late, model.plan()))),
-                _ => model.flink.checkpoint(),
+fn configs() -> impl Strategy<Value = Config> {
+    let modes =
+        [UpgradeMode::Savepoint, UpgradeMode::Savepoint, UpgradeMode::LastState, UpgradeMode::Stateless];
+    (any::<[bool; 5]>(), 0..modes.len()).prop_map(move |(choices, mode)| Config {
+        has_checkpoints: choices[0],
+        checkpoints_kept: if choices[1] { 3 } else { 1 },
+        is_application: choices[2],
+        is_adaptive: choices[3],
+        has_local_files: choices[4],
+        mode: modes[mode],
+    })
+}
+
+/// Does what an operator does for a blocked deployment: names the newest sound state, or gives the state up.
+fn unblock(model: &mut Model) {
+    for id in model.flink.live() {
+        model.flink.end(&id, JobState::Canceled);
+    }
+    let sound = model.flink.files.iter().filter(|(path, _)| !model.flink.tainted.contains(*path));
+    let newest = sound.max_by_key(|(_, state)| **state).map(|(path, state)| (path.clone(), *state));
+    (model.flink.floor, model.flink.committed) = (newest.as_ref().map_or(0, |(_, state)| *state), 0);
+    model
+        .request(
+            Change::Resume,
+            Some(newest.map_or(StartFrom::Empty, |(path, _)| StartFrom::Savepoint(path))),
+        )
+        .unwrap();
+}
+
+/// Applies random requests and faults to a deployment that runs, and then lets it settle.
+fn run_events(config: Config, events: Vec<(usize, usize)>) {
+    let mut model = Model::running_with(config);
+    // From now on, an empty start is a loss.
+    model.flink.floor = 1;
+    (model.policy.savepoint_interval, model.policy.savepoint_keep) = ("15s".parse().ok(), Some(1));
+    model.apply("v1");
+    let (mut late, mut backup, mut was_restored) = (model.plan(), model.world.view(), false);
+    for (number, (event, steps)) in events.into_iter().enumerate() {
+        let changes = [Change::Suspend, Change::Resume, Change::Restart, Change::Rollback(None)];
+        let (record, job) = (model.record(), model.job().map(|(id, _)| id));
+        match event {
+            _ if record.status() == Status::Blocked => {
+                let is_excused = was_restored || !(config.is_application && config.has_checkpoints);
+                assert!(is_excused, "an application with checkpoints is blocked: {:#?}", record.events);
+                unblock(&mut model);
             }
-            (0..steps).for_each(|_| model.step());
+            0..4 => drop(model.request(changes[event].clone(), None)),
+            4 => drop(model.apply(&format!("v{number}"))),
+            5 => drop(model.apply(["broken", "crash", "names-savepoint", "huge"][steps % 4])),
+            6 => {
+                model.parallelism = 3 - model.parallelism;
+                model.apply(&record.generation(record.desired).unwrap().run.spec.args[0]);
+            }
+            7 => model.kill_dispatcher(),
+            8 => model.kill_node(),
+            9 => model.kill_job_manager(),
+            10 => model.flink.kill_task_manager(),
+            11 => model.flink.live().iter().for_each(|id| model.flink.end(id, JobState::Failed)),
+            12 => (model.flink.savepoints_fail, model.flink.stops_fail) = (steps == 0, steps == 1),
+            13 => drop(model.world.commit(std::mem::replace(&mut late, model.plan()))),
+            14 => model.draining = job.filter(|_| config.is_application),
+            15 if steps < 6 => backup = model.world.view(),
+            15 => {
+                model.restore(&backup);
+                was_restored = true;
+            }
+            16 => model.run_for(20),
+            _ => model.flink.checkpoint(),
         }
-        model.until(is_settled);
-        assert!(model.flink.starts[1..].iter().all(|(.., state)| *state > 0), "P9: an empty start");
-        Ok(())
-    });
+        (0..steps).for_each(|_| model.step());
+    }
+    (model.flink.savepoints_fail, model.flink.stops_fail) = (false, false);
+    model.apply("last");
+    model.until(is_settled);
+}
+
+#[test]
+fn campaign_of_random_requests_and_crashes_in_random_configurations() {
+    let cases = testkit::campaign_size(60, 200);
+    let config = test_runner::Config {
+        cases: std::env::var("PROPTEST_CASES").map_or(cases, |cases| cases.parse().unwrap()),
+        rng_seed: RngSeed::Fixed(53),
+        failure_persistence: None,
+        max_shrink_iters: 300,
+        ..Default::default()
+    };
+    let outcome = TestRunner::new(config).run(
+        &(configs(), vec((0..20_usize, 0..10_usize), 1..40)),
+        |(config, events)| {
+            run_events(config, events);
+            Ok(())
+        },
+    );
     outcome.unwrap();
 }

@@ -20,7 +20,7 @@ fn assert_runs_from_last_savepoint(model: &mut Model, version: &str) {
 }
 
 #[track_caller]
-fn assert_blocked(model: &mut Model, reason: &str) {
+pub fn assert_blocked(model: &mut Model, reason: &str) {
     model.settle(Status::Blocked);
     let (advice, starts) = (model.record().waits_for("app").unwrap(), model.flink.starts.len());
     assert!(advice.contains(reason) && advice.contains("--from-savepoint"), "{advice}");
@@ -76,16 +76,17 @@ fn w05_a_slow_job_manager_recovers_a_job_that_was_given_up() {
     model.until(|model| model.job().is_some_and(|(id, _)| id != old));
     model.flink.jobs = recovered;
     (0..3).for_each(|_| model.flink.checkpoint());
-    model.settle(Status::Running);
-    assert_eq!(model.last_start(), ("v1", model.flink.jobs[&old].state));
+    assert_blocked(&mut model, "Flink cannot find");
+    assert_eq!(model.flink.live(), []);
 }
 
 #[test]
 fn w06_the_state_vanishes() {
     let mut model = Model::running();
-    model.kill_job_manager();
+    model.flink.end(&model.job().unwrap().0, JobState::Failed);
     model.flink.files.clear();
-    assert_blocked(&mut model, "Flink cannot find s3://c/");
+    assert_blocked(&mut model, "Flink cannot find file:/c/");
+    model.flink.committed = 0;
     model.request(Change::Resume, Some(StartFrom::Empty)).unwrap();
     assert_runs_from_last_savepoint(&mut model, "another");
 }
@@ -118,7 +119,7 @@ fn w09_the_result_of_an_old_job_blocks_no_new_one() {
     let mut model = Model::running();
     model.request(Change::Delete, None).unwrap();
     model.until(|model| model.world.view().get(&super::model::key()).unwrap().is_none());
-    model.flink.floor = 0;
+    (model.flink.floor, model.flink.committed) = (0, 0);
     // Even with the same random bits, the new deployment skips the ids that the old runs still have.
     model.apply("v1");
     model.settle(Status::Running);
@@ -147,12 +148,12 @@ fn w10_the_first_generation_fails() {
 fn w11_a_failed_job_restarts_from_its_last_checkpoint_with_backoff() {
     let (mut model, mut delays) = (Model::running(), Vec::new());
     for _ in 0..4 {
-        let ((id, _), failed_ms) = (model.job().unwrap(), model.now_ms);
+        let ((id, _), failed_ms) = (model.job().unwrap(), model.flink.now_ms);
         // The owner has not seen this one.
         model.flink.checkpoint();
         model.flink.end(&id, JobState::Failed);
         model.until(|model| model.job().is_some_and(|(next, _)| next != id));
-        delays.push(model.now_ms - failed_ms);
+        delays.push(model.flink.now_ms - failed_ms);
         model.settle(Status::Running);
         assert_eq!(model.last_start(), ("v1", model.flink.jobs[&id].state));
     }
@@ -172,8 +173,8 @@ fn savepoints(model: &Model) -> Vec<String> {
 #[test]
 fn w12_retention_keeps_the_savepoint_of_the_upgrade() {
     let mut model = with_retention();
-    let (upgrade, end_ms) = (savepoints(&model).remove(0), model.now_ms + 100_000);
-    model.until(|model| model.now_ms > end_ms && model.record().savepoints.len() == 3);
+    let (upgrade, end_ms) = (savepoints(&model).remove(0), model.flink.now_ms + 100_000);
+    model.until(|model| model.flink.now_ms > end_ms && model.record().savepoints.len() == 3);
     assert!(
         savepoints(&model).contains(&upgrade) && savepoints(&model).len() <= 4,
         "{:?}",
@@ -196,10 +197,10 @@ fn w14_the_job_is_missing_or_its_checkpoint_has_no_path() {
     let mut model = stopped(Model::running());
     model.kill_job_manager();
     assert_blocked(&mut model, "while it was stopping");
+    model.flink.discards_checkpoints = true;
     model.request(Change::Resume, Some(StartFrom::Savepoint(savepoints(&model).remove(0)))).unwrap();
     assert_runs_from_last_savepoint(&mut model, "another");
 
-    model.flink.discards_checkpoints = true;
     model.flink.end(&model.job().unwrap().0, JobState::Failed);
     assert_blocked(&mut model, "has not retained checkpoint");
 }

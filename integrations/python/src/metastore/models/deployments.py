@@ -27,6 +27,22 @@ class DeploymentList(Model):
     unreadable: list[str]
 
 
+class GenerationOutcome(Model):
+    """What has become of a generation. `result` is pending, succeeded, failed, superseded, blocked or suspended."""
+
+    result: str
+    message: str
+
+
+class DeploymentEvent(Model):
+    """Something that a deployment has done or observed."""
+
+    number: int
+    at: Time
+    is_warning: bool
+    text: str
+
+
 class Generation(Model):
     """One version of a deployment's run. `verdict` is pending, healthy, failed or superseded."""
 
@@ -39,6 +55,8 @@ class Generation(Model):
     failure: str | None = None
     created_at: Time
     created_by: str | None = None
+    flink_version: str | None = None
+    outcome: GenerationOutcome | None = None
 
 
 class Savepoint(Model):
@@ -68,6 +86,8 @@ class Policy(Model):
     savepoint_dir: str | None = None
     savepoint_interval: str | None = None
     savepoint_keep: int | None = None
+    savepoint_format: str | None = None
+    restore_timeout: str | None = None
 
 
 class Deployment(DeploymentRow):
@@ -79,6 +99,7 @@ class Deployment(DeploymentRow):
     generations: list[Generation]
     savepoints: list[Savepoint]
     checkpoint: Checkpoint | None = None
+    events: list[DeploymentEvent] = Field(default_factory=list)
 
 
 class Difference(Model):

@@ -19,10 +19,17 @@ const FATAL: [&str; 5] = [
     "Fatal error occurred in the cluster entrypoint",
     "Exception in thread \"main\"",
 ];
+/// `DeploymentState.STOP_SETTLED` of the plugin.
+const STOP_SETTLED: &str = "the JobManager has recorded the result of an interrupted stop";
 
 /// Returns the failure of main(), if the JobManager has logged one.
 pub(crate) fn main_failure(dir: &AttemptDir) -> Option<Exit> {
     cause_after(&MAIN_FAILED, &logs::last_lines(dir.path(), "stdout", SEARCHED_LINES)).map(refused)
+}
+
+/// True if the JobManager has exited because it has recorded the result of an interrupted stop.
+pub(crate) fn has_settled_stop(dir: &AttemptDir) -> bool {
+    logs::last_lines(dir.path(), "stdout", SEARCHED_LINES).contains(STOP_SETTLED)
 }
 
 /// Explains the exit of a JobManager.

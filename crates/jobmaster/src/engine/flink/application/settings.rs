@@ -11,6 +11,7 @@ use super::{ApplicationHost, Member, store_ca};
 use crate::engine::flink::secrets::Setting;
 
 const PLUGIN: &str = "high-availability.metastore.";
+const SAVEPOINT_DIR: &str = "execution.checkpointing.savepoint-dir";
 
 const DEFAULTS: [(&str, &str); 5] = [
     // Two heartbeats that cannot be delivered mark a dead process. The timeout, which covers pauses, stays.
@@ -67,7 +68,7 @@ pub(super) fn merged(
     // The current key would hide a deprecated one that the run sets.
     for (key, deprecated, name) in [
         ("execution.checkpointing.dir", "state.checkpoints.dir", "checkpoints"),
-        ("execution.checkpointing.savepoint-dir", "state.savepoints.dir", "savepoints"),
+        (SAVEPOINT_DIR, "state.savepoints.dir", "savepoints"),
     ] {
         let value = all.get(deprecated).cloned().unwrap_or_else(|| format!("{state}/{name}"));
         all.entry(key.into()).or_insert(value);
@@ -104,7 +105,22 @@ pub(super) fn merged(
         set("parallelism.default", &job.spec.parallelism);
         set("jobmanager.memory.process.size", &memory);
     }
+    let of_deployment = deployment(member, job, &state, &all[SAVEPOINT_DIR]);
+    all.extend(of_deployment.map(|(key, value)| (format!("{PLUGIN}deployment.{key}"), value)));
     all
+}
+
+/// Returns the settings of the plugin's `DeploymentState`, which an empty index turns off.
+fn deployment(member: &Member, job: &Job, state: &str, savepoint_dir: &str) -> [(&'static str, String); 3] {
+    // The jobs of a deployment end with the same digits. One that is created again under its name has others.
+    let index = job.membership().map(|_| format!("{state}/index/{}", &member.application.as_str()[16..]));
+    let stop = job.snapshots().pending().filter(|_| job.has_unsettled_stop()).cloned();
+    let stop_dir = stop.map(|stop| stop.target.unwrap_or_else(|| savepoint_dir.to_owned()));
+    [
+        ("state-index", index.unwrap_or_default()),
+        ("stateful", job.state_policy().is_stateful.to_string()),
+        ("interrupted-stop-dir", stop_dir.unwrap_or_default()),
+    ]
 }
 
 /// The path and the content of a file to write.

@@ -1,66 +1,29 @@
 //! Defines `/run-deployment/<name>`: a job that is kept running through upgrades and failures, with its state.
 
+pub(super) mod phase;
+pub(super) mod policy;
+mod stored;
+
 use std::collections::BTreeSet;
-use std::time::Duration;
 
 use meta_client::Extra;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use self::phase::{CurrentJob, DeploymentEvent, Goal, SavedState};
+use self::policy::{DeploymentPolicy, UpgradeMode};
+use self::stored::StoredDeployment;
 use super::fields::fields;
-use super::{PinnedRuns, RunTemplate, TimeLimit};
 use crate::names::{JobId, UnitId};
+use crate::record::{PinnedRuns, RunTemplate, StatePolicy, keep_last};
 
-/// How the state of a Flink job passes from one generation to the next.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(rename_all = "kebab-case")]
-#[non_exhaustive]
-pub enum UpgradeMode {
-    /// The job is stopped with a savepoint.
-    #[default]
-    Savepoint,
-    /// The job is cancelled, and the next one starts from its latest checkpoint.
-    LastState,
-    /// The job is cancelled, and every job starts empty.
-    Stateless,
-}
+/// Why a deployment cannot trust its record after a restore.
+pub(crate) const RESTORED: &str =
+    "the store was restored from a backup, so there may be newer state than it records";
 
-/// How a deployment upgrades its job and takes savepoints. A change of these settings restarts nothing.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
-#[serde(rename_all = "kebab-case", default)]
-#[non_exhaustive]
-pub struct DeploymentPolicy {
-    /// How the state passes to the next generation. A job of engine process has none.
-    pub upgrade_mode: UpgradeMode,
-    /// The time that a generation has to become healthy, besides two checkpoint intervals. The default is 5m.
-    pub health_timeout: TimeLimit,
-    /// How long a job without checkpointing must run to be healthy. The default is 10s.
-    pub healthy_after: TimeLimit,
-    /// The interval between periodic savepoints. By default there are none.
-    pub savepoint_interval: Option<TimeLimit>,
-    /// How many of its own savepoints the deployment keeps, from 1 to 40. By default it deletes none.
-    pub savepoint_keep: Option<u32>,
-    /// The directory for savepoints. The default is that of the Flink cluster.
-    pub savepoint_dir: Option<String>,
-    /// Fields added by newer releases, preserved on rewrite.
-    #[serde(flatten)]
-    #[schema(ignore)]
-    pub(crate) extra: Extra,
-}
-
-impl Default for DeploymentPolicy {
-    fn default() -> Self {
-        Self {
-            upgrade_mode: UpgradeMode::default(),
-            health_timeout: Duration::from_secs(300).into(),
-            healthy_after: Duration::from_secs(10).into(),
-            savepoint_interval: None,
-            savepoint_keep: None,
-            savepoint_dir: None,
-            extra: Extra::new(),
-        }
-    }
-}
+/// The events that a record keeps, and the longest text of one.
+const MAX_EVENTS: usize = 20;
+const MAX_EVENT_CHARS: usize = 400;
 
 /// Whether a generation has proved to work.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -97,6 +60,9 @@ pub struct Generation {
     pub verdict: Verdict,
     /// Its latest job.
     pub job: Option<JobId>,
+    /// The line of Flink that its application runs on, once that is resolved. `stored` keeps it.
+    #[serde(skip)]
+    pub(crate) flink_line: Option<String>,
     /// Fields added by newer releases, preserved on rewrite.
     #[serde(flatten)]
     pub(crate) extra: Extra,
@@ -113,47 +79,6 @@ pub enum StartFrom {
     Savepoint(String),
     /// The job with this id on the Flink cluster, which keeps running.
     Adopt(JobId),
-}
-
-/// The state that a job starts from.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub(crate) enum SavedState {
-    Empty,
-    /// A savepoint or checkpoint. `probes` counts the checkpoints from this one on that Flink has not found.
-    At {
-        path: String,
-        probes: u32,
-    },
-    /// There is state, but it cannot be restored, for this reason.
-    Missing(String),
-}
-
-/// How a live job is doing.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
-#[serde(rename_all = "kebab-case")]
-pub(crate) enum Activity {
-    Waiting,
-    Running,
-    Restarting,
-}
-
-/// A deployment's job, from its admission until the deployment has recorded its end.
-#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct CurrentJob {
-    pub job: JobId,
-    pub generation: u32,
-    pub from: SavedState,
-    pub admitted_at_ms: u64,
-    pub activity: Activity,
-    pub activity_since_ms: u64,
-    pub healthy: bool,
-    /// True if the deployment has asked for its end.
-    pub stopping: bool,
-    /// The stops with a savepoint that have failed in a row.
-    pub failed_stops: u32,
-    /// The number of the job's last request whose result the deployment has recorded.
-    pub last_result: u32,
 }
 
 /// A savepoint of a deployment.
@@ -179,12 +104,15 @@ pub struct DeploymentSavepoint {
 
 /// A job that is kept running. [`crate::deployments`] describes its life cycle.
 #[derive(Debug, Clone, PartialEq, Serialize, Deserialize)]
+#[serde(from = "StoredDeployment", into = "StoredDeployment")]
 #[non_exhaustive]
 pub struct Deployment {
     /// 16 random hexadecimal digits, with which the ids of its jobs end.
     pub(crate) uid: String,
     /// Its settings.
     pub policy: DeploymentPolicy,
+    /// The settings before this generation, which return if it fails.
+    pub(crate) replaced_policy: Option<(u32, DeploymentPolicy)>,
     /// The recent generations, oldest first. It always has the desired, the stable and the current one.
     pub generations: Vec<Generation>,
     /// The generation that is to run.
@@ -197,10 +125,7 @@ pub struct Deployment {
     pub(crate) start: Option<(u32, StartFrom)>,
     /// The state that the last job left, or that the current one started from.
     pub(crate) state: SavedState,
-    /// True if no job is to run.
-    pub(crate) suspended: bool,
-    /// Set if the record is deleted once no job runs, and true if that job gets no savepoint.
-    pub(crate) deleting: Option<bool>,
+    pub(crate) goal: Goal,
     /// The generation whose job has reached the end of its input.
     pub(crate) finished: Option<u32>,
     /// The number of its jobs so far.
@@ -216,14 +141,15 @@ pub struct Deployment {
     pub(crate) retry_at_ms: u64,
     /// The last failure since the last change or the last healthy job.
     pub failure: Option<String>,
+    /// Why its last periodic savepoint has failed.
+    pub(crate) savepoint_failure: Option<String>,
     /// What keeps the desired generation from starting.
     pub(crate) obstacle: Option<String>,
     /// When the store was last restored from a snapshot.
     pub(crate) restored_at_ms: u64,
-    /// True until Flink has shown that the restored record is current.
-    pub(crate) maybe_stale: bool,
+    /// Its recent events, oldest first.
+    pub events: Vec<DeploymentEvent>,
     /// The creator, and fields of newer writers.
-    #[serde(flatten)]
     pub extra: Extra,
 }
 
@@ -248,6 +174,24 @@ impl Deployment {
     /// Returns the runs of its generations.
     pub fn pinned_runs(&self) -> PinnedRuns<'_> {
         PinnedRuns { holder: self.pin_holder(), runs: self.generations.iter().map(|it| &it.run).collect() }
+    }
+
+    /// Adds an event, of which it keeps the first line.
+    pub(crate) fn note(&mut self, at: u64, is_warning: bool, text: &str) {
+        let number = self.events.last().map_or(1, |last| last.number + 1);
+        let text = text.lines().next().unwrap_or_default().chars().take(MAX_EVENT_CHARS).collect();
+        self.events.push(DeploymentEvent { number, at, is_warning, text, extra: Extra::new() });
+        keep_last(&mut self.events, MAX_EVENTS);
+    }
+
+    /// Returns `known` with the settings that the owner of its job acts on.
+    pub(crate) fn state_policy(&self, known: StatePolicy) -> StatePolicy {
+        StatePolicy {
+            is_stateful: self.is_stateful(),
+            savepoint_dir: self.policy.savepoint_dir.clone(),
+            savepoint_format: self.policy.savepoint_format,
+            ..known
+        }
     }
 
     pub(crate) fn uid_bits(&self) -> u64 {

@@ -1,0 +1,85 @@
+//! Reads what a JobManager reports of a job's state, in the terms of the job's record.
+
+use flink_rest::cluster::{ClusterError, Completed};
+use records::JobId;
+use records::jobs::{Checkpointing, Report, Restored};
+use records::record::{Backend, Job, StateSnapshot};
+
+use crate::engine::flink::{Flink, PERIOD};
+
+// Each setting has a key since Flink 1.20, and an older one.
+const KEPT_KEYS: [&str; 2] = ["execution.checkpointing.num-retained", "state.checkpoints.num-retained"];
+const DIRECTORY_KEYS: [&str; 2] = ["execution.checkpointing.dir", "state.checkpoints.dir"];
+
+pub(super) async fn settings(flink: &Flink, id: &JobId, job: &Job) -> Result<Checkpointing, ClusterError> {
+    let settings = flink.cluster.checkpoint_settings(id.as_str()).await?;
+    let (mut is_batch, mut checkpoints_kept) = (false, 1);
+    if job.membership().is_some() {
+        is_batch = flink.cluster.execution(id.as_str()).await?.is_batch;
+        let values = configured(flink, job, KEPT_KEYS).await?;
+        checkpoints_kept = values.iter().filter_map(|value| value.parse().ok()).max().unwrap_or(1);
+    }
+    Ok(Checkpointing {
+        interval_ms: settings.interval_ms,
+        retained_on_failure: settings.retained_on_failure,
+        retained_on_cancellation: settings.retained_on_cancellation,
+        has_changelog: settings.has_changelog,
+        backend: Backend {
+            timeout_ms: settings.timeout_ms,
+            checkpoints_kept,
+            is_native_only: settings.is_native_only,
+            is_batch,
+            ..Backend::default()
+        },
+    })
+}
+
+pub(super) async fn read(flink: &Flink, id: &JobId, job: &Job) -> Result<Report, ClusterError> {
+    let mut statistics = flink.cluster.statistics(id.as_str()).await?;
+    let mut running_since_ms = None;
+    // Without a restore or a checkpoint, only the job's own timestamps show that it has started, or started again.
+    if job.keeps_state() && statistics.restored.is_none() && statistics.checkpoint.is_none() {
+        let execution = flink.cluster.execution(id.as_str()).await?;
+        let margin = flink.cluster.cache_time().await? + PERIOD;
+        running_since_ms = execution.running.filter(|(_, time)| *time > margin).map(|(since_ms, _)| since_ms);
+        // Read again, so that they are not from before that start.
+        statistics = flink.cluster.statistics(id.as_str()).await?;
+    }
+    let snapshot =
+        |completed: &Completed| StateSnapshot::new(completed.id, completed.path.clone(), completed.at_ms);
+    let restored = statistics.restored.map(|it| Restored {
+        id: it.id,
+        path: it.path.unwrap_or_default(),
+        at_ms: it.at_ms,
+    });
+    Ok(Report {
+        checkpoint: statistics.checkpoint.as_ref().map(snapshot),
+        savepoints: statistics.savepoints.iter().map(snapshot).collect(),
+        ends_with_stop: statistics.savepoints.last().is_some_and(|last| last.stops),
+        restored,
+        has_triggered: statistics.has_triggered,
+        running_since_ms,
+    })
+}
+
+/// Returns the directory of a job's checkpoints: that of the recorded one, or the one that is configured.
+pub(super) async fn checkpoint_directory(flink: &Flink, id: &JobId, job: &Job) -> Option<String> {
+    if let Some(recorded) = job.snapshots().checkpoint {
+        return Some(recorded.path?.rsplit_once("/chk-")?.0.to_owned());
+    }
+    // An application's JobManager has recorded its newest state in the store, and is dead by now.
+    if job.membership().is_none() || job.is_application() {
+        return None;
+    }
+    let parents = configured(flink, job, DIRECTORY_KEYS).await.ok()?;
+    Some(format!("{}/{id}", parents.first()?.trim_end_matches('/')))
+}
+
+/// Returns the values of a setting in the job's run, and then those in its JobManager's configuration.
+async fn configured(flink: &Flink, job: &Job, keys: [&str; 2]) -> Result<Vec<String>, ClusterError> {
+    let config = flink.cluster.get("/jobmanager/config").await?;
+    let of_cluster =
+        |key: &&str| config.as_array()?.iter().find(|entry| entry["key"] == *key)?["value"].as_str();
+    let of_run = keys.iter().filter_map(|key| job.spec.configuration.get(*key).map(String::as_str));
+    Ok(of_run.chain(keys.iter().filter_map(of_cluster)).map(|value| value.trim().to_owned()).collect())
+}

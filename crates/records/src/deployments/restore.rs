@@ -1,0 +1,56 @@
+//! Keeps a deployment from starting a job on the state that a restored store records, which may be older than its last.
+
+use crate::jobs::NEWEST_STATE;
+use crate::keys::DeploymentKey;
+use crate::plan::{Plan, Steps};
+use crate::record::{Deployment, JobPhase, RESTORED, SavedState};
+use crate::refusal::Rejection;
+use crate::view::View;
+
+/// Records that the store was restored from a snapshot, after which the deployment may have moved on to newer state.
+/// Scope: the key.
+pub fn mark_restored(view: &View, key: &DeploymentKey, now_ms: u64) -> Result<Plan<()>, Rejection> {
+    let Some(stored) = view.readable(key)?.filter(|it| it.restored_at_ms != now_ms) else {
+        return Ok(Plan::already(()));
+    };
+    let mut record = Deployment { restored_at_ms: now_ms, start: None, ..stored.value.clone() };
+    record.note(now_ms, true, "the store was restored from a backup");
+    match &mut record.current {
+        _ if !stored.is_stateful() => {}
+        Some(current) => current.phase = JobPhase::Confirming { was_healthy: current.phase.is_healthy() },
+        None => record.distrust_state(stored.stable),
+    }
+    Ok(Steps::new().unchanged(key, &stored).put(key, &record).answer(()))
+}
+
+impl Deployment {
+    /// Says how the deployment goes on after a restore.
+    #[doc(hidden)]
+    pub fn describe_restore(&self) -> &'static str {
+        let last = self.current.as_ref().map(|current| current.generation).or(self.stable);
+        match self.job() {
+            _ if !self.is_stateful() => "has no state",
+            _ if self.has_index(last) => "continues from the newest checkpoint in its state directory",
+            Some(_) => "goes on if Flink still runs its job, and is blocked otherwise",
+            None => "is blocked until you name its state",
+        }
+    }
+
+    /// Only the JobManager of an application keeps an index of its state. `last` is the generation of the last job.
+    fn has_index(&self, last: Option<u32>) -> bool {
+        let is_application =
+            |number| self.generation(number).is_some_and(|it| it.run.options.is_application());
+        is_application(self.desired) && last.is_none_or(is_application)
+    }
+
+    /// Replaces the recorded state after a restore. `last` is the generation that had the last job.
+    pub(super) fn distrust_state(&mut self, last: Option<u32>) {
+        let has_index = self.has_index(last);
+        self.state = match &self.state {
+            SavedState::Missing(_) if has_index => return,
+            _ if has_index => SavedState::At(NEWEST_STATE.to_owned()),
+            SavedState::At(path) => SavedState::Missing(format!("{RESTORED}, which is {path}")),
+            SavedState::Empty | SavedState::Missing(_) => SavedState::Missing(RESTORED.to_owned()),
+        };
+    }
+}

@@ -1,0 +1,177 @@
+//! Decides which state a Flink job would continue from if it were restarted (P9). Every path that restarts a job asks
+//! [`continuation`] first, and takes a savepoint, replaces the job or blocks if the result is [`Continuation::Lost`].
+
+use crate::record::{Exit, Job, JobState, SnapshotAction, Snapshots, StateSnapshot, Tracking};
+
+/// In place of a savepoint's path, it makes Flink's plugin take the newest state from its index in the state directory.
+/// An earlier plugin finds no such file, so the job never starts empty.
+pub const NEWEST_STATE: &str = "/metastore/newest-state";
+
+/// The class of the failure of a job that was ended because Flink's own recovery would have lost state.
+pub const RECOVERY_REFUSED: &str = "RECOVERY_REFUSED";
+
+/// A way in which a job is restarted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Restart {
+    /// A process has died, and Flink recovers the job in place.
+    Recovery,
+    /// Flink restarts a working job in place, for a rescale or a drain. Progress since the last savepoint counts too.
+    Move,
+    /// The job is cancelled now, and another one follows.
+    Cancellation,
+    /// The job has ended, and another one follows.
+    Successor,
+}
+
+/// The state that a job continues from.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub enum Continuation {
+    /// The state that it started from, because it has left no newer one.
+    Origin,
+    /// A checkpoint or savepoint of its own. The path is missing only for a restart in place.
+    Snapshot(Option<String>),
+    /// It would not be the newest state, for this reason, which is a predicate of the job.
+    Lost(String),
+}
+
+impl Continuation {
+    /// True for [`Self::Lost`].
+    pub fn is_lost(&self) -> bool {
+        matches!(self, Self::Lost(_))
+    }
+}
+
+/// A job's own snapshot with the state that its output corresponds to.
+pub(super) enum Newest<'a> {
+    Checkpoint(&'a StateSnapshot),
+    Savepoint(&'a StateSnapshot),
+}
+
+/// A savepoint that does not stop its job commits no output, and Flink aborts its transactions when it restarts from
+/// earlier state. So with checkpointing, it counts only in place of a checkpoint that cannot be restored, and only until
+/// such a restart.
+pub(super) fn newest<'a>(snapshots: &'a Snapshots, tracking: &Tracking) -> Option<Newest<'a>> {
+    let checkpoint = snapshots.checkpoint.as_ref();
+    let counts = |savepoint: &&StateSnapshot| {
+        let is_current = tracking.started_at_ms.is_none_or(|at_ms| at_ms <= savepoint.completed_at);
+        let stands_in = is_current && checkpoint.is_none_or(|checkpoint| checkpoint.path.is_none());
+        checkpoint.is_none_or(|checkpoint| checkpoint.id < savepoint.id)
+            && (snapshots.stopped || snapshots.interval_ms == Some(0) || stands_in)
+    };
+    snapshots.savepoints.last().filter(counts).map(Newest::Savepoint).or(checkpoint.map(Newest::Checkpoint))
+}
+
+/// Returns the state that a job continues from after a restart of this kind.
+pub fn continuation(job: &Job, restart: Restart) -> Continuation {
+    let (snapshots, tracking) = (job.snapshots(), job.tracking());
+    let lost = |reason: &str| Continuation::Lost(reason.to_owned());
+    let (newest, has_checkpointing) = (newest(&snapshots, &tracking), snapshots.interval_ms != Some(0));
+    match (restart, newest) {
+        (Restart::Recovery | Restart::Move, _) if tracking.rejection.is_some() => {
+            Continuation::Lost(tracking.rejection.unwrap_or_default())
+        }
+        (Restart::Move, _) if !has_checkpointing => lost("takes no checkpoints"),
+        // Flink's store of completed checkpoints never has a savepoint.
+        (Restart::Recovery | Restart::Move, Some(Newest::Savepoint(_))) => {
+            lost("has no checkpoint since its last savepoint, which Flink's recovery would ignore")
+        }
+        (Restart::Recovery | Restart::Move, Some(Newest::Checkpoint(checkpoint))) => {
+            Continuation::Snapshot(checkpoint.path.clone())
+        }
+        (Restart::Recovery, None) if !has_checkpointing && job.spec.savepoint_path.is_none() => {
+            lost("takes no checkpoints, so Flink's recovery would start it empty")
+        }
+        (Restart::Cancellation, Some(Newest::Checkpoint(_))) if !snapshots.retained_on_cancellation => {
+            lost("does not retain its checkpoint when it is cancelled")
+        }
+        (Restart::Successor, newest) => match doubt(job, &snapshots, &tracking, newest.as_ref()) {
+            Some(reason) => Continuation::Lost(reason),
+            None => restorable(newest),
+        },
+        (_, newest) => restorable(newest),
+    }
+}
+
+fn restorable(newest: Option<Newest<'_>>) -> Continuation {
+    match newest {
+        None => Continuation::Origin,
+        Some(Newest::Checkpoint(snapshot) | Newest::Savepoint(snapshot)) => match &snapshot.path {
+            Some(path) => Continuation::Snapshot(Some(path.clone())),
+            None => Continuation::Lost(format!("has not retained checkpoint {}", snapshot.id)),
+        },
+    }
+}
+
+/// Returns why the record of an ended job may lack its newest state, or why that state may be unfit to continue from.
+fn doubt(
+    job: &Job,
+    snapshots: &Snapshots,
+    tracking: &Tracking,
+    newest: Option<&Newest<'_>>,
+) -> Option<String> {
+    if tracking.rejection.is_some() {
+        return None;
+    }
+    if tracking.may_be_drained {
+        return Some(
+            "was stopped on Flink, and if that drained it, all its event-time timers have fired".into(),
+        );
+    }
+    if job.has_unsettled_stop() && (!snapshots.confirmed || job.state == JobState::Finished) {
+        return Some("was lost while it was stopping, perhaps with a savepoint".into());
+    }
+    let is_complete =
+        snapshots.confirmed || tracking.is_searched || snapshots.interval_ms == Some(0) || !job.is_created();
+    // Flink deletes the only checkpoint when the next completes, so the restore fails unless this one is the newest.
+    let keeps_one = tracking.backend.as_ref().is_none_or(|backend| backend.checkpoints_kept <= 1);
+    match newest {
+        _ if is_complete => None,
+        Some(Newest::Checkpoint(_)) if keeps_one => None,
+        Some(Newest::Checkpoint(last) | Newest::Savepoint(last)) => Some(format!(
+            "was lost by Flink, and may have completed a checkpoint after {}",
+            last.path.clone().unwrap_or_else(|| last.id.to_string())
+        )),
+        None => Some("was lost by Flink, and may have completed a checkpoint".into()),
+    }
+}
+
+#[doc(hidden)]
+impl Job {
+    /// True if a stop was sent to Flink, and has no recorded result.
+    pub fn has_unsettled_stop(&self) -> bool {
+        self.snapshots()
+            .pending()
+            .is_some_and(|request| request.action == SnapshotAction::Stop && request.started)
+    }
+
+    /// True for a streaming job of a stateful deployment.
+    pub fn keeps_state(&self) -> bool {
+        self.state_policy().is_stateful && !self.tracking().backend.is_some_and(|backend| backend.is_batch)
+    }
+
+    /// True if Flink may have restarted the job from older state just before a stop, so that the stop's savepoint counts
+    /// only after a check. An application without checkpoints fails instead of restarting.
+    pub fn must_verify_stop(&self) -> bool {
+        self.keeps_state() && self.snapshots().interval_ms == Some(0) && !self.is_application()
+    }
+
+    /// Returns how an application ends whose next JobManager must not recover it.
+    pub fn instead_of_recovery(&self) -> Option<(JobState, Exit)> {
+        if self.snapshots().stopped {
+            return Some((JobState::Finished, Exit::default()));
+        }
+        // After an interrupted stop, the next JobManager only looks for the savepoint.
+        let reason =
+            self.forbids(Restart::Recovery).filter(|_| self.is_created() && !self.has_unsettled_stop())?;
+        let text = format!("it has lost its JobManager, and {reason}");
+        Some((JobState::Failed, Exit { class: Some(RECOVERY_REFUSED.into()), text, ..Exit::default() }))
+    }
+
+    /// Returns why Flink must not restart this job in place, if it keeps state.
+    pub fn forbids(&self, restart: Restart) -> Option<String> {
+        match continuation(self, restart) {
+            Continuation::Lost(reason) if self.keeps_state() => Some(reason),
+            _ => None,
+        }
+    }
+}

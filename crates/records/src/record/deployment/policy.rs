@@ -1,0 +1,66 @@
+//! Defines the settings of a deployment.
+
+use std::time::Duration;
+
+use meta_client::Extra;
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+use crate::record::{SavepointFormat, TimeLimit};
+
+/// How the state of a Flink job passes from one generation to the next.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum UpgradeMode {
+    /// The job is stopped with a savepoint.
+    #[default]
+    Savepoint,
+    /// The job is cancelled, and the next one starts from its latest checkpoint.
+    LastState,
+    /// The job is cancelled, and every job starts empty.
+    Stateless,
+}
+
+/// How a deployment upgrades its job and takes savepoints. A change of these settings restarts nothing.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "kebab-case", default)]
+#[non_exhaustive]
+pub struct DeploymentPolicy {
+    /// How the state passes to the next generation. A job of engine process has none.
+    pub upgrade_mode: UpgradeMode,
+    /// The time that a generation has to become healthy, besides two checkpoint intervals. The default is 5m.
+    pub health_timeout: TimeLimit,
+    /// How long a job without checkpointing must run to be healthy. The default is 10s.
+    pub healthy_after: TimeLimit,
+    /// The interval between periodic savepoints. By default there are none.
+    pub savepoint_interval: Option<TimeLimit>,
+    /// How many of its own savepoints the deployment keeps, from 1 to 40. By default it deletes none.
+    pub savepoint_keep: Option<u32>,
+    /// The directory for savepoints. The default is that of the Flink cluster.
+    pub savepoint_dir: Option<String>,
+    /// The format of savepoints. The default is `canonical`. A state backend that cannot write it always gets `native`.
+    pub savepoint_format: Option<SavepointFormat>,
+    /// How long a job may spend restoring its state before `health-timeout` begins. The default is 1h.
+    pub restore_timeout: Option<TimeLimit>,
+    /// Fields added by newer releases, preserved on rewrite.
+    #[serde(flatten)]
+    #[schema(ignore)]
+    pub(crate) extra: Extra,
+}
+
+impl Default for DeploymentPolicy {
+    fn default() -> Self {
+        Self {
+            upgrade_mode: UpgradeMode::default(),
+            health_timeout: Duration::from_secs(300).into(),
+            healthy_after: Duration::from_secs(10).into(),
+            savepoint_interval: None,
+            savepoint_keep: None,
+            savepoint_dir: None,
+            savepoint_format: None,
+            restore_timeout: None,
+            extra: Extra::new(),
+        }
+    }
+}

@@ -1,0 +1,96 @@
+//! Defines what a job's deployment and its owner tell each other about the job's state, besides its snapshots, and what
+//! Flink's plugin records.
+
+use meta_client::{Extra, Record};
+use serde::{Deserialize, Serialize};
+use utoipa::ToSchema;
+
+/// The format of a savepoint.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum SavepointFormat {
+    /// Every state backend reads it. Writing and restoring it visits every key.
+    Canonical,
+    /// The files of the job's state backend, which is much faster for large state.
+    Native,
+}
+
+/// The settings of a deployment that the owner of its job acts on. The deployment keeps them current.
+#[doc(hidden)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct StatePolicy {
+    /// True if the job must never continue from less than its newest state (P9).
+    pub is_stateful: bool,
+    /// The directory for savepoints. The default is that of the Flink cluster.
+    pub savepoint_dir: Option<String>,
+    /// The format of savepoints. The default depends on the state backend.
+    pub savepoint_format: Option<SavepointFormat>,
+    #[serde(flatten)]
+    pub(crate) extra: Extra,
+}
+
+/// How a job takes checkpoints, beyond what [`super::snapshots::Snapshots`] has.
+#[doc(hidden)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct Backend {
+    /// The time after which Flink abandons a checkpoint or savepoint.
+    pub timeout_ms: u64,
+    /// How many completed checkpoints Flink keeps.
+    pub checkpoints_kept: u64,
+    /// True if the state backend cannot write canonical savepoints.
+    pub is_native_only: bool,
+    /// True for a batch job, which has no state that a restart could lose.
+    pub is_batch: bool,
+    #[serde(flatten)]
+    pub extra: Extra,
+}
+
+impl Backend {
+    /// Returns the time that a savepoint may take, which is Flink's default until the job's own is known.
+    pub fn savepoint_timeout_ms(&self) -> u64 {
+        if self.timeout_ms == 0 { 600_000 } else { self.timeout_ms }
+    }
+}
+
+/// What the owner of a Flink job has found out about the state that the job runs on.
+#[doc(hidden)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct Tracking {
+    /// `None` until the job has run on a node that verifies its state.
+    pub backend: Option<Backend>,
+    /// When Flink last started the job's tasks, by the JobManager's clock. It is not updated while the job has a
+    /// checkpoint to continue from.
+    pub(crate) started_at_ms: Option<u64>,
+    /// Why the job must not go on. Its owner cancels it, and records none of its later snapshots.
+    pub rejection: Option<String>,
+    /// True if the newest checkpoint was looked up after Flink had lost the job.
+    pub(crate) is_searched: bool,
+    /// True if a user has stopped the job on Flink, and may have drained it.
+    pub(crate) may_be_drained: bool,
+    #[serde(flatten)]
+    pub(crate) extra: Extra,
+}
+
+/// `/flink-ha/<jobId>/state`: the newest state of a deployment's application. Flink's plugin writes it before the job
+/// commits output for that state.
+#[doc(hidden)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+pub struct NewestState {
+    /// Flink's checkpoint id, or 0 before the first checkpoint.
+    pub id: u64,
+    /// The path of that checkpoint.
+    pub path: Option<String>,
+    /// True if it is a savepoint that the search after an interrupted stop has found.
+    pub is_savepoint: bool,
+    /// True if that search has taken place.
+    pub is_stop_settled: bool,
+}
+
+impl Record for NewestState {}

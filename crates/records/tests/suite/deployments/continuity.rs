@@ -1,0 +1,196 @@
+//! One test for each path on which Flink, left to itself, would continue from the wrong state.
+
+use records::deployments::{Change, Status};
+use records::jobs::{Observed, TakeSavepoint, request_savepoint};
+use records::record::{JobState, UpgradeMode};
+
+use super::model::{Config, Model};
+use super::windows::assert_blocked;
+
+fn without_checkpoints(config: Config) -> Model {
+    Model::running_with(Config { has_checkpoints: false, ..config })
+}
+
+/// Takes a savepoint as a user does, and returns its state.
+fn savepoint(model: &mut Model) -> u64 {
+    let request = TakeSavepoint::new(model.job().unwrap().0, "mine".into(), model.flink.now_ms);
+    model.world.must(|view| request_savepoint(view, &request));
+    model.until(|model| !model.record().savepoints.is_empty());
+    model.flink.floor
+}
+
+fn until_replaced(model: &mut Model) {
+    let starts = model.flink.starts.len();
+    model.until(|model| model.flink.starts.len() > starts && model.record().status() == Status::Running);
+}
+
+#[test]
+fn a_job_without_checkpoints_continues_from_its_savepoint_or_is_blocked() {
+    let faults: [fn(&mut Model); 2] = [Model::kill_job_manager, |model| model.flink.kill_task_manager()];
+    for (config, fault) in
+        [Config::default(), Config::application()].into_iter().flat_map(|it| faults.map(|f| (it, f)))
+    {
+        let mut model = without_checkpoints(config);
+        let state = savepoint(&mut model);
+        fault(&mut model);
+        until_replaced(&mut model);
+        assert_eq!(model.last_start(), ("v1", state));
+
+        let mut model = without_checkpoints(config);
+        fault(&mut model);
+        assert_blocked(&mut model, "has left no known checkpoint or savepoint");
+    }
+}
+
+#[test]
+fn only_a_job_with_checkpoints_is_rescaled_or_drained_in_place() {
+    for (has_checkpoints, jobs) in [(true, 1), (false, 3)] {
+        let mut model =
+            Model::running_with(Config { has_checkpoints, is_adaptive: true, ..Config::application() });
+        model.parallelism = 2;
+        model.apply("v1");
+        model.settle(Status::Running);
+        model.draining = model.job().map(|(id, _)| id);
+        model.run_for(40);
+        let record = model.record();
+        assert_eq!(
+            (record.status(), model.flink.starts.len(), record.failure),
+            (Status::Running, jobs, None)
+        );
+    }
+}
+
+#[test]
+fn a_job_that_flink_has_started_from_other_state_is_rolled_back() {
+    for has_checkpoints in [true, false] {
+        let mut model = Model::running_with(Config { has_checkpoints, ..Config::default() });
+        model.apply("names-savepoint");
+        model.settle(Status::RollingBack);
+        let failure = model.record().failure.unwrap();
+        assert!(failure.contains("was started by Flink from s3://old/savepoint-0 instead of"), "{failure}");
+        model.settle(Status::Running);
+        assert_eq!(model.last_start(), ("v1", model.flink.floor));
+    }
+}
+
+#[test]
+fn a_checkpoint_that_only_the_next_job_manager_reports_makes_its_generation_healthy() {
+    let mut model = Model::running_with(Config::application());
+    model.apply("v2");
+    model.until(|model| model.flink.starts.len() == 2);
+    model.flink.checkpoint();
+    model.kill_job_manager();
+    model.flink.jobs.get_mut(&model.job().unwrap().0).unwrap().version = "crash".into();
+    model.run_for(60);
+    assert_eq!((model.record().stable, model.flink.starts.len()), (Some(2), 2));
+}
+
+#[test]
+fn a_lost_job_continues_only_from_a_checkpoint_that_is_known_to_be_its_newest() {
+    for (has_local_files, checkpoints_kept, unseen, blocked_by) in [
+        (true, 3, 2, None),
+        (false, 1, 0, None),
+        (false, 1, 1, Some("Flink cannot find s3://c/")),
+        (false, 3, 1, Some("may have completed a checkpoint after s3://c/")),
+    ] {
+        let mut model =
+            Model::running_with(Config { has_local_files, checkpoints_kept, ..Config::default() });
+        (0..unseen).for_each(|_| model.flink.checkpoint());
+        model.kill_job_manager();
+        match blocked_by {
+            Some(reason) => assert_blocked(&mut model, reason),
+            None => until_replaced(&mut model),
+        }
+    }
+}
+
+#[test]
+fn a_savepoint_that_did_not_stop_the_job_does_not_win_over_its_checkpoint() {
+    let model = Model::running();
+    let ((id, mut job), mut report) =
+        (model.job().unwrap(), model.flink.report(&model.job().unwrap().0, true));
+    report.savepoints.push(records::record::StateSnapshot::new(
+        99,
+        Some("s3://later".into()),
+        model.flink.now_ms,
+    ));
+    let checkpoint = report.checkpoint.clone().unwrap().path;
+    job.observe(&id, &Observed::Ended { state: JobState::Failed, report, is_undrained: false });
+    let next = records::jobs::continuation(&job, records::jobs::Restart::Successor);
+    assert_eq!(next, records::jobs::Continuation::Snapshot(checkpoint));
+}
+
+#[test]
+fn a_stop_on_flink_that_may_have_drained_the_job_blocks() {
+    let mut model = Model::running();
+    model.flink.savepoint(&model.job().unwrap().0, true).unwrap();
+    assert_blocked(&mut model, "if that drained it");
+}
+
+#[test]
+fn after_a_restore_an_application_continues_from_its_newest_checkpoint() {
+    for (has_checkpoints, is_suspended) in [(true, false), (true, true), (false, false)] {
+        let mut model = Model::running_with(Config { has_checkpoints, ..Config::application() });
+        let backup = model.world.view();
+        model.apply("v2");
+        model.settle(Status::Running);
+        if is_suspended {
+            model.request(Change::Suspend, None).unwrap();
+            model.settle(Status::Suspended);
+        }
+        model.restore(&backup);
+        if has_checkpoints && !is_suspended {
+            let committed = model.flink.committed;
+            until_replaced(&mut model);
+            assert_eq!(model.last_start(), ("v1", committed));
+        } else {
+            assert_blocked(&mut model, "the store was restored from a backup");
+        }
+    }
+}
+
+#[test]
+fn after_a_restore_only_a_session_job_that_still_runs_goes_on() {
+    for has_moved_on in [false, true] {
+        let mut model = Model::running();
+        let backup = model.world.view();
+        if has_moved_on {
+            model.apply("v2");
+            model.settle(Status::Running);
+        }
+        model.restore(&backup);
+        model.apply("v3");
+        model.settle(if has_moved_on { Status::Blocked } else { Status::Running });
+    }
+}
+
+#[test]
+fn the_settings_of_a_failed_apply_do_not_stay() {
+    let mut model = Model::running();
+    (model.policy.upgrade_mode, model.flink.config.mode) = (UpgradeMode::Stateless, UpgradeMode::Stateless);
+    model.apply("broken");
+    model.settle(Status::RollingBack);
+    model.flink.config.mode = UpgradeMode::Savepoint;
+    model.settle(Status::Running);
+    assert_eq!(model.record().policy.upgrade_mode, UpgradeMode::Savepoint);
+}
+
+#[test]
+fn apply_warns_of_a_stateful_run_without_checkpoints() {
+    assert!(Model::new().apply("v1").warnings[0].contains("does not enable checkpoints"));
+    assert!(without_checkpoints(Config::default()).apply("v2").warnings[0].contains("takes no checkpoints"));
+    assert_eq!(Model::running().apply("v2").warnings, [""; 0]);
+    assert_eq!(
+        Model::of(Config { mode: UpgradeMode::Stateless, ..Config::default() }).apply("v1").warnings,
+        [""; 0]
+    );
+}
+
+#[test]
+fn the_state_changelog_is_rejected() {
+    let mut model = Model::new();
+    let mut run = model.run("v1");
+    run.spec.configuration.insert("state.changelog.enabled".into(), " True".into());
+    let rejection = model.request(Change::Apply(model.policy.clone(), Box::new(run)), None).unwrap_err();
+    assert!(rejection.text.contains("state changelog"));
+}

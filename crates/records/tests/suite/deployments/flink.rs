@@ -1,0 +1,326 @@
+//! Models Flink with our plugin, and its storage. It checks P9 whenever Metastore starts or restarts a job.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use meta_client::{MemKv, TypedKey as _};
+use meta_types::{Op, Txn};
+use records::JobId;
+use records::jobs::{Checkpointing, NEWEST_STATE, Report, Restored};
+use records::keys::NewestStateKey;
+use records::record::{Backend, Job, JobState, NewestState, StateSnapshot};
+
+use super::model::Config;
+
+/// A savepoint from before the deployment, which the program of version `names-savepoint` starts from.
+const OLD_SAVEPOINT: &str = "s3://old/savepoint-0";
+/// How long version `slow` restores its state. That is twice the default `health-timeout`.
+const SLOW_RESTORE_MS: u64 = 600_000;
+/// How long the statistics take to show a start.
+const CACHE_MS: u64 = 3_000;
+
+/// A job on the cluster. Its state is the number of records that it and its ancestors have processed.
+#[derive(Debug, Default, Clone)]
+pub struct FlinkJob {
+    pub ended: Option<JobState>,
+    pub state: u64,
+    pub version: String,
+    pub parallelism: u32,
+    /// True while an application has no JobManager.
+    pub is_down: bool,
+    /// True if its JobManager started after its end.
+    pub is_result_only: bool,
+    /// True if Flink has started it from the wrong state, which only a session cluster can.
+    pub is_wrong: bool,
+    /// A session job completes no checkpoint before its owner has seen it once.
+    pub is_seen: bool,
+    pub restoring_until_ms: u64,
+    pub operations: BTreeMap<String, Result<String, String>>,
+    origin: Option<String>,
+    /// The completed checkpoints that Flink keeps, oldest first.
+    checkpoints: Vec<StateSnapshot>,
+    running_since_ms: u64,
+    /// What its present JobManager knows.
+    statistics: Report,
+}
+
+#[derive(Default)]
+pub struct Flink {
+    pub config: Config,
+    pub kv: MemKv,
+    pub now_ms: u64,
+    pub jobs: BTreeMap<JobId, FlinkJob>,
+    /// The state in each checkpoint and savepoint.
+    pub files: BTreeMap<String, u64>,
+    /// The files that descend from the wrong state.
+    pub tainted: BTreeSet<String>,
+    /// The state of the last savepoint that a job stopped with, or that a user was told of.
+    pub floor: u64,
+    /// The state up to which output is committed.
+    pub committed: u64,
+    /// The id, version and initial state of every job so far.
+    pub starts: Vec<(JobId, String, u64)>,
+    /// The number of restarts of a session cluster's JobManager.
+    pub restarts: u32,
+    pub savepoints_fail: bool,
+    pub disposals_fail: bool,
+    /// A stop completes its savepoint, and then fails the job.
+    pub stops_fail: bool,
+    pub cancels_slowly: bool,
+    pub discards_checkpoints: bool,
+    /// The checkpoint id of each file.
+    ids: BTreeMap<String, u64>,
+    /// The plugin's index, and its key for each job.
+    index: Option<String>,
+    newest: BTreeMap<JobId, NewestState>,
+}
+
+impl FlinkJob {
+    fn works(&self, now_ms: u64) -> bool {
+        self.ended.is_none() && !self.is_down && self.version != "crash" && self.restoring_until_ms <= now_ms
+    }
+}
+
+impl Flink {
+    pub fn new(config: Config, kv: MemKv) -> Self {
+        Self { config, kv, ..Self::default() }
+    }
+
+    pub fn live(&self) -> Vec<JobId> {
+        let live = self.jobs.iter().filter(|(_, job)| job.ended.is_none() && !job.is_down);
+        live.map(|(id, _)| id.clone()).collect()
+    }
+
+    /// Every job that works processes a record, and completes a checkpoint if it takes any.
+    pub fn checkpoint(&mut self) {
+        for id in self.live() {
+            let job = self.jobs.get_mut(&id).unwrap();
+            if job.works(self.now_ms) && (job.is_seen || self.config.is_application) {
+                job.state += 1;
+                self.complete_checkpoint(&id);
+            }
+        }
+    }
+
+    fn complete_checkpoint(&mut self, id: &JobId) {
+        if !self.config.has_checkpoints {
+            return;
+        }
+        let checkpoint = self.write(id, |number| format!("c/{id}/chk-{number}"));
+        let job = self.jobs.get_mut(id).unwrap();
+        job.statistics.checkpoint = Some(checkpoint.clone());
+        job.checkpoints.push(checkpoint.clone());
+        if job.checkpoints.len() as u64 > self.config.checkpoints_kept {
+            self.files.remove(job.checkpoints.remove(0).path.as_ref().unwrap());
+        }
+        if !job.is_wrong {
+            self.committed = job.state;
+        }
+        self.index.clone_from(&checkpoint.path);
+        self.record(id, NewestState { id: checkpoint.id, path: checkpoint.path, ..NewestState::default() });
+    }
+
+    fn write(&mut self, id: &JobId, name: impl Fn(u64) -> String) -> StateSnapshot {
+        // No two events of a JobManager have the same time.
+        self.now_ms += 1;
+        let (job, number) = (self.jobs.get_mut(id).unwrap(), self.ids.len() as u64 + 1);
+        let path =
+            format!("{}{}", if self.config.has_local_files { "file:/" } else { "s3://" }, name(number));
+        job.statistics.has_triggered = true;
+        self.files.insert(path.clone(), job.state);
+        self.ids.insert(path.clone(), number);
+        self.tainted.extend(job.is_wrong.then(|| path.clone()));
+        StateSnapshot::new(number, Some(path), self.now_ms)
+    }
+
+    /// Writes the plugin's key.
+    fn record(&mut self, id: &JobId, state: NewestState) {
+        if self.config.is_application {
+            let put = Op::put(NewestStateKey(id.clone()).encode(), meta_client::record::to_bytes(&state));
+            self.kv.apply_txn(&Txn { success: vec![put], ..Txn::default() }).unwrap();
+            self.newest.insert(id.clone(), state);
+        }
+    }
+
+    pub fn end(&mut self, id: &JobId, state: JobState) {
+        let Some(job) = self.jobs.get_mut(id).filter(|job| job.ended.is_none() && !job.is_down) else {
+            return;
+        };
+        job.ended = Some(state);
+        if state == JobState::Finished || self.discards_checkpoints {
+            for checkpoint in job.checkpoints.drain(..) {
+                self.files.remove(&checkpoint.path.unwrap());
+            }
+        }
+        if state == JobState::Finished {
+            self.index = None;
+        }
+    }
+
+    #[track_caller]
+    fn assert_continues(&self, id: &JobId, path: Option<&String>) {
+        let (state, floor) = (path.map_or(0, |path| self.files[path]), self.floor.max(self.committed));
+        if self.config.is_stateful() {
+            assert!(
+                state >= floor,
+                "P9: job {id} continues from {state} ({path:?}), and {floor} was reached"
+            );
+            assert!(path.is_none_or(|path| !self.tainted.contains(path)), "P9: {path:?} has the wrong state");
+        }
+    }
+
+    pub fn submit(&mut self, id: &JobId, record: &Job) -> Result<(), String> {
+        let (version, mut origin) = (record.spec.args[0].clone(), record.spec.savepoint_path.clone());
+        if origin.as_deref() == Some(NEWEST_STATE) {
+            origin =
+                Some(self.index.clone().ok_or("Cannot find checkpoint or savepoint: the index has none")?);
+        }
+        if origin.as_ref().is_some_and(|path| !self.files.contains_key(path)) {
+            return Err("Cannot find checkpoint or savepoint file".into());
+        }
+        if version == "broken" {
+            return Err("Cannot map the state".into());
+        }
+        assert_eq!(self.live(), [], "P9: two jobs at once");
+        self.assert_continues(id, origin.as_ref());
+        assert!(self.starts.iter().all(|(other, ..)| other != id), "job {id} starts twice");
+        self.starts.push((id.clone(), version.clone(), origin.as_ref().map_or(0, |path| self.files[path])));
+        self.index = origin.clone().filter(|_| self.config.has_checkpoints);
+        self.record(id, NewestState::default());
+        // The plugin overrides the program.
+        let is_wrong =
+            version == "names-savepoint" && !self.config.is_application && self.config.is_stateful();
+        if is_wrong {
+            origin = Some(OLD_SAVEPOINT.into());
+            self.files.insert(OLD_SAVEPOINT.into(), 0);
+            self.tainted.insert(OLD_SAVEPOINT.into());
+        }
+        let is_slow = version == "slow" && origin.is_some();
+        let job = FlinkJob {
+            version,
+            origin,
+            is_wrong,
+            parallelism: record.spec.parallelism,
+            restoring_until_ms: if is_slow { self.now_ms + SLOW_RESTORE_MS } else { 0 },
+            ..FlinkJob::default()
+        };
+        self.jobs.insert(id.clone(), job);
+        self.start_tasks(id);
+        Ok(())
+    }
+
+    /// Returns what Flink's own recovery continues from. It knows no savepoint of the job.
+    fn recovery_path(&self, id: &JobId) -> Option<String> {
+        let job = &self.jobs[id];
+        job.checkpoints.last().map_or_else(|| job.origin.clone(), |last| last.path.clone())
+    }
+
+    fn start_tasks(&mut self, id: &JobId) {
+        self.now_ms += 1;
+        let (path, at_ms) = (self.recovery_path(id), self.now_ms);
+        let job = self.jobs.get_mut(id).unwrap();
+        job.state = path.as_ref().map_or(0, |path| self.files[path]);
+        job.statistics.restored =
+            path.map(|path| Restored { id: self.ids.get(&path).copied().unwrap_or(0), path, at_ms });
+        job.running_since_ms = at_ms;
+    }
+
+    /// Restarts a job in place because Metastore asks for it. A planned restart must also keep the job's progress.
+    pub fn restart(&mut self, id: &JobId, is_planned: bool) {
+        assert!(
+            !is_planned || self.config.has_checkpoints || !self.config.is_stateful(),
+            "P9: job {id} is moved without checkpoints"
+        );
+        self.assert_continues(id, self.recovery_path(id).as_ref());
+        self.start_tasks(id);
+    }
+
+    /// Flink restarts the job by itself, unless the plugin has told it not to.
+    pub fn kill_task_manager(&mut self) {
+        for id in self.live() {
+            if !self.config.has_checkpoints && self.config.is_application && self.config.is_stateful() {
+                self.end(&id, JobState::Failed);
+                continue;
+            }
+            self.start_tasks(&id);
+            let job = self.jobs.get_mut(&id).unwrap();
+            job.is_wrong |= job.state < self.floor && self.config.is_stateful();
+        }
+    }
+
+    /// A session cluster has no high availability and forgets its jobs. Their files stay.
+    pub fn kill_job_manager(&mut self) {
+        if self.config.is_application {
+            self.jobs.values_mut().for_each(|job| job.is_down = true);
+        } else {
+            self.jobs.clear();
+            self.restarts += 1;
+        }
+    }
+
+    /// Starts the next JobManager of an application.
+    pub fn recover(&mut self, id: &JobId) {
+        let job = self.jobs.get_mut(id).unwrap();
+        (job.is_down, job.is_result_only, job.statistics) = (false, job.ended.is_some(), Report::default());
+        job.operations.clear();
+        if job.ended.is_none() {
+            self.restart(id, false);
+        }
+    }
+
+    /// Does what the plugin does in the JobManager after one that died during a stop.
+    pub fn settle_stop(&mut self, id: &JobId) {
+        let mut state = NewestState { is_stop_settled: true, ..self.newest[id].clone() };
+        let own = self.files.keys().filter(|path| path.contains(&format!("savepoint-{id}")));
+        if let Some(path) = own.max_by_key(|path| self.ids[*path]).filter(|path| self.ids[*path] > state.id) {
+            (state.id, state.path, state.is_savepoint) = (self.ids[path], Some(path.clone()), true);
+            self.index = Some(path.clone());
+        }
+        self.record(id, state);
+    }
+
+    /// A savepoint that does not stop the job is followed by a checkpoint, as its owner asks for one.
+    pub fn savepoint(&mut self, id: &JobId, stops: bool) -> Result<String, String> {
+        if self.savepoints_fail || !self.jobs[id].works(self.now_ms) {
+            return Err("the savepoint failed".into());
+        }
+        self.jobs.get_mut(id).unwrap().state += 1;
+        let savepoint = self.write(id, |number| format!("s/savepoint-{id}-{number}"));
+        let job = self.jobs.get_mut(id).unwrap();
+        job.statistics.savepoints.push(savepoint.clone());
+        job.statistics.ends_with_stop = stops;
+        if !stops {
+            self.complete_checkpoint(id);
+            return Ok(savepoint.path.unwrap());
+        }
+        if !job.is_wrong {
+            self.floor = job.state;
+        }
+        self.end(id, if self.stops_fail { JobState::Failed } else { JobState::Finished });
+        if self.stops_fail { Err("failed during stopping".into()) } else { Ok(savepoint.path.unwrap()) }
+    }
+
+    pub fn settings(&self) -> Checkpointing {
+        Checkpointing {
+            interval_ms: if self.config.has_checkpoints { 4000 } else { 0 },
+            retained_on_failure: !self.discards_checkpoints,
+            retained_on_cancellation: !self.discards_checkpoints,
+            has_changelog: false,
+            backend: Backend { checkpoints_kept: self.config.checkpoints_kept, ..Backend::default() },
+        }
+    }
+
+    /// With `has_waited`, the reader has waited for the cache.
+    pub fn report(&self, id: &JobId, has_waited: bool) -> Report {
+        let job = &self.jobs[id];
+        let is_settled = has_waited || job.running_since_ms + CACHE_MS < self.now_ms;
+        Report { running_since_ms: is_settled.then_some(job.running_since_ms), ..job.statistics.clone() }
+    }
+
+    /// Returns what a node finds in the job's checkpoint directory, if it can read that.
+    pub fn on_disk(&self, id: &JobId) -> Option<Option<StateSnapshot>> {
+        let own = self.files.keys().filter(|path| path.contains(&format!("c/{id}/")));
+        let newest = own.max_by_key(|path| self.ids[*path]);
+        let newest = newest.map(|path| StateSnapshot::new(self.ids[path], Some(path.clone()), self.now_ms));
+        (self.config.has_local_files && !self.config.is_application).then_some(newest)
+    }
+}

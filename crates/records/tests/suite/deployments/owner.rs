@@ -1,0 +1,248 @@
+//! Models the scheduler and the owner of a deployment's job. It takes the steps of `jobmaster::job::flink`, and leaves
+//! every decision about state to the same functions of `records`.
+
+use records::applications;
+use records::jobs::{self, Drive, Ending, MainFailed, Observed, Release, Restart};
+use records::keys::{JobCancelKey, JobOwnerKey};
+use records::record::{Exit, Job, JobState, SnapshotAction};
+use records::{JobId, deployments, packages};
+
+use super::flink::FlinkJob;
+use super::model::Model;
+use crate::world::{begin, drive_wish, report};
+
+/// A job that its owner takes a step for.
+struct Owned {
+    id: JobId,
+    job: Job,
+    epoch: i64,
+}
+
+fn failure(class: Option<&str>, text: &str) -> Exit {
+    Exit { class: class.map(Into::into), text: text.into(), ..Exit::default() }
+}
+
+impl Model {
+    /// Takes the next step of the scheduler or of the job's owner: one transaction, or one request to Flink.
+    pub fn owner_step(&mut self) {
+        let Some((id, job)) = self.job().filter(|(_, job)| !job.state.is_terminal()) else { return };
+        let (view, me) = (self.world.view(), self.node.clone());
+        let is_cancelled = view.get(&JobCancelKey::new(&id)).unwrap().is_some();
+        let Some(epoch) = view.created_at(&JobOwnerKey::new(&id)).unwrap() else {
+            if jobs::is_claimable(&job, &me.me) && !is_cancelled {
+                self.world.must(|view| jobs::claim(view, &id, &me.me, me.lease));
+            } else {
+                self.world.must(|view| jobs::drive(view, &Drive { waited_ms: u64::MAX, ..drive_wish(&id) }));
+            }
+            return;
+        };
+        let owned = &Owned { id, job, epoch };
+        let Owned { id, job, .. } = owned;
+        if is_cancelled {
+            self.flink.end(id, JobState::Canceled);
+            return self.finish(owned, JobState::Canceled, Exit::default());
+        }
+        let has_attempt = job.attempts.last().is_some_and(|last| last.epoch == epoch);
+        match self.flink.jobs.get(id).cloned() {
+            _ if job.is_application() && self.submitted != epoch => {
+                self.start_job_manager(owned, has_attempt)
+            }
+            Some(FlinkJob { is_down: true, .. }) => self.job_manager_failed(owned),
+            None if !job.is_created() => self.submit(owned, has_attempt),
+            _ if !has_attempt => _ = self.world.must(|view| jobs::adopt(view, id, epoch, self.flink.now_ms)),
+            None => self.finish(owned, JobState::Failed, failure(Some("ENGINE_FORGOT"), "forgotten")),
+            Some(_) if !job.is_created() || job.state != JobState::Running && job.waiting.is_none() => {
+                self.world.must(|view| jobs::created(view, id, epoch, self.flink.now_ms));
+                self.flink.jobs.get_mut(id).unwrap().is_seen = true;
+            }
+            Some(FlinkJob { ended: Some(state), .. }) => self.finish(owned, state, failure(None, "it ended")),
+            Some(live) => self.track(owned, &live),
+        }
+    }
+
+    fn begin_attempt(&self, Owned { id, epoch, .. }: &Owned) {
+        let copy = packages::CopyReport {
+            for_job: Some(id.clone()),
+            ..report(&self.program.unit, &self.program.op, &self.node)
+        };
+        self.world.must(|view| packages::present(view, &copy, 3));
+        let using = packages::BeginUse { epoch: Some(*epoch), ..begin(&self.program, id, &self.node) };
+        self.world.must(|view| packages::begin_use(view, &using));
+        let job_manager = self.flink.restarts.to_string();
+        self.world.must(|view| jobs::submit(view, id, *epoch, Some(&job_manager), self.flink.now_ms));
+    }
+
+    /// Submits a job to the session cluster.
+    fn submit(&mut self, owned: &Owned, has_attempt: bool) {
+        let (Owned { id, job, epoch }, job_manager) = (owned, self.flink.restarts.to_string());
+        let is_forgotten =
+            job.attempts.last().is_some_and(|last| last.job_manager.as_ref() != Some(&job_manager));
+        if let Some(other) = self.flink.live().first() {
+            let is_known = job.membership().unwrap().unconfirmed.contains(other);
+            if is_known || deployments::sibling(id, other.as_str()) == Some(deployments::Sibling::Earlier) {
+                self.flink.end(other, JobState::Canceled);
+            }
+        } else if self.submitted == *epoch || is_forgotten {
+            self.end(owned, JobState::Failed, failure(Some("OUTCOME_UNKNOWN"), ""));
+        } else if has_attempt {
+            self.run_main(owned);
+        } else {
+            self.begin_attempt(owned);
+        }
+    }
+
+    fn run_main(&mut self, owned: &Owned) {
+        self.submitted = owned.epoch;
+        if let Err(cause) = self.flink.submit(&owned.id, &owned.job) {
+            self.finish(owned, JobState::Failed, failure(None, &cause));
+        }
+    }
+
+    fn start_job_manager(&mut self, owned: &Owned, has_attempt: bool) {
+        let Owned { id, job, epoch } = owned;
+        if !has_attempt {
+            return match job.instead_of_recovery() {
+                Some((state, exit)) => self.end(owned, state, exit),
+                None => self.begin_attempt(owned),
+            };
+        }
+        if self.crashing.as_ref() == Some(id) {
+            self.job_manager_failed(owned);
+        } else if job.has_unsettled_stop() {
+            self.flink.settle_stop(id);
+            self.end(owned, JobState::Failed, failure(Some(jobs::RECOVERY_REFUSED), "it was stopping"));
+        } else if self.flink.jobs.contains_key(id) {
+            self.submitted = *epoch;
+            self.flink.recover(id);
+        } else {
+            self.run_main(owned);
+        }
+    }
+
+    /// Each attempt counts as a long one, so the restart strategy never ends the job.
+    fn job_manager_failed(&self, owned: &Owned) {
+        let ending = self.ending(owned, JobState::Failed, failure(None, "the JobManager has exited"));
+        let failed = MainFailed { ending, ran_ms: u64::MAX / 2, dice: 0 };
+        self.world.must(|view| jobs::main_failed(view, &owned.id, owned.epoch, &failed));
+    }
+
+    fn observe(&self, owned: &Owned, seen: Observed) -> Job {
+        self.world.must(|view| jobs::observe(view, &owned.id, owned.epoch, &seen)).unwrap()
+    }
+
+    fn track(&mut self, owned: &Owned, live: &FlinkJob) {
+        let Owned { id, job, epoch } = owned;
+        let is_restoring = self.flink.now_ms < live.restoring_until_ms;
+        let crashes = (live.version == "crash").then(|| format!("{}: it crashes", jobs::FLINK_RESTARTS));
+        let waiting = crashes.as_deref().or(is_restoring.then_some(jobs::RESTORING));
+        self.world.must(|view| jobs::report_health_at(view, id, *epoch, crashes.is_some(), waiting, 0));
+        if job.tracking().backend.is_none() {
+            self.observe(owned, Observed::Settings(self.flink.settings()));
+        }
+        let pending = job.snapshots().pending().cloned();
+        if pending.as_ref().is_none_or(|request| !request.started)
+            && self
+                .observe(owned, Observed::Running(self.flink.report(id, false)))
+                .tracking()
+                .rejection
+                .is_some()
+        {
+            return self.flink.end(id, JobState::Canceled);
+        }
+        let Some(request) = pending else { return self.move_or_rescale(owned, live) };
+        if !request.started {
+            return drop(self.observe(owned, Observed::Sending(request.number)));
+        }
+        if let Some(result) = live.operations.get(&request.flink_trigger()) {
+            let seen = Observed::Completed(request.number, result.clone(), self.flink.report(id, true));
+            let told = self.observe(owned, seen).snapshots().requests.pop().unwrap().savepoint;
+            if let Some(path) = told.filter(|_| request.action == SnapshotAction::Savepoint) {
+                // A savepoint from before a wrong restart may be reported after it.
+                self.flink.floor = self.flink.floor.max(self.flink.files[&path]);
+                let job = self.flink.jobs.get_mut(id).unwrap();
+                job.is_wrong |= job.state < self.flink.floor && self.flink.config.is_stateful();
+            }
+            return;
+        }
+        let result = match request.action {
+            SnapshotAction::Cancel if self.flink.cancels_slowly => return,
+            SnapshotAction::Cancel => return self.flink.end(id, JobState::Canceled),
+            SnapshotAction::Dispose if self.flink.disposals_fail => Err("permission denied".into()),
+            SnapshotAction::Dispose => {
+                self.flink.files.remove(request.target.as_ref().unwrap());
+                Ok(request.target.clone().unwrap())
+            }
+            action => self.flink.savepoint(id, action == SnapshotAction::Stop),
+        };
+        self.flink.jobs.get_mut(id).unwrap().operations.insert(request.flink_trigger(), result);
+    }
+
+    fn move_or_rescale(&mut self, owned: &Owned, live: &FlinkJob) {
+        let (id, epoch, job) = (&owned.id, owned.epoch, self.job().unwrap().1);
+        if live.parallelism != job.spec.parallelism {
+            self.flink.restart(id, true);
+            self.flink.jobs.get_mut(id).unwrap().parallelism = job.spec.parallelism;
+        }
+        if job.application().is_some_and(|it| it.running_parallelism != job.spec.parallelism) {
+            self.world.must(|view| {
+                applications::report(view, id, epoch, |it| it.running_parallelism = job.spec.parallelism)
+            });
+        }
+        if self.draining.as_ref() != Some(id) || job.state != JobState::Running {
+            return;
+        }
+        if job.forbids(Restart::Move).is_some() {
+            return drop(self.observe(owned, Observed::Draining(self.flink.now_ms)));
+        }
+        self.flink.restart(id, true);
+        self.flink.kill_job_manager();
+        self.draining = None;
+        self.world
+            .must(|view| jobs::release_job(view, Release::new(id, epoch, "drained", self.flink.now_ms)));
+    }
+
+    /// Records the last snapshots, and in the next step the end.
+    fn finish(&mut self, owned: &Owned, state: JobState, exit: Exit) {
+        let Owned { id, job, .. } = owned;
+        match self.flink.jobs.get(id).filter(|ended| !ended.is_down && !ended.is_result_only) {
+            _ if job.snapshots().confirmed => {}
+            Some(ended) => {
+                let stop =
+                    job.snapshots().pending().and_then(|stop| ended.operations.get(&stop.flink_trigger()));
+                if let Some(Ok(path)) = stop.filter(|_| job.has_unsettled_stop() && !job.must_verify_stop()) {
+                    return drop(self.observe(owned, Observed::Stopped(path.clone(), self.flink.now_ms)));
+                }
+                let report = self.flink.report(id, true);
+                if job.snapshots().interval_ms.is_none() && report.has_triggered {
+                    self.observe(owned, Observed::Settings(self.flink.settings()));
+                }
+                let state = ended.ended.unwrap();
+                return drop(self.observe(owned, Observed::Ended { state, report, is_undrained: false }));
+            }
+            None => {
+                self.observe(
+                    owned,
+                    Observed::Forgotten { never_ran: !job.is_created(), on_disk: self.flink.on_disk(id) },
+                );
+            }
+        }
+        self.end(owned, state, exit);
+    }
+
+    fn ending(&self, owned: &Owned, state: JobState, exit: Exit) -> Ending {
+        Ending {
+            state,
+            exit,
+            created: self.flink.jobs.contains_key(&owned.id),
+            retention: 0,
+            now_ms: self.flink.now_ms,
+        }
+    }
+
+    fn end(&mut self, owned: &Owned, state: JobState, exit: Exit) {
+        self.world.must(|view| jobs::ended(view, &owned.id, owned.epoch, &self.ending(owned, state, exit)));
+        if owned.job.is_application() {
+            self.flink.kill_job_manager();
+        }
+    }
+}

@@ -1,0 +1,117 @@
+//! Tests that a sick job can always be replaced, and that a healthy one makes way only for one that can start.
+
+use records::deployments::{Change, Status};
+use records::quotas;
+use records::record::{Caps, UpgradeMode, Verdict};
+
+use super::model::{Config, Model};
+
+fn assert_keeps_old_job(model: &mut Model, cause: &str) {
+    model.settle(Status::Running);
+    let record = model.record();
+    assert!(record.failure.as_ref().unwrap().contains(cause), "{:?}", record.failure);
+    assert_eq!((record.desired, model.flink.starts.len()), (1, 1));
+}
+
+#[test]
+fn a_run_that_fits_no_node_does_not_stop_the_old_job() {
+    for (config, cause) in
+        [(Config::default(), "no node can fit"), (Config::application(), "the nodes are too small")]
+    {
+        let mut model = Model::running_with(config);
+        model.apply("huge");
+        assert_keeps_old_job(&mut model, cause);
+    }
+}
+
+#[test]
+fn the_old_job_releases_its_share_of_the_quota_to_the_next() {
+    let mut model = Model::running_with(Config::application());
+    let caps: Caps = serde_json::from_value(serde_json::json!({ "memory": "4GiB" })).unwrap();
+    model.world.must(|view| quotas::set(view, quotas::DEFAULT, caps));
+    model.parallelism = 2;
+    model.apply("v1");
+    assert_keeps_old_job(&mut model, "the default quota is reached");
+    model.parallelism = 1;
+    model.apply("v2");
+    model.settle(Status::Running);
+    assert_eq!(model.last_start().0, "v2");
+}
+
+#[test]
+fn a_job_whose_job_managers_never_serve_is_replaced_from_its_newest_checkpoint() {
+    let mut model = Model::running_with(Config::application());
+    (0..2).for_each(|_| model.flink.checkpoint());
+    let committed = model.flink.committed;
+    model.crashing = model.job().map(|(id, _)| id);
+    model.kill_job_manager();
+    model.settle(Status::Restarting);
+    model.apply("v2");
+    model.settle(Status::Running);
+    assert_eq!(model.last_start(), ("v2", committed));
+}
+
+#[test]
+fn a_job_whose_task_hangs_or_whose_cancellation_hangs_is_replaced() {
+    for mode in [UpgradeMode::Savepoint, UpgradeMode::LastState] {
+        let mut model = Model::running_with(Config { mode, ..Config::application() });
+        model.flink.jobs.values_mut().for_each(|job| job.restoring_until_ms = u64::MAX);
+        model.flink.cancels_slowly = mode == UpgradeMode::LastState;
+        let committed = model.flink.committed;
+        model.apply("v2");
+        model.settle(Status::Running);
+        assert_eq!(model.last_start(), ("v2", committed));
+    }
+}
+
+#[test]
+fn a_restore_counts_against_its_own_timeout() {
+    for (timeout, expected) in [(None, "slow"), (Some("2m"), "v1")] {
+        let mut model = Model::running();
+        model.policy.restore_timeout = timeout.map(|text| text.parse().unwrap());
+        model.apply("slow");
+        model.settle(Status::Running);
+        assert_eq!(model.last_start().0, expected);
+    }
+}
+
+#[test]
+fn a_generation_keeps_the_flink_that_it_was_created_with() {
+    let version = |model: &Model| model.job().unwrap().1.options().flink_version.unwrap();
+    let mut model = Model::running_with(Config { mode: UpgradeMode::LastState, ..Config::application() });
+    model.lines = vec!["2.3", "1.20"];
+    model.kill_node();
+    model.run_for(20);
+    model.apply("broken");
+    model.settle(Status::Running);
+    let record = model.record();
+    assert!(matches!(record.generations[1].verdict, Verdict::Failed(_)));
+    // Only a savepoint is portable between the two.
+    assert_eq!(
+        (record.generations[1].flink(), record.savepoints.len(), &*version(&model)),
+        (Some("2.3"), 1, "1.20")
+    );
+    for (change, expected) in [(Change::Restart, "2.3"), (Change::Rollback(Some(1)), "1.20")] {
+        model.request(change, None).unwrap();
+        model.settle(Status::Running);
+        assert_eq!(version(&model), expected);
+    }
+}
+
+#[test]
+fn a_failed_savepoint_hides_neither_a_failed_upgrade_nor_a_crash_loop() {
+    let mut model = Model::running();
+    model.policy.savepoint_interval = "5s".parse().ok();
+    model.apply("v1");
+    model.apply("huge");
+    model.settle(Status::Running);
+    model.flink.savepoints_fail = true;
+    model.run_for(20);
+    assert!(model.record().last_failure().unwrap().contains("no node can fit"));
+    model.flink.jobs.values_mut().for_each(|job| job.version = "crash".into());
+    model.settle(Status::Restarting);
+    let (record, job) = (model.record(), model.job().unwrap().1);
+    assert!(
+        record.last_failure().is_none() && record.problem("app", Some(&job)).unwrap().ends_with("it crashes")
+    );
+}
