@@ -33,25 +33,23 @@ public final class Tally {
 
     public static void main(String[] args) throws Exception {
         StreamExecutionEnvironment env = StreamExecutionEnvironment.getExecutionEnvironment();
-        int width = env.getParallelism();
-        env.setParallelism(1);
         long interval = args.length > 2 ? Long.parseLong(args[2]) : 1000;
         long blocks = args.length > 3 ? (Long.parseLong(args[3]) << 20) / Ballast.BLOCK_BYTES : 0;
         if (interval > 0) {
             env.enableCheckpointing(interval);
         }
         String uid = args[1].startsWith("alien") ? "alien" : "count";
-        var numbers = env.fromSequence(1, Long.MAX_VALUE - 1).uid("numbers");
-        var counted = numbers.filter(new Count(args[0], args[1])).uid(uid);
+        var numbers = env.fromSequence(1, Long.MAX_VALUE - 1).uid("numbers").setParallelism(1);
+        var counted = numbers.filter(new Count(args[0], args[1])).uid(uid).setParallelism(1);
         if (args[1].startsWith("wide")) {
             numbers.setMaxParallelism(1);
             counted.setMaxParallelism(1);
             var filtered = blocks == 0
                     ? counted.rebalance().filter(it -> false)
                     : counted.keyBy(number -> number % blocks, Types.LONG).filter(new Ballast(args[0], blocks)).uid("ballast");
-            filtered.setParallelism(width).print().setParallelism(width);
+            filtered.print();
         } else {
-            counted.print();
+            counted.print().setParallelism(1);
         }
         env.execute("tally");
     }

@@ -54,6 +54,7 @@ abstract class Adapter extends AbstractHaServices {
 
     /** Flink runs the same object that it stores. */
     private List<JsonNode> submitting(ExecutionPlan plan) throws IOException {
+        PlanMarks.addTo(plan, configuration);
         Optional<DeploymentState> state = backend.deployment(plan.getJobID());
         if (state.isEmpty()) {
             return List.of();
