@@ -94,6 +94,8 @@ final class Backend {
 
     CompletedCheckpointStore checkpoints(JobID job, int retained, Executor executor,
             Function<Collection<CompletedCheckpoint>, SharedStateRegistry> registry) throws Exception {
+        EndMarker end = new EndMarker(store, election.term(), job);
+        end.rejectRecovery();
         Optional<DeploymentState> state = deployment(job);
         HandleStore<CompletedCheckpoint> handles = handles(keys.checkpoints(job), "checkpoint",
                 checkpoint -> state.isPresent() ? state.get().completing(checkpoint) : List.of());
@@ -110,6 +112,7 @@ final class Backend {
                 if (state.isPresent() && status == JobStatus.FINISHED) {
                     state.get().finished();
                 }
+                end.write(status);
                 super.shutdown(status, cleaner);
             }
         };

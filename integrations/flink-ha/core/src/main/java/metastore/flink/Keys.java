@@ -63,6 +63,10 @@ final class Keys {
         return job(job) + "checkpoints/";
     }
 
+    String end(JobID job) {
+        return job(job) + "end";
+    }
+
     String counter(JobID job) {
         return job(job) + "counter";
     }
