@@ -42,7 +42,9 @@ pub(crate) fn judge(dir: &AttemptDir, exit: &ExitRecord) -> Exit {
         _ if dir.exceeded_memory() => {
             "the JobManager exceeded its memory: raise jobmanager.memory.process.size".to_owned()
         }
-        Some(cause) if exit.signal.is_none() => cause,
+        Some(cause) if exit.signal.is_none() => {
+            return Exit { code: exit.code, ..with_indented_details(cause) };
+        }
         _ if exit.signal.is_some() => "the JobManager has crashed or was killed".to_owned(),
         // A start script reports its errors there.
         _ => format!("the JobManager has exited\n{}", logs::last_lines(dir.path(), "stderr", 3))
@@ -50,6 +52,16 @@ pub(crate) fn judge(dir: &AttemptDir, exit: &ExitRecord) -> Exit {
             .to_owned(),
     };
     Exit { code: exit.code, signal: exit.signal, ..refused(text) }
+}
+
+/// The summary of an exit is its last line that is not indented, which must not be the remedy.
+fn with_indented_details(cause: String) -> Exit {
+    let (lines, exit) = (cause.lines().count(), refused(cause));
+    let indented = exit.text.lines().enumerate().map(|(at, line)| match at < lines {
+        true => line.to_owned(),
+        false => format!("  {line}"),
+    });
+    Exit { text: indented.collect::<Vec<_>>().join("\n"), ..exit }
 }
 
 /// Summarizes the stack trace that follows the last of the messages.
@@ -67,6 +79,12 @@ fn cause_after(messages: &[&str], output: &str) -> Option<String> {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_remedy_is_indented_below_the_cause() {
+        let text = with_indented_details("a.B: Cannot find checkpoint or savepoint".into()).text;
+        assert!(text.starts_with("a.B: Cannot find checkpoint or savepoint\n  savepointPath must"), "{text}");
+    }
 
     #[test]
     fn the_cause_ends_where_the_next_log_line_starts() {
