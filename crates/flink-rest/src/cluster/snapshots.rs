@@ -30,6 +30,8 @@ pub struct CheckpointSettings {
     pub is_native_only: bool,
     /// True if the job uses the state changelog.
     pub has_changelog: bool,
+    /// True while the last two are unknown, because the adaptive scheduler has not deployed the job.
+    pub is_partial: bool,
 }
 
 /// What a JobManager knows of a job's tasks.
@@ -157,6 +159,7 @@ impl Cluster {
             timeout_ms: config["timeout"].as_u64().unwrap_or(0),
             is_native_only: config["state_backend"].as_str().is_some_and(|name| name.contains("ForSt")),
             has_changelog: config["state_changelog_enabled"] == true,
+            is_partial: config["state_backend"] == "Unknown",
         })
     }
 

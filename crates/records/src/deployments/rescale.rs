@@ -7,6 +7,7 @@ use crate::jobs::Restart;
 use crate::plan::Steps;
 use crate::record::{CurrentJob, Job, JobPhase, RunTemplate};
 use crate::refusal::Rejection;
+use crate::runs::template::run_fields;
 
 impl Step<'_> {
     /// Makes the job the desired generation's, if only their parallelism differs. Its owner and the reconciler of
@@ -52,7 +53,10 @@ impl Step<'_> {
 }
 
 fn is_same_but_for_parallelism(one: &RunTemplate, other: &RunTemplate) -> bool {
-    let mut scaled = one.clone();
-    (scaled.stated.parallelism, scaled.spec.parallelism) = (other.stated.parallelism, other.spec.parallelism);
-    scaled == *other
+    let [one, other] = [one, other].map(|run| {
+        let mut fields = run_fields(run);
+        fields.remove("run.parallelism");
+        fields
+    });
+    one == other
 }

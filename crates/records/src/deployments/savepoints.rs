@@ -46,7 +46,10 @@ impl Step<'_> {
                     self.record.savepoint_failure = None;
                     // An earlier release records it there.
                     self.record.failure.take_if(|failure| failure.starts_with(PERIODIC_FAILED));
-                    self.info(&format!("job {} has taken savepoint {path}", current.job));
+                    // Periodic ones would displace all other events.
+                    if manual || request.action == SnapshotAction::Stop {
+                        self.info(&format!("job {} has taken savepoint {path}", current.job));
+                    }
                 }
                 (SnapshotAction::Stop, None) => {
                     self.warn(&format!("failed to stop job {} with a savepoint: {error}", current.job));

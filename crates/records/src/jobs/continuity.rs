@@ -71,7 +71,7 @@ pub fn continuation(job: &Job, restart: Restart) -> Continuation {
             Continuation::Lost(tracking.rejection.unwrap_or_default())
         }
         (Restart::Move, _) if !has_checkpointing => lost("takes no checkpoints"),
-        // Flink's store of completed checkpoints never has a savepoint.
+        // Flink's recovery knows no savepoint but the one that the job started from.
         (Restart::Recovery | Restart::Move, Some(Newest::Savepoint(_))) => {
             lost("has no checkpoint since its last savepoint, which Flink's recovery would ignore")
         }
@@ -149,10 +149,10 @@ impl Job {
         self.state_policy().is_stateful && !self.tracking().backend.is_some_and(|backend| backend.is_batch)
     }
 
-    /// True if Flink may have restarted the job from older state just before a stop, so that the stop's savepoint counts
-    /// only after a check. An application without checkpoints fails instead of restarting.
-    pub fn must_verify_stop(&self) -> bool {
-        self.keeps_state() && self.snapshots().interval_ms == Some(0) && !self.is_application()
+    /// True if Flink may have restarted the job from older state just before a savepoint, so that the savepoint counts
+    /// only after a check with fresh statistics.
+    pub fn must_verify_savepoints(&self) -> bool {
+        self.keeps_state() && self.snapshots().interval_ms == Some(0)
     }
 
     /// Returns how an application ends whose next JobManager must not recover it.

@@ -284,8 +284,12 @@ impl Tracked<'_> {
         if let Some(StateSnapshot { path: Some(path), completed_at, .. }) =
             report.savepoints.last().filter(is_latest)
         {
-            let is_requested =
-                snapshots.requests.iter().any(|it| it.action == SnapshotAction::Stop && it.started);
+            // A stop that fails after its savepoint fails the job too.
+            let is_requested = snapshots.requests.last().is_some_and(|last| {
+                last.action == SnapshotAction::Stop
+                    && last.started
+                    && (last.error.is_none() || state == JobState::Failed)
+            });
             self.tracking.may_be_drained = !is_requested && !is_undrained;
             snapshots.note_stop(path, *completed_at);
         }

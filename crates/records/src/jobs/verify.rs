@@ -15,6 +15,11 @@ pub(super) fn mismatch(
     report: &Report,
 ) -> Option<String> {
     let has_checkpointing = snapshots.interval_ms != Some(0);
+    let has_restarted =
+        tracking.started_at_ms.zip(report.running_since_ms).is_some_and(|(known, since)| known < since);
+    if has_restarted && !has_checkpointing && report.restored.is_none() {
+        return Some("takes no checkpoints, and was restarted by Flink from empty state".to_owned());
+    }
     // With checkpointing, going back before a savepoint repeats no committed output.
     let floor = match newest(snapshots, tracking) {
         Some(Newest::Savepoint(savepoint)) if !has_checkpointing => Some(savepoint),
@@ -37,17 +42,11 @@ pub(super) fn mismatch(
         // Until then, the statistics may be from before the restore.
         None => origin.is_some() && (report.has_triggered || report.running_since_ms.is_some()),
     };
-    if is_other && !is_adopted {
-        return Some(format!(
-            "was started by Flink from {found} instead of {}: remove execution.state-recovery.path from its program and \
-             from Flink's configuration",
-            origin.unwrap_or("empty state")
-        ));
-    }
-    let has_restarted =
-        tracking.started_at_ms.zip(report.running_since_ms).is_some_and(|(known, since)| known < since);
-    (has_restarted && !has_checkpointing && report.restored.is_none())
-        .then(|| "takes no checkpoints, and was restarted by Flink from empty state".to_owned())
+    (is_other && !is_adopted).then(|| format!(
+        "was started by Flink from {found} instead of {}: remove execution.state-recovery.path from its program and from \
+         Flink's configuration",
+        origin.unwrap_or("empty state")
+    ))
 }
 
 impl Restored {

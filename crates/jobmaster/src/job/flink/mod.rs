@@ -30,7 +30,8 @@ use tokio::time::{Instant, sleep, timeout};
 
 use self::health::{Condition, Health};
 use self::observer::{ClusterObserver, Observation};
-use self::snapshots::{CACHE_MARGIN, SnapshotTracker};
+use self::report::CACHE_MARGIN;
+use self::snapshots::SnapshotTracker;
 use self::submit::{Main, end_of};
 use crate::engine::failure;
 use crate::engine::flink::{Flink, is_over};

@@ -1,25 +1,38 @@
 //! Reads what a JobManager reports of a job's state, in the terms of the job's record.
 
+use std::time::Duration;
+
 use flink_rest::cluster::{ClusterError, Completed};
 use records::JobId;
 use records::jobs::{Checkpointing, Report, Restored};
 use records::record::{Backend, Job, StateSnapshot};
 
-use crate::engine::flink::{Flink, PERIOD};
+use crate::engine::flink::{Flink, is_over};
+
+/// Covers the time that the JobManager takes to fill its cache.
+pub(super) const CACHE_MARGIN: Duration = Duration::from_millis(200);
 
 // Each setting has a key since Flink 1.20, and an older one.
 const KEPT_KEYS: [&str; 2] = ["execution.checkpointing.num-retained", "state.checkpoints.num-retained"];
 const DIRECTORY_KEYS: [&str; 2] = ["execution.checkpointing.dir", "state.checkpoints.dir"];
 
-pub(super) async fn settings(flink: &Flink, id: &JobId, job: &Job) -> Result<Checkpointing, ClusterError> {
+/// Returns `None` while Flink does not know all of them.
+pub(super) async fn settings(
+    flink: &Flink,
+    id: &JobId,
+    job: &Job,
+) -> Result<Option<Checkpointing>, ClusterError> {
     let settings = flink.cluster.checkpoint_settings(id.as_str()).await?;
+    if settings.is_partial {
+        return Ok(None);
+    }
     let (mut is_batch, mut checkpoints_kept) = (false, 1);
     if job.membership().is_some() {
         is_batch = flink.cluster.execution(id.as_str()).await?.is_batch;
         let values = configured(flink, job, KEPT_KEYS).await?;
         checkpoints_kept = values.iter().filter_map(|value| value.parse().ok()).max().unwrap_or(1);
     }
-    Ok(Checkpointing {
+    Ok(Some(Checkpointing {
         interval_ms: settings.interval_ms,
         retained_on_failure: settings.retained_on_failure,
         retained_on_cancellation: settings.retained_on_cancellation,
@@ -31,7 +44,7 @@ pub(super) async fn settings(flink: &Flink, id: &JobId, job: &Job) -> Result<Che
             is_batch,
             ..Backend::default()
         },
-    })
+    }))
 }
 
 pub(super) async fn read(flink: &Flink, id: &JobId, job: &Job) -> Result<Report, ClusterError> {
@@ -40,10 +53,13 @@ pub(super) async fn read(flink: &Flink, id: &JobId, job: &Job) -> Result<Report,
     // Without a restore or a checkpoint, only the job's own timestamps show that it has started, or started again.
     if job.keeps_state() && statistics.restored.is_none() && statistics.checkpoint.is_none() {
         let execution = flink.cluster.execution(id.as_str()).await?;
-        let margin = flink.cluster.cache_time().await? + PERIOD;
+        let margin = flink.cluster.cache_time().await? + CACHE_MARGIN / 2;
         running_since_ms = execution.running.filter(|(_, time)| *time > margin).map(|(since_ms, _)| since_ms);
         // Read again, so that they are not from before that start.
         statistics = flink.cluster.statistics(id.as_str()).await?;
+        // The adaptive scheduler has none between two executions, while the cached details still say RUNNING.
+        let state = flink.status(id).await?;
+        running_since_ms.take_if(|_| state.is_none_or(|state| state != "RUNNING" && !is_over(&state)));
     }
     let snapshot =
         |completed: &Completed| StateSnapshot::new(completed.id, completed.path.clone(), completed.at_ms);

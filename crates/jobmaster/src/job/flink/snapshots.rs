@@ -13,7 +13,8 @@ use records::keys::JobKey;
 use records::record::{Job, JobState, SnapshotAction, SnapshotRequest};
 use tokio::time::{Instant, sleep, sleep_until};
 
-use super::{disk, operations, report};
+use super::report::{self, CACHE_MARGIN};
+use super::{disk, operations};
 use crate::blocking::blocking;
 use crate::engine::flink::{Flink, PERIOD, is_over};
 use crate::job::master::JobMaster;
@@ -21,8 +22,6 @@ use crate::job::stop_reason::StopReason;
 
 /// The interval between reads of the statistics of a job without checkpointing, which show only savepoints.
 const IDLE_POLL: Duration = Duration::from_secs(15);
-/// Covers the time that the JobManager takes to fill its cache.
-pub(super) const CACHE_MARGIN: Duration = Duration::from_millis(200);
 
 /// Follows the snapshots of one job.
 pub(super) struct SnapshotTracker<'a> {
@@ -84,10 +83,11 @@ impl<'a> SnapshotTracker<'a> {
     /// Reads the settings once, and then the statistics. Returns the time until the next read.
     async fn poll(&mut self) -> Result<Duration, ClusterError> {
         if self.known.tracking().backend.is_none() {
-            if self.flink.status(&self.master.id).await?.is_none_or(|state| state == "INITIALIZING") {
+            let is_initializing =
+                self.flink.status(&self.master.id).await?.is_none_or(|state| state == "INITIALIZING");
+            if is_initializing || !self.note_settings().await? {
                 return Ok(PERIOD);
             }
-            self.note_settings().await?;
         }
         let report = self.report().await?;
         self.write(Observed::Running(report)).await;
@@ -102,10 +102,11 @@ impl<'a> SnapshotTracker<'a> {
         })
     }
 
-    async fn note_settings(&mut self) -> Result<(), ClusterError> {
+    /// Returns false if Flink does not know them yet.
+    async fn note_settings(&mut self) -> Result<bool, ClusterError> {
         let settings = report::settings(self.flink, &self.master.id, &self.known).await?;
-        self.write(Observed::Settings(settings)).await;
-        Ok(())
+        let Some(settings) = settings else { return Ok(false) };
+        Ok(self.write(Observed::Settings(settings)).await)
     }
 
     async fn report(&mut self) -> Result<Report, ClusterError> {
@@ -165,16 +166,18 @@ impl<'a> SnapshotTracker<'a> {
             }
             _ => operations::savepoint(flink, id, &self.known, request).await,
         };
+        let must_verify = self.known.must_verify_savepoints();
+        let wanted = result.as_deref().ok().filter(|_| !must_verify);
         let seen = match (request.action, &result) {
             (SnapshotAction::Stop, Ok(path)) => {
                 flink.hurry();
-                Some(Observed::Stopped(path.clone(), now_ms())).filter(|_| !self.known.must_verify_stop())
+                Some(Observed::Stopped(path.clone(), now_ms())).filter(|_| !must_verify)
             }
             // A new JobManager also fails a stop that its predecessor has completed. `confirm` tells the two apart.
             (SnapshotAction::Stop, Err(_)) if self.known.keeps_state() && !self.is_live().await => None,
             (SnapshotAction::Dispose, _) => Some(Observed::Completed(number, result, Report::default())),
             // Only the statistics order a savepoint among the checkpoints, and show one whose stop then failed.
-            _ => match self.report_since(Instant::now(), result.as_deref().ok()).await {
+            _ => match self.report_since(Instant::now(), wanted).await {
                 Ok(Some(report)) => Some(Observed::Completed(number, result, report)),
                 Ok(None) | Err(_) => None,
             },
@@ -238,8 +241,9 @@ impl<'a> SnapshotTracker<'a> {
 
     async fn confirm(&mut self, is_member: bool) -> Result<(), ClusterError> {
         let (id, ended_at, snapshots) = (&self.master.id, Instant::now(), self.known.snapshots());
-        if let Some(stop) =
-            snapshots.pending().filter(|_| self.known.has_unsettled_stop() && !self.known.must_verify_stop())
+        if let Some(stop) = snapshots
+            .pending()
+            .filter(|_| self.known.has_unsettled_stop() && !self.known.must_verify_savepoints())
             && let Progress::Ended(Ok(path)) =
                 self.flink.cluster.savepoint_progress(id.as_str(), &stop.flink_trigger()).await?
         {

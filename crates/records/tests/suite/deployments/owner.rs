@@ -209,7 +209,9 @@ impl Model {
             Some(ended) => {
                 let stop =
                     job.snapshots().pending().and_then(|stop| ended.operations.get(&stop.flink_trigger()));
-                if let Some(Ok(path)) = stop.filter(|_| job.has_unsettled_stop() && !job.must_verify_stop()) {
+                if let Some(Ok(path)) =
+                    stop.filter(|_| job.has_unsettled_stop() && !job.must_verify_savepoints())
+                {
                     return drop(self.observe(owned, Observed::Stopped(path.clone(), self.flink.now_ms)));
                 }
                 let report = self.flink.report(id, true);

@@ -96,6 +96,9 @@ final class DeploymentState {
 
     /** Indexes a checkpoint. Returns the writes that go with the pointer to it. */
     List<JsonNode> completing(CompletedCheckpoint checkpoint) throws IOException {
+        if (isOrigin(checkpoint)) {
+            return List.of();
+        }
         String path = checkpoint.getExternalPointer();
         index.add(entry().put("path", path));
         return List.of(Json.put(store.keys.state(), Json.record().put("id", checkpoint.getCheckpointID()).put("path", path), 0));
@@ -103,7 +106,14 @@ final class DeploymentState {
 
     /** The index may name a later checkpoint, whose pointer was never written and whose transactions are now aborted. */
     void recovering(CompletedCheckpoint checkpoint) throws IOException {
-        index.add(entry().put("path", checkpoint.getExternalPointer()));
+        if (!isOrigin(checkpoint)) {
+            index.add(entry().put("path", checkpoint.getExternalPointer()));
+        }
+    }
+
+    /** Flink stores the snapshot that a job starts from like one of the job's own checkpoints. */
+    private static boolean isOrigin(CompletedCheckpoint checkpoint) {
+        return checkpoint.getProperties().isUnclaimed() || checkpoint.getProperties().isSavepoint();
     }
 
     /** A job that finishes may have stopped with a savepoint, of which Flink tells no store. */

@@ -7,13 +7,19 @@ import java.io.DataOutputStream;
 import java.io.IOException;
 import java.nio.file.Files;
 import java.nio.file.Path;
+import java.util.Map;
 import org.apache.flink.api.common.JobID;
 import org.apache.flink.configuration.Configuration;
 import org.apache.flink.configuration.HighAvailabilityOptions;
 import org.apache.flink.configuration.RestartStrategyOptions;
+import org.apache.flink.runtime.checkpoint.CheckpointProperties;
+import org.apache.flink.runtime.checkpoint.CheckpointRetentionPolicy;
 import org.apache.flink.runtime.checkpoint.Checkpoints;
+import org.apache.flink.runtime.checkpoint.CompletedCheckpoint;
 import org.apache.flink.runtime.jobgraph.JobType;
 import org.apache.flink.runtime.jobgraph.SavepointRestoreSettings;
+import org.apache.flink.runtime.state.testutils.EmptyStreamStateHandle;
+import org.apache.flink.runtime.state.testutils.TestCompletedCheckpointStorageLocation;
 import org.apache.flink.shaded.jackson2.com.fasterxml.jackson.databind.JsonNode;
 import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
@@ -63,6 +69,18 @@ class DeploymentStateTest {
     }
 
     @Test
+    void theSnapshotThatAJobStartsFromIsNotOneOfItsCheckpoints() throws IOException {
+        DeploymentState state = startedFrom("s3://first");
+        state.starting("s3://first", JobType.STREAMING, false, new Configuration());
+        assertThat(state.completing(checkpoint(CheckpointProperties.forUnclaimedSnapshot()))).isEmpty();
+        state.recovering(checkpoint(CheckpointProperties.forUnclaimedSnapshot()));
+        assertThatThrownBy(this::newest).hasMessageContaining("takes no checkpoints");
+        CheckpointProperties own = CheckpointProperties.forCheckpoint(CheckpointRetentionPolicy.RETAIN_ON_CANCELLATION);
+        assertThat(state.completing(checkpoint(own))).hasSize(1);
+        assertThat(newest()).isEqualTo("s3://chk-4");
+    }
+
+    @Test
     void anInterruptedStopIsSettledWithTheNewestCompleteSavepointOfTheJob() throws IOException {
         String prefix = "savepoint-" + job.toString().substring(0, 6);
         savepoint(prefix + "-a", 3);
@@ -72,6 +90,12 @@ class DeploymentStateTest {
         configuration.set(Settings.INTERRUPTED_STOP_DIR, files.toUri().toString());
         assertThat(settleAfter(8).has("is_savepoint")).isFalse();
         assertThat(settleAfter(5).path("path").asText()).endsWith(prefix + "-b").isEqualTo(newest());
+    }
+
+    private CompletedCheckpoint checkpoint(CheckpointProperties properties) {
+        TestCompletedCheckpointStorageLocation location =
+                new TestCompletedCheckpointStorageLocation(new EmptyStreamStateHandle(), "s3://chk-4");
+        return new CompletedCheckpoint(job, 4, 0, 0, Map.of(), null, properties, location, null);
     }
 
     private JsonNode settleAfter(long checkpoint) throws IOException {
