@@ -279,9 +279,11 @@ class Round:
         starts = len(self.tally.starts())
         self.testbed.restore(self.tally)
         self.run, self.history = backed_up, history
-        if self.testbed.session and self.is_stateful:
-            check_quietly("a restored deployment whose job has ended is blocked", self.blocks(starts), self.tally.file)
+        # Only the checkpoints of an application are indexed in the state directory.
+        if self.is_stateful and (self.testbed.session or not self.has_checkpoints):
+            check_quietly("a restored deployment with unknown state is blocked", self.blocks(starts), self.tally.starts()[-1])
             self.resume_from_storage()
+        if self.is_stateful and self.testbed.session:
             self.check_handover(starts)
         else:
             self.runs_again(starts)
