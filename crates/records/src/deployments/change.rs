@@ -172,6 +172,7 @@ fn new_record(request: &ChangeRequest) -> Deployment {
         retry_at_ms: 0,
         failure: None,
         obstacle: None,
+        obstacle_since_ms: 0,
         restored_at_ms: 0,
         savepoint_failure: None,
         events: Vec::new(),

@@ -24,9 +24,12 @@ impl Step<'_> {
     pub(super) fn may_start(&mut self, replaced: Option<&CurrentJob>) -> Result<bool, Rejection> {
         let Some(obstacle) = self.obstacle(replaced)? else { return Ok(true) };
         let (number, created_at_ms) = self.desired().map(|it| (it.number, it.created_at_ms))?;
+        if self.record.obstacle_since_ms == 0 {
+            self.record.obstacle_since_ms = self.tick.now_ms;
+        }
+        let since_ms = created_at_ms.max(self.record.obstacle_since_ms);
         self.has_reached(self.tick.now_ms + RECHECK_MS);
-        if self.is_pending(number)
-            && self.has_reached(created_at_ms + self.record.policy.health_timeout.millis())
+        if self.is_pending(number) && self.has_reached(since_ms + self.record.policy.health_timeout.millis())
         {
             self.fail(number, &obstacle, replaced.map(|current| current.generation).or(self.record.stable));
         }

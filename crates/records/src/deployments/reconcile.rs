@@ -70,8 +70,10 @@ pub fn step(
     } else if step.record.current.is_none() && step.record.desired == stored.desired {
         steps = step.start()?;
     }
-    if let Some(obstacle) = step.record.obstacle.clone().filter(|_| stored.obstacle.is_none()) {
-        step.warn(&format!("generation {} cannot start: {obstacle}", stored.desired));
+    match step.record.obstacle.clone() {
+        None => step.record.obstacle_since_ms = 0,
+        Some(_) if stored.obstacle.is_some() => {}
+        Some(obstacle) => step.warn(&format!("generation {} cannot start: {obstacle}", stored.desired)),
     }
     let known = stored.events.last().map_or(0, |last| last.number);
     let events = step.record.events.iter().filter(|event| event.number > known).cloned().collect();

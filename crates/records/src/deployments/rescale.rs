@@ -5,7 +5,7 @@ use meta_client::Stored;
 use super::reconcile::Step;
 use crate::jobs::Restart;
 use crate::plan::Steps;
-use crate::record::{CurrentJob, Job, JobPhase, RunTemplate};
+use crate::record::{CurrentJob, Deployment, Generation, Job, JobPhase};
 use crate::refusal::Rejection;
 use crate::runs::template::run_fields;
 
@@ -17,13 +17,12 @@ impl Step<'_> {
         current: &mut CurrentJob,
         job: &Stored<Job>,
     ) -> Result<Option<Steps>, Rejection> {
-        let scheduler = job.spec.configuration.get("jobmanager.scheduler");
-        let is_adaptive = job.application().is_some_and(|it| !it.rescales_by_upgrade)
-            && scheduler.is_some_and(|it| it.trim().eq_ignore_ascii_case("adaptive"));
+        let is_possible = job.application().is_some_and(|application| !application.rescales_by_upgrade);
         let has_run = current.phase.is_healthy() || job.snapshots().latest().is_some();
         // Flink rescales by a restart from the last checkpoint. A job without one is upgraded through a savepoint.
         let keeps_state = job.forbids(Restart::Move).is_none();
-        if !is_adaptive
+        if !is_possible
+            || !self.record.is_rescale(current)
             || !has_run
             || !keeps_state
             || current.phase.is_stopping()
@@ -31,14 +30,8 @@ impl Step<'_> {
         {
             return Ok(None);
         }
-        let (desired, running) = (self.desired()?, self.record.generation(current.generation));
+        let desired = self.desired()?;
         let (number, parallelism) = (desired.number, desired.run.spec.parallelism);
-        let is_rescale = running
-            .is_some_and(|it| it.user == desired.user && is_same_but_for_parallelism(&it.run, &desired.run));
-        // With an equal parallelism, the new generation is a restart.
-        if !is_rescale || parallelism == job.spec.parallelism {
-            return Ok(None);
-        }
         (current.generation, current.phase, current.admitted_at_ms) =
             (number, JobPhase::Starting, self.tick.now_ms);
         self.update_generation(number, |generation| generation.job = Some(current.job.clone()));
@@ -52,11 +45,23 @@ impl Step<'_> {
     }
 }
 
-fn is_same_but_for_parallelism(one: &RunTemplate, other: &RunTemplate) -> bool {
-    let [one, other] = [one, other].map(|run| {
-        let mut fields = run_fields(run);
-        fields.remove("run.parallelism");
-        fields
-    });
-    one == other
+impl Deployment {
+    /// True if the job has the adaptive scheduler, and the desired generation differs only in its parallelism.
+    pub(super) fn is_rescale(&self, current: &CurrentJob) -> bool {
+        let (Some(running), Some(desired)) =
+            (self.generation(current.generation), self.generation(self.desired))
+        else {
+            return false;
+        };
+        let scheduler = running.run.spec.configuration.get("jobmanager.scheduler");
+        let rest = |generation: &Generation| {
+            let mut fields = run_fields(&generation.run);
+            fields.remove("run.parallelism");
+            (generation.user.clone(), fields)
+        };
+        running.run.options.is_application()
+            && scheduler.is_some_and(|name| name.trim().eq_ignore_ascii_case("adaptive"))
+            && running.run.spec.parallelism != desired.run.spec.parallelism
+            && rest(running) == rest(desired)
+    }
 }

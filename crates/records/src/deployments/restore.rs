@@ -13,7 +13,8 @@ pub fn mark_restored(view: &View, key: &DeploymentKey, now_ms: u64) -> Result<Pl
     let Some(stored) = view.readable(key)?.filter(|it| it.restored_at_ms != now_ms) else {
         return Ok(Plan::already(()));
     };
-    let mut record = Deployment { restored_at_ms: now_ms, start: None, ..stored.value.clone() };
+    let mut record =
+        Deployment { restored_at_ms: now_ms, start: None, obstacle_since_ms: 0, ..stored.value.clone() };
     record.note(now_ms, true, "the store was restored from a backup");
     match &mut record.current {
         _ if !stored.is_stateful() => {}

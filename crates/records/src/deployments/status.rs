@@ -136,6 +136,9 @@ impl Deployment {
         let live = self.job().filter(|_| self.start.is_none() && self.is_stateful());
         match (&self.start, live, self.next_state()) {
             (Some((_, StartFrom::Adopt(job))), ..) => format!("the running job {job}, which is adopted"),
+            (_, Some(job), _) if self.current.as_ref().is_some_and(|current| self.is_rescale(current)) => {
+                format!("the state of job {job}, which is rescaled in place if Flink can")
+            }
             (_, Some(job), _) if self.policy.upgrade_mode == UpgradeMode::LastState => {
                 format!("the last checkpoint of job {job}")
             }

@@ -145,6 +145,8 @@ pub struct Deployment {
     pub(crate) savepoint_failure: Option<String>,
     /// What keeps the desired generation from starting.
     pub(crate) obstacle: Option<String>,
+    /// Since when something has, or 0.
+    pub(crate) obstacle_since_ms: u64,
     /// When the store was last restored from a snapshot.
     pub(crate) restored_at_ms: u64,
     /// Its recent events, oldest first.

@@ -52,6 +52,8 @@ pub(super) struct StoredDeployment {
     #[serde(default, skip_serializing_if = "is_default")]
     savepoint_failure: Option<String>,
     #[serde(default, skip_serializing_if = "is_default")]
+    obstacle_since_ms: u64,
+    #[serde(default, skip_serializing_if = "is_default")]
     events: Vec<DeploymentEvent>,
     #[serde(flatten)]
     extra: Extra,
@@ -201,6 +203,7 @@ impl From<StoredDeployment> for Deployment {
             failure: stored.failure,
             savepoint_failure: stored.savepoint_failure,
             obstacle: stored.obstacle,
+            obstacle_since_ms: stored.obstacle_since_ms,
             restored_at_ms: stored.restored_at_ms,
             events: stored.events,
             extra: stored.extra,
@@ -238,6 +241,7 @@ impl From<Deployment> for StoredDeployment {
             failure: record.failure,
             savepoint_failure: record.savepoint_failure,
             obstacle: record.obstacle,
+            obstacle_since_ms: record.obstacle_since_ms,
             restored_at_ms: record.restored_at_ms,
             events: record.events,
             extra: record.extra,

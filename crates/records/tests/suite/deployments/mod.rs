@@ -112,3 +112,24 @@ fn the_stored_forms_are_pinned() {
     assert_eq!((record.status(), record.stable), (Status::Running, Some(2)));
     assert_eq!(job.snapshots().latest().unwrap().path.as_ref(), Some(&record.savepoints[0].path));
 }
+
+#[test]
+fn later_fields_are_pinned_and_survive_the_first_release() {
+    let stored = [
+        include_str!("../../../testdata/deployment-with-events.json"),
+        include_str!("../../../testdata/job-with-tracking.json"),
+    ];
+    let (record, job): (Deployment, Job) =
+        (from_bytes(stored[0].as_bytes()).unwrap(), from_bytes(stored[1].as_bytes()).unwrap());
+    assert_eq!([to_bytes(&record), to_bytes(&job)], stored.map(str::trim_end));
+    assert!(job.keeps_state() && job.has_native_savepoints() && job.tracking().backend.is_some());
+
+    let mut rewritten: serde_json::Value = serde_json::from_str(stored[0]).unwrap();
+    rewritten["policy"]
+        .as_object_mut()
+        .unwrap()
+        .retain(|name, _| !["savepoint-format", "restore-timeout"].contains(&&**name));
+    assert_eq!(from_bytes::<Deployment>(rewritten.to_string().as_bytes()).unwrap(), record);
+    assert_eq!((record.generations[0].flink(), record.events.len()), (Some("1.20"), 6));
+    assert_eq!(record.policy.savepoint_format, Some(records::record::SavepointFormat::Native));
+}

@@ -39,6 +39,22 @@ fn the_old_job_releases_its_share_of_the_quota_to_the_next() {
 }
 
 #[test]
+fn an_obstacle_counts_from_when_it_appears() {
+    let mut model = Model::running_with(Config::application());
+    model.request(Change::Suspend, None).unwrap();
+    model.apply("v2");
+    model.run_for(600);
+    let lines = std::mem::take(&mut model.lines);
+    model.kill_node();
+    model.request(Change::Resume, None).unwrap();
+    model.run_for(30);
+    model.lines = lines;
+    model.kill_node();
+    model.settle(Status::Running);
+    assert_eq!(model.last_start().0, "v2");
+}
+
+#[test]
 fn a_job_whose_job_managers_never_serve_is_replaced_from_its_newest_checkpoint() {
     let mut model = Model::running_with(Config::application());
     (0..2).for_each(|_| model.flink.checkpoint());

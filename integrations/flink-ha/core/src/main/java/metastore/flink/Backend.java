@@ -2,13 +2,13 @@ package metastore.flink;
 
 import java.io.IOException;
 import java.io.Serializable;
-import java.io.UncheckedIOException;
 import java.util.Collection;
 import java.util.Comparator;
 import java.util.List;
 import java.util.Locale;
 import java.util.Optional;
 import java.util.concurrent.Executor;
+import java.util.function.BiFunction;
 import java.util.function.Function;
 import org.apache.flink.api.common.JobID;
 import org.apache.flink.api.common.JobStatus;
@@ -22,7 +22,10 @@ import org.apache.flink.runtime.checkpoint.CompletedCheckpointStore;
 import org.apache.flink.runtime.checkpoint.DefaultCompletedCheckpointStore;
 import org.apache.flink.runtime.checkpoint.DefaultCompletedCheckpointStoreUtils;
 import org.apache.flink.runtime.highavailability.HighAvailabilityServicesUtils;
+import org.apache.flink.runtime.jobmaster.JobResult;
+import org.apache.flink.runtime.persistence.StateHandleStore.NotExistException;
 import org.apache.flink.runtime.state.SharedStateRegistry;
+import org.apache.flink.util.FlinkRuntimeException;
 
 /**
  * Creates the stores that both Flink versions need. Flink creates most of them again after each election. Those keep
@@ -63,15 +66,30 @@ final class Backend {
     }
 
     /** Flink creates this store first after an election, before it recovers any job. */
-    <T extends Serializable> HandleStore<T> plans(HandleStore.Observer<T> observer) {
+    <T extends Serializable> HandleStore<T> plans(HandleStore.Observer<T> observer, BiFunction<T, JobStatus, JobResult> result) {
+        HandleStore<T> plans = handles(keys.plans(), "plan", observer);
         try {
             if (deployment.isPresent()) {
                 deployment.get().settleInterruptedStop(election.term());
             }
-        } catch (IOException e) {
-            throw new UncheckedIOException(e);
+            storeMissingResults(plans, result);
+        } catch (IOException | ClassNotFoundException | NotExistException e) {
+            throw new FlinkRuntimeException(e);
         }
-        return handles(keys.plans(), "plan", observer);
+        return plans;
+    }
+
+    /** Flink does not recover a job that has a result. Failing its recovery instead would end the whole JobManager. */
+    private <T extends Serializable> void storeMissingResults(HandleStore<T> plans, BiFunction<T, JobStatus, JobResult> result)
+            throws IOException, ClassNotFoundException, NotExistException {
+        DirtyResults<JobResult> results = results(keys.jobResults());
+        for (String name : plans.getAllHandles()) {
+            JobID job = JobID.fromHexString(name);
+            Optional<JobStatus> status = new EndMarker(store, election.term(), job).read();
+            if (status.isPresent() && !results.has(job)) {
+                results.add(job, result.apply(plans.getAndLock(name).retrieveState(), status.get()));
+            }
+        }
     }
 
     <T extends Serializable> HandleStore<T> handles(String prefix, String kind) {
@@ -95,7 +113,6 @@ final class Backend {
     CompletedCheckpointStore checkpoints(JobID job, int retained, Executor executor,
             Function<Collection<CompletedCheckpoint>, SharedStateRegistry> registry) throws Exception {
         EndMarker end = new EndMarker(store, election.term(), job);
-        end.rejectRecovery();
         Optional<DeploymentState> state = deployment(job);
         HandleStore<CompletedCheckpoint> handles = handles(keys.checkpoints(job), "checkpoint",
                 checkpoint -> state.isPresent() ? state.get().completing(checkpoint) : List.of());

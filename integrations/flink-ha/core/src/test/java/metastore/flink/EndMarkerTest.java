@@ -1,12 +1,14 @@
 package metastore.flink;
 
 import static org.assertj.core.api.Assertions.assertThat;
-import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
+import java.util.List;
 import org.apache.flink.api.common.JobID;
 import org.apache.flink.api.common.JobStatus;
 import org.apache.flink.runtime.checkpoint.CheckpointsCleaner;
 import org.apache.flink.runtime.checkpoint.CompletedCheckpointStore;
+import org.apache.flink.runtime.jobgraph.JobGraph;
+import org.apache.flink.runtime.jobmaster.JobResult;
 import org.apache.flink.runtime.state.SharedStateRegistryImpl;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.extension.RegisterExtension;
@@ -16,18 +18,25 @@ class EndMarkerTest {
     private final JobID job = new JobID();
 
     @Test
-    void anEndedJobWithoutAResultIsNotRecovered() throws Exception {
+    void theNextLeaderStoresTheResultOfAnEndedJob() throws Exception {
         Services services = leader.elect(Replica.shared().configuration());
         Backend backend = services.backend;
+        DirtyResults<JobResult> results = backend.results(backend.keys.jobResults());
+        backend.handles(backend.keys.plans(), "plan").addAndLock(job.toString(), new JobGraph(job, "ended"));
         recover(backend).shutdown(JobStatus.SUSPENDED, new CheckpointsCleaner());
-        recover(backend).shutdown(JobStatus.FAILED, new CheckpointsCleaner());
-        assertThatThrownBy(() -> recover(backend)).hasMessageContaining("had ended as FAILED");
+        openPlans(backend);
+        assertThat(results.has(job)).isFalse();
 
-        // With a result, Flink only repeats the cleanup.
-        backend.results(backend.keys.jobResults()).add(job, "result");
         recover(backend).shutdown(JobStatus.FAILED, new CheckpointsCleaner());
+        openPlans(backend);
+        openPlans(backend);
+        assertThat(results.get(job).getSerializedThrowable().orElseThrow()).hasMessageContaining("was lost");
         services.internalCleanupJobData(job);
         assertThat(backend.store.read(backend.keys.job(job)).entries).isEmpty();
+    }
+
+    private static void openPlans(Backend backend) {
+        backend.<JobGraph>plans(plan -> List.of(), Adapter::result);
     }
 
     private CompletedCheckpointStore recover(Backend backend) throws Exception {

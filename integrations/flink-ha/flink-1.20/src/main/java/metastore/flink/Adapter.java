@@ -5,18 +5,21 @@ import java.util.List;
 import java.util.Optional;
 import java.util.concurrent.Executor;
 import org.apache.flink.api.common.JobID;
+import org.apache.flink.api.common.JobStatus;
 import org.apache.flink.configuration.Configuration;
 import org.apache.flink.core.execution.RestoreMode;
 import org.apache.flink.runtime.blob.BlobUtils;
 import org.apache.flink.runtime.checkpoint.CheckpointIDCounter;
 import org.apache.flink.runtime.checkpoint.CheckpointRecoveryFactory;
 import org.apache.flink.runtime.checkpoint.CompletedCheckpointStore;
+import org.apache.flink.runtime.clusterframework.ApplicationStatus;
 import org.apache.flink.runtime.highavailability.AbstractHaServices;
 import org.apache.flink.runtime.jobgraph.JobGraph;
 import org.apache.flink.runtime.jobmanager.DefaultJobGraphStore;
 import org.apache.flink.runtime.jobmanager.JobGraphStore;
 import org.apache.flink.runtime.jobmanager.JobGraphStoreUtil;
 import org.apache.flink.runtime.jobmanager.NoOpJobGraphStoreWatcher;
+import org.apache.flink.runtime.jobmaster.JobResult;
 import org.apache.flink.runtime.state.SharedStateRegistryFactory;
 import org.apache.flink.shaded.jackson2.com.fasterxml.jackson.databind.JsonNode;
 
@@ -45,7 +48,13 @@ abstract class Adapter extends AbstractHaServices {
                 return JobID.fromHexString(name);
             }
         };
-        return new DefaultJobGraphStore<>(backend.plans(this::submitting), NoOpJobGraphStoreWatcher.INSTANCE, names);
+        return new DefaultJobGraphStore<>(
+                backend.plans(this::submitting, Adapter::result), NoOpJobGraphStoreWatcher.INSTANCE, names);
+    }
+
+    static JobResult result(JobGraph plan, JobStatus status) {
+        return new JobResult.Builder().jobId(plan.getJobID()).applicationStatus(ApplicationStatus.fromJobStatus(status))
+                .netRuntime(0).serializedThrowable(EndMarker.cause(status)).build();
     }
 
     /** Flink runs the same object that it stores. */

@@ -6,6 +6,7 @@ import java.util.Optional;
 import java.util.concurrent.Executor;
 import org.apache.flink.api.common.ApplicationID;
 import org.apache.flink.api.common.JobID;
+import org.apache.flink.api.common.JobStatus;
 import org.apache.flink.configuration.Configuration;
 import org.apache.flink.core.execution.RecoveryClaimMode;
 import org.apache.flink.runtime.blob.BlobUtils;
@@ -20,6 +21,7 @@ import org.apache.flink.runtime.jobmanager.DefaultExecutionPlanStore;
 import org.apache.flink.runtime.jobmanager.ExecutionPlanStore;
 import org.apache.flink.runtime.jobmanager.ExecutionPlanStoreUtil;
 import org.apache.flink.runtime.jobmanager.NoOpExecutionPlanStoreWatcher;
+import org.apache.flink.runtime.jobmaster.JobResult;
 import org.apache.flink.runtime.state.SharedStateRegistryFactory;
 import org.apache.flink.shaded.jackson2.com.fasterxml.jackson.databind.JsonNode;
 import org.apache.flink.streaming.api.graph.ExecutionPlan;
@@ -49,7 +51,14 @@ abstract class Adapter extends AbstractHaServices {
                 return JobID.fromHexString(name);
             }
         };
-        return new DefaultExecutionPlanStore<>(backend.plans(this::submitting), NoOpExecutionPlanStoreWatcher.INSTANCE, names);
+        return new DefaultExecutionPlanStore<>(
+                backend.plans(this::submitting, Adapter::result), NoOpExecutionPlanStoreWatcher.INSTANCE, names);
+    }
+
+    static JobResult result(ExecutionPlan plan, JobStatus status) {
+        return new JobResult.Builder().jobId(plan.getJobID()).jobName(plan.getName()).jobStatus(status)
+                .applicationId(plan.getApplicationId().orElse(null))
+                .netRuntime(0).serializedThrowable(EndMarker.cause(status)).build();
     }
 
     /** Flink runs the same object that it stores. */
