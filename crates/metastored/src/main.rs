@@ -80,7 +80,7 @@ fn serve(role: Role) -> anyhow::Result<()> {
     let done = runtime.block_on(async {
         match role {
             Role::Replica(boot) => roles::replica::run(&boot).await,
-            Role::Dispatcher(boot) => roles::dispatcher::run(&boot).await,
+            Role::Dispatcher(boot) => Box::pin(roles::dispatcher::run(&boot)).await,
             Role::Jobmaster(boot) => roles::jobmaster::run(&boot).await,
             Role::Standalone { boot, ports } => Box::pin(roles::standalone::run(&boot, ports)).await,
             Role::Etcd { flags } => roles::etcd::run(&flags).await,

@@ -10,6 +10,11 @@ use crate::engine::flink::secrets::Setting;
 
 const TMP_DIRS: &str = "io.tmp.dirs";
 
+/// Flink names a RocksDB's log file after the database's whole path, unless that has over 251 characters. It overlooks that
+/// a scale-in opens a second database at a longer path, whose log then fails the task at every restart. With what Flink
+/// appends, a directory of this length is always over the limit.
+const MIN_TASK_MANAGER_PATH: usize = 125;
+
 /// Each key that names local directories, its deprecated names, and the separators of its list.
 const KEYS: [(&str, &[&str], &[char]); 7] = [
     (TMP_DIRS, &["taskmanager.tmp.dirs"], &[',', '|', ':']),
@@ -38,6 +43,18 @@ pub(super) struct Process<'a> {
     pub current_dir: &'a Path,
     /// Its temporary directory, if none is configured. Flink's defaults for all other keys are inside it.
     pub default_tmp: &'a Path,
+    pub is_task_manager: bool,
+}
+
+impl Process<'_> {
+    /// Returns the directory that Flink is to use inside one of the process's own.
+    fn usable(&self, own: &Path) -> String {
+        let missing = MIN_TASK_MANAGER_PATH.saturating_sub(own.to_string_lossy().chars().count());
+        match self.is_task_manager && missing > 0 {
+            true => own.join("_".repeat(missing)).display().to_string(),
+            false => own.display().to_string(),
+        }
+    }
 }
 
 impl LocalDirs {
@@ -59,11 +76,11 @@ impl LocalDirs {
             let (installed, stated) = (subdirectories(installation), subdirectories(run));
             offered.extend(installed.iter().filter(|path| !path.starts_with(process.current_dir)).cloned());
             let chosen = if stated.is_empty() { installed } else { stated };
-            let paths: Vec<_> = chosen.iter().map(|path| path.to_string_lossy()).collect();
+            let paths: Vec<_> = chosen.iter().map(|path| process.usable(path)).collect();
             if !paths.is_empty() {
                 dirs.settings.push((key.into(), paths.join(",")));
             } else if key == TMP_DIRS {
-                dirs.settings.push((key.into(), process.default_tmp.display().to_string()));
+                dirs.settings.push((key.into(), process.usable(process.default_tmp)));
             }
             dirs.all.extend(chosen);
         }
@@ -79,7 +96,12 @@ mod tests {
     fn of(installation: &[(&str, &str)], run: &[(&str, &str)]) -> LocalDirs {
         let map =
             |pairs: &[(&str, &str)]| pairs.iter().map(|&(key, value)| (key.into(), value.into())).collect();
-        let process = Process { name: "own", current_dir: Path::new("/cwd"), default_tmp: Path::new("/tmp") };
+        let process = Process {
+            name: "own",
+            current_dir: Path::new("/cwd"),
+            default_tmp: Path::new("/tmp"),
+            is_task_manager: false,
+        };
         LocalDirs::of(&process, &map(installation), &map(run))
     }
 
@@ -91,6 +113,17 @@ mod tests {
     fn by_default_everything_is_in_the_attempts_temporary_directory() {
         let expected = LocalDirs { settings: vec![(TMP_DIRS.into(), "/tmp".into())], ..LocalDirs::default() };
         assert_eq!(of(&[], &[(TMP_DIRS, " ")]), expected);
+    }
+
+    #[test]
+    fn a_task_managers_paths_are_too_long_to_name_a_log_file() {
+        let (current_dir, default_tmp) = (Path::new("/cwd"), Path::new("/tmp"));
+        let process = Process { name: "own", current_dir, default_tmp, is_task_manager: true };
+        let installation = BTreeMap::from([("state.backend.rocksdb.localdir".into(), "/ssd".into())]);
+        let settings = LocalDirs::of(&process, &installation, &BTreeMap::new()).settings;
+        for ((_, path), own) in settings.iter().zip(["/tmp/_", "/ssd/own/_"]) {
+            assert!(path.starts_with(own) && path.len() > MIN_TASK_MANAGER_PATH, "{path}");
+        }
     }
 
     #[test]

@@ -155,7 +155,12 @@ impl Start<'_> {
         all.entry("web.tmpdir".into()).or_insert_with(|| tmp.display().to_string());
         let installation = secrets::read(original).map_err(|reason| self.cannot_start(reason))?;
         let name = format!("metastore-{}-{}-{:016x}", self.id, self.attempt, rand::random::<u64>());
-        let process = Process { name: &name, current_dir: &self.dir.current_dir(), default_tmp: &tmp };
+        let process = Process {
+            name: &name,
+            current_dir: &self.dir.current_dir(),
+            default_tmp: &tmp,
+            is_task_manager: member.task_manager.is_some(),
+        };
         let local = LocalDirs::of(&process, &installation, &all);
         all.extend(local.settings);
         all.insert("high-availability.metastore.epoch".into(), self.epoch.to_string());
