@@ -60,6 +60,10 @@ final class Backend {
         deployment = DeploymentState.of(store, configuration);
     }
 
+    boolean isDeployment() {
+        return deployment.isPresent();
+    }
+
     /** Returns the state of the deployment that a job belongs to. */
     Optional<DeploymentState> deployment(JobID job) {
         return deployment.filter(state -> state.owns(job));

@@ -35,7 +35,10 @@ final class Services extends Adapter {
     /** If another JobManager leads by now, this fails, and Flink keeps the files too. */
     @Override
     protected void internalCleanup() throws IOException {
-        backend.election.term().write(Json.delete(backend.keys.root()));
+        // A deployment has yet to read its newest state. A dispatcher deletes the keys after that.
+        if (!backend.isDeployment()) {
+            backend.election.term().write(Json.delete(backend.keys.root()));
+        }
     }
 
     @Override

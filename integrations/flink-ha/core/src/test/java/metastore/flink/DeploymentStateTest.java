@@ -31,6 +31,7 @@ class DeploymentStateTest {
     @TempDir Path files;
     private final JobID job = new JobID();
     private Configuration configuration;
+    private Services services;
     private Backend backend;
 
     @BeforeEach
@@ -39,7 +40,8 @@ class DeploymentStateTest {
         configuration.set(HighAvailabilityOptions.HA_CLUSTER_ID, job.toString());
         configuration.set(Settings.STATE_INDEX, files.resolve("index").toUri().toString());
         configuration.set(Settings.STATEFUL, true);
-        backend = leader.elect(configuration).backend;
+        services = leader.elect(configuration);
+        backend = services.backend;
     }
 
     @Test
@@ -90,6 +92,13 @@ class DeploymentStateTest {
         configuration.set(Settings.INTERRUPTED_STOP_DIR, files.toUri().toString());
         assertThat(settleAfter(8).has("is_savepoint")).isFalse();
         assertThat(settleAfter(5).path("path").asText()).endsWith(prefix + "-b").isEqualTo(newest());
+    }
+
+    @Test
+    void theNewestStateOutlivesTheShutdownOfTheCluster() throws IOException {
+        backend.election.term().write(Json.put(backend.keys.state(), Json.record().put("id", 1), 0));
+        services.internalCleanup();
+        assertThat(backend.store.get(backend.keys.state())).isPresent();
     }
 
     private CompletedCheckpoint checkpoint(CheckpointProperties properties) {
