@@ -5,15 +5,18 @@ import java.util.List;
 import java.util.Optional;
 import java.util.concurrent.Executor;
 import org.apache.flink.api.common.ApplicationID;
+import org.apache.flink.api.common.ApplicationState;
 import org.apache.flink.api.common.JobID;
 import org.apache.flink.api.common.JobStatus;
 import org.apache.flink.configuration.Configuration;
+import org.apache.flink.configuration.DeploymentOptions;
 import org.apache.flink.core.execution.RecoveryClaimMode;
 import org.apache.flink.runtime.blob.BlobUtils;
 import org.apache.flink.runtime.checkpoint.CheckpointIDCounter;
 import org.apache.flink.runtime.checkpoint.CheckpointRecoveryFactory;
 import org.apache.flink.runtime.checkpoint.CompletedCheckpointStore;
 import org.apache.flink.runtime.highavailability.AbstractHaServices;
+import org.apache.flink.runtime.highavailability.ApplicationResult;
 import org.apache.flink.runtime.jobmanager.ApplicationStore;
 import org.apache.flink.runtime.jobmanager.ApplicationStoreUtil;
 import org.apache.flink.runtime.jobmanager.DefaultApplicationStore;
@@ -25,6 +28,7 @@ import org.apache.flink.runtime.jobmaster.JobResult;
 import org.apache.flink.runtime.state.SharedStateRegistryFactory;
 import org.apache.flink.shaded.jackson2.com.fasterxml.jackson.databind.JsonNode;
 import org.apache.flink.streaming.api.graph.ExecutionPlan;
+import org.apache.flink.util.FlinkRuntimeException;
 
 /** The services whose signatures are those of Flink 2.3. */
 abstract class Adapter extends AbstractHaServices {
@@ -51,8 +55,29 @@ abstract class Adapter extends AbstractHaServices {
                 return JobID.fromHexString(name);
             }
         };
-        return new DefaultExecutionPlanStore<>(
-                backend.plans(this::submitting, Adapter::result), NoOpExecutionPlanStoreWatcher.INSTANCE, names);
+        HandleStore<ExecutionPlan> plans = backend.plans(this::submitting, Adapter::result);
+        try {
+            // In the mode application, Flink submits the application again, which takes the results of its jobs.
+            if (!"embedded".equals(configuration.get(DeploymentOptions.TARGET))) {
+                storeMissingApplicationResults();
+            }
+        } catch (IOException e) {
+            throw new FlinkRuntimeException(e);
+        }
+        return new DefaultExecutionPlanStore<>(plans, NoOpExecutionPlanStoreWatcher.INSTANCE, names);
+    }
+
+    /** Flink does not start with a job's result that belongs to no application, and stores none for {@code flink run}. */
+    private void storeMissingApplicationResults() throws IOException {
+        DirtyResults<ApplicationResult> results = backend.results(backend.keys.applicationResults());
+        for (JobResult job : backend.<JobResult>results(backend.keys.jobResults()).all()) {
+            ApplicationID id = job.getApplicationId().orElse(null);
+            if (id != null && !results.has(id) && backend.store.get(backend.keys.applications() + id).isEmpty()) {
+                ApplicationState state = ApplicationState.fromJobStatus(job.getJobStatus().orElse(JobStatus.FAILED));
+                results.add(id, new ApplicationResult.Builder().applicationId(id).applicationName(job.getJobName())
+                        .applicationState(state).startTime(job.getStartTime()).endTime(job.getEndTime()).build());
+            }
+        }
     }
 
     static JobResult result(ExecutionPlan plan, JobStatus status) {
