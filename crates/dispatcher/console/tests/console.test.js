@@ -290,6 +290,7 @@ step("a deployment is restarted, rolled back, suspended and deleted", async () =
   await see("#settings", MARKUP);
   await confirm("Restart");
   await see("#generation-2", "healthy");
+  await see("#events", "generation 2 was created by restart");
   await audit(page, "deployment");
   await confirm("Roll back");
   await see("#generation-3", "rollback to 1");

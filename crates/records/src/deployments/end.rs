@@ -83,7 +83,9 @@ impl Step<'_> {
                     job.snapshots().confirmed || tracking.is_searched || tracking.rejection.is_some();
                 let may_have_run = current.phase.is_healthy() || (job.attempt > 0 && !is_known);
                 if self.record.state == SavedState::Empty && may_have_run {
-                    self.block(format!("job {id} has left no known checkpoint or savepoint"));
+                    let cause =
+                        tracking.rejection.map(|reason| format!(" {reason}, and")).unwrap_or_default();
+                    self.block(format!("job {id}{cause} has left no known checkpoint or savepoint"));
                 }
             }
         }

@@ -3,7 +3,7 @@
 use crate::jobs::NEWEST_STATE;
 use crate::keys::DeploymentKey;
 use crate::plan::{Plan, Steps};
-use crate::record::{Deployment, JobPhase, RESTORED, SavedState};
+use crate::record::{Deployment, Generation, JobPhase, RESTORED, SavedState};
 use crate::refusal::Rejection;
 use crate::view::View;
 
@@ -37,11 +37,14 @@ impl Deployment {
         }
     }
 
-    /// Only the JobManager of an application keeps an index of its state. `last` is the generation of the last job.
+    /// Only the JobManager of an application keeps the deployment's index of its state, and not that of an adopted one.
+    /// `last` is the generation of the last job.
     fn has_index(&self, last: Option<u32>) -> bool {
-        let is_application =
-            |number| self.generation(number).is_some_and(|it| it.run.options.is_application());
-        is_application(self.desired) && last.is_none_or(is_application)
+        let writes_index = |generation: &Generation| {
+            generation.run.options.is_application()
+                && generation.job.as_ref().is_none_or(|job| job.as_str().ends_with(&self.uid))
+        };
+        last.into_iter().chain([self.desired]).all(|number| self.generation(number).is_some_and(writes_index))
     }
 
     /// Replaces the recorded state after a restore. `last` is the generation that had the last job.

@@ -9,7 +9,7 @@ use crate::ownership::Actor;
 use crate::plan::Steps;
 use crate::record::{
     Activity, CurrentJob, Deployment, Goal, Job, JobPhase, Membership, RestoreMode, SavedState, StartFrom,
-    StatePolicy,
+    StatePolicy, Tracking,
 };
 use crate::refusal::Rejection;
 use crate::runs::{Admission, admit_run};
@@ -83,6 +83,8 @@ impl Step<'_> {
                 }
                 let mut record = job.value.clone();
                 record.set_membership(Some(self.membership(adopted)));
+                // Its owner reads more of the settings for the job of a deployment.
+                record.set_tracking(Tracking { backend: None, ..job.tracking() });
                 Steps::new().unchanged(&JobKey::new(&id), job).put_job(&id, Some(&job.value), &record)
             }
         };

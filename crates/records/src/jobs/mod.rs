@@ -61,6 +61,8 @@ pub use owner::{
 };
 pub use placement::{CLAIM_WITHIN, Planned, Round, STATUS_DELAY, STEP_IN_AFTER, Scheduled, Scheduler};
 pub use restart::{AfterFailure, MainFailed, main_failed, main_failed_using};
+#[doc(hidden)]
+pub use restart_settings::duration_ms as flink_duration_ms;
 pub use restart_settings::{STRATEGY_TYPE, restart_strategy};
 pub use slots::{NodeLoad, NodeSlots, count_load, count_slots, free_slots};
 pub use snapshots::{TakeSavepoint, request_savepoint};

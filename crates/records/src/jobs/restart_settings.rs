@@ -125,7 +125,7 @@ fn invalid_value(key: &str, text: &str, expected: &str) -> Rejection {
 }
 
 /// Parses a duration in Flink's syntax into milliseconds.
-fn duration_ms(text: &str) -> Option<u64> {
+pub fn duration_ms(text: &str) -> Option<u64> {
     let text = text.trim();
     let digits = text.find(|c: char| !c.is_ascii_digit()).unwrap_or(text.len());
     let (number, unit) = text.split_at(digits);

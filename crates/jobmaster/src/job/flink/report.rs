@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use flink_rest::cluster::{ClusterError, Completed};
 use records::JobId;
-use records::jobs::{Checkpointing, Report, Restored};
+use records::jobs::{Checkpointing, Report, Restored, flink_duration_ms};
 use records::record::{Backend, Job, StateSnapshot};
 
 use crate::engine::flink::{Flink, is_over};
@@ -15,6 +15,7 @@ pub(super) const CACHE_MARGIN: Duration = Duration::from_millis(200);
 // Each setting has a key since Flink 1.20, and an older one.
 const KEPT_KEYS: [&str; 2] = ["execution.checkpointing.num-retained", "state.checkpoints.num-retained"];
 const DIRECTORY_KEYS: [&str; 2] = ["execution.checkpointing.dir", "state.checkpoints.dir"];
+const CACHE_KEY: &str = "rest.cache.checkpoint-statistics.timeout";
 
 /// Returns `None` while Flink does not know all of them.
 pub(super) async fn settings(
@@ -29,7 +30,7 @@ pub(super) async fn settings(
     let (mut is_batch, mut checkpoints_kept) = (false, 1);
     if job.membership().is_some() {
         is_batch = flink.cluster.execution(id.as_str()).await?.is_batch;
-        let values = configured(flink, job, KEPT_KEYS).await?;
+        let values = configured(flink, job, &KEPT_KEYS).await?;
         checkpoints_kept = values.iter().filter_map(|value| value.parse().ok()).max().unwrap_or(1);
     }
     Ok(Some(Checkpointing {
@@ -53,7 +54,7 @@ pub(super) async fn read(flink: &Flink, id: &JobId, job: &Job) -> Result<Report,
     // Without a restore or a checkpoint, only the job's own timestamps show that it has started, or started again.
     if job.keeps_state() && statistics.restored.is_none() && statistics.checkpoint.is_none() {
         let execution = flink.cluster.execution(id.as_str()).await?;
-        let margin = flink.cluster.cache_time().await? + CACHE_MARGIN / 2;
+        let margin = cache_time(flink, job).await? + CACHE_MARGIN / 2;
         running_since_ms = execution.running.filter(|(_, time)| *time > margin).map(|(since_ms, _)| since_ms);
         // Read again, so that they are not from before that start.
         statistics = flink.cluster.statistics(id.as_str()).await?;
@@ -78,6 +79,20 @@ pub(super) async fn read(flink: &Flink, id: &JobId, job: &Job) -> Result<Report,
     })
 }
 
+/// Returns for how long the cluster caches a job's statistics. Only a deployment depends on their own setting.
+pub(super) async fn cache_time(flink: &Flink, job: &Job) -> Result<Duration, ClusterError> {
+    let general = flink.cluster.cache_time().await?;
+    if job.membership().is_none() {
+        return Ok(general);
+    }
+    let values = configured(flink, job, &[CACHE_KEY]).await?;
+    Ok(values
+        .iter()
+        .filter_map(|value| flink_duration_ms(value))
+        .map(Duration::from_millis)
+        .fold(general, Duration::max))
+}
+
 /// Returns the directory of a job's checkpoints: that of the recorded one, or the one that is configured.
 pub(super) async fn checkpoint_directory(flink: &Flink, id: &JobId, job: &Job) -> Option<String> {
     if let Some(recorded) = job.snapshots().checkpoint {
@@ -87,12 +102,12 @@ pub(super) async fn checkpoint_directory(flink: &Flink, id: &JobId, job: &Job) -
     if job.membership().is_none() || job.is_application() {
         return None;
     }
-    let parents = configured(flink, job, DIRECTORY_KEYS).await.ok()?;
+    let parents = configured(flink, job, &DIRECTORY_KEYS).await.ok()?;
     Some(format!("{}/{id}", parents.first()?.trim_end_matches('/')))
 }
 
 /// Returns the values of a setting in the job's run, and then those in its JobManager's configuration.
-async fn configured(flink: &Flink, job: &Job, keys: [&str; 2]) -> Result<Vec<String>, ClusterError> {
+async fn configured(flink: &Flink, job: &Job, keys: &[&str]) -> Result<Vec<String>, ClusterError> {
     let config = flink.cluster.get("/jobmanager/config").await?;
     let of_cluster =
         |key: &&str| config.as_array()?.iter().find(|entry| entry["key"] == *key)?["value"].as_str();

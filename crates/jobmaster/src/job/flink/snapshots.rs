@@ -122,7 +122,7 @@ impl<'a> SnapshotTracker<'a> {
         since: Instant,
         wanted: Option<&str>,
     ) -> Result<Option<Report>, ClusterError> {
-        let fresh_at = since + self.flink.cluster.cache_time().await? + CACHE_MARGIN;
+        let fresh_at = since + report::cache_time(self.flink, &self.known).await? + CACHE_MARGIN;
         loop {
             let (is_fresh, report) = (fresh_at <= Instant::now(), self.report().await);
             if self.flink.status(&self.master.id).await?.is_none() {

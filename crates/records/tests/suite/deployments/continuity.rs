@@ -43,6 +43,15 @@ fn a_job_without_checkpoints_continues_from_its_savepoint_or_is_blocked() {
 }
 
 #[test]
+fn the_savepoint_of_a_job_that_has_just_restarted_empty_is_not_used() {
+    let mut model = without_checkpoints(Config::default());
+    model.apply("v2");
+    model.until(|model| model.job().unwrap().1.has_unsettled_stop());
+    model.flink.kill_task_manager();
+    assert_blocked(&mut model, "was restarted by Flink from empty state");
+}
+
+#[test]
 fn only_a_job_with_checkpoints_is_rescaled_or_drained_in_place() {
     for (has_checkpoints, jobs) in [(true, 1), (false, 3)] {
         let mut model =

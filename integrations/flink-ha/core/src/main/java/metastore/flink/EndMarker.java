@@ -11,7 +11,8 @@ import org.apache.flink.util.SerializedThrowable;
 /**
  * Keeps an ended job from running again without its checkpoints. Flink deletes them before it stores the job's result, so
  * a JobManager that dies or loses the leadership in between (FLINK-39704) leaves a job that its successor would start from
- * the state that it was submitted with. The successor stores the result instead. The marker is deleted with the job's other keys.
+ * the state that it was submitted with. The successor stores the result instead.
+ * The marker is deleted with the job's other keys.
  */
 final class EndMarker {
     private final Store store;
