@@ -31,7 +31,7 @@ JAVA_HOME=$(dirname "$(dirname "$(readlink -f "$java")")")
 export JAVA_HOME
 step "Preparing Flink"
 original=${FLINK_HOME:-$("$deploy_dir/get-flink.sh" "${XDG_CACHE_HOME:-$HOME/.cache}/metastore" "$flink_version")} ||
-  die "failed to fetch Flink with pip: set FLINK_HOME to an installation of Flink 1.20 or 2.3"
+  die "failed to fetch Flink with pip: set FLINK_HOME to an installation of Flink 1.19 to 2.3"
 # A copy gets the plugin, so that the installation stays as it is.
 mkdir -p "$dir/flink" "$dir/state"
 cp -RL "$original"/{bin,conf,lib} "$dir/flink"

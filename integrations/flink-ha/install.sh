@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# install.sh FLINK_HOME: puts the high availability plugin into the lib/ directory of Flink 1.20 or 2.3, and prints the
+# install.sh FLINK_HOME: puts the high availability plugin into the lib/ directory of Flink 1.19 to 2.3, and prints the
 # lines for its config.yaml. It takes the JAR beside this script, or the one that Maven built, or else compiles one
 # against the installation, which needs only a JDK.
 set -euo pipefail
@@ -20,15 +20,16 @@ dists=("$lib"/flink-dist*.jar)
 [ "${#dists[@]}" = 1 ] || die "$lib has several flink-dist JARs; keep one"
 version=$(basename "${dists[0]}" .jar)
 version=${version#flink-dist*-}
-case $version in
-  1.20[.-]*) line=1.20 ;;
-  2.3[.-]*) line=2.3 ;;
-  *) die "Flink $version is not supported; use 1.20 or 2.3" ;;
+line=$(cut -d. -f1,2 <<< "${version%%-*}")
+case $line in
+  1.19 | 1.20 | 2.3) own=$line ;;
+  2.0 | 2.1 | 2.2) own=2.0 ;;
+  *) die "Flink $version is not supported; use a release from 1.19 to 2.3" ;;
 esac
 [ -w "$lib" ] || die "cannot write to $lib; run this as its owner"
 
 name=metastore-flink-ha-$line.jar
-sources=("$here/core/src/main/java" "$here/flink-$line/src/main/java")
+sources=("$here/core/src/main/java" "$here/flink-${line%.*}.x/src/main/java" "$here/flink-$own/src/main/java")
 built=$here/flink-$line/target/$name
 scratch=$(mktemp -d)
 trap 'rm -rf "$scratch" "$lib/.$name.new"' EXIT
@@ -59,4 +60,4 @@ high-availability.cluster-id: default
 high-availability.storageDir: file:///mnt/shared/flink-ha
 job-result-store.delete-on-commit: false
 END
-[ "$line" = 1.20 ] || echo "application-result-store.delete-on-commit: false"
+[ "$line" != 2.3 ] || echo "application-result-store.delete-on-commit: false"

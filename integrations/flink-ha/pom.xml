@@ -1,5 +1,5 @@
 <?xml version="1.0" encoding="UTF-8"?>
-<!-- Builds one JAR for each line of Flink. Each module compiles core/ together with its own adapter. -->
+<!-- Builds one JAR for each line of Flink. Each module compiles core/, flink-1.x/ or flink-2.x/, and its own sources. -->
 <project xmlns="http://maven.apache.org/POM/4.0.0">
   <modelVersion>4.0.0</modelVersion>
   <groupId>metastore</groupId>
@@ -8,7 +8,11 @@
   <packaging>pom</packaging>
 
   <modules>
+    <module>flink-1.19</module>
     <module>flink-1.20</module>
+    <module>flink-2.0</module>
+    <module>flink-2.1</module>
+    <module>flink-2.2</module>
     <module>flink-2.3</module>
   </modules>
 
@@ -16,6 +20,7 @@
     <maven.compiler.release>11</maven.compiler.release>
     <project.build.sourceEncoding>UTF-8</project.build.sourceEncoding>
     <project.build.outputTimestamp>2020-01-01T00:00:00Z</project.build.outputTimestamp>
+    <flink.major>2</flink.major>
     <flink.line>2.3</flink.line>
     <flink.version>2.3.0</flink.version>
   </properties>
@@ -78,7 +83,12 @@
           <execution>
             <id>core</id>
             <goals><goal>add-source</goal></goals>
-            <configuration><sources><source>../core/src/main/java</source></sources></configuration>
+            <configuration>
+              <sources>
+                <source>../core/src/main/java</source>
+                <source>../flink-${flink.major}.x/src/main/java</source>
+              </sources>
+            </configuration>
           </execution>
           <execution>
             <id>core-tests</id>

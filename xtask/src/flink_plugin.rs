@@ -10,7 +10,7 @@ use crate::tools;
 /// The Maven project, from the workspace's root.
 pub const DIRECTORY: &str = "integrations/flink-ha";
 /// The lines of Flink that have an adapter.
-const LINES: [&str; 2] = ["1.20", "2.3"];
+const LINES: [&str; 6] = ["1.19", "1.20", "2.0", "2.1", "2.2", "2.3"];
 
 /// Maven, for that project.
 pub fn maven(args: &[&str]) -> Command {

@@ -8,6 +8,7 @@
   </parent>
   <artifactId>metastore-flink-ha-1.20</artifactId>
   <properties>
+    <flink.major>1</flink.major>
     <flink.line>1.20</flink.line>
     <flink.version>1.20.5</flink.version>
   </properties>

@@ -48,7 +48,9 @@ pub(super) fn high_availability(is_short: bool) -> anyhow::Result<Ended> {
         return Ok(lacks);
     }
     let binaries = binaries()?;
-    tools::run(flink_plugin::maven(&["verify"]).env("METASTORE_BIN", &binaries))?;
+    // These two modules have nearly all sources, and each further one downloads another Flink.
+    let modules: &[&str] = if is_short { &["--projects", ".,flink-1.20,flink-2.3"] } else { &[] };
+    tools::run(flink_plugin::maven(&["verify"]).args(modules).env("METASTORE_BIN", &binaries))?;
     on_versions(is_short, &binaries, &[("ha.py", if is_short { &["tour"] } else { &[] })])
 }
 

@@ -28,7 +28,7 @@ import org.apache.flink.runtime.state.SharedStateRegistry;
 import org.apache.flink.util.FlinkRuntimeException;
 
 /**
- * Creates the stores that both Flink versions need. Flink creates most of them again after each election. Those keep
+ * Creates the stores that every Flink version needs. Flink creates most of them again after each election. Those keep
  * the term of their creation, so a component that is still stopping cannot write in this process's next term.
  */
 final class Backend {

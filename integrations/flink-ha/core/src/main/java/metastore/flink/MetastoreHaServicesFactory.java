@@ -2,6 +2,8 @@ package metastore.flink;
 
 import java.io.IOException;
 import java.util.concurrent.Executor;
+import java.util.regex.Matcher;
+import java.util.regex.Pattern;
 import org.apache.flink.configuration.Configuration;
 import org.apache.flink.configuration.IllegalConfigurationException;
 import org.apache.flink.runtime.highavailability.ClientHighAvailabilityServices;
@@ -12,9 +14,12 @@ import org.apache.flink.runtime.util.EnvironmentInformation;
 
 /** The value of {@code high-availability.type}. */
 public final class MetastoreHaServicesFactory implements HighAvailabilityServicesFactory {
+    private static final Pattern JAR_NAME = Pattern.compile("metastore-flink-ha-([0-9]+\\.[0-9]+)\\.jar$");
+
     @Override
     public HighAvailabilityServices createHAServices(Configuration configuration, Executor executor) throws IOException {
-        checkVersion(EnvironmentInformation.getVersion());
+        String jar = getClass().getProtectionDomain().getCodeSource().getLocation().getPath();
+        checkVersion(jar, EnvironmentInformation.getVersion());
         return Services.create(configuration, executor);
     }
 
@@ -35,12 +40,13 @@ public final class MetastoreHaServicesFactory implements HighAvailabilityService
         };
     }
 
-    /** Reports the wrong JAR before a missing class does. The compiler inlines the constant, so no adapter is loaded. */
-    static void checkVersion(String version) {
-        if (!version.matches("\\Q" + Adapter.FLINK + "\\E([.-].*)?")) {
+    /** Reports the JAR of another line of Flink before a missing class does. Its line is in its name. */
+    static void checkVersion(String jar, String version) {
+        Matcher name = JAR_NAME.matcher(jar);
+        if (name.find() && !version.matches(Pattern.quote(name.group(1)) + "([.-].*)?")) {
             throw new IllegalConfigurationException(
                     "this metastore-flink-ha JAR is for Flink %s, not %s; run install.sh on this installation",
-                    Adapter.FLINK, version);
+                    name.group(1), version);
         }
     }
 }

@@ -51,8 +51,10 @@ class SettingsTest {
 
     @Test
     void theJarOfAnotherFlinkIsRejected() {
-        MetastoreHaServicesFactory.checkVersion(Adapter.FLINK + "-SNAPSHOT");
-        assertThatThrownBy(() -> MetastoreHaServicesFactory.checkVersion(Adapter.FLINK + "0.1"))
+        String jar = "/opt/flink/lib/metastore-flink-ha-2.1.jar";
+        MetastoreHaServicesFactory.checkVersion(jar, "2.1.3");
+        MetastoreHaServicesFactory.checkVersion(jar, "2.1-SNAPSHOT");
+        assertThatThrownBy(() -> MetastoreHaServicesFactory.checkVersion(jar, "2.10.1"))
                 .hasMessageContaining("install.sh");
     }
 }

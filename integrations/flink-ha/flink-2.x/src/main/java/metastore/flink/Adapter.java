@@ -5,39 +5,28 @@ import java.util.List;
 import java.util.Optional;
 import java.util.concurrent.Executor;
 import org.apache.flink.api.common.JobID;
-import org.apache.flink.api.common.JobStatus;
 import org.apache.flink.configuration.Configuration;
-import org.apache.flink.core.execution.RestoreMode;
-import org.apache.flink.runtime.blob.BlobUtils;
+import org.apache.flink.core.execution.RecoveryClaimMode;
 import org.apache.flink.runtime.checkpoint.CheckpointIDCounter;
 import org.apache.flink.runtime.checkpoint.CheckpointRecoveryFactory;
 import org.apache.flink.runtime.checkpoint.CompletedCheckpointStore;
-import org.apache.flink.runtime.clusterframework.ApplicationStatus;
-import org.apache.flink.runtime.highavailability.AbstractHaServices;
-import org.apache.flink.runtime.jobgraph.JobGraph;
-import org.apache.flink.runtime.jobmanager.DefaultJobGraphStore;
-import org.apache.flink.runtime.jobmanager.JobGraphStore;
-import org.apache.flink.runtime.jobmanager.JobGraphStoreUtil;
-import org.apache.flink.runtime.jobmanager.NoOpJobGraphStoreWatcher;
-import org.apache.flink.runtime.jobmaster.JobResult;
+import org.apache.flink.runtime.jobmanager.DefaultExecutionPlanStore;
+import org.apache.flink.runtime.jobmanager.ExecutionPlanStore;
+import org.apache.flink.runtime.jobmanager.ExecutionPlanStoreUtil;
+import org.apache.flink.runtime.jobmanager.NoOpExecutionPlanStoreWatcher;
 import org.apache.flink.runtime.state.SharedStateRegistryFactory;
 import org.apache.flink.shaded.jackson2.com.fasterxml.jackson.databind.JsonNode;
+import org.apache.flink.streaming.api.graph.ExecutionPlan;
 
-/** The services whose signatures are those of Flink 1.20. */
-abstract class Adapter extends AbstractHaServices {
-    static final String FLINK = "1.20";
-
-    final Backend backend;
-
+/** The services whose signatures are those of Flink 2, which stores a job as an {@code ExecutionPlan}. */
+abstract class Adapter extends BaseAdapter {
     Adapter(Backend backend, Configuration configuration, Executor executor) throws IOException {
-        super(configuration, backend.election, executor, BlobUtils.createBlobStoreFromConfig(configuration),
-                new JobResults(backend, configuration, executor));
-        this.backend = backend;
+        super(backend, configuration, executor);
     }
 
     @Override
-    protected JobGraphStore createJobGraphStore() {
-        JobGraphStoreUtil names = new JobGraphStoreUtil() {
+    protected ExecutionPlanStore createExecutionPlanStore() {
+        ExecutionPlanStoreUtil names = new ExecutionPlanStoreUtil() {
             @Override
             public String jobIDToName(JobID job) {
                 return job.toString();
@@ -48,18 +37,14 @@ abstract class Adapter extends AbstractHaServices {
                 return JobID.fromHexString(name);
             }
         };
-        return new DefaultJobGraphStore<>(
-                backend.plans(this::submitting, Adapter::result), NoOpJobGraphStoreWatcher.INSTANCE, names);
-    }
-
-    static JobResult result(JobGraph plan, JobStatus status) {
-        return new JobResult.Builder().jobId(plan.getJobID()).applicationStatus(ApplicationStatus.fromJobStatus(status))
-                .netRuntime(0).serializedThrowable(EndMarker.cause(status)).build();
+        HandleStore<ExecutionPlan> plans = backend.plans(this::submitting, BaseAdapter::result);
+        prepareRecovery();
+        return new DefaultExecutionPlanStore<>(plans, NoOpExecutionPlanStoreWatcher.INSTANCE, names);
     }
 
     /** Flink runs the same object that it stores. */
-    private List<JsonNode> submitting(JobGraph plan) throws IOException {
-        new ParallelismMarks(configuration).addTo(plan);
+    private List<JsonNode> submitting(ExecutionPlan plan) throws IOException {
+        PlanMarks.addTo(plan, configuration);
         Optional<DeploymentState> state = backend.deployment(plan.getJobID());
         if (state.isEmpty()) {
             return List.of();
@@ -74,7 +59,7 @@ abstract class Adapter extends AbstractHaServices {
         return new CheckpointRecoveryFactory() {
             @Override
             public CompletedCheckpointStore createRecoveredCompletedCheckpointStore(JobID job, int retained,
-                    SharedStateRegistryFactory registries, Executor executor, RestoreMode mode) throws Exception {
+                    SharedStateRegistryFactory registries, Executor executor, RecoveryClaimMode mode) throws Exception {
                 return backend.checkpoints(job, retained, ioExecutor, found -> registries.create(executor, found, mode));
             }
 

@@ -1,0 +1,14 @@
+<?xml version="1.0" encoding="UTF-8"?>
+<project xmlns="http://maven.apache.org/POM/4.0.0">
+  <modelVersion>4.0.0</modelVersion>
+  <parent>
+    <groupId>metastore</groupId>
+    <artifactId>metastore-flink-ha</artifactId>
+    <version>0.1.0</version>
+  </parent>
+  <artifactId>metastore-flink-ha-2.0</artifactId>
+  <properties>
+    <flink.line>2.0</flink.line>
+    <flink.version>2.0.2</flink.version>
+  </properties>
+</project>

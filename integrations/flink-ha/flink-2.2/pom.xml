@@ -1,0 +1,17 @@
+<?xml version="1.0" encoding="UTF-8"?>
+<project xmlns="http://maven.apache.org/POM/4.0.0">
+  <modelVersion>4.0.0</modelVersion>
+  <parent>
+    <groupId>metastore</groupId>
+    <artifactId>metastore-flink-ha</artifactId>
+    <version>0.1.0</version>
+  </parent>
+  <artifactId>metastore-flink-ha-2.2</artifactId>
+  <properties>
+    <flink.line>2.2</flink.line>
+    <flink.version>2.2.1</flink.version>
+  </properties>
+  <build>
+    <sourceDirectory>../flink-2.0/src/main/java</sourceDirectory>
+  </build>
+</project>
