@@ -29,7 +29,7 @@ use tracing::field::Empty;
 use crate::blocking::blocking;
 use crate::config::limits::{ALIVE_AFTER, MAX_FALSE_STARTS, RELEASE_PAUSE, RENEWAL_POLL, SUCCESSOR_PAUSE};
 use crate::engine::failure;
-use crate::engine::flink::application::store_ca;
+use crate::engine::flink::application::{log, store_ca};
 use crate::engine::process::{
     LaunchError, Start, is_present, judge, lost_its_container, poll_interval, was_created,
 };
@@ -405,7 +405,7 @@ impl JobMaster {
         running: &RunningAttempt,
         exit: Option<ExitRecord>,
     ) -> (StopReason, &'static str) {
-        let RunningAttempt { attempt, spec, is_created, is_left, started_at, .. } = running;
+        let RunningAttempt { job, attempt, spec, is_created, is_left, started_at, .. } = running;
         let Some(exit) = exit.filter(|exit| !lost_its_container(Some(exit))) else {
             let reason =
                 format!("node {} lost its lease, or the job guard was killed", self.host.options.name);
@@ -416,7 +416,12 @@ impl JobMaster {
         let is_created = *is_created
             || spec.created_file.as_ref().is_some_and(|file| is_present(file))
             || (*is_left && was_created(spec, &exit));
-        match judge(attempt.dir(), spec, &exit, is_created) {
+        let outcome = match job.is_task_manager() {
+            // Even after exit code 0, because the replacement of a finished TaskManager would start without a delay.
+            true => Err(log::judge_task_manager(attempt.dir(), &exit)),
+            false => judge(attempt.dir(), spec, &exit, is_created),
+        };
+        match outcome {
             Ok(exit) => (StopReason::Over { state: JobState::Finished, exit, created: true }, "finished"),
             Err(exit) => {
                 let ran = started_at.elapsed();

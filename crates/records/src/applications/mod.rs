@@ -11,6 +11,7 @@
 //! [`Tracker`] finds the steps that are due, so any dispatcher continues after a crash.
 
 mod size;
+mod start_failure;
 mod status;
 mod steps;
 mod task_managers;
@@ -18,6 +19,8 @@ mod tracker;
 
 pub(crate) use size::JOB_MANAGER_RESTARTS;
 pub use size::{MAX_TASK_MANAGERS, size};
+#[doc(hidden)]
+pub use start_failure::{NO_TASK_MANAGER, start_failure};
 pub use status::TaskManagerRow;
 pub use steps::{Credential, Preparation, clean_up, prepare, prepare_scope, report, resize, resize_scope};
 pub use task_managers::{job_manager_process, task_manager_process};

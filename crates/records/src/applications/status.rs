@@ -2,10 +2,14 @@
 
 use serde::Serialize;
 
+use crate::history::error_line;
 use crate::keys::JobKey;
 use crate::names::JobId;
-use crate::record::{Job, JobState};
+use crate::record::{Exit, Job, JobState};
 use crate::view::{Scope, View};
+
+/// Fits the numbers in Flink's explanation of too little memory.
+const MAX_FAILURE_CHARS: usize = 500;
 
 /// One TaskManager.
 #[derive(Debug, Clone, Serialize)]
@@ -21,6 +25,17 @@ pub struct TaskManagerRow {
     pub node: Option<String>,
     /// The number of that attempt.
     pub attempt: u32,
+    /// When that attempt started, or 0.
+    #[serde(skip)]
+    pub started_at_ms: u64,
+    /// The cause of its last failure, in one line.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub failure: Option<String>,
+    /// How often it had failed in a row by then.
+    #[serde(skip)]
+    pub(super) failures: u32,
+    #[serde(skip)]
+    pub(super) exit: Option<Exit>,
 }
 
 impl TaskManagerRow {
@@ -37,12 +52,17 @@ impl TaskManagerRow {
         let row = |(number, job): (u32, JobId)| {
             let record = view.readable(&JobKey::new(&job)).ok()??;
             let node = record.attempts.last().map(|last| last.owner.node.clone());
+            let failure = record.last_failure.as_ref().and_then(|exit| error_line(&exit.text));
             Some(Self {
                 name: format!("taskmanager-{number}"),
                 job,
                 state: record.state,
                 node,
                 attempt: record.attempt,
+                started_at_ms: record.attempts.last().map_or(0, |last| last.started_at_ms),
+                failure: failure.map(|line| line.chars().take(MAX_FAILURE_CHARS).collect()),
+                failures: record.failures,
+                exit: record.last_failure.clone(),
             })
         };
         application.task_manager_jobs(id).into_iter().filter_map(row).collect()

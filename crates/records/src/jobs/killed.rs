@@ -5,7 +5,7 @@ use crate::record::{Exit, Job};
 /// The class of the failure of a process that its node killed, because it did not start or respond in time.
 #[doc(hidden)]
 pub const UNRESPONSIVE: &str = "UNRESPONSIVE";
-/// The class of the failure of a JobManager that a signal ended before it had started its job.
+/// The class of the failure of a TaskManager that a signal ended, or of such a JobManager that had not started its job.
 #[doc(hidden)]
 pub const KILLED: &str = "KILLED";
 

@@ -146,10 +146,11 @@ fn task_managers(context: &Context, run: &RunDetails) -> Markup {
             td { (badge(it.state.as_str())) }
             td { (it.node.as_deref().unwrap_or_default()) }
             td { (it.attempt) }
+            td { (it.failure.as_deref().unwrap_or_default()) }
         }
     } };
     html! { @if !run.task_managers.is_empty() {
-        (card("task-managers", "TaskManagers", html! {}, table("TaskManagers", &["Process", "State", "Node", "Attempt"], rows)))
+        (card("task-managers", "TaskManagers", html! {}, table("TaskManagers", &["Process", "State", "Node", "Attempt", "Last failure"], rows)))
     } }
 }
 

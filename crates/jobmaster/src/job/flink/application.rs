@@ -12,7 +12,7 @@ use cluster_member::{flink_leader, now_ms};
 use records::applications::report;
 use records::jobs::{KILLED, RECOVERY_REFUSED, created, may_restart_unstarted};
 use records::record::{Exit, Job, JobState, SnapshotAction};
-use rustix::process::Signal;
+use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::observer::ClusterObserver;
@@ -33,6 +33,9 @@ use crate::supervisor::attempt::Attempt;
 /// The classes of the failures of a job that main() could not start.
 const NOT_STARTED: [&str; 3] =
     [".JobInitializationException", ".ProgramInvocationException", ".ApplicationExecutionException"];
+
+/// The exception with which Flink fails a job that has waited too long for slots.
+const NO_SLOTS: &str = "NoResourceAvailableException";
 
 /// How long a JobManager has to cancel its job and to report the last checkpoint, before it is killed.
 const END_TIMEOUT: Duration = Duration::from_secs(60);
@@ -122,9 +125,14 @@ impl Session<'_> {
         let (master, flink, job, uptime) = (self.master, self.flink, self.job, Uptime::default());
         let (mut observer, mut tracker) =
             (ClusterObserver::new(master, flink), SnapshotTracker::new(master, flink, job));
+        let (task_manager_failure, missing) = watch::channel(None);
+        observer.missing_task_manager = Some(missing);
         let stop = tokio::select! {
             exit = attempt.exited() => Err(Death::Exited(exit)),
             exit = master.until_job_manager_hangs(flink, &uptime) => Err(Death::Hung(exit)),
+            exit = Box::pin(master.until_no_task_manager_starts(flink, &task_manager_failure)) => {
+                Ok(StopReason::failed(exit, false))
+            }
             halt = master.until_stop_reason(job, true) => Ok(halt),
             halt = self.follow(&mut observer, &mut tracker) => Ok(halt),
         };
@@ -193,7 +201,7 @@ impl Session<'_> {
         }
     }
 
-    /// Returns the job's first state after its initialization. Flink 2 keeps running after a main() without a job.
+    /// Returns the job's first state after its initialization. Flink 2.3 keeps running after a main() without a job.
     async fn until_listed(&self) -> Result<String, StopReason> {
         let (cluster, mut ended_at) = (&self.flink.cluster, None);
         loop {
@@ -227,8 +235,12 @@ impl Session<'_> {
         let halt = master.follow(flink, self.job, observer, &mut None).await;
         match halt {
             StopReason::Over { state: JobState::Finished, .. } => {}
-            // Flink 2 cancels the jobs of a main() that fails.
+            // Flink 2.3 cancels the jobs of a main() that fails.
             StopReason::Over { state: JobState::Canceled, .. } => return self.unless_main_failed(halt).await,
+            StopReason::Over { state, mut exit, created } if exit.text.contains(NO_SLOTS) => {
+                exit.text = observer.with_task_manager_failure(Some(exit.text)).unwrap_or_default();
+                return StopReason::Over { state, exit, created };
+            }
             _ => return halt,
         }
         let is_stop = |job: Job| {
@@ -284,8 +296,7 @@ impl Session<'_> {
             return StopReason::failed(exit, true);
         }
         let dir = self.dir.clone();
-        let was_killed =
-            exit.signal == Some(Signal::KILL.as_raw()) || exit.code == Some(128 + Signal::TERM.as_raw());
+        let was_killed = log::was_killed(&exit);
         let (mut exit, is_out_of_memory) =
             blocking(move || (log::judge(&dir, &exit), dir.exceeded_memory())).await;
         if !self.is_created && was_killed && !is_out_of_memory {

@@ -19,10 +19,12 @@ mod rescale;
 mod siblings;
 mod snapshots;
 mod submit;
+mod task_managers;
 mod watchdog;
 
 use std::time::Duration;
 
+use records::applications::NO_TASK_MANAGER;
 use records::jobs::{FLINK_RESTARTS, RESTORING, TIME_LIMIT, main_ended};
 use records::record::{Exit, Job, JobState};
 use records::{Plan, Rejection, View};
@@ -149,6 +151,11 @@ impl JobMaster {
                 }
                 Condition::Missing(_) => Some(AWAITS_RECOVERY.into()),
             };
+            // A deployment recognizes a restore by its exact reason.
+            let waiting = match condition {
+                Condition::Initializing => waiting,
+                _ => observer.with_task_manager_failure(waiting),
+            };
             observer.report_health(condition == Condition::Restarting, waiting.as_deref()).await;
         }
     }
@@ -209,7 +216,7 @@ impl JobMaster {
         }
     }
 
-    /// If the job was cancelled, is out of time or lost a package, cancels it on the cluster before its record is marked as ended.
+    /// If the job was cancelled, is out of time, lost a package or has no TaskManager, cancels it on the cluster before its record is marked as ended.
     async fn cancel_on_cluster(
         &self,
         flink: &Flink,
@@ -220,7 +227,7 @@ impl JobMaster {
         let must_cancel = match &halt {
             StopReason::Cancelled(_) => true,
             StopReason::Over { exit, .. } => {
-                matches!(exit.class.as_deref(), Some("PACKAGE_REMOVED" | TIME_LIMIT))
+                matches!(exit.class.as_deref(), Some("PACKAGE_REMOVED" | TIME_LIMIT | NO_TASK_MANAGER))
             }
             StopReason::Fenced(_) | StopReason::Released(_) | StopReason::MainFailed { .. } => false,
         };

@@ -36,11 +36,20 @@ pub(super) struct ClusterObserver<'a> {
     pub last_outage: Option<Instant>,
     /// Whether the next observation hurries its poll.
     pub is_urgent: bool,
+    /// The last failure of a TaskManager that an application is missing.
+    pub missing_task_manager: Option<watch::Receiver<Option<String>>>,
 }
 
 impl<'a> ClusterObserver<'a> {
     pub fn new(master: &'a JobMaster, flink: &'a Flink) -> Self {
-        Self { master, flink, polls: flink.polls(), last_outage: None, is_urgent: false }
+        Self {
+            master,
+            flink,
+            polls: flink.polls(),
+            last_outage: None,
+            is_urgent: false,
+            missing_task_manager: None,
+        }
     }
 
     /// The job in the first successful poll that starts after this call. Flink's list can omit a live job.
@@ -98,6 +107,12 @@ impl<'a> ClusterObserver<'a> {
         tracing::warn!(%error, "waiting for the Flink cluster");
         let (id, epoch, reason) = (&self.master.id, self.master.epoch, format!("{UNREACHABLE}: {error}"));
         self.master.note(|view| say_waiting_at(view, id, epoch, Some(&reason), now_ms())).await;
+    }
+
+    /// Adds the failure of a missing TaskManager to a reason, because it is probably the cause.
+    pub fn with_task_manager_failure(&self, reason: Option<String>) -> Option<String> {
+        let failure = self.missing_task_manager.as_ref().and_then(|failure| failure.borrow().clone());
+        reason.into_iter().chain(failure).reduce(|reason, failure| format!("{reason}; {failure}"))
     }
 
     /// Records what the job waits for, or that it no longer waits.

@@ -14,6 +14,7 @@ use records::jobs::UNRESPONSIVE;
 use records::record::{Exit, Job};
 use tokio::time::{Instant, sleep, timeout};
 
+use super::task_managers::registered;
 use crate::engine::failure;
 use crate::engine::flink::Flink;
 use crate::engine::flink::application::client;
@@ -182,9 +183,8 @@ async fn probe_job_manager(flink: &Flink, id: &JobId, has_started: bool, uptime:
 }
 
 async fn probe_task_manager(cluster: &Cluster, name: &str) -> Probe {
-    let Ok(listed) = cluster.get("/taskmanagers").await else { return Probe::Inconclusive };
-    match listed["taskmanagers"].as_array() {
-        Some(all) if all.iter().any(|task_manager| task_manager["id"] == name) => Probe::Working,
+    match registered(cluster).await {
+        Some(all) if all.iter().any(|id| id == name) => Probe::Working,
         Some(_) => Probe::Failed("it is not registered with its JobManager".into()),
         None => Probe::Inconclusive,
     }

@@ -67,6 +67,9 @@ pub struct Application {
     /// True if a rescale in place would not give each operator the parallelism that main() would give it.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub rescales_by_upgrade: bool,
+    /// True once any TaskManager has registered with a JobManager.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_had_task_manager: bool,
     /// How the job has ended. It is written before Flink deletes its HA data, so that no JobManager starts again.
     pub outcome: Option<(JobState, Exit)>,
     /// Fields added by newer releases, preserved on rewrite.

@@ -1,7 +1,9 @@
-//! Reads from a JobManager's output why it has exited, or why its main() has failed.
+//! Reads from the output of a JobManager or a TaskManager why it has exited, or why main() has failed.
 
 use flink_rest::cluster::root_cause;
+use records::jobs::KILLED;
 use records::record::Exit;
+use rustix::process::Signal;
 
 use crate::engine::flink::submission::refused;
 use crate::guard::logs;
@@ -12,15 +14,42 @@ const SEARCHED_LINES: usize = 5000;
 /// The messages that Flink logs before the stack trace of a failure of main().
 const MAIN_FAILED: [&str; 2] = ["Application failed unexpectedly", "Application FAILED"];
 /// The messages before the stack trace of any other fatal error.
-const FATAL: [&str; 5] = [
+const FATAL: [&str; 8] = [
     "Could not create application program",
     "Could not apply application configuration",
     "Could not start cluster entrypoint",
     "Fatal error occurred in the cluster entrypoint",
+    "Could not load the configuration",
+    "Fatal error occurred while executing the TaskManager",
+    "Terminating TaskManagerRunner with exit code",
     "Exception in thread \"main\"",
 ];
+/// The signs of an exception that names a setting.
+const BAD_SETTING: [&str; 2] = ["IllegalConfigurationException", "Could not parse value"];
+/// The last line that Flink's script prints before it starts the JVM.
+const SCRIPT_STARTED: &str = " as a console application on host ";
+/// The lines with which a JVM says only that it has failed to start.
+const JVM_FAILED: [&str; 3] = [
+    "Error occurred during initialization of",
+    "Error: Could not create the Java Virtual Machine",
+    "Error: A fatal exception has occurred",
+];
+/// Starts the JVM's remarks on Flink's default options, which cause no exit.
+const JVM_WARNING: &str = "WARNING: ";
 /// `DeploymentState.STOP_SETTLED` of the plugin.
 const STOP_SETTLED: &str = "the JobManager has recorded the result of an interrupted stop";
+
+/// What differs between the explanations of the two kinds of process.
+struct Process {
+    name: &'static str,
+    /// The setting of its memory.
+    memory: &'static str,
+    main_failed: &'static [&'static str],
+}
+
+const JOB_MANAGER: Process =
+    Process { name: "JobManager", memory: "jobmanager.memory.process.size", main_failed: &MAIN_FAILED };
+const TASK_MANAGER: Process = Process { name: "TaskManager", memory: "the run's memory", main_failed: &[] };
 
 /// Returns the failure of main(), if the JobManager has logged one.
 pub(crate) fn main_failure(dir: &AttemptDir) -> Option<Exit> {
@@ -34,24 +63,66 @@ pub(crate) fn has_settled_stop(dir: &AttemptDir) -> bool {
 
 /// Explains the exit of a JobManager.
 pub(crate) fn judge(dir: &AttemptDir, exit: &ExitRecord) -> Exit {
-    let outputs = ["stdout", "stderr"].map(|stream| logs::last_lines(dir.path(), stream, SEARCHED_LINES));
-    let logged = outputs
-        .iter()
-        .find_map(|output| cause_after(&MAIN_FAILED, output).or_else(|| cause_after(&FATAL, output)));
-    let text = match logged {
-        _ if dir.exceeded_memory() => {
-            "the JobManager exceeded its memory: raise jobmanager.memory.process.size".to_owned()
-        }
-        Some(cause) if exit.signal.is_none() => {
-            return Exit { code: exit.code, ..with_indented_details(cause) };
-        }
-        _ if exit.signal.is_some() => "the JobManager has crashed or was killed".to_owned(),
-        // A start script reports its errors there.
-        _ => format!("the JobManager has exited\n{}", logs::last_lines(dir.path(), "stderr", 3))
-            .trim_end()
-            .to_owned(),
+    explain(&JOB_MANAGER, dir, exit)
+}
+
+/// Explains the exit of a TaskManager.
+pub(crate) fn judge_task_manager(dir: &AttemptDir, exit: &ExitRecord) -> Exit {
+    let explained = explain(&TASK_MANAGER, dir, exit);
+    match was_killed(exit) && !dir.exceeded_memory() {
+        true => Exit { class: Some(KILLED.into()), text: "the TaskManager was killed".into(), ..explained },
+        false => explained,
+    }
+}
+
+/// True if SIGKILL or SIGTERM has ended a JVM.
+pub(crate) fn was_killed(exit: &ExitRecord) -> bool {
+    exit.signal == Some(Signal::KILL.as_raw()) || exit.code == Some(128 + Signal::TERM.as_raw())
+}
+
+fn explain(process: &Process, dir: &AttemptDir, exit: &ExitRecord) -> Exit {
+    let [stdout, stderr] =
+        ["stdout", "stderr"].map(|stream| logs::last_lines(dir.path(), stream, SEARCHED_LINES));
+    let (name, memory) = (process.name, process.memory);
+    let explained = if dir.exceeded_memory() {
+        refused(format!("the {name} exceeded its memory: raise {memory}"))
+    } else if exit.signal.is_some() {
+        refused(format!("the {name} has crashed or was killed"))
+    } else {
+        explain_output(process, &stdout, &stderr)
     };
-    Exit { code: exit.code, signal: exit.signal, ..refused(text) }
+    Exit { code: exit.code, signal: exit.signal, ..explained }
+}
+
+fn explain_output(process: &Process, stdout: &str, stderr: &str) -> Exit {
+    let logged = |output| cause_after(process.main_failed, output).or_else(|| fatal_cause(output));
+    if let Some(cause) = logged(stdout).or_else(|| logged(stderr)) {
+        let mut exit = with_indented_details(cause);
+        if exit.text.contains("memory configuration failed") {
+            exit.text += &format!("\n  raise {}, or change Flink's memory settings", process.memory);
+        }
+        return exit;
+    }
+    if let Some(cause) = jvm_failure(stdout, stderr) {
+        return refused(format!("the JVM of the {} failed to start: {cause}", process.name));
+    }
+    // A start script reports its errors there.
+    let last: Vec<&str> = stderr.lines().filter(|line| !line.starts_with(JVM_WARNING)).collect();
+    let last = last[last.len().saturating_sub(3)..].join("\n");
+    refused(format!("the {} has exited\n{last}", process.name).trim_end().to_owned())
+}
+
+/// Returns why the JVM has rejected its options. It reports that in either stream, depending on the option.
+fn jvm_failure(stdout: &str, stderr: &str) -> Option<String> {
+    let own = stdout.lines().rev().take_while(|line| !line.contains(SCRIPT_STARTED)).count();
+    let lines = || stderr.lines().chain(stdout.lines().skip(stdout.lines().count() - own));
+    let is_generic = |line: &str| JVM_FAILED.iter().any(|message| line.starts_with(message));
+    let details = lines().filter(|line| {
+        line.starts_with(|first: char| !first.is_whitespace())
+            && !is_generic(line)
+            && !line.starts_with(JVM_WARNING)
+    });
+    lines().any(is_generic).then(|| Vec::from_iter(details.take(3)).join("; "))
 }
 
 /// The summary of an exit is its last line that is not indented, which must not be the remedy.
@@ -66,13 +137,27 @@ fn with_indented_details(cause: String) -> Exit {
 
 /// Summarizes the stack trace that follows the last of the messages.
 fn cause_after(messages: &[&str], output: &str) -> Option<String> {
+    summary(&trace_after(messages, output)?)
+}
+
+/// Summarizes the last fatal error. The exception that names a bad setting says more than its own causes.
+fn fatal_cause(output: &str) -> Option<String> {
+    let mut trace = trace_after(&FATAL, output)?;
+    let setting = trace.iter().rposition(|line| BAD_SETTING.iter().any(|sign| line.contains(sign)));
+    trace.truncate(setting.map_or(usize::MAX, |at| at + 1));
+    summary(&trace)
+}
+
+fn trace_after<'a>(messages: &[&str], output: &'a str) -> Option<Vec<&'a str>> {
     let at = messages.iter().filter_map(|message| output.rfind(message)).max()?;
     let mut lines = output[at..].lines();
     let first = lines.next()?;
     // A line of the log starts with its date.
     let trace = lines.take_while(|line| !line.starts_with(|first: char| first.is_ascii_digit()));
-    let trace: Vec<&str> =
-        first.split_once("\" ").map(|(_, exception)| exception).into_iter().chain(trace).collect();
+    Some(first.split_once("\" ").map(|(_, exception)| exception).into_iter().chain(trace).collect())
+}
+
+fn summary(trace: &[&str]) -> Option<String> {
     Some(root_cause(&trace.join("\n"))).filter(|cause| !cause.is_empty())
 }
 
@@ -96,5 +181,42 @@ mod tests {
             "a.B: too small"
         );
         assert_eq!(cause_after(&MAIN_FAILED, log), None);
+    }
+
+    #[test]
+    fn too_little_memory_is_explained_with_its_remedy() {
+        let stdout = "INFO  [] - Loading\nException in thread \"main\" a.IllegalConfigurationException: TaskManager memory \
+                      configuration failed: Sum\n\tat a.b\nCaused by: a.IllegalConfigurationException: Sum";
+        let text = explain_output(&TASK_MANAGER, stdout, "[ERROR] The execution result is empty.").text;
+        assert!(text.starts_with("a.IllegalConfigurationException: TaskManager memory"), "{text}");
+        assert!(text.ends_with("\n  raise the run's memory, or change Flink's memory settings"), "{text}");
+    }
+
+    #[test]
+    fn a_bad_setting_is_named_instead_of_its_parse_error() {
+        let stdout = "2026 ERROR T - Terminating TaskManagerRunner with exit code 1.\na.B: Failed to start\n\
+                      Caused by: c.D: Could not parse value 'x' for key 'k'.\nCaused by: e.F: not a number";
+        let text = explain_output(&TASK_MANAGER, stdout, "").text;
+        assert_eq!(text, "a.B: Failed to start\nCaused by: c.D: Could not parse value 'x' for key 'k'.");
+    }
+
+    #[test]
+    fn a_bad_jvm_option_is_found_in_either_stream() {
+        let generic =
+            "Error: Could not create the Java Virtual Machine.\nError: A fatal exception has occurred.";
+        for (stdout, stderr, cause) in [
+            ("\nThe stack size is too small", generic, "The stack size is too small"),
+            ("", &format!("Unrecognized option: --a\n{generic}"), "Unrecognized option: --a"),
+            (
+                "Error occurred during initialization of VM\nno agent",
+                "WARNING: a\nno JAR",
+                "no JAR; no agent",
+            ),
+        ] {
+            let stdout =
+                format!("INFO\nStarting standalonejob as a console application on host a.\n{stdout}");
+            let text = explain_output(&JOB_MANAGER, &stdout, stderr).text;
+            assert_eq!(text, format!("the JVM of the JobManager failed to start: {cause}"));
+        }
     }
 }
