@@ -9,8 +9,8 @@ use crate::tools;
 
 /// The Maven project, from the workspace's root.
 pub const DIRECTORY: &str = "integrations/flink-ha";
-/// The lines of Flink that have an adapter.
-const LINES: [&str; 6] = ["1.19", "1.20", "2.0", "2.1", "2.2", "2.3"];
+/// A release of each line of Flink that has a JAR. docs/operate/install.md lists them.
+pub const RELEASES: [&str; 6] = ["1.19.3", "1.20.5", "2.0.2", "2.1.3", "2.2.1", "2.3.0"];
 
 /// Maven, for that project.
 pub fn maven(args: &[&str]) -> Command {
@@ -25,5 +25,6 @@ pub fn build() -> anyhow::Result<Vec<PathBuf>> {
     // The caller's stdout is for its result.
     tools::run(maven(&["--quiet", "-Dmaven.test.skip", "package"]).stdout(std::io::stderr()))?;
     let jar = |line| format!("{DIRECTORY}/flink-{line}/target/metastore-flink-ha-{line}.jar");
-    Ok(LINES.map(|line| tools::root().join(jar(line))).to_vec())
+    let lines = RELEASES.iter().filter_map(|release| release.rsplit_once('.'));
+    Ok(lines.map(|(line, _)| tools::root().join(jar(line))).collect())
 }

@@ -95,6 +95,12 @@ impl About {
         }
     }
 
+    /// True if the cluster reads keys such as `execution.checkpointing.dir`, which were renamed in Flink 1.20.
+    #[doc(hidden)]
+    pub fn has_renamed_checkpoint_keys(&self) -> bool {
+        version_of(&self.version).is_none_or(|version| version >= (1, 20))
+    }
+
     /// Fails if the Flink version is too old.
     pub fn check(&self) -> Result<(), String> {
         match version_of(&self.version) {
@@ -111,7 +117,7 @@ impl About {
         let kind = get("high-availability.type").or_else(|| get("high-availability")).unwrap_or("NONE");
         let forgets = |key: &str| get(key).is_none_or(|value| !value.eq_ignore_ascii_case("false"));
         let forgets_applications =
-            !version.starts_with("1.") && forgets("application-result-store.delete-on-commit");
+            application::has_applications(&version) && forgets("application-result-store.delete-on-commit");
         let directory = get("web.tmpdir").and_then(|path| path.rsplit('/').next());
         Self {
             is_highly_available: !kind.eq_ignore_ascii_case("NONE"),
@@ -428,6 +434,7 @@ mod tests {
         let applications = ("application-result-store.delete-on-commit", "false");
         assert!(!about("1.20.5", &[zookeeper]).remembers(None));
         assert!(about("1.20.5", &[zookeeper, jobs]).remembers(None));
+        assert!(about("2.2.1", &[zookeeper, jobs]).remembers(None), "it stores no applications");
         assert!(!about("2.3.0", &[zookeeper, jobs]).remembers(None));
         assert!(about("2.3.0", &[zookeeper, jobs, applications]).remembers(None));
     }

@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
 """Flink applications on our nodes: `applications.py FLINK_HOME METASTORED DIR [PART]...`. Needs root.
 
-The parts are tour, access, moves, faults, failures, finished_once, examples and versions; the default is all. The cluster is
-secured, and each node has a network namespace. A deployment of Tally runs throughout.
+The parts are tour, access, upgrades, drain, faults, failures, task_managers, finished_once, sql, examples and versions; the
+default is all. The cluster is secured, and each node has a network namespace. A deployment of Tally runs throughout.
 """
 import json
 import os
@@ -43,7 +43,7 @@ class Scene:
             self.examples = examples.fetch(original)
             settings["job.sandbox.read-paths"] = f"{self.examples},{sys.base_prefix}"
         if "versions" in parts and (newer := [it for it in original.parent.glob("flink-[0-9]*") if it > original]):
-            with_plugin(newer[-1], self.place / "newer")
+            with_plugin(max(newer), self.place / "newer")
             settings["engine.flink.other-homes"] = self.place / "newer"
         self.hosts = Hosts(stack, program, self.place, settings)
         self.tally = Tally(self.hosts.metactl, None, jar, "tally", self.hosts.context)
@@ -139,7 +139,7 @@ def access(scene):
     check("its store token reaches only its own keys", statuses == [200, 403, 403, 403], statuses)
 
 
-def moves(scene):
+def upgrades(scene):
     before, known = scene.processes(), len(scene.tally.handovers())
     scene.tally.ok(*scene.tally.write("wide-2", scene.run), "--wait")
     until("the old processes have ended", lambda: not any(jvms(job) for job, _ in before), within=1)
@@ -148,6 +148,10 @@ def moves(scene):
     scene.apply("wide-2", parallelism=2)
     widths = [vertex["parallelism"] for vertex in scene.hosts.ask(f"/jobs/{job}")[1]["vertices"]]
     check("the adaptive scheduler rescales in place", widths == [1, 2] and scene.processes()[0][0] == job, widths)
+    scene.tally.check_recoveries()
+
+
+def drain(scene):
     node, starts = scene.processes()[0][1], len(scene.tally.starts())
     scene.tally.ok("node", "drain", node)
     scene.recovers(starts)
@@ -206,6 +210,42 @@ def failures(scene):
     check("they disturb no other application", len(scene.tally.starts()) == starts)
 
 
+def task_managers(scene):
+    """TaskManagers that cannot start fail a new application, and are only reported once one has worked."""
+    for name, setting, cause in [
+        ("too-small", "taskmanager.memory.task.heap.size=2g", "raise the run's memory"),
+        ("bad-option", "env.java.opts.taskmanager=-Xss1k", "stack size specified is too small"),
+        ("bad-setting", "taskmanager.memory.segment-size=large", "taskmanager.memory.segment-size"),
+    ]:
+        state, found = scene.ended(scene.submit(name, scene.place / "FinishJob.jar", flags=[f"-D{setting}"]))
+        text = (found["lastFailure"] or {}).get("text", "")
+        check(f"{name} fails with its cause", state == "FAILED" and cause in text, (state, text))
+
+    # A JVM reads this file at each start.
+    options, run = scene.shared / "jvm-options", scene.run
+    options.write_text("-Xss1k")
+    with_file = run | {"config": SMALL | {"env.java.opts.taskmanager": f"-XX:VMOptionsFile={options}"}}
+    known, starts = len(scene.tally.handovers()), len(scene.tally.starts())
+    code, output = scene.tally.ctl(*scene.tally.write("wide-5", with_file), "--wait")
+    check("apply --wait fails with the cause", code != 0 and "stack size" in output, output)
+    scene.recovers(starts)
+    scene.tally.check_exact(known)
+
+    options.write_text("-Xss1m")
+    scene.tally.ok(*scene.tally.write("wide-6", with_file), "--wait")
+    (job, _), *managers = scene.processes()
+    options.write_text("-Xss1k")
+    for manager, _ in managers:
+        os.kill(jvms(manager)[0], signal.SIGKILL)
+    until("the job names the cause", lambda: "stack size" in scene.tally.ctl("job", "status", job)[1])
+    until("they keep failing", lambda: all(it["attempt"] > 6 for it in scene.describe(job)["taskManagers"]), within=180)
+    starts = len(scene.tally.starts())
+    options.write_text("-Xss1m")
+    scene.recovers(starts)
+    scene.tally.check_recoveries()
+    check("TaskManagers that have worked are replaced without limit", scene.tally.describe()["job"] == job)
+
+
 def finished_once(scene):
     """Kills the JobManager of a job that has finished, while its main() still runs."""
     job = scene.submit("once", scene.place / "OnceJob.jar", scene.shared / "once.txt")
@@ -233,7 +273,8 @@ def end(scene):
 
 
 def main():
-    parts = {part.__name__: part for part in (tour, access, moves, faults, failures, finished_once, examples.examples, versions)}
+    parts = (tour, access, upgrades, drain, faults, failures, task_managers, finished_once, examples.sql, examples.examples, versions)
+    parts = {part.__name__: part for part in parts}
     chosen = sys.argv[4:] or parts
     if "examples" in chosen:
         examples.fetch(Path(sys.argv[1]).resolve())

@@ -34,19 +34,27 @@ def scripts_in(fetched, place):
     return place / "sums.sql", program, [f"-D{key}={fetched}/bin/python" for key in ("python.executable", "python.client.executable")]
 
 
+def run(scene, name, file, args, flags, lines):
+    job = scene.submit(name, file, *args, flags=flags)
+    state, found = scene.ended(job)
+    output = scene.tally.ok("job", "logs", job, "--process", "taskmanager-1").splitlines()
+    check(f"the {name} example runs", state == "FINISHED" and set(lines) <= set(output), (state, (found["lastFailure"] or {}).get("text")))
+
+
+def sql(scene):
+    (scene.place / "sums.sql").write_text(SCRIPT, newline="")
+    run(scene, "sql", scene.place / "sums.sql", [], [], ["+I[sum;, 5050]", "+I[max, 100]"])
+
+
 def examples(scene):
     word_count = next(scene.examples.glob("*-WordCount.jar"))
-    sql, program, python = scripts_in(scene.examples, scene.place)
+    _, program, python = scripts_in(scene.examples, scene.place)
     for name, file, args, flags, lines in [
         ("streaming", word_count, [], [], ["(to,1)", "(to,15)"]),
         ("batch", word_count, ["--execution-mode", "BATCH"], [], ["(to,15)"]),
-        ("sql", sql, [], [], ["+I[sum;, 5050]", "+I[max, 100]"]),
         ("python", program, [], python, ["(to,7)"]),
     ]:
-        job = scene.submit(name, file, *args, flags=flags)
-        state, found = scene.ended(job)
-        output = scene.tally.ok("job", "logs", job, "--process", "taskmanager-1").splitlines()
-        check(f"the {name} example runs", state == "FINISHED" and set(lines) <= set(output), (state, (found["lastFailure"] or {}).get("text")))
+        run(scene, name, file, args, flags, lines)
     (scene.place / "typo.sql").write_text("SET 'a' = 'b';\n\nCREATE TABEL t (n INT);")
     (scene.place / "typo.py").write_text("import absent_module")
     for file, flags, cause in [("typo.sql", [], "line 3"), ("typo.py", python, "Python program has failed")]:

@@ -55,7 +55,10 @@ class Scene:
         for key, value in settings_of(config.read_text()).items():
             self.settings[key] = config.with_name(Path(json.loads(value)).name) if key.endswith("-file") else value
         # A dead TaskManager is otherwise noticed after 20 s.
-        self.settings["heartbeat.interval"] = "1 s"
+        self.settings["heartbeat.interval"] = 1000
+        if any(self.home.glob("lib/flink-dist-1.19*")):
+            self.settings["state.checkpoints.dir"] = self.tally.checkpoints
+            self.settings["state.savepoints.dir"] = (self.place / "savepoints").as_uri()
         self.flink = start_flink(stack, self.home, self.place / "on-store", self.settings)
         # As on a real host, the nodes' installation has the cluster's configuration.
         with open(self.home / "conf/config.yaml", "a") as shared:

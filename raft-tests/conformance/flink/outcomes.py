@@ -127,13 +127,13 @@ def fails(ours: Metastore, trigger: str, jar: Path, argument: str, *causes: str)
 
 
 def second_job(drivers: Drivers, flink: Flink, jars: Jars) -> None:
-    # Only the CLI of Flink 1.x and a JobManager of Flink 2 reject a second job.
+    # Only the CLI before Flink 2.3 and a JobManager of Flink 2 reject a second job.
     is_flink_1 = drivers.version.startswith("1.")
     ours = drivers.cli if is_flink_1 else drivers.rest
     job = fails(ours, "two-inserts", jars["SqlJob"], "two", "a run submits one job", "StatementSet")
     check("the first job keeps running", flink.jobs().get(job) == "RUNNING", flink.jobs())
     cancel(ours, flink, job)
-    if is_flink_1:
+    if is_flink_1 or drivers.version.startswith(("2.0.", "2.1.", "2.2.")):
         return
     before = set(flink.jobs())
     drivers.cli.run("two-jobs", jars["SqlJob"], "two")

@@ -28,7 +28,7 @@ class Testbed:
         self.state = place / "state"
         self.state.mkdir()
         self.state_url = self.state.as_uri()
-        flink_settings = {"heartbeat.interval": "1 s"}
+        flink_settings = {"heartbeat.interval": "1000"}
         if storage == "s3":
             minio = Minio(stack, place)
             self.state, self.state_url = minio.objects, f"s3://{minio.BUCKET}"

@@ -7,7 +7,7 @@ use anyhow::Context as _;
 use super::{Conformance, Ended, has, place, scripts};
 use crate::{flink_plugin, shipped, tools};
 
-/// The newest of each line that is still in use.
+/// The releases on which all campaigns run: the newest of each major version.
 pub const VERSIONS: [&str; 2] = ["1.20.5", "2.3.0"];
 
 /// Rounds in which a process is killed; `rounds.py` says how to run more.
@@ -64,6 +64,21 @@ pub(super) fn applications(is_short: bool) -> anyhow::Result<Ended> {
         VERSIONS.iter().try_for_each(|version| fetch(version).map(drop))?;
     }
     on_versions(is_short, &binaries()?, &[("applications.py", if is_short { &["tour"] } else { &[] })])
+}
+
+/// Runs a short check on one release of each line, or on `only`.
+pub(super) fn versions(only: Option<&str>) -> anyhow::Result<Ended> {
+    if let Some(lacks) = lacking(&["ip", "nsenter", "unshare"]) {
+        return Ok(lacks);
+    }
+    let binaries = binaries()?;
+    for version in only.map_or(flink_plugin::RELEASES.to_vec(), |version| vec![version]) {
+        let home = fetch(version)?;
+        eprintln!("Flink {version}");
+        script("ha.py", &home, &binaries, &["tour"])?;
+        script("applications.py", &home, &binaries, &["tour", "upgrades", "sql"])?;
+    }
+    Ok(Ended::Passed)
 }
 
 /// Runs random rounds and the Kafka pipeline on each version, and then the round with large state on the newest.

@@ -70,6 +70,9 @@ pub struct Conformance {
     /// Only the Kafka pipeline, on the newest version (flink-recovery).
     #[arg(long, conflicts_with = "short")]
     pipeline: bool,
+    /// Only this release of Flink, such as 2.1.0 (flink-versions).
+    #[arg(long, value_name = "VERSION")]
+    flink: Option<String>,
     /// MiB of RocksDB state in the large round (flink-recovery).
     #[arg(long, default_value_t = 2048)]
     state_mib: u32,
@@ -117,6 +120,8 @@ enum Part {
     FlinkApplications,
     /// Deployments in random configurations, with large state, and with Kafka, through upgrades, kills and a restore.
     FlinkRecovery,
+    /// A short check of every supported line of Flink, as a session cluster and as an application. Needs root.
+    FlinkVersions,
     /// The web console in headless Chromium.
     Console,
     /// The limits of jobs on cgroup v2 under systemd, with Debian's kernel in QEMU.
@@ -159,6 +164,7 @@ pub fn run(args: &Conformance) -> anyhow::Result<ExitCode> {
             Part::Flink => flink::run(args.short),
             Part::FlinkApplications => flink::applications(args.short),
             Part::FlinkRecovery => flink::recovery(args),
+            Part::FlinkVersions => flink::versions(args.flink.as_deref()),
             Part::FlinkHa => flink::high_availability(args.short),
         };
         match ended {

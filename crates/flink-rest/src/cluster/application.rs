@@ -17,8 +17,12 @@ const SINCE: (u32, u32) = (2, 3);
 impl About {
     /// Whether the cluster has `run-application`. An unreadable version is assumed to have it.
     pub fn has_applications(&self) -> bool {
-        version_of(&self.version).is_none_or(|version| version >= SINCE)
+        has_applications(&self.version)
     }
+}
+
+pub(super) fn has_applications(version: &str) -> bool {
+    version_of(version).is_none_or(|version| version >= SINCE)
 }
 
 impl Cluster {

@@ -8,12 +8,12 @@ use super::{Cluster, ClusterError};
 const MAIN_FRAME: &str = "PackagedProgram.callMainMethod";
 
 impl Cluster {
-    /// True while the JobManager runs the main() of its application. No route of Flink 1.20 reports that.
+    /// True while the JobManager runs the main() of its application. No route before Flink 2.3 reports that.
     pub async fn runs_main(&self) -> Result<bool, ClusterError> {
         Ok(self.get("/jobmanager/thread-dump").await?.to_string().contains(MAIN_FRAME))
     }
 
-    /// True if the JobManager reports that its application has ended, which Flink 1.20 does not.
+    /// True if the JobManager reports that its application has ended, which it does since Flink 2.3.
     pub async fn has_application_ended(&self) -> bool {
         let overview = self.get("/applications/overview").await.unwrap_or_default();
         ["FINISHED", "FAILED", "CANCELED"].iter().any(|state| overview["applications"][0]["status"] == *state)

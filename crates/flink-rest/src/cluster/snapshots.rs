@@ -41,7 +41,7 @@ pub struct CheckpointSettings {
 pub struct Execution {
     /// False if it has only the job's result.
     pub has_tasks: bool,
-    /// True for a batch job. Flink reports that since 1.20.
+    /// True for a batch job.
     pub is_batch: bool,
     /// When a running job last became RUNNING, by the JobManager's clock, and how long ago. For an ended job, that
     /// counts as very long.
@@ -175,7 +175,8 @@ impl Cluster {
         let times = details["timestamps"]["RUNNING"].as_u64().filter(|since_ms| *since_ms > 0).zip(now_ms);
         Ok(Execution {
             has_tasks: details["vertices"].as_array().is_some_and(|vertices| !vertices.is_empty()),
-            is_batch: details["job-type"] == "BATCH",
+            // Before Flink 1.20, only the plan says so.
+            is_batch: details["job-type"] == "BATCH" || details["plan"]["type"] == "BATCH",
             running: times
                 .map(|(since_ms, now_ms)| (since_ms, Duration::from_millis(now_ms.saturating_sub(since_ms)))),
         })

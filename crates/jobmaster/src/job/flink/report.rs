@@ -102,7 +102,9 @@ pub(super) async fn checkpoint_directory(flink: &Flink, id: &JobId, job: &Job) -
     if job.membership().is_none() || job.is_application() {
         return None;
     }
-    let parents = configured(flink, job, &DIRECTORY_KEYS).await.ok()?;
+    let is_renamed = flink.cluster.about().await.ok()?.has_renamed_checkpoint_keys();
+    let keys = if is_renamed { &DIRECTORY_KEYS[..] } else { &DIRECTORY_KEYS[1..] };
+    let parents = configured(flink, job, keys).await.ok()?;
     Some(format!("{}/{id}", parents.first()?.trim_end_matches('/')))
 }
 

@@ -322,4 +322,4 @@ const NO_JOB: &str = "No jobs included in application.";
 const UNKNOWN: &str = "the job may have run: its node failed during submission, and the Flink cluster neither has the \
                        job nor keeps the results of ended jobs. Submit it again under another triggerId, or set \
                        engine.flink.on-unknown = resubmit. To prevent this, set job-result-store.delete-on-commit = \
-                       false on the cluster (2.x: also application-result-store.delete-on-commit)";
+                       false on the cluster (2.3: also application-result-store.delete-on-commit)";

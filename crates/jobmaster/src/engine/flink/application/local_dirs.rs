@@ -9,6 +9,7 @@ use std::path::{Path, PathBuf};
 use crate::engine::flink::secrets::Setting;
 
 const TMP_DIRS: &str = "io.tmp.dirs";
+const LOCAL_BACKUP_DIRS: &str = "execution.checkpointing.local-backup.dirs";
 
 /// Flink names a RocksDB's log file after the database's whole path, unless that has over 251 characters. It overlooks that
 /// a scale-in opens a second database at a longer path, whose log then fails the task at every restart. With what Flink
@@ -23,7 +24,7 @@ const KEYS: [(&str, &[&str], &[char]); 7] = [
     ("process.taskmanager.working-dir", &[], &[]),
     ("state.backend.rocksdb.localdir", &["state.backend.rocksdb.checkpointdir"], &[',', ':']),
     ("state.backend.forst.local-dir", &[], &[',', ':']),
-    ("execution.checkpointing.local-backup.dirs", &["taskmanager.state.local.root-dirs"], &[',', ':']),
+    (LOCAL_BACKUP_DIRS, &["taskmanager.state.local.root-dirs"], &[',', ':']),
 ];
 
 /// The local directories of one process.
@@ -78,7 +79,9 @@ impl LocalDirs {
             let chosen = if stated.is_empty() { installed } else { stated };
             let paths: Vec<_> = chosen.iter().map(|path| process.usable(path)).collect();
             if !paths.is_empty() {
-                dirs.settings.push((key.into(), paths.join(",")));
+                // Flink 1.19 knows only the older name of this key.
+                let older = deprecated.iter().filter(|_| key == LOCAL_BACKUP_DIRS);
+                dirs.settings.extend([key].iter().chain(older).map(|name| ((*name).into(), paths.join(","))));
             } else if key == TMP_DIRS {
                 dirs.settings.push((key.into(), process.usable(process.default_tmp)));
             }
@@ -133,6 +136,13 @@ mod tests {
         let expected = [(TMP_DIRS, "/a/own,/b/own,/cwd/c/own"), (rocksdb, "/ssd/own")];
         assert_eq!(dirs.settings, expected.map(|(key, value)| (key.to_owned(), value.to_owned())));
         assert_eq!(dirs.granted, paths(&["/a/own", "/b/own", "/ssd/own"]));
+    }
+
+    #[test]
+    fn local_backups_are_set_under_both_names() {
+        let older = "taskmanager.state.local.root-dirs";
+        let settings = BTreeMap::from_iter(of(&[(older, "/ssd")], &[]).settings);
+        assert_eq!([&settings[older], &settings[LOCAL_BACKUP_DIRS]], ["/ssd/own"; 2]);
     }
 
     #[test]

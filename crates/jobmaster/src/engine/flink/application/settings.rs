@@ -13,15 +13,16 @@ use crate::engine::flink::secrets::Setting;
 const PLUGIN: &str = "high-availability.metastore.";
 const SAVEPOINT_DIR: &str = "execution.checkpointing.savepoint-dir";
 
+/// Flink 1.19 reads several of its durations only as a number of milliseconds.
 const DEFAULTS: [(&str, &str); 5] = [
     // Two heartbeats that cannot be delivered mark a dead process. The timeout, which covers pauses, stays.
-    ("heartbeat.interval", "1 s"),
+    ("heartbeat.interval", "1000"),
     // How soon main() learns that its job has ended.
     ("client.retry-period", "500 ms"),
     // A successor does not wait for this lease, so it only has to outlast outages of the store.
     ("high-availability.metastore.lease", "30 s"),
-    ("cluster.registration.error-delay", "1 s"),
-    ("cluster.registration.refused-registration-delay", "1 s"),
+    ("cluster.registration.error-delay", "1000"),
+    ("cluster.registration.refused-registration-delay", "1000"),
 ];
 
 const FIXED: [(&str, &str); 13] = [
@@ -71,7 +72,11 @@ pub(super) fn merged(
         (SAVEPOINT_DIR, "state.savepoints.dir", "savepoints"),
     ] {
         let value = all.get(deprecated).cloned().unwrap_or_else(|| format!("{state}/{name}"));
-        all.entry(key.into()).or_insert(value);
+        let value = all.entry(key.into()).or_insert(value).clone();
+        if member.version == "1.19" {
+            // It knows only that name.
+            all.insert(deprecated.into(), value);
+        }
     }
     for (key, value) in DEFAULTS {
         all.entry(key.into()).or_insert_with(|| value.into());
@@ -88,7 +93,7 @@ pub(super) fn merged(
         set(address, &node.host);
         set(bind, &node.bind);
     }
-    // Flink 1.20 uploads the job's JAR to its own blob server at `localhost`.
+    // Flink 1 uploads the job's JAR to its own blob server at `localhost`.
     if member.version.starts_with("1.") && !node.bind.is_loopback() {
         set("jobmanager.bind-host", &if node.bind.is_ipv4() { "0.0.0.0" } else { "::" });
     }

@@ -54,7 +54,7 @@ final class DeploymentState {
         return isDeployment ? Optional.of(new DeploymentState(store, configuration)) : Optional.empty();
     }
 
-    /** An application's job has the id of its cluster. Flink 2 allows further ones, which have no state of ours. */
+    /** An application's job has the id of its cluster. Flink 2.3 allows further ones, which have no state of ours. */
     boolean owns(JobID job) {
         return job.toString().equals(store.keys.cluster);
     }
