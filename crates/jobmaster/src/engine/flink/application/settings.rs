@@ -93,8 +93,8 @@ pub(super) fn merged(
         set(address, &node.host);
         set(bind, &node.bind);
     }
-    // Flink 1 uploads the job's JAR to its own blob server at `localhost`.
-    if member.version.starts_with("1.") && !node.bind.is_loopback() {
+    // Before 2.2, Flink uploads the job's JAR to its own blob server at `localhost`.
+    if ["1.19", "1.20", "2.0", "2.1"].contains(&member.version.as_str()) && !node.bind.is_loopback() {
         set("jobmanager.bind-host", &if node.bind.is_ipv4() { "0.0.0.0" } else { "::" });
     }
     set("high-availability.cluster-id", &member.application);
