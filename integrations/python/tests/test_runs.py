@@ -13,6 +13,7 @@ from metastore import AsyncClient, Client, RunSpec, runs
 
 def test_a_run_finishes_and_has_its_output_and_history(client):
     limits = {"memory": "512MiB", "time_limit": timedelta(minutes=10), "priority": 60, "parallelism": 1}
+    limits["config"] = {"pipeline.object-reuse": True, "a.list": ["b;c", 1], "an.empty.list": []}
     trigger_id = client.runs.submit(hello(1, labels={"team": "ä &=b"}, env={"TZ": "UTC"}, engine="process", **limits))
     run = client.runs.wait(trigger_id, timeout=LIMIT)
     assert (run.state, run.has_succeeded, run.details.labels) == ("FINISHED", True, {"team": "ä &=b"})
@@ -99,6 +100,10 @@ def test_bad_input_gets_a_clear_error(client):
         client.runs.submit(RunSpec(jar="missing.jar"))
     with pytest.raises(metastore.InvalidRequestError, match="time zone"):
         list(client.runs.list(since=datetime.fromisoformat("2026-01-01")))
+    with pytest.raises(metastore.InvalidRequestError, match="in quotes"):
+        list(client.runs.list(labels={"release": 1.10}))
+    with pytest.raises(metastore.InvalidRequestError, match="in quotes"):
+        client.packages.get("lib", 1.10)
     for trigger_id in ("", ".", ".."):
         with pytest.raises(metastore.InvalidRequestError):
             client.runs.get(trigger_id)

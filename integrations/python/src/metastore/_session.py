@@ -147,6 +147,8 @@ class Session:
 
 def segment(text: str) -> str:
     """Encodes a name or an id as one segment of a path."""
+    if not isinstance(text, str):
+        raise InvalidRequestError(f"expected a name, a version or an id, found {text!r}; put it in quotes", "BAD_REQUEST")
     if text in ("", ".", ".."):
         # These would select another route.
         raise InvalidRequestError(f"{text!r} is not a valid name or id", "BAD_REQUEST")

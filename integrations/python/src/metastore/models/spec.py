@@ -2,23 +2,67 @@
 
 from __future__ import annotations
 
+import re
 from collections.abc import Mapping, Sequence
 from datetime import timedelta
-from pathlib import Path
-from typing import Any, Literal, Self
+from enum import Enum
+from numbers import Number
+from pathlib import Path, PurePath
+from typing import Annotated, Any, Literal, Self
 
-from pydantic import BaseModel, ConfigDict, Field, model_validator
+from pydantic import BaseModel, BeforeValidator, ConfigDict, Field, model_validator
 from pydantic.alias_generators import to_camel
 
 Duration = str | timedelta
 """A length of time. Text has a unit, as in "90s" or "2h"."""
 
 _ENV_PREFIX = "containerized.master.env."
+# Flink would split or trim such an item of a list, or read it as a YAML list.
+_NEEDS_QUOTES = re.compile(r"""[;'"]|^$|^[\s\[]|^-(\s|$)|\s$""")
 
 
 def duration_text(value: Duration | None) -> str | None:
     """Returns a duration as the server reads it."""
     return f"{value // timedelta(milliseconds=1)}ms" if isinstance(value, timedelta) else value
+
+
+def _reject_float(value: object) -> object:
+    """Guards a name or a version, whose trailing zeros a float has lost."""
+    if isinstance(value, float):
+        raise ValueError(f"expected text, found the number {value}; put it in quotes, because the number 1.20 is 1.2")
+    return value
+
+
+def _scalar_text(value: object) -> object:
+    if isinstance(value, Enum):
+        return _scalar_text(value.value)
+    if isinstance(value, bool):
+        return str(value).lower()
+    if isinstance(value, timedelta):
+        return duration_text(value)
+    if isinstance(value, Number | PurePath):
+        return str(value)
+    if isinstance(value, str | bytes):
+        return value
+    raise ValueError(
+        f"expected text, a number, a boolean, a timedelta, a path or a list of those, found {type(value).__name__}"
+    )
+
+
+def _setting(value: object) -> object:
+    """A list stays one until the request, so that Airflow renders its items before they are quoted."""
+    return [_scalar_text(item) for item in value] if isinstance(value, list | tuple) else _scalar_text(value)
+
+
+def _setting_text(value: object) -> object:
+    if not isinstance(value, list):
+        return _scalar_text(value)
+    return ";".join("'" + item.replace("'", "''") + "'" if _NEEDS_QUOTES.search(item) else item for item in value)
+
+
+_Name = Annotated[str, BeforeValidator(_reject_float)]
+_Scalar = str | bool | int | float | timedelta | Path
+_Setting = Annotated[_Scalar | Sequence[_Scalar], BeforeValidator(_setting)]
 
 
 class RunSpec(BaseModel):
@@ -28,29 +72,30 @@ class RunSpec(BaseModel):
 
     jar: str | Path | None = None
     """A local JAR, which is sent with the request."""
-    jar_id: str | None = None
+    jar_id: _Name | None = None
     """The id of an uploaded JAR, instead of `jar`."""
     args: Sequence[str] = Field(default=(), serialization_alias="programArgsList")
     entry_class: str | None = None
-    packages: Sequence[str] = ()
+    packages: Sequence[_Name] = ()
     """The packages on the class path, as NAME:VERSION, or as NAME for the latest version."""
     parallelism: int | None = None
     engine: Literal["process", "flink"] | None = None
     mode: Literal["session", "application"] | None = None
-    flink_version: str | None = None
-    config: Mapping[str, str] = Field(default={}, serialization_alias="flinkConfiguration", repr=False)
+    flink_version: _Name | None = None
+    config: Mapping[str, _Setting] = Field(default={}, serialization_alias="flinkConfiguration", repr=False)
+    """Settings. A list is sent in Flink's syntax, as "a;b"."""
     env: Mapping[str, str] = Field(default={}, repr=False)
-    labels: Mapping[str, str] = {}
+    labels: Mapping[str, _Name] = {}
     memory: str | None = None
     """A size such as "2GiB"."""
     cpus: float | None = None
     time_limit: Duration | None = None
     priority: int | None = None
-    require: Mapping[str, str] = {}
+    require: Mapping[str, _Name] = {}
     """The labels that the job's node must have."""
-    secret_env: Mapping[str, str] = {}
+    secret_env: Mapping[str, _Name] = {}
     """Variables, each with the name of the secret that has its value."""
-    secret_files: Mapping[str, str] = {}
+    secret_files: Mapping[str, _Name] = {}
     savepoint_path: str | None = None
     restore_mode: Literal["CLAIM", "NO_CLAIM", "LEGACY"] | None = None
     allow_non_restored_state: bool | None = None
@@ -70,7 +115,8 @@ class RunSpec(BaseModel):
         """Returns the JSON of a run request."""
         values = {name: value for name, value in self if name not in ("jar", "engine", "env")}
         variables = {_ENV_PREFIX + name: value for name, value in self.env.items()}
-        values["config"] = {**self.config, **variables, **({"engine": self.engine} if self.engine else {})}
+        settings = {key: _setting_text(value) for key, value in self.config.items()}
+        values["config"] = {**settings, **variables, **({"engine": self.engine} if self.engine else {})}
         values["time_limit"] = duration_text(self.time_limit)
         return {
             RunSpec.model_fields[name].serialization_alias or to_camel(name): value
