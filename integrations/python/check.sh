@@ -1,17 +1,23 @@
 #!/usr/bin/env bash
-# check.sh [--airflow]: lints the Python package, builds its wheel, and tests that against real clusters.
+# check.sh [--airflow [VERSION]]: lints the Python package, builds its wheel, and tests that against real clusters.
 #
-# --airflow also tests the provider in a real Airflow, which takes about 10 minutes. The script needs Python 3.11 or newer
-# with pip, and a JDK. It uses the binaries in METASTORE_BIN, or else builds them. Its files are in .cache/python.
+# --airflow also tests the provider in the newest Airflow, which takes about 10 minutes. With a VERSION, the script tests
+# only the provider, in that earlier Airflow. It needs Python 3.11 or newer (3.11 or 3.12 for Airflow 2.11 and 3.0) with pip,
+# and a JDK. It uses the binaries in METASTORE_BIN, or else builds them. Its files are in .cache/python.
 set -euo pipefail
 cd "$(dirname "${BASH_SOURCE[0]}")"
 root=$(cd ../.. && pwd)
 cache=$root/.cache/python
 bin=$cache/venv/bin
 
+# An earlier Airflow does not limit all of its dependencies, so it gets those of the days after its release.
 case $* in
-  '' | --airflow) ;;
-  *) echo "usage: check.sh [--airflow]" >&2 && exit 2 ;;
+  '' | --airflow) release= ;;
+  '--airflow 2.11') release=2.11.2 day=2026-03-20 ;;
+  '--airflow 3.0') release=3.0.6 day=2025-09-01 ;;
+  '--airflow 3.1') release=3.1.8 day=2026-03-15 ;;
+  '--airflow 3.2') release=3.2.2 day=2026-06-05 ;;
+  *) echo "usage: check.sh [--airflow [2.11|3.0|3.1|3.2]]" >&2 && exit 2 ;;
 esac
 
 outside=$(mktemp -d)
@@ -52,6 +58,16 @@ export METASTORE_BIN PYTHONPYCACHEPREFIX=$cache/bytecode
 install_uv
 uv build --wheel --python python3 --out-dir "$outside"
 wheel=$(echo "$outside"/*.whl)
+
+if [ -n "$release" ]; then
+  venv=$cache/airflow-$2
+  uv venv --allow-existing --python python3 "$venv"
+  uv pip install --python "$venv" --exclude-newer "$day" --reinstall-package metastore-client \
+    "${wheel}[airflow]" "apache-airflow==$release" jsonschema pytest
+  "$venv/bin/pytest" --verbose tests/provider/test_airflow.py
+  exit
+fi
+
 uv venv --allow-existing --python python3 "$cache/venv"
 uv pip install --python "$cache/venv" --group check --reinstall-package metastore-client "${wheel}[airflow]"
 

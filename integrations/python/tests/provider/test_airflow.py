@@ -1,12 +1,14 @@
 """Tests the provider in a real Airflow, against a secured cluster. `check.sh --airflow` runs it."""
 
 import json
+import os
 import signal
+import time
 from dataclasses import dataclass
 from pathlib import Path
 
 import pytest
-from installation import Airflow
+from installation import IS_2, VERSION, Airflow
 from support.cluster import run, started, until
 from support.servers import serving
 
@@ -22,6 +24,7 @@ class World:
     client: Client
     token: str
     exit_codes: dict
+    dispatcher_pids: list
 
     def runs(self, task):
         """Returns a task's runs, oldest first."""
@@ -61,16 +64,20 @@ def world(tmp_path_factory):
             airflow.boot()
             airflow.call("POST", "/connections", connection | {"connection_id": "metastore"})
             with Client(cluster.dispatchers, ca_file=cluster.facts["ca"], token=token) as client:
-                yield World(airflow, client, token, exit_codes)
+                pids = [pid for name, pid in cluster.pids.items() if name.startswith("dispatcher")]
+                yield World(airflow, client, token, exit_codes, pids)
         finally:
             airflow.close()
 
 
 def test_airflow_finds_the_connection_type_and_tests_a_connection(world):
-    (form,) = [
-        each for each in world.airflow.http.get("/ui/connections/hook_meta").json() if each["hook_name"] == "Metastore"
-    ]
-    assert form["standard_fields"]["host"]["title"] == "Dispatchers"
+    if IS_2:
+        assert "Dispatchers" in world.airflow.http.get("/connection/add").text
+    else:
+        forms = world.airflow.http.get("/ui/connections/hook_meta").json()
+        (form,) = [each for each in forms if each["hook_name"] == "Metastore"]
+        # Airflow 3.0 and 3.1 have the labels of forms only with their FAB provider.
+        assert VERSION < (3, 2) or form["standard_fields"]["host"]["title"] == "Dispatchers"
     stored = world.airflow.call("GET", "/connections/metastore")
 
     def check(**changes):
@@ -87,17 +94,18 @@ def test_airflow_finds_the_connection_type_and_tests_a_connection(world):
 def test_a_task_shows_the_output_links_to_the_console_and_returns_the_ids(world, mode):
     task = world.airflow.trigger(mode)
     row = world.await_job(task)
-    link = task.get("/links")["extra_links"]["Metastore console"]
+    link = task.link()
     assert link == world.client.runs.console_url(row.trigger_id)
     world.end(row)
     task.await_state("success")
     task.await_dag_run("success")
-    assert task.get("/xcomEntries/return_value")["value"] == {"trigger_id": row.trigger_id, "job_id": row.job_id}
-    assert task.get("/links")["extra_links"]["Metastore console"] == link
+    assert task.result() == {"trigger_id": row.trigger_id, "job_id": row.job_id}
+    assert task.link() == link
     shown = json.dumps(task.get("/logs/1"))
     assert f"[stdout] gate is open for {row.job_id}" in shown
     assert "[stderr] 100%s on stderr" in shown
     assert world.token not in shown
+    assert "HTTP Request" not in shown
 
 
 @pytest.mark.parametrize("number", [signal.SIGKILL, signal.SIGTERM], ids=["killed", "shut-down"])
@@ -105,8 +113,9 @@ def test_a_retry_attaches_to_the_run_of_a_lost_worker(world, number):
     task = world.airflow.trigger("worker")
     row = world.await_job(task)
     worker, process = task.processes()
-    # A worker that is shut down passes the signal on.
-    for each in [worker, process] if number == signal.SIGKILL else [worker]:
+    # A worker that is shut down passes the signal on. In Airflow 3.0 to 3.2, it is left to the service manager.
+    receiver = worker if IS_2 or VERSION >= (3, 3) else process
+    for each in [worker, process] if number == signal.SIGKILL else [receiver]:
         each.send_signal(number)
     assert world.await_job(task, try_number=2).job_id == row.job_id
     world.end(row)
@@ -203,6 +212,22 @@ def test_stopping_a_task_cancels_its_run(world, mode, state):
     until(lambda: world.states(task) == ["CANCELED"])
 
 
+def test_a_trigger_completes_a_slow_cancellation(world):
+    task = world.airflow.trigger("deferred")
+    row = world.await_job(task)
+    try:
+        for pid in world.dispatcher_pids:
+            os.kill(pid, signal.SIGSTOP)
+        task.mark("failed")
+        until(lambda: f"Cancelling run {row.trigger_id}" in task.log())
+        # The triggerer cancels the trigger again every second.
+        time.sleep(3)
+    finally:
+        for pid in world.dispatcher_pids:
+            os.kill(pid, signal.SIGCONT)
+    until(lambda: world.states(task) == ["CANCELED"])
+
+
 @both_modes
 def test_a_timeout_cancels_the_run(world, mode):
     task = world.airflow.trigger(f"{mode}-timeout")
@@ -220,5 +245,5 @@ def test_each_mapped_task_has_its_own_run(world, mode):
     until(lambda: world.states(task) == ["FINISHED", "RUNNING"])
     until(lambda: sorted(task.get(f"/{index}")["state"] for index in (0, 1)) == [WAITING[mode], "success"])
     (index,) = [index for index in (0, 1) if task.get(f"/{index}")["state"] != "success"]
-    world.airflow.call("PATCH", f"{task.path}/{index}", {"new_state": "failed"})
+    task.mark("failed", f"/{index}")
     until(lambda: world.states(task) == ["FINISHED", "CANCELED"])

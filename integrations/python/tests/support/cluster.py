@@ -48,6 +48,7 @@ class Cluster:
     def __init__(self, directory):
         self.directory = directory
         self.facts = {}
+        self.pids = {}
 
     @property
     def dispatchers(self):
@@ -70,6 +71,7 @@ def started(directory, *flags, dispatchers=2, jobmasters=2):
         sizes = ["--replicas", "1", "--dispatchers", str(dispatchers), "--jobmasters", str(jobmasters)]
         lines = cluster.script("start", *sizes, *flags).splitlines()
         cluster.facts = dict(line.split("=", 1) for line in lines if "=" in line)
+        cluster.pids = {line.split()[1]: int(line.split()[2]) for line in lines if line.startswith("pid ")}
         yield cluster
     finally:
         if (directory / "cluster").exists():

@@ -46,6 +46,7 @@ class TaskRuns:
         task, started = context["ti"], context["dag_run"].start_date
         instance = _digest(24, namespace, task.dag_id, task.task_id, task.run_id, task.map_index)
         # Clearing a task raises its max_tries. The start date tells a DAG run from a deleted one with the same id.
+        # Before Airflow 3.1, clearing a running task does not. Its worker cancels the run, so the next try starts run N + 1.
         series = _digest(12, task.max_tries, started.timestamp() if started else None)
         names = {"airflow.dag": task.dag_id, "airflow.task": task.task_id, "airflow.run": task.run_id}
         labels = {key: _label_value(name) for key, name in names.items()}

@@ -4,7 +4,7 @@ from __future__ import annotations
 
 from typing import TYPE_CHECKING
 
-from airflow.sdk.execution_time.task_runner import RuntimeTaskInstance
+from ._compat import task_states
 
 if TYPE_CHECKING:
     from airflow.sdk.types import Logger
@@ -20,11 +20,11 @@ def task_continues(dag_id: str, run_id: str, task_id: str, map_index: int | None
     triggerer. Without a response, the task counts as stopped: a retry then starts a new run, and none is left behind.
     """
     try:
-        by_run = RuntimeTaskInstance.get_task_states(dag_id, map_index, task_ids=[task_id], run_ids=[run_id])
+        states = task_states(dag_id, run_id, task_id, map_index)
     except Exception as error:
         log.warning("Failed to read the task's state; assuming that it was stopped: %s", error)
         return False
-    continues = any(state in _CONTINUING for state in by_run.get(run_id, {}).values())
+    continues = any(state in _CONTINUING for state in states)
     if continues:
         log.info("Leaving the run to the next try or triggerer")
     return continues

@@ -4,13 +4,17 @@ from __future__ import annotations
 
 import asyncio
 from functools import cached_property
-from typing import Any
+from typing import TYPE_CHECKING, Any
 
-from airflow.sdk import BaseHook, Connection
 from pydantic import BaseModel, ConfigDict, ValidationError
 
 from ..client import AsyncClient, Client
 from ..errors import MetastoreError, SettingsError
+from . import get_provider_info
+from ._compat import HOOK_DESCRIBES_FORM, BaseHook, aget_connection
+
+if TYPE_CHECKING:
+    from airflow.sdk import Connection
 
 # Not "metastore_default", which is the connection of Hive's metastore.
 DEFAULT_CONN_ID = "metastore"
@@ -48,6 +52,14 @@ class MetastoreHook(BaseHook):
         super().__init__()
         self.conn_id = conn_id
 
+    if HOOK_DESCRIBES_FORM:
+
+        @classmethod
+        def get_ui_field_behaviour(cls) -> dict[str, Any]:
+            """Returns the labels and the hidden fields of the connection form."""
+            form = get_provider_info()["connection-types"][0]["ui-field-behaviour"]
+            return {key.replace("-", "_"): value for key, value in form.items()}
+
     @cached_property
     def _connection(self) -> Connection:
         return self.get_connection(self.conn_id)
@@ -63,7 +75,7 @@ class MetastoreHook(BaseHook):
 
     async def aget_conn(self) -> AsyncClient:
         """Returns a new asynchronous client, without blocking the event loop. The caller closes it."""
-        arguments = _arguments(await self.aget_connection(self.conn_id))
+        arguments = _arguments(await aget_connection(self, self.conn_id))
         return await asyncio.to_thread(lambda: AsyncClient(**arguments))
 
     def test_connection(self) -> tuple[bool, str]:

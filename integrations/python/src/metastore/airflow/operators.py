@@ -7,18 +7,16 @@ from contextlib import contextmanager
 from functools import cached_property
 from typing import TYPE_CHECKING, Any, NoReturn
 
-from airflow.sdk import BaseOperator, BaseOperatorLink, Context, conf
-from airflow.sdk.exceptions import AirflowException, AirflowTaskTimeout, TaskDeferralTimeout
-from airflow.sdk.execution_time.xcom import XCom
-
 from ..client import Client
 from ..models.spec import RunSpec
+from ._compat import BaseOperator, BaseOperatorLink, TaskDeferralTimeout, XCom, conf, context_of_deferral_timeout, exceptions
 from ._runs import TaskRuns
 from ._stops import task_continues
 from .hooks import DEFAULT_CONN_ID, MetastoreHook
 from .triggers import MetastoreRunTrigger
 
 if TYPE_CHECKING:
+    from airflow.sdk import Context
     from airflow.sdk.types import TaskInstanceKey
 
 _CONSOLE_KEY = "console_url"
@@ -110,6 +108,8 @@ class MetastoreRunOperator(BaseOperator):
         self._is_killed = True
         if self._is_interruptible:
             raise _Killed
+        if context := context_of_deferral_timeout():
+            self._cancel(context)
 
     @contextmanager
     def _interruptible(self) -> Iterator[None]:
@@ -126,16 +126,17 @@ class MetastoreRunOperator(BaseOperator):
     def _cancelling_on_stop(self, context: Context) -> Iterator[None]:
         try:
             yield
-        except (AirflowTaskTimeout, TaskDeferralTimeout):
+        except (exceptions.AirflowTaskTimeout, TaskDeferralTimeout):
             self._cancel(context)
             raise
-        except _Killed:
+        # Airflow 2 raises its own exception after an `on_kill` that has returned.
+        except (_Killed, exceptions.AirflowTaskTerminated):
             task = context["ti"]
             has_retries = task.try_number <= task.max_tries
             if has_retries and task_continues(task.dag_id, task.run_id, task.task_id, task.map_index, self.log):
-                raise AirflowException("the worker was stopped; the next try attaches to the run") from None
+                raise exceptions.AirflowException("the worker was stopped; the next try attaches to the run") from None
             self._cancel(context)
-            raise AirflowException("the task was stopped, and its run is cancelled") from None
+            raise exceptions.AirflowException("the task was stopped, and its run is cancelled") from None
 
     def _defer(self, trigger_id: str) -> NoReturn:
         self.defer(

@@ -4,11 +4,13 @@ from __future__ import annotations
 
 import asyncio
 from collections.abc import AsyncIterator
+from contextlib import suppress
 from typing import Any
 
 from airflow.triggers.base import BaseTrigger, TriggerEvent
 from asgiref.sync import sync_to_async
 
+from ._compat import calling_on_kill
 from ._stops import task_continues
 from .hooks import DEFAULT_CONN_ID, MetastoreHook
 
@@ -33,7 +35,7 @@ class MetastoreRunTrigger(BaseTrigger):
 
     async def run(self) -> AsyncIterator[TriggerEvent]:
         """Follows the run to its end."""
-        async with await MetastoreHook(self.conn_id).aget_conn() as client:
+        async with calling_on_kill(self.on_kill), await MetastoreHook(self.conn_id).aget_conn() as client:
             async for line in client.runs.follow(self.run_trigger_id, poll_interval=self.poll_interval):
                 self.log.info("[%s] %s", line.stream, line.text)
                 # A chunk can have thousands of lines, and other triggers share the event loop.
@@ -42,6 +44,15 @@ class MetastoreRunTrigger(BaseTrigger):
 
     async def on_kill(self) -> None:
         """Cancels the run of a task that was stopped."""
+        cancellation = asyncio.create_task(self._cancel_unless_continued())
+        # The triggerer cancels a trigger again every second until it has ended.
+        while not cancellation.done():
+            with suppress(asyncio.CancelledError):
+                await asyncio.wait([cancellation])
+        if error := cancellation.exception():
+            self.log.error("Failed to cancel run %s, which may still be running: %s", self.run_trigger_id, error)
+
+    async def _cancel_unless_continued(self) -> None:
         task = self.task_instance
         if task and await sync_to_async(task_continues)(task.dag_id, task.run_id, task.task_id, task.map_index, self.log):
             return
