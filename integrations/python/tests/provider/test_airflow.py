@@ -171,6 +171,10 @@ def test_clearing_starts_a_new_run_after_the_old_one_has_ended(world, mode):
     task = world.airflow.trigger(mode)
     world.await_job(task)
     task.clear()
+    if VERSION == (3, 0) and mode == "worker":
+        # This version leaves a running task in the state `restarting` until it is cleared again.
+        task.await_worker_exit()
+        task.clear()
     world.end(world.await_job(task, number=2, try_number=2))
     task.await_dag_run("success")
     task.clear()
