@@ -6,6 +6,7 @@ use meta_client::{Kv, TypedKey as _};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use super::cron_fields;
 use super::run::{check_run, pin_holder, trigger_id};
 use super::status::policy_fields;
 use super::timetable::{MAX_COUNTED, Timetable};
@@ -185,6 +186,7 @@ fn decide(view: &View, request: &ScheduleRequest) -> Result<(Schedule, ScheduleC
         (before, ScheduleChange::Apply(policy, run)) => {
             let (record, differences) = apply(view, before, request, policy, run)?;
             changed.differences = differences;
+            changed.warnings.extend(cron_fields::warning(&policy.cron));
             record
         }
         (Some(before), _) => before,

@@ -7,6 +7,7 @@
 
 mod advance;
 mod change;
+mod cron_fields;
 mod history;
 mod run;
 mod status;

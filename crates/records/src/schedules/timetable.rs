@@ -3,10 +3,10 @@
 //! The zone rules are compiled in, so that the planner is pure and every dispatcher of a release agrees on them.
 
 use croner::Cron;
-use croner::parser::{CronParser, FixedTimeRule, Seconds, Year};
 use jiff::tz::{TimeZone, TimeZoneDatabase};
 use jiff::{Timestamp, ZonedDateTime, civil};
 
+use super::cron_fields;
 use crate::record::TimeLimit;
 use crate::refusal::Rejection;
 
@@ -137,7 +137,7 @@ fn parse_rule(text: &str) -> Result<Rule, String> {
         return Err(format!("an expression has at most {MAX_CRON_BYTES} bytes"));
     }
     let words: Vec<&str> = text.split_whitespace().collect();
-    match words[..] {
+    let cron = match words[..] {
         [first, ..] if first.eq_ignore_ascii_case("@every") => {
             let interval = words[1..].concat().parse::<TimeLimit>().map_err(|error| error.text)?.millis();
             if interval % 1000 != 0 || !(1000..=MAX_INTERVAL_MS).contains(&interval) {
@@ -146,8 +146,8 @@ fn parse_rule(text: &str) -> Result<Rule, String> {
             return Ok(Rule::Every(interval));
         }
         [first, ..] if first.contains("TZ=") => return Err("set the zone with time-zone".to_owned()),
-        [name] if NAMES.iter().any(|known| known.eq_ignore_ascii_case(name)) => {}
-        [_, _, _, _, _] => {}
+        [name] if NAMES.iter().any(|known| known.eq_ignore_ascii_case(name)) => cron_fields::parse_name(name),
+        [minute, hour, day, month, weekday] => cron_fields::parse([minute, hour, day, month, weekday]),
         _ => {
             return Err(format!(
                 "expected five fields (minute, hour, day of the month, month, day of the week), {} or @every 10m, found \
@@ -156,12 +156,8 @@ fn parse_rule(text: &str) -> Result<Rule, String> {
                 shortened(text)
             ));
         }
-    }
-    // As in Vixie cron, `30 2,14 * * *` names fixed times, and `0/15` is accepted for `*/15`.
-    let parser = CronParser::builder().seconds(Seconds::Disallowed).year(Year::Disallowed);
-    let parser = parser.fixed_time_rule(FixedTimeRule::NoWildcard).sloppy_ranges(true).build();
-    let expression = words.join(" ").to_ascii_lowercase().replace("@midnight", "@daily");
-    match parser.parse(&expression) {
+    };
+    match cron {
         Ok(cron) => Ok(Rule::Fields(Box::new(cron))),
         Err(error) => Err(format!("{:?} is invalid: {error}", shortened(text))),
     }
@@ -235,6 +231,25 @@ mod tests {
     }
 
     #[test]
+    fn a_day_field_restricts_the_days_unless_it_stands_for_every_day() {
+        // 2027 starts on a Friday.
+        for (days, expected) in [
+            ("*/1 * 1-5", "01 04 05 06"),
+            ("*/01 * mon-fri", "01 04 05 06"),
+            ("*/2,* * 1-5", "01 04 05 06"),
+            ("?/1 * 1-5", "01 04 05 06"),
+            ("2,9-11 * */1", "02 09 10 11"),
+            ("1-31 * 1-5", "01 02 03 04"),
+            ("*/2 * 1-5", "01 03 04 05"),
+            ("*/2 * +1-5", "01 05 07 11"),
+            ("*/2 * *", "01 03 05 07"),
+        ] {
+            let times = due(&format!("0 17 {days}"), "UTC", "2027-01-01", 4);
+            assert_eq!(times.replace("01-", "").replace("T17:00", ""), expected, "{days}");
+        }
+    }
+
+    #[test]
     fn expressions_are_read_as_people_write_them() {
         for cron in ["0 0 * * 0", " 0  0\t* * 7 ", "0\u{a0}0 * * Sun", "@Weekly", "0 0 ? * SUN"] {
             assert_eq!(due(cron, "utc", "2027-01-01", 2), "01-03T00:00 01-10T00:00", "{cron}");
@@ -245,7 +260,12 @@ mod tests {
             ("", "UTC", "five fields"),
             ("0 0 0 * * *", "UTC", "five fields"),
             ("@reboot", "UTC", "five fields"),
-            ("61 * * * *", "UTC", "is invalid"),
+            ("61 * * * *", "UTC", "is invalid: the minute takes 0 to 59"),
+            ("0 22-2 * * *", "UTC", "the range 22-2 of the hour is reversed"),
+            ("0 0 * * 0,fri-mon/2", "UTC", "the range fri-mon of the day of the week is reversed"),
+            ("0 0 L-1 * *", "UTC", "the day of the month takes 1 to 31"),
+            ("0 0 * 11-13 *", "UTC", "the month takes 1 to 12"),
+            ("0 0 */1,32 * 1", "UTC", "the day of the month takes 1 to 31"),
             ("*/0 * * * *", "UTC", "is invalid"),
             ("é * * * *", "UTC", "is invalid"),
             ("CRON_TZ=UTC 0 0 * * *", "UTC", "time-zone"),
