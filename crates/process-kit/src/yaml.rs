@@ -6,10 +6,14 @@ use std::str::Chars;
 
 use yaml_rust2::parser::{Event, Parser};
 pub use yaml_rust2::scanner::ScanError;
-use yaml_rust2::scanner::{Marker, TScalarStyle};
+use yaml_rust2::scanner::{Marker, Scanner, TScalarStyle, Token, TokenType};
 
 /// Maximum nesting of mappings and lists. etcd's keys have four levels.
 const MAX_DEPTH: usize = 32;
+/// What `!!` stands for in a tag.
+const STANDARD_PREFIX: &str = "tag:yaml.org,2002:";
+/// The standard tags that leave the text of a value as it is, which `!!binary` does not.
+const KNOWN_TAGS: [&str; 9] = ["str", "int", "float", "bool", "null", "timestamp", "seq", "map", "merge"];
 
 /// A value. An alias shares its anchor's value, so a small file cannot expand into a large tree.
 pub enum Node {
@@ -39,21 +43,29 @@ pub struct Documents<'a> {
     parser: Parser<Chars<'a>>,
     anchors: HashMap<usize, Rc<Node>>,
     rejects_repeats: bool,
+    /// Where the first tag is that a strict reader rejects.
+    unknown_tag: Option<Marker>,
 }
 
 impl<'a> Documents<'a> {
     /// Starts at the first document of `text`.
     pub fn new(text: &'a str) -> Self {
-        Self { parser: Parser::new_from_str(text), anchors: HashMap::new(), rejects_repeats: false }
+        let parser = Parser::new_from_str(text);
+        Self { parser, anchors: HashMap::new(), rejects_repeats: false, unknown_tag: None }
     }
 
-    /// Like [`Self::new`], but a key that a mapping has twice is an error.
+    /// Like [`Self::new`], but a key that a mapping has twice is an error, and so is a tag such as `!abc`, which would
+    /// otherwise be dropped from the start of a value.
     pub fn strict(text: &'a str) -> Self {
-        Self { rejects_repeats: true, ..Self::new(text) }
+        Self { rejects_repeats: true, unknown_tag: unknown_tag(text), ..Self::new(text) }
     }
 
     /// Returns the next document's entries, or `None` after the last.
     pub fn next_mapping(&mut self) -> Result<Option<Vec<Pair>>, ScanError> {
+        if let Some(mark) = self.unknown_tag {
+            // The tag is not quoted, because it may be the start of a password.
+            return Err(ScanError::new(mark, "a ! at the start of a value is an unknown YAML tag"));
+        }
         loop {
             match self.parser.next_token()? {
                 (Event::StreamEnd, _) => return Ok(None),
@@ -79,9 +91,11 @@ impl<'a> Documents<'a> {
                 let node = self.anchors.get(&anchor).cloned();
                 return node.ok_or_else(|| ScanError::new(mark, "an anchor contains its own alias"));
             }
-            Event::Scalar(text, style, anchor, _) => {
-                let is_null =
-                    style == TScalarStyle::Plain && matches!(&*text, "" | "~" | "null" | "Null" | "NULL");
+            Event::Scalar(text, style, anchor, tag) => {
+                let is_text = style != TScalarStyle::Plain
+                    || tag
+                        .is_some_and(|tag| standard_name(&tag.handle, &tag.suffix).as_deref() == Some("str"));
+                let is_null = !is_text && matches!(&*text, "" | "~" | "null" | "Null" | "NULL");
                 (if is_null { Node::Null } else { Node::Scalar(text) }, anchor)
             }
             Event::SequenceStart(anchor, _) => (Node::List(self.list(depth + 1)?), anchor),
@@ -139,4 +153,18 @@ impl<'a> Documents<'a> {
         }
         Ok(pairs)
     }
+}
+
+/// Scans the tokens, because the parser's event for a tag without a value has the position of the next line.
+fn unknown_tag(text: &str) -> Option<Marker> {
+    Scanner::new(text.chars()).find_map(|Token(mark, token)| {
+        let TokenType::Tag(handle, suffix) = token else { return None };
+        standard_name(&handle, &suffix).is_none_or(|name| !KNOWN_TAGS.contains(&&*name)).then_some(mark)
+    })
+}
+
+/// Returns `str` for `!!str`, also in its long form.
+fn standard_name(handle: &str, suffix: &str) -> Option<String> {
+    let prefix = if handle == "!!" { STANDARD_PREFIX } else { handle };
+    format!("{prefix}{suffix}").strip_prefix(STANDARD_PREFIX).map(str::to_owned)
 }

@@ -8,15 +8,14 @@ mod error;
 mod load;
 mod path;
 mod render;
-mod units;
 mod value;
 
 pub use error::ConfigError;
 pub use load::{EffectiveValue, Loaded, Note, Source, Sources, Values, load};
+pub use meta_types::duration::parse as parse_duration;
 pub use path::expand_path;
 pub(crate) use path::warn_if_literal;
 pub use render::{ConfFile, render};
-pub use units::parse_duration;
 pub use value::{ByteSize, ConfigValue};
 
 #[doc(hidden)]

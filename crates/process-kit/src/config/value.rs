@@ -12,7 +12,6 @@ use meta_types::duration::{self, DurationError};
 use meta_types::size;
 
 use super::path::expand_path;
-use super::units::parse_duration;
 use crate::address;
 use crate::text::{trim, unquote};
 
@@ -78,7 +77,7 @@ impl ConfigValue for ByteSize {
 
 /// Limits a duration to 64 bits of milliseconds, so that it can be shown and added to an `Instant`.
 fn config_duration(text: &str) -> Result<Duration, DurationError> {
-    let value = parse_duration(text)?;
+    let value = duration::parse(text)?;
     u64::try_from(value.as_millis()).map(|_| value).map_err(|_| DurationError::Overflow)
 }
 

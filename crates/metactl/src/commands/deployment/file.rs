@@ -77,6 +77,47 @@ mod tests {
     }
 
     #[test]
+    fn a_value_reaches_flink_as_the_same_value() {
+        for (value, text) in [
+            ("[org.a., file:///b.jar]", "org.a.;file:///b.jar"),
+            (r#"["a;b", "it's", " c", "[d]", ""]"#, "'a;b';'it''s';' c';'[d]';''"),
+            ("[]", ""),
+            ("[{a.B: {type: pojo}}]", r#"[{"a.B":{"type":"pojo"}}]"#),
+            ("!!str null", "null"),
+            ("!!seq [!!int 1]", "1"),
+            ("'!abc def'", "!abc def"),
+        ] {
+            let file = parse(&format!("name: a\nrun:\n  jar: JAR\n  config:\n    k: {value}\n")).unwrap();
+            assert_eq!(file.run.flink_configuration.unwrap()["k"], text);
+        }
+    }
+
+    #[test]
+    fn durations_may_be_spelled_as_in_flink() {
+        let file = parse("name: a\nhealth-timeout: 30 min\nrun: {jar: JAR, time-limit: 2 Hours}").unwrap();
+        assert_eq!(json!([file.settings.health_timeout, file.run.options.time_limit]), json!(["30m", "2h"]));
+    }
+
+    #[test]
+    fn a_tag_is_not_dropped_from_a_value() {
+        for line in
+            ["env: {PW: !abc def}", "class: !abc", "class: ! abc", "args: [a, !!abc b]", "env: !abc {}"]
+        {
+            let found = parse(&format!("name: a\nrun:\n  jar: JAR\n  {line}\n  cpus: 1\n")).unwrap_err();
+            let expected =
+                "d.yaml:4: a ! at the start of a value is an unknown YAML tag; put the value in quotes";
+            assert_eq!(found, expected, "{line}");
+        }
+    }
+
+    #[test]
+    fn aliases_cannot_make_a_list_huge() {
+        let levels: String = (1..40).map(|n| format!(", &a{n} [*a{0}, *a{0}]", n - 1)).collect();
+        let found = parse(&format!("run:\n  config:\n    k: [&a0 x{levels}]")).unwrap_err();
+        assert!(found.starts_with("d.yaml:3: k: a list has at most"), "{found}");
+    }
+
+    #[test]
     fn an_error_names_its_line() {
         for (line, error) in [
             ("  paralelism: 2", "d.yaml:4: unknown key \"paralelism\"; did you mean parallelism?"),
@@ -84,6 +125,8 @@ mod tests {
             ("  parallelism: two", "d.yaml:4: parallelism: expected a whole number"),
             ("  args: --a b", "d.yaml:4: args: expected a list"),
             ("  args: [a: b]", "d.yaml:4: args: expected text in each item"),
+            ("  env: {A: [b]}", "d.yaml:4: A: expected a single value, found a list"),
+            ("  config: {a: [b, ~]}", "d.yaml:4: a: an item has no value"),
             ("  savepoint:", "d.yaml:4: savepoint: expected a single value, found no value"),
             ("  jar: JAR", "d.yaml:4: the key jar is repeated"),
             ("  classpath: [lib.jar]", "d.yaml:4: classpath: there is no file lib.jar"),

@@ -8,6 +8,7 @@ use std::str::FromStr;
 use flink_rest::run_request::nearest;
 use process_kit::yaml::{Node, Pair};
 
+use super::flink_list;
 use crate::exit::Failure;
 
 /// The most entries of a mapping after its aliases are expanded.
@@ -108,20 +109,35 @@ impl<'a> Entry<'a> {
 
     /// Nested keys are joined with dots, as in Flink's `config.yaml`.
     pub fn map(&self) -> Result<BTreeMap<String, String>, Failure> {
+        self.flattened(false)
+    }
+
+    /// Like [`Self::map`], but a value may be a list.
+    pub fn flink_settings(&self) -> Result<BTreeMap<String, String>, Failure> {
+        self.flattened(true)
+    }
+
+    fn flattened(&self, takes_lists: bool) -> Result<BTreeMap<String, String>, Failure> {
         let mut open: Vec<_> =
             self.entries()?.into_iter().map(|entry| (entry.pair.key.clone(), entry)).collect();
         let mut map = BTreeMap::new();
         for _ in 0..=MAX_ENTRIES {
             let Some((key, entry)) = open.pop() else { return Ok(map) };
-            match &*entry.pair.value {
+            let text = match &*entry.pair.value {
                 Node::Map(_) => {
-                    open.extend(entry.entries()?.into_iter().map(|it| (format!("{key}.{}", it.pair.key), it)))
+                    open.extend(
+                        entry.entries()?.into_iter().map(|it| (format!("{key}.{}", it.pair.key), it)),
+                    );
+                    continue;
                 }
-                Node::Scalar(_) if map.contains_key(&key) => {
-                    return Err(entry.error(format_args!("{key} is set twice")));
+                Node::Scalar(text) => text.clone(),
+                Node::List(items) if takes_lists => {
+                    flink_list::text(items).map_err(|error| entry.error(error))?
                 }
-                Node::Scalar(text) => drop(map.insert(key, text.clone())),
                 other => return Err(entry.mismatch("a single value", other)),
+            };
+            if map.insert(key.clone(), text).is_some() {
+                return Err(entry.error(format_args!("{key} is set twice")));
             }
         }
         Err(self.error(format_args!("at most {MAX_ENTRIES} entries are allowed")))

@@ -1,6 +1,7 @@
 //! Reads the YAML file of a deployment or a schedule: its name, its settings and its run.
 
 mod entry;
+mod flink_list;
 
 use std::fmt::Display;
 use std::io::Read as _;
@@ -100,9 +101,10 @@ impl<S: Settings> JobFile<S> {
             let line = error.marker().line();
             // Text that is copied from a web page has them.
             let is_pasted = text.lines().take(line).any(|line| line.contains('\u{a0}'));
-            // YAML gives these characters a meaning, and cron expressions and placeholders have them.
-            let needs_quotes =
-                |line: &str| [": *", ": @", " ${", "[${", "=${"].iter().any(|start| line.contains(start));
+            // YAML gives these characters a meaning, and cron expressions, placeholders and passwords have them.
+            let needs_quotes = |line: &str| {
+                [": *", ": @", " ${", "[${", "=${", " !", "[!"].iter().any(|start| line.contains(start))
+            };
             let hint = match text.lines().nth(line.saturating_sub(1)) {
                 _ if is_pasted => "; replace the no-break spaces with spaces",
                 Some(line) if needs_quotes(line) => "; put the value in quotes",
@@ -169,7 +171,7 @@ impl<S: Settings> JobFile<S> {
             "allow-non-restored-state" => {
                 run.allow_non_restored_state = (entry.one_of(&["false", "true"])? == 1).then_some(true)
             }
-            "config" => configure(run, entry, entry.map()?)?,
+            "config" => configure(run, entry, entry.flink_settings()?)?,
             "env" => configure(
                 run,
                 entry,
