@@ -5,6 +5,7 @@ use std::net::IpAddr;
 use std::str::FromStr;
 use std::time::{Duration, SystemTime};
 
+use aws_lc_rs::digest::{SHA256, digest};
 use rustls::CertificateError;
 use rustls::pki_types::{CertificateDer, ServerName};
 use rustls::server::ParsedCertificate;
@@ -72,6 +73,19 @@ impl FromStr for Role {
     }
 }
 
+/// A hash of a certificate's issuer and serial number, which are what a CRL lists.
+pub type RevocationId = [u8; 16];
+
+pub(crate) fn id_of(issuer: &str, serial: &[u8]) -> RevocationId {
+    let hash = digest(&SHA256, &[&(serial.len() as u64).to_be_bytes(), serial, issuer.as_bytes()].concat());
+    std::array::from_fn(|index| hash.as_ref()[index])
+}
+
+pub(crate) fn revocation_id(der: &[u8]) -> Option<RevocationId> {
+    let certificate = parse_certificate(der).ok()?;
+    Some(id_of(&certificate.issuer().to_string(), &certificate.serial.to_bytes_be()))
+}
+
 /// The holder of a certificate.
 #[derive(Debug, Clone, PartialEq, Eq)]
 #[non_exhaustive]
@@ -89,6 +103,8 @@ pub struct Identity {
     /// The end of the certificate's validity.
     pub not_after: SystemTime,
     certificate: CertificateDer<'static>,
+    /// The CA certificates that a peer sent with it.
+    pub(crate) intermediates: Vec<CertificateDer<'static>>,
 }
 
 impl Identity {
@@ -123,12 +139,19 @@ impl Identity {
             serial: certificate.serial.to_bytes_be(),
             not_after: not_after(&certificate),
             certificate: der.clone().into_owned(),
+            intermediates: Vec::new(),
         })
     }
 
     /// Whether the certificate is valid for a DNS name or an IP address, with or without brackets. No name is resolved.
     pub fn covers(&self, host: &str) -> bool {
         server_name(host).is_some_and(|name| check_name(&self.certificate, &name).is_ok())
+    }
+
+    /// Identifies the certificate and its intermediates for [`crate::Tls::is_revoked`], also in another process.
+    pub fn revocation_ids(&self) -> Vec<RevocationId> {
+        let chain = std::iter::once(&self.certificate).chain(&self.intermediates);
+        chain.filter_map(|der| revocation_id(der)).collect()
     }
 
     /// The subject alternative names.

@@ -46,7 +46,7 @@ pub use connect::Connector;
 pub use error::TlsError;
 pub use explain::{Remedy, explain};
 pub use failures::{handshake_failures, log_rejection};
-pub use identity::{Identity, Role};
+pub use identity::{Identity, RevocationId, Role};
 pub use java::JAVA_STORE_PASSWORD;
 pub use options::{Setting, TlsOptions};
 pub use protocol::{Protocol, Version};

@@ -14,7 +14,7 @@ use x509_parser::prelude::{ASN1Time, CertificateRevocationList, FromDer as _};
 use crate::constraints::SUPPORTED_KEYS;
 use crate::error::TlsError;
 use crate::file;
-use crate::identity::{Identity, not_after, parse_certificate};
+use crate::identity::{Identity, RevocationId, id_of, not_after, parse_certificate, revocation_id};
 use crate::options::{Setting, TlsOptions};
 
 /// A certificate chain and its key.
@@ -137,11 +137,11 @@ impl Trust {
     }
 }
 
-/// The issuers and serial numbers of revoked certificates.
+/// The revoked certificates.
 ///
 /// As in etcd, the file is trusted configuration: its signatures and dates are not checked, and v1 lists work.
 #[derive(Debug, Default)]
-pub(crate) struct Revoked(HashSet<(String, Vec<u8>)>);
+pub(crate) struct Revoked(HashSet<RevocationId>);
 
 impl Revoked {
     pub(crate) fn parse(bytes: &[u8]) -> Result<Self, String> {
@@ -158,15 +158,16 @@ impl Revoked {
             // Compared as text, because tools encode the same name with different string types.
             let issuer = list.issuer().to_string();
             let serials = list.iter_revoked_certificates().map(|entry| entry.serial().to_bytes_be());
-            revoked.extend(serials.map(|serial| (issuer.clone(), serial)));
+            revoked.extend(serials.map(|serial| id_of(&issuer, &serial)));
         }
         Ok(Self(revoked))
     }
 
     pub(crate) fn contains(&self, der: &[u8]) -> bool {
-        !self.0.is_empty()
-            && parse_certificate(der).is_ok_and(|certificate| {
-                self.0.contains(&(certificate.issuer().to_string(), certificate.serial.to_bytes_be()))
-            })
+        !self.0.is_empty() && revocation_id(der).is_some_and(|id| self.lists(&id))
+    }
+
+    pub(crate) fn lists(&self, id: &RevocationId) -> bool {
+        self.0.contains(id)
     }
 }

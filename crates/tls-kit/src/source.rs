@@ -9,7 +9,7 @@ use parking_lot::{Mutex, RwLock};
 
 use crate::error::TlsError;
 use crate::file;
-use crate::identity::Identity;
+use crate::identity::{Identity, RevocationId};
 use crate::material::{KeyPair, Revoked, Trust};
 use crate::options::{Setting, TlsOptions};
 
@@ -173,6 +173,11 @@ impl Tls {
     /// The holder of the current certificate.
     pub fn identity(&self) -> Option<Identity> {
         self.material().own.map(|own| own.identity.clone())
+    }
+
+    /// True if the current CRLs list this certificate.
+    pub fn is_revoked(&self, id: &RevocationId) -> bool {
+        self.material().revoked.lists(id)
     }
 
     /// Fails unless the certificate is valid for `host`, a DNS name or an IP address.

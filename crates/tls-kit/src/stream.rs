@@ -68,7 +68,10 @@ impl<S> Stream<S> {
     /// Parses the certificate that the other side presented, if any.
     pub fn peer_identity(&self) -> Option<Identity> {
         let Inner::Tls(encrypted) = &self.0 else { return None };
-        Identity::parse(encrypted.chain().first()?, &encrypted.tls.options().roles).ok()
+        let (leaf, intermediates) = encrypted.chain().split_first()?;
+        let mut identity = Identity::parse(leaf, &encrypted.tls.options().roles).ok()?;
+        identity.intermediates = intermediates.to_vec();
+        Some(identity)
     }
 }
 

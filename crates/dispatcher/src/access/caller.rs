@@ -44,7 +44,7 @@ impl Caller {
     /// Checks the caller's role. `action` describes the request in the error.
     pub fn authorize(&self, access: Access, query: Option<&str>, action: &str) -> Result<(), Denial> {
         let needed = match access {
-            Access::Open => return Ok(()),
+            Access::Open | Access::Ticket => return Ok(()),
             Access::AnyRole if self.role.is_some() => return Ok(()),
             Access::ViewerOrDispatcher
                 if self.role == Some(Role::Dispatcher) && query == Some("local=true") =>

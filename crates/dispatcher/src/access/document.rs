@@ -18,7 +18,7 @@ pub(crate) fn with_roles(mut api: OpenApi) -> OpenApi {
         for (method, operation) in operations {
             let Some(operation) = operation else { continue };
             let role = match policy::rule(&method, Some(route), route).access {
-                Access::Open => "none".to_owned(),
+                Access::Open | Access::Ticket => "none".to_owned(),
                 Access::AnyRole | Access::ViewerOrDispatcher => "viewer".to_owned(),
                 Access::Role(role) => role.to_string(),
                 Access::Owner(_) => "owner".to_owned(),

@@ -13,7 +13,8 @@ use axum::response::Response;
 use futures_util::StreamExt as _;
 use futures_util::stream::unfold;
 use parking_lot::Mutex;
-use records::tokens::Secret;
+use records::keys::TokenKey;
+use tls_kit::{RevocationId, Tls};
 use tokio::time::sleep;
 
 use super::denial::Denial;
@@ -22,14 +23,26 @@ use super::tokens::TokenCache;
 /// How often an idle request verifies its token. Together with the cache's age it stays below one second.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(250);
 
-/// The token of a request in flight.
+/// The credential on which a request in flight depends.
 #[derive(Clone)]
-pub(super) struct Bearer {
-    pub tokens: Arc<TokenCache>,
-    pub secret: Secret,
+pub(super) enum Bearer {
+    Token(Arc<TokenCache>, TokenKey),
+    /// The certificate chain for which a ticket was issued. The TLS layer checks that of a connection.
+    Certificate(Tls, Vec<RevocationId>),
 }
 
 impl Bearer {
+    /// Fails if the credential is no longer valid.
+    pub async fn recheck(&self) -> Result<(), Denial> {
+        match self {
+            Self::Token(tokens, key) => tokens.recheck(key).await,
+            Self::Certificate(tls, chain) if chain.iter().any(|id| tls.is_revoked(id)) => {
+                Err(Denial::forbidden("the certificate was revoked".to_owned()))
+            }
+            Self::Certificate(..) => Ok(()),
+        }
+    }
+
     /// Serves a read. `on_abort` is called if the token becomes invalid after the response has started.
     pub async fn read(
         self,
@@ -58,14 +71,14 @@ impl Bearer {
             output = work => output,
             denial = self.invalidated() => return Err(denial),
         };
-        self.tokens.verify(&self.secret).await?;
+        self.recheck().await?;
         Ok(output)
     }
 
     async fn invalidated(&self) -> Denial {
         loop {
             sleep(RECHECK_INTERVAL).await;
-            if let Err(denial) = self.tokens.verify(&self.secret).await {
+            if let Err(denial) = self.recheck().await {
                 return denial;
             }
         }

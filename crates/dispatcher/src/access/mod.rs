@@ -12,6 +12,7 @@ mod in_flight;
 mod owners;
 mod policy;
 mod throttle;
+mod tickets;
 mod tokens;
 
 use std::net::Ipv4Addr;
@@ -28,6 +29,7 @@ use process_kit::Shutdown;
 use process_kit::serve::Peer;
 use records::record::UserRole;
 use records::tokens::Secret;
+use tls_kit::Tls;
 
 use self::audit::{AuditedRequest, PendingChange};
 use self::caller::{Caller, take_token};
@@ -49,6 +51,8 @@ pub(crate) struct Gate {
     app: AppState,
     tokens: Arc<TokenCache>,
     throttle: Arc<Throttle>,
+    /// The files of the REST port, whose CRLs also end tickets.
+    tls: Option<Tls>,
 }
 
 /// The authenticated user of a request, in its extensions.
@@ -87,13 +91,13 @@ async fn throttled(denial: Denial) -> RestError {
 
 impl Gate {
     /// Creates the gate, and starts expiring the owners of finished Flink jobs.
-    pub fn start(app: AppState, shutdown: &Shutdown) -> Self {
+    pub fn start(app: AppState, tls: Option<Tls>, shutdown: &Shutdown) -> Self {
         if let Some(flink) = app.flink.clone() {
             let expiring = flink_proxy::owners::expire_finished(app.clone(), flink);
             shutdown.spawn("owners of Flink jobs", shutdown.token().run_until_cancelled_owned(expiring));
         }
         let tokens = Arc::new(TokenCache::new(app.kv.clone()));
-        Self { tokens, throttle: Arc::new(Throttle::new(app.options.auth_max_failures)), app }
+        Self { tokens, throttle: Arc::new(Throttle::new(app.options.auth_max_failures)), tls, app }
     }
 
     /// Verifies the token of a login to the console. Failures are audited and throttled like those of any request.
@@ -126,11 +130,14 @@ impl Gate {
         if rule.access == Access::Open {
             return Ok(next.run(Request::from_parts(head, body)).await);
         }
+        if rule.access == Access::Ticket {
+            return Ok(self.serve_with_ticket(Request::from_parts(head, body), next).await);
+        }
         let peer: Peer = head.extensions.get().cloned().unwrap_or_default();
         let mut audit = AuditedRequest::new(&head, peer.address);
         let admitted = self.admit(&mut head, &peer, rule, &mut audit).await;
         let secret = admitted.inspect_err(|denial| audit.denied(denial))?;
-        let bearer = secret.map(|secret| Bearer { tokens: self.tokens.clone(), secret });
+        let bearer = secret.map(|secret| Bearer::Token(self.tokens.clone(), secret.key()));
         let request = Request::from_parts(head, body);
         if rule.is_change {
             let pending = PendingChange::new(audit);
@@ -173,6 +180,11 @@ impl Gate {
             owners::check(&self.app, &actor, object, head).await.map_err(RestError::from)?;
         }
         head.extensions.insert(actor);
+        if route_of(head) == Some("/flink-clusters/{jobid}")
+            && let Some(holder) = tickets::holder(secret.as_ref(), peer)
+        {
+            head.extensions.insert(holder);
+        }
         if let Some(role) = caller.user_role() {
             let (has_token, expires_at_ms) = (secret.is_some(), caller.expires_at_ms);
             head.extensions.insert(User { name: caller.name, role, has_cookie, has_token, expires_at_ms });

@@ -12,6 +12,8 @@ use crate::params::has_odd_segment;
 pub(super) enum Access {
     /// Every caller, without a credential.
     Open,
+    /// Every caller with a ticket in the path, while the ticket's holder has access.
+    Ticket,
     /// Every user, and every process of the cluster.
     AnyRole,
     /// A viewer. Other dispatchers may ask for this dispatcher's own results.
@@ -146,8 +148,8 @@ const VERTEX: &str = "/jobs/{jobid}/vertices/{vertexid}";
 pub(super) fn rule(method: &Method, route: Option<&str>, path: &str) -> Rule {
     let read = match (method.as_str(), route) {
         ("GET" | "HEAD", Some("/livez" | "/readyz")) => Some(Access::Open),
-        // The handler verifies the ticket.
-        ("GET" | "OPTIONS", Some("/flink-ui/{jobid}/{ticket}/{*path}")) => Some(Access::Open),
+        ("GET", Some("/flink-ui/{jobid}/{ticket}/{*path}")) => Some(Access::Ticket),
+        ("OPTIONS", Some("/flink-ui/{jobid}/{ticket}/{*path}")) => Some(Access::Open),
         ("GET" | "HEAD", Some("/metrics")) => Some(Access::AnyRole),
         ("GET" | "HEAD", Some("/ui/login" | "/ui/assets/{version}/{file}"))
         | ("POST", Some("/ui/login" | "/ui/logout")) => Some(Access::Open),

@@ -39,10 +39,19 @@ impl TokenCache {
 
     /// Returns the record of a token that is valid now.
     pub async fn verify(&self, secret: &Secret) -> Result<Arc<Token>, Denial> {
-        let found = timeout(LOOKUP_DEADLINE, self.lookup(secret.key())).await;
+        self.current(secret.key(), |token| secret.matches(token)).await
+    }
+
+    /// Fails if a token that was verified earlier has since been revoked or has expired.
+    pub async fn recheck(&self, key: &TokenKey) -> Result<(), Denial> {
+        self.current(key.clone(), |_| true).await.map(drop)
+    }
+
+    async fn current(&self, key: TokenKey, matches: impl Fn(&Token) -> bool) -> Result<Arc<Token>, Denial> {
+        let found = timeout(LOOKUP_DEADLINE, self.lookup(key)).await;
         let found =
             found.map_err(|_| Denial::unverifiable(format!("no response within {LOOKUP_DEADLINE:?}")))??;
-        let token = found.filter(|token| secret.matches(token)).ok_or_else(Denial::invalid_token)?;
+        let token = found.filter(|token| matches(token)).ok_or_else(Denial::invalid_token)?;
         match token.expires_at_ms {
             Some(expiry) if token.is_expired(now_ms()) => Err(Denial::expired_token(&token.name, expiry)),
             _ => Ok(token),

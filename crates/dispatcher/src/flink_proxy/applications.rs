@@ -3,28 +3,24 @@
 //! A job's code runs in its JobManager, and so controls the responses. They get an opaque origin through a CSP sandbox,
 //! and no credential of the caller is passed on. A sandboxed page has no cookie either, so the UI's URL has a ticket.
 
-use std::time::Duration;
-
 use axum::Router;
 use axum::body::Body;
 use axum::extract::{Path, Request, State};
 use axum::response::{IntoResponse as _, Redirect, Response};
 use axum::routing::get;
-use cluster_member::now_ms;
 use flink_rest::RestError;
 use http::header::{self, HeaderName};
 use http::{HeaderMap, HeaderValue, StatusCode};
 use records::JobId;
 use rest_model::ErrorResponse;
 
-use super::pass_on;
+use super::{pass_on, tickets};
 use crate::error::{ApiError, bad_request};
 use crate::params::{has_odd_segment, job_id_in_path, parameters_of};
 use crate::state::AppState;
 
 /// The first segment of the UI's paths.
 pub(crate) const UI_ROOT: &str = "/flink-ui/";
-const TICKET_LIFETIME: Duration = Duration::from_secs(3600);
 
 /// The headers that are passed on, in both directions.
 const PASSED: [HeaderName; 8] = [
@@ -69,7 +65,8 @@ fn not_running(id: &JobId) -> RestError {
 
 /// Opens the web UI of a Flink application.
 ///
-/// It redirects to a URL that gives read access to this application for one hour, without another credential.
+/// It redirects to a URL that gives read access to this application for one hour, without another credential. The
+/// URL stops working earlier if the caller's token or certificate expires or is revoked.
 #[utoipa::path(get, path = "/flink-clusters/{jobid}", tag = "runs", operation_id = "flink_application_ui",
     params(("jobid" = String, Path, description = "The id of the application's job")),
     responses((status = 303, description = "The UI is at `Location`"),
@@ -82,7 +79,7 @@ pub(crate) async fn open(
     parameters_of(&request, &[])?;
     let id = job_id_in_path(&id).map_err(RestError::in_own_words)?;
     let (record, _) = app.application(&id).await?.ok_or_else(|| not_running(&id))?;
-    let ticket = record.ticket(now_ms() + TICKET_LIFETIME.as_secs() * 1000);
+    let ticket = tickets::issue(&record, &request.extensions().get().cloned().unwrap_or_default());
     Ok(Redirect::to(&format!("{UI_ROOT}{id}/{ticket}/index.html")).into_response())
 }
 
@@ -111,6 +108,11 @@ async fn preflight() -> Response {
     )
 }
 
+/// Returns an error that the sandboxed page can read.
+pub(crate) fn rejected_ticket(error: RestError) -> Response {
+    with_cors(error.into_response())
+}
+
 /// The sandboxed page is another origin.
 fn with_cors(mut response: Response) -> Response {
     let cors =
@@ -132,10 +134,7 @@ async fn forward(
     head.uri = target.parse().map_err(|_| bad_request("the path is invalid"))?;
     check_path(head.uri.path())?;
     let (record, client) = app.application(&id).await?.ok_or_else(|| not_running(&id))?;
-    if ticket.is_some_and(|ticket| !record.accepts(ticket, now_ms())) {
-        let text = format!("this link has expired: open /flink-clusters/{id} again");
-        return Err(RestError::new(StatusCode::FORBIDDEN, text).into());
-    }
+    ticket.map_or(Ok(()), |ticket| tickets::verify(&record, ticket))?;
     filter(&mut head.headers);
     Ok(sandboxed(pass_on(&client, Request::from_parts(head, Body::empty())).await))
 }

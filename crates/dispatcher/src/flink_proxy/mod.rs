@@ -10,6 +10,7 @@ pub(crate) mod jars;
 pub(crate) mod journal;
 pub(crate) mod operations;
 pub(crate) mod owners;
+pub(crate) mod tickets;
 
 use std::collections::HashMap;
 use std::future::ready;

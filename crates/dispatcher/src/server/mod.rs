@@ -148,7 +148,8 @@ impl Dispatcher {
                 end.run_until_cancelled_owned(async move { flink_leader::follow(&*kv, &flink).await }),
             );
         }
-        let gate = is_secured.then(|| Gate::start(app.clone(), &shutdown));
+        let tls = port.protection.security.tls().cloned();
+        let gate = is_secured.then(|| Gate::start(app.clone(), tls, &shutdown));
         let with_console = |rest| console::attach(rest, &app, gate.clone());
         let service =
             router::service(app.clone(), metrics.clone(), readiness.clone(), gate.clone(), with_console);

@@ -40,7 +40,7 @@ impl StatusService {
         let options = DispatcherOptions { web_tmpdir: "/".into(), ..DispatcherOptions::default() };
         let (_, no_session) = watch::channel(None);
         let app = app_state(kv, options, "", no_session, &unexported, no_cache, shutdown)?;
-        let gate = is_secured.then(|| Gate::start(app.clone(), shutdown));
+        let gate = is_secured.then(|| Gate::start(app.clone(), None, shutdown));
         Ok(Self(status::service(app, gate)))
     }
 

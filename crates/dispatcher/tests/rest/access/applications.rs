@@ -1,10 +1,16 @@
 //! Tests the admission of scripts, and what passes between a caller and a Flink application.
 
+use std::sync::Arc;
+use std::time::Duration;
+
 use axum::Router;
 use axum::extract::Request;
 use meta_client::Kv as _;
 use meta_types::{DeleteRangeRequest, KeyRange, PutRequest};
+use process_kit::serve::Peer;
+use records::record::UserRole;
 use serde_json::json;
+use tls_kit::Role;
 
 use super::secured::{Secured, assert_response};
 
@@ -53,7 +59,7 @@ async fn with_hostile_job_manager() -> Secured {
             .deleted
             == 0
         {
-            tokio::time::sleep(std::time::Duration::from_millis(20)).await;
+            tokio::time::sleep(Duration::from_millis(20)).await;
         }
     };
     tokio::time::timeout(crate::support::PATIENCE, deleted).await.unwrap();
@@ -97,5 +103,58 @@ async fn an_application_neither_gets_nor_sets_a_credential() {
     assert_response(&site.call("", &format!("GET {ticket}0/config")).await, 403, "has expired");
     assert_response(&site.call("", &format!("OPTIONS {ticket}/jobmanager/log")).await, 204, "");
     assert_response(&site.call("", &format!("POST {ticket}/jobs/{JOB}/stop")).await, 401, "");
+    site.stop().await;
+}
+
+/// Opens the UI, checks that its ticket works, and returns a request line with the ticket.
+async fn open_ui(site: &Secured, user: &str, peer: Peer) -> String {
+    let opened =
+        site.send(site.request(user, &format!("GET /flink-clusters/{JOB}")).extension(peer), ()).await;
+    let line =
+        format!("GET {}", opened.headers["location"].to_str().unwrap().replace("index.html", "overview"));
+    assert_response(&site.call("", &line).await, 200, "");
+    line
+}
+
+async fn until_ended(site: &Secured, line: &str) {
+    testkit::eventually_async(Duration::from_secs(30), "the ticket ends", || async {
+        let response = site.call("", line).await;
+        if response.status == 403 && response.text.contains("has expired") {
+            Ok(())
+        } else {
+            Err(response.text)
+        }
+    })
+    .await;
+}
+
+#[tokio::test]
+async fn a_ticket_ends_with_the_credential_that_opened_it() {
+    let site = with_hostile_job_manager().await;
+    let expiring = site.create_token("eve", UserRole::Viewer, Some(cluster_member::now_ms() + 5000)).await;
+    let expired = open_ui(&site, &expiring, Peer::default()).await;
+    let (revoked, kept) =
+        (open_ui(&site, "viewer", Peer::default()).await, open_ui(&site, "bob", Peer::default()).await);
+    site.revoke("viewer").await;
+    until_ended(&site, &revoked).await;
+
+    // A ticket is valid neither without its holder nor with another one.
+    let ((signed, _), (_, other)) =
+        (revoked.split_once("-token-").unwrap(), kept.split_once("-token-").unwrap());
+    for line in [format!("{signed}/overview"), format!("{signed}-token-{other}")] {
+        assert_response(&site.call("", &line).await, 403, "has expired");
+    }
+
+    let (certificate, mut peer) = (site.pki.issue("carol", Some(Role::Viewer)), Peer::default());
+    let identity = tls_kit::pki::inspect(&std::fs::read(&certificate.cert).unwrap()).unwrap().remove(0);
+    peer.identity = Some(Arc::new(identity));
+    let of_certificate = open_ui(&site, "", peer).await;
+    let of_other_certificate = open_ui(&site, "", site.peer_with("dave", Some(Role::Viewer))).await;
+    site.pki.revoke(&certificate);
+    until_ended(&site, &of_certificate).await;
+    until_ended(&site, &expired).await;
+    for line in [kept, of_other_certificate] {
+        assert_response(&site.call("", &line).await, 200, "");
+    }
     site.stop().await;
 }

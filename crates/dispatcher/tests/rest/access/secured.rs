@@ -99,6 +99,7 @@ impl Secured {
         let security = &mut host.security;
         (security.cert_file, security.key_file) = (certificate.cert, certificate.key);
         (security.ca_file, security.enable) = (self.pki.ca_file(), true);
+        security.crl_file = self.pki.crl_file();
         let dispatcher = Dispatcher::start(kv, options, host, self.shutdown.clone()).await.unwrap();
         let mut session = dispatcher.session.clone();
         tokio::time::timeout(PATIENCE, session.wait_for(Option::is_some)).await.unwrap().unwrap();

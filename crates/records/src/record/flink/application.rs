@@ -127,6 +127,12 @@ pub struct FlinkApplication {
 impl Record for FlinkApplication {}
 
 impl FlinkApplication {
+    /// Returns a copy whose tickets are valid only together with `holder`, which names a caller's credential.
+    #[must_use]
+    pub fn for_holder(&self, holder: &str) -> Self {
+        Self { ui_key: format!("{}{holder}", self.ui_key), extra: Extra::default() }
+    }
+
     /// Returns a ticket for its web UI that is valid until that time.
     pub fn ticket(&self, until_ms: u64) -> String {
         format!("{until_ms}-{}", self.signature(until_ms).to_hex())
