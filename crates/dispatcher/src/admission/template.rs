@@ -2,13 +2,14 @@
 
 use axum::extract::Request;
 use cluster_member::body::{SpooledFile, is_multipart};
+use flink_rest::query::Query;
 use flink_rest::run_request::nearest;
 use flink_rest::{RestError, Route};
 use records::keys::JarKey;
 use records::ownership::Actor;
-use records::record::{RunOptions, RunTemplate, StatedRequest};
+use records::record::{PackageRef, RunOptions, RunTemplate, StatedRequest};
 use records::runs::PinnedRuns;
-use records::{Scope, quotas};
+use records::{Scope, UnitId, quotas};
 use serde::Serialize;
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value, json};
@@ -21,14 +22,17 @@ use super::sharing::{Submitter, user_of};
 use super::submission::{Parts, check_one_jar, stated_of};
 use crate::body::json_body;
 use crate::error::{ApiError, bad_request};
+use crate::params::flag_of;
 use crate::state::AppState;
 
 /// Returns the template, and true if the caller has yet to store the attached `jar` and to name its package there.
+/// The packages in `to_upload` need not exist, so a template that has one is only good for a preview.
 pub(crate) async fn run_template(
     app: &AppState,
     (mut stated, options): (StatedRequest, RunOptions),
     jar: Option<&SpooledFile>,
     known: Option<PinnedRuns<'_>>,
+    to_upload: &[UnitId],
     actor: &Actor,
 ) -> Result<(RunTemplate, bool), ApiError> {
     let key = stated.jar_id.clone().map(|jar| JarKey { jar });
@@ -40,7 +44,7 @@ pub(crate) async fn run_template(
     let (settings, submitter) = (Settings::of(app, &stated, &options, jar)?, Submitter::new(&view, actor));
     submitter.check_resources(&options, &settings)?;
     submitter.check_secrets(app, &options, stated.flink_configuration.as_ref(), settings.engine).await?;
-    let class_path = resolve_packages(app, stated.packages.as_deref().unwrap_or_default()).await?;
+    let class_path = class_path(app, stated.packages.as_deref().unwrap_or_default(), to_upload).await?;
 
     let uploaded = key.map(|key| view.get(&key)).transpose()?.flatten().map(|jar| jar.value);
     let earlier = known.map(|runs| runs.intact(&view)).unwrap_or_default();
@@ -72,6 +76,31 @@ pub(crate) async fn run_template(
     let (is_new, jar_name) = (program.private, program.file_name.clone());
     let spec = job_spec(&stated, program, class_path, settings);
     Ok((RunTemplate::new(stated, options, spec, requires, jar_name), is_new))
+}
+
+/// Parses the parameter `to-upload` of a dry run.
+pub(crate) fn packages_to_upload(query: &Query) -> Result<Vec<UnitId>, RestError> {
+    let Some(list) = query.non_empty("to-upload") else { return Ok(Vec::new()) };
+    if !flag_of(query, "dry-run")? {
+        return Err(bad_request("to-upload requires dry-run: create the packages first"));
+    }
+    let parse = |text: &str| text.trim().parse().map_err(|error| bad_request(format!("to-upload: {error}")));
+    list.split(',').map(parse).collect()
+}
+
+/// Resolves the packages, with a placeholder for each of `to_upload`.
+async fn class_path(
+    app: &AppState,
+    stated: &[String],
+    to_upload: &[UnitId],
+) -> Result<Vec<PackageRef>, ApiError> {
+    let placeholder = |text: &String| {
+        let unit = text.parse().ok().filter(|unit| to_upload.contains(unit))?;
+        Some(PackageRef { unit, op: String::new() })
+    };
+    let stored: Vec<_> = stated.iter().filter(|text| placeholder(text).is_none()).cloned().collect();
+    let mut stored = resolve_packages(app, &stored).await?.into_iter();
+    Ok(stated.iter().filter_map(|text| placeholder(text).or_else(|| stored.next())).collect())
 }
 
 type Body<P> = (P, (StatedRequest, RunOptions), Option<SpooledFile>);

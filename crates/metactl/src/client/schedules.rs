@@ -51,10 +51,10 @@ impl Client<'_> {
         name: &str,
         request: &ScheduleRequest,
         jar: Option<&Path>,
-        dry_run: bool,
+        query: &Parameters<'_>,
     ) -> Result<ScheduleChanged, Failure> {
         let (dispatchers, path) =
-            (self.scheduling_dispatchers().await?, format!("/schedules/{name}?dry-run={dry_run}"));
+            (self.scheduling_dispatchers().await?, with_query(&format!("/schedules/{name}"), query));
         parse(self.send_with_jar(&dispatchers, Method::PUT, &path, request, jar).await?).await
     }
 

@@ -17,6 +17,7 @@ mod flink_leaders;
 mod flink_runs;
 mod full_store;
 mod jars;
+mod job_files;
 mod job_names;
 mod lists;
 mod lone;

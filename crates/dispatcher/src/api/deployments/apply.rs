@@ -11,7 +11,7 @@ use rest_model::{DeploymentRequest, ErrorResponse};
 use utoipa::ToSchema;
 
 use super::request::{START, StartParameters, change_request, commit, respond_with};
-use crate::admission::template::{read_body, run_template};
+use crate::admission::template::{packages_to_upload, read_body, run_template};
 use crate::admission::warnings::warnings_of;
 use crate::error::ApiError;
 use crate::params::{actor_of, flag_of, parameters_of};
@@ -36,6 +36,7 @@ struct DeploymentForm {
 #[utoipa::path(put, path = "/deployments/{name}", tag = "deployments", operation_id = "deployment_apply",
     params(("name" = String, Path, description = "1 to 40 letters, digits, dots, dashes and underscores"),
         ("dry-run" = Option<bool>, Query, description = "Validate the request and return what it would change"),
+        ("to-upload" = Option<String>, Query, description = "With `dry-run`: packages of the run that do not exist yet, as `NAME:VERSION` with commas between them"),
         StartParameters),
     request_body(content((DeploymentRequest = "application/json"), (DeploymentForm = "multipart/form-data"))),
     responses((status = 200, description = "What has changed", body = Changed),
@@ -48,7 +49,8 @@ pub(crate) async fn apply(
 ) -> Result<Response, ApiError> {
     app.check_submit_enabled()?;
     let _permit = app.room_for_a_run()?;
-    let (query, actor) = (parameters_of(&request, &[&START[..], &["dry-run"]].concat())?, actor_of(&request));
+    let (query, actor) =
+        (parameters_of(&request, &[&START[..], &["dry-run", "to-upload"]].concat())?, actor_of(&request));
     let (policy, run, jar) = read_body(&app, request, "deployment").await.map_err(RestError::in_own_words)?;
     let (known, warnings) = (deployments::read(&app, &name).await?, warnings_of(&run.0, &run.1));
     if known.is_none()
@@ -59,8 +61,8 @@ pub(crate) async fn apply(
         ))
         .into());
     }
-    let (template, is_new_jar) =
-        run_template(&app, run, jar.as_ref(), known.as_ref().map(Deployment::pinned_runs), &actor).await?;
+    let (pinned, to_upload) = (known.as_ref().map(Deployment::pinned_runs), packages_to_upload(&query)?);
+    let (template, is_new_jar) = run_template(&app, run, jar.as_ref(), pinned, &to_upload, &actor).await?;
     let mut request =
         change_request(&app, name, Change::Apply(policy, Box::new(template)), &query, actor).await?;
     let mut changed = preview(&app.fresh(change_scope(&request, known.as_ref())).await?, &request)?;

@@ -18,7 +18,7 @@ use rest_model::{ErrorResponse, ScheduleRequest};
 use utoipa::ToSchema;
 
 use crate::admission::scheduled::{Capacity, step};
-use crate::admission::template::{read_body, run_template};
+use crate::admission::template::{packages_to_upload, read_body, run_template};
 use crate::admission::warnings::warnings_of;
 use crate::error::{ApiError, bad_request};
 use crate::params::{actor_of, flag_of, parameters_of};
@@ -43,7 +43,8 @@ struct ScheduleForm {
 /// An equal request changes nothing. Runs that are active keep their JAR and settings.
 #[utoipa::path(put, path = "/schedules/{name}", tag = "schedules", operation_id = "schedule_apply",
     params(("name" = String, Path, description = "1 to 40 letters, digits, dots, dashes and underscores"),
-        ("dry-run" = Option<bool>, Query, description = "Validate the request and return what it would change")),
+        ("dry-run" = Option<bool>, Query, description = "Validate the request and return what it would change"),
+        ("to-upload" = Option<String>, Query, description = "With `dry-run`: packages of the run that do not exist yet, as `NAME:VERSION` with commas between them")),
     request_body(content((ScheduleRequest = "application/json"), (ScheduleForm = "multipart/form-data"))),
     responses((status = 200, description = "What has changed", body = ScheduleChanged),
         (status = 404, description = "The JAR or a package does not exist", body = ErrorResponse),
@@ -55,7 +56,7 @@ pub(crate) async fn apply(
 ) -> Result<Response, ApiError> {
     app.check_submit_enabled()?;
     let _permit = app.room_for_a_run()?;
-    let (query, actor) = (parameters_of(&request, &["dry-run"])?, actor_of(&request));
+    let (query, actor) = (parameters_of(&request, &["dry-run", "to-upload"])?, actor_of(&request));
     let (policy, run, jar) = read_body(&app, request, "schedule").await.map_err(RestError::in_own_words)?;
     let (known, warnings) = (read(&app, &name).await?, warnings_of(&run.0, &run.1));
     if known.is_none() {
@@ -67,7 +68,8 @@ pub(crate) async fn apply(
         }
     }
     let pinned = known.as_ref().map(|record| pinned_runs(&name, record));
-    let (template, is_new_jar) = run_template(&app, run, jar.as_ref(), pinned, &actor).await?;
+    let (template, is_new_jar) =
+        run_template(&app, run, jar.as_ref(), pinned, &packages_to_upload(&query)?, &actor).await?;
     let mut request = request_of(name, ScheduleChange::Apply(policy, Box::new(template)), &query, actor);
     let mut changed = preview(&app.fresh(change_scope(&request, known.as_ref())).await?, &request)?;
     if !flag_of(&query, "dry-run")? {

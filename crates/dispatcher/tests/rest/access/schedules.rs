@@ -31,6 +31,14 @@ async fn an_invalid_schedule_gets_400_and_stores_nothing() {
     }
     let valid = json!({ "cron": "@daily", "run": { "jarId": jar } });
     assert_response(&site.send_json("alice", "PUT /schedules/a?dry-run", &valid).await, 200, "next-due");
+    let unstored = json!({ "cron": "@daily", "run": { "jarId": jar, "packages": ["lib:1"] } });
+    for (query, status) in [("dry-run", 404), ("dry-run&to-upload=lib:1", 200), ("to-upload=lib:1", 400)] {
+        assert_response(
+            &site.send_json("alice", &format!("PUT /schedules/a?{query}"), &unstored).await,
+            status,
+            "",
+        );
+    }
     assert_eq!(site.call("viewer", "GET /schedules").await.json["schedules"], json!([]));
     assert_response(
         &site.call("viewer", "GET /schedule-preview?cron=@daily&count=1001").await,

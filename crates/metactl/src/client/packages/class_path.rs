@@ -5,11 +5,14 @@
 
 use std::{path::Path, time::Duration};
 
-use records::{UnitId, packages::content_version};
+use records::{
+    Scope, UnitId,
+    packages::{content_version, ready_package},
+};
 
 use super::{
     deploy::Deployment,
-    files::{self, ListedFile},
+    files::{self, Content, ListedFile},
 };
 use crate::{client::Client, exit::Failure};
 
@@ -22,9 +25,7 @@ const TIMEOUT: Duration = Duration::from_secs(300);
 impl Client<'_> {
     /// Deploys `file` unless its package already exists, and returns the package's id.
     pub async fn deploy_file(self, file: &Path) -> Result<UnitId, Failure> {
-        // The JVM only reads the file, and its mode must not change the package.
-        let content = files::read(&[file.to_owned()]).await?.without_modes();
-        let unit = unit_of(&content.files[0])?;
+        let (unit, content) = read(file).await?;
         let deployment = Deployment {
             unit,
             content,
@@ -41,6 +42,20 @@ impl Client<'_> {
         );
         Ok(deployment.unit)
     }
+
+    /// Returns the id that [`Self::deploy_file`] would, and true if that package is READY. It changes nothing.
+    pub async fn preview_file(self, file: &Path) -> Result<(UnitId, bool), Failure> {
+        let (unit, _) = read(file).await?;
+        let is_ready = ready_package(&self.load(Scope::package(&unit)).await?, &unit).is_ok();
+        Ok((unit, is_ready))
+    }
+}
+
+async fn read(file: &Path) -> Result<(UnitId, Content), Failure> {
+    // The JVM only reads the file, and its mode must not change the package.
+    let content = files::read(&[file.to_owned()]).await?.without_modes();
+    icp_store::check_path(&content.files[0].path).map_err(|error| Failure::usage(error.to_string()))?;
+    Ok((unit_of(&content.files[0])?, content))
 }
 
 fn unit_of(file: &ListedFile) -> Result<UnitId, Failure> {

@@ -153,10 +153,11 @@ impl Start {
     async fn apply(&self, globals: &Globals, path: &Path, dry_run: bool) -> CommandResult {
         let (mut file, client, mut request) =
             (JobFile::read(path)?, globals.client(), DeploymentRequest::default());
-        file.deploy_class_path(client).await?;
+        let to_upload = file.deploy_class_path(client, dry_run).await?;
         let JobFile { name, settings, run, jar, .. } = file;
         (request.policy, request.run) = (settings, run);
         let query = self.query(("dry-run", dry_run.then(|| "true".to_owned())));
+        let query = [&query[..], &[("to-upload", to_upload)]].concat();
         let changed = client
             .apply_deployment(&name, &request, jar.as_deref(), &query)
             .await

@@ -174,11 +174,12 @@ async fn act(
 async fn apply(globals: &Globals, path: &Path, dry_run: bool) -> CommandResult {
     let (mut file, client, mut request) =
         (JobFile::read(path)?, globals.client(), ScheduleRequest::default());
-    file.deploy_class_path(client).await?;
+    let to_upload = file.deploy_class_path(client, dry_run).await?;
     let JobFile { name, settings, run, jar, .. } = file;
     (request.policy, request.run) = (settings, run);
+    let query = [("dry-run", Some(dry_run.to_string())), ("to-upload", to_upload)];
     let changed =
-        client.apply_schedule(&name, &request, jar.as_deref(), dry_run).await.map_err(with_check(&name))?;
+        client.apply_schedule(&name, &request, jar.as_deref(), &query).await.map_err(with_check(&name))?;
     changed.warnings.iter().for_each(|warning| eprintln!("warning: {}", show::plain(warning)));
     if !globals.json() {
         differences(&changed.differences)?;
