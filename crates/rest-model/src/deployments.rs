@@ -86,6 +86,12 @@ pub struct DeploymentDetails {
     pub policy: DeploymentPolicy,
     /// The fields of the desired generation's run. Empty unless the caller may change the deployment.
     pub run: BTreeMap<String, String>,
+    /// The SQL or Python script of that run, with passwords masked. Absent for a JAR, and if `run` is empty.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub script: Option<String>,
+    /// Why the script could not be read.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub script_error: Option<String>,
     /// The state that its next job starts from, as a message for users.
     pub starts_from: String,
     /// The latest checkpoint of its job.
@@ -130,6 +136,8 @@ impl DeploymentDetails {
             row,
             policy: record.policy.clone(),
             run: BTreeMap::new(),
+            script: None,
+            script_error: None,
             starts_from: record.describe_start(),
             checkpoint: None,
             savepoints: record.savepoints.clone(),

@@ -93,6 +93,12 @@ pub struct ScheduleDetails {
     pub policy: SchedulePolicy,
     /// The fields of its run. Empty unless the caller may change the schedule.
     pub run: BTreeMap<String, String>,
+    /// The SQL or Python script of that run, with passwords masked. Absent for a JAR, and if `run` is empty.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub script: Option<String>,
+    /// Why the script could not be read.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub script_error: Option<String>,
     /// Its next five due times, whether or not it is paused.
     pub upcoming: Vec<u64>,
     /// The next due time of its backfill, if it has one.
@@ -111,6 +117,8 @@ impl ScheduleDetails {
             row: ScheduleRow::new(name, record, now_ms),
             policy: record.policy.clone(),
             run: BTreeMap::new(),
+            script: None,
+            script_error: None,
             upcoming: record.timetable().and_then(|table| table.upcoming(now_ms, 5)).unwrap_or_default(),
             backfill_next,
             backfill_to,

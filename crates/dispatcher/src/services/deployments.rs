@@ -8,6 +8,7 @@ use records::record::{Deployment, ENV_PREFIX, Job, display_wait_reason};
 use records::{Rejection, Scope, View};
 use rest_model::{DeploymentDetails, DeploymentRow, Deployments};
 
+use super::scripts;
 use crate::error::ApiError;
 use crate::state::AppState;
 
@@ -60,6 +61,9 @@ pub(crate) async fn details(
     {
         details.run = run_fields(&desired.run);
         details.run.iter_mut().for_each(|(field, value)| mask(field, value));
+        let script = scripts::shown(app, &desired.run.spec).await;
+        (details.script, details.script_error) =
+            (script.clone().and_then(Result::ok), script.and_then(Result::err));
     }
     Ok(details)
 }

@@ -6,7 +6,7 @@ use flink_rest::RestError;
 use http::{HeaderMap, StatusCode};
 use records::keys::{ManifestKey, UnitKey};
 use records::packages::ready_package;
-use records::record::UnitState;
+use records::record::{Manifest, PackageRef, UnitState};
 use records::{Rejection, Scope, UnitId, View};
 
 use crate::error::ApiError;
@@ -51,6 +51,21 @@ pub(crate) async fn file_of(
     Err(RestError::new(StatusCode::BAD_GATEWAY, text).into())
 }
 
+/// Streams the file at `path` in a package that a run pins.
+pub(crate) async fn file_at(app: &AppState, package: &PackageRef, path: &str) -> Result<Response, ApiError> {
+    let (unit, key) = (&package.unit, UnitKey::new(&package.unit));
+    let found = app.fresh(Scope::default().and_key(&key)).await?.get(&key)?;
+    let manifest = manifest_of(app, found.and_then(|found| found.value.manifest)).await?;
+    let file = manifest.and_then(|manifest| manifest.files.into_iter().find(|file| file.path == path));
+    let file = file.ok_or_else(|| Rejection::not_found(format!("package {unit} was removed")))?;
+    file_of(app, unit, Some(&package.op), &file.hash, HeaderMap::new()).await
+}
+
+async fn manifest_of(app: &AppState, digest: Option<String>) -> Result<Option<Manifest>, ApiError> {
+    let Some(key) = digest.map(|digest| ManifestKey { digest }) else { return Ok(None) };
+    Ok(app.fresh(Scope::default().and_key(&key)).await?.get(&key)?.map(|stored| stored.value))
+}
+
 /// Returns the addresses of the nodes that hold the package. Fails if the package does not contain the file.
 async fn holders_of(
     app: &AppState,
@@ -60,8 +75,7 @@ async fn holders_of(
 ) -> Result<Vec<String>, ApiError> {
     let none = || Rejection::not_found(format!("{unit} has no file with hash {digest}"));
     let found = view.get(&UnitKey::new(unit))?.ok_or_else(none)?;
-    let key = ManifestKey { digest: found.manifest.clone().ok_or_else(none)? };
-    let manifest = app.fresh(Scope::default().and_key(&key)).await?.get(&key)?.ok_or_else(none)?;
+    let manifest = manifest_of(app, found.manifest.clone()).await?.ok_or_else(none)?;
     if !manifest.files.iter().any(|file| file.hash == digest) {
         return Err(none().into());
     }

@@ -9,6 +9,7 @@ pub(crate) mod holders;
 pub(crate) mod jar_deploy;
 pub(crate) mod output;
 pub(crate) mod schedules;
+pub(crate) mod scripts;
 pub(crate) mod sharing;
 pub(crate) mod wait;
 pub(crate) mod warning;

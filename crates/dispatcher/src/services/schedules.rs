@@ -11,6 +11,7 @@ use records::{Rejection, Scope};
 use rest_model::{ScheduleDetails, ScheduleRow, Schedules};
 
 use super::deployments::mask;
+use super::scripts;
 use crate::error::{ApiError, bad_request};
 use crate::state::AppState;
 
@@ -63,6 +64,9 @@ pub(crate) async fn details(
     if may_see_run(details.row.created_by.as_deref()) {
         details.run = run_fields(&record.run);
         details.run.iter_mut().for_each(|(field, value)| mask(field, value));
+        let script = scripts::shown(app, &record.run.spec).await;
+        (details.script, details.script_error) =
+            (script.clone().and_then(Result::ok), script.and_then(Result::err));
     }
     Ok(details)
 }

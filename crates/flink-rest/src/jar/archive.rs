@@ -104,6 +104,17 @@ impl<R: Read + Seek> Archive<R> {
         Ok(jars)
     }
 
+    /// Opens the content of an entry. The caller must limit how much it reads.
+    pub(super) fn read(&mut self, path: &str) -> io::Result<impl Read + use<'_, R>> {
+        let mut found = None;
+        self.directory.scan(&mut self.file, |name, entry| {
+            if name == path.as_bytes() {
+                found = Some(entry);
+            }
+        })?;
+        found.ok_or_else(|| io::Error::other(format!("the JAR has no {path}")))?.open(&mut self.file)
+    }
+
     /// Opens the content of a nested JAR. The caller must limit how much it reads.
     pub fn read_nested(&mut self, jar: &NestedJar) -> io::Result<impl Read + use<'_, R>> {
         jar.entry.open(&mut self.file)

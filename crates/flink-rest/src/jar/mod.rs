@@ -5,6 +5,7 @@ mod archive;
 mod directory;
 mod manifest;
 mod script;
+mod script_mask;
 #[cfg(test)]
 mod tests;
 mod write;

@@ -2,10 +2,11 @@
 //!
 //! The JAR's entry class is in the plugin for Flink (`integrations/flink-ha`), and reads the script as a resource.
 
-use std::io::{self, Cursor, Write as _};
+use std::io::{self, Cursor, Read, Seek, Write as _};
 
 use zip::ZipWriter;
 
+use super::Archive;
 use super::write::stored;
 
 /// A kind of script.
@@ -21,6 +22,8 @@ pub enum Script {
 impl Script {
     /// The maximum size of a script.
     pub const MAX_BYTES: usize = 1 << 20;
+    /// The maximum size of its JAR. A script in UTF-16 grows by up to half when it is stored as UTF-8.
+    pub const MAX_JAR_BYTES: usize = 2 * Self::MAX_BYTES;
 
     /// Recognizes a script by its file name.
     pub fn of_file(name: &str) -> Option<Self> {
@@ -40,6 +43,10 @@ impl Script {
         }
     }
 
+    fn resource(self) -> String {
+        format!("job.{}", self.extension())
+    }
+
     fn class(self) -> &'static str {
         match self {
             Self::Sql => "metastore.flink.SqlScript",
@@ -51,12 +58,26 @@ impl Script {
     pub fn to_jar(self, text: &str) -> io::Result<Vec<u8>> {
         let mut writer = ZipWriter::new(Cursor::new(Vec::new()));
         let manifest = format!("Manifest-Version: 1.0\r\nMain-Class: {}\r\n", self.class());
-        let file = format!("job.{}", self.extension());
+        let file = self.resource();
         for (name, content) in [("META-INF/MANIFEST.MF", &*manifest), (&file, &text.replace("\r\n", "\n"))] {
             writer.start_file(name, stored().last_modified_time(zip::DateTime::DEFAULT))?;
             writer.write_all(content.as_bytes())?;
         }
         Ok(writer.finish()?.into_inner())
+    }
+
+    /// Reads the script from its JAR.
+    pub fn read(self, jar: impl Read + Seek) -> io::Result<String> {
+        let (mut archive, mut bytes) = (Archive::open(jar)?, Vec::new());
+        archive.read(&self.resource())?.take(Self::MAX_JAR_BYTES as u64 + 1).read_to_end(&mut bytes)?;
+        if bytes.len() > Self::MAX_JAR_BYTES {
+            return Err(io::Error::other(format!(
+                "{} exceeds {} bytes",
+                self.resource(),
+                Self::MAX_JAR_BYTES
+            )));
+        }
+        Ok(String::from_utf8_lossy(&bytes).into_owned())
     }
 }
 
@@ -70,6 +91,7 @@ mod tests {
         for (name, script) in [("Job.SQL", Script::Sql), ("a.b.py", Script::Python)] {
             let jar = Script::of_file(name).unwrap().to_jar("a\r\nb").unwrap();
             assert_eq!(jar, script.to_jar("a\nb").unwrap());
+            assert_eq!(script.read(Cursor::new(&jar)).unwrap(), "a\nb");
             assert_eq!(Script::of_class(&inspect(Cursor::new(jar)).entry_classes[0]), Some(script));
         }
         assert_eq!([Script::of_file("sql"), Script::of_file("a.sql.jar")], [None; 2]);

@@ -36,3 +36,33 @@ async fn a_dry_run_stores_nothing_and_reports_what_apply_does() {
     }
     end(site, nodes).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_dry_run_shows_the_changed_lines_of_a_script_and_describe_shows_all() {
+    let (site, nodes) = with_lib().await;
+    let script =
+        |password: &str, last: &str| format!("1\n2\n3\n4\n5 \u{1b}[2J\n'password' = '{password}'\n{last}\n");
+    let whole = "Script\n  1\n  2\n  3\n  4\n  5 \\u{1b}[2J\n  'password' = '******'\n  old\n";
+    let changed = "  @@ -3,5 +3,5 @@\n   3\n   4\n   5 \\u{1b}[2J\n  -'password' = '******'\n  -old\n  \
+                   +'password' = '******'\n  +new\n";
+    for ((kind, settings), name) in KINDS.into_iter().zip(["a.sql", "a.py"]) {
+        let path = write(&site, name, &script("sesame", "old"));
+        let file = write(&site, "a.yaml", &format!("name: a\n{settings}\nrun: {{jar: {name}}}"));
+        let printed = async |line: String| {
+            let did = site.ctl(&line).await;
+            assert!(did.code == 0 && !did.out.contains("sesame"), "{line}: {did:?}");
+            did.out
+        };
+        assert!(printed(format!("{kind} apply -f {file} --dry-run")).await.contains("  +old\n"));
+        printed(format!("{kind} apply -f {file}")).await;
+        printed(format!("run submit --trigger-id {name} --mode application {path}")).await;
+        for line in [format!("{kind} describe a"), format!("run describe {name}")] {
+            let description = printed(line).await;
+            assert!(description.contains(whole), "{description}");
+        }
+        write(&site, name, &script("sesame2", "new"));
+        let preview = printed(format!("{kind} apply -f {file} --dry-run")).await;
+        assert!(preview.contains(changed), "{preview}");
+    }
+    end(site, nodes).await;
+}

@@ -15,7 +15,7 @@ use crate::admission::template::{packages_to_upload, read_body, run_template};
 use crate::admission::warnings::warnings_of;
 use crate::error::ApiError;
 use crate::params::{actor_of, flag_of, parameters_of};
-use crate::services::{deployments, jar_deploy};
+use crate::services::{deployments, jar_deploy, scripts};
 use crate::state::AppState;
 
 /// A deployment with an attached JAR, which is the only file part and can have any field name.
@@ -72,6 +72,10 @@ pub(crate) async fn apply(
             run.spec.program = jar_deploy::deploy_jar(&app, "private", file, &request.actor).await?.package;
         }
         changed = commit(&app, &request, known.as_ref()).await?;
+    } else if let Change::Apply(_, run) = &request.change {
+        let old = known.as_ref().and_then(|record| record.generation(record.desired));
+        let (old, new) = (old.map(|desired| &desired.run.spec), (&run.spec, jar.as_ref()));
+        changed.warnings.extend(scripts::add_diff(&app, &mut changed.differences, old, new).await);
     }
     changed.warnings.extend(warnings);
     Ok(respond_with(changed))

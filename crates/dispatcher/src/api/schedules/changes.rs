@@ -23,8 +23,8 @@ use crate::admission::warnings::warnings_of;
 use crate::error::{ApiError, bad_request};
 use crate::params::{actor_of, flag_of, parameters_of};
 use crate::services::deployments::mask_all;
-use crate::services::jar_deploy;
 use crate::services::schedules::{no_schedule, read};
+use crate::services::{jar_deploy, scripts};
 use crate::state::AppState;
 
 /// A schedule with an attached JAR, which is the only file part and can have any field name.
@@ -79,6 +79,9 @@ pub(crate) async fn apply(
         }
         request.now_ms = now_ms();
         changed = commit(&app, &request, known.as_ref()).await?;
+    } else if let ScheduleChange::Apply(_, run) = &request.change {
+        let (old, new) = (known.as_ref().map(|record| &record.run.spec), (&run.spec, jar.as_ref()));
+        changed.warnings.extend(scripts::add_diff(&app, &mut changed.differences, old, new).await);
     }
     changed.warnings.extend(warnings);
     mask_all(&mut changed.differences);

@@ -15,4 +15,6 @@ pub(super) use action::Action;
 pub(super) use layout::{Page, Section};
 pub(super) use paging::{PAGE_ROWS, Paging, cursor_links};
 pub(super) use state::{Tone, badge, callout};
-pub(super) use widgets::{card, empty, fact, field, labels, meter, pairs, table, tabs, upload_footer};
+pub(super) use widgets::{
+    card, empty, fact, field, labels, meter, pairs, script, table, tabs, upload_footer,
+};

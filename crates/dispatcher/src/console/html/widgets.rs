@@ -57,6 +57,19 @@ pub(in crate::console) fn pairs(map: &BTreeMap<String, String>) -> Markup {
     html! { @for (key, value) in map { div { code { (printable(format!("{key}={value}").as_bytes(), &[])) } } } }
 }
 
+/// Renders the card with a run's script or with the `error` of reading it, or nothing for a JAR.
+pub(in crate::console) fn script(text: Option<&str>, error: Option<&str>) -> Markup {
+    let content = match (text, error) {
+        // Without `code`, a browser would drop a first line that is empty.
+        (Some(text), _) => html! {
+            pre.value tabindex="0" role="region" aria-label="Script text" { code { (printable(text.as_bytes(), &['\n', '\t'])) } }
+        },
+        (None, Some(error)) => empty(&format!("The script is not available: {error}."), ""),
+        (None, None) => return html! {},
+    };
+    card("script", "Script", html! {}, content)
+}
+
 /// Renders links of which one is current. Each is its text, its URL, and whether it is the current one.
 pub(in crate::console) fn tabs<'a>(
     name: &str,

@@ -8,7 +8,7 @@ use rest_model::{DeploymentDetails, GenerationRow};
 use super::PageResult;
 use crate::console::context::Context;
 use crate::console::html::format::ago;
-use crate::console::html::{Action, Page, Section, Tone, badge, callout, card, fact, pairs, table};
+use crate::console::html::{Action, Page, Section, Tone, badge, callout, card, fact, pairs, script, table};
 use crate::services::deployments;
 
 pub(in crate::console) async fn show(context: Context, Path(name): Path<String>) -> PageResult {
@@ -43,6 +43,7 @@ pub(in crate::console) async fn show(context: Context, Path(name): Path<String>)
             (card("savepoints", "Savepoints", html! {}, table("Recent savepoints", &["Path", "Generation", "~Taken"], savepoints)))
         }
         (card("settings", "Details", html! {}, facts(&context, &details)))
+        (script(details.script.as_deref(), details.script_error.as_deref()))
     };
     Ok(Page::new(Section::Deployments, name, content).render(&context))
 }

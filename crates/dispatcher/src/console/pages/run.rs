@@ -15,8 +15,10 @@ use crate::console::context::Context;
 use crate::console::data::run_details::{self, RunDetails};
 use crate::console::html::format::{ago, duration, printable, quoted, utc};
 use crate::console::html::{
-    Action, Page, Section, Tone, attempts, badge, callout, card, empty, fact, labels, pairs, table, tabs,
+    Action, Page, Section, Tone, attempts, badge, callout, card, empty, fact, labels, pairs, script, table,
+    tabs,
 };
+use crate::services::scripts;
 
 pub(in crate::console) async fn by_trigger(context: Context, Path(trigger): Path<String>) -> PageResult {
     let job = run_details::job_of(&context.app, &trigger.parse::<TriggerId>()?).await?;
@@ -31,6 +33,8 @@ async fn show(context: &Context, id: &JobId) -> PageResult {
     let run = run_details::read(&context.app, id, context.now_ms).await?;
     let (job, state) = (&run.job.job.value, run.job.state());
     let end_ms = job.ended_at_ms.unwrap_or(context.now_ms);
+    let shows_script = context.may_see_secrets(job.created_by()) && !job.is_task_manager();
+    let text = if shows_script { scripts::shown(&context.app, &job.spec).await } else { None };
     let content = html! {
         header.page-head {
             div {
@@ -61,6 +65,7 @@ async fn show(context: &Context, id: &JobId) -> PageResult {
             (card("events", "Events", html! {}, events(&run)))
             (card("request", "Request", html! {}, request(context, id, job)))
         }
+        @if let Some(text) = &text { (script(text.as_deref().ok(), text.as_ref().err().map(String::as_str))) }
     };
     let page = Page::new(
         Section::Runs,

@@ -10,7 +10,7 @@ use super::PageResult;
 use crate::console::context::Context;
 use crate::console::html::format::utc;
 use crate::console::html::{
-    Action, Page, Section, Tone, badge, callout, card, fact, field, pairs, table, upload_footer,
+    Action, Page, Section, Tone, badge, callout, card, fact, field, pairs, script, table, upload_footer,
 };
 use crate::services::schedules;
 
@@ -33,6 +33,7 @@ pub(in crate::console) async fn show(context: Context, Path(name): Path<String>)
         }
         @if !details.history.is_empty() { (card("history", "History", html! { a href=(all_runs) { "All runs" } }, history)) }
         (card("settings", "Details", html! {}, facts(&details)))
+        (script(details.script.as_deref(), details.script_error.as_deref()))
         @if may_change {
             form #backfill .card.form method="dialog" autocomplete="off" data-keep data-schedule=(name) {
                 h2 { "Backfill" }

@@ -13,6 +13,8 @@ use serde_json::json;
 use tls_kit::Role;
 
 use super::secured::{Secured, assert_response};
+use crate::support::http::Part;
+use crate::support::multipart;
 
 const JOB: &str = "0123456789abcdef0123456789abcdef";
 
@@ -30,6 +32,34 @@ async fn a_script_is_the_same_run_however_it_was_saved() {
         assert_response(&submit("a.SQL", bytes).await, 200, "");
     }
     assert_response(&submit("a.SQL", b"y;").await, 409, "");
+    site.stop().await;
+}
+
+#[tokio::test]
+async fn a_script_is_shown_as_text_to_those_who_see_the_arguments() {
+    let site = Secured::start().await;
+    let script = b"SELECT '</pre><b>' WITH ('password' = 'sesame')";
+    assert_response(
+        &site.send_file("alice", "POST /run-async?triggerId=a&mode=application", "a.sql", script).await,
+        200,
+        "",
+    );
+    for (kind, body) in [("deployments", r#"{"run":{}}"#), ("schedules", r#"{"cron":"@yearly","run":{}}"#)] {
+        let (content_type, form) =
+            multipart(&[Part::text("request", body), Part::file("jarfile", "a.sql", script)]);
+        let request = site.request("alice", &format!("PUT /{kind}/a")).header("content-type", content_type);
+        assert_response(&site.send(request, form).await, 200, "");
+    }
+    for route in ["deployments", "schedules", "ui/deployments", "ui/schedules", "ui/runs"] {
+        let expected =
+            if route.starts_with("ui") { "SELECT '&lt;/pre&gt;&lt;b&gt;'" } else { "SELECT '</pre><b>'" };
+        for (user, sees) in [("viewer", false), ("bob", false), ("alice", true), ("admin", true)] {
+            let response = site.call(user, &format!("GET /{route}/a")).await;
+            assert_response(&response, 200, if sees { expected } else { "" });
+            assert_eq!(response.text.contains("SELECT"), sees, "{user} {route}");
+            assert!(!response.text.contains("sesame"), "{user} {route}");
+        }
+    }
     site.stop().await;
 }
 

@@ -12,6 +12,7 @@ mod read;
 mod register;
 mod request;
 mod restore;
+mod script;
 mod upload;
 mod wait;
 

@@ -7,6 +7,7 @@ use rest_model::{DeploymentDetails, DeploymentRow, Deployments, GenerationRow};
 
 use crate::{
     cli::Globals,
+    commands::report::{print_indented, print_script},
     exit::{CommandResult, OK},
     show::{self, Tone},
 };
@@ -38,7 +39,7 @@ pub fn changed(globals: &Globals, name: &str, changed: &Changed, dry_run: bool) 
     }
 }
 
-/// Prints the old and the new value of each field.
+/// Prints the old and the new value of each field, and the changed lines of a script.
 pub fn differences(all: &[Difference]) -> io::Result<()> {
     for difference in all {
         for (sign, value) in [('-', &difference.old), ('+', &difference.new)] {
@@ -46,6 +47,7 @@ pub fn differences(all: &[Difference]) -> io::Result<()> {
                 show::line(format_args!("{sign} {}: {}", difference.field, show::one_line(value)))
             })?;
         }
+        print_indented(difference.diff.iter().flat_map(|diff| diff.lines()))?;
     }
     Ok(())
 }
@@ -94,6 +96,7 @@ pub fn describe(globals: &Globals, details: &DeploymentDetails) -> CommandResult
     for (name, value) in facts.chain(policy_fields(&details.policy)).chain(details.run.clone()) {
         show::line(format_args!("{name}: {}", show::one_line(&value)))?;
     }
+    print_script(details.script.as_deref(), details.script_error.as_deref())?;
     let generation = |it: &GenerationRow| {
         let job = it.job.as_ref().map(|job| job.as_str()[..8].to_owned()).unwrap_or_default();
         let note = it.failure.as_deref().map_or_else(|| it.changed.join(", "), shortened);

@@ -10,7 +10,11 @@ use records::{
 };
 use serde_json::json;
 
-use super::{Cause, fields::print_indented, submission::Submission};
+use super::{
+    Cause,
+    fields::{print_indented, print_script},
+    submission::Submission,
+};
 use crate::{
     cli::Globals,
     client::{
@@ -36,6 +40,12 @@ pub async fn describe(globals: &Globals, id: &JobId, name: &TriggerId) -> Comman
         }
         None => None,
     };
+    let script = match report.job.as_ref().filter(|job| !job.job.is_task_manager()) {
+        Some(job) => globals.client().script(&job.job.spec).await,
+        None => None,
+    };
+    let script_error = script.as_ref().and_then(|script| script.as_ref().err()).map(ToString::to_string);
+    let script = script.and_then(Result::ok);
     if globals.json() {
         let failure = match &failed {
             Some(failed) => {
@@ -47,7 +57,7 @@ pub async fn describe(globals: &Globals, id: &JobId, name: &TriggerId) -> Comman
         };
         show::json_line(&json!({
             "trigger": trigger, "job": id, "verdict": report.verdict(), "submission": submission,
-            "history": report.timeline,
+            "script": script, "scriptError": script_error, "history": report.timeline,
             "snapshots": snapshots, "taskManagers": task_managers, "lastFailure": failure,
         }))?;
         return Ok(OK);
@@ -60,6 +70,7 @@ pub async fn describe(globals: &Globals, id: &JobId, name: &TriggerId) -> Comman
         report.verdict().print()?;
         show::line("")?;
         submission.print(&trigger, &report)?;
+        print_script(script.as_deref(), script_error.as_deref())?;
         snapshots.iter().try_for_each(print_snapshots)?;
         task_managers.iter().flatten().enumerate().try_for_each(print_task_manager)?;
         if let Some(timeline) = &report.timeline {

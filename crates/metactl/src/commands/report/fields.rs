@@ -4,7 +4,7 @@ use std::{collections::BTreeMap, io};
 
 use serde_json::Value;
 
-use crate::show;
+use crate::show::{self, Tone};
 
 /// Prints the fields `names` of an object as `name: value`, and omits those that are null or empty. Scripts match these
 /// lines, so the values are not aligned.
@@ -34,8 +34,18 @@ fn text_of(value: &Value) -> String {
 }
 
 /// Prints a program's text, indented. Tabs become spaces, so that a stack trace keeps its form.
-pub(super) fn print_indented<'a>(mut lines: impl Iterator<Item = &'a str>) -> io::Result<()> {
+pub fn print_indented<'a>(mut lines: impl Iterator<Item = &'a str>) -> io::Result<()> {
     lines.try_for_each(|line| show::line(format!("  {}", line.replace('\t', "    ")).trim_end()))
+}
+
+/// Prints the section with a run's script or with the `error` of reading it, or nothing for a JAR.
+pub fn print_script(text: Option<&str>, error: Option<&str>) -> io::Result<()> {
+    if text.or(error).is_none() {
+        return Ok(());
+    }
+    let rest = error.map(|error| format!(" is not available: {}", show::one_line(error)));
+    show::toned_line("\n", Some(Tone::Strong), "Script", rest.unwrap_or_default())?;
+    print_indented(text.unwrap_or_default().lines())
 }
 
 /// Quotes a word for a POSIX shell if it needs that, so that it can be copied into a command.

@@ -10,6 +10,6 @@ mod verdict;
 pub use self::{
     describe::describe,
     failure::Cause,
-    fields::{pairs, print_fields, quoted},
+    fields::{pairs, print_fields, print_indented, print_script, quoted},
     summary::{JobSummary, RunSummary},
 };

@@ -5,6 +5,7 @@ use rest_model::{ScheduleDetails, ScheduleRow, Schedules};
 
 use crate::{
     cli::Globals,
+    commands::report::print_script,
     exit::{CommandResult, OK},
     show::{self, Tone},
 };
@@ -52,6 +53,7 @@ pub fn describe(globals: &Globals, details: &ScheduleDetails) -> CommandResult {
     for (name, value) in facts.chain(policy_fields(&details.policy)).chain(details.run.clone()) {
         show::line(format_args!("{name}: {}", show::one_line(&value)))?;
     }
+    print_script(details.script.as_deref(), details.script_error.as_deref())?;
     if details.history.is_empty() {
         return Ok(OK);
     }

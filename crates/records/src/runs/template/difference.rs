@@ -62,6 +62,9 @@ pub struct Difference {
     pub old: Option<String>,
     /// The value afterwards. Null if it is not set.
     pub new: Option<String>,
+    /// For `run.jar` in a dry run, the changed lines of a script as a unified diff, with passwords masked.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub diff: Option<String>,
 }
 
 type Fields = BTreeMap<String, String>;
@@ -154,6 +157,7 @@ pub(crate) fn between(old: &Fields, new: &Fields) -> Vec<Difference> {
         field: name.clone(),
         old: old.get(name).cloned(),
         new: new.get(name).cloned(),
+        diff: None,
     };
     names.into_iter().map(difference).filter(|it| it.old != it.new).collect()
 }

@@ -95,6 +95,8 @@ class Deployment(DeploymentRow):
 
     policy: Policy
     run: dict[str, str]
+    script: str | None = None
+    script_error: str | None = None
     starts_from: str
     generations: list[Generation]
     savepoints: list[Savepoint]
@@ -108,6 +110,7 @@ class Difference(Model):
     field: str
     old: str | None = None
     new: str | None = None
+    diff: str | None = None
 
 
 class DeploymentChange(Model):

@@ -65,6 +65,8 @@ class Schedule(ScheduleRow):
 
     policy: SchedulePolicy
     run: dict[str, str]
+    script: str | None = None
+    script_error: str | None = None
     upcoming: list[Time]
     backfill_next: Time | None = None
     backfill_to: Time | None = None
