@@ -35,6 +35,8 @@ pub async fn describe(globals: &Globals, id: &JobId, name: &TriggerId) -> Comman
     let failed = LastFailure::of(&report);
     let snapshots = report.job.as_ref().map(|job| job.job.snapshots()).filter(|it| it.latest().is_some());
     let task_managers = match report.job.as_ref().map(|job| &job.job).filter(|job| job.is_application()) {
+        // A dispatcher rejects the empty scope of an application that has not been placed yet.
+        Some(job) if job.task_manager_jobs(id).is_empty() => Some(Vec::new()),
         Some(job) => {
             Some(TaskManagerRow::all(&globals.client().load(TaskManagerRow::scope(id, job)).await?, id, job))
         }
