@@ -289,7 +289,7 @@ class Ours:
         facts = dict(line.split("=", 1) for line in said.splitlines() if "=" in line)
         self.dispatchers = facts.get("dispatchers", "").split(",")
         self.endpoints = facts["endpoints"].split(",")
-        self.context = facts.get("context")
+        self.context, self.ca = facts.get("context"), facts.get("ca")
 
     def stop(self):
         self.script("stop")

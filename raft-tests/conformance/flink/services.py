@@ -1,7 +1,7 @@
 #!/usr/bin/env python3
 """Starts MinIO and a Kafka broker on loopback, and downloads the JARs that Flink needs for them.
 
-`services.py FLINK_HOME` only downloads the S3 file system, so that recovery.py can then run without a network.
+`services.py FLINK_HOME` only downloads what recovery.py and scripts.py need, so that they can then run without a network.
 """
 import os
 import shutil
@@ -21,6 +21,8 @@ KAFKA_CONNECTOR = {
     "1.20": ["org.apache.flink:flink-connector-kafka:3.4.0-1.20", "org.apache.kafka:kafka-clients:3.4.0"],
     "2.3": ["org.apache.flink:flink-sql-connector-kafka:5.0.0-2.2"],
 }
+# Flink's SQL client needs it, and the package on PyPI lacks it.
+SQL_GATEWAY = {"1.20": "org.apache.flink:flink-sql-gateway:1.20.3", "2.3": "org.apache.flink:flink-sql-gateway:2.3.0"}
 # These JVMs are mostly idle, so the optimizing compiler and a parallel collector would only slow their start.
 JAVA = ["java", "-XX:TieredStopAtLevel=1", "-XX:+UseSerialGC", "-Xmx512m"]
 
@@ -137,4 +139,5 @@ class Kafka:
 
 
 if __name__ == "__main__":
-    fetch_jar(S3_FILE_SYSTEM[line_of(Path(sys.argv[1]))])
+    for artifacts in (S3_FILE_SYSTEM, SQL_GATEWAY):
+        fetch_jar(artifacts[line_of(Path(sys.argv[1]))])

@@ -66,6 +66,18 @@ pub(super) fn applications(is_short: bool) -> anyhow::Result<Ended> {
     on_versions(is_short, &binaries()?, &[("applications.py", if is_short { &["tour"] } else { &[] })])
 }
 
+/// Compares SQL scripts with Flink's client and searches for secrets on each version, or in part on the newest.
+pub(super) fn sql(is_short: bool) -> anyhow::Result<Ended> {
+    if let Some(lacks) = lacking(&["mvn"]) {
+        return Ok(lacks);
+    }
+    on_versions(
+        is_short,
+        &binaries()?,
+        &[("scripts.py", if is_short { &["failover"] } else { &[] }), ("leaks.py", &[])],
+    )
+}
+
 /// Runs a short check on one release of each line, or on `only`.
 pub(super) fn versions(only: Option<&str>) -> anyhow::Result<Ended> {
     if let Some(lacks) = lacking(&["ip", "nsenter", "unshare"]) {

@@ -120,6 +120,8 @@ enum Part {
     FlinkApplications,
     /// Deployments in random configurations, with large state, and with Kafka, through upgrades, kills and a restore.
     FlinkRecovery,
+    /// SQL scripts against Flink's SQL client, and a search for an application's secrets in all that a viewer can read.
+    FlinkSql,
     /// A short check of every supported line of Flink, as a session cluster and as an application. Needs root.
     FlinkVersions,
     /// The web console in headless Chromium.
@@ -164,6 +166,7 @@ pub fn run(args: &Conformance) -> anyhow::Result<ExitCode> {
             Part::Flink => flink::run(args.short),
             Part::FlinkApplications => flink::applications(args.short),
             Part::FlinkRecovery => flink::recovery(args),
+            Part::FlinkSql => flink::sql(args.short),
             Part::FlinkVersions => flink::versions(args.flink.as_deref()),
             Part::FlinkHa => flink::high_availability(args.short),
         };

@@ -55,6 +55,11 @@ final class Keys {
         return root() + "state";
     }
 
+    /** How far an application's SQL script has run. */
+    String script() {
+        return root() + "script";
+    }
+
     String job(JobID job) {
         return root() + "jobs/" + job + "/";
     }

@@ -21,7 +21,8 @@ public final class PythonScript {
         try (InputStream content = loader.getResourceAsStream("job.py")) {
             Files.copy(content, program);
         }
-        List<String> arguments = new ArrayList<>(List.of("--python", program.toString()));
+        // Without the two dashes, the driver would take an argument such as --py for one of its own options.
+        List<String> arguments = new ArrayList<>(List.of("--python", program.toString(), "--"));
         arguments.addAll(List.of(args));
         try {
             loader.loadClass("org.apache.flink.client.python.PythonDriver").getMethod("main", String[].class)

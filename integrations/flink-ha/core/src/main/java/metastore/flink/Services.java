@@ -14,6 +14,7 @@ final class Services extends Adapter {
     private Services(Configuration configuration, Executor executor) throws IOException {
         super(new Backend(configuration), configuration, executor);
         addresses = new Addresses(backend.store);
+        SqlScript.prepare(backend, configuration);
     }
 
     /** Its return type keeps the factory from loading the adapter before it has checked Flink's version. */

@@ -36,6 +36,8 @@ final class Settings {
     static final ConfigOption<Boolean> STATEFUL =
             ConfigOptions.key(PREFIX + "deployment.stateful").booleanType().defaultValue(false);
     static final ConfigOption<String> INTERRUPTED_STOP_DIR = text("deployment.interrupted-stop-dir");
+    // And this for the JobManager of a SQL script: see SqlScript.
+    static final ConfigOption<String> SCRIPT_STATUS_FILE = text("script.status-file");
 
     private static final int DEFAULT_PORT = 2379;
     private static final Duration MIN_LEASE = Duration.ofSeconds(2);

@@ -2,69 +2,65 @@ package metastore.flink;
 
 import java.io.IOException;
 import java.io.InputStream;
+import java.io.UncheckedIOException;
 import java.nio.charset.StandardCharsets;
-import java.util.List;
-import java.util.regex.Matcher;
-import java.util.regex.Pattern;
+import java.nio.file.Files;
+import java.nio.file.Path;
+import java.nio.file.StandardCopyOption;
+import javax.annotation.Nullable;
+import metastore.flink.sql.Journal;
+import metastore.flink.sql.Runner;
 import org.apache.flink.configuration.Configuration;
-import org.apache.flink.table.api.StatementSet;
-import org.apache.flink.table.api.TableEnvironment;
+import org.apache.flink.util.ExceptionUtils;
 
-/**
- * The entry class of a submitted SQL script, which is the resource {@code job.sql} of the job's JAR. A run has one job,
- * so all INSERT statements form one statement set.
- */
+/** The entry class of a submitted SQL script, which is the resource {@code job.sql} of the job's JAR. */
 public final class SqlScript {
-    private static final Pattern SET =
-            Pattern.compile("(?is)SET\\s+(?:'([^']*)'|([^\\s=']+))\\s*=\\s*(?:'((?:[^']|'')*+)'|([^\\s']+))");
-    private static final Pattern SET_START =
-            Pattern.compile("(?is)^(EXECUTE\\s+STATEMENT\\s+SET\\s+BEGIN|EXECUTE(?=\\s+INSERT))\\s+");
+    /** Set in the JobManager of an application, which runs main() again after each failover. */
+    @Nullable private static volatile Backend application;
+    @Nullable private static volatile Path statusFile;
 
     private SqlScript() {
     }
 
-    /** Runs the script. */
-    public static void main(String[] args) throws IOException {
+    /** Runs the script. An execution waits for that of an earlier leadership, which may be in the middle of a statement. */
+    public static synchronized void main(String[] args) throws Exception {
         if (args.length > 0) {
             throw new IllegalArgumentException("a SQL script takes no arguments");
         }
+        report("running");
         try (InputStream content = Thread.currentThread().getContextClassLoader().getResourceAsStream("job.sql")) {
-            run(Statement.split(new String(content.readAllBytes(), StandardCharsets.UTF_8)));
-        }
-    }
-
-    private static void run(List<Statement> statements) {
-        // The runtime mode cannot change later.
-        Configuration configuration = new Configuration();
-        statements.stream().map(it -> SET.matcher(it.text)).filter(Matcher::matches).forEach(it -> set(configuration, it));
-        TableEnvironment tables = TableEnvironment.create(configuration);
-        StatementSet inserts = tables.createStatementSet();
-        boolean hasInserts = false;
-        for (Statement statement : statements) {
-            String text = SET_START.matcher(statement.text).replaceFirst("");
-            Matcher setting = SET.matcher(text);
-            try {
-                if (setting.matches()) {
-                    set(tables.getConfig().getConfiguration(), setting);
-                } else if (text.matches("(?is)INSERT\\b.*")) {
-                    inserts.addInsertSql(text);
-                    hasInserts = true;
-                } else if (text.matches("(?is)(SELECT|WITH|VALUES|TABLE)\\b.*")) {
-                    throw new IllegalArgumentException("a query needs a sink: use INSERT INTO, for example a print table");
-                } else if (!text.matches("(?is)BEGIN\\s+STATEMENT\\s+SET|END")) {
-                    tables.executeSql(text);
-                }
-            } catch (RuntimeException e) {
-                throw new IllegalArgumentException("the statement in line " + statement.line + " has failed", e);
+            Journal journal = application == null ? new Journal() {} : new ScriptJournal(application);
+            Runner.run(new String(content.readAllBytes(), StandardCharsets.UTF_8), journal);
+            report("finished");
+        } catch (Exception | Error e) {
+            boolean isFailover = Thread.currentThread().isInterrupted() || ExceptionUtils.findThrowable(e,
+                    cause -> cause instanceof StoreException || cause instanceof InterruptedException).isPresent();
+            if (!isFailover) {
+                report("failed");
             }
-        }
-        if (hasInserts) {
-            inserts.execute();
+            throw e;
         }
     }
 
-    private static void set(Configuration configuration, Matcher setting) {
-        configuration.setString(setting.group(1) == null ? setting.group(2) : setting.group(1),
-                setting.group(3) == null ? setting.group(4) : setting.group(3).replace("''", "'"));
+    /** Called before Flink lists any job, so that the node never takes an unfinished script for a finished one. */
+    static void prepare(Backend backend, Configuration configuration) {
+        String file = configuration.get(Settings.SCRIPT_STATUS_FILE);
+        application = configuration.get(Settings.RETAIN_RESULTS) ? backend : null;
+        statusFile = file.isEmpty() ? null : Path.of(file);
+        report("running");
+    }
+
+    /** Tells the node. No route of Flink knows whether a main() that does not run has yet to. */
+    private static void report(String status) {
+        Path file = statusFile;
+        if (file == null) {
+            return;
+        }
+        try {
+            Path next = Files.writeString(file.resolveSibling(file.getFileName() + ".new"), status);
+            Files.move(next, file, StandardCopyOption.ATOMIC_MOVE);
+        } catch (IOException e) {
+            throw new UncheckedIOException(e);
+        }
     }
 }

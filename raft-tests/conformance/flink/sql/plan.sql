@@ -1,0 +1,6 @@
+CREATE TABLE numbers (n INT) WITH (@files/numbers');
+COMPILE AND EXECUTE PLAN 'file://@dir.json' FOR STATEMENT SET
+BEGIN
+  INSERT INTO numbers VALUES (7);
+  INSERT INTO numbers SELECT CASE WHEN TRUE THEN 8 END;
+END;
