@@ -28,6 +28,7 @@ mod config;
 mod console;
 mod error;
 mod flink_proxy;
+mod flink_reads;
 pub mod limits;
 mod params;
 mod public_url;

@@ -15,6 +15,7 @@ pub mod jar;
 pub mod job_id;
 mod json;
 pub mod labels;
+pub mod mask;
 pub mod path;
 pub mod query;
 pub mod respond;

@@ -21,7 +21,7 @@ const ALSO_SENSITIVE: [&str; 5] = ["passwd", "passphrase", "credential", "privat
 const SENSITIVE_ENDINGS: [&str; 4] = ["-pass", ".pass", "-pwd", ".pwd"];
 
 /// The text that replaces a secret.
-const HIDDEN: &str = "******";
+pub(crate) const HIDDEN: &str = "******";
 
 /// Returns true if the key's name marks its value as secret.
 pub fn is_secret(key: &str) -> bool {

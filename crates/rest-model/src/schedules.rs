@@ -17,7 +17,7 @@ pub struct ScheduleRequest {
     /// The settings. All but `cron` have defaults.
     #[serde(flatten)]
     pub policy: SchedulePolicy,
-    /// The run, without `triggerId` and `jobId`. Its arguments can have `${date}`, `${time}` and `${timestamp}`.
+    /// The run, without `triggerId` and `jobId`. Its arguments, settings and SQL script can have `${date}`, `${time}` and `${timestamp}`.
     pub run: RunRequest,
 }
 

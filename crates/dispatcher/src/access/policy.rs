@@ -5,6 +5,7 @@
 use http::Method;
 use records::record::UserRole;
 
+use crate::flink_reads::{self, is_safe_file, is_web_file};
 use crate::params::has_odd_segment;
 
 /// The callers that may use a route.
@@ -47,15 +48,8 @@ pub(super) struct Rule {
     pub is_change: bool,
 }
 
-/// The `GET` routes of a viewer. Flink's `environment` routes are absent, because they show JVM options unmasked.
+/// The `GET` routes of a viewer, besides Flink's.
 const READS: &[&str] = &[
-    "/applications/overview",
-    "/applications/{applicationid}",
-    "/applications/{applicationid}/exceptions",
-    "/applications/{applicationid}/jobmanager/config",
-    "/config",
-    "/datasets",
-    "/datasets/delete/{triggerid}",
     "/deployments",
     "/deployments/{name}",
     "/icp",
@@ -65,50 +59,13 @@ const READS: &[&str] = &[
     "/icp/{name}/{version}/refs",
     "/icp/{name}/{version}/upload",
     "/jars",
-    "/jobmanager/config",
-    "/jobmanager/log",
-    "/jobmanager/logs",
-    "/jobmanager/logs/{filename}",
-    "/jobmanager/metrics",
-    "/jobmanager/profiler",
-    "/jobmanager/profiler/{filename}",
-    "/jobmanager/stdout",
-    "/jobmanager/thread-dump",
-    "/jobs",
-    "/jobs/metrics",
-    "/jobs/overview",
-    "/jobs/{jobid}",
-    "/jobs/{jobid}/accumulators",
     "/jobs/{jobid}/attempts/{attempt}/{stream}",
-    "/jobs/{jobid}/checkpoints",
-    "/jobs/{jobid}/checkpoints/config",
-    "/jobs/{jobid}/checkpoints/details/{checkpointid}",
-    "/jobs/{jobid}/checkpoints/details/{checkpointid}/subtasks/{vertexid}",
-    "/jobs/{jobid}/checkpoints/{triggerid}",
-    "/jobs/{jobid}/config",
     "/jobs/{jobid}/creator",
-    "/jobs/{jobid}/exceptions",
-    "/jobs/{jobid}/execution-result",
     "/jobs/{jobid}/history",
-    "/jobs/{jobid}/jobmanager/config",
-    "/jobs/{jobid}/jobmanager/log-url",
-    "/jobs/{jobid}/metrics",
-    "/jobs/{jobid}/plan",
-    "/jobs/{jobid}/rescales/config",
-    "/jobs/{jobid}/rescales/details/{rescaleuuid}",
-    "/jobs/{jobid}/rescales/history",
-    "/jobs/{jobid}/rescales/overview",
-    "/jobs/{jobid}/rescales/summary",
-    "/jobs/{jobid}/rescaling/{triggerid}",
-    "/jobs/{jobid}/resource-requirements",
-    "/jobs/{jobid}/savepoints/{triggerid}",
     "/jobs/{jobid}/snapshots",
-    "/jobs/{jobid}/status",
-    "/jobs/{jobid}/taskmanagers/{taskmanagerid}/log-url",
     "/nodes",
     "/nodes/{node}/icp",
     "/openapi.json",
-    "/overview",
     "/flink-clusters",
     "/flink-clusters/{jobid}",
     "/flink-clusters/{jobid}/{*path}",
@@ -122,27 +79,12 @@ const READS: &[&str] = &[
     "/run-async",
     "/run-async/{triggerid}",
     "/run-async/{triggerid}/history",
-    "/savepoint-disposal/{triggerid}",
     "/schedule-preview",
     "/schedules",
     "/schedules/{name}",
     "/secrets",
-    "/taskmanagers",
-    "/taskmanagers/metrics",
-    "/taskmanagers/{taskmanagerid}",
-    "/taskmanagers/{taskmanagerid}/log",
-    "/taskmanagers/{taskmanagerid}/logs",
-    "/taskmanagers/{taskmanagerid}/logs/{filename}",
-    "/taskmanagers/{taskmanagerid}/metrics",
-    "/taskmanagers/{taskmanagerid}/profiler",
-    "/taskmanagers/{taskmanagerid}/profiler/{filename}",
-    "/taskmanagers/{taskmanagerid}/stdout",
-    "/taskmanagers/{taskmanagerid}/thread-dump",
     "/whoami",
 ];
-
-/// Every `GET` route at and below this one only reads.
-const VERTEX: &str = "/jobs/{jobid}/vertices/{vertexid}";
 
 /// Returns the rule for a request. `route` is the template that matched, or `None` for the fallback.
 pub(super) fn rule(method: &Method, route: Option<&str>, path: &str) -> Rule {
@@ -155,8 +97,8 @@ pub(super) fn rule(method: &Method, route: Option<&str>, path: &str) -> Rule {
         | ("POST", Some("/ui/login" | "/ui/logout")) => Some(Access::Open),
         ("GET" | "HEAD", Some(route)) if route.starts_with("/ui") => Some(Access::Role(console_role(route))),
         ("GET", Some("/reconcilers")) => Some(Access::ViewerOrDispatcher),
-        ("GET", Some(route)) if READS.contains(&route) || route.starts_with(VERTEX) => {
-            Some(Access::Role(UserRole::Viewer))
+        ("GET", Some(route)) if READS.contains(&route) || flink_reads::is_route(route) => {
+            Some(Access::Role(if is_safe_file(route, path) { UserRole::Viewer } else { UserRole::Admin }))
         }
         ("GET", Some("/jobmanager/environment" | "/jobs/{jobid}/jobmanager/environment")) => {
             Some(Access::Role(UserRole::Admin))
@@ -203,14 +145,6 @@ fn change(method: &Method, route: &str) -> Access {
             Access::Owner(Object::Package)
         }
         _ => Access::Role(UserRole::Admin),
-    }
-}
-
-/// Returns true for a file of Flink's web UI. None of Flink's routes has such a path.
-fn is_web_file(path: &str) -> bool {
-    match path.trim_start_matches('/').split_once('/') {
-        Some((directory, _)) => matches!(directory, "assets" | "libs" | "media"),
-        None => path == "/" || path.contains('.'),
     }
 }
 

@@ -4,6 +4,7 @@
 //! attached JAR as a private package, and creates the run, the job and the pins in one transaction.
 
 pub(crate) mod fields;
+mod placeholders;
 mod program;
 mod repeats;
 pub(crate) mod scheduled;
@@ -106,10 +107,10 @@ async fn admit_or_find(
     app.check_queue(preflight.counted.in_progress)?;
     app.queue.quota.check(&*app.kv).await.inspect_err(|_| app.metrics.run("limited"))?;
     // Validate before an attached JAR is stored.
-    let settings = Settings::of(app, &stated, options, jar.as_ref())?;
+    let settings = Settings::of(app, &stated, options, jar.as_ref()).await?;
     let submitter = Submitter::new(&preflight.view, actor);
     submitter.check_resources(options, &settings)?;
-    submitter.check_secrets(app, options, stated.flink_configuration.as_ref(), settings.engine).await?;
+    submitter.check_secrets(app, &stated, options, &settings).await?;
     if let Some(job) = &stated.job_id {
         check_stated_id(app, actor, job).await?;
     }

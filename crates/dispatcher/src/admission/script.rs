@@ -1,11 +1,14 @@
 //! Reads an attached SQL script or PyFlink program, and spools it as a JAR.
 
+use std::collections::BTreeMap;
+
 use cluster_member::body::{Spool, SpooledFile, form_error};
 use flink_rest::jar::Script;
 use flink_rest::{RestError, upload};
 use http::StatusCode;
 use process_kit::{Part, text};
 
+use super::placeholders;
 use crate::error::bad_request;
 
 /// Stores the file part `name`, which is a JAR or a script.
@@ -32,4 +35,17 @@ pub(super) async fn spool_program(
     }
     let jar = script.to_jar(&text).map_err(|error| RestError::internal(error.to_string()))?;
     spool.store_bytes(name, &jar).await
+}
+
+/// Returns the settings that the spooled file needs, which are none for a JAR.
+pub(super) async fn settings_of(file: Option<&SpooledFile>) -> Result<BTreeMap<String, String>, RestError> {
+    let Some((file, script)) = file.and_then(|file| Some((file, Script::of_file(&file.name)?))) else {
+        return Ok(BTreeMap::new());
+    };
+    let jar = file.open();
+    let text = tokio::task::spawn_blocking(move || script.read(jar?)).await;
+    let text = text
+        .unwrap_or_else(|error| Err(error.into()))
+        .map_err(|error| RestError::internal(error.to_string()))?;
+    placeholders::settings_of(script, &text).map_err(|reason| bad_request(format!("{}: {reason}", file.name)))
 }

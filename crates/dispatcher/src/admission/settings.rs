@@ -15,6 +15,7 @@ use records::record::{
 };
 
 use super::program::Program;
+use super::script;
 use crate::config::engine;
 use crate::error::bad_request;
 use crate::services::jar_deploy::JAR_PATH;
@@ -26,13 +27,15 @@ pub(super) struct Settings {
     pub parallelism: u32,
     /// What all processes of an application take together.
     pub application: Option<Resources>,
+    /// The stated configuration, and the settings that a script needs.
+    pub configuration: BTreeMap<String, String>,
     is_script: bool,
     restart: RestartStrategy,
     on_lost_store: OnLostStore,
 }
 
 impl Settings {
-    pub fn of(
+    pub async fn of(
         app: &AppState,
         stated: &StatedRequest,
         options: &RunOptions,
@@ -83,7 +86,9 @@ impl Settings {
             // Flink restarts its own jobs, and they keep running when their JobMaster fails.
             Engine::Flink => (RestartStrategy::default(), OnLostStore::default()),
         };
-        Ok(Self { engine, parallelism, application, is_script, restart, on_lost_store })
+        let mut all = script::settings_of(file).await?;
+        all.extend(configuration.clone());
+        Ok(Self { engine, parallelism, application, configuration: all, is_script, restart, on_lost_store })
     }
 
     /// Returns the capabilities that a node needs to start the program.
@@ -146,7 +151,7 @@ pub(super) fn job_spec(
         savepoint_path: stated.savepoint_path.clone(),
         restore_mode: stated.restore_mode,
         allow_non_restored_state: stated.allow_non_restored_state.unwrap_or(false),
-        configuration: stated.flink_configuration.clone().unwrap_or_default(),
+        configuration: settings.configuration,
         restart: settings.restart,
         on_lost_store: settings.on_lost_store,
     }

@@ -1,11 +1,9 @@
 //! Checks what a run asks of a shared cluster: its resources, its user's quota, and its secrets.
 
-use std::collections::BTreeMap;
-
 use flink_rest::RestError;
 use http::StatusCode;
 use records::ownership::Actor;
-use records::record::{Caps, Cpus, Engine, Memory, Resources, RunOptions};
+use records::record::{Caps, Cpus, Memory, Resources, RunOptions, StatedRequest};
 use records::{View, quotas, secrets};
 use rest_model::ErrorCode;
 
@@ -56,11 +54,12 @@ impl<'a> Submitter<'a> {
     pub async fn check_secrets(
         &self,
         app: &AppState,
+        stated: &StatedRequest,
         options: &RunOptions,
-        configuration: Option<&BTreeMap<String, String>>,
-        engine: Engine,
+        settings: &Settings,
     ) -> Result<(), ApiError> {
-        let names = secrets::check_references(options, configuration.unwrap_or(&BTreeMap::new()), engine)?;
+        secrets::check_no_reference(stated)?;
+        let names = secrets::check_references(options, &settings.configuration, settings.engine)?;
         if names.is_empty() || !self.actor.is_restricted() {
             return Ok(());
         }

@@ -41,9 +41,10 @@ pub(crate) async fn run_template(
         scope = runs.add_to(scope);
     }
     let view = app.fresh(scope).await?;
-    let (settings, submitter) = (Settings::of(app, &stated, &options, jar)?, Submitter::new(&view, actor));
+    let (settings, submitter) =
+        (Settings::of(app, &stated, &options, jar).await?, Submitter::new(&view, actor));
     submitter.check_resources(&options, &settings)?;
-    submitter.check_secrets(app, &options, stated.flink_configuration.as_ref(), settings.engine).await?;
+    submitter.check_secrets(app, &stated, &options, &settings).await?;
     let class_path = class_path(app, stated.packages.as_deref().unwrap_or_default(), to_upload).await?;
 
     let uploaded = key.map(|key| view.get(&key)).transpose()?.flatten().map(|jar| jar.value);

@@ -16,7 +16,8 @@ use rest_model::ErrorResponse;
 
 use super::{pass_on, tickets};
 use crate::error::{ApiError, bad_request};
-use crate::params::{has_odd_segment, job_id_in_path, parameters_of};
+use crate::flink_reads::{is_safe_path, is_web_file};
+use crate::params::{job_id_in_path, parameters_of};
 use crate::state::AppState;
 
 /// The first segment of the UI's paths.
@@ -39,7 +40,7 @@ const ADDED: [(HeaderName, &str); 3] = [
     (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),
 ];
 
-/// Returns the routes that pass any path on to an application. Flink documents those paths.
+/// Returns the routes that pass a path on to an application. Flink documents those paths.
 pub(crate) fn routes() -> Router<AppState> {
     Router::new()
         .route("/flink-clusters/{jobid}/{*path}", get(read))
@@ -136,18 +137,19 @@ async fn forward(
     let (record, client) = app.application(&id).await?.ok_or_else(|| not_running(&id))?;
     ticket.map_or(Ok(()), |ticket| tickets::verify(&record, ticket))?;
     filter(&mut head.headers);
-    Ok(sandboxed(pass_on(&client, Request::from_parts(head, Body::empty())).await))
+    let request = Request::from_parts(head, Body::empty());
+    // A mask would break the UI's code if a value is one of its words.
+    Ok(sandboxed(match is_web_file(request.uri().path()) {
+        true => pass_on(&client, request).await,
+        false => super::masking::masked(app, &id, request, |request| pass_on(&client, request)).await,
+    }))
 }
 
-/// Rejects Flink's `GET` routes that change a job or show JVM options, in every spelling.
 fn check_path(path: &str) -> Result<(), RestError> {
-    let is_restricted = |segment: &str| {
-        let segment = percent_encoding::percent_decode_str(segment).decode_utf8_lossy();
-        ["environment", "yarn-cancel", "yarn-stop"].contains(&&*segment)
-    };
-    if has_odd_segment(path) || path.split('/').any(is_restricted) {
-        let text = "this route of an application is not served here: use /jobs/JOBID, which checks your role";
-        return Err(RestError::new(StatusCode::FORBIDDEN, text));
+    if is_safe_path(path) {
+        return Ok(());
     }
-    Ok(())
+    let text =
+        "this route or file of an application is not served here: use /jobs/JOBID, which checks your role";
+    Err(RestError::new(StatusCode::FORBIDDEN, text))
 }

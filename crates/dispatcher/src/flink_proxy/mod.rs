@@ -8,6 +8,7 @@ pub(crate) mod applications;
 pub(crate) mod disposal;
 pub(crate) mod jars;
 pub(crate) mod journal;
+mod masking;
 pub(crate) mod operations;
 pub(crate) mod owners;
 pub(crate) mod tickets;
@@ -56,6 +57,9 @@ const SUBMISSION_HEAD_BYTES: usize = 4096;
 /// The prefixes of the file name that holds a submission's job graph. The job id follows the prefix.
 const JOB_FILES: [&str; 2] = ["flink-jobgraph-", "flink-executionPlan-"];
 
+/// The ends of the routes of a job in which Flink quotes its settings or its exceptions.
+const QUOTING_ROUTES: [&str; 3] = ["/config", "/exceptions", "/execution-result"];
+
 /// The backend that serves a request.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Backend {
@@ -69,18 +73,21 @@ enum Backend {
 
 /// Forwards a request to the Flink cluster if it belongs there. This middleware wraps Flink's routes.
 pub async fn route(State(app): State<AppState>, mut request: Request, next: Next) -> Response {
-    if let Some(application) = application_of(&app, request.uri().path()).await {
+    let job = job_in(request.uri().path());
+    if let Some(application) = application_of(&app, job.as_ref()).await {
         let (backend, _) = backend_for(&app, request.method(), request.uri().path()).await;
         if backend == Backend::Dispatcher {
             return next.run(request).await;
         }
         applications::filter(request.headers_mut());
-        return applications::sandboxed(serve(&app, &application, backend, request, next).await);
+        return applications::sandboxed(serve_masked(&app, &application, job, backend, request, next).await);
     }
     let Some(flink) = &app.flink else { return next.run(request).await };
     let (method, uri) = (request.method().clone(), request.uri().clone());
     let (backend, failure) = backend_for(&app, &method, uri.path()).await;
-    let response = serve(&app, flink, backend, request, next).await;
+    // While the store is down, Flink still serves the routes that have no text of a job's settings.
+    let job = job.filter(|_| failure.is_none() || QUOTING_ROUTES.iter().any(|end| uri.path().ends_with(end)));
+    let response = serve_masked(&app, flink, job, backend, request, next).await;
     match failure {
         // Flink serves its jobs during an outage of the store, but a job that it does not know may still exist.
         Some(error) if response.status() == StatusCode::NOT_FOUND => of_store(&error).into_response(),
@@ -88,13 +95,29 @@ pub async fn route(State(app): State<AppState>, mut request: Request, next: Next
     }
 }
 
-/// Returns a client of the running application whose job is in the path.
-async fn application_of(app: &AppState, path: &str) -> Option<Arc<Cluster>> {
-    let job: JobId = path.strip_prefix("/jobs/")?.split('/').next()?.to_ascii_lowercase().parse().ok()?;
-    if mod_revision(&app.mirror.views().borrow(), &FlinkApplicationKey::new(&job)) == 0 {
-        return None;
-    }
-    Some(timeout(ENGINE_WAIT, app.application(&job)).await.ok()?.ok()??.1)
+fn job_in(path: &str) -> Option<JobId> {
+    path.strip_prefix("/jobs/")?.split('/').next()?.to_ascii_lowercase().parse().ok()
+}
+
+/// Returns a client of the job's JobManager, if it is a running application.
+async fn application_of(app: &AppState, job: Option<&JobId>) -> Option<Arc<Cluster>> {
+    let job =
+        job.filter(|job| mod_revision(&app.mirror.views().borrow(), &FlinkApplicationKey::new(job)) > 0)?;
+    Some(timeout(ENGINE_WAIT, app.application(job)).await.ok()?.ok()??.1)
+}
+
+async fn serve_masked(
+    app: &AppState,
+    flink: &Arc<Cluster>,
+    job: Option<JobId>,
+    backend: Backend,
+    request: Request,
+    next: Next,
+) -> Response {
+    let Some(job) = job.filter(|_| backend != Backend::Dispatcher) else {
+        return serve(app, flink, backend, request, next).await;
+    };
+    masking::masked(app, &job, request, |request| serve(app, flink, backend, request, next)).await
 }
 
 async fn serve(

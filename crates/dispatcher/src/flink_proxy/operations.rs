@@ -17,6 +17,7 @@ use serde_json::{Value, json};
 
 use crate::flink_proxy::disposal;
 use crate::flink_proxy::journal::{buffer, in_progress, kept, note, noted, put, repeat, whole_answer};
+use crate::flink_proxy::masking::mask_of;
 use crate::state::AppState;
 
 /// A request that starts or polls an asynchronous Flink operation.
@@ -124,7 +125,11 @@ async fn read(
             Some(result) => return Ok(kept(result.clone())),
             None if is_lost => return resubmit(flink, key, operation).await,
             None => {
-                let result = Some(String::from_utf8_lossy(&body).into_owned());
+                let text = String::from_utf8_lossy(&body).into_owned();
+                let result = match text.contains("failure-cause") {
+                    true => mask_of(app, &key.job).await.ok().map(|mask| mask.apply(&text)),
+                    false => Some(text),
+                };
                 // If this write fails, a failover resubmits the operation.
                 let _ = put(&*app.kv, key, &FlinkOperation { result, ..operation }).await;
             }

@@ -15,3 +15,4 @@ pub(crate) mod run_holds;
 pub(crate) mod runner;
 pub(crate) mod runs;
 pub(crate) mod schedules;
+pub(crate) mod secrets;

@@ -37,6 +37,7 @@ use crate::reconcilers::packages::PackageReconciler;
 use crate::reconcilers::placement::PlacementReconciler;
 use crate::reconcilers::runs::RunReconciler;
 use crate::reconcilers::schedules::ScheduleReconciler;
+use crate::reconcilers::secrets::SecretSweeper;
 use crate::reconcilers::{history_budget, indexer, run_holds, runner};
 use crate::server::hosting::{Hosting, Identity};
 use crate::server::port::RestPort;
@@ -257,6 +258,10 @@ fn spawn_reconcilers(app: &AppState, is_secured: bool, metrics: &Metrics, shutdo
     shutdown.spawn(
         "application reconciler",
         runner::run(app.clone(), applications, views.clone(), shutdown.clone()),
+    );
+    shutdown.spawn(
+        "secret sweeper",
+        runner::run(app.clone(), SecretSweeper(app.clone()), views.clone(), shutdown.clone()),
     );
     let packages = PackageReconciler::new(app.clone());
     shutdown.spawn("package reconciler", runner::run(app.clone(), packages, views, shutdown.clone()));

@@ -42,7 +42,7 @@ pub(crate) async fn quotas(app: &AppState) -> Result<Quotas, ApiError> {
 pub(crate) async fn secrets(app: &AppState) -> Result<Secrets, ApiError> {
     let stored = app.fresh(Scope::default().and_all::<SecretKey>()).await?.all::<SecretKey>()?;
     let mut list = Secrets::default();
-    // Only the credentials of Flink applications have names that users cannot choose.
+    // Only the credentials of Flink applications and retired values have names that users cannot choose.
     let stored = stored.into_iter().filter(|(key, _)| records::secrets::check_name(&key.name).is_ok());
     list.secrets = stored.map(|(key, secret)| SecretRow::new(key.name, secret.value)).collect();
     list.key_ids =

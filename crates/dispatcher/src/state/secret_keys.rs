@@ -4,7 +4,7 @@ use std::path::Path;
 
 use process_kit::text;
 use records::record::Encrypted;
-use records::secrets::Cipher;
+use records::secrets::{Cipher, original_name};
 use tls_kit::secrets::{self, KeyRing};
 
 /// A dispatcher's keys, or why it has none.
@@ -29,14 +29,15 @@ impl SecretKeys {
 
     /// Encrypts the value of the secret with this name, under the newest key.
     pub fn encrypt(&self, name: &str, value: &[u8]) -> Result<Encrypted, String> {
-        let (key_id, ciphertext) = self.ring()?.encrypt(name, value).map_err(|error| error.to_string())?;
+        let (key_id, ciphertext) =
+            self.ring()?.encrypt(original_name(name), value).map_err(|error| error.to_string())?;
         Ok(Encrypted::new(key_id, ciphertext))
     }
 }
 
 impl Cipher for SecretKeys {
     fn decrypt(&self, name: &str, value: &Encrypted) -> Result<Vec<u8>, String> {
-        let decrypted = self.ring()?.decrypt(name, &value.key_id, &value.ciphertext);
+        let decrypted = self.ring()?.decrypt(original_name(name), &value.key_id, &value.ciphertext);
         decrypted.map_err(|error| {
             format!("{error}; check secrets.key-file on the dispatchers, or put the secret again")
         })

@@ -24,6 +24,8 @@ impl Script {
     pub const MAX_BYTES: usize = 1 << 20;
     /// The maximum size of its JAR. A script in UTF-16 grows by up to half when it is stored as UTF-8.
     pub const MAX_JAR_BYTES: usize = 2 * Self::MAX_BYTES;
+    /// The start of the keys in a job's configuration from which the plugin fills in a script's placeholders.
+    pub const SETTINGS_PREFIX: &str = "metastore.script.";
 
     /// Recognizes a script by its file name.
     pub fn of_file(name: &str) -> Option<Self> {

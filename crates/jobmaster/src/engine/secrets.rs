@@ -10,7 +10,7 @@ use std::path::PathBuf;
 
 use process_kit::text;
 use records::jobs::LaunchSettings;
-use records::record::{Cpus, Exit, secret_reference};
+use records::record::{Cpus, Exit, Job, secret_reference};
 
 use super::failure;
 use super::process::{LaunchError, Start};
@@ -18,6 +18,11 @@ use crate::guard::extras::Extras;
 
 /// The values of an attempt's secrets, by their names.
 pub(crate) type Secrets = BTreeMap<String, Vec<u8>>;
+
+/// Returns the keys and values that Flink may print of a job's secrets, also those that have been replaced since.
+pub(crate) fn hidden_settings(job: &Job, secrets: &Secrets) -> Vec<(String, String)> {
+    records::secrets::hidden_settings(job, secrets, |bytes| text::decode(bytes).ok().map(Into::into))
+}
 
 impl Start<'_> {
     /// Returns what the guard needs besides the spec.
@@ -33,6 +38,7 @@ impl Start<'_> {
         Ok(Extras {
             cpu_millis: options.cpus.map(Cpus::millis),
             secret_variables: variables.collect::<Result<_, Exit>>()?,
+            hidden: hidden_settings(self.job, self.secrets),
         })
     }
 

@@ -201,14 +201,17 @@ fn start(dir: &AttemptDir, spec: &Spec, deadline: Boottime) -> Result<Running, S
 fn capture(dir: &Path, name: &str, limit: u64, from: OwnedFd) {
     let mut from = File::from(from);
     let mut log = logs::LogWriter::open(dir, name, limit);
-    let mut buffer = vec![0; 64 * 1024];
+    let (mut buffer, mut pending, mask) = (vec![0; 64 * 1024], Vec::new(), extras::mask());
     loop {
         match from.read(&mut buffer) {
-            Ok(0) => return,
-            // On a full disk the output is dropped, so that the program never blocks on a write.
-            Ok(n) => log.write(&buffer[..n]),
             Err(e) if e.kind() == io::ErrorKind::Interrupted => {}
-            Err(_) => return,
+            Ok(0) | Err(_) => return log.write(&mask.take(&mut pending, true)),
+            // On a full disk the output is dropped, so that the program never blocks on a write.
+            Ok(n) if mask.is_empty() => log.write(&buffer[..n]),
+            Ok(n) => {
+                pending.extend_from_slice(&buffer[..n]);
+                log.write(&mask.take(&mut pending, false));
+            }
         }
     }
 }

@@ -1,13 +1,14 @@
 //! Reads and decrypts the secrets that a dispatcher has sealed for this node.
 
+use flink_rest::mask::Mask;
 use records::Scope;
-use records::keys::SealedSecretsKey;
+use records::keys::{JobKey, SealedSecretsKey};
 use records::record::Job;
 use records::secrets::sealing_context;
 
 use crate::engine::failure;
 use crate::engine::process::LaunchError;
-use crate::engine::secrets::Secrets;
+use crate::engine::secrets::{Secrets, hidden_settings};
 use crate::job::master::JobMaster;
 use crate::packages::copy::load;
 
@@ -30,5 +31,24 @@ impl JobMaster {
             Ok((name.clone(), value.map_err(|error| failed(error.to_string()))?))
         };
         sealed.values.iter().map(open).collect()
+    }
+
+    /// Returns a text of Flink, such as an exception, without the values of the job's secret settings.
+    pub(crate) async fn masked(&self, text: &str) -> String {
+        let cached =
+            self.host.views.borrow().readable(&JobKey::new(&self.id)).ok().flatten().map(|job| job.value);
+        let job = match cached {
+            Some(job) => Some(job),
+            None => self.read().await.ok(),
+        };
+        let secrets = match &job {
+            Some(job) if text.is_empty() || job.secret_settings().next().is_none() => return text.to_owned(),
+            Some(job) => self.secrets(job).await.ok(),
+            None => None,
+        };
+        match job.zip(secrets) {
+            Some((job, secrets)) => Mask::new(&hidden_settings(&job, &secrets)).apply(text),
+            None => "the cause is withheld, because this node cannot hide the job's secrets in it".to_owned(),
+        }
     }
 }

@@ -15,7 +15,7 @@ mod schedule;
 mod unknown;
 
 pub use access::quota::{Caps, Quota};
-pub use access::secret::{Encrypted, SealedSecrets, Secret, SecretGrant, secret_reference};
+pub use access::secret::{Encrypted, SECRET_REFERENCE, SealedSecrets, Secret, SecretGrant, secret_reference};
 pub use access::token::{Token, UserRole};
 pub(crate) use deployment::RESTORED;
 pub use deployment::phase::DeploymentEvent;

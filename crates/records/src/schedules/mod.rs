@@ -19,6 +19,6 @@ pub use change::{
     mark_all_restored, preview,
 };
 pub(crate) use run::pin_holder;
-pub use run::pinned_runs;
+pub use run::{PLACEHOLDERS, pinned_runs};
 pub use status::{ScheduleStatus, policy_fields, preferred_dispatcher};
 pub use timetable::{MAX_PREVIEW, Timetable};

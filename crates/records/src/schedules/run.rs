@@ -7,6 +7,9 @@ use crate::refusal::Rejection;
 use crate::runs::PinnedRuns;
 use crate::time::rfc3339;
 
+/// The names that stand for a due time in `${NAME}`.
+pub const PLACEHOLDERS: [&str; 3] = ["date", "time", "timestamp"];
+
 /// Returns the job id under which a schedule pins its packages. It needs only the name, so that a damaged record can be
 /// deleted with its pins.
 pub(crate) fn pin_holder(name: &str) -> JobId {
@@ -53,8 +56,12 @@ pub(super) fn at(
 ) -> Result<RunTemplate, Rejection> {
     let mut run = run.clone();
     run.options.labels.insert("schedule".to_owned(), name.to_owned());
-    let values =
-        [("date", table.date(due_ms)), ("time", rfc3339(due_ms)), ("timestamp", (due_ms / 1000).to_string())];
+    let values = [table.date(due_ms), rfc3339(due_ms), (due_ms / 1000).to_string()];
+    let values: Vec<_> = PLACEHOLDERS.into_iter().zip(values).collect();
+    let stated = run.stated.flink_configuration.iter_mut().flat_map(|settings| settings.values_mut());
+    for value in run.spec.configuration.values_mut().chain(stated) {
+        *value = expand_known(value, &values);
+    }
     for argument in run.spec.args.iter_mut().chain(run.stated.program_args.iter_mut().flatten()) {
         *argument = expand(argument, &values)?;
     }
@@ -90,6 +97,18 @@ fn expand(mut text: &str, values: &[(&str, String)]) -> Result<String, Rejection
     Ok(expanded + text)
 }
 
+/// Like [`expand`], but any other `${...}` stays, because Flink, shells and secrets have placeholders of their own.
+fn expand_known(text: &str, values: &[(&str, String)]) -> String {
+    values.iter().fold(text.to_owned(), |text, (name, value)| {
+        let placeholder = format!("${{{name}}}");
+        let escaped = format!("${placeholder}");
+        text.split(&escaped)
+            .map(|part| part.replace(&placeholder, value))
+            .collect::<Vec<_>>()
+            .join(&placeholder)
+    })
+}
+
 #[cfg(test)]
 mod tests {
     use super::*;
@@ -102,6 +121,13 @@ mod tests {
             Some("a=${date}!/${date}! $x ${y} {z}")
         );
         assert_eq!((expanded("${dat}"), expanded("${date")), (None, None));
+    }
+
+    #[test]
+    fn a_setting_keeps_the_placeholders_of_others() {
+        let expanded =
+            expand_known("${date}/$${date} ${secret:a} $${HOME}", &[("date", "2027-01-01".to_owned())]);
+        assert_eq!(expanded, "2027-01-01/${date} ${secret:a} $${HOME}");
     }
 
     #[test]

@@ -75,11 +75,21 @@ async fn filled_routes(site: &Secured, job: &str) -> Vec<(String, usize)> {
         "{name}" => "lib".to_owned(),
         "{version}" => "1.0.0".to_owned(),
         "{node}" => "d1".to_owned(),
+        "{filename}" => "flink.log".to_owned(),
         _ if segment.starts_with('{') => FOREIGN_JOB.to_owned(),
         _ => segment.to_owned(),
     };
-    let filled =
-        |(route, needed): (String, usize)| (route.split('/').map(fill).collect::<Vec<_>>().join("/"), needed);
+    let filled = |(route, needed): (String, usize)| {
+        (
+            route
+                .replace("profiler/{filename}", "profiler/cpu.html")
+                .split('/')
+                .map(fill)
+                .collect::<Vec<_>>()
+                .join("/"),
+            needed,
+        )
+    };
     table().into_iter().map(filled).collect()
 }
 

@@ -48,6 +48,9 @@ async fn invalid_resources_and_references_get_400() {
         (json!({ "secretFiles": { "../up": "db" } }), "no directory"),
         (process("containerized.master.env.URL", "jdbc:${secret:db}"), "whole value"),
         (process("env.java.opts.all", "${secret:db}"), "secretEnv"),
+        (json!({ "programArgsList": ["--password=${secret:db}"] }), "programArgs: a reference"),
+        (process("${secret:db}", "x"), "flinkConfiguration: a reference"),
+        (application("flinkConfiguration", json!({ "pipeline.name": "${secret:db}" })), "every viewer sees"),
     ] {
         let response = site.submit("alice", "t", &jar, fields).await;
         assert_response(&response, 400, cause);
@@ -66,6 +69,12 @@ async fn a_secret_is_used_only_by_its_owner_the_allowed_users_and_admins() {
     assert_response(&put("alice", "/secrets/db", b"hunter2".into()).await, 200, "");
     assert_response(&put("bob", "/secrets/db", b"x".into()).await, 403, "belongs to user alice");
     assert_response(&site.submit("bob", "b", &jar, using.clone()).await, 403, "--allow bob");
+    let script = b"CREATE TABLE t WITH ('password' = '${secret:db}')";
+    assert_response(
+        &site.send_file("bob", "POST /run-async?triggerId=s", "a.sql", script).await,
+        403,
+        "--allow bob",
+    );
     for user in ["alice", "admin"] {
         assert_response(&site.submit(user, user, &jar, using.clone()).await, 200, "");
     }

@@ -26,7 +26,7 @@ pub(super) fn options(cluster: &Cluster, directory: &Path) -> io::Result<Vec<Str
         let Some(content) = content else { continue };
         let path = directory.join(format!("{name}.jks"));
         DirBuilder::new().recursive(true).mode(0o700).create(directory)?;
-        super::secrets::write_private(&path, &content)?;
+        super::conf::write_private(&path, &content)?;
         settings.push(format!("{name}={}", path.display()));
         settings.push(format!("{name}-type=JKS"));
         settings.push(format!("{name}-password={JAVA_STORE_PASSWORD}"));

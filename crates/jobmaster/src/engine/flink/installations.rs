@@ -8,7 +8,7 @@ use process_kit::ConfigError;
 use crate::config::HostConfig;
 
 const STATE_KEY: &str = "engine.flink.state-dir";
-const PLUGIN: &str = "metastore-flink-ha-";
+pub(super) const PLUGIN: &str = "metastore-flink-ha-";
 
 /// The validated settings of a node that runs Flink applications.
 #[derive(Debug)]

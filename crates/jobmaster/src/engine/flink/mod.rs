@@ -6,12 +6,13 @@
 pub(crate) mod application;
 pub(crate) mod cancelled;
 mod client_tls;
+mod conf;
 mod derived;
 pub(crate) mod installations;
 pub(crate) mod main_end;
 mod probe;
 mod restore;
-mod secrets;
+pub(crate) mod script;
 pub(crate) mod submission;
 
 use std::collections::HashMap;

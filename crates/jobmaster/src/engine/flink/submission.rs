@@ -16,7 +16,7 @@ use serde_json::{Map, Value, json};
 use super::super::failure;
 use super::super::process::{LaunchError, Start, find_program};
 use super::restore::{MODE_KEYS, Restore};
-use super::{Flink, client_tls, secrets};
+use super::{Flink, client_tls, conf, script};
 use crate::config::limits::CAUSE_BYTES;
 use crate::guard::logs;
 use crate::guard::spec::{AttemptDir, ExitRecord, Spec};
@@ -79,9 +79,9 @@ impl Start<'_> {
         }
         args.push(format!("-D{IDLE_TIMEOUT_KEY}={}", RESPONSE_TIMEOUT.as_millis()));
         let conf = configuration(&program);
-        let (mut secret, open) = secrets::split(self.settings(), &conf);
+        let (mut secret, open) = conf::split(self.settings(), &conf);
         for setting in self.secret_settings()? {
-            if !secrets::fits(&setting, &conf) {
+            if !conf::fits(&setting, &conf) {
                 let text =
                     format!("{}: flink-conf.yaml cannot hold a secret with # or a line break", setting.0);
                 return Err(failure("BAD_SECRET", text).into());
@@ -108,7 +108,8 @@ impl Start<'_> {
         self.configure_flink_client(&mut spec)?;
         if !secret.is_empty() {
             let private = self.dir.path().join(PRIVATE_CONFIGURATION);
-            let copied = self.dir.create().and_then(|()| secrets::copy_with(&secret, &conf, &private));
+            let copied = self.dir.create().and_then(|()| conf::copy_with(&secret, &conf, &private));
+            let copied = copied.and_then(|()| conf::silence_settings(&private));
             copied.map_err(|error| {
                 let reason = self.no_flink(&format!("{}: {error}", conf.display()));
                 LaunchError::Flink(failure("NO_FLINK", reason))
@@ -153,6 +154,7 @@ impl Start<'_> {
     /// Returns the job's JAR with the JARs of its packages under `lib/`, which Flink ships to wherever the job runs.
     /// A Python program also gets the Java side of PyFlink from the installation `home`.
     pub(super) fn merged_jar(&self, home: Option<&Path>) -> Result<PathBuf, LaunchError> {
+        home.map_or(Ok(()), |home| script::check_plugin(self.job, home)).map_err(LaunchError::Flink)?;
         let jar = self.jar()?;
         let program = &self.job.spec.program;
         let mut libraries = Vec::new();
@@ -211,6 +213,7 @@ impl Start<'_> {
         if let Some(mode) = Restore::of(&self.job.spec).mode {
             settings.extend(MODE_KEYS.map(|key| (key.to_owned(), mode.clone())));
         }
+        settings.extend(script::deployment_setting(self.job));
         settings
     }
 }

@@ -22,6 +22,7 @@ use super::watchdog::Uptime;
 use crate::blocking::blocking;
 use crate::engine::failure;
 use crate::engine::flink::application::{client, log, store_ca};
+use crate::engine::flink::script::{self, Status};
 use crate::engine::flink::{Flink, PERIOD};
 use crate::engine::process::lost_its_container;
 use crate::guard::control::Order;
@@ -251,13 +252,33 @@ impl Session<'_> {
             return halt;
         }
         self.has_finished = true;
-        while flink.cluster.runs_main().await.unwrap_or(true) {
-            observer.report(Some(super::AWAITS_MAIN)).await;
-            sleep(PERIOD / 2).await;
+        while self.has_more_work().await {
+            // This also reports the jobs of a script's further steps.
+            if self.script_status().await == Some(Status::Running) {
+                let halt = master.follow(flink, self.job, observer, &mut None).await;
+                if !matches!(halt, StopReason::Over { state: JobState::Finished, .. }) {
+                    return halt;
+                }
+            } else {
+                observer.report(Some(super::AWAITS_MAIN)).await;
+                sleep(PERIOD / 2).await;
+            }
         }
         // The log passes through a pipe, and main() may have left further jobs.
         let halt = master.follow(flink, self.job, observer, &mut None).await;
         self.unless_main_failed(halt).await
+    }
+
+    /// A script may have steps left while no main() runs, because Flink starts it again after each election.
+    async fn has_more_work(&self) -> bool {
+        let cluster = &self.flink.cluster;
+        (self.script_status().await == Some(Status::Running) && !cluster.has_application_ended().await)
+            || cluster.runs_main().await.unwrap_or(true)
+    }
+
+    async fn script_status(&self) -> Option<Status> {
+        let dir = script::is_sql(self.job).then(|| self.dir.clone())?;
+        blocking(move || script::status(&dir)).await
     }
 
     async fn unless_main_failed(&self, halt: StopReason) -> StopReason {
@@ -292,8 +313,10 @@ impl Session<'_> {
             );
         }
         // Flink exits after a failure of main(), which would only repeat.
-        if let Some(exit) = self.main_failure().await.filter(|_| self.has_finished) {
-            return StopReason::failed(exit, true);
+        let status = self.script_status().await;
+        let would_repeat = status.map_or(self.has_finished, |status| status == Status::Failed);
+        if let Some(exit) = self.main_failure().await.filter(|_| would_repeat) {
+            return StopReason::failed(exit, self.is_created);
         }
         let dir = self.dir.clone();
         let was_killed = log::was_killed(&exit);

@@ -36,7 +36,7 @@ use self::report::CACHE_MARGIN;
 use self::snapshots::SnapshotTracker;
 use self::submit::{Main, end_of};
 use crate::engine::failure;
-use crate::engine::flink::{Flink, is_over};
+use crate::engine::flink::{Flink, is_over, script};
 use crate::job::master::{JobMaster, JobProgress, not_started};
 use crate::job::stop_reason::StopReason;
 
@@ -165,7 +165,8 @@ impl JobMaster {
         let failed = seen.further.iter().find(|(_, state)| is_over(state) && state != "FINISHED");
         let Some((id, state)) = failed else { return false };
         let (_, cause) = flink.cluster.failure(id).await.unwrap_or_default();
-        let text = format!("job {id}, which main() also submitted, is {state}\n{cause}");
+        let text =
+            format!("job {id}, which main() also submitted, is {state}\n{}", self.masked(&cause).await);
         let exit = failure("FURTHER_JOB_FAILED", text.trim_end());
         self.note(|view| main_ended(view, &self.id, self.epoch, Some(&exit))).await;
         true
@@ -175,6 +176,7 @@ impl JobMaster {
     async fn restart_reason(&self, flink: &Flink, health: &Health, known: &mut RestartCause) -> String {
         if known.text.is_empty() || known.restart != health.last_restart {
             let (_, trace) = flink.cluster.failure(self.id.as_str()).await.unwrap_or_default();
+            let trace = self.masked(&trace).await;
             let root = trace.lines().rfind(|line| !line.starts_with(' ')).unwrap_or_default();
             let root = root.trim_start_matches("Caused by: ");
             let text = root.chars().take(RESTART_CAUSE_CHARS).collect();
@@ -189,6 +191,9 @@ impl JobMaster {
     async fn ended_on_cluster(&self, flink: &Flink, state: &str) -> StopReason {
         let (state, exit) = match state {
             "FINISHED" => match self.read().await {
+                Ok(job) if self.has_lost_steps(flink, &job).await => {
+                    (JobState::Failed, failure("MAIN_INTERRUPTED", LOST_STEPS))
+                }
                 Ok(job) => finished(&job),
                 Err(halt) => return halt,
             },
@@ -196,6 +201,19 @@ impl JobMaster {
             _ => (JobState::Failed, self.failure_cause(flink).await),
         };
         StopReason::Over { state, exit, created: true }
+    }
+
+    /// True if the main() of a script on a session cluster was lost while further steps waited for its first job.
+    async fn has_lost_steps(&self, flink: &Flink, job: &Job) -> bool {
+        if !script::is_sql(job)
+            || job.is_application()
+            || job.membership().is_some()
+            || !job.is_main_pending()
+        {
+            return false;
+        }
+        let details = flink.cluster.get(&format!("/jobs/{}", self.id)).await.unwrap_or_default();
+        details["name"].as_str().is_none_or(|name| name.ends_with(script::FIRST_OF_SEVERAL))
     }
 
     async fn failure_cause(&self, flink: &Flink) -> Exit {
@@ -208,7 +226,9 @@ impl JobMaster {
             found = flink.cluster.failure(self.id.as_str()).await;
         }
         match found {
-            Ok((class, text)) => Exit { class: Some(class), text, ..Exit::default() },
+            Ok((class, text)) => {
+                Exit { class: Some(class), text: self.masked(&text).await, ..Exit::default() }
+            }
             Err(error) => failure(
                 "FAILED",
                 format!("failed to get the cause of the failure from the Flink cluster: {error}"),
@@ -293,6 +313,9 @@ const AWAITS_RECOVERY: &str = "the Flink cluster does not have the job; waiting 
 
 const INTERRUPTED: &str = "the job finished, but main() lost its node or its connection to Flink after it submitted \
                            the job; code after the submission may not have run";
+
+const LOST_STEPS: &str = "the script lost its node or its connection to Flink, so its later steps may not have run; \
+                          in the mode application, a script continues after a failover";
 
 const FORGOTTEN: &str = "the Flink cluster no longer has the job: without high availability, jobs are lost with \
  their JobManager; with it, the results of ended jobs are discarded";

@@ -11,17 +11,11 @@ use crate::engine::flink::{Flink, PERIOD};
 
 /// Nothing is processed between a stop and the next start, so the first polls are frequent.
 const FIRST_POLL: Duration = Duration::from_millis(20);
-/// The longest cause that a job's record keeps for a request.
-const MAX_CAUSE_CHARS: usize = 1000;
 /// How long a savepoint may take beyond Flink's timeout, which does not cover the end of a stopping job.
 const RESULT_MARGIN: Duration = Duration::from_secs(60);
 
 async fn pause(started: Instant) {
     sleep((started.elapsed() / 10).clamp(FIRST_POLL, PERIOD)).await;
-}
-
-fn short(cause: &str) -> String {
-    cause.chars().take(MAX_CAUSE_CHARS).collect()
 }
 
 /// Takes a savepoint, or joins the operation that an earlier owner has triggered. Returns its path or why it failed.
@@ -48,7 +42,12 @@ pub(super) async fn savepoint(
     if !stops && job.keeps_state() && job.snapshots().interval_ms != Some(0) {
         let result =
             timeout(limit, checkpoint(flink, id)).await.unwrap_or_else(|_| Err("it timed out".into()));
-        result.unwrap_or_else(|cause| tracing::warn!(cause, "failed to take a checkpoint after a savepoint"));
+        if result.is_err() {
+            // Flink's cause may quote a secret.
+            tracing::warn!(
+                "failed to take a checkpoint after a savepoint; the JobManager's log has the cause"
+            );
+        }
     }
     Ok(path)
 }
@@ -78,7 +77,7 @@ async fn until_ended(
         if progress == Progress::Unknown {
             match flink.cluster.request_savepoint(job, request).await {
                 Err(ClusterError::Refused { status, text }) if status.is_client_error() => {
-                    return Err(short(&text));
+                    return Err(text);
                 }
                 Err(error) => tracing::warn!(%error, "failed to trigger a savepoint; retrying"),
                 Ok(()) => {}
@@ -86,7 +85,7 @@ async fn until_ended(
         }
         pause(started).await;
         progress = match flink.cluster.savepoint_progress(job, trigger).await {
-            Ok(Progress::Ended(result)) => return result.map_err(|cause| short(&cause)),
+            Ok(Progress::Ended(result)) => return result,
             Ok(progress) => progress,
             Err(_) => Progress::Running,
         };
@@ -95,14 +94,14 @@ async fn until_ended(
 
 /// Deletes a savepoint, and returns its path. One that does not exist counts as deleted.
 pub(super) async fn dispose(flink: &Flink, path: &str) -> Result<String, String> {
-    let (started, failed) = (Instant::now(), |error: ClusterError| short(&error.to_string()));
+    let (started, failed) = (Instant::now(), |error: ClusterError| error.to_string());
     let trigger = flink.cluster.trigger_disposal(path).await.map_err(failed)?;
     loop {
         pause(started).await;
         match flink.cluster.disposal_progress(&trigger).await.map_err(failed)? {
             Progress::Running => {}
             Progress::Ended(Err(cause)) if !cause.contains("FileNotFoundException") => {
-                return Err(short(&cause));
+                return Err(cause);
             }
             Progress::Ended(_) => return Ok(path.to_owned()),
             _ => return Err("Flink has lost the operation".to_owned()),

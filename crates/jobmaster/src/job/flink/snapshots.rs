@@ -20,6 +20,8 @@ use crate::engine::flink::{Flink, PERIOD, is_over};
 use crate::job::master::JobMaster;
 use crate::job::stop_reason::StopReason;
 
+/// The longest cause that a job's record keeps for a request.
+const MAX_CAUSE_CHARS: usize = 1000;
 /// The interval between reads of the statistics of a job without checkpointing, which show only savepoints.
 const IDLE_POLL: Duration = Duration::from_secs(15);
 
@@ -165,6 +167,12 @@ impl<'a> SnapshotTracker<'a> {
                 operations::dispose(flink, request.target.as_deref().unwrap_or_default()).await
             }
             _ => operations::savepoint(flink, id, &self.known, request).await,
+        };
+        let result = match result {
+            Ok(path) => Ok(path),
+            Err(cause) => {
+                Err(self.master.masked(&cause).await.chars().take(MAX_CAUSE_CHARS).collect::<String>())
+            }
         };
         let must_verify = self.known.must_verify_savepoints();
         let wanted = result.as_deref().ok().filter(|_| !must_verify);

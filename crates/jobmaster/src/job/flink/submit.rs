@@ -2,6 +2,7 @@
 
 use cluster_member::now_ms;
 use flink_rest::cluster::ClusterError;
+use flink_rest::mask::Mask;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
 use records::jobs::{adopt, created, main_ended, submit};
@@ -16,7 +17,8 @@ use crate::engine::failure;
 use crate::engine::flink::main_end::MainEnd;
 use crate::engine::flink::submission::{could_not_reach, has_no_java, judge, refused};
 use crate::engine::flink::{Flink, PERIOD};
-use crate::engine::process::lost_its_container;
+use crate::engine::process::{Start, lost_its_container};
+use crate::engine::secrets::hidden_settings;
 use crate::guard::spec::{AttemptDir, ExitRecord};
 use crate::job::master::{JobMaster, JobProgress, not_started};
 use crate::job::stop_reason::StopReason;
@@ -246,9 +248,20 @@ impl JobMaster {
             // Not cancellable: a guard that is starting must be waited for.
             self.launch(job, number).await.map(|(attempt, _)| Main::Program(Box::new(attempt)))
         } else {
-            match self.make_ready(job, number, |start| start.request()).await {
-                Ok((jar, request)) => {
-                    Ok(Main::JobManager(async move { flink.cluster.run_jar(&jar, &request).await }.boxed()))
+            let prepare = |start: Start<'_>| {
+                Ok((start.request()?, Mask::new(&hidden_settings(start.job, start.secrets))))
+            };
+            match self.make_ready(job, number, prepare).await {
+                Ok(((jar, request), mask)) => {
+                    let run = async move {
+                        flink.cluster.run_jar(&jar, &request).await.map_err(|error| match error {
+                            ClusterError::Refused { status, text } => {
+                                ClusterError::Refused { status, text: mask.apply(&text) }
+                            }
+                            other => other,
+                        })
+                    };
+                    Ok(Main::JobManager(run.boxed()))
                 }
                 Err(launch_error) => Err(self.blocked(job, launch_error).await),
             }

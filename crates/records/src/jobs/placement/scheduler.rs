@@ -467,6 +467,9 @@ impl Scheduler {
 fn sealed(view: &View, id: &JobId, job: &Job, node: &NodeRef, round: Round<'_>) -> Result<Steps, Rejection> {
     if secrets::are_needed(job) {
         secrets::seal(view, id, job, &node.node, round.cipher)
+    } else if job.secret_settings().next().is_some() {
+        // The owner of a job that Flink already has needs them only to hide them, which must not keep it waiting.
+        Ok(secrets::seal(view, id, job, &node.node, round.cipher).unwrap_or_else(|_| Steps::new()))
     } else {
         Ok(Steps::new())
     }

@@ -71,9 +71,12 @@ pub struct SealedSecrets {
 
 impl Record for SealedSecrets {}
 
+/// The start of a reference to a secret.
+pub const SECRET_REFERENCE: &str = "${secret:";
+
 /// Returns the secret that a value of a run's configuration refers to, if the whole value is `${secret:NAME}`.
 pub fn secret_reference(value: &str) -> Option<&str> {
-    value.trim().strip_prefix("${secret:")?.strip_suffix('}')
+    value.trim().strip_prefix(SECRET_REFERENCE)?.strip_suffix('}')
 }
 
 impl RunOptions {
@@ -93,6 +96,13 @@ impl Job {
         let mut names = self.options().secret_names(&self.spec.configuration);
         names.extend(self.application_credential());
         names
+    }
+
+    /// Iterates over Flink's settings that refer to a secret, as each key and the secret's name.
+    pub fn secret_settings(&self) -> impl Iterator<Item = (&str, &str)> {
+        let engine = self.spec.engine;
+        let of_flink = self.spec.configuration.iter().filter(move |_| engine == Engine::Flink);
+        of_flink.filter_map(|(key, value)| Some((key.as_str(), secret_reference(value)?)))
     }
 
     /// True if a Flink cluster has the job, so that its owner only monitors it.

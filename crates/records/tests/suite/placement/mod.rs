@@ -7,7 +7,7 @@ mod site;
 use meta_client::TypedKey;
 use meta_client::record::{from_bytes, to_bytes};
 use records::jobs;
-use records::keys::{JobKey, SealedSecretsKey, SecretGrantKey};
+use records::keys::{JobKey, SealedSecretsKey, SecretGrantKey, SecretKey};
 use records::ownership::Actor;
 use records::record::{
     Encrypted, Job, JobOwner, JobState, Node, Placed, Quota, Resources, SealedSecrets, Secret, SecretGrant,
@@ -157,6 +157,37 @@ fn each_placement_checks_the_right_to_a_secret_and_seals_its_current_value() {
     assert_eq!((site.tick().len(), sealed(&site)), (1, Some("four for a".into())));
     site.finish(&id);
     assert_eq!((sealed(&site), site.world.view().count(SecretGrantKey::PREFIX)), (None, Ok(0)));
+}
+
+#[test]
+fn a_replaced_value_is_kept_until_the_jobs_that_may_have_it_have_ended() {
+    let mut site = with_slots(1);
+    let put = |site: &Site, value: &str| {
+        let request =
+            PutSecret::new("db".into(), Encrypted::new("k".into(), value.into()), Actor::restricted("u"), 0);
+        site.world.must(|view| secrets::put(view, &request));
+    };
+    let sweep = |site: &Site| {
+        site.world.must(|view| Ok(secrets::sweep(&secrets::unused_values(view)?)));
+        site.world.view().count(SecretKey::PREFIX).unwrap()
+    };
+    for value in ["before the job", "first"] {
+        put(&site, value);
+    }
+    let id = site.submit("u", 1, json!({ "secretEnv": { "DB": "db" } }));
+    site.tick();
+    (1..=20).for_each(|number| put(&site, &number.to_string()));
+    site.world.must(|view| secrets::delete(view, &SecretKey { name: "db".into() }, &Actor::restricted("u")));
+    assert_eq!(sweep(&site), 17);
+    let mut job = site.world.view().get(&JobKey::new(&id)).unwrap().unwrap().value;
+    job.spec.engine = records::record::Engine::Flink;
+    job.spec.configuration.insert("url".into(), "${secret:db}".into());
+    let values = secrets::hidden_values(&site.world.view(), &id, &job, &site::Plain).unwrap();
+    let hidden = secrets::hidden_settings(&job, &values, |bytes| String::from_utf8(bytes.into()).ok());
+    let expected = ["first".to_owned()].into_iter().chain((5..=20).map(|number| number.to_string()));
+    assert_eq!(hidden, expected.map(|value| ("url".to_owned(), value)).collect::<Vec<_>>());
+    site.finish(&id);
+    assert_eq!(sweep(&site), 0);
 }
 
 /// Reads a stored record, and checks that writing it gives the same JSON.

@@ -18,7 +18,7 @@ use crate::world::{Proc, World, admit_wish, job, node};
 pub const GIB: u64 = 1 << 30;
 
 /// Stands in for cryptography: the "ciphertext" is the value, and only the key `k` is known.
-struct Plain;
+pub struct Plain;
 
 impl Cipher for Plain {
     fn decrypt(&self, _: &str, value: &Encrypted) -> Result<Vec<u8>, String> {

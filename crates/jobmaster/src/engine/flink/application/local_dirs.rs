@@ -6,7 +6,7 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
 
-use crate::engine::flink::secrets::Setting;
+use crate::engine::flink::conf::Setting;
 
 const TMP_DIRS: &str = "io.tmp.dirs";
 const LOCAL_BACKUP_DIRS: &str = "execution.checkpointing.local-backup.dirs";

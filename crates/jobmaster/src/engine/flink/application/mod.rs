@@ -10,6 +10,7 @@ pub(crate) mod store_ca;
 use std::collections::BTreeSet;
 use std::fs;
 use std::net::IpAddr;
+use std::os::unix::fs::{MetadataExt as _, lchown};
 use std::path::{Path, PathBuf};
 
 use flink_rest::cluster::Cluster;
@@ -22,13 +23,15 @@ use tls_kit::ApplicationCredential;
 use self::local_dirs::{LocalDirs, Process};
 use super::installations::Installations;
 use super::restore::Restore;
-use super::secrets;
 use super::submission::{CONFIGURATION, PRIVATE_CONFIGURATION, configuration};
+use super::{conf, script};
 use crate::engine::failure;
 use crate::engine::process::{LaunchError, Start, find_program};
-use crate::engine::secrets::Secrets;
+use crate::engine::secrets::{Secrets, hidden_settings};
 use crate::guard::extras::Extras;
 use crate::guard::spec::Spec;
+
+const LOG_DIR: &str = "flink-log";
 
 /// What a node adds to the processes of applications.
 #[derive(Debug)]
@@ -101,12 +104,11 @@ impl Start<'_> {
             (Start { job: &process, ..*self }, [vec!["start-foreground".to_owned()], args].concat());
         let mut spec = Spec { submits: true, limits: start.limits(), ..start.program(&program, args) };
         start.configure_flink_process(&mut spec)?;
-        // The files in this directory are deleted with the attempt's output.
-        let own = self.dir.current_dir().display().to_string();
+        let (logs, logs_on_host) = self.log_dir();
         let variables = [
             (CONFIGURATION, private.display().to_string()),
-            ("FLINK_LOG_DIR", own.clone()),
-            ("FLINK_PID_DIR", own),
+            ("FLINK_LOG_DIR", logs.display().to_string()),
+            ("FLINK_PID_DIR", self.dir.current_dir().display().to_string()),
         ];
         spec.env.extend(variables.map(|(name, value)| (name.to_owned(), value)));
         spec.env.insert("STD_REDIRECT_TO_FILE".into(), "false".into());
@@ -117,7 +119,30 @@ impl Start<'_> {
             .map(|root| Path::new(root).join(&member.directory));
         writable.extend(state);
         start.confine_with(&mut spec, &writable)?;
-        Ok((spec, start.extras()?))
+        // After the sandbox is prepared, which empties the parent and gives it to the job's user.
+        let create = || {
+            let parent = self.dir.current_dir().metadata()?;
+            fs::create_dir_all(&logs_on_host)?;
+            lchown(&logs_on_host, Some(parent.uid()), None)
+        };
+        create().map_err(|error| self.cannot_start(format_args!("{}: {error}", logs_on_host.display())))?;
+        Ok((spec, Extras { hidden: hidden_settings(self.job, self.secrets), ..start.extras()? }))
+    }
+
+    /// Returns the directory for temporary files as the process sees it. A sandbox with its own root mounts it on `/tmp`.
+    fn tmp_dir(&self) -> PathBuf {
+        let has_own_root = self.options.sandbox.level.as_ref().is_some_and(|level| level.has_own_root);
+        if has_own_root { "/tmp".into() } else { self.dir.tmp_dir() }
+    }
+
+    /// Returns the directory of Flink's own log files, as the process and as the node see it. Flink serves every file in
+    /// it, so it has no other. No mask applies to these files, so they end with the attempt if they may have a secret.
+    fn log_dir(&self) -> (PathBuf, PathBuf) {
+        let (seen, on_host) = match self.job.secret_settings().next() {
+            Some(_) => (self.tmp_dir(), self.dir.tmp_dir()),
+            None => (self.dir.current_dir(), self.dir.current_dir()),
+        };
+        (seen.join(LOG_DIR), on_host.join(LOG_DIR))
     }
 
     fn job_manager_arguments(&self, home: &Path) -> Result<Vec<String>, LaunchError> {
@@ -149,11 +174,10 @@ impl Start<'_> {
         let private = self.dir.path().join(PRIVATE_CONFIGURATION);
         let stated = [self.settings(), self.secret_settings()?].concat();
         let mut all = settings::merged(node, member, self.job, stated);
-        // Nothing deletes a killed process's files from the host's /tmp. A sandbox with its own root mounts this directory there.
-        let has_own_root = self.options.sandbox.level.as_ref().is_some_and(|level| level.has_own_root);
-        let tmp = if has_own_root { "/tmp".into() } else { self.dir.tmp_dir() };
+        // Nothing deletes a killed process's files from the host's /tmp.
+        let tmp = self.tmp_dir();
         all.entry("web.tmpdir".into()).or_insert_with(|| tmp.display().to_string());
-        let installation = secrets::read(original).map_err(|reason| self.cannot_start(reason))?;
+        let installation = conf::read(original).map_err(|reason| self.cannot_start(reason))?;
         let name = format!("metastore-{}-{}-{:016x}", self.id, self.attempt, rand::random::<u64>());
         let process = Process {
             name: &name,
@@ -163,13 +187,14 @@ impl Start<'_> {
         };
         let local = LocalDirs::of(&process, &installation, &all);
         all.extend(local.settings);
+        all.extend(script::status_setting(self.job, self.dir));
         all.insert("high-availability.metastore.epoch".into(), self.epoch.to_string());
         let (own, files) =
             settings::security(node, credential(self.job, self.secrets), &self.dir.launch_dir())
                 .map_err(|it| self.cannot_start(it))?;
         all.extend(own);
         let all = Vec::from_iter(all);
-        if let Some((key, _)) = all.iter().find(|setting| !secrets::fits(setting, original)) {
+        if let Some((key, _)) = all.iter().find(|setting| !conf::fits(setting, original)) {
             let text = format!(
                 "{key}: flink-conf.yaml cannot hold # or a line break; use config.yaml in {}",
                 original.display()
@@ -179,8 +204,11 @@ impl Start<'_> {
         let write = || {
             self.dir.create().and_then(|()| fs::create_dir_all(self.dir.tmp_dir()))?;
             self.dir.note_external_dirs(&local.all)?;
-            secrets::copy_with(&all, original, &private)?;
-            files.iter().try_for_each(|(path, content)| secrets::write_private(path, content))
+            conf::copy_with(&all, original, &private)?;
+            if self.job.secret_settings().next().is_some() {
+                conf::silence_settings(&private)?;
+            }
+            files.iter().try_for_each(|(path, content)| conf::write_private(path, content))
         };
         write().map_err(|error| {
             self.cannot_start(format_args!("failed to copy {}: {error}", original.display()))

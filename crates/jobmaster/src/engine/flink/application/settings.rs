@@ -8,7 +8,7 @@ use records::record::Job;
 use tls_kit::{ApplicationCredential, JAVA_STORE_PASSWORD};
 
 use super::{ApplicationHost, Member, store_ca};
-use crate::engine::flink::secrets::Setting;
+use crate::engine::flink::conf::Setting;
 
 const PLUGIN: &str = "high-availability.metastore.";
 const SAVEPOINT_DIR: &str = "execution.checkpointing.savepoint-dir";

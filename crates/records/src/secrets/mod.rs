@@ -5,18 +5,24 @@
 //! 3. Each placement checks the grant again, and stores the current values as [`SealedSecrets`], encrypted for a key
 //!    that exists only in the memory of the chosen node.
 //! 4. The transaction that takes the job off its node deletes those, and the one that ends the job deletes the grant.
+//!
+//! Flink prints its settings, so nodes and dispatchers hide the values that a job has received as settings.
+
+mod retired;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use meta_client::TypedKey as _;
+use meta_client::{Stored, TypedKey as _};
 
+pub use self::retired::{original_name, sweep, unused_values};
 use crate::keys::{NodeKey, SealedSecretsKey, SecretGrantKey, SecretKey};
 use crate::launch::LaunchSettings;
 use crate::names::JobId;
 use crate::ownership::{Actor, Owned as _};
 use crate::plan::{Plan, Steps};
 use crate::record::{
-    Encrypted, Engine, Job, RunOptions, SealedSecrets, Secret, SecretGrant, secret_reference,
+    Encrypted, Engine, Job, RunOptions, SECRET_REFERENCE, SealedSecrets, Secret, SecretGrant, StatedRequest,
+    secret_reference,
 };
 use crate::refusal::Rejection;
 use crate::tokens::check_user_name;
@@ -31,6 +37,17 @@ const MAX_TOTAL_BYTES: usize = 16 << 20;
 /// The most references in one run, and the most users that one secret allows.
 const MAX_LISTED: usize = 32;
 const MAX_NAME_BYTES: usize = 128;
+/// Flink's keys whose values become part of the paths and names that records show to every viewer.
+const SHOWN_KEYS: [&str; 8] = [
+    "execution.checkpointing.dir",
+    "execution.checkpointing.savepoint-dir",
+    "execution.savepoint.path",
+    "execution.state-recovery.path",
+    "parallelism.default",
+    "pipeline.name",
+    "state.checkpoints.dir",
+    "state.savepoints.dir",
+];
 
 /// The cryptography that placement needs. An error is a message that quotes no value.
 pub trait Cipher {
@@ -72,7 +89,8 @@ pub fn check_references(
     engine: Engine,
 ) -> Result<BTreeSet<String>, Rejection> {
     let bad = |field: &str, reason: &str| Rejection::bad_request(format!("{field}: {reason}"));
-    let referring: Vec<_> = configuration.iter().filter(|(_, value)| value.contains("${secret:")).collect();
+    let referring: Vec<_> =
+        configuration.iter().filter(|(_, value)| value.contains(SECRET_REFERENCE)).collect();
     if options.secret_env.len() + options.secret_files.len() + referring.len() > MAX_LISTED {
         return Err(Rejection::bad_request(format!("a run can refer to secrets at most {MAX_LISTED} times")));
     }
@@ -80,6 +98,9 @@ pub fn check_references(
         let name =
             secret_reference(value).ok_or_else(|| bad(key, "${secret:NAME} must be the whole value"))?;
         check_name(name).map_err(|rejection| bad(key, &rejection.text))?;
+        if SHOWN_KEYS.contains(&key.as_str()) {
+            return Err(bad(key, "every viewer sees this setting, so it cannot refer to a secret"));
+        }
         let is_flinks = !engine.is_process() && !LaunchSettings::is_key(key);
         if !is_flinks && LaunchSettings::variable_of(key, engine).is_none() {
             return Err(bad(
@@ -104,6 +125,22 @@ pub fn check_references(
         check_name(name).map_err(|rejection| bad("secretFiles", &rejection.text))?;
     }
     Ok(options.secret_names(configuration))
+}
+
+/// Rejects a reference in a field that would pass it on as text.
+pub fn check_no_reference(stated: &StatedRequest) -> Result<(), Rejection> {
+    let keys =
+        stated.flink_configuration.iter().flat_map(BTreeMap::keys).map(|key| ("flinkConfiguration", key));
+    let arguments = stated.program_args.iter().flatten().map(|argument| ("programArgs", argument));
+    let mut texts =
+        keys.chain(arguments).chain(stated.savepoint_path.iter().map(|path| ("savepointPath", path)));
+    match texts.find(|(_, text)| text.contains(SECRET_REFERENCE)) {
+        Some((field, _)) => Err(Rejection::bad_request(format!(
+            "{field}: a reference to a secret is not resolved here, where every viewer would see its value: use \
+             secretEnv or secretFiles"
+        ))),
+        None => Ok(()),
+    }
 }
 
 /// Returns the user whose rights limit what the actor may use.
@@ -143,6 +180,11 @@ pub(crate) fn are_needed(job: &Job) -> bool {
     !job.is_on_flink() && !job.secret_names().is_empty()
 }
 
+fn grant_of(view: &View, id: &JobId, job: &Job) -> Option<Stored<SecretGrant>> {
+    let holder = job.task_manager().map_or_else(|| id.clone(), |it| it.application);
+    view.readable(&SecretGrantKey { job: holder }).ok().flatten()
+}
+
 /// Returns the current values of a job's secrets, or the reason for which it waits. Scope: its grant and the secrets.
 pub(crate) fn resolve(
     view: &View,
@@ -150,10 +192,8 @@ pub(crate) fn resolve(
     job: &Job,
     cipher: &dyn Cipher,
 ) -> Result<BTreeMap<String, Vec<u8>>, String> {
-    let holder = job.task_manager().map_or_else(|| id.clone(), |it| it.application);
-    let grant = view.readable(&SecretGrantKey { job: holder }).ok().flatten();
-    let grant =
-        grant.ok_or("the run has no readable grant for its secrets: submit it to an upgraded dispatcher")?;
+    let grant = grant_of(view, id, job)
+        .ok_or("the run has no readable grant for its secrets: submit it to an upgraded dispatcher")?;
     let mut values = BTreeMap::new();
     for name in &grant.names {
         let secret = view
@@ -176,6 +216,46 @@ pub(crate) fn resolve(
     Ok(values)
 }
 
+/// Returns the current and earlier values of the secrets in a job's settings, by the names of their records. Of a job that
+/// has ended, only the current ones are known. Scope: the grant, and all secrets.
+pub fn hidden_values(
+    view: &View,
+    id: &JobId,
+    job: &Job,
+    cipher: &dyn Cipher,
+) -> Result<BTreeMap<String, Vec<u8>>, String> {
+    let (grant, mut values) = (grant_of(view, id, job), BTreeMap::new());
+    let user = grant.as_ref().and_then(|grant| grant.restricted_to.as_deref());
+    for (_, name) in job.secret_settings() {
+        let key = SecretKey { name: name.into() };
+        let current = view.readable(&key).ok().flatten();
+        let current = current.filter(|secret| check_use(name, secret, user).is_ok());
+        let earlier = grant.iter().flat_map(|grant| retired::of_grant(view, grant, name));
+        for (key, secret) in earlier.chain(current.map(|secret| (key, secret.value))) {
+            let value = cipher.decrypt(&key.name, &secret.value);
+            values.insert(
+                key.name,
+                value.map_err(|reason| format!("secret {name} cannot be decrypted: {reason}"))?,
+            );
+        }
+    }
+    Ok(values)
+}
+
+/// Returns each of a job's settings that refers to a secret, once with each of that secret's `values`.
+pub fn hidden_settings(
+    job: &Job,
+    values: &BTreeMap<String, Vec<u8>>,
+    decode: impl Fn(&[u8]) -> Option<String>,
+) -> Vec<(String, String)> {
+    let mut settings = Vec::new();
+    for (key, name) in job.secret_settings() {
+        let own = values.iter().filter(|(record, _)| original_name(record) == name);
+        settings.extend(own.filter_map(|(_, value)| Some((key.to_owned(), decode(value)?))));
+    }
+    settings
+}
+
 /// Returns the write that gives a job's secrets to `node`, for the transaction that places the job there.
 pub(crate) fn seal(
     view: &View,
@@ -188,8 +268,22 @@ pub(crate) fn seal(
     let recipient = registration.as_ref().and_then(|found| Some((found.sealing_key()?, found.lease)));
     let (key, lease) =
         recipient.ok_or_else(|| Rejection::not_yet(format!("node {node} has no key for secrets")))?;
+    let needed = if are_needed(job) {
+        resolve(view, id, job, cipher).map_err(Rejection::not_yet)?
+    } else {
+        BTreeMap::new()
+    };
+    // The node only hides the other values, so they get the bytes that are left.
+    let mut bytes: usize = needed.values().map(Vec::len).sum();
+    let mut hidden = hidden_values(view, id, job, cipher).unwrap_or_default();
+    hidden.retain(|name, value| {
+        bytes += if needed.contains_key(name) { 0 } else { value.len() };
+        bytes <= MAX_JOB_BYTES
+    });
     let mut values = BTreeMap::new();
-    for (name, value) in resolve(view, id, job, cipher).map_err(Rejection::not_yet)? {
+    for (name, value) in
+        hidden.into_iter().filter(|(name, _)| !needed.contains_key(name)).chain(needed.clone())
+    {
         let sealed = cipher.seal(key, &sealing_context(id, &name), &value).map_err(Rejection::not_yet)?;
         values.insert(name, sealed);
     }
@@ -251,7 +345,7 @@ pub fn put(view: &View, request: &PutSecret) -> Result<Plan<()>, Rejection> {
         stored.map_or_else(|| (BTreeSet::new(), request.actor.stamp()), |it| (it.allowed, it.extra));
     let allowed = request.allowed.clone().unwrap_or(allowed);
     let record = Secret { value: request.value.clone(), allowed, updated_at_ms: request.now_ms, extra };
-    Ok(Steps::new().as_in(view, &key).put(&key, &record).answer(()))
+    Ok(retired::retire(Steps::new().as_in(view, &key).put(&key, &record), view, &key)?.answer(()))
 }
 
 /// Replaces the ciphertext `old` with `new`, which has the same value. A secret that has changed since stays as it is.
@@ -273,5 +367,6 @@ pub fn reencrypt(
 pub fn delete(view: &View, key: &SecretKey, actor: &Actor) -> Result<Plan<()>, Rejection> {
     actor.check(view, key)?;
     let exists = view.created_at(key)?.is_some();
-    Ok(Steps::new().when(exists, |steps| steps.as_in(view, key).delete(key)).answer(()))
+    let steps = Steps::new().when(exists, |steps| steps.as_in(view, key).delete(key));
+    Ok(retired::retire(steps, view, key)?.answer(()))
 }

@@ -1,5 +1,5 @@
-//! Passes a run's passwords and keys to `bin/flink` in a private copy of its configuration, because every user of the
-//! host can read a command line.
+//! Reads an installation's configuration, and writes a private copy with a run's settings. Passwords and keys always reach
+//! Flink that way, because every user of the host can read a command line.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -8,6 +8,7 @@ use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::Path;
 
 use flink_rest::sensitive::is_secret;
+use process_kit::text;
 use process_kit::yaml::{Documents, Node, Pair};
 use serde_json::Value;
 
@@ -39,58 +40,89 @@ pub fn copy_with(settings: &[Setting], conf: &Path, private: &Path) -> io::Resul
     fs::DirBuilder::new().recursive(true).mode(0o700).create(private)?;
     for entry in fs::read_dir(conf)? {
         let from = entry?.path();
-        let Some(name) = from.file_name().filter(|_| from.is_file()) else { continue };
-        let to = private.join(name);
-        if name == LEGACY_FILE {
-            let lines = settings.iter().map(|(key, value)| format!("{key}: {value}"));
-            fs::write(to, with(&fs::read_to_string(&from)?, settings, lines))?;
-        } else if name == YAML_FILE {
-            // A JSON string is a valid YAML string.
-            let quoted = |text: &str| Value::from(text).to_string();
-            let lines = settings.iter().map(|(key, value)| format!("{}: {}", quoted(key), quoted(value)));
-            fs::write(to, with(&fs::read_to_string(&from)?, settings, lines))?;
-        } else {
-            fs::copy(&from, to)?;
+        if let Some(name) = from.file_name().filter(|_| from.is_file()) {
+            // Not `fs::copy`, which would keep a read-only mode.
+            fs::write(private.join(name), fs::read(&from)?)?;
         }
     }
-    Ok(())
+    if conf.join(LEGACY_FILE).exists() {
+        // The last line of a key wins.
+        let lines: String = settings.iter().map(|(key, value)| format!("\n{key}: {value}")).collect();
+        return append(&private.join(LEGACY_FILE), &(lines + "\n"));
+    }
+    let mut all = read_yaml(conf).map_err(io::Error::other)?;
+    all.extend(settings.iter().map(|(key, value)| (key.clone(), value.as_str().into())));
+    let lines =
+        all.iter().map(|(key, value)| format!("{}: {}\n", to_yaml(&key.as_str().into()), to_yaml(value)));
+    fs::write(private.join(YAML_FILE), lines.collect::<String>())
+}
+
+/// Keeps Flink from logging each setting of the configuration in `private`, because no mask covers its own log files.
+pub fn silence_settings(private: &Path) -> io::Result<()> {
+    let logger = "\nlogger.metastoreSettings.name = org.apache.flink.configuration.GlobalConfiguration\n\
+                  logger.metastoreSettings.level = WARN\n";
+    let files = ["log4j-cli.properties", "log4j-console.properties"].map(|name| private.join(name));
+    files.iter().filter(|file| file.exists()).try_for_each(|file| append(file, logger))
+}
+
+fn append(path: &Path, text: &str) -> io::Result<()> {
+    fs::OpenOptions::new().append(true).open(path)?.write_all(text.as_bytes())
 }
 
 /// Returns the settings in `conf` that have a single value, from the file that Flink reads.
 pub fn read(conf: &Path) -> Result<BTreeMap<String, String>, String> {
-    if let Ok(text) = fs::read_to_string(conf.join(LEGACY_FILE)) {
+    if let Ok(bytes) = fs::read(conf.join(LEGACY_FILE)) {
+        let text = String::from_utf8_lossy(&bytes);
         let pairs = text.lines().filter_map(|line| line.split('#').next()?.split_once(": "));
         return Ok(pairs.map(|(key, value)| (key.trim().into(), value.trim().into())).collect());
     }
+    Ok(read_yaml(conf)?
+        .into_iter()
+        .filter_map(|(key, value)| Some((key, value.as_str()?.to_owned())))
+        .collect())
+}
+
+/// Returns each value under its whole key, as Flink sees it: the keys of nested mappings are joined with dots.
+fn read_yaml(conf: &Path) -> Result<BTreeMap<String, Value>, String> {
     let path = conf.join(YAML_FILE);
     let failed = |error: &dyn std::fmt::Display| format!("failed to read {}: {error}", path.display());
-    let text = fs::read_to_string(&path).map_err(|error| failed(&error))?;
+    let text = text::read(&path).map_err(|error| failed(&error))?;
     let pairs = Documents::new(&text).next_mapping().map_err(|error| failed(&error))?;
     Ok(flatten("", &pairs.unwrap_or_default()).into_iter().collect())
 }
 
-fn flatten(prefix: &str, pairs: &[Pair]) -> Vec<Setting> {
+fn flatten(prefix: &str, pairs: &[Pair]) -> Vec<(String, Value)> {
     let settings = pairs.iter().flat_map(|Pair { key, value, .. }| match &**value {
-        Node::Scalar(text) => vec![(format!("{prefix}{key}"), text.clone())],
         Node::Map(nested) => flatten(&format!("{prefix}{key}."), nested),
-        Node::Null | Node::List(_) => Vec::new(),
+        Node::Null => Vec::new(),
+        Node::Scalar(_) | Node::List(_) => vec![(format!("{prefix}{key}"), to_json(value))],
     });
     settings.collect()
+}
+
+fn to_json(node: &Node) -> Value {
+    match node {
+        Node::Null => Value::Null,
+        Node::Scalar(text) => text.as_str().into(),
+        Node::List(items) => items.iter().map(|item| to_json(item)).collect(),
+        Node::Map(pairs) => {
+            Value::Object(pairs.iter().map(|pair| (pair.key.clone(), to_json(&pair.value))).collect())
+        }
+    }
+}
+
+/// JSON is YAML, except that YAML rejects or folds some of the characters beyond ASCII.
+fn to_yaml(value: &Value) -> String {
+    let escape = |character: char| match character {
+        ' '..='~' => character.to_string(),
+        _ => format!("\\U{:08x}", u32::from(character)),
+    };
+    value.to_string().chars().map(escape).collect()
 }
 
 /// Writes a file that only its owner can read.
 pub fn write_private(path: &Path, content: &[u8]) -> io::Result<()> {
     fs::OpenOptions::new().write(true).create(true).truncate(true).mode(0o600).open(path)?.write_all(content)
-}
-
-/// Appends `lines` to `file`, and removes the file's own values for those keys, because Flink rejects duplicate keys.
-fn with(file: &str, settings: &[Setting], lines: impl Iterator<Item = String>) -> String {
-    let is_overridden = |line: &&str| {
-        let key = line.split(':').next().unwrap_or_default().trim_matches(['"', '\'']);
-        settings.iter().any(|(name, _)| name == key)
-    };
-    let kept = file.lines().filter(|line| !is_overridden(line)).map(str::to_owned);
-    kept.chain(lines).map(|line| line + "\n").collect()
 }
 
 #[cfg(test)]
@@ -114,9 +146,23 @@ mod tests {
         assert_eq!((secret.len(), open), (1, vec![setting("rest.port", "2")]));
         copy_with(&secret, &conf, &private).unwrap();
         let made = fs::read_to_string(private.join(YAML_FILE)).unwrap();
-        assert_eq!(made, "rest:\n  port: 1\n\"s3.secret-key\": \"a\\\"#b\"\n");
+        assert_eq!(made, "\"rest.port\": \"1\"\n\"s3.secret-key\": \"a\\\"#b\"\n");
         assert!(private.join("log4j-cli.properties").exists());
         assert_eq!(private.metadata().unwrap().permissions().mode() & 0o777, 0o700);
+    }
+
+    #[test]
+    fn a_setting_replaces_its_key_in_every_form_and_leaves_the_others() {
+        let tmp = tempfile::tempdir().unwrap();
+        let yaml = "\u{feff}---\nrestart:\n  type: a\nlist:\n- a\n- b\nkept: [a, {b: c}]\ntext: |\n  a\n  b: c\nrest:\n  port: 1\n...\n";
+        fs::write(tmp.path().join(YAML_FILE), yaml).unwrap();
+        let settings = [("restart", "none"), ("list", "c"), ("text", "é\u{85}"), ("rest.port", "2")];
+        copy_with(&settings.map(|(key, value)| setting(key, value)), tmp.path(), &tmp.path().join("copy"))
+            .unwrap();
+        let expected = serde_json::json!({
+            "restart": "none", "restart.type": "a", "list": "c", "kept": ["a", { "b": "c" }], "text": "é\u{85}", "rest.port": "2",
+        });
+        assert_eq!(serde_json::json!(read_yaml(&tmp.path().join("copy")).unwrap()), expected);
     }
 
     #[test]
@@ -137,7 +183,7 @@ mod tests {
         copy_with(&secret, tmp.path(), &tmp.path().join("private")).unwrap();
         assert_eq!(
             fs::read_to_string(tmp.path().join("private").join(LEGACY_FILE)).unwrap(),
-            "a: 1\npassword: b c\n"
+            "a: 1\n\npassword: b c\n"
         );
     }
 }

@@ -1,0 +1,64 @@
+//! Hides the values of a job's secrets in Flink's responses. Flink hides only those whose key has one of a few words.
+
+use axum::body::Body;
+use axum::extract::Request;
+use axum::response::{IntoResponse as _, Response};
+use bytes::Bytes;
+use flink_rest::mask::Mask;
+use futures_util::{StreamExt as _, stream};
+use http::header::{ACCEPT_ENCODING, CONTENT_LENGTH, RANGE};
+use process_kit::text;
+use records::keys::JobKey;
+use records::{JobId, Scope, secrets};
+use tokio::time::timeout;
+
+use super::ENGINE_WAIT;
+use crate::error::{ApiError, unavailable};
+use crate::state::AppState;
+use crate::state::secret_keys::SecretKeys;
+
+/// Returns the mask of a job's settings. Fails if a value is unknown, and so could not be hidden.
+pub(super) async fn mask_of(app: &AppState, id: &JobId) -> Result<Mask, ApiError> {
+    let (key, cached) = (JobKey::new(id), app.mirror.views().borrow().clone());
+    let job = match cached.readable(&key).ok().flatten() {
+        Some(job) => Some(job),
+        // The watch cache has no job that has ended.
+        None => {
+            let view = timeout(ENGINE_WAIT, app.fresh(Scope::default().and_key(&key))).await;
+            view.map_err(|_| unavailable("the store is unavailable, so the job's secrets cannot be hidden"))??
+                .readable(&key)?
+        }
+    };
+    let Some(job) = job.filter(|job| job.secret_settings().next().is_some()) else {
+        return Ok(Mask::default());
+    };
+    let keys = SecretKeys::read(&app.options.secrets_key_file);
+    let values = secrets::hidden_values(&cached, id, &job, &keys).map_err(unavailable)?;
+    Ok(Mask::new(&secrets::hidden_settings(&job, &values, |bytes| text::decode(bytes).ok().map(Into::into))))
+}
+
+/// Serves a request about a job, and hides that job's secrets in the response.
+pub(super) async fn masked<F: Future<Output = Response>>(
+    app: &AppState,
+    id: &JobId,
+    mut request: Request,
+    serve: impl FnOnce(Request) -> F,
+) -> Response {
+    let mask = match mask_of(app, id).await {
+        Ok(mask) if mask.is_empty() => return serve(request).await,
+        Ok(mask) => mask,
+        Err(error) => return error.into_response(),
+    };
+    // A value would be missed in a compressed or partial body.
+    request.headers_mut().remove(ACCEPT_ENCODING);
+    request.headers_mut().remove(RANGE);
+    let (mut head, body) = serve(request).await.into_parts();
+    head.headers.remove(CONTENT_LENGTH);
+    let mut pending = Vec::new();
+    let chunks = body.into_data_stream().map(Some).chain(stream::iter([None])).map(move |chunk| {
+        let chunk = chunk.transpose()?;
+        pending.extend_from_slice(chunk.as_deref().unwrap_or_default());
+        Ok::<_, axum::Error>(Bytes::from(mask.take(&mut pending, chunk.is_none())))
+    });
+    Response::from_parts(head, Body::from_stream(chunks))
+}

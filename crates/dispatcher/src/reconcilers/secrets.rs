@@ -1,0 +1,33 @@
+//! Deletes the replaced values of secrets when the last job that may have them has ended.
+
+use std::time::Duration;
+
+use cluster_member::reconciler::Reconciler;
+use process_kit::RoundReport;
+use records::{Scope, View, secrets};
+
+use crate::error::ApiError;
+use crate::limits::RECONCILE_EVERY;
+use crate::state::AppState;
+
+/// Every dispatcher runs it. Deleting a value twice does no harm.
+pub(crate) struct SecretSweeper(pub AppState);
+
+impl Reconciler for SecretSweeper {
+    const NAME: &'static str = "secrets";
+    type Error = ApiError;
+
+    fn next_due(&self) -> Duration {
+        RECONCILE_EVERY
+    }
+
+    async fn round(&mut self, view: &View, report: &mut RoundReport) -> Result<(), ApiError> {
+        // The watch cache may be stale, but a later job never gets a value that was retired before.
+        let unused = secrets::unused_values(view)?;
+        if !unused.is_empty() {
+            self.0.commit(&Scope::default(), "GET /secrets", |_| Ok(secrets::sweep(&unused))).await?;
+            report.add("deleted", unused.len() as u64);
+        }
+        Ok(())
+    }
+}
