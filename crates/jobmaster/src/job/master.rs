@@ -372,11 +372,11 @@ impl JobMaster {
     ) -> (StopReason, Option<&'static str>) {
         let RunningAttempt { job, attempt, spec, is_created, is_left, .. } = &mut running;
         let store_ca = store_ca::keep_current(self.host.applications.as_deref(), attempt.dir().clone());
-        let is_task_manager = job.is_task_manager();
+        let (is_task_manager, mut has_registered) = (job.is_task_manager(), false);
         let stop = tokio::select! {
             exit = attempt.exited() => Ok(exit),
             never = store_ca, if is_task_manager => match never {},
-            halt = async { Box::pin(self.until_task_manager_hangs(job)).await }, if is_task_manager => Err(halt),
+            halt = async { Box::pin(self.until_task_manager_hangs(job, &mut has_registered)).await }, if is_task_manager => Err(halt),
             halt = self.until_stop_reason(job, true) => Err(halt),
             halt = self.record_created(spec, is_created) => Err(halt),
             halt = self.take(job, spec.attempt, progress), if *is_left => Err(halt),
@@ -393,7 +393,14 @@ impl JobMaster {
                 (not_started(job, failure("CANNOT_START", text)), None)
             }
             Ok(exit) => {
-                let (halt, end) = self.ended_by_itself(&running, exit);
+                let (mut halt, end) = self.ended_by_itself(&running, exit);
+                // A slow start must not reset the count of a TaskManager's failures in a row.
+                if is_task_manager
+                    && !has_registered
+                    && let StopReason::MainFailed { ran, .. } = &mut halt
+                {
+                    *ran = Duration::ZERO;
+                }
                 (halt, Some(end))
             }
             Err(halt) => self.leave(running, halt, progress).await,

@@ -102,8 +102,9 @@ impl JobMaster {
         }
     }
 
-    /// Returns once this job's TaskManager must be killed. Never returns for another kind of job.
-    pub(crate) async fn until_task_manager_hangs(&self, job: &Job) -> StopReason {
+    /// Returns once this job's TaskManager must be killed. Never returns for another kind of job. Sets
+    /// `has_registered` when its JobManager lists it.
+    pub(crate) async fn until_task_manager_hangs(&self, job: &Job, has_registered: &mut bool) -> StopReason {
         let Some(own) = job.task_manager() else { return std::future::pending().await };
         let cluster = loop {
             let secrets = self.secrets(job).await.ok();
@@ -121,6 +122,7 @@ impl JobMaster {
                 if let Some(reason) = self.probe_round(&mut deadline, probe).await {
                     return (reason, started.elapsed().saturating_sub(deadline.failing_for));
                 }
+                *has_registered = deadline.has_started;
             }
         };
         let (reason, ran) = tokio::select! {
