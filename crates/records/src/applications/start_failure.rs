@@ -23,8 +23,11 @@ pub fn start_failure(application: &Application, rows: &[TaskManagerRow]) -> Opti
         return None;
     }
     let first = rows.first()?;
-    let text = format!("{} failed to start {FAILED_STARTS} times in a row", first.name);
-    let text = format!("{text}\n{}", first.exit.as_ref()?.text);
+    // A status shows only the first line, so that has the cause. The indented lines have the remedy.
+    let cause = first.failure.as_deref().unwrap_or_default();
+    let headline = format!("{} failed to start {FAILED_STARTS} times in a row: {cause}", first.name);
+    let details = first.exit.as_ref()?.text.lines().filter(|line| line.starts_with(' '));
+    let text = details.fold(headline, |text, line| format!("{text}\n{line}"));
     Some(Exit { class: Some(NO_TASK_MANAGER.into()), text, ..Exit::default() })
 }
 
@@ -42,8 +45,8 @@ mod tests {
             node: None,
             attempt: failures,
             failures,
-            failure: None,
-            exit: Some(Exit { class: Some(class.into()), text: "too small".into(), ..Exit::default() }),
+            failure: Some("small".into()),
+            exit: Some(Exit { class: Some(class.into()), text: "small\n  raise".into(), ..Exit::default() }),
             started_at_ms: 0,
         }
     }
@@ -55,7 +58,7 @@ mod tests {
     #[test]
     fn an_application_fails_with_the_cause_once_all_task_managers_keep_exiting() {
         let exit = start_failure(&of_two(), &[row(5, "MAIN_FAILED"), row(6, "MAIN_FAILED")]).unwrap();
-        assert_eq!(exit.text, "taskmanager-1 failed to start 5 times in a row\ntoo small");
+        assert_eq!(exit.text, "taskmanager-1 failed to start 5 times in a row: small\n  raise");
     }
 
     #[test]
