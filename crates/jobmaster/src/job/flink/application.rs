@@ -282,7 +282,14 @@ impl Session<'_> {
     }
 
     async fn unless_main_failed(&self, halt: StopReason) -> StopReason {
-        self.main_failure().await.map_or(halt, |exit| StopReason::failed(exit, true))
+        let is_incomplete =
+            self.has_finished && self.script_status().await.is_some_and(|status| status != Status::Finished);
+        let incomplete = || {
+            is_incomplete.then(|| {
+                failure("MAIN_FAILED", "the script has not run to its end: see the JobManager's log")
+            })
+        };
+        self.main_failure().await.or_else(incomplete).map_or(halt, |exit| StopReason::failed(exit, true))
     }
 
     async fn main_failure(&self) -> Option<Exit> {
