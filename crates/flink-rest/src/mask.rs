@@ -1,7 +1,7 @@
 //! Hides the values of secrets in what Flink prints or serves: its settings, logs and exceptions.
 //!
 //! [`crate::sensitive`] guesses by a key's name. A [`Mask`] knows the values, and finds them under any key and in any
-//! text, also as SQL, YAML, JAAS and JSON quote them.
+//! text, also as SQL, YAML, JAAS, HTML and JSON quote them.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -36,10 +36,7 @@ impl Mask {
             // A summary of an exception has only some of a value's lines.
             let lines = value.lines().map(str::trim).filter(|line| line.len() >= MIN_BARE_BYTES);
             for text in lines.chain([value.trim()]).filter(|text| !text.is_empty()) {
-                let in_jaas = text.replace('\\', r"\\").replace('"', "\\\"").replace('\'', r"\'");
-                for spelling in
-                    [text.replace('\'', "''"), in_jaas.replace('\'', "''"), in_jaas, text.to_owned()]
-                {
+                for spelling in spellings(text) {
                     for (before, after) in contexts(key, text) {
                         let (found, hidden) =
                             (format!("{before}{spelling}{after}"), format!("{before}{HIDDEN}{after}"));
@@ -105,13 +102,28 @@ impl Mask {
     }
 }
 
+fn spellings(text: &str) -> Vec<String> {
+    let in_jaas = text.replace('\\', r"\\").replace('"', "\\\"").replace('\'', r"\'");
+    let mut all = vec![text.replace('\'', "''"), in_jaas.replace('\'', "''"), in_jaas, text.to_owned()];
+    // A job's plan is HTML. It has names for letters beyond ASCII, so only the text between those is known.
+    let entities = [("&", "&amp;"), ("<", "&lt;"), (">", "&gt;"), ("\"", "&quot;"), ("\\", "&#92;")];
+    for plain in all.clone() {
+        let html = entities.iter().fold(plain, |text, (character, entity)| text.replace(character, entity));
+        let parts = html.split(|character: char| !character.is_ascii());
+        all.extend(parts.filter(|part| *part == html || part.len() >= MIN_BARE_BYTES).map(str::to_owned));
+    }
+    all
+}
+
 /// Returns the texts before and after a value that identify it.
 fn contexts(key: &str, value: &str) -> Vec<(String, &'static str)> {
     if value.len() >= MIN_BARE_BYTES {
         return vec![(String::new(), "")];
     }
     let after_key = [", ", "=", ": "].map(|separator| (format!("{key}{separator}"), ""));
-    after_key.into_iter().chain(["'", "\""].map(|quote| (quote.to_owned(), quote))).collect()
+    // The key of a SQL option is unknown here. Java prints a map as {key=value, key=value}.
+    let in_map = [",", "}"].map(|end| ("=".to_owned(), end));
+    after_key.into_iter().chain(in_map).chain(["'", "\""].map(|quote| (quote.to_owned(), quote))).collect()
 }
 
 fn in_json(text: &str) -> String {
@@ -133,7 +145,9 @@ mod tests {
     #[test]
     fn a_value_is_hidden_however_it_is_quoted() {
         let (value, mask) = (r#"it's "a\b""#, mask(&[r#"it's "a\b""#]));
-        for text in [value, r#"it''s "a\b""#, r#"it\'s \"a\\b\""#, r#"it\''s \"a\\b\""#] {
+        for text in
+            [value, r#"it''s "a\b""#, r#"it\'s \"a\\b\""#, r#"it\''s \"a\\b\""#, "it's &quot;a&#92;b&quot;"]
+        {
             assert_eq!(mask.apply(&format!("x={text};")), "x=******;");
             assert_eq!(mask.apply(&json!({ "x": text }).to_string()), r#"{"x":"******"}"#);
         }
@@ -149,6 +163,14 @@ mod tests {
         assert_eq!(
             mask(&["3"]).apply(r#"13:30 db.url, 3 'rows'='3' {"slots":3,"value":"3"}"#),
             r#"13:30 db.url, ****** 'rows'='******' {"slots":3,"value":"******"}"#
+        );
+    }
+
+    #[test]
+    fn an_option_is_hidden_in_a_plan() {
+        assert_eq!(
+            mask(&["pw1", "sesame-é"]).apply("{a=pw1, b=sesame-&eacute;}"),
+            "{a=******, b=******&eacute;}"
         );
     }
 

@@ -288,6 +288,12 @@ impl Scope {
         self
     }
 
+    /// Adds the keys that start with `prefix`.
+    pub(crate) fn and_prefix(mut self, prefix: &str) -> Self {
+        self.ranges.push(KeyRange::prefix(prefix));
+        self
+    }
+
     /// Adds every key of one kind.
     pub fn and_all<K: TypedKey>(mut self) -> Self {
         self.ranges.push(KeyRange::prefix(K::PREFIX));

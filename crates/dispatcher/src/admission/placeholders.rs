@@ -47,7 +47,7 @@ fn without_comments(script: Script, mut text: &str) -> String {
         };
         let (end, is_comment) = match first {
             '\'' | '"' | '`' => (through(1, &text[..1]), false),
-            _ if text.starts_with("--") || text.starts_with("//") => {
+            _ if text.starts_with("--") || (text.starts_with("//") && !is_in_value(&kept)) => {
                 (text.find(['\r', '\n']).unwrap_or(text.len()), true)
             }
             _ if text.starts_with("/*") && !text.starts_with("/*+") => (through(2, "*/"), true),
@@ -58,6 +58,11 @@ fn without_comments(script: Script, mut text: &str) -> String {
         text = &text[end..];
     }
     kept
+}
+
+/// True if two slashes after this text are part of a URL, which a `SET` can have without quotes.
+fn is_in_value(before: &str) -> bool {
+    before.ends_with(|last: char| !last.is_whitespace() && !";,()'`".contains(last))
 }
 
 #[cfg(test)]

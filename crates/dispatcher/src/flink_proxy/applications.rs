@@ -14,6 +14,7 @@ use http::{HeaderMap, HeaderValue, StatusCode};
 use records::JobId;
 use rest_model::ErrorResponse;
 
+use super::masking::{mask_of, masked};
 use super::{pass_on, tickets};
 use crate::error::{ApiError, bad_request};
 use crate::flink_reads::{is_safe_path, is_web_file};
@@ -141,7 +142,7 @@ async fn forward(
     // A mask would break the UI's code if a value is one of its words.
     Ok(sandboxed(match is_web_file(request.uri().path()) {
         true => pass_on(&client, request).await,
-        false => super::masking::masked(app, &id, request, |request| pass_on(&client, request)).await,
+        false => masked(mask_of(app, &id).await?, request, |request| pass_on(&client, request)).await,
     }))
 }
 

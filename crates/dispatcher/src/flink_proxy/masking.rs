@@ -2,14 +2,14 @@
 
 use axum::body::Body;
 use axum::extract::Request;
-use axum::response::{IntoResponse as _, Response};
+use axum::response::Response;
 use bytes::Bytes;
 use flink_rest::mask::Mask;
 use futures_util::{StreamExt as _, stream};
 use http::header::{ACCEPT_ENCODING, CONTENT_LENGTH, RANGE};
 use process_kit::text;
 use records::keys::JobKey;
-use records::{JobId, Scope, secrets};
+use records::{JobId, secrets};
 use tokio::time::timeout;
 
 use super::ENGINE_WAIT;
@@ -21,34 +21,34 @@ use crate::state::secret_keys::SecretKeys;
 pub(super) async fn mask_of(app: &AppState, id: &JobId) -> Result<Mask, ApiError> {
     let (key, cached) = (JobKey::new(id), app.mirror.views().borrow().clone());
     let job = match cached.readable(&key).ok().flatten() {
-        Some(job) => Some(job),
+        Some(job) => Some((id.clone(), job)),
         // The watch cache has no job that has ended.
         None => {
-            let view = timeout(ENGINE_WAIT, app.fresh(Scope::default().and_key(&key))).await;
-            view.map_err(|_| unavailable("the store is unavailable, so the job's secrets cannot be hidden"))??
-                .readable(&key)?
+            let view = timeout(ENGINE_WAIT, app.fresh(secrets::origin_scope(id))).await;
+            let view = view.map_err(|_| {
+                unavailable("the store is unavailable, so the job's secrets cannot be hidden")
+            })??;
+            secrets::origin(&view, id)?
         }
     };
-    let Some(job) = job.filter(|job| job.secret_settings().next().is_some()) else {
+    let Some((id, job)) = job.filter(|(_, job)| job.secret_settings().next().is_some()) else {
         return Ok(Mask::default());
     };
     let keys = SecretKeys::read(&app.options.secrets_key_file);
-    let values = secrets::hidden_values(&cached, id, &job, &keys).map_err(unavailable)?;
+    let values =
+        secrets::hidden_values(&cached, &id, &job, job.create_revision, &keys).map_err(unavailable)?;
     Ok(Mask::new(&secrets::hidden_settings(&job, &values, |bytes| text::decode(bytes).ok().map(Into::into))))
 }
 
-/// Serves a request about a job, and hides that job's secrets in the response.
+/// Serves a request, and applies the mask to its response.
 pub(super) async fn masked<F: Future<Output = Response>>(
-    app: &AppState,
-    id: &JobId,
+    mask: Mask,
     mut request: Request,
     serve: impl FnOnce(Request) -> F,
 ) -> Response {
-    let mask = match mask_of(app, id).await {
-        Ok(mask) if mask.is_empty() => return serve(request).await,
-        Ok(mask) => mask,
-        Err(error) => return error.into_response(),
-    };
+    if mask.is_empty() {
+        return serve(request).await;
+    }
     // A value would be missed in a compressed or partial body.
     request.headers_mut().remove(ACCEPT_ENCODING);
     request.headers_mut().remove(RANGE);

@@ -117,7 +117,14 @@ async fn serve_masked(
     let Some(job) = job.filter(|_| backend != Backend::Dispatcher) else {
         return serve(app, flink, backend, request, next).await;
     };
-    masking::masked(app, &job, request, |request| serve(app, flink, backend, request, next)).await
+    match masking::mask_of(app, &job).await {
+        Ok(mask) => masking::masked(mask, request, |request| serve(app, flink, backend, request, next)).await,
+        Err(error) if backend == Backend::FlinkFirst => {
+            let local = next.run(request).await;
+            if local.status().is_success() { local } else { error.into_response() }
+        }
+        Err(error) => error.into_response(),
+    }
 }
 
 async fn serve(

@@ -8,12 +8,15 @@
 //!
 //! Flink prints its settings, so nodes and dispatchers hide the values that a job has received as settings.
 
+mod origin;
 mod retired;
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use meta_client::{Stored, TypedKey as _};
+use meta_types::Revision;
 
+pub use self::origin::{origin, origin_scope};
 pub use self::retired::{original_name, sweep, unused_values};
 use crate::keys::{NodeKey, SealedSecretsKey, SecretGrantKey, SecretKey};
 use crate::launch::LaunchSettings;
@@ -217,11 +220,13 @@ pub(crate) fn resolve(
 }
 
 /// Returns the current and earlier values of the secrets in a job's settings, by the names of their records. Of a job that
-/// has ended, only the current ones are known. Scope: the grant, and all secrets.
+/// has ended, only the current ones are known, so it fails if one has changed since the job was `created_at`.
+/// Scope: the grant, and all secrets.
 pub fn hidden_values(
     view: &View,
     id: &JobId,
     job: &Job,
+    created_at: Revision,
     cipher: &dyn Cipher,
 ) -> Result<BTreeMap<String, Vec<u8>>, String> {
     let (grant, mut values) = (grant_of(view, id, job), BTreeMap::new());
@@ -230,6 +235,9 @@ pub fn hidden_values(
         let key = SecretKey { name: name.into() };
         let current = view.readable(&key).ok().flatten();
         let current = current.filter(|secret| check_use(name, secret, user).is_ok());
+        if grant.is_none() && current.as_ref().is_none_or(|secret| secret.mod_revision > created_at) {
+            return Err(format!("secret {name} has changed, so its earlier value cannot be hidden"));
+        }
         let earlier = grant.iter().flat_map(|grant| retired::of_grant(view, grant, name));
         for (key, secret) in earlier.chain(current.map(|secret| (key, secret.value))) {
             let value = cipher.decrypt(&key.name, &secret.value);
@@ -275,7 +283,7 @@ pub(crate) fn seal(
     };
     // The node only hides the other values, so they get the bytes that are left.
     let mut bytes: usize = needed.values().map(Vec::len).sum();
-    let mut hidden = hidden_values(view, id, job, cipher).unwrap_or_default();
+    let mut hidden = hidden_values(view, id, job, 0, cipher).unwrap_or_default();
     hidden.retain(|name, value| {
         bytes += if needed.contains_key(name) { 0 } else { value.len() };
         bytes <= MAX_JOB_BYTES

@@ -48,7 +48,11 @@ pub fn copy_with(settings: &[Setting], conf: &Path, private: &Path) -> io::Resul
     if conf.join(LEGACY_FILE).exists() {
         // The last line of a key wins.
         let lines: String = settings.iter().map(|(key, value)| format!("\n{key}: {value}")).collect();
-        return append(&private.join(LEGACY_FILE), &(lines + "\n"));
+        append(&private.join(LEGACY_FILE), &(lines + "\n"))?;
+        // Flink 2 ignores that file.
+        if !conf.join(YAML_FILE).exists() {
+            return Ok(());
+        }
     }
     let mut all = read_yaml(conf).map_err(io::Error::other)?;
     all.extend(settings.iter().map(|(key, value)| (key.clone(), value.as_str().into())));
@@ -163,6 +167,17 @@ mod tests {
             "restart": "none", "restart.type": "a", "list": "c", "kept": ["a", { "b": "c" }], "text": "é\u{85}", "rest.port": "2",
         });
         assert_eq!(serde_json::json!(read_yaml(&tmp.path().join("copy")).unwrap()), expected);
+    }
+
+    #[test]
+    fn both_files_get_the_settings() {
+        let tmp = tempfile::tempdir().unwrap();
+        for name in [LEGACY_FILE, YAML_FILE] {
+            fs::write(tmp.path().join(name), "a: 1").unwrap();
+        }
+        let copy = tmp.path().join("copy");
+        copy_with(&[setting("a", "2")], tmp.path(), &copy).unwrap();
+        assert_eq!((&*read(&copy).unwrap()["a"], &read_yaml(&copy).unwrap()["a"]), ("2", &"2".into()));
     }
 
     #[test]

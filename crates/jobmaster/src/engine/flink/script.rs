@@ -53,6 +53,11 @@ pub(crate) fn status(dir: &AttemptDir) -> Option<Status> {
     }
 }
 
+/// Returns the failure of a script whose cause is not known.
+pub(crate) fn incomplete() -> Exit {
+    failure("MAIN_FAILED", "the script has not run to its end: see the JobManager's log")
+}
+
 fn status_file(dir: &AttemptDir) -> PathBuf {
     dir.current_dir().join("script-status")
 }

@@ -282,19 +282,15 @@ impl Session<'_> {
     }
 
     async fn unless_main_failed(&self, halt: StopReason) -> StopReason {
-        let is_incomplete =
-            self.has_finished && self.script_status().await.is_some_and(|status| status != Status::Finished);
-        let incomplete = || {
-            is_incomplete.then(|| {
-                failure("MAIN_FAILED", "the script has not run to its end: see the JobManager's log")
-            })
-        };
-        self.main_failure().await.or_else(incomplete).map_or(halt, |exit| StopReason::failed(exit, true))
+        let is_incomplete = self.has_finished && self.script_status().await == Some(Status::Running);
+        let exit = self.main_failure().await.or_else(|| is_incomplete.then(script::incomplete));
+        exit.map_or(halt, |exit| StopReason::failed(exit, true))
     }
 
+    /// The log may lack the failure of a script, for example because of its level.
     async fn main_failure(&self) -> Option<Exit> {
-        let dir = self.dir.clone();
-        blocking(move || log::main_failure(&dir)).await
+        let (dir, has_failed) = (self.dir.clone(), self.script_status().await == Some(Status::Failed));
+        blocking(move || log::main_failure(&dir)).await.or_else(|| has_failed.then(script::incomplete))
     }
 
     /// Decides what follows a JobManager that has exited by itself, after it ran its job for `ran`.

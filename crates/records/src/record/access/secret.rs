@@ -100,8 +100,9 @@ impl Job {
 
     /// Iterates over Flink's settings that refer to a secret, as each key and the secret's name.
     pub fn secret_settings(&self) -> impl Iterator<Item = (&str, &str)> {
-        let engine = self.spec.engine;
-        let of_flink = self.spec.configuration.iter().filter(move |_| engine == Engine::Flink);
+        // A TaskManager is a job of engine `process`.
+        let is_flink = self.spec.engine == Engine::Flink || self.is_task_manager();
+        let of_flink = self.spec.configuration.iter().filter(move |_| is_flink);
         of_flink.filter_map(|(key, value)| Some((key.as_str(), secret_reference(value)?)))
     }
 

@@ -182,12 +182,30 @@ fn a_replaced_value_is_kept_until_the_jobs_that_may_have_it_have_ended() {
     let mut job = site.world.view().get(&JobKey::new(&id)).unwrap().unwrap().value;
     job.spec.engine = records::record::Engine::Flink;
     job.spec.configuration.insert("url".into(), "${secret:db}".into());
-    let values = secrets::hidden_values(&site.world.view(), &id, &job, &site::Plain).unwrap();
+    let values = secrets::hidden_values(&site.world.view(), &id, &job, 0, &site::Plain).unwrap();
     let hidden = secrets::hidden_settings(&job, &values, |bytes| String::from_utf8(bytes.into()).ok());
     let expected = ["first".to_owned()].into_iter().chain((5..=20).map(|number| number.to_string()));
     assert_eq!(hidden, expected.map(|value| ("url".to_owned(), value)).collect::<Vec<_>>());
     site.finish(&id);
     assert_eq!(sweep(&site), 0);
+    assert!(secrets::hidden_values(&site.world.view(), &id, &job, 0, &site::Plain).is_err());
+}
+
+#[test]
+fn a_further_job_has_the_secrets_of_the_first() {
+    let mut site = with_slots(1);
+    let id = site.submit("u", 1, json!({}));
+    let origin = |high: i64, low: i64| {
+        let half =
+            |digits: &str, offset| u64::from_str_radix(digits, 16).unwrap().wrapping_add_signed(offset);
+        let further =
+            format!("{:016x}{:016x}", half(&id.as_str()[..16], high), half(&id.as_str()[16..], low));
+        secrets::origin(&site.world.view(), &further.parse().unwrap()).unwrap().map(|(job, _)| job)
+    };
+    for offset in [0, 1, -10_000, i32::MAX.into(), i32::MIN.into()] {
+        assert_eq!(origin(offset, offset).as_ref(), Some(&id), "{offset}");
+    }
+    assert_eq!((origin(1, 2), origin(1 << 31, 1 << 31)), (None, None));
 }
 
 /// Reads a stored record, and checks that writing it gives the same JSON.
