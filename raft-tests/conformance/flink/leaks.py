@@ -39,6 +39,7 @@ PAGES = ["/ui", "/ui/runs", "/ui/runs/{triggerid}", "/ui/secrets"]
 
 class Viewer:
     def __init__(self, site: Site) -> None:
+        self.site = site
         self.url, self.token = site.ours.dispatchers[0], site.client.ok("token", "create", "ada", "--role", "viewer").split()[-1]
         tls = urllib.request.HTTPSHandler(context=ssl.create_default_context(cafile=site.ours.ca))
         self.opener = urllib.request.build_opener(urllib.request.ProxyHandler({}), tls)
@@ -55,8 +56,10 @@ class Viewer:
         root = f"/flink-clusters/{job}"
         details = json.loads(self.get(f"/jobs/{job}"))
         logs = [json.loads(self.get(f"{root}/{process}/logs"))["logs"] for process in ("jobmanager", "taskmanagers/taskmanager-1")]
+        task_managers = json.loads(self.site.client.ok("-o", "json", "job", "describe", job))["taskManagers"]
         values = {
-            "jobid": [job], "triggerid": ["leaky"], "taskmanagerid": ["taskmanager-1"], "stream": ["stdout", "stderr"],
+            "jobid": [job, *(manager["job"] for manager in task_managers)],
+            "triggerid": ["leaky"], "taskmanagerid": ["taskmanager-1"], "stream": ["stdout", "stderr"],
             "attempt": ["0", "1", "2"], "subtaskindex": ["0"], "vertexid": [vertex["id"] for vertex in details["vertices"]],
             "applicationid": [details.get("application-id", job)], "name": list(VALUES),
             "filename": ["kafka.keytab", "config.yaml", *(log["name"] for listed in logs for log in listed)],

@@ -2,11 +2,13 @@ package metastore.flink.sql;
 
 import java.util.ArrayList;
 import java.util.HashMap;
+import java.util.HashSet;
 import java.util.Iterator;
 import java.util.List;
 import java.util.Map;
 import java.util.Objects;
 import java.util.Optional;
+import java.util.Set;
 import java.util.TreeSet;
 import java.util.function.BiConsumer;
 import javax.annotation.Nullable;
@@ -37,6 +39,11 @@ final class Plan {
     private boolean hasOtherCatalogs;
     /** The last step of the job that later steps cannot wait for. */
     @Nullable private Step unending;
+    /** The words of the queries so far, which include every name that the shared job uses. */
+    private final Set<String> queried = new HashSet<>();
+    private final Set<String> created = new HashSet<>();
+    /** A statement after which one of those names means something else. */
+    @Nullable private Statement redefinition;
 
     /** {@code parser} checks the syntax of a statement, and applies it to the given settings if it is a SET or a RESET. */
     Plan(List<Statement> statements, Map<String, String> run, BiConsumer<Statement, Map<String, String>> parser) {
@@ -127,7 +134,27 @@ final class Plan {
         if (step.isJob() && isUnending) {
             unending = step;
         }
+        noteNames(step);
         steps.add(step);
+    }
+
+    /** Flink merges the sources and sinks of a job by their names, so a name must have one meaning in it. */
+    private void noteNames(Step step) {
+        Statement statement = step.first();
+        Optional<String> name = step.kind == Kind.DEFINITION ? statement.objectName() : Optional.empty();
+        boolean mayShadow = statement.startsWith("CREATE TEMPORARY")
+                && (hasOtherCatalogs || name.filter(created::contains).isPresent());
+        boolean redefines = mayShadow || statement.startsWith("ALTER|DROP");
+        if (unending != null && redefines && name.map(queried::contains).orElse(true)) {
+            redefinition = statement;
+        }
+        name.ifPresent(created::add);
+        if (step.isJob() || statement.startsWith("(CREATE|ALTER)( TEMPORARY)? VIEW")) {
+            for (Statement query : step.statements) {
+                // A view's own name counts only when a query uses it.
+                query.words().stream().filter(word -> !name.equals(Optional.of(word))).forEach(queried::add);
+            }
+        }
     }
 
     private void join(Step step, Step earlier) {
@@ -136,6 +163,9 @@ final class Plan {
         }
         if (step.kind == Kind.JOB || earlier.kind == Kind.JOB) {
             throw overtakes(step, earlier, "it cannot be part of", "use a script for each");
+        }
+        if (redefinition != null) {
+            throw overtakes(step, earlier, "line " + redefinition.line + " redefines a name of", "use a new name");
         }
         TreeSet<String> keys = new TreeSet<>(step.settings.keySet());
         keys.addAll(earlier.settings.keySet());

@@ -2,6 +2,7 @@ package metastore.flink.sql;
 
 import java.util.ArrayList;
 import java.util.List;
+import java.util.Optional;
 import java.util.function.UnaryOperator;
 import java.util.stream.Collectors;
 
@@ -26,6 +27,9 @@ final class Statement {
     }
 
     private static final String SECRET = "${secret:";
+    /** The settings that become part of names and paths, as in {@code records::secrets}. */
+    private static final String SHOWN_KEYS = "'\\s*(pipeline\\.name|parallelism\\.default|state\\.(check|save)points\\.dir"
+            + "|execution\\.(checkpointing\\.(savepoint-)?dir|(savepoint|state-recovery)\\.path))\\s*'";
     private static final int KEYWORDS = 6;
 
     /** Its position among the script's statements, from 1. */
@@ -98,6 +102,31 @@ final class Statement {
         return startsWith("(CREATE|ALTER|DROP) (TEMPORARY|CATALOG)");
     }
 
+    /** Returns its words in upper case, and its quoted names without the quotes. */
+    List<String> words() {
+        return tokens.stream().filter(token -> !token.isSpace()).map(token -> token.upperCase().replace("`", ""))
+                .collect(Collectors.toList());
+    }
+
+    /** Returns the last part of the name of the table, view, function or model that it defines, changes or drops. */
+    Optional<String> objectName() {
+        List<String> words = words();
+        int at = 1;
+        while (at < words.size() && words.get(at).matches("TEMPORARY|SYSTEM")) {
+            at++;
+        }
+        if (at >= words.size() || !words.get(at).matches("TABLE|VIEW|FUNCTION|MODEL")) {
+            return Optional.empty();
+        }
+        do {
+            at++;
+        } while (at < words.size() && words.get(at).matches("IF|NOT|EXISTS"));
+        while (at + 1 < words.size() && words.get(at + 1).equals(".")) {
+            at += 2;
+        }
+        return words.stream().skip(at).findFirst();
+    }
+
     /** Returns the text for Flink's parser, with its references to secrets. */
     String text() {
         return padded(tokens.stream().map(token -> token.text).collect(Collectors.joining()));
@@ -111,7 +140,9 @@ final class Statement {
             int count = before.size();
             boolean isOptionValue = token.isString() && count >= 2 && before.get(count - 1).text.equals("=")
                     && before.get(count - 2).isString();
-            if (isOptionValue) {
+            if (isOptionValue && token.text.contains(SECRET) && before.get(count - 2).text.matches(SHOWN_KEYS)) {
+                throw new ScriptException(token.line, "every viewer sees this setting, so it cannot refer to a secret");
+            } else if (isOptionValue) {
                 text.append(Placeholders.withSecrets(before.get(count - 2).text, token, secrets));
             } else {
                 text.append(token.text);

@@ -47,7 +47,10 @@ final class Token {
 
     /** Returns {@code at} if no comment starts there. A hint is no comment. */
     private static int endOfComment(String script, int at, int line) {
-        if (script.startsWith("--", at) || script.startsWith("//", at)) {
+        // A SET can have a URL without quotes.
+        char previous = at == 0 ? ' ' : script.charAt(at - 1);
+        boolean isInValue = !Character.isWhitespace(previous) && ";,()'`".indexOf(previous) < 0;
+        if (script.startsWith("--", at) || script.startsWith("//", at) && !isInValue) {
             int end = at;
             while (end < script.length() && "\r\n".indexOf(script.charAt(end)) < 0) {
                 end++;

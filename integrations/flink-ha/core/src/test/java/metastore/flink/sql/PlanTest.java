@@ -45,6 +45,9 @@ class PlanTest {
             assertRejected("line 3: it would not wait", run, "CREATE CATALOG c", "INSERT a", "DROP TABLE b");
             assertRejected("line 3: under table.dml-sync", run, "SET table.dml-sync true", "INSERT a", "INSERT b");
             assertRejected("line 3: it has another value of ttl", run, "INSERT a", "SET ttl 1", "INSERT b");
+            assertRejected("line 3: line 2 redefines", run, "INSERT a SELECT `b`", "ALTER TABLE IF EXISTS c.B SET", "INSERT d");
+            assertRejected("line 4: line 3 redefines", run, "CREATE VIEW v AS b", "INSERT v", "DROP TABLE b", "INSERT d");
+            assertRejected("line 4: line 3 redefines", run, "CREATE TABLE a", "INSERT a", "CREATE TEMPORARY TABLE a", "INSERT a");
             assertRejected("line 2: it cannot be part of", run, "INSERT a", "EXECUTE PLAN 'b'");
         }
     }

@@ -24,6 +24,11 @@ class StatementTest {
     }
 
     @Test
+    void aUrlIsNoComment() {
+        assertThat(Splitter.split("SET a=file:///b; c")).extracting(Statement::text).containsExactly("SET a=file:///b;", "c;");
+    }
+
+    @Test
     void aValueCannotEndItsQuotes() throws Exception {
         assertThat(resolved("('k' = 'x ${secret:a}')")).isEqualTo("('k' = 'x " + VALUE.replace("'", "''") + "');");
         for (String quote : new String[] {"\"", "''"}) {
@@ -40,7 +45,8 @@ class StatementTest {
 
     @Test
     void aReferenceThatIsNotResolvedIsRejected() {
-        String[] statements = {"SELECT '${secret:a}'", "SET k = ${secret:a}", "`${secret:a}`", "'k' = '${secret:b}'"};
+        String[] statements = {"SELECT '${secret:a}'", "SET k = ${secret:a}", "`${secret:a}`", "'k' = '${secret:b}'",
+            "SET 'execution.checkpointing.dir' = 's3://${secret:a}'"};
         for (String statement : statements) {
             assertThatThrownBy(() -> resolved("\n" + statement)).hasMessageStartingWith("line 2: ");
         }
