@@ -290,7 +290,7 @@ impl Scope {
 
     /// Adds the keys that start with `prefix`.
     pub(crate) fn and_prefix(mut self, prefix: &str) -> Self {
-        self.ranges.push(KeyRange::prefix(prefix));
+        self.ranges.push(KeyRange::prefix(prefix.to_owned()));
         self
     }
 
