@@ -11,6 +11,7 @@ use process_kit::serve::Peer;
 use records::record::UserRole;
 use serde_json::json;
 use tls_kit::Role;
+use tower::ServiceExt as _;
 
 use super::secured::{Secured, assert_response};
 use crate::support::http::Part;
@@ -148,14 +149,13 @@ async fn open_ui(site: &Secured, user: &str, peer: Peer) -> String {
 
 async fn until_ended(site: &Secured, line: &str) {
     testkit::eventually_async(Duration::from_secs(30), "the ticket ends", || async {
-        let response = site.call("", line).await;
-        if response.status == 403 && response.text.contains("has expired") {
-            Ok(())
-        } else {
-            Err(response.text)
-        }
+        // Only the head, because the end of a credential also cuts off a body.
+        let request = site.request("", line).body(axum::body::Body::empty()).unwrap();
+        let status = site.dispatchers[0].service.clone().oneshot(request).await.unwrap().status();
+        if status == 403 { Ok(()) } else { Err(status.to_string()) }
     })
     .await;
+    assert_response(&site.call("", line).await, 403, "has expired");
 }
 
 #[tokio::test]

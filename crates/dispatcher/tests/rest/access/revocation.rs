@@ -49,7 +49,7 @@ async fn a_revocation_ends_a_wait_a_stream_and_an_upload() {
     let jar = site.upload("alice").await;
     assert_response(&site.submit("alice", "t", &jar, json!({})).await, 200, "");
 
-    let request = site.request("alice", "GET /jobmanager/logs/endless").body(Body::empty()).unwrap();
+    let request = site.request("alice", "GET /jobmanager/logs/endless.log").body(Body::empty()).unwrap();
     let response = site.dispatchers[0].service.clone().oneshot(request).await.unwrap();
     let mut log = response.into_body().into_data_stream();
     assert_eq!(log.next().await.unwrap().unwrap(), "line\n");

@@ -206,7 +206,7 @@ async fn mock_flink(State(forwarded): State<Forwarded>, request: Request) -> Res
             .into_response(),
         "POST /jobs" => (StatusCode::ACCEPTED, Json(json!({ "jobUrl": format!("/jobs/{SUBMITTED_JOB}") })))
             .into_response(),
-        "GET /jobmanager/logs/endless" => {
+        "GET /jobmanager/logs/endless.log" => {
             let first = stream::iter([Ok::<_, std::io::Error>(Bytes::from("line\n"))]);
             Body::from_stream(first.chain(stream::pending())).into_response()
         }

@@ -50,7 +50,10 @@ async fn invalid_resources_and_references_get_400() {
         (process("env.java.opts.all", "${secret:db}"), "secretEnv"),
         (json!({ "programArgsList": ["--password=${secret:db}"] }), "programArgs: a reference"),
         (process("${secret:db}", "x"), "flinkConfiguration: a reference"),
-        (application("flinkConfiguration", json!({ "pipeline.name": "${secret:db}" })), "every viewer sees"),
+        (
+            json!({ "flinkConfiguration": { "engine": "flink", "pipeline.name": "${secret:db}" } }),
+            "every viewer sees",
+        ),
     ] {
         let response = site.submit("alice", "t", &jar, fields).await;
         assert_response(&response, 400, cause);
