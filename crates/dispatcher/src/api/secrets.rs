@@ -98,7 +98,8 @@ pub(crate) async fn reencrypt(State(app): State<AppState>, request: Request) -> 
             secrets::reencrypt(view, key, old, &new)
         })
         .await?;
-        done.changed += 1;
+        // Users do not see the values that are kept only to hide them.
+        done.changed += u64::from(secrets::original_name(&key.name) == key.name);
     }
     Ok(respond::ok(&done))
 }

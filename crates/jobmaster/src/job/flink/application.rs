@@ -38,6 +38,9 @@ const NOT_STARTED: [&str; 3] =
 /// The exception with which Flink fails a job that has waited too long for slots.
 const NO_SLOTS: &str = "NoResourceAvailableException";
 
+/// The name of the job that Flink reports in place of one that main() has not submitted.
+const STAND_IN_JOB: &str = "(application driver)";
+
 /// How long a JobManager has to cancel its job and to report the last checkpoint, before it is killed.
 const END_TIMEOUT: Duration = Duration::from_secs(60);
 
@@ -183,7 +186,10 @@ impl Session<'_> {
         self.is_listed = true;
         if state == "FAILED" && !self.is_created {
             let exit = master.failure_cause(flink).await;
+            // An `Error` of main(), such as a missing class, is not wrapped in one of those exceptions.
+            let details = flink.cluster.get(&format!("/jobs/{}", master.id)).await.unwrap_or_default();
             if exit.class.as_deref().is_some_and(|class| NOT_STARTED.iter().any(|name| class.ends_with(name)))
+                || details["name"] == STAND_IN_JOB
             {
                 return StopReason::failed(exit, false);
             }

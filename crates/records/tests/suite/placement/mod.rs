@@ -168,7 +168,9 @@ fn a_replaced_value_is_kept_until_the_jobs_that_may_have_it_have_ended() {
         site.world.must(|view| secrets::put(view, &request));
     };
     let sweep = |site: &Site| {
-        site.world.must(|view| Ok(secrets::sweep(&secrets::unused_values(view)?)));
+        for key in secrets::unused_values(&site.world.view()).unwrap() {
+            site.world.must(|view| Ok(Steps::new().as_in(view, &key).delete(&key).answer(())));
+        }
         site.world.view().count(SecretKey::PREFIX).unwrap()
     };
     for value in ["before the job", "first"] {
