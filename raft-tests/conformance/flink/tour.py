@@ -26,7 +26,7 @@ def ends(ours, jars):
     names = [job["name"] for job in ask(f"{ours.url}/jobs/overview")[1]["jobs"] if job["state"] == "FINISHED"]
     check("TwoJobs runs both jobs, or says why not", "two-1" in names or "a run submits one job" in str(two), two)
     for name, cause in [("ThrowJob", "boom"), ("NoJob", "No jobs included"), ("ExitJob", "exit code 3"),
-                        ("SettingJob", "it is its value"), ("SecretJob", "it is a secret")]:
+                        ("SettingJob", "it is its value"), ("SecretJob", "it is ******")]:
         said = ours.completed(name)["operation"]["failure-cause"]["stack-trace"]
         check(f"{name} says why", cause in said and len(said.splitlines()) < 5, said)
 
