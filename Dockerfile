@@ -3,6 +3,8 @@
 # The same Debian release as below, because the binaries need a glibc at least as new as the one they were built with.
 FROM docker.io/library/rust:1-bookworm AS build
 WORKDIR /src
+# The commit that --version shows.
+ARG METASTORE_COMMIT
 COPY . .
 RUN --mount=type=cache,target=/usr/local/cargo/registry \
     --mount=type=cache,target=/src/target \

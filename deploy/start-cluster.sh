@@ -3,7 +3,7 @@
 # $METASTORE_SECURE_DIR), or else those that conf/REPLICAS, conf/DISPATCHERS and conf/JOB_MASTERS list.
 #
 #   start-cluster.sh           in a secured cluster, first copy each process's TLS files to secrets/ on its host
-#   start-cluster.sh --push    only copy them; running processes reload them
+#   start-cluster.sh --push    only copy them, and wait until running processes have loaded them
 #   start-cluster.sh --dry-run    only print the name and the address that each process would get
 #   start-cluster.sh --restore BACKUP    first restore a backup or a snapshot file (also etcd's) from this machine into the stopped cluster
 #

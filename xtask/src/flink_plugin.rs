@@ -1,9 +1,10 @@
 //! Builds Flink's high availability plugin (`integrations/flink-ha`) with Maven.
 
-use std::path::PathBuf;
+use std::io;
+use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use anyhow::ensure;
+use anyhow::{Context as _, ensure};
 
 use crate::tools;
 
@@ -17,6 +18,20 @@ pub fn maven(args: &[&str]) -> Command {
     let mut maven = tools::program("mvn", &["--batch-mode", "--no-transfer-progress", "--file", DIRECTORY]);
     maven.args(args);
     maven
+}
+
+/// Compiles the JAR for one installation into `scratch`, which needs neither Maven nor a network.
+pub fn compile(flink: &Path, scratch: &Path) -> anyhow::Result<PathBuf> {
+    let is_plugin =
+        |jar: &Path| jar.file_name().is_some_and(|name| name.to_string_lossy().starts_with("metastore-"));
+    let jars =
+        |home: &Path| Ok::<_, io::Error>(home.join("lib").read_dir()?.flatten().map(|entry| entry.path()));
+    std::fs::create_dir_all(scratch.join("lib"))?;
+    for jar in jars(flink)?.filter(|jar| !is_plugin(jar)) {
+        std::os::unix::fs::symlink(&jar, scratch.join("lib").join(jar.file_name().unwrap_or_default()))?;
+    }
+    tools::output(tools::program("bash", &[&format!("{DIRECTORY}/install.sh")]).arg(scratch))?;
+    jars(scratch)?.find(|jar| is_plugin(jar)).context("install.sh has written no JAR")
 }
 
 /// Builds the JARs without tests, and returns their paths.

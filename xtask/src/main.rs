@@ -43,7 +43,7 @@ enum Xtask {
     },
     /// Build the manual as a searchable site in target/site, and check its links. Needs mdBook.
     Site,
-    /// Build metastore-VERSION-linux-ARCH.tar.gz, unpack it elsewhere and run a job with it. Needs Maven and Java.
+    /// Build the archive, run a job with it, and build the .deb and the .rpm. Needs Maven, Java, lintian and rpmbuild.
     Dist {
         /// The output directory.
         #[arg(long, value_name = "DIR", default_value = "dist")]
@@ -51,6 +51,9 @@ enum Xtask {
         /// Pack the binaries in this directory instead of a release build.
         #[arg(long, value_name = "DIR")]
         binaries: Option<PathBuf>,
+        /// Build no packages. The archive then needs the glibc of this machine.
+        #[arg(long)]
+        archive_only: bool,
     },
     /// Run the deterministic simulation and print its results.
     Prove(prove::Prove),
@@ -67,7 +70,7 @@ fn main() -> ExitCode {
         Xtask::Tidy => tidy::run(),
         Xtask::Conf { check } => generate::run(check),
         Xtask::Site => site::run(),
-        Xtask::Dist { out, binaries } => dist::run(&out, binaries.as_deref()),
+        Xtask::Dist { out, binaries, archive_only } => dist::run(&out, binaries.as_deref(), archive_only),
         Xtask::Prove(prove) => prove::run(&prove),
         Xtask::Bench(bench) => bench::run(&bench),
         Xtask::Conformance(args) => return code_of(conformance::run(&args)),

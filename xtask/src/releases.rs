@@ -7,7 +7,7 @@ use crate::tools;
 /// The commit of the first release.
 pub const FIRST: &str = "9d2e4f7bda43ecd7c965da79a520eab6f80984ad";
 /// The commit of the latest release.
-pub const LATEST: &str = "13e6cbc0af34af4ca339386a03a5fe604aa24f4a";
+pub const LATEST: &str = "d537caa93bfb20c34f4f089cbb1dbea83d607692";
 
 /// Builds the binaries of the source that [`check_out`] put into `dir`, and returns their directory.
 pub fn build(dir: &Path, optimized: bool) -> anyhow::Result<PathBuf> {

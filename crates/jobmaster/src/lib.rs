@@ -26,6 +26,7 @@ mod config;
 mod engine;
 pub mod guard;
 mod job;
+mod mounts;
 mod node;
 mod node_error;
 mod packages;

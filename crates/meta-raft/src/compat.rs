@@ -71,7 +71,7 @@ pub async fn start_with_wal_dir(
     listener: Box<dyn Listener>,
     hook: Arc<dyn ApplyHook>,
 ) -> Result<RaftHandle, StartError> {
-    start_member(Startup { options, seams, listener, hook, join, wal_dir }).await
+    start_member(Startup { options, seams, listener, hook, join, wal_dir, on_waiting: None }).await
 }
 
 impl Restore {

@@ -12,7 +12,7 @@ use meta_raft::{
 use meta_store::RealDisk;
 use meta_types::Revision;
 use meta_types::limits::RequestLimits;
-use process_kit::{Metrics, Shutdown, SystemClock, SystemRng};
+use process_kit::{Metrics, Shutdown, SystemClock, SystemRng, service};
 use tokio::sync::watch;
 use tokio::task::{JoinHandle, JoinSet};
 use tokio_util::sync::CancellationToken;
@@ -152,6 +152,7 @@ impl Replica {
         let metrics_port = metrics_port.map(|port| open(ListenerKind::Metrics, port, &security.metrics_port));
         let mut startup = meta_raft::Startup::new(raft_options, seams.clone(), peer, hook);
         (startup.wal_dir, startup.join) = (options.separate_wal_dir().map(Into::into), options.join());
+        startup.on_waiting = service::reports_start().then_some(service::started);
         // Boxed, because the future holds the options and the disk by value and would enlarge every caller's future.
         let raft = Box::pin(meta_raft::start_member(startup));
         let raft = tokio::select! {

@@ -17,7 +17,7 @@ Config precedence, highest first: --set, METASTORED_* environment variables, the
 
 /// Metastore server: a Raft-replicated store with etcd's API, and the dispatchers and nodes that run jobs on it
 #[derive(Debug, Parser)]
-#[command(name = "metastored", version, after_help = EXAMPLES, disable_help_subcommand = true)]
+#[command(name = "metastored", version = env!("METASTORE_VERSION"), after_help = EXAMPLES, disable_help_subcommand = true)]
 pub struct Cli {
     /// The role or command to run.
     #[command(subcommand)]

@@ -14,7 +14,7 @@ use std::process::ExitCode;
 use std::thread::available_parallelism;
 
 use clap::Parser as _;
-use process_kit::ConfigError;
+use process_kit::{ConfigError, service};
 use tokio::runtime::Builder;
 
 use crate::args::{Cli, Role};
@@ -24,6 +24,7 @@ use crate::supervisor::{parent, sibling};
 const EXIT_USAGE: u8 = 2;
 
 fn main() -> ExitCode {
+    process_kit::version::set(env!("METASTORE_VERSION"));
     // Check for the job guard first, because it must fork before any thread is started.
     let mut arguments = std::env::args_os().skip(1);
     let done = match arguments.next().as_ref().and_then(|first| first.to_str()) {
@@ -37,7 +38,7 @@ fn main() -> ExitCode {
         },
     };
     done.unwrap_or_else(|error| {
-        eprintln!("metastored: {error:#}");
+        eprintln!("{}metastored: {error:#}", service::stderr_priority(tracing::Level::ERROR));
         ExitCode::from(if error.is::<ConfigError>() { EXIT_USAGE } else { 1 })
     })
 }
@@ -78,6 +79,7 @@ fn serve(role: Role) -> anyhow::Result<()> {
     };
     let runtime = runtime.enable_all().build()?;
     let done = runtime.block_on(async {
+        service::reload_on_hangup()?;
         match role {
             Role::Replica(boot) => roles::replica::run(&boot).await,
             Role::Dispatcher(boot) => Box::pin(roles::dispatcher::run(&boot)).await,

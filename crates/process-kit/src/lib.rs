@@ -28,6 +28,8 @@ pub mod telemetry;
 pub mod text;
 mod tls_metrics;
 #[doc(hidden)]
+pub mod version;
+#[doc(hidden)]
 pub mod yaml;
 
 pub use boot::BootArgs;

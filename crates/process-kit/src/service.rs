@@ -1,16 +1,76 @@
-//! Notifies the service manager that the process is ready, with the protocol of systemd's `Type=notify`.
+//! Cooperates with a service manager: systemd's `Type=notify`, SIGHUP as a reload, and the journal's priorities.
 
 use std::ffi::OsStr;
 use std::io;
 use std::os::linux::net::SocketAddrExt as _;
 use std::os::unix::ffi::OsStrExt as _;
+use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
+use std::sync::LazyLock;
+
+use tokio::signal::unix::{SignalKind, signal};
+use tracing::Level;
 
 /// Sends `READY=1` to the socket in `NOTIFY_SOCKET`, if that is set.
 pub fn ready() {
     let Some(socket) = std::env::var_os("NOTIFY_SOCKET").filter(|socket| !socket.is_empty()) else { return };
     if let Err(error) = send(&socket, b"READY=1\n") {
         tracing::warn!(%error, ?socket, "failed to send the readiness notification to the service manager");
+    }
+}
+
+/// True if the service manager is to be notified once the process has its ports and directories, without a quorum.
+#[doc(hidden)]
+pub fn reports_start() -> bool {
+    std::env::var_os("METASTORE_NOTIFY").is_some_and(|value| value == "started")
+}
+
+/// Reports that the process now waits only for other processes, if [`reports_start`].
+#[doc(hidden)]
+pub fn started() {
+    if reports_start() {
+        ready();
+    }
+}
+
+/// Makes SIGHUP reload the TLS files. It would otherwise end the process, which systemd counts as a clean exit.
+#[doc(hidden)]
+pub fn reload_on_hangup() -> io::Result<()> {
+    let mut hangup = signal(SignalKind::hangup())?;
+    tokio::spawn(async move {
+        while hangup.recv().await.is_some() {
+            let _ = tokio::task::spawn_blocking(tls_kit::reload_all).await;
+            tracing::info!("received SIGHUP; reloaded any TLS files; other settings need a restart");
+        }
+    });
+    Ok(())
+}
+
+/// The prefix that gives a line of stderr its priority in the journal. Empty unless stderr is the journal.
+#[doc(hidden)]
+pub fn stderr_priority(level: Level) -> &'static str {
+    static IS_JOURNAL: LazyLock<bool> = LazyLock::new(|| is_journal("/proc/self/fd/2"));
+    if *IS_JOURNAL { priority(level) } else { "" }
+}
+
+/// Like [`stderr_priority`], for stdout.
+pub(crate) fn stdout_priority(level: Level) -> &'static str {
+    static IS_JOURNAL: LazyLock<bool> = LazyLock::new(|| is_journal("/proc/self/fd/1"));
+    if *IS_JOURNAL { priority(level) } else { "" }
+}
+
+/// Children inherit `JOURNAL_STREAM` although their output may go elsewhere, so it names the stream.
+fn is_journal(stream: &str) -> bool {
+    let identity = std::fs::metadata(stream).map(|stream| format!("{}:{}", stream.dev(), stream.ino()));
+    std::env::var("JOURNAL_STREAM").is_ok_and(|journal| identity.is_ok_and(|own| own == journal))
+}
+
+fn priority(level: Level) -> &'static str {
+    match level {
+        Level::ERROR => "<3>",
+        Level::WARN => "<4>",
+        Level::INFO => "<6>",
+        _ => "<7>",
     }
 }
 

@@ -50,7 +50,7 @@ pub use identity::{Identity, RevocationId, Role};
 pub use java::JAVA_STORE_PASSWORD;
 pub use options::{Setting, TlsOptions};
 pub use protocol::{Protocol, Version};
-pub use source::{Expiry, RELOAD_INTERVAL, Tls, expiries};
+pub use source::{Expiry, Fingerprints, RELOAD_INTERVAL, Tls, expiries, reload_all};
 pub use stream::Stream;
 
 /// ALPN protocols of a port that serves HTTP/2 and HTTP/1.1.

@@ -1,9 +1,10 @@
 //! Parses and validates key pairs, CA bundles and revocation lists.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 use std::sync::{Arc, LazyLock};
 use std::time::SystemTime;
 
+use aws_lc_rs::digest;
 use rustls::RootCertStore;
 use rustls::crypto::aws_lc_rs::sign::any_supported_type;
 use rustls::pki_types::{CertificateDer, CertificateRevocationListDer, PrivateKeyDer};
@@ -141,7 +142,10 @@ impl Trust {
 ///
 /// As in etcd, the file is trusted configuration: its signatures and dates are not checked, and v1 lists work.
 #[derive(Debug, Default)]
-pub(crate) struct Revoked(HashSet<RevocationId>);
+pub(crate) struct Revoked {
+    ids: HashSet<RevocationId>,
+    fingerprint: String,
+}
 
 impl Revoked {
     pub(crate) fn parse(bytes: &[u8]) -> Result<Self, String> {
@@ -151,23 +155,42 @@ impl Revoked {
                 "the file contains no CRL; use a DER file, or PEM with an X509 CRL section".to_owned()
             );
         }
-        let mut revoked = HashSet::new();
+        let mut revoked = BTreeSet::new();
         for der in &lists {
             let (_, list) = CertificateRevocationList::from_der(der)
                 .map_err(|_| "a CRL is malformed; copy or generate it again".to_owned())?;
             // Compared as text, because tools encode the same name with different string types.
             let issuer = list.issuer().to_string();
             let serials = list.iter_revoked_certificates().map(|entry| entry.serial().to_bytes_be());
-            revoked.extend(serials.map(|serial| id_of(&issuer, &serial)));
+            revoked.extend(serials.map(|serial| (issuer.clone(), serial)));
         }
-        Ok(Self(revoked))
+        let parts = revoked.iter().flat_map(|(issuer, serial)| [issuer.as_bytes(), serial]);
+        Ok(Self {
+            ids: revoked.iter().map(|(issuer, serial)| id_of(issuer, serial)).collect(),
+            fingerprint: if revoked.is_empty() { String::new() } else { fingerprint(parts) },
+        })
+    }
+
+    pub(crate) fn fingerprint(&self) -> &str {
+        &self.fingerprint
     }
 
     pub(crate) fn contains(&self, der: &[u8]) -> bool {
-        !self.0.is_empty() && revocation_id(der).is_some_and(|id| self.lists(&id))
+        !self.ids.is_empty() && revocation_id(der).is_some_and(|id| self.lists(&id))
     }
 
     pub(crate) fn lists(&self, id: &RevocationId) -> bool {
-        self.0.contains(id)
+        self.ids.contains(id)
     }
+}
+
+/// Returns 16 hexadecimal digits of a hash of `parts`.
+pub(crate) fn fingerprint(parts: impl Iterator<Item = impl AsRef<[u8]>>) -> String {
+    let mut hash = digest::Context::new(&digest::SHA256);
+    for part in parts {
+        hash.update(&(part.as_ref().len() as u64).to_be_bytes());
+        hash.update(part.as_ref());
+    }
+    let first = hash.finish().as_ref().first_chunk().copied().unwrap_or_default();
+    format!("{:016x}", u64::from_be_bytes(first))
 }

@@ -10,7 +10,7 @@ use parking_lot::{Mutex, RwLock};
 use crate::error::TlsError;
 use crate::file;
 use crate::identity::{Identity, RevocationId};
-use crate::material::{KeyPair, Revoked, Trust};
+use crate::material::{KeyPair, Revoked, Trust, fingerprint};
 use crate::options::{Setting, TlsOptions};
 
 /// How often the files are read. Their content is compared, so renames and symbolic links are followed.
@@ -39,6 +39,29 @@ pub(crate) struct Material {
     pub(crate) client: Option<Arc<KeyPair>>,
     pub(crate) trust: Option<Arc<Trust>>,
     pub(crate) revoked: Arc<Revoked>,
+}
+
+impl Material {
+    fn fingerprints(&self) -> Option<Fingerprints> {
+        let trusted = self.trust.iter().flat_map(|trust| &trust.certificates);
+        Some(Fingerprints {
+            certificate: fingerprint(self.own.as_ref()?.key.cert.iter().take(1)),
+            ca: fingerprint(trusted),
+            crl: self.revoked.fingerprint().to_owned(),
+        })
+    }
+}
+
+/// Short hashes of public content. They ignore a file's formatting, and a CRL's dates and signature.
+#[derive(Debug, Clone, PartialEq, Eq)]
+#[doc(hidden)]
+pub struct Fingerprints {
+    /// Of the endpoint's own certificate.
+    pub certificate: String,
+    /// Of the trusted CAs.
+    pub ca: String,
+    /// Of the revoked certificates. Empty if there is none.
+    pub crl: String,
 }
 
 /// Files that are reloaded together. A bad file of one part does not hold back the others.
@@ -206,6 +229,18 @@ impl Tls {
         ends.into_iter().filter_map(expiry).collect()
     }
 
+    /// Identifies the certificate, the CAs and the revocations that are in service. `None` without a certificate, and
+    /// while another endpoint of this process has other content of the same files.
+    #[doc(hidden)]
+    pub fn fingerprints(&self) -> Option<Fingerprints> {
+        let paths = |tls: &Self| {
+            [&tls.options().cert, &tls.options().ca, &tls.options().crl].map(|it| it.path.clone())
+        };
+        let own = self.material().fingerprints()?;
+        let mut twins = all().into_iter().filter(|other| paths(other) == paths(self));
+        twins.all(|twin| twin.material().fingerprints().as_ref() == Some(&own)).then_some(own)
+    }
+
     pub(crate) fn material(&self) -> Material {
         self.0.current.read().clone()
     }
@@ -226,8 +261,14 @@ fn watch() {
                 return;
             }
         }
-        all().iter().for_each(Tls::reload);
+        reload_all();
     }
+}
+
+/// Reads the files of every endpoint of this process now.
+#[doc(hidden)]
+pub fn reload_all() {
+    all().iter().for_each(Tls::reload);
 }
 
 fn all() -> Vec<Tls> {

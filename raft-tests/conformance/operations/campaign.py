@@ -1,39 +1,31 @@
-"""Replaces, grows, upgrades, restarts and shrinks a cluster under load, and kills each command once midway.
-
-usage: campaign.py SCRATCH BINARIES [OLD-BINARIES OLD-SOURCE [VARIANT...]]
+"""Replaces, grows, upgrades, restarts and shrinks a cluster under load, and kills each command once midway. Then runs `packaged`.
 
 Without an old release, only the first three commands run, on the first variant. The upgrade then gives one host the same binaries.
 """
+import argparse
 import json
 import os
 import random
 import shutil
 import signal
 import subprocess
-import sys
 import time
 from pathlib import Path
 
-from installation import FIRST, Site, lay_out
+import packaged
+from installation import Site, lay_out
 from load import Load
-from machines import (
-    ADDRESSES,
-    HERE,
-    Machines,
-    check,
-    leave_the_host_network,
-    run,
-    until,
-)
+from machines import ADDRESSES, ADMIN, FIRST, Machines, check, run, until
 
-SOURCE = HERE.parents[2]
-VARIANTS = ("secured-scripts", "secured-systemd", "plain-scripts", "plain-systemd")
+VARIANTS = ("secured-scripts", "secured-systemd", "plain-scripts", "plain-systemd", "package")
+# Where the machines have the archives.
+NEW, OLD = "/srv/release/archive", "/srv/shared/old"
 
 
 def change(site, killed_at, *words):
     """Kills a command during the first step that has the text `killed_at`, and runs it again. Returns its result."""
     words, began = ("cluster", *words, *site.flags), time.monotonic()
-    first = subprocess.Popen(site.command(*words), env=site.env, stderr=subprocess.PIPE, text=True, start_new_session=True)
+    first = subprocess.Popen(site.command(*words), stderr=subprocess.PIPE, text=True, start_new_session=True)
     printed = []
     for line in first.stderr:
         printed.append(line)
@@ -43,6 +35,8 @@ def change(site, killed_at, *words):
             print(f"killed {delay:.2f} s after: {line}", end="")
             break
     check(f"{words[1]} was killed midway", first.wait() == -signal.SIGKILL, "".join(printed))
+    if site.is_secured:
+        site.flags = []
     other = site.attempt("cluster", "shrink", "replica-9", *site.flags)
     check("another command is refused meanwhile", other.returncode == 4 and "is unfinished" in other.stderr, other)
     second = site.attempt("-o", "json", *words)
@@ -60,12 +54,13 @@ def change(site, killed_at, *words):
 
 def replace_a_dead_host(site, load, is_short):
     # The host that dies has the leader.
-    run(*site.command("move-leader", "replica-2"), env=site.env)
+    site.run("move-leader", "replica-2")
     with load.crash():
         site.machines.destroy(FIRST[1])
         if is_short:
             # Connections to the host then fail after 3 s, and not only when they time out.
-            run("ip", "neigh", "flush", "all")
+            for address in (ADMIN, *site.machines.servers):
+                site.machines.on(address, "ip neigh flush all", user="root")
         else:
             until("another replica leads", lambda: site.attempt("put", "elected", "yes").returncode == 0)
             refused = site.attempt("cluster", "restart", "replica-1", *site.flags)
@@ -76,8 +71,9 @@ def replace_a_dead_host(site, load, is_short):
     if site.is_secured:
         revoked = sorted(row["name"] for row in site.json("cluster", "cert", "list") if row["status"] == "revoked")
         check("their certificates are revoked", revoked == ["dispatcher-2", "jobmaster-2", "replica-2"], revoked)
-        lists = {file.read_text() for host in (FIRST[0], ADDRESSES[3]) for file in site.machines.disk(host).glob("**/secrets/*/crl.pem")}
-        check("the hosts have the revocation list", lists == {(site.home / "secure/crl.pem").read_text()})
+        secrets = "/etc/metastore" if site.is_systemd else site.home
+        lists = {site.machines.on(host, f"cat {secrets}/secrets/*/crl.pem | sort -u") for host in (FIRST[0], ADDRESSES[3])}
+        check("the hosts have the revocation list", lists == {site.machines.on(ADMIN, f"sort -u {site.directory}/crl.pem")})
 
 
 def grow(site):
@@ -89,43 +85,60 @@ def grow(site):
     check("five replicas vote", sorted(voters.values()) == [FIRST[0], FIRST[2], *ADDRESSES[3:]], voters)
 
 
-def checksum(binaries):
-    return " ".join(run("cksum", binaries / "metastored").split()[:2])
+def checksum(site, archive):
+    return site.machines.on(ADMIN, f"cksum < {archive}/bin/metastored")
 
 
-def try_and_roll_back(site, binaries, old):
-    place = site.machines.place
-    lay_out(place / "metastore-old", *old)
-    for release, expected in (("new.tar", [binaries, old[0], old[0]]), ("metastore-old", [old[0]] * 3)):
-        site.json("cluster", "upgrade", place / release, "replica-1", *site.flags)
-        running = sorted(site.servers(FIRST[0]).values())
-        check(f"one replica has moved to {release}", running == sorted(map(checksum, expected)), running)
+def try_and_roll_back(site):
+    for release, expected in (("new.tar", [NEW, OLD, OLD]), (OLD, [OLD] * 3)):
+        site.json("cluster", "upgrade", release, "replica-1", *site.flags)
+        running = sorted(site.machines.processes(FIRST[0]).values())
+        check(f"one replica has moved to {release}", running == sorted(checksum(site, archive) for archive in expected), running)
 
 
-def upgrade_one_host(site, binaries):
-    lay_out(release := site.machines.place / "metastore-new", binaries, SOURCE)
-    before = site.servers(FIRST[0])
-    change(site, "restart replica", "upgrade", release, FIRST[0])
-    after = site.servers(FIRST[0])
+def upgrade_one_host(site):
+    before = site.machines.processes(FIRST[0])
+    change(site, "restart replica", "upgrade", NEW, FIRST[0])
+    after = site.machines.processes(FIRST[0])
     check("each process of the host is a new one", len(after) == 3 and not after.keys() & before.keys(), (before, after))
 
 
-def upgrade(site, binaries, old):
-    place = site.machines.place
-    lay_out(place / "metastore-new", binaries, SOURCE)
-    run("tar", "-cf", place / "new.tar", "-C", place, "metastore-new")
-    try_and_roll_back(site, binaries, old)
-    change(site, "restart replica", "upgrade", place / "new.tar")
-    running = [found for host in site.machines.processes for found in site.servers(host).values()]
-    check("all 11 processes run the new binary", running == [checksum(binaries)] * 11, running)
-    check("this machine has the new scripts", (site.home / "bin/lib.sh").read_text() == (SOURCE / "deploy/lib.sh").read_text())
-    again = site.json("cluster", "upgrade", place / "new.tar", *site.flags, "--dry-run")["steps"]
+def upgrade(site):
+    machines = site.machines
+    machines.on(ADMIN, "tar -cf new.tar -C /srv/release archive")
+    try_and_roll_back(site)
+    change(site, "restart replica", "upgrade", "new.tar")
+    running = [found for host in machines.servers for found in machines.processes(host).values()]
+    check("all 11 processes run the new binary", running == [checksum(site, NEW)] * 11, running)
+    check("a host has the new manual", machines.try_on(FIRST[0], f"diff -r {NEW}/docs {site.home}/docs").returncode == 0)
+    if site.is_systemd:
+        kinds = {machines.on(host, "systemctl show --value -p Type metastore-replica") for host in machines.servers}
+        check("the hosts have the new units", kinds == {"notify"}, kinds)
+    else:
+        check("this machine has the new scripts", machines.try_on(ADMIN, f"cmp {NEW}/bin/lib.sh {site.home}/bin/lib.sh").returncode == 0)
+    again = site.json("cluster", "upgrade", "new.tar", *site.flags, "--dry-run")["steps"]
     check("a second upgrade would restart nothing", not any("restart" in step for step in again), again)
+
+
+def move_to_the_package(site):
+    """Upgrades a cluster whose archive and units were installed by hand."""
+    machines, package = site.machines, packaged.package_file(site.machines)
+    unit = "/etc/systemd/system/metastore-replica.service"
+    machines.on(FIRST[0], f"echo '# edited' >> {unit}")
+    refused = site.attempt("cluster", "upgrade", package, *site.flags)
+    check("an edited unit is not replaced", refused.returncode == 1 and "drop-in" in refused.stderr, refused)
+    machines.on(FIRST[0], f"sed -i '$d' {unit}")
+    site.json("cluster", "upgrade", package, *site.flags)
+    script = "readlink /proc/$(systemctl show --value -p MainPID metastore-replica)/exe; systemctl is-enabled metastore-replica"
+    found = {machines.on(host, script) for host in machines.servers}
+    check("the hosts run the package", found == {"/usr/bin/metastored\nenabled"}, found)
+    site.run("cluster", "cert", "renew")
+    check("a push reaches the units", site.run("cluster", "push").count("has loaded them") == 11)
 
 
 def restart(site):
     def processes():
-        return {(host, pid) for host in site.machines.processes for pid in site.servers(host)}
+        return {(host, pid) for host in site.machines.servers for pid in site.machines.processes(host)}
 
     before, (hosts, leader) = processes(), site.replicas()
     plan = [step for step in site.json("cluster", "restart", *site.flags, "--dry-run")["steps"] if step.startswith("restart replica")]
@@ -138,43 +151,55 @@ def restart(site):
 
 def shrink(site):
     change(site, "remove replica", "shrink", FIRST[0], "replica-5")
-    check("the removed hosts run nothing", not site.servers(FIRST[0]) and not site.servers(ADDRESSES[4]))
+    check("the removed hosts run nothing", not site.machines.processes(FIRST[0]) and not site.machines.processes(ADDRESSES[4]))
     change(site, "add replica-7", "replace", "replica-3", FIRST[2])
     voters = site.replicas()[0]
     check("a replica is replaced on its own host", voters == {"replica-4": ADDRESSES[3], "replica-6": ADDRESSES[5], "replica-7": FIRST[2]}, voters)
     if not site.is_systemd:
-        started = run(site.home / "bin/start-cluster.sh", env=site.env)
+        started = site.machines.on(ADMIN, f"{site.home}/bin/start-cluster.sh")
         check("the start scripts know the new processes", started.count("is already running") == len(started.splitlines()) == 7, started)
 
 
-def campaign(place, variant, binaries, old):
-    print(f"== {variant}", flush=True)
-    place.mkdir(parents=True)
-    machines = Machines(place)
-    try:
-        site = Site(machines, old or (binaries, SOURCE), binaries / "metactl", "secured" in variant, "systemd" in variant)
-        load = Load(site, SOURCE / "examples/hello.jar", pause=0.2 if old else 1)
-        replace_a_dead_host(site, load, is_short=not old)
-        grow(site)
-        if old:
-            upgrade(site, binaries, old)
-            restart(site)
-            shrink(site)
+def changes(machines, variant, old):
+    machines.boot(*ADDRESSES)
+    if old:
+        lay_out(machines.shared / "old", *old)
+        run("chmod", "-R", "a+rX", machines.shared / "old")
+    site = Site(machines, OLD if old else NEW, "secured" in variant, "systemd" in variant)
+    load = Load(site, f"{NEW}/examples/hello.jar", pause=0.2 if old else 1)
+    replace_a_dead_host(site, load, is_short=not old)
+    grow(site)
+    if old:
+        if variant == "secured-systemd":
+            move_to_the_package(site)
         else:
-            upgrade_one_host(site, binaries)
-        load.verify([f"{host}:2379" for host in site.replicas()[0].values()])
-    finally:
-        machines.stop()
-    # The logs of a failed campaign stay.
-    shutil.rmtree(place, ignore_errors=True)
+            upgrade(site)
+        restart(site)
+        shrink(site)
+    else:
+        upgrade_one_host(site)
+    load.verify([f"{host}:2379" for host in site.replicas()[0].values()])
 
 
 def main():
-    leave_the_host_network()
-    scratch, binaries, *old = (Path(word).resolve() for word in sys.argv[1:5])
-    for variant in sys.argv[5:] or (VARIANTS if old else VARIANTS[:1]):
-        shutil.rmtree(scratch / variant, ignore_errors=True)
-        campaign(scratch / variant, variant, binaries, old)
+    parser = argparse.ArgumentParser(description=__doc__)
+    parser.add_argument("scratch", type=Path)
+    parser.add_argument("--release", type=Path, required=True, help="directory with the packages, and the unpacked archive in archive/")
+    parser.add_argument("--flink", type=Path, required=True, help="installation of Flink")
+    parser.add_argument("--old", type=Path, nargs=2, metavar=("BINARIES", "SOURCE"), help="release to start from")
+    parser.add_argument("--variant", choices=VARIANTS, action="append")
+    args = parser.parse_args()
+    for variant in args.variant or (VARIANTS if args.old else (VARIANTS[0], VARIANTS[-1])):
+        print(f"== {variant}", flush=True)
+        place = args.scratch.resolve() / variant
+        shutil.rmtree(place, ignore_errors=True)
+        with Machines(place, {"/srv/release": args.release.resolve(), "/srv/flink": args.flink.resolve()}) as machines:
+            if variant == "package":
+                packaged.campaign(machines)
+            else:
+                changes(machines, variant, args.old)
+        # The logs of a failed campaign stay.
+        shutil.rmtree(place, ignore_errors=True)
 
 
 if __name__ == "__main__":

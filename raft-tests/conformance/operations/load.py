@@ -3,20 +3,20 @@ import threading
 from collections import Counter
 from contextlib import contextmanager
 
-from machines import check, run, until
+from machines import check, until
 
 
 class Load:
     """One client writes, and another submits jobs that may start at most once. A third job never ends, and moves."""
 
     def __init__(self, site, jar, pause):
-        self.site, self.ledger = site, site.machines.place / "ledger"
+        self.site, self.ledger = site, site.machines.shared / "ledger"
         self.written, self.submitted, self.failures, self.exposed = [], [], [], set()
         self.is_over, self.is_crashing = threading.Event(), False
-        self.jar = run(*site.command("jar", "upload", jar), env=site.env).strip()
+        self.jar = site.run("jar", "upload", jar)
         # Only jobmaster-1 has this package, and that node is removed later.
-        run(*site.command("icp", "create", "rare:1", jar, "--nodes", "jobmaster-1"), env=site.env)
-        run(*site.command("run", "submit", "--trigger-id", "service", self.jar, "service"), env=site.env)
+        site.run("icp", "create", "rare:1", jar, "--nodes", "jobmaster-1")
+        site.run("run", "submit", "--trigger-id", "service", self.jar, "service")
         self.threads = [threading.Thread(target=self.repeat, args=[work, pause], daemon=True) for work in (self.write, self.submit)]
         for thread in self.threads:
             thread.start()
@@ -60,7 +60,7 @@ class Load:
             thread.join()
         check(f"all {len(self.submitted)} submissions succeeded", not self.failures, self.failures)
         for endpoint in endpoints:
-            keys = run(*self.site.command("--endpoints", endpoint, "get", "load/", "--prefix", "--keys-only"), env=self.site.env)
+            keys = self.site.run("--endpoints", endpoint, "get", "load/", "--prefix", "--keys-only")
             lost = set(self.written) - set(keys.split())
             check(f"{endpoint} has all {len(self.written)} acknowledged writes", not lost, lost)
 

@@ -1,30 +1,36 @@
-"""Provides hosts that run a real sshd, each with its own network, processes and disk, on a bridge that nothing else reaches."""
-import os
-import socket
+"""Provides hosts with a real systemd, sshd and sudo (`raft-tests/hosts/hosts.sh`), and the checks of the campaigns."""
 import subprocess
-import sys
 import time
 from pathlib import Path
 
-HERE = Path(__file__).resolve().parent
-ADDRESSES = [f"10.78.0.{10 + number}" for number in range(1, 7)]
-WITHIN = 180
+SOURCE = Path(__file__).resolve().parents[3]
+HOSTS = SOURCE / "raft-tests/hosts/hosts.sh"
+ADDRESSES = [f"10.0.0.{number}" for number in range(1, 7)]
+FIRST = ADDRESSES[:3]
+ADMIN = "10.0.0.100"
+ROLES = ("replica", "dispatcher", "jobmaster")
+WITHIN = 300
+
+
+def attempt(*command, **options):
+    return subprocess.run([str(word) for word in command], capture_output=True, text=True, timeout=900, check=False, **options)
 
 
 def run(*command, **options):
     """Returns the output of a command that must succeed."""
-    done = subprocess.run([str(word) for word in command], capture_output=True, text=True, timeout=600, check=False, **options)
+    done = attempt(*command, **options)
     if done.returncode:
         raise SystemExit(f"FAILED: {' '.join(map(str, command))}: exit {done.returncode}\n{done.stdout}{done.stderr}")
     return done.stdout
 
 
-def until(what, holds):
+def until(what, holds, pause=0.3):
     end = time.monotonic() + WITHIN
-    while not holds():
+    while not (found := holds()):
         if time.monotonic() > end:
             raise SystemExit(f"FAILED: not within {WITHIN} s: {what}")
-        time.sleep(0.1)
+        time.sleep(pause)
+    return found
 
 
 def check(what, holds, evidence=""):
@@ -33,69 +39,57 @@ def check(what, holds, evidence=""):
     print(f"ok: {what}", flush=True)
 
 
-def leave_the_host_network():
-    """Runs this program again in namespaces of its own, so that everything that it starts ends with it."""
-    if "HAS_OWN_NETWORK" not in os.environ:
-        unshare = ["unshare", "--net", "--pid", "--fork", "--mount-proc", "--kill-child"]
-        os.execvpe("unshare", [*unshare, sys.executable, *sys.argv], os.environ | {"HAS_OWN_NETWORK": "1"})
-    for command in ("link set lo up", "link add br0 up type bridge", "addr add 10.78.0.1/24 dev br0"):
-        run("ip", *command.split())
-
-
-def accepts(address):
-    with socket.socket() as connection:
-        connection.settimeout(1)
-        return connection.connect_ex((address, 22)) == 0
-
-
 class Machines:
-    """Each host sees its own disk at `root`. This program is the administration machine, and has the real `root`."""
+    """An administration machine and servers, whose addresses are their names. All have `place/shared` at /srv/shared."""
 
-    def __init__(self, place):
-        self.place, self.root, self.processes = place, place / "root", {}
-        self.root.mkdir()
-        Path("/run/sshd").mkdir(exist_ok=True)
-        for key in ("host-key", "key"):
-            run("ssh-keygen", "-q", "-t", "ed25519", "-N", "", "-f", place / key)
-        (place / "sshd_config").write_text(
-            f"HostKey {place}/host-key\nAuthorizedKeysFile {place}/key.pub\nPidFile none\nStrictModes no\nUsePAM no\n"
-            f"PasswordAuthentication no\nPermitRootLogin prohibit-password\nKexAlgorithms curve25519-sha256\n"
-            f"SetEnv PATH={HERE}:/usr/bin:/bin HOST_ROOT={self.root} HOME={self.root}\n")
-        (place / "known").write_text(f"* {(place / 'host-key.pub').read_text()}")
-        (place / "ssh_config").write_text(f"IdentityFile {place}/key\nIdentitiesOnly yes\nUserKnownHostsFile {place}/known\n")
-        self.ssh_options = ["-F", str(place / "ssh_config")]
-        for address in ADDRESSES:
-            self.boot(address)
-        for address in ADDRESSES:
-            until(f"sshd on {address}", lambda address=address: accepts(address))
-        found = self.ssh(ADDRESSES[0], "command -v systemctl").strip()
-        check("the hosts use the stand-in for systemctl", found == str(HERE / "systemctl"), found)
+    def __init__(self, place, mounts):
+        self.place, self.shared, self.servers = place, place / "shared", []
+        self.shared.mkdir(parents=True)
+        self.shared.chmod(0o777)
+        mounts = [f"{self.shared}:/srv/shared", *(f"{source}:{target}" for target, source in mounts.items())]
+        self.holder = subprocess.Popen([HOSTS, "serve", place, *mounts], stdin=subprocess.PIPE, stdout=subprocess.PIPE, text=True)
+        if self.holder.stdout.readline() != "ready\n":
+            raise SystemExit("FAILED: hosts.sh has not started")
+        run(HOSTS, "boot", place, name_of(ADMIN), ADMIN)
 
-    def disk(self, address):
-        return self.place / address
+    def __enter__(self):
+        return self
 
-    def boot(self, address):
-        self.disk(address).mkdir()
-        script = 'mount --bind "$1" "$2" && exec /usr/sbin/sshd -D -e -f "$3"'
-        command = ["unshare", "--net", "--pid", "--fork", "--mount-proc", "--kill-child", "sh", "-c", script, "sh"]
-        with open(self.place / f"sshd-{address}.log", "wb") as log:
-            host = subprocess.Popen([*command, self.disk(address), self.root, self.place / "sshd_config"], stderr=log)
-        self.processes[address] = host
-        until("a namespace", lambda: os.readlink(f"/proc/{host.pid}/ns/net") != os.readlink("/proc/self/ns/net"))
-        run("ip", "link", "add", address, "up", "master", "br0", "type", "veth", "peer", "name", "eth0", "netns", host.pid)
-        run("nsenter", "--net", "--target", host.pid, "ip", "-batch", "-",
-            input=f"link set lo up\naddr add {address}/24 dev eth0\nlink set eth0 up\n")
+    def __exit__(self, failure, *_):
+        for address in self.servers if failure else []:
+            journal = attempt(*self.command(address, "journalctl --quiet --unit 'metastore-*'")).stdout
+            (self.place / f"{address}.log").write_text(journal)
+            print(f"--- the journal of {address}", *journal.splitlines()[-15:], sep="\n")
+        self.holder.stdin.close()
+        self.holder.wait()
 
-    def ssh(self, address, command):
-        return run("ssh", "-n", *self.ssh_options, address, command)
+    def boot(self, *addresses):
+        for address in addresses:
+            run(HOSTS, "boot", self.place, name_of(address), address)
+            self.servers.append(address)
+
+    def command(self, address, script, *arguments, user=None):
+        """A shell script as `admin` on the administration machine, or as root on a server."""
+        user = user or ("admin" if address == ADMIN else "root")
+        return [str(word) for word in (HOSTS, user, self.place, name_of(address), "bash", "-euc", script, "bash", *arguments)]
+
+    def on(self, address, script, *arguments, user=None):
+        return run(*self.command(address, script, *arguments, user=user)).strip()
+
+    def try_on(self, address, script, *arguments, user=None):
+        return attempt(*self.command(address, script, *arguments, user=user))
 
     def destroy(self, address):
         """Ends a host without a last packet."""
-        run("ip", "link", "del", address)
-        host = self.processes.pop(address)
-        host.kill()
-        host.wait()
+        run(HOSTS, "wipe", self.place, name_of(address))
+        self.servers.remove(address)
 
-    def stop(self):
-        for address in list(self.processes):
-            self.destroy(address)
+    def processes(self, address):
+        """The process id of each server on a host, and the checksum of the binary that it runs."""
+        script = 'for pid in $(grep -lszxE "replica|dispatcher|jobmaster" /proc/[0-9]*/cmdline | cut -d / -f 3); do ' \
+                 '[ "$(cat /proc/$pid/comm)" != metastored ] || echo $pid $(cksum < /proc/$pid/exe); done'
+        return dict(line.split(" ", 1) for line in self.on(address, script).splitlines())
+
+
+def name_of(address):
+    return "r" + address.split(".")[-1]

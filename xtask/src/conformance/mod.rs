@@ -63,7 +63,7 @@ pub struct Conformance {
     #[arg(long, default_value_t = 1)]
     rounds: u32,
     /// Only the tour, on the newest version (flink, flink-applications); only one failover (flink-ha); only the default
-    /// installation (chart); only one installation, without an older release (operations); only two fixed rounds, on the
+    /// installation (chart); only two installations, without an older release (operations); only two fixed rounds, on the
     /// newest version (flink-recovery).
     #[arg(long)]
     short: bool,
@@ -106,7 +106,7 @@ enum Part {
     RoundTrip,
     /// Replicas of an older version are replaced one by one while a client writes.
     Mixed,
-    /// `metactl cluster` replaces, grows and upgrades clusters under load, over sshd. Needs root.
+    /// `metactl cluster` installs, replaces, grows and upgrades clusters, on hosts with systemd and sshd. Needs root.
     Operations,
     /// The alert rules and the dashboard, with promtool and a Prometheus that scrapes real clusters.
     Monitoring,

@@ -9,7 +9,7 @@ use process_kit::security::Security;
 use records::keys::NodeKey;
 use records::record::{NodeRef, SecurityStatus};
 use records::{Plan, Rejection, Scope, View, carry_out, nodes};
-use tls_kit::RELOAD_INTERVAL;
+use tls_kit::{RELOAD_INTERVAL, Tls};
 use tokio::sync::watch;
 
 use super::Session;
@@ -26,10 +26,11 @@ pub fn security_status(security: &Security) -> SecurityStatus {
     (status.secured, status.node_identity) = (security.is_enabled(), security.confines_nodes());
     status.tls = security.mode().map(|mode| mode.plain());
     (status.certificate_expires, status.ca_expires) = (first(false), first(true));
+    status.loaded = security.tls().and_then(Tls::fingerprints).map(|it| [it.certificate, it.ca, it.crl]);
     status
 }
 
-/// Rewrites the node record after each reload that changes an expiry. Returns when `session`'s sender is dropped.
+/// Rewrites the node record after each reload. Returns when `session`'s sender is dropped.
 pub async fn report_security(kv: Arc<dyn Kv>, security: Security, session: watch::Receiver<Option<Session>>) {
     if security.tls().is_none() {
         return;
@@ -42,7 +43,7 @@ pub async fn report_security(kv: Arc<dyn Kv>, security: Security, session: watch
             let scope = Scope::default().and_key(&NodeKey::new(&me.node));
             match carry_out(&*kv, &scope, |view| record(view, &me, &status)).await {
                 Ok(_) => reported = Some((me, status)),
-                Err(error) => tracing::debug!(%error, "failed to record the certificate's expiry; retrying"),
+                Err(error) => tracing::debug!(%error, "failed to record the loaded TLS files; retrying"),
             }
         }
         tokio::time::sleep(RELOAD_INTERVAL).await;

@@ -92,7 +92,7 @@ fn record(options: &DispatcherOptions, advertised: &str) -> Node {
         rest_address: None,
         node_address: None,
         slots: 0,
-        version: env!("CARGO_PKG_VERSION").to_owned(),
+        version: process_kit::version::get().to_owned(),
         java: None,
         single_enable: Some(options.single_enable),
         boot: format!("{:032x}", rand::random::<u128>()),

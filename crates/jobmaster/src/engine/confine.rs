@@ -12,6 +12,7 @@ use super::process::{LaunchError, Start, find_program};
 use crate::config::HostConfig;
 use crate::config::sandbox::Level;
 use crate::guard::spec::Spec;
+use crate::mounts::Mounts;
 use crate::sandbox::{Sandbox, java_paths};
 
 /// The parts of a Flink installation that its client needs. Its `log` directory has the output of other jobs.
@@ -63,6 +64,10 @@ impl Start<'_> {
         spec: &mut Spec,
         writable: &BTreeSet<PathBuf>,
     ) -> Result<(), LaunchError> {
+        if let Some(problem) = Mounts::of_paths(writable).problem() {
+            let text = format!("on node {}, {problem}", self.options.name);
+            return Err(LaunchError::Flink(failure("CANNOT_START", text)));
+        }
         self.write_secret_files()?;
         self.write_sandbox(spec, writable)?;
         self.link_secret_files()

@@ -117,6 +117,8 @@ fn start_with(
     match forked.map_err(|e| format!("failed to clone: {e}"))? {
         (Forked::Child, is_inside) => {
             drop((from_init, to_init));
+            // A host that runs out of memory then kills a job before a node or a replica. Without /proc, sizes decide.
+            let _ = std::fs::write("/proc/self/oom_score_adj", "1000");
             // If it cannot join the groups, the guard and the rlimits enforce the limits.
             let setup = prepare(ends, isolation, outside).map(|()| group.join(is_inside).unwrap_or_default());
             // Last, because it takes the host's file system away.

@@ -246,6 +246,7 @@ impl JobMaster {
 
     /// Starts the job guard, which starts main(). After an error, nothing is running.
     pub(crate) async fn launch(&self, job: &Job, number: u32) -> Result<(Attempt, Spec), StopReason> {
+        self.until_mounted().await?;
         let (spec, extras) = match self.spec(job, number).await {
             Ok(prepared) => prepared,
             Err(launch_error) => return Err(self.blocked(job, launch_error).await),

@@ -12,4 +12,5 @@ mod quick_start;
 pub(crate) mod recovery;
 pub(crate) mod resume;
 mod secrets;
+mod shared_paths;
 pub(crate) mod stop_reason;

@@ -1,4 +1,5 @@
-//! Reports in the node's record when its work directory can take no more files, so that jobs and JARs go elsewhere.
+//! Reports in the node's record when its work directory can take no more files, or a shared path is not mounted, so
+//! that jobs and JARs go elsewhere.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -24,8 +25,9 @@ pub(super) async fn report(host: Arc<Host>, session: ActiveSession) {
     let reserve = ByteSize(host.options.host.min_free.0.max(MIN_FREE.0));
     let mut reported = None;
     loop {
-        let dir = host.options.host.work_dir.clone();
-        let found = blocking(move || problem(&dir, reserve)).await;
+        let node = host.clone();
+        let found =
+            blocking(move || node.mounts.problem().or(problem(&node.options.host.work_dir, reserve))).await;
         let record = |view: &View| {
             let Some(mut node) = view.get(&key)?.map(|node| node.value) else { return Ok(Plan::already(())) };
             node.set_disk_problem(found.as_deref());
@@ -33,8 +35,8 @@ pub(super) async fn report(host: Arc<Host>, session: ActiveSession) {
         };
         if found != reported && host.commit(&session, &Scope::default().and_key(&key), record).await.is_ok() {
             match &found {
-                Some(problem) => tracing::warn!(problem, "the disk is full; new jobs go to other nodes"),
-                None => tracing::info!("the disk has space again"),
+                Some(problem) => tracing::warn!(problem, "a disk has a problem; new jobs go to other nodes"),
+                None => tracing::info!("the disks are usable again"),
             }
             reported = found;
         }

@@ -44,6 +44,7 @@ use crate::engine::process::find_program;
 use crate::guard::cgroup;
 use crate::job::claims::Claims;
 use crate::job::recovery::{self, Reporter};
+use crate::mounts::Mounts;
 use crate::node::port::NodePort;
 use crate::node::registrar::{LeaseTiming, Registrar};
 use crate::node_error::NodeError;
@@ -90,12 +91,15 @@ impl Node {
         let applications = application_host(&options, &*kv, &port, address)?;
         let path = options.host.work_dir.clone();
         let work_dir = blocking(move || take_over(&path)).await?;
+        let mounts = shared_mounts(&options)?;
+        mounts.remember(work_dir.path());
         // Before the first job guard, which inherits this process's control group.
         let config = options.host.clone();
         let offer = blocking(move || capacity::detect(&config)).await;
         let recipient =
             Recipient::generate().map_err(|error| ConfigError::invalid("secrets", error.to_string()))?;
         let options = NodeOptions { sandbox: sandbox::select(&options, &work_dir.jobs()).await?, ..options };
+        sandbox::close_to_others(&options, work_dir.path());
         if options.sandbox.level.as_ref().is_some_and(|level| level.has_own_root) {
             resolver::start(work_dir.path(), &shutdown).await;
         }
@@ -120,6 +124,7 @@ impl Node {
             flink,
             applications,
             recipient,
+            mounts,
             pipes: GuardPipes::default(),
             views,
             session,
@@ -174,9 +179,14 @@ impl Node {
 fn prepare(options: &NodeOptions) -> Result<NodePort, NodeError> {
     options.check()?;
     kernel::check()?;
+    shared_mounts(options)?;
     sandbox::check(options)?;
     Installations::of(&options.host)?;
     NodePort::load(options)
+}
+
+fn shared_mounts(options: &NodeOptions) -> Result<Mounts, ConfigError> {
+    Mounts::of_node(&options.host).map_err(|problem| ConfigError::invalid("shared paths", problem))
 }
 
 fn application_host(
@@ -285,7 +295,7 @@ impl Runner {
             rest_address: None,
             node_address: Some(address),
             slots: options.slots(),
-            version: env!("CARGO_PKG_VERSION").into(),
+            version: process_kit::version::get().into(),
             java: find_program(&options.host.java).ok().map(|path| path.display().to_string()),
             flink: self.host.flink.as_ref().map(|flink| flink.cluster.address()),
             flink_home: self.host.flink.as_ref().and_then(|flink| flink.home()),

@@ -2,7 +2,9 @@
 //!
 //! Every attempt then requires that sandbox, so what the node reports at start holds for as long as it runs.
 
+use std::fs::{self, Permissions};
 use std::io;
+use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
 use process_kit::ConfigError;
@@ -53,6 +55,18 @@ pub(super) async fn select(options: &NodeOptions, jobs: &Path) -> Result<Sandbox
         (None, None) => {}
     }
     Ok(state)
+}
+
+/// Closes the work directory, which has the users' packages, to the host's other accounts. A job that runs as another
+/// user on the host's file system is such an account, so the directory stays open for it.
+pub(super) fn close_to_others(options: &NodeOptions, work_dir: &Path) {
+    let is_closed = match &options.sandbox.level {
+        Some(level) => level.has_own_root || !level.changes_user,
+        None => options.host.security.enable,
+    };
+    if is_closed && let Err(error) = fs::set_permissions(work_dir, Permissions::from_mode(0o700)) {
+        tracing::warn!(%error, "failed to close work-dir to other accounts, which may read the packages");
+    }
 }
 
 async fn strongest(options: &NodeOptions, jobs: &Path) -> Result<SandboxState, NodeError> {

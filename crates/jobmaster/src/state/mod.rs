@@ -23,6 +23,7 @@ use crate::blocking::blocking;
 use crate::config::NodeOptions;
 use crate::engine::flink::Flink;
 use crate::engine::flink::application::ApplicationHost;
+use crate::mounts::Mounts;
 use crate::state::inspections::Inspections;
 use crate::state::kept::KeptAttempts;
 use crate::state::locks::OperationLocks;
@@ -62,6 +63,8 @@ pub struct Host {
     pub(crate) applications: Option<Arc<ApplicationHost>>,
     /// The key pair for which dispatchers encrypt the secrets of this node's jobs.
     pub recipient: Recipient,
+    /// The mount points of the shared paths.
+    pub(crate) mounts: Mounts,
     /// The control pipes to the job guards.
     pub pipes: GuardPipes,
     /// The watch cache, which may be stale. It has the nodes, packages and copies, but only this node's jobs: a job

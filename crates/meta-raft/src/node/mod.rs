@@ -99,6 +99,8 @@ pub struct Startup {
     pub join: JoinOptions,
     /// Keeps the log outside the data directory. Later starts need the same log: without it they fail.
     pub wal_dir: Option<PathBuf>,
+    /// Called if the data directory is open, and the replica keeps waiting for others to form or join a cluster.
+    pub on_waiting: Option<fn()>,
 }
 
 impl Startup {
@@ -109,7 +111,7 @@ impl Startup {
         listener: Box<dyn Listener>,
         hook: Arc<dyn ApplyHook>,
     ) -> Self {
-        Self { options, seams, listener, hook, join: JoinOptions::default(), wal_dir: None }
+        Self { options, seams, listener, hook, join: JoinOptions::default(), wal_dir: None, on_waiting: None }
     }
 }
 
@@ -142,7 +144,7 @@ async fn launch(
     startup: Startup,
     tasks: &mut JoinSet<()>,
 ) -> Result<(Launch, Raft, Flusher, LogStore), StartError> {
-    let Startup { mut options, seams, listener, hook, join, wal_dir } = startup;
+    let Startup { mut options, seams, listener, hook, join, wal_dir, on_waiting } = startup;
     let mut config = openraft_config(&options)?;
     let mut disk = DataDir::open(&options, wal_dir, &seams).await?;
     if options.force_new_cluster {
@@ -158,7 +160,8 @@ async fn launch(
         running: RwLock::new(None),
     });
     tasks.spawn(server.clone().run(listener));
-    let formation = become_member(&options, join, &seams, &discovery, &mut disk).await?;
+    let joining = become_member(&options, join, &seams, &discovery, &mut disk);
+    let formation = report_wait(joining, on_waiting).await?;
     options.cluster_name.clone_from(&disk.identity.cluster_name);
     server.cluster_name.write().clone_from(&options.cluster_name);
     let me = LocalIdentity {
@@ -205,6 +208,19 @@ async fn launch(
         initialize(&raft, &formation).await?;
     }
     Ok((launch, raft, flusher, log))
+}
+
+/// Awaits `joining`. The delay lets a start fail first if the peers reject this replica.
+async fn report_wait<T>(joining: impl Future<Output = T>, on_waiting: Option<fn()>) -> T {
+    const DELAY: std::time::Duration = std::time::Duration::from_secs(2);
+    let mut joining = std::pin::pin!(joining);
+    if let Some(report) = on_waiting {
+        match tokio::time::timeout(DELAY, &mut joining).await {
+            Ok(outcome) => return outcome,
+            Err(_) => report(),
+        }
+    }
+    joining.await
 }
 
 /// Rejects a state that a newer binary wrote.

@@ -229,7 +229,7 @@ impl Maintenance for MaintenanceService {
                 storage_version: ETCD_VERSION.to_owned(),
                 db_size_quota: context.quota.limit() as i64,
                 downgrade_info: Some(pb::DowngradeInfo::default()),
-                program_version: env!("CARGO_PKG_VERSION").to_owned(),
+                program_version: process_kit::version::get().to_owned(),
                 feature_level,
             });
             if let Ok(report) = context.security.report().parse() {

@@ -64,6 +64,8 @@ struct Report {
     certificate_expires: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     ca_expires: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    loaded: Option<[String; 3]>,
 }
 
 impl ReplicaOptions {
@@ -149,6 +151,7 @@ impl ReplicaSecurity {
             peer_auth: self.peer_exposure.is_none(),
             certificate_expires: earliest(false),
             ca_expires: earliest(true),
+            loaded: self.files.client.fingerprints().map(|it| [it.certificate, it.ca, it.crl]),
         };
         serde_json::to_string(&report).unwrap_or_default()
     }

@@ -12,7 +12,7 @@ use records::{
     View, Violation,
     health::Replica,
     invariants,
-    keys::{DeploymentKey, ScheduleKey, SecretKey, UnitKey},
+    keys::{DeploymentKey, NodeKey, ScheduleKey, SecretKey, UnitKey},
     kinds,
     nodes::live_servers,
     record::Deployment,
@@ -20,6 +20,7 @@ use records::{
 use rest_model::{FlinkClusters, SecretRow, Secrets};
 use serde_json::json;
 
+use super::cluster::site::loaded;
 use super::quorum::Census;
 use crate::{
     cli::Globals,
@@ -34,7 +35,8 @@ const EXAMPLES: &str = "Example:
 
 Exits 1 if there is a violation: records that contradict each other or cannot be read, or a package that is LOST.
 A package that lacks only some copies, or whose nodes are down, is a warning. So are unrepaired damage on a
-replica's disk, a secret whose key a dispatcher lacks, and a Flink cluster that has jobs and no leader.";
+replica's disk, a process that has not loaded the current certificates or revocations, a secret whose key a dispatcher
+lacks, and a Flink cluster that has jobs and no leader.";
 
 /// Check that all records are consistent, and that every package has an intact copy.
 #[derive(Debug, Args)]
@@ -64,6 +66,7 @@ impl Doctor {
         }
         if let Ok(census) = Census::take(globals).await {
             warnings.extend(census.replicas(true).iter().filter_map(Replica::describe_damage));
+            warnings.extend(check_tls_files(&census, &view)?);
             if has_secrets && census.security.values().any(|status| status.secured && !status.node_identity) {
                 let text = "any node's certificate can obtain the secrets of other nodes' jobs";
                 warnings.push(format!("{text}: set security.node-identity on every process"));
@@ -123,6 +126,15 @@ async fn check_packages(globals: &Globals, view: &View) -> Result<(Vec<Violation
         }
     }
     Ok((lost, warnings))
+}
+
+/// Returns warnings about processes that lack the current certificates or revocations.
+fn check_tls_files(census: &Census, view: &View) -> Result<Vec<String>, Failure> {
+    let replicas =
+        census.members.iter().map(|(member, _)| (member.name.clone(), census.security.get(&member.id)));
+    let mut statuses: Vec<_> = replicas.filter_map(|(name, status)| Some((name, status?.clone()))).collect();
+    statuses.extend(view.all::<NodeKey>()?.into_iter().map(|(key, node)| (key.node, node.security())));
+    Ok(loaded::warnings(&statuses).iter().map(|warning| show::one_line(warning)).collect())
 }
 
 /// Returns a warning for each deployment that cannot start or keeps failing.

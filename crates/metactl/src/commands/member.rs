@@ -5,6 +5,7 @@ use meta_api::pb::etcdserverpb as pb;
 use process_kit::address::{host_port, strip_https};
 use serde_json::{Value, json};
 
+use super::cluster::setup::{Location, members};
 use crate::{
     address::without_scheme,
     cli::Globals,
@@ -30,12 +31,12 @@ pub enum Member {
     Add(Add),
     /// Remove a member permanently. Its data directory cannot be used again.
     Remove {
-        /// Member name or hexadecimal id.
+        /// Member name, hexadecimal id, or peer address.
         member: String,
     },
     /// Change a member's peer address. Then start the replica at that address.
     Update {
-        /// Member name or hexadecimal id.
+        /// Member name, hexadecimal id, or peer address.
         member: String,
         /// New peer address.
         #[arg(long, value_name = "HOST:PORT")]
@@ -43,7 +44,7 @@ pub enum Member {
     },
     /// Promote a learner to a voter.
     Promote {
-        /// Member name or hexadecimal id.
+        /// Member name, hexadecimal id, or peer address.
         member: String,
     },
 }
@@ -143,13 +144,25 @@ impl Members {
         Ok(Self { store, all: reply.members, header: reply.header })
     }
 
-    /// Finds a member by name or by hexadecimal id.
+    /// Finds a member by name, by hexadecimal id or by peer address. The store knows no name of a member that has not
+    /// started, so the cluster directory is asked for its address.
     pub fn find(&self, text: &str) -> Result<&pb::Member, Failure> {
         let by_name = self.all.iter().find(|member| member.name == text);
         let id = u64::from_str_radix(text.trim_start_matches("0x"), 16).ok();
+        let at = |peer: &str| self.all.iter().find(|member| address(member) == Some(peer));
+        let unstarted = || {
+            let listed = members::listed(&Location::of_environment().path().ok()?).ok()?;
+            at(&listed.iter().find(|it| it.name == text)?.second_address()?)
+                .filter(|member| member.name.is_empty())
+        };
         let found = by_name.or_else(|| self.all.iter().find(|member| Some(member.id) == id));
+        let found = found.or_else(|| at(without_scheme(text))).or_else(unstarted);
         found.ok_or_else(|| {
-            let names: Vec<_> = self.all.iter().map(named).collect();
+            let label = |member: &pb::Member| match address(member).filter(|_| member.name.is_empty()) {
+                Some(peer) => format!("{} (unstarted, at {peer})", named(member)),
+                None => named(member),
+            };
+            let names: Vec<_> = self.all.iter().map(label).collect();
             Failure::not_found(format!("there is no member {text}; the members are {}", names.join(", ")))
         })
     }

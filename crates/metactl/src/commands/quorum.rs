@@ -79,6 +79,11 @@ pub async fn status_of(globals: &Globals, endpoint: &str) -> Result<pb::StatusRe
     request_status(globals, endpoint).await.map(Response::into_inner)
 }
 
+/// Requests how one replica is secured, which needs no quorum.
+pub async fn security_at(globals: &Globals, endpoint: &str) -> Result<SecurityStatus, Failure> {
+    Ok(security_of(&request_status(globals, endpoint).await?).unwrap_or_default())
+}
+
 async fn request_status(globals: &Globals, endpoint: &str) -> Result<Response<pb::StatusResponse>, Failure> {
     let store = Store::connect_to(endpoint, globals).await?;
     match store.maintenance().status(pb::StatusRequest {}).await {

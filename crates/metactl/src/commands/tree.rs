@@ -27,7 +27,7 @@ The run, job, jar, icp, secret and quota commands need only a dispatcher, and in
 
 /// Manage a Metastore cluster: its keys, members, packages, runs and jobs.
 #[derive(Debug, Parser)]
-#[command(name = "metactl", version, after_help = EXIT_CODES, disable_help_subcommand = true)]
+#[command(name = "metactl", version = env!("METASTORE_VERSION"), after_help = EXIT_CODES, disable_help_subcommand = true)]
 pub struct Cli {
     /// The flags that every command accepts.
     #[command(flatten)]

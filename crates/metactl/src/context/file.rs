@@ -34,12 +34,24 @@ process_kit::config! {
     }
 }
 
-/// Returns the path of the default context, if that file exists.
-pub fn default_path() -> Option<PathBuf> {
+fn default_location() -> Option<PathBuf> {
     let directory = |name| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
     let config = directory("XDG_CONFIG_HOME").or_else(|| Some(directory("HOME")?.join(".config")))?;
+    Some(config.join("metastore/context.toml"))
+}
+
+/// Returns the path of the default context, if that file exists.
+pub fn default_path() -> Option<PathBuf> {
     // A dangling link counts, so that it is reported.
-    Some(config.join("metastore/context.toml")).filter(|path| path.symlink_metadata().is_ok())
+    default_location().filter(|path| path.symlink_metadata().is_ok())
+}
+
+/// Links the default context to `context`, unless there is one. Returns whether it now is that file.
+pub fn adopt_as_default(context: &Path) -> bool {
+    let Some(link) = default_location() else { return false };
+    let _ = link.parent().map(std::fs::create_dir_all);
+    let _ = std::os::unix::fs::symlink(context, &link);
+    link.canonicalize().is_ok_and(|target| context.canonicalize().is_ok_and(|own| own == target))
 }
 
 /// Reads and validates the file. No error quotes a secret.

@@ -12,6 +12,7 @@ use std::path::{Path, PathBuf};
 
 use meta_client::etcd::Login;
 
+pub use self::file::adopt_as_default;
 use self::{file::Context, secrets::Secret};
 use crate::{
     address::{dispatcher_url, is_tls, list_item, protects_token, store_endpoint, with_tls, without_scheme},

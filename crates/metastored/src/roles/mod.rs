@@ -132,11 +132,12 @@ fn announce_ready(role: &str, addresses: &str) {
     service::ready();
 }
 
-/// Waits until the process is registered in the store. Returns false if shutdown starts first.
+/// Reports the start, and waits until the process is registered in the store. Returns false if shutdown starts first.
 async fn until_registered<T: Send + Sync>(
     mut session: watch::Receiver<Option<T>>,
     shutdown: &Shutdown,
 ) -> bool {
+    service::started();
     tokio::select! {
         registered = session.wait_for(Option::is_some) => registered.is_ok(),
         () = shutdown.begun() => false,

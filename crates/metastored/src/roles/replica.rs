@@ -1,7 +1,7 @@
 //! Starts and stops `metastored replica`.
 
 use meta_replica::{Replica, ReplicaOptions, StartError};
-use process_kit::{BootArgs, Shutdown, boot, shutdown::GRACE};
+use process_kit::{BootArgs, Shutdown, boot, service, shutdown::GRACE};
 use tokio::runtime::Builder;
 
 use super::{announce_ready, stop_replica};
@@ -41,6 +41,7 @@ pub async fn serve(options: ReplicaOptions, ready: impl Fn(&Replica)) -> anyhow:
         Err(StartError::Stopped) => return Ok(()),
         started => started?,
     };
+    service::started();
     tokio::select! {
         () = replica.ready() => ready(&replica),
         () = shutdown.begun() => {}

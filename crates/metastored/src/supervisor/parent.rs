@@ -1,4 +1,4 @@
-//! Runs the server as a child of PID 1, which forwards stop signals, reaps orphans and releases the server's lease.
+//! Runs the server as a child of PID 1, which forwards signals, reaps orphans and releases the server's lease.
 
 use std::os::unix::process::{CommandExt as _, ExitStatusExt as _};
 use std::process::{Command, ExitCode, ExitStatus};
@@ -33,6 +33,7 @@ pub fn run(release: Release) -> anyhow::Result<ExitCode> {
 async fn run_server() -> anyhow::Result<ExitStatus> {
     let mut terminate = signal(SignalKind::terminate())?;
     let mut interrupt = signal(SignalKind::interrupt())?;
+    let mut hangup = signal(SignalKind::hangup())?;
     let mut child_exited = signal(SignalKind::child())?;
     let mut command = Command::new(std::env::current_exe().context("failed to find this executable")?);
     // In this process group, a terminal's Ctrl-C would reach the server twice, which stops it abruptly.
@@ -42,6 +43,7 @@ async fn run_server() -> anyhow::Result<ExitStatus> {
         let forwarded = tokio::select! {
             _ = terminate.recv() => Some(Signal::TERM),
             _ = interrupt.recv() => Some(Signal::INT),
+            _ = hangup.recv() => Some(Signal::HUP),
             _ = child_exited.recv() => None,
         };
         if let Some(forwarded) = forwarded {

@@ -9,10 +9,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 
 use anyhow::Context as _;
 use parking_lot::Mutex;
+use tracing::{Level, Metadata};
 use tracing_subscriber::fmt::MakeWriter;
 
 use super::rotation::{RotatingFile, RotationConfig};
 use crate::config::expand_path;
+use crate::service::{stderr_priority, stdout_priority};
 
 /// All outputs; every event goes to each.
 #[derive(Debug, Clone)]
@@ -59,29 +61,38 @@ impl Outputs {
     }
 }
 
-impl<'a> MakeWriter<'a> for Outputs {
-    type Writer = &'a Self;
+/// Writes one event to all outputs.
+pub(super) struct EventWriter<'a>(&'a Outputs, Level);
 
-    fn make_writer(&'a self) -> &'a Self {
-        self
+impl<'a> MakeWriter<'a> for Outputs {
+    type Writer = EventWriter<'a>;
+
+    fn make_writer(&'a self) -> EventWriter<'a> {
+        EventWriter(self, Level::INFO)
+    }
+
+    fn make_writer_for(&'a self, event: &Metadata<'_>) -> EventWriter<'a> {
+        EventWriter(self, *event.level())
     }
 }
 
-impl Write for &Outputs {
+impl Write for EventWriter<'_> {
     /// Never fails: the subscriber would report the error with `eprintln!`, which panics if stderr is on the full disk.
     fn write(&mut self, event: &[u8]) -> io::Result<usize> {
+        let Self(Outputs { outputs, is_failing }, level) = *self;
         let line = one_line(event);
+        let with = |priority: &str| [priority.as_bytes(), &line].concat();
         let mut failure = None;
-        for output in self.outputs.iter() {
+        for output in outputs.iter() {
             let written = match output {
-                Output::Stderr => io::stderr().lock().write_all(&line),
-                Output::Stdout => io::stdout().lock().write_all(&line),
+                Output::Stderr => io::stderr().lock().write_all(&with(stderr_priority(level))),
+                Output::Stdout => io::stdout().lock().write_all(&with(stdout_priority(level))),
                 Output::File(file) => (&*file).write_all(&line),
                 Output::Rotating(file) => file.lock().write_line(&line),
             };
             failure = failure.or(written.err());
         }
-        let was_failing = self.is_failing.swap(failure.is_some(), Ordering::Relaxed);
+        let was_failing = is_failing.swap(failure.is_some(), Ordering::Relaxed);
         if let Some(error) = failure {
             let mut stderr = io::stderr().lock();
             if !was_failing {
@@ -90,8 +101,8 @@ impl Write for &Outputs {
                     "failed to write to a log destination; logging to stderr meanwhile: {error}"
                 );
             }
-            if !self.outputs.iter().any(|output| matches!(output, Output::Stderr)) {
-                let _ = stderr.write_all(&line);
+            if !outputs.iter().any(|output| matches!(output, Output::Stderr)) {
+                let _ = stderr.write_all(&with(stderr_priority(level)));
             }
         }
         Ok(event.len())
@@ -133,7 +144,7 @@ mod tests {
         let path = dir.path().join("log").display().to_string();
         let open = |name| Outputs::open(&[name], &RotationConfig::default());
         for line in ["a\n", "b\n"] {
-            (&open(path.clone()).unwrap()).write_all(line.as_bytes()).unwrap();
+            open(path.clone()).unwrap().make_writer().write_all(line.as_bytes()).unwrap();
         }
         assert_eq!(std::fs::read_to_string(&path).unwrap(), "a\nb\n");
         let error = open(dir.path().display().to_string()).unwrap_err().to_string();

@@ -137,12 +137,17 @@ impl Group {
         Ok(self.limited)
     }
 
-    /// Returns true if the kernel killed a member because the group ran out of memory.
+    /// Returns true if the kernel killed a member because the group reached its limit. `oom_kill` alone also counts the
+    /// kills of a host that has run out of memory.
     pub(super) fn had_oom_kill(&self) -> bool {
-        let is_kill = |line: &str| line.strip_prefix("oom_kill ").is_some_and(|count| count != "0");
-        let files =
-            self.directories.iter().flat_map(|at| [at.join("memory.events"), at.join("memory.oom_control")]);
-        files.filter_map(|file| fs::read_to_string(file).ok()).any(|text| text.lines().any(is_kill))
+        let has_counted = |files: &[&str], label: &str| {
+            let paths = self.directories.iter().flat_map(|at| files.iter().map(|file| at.join(file)));
+            let is_counted = |line: &str| line.strip_prefix(label).is_some_and(|count| count != "0");
+            paths.filter_map(|path| fs::read_to_string(path).ok()).any(|text| text.lines().any(is_counted))
+        };
+        let reached_limit = has_counted(&["memory.events"], "oom ")
+            || has_counted(&["memory.failcnt", "memory.memsw.failcnt"], "");
+        reached_limit && has_counted(&["memory.events", "memory.oom_control"], "oom_kill ")
     }
 
     /// Returns what the members have used, as far as the groups account for it.
@@ -213,6 +218,22 @@ pub fn sweep() {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    #[test]
+    fn a_kill_by_the_host_is_not_blamed_on_the_limit() {
+        for (file, text, is_blamed) in [
+            ("memory.events", "max 0\noom 0\noom_kill 1\n", false),
+            ("memory.events", "max 9\noom 1\noom_kill 1\n", true),
+            ("memory.oom_control", "under_oom 0\noom_kill 1\n", false),
+        ] {
+            let scratch = tempfile::tempdir().unwrap();
+            fs::write(scratch.path().join(file), text).unwrap();
+            let mut group = Group::default();
+            group.directories.push(scratch.path().into());
+            assert_eq!(group.had_oom_kill(), is_blamed, "{text}");
+            group.directories.clear();
+        }
+    }
 
     #[test]
     fn what_cannot_be_made_limits_nothing() {

@@ -1,8 +1,11 @@
 //! Defines and serves the metrics of `metactl backup schedule`.
 
 use std::{
+    fs::{self, Permissions},
     io,
     net::{SocketAddr, TcpListener},
+    os::unix::fs::PermissionsExt as _,
+    path::Path,
     time::Duration,
 };
 
@@ -53,6 +56,18 @@ impl BackupMetrics {
 
     pub fn failed(&self) {
         self.failures.inc();
+    }
+
+    /// Replaces a file with the backups' own metrics. Those of the process would collide with the exporter's.
+    pub fn write(&self, path: &Path) -> Result<(), Failure> {
+        let text = self.registry.text();
+        let samples = text.lines().filter(|line| line.starts_with("metastore_backup_"));
+        let (text, staged) =
+            (samples.flat_map(|line| [line, "\n"]).collect::<String>(), path.with_extension("new"));
+        // The exporter runs as another user.
+        let written = fs::write(&staged, text)
+            .and_then(|()| fs::set_permissions(&staged, Permissions::from_mode(0o644)));
+        written.and_then(|()| fs::rename(&staged, path)).map_err(|error| Failure::of_file(path, error))
     }
 
     /// Serves the metrics until the process exits, and returns the bound address.

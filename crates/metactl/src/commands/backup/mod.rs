@@ -6,7 +6,7 @@
 //! | `format`, `catalog` | the files of one backup; the names and the list of backups |
 //! | `reader`, `writer` | reading and verifying a backup; writing, publishing and deleting one |
 //! | `inventory` | the packages that a snapshot's records name |
-//! | `save`, `schedule`, `metrics`, `copy` | taking backups |
+//! | `save`, `schedule`, `retention`, `metrics`, `copy`, `verify` | taking, keeping and checking backups |
 //! | `restore`, `work_dir` | restoring the store, and the packages of one node |
 
 mod catalog;
@@ -17,13 +17,15 @@ mod inventory;
 mod metrics;
 mod reader;
 mod restore;
+mod retention;
 mod save;
 mod schedule;
 mod storage;
+mod verify;
 mod work_dir;
 mod writer;
 
-use std::{io, path::PathBuf};
+use std::path::PathBuf;
 
 use clap::{Args, Subcommand};
 use process_kit::Shutdown;
@@ -38,6 +40,7 @@ use self::{
     save::Save,
     schedule::Schedule,
     storage::Location,
+    verify::Verify,
     writer::Writer,
 };
 use crate::{
@@ -48,7 +51,7 @@ use crate::{
 
 const EXAMPLES: &str = "Examples:
   metactl backup save /var/backups/metastore
-  metactl backup schedule /var/backups/metastore --every 1h --keep 24 --listen-metrics 127.0.0.1:9479
+  metactl backup schedule /var/backups/metastore --every 1h --keep 24 --keep-daily 7 --listen-metrics 127.0.0.1:9479
   metactl backup list /var/backups/metastore
   metactl backup verify /var/backups/metastore              the newest backup in the directory
   metactl backup restore /var/backups/metastore --config replica.toml --work-dir /var/lib/metastore/work
@@ -72,7 +75,7 @@ pub enum Backup {
         directory: PathBuf,
     },
     /// Verify every byte of a backup. Needs no cluster.
-    Verify(Source),
+    Verify(Verify),
     /// Restore a backup into the directories of a stopped replica and of stopped nodes.
     Restore(Restore),
     /// Copy a backup to another directory or bucket, and decrypt or encrypt it on the way. Needs no cluster.
@@ -143,12 +146,7 @@ impl Backup {
             Self::List { directory } => {
                 list(globals, &Location::parse(&directory, CancellationToken::new())?)
             }
-            Self::Verify(source) => {
-                let backup = source.open()?;
-                backup.verify(&mut io::sink())?;
-                backup.index.print(globals, &backup.location, "is intact")?;
-                Ok(OK)
-            }
+            Self::Verify(verify) => verify.run(globals),
             Self::Restore(restore) => restore.run(globals),
             Self::Copy(copy) => copy.run(globals).await,
         }

@@ -3,7 +3,7 @@
 //! The directory is its only state. After a restart, the newest scheduled backup determines the time of the last
 //! success and when the next backup is due.
 
-use std::{net::SocketAddr, sync::Arc, time::Duration};
+use std::{net::SocketAddr, path::PathBuf, sync::Arc, time::Duration};
 
 use clap::Args;
 use process_kit::{Shutdown, shutdown::GRACE};
@@ -11,9 +11,9 @@ use tokio::time::{Instant, sleep_until};
 
 use super::{
     catalog,
-    encryption::Recipients,
     format::Index,
     metrics::BackupMetrics,
+    retention::Retention,
     save::Save,
     storage::{Location, local::create_dirs},
     writer::Writer,
@@ -28,6 +28,7 @@ const ABOUT: &str = "\
 Runs in the foreground until SIGTERM or SIGINT. A failed backup is logged, counted, and retried within a minute.
 Retention deletes only older backups of the same cluster that a schedule wrote, and only after a new one is complete.";
 
+const EXPIRY_FAILED: &str = "failed to delete an expired backup";
 const MIN_INTERVAL: Duration = Duration::from_secs(1);
 /// The delay after a failure, unless the interval is shorter.
 const RETRY_DELAY: Duration = Duration::from_secs(60);
@@ -41,9 +42,14 @@ pub struct Schedule {
     /// Time between the starts of two backups; at least 1s.
     #[arg(long, default_value = "1h", value_name = "TIME", value_parser = interval)]
     every: Duration,
-    /// Number of scheduled backups to keep; at least 1.
-    #[arg(long, default_value_t = 24, value_name = "COUNT", value_parser = clap::value_parser!(u32).range(1..))]
-    keep: u32,
+    #[command(flatten)]
+    retention: Retention,
+    /// Save one backup, delete the expired ones and exit, as under a systemd timer.
+    #[arg(long, conflicts_with = "listen_metrics")]
+    once: bool,
+    /// After each backup, write the metrics to this file, for the textfile collector of Prometheus's node exporter.
+    #[arg(long, value_name = "FILE")]
+    metrics_file: Option<PathBuf>,
     /// Serve /metrics, /livez and /readyz on this address, over plain HTTP and without a credential.
     #[arg(long, value_name = "IP:PORT")]
     listen_metrics: Option<SocketAddr>,
@@ -57,7 +63,8 @@ fn interval(text: &str) -> Result<Duration, String> {
 impl Schedule {
     pub async fn run(self, globals: &Globals) -> CommandResult {
         let shutdown = Shutdown::on_signals(GRACE)?;
-        let (location, recipients) = self.save.target.load(&shutdown)?;
+        process_kit::service::reload_on_hangup()?;
+        let (location, _) = self.save.target.load(&shutdown)?;
         if location.in_bucket().is_none() {
             create_dirs(location.as_ref())?;
         }
@@ -76,13 +83,22 @@ impl Schedule {
             let age = Duration::from_millis(show::now_ms().saturating_sub(last.created_ms));
             due += self.every.saturating_sub(age);
         }
+        if self.once {
+            let round = shutdown
+                .token()
+                .run_until_cancelled_owned(Box::pin(self.round(globals, &shutdown, &metrics)));
+            return match round.await.unwrap_or_else(|| Err(Failure::failed("interrupted")))? {
+                Ok(()) => Ok(OK),
+                Err(failure) => Err(failure.with_context(EXPIRY_FAILED)),
+            };
+        }
         if let Some(address) = self.listen_metrics {
             log(&format!("serving metrics at http://{}/metrics", metrics.serve(address)?));
         }
         let wait = due.saturating_duration_since(Instant::now());
         log(&format!("the next backup starts in {}", show::span(wait.as_secs() * 1000)));
         tokio::select! {
-            () = Box::pin(self.repeat(globals, &location, recipients.as_ref(), &metrics, due)) => {}
+            () = Box::pin(self.repeat(globals, &shutdown, &metrics, due)) => {}
             () = shutdown.begun() => {}
         }
         Ok(OK)
@@ -91,49 +107,55 @@ impl Schedule {
     async fn repeat(
         &self,
         globals: &Globals,
-        location: &Location,
-        recipients: Option<&Recipients>,
+        shutdown: &Shutdown,
         metrics: &BackupMetrics,
         mut due: Instant,
     ) {
         loop {
             sleep_until(due).await;
             due = Instant::now() + self.every;
-            // A new client uses renewed certificates.
-            let globals = Globals { rest: Arc::default(), ..globals.clone() };
-            let saved = match Writer::open(location, recipients.cloned()) {
-                Ok(writer) => self.save_and_expire(&globals, writer, metrics).await,
-                Err(failure) => Err(failure),
-            };
-            if let Err(failure) = saved {
-                metrics.failed();
-                let delay = self.every.min(RETRY_DELAY);
-                due = Instant::now() + delay;
-                log(&format!("backup failed; retrying in {delay:?}: {failure}"));
+            match self.round(globals, shutdown, metrics).await {
+                Ok(Ok(())) => {}
+                // An early retry would add backups while none can be deleted.
+                Ok(Err(failure)) => log(&format!("{EXPIRY_FAILED}: {failure}")),
+                Err(failure) => {
+                    let delay = self.every.min(RETRY_DELAY);
+                    due = Instant::now() + delay;
+                    log(&format!("backup failed; retrying in {delay:?}: {failure}"));
+                }
             }
         }
     }
 
-    async fn save_and_expire(
+    /// Saves a backup, and records the outcome. The inner result is that of deleting the expired ones.
+    async fn round(
         &self,
         globals: &Globals,
-        mut writer: Writer,
+        shutdown: &Shutdown,
         metrics: &BackupMetrics,
-    ) -> Result<(), Failure> {
-        let (path, index) = self.save.save(globals, &mut writer, true).await?;
-        metrics.succeeded(&index);
-        // A closed stdout must not stop the backups.
-        let _ = index.print(globals, &path, "saved");
-        let deleted = writer.expire(&index, self.keep as usize).and_then(|expired| {
-            expired.iter().for_each(|backup| log(&format!("deleted {backup}")));
-            writer.sweep()
-        });
-        // An early retry would add backups while none can be deleted.
-        if let Err(failure) = deleted {
+    ) -> Result<Result<(), Failure>, Failure> {
+        let outcome = async {
+            // New clients use renewed certificates, and rotated keys of S3 and of the recipients.
+            let globals = Globals { rest: Arc::default(), ..globals.clone() };
+            let (location, recipients) = self.save.target.load(shutdown)?;
+            let mut writer = Writer::open(&location, recipients)?;
+            let (path, index) = self.save.save(&globals, &mut writer, true).await?;
+            metrics.succeeded(&index);
+            // A closed stdout must not stop the backups.
+            let _ = index.print(&globals, &path, "saved");
+            Ok(writer.expire(&index, self.retention).and_then(|expired| {
+                expired.iter().for_each(|backup| log(&format!("deleted {backup}")));
+                writer.sweep()
+            }))
+        };
+        let outcome = outcome.await;
+        if !matches!(outcome, Ok(Ok(()))) {
             metrics.failed();
-            log(&format!("failed to delete an expired backup: {failure}"));
         }
-        Ok(())
+        if let Some(Err(failure)) = self.metrics_file.as_deref().map(|path| metrics.write(path)) {
+            log(&format!("failed to write the metrics: {failure}"));
+        }
+        outcome
     }
 }
 

@@ -1,19 +1,24 @@
-//! Implements `metactl cluster`: status, unfreezing, the setup of a secured cluster, and changes to a running one.
+//! Implements `metactl cluster`: status, unfreezing, the setup and installation of a secured cluster, and changes to a running one.
 
 mod change;
+mod install;
 mod installation;
 mod probe;
+mod push;
 mod reconcilers;
 pub mod scripts;
 mod security;
 pub(super) mod setup;
+pub(super) mod site;
 mod status;
 mod unfreeze;
 
 use clap::Subcommand;
 
 use self::change::{Grow, Replace, Restart, Shrink, Upgrade};
+use self::install::Install;
 use self::probe::Probe;
+use self::push::Push;
 use self::setup::{AddHost, Cert, Init, RemoveHost, RotateCa};
 use self::status::Status;
 use self::unfreeze::Unfreeze;
@@ -21,6 +26,7 @@ use crate::{cli::Globals, exit::CommandResult};
 
 const EXAMPLES: &str = "Examples:
   metactl cluster init --hosts a,b,c           write the certificates and configs of a secured cluster
+  metactl cluster install metastore.deb        install and start it on those hosts
   metactl cluster status
   metactl cluster replace b d --dry-run        list the steps that move the processes of host b to d
   metactl cluster unfreeze                     after a restore: list the unfinished runs and jobs
@@ -47,6 +53,10 @@ pub enum Cluster {
     Upgrade(Upgrade),
     /// Generate a CA, a certificate and a config for each process, and an administrator's context file.
     Init(Init),
+    /// Install, configure, enable and start the processes of the cluster directory under systemd, over ssh.
+    Install(Install),
+    /// Copy certificates, revocations and keys to the hosts, and wait until every process has loaded them.
+    Push(Push),
     /// Generate certificates and configs for additional processes.
     AddHost(AddHost),
     /// Remove processes from the cluster directory and revoke their certificates.
@@ -67,6 +77,8 @@ impl Cluster {
         !matches!(
             self,
             Self::Init(_)
+                | Self::Install(_)
+                | Self::Push(_)
                 | Self::AddHost(_)
                 | Self::RemoveHost(_)
                 | Self::Cert(_)
@@ -85,6 +97,8 @@ impl Cluster {
             Self::Restart(restart) => Box::pin(restart.run(globals)).await,
             Self::Upgrade(upgrade) => Box::pin(upgrade.run(globals)).await,
             Self::Init(init) => init.run(globals),
+            Self::Install(install) => Box::pin(install.run(globals)).await,
+            Self::Push(push) => Box::pin(push.run(globals)).await,
             Self::AddHost(add) => add.run(globals),
             Self::RemoveHost(remove) => remove.run(globals),
             Self::Cert(cert) => cert.run(globals),

@@ -1,6 +1,6 @@
 //! Implements `metactl cluster status`: a verdict with its reasons, and a one-page summary of the cluster.
 
-use std::io;
+use std::{collections::BTreeMap, io};
 
 use clap::Args;
 use meta_api::pb::etcdserverpb as pb;
@@ -101,6 +101,8 @@ struct Page {
     flink_clusters: Vec<FlinkClusterRow>,
     counts: Value,
     security: Summary,
+    /// The names of the processes, by their version and commit.
+    versions: BTreeMap<String, Vec<String>>,
     /// Problems that leave the verdict unchanged.
     warnings: Vec<String>,
     /// Problems that are among the reasons. The JSON lists them as warnings too, where existing programs look for them.
@@ -137,6 +139,7 @@ impl Page {
             flink_clusters: flink_clusters(&members.store).await,
             counts: counts(live)?,
             security,
+            versions: versions(&census, view)?,
             warnings,
             restated,
         })
@@ -152,7 +155,7 @@ impl Page {
             "verdict": self.health.verdict, "reasons": self.health.reasons, "health": self.quorum.as_str(),
             "revision": self.revision, "feature-level": self.feature_level(), "replicas": self.replicas,
             "counts": self.counts, "reconcilers": self.reconcilers, "flink": self.flink, "warnings": warnings,
-            "security": self.security.to_json(), "flink-clusters": self.flink_clusters,
+            "security": self.security.to_json(), "flink-clusters": self.flink_clusters, "versions": self.versions,
         })
     }
 
@@ -181,11 +184,28 @@ impl Page {
         for (name, count) in self.counts.as_object().into_iter().flatten() {
             show::line(format_args!("{name}: {count}"))?;
         }
+        for (version, names) in &self.versions {
+            let who =
+                if self.versions.len() > 1 { format!(" ({})", names.join(", ")) } else { String::new() };
+            show::line(show::one_line(&format!("version: {version}{who}")))?;
+        }
         show::line(format_args!("security: {}", self.security.verdict()))?;
         let print =
             |warning: &String| show::toned_line("", Some(Tone::Warning), "warning:", format!(" {warning}"));
         self.warnings.iter().try_for_each(print)
     }
+}
+
+fn versions(census: &Census, view: &View) -> Result<BTreeMap<String, Vec<String>>, Failure> {
+    let replicas = census.members.iter().filter_map(|(member, status)| {
+        Some((status.as_ref().ok()?.program_version.clone(), member.name.clone()))
+    });
+    let nodes = view.all::<NodeKey>()?.into_iter().map(|(key, node)| (node.version.clone(), key.node));
+    let mut versions = BTreeMap::<_, Vec<_>>::new();
+    for (version, name) in replicas.chain(nodes).filter(|(version, _)| !version.is_empty()) {
+        versions.entry(version).or_default().push(name);
+    }
+    Ok(versions)
 }
 
 fn observed(census: &Census, serves: bool, alarms: Vec<(Alarm, String)>) -> Observed {

@@ -13,9 +13,9 @@ use crate::exit::{CONFLICT, CommandResult, Failure};
 use crate::show;
 
 const EXAMPLES: &str = "To rotate the key:
-  metactl secret key add && start-cluster.sh --push
+  metactl secret key add && metactl cluster push
   metactl secret reencrypt
-  metactl secret key remove OLD_ID && start-cluster.sh --push
+  metactl secret key remove OLD_ID && metactl cluster push
 
 A backup can be decrypted only with the keys of its time, so keep a copy of a removed key while such a backup exists.";
 
@@ -87,7 +87,7 @@ impl KeyFile {
             let (directory, mut issuer) = Issuer::open(&self.location)?;
             let (message, ids) = (change(&mut issuer.secret_keys)?, issuer.secret_keys.ids());
             issuer.save(&directory)?;
-            (format!("{message} Copy the changed files to the hosts with start-cluster.sh --push."), ids)
+            (format!("{message} Copy the changed files to the hosts with metactl cluster push."), ids)
         };
         if ids.len() == 1 {
             message += " Restart each dispatcher that had no secrets.key-file.";

@@ -29,6 +29,7 @@ pub struct Minio {
     /// The variables with which `metactl` reaches this server.
     pub variables: Vec<(&'static str, String)>,
     client: AmazonS3,
+    settings: AmazonS3Builder,
     runtime: tokio::runtime::Runtime,
     _dir: tempfile::TempDir,
 }
@@ -67,10 +68,11 @@ impl Minio {
         let process = command.stdout(log.try_clone().unwrap()).stderr(log).spawn().unwrap();
         let client =
             AmazonS3Builder::new().with_client_options(options).with_endpoint(url).with_bucket_name(BUCKET);
-        let client = client.with_access_key_id(USER).with_secret_access_key(PASSWORD).build().unwrap();
+        let settings = client.with_access_key_id(USER).with_secret_access_key(PASSWORD);
+        let client = settings.clone().build().unwrap();
         let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build().unwrap();
         let log = dir.path().join("log");
-        let minio = Self { process, address, variables, client, runtime, _dir: dir };
+        let minio = Self { process, address, variables, client, settings, runtime, _dir: dir };
         eventually(4 * PATIENCE, "MinIO serves", || {
             let listed = minio.runtime.block_on(minio.client.list_with_delimiter(None));
             listed.map(drop).map_err(|error| format!("{error}\n{}", fs::read_to_string(&log).unwrap()))
@@ -92,6 +94,12 @@ impl Minio {
 
     pub fn put(&self, key: &str, content: &[u8]) {
         self.runtime.block_on(self.client.put(&key.into(), content.to_vec().into())).unwrap();
+    }
+
+    /// Writes an object that is listed like any other, but is encrypted with a key that no reader has. Needs TLS.
+    pub fn put_with_lost_key(&self, key: &str, content: &[u8]) {
+        let client = self.settings.clone().with_ssec_encryption("A".repeat(43) + "=").build().unwrap();
+        self.runtime.block_on(client.put(&key.into(), content.to_vec().into())).unwrap();
     }
 
     pub fn delete(&self, key: &str) {

@@ -78,8 +78,10 @@ fn destroy_disks(cluster: &Cluster, names: &[&str]) {
     for name in names {
         cluster.kill(name);
         let disk = cluster.path().join(name);
-        assert!(Command::new("chmod").args(["-R", "u+w"]).arg(&disk).status().unwrap().success());
-        fs::remove_dir_all(disk).unwrap();
+        // Moved and not deleted, because the guards of a killed node still write their records.
+        let lost = disk.with_extension("lost");
+        fs::rename(disk, &lost).unwrap();
+        let _ = Command::new("chmod").args(["-R", "u+w"]).arg(lost).status();
     }
 }
 
@@ -213,4 +215,72 @@ fn retention_deletes_only_what_no_backup_and_no_writer_needs() {
     operator.expect("backup list s3://absent", 1, "NoSuchBucket");
     operator.expect("backup list s3://host:9000/bucket", 2, "AWS_ENDPOINT_URL");
     operator.expect("backup list gs://bucket", 2, "gs:// is not supported");
+}
+
+#[test]
+fn uploads_have_the_checksum_that_object_lock_requires() {
+    let user = User::new();
+    for (setting, has_checksum) in [("when_supported", true), ("WHEN_REQUIRED", false)] {
+        let server = std::net::TcpListener::bind("127.0.0.1:0").unwrap();
+        let variables = format!(
+            "AWS_ENDPOINT_URL=http://{} AWS_ACCESS_KEY_ID=id AWS_SECRET_ACCESS_KEY=key AWS_REQUEST_CHECKSUM_CALCULATION={setting}",
+            server.local_addr().unwrap()
+        );
+        let copy = format!("{variables} backup copy {} s3://locked", stored("backup-v1").display());
+        let _running = Running(user.command(&copy).stderr(Stdio::null()).spawn().unwrap());
+        let lines = std::io::BufRead::lines(std::io::BufReader::new(server.accept().unwrap().0));
+        let head: Vec<_> = lines.map(Result::unwrap).take_while(|line| !line.is_empty()).collect();
+        assert!(head[0].starts_with("PUT "), "{head:?}");
+        assert_eq!(
+            head.iter().any(|line| line.starts_with("x-amz-checksum-sha256")),
+            has_checksum,
+            "{head:?}"
+        );
+    }
+}
+
+#[test]
+fn a_schedule_follows_rotated_keys_and_replaces_a_file_that_cannot_be_read() {
+    if lacks_program("minio") {
+        return;
+    }
+    let pki = TestPki::new();
+    let operator = Operator::new(Some(&pki));
+    let (user, minio, url) = (&operator.user, &operator.minio, format!("s3://{BUCKET}"));
+    let cluster = Cluster::start(&ClusterOptions::new(1, 1, 0).set("engine.process.java", "/no/such/java"));
+    let store = format!("METACTL_ENDPOINTS={}", cluster.endpoints[0]);
+    user.write("lib.jar", "lib");
+    operator.expect(&format!("{store} icp create lib:1 lib.jar"), 0, "READY");
+
+    let value = |name: &str| &minio.variables.iter().find(|it| it.0 == name).unwrap().1;
+    let profile = |key: &str| {
+        format!("[default]\naws_access_key_id={}\naws_secret_access_key={key}\n", value("AWS_ACCESS_KEY_ID"))
+    };
+    user.write("keys", profile("expired"));
+    let from_file = "AWS_ACCESS_KEY_ID= AWS_SECRET_ACCESS_KEY= AWS_SHARED_CREDENTIALS_FILE=keys";
+    let schedule = operator
+        .spawn(&format!("{store} {from_file} backup schedule {url} --every 1s --metrics-file backup.prom"));
+    let until_metrics = |text: &str, is_there: bool| {
+        eventually(4 * PATIENCE, text, || {
+            let metrics = fs::read_to_string(user.path("backup.prom")).map_err(|error| error.to_string())?;
+            (metrics.contains(text) == is_there).then_some(()).ok_or(metrics)
+        });
+    };
+    let no_success = "metastore_backup_last_success_timestamp_seconds 0\n";
+    until_metrics(no_success, true);
+    user.write("keys", profile(value("AWS_SECRET_ACCESS_KEY")));
+    until_metrics(no_success, false);
+    drop(schedule);
+
+    let (file, readable) = (
+        format!("metastore-packages/files/{}", blake3::hash(b"lib")),
+        format!("backup verify --readable {url}"),
+    );
+    operator.expect(&readable, 0, "can be read");
+    minio.put_with_lost_key(&file, b"lib");
+    operator.expect(&readable, 1, &file);
+    operator.expect(&format!("backup verify {url}"), 1, &file);
+    operator.expect(&format!("{store} backup schedule {url} --once"), 0, "saved");
+    operator.expect(&readable, 0, "can be read");
+    operator.expect(&format!("backup verify {url}"), 0, "is intact");
 }

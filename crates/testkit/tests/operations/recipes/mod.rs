@@ -1,18 +1,23 @@
-//! Runs the manual's procedures on real processes, as an operator would. Each test causes a problem, follows a section of a
+//! Runs the manual's procedures under real systemd, as an operator would. Each test causes a problem, follows a section of a
 //! page, and checks the result. `page` has the conventions for writing a procedure, and `site` has the machines.
 
 mod fits;
+mod hosts;
 mod page;
 mod site;
 mod tls;
 
+use std::path::Path;
+use std::process::Command;
+
 use site::Site;
 
 const THREE: [&str; 3] = ["r1", "r2", "r3"];
+const JAR: &str = "/opt/metastore/examples/hello.jar";
 
 #[test]
 fn lost_majority() {
-    let site = Site::start(&THREE);
+    let Some(site) = Site::start(&THREE) else { return };
     site.ok("metactl put k v");
     // What is acknowledged is on a majority, perhaps without r1.
     site.ok("metactl --endpoints 10.0.0.1:2379 get k");
@@ -20,7 +25,10 @@ fn lost_majority() {
         site.dies(gone);
         site.configure(gone);
     }
+    // Earlier instructions made the config a link.
+    site.ok_on("r1", "cd /etc/metastore; mv replica.toml config.toml; ln -s config.toml replica.toml");
     site.follow("operate/members.md#recover-from-quorum-loss");
+    site.ok_on("r1", "! grep force-new-cluster /etc/metastore/*.toml");
     for endpoint in ["10.0.0.2:2379", "10.0.0.3:2379"] {
         assert_eq!(site.ok(&format!("metactl --endpoints {endpoint} get k --print-value-only")), "v");
     }
@@ -29,10 +37,7 @@ fn lost_majority() {
 /// r2 has a small disk of its own, which somebody fills.
 #[test]
 fn full_disk() {
-    let site = Site::start(&THREE);
-    if !site.try_on("r2", "mount -t tmpfs tmpfs /var/backups") {
-        return testkit::skip(testkit::Missing::Feature("the right to mount a tmpfs"));
-    }
+    let Some(site) = Site::start(&THREE) else { return };
     site.ok_on("r2", SMALL_DISK);
     site.ok("for i in $(seq 10 19); do metactl put old/$i v; done; metactl put new v; metactl put gone v");
     site.ok_on("r2", "systemctl stop metastore-replica; cat /dev/zero > /var/lib/metastore/copy.tar || true");
@@ -60,18 +65,17 @@ const SMALL_DISK: &str = "
 /// A run that began before the store asked goes on, and a new one is taken.
 #[test]
 fn users_and_roles() {
-    let site = with_a_run();
+    let Some(site) = with_a_run() else { return };
     site.follow("operate/secure-cluster.md#enable-store-authentication");
     let root = "export METACTL_USER='root:correct horse';";
     site.soon(&format!("{root} metactl job list | grep RUNNING"));
-    let jar = testkit::binaries::root().join("examples/hello.jar");
-    site.ok(&format!("{root} metactl run submit --trigger-id after {}", jar.display()));
+    site.ok(&format!("{root} metactl run submit --trigger-id after {JAR}"));
     site.soon(&format!("{root} metactl job list | grep -c RUNNING | grep 2"));
 }
 
 #[test]
 fn moving_from_etcd() {
-    let site = beside_an_etcd();
+    let Some(site) = beside_an_etcd() else { return };
     site.follow("operate/from-etcd.md#move-with-a-snapshot");
     site.follow("operate/from-etcd.md#move-back-to-etcd");
     assert_eq!(site.ok("metactl get app/17 --print-value-only"), "v17");
@@ -83,20 +87,20 @@ fn moving_from_etcd() {
 
 #[test]
 fn mirroring_from_etcd() {
-    let site = beside_an_etcd();
+    let Some(site) = beside_an_etcd() else { return };
     site.follow("operate/from-etcd.md#move-with-a-mirror");
     assert_eq!(site.ok("metactl get app/17 --print-value-only"), "v17");
 }
 
 /// The old store stands in for an etcd: the same API, and no download. `cargo xtask conformance` compares the two.
-fn beside_an_etcd() -> Site {
-    let site = Site::start(&THREE);
+fn beside_an_etcd() -> Option<Site> {
+    let site = Site::start(&THREE)?;
     site.write("r4", "/etc/metastore/replica.toml", OLD);
     site.ok_on("r4", "systemctl start metastore-replica");
     let old = "metactl --endpoints 10.0.0.4:2379";
     site.soon(&format!("{old} endpoint health"));
     site.ok(&format!("for i in $(seq 10 29); do {old} put app/$i v$i; done"));
-    site
+    Some(site)
 }
 
 const OLD: &str = r#"
@@ -113,22 +117,39 @@ fn flink() {
     let [Ok(rest), Ok(home), Ok(jar)] = ["FLINK_REST", "FLINK_HOME", "FLINK_JAR"].map(std::env::var) else {
         return testkit::skip(testkit::Missing::Service("FLINK_REST"));
     };
-    let mut site = Site::start(&THREE);
-    site.is_at("flink-1:8081", &rest);
+    let shared = tempfile::tempdir().unwrap();
+    let mounts = [(Path::new(&home), Path::new("/opt/flink")), (shared.path(), shared.path())];
+    let Some(mut site) = Site::start_with(&THREE, &mounts) else { return };
+    std::fs::copy(jar, shared.path().join("prices.jar")).unwrap();
+    // Flink is outside the machines' network, so a Unix socket leads to it.
+    let (socket, proxy) =
+        (shared.path().join("flink.sock").display().to_string(), "/lib/systemd/systemd-socket-proxyd");
+    let _outside =
+        Running(Command::new("systemd-socket-activate").args(["-l", &socket, proxy, &rest]).spawn().unwrap());
+    site.ok_on("r1", &format!("systemd-run systemd-socket-activate -l 10.0.0.1:18081 {proxy} {socket}"));
+    site.is_at("flink-1:8081", "10.0.0.1:18081");
+    site.is_at("/var/backups/savepoints", &shared.path().join("savepoints").display().to_string());
     with_a_dispatcher(&site);
-    let install = format!("ln -s {home} /opt/flink");
-    site.ok_on("r1", &install);
-    site.ok(&format!("{install}; cp {jar} prices.jar"));
+    site.ok(&format!("sudo install -o admin {}/prices.jar .", shared.path().display()));
     site.follow("jobs/flink.md#run-and-upgrade-a-job");
     site.ok("metactl deployment delete prices --force");
     site.soon("metactl job list | grep CANCELED");
 }
 
+/// A child process that ends with its test.
+struct Running(std::process::Child);
+
+impl Drop for Running {
+    fn drop(&mut self) {
+        let _ = (self.0.kill(), self.0.wait());
+    }
+}
+
 #[test]
 fn schedules() {
-    let site = Site::start(&THREE);
+    let Some(site) = Site::start(&THREE) else { return };
     with_a_dispatcher(&site);
-    site.ok(&format!("cp {} report.jar", testkit::binaries::root().join("examples/hello.jar").display()));
+    site.ok(&format!("cp {JAR} report.jar"));
     site.follow("jobs/schedules.md#create-a-schedule");
     site.follow("jobs/schedules.md#run-past-due-times");
     // The triggered job never ends, and the backfill waits for it.
@@ -137,14 +158,13 @@ fn schedules() {
 }
 
 /// A site with a dispatcher on r1, and a run that has done its part: its job has been started.
-fn with_a_run() -> Site {
-    let site = Site::start(&THREE);
+fn with_a_run() -> Option<Site> {
+    let site = Site::start(&THREE)?;
     with_a_dispatcher(&site);
-    let jar = testkit::binaries::root().join("examples/hello.jar");
-    site.ok(&format!("metactl run submit --trigger-id nightly {}", jar.display()));
+    site.ok(&format!("metactl run submit --trigger-id nightly {JAR}"));
     site.soon("metactl job list | grep RUNNING");
     site.soon("metactl run list | grep STARTED");
-    site
+    Some(site)
 }
 
 fn with_a_dispatcher(site: &Site) {
@@ -172,22 +192,17 @@ security.insecure = true
 
 #[test]
 fn backup_and_restore_and_resume() {
-    let site = with_a_run();
-    // As under systemd: the directory is the replica's user's. Only root can give it away.
-    let given = site.try_on("r1", "chown 12345 /var/lib/metastore");
+    let Some(site) = with_a_run() else { return };
     site.follow("operate/backup.md#restore-a-backup");
     site.soon("metactl job list | grep RUNNING");
-    let owner =
-        "cd /var/lib/metastore; stat -c %u replica replica/*/ dispatcher dispatcher/work/{,lock,icp/*/*/*}";
-    assert!(
-        !given || site.ok_on("r1", owner).lines().all(|user| user == "12345"),
-        "root has restored for itself"
-    );
+    let owners =
+        "cd /var/lib/metastore; stat -c %U replica replica/*/ dispatcher dispatcher/work/{,lock,icp/*/*/*}";
+    assert!(site.ok_on("r1", owners).lines().all(|user| user == "metastore"), "root has restored for itself");
 }
 
 #[test]
 fn backup_and_restore_and_fail() {
-    let site = with_a_run();
+    let Some(site) = with_a_run() else { return };
     site.follow_second_way("operate/backup.md#restore-a-backup");
     site.soon("metactl job list | grep FAILED");
     let lease = site.ok(r#"metactl get /job/ --prefix -o json | grep -o '"lease":[0-9]*' | cut -d : -f 2"#);

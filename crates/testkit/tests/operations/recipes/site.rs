@@ -1,37 +1,32 @@
-//! The machines that the recipes speak of, on loopback: each is a directory that has its `/etc/metastore`,
-//! `/var/lib/metastore` and `/opt/metastore`, an address of its own, and a small `systemctl` (see `machine/`). What a page
-//! says is carried out as it stands, but for those paths and addresses.
+//! The machines that the recipes speak of, at their addresses, with the archive in `/opt/metastore` and its units.
+//!
+//! A step that names a machine runs there as root. The others run on an administration machine, as a user with sudo.
 
-use std::collections::BTreeMap;
-use std::os::unix::fs::symlink;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
-use std::path::{Path, PathBuf};
-use std::process::Command;
+use std::path::Path;
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
-use testkit::{binaries, cluster, eventually, own_address};
+use testkit::{binaries, eventually};
 
 use super::fits::fits;
+use super::hosts::Hosts;
 use super::page::{self, Step};
 
-/// What every machine has for itself.
-const PATHS: [&str; 4] = ["/etc/metastore", "/var/lib/metastore", "/var/backups", "/opt"];
-/// Machines that have an address. A process has 64 of them for all of its tests.
-const MACHINES: u32 = 5;
 /// Longest wait for what a page says comes soon.
 const SOON: Duration = Duration::from_secs(60);
 /// Longest run of a step's commands, in seconds.
-const STEP_S: &str = "60";
+const STEP_S: &str = "300";
 /// Where commands are given that belong on no machine of the store.
 const ANYWHERE: &str = "admin";
+const SET_UP: &str =
+    "sh /opt/metastore/systemd/prepare-host.sh; cp /opt/metastore/systemd/metastore-* /etc/systemd/system";
 
 /// The machines.
 pub struct Site {
-    directory: Option<tempfile::TempDir>,
-    path: PathBuf,
-    /// The real address of each of the pages.
-    addresses: BTreeMap<String, String>,
+    hosts: Hosts,
+    /// Texts of the pages, and what they are here.
+    replacements: Vec<(String, String)>,
     /// What `METACTL_ENDPOINTS` says.
     endpoints: String,
 }
@@ -43,26 +38,28 @@ struct Did {
 }
 
 impl Site {
-    /// Replicas of these names, as in the manual's example cluster. Returns when they serve.
-    pub fn start(replicas: &[&str]) -> Self {
-        let directory = tempfile::Builder::new().prefix("recipe-").tempdir().expect("a temporary directory");
-        let documented = (1..=MACHINES).map(|number| format!("10.0.0.{number}:"));
-        let site = Self {
-            path: directory.path().to_path_buf(),
-            directory: Some(directory),
-            addresses: documented.map(|address| (address, format!("{}:", own_address()))).collect(),
-            endpoints: replicas
-                .iter()
-                .map(|name| format!("{}:2379", address(name)))
-                .collect::<Vec<_>>()
-                .join(","),
-        };
+    /// Replicas of these names, as in the manual's example cluster. Returns when they serve, or `None` after a skip.
+    pub fn start(replicas: &[&str]) -> Option<Self> {
+        Self::start_with(replicas, &[])
+    }
+
+    /// Like [`Self::start`]. Every machine has each path of `mounts` at the second path.
+    pub fn start_with(replicas: &[&str], mounts: &[(&Path, &Path)]) -> Option<Self> {
+        let [units, examples] = ["deploy/systemd", "examples"].map(|path| binaries::root().join(path));
+        let archive = [
+            (binaries::directory(), Path::new("/opt/metastore/bin")),
+            (&units, Path::new("/opt/metastore/systemd")),
+            (&examples, Path::new("/opt/metastore/examples")),
+        ];
+        let endpoints: Vec<_> = replicas.iter().map(|name| format!("{}:2379", address(name))).collect();
+        let hosts = Hosts::start(&[&archive[..], mounts].concat())?;
+        let site = Self { hosts, replacements: Vec::new(), endpoints: endpoints.join(",") };
         for name in replicas {
             site.configure(name);
             site.ok_on(name, "systemctl start metastore-replica");
         }
         site.soon("metactl endpoint health --cluster");
-        site
+        Some(site)
     }
 
     /// Writes a replica's configuration: that of the example cluster, with its own name and address.
@@ -76,30 +73,14 @@ impl Site {
         self.write(name, "/etc/metastore/replica.toml", &config);
     }
 
-    /// Where something is that the pages know by another address.
-    pub fn is_at(&mut self, documented: &str, address: &str) {
-        self.addresses.insert(documented.to_owned(), address.to_owned());
+    /// Where something is that the pages know by another address or path.
+    pub fn is_at(&mut self, documented: &str, here: &str) {
+        self.replacements.push((documented.to_owned(), here.to_owned()));
     }
 
     /// Writes a file of a machine.
     pub fn write(&self, name: &str, path: &str, text: &str) {
-        std::fs::write(below(&self.machine(name), path), self.as_here(name, text))
-            .expect("it can be written");
-    }
-
-    /// The root directory of a machine, made when it is first asked for.
-    pub fn machine(&self, name: &str) -> PathBuf {
-        let root = self.path.join(name);
-        if !root.exists() {
-            for path in PATHS {
-                std::fs::create_dir_all(below(&root, path)).expect("a machine's directories");
-            }
-            let installed = root.join("opt/metastore-0.1.0-linux-x86_64");
-            std::fs::create_dir(&installed).expect("its programs' directory");
-            symlink(binaries::directory(), installed.join("bin")).expect("its programs");
-            symlink(&installed, root.join("opt/metastore")).expect("a link to them");
-        }
-        root
+        self.ok_on(name, &format!("cat > {path} <<'END OF FILE'\n{}\nEND OF FILE", text.trim_end()));
     }
 
     /// Runs the procedure in a section of the manual, given as `PAGE#ANCHOR`.
@@ -206,78 +187,28 @@ impl Site {
 
     /// A machine is gone at once, with all it has.
     pub fn dies(&self, name: &str) {
-        self.kill(name);
-        std::fs::remove_dir_all(self.machine(name)).expect("its disk can be lost");
+        self.hosts.wipe(name);
     }
 
-    /// SIGKILL to what runs on a machine.
-    pub fn kill(&self, name: &str) {
-        self.ok_on(name, "systemctl kill -s KILL 'metastore-*'");
-    }
-
+    /// Boots the machine at its first use.
     fn run(&self, name: &str, commands: &str) -> Did {
-        let root = self.machine(name);
-        let own = binaries::root().join("crates/testkit/tests/operations/recipes/machine");
-        let programs = root.join("opt/metastore/bin");
-        let path = std::env::var("PATH").unwrap_or_default();
-        let output = Command::new("timeout")
-            .args([STEP_S, "bash", "-euo", "pipefail", "-c"])
-            .arg(format!("exec 2>&1\n{}", self.as_here(name, commands)))
-            .env_clear()
-            .env("PATH", format!("{}:{}:{path}", own.display(), programs.display()))
-            .env("METACTL_ENDPOINTS", self.as_here(name, &self.endpoints))
-            .env("MACHINE", &root)
-            .env("HOME", &root)
-            .env("DEPLOY", binaries::root().join("deploy"))
-            .current_dir(&root)
-            .output()
-            .expect("bash can be started");
-        let printed = String::from_utf8_lossy(&output.stdout);
-        Did { well: output.status.success(), printed: self.as_documented(name, &printed) }
-    }
-
-    /// The text of a page with the paths and addresses of this site.
-    fn as_here(&self, machine: &str, text: &str) -> String {
-        let root = self.machine(machine);
-        let text = PATHS.iter().fold(text.to_owned(), |text, path| {
-            text.replace(path, &below(&root, path).display().to_string())
-        });
-        self.addresses.iter().fold(text, |text, (documented, here)| text.replace(documented, here))
-    }
-
-    /// The reverse.
-    fn as_documented(&self, machine: &str, text: &str) -> String {
-        let text = text.replace(&self.machine(machine).display().to_string(), "");
-        self.addresses.iter().fold(text, |text, (documented, here)| text.replace(here, documented))
-    }
-}
-
-impl Drop for Site {
-    fn drop(&mut self) {
-        for entry in std::fs::read_dir(&self.path).into_iter().flatten().flatten() {
-            if entry.path().is_dir() {
-                self.kill(&entry.file_name().to_string_lossy());
-            }
-        }
-        // The disks of their own that machines have.
-        let mounts = std::fs::read_to_string("/proc/self/mounts").unwrap_or_default();
-        let own = mounts.lines().filter_map(|line| line.split(' ').nth(1));
-        for mount in own.filter(|mount| Path::new(mount).starts_with(&self.path)) {
-            let unmounted = Command::new("umount").arg(mount).status();
-            assert!(
-                unmounted.is_ok_and(|status| status.success()) || std::thread::panicking(),
-                "{mount} stays"
-            );
-        }
-        cluster::keep_if_failing(&mut self.directory);
+        self.hosts.boot(name, &address(name), SET_UP);
+        let commands =
+            self.replacements.iter().fold(commands.to_owned(), |text, (page, here)| text.replace(page, here));
+        let script = format!(
+            "exec 2>&1; export PATH=/opt/metastore/bin:$PATH METACTL_ENDPOINTS={}\n{commands}",
+            self.endpoints
+        );
+        let user = if name == ANYWHERE { "admin" } else { "root" };
+        let output =
+            self.hosts.run(&[user, name, "timeout", STEP_S, "bash", "-euo", "pipefail", "-c", &script]);
+        let printed = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+        let printed = self.replacements.iter().fold(printed, |text, (page, here)| text.replace(here, page));
+        Did { well: output.status.success(), printed }
     }
 }
 
 /// The address of `r2` in the pages: 10.0.0.2.
 fn address(name: &str) -> String {
-    format!("10.0.0.{}", name.trim_start_matches('r'))
-}
-
-fn below(root: &Path, path: &str) -> PathBuf {
-    root.join(path.trim_start_matches('/'))
+    format!("10.0.0.{}", name.strip_prefix('r').unwrap_or("100"))
 }

@@ -1,7 +1,7 @@
 //! Runs the recipes that move a cluster to TLS and then to a new CA, while a client writes keys and submits runs.
 
-use super::THREE;
 use super::site::Site;
+use super::{JAR, THREE};
 
 /// The only accepted failure: metactl started between the replacement of its key and that of its certificate.
 const OWN_FILES_CHANGED: &str = "the key does not match";
@@ -43,9 +43,8 @@ security.insecure = true
 
 /// Runs `work` while a client writes. No write may fail.
 fn under_writes(site: &Site, label: &str, work: impl FnOnce()) {
-    let jar = testkit::binaries::root().join("examples/hello.jar");
     let write = |count: usize| match count % WRITES_PER_RUN {
-        0 => format!("{WITH_DISPATCHERS} run submit --trigger-id {label}-{count} {}", jar.display()),
+        0 => format!("{WITH_DISPATCHERS} run submit --trigger-id {label}-{count} {JAR}"),
         _ => format!("metactl put meanwhile {count}"),
     };
     let writes = site.repeated_meanwhile(write, OWN_FILES_CHANGED, work);
@@ -54,14 +53,13 @@ fn under_writes(site: &Site, label: &str, work: impl FnOnce()) {
 }
 
 fn assert_a_job_finishes(site: &Site, trigger: &str) {
-    let jar = testkit::binaries::root().join("examples/hello.jar");
-    site.ok(&format!("metactl run submit --wait --trigger-id {trigger} {}", jar.display()));
+    site.ok(&format!("metactl run submit --wait --trigger-id {trigger} {JAR}"));
 }
 
 /// One test, because the second recipe starts from the result of the first.
 #[test]
 fn a_cluster_moves_to_tls_and_then_to_a_new_ca_without_a_failed_write() {
-    let site = Site::start(&THREE);
+    let Some(site) = Site::start(&THREE) else { return };
     start_nodes(&site);
     under_writes(&site, "tls", || site.follow("operate/tls.md#move-a-running-cluster-to-tls"));
     assert_a_job_finishes(&site, "secured");

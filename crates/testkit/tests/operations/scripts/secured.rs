@@ -85,17 +85,12 @@ fn each_host_gets_only_its_own_files_and_reloads_renewed_ones() {
     home.ok("metactl cluster cert revoke alice");
     home.ok("metactl cluster cert renew jobmaster-1");
     all_say(&home.ok("start-cluster.sh --push"), &names, "installed");
-    eventually(PATIENCE, "the pushed files are in service", || {
-        let log = std::fs::read_to_string(home.path("remote/log/jobmaster-1.log")).unwrap();
-        let is_renewed =
-            log.lines().any(|line| line.contains("reloaded a TLS file") && line.contains("tls.crt"));
-        let is_revoked = !alice_reads();
-        if is_renewed && is_revoked {
-            Ok(())
-        } else {
-            Err(format!("renewed: {is_renewed}, revoked: {is_revoked}"))
-        }
-    });
+    assert!(!alice_reads(), "the push has ended before the revocation was in service");
+    let log = std::fs::read_to_string(home.path("remote/log/jobmaster-1.log")).unwrap();
+    assert!(
+        log.lines().any(|line| line.contains("reloaded a TLS file") && line.contains("tls.crt")),
+        "{log}"
+    );
     assert_eq!(pid, home.running("dispatcher-1"));
 
     // The scripts work while the CA is offline.

@@ -6,7 +6,7 @@ use std::{collections::BTreeMap, fs, io, path::PathBuf, time::Duration};
 
 use object_store::{
     BackoffConfig, Certificate, ClientOptions, RetryConfig,
-    aws::{AmazonS3, AmazonS3Builder},
+    aws::{AmazonS3, AmazonS3Builder, Checksum},
 };
 use reqwest::Url;
 
@@ -30,6 +30,9 @@ const CREDENTIALS: [&str; 5] = [
 ];
 /// The keys of a profile that only AWS's own tools can turn into credentials.
 const UNSUPPORTED: [&str; 4] = ["role_arn", "credential_process", "sso_session", "sso_start_url"];
+
+/// The setting with which AWS's own tools turn checksums off.
+const CHECKSUMS: &str = "request_checksum_calculation";
 
 /// Settings by their names in lower case, without the prefix `aws_`.
 type Settings = BTreeMap<String, String>;
@@ -55,6 +58,10 @@ pub fn client(bucket: &str) -> Result<AmazonS3, Failure> {
     let backoff = BackoffConfig { init_backoff: FIRST_BACKOFF, ..BackoffConfig::default() };
     let retry = RetryConfig { max_retries: RETRIES.0, retry_timeout: RETRIES.1, backoff };
     let mut builder = AmazonS3Builder::new().with_client_options(options).with_retry(retry);
+    // A bucket with Object Lock rejects an upload without a checksum. Some other servers reject one that has it.
+    if !settings.get(CHECKSUMS).is_some_and(|when| when.eq_ignore_ascii_case("when_required")) {
+        builder = builder.with_checksum_algorithm(Checksum::SHA256);
+    }
     for (name, value) in &settings {
         let name = if name == "ec2_metadata_service_endpoint" { "metadata_endpoint" } else { name };
         if let Ok(key) = format!("aws_{name}").parse() {
@@ -91,7 +98,7 @@ fn with_profile(mut settings: Settings, home: Option<PathBuf>) -> Result<Setting
     if let Some(region) = settings.remove("default_region") {
         settings.entry("region".to_owned()).or_insert(region);
     }
-    let mut wanted = vec!["region", "endpoint_url", "ca_bundle"];
+    let mut wanted = vec!["region", "endpoint_url", "ca_bundle", CHECKSUMS];
     if !has_credentials(&settings) {
         if let Some(key) = UNSUPPORTED.iter().find(|key| profile.contains_key(**key)) {
             return Err(Failure::usage(format!(

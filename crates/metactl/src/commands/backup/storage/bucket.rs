@@ -84,6 +84,12 @@ impl Bucket {
         })
     }
 
+    /// Fails unless the content of an object can be read. A listing also shows one that is archived or has lost its key.
+    pub fn probe(&self, prefix: &Key, name: &str) -> Result<(), Failure> {
+        let key = below(prefix, name);
+        self.call(&key, self.client.get_range(&key, 0..1)).map(drop)
+    }
+
     /// Returns the last segments of the prefixes directly below `key`.
     pub(super) fn prefixes(&self, key: &Key) -> Result<Vec<String>, Failure> {
         let found = self.call(key, self.client.list_with_delimiter(Some(key)))?;
@@ -140,7 +146,13 @@ fn describe(url: &str, error: &Error) -> Failure {
         rest.split_once('<').map(|(content, _)| content)
     };
     if let Some((code, message)) = element("Code").zip(element("Message")) {
-        return failure(url, format!("{code}: {message}"));
+        let advice = match code {
+            "InvalidObjectState" => {
+                "; it is in an archive tier: restore it, and exempt the backups from that transition"
+            }
+            _ => "",
+        };
+        return failure(url, format!("{code}: {message}{advice}"));
     }
     if !std::iter::successors(error.source(), |cause| (*cause).source()).any(|cause| cause.is::<HttpError>())
     {

@@ -155,7 +155,7 @@ mod tests {
     use meta_api::snapshot::Summary;
 
     use super::*;
-    use crate::commands::backup::{catalog::name_of, format::INDEX, writer::Writer};
+    use crate::commands::backup::{catalog::name_of, format::INDEX, retention::Retention, writer::Writer};
 
     fn location(path: &Path) -> Location {
         Location::parse(path, Default::default()).unwrap()
@@ -192,7 +192,7 @@ mod tests {
         std::os::unix::fs::symlink(elsewhere.path().join("backup"), &linked).unwrap();
 
         let (newest, index) = add(&mut writer, 30, "a", true);
-        let expired = writer.expire(&index, 2).unwrap();
+        let expired = writer.expire(&index, Retention { keep: 2, keep_daily: 0, keep_weekly: 0 }).unwrap();
         assert_eq!(expired.iter().map(Location::as_ref).collect::<Vec<_>>(), [&second, &first]);
         assert!(!first.exists() && !second.exists());
         for path in [annotated, damaged, new_name, linked, kept, future, manual, foreign, newest] {

@@ -20,6 +20,7 @@ use super::{
         ENCRYPTED, Encrypted, FILES, INDEX, Index, MANIFESTS, MAX_INDEX_BYTES, PACKAGE_LIST, PackageList,
         SNAPSHOT, blob_path, is_part,
     },
+    retention::Retention,
     storage::{Location, at, failure},
 };
 use crate::{
@@ -96,9 +97,10 @@ impl Writer {
         Ok(Draft { writer: self, staged, target, sizes: HashMap::new() })
     }
 
-    /// Deletes the backups that `keep` newer ones have replaced, counting `newest`, and returns their locations.
-    pub fn expire(&mut self, newest: &Index, keep: usize) -> Result<Vec<Location>, Failure> {
-        let (mut kept, mut expired) = (1, Vec::new());
+    /// Deletes the backups before `newest` that no tier keeps, and returns their locations.
+    pub fn expire(&mut self, newest: &Index, retention: Retention) -> Result<Vec<Location>, Failure> {
+        let (mut keeps, mut expired) = (retention.keeper(), Vec::new());
+        keeps(newest.created_ms);
         for entry in catalog::entries(&self.location)?.rev() {
             let is_older = |index: &Index| {
                 index.scheduled
@@ -112,9 +114,7 @@ impl Writer {
             {
                 continue;
             }
-            if kept < keep {
-                kept += 1;
-            } else {
+            if entry.index.as_ref().is_ok_and(|index| !keeps(index.created_ms)) {
                 self.repository.delete(&entry)?;
                 expired.push(entry.location);
             }

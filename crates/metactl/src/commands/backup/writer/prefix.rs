@@ -33,6 +33,8 @@ use crate::{
 const SWEEP_WAIT: (Duration, Duration) = (Duration::from_secs(30), Duration::from_millis(500));
 /// The number of objects in one request that deletes.
 const DELETE_BATCH: usize = 1000;
+/// The number of shared files, besides the oldest, that each save tries to read.
+const RANDOM_PROBES: usize = 16;
 
 pub struct Prefix {
     location: Location,
@@ -42,6 +44,8 @@ pub struct Prefix {
     marker: Option<Marker>,
     /// The shared files in the bucket, as they were listed at the start.
     listed: BTreeMap<String, Object>,
+    /// Whether a shared file could not be read, so that each must be tried before it is reused.
+    has_unreadable: bool,
     /// The shared files that this writer has uploaded.
     uploaded: BTreeSet<String>,
     /// The shared files of the staged backup.
@@ -60,8 +64,11 @@ impl Prefix {
             }
             location.wait(tokio::time::sleep(SWEEP_WAIT.1))?;
         }
+        let shared = key.clone().join(SHARED);
+        let listed = bucket.list(&shared)?;
         Ok(Self {
-            listed: bucket.list(&key.clone().join(SHARED))?,
+            has_unreadable: sample(&listed).iter().any(|name| bucket.probe(&shared, name).is_err()),
+            listed,
             location: location.clone(),
             bucket: bucket.clone(),
             key: key.clone(),
@@ -94,6 +101,16 @@ impl Prefix {
     }
 }
 
+/// Chooses the files that show whether the others can still be read. Lifecycle rules archive the oldest objects first, by
+/// default only from 128 KiB on. The random ones find any other cause in time.
+fn sample(listed: &BTreeMap<String, Object>) -> BTreeSet<&String> {
+    let from = |bytes: u64| listed.iter().filter(move |(_, object)| object.size >= bytes);
+    let oldest = |bytes| from(bytes).min_by_key(|(_, object)| object.modified);
+    let names: Vec<_> = from(1).collect();
+    let random = (0..RANDOM_PROBES.min(names.len())).map(|_| names[rand::random_range(0..names.len())]);
+    random.chain(oldest(1)).chain(oldest(128 << 10)).map(|(name, _)| name).collect()
+}
+
 impl Repository for Prefix {
     fn stage(&mut self, name: &str) -> Result<Staged, Failure> {
         self.needed.clear();
@@ -106,8 +123,13 @@ impl Repository for Prefix {
             Some(_) => object.size == blob.size,
             None => object.size > blob.size,
         };
-        let is_stored =
-            self.uploaded.contains(&blob.path) || self.listed.get(&blob.path).is_some_and(has_size);
+        let is_readable = |object: &&Object| {
+            !self.has_unreadable
+                || object.size == 0
+                || self.bucket.probe(&self.key.clone().join(SHARED), &blob.path).is_ok()
+        };
+        let is_stored = self.uploaded.contains(&blob.path)
+            || self.listed.get(&blob.path).filter(is_readable).is_some_and(has_size);
         self.needed.extend(is_stored.then(|| blob.path.clone()));
         Ok(is_stored)
     }

@@ -1,12 +1,11 @@
 //! Writes the config of a new process, with the settings that the cluster's processes of its role have.
 
-use std::io::Write;
 use std::path::Path;
 
 use serde_json::json;
 
 use super::hosts::Hosts;
-use crate::commands::cluster::installation::inventory::{self, KEY_FILE};
+use crate::commands::cluster::installation::inventory::KEY_FILE;
 use crate::commands::cluster::installation::{config, same_host};
 use crate::commands::cluster::setup::{Process, members};
 use crate::exit::Failure;
@@ -60,22 +59,11 @@ impl Hosts<'_> {
         if site.systemd.is_none() {
             return Ok(());
         }
-        let secrets = site.directory.as_deref().map(|it| members::secrets_on_host(it, name)).transpose()?;
-        let send = |to: &mut dyn Write| match &site.directory {
-            Some(directory) => inventory::pack(directory, name, to),
-            None => {
-                let (mut archive, mut header) = (tar::Builder::new(to), tar::Header::new_gnu());
-                header.set_size(text.len() as u64);
-                header.set_mode(0o644);
-                archive
-                    .append_data(&mut header, "config.toml", text.as_bytes())
-                    .and_then(|()| archive.finish())
-            }
-        };
-        let arguments =
-            ["configure-unit", process.kind.name(), &site.config(process.kind), &secrets.unwrap_or_default()];
-        site.operate(&process.host, &arguments, Some(&send))?;
-        site.check_config(process, "bin")
+        for path in flink_homes(self.printed_config(model)).iter().filter(|_| model.kind == process.kind) {
+            site.copy_flink(process, path, &model.host)?;
+        }
+        site.configure_unit(process, &text)?;
+        site.check_config(process, false)
     }
 
     /// An existing process, of the same role if possible, and the keys that its config file sets.
@@ -96,11 +84,26 @@ impl Hosts<'_> {
     }
 }
 
+/// The installations of Flink that a printed config names.
+fn flink_homes(printed: &str) -> Vec<String> {
+    let mut homes: Vec<String> =
+        serde_json::from_str(config::value(printed, "engine.flink.other-homes")).unwrap_or_default();
+    homes.push(config::value(printed, "engine.flink.home").to_owned());
+    homes
+        .into_iter()
+        .map(|path| path.trim_end_matches('/').to_owned())
+        .filter(|path| path.starts_with('/'))
+        .collect()
+}
+
 /// Replaces the generated keys with the model's: all but the process's own, or only those for security.
 fn merge(mut keys: Keys, process: &Process, model_keys: &Keys, model: &Process, copies_all: bool) -> Keys {
     let is_copied =
         |key: &str| if copies_all { !OWN_KEYS.contains(&key) } else { config::is_security_key(key) };
-    keys.retain(|(key, _)| !is_copied(key));
+    // The generated reserve allows for a replica on the new host, which the model's host may not have.
+    let is_kept =
+        |key: &str| key == "node.reserve.memory" && model_keys.iter().all(|(other, _)| other != key);
+    keys.retain(|(key, _)| !is_copied(key) || is_kept(key));
     // A replica that started with this key would leave the cluster.
     for (key, value) in model_keys.iter().filter(|(key, _)| is_copied(key) && key != "force-new-cluster") {
         let mut value =
@@ -113,19 +116,29 @@ fn merge(mut keys: Keys, process: &Process, model_keys: &Keys, model: &Process, 
     keys
 }
 
-/// Replaces the line that sets `store.endpoints`. Returns `None` unless there is one that holds the whole value.
 pub fn with_endpoints(config: &str, endpoints: &[String]) -> Option<String> {
+    with_list(config, "store.endpoints", endpoints)
+}
+
+/// Replaces the line that sets a list of addresses. Returns `None` unless there is one that holds the whole value.
+pub fn with_list(config: &str, name: &str, items: &[String]) -> Option<String> {
+    let (section, short) = name.split_once('.')?;
+    let header = format!("[{section}]");
     let (mut lines, mut table): (Vec<_>, &str) = (config.lines().map(str::to_owned).collect(), "");
     for (number, line) in config.lines().enumerate() {
         let setting = line.split('#').next().unwrap_or_default().trim();
         table = if setting.starts_with('[') && !setting.contains('"') { setting } else { table };
         let Some((key, value)) = setting.split_once('=') else { continue };
         let is_whole = !value.trim().starts_with('[') || value.ends_with(']');
-        if [("", "store.endpoints"), ("[store]", "endpoints")].contains(&(table, key.trim())) && is_whole {
+        if [("", name), (&header, short)].contains(&(table, key.trim())) && is_whole {
             // The scheme overrides tls.mode, so it stays.
             let scheme =
                 ["https://", "http://"].into_iter().find(|scheme| value.contains(scheme)).unwrap_or_default();
-            let urls: Vec<_> = endpoints.iter().map(|endpoint| format!("{scheme}{endpoint}")).collect();
+            let with_scheme = |item: &String| match item.split_once('=') {
+                Some((name, address)) => format!("{name}={scheme}{address}"),
+                None => format!("{scheme}{item}"),
+            };
+            let urls: Vec<_> = items.iter().map(with_scheme).collect();
             lines[number] = format!("{} = {}", key.trim(), json!(urls));
             return Some(lines.join("\n") + "\n");
         }

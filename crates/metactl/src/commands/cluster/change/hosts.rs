@@ -1,112 +1,21 @@
 //! Executes the steps that act on hosts, for the start scripts and for systemd.
 
 use std::collections::BTreeSet;
-use std::io::{self, Write};
-use std::path::PathBuf;
-use std::process::Stdio;
+use std::time::Duration;
 
+use super::configure;
 use super::intent::Intent;
-use super::release::Release;
-use super::{Options, configure};
-use crate::commands::cluster::installation::inventory::{self, Found, KEY_FILE};
-use crate::commands::cluster::installation::survey::Survey;
-use crate::commands::cluster::installation::{
-    Home, Input, Output, Peers, Route, Terminal, absolute_path, config, in_parallel, lists, same_host,
-};
-use crate::commands::cluster::setup::{self, Kind, Process, Validity, members};
+use crate::cli::Globals;
+use crate::commands::cluster::installation::inventory::{self, KEY_FILE};
+use crate::commands::cluster::installation::survey::{Host, Survey};
+use crate::commands::cluster::installation::{Peers, Route, config, lists, same_host};
+use crate::commands::cluster::setup::{Kind, Process, Validity, members};
+use crate::commands::cluster::site::{Release, Script, Site, push::Outcome, report, warn};
 use crate::exit::Failure;
 
-const SCRIPT: &str = include_str!("host.sh");
-const DEFAULT_HOME: &str = "/opt/metastore";
 const THIS_MACHINE: &str = "localhost";
-
-/// Where the cluster is installed, and what runs its processes.
-pub struct Site {
-    pub home: Home,
-    /// The directory of the units' configs, if systemd runs the processes.
-    pub systemd: Option<String>,
-    /// The cluster directory, if this machine has one.
-    pub directory: Option<PathBuf>,
-}
-
-impl Site {
-    pub fn open(options: &Options) -> Result<Self, Failure> {
-        let own = || own_home().filter(|_| !options.systemd);
-        let path = options.home.clone().or_else(own).unwrap_or_else(|| DEFAULT_HOME.into());
-        let path = std::path::absolute(&path).map_err(|error| Failure::of_file(&path, error))?;
-        let home = Home {
-            path,
-            named_directory: options.location.named().map(absolute_path),
-            this_machine: Vec::new(),
-        };
-        let candidate = home.named_directory.clone().unwrap_or_else(|| home.path.join("secure"));
-        if candidate.join(".commit").exists() {
-            // This completes a change that was interrupted.
-            members::listed(&candidate)?;
-        }
-        let directory = match inventory::find(&home)? {
-            Some(Found::Directory(directory)) => Some(directory),
-            Some(Found::Copy(_)) | None => None,
-        };
-        Ok(Self { home, systemd: options.systemd.then(|| options.config_dir.clone()), directory })
-    }
-
-    /// The config file of a role on the hosts.
-    pub fn config(&self, kind: Kind) -> String {
-        format!("{}/{}.toml", self.systemd.clone().unwrap_or_else(|| self.home.file("conf")), kind.name())
-    }
-
-    /// Runs an operation of `host.sh`.
-    pub fn operate(&self, host: &str, arguments: &[&str], input: Option<Input>) -> Result<String, Failure> {
-        report(self.home.run(host, &self.home.script(SCRIPT, arguments, self.systemd.is_some()), input))
-    }
-
-    fn execute(&self, host: &str, words: &[&str]) -> Result<String, Failure> {
-        report(self.home.run(host, &self.home.script(r#"exec "$@""#, words, self.systemd.is_some()), None))
-    }
-
-    fn write(&self, host: &str, file: &str, text: &str) -> Result<(), Failure> {
-        let input = |to: &mut dyn Write| to.write_all(text.as_bytes());
-        self.operate(host, &["write", file, &text.len().to_string()], Some(&input)).map(drop)
-    }
-
-    /// Fails unless the `metastored` in `bin` runs on the host and accepts the process's config.
-    pub fn check_config(&self, process: &Process, bin: &str) -> Result<(), Failure> {
-        // The start scripts complete a config with their own settings, so only its keys can be checked.
-        let check = if self.systemd.is_some() { "--check-config" } else { "--print-config" };
-        let (server, config) = (self.home.file(&format!("{bin}/metastored")), self.config(process.kind));
-        self.execute(&process.host, &[&server, process.kind.name(), "--config", &config, check]).map(drop)
-    }
-}
-
-/// The archive that contains this program. A link to it is preferred, because the start scripts also keep the path by
-/// which they were called, and a new host gets only one path.
-fn own_home() -> Option<PathBuf> {
-    let real = setup::home().canonicalize().ok()?;
-    let search = std::env::var_os("PATH").unwrap_or_default();
-    let called =
-        std::env::args_os().next().and_then(|program| Some(PathBuf::from(program).parent()?.to_owned()));
-    let above = called
-        .into_iter()
-        .chain(std::env::split_paths(&search))
-        .filter_map(|bin| Some(bin.parent()?.to_owned()));
-    let mut paths = above.chain(std::env::var_os("PWD").map(PathBuf::from)).chain([DEFAULT_HOME.into()]);
-    paths.find(|path| path.is_absolute() && path.canonicalize().is_ok_and(|path| path == real)).or(Some(real))
-}
-
-/// Returns a command's output, and passes its warnings on.
-fn report(output: Output) -> Result<String, Failure> {
-    let warnings = output
-        .err
-        .lines()
-        .filter(|line| output.is_ok && (line.starts_with("warning: ") || line.ends_with("SIGKILL")));
-    warnings.for_each(|line| warn(line.trim_start_matches("warning: ")));
-    output.into_result()
-}
-
-pub fn warn(text: impl std::fmt::Display) {
-    crate::show::Progress::new().line(format!("warning: {text}"));
-}
+/// How long the processes may take to load a revocation list.
+const LOAD_TIMEOUT: Duration = Duration::from_secs(30);
 
 /// The hosts of one command.
 pub struct Hosts<'a> {
@@ -117,24 +26,31 @@ pub struct Hosts<'a> {
 
 impl Hosts<'_> {
     pub fn stage(&self, host: &str, release: &Release) -> Result<(), Failure> {
-        self.site.operate(host, &["stage"], Some(&|to| release.pack(to)))?;
-        let mut processes = self.intent.keep.iter().filter(|process| same_host(&process.host) == host);
-        processes.try_for_each(|process| self.site.check_config(process, "bin/.staged"))?;
-        self.site.operate(host, &["staged", &release.digest], None).map(drop)
+        let processes: Vec<_> =
+            self.intent.keep.iter().filter(|process| same_host(&process.host) == host).collect();
+        self.site.stage(host, release, &processes)
     }
 
     /// Upgrades the archive from which the operator runs these commands, if it is not a host's.
     pub fn upgrade_this_machine(&self, release: &Release) {
-        let (site, mut survey) =
-            (Site { home: self.site.home.clone(), systemd: None, directory: None }, Survey::default());
-        survey.add(&site.home, [THIS_MACHINE]);
-        if survey.host(THIS_MACHINE).is_some_and(|it| it.is_installed && it.release != self.intent.release) {
-            let upgraded = (site.operate(THIS_MACHINE, &["stage"], Some(&|to| release.pack(to))))
-                .and_then(|_| site.operate(THIS_MACHINE, &["staged", &release.digest], None))
-                .and_then(|_| site.operate(THIS_MACHINE, &["install"], None));
-            if let Err(failure) = upgraded {
-                warn(format!("{} on this machine is not upgraded: {failure}", site.home.file("bin")));
+        if release.is_package {
+            let own = format!(" {},", env!("METASTORE_VERSION"));
+            if self.survey.hosts.values().flatten().any(|host| !host.binary.contains(&own)) {
+                warn(format!(
+                    "this machine has another metactl: install {} here too",
+                    release.path.display()
+                ));
             }
+            return;
+        }
+        let site = Site { home: self.site.home.clone(), systemd: None, directory: None };
+        let mut survey = site.survey();
+        survey.add(&site.home, [THIS_MACHINE]);
+        if survey.host(THIS_MACHINE).is_some_and(|it| it.is_installed && it.release != self.intent.release)
+            && let Err(failure) =
+                site.stage(THIS_MACHINE, release, &[]).and_then(|()| site.install(THIS_MACHINE))
+        {
+            warn(format!("{} on this machine is not upgraded: {failure}", site.home.path.display()));
         }
     }
 
@@ -150,24 +66,11 @@ impl Hosts<'_> {
     pub fn provision(&self, host: &str) -> Result<(), Failure> {
         let kind =
             self.intent.add.iter().find(|it| same_host(&it.host) == host).map_or(Kind::Replica, |it| it.kind);
-        let source = self.models(kind).next().map_or(THIS_MACHINE, |model| &model.host);
-        let copy = |to: &mut dyn Write| {
-            let mut pack = self.site.home.command(
-                source,
-                &self.site.home.script(SCRIPT, &["pack"], false),
-                Terminal::NoInput,
-            );
-            let mut child = pack.stdin(Stdio::null()).stdout(Stdio::piped()).spawn()?;
-            let copied = child.stdout.take().map_or(Ok(0), |mut archive| io::copy(&mut archive, to));
-            let status = child.wait()?;
-            copied?;
-            if status.success() {
-                Ok(())
-            } else {
-                Err(io::Error::other(format!("cannot read them on {source}")))
-            }
-        };
-        self.site.operate(host, &["provision"], Some(&copy)).map(drop)
+        let unknown = Host::default();
+        let source = self.intent.sources(self.survey).min_by_key(|(process, _)| process.kind != kind);
+        let (source, found) =
+            source.map_or((THIS_MACHINE, &unknown), |(process, found)| (&process.host, found));
+        self.site.provision(host, source, found)
     }
 
     pub fn register(&self, validity: Validity) -> Result<(), Failure> {
@@ -196,38 +99,72 @@ impl Hosts<'_> {
         )
     }
 
-    pub fn distribute(&self) -> Result<(), Failure> {
+    pub async fn distribute(&self, globals: &Globals) -> Result<(), Failure> {
         let Site { home, systemd, directory } = self.site;
         let mut processes: Vec<_> = self.intent.wanted().collect();
         for Process { name, host, .. } in processes.extract_if(.., |it| self.survey.host(&it.host).is_none())
         {
             warn(format!("{host} is unreachable: send {name} the changed files once it is back"));
         }
-        let results = match (directory, systemd) {
-            (Some(directory), None) => {
-                inventory::keep(home, directory)?;
-                in_parallel(&processes, |process| {
-                    report(inventory::push(home, Some(directory), process)).map(drop)
-                })
+        if systemd.is_some() {
+            let mut replicas = processes.iter().filter(|process| process.kind == Kind::Replica);
+            replicas.try_for_each(|replica| self.update_members(replica))?;
+        }
+        match (directory, systemd) {
+            (Some(directory), _) => {
+                if systemd.is_none() {
+                    inventory::keep(home, directory)?;
+                }
+                let listed = members::listed(directory)?;
+                processes.retain(|process| listed.contains(process));
+                self.push(globals, &processes).await
             }
-            (Some(directory), Some(_)) => {
-                let list = members::read(directory, "crl.pem")?;
-                in_parallel(&processes, |process| match self.setting(process, "tls.crl-file") {
-                    "" => Ok(()),
-                    file => self.site.write(&process.host, file, &list),
-                })
-            }
-            (None, _) => {
+            (None, Some(_)) => Ok(()),
+            (None, None) => {
                 let hosts: BTreeSet<_> =
                     processes.iter().map(|it| &it.host).filter(|it| home.needs_ssh(it)).collect();
-                let send = |host: &&String| {
-                    self.site.operate(host, &["lists"], Some(&|to| lists::pack(home, to))).map(drop)
-                };
                 // Two names may denote one machine, so the hosts take turns.
-                hosts.iter().map(send).collect()
+                hosts.iter().try_for_each(|host| {
+                    self.site
+                        .operate(host, Script::Files, &["lists"], Some(&|to| lists::pack(home, to)))
+                        .map(drop)
+                })
             }
+        }
+    }
+
+    /// Puts the revocation list in service.
+    async fn push(&self, globals: &Globals, processes: &[&Process]) -> Result<(), Failure> {
+        self.site.push(self.survey, processes).into_iter().collect::<Result<(), _>>()?;
+        let outcomes = self.site.await_loaded(globals, self.survey, processes, LOAD_TIMEOUT).await?;
+        for (process, outcome) in processes.iter().zip(outcomes) {
+            // The change itself is complete, and must not stay unfinished for a process that was in trouble before it.
+            if let Outcome::Pending(reason) = outcome {
+                warn(format!("{} may still accept revoked certificates: {reason}", process.name));
+            }
+        }
+        Ok(())
+    }
+
+    /// A restore takes the members from `cluster.initial`, so that key must not name a removed one.
+    fn update_members(&self, replica: &Process) -> Result<(), Failure> {
+        let peer = |it: &Process| {
+            format!("{}={}:{}", it.name, same_host(&it.host), it.second_port.unwrap_or_default())
         };
-        results.into_iter().collect()
+        let peers: Vec<_> = self.intent.wanted_replicas().iter().map(peer).collect();
+        let edit = |text: &str| {
+            configure::with_list(text, "cluster.initial", &peers).filter(|edited| edited != text)
+        };
+        if let Some(directory) = &self.site.directory {
+            members::edit_config(directory, &replica.name, edit)?;
+        }
+        let text = self.site.read_config(replica)?;
+        if configure::with_list(&text, "cluster.initial", &peers).is_none()
+            && self.setting(replica, "cluster.initial") != "[]"
+        {
+            warn(format!("before a restore, set cluster.initial of {} to {}", replica.name, peers.join(",")));
+        }
+        edit(&text).map_or(Ok(()), |edited| self.site.write_config(replica, &edited))
     }
 
     /// The printed config of a process's unit. Empty without systemd.
@@ -240,15 +177,14 @@ impl Hosts<'_> {
         config::value(self.printed_config(process), key)
     }
 
-    fn systemctl(&self, process: &Process, verb: &[&str]) -> Result<(), Failure> {
-        let unit = format!("metastore-{}", process.kind.name());
-        self.site.execute(&process.host, &[&["systemctl"], verb, &[&unit]].concat()).map(drop)
-    }
-
     pub fn start(&self, process: &Process) -> Result<(), Failure> {
         if self.site.systemd.is_some() {
             let is_new = self.intent.add.contains(process);
+            if is_new {
+                self.site.check_config(process, false)?;
+            }
             return self
+                .site
                 .systemctl(process, if is_new { &["enable", "--quiet", "--now"] } else { &["start"] });
         }
         let mut replicas = self.intent.wanted_replicas();
@@ -272,22 +208,21 @@ impl Hosts<'_> {
     }
 
     pub fn restart(&self, process: &Process) -> Result<(), Failure> {
-        self.site.check_config(process, "bin")?;
+        self.site.check_config(process, false)?;
         if self.site.systemd.is_none() {
             report(self.site.home.stop(&process.host, &process.name))?;
             return self.start(process);
         }
         if !self.intent.changes_processes() {
-            return self.systemctl(process, &["restart"]);
+            return self.site.systemctl(process, &["restart"]);
         }
         let (file, endpoints) = (self.site.config(process.kind), self.intent.endpoints());
-        let edited =
-            configure::with_endpoints(&self.site.execute(&process.host, &["cat", &file])?, &endpoints);
+        let edited = configure::with_endpoints(&self.site.read_config(process)?, &endpoints);
         let edited =
             edited.ok_or_else(|| Failure::failed(format!("{file} must set store.endpoints on one line")))?;
         // The file changes only while the unit is stopped, so it always shows the endpoints of a running process.
-        self.systemctl(process, &["stop"])?;
-        self.site.write(&process.host, &file, &edited)?;
+        self.site.systemctl(process, &["stop"])?;
+        self.site.write_config(process, &edited)?;
         if let Some(directory) = &self.site.directory {
             members::edit_config(directory, &process.name, |text| {
                 configure::with_endpoints(text, &endpoints)
@@ -299,17 +234,16 @@ impl Hosts<'_> {
     pub fn retire(&self, process: &Process) -> Result<(), Failure> {
         let Process { name, host, kind, .. } = process;
         if self.site.systemd.is_none() {
-            return self.site.operate(host, &["retire", name], None).map(drop);
+            return self.site.run(host, Script::Files, &["retire", name]);
         }
-        let (config, data) =
-            (self.site.config(*kind), if *kind == Kind::Replica { "data-dir" } else { "work-dir" });
+        let data = if *kind == Kind::Replica { "data-dir" } else { "work-dir" };
         // Only the keys that the cluster directory has provided are deleted.
         let secrets =
             self.site.directory.as_deref().map(|it| members::secrets_on_host(it, name)).transpose()?;
         let keys: Vec<_> =
             secrets.iter().flat_map(|it| ["tls.key", KEY_FILE].map(|key| format!("{it}/{key}"))).collect();
-        let mut arguments = vec!["retire-unit", kind.name(), &config, name, self.setting(process, data)];
+        let mut arguments = vec!["retire_unit", kind.name(), name, self.setting(process, data)];
         arguments.extend(keys.iter().map(String::as_str));
-        self.site.operate(host, &arguments, None).map(drop)
+        self.site.run(host, Script::Files, &arguments)
     }
 }

@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 
 use serde::{Deserialize, Serialize};
 
+use crate::commands::cluster::installation::survey::{Host, Survey};
 use crate::commands::cluster::installation::{lists::replace_file, same_host};
 use crate::commands::cluster::setup::{Kind, Process};
 use crate::exit::{CONFLICT, Failure};
@@ -52,6 +53,15 @@ impl Intent {
     /// The client addresses of the replicas afterwards.
     pub fn endpoints(&self) -> Vec<String> {
         self.wanted_replicas().iter().map(|it| format!("{}:{}", same_host(&it.host), it.port)).collect()
+    }
+
+    /// The existing processes whose hosts can give their software to a new host.
+    pub fn sources<'a>(&'a self, survey: &'a Survey) -> impl Iterator<Item = (&'a Process, &'a Host)> {
+        let existing =
+            self.keep.iter().chain(&self.remove).filter(|process| survey.record(process).is_some());
+        let hosts = existing.filter_map(|process| Some((process, survey.host(&process.host)?)));
+        // Only these commands keep the file of the package that they install.
+        hosts.filter(|(_, host)| !host.has_package || host.release.is_some())
     }
 
     pub fn restarted(&self) -> impl Iterator<Item = &Process> {

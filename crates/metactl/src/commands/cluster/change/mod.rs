@@ -10,7 +10,6 @@ mod hosts;
 mod intent;
 mod observe;
 mod plan;
-mod release;
 mod request;
 mod run;
 mod store;
@@ -22,7 +21,8 @@ use clap::Args;
 use process_kit::config::expand_path;
 
 use self::request::Request;
-use super::setup::{Hosts, Location, Validity};
+use super::setup::{Hosts, Validity};
+use super::site::{Release, SiteFlags, SystemdFlag};
 use crate::cli::{Globals, duration};
 use crate::exit::CommandResult;
 
@@ -32,16 +32,10 @@ pub struct Options {
     /// Print the remaining steps, and change nothing.
     #[arg(long)]
     dry_run: bool,
-    /// The processes run as the systemd units metastore-ROLE, and not under start-cluster.sh.
-    #[arg(long, env = "METASTORE_SYSTEMD", value_parser = clap::builder::BoolishValueParser::new())]
-    systemd: bool,
-    /// Path of the unpacked archive on every host [default: the archive that contains this program]
-    #[arg(long, value_name = "DIR", env = "METASTORE_HOME", value_parser = expand_path)]
-    home: Option<PathBuf>,
-    /// Directory with ROLE.toml on the hosts, with --systemd.
-    #[arg(long, value_name = "DIR", default_value = "/etc/metastore")]
-    config_dir: String,
-    /// Directory on this machine that records an unfinished command [default: run/ in the archive]
+    #[command(flatten)]
+    systemd: SystemdFlag,
+    /// Directory on this machine that records an unfinished command [default: run/ in the archive; under systemd, the
+    /// cluster directory or ~/.local/state/metastore]
     #[arg(long, value_name = "DIR", value_parser = expand_path)]
     state_dir: Option<PathBuf>,
     /// Maximum time that one step waits, as for a drain or for a replica to catch up.
@@ -54,7 +48,7 @@ pub struct Options {
     #[arg(long)]
     abandon: bool,
     #[command(flatten)]
-    location: Location,
+    site: SiteFlags,
 }
 
 /// The flags of `cluster replace`.
@@ -108,7 +102,7 @@ pub struct Shrink {
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
   metactl cluster restart
-  metactl cluster restart --systemd 10.0.0.2 jobmaster-3")]
+  metactl cluster restart 10.0.0.2 jobmaster-3")]
 pub struct Restart {
     /// Hosts or processes to restart [default: all]
     #[arg(value_name = "HOST|NAME")]
@@ -123,10 +117,10 @@ pub struct Restart {
 /// The flags of `cluster upgrade`.
 #[derive(Debug, Args)]
 #[command(after_help = "Examples:
-  metactl cluster upgrade metastore-0.2.0-linux-x86_64.tar.gz
+  metactl cluster upgrade metastore_0.2.0_amd64.deb
   metactl cluster upgrade metastore-0.2.0-linux-x86_64.tar.gz replica-1    only this process, to observe it")]
 pub struct Upgrade {
-    /// Archive of the release on this machine, or its unpacked directory. Its bin/ is copied to the hosts.
+    /// The .deb, the .rpm or the archive on this machine, or the unpacked archive.
     #[arg(value_name = "RELEASE", value_parser = expand_path)]
     release: PathBuf,
     #[command(flatten)]
@@ -157,7 +151,7 @@ impl Restart {
         self.run_with(globals, None).await
     }
 
-    async fn run_with(self, globals: &Globals, release: Option<release::Release>) -> CommandResult {
+    async fn run_with(self, globals: &Globals, release: Option<Release>) -> CommandResult {
         let request =
             Request::Restart { targets: self.targets, release, allow_downtime: self.allow_downtime };
         run::run(globals, &self.options, request, Validity::default()).await
@@ -166,6 +160,6 @@ impl Restart {
 
 impl Upgrade {
     pub async fn run(self, globals: &Globals) -> CommandResult {
-        self.restart.run_with(globals, Some(release::Release::open(&self.release)?)).await
+        self.restart.run_with(globals, Some(Release::open(&self.release)?)).await
     }
 }

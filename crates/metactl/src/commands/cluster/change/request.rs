@@ -1,14 +1,13 @@
 //! Resolves the arguments of a command into an intent, against the processes that the cluster has.
 
-use super::hosts::Site;
 use super::intent::{self, Intent};
 use super::observe::Cluster;
 use super::plan::needs_endpoints;
-use super::release::Release;
 use crate::commands::cluster::installation::{
     Layout, assign_names, lists::is_name, same_host, survey::Survey,
 };
 use crate::commands::cluster::setup::{Hosts, Kind, Process, members, parse_host};
+use crate::commands::cluster::site::{Release, Site};
 use crate::exit::{CONFLICT, Failure};
 
 /// What the user asks for.
@@ -256,6 +255,7 @@ fn check_result(site: &Site, survey: &Survey, intent: &Intent) -> Result<(), Fai
             format!("the cluster would have no {role}: add another one first"),
         ));
     }
+    let has_source = intent.sources(survey).next().is_some();
     for new @ Process { name, host, kind, .. } in &intent.add {
         let role = kind.name();
         let is_rival = |other: &String| other != name && intent.remove.iter().all(|old| old.name != *other);
@@ -263,10 +263,9 @@ fn check_result(site: &Site, survey: &Survey, intent: &Intent) -> Result<(), Fai
         let mut units =
             survey.records(host).iter().filter(|it| it.kind == *kind).map(|it| &it.name).chain(on_host);
         let reason = match &site.systemd {
-            Some(_) if survey.host(host).is_some_and(|host| !host.is_installed) => {
+            Some(_) if survey.host(host).is_some_and(|host| !host.is_installed) && !has_source => {
                 format!(
-                    "{host} has no {}: install the archive and the units there",
-                    site.home.file("bin/metastored")
+                    "{host} does not have Metastore, and no host has the package's file: install the package there"
                 )
             }
             Some(directory) if units.any(is_rival) => {

@@ -1,18 +1,21 @@
 //! Runs a command: begins or continues its intent, and executes one planned step after another.
 
+use std::collections::BTreeSet;
+use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
 use serde_json::json;
 
-use super::hosts::{Hosts, Site, warn};
+use super::hosts::Hosts;
 use super::intent::{Intent, IntentFile};
 use super::observe::Cluster;
 use super::plan::{Action, Planner, Step};
 use super::request::Request;
 use super::{Options, store};
 use crate::cli::Globals;
-use crate::commands::cluster::installation::survey::Survey;
+use crate::commands::cluster::installation::{survey::Survey, variable};
 use crate::commands::cluster::setup::{Kind, Process, Validity};
+use crate::commands::cluster::site::{Site, warn};
 use crate::exit::{CONFLICT, CommandResult, Failure, OK, UNAVAILABLE};
 use crate::show::{self, Progress};
 
@@ -30,11 +33,10 @@ pub async fn run(
     request: Request,
     validity: Validity,
 ) -> CommandResult {
-    let site = Site::open(options)?;
-    let directory = options.state_dir.clone().unwrap_or_else(|| site.home.path.join("run"));
+    let site = Site::open(&options.site, options.systemd.systemd)?;
+    let directory = options.state_dir.clone().unwrap_or_else(|| state_directory(&site));
     let file = IntentFile::open(&directory, !options.dry_run)?;
-    let mut survey = Survey::default();
-    survey.systemd.clone_from(&site.systemd);
+    let survey = site.survey();
     let (intent, cluster, done, progress) =
         (Intent::default(), Cluster::default(), Vec::new(), Progress::new());
     let globals = globals.clone();
@@ -52,6 +54,16 @@ pub async fn run(
     completed.map_err(|failure| failure.with_note("run the same command again to continue"))?;
     file.remove()?;
     run.print_result()
+}
+
+/// Under systemd the archive belongs to root, if there is one. An earlier release kept its unfinished command there.
+fn state_directory(site: &Site) -> PathBuf {
+    let in_archive = site.home.path.join("run");
+    if site.systemd.is_none() || in_archive.join("change.json").exists() {
+        return in_archive;
+    }
+    let state = variable("XDG_STATE_HOME").or_else(|| Some(format!("{}/.local/state", variable("HOME")?)));
+    site.directory.clone().or_else(|| Some(PathBuf::from(state?).join("metastore"))).unwrap_or(in_archive)
 }
 
 struct Run<'a> {
@@ -86,13 +98,39 @@ impl Run<'_> {
             return Ok(());
         }
         self.warn_of_bystanders();
+        self.warn_of_hosts();
         if self.options.dry_run {
             return Ok(());
         }
         for name in drains {
             store::undrain(&self.globals, name).await?;
         }
+        self.site.remember()?;
         file.write(&self.intent)
+    }
+
+    /// Names the leaving hosts that cannot be cleaned up, and the new ones that have other binaries than the cluster.
+    fn warn_of_hosts(&self) {
+        let hosts = |processes: &[Process]| BTreeSet::from_iter(processes.iter().map(|it| it.host.clone()));
+        for host in hosts(&self.intent.remove) {
+            if let Some(error) = self.survey.error(&host) {
+                let error = show::one_line(error);
+                warn(format!(
+                    "{host} counts as dead, so its processes are not stopped, and its keys stay: {error}"
+                ));
+            }
+        }
+        let binary = |host: &String| Some(&self.survey.host(host).filter(|it| it.is_installed)?.binary);
+        let present: BTreeSet<_> = hosts(&self.intent.keep).iter().filter_map(binary).collect();
+        for host in hosts(&self.intent.add) {
+            if let Some((own, other)) =
+                binary(&host).filter(|own| !present.contains(own)).zip(present.first())
+            {
+                warn(format!(
+                    "{host} has {own}, but the cluster has {other}: run metactl cluster upgrade afterwards"
+                ));
+            }
+        }
     }
 
     /// Names the processes that the command leaves alone, although the user may expect otherwise.
@@ -308,7 +346,7 @@ impl Run<'_> {
                 release.map_or(Ok(()), |release| hosts.stage(host, release)).map(|()| host)?
             }
             Step::Install(host) => {
-                self.site.operate(host, &["install"], None)?;
+                self.site.install(host)?;
                 // Several hosts may share the archive, as the loopback addresses of one machine do.
                 self.survey.hosts.clear();
                 self.survey.add(&self.site.home, self.intent.all().map(|process| process.host.as_str()));
@@ -325,7 +363,7 @@ impl Run<'_> {
             }
             Step::Register => return hosts.register(self.validity),
             Step::Unregister => return hosts.unregister(),
-            Step::Distribute => return hosts.distribute(),
+            Step::Distribute => return Box::pin(hosts.distribute(&self.globals)).await,
             Step::Process(Action::Await, it) => {
                 return self
                     .cluster

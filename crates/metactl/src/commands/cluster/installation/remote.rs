@@ -29,6 +29,8 @@ pub enum Terminal {
 #[derive(Debug, Default)]
 pub struct Output {
     pub is_ok: bool,
+    /// Whether it has exited as ssh does when it gets no session.
+    pub is_disconnected: bool,
     pub out: String,
     pub err: String,
 }
@@ -57,8 +59,12 @@ impl Output {
             }
         };
         let text = |bytes: &[u8]| String::from_utf8_lossy(bytes).into_owned();
-        let mut result =
-            Self { is_ok: output.status.success(), out: text(&output.stdout), err: text(&output.stderr) };
+        let mut result = Self {
+            is_ok: output.status.success(),
+            is_disconnected: output.status.code() == Some(255),
+            out: text(&output.stdout),
+            err: text(&output.stderr),
+        };
         // A command that stops reading says why itself.
         if let Some(error) = written.err().filter(|error| error.kind() != io::ErrorKind::BrokenPipe) {
             result.is_ok = false;
@@ -73,7 +79,7 @@ impl Output {
             return self;
         }
         let next = next();
-        Self { is_ok: next.is_ok, out: self.out + &next.out, err: self.err + &next.err }
+        Self { out: self.out + &next.out, err: self.err + &next.err, ..next }
     }
 
     /// The standard output, or the errors as one line.
@@ -131,13 +137,21 @@ impl Home {
             .collect()
     }
 
-    /// The words that run the text `script`. As root, they use `sudo` unless the user is root already.
-    pub fn script(&self, script: &str, arguments: &[&str], as_root: bool) -> Vec<String> {
+    /// The words that run the text `script`. With the config directory of a systemd installation, they run as root, and
+    /// use `sudo` unless the user is root already.
+    pub fn script(&self, script: &str, arguments: &[&str], systemd: Option<&str>) -> Vec<String> {
         let home = format!("METASTORE_HOME={}", self.path.display());
-        let sudo =
-            ["sh", "-c", r#"[ "$(id -u)" = 0 ] || set -- sudo -n "$@"; exec "$@""#, "sh", "env", &home];
-        let prefix: &[&str] = if as_root { &sudo } else { &[] };
-        [prefix, &["sh", "-c", script, "sh"], arguments].concat().into_iter().map(str::to_owned).collect()
+        let units = format!("METASTORE_UNITS={}", systemd.unwrap_or_default());
+        let sudo = ["sh", "-c", r#"[ "$(id -u)" = 0 ] || set -- sudo -n "$@"; exec "$@""#, "sh"];
+        let prefix: &[&str] = if systemd.is_some() { &sudo } else { &[] };
+        // sudo logs the whole command, so the comments stay behind.
+        let lines = include_str!("common.sh").lines().chain(script.lines());
+        let script = lines.filter(|line| !line.trim_start().starts_with("# ")).collect::<Vec<_>>().join("\n");
+        [prefix, &["env", &home, &units, "sh", "-c", &script, "sh"], arguments]
+            .concat()
+            .into_iter()
+            .map(str::to_owned)
+            .collect()
     }
 }
 

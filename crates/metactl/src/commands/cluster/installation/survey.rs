@@ -1,6 +1,6 @@
 //! Finds the processes and data directories on the hosts, from what `survey.sh` prints there.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 use process_kit::address::host_port;
 
@@ -98,6 +98,10 @@ pub struct Host {
     /// Ordered by role and number.
     pub records: Vec<Record>,
     pub is_installed: bool,
+    /// Whether the units run the package's binary, and not an archive's.
+    pub has_package: bool,
+    /// The version and the size of the binary. Earlier releases all report one version.
+    pub binary: String,
     /// The digests of the release that `cluster upgrade` has installed, and of one that it has only copied.
     pub release: Option<String>,
     pub staged: Option<String>,
@@ -112,7 +116,8 @@ impl Host {
             let (fact, rest) = line.split_once(' ').unwrap_or((line, ""));
             let (subject, text) = rest.split_once(' ').unwrap_or((rest, ""));
             match (fact, Kind::of_role(subject)) {
-                ("installed", _) => host.is_installed = true,
+                ("installed", _) => (host.is_installed, host.binary) = (true, rest.to_owned()),
+                ("package", _) => host.has_package = true,
                 ("release", _) => host.release = Some(rest.to_owned()),
                 ("staged", _) => host.staged = Some(rest.to_owned()),
                 ("config", Some(kind)) => host.configs.entry(kind).or_default().extend([text, "\n"]),
@@ -188,24 +193,36 @@ pub struct Survey {
     /// The directory of the units' configs, if systemd runs the processes.
     pub systemd: Option<String>,
     pub hosts: BTreeMap<String, Result<Host, String>>,
+    /// The hosts that have let the user in, and still could not be read, as when sudo is refused.
+    pub refusing: BTreeSet<String>,
     addresses: BTreeMap<String, String>,
 }
 
 impl Survey {
+    pub fn new(systemd: Option<String>) -> Self {
+        Self { systemd, ..Self::default() }
+    }
+
     /// Reads those of `hosts` that have not been read yet, all at once.
     pub fn add<'a>(&mut self, home: &Home, hosts: impl IntoIterator<Item = &'a str>) {
         let new: BTreeMap<_, _> = hosts.into_iter().map(|host| (same_host(host), host)).collect();
         let new: Vec<_> = new.into_iter().filter(|(key, _)| !self.hosts.contains_key(key)).collect();
-        let words = home.script(SCRIPT, self.systemd.as_deref().as_slice(), self.systemd.is_some());
+        let words = home.script(SCRIPT, &[], self.systemd.as_deref());
         let outputs = in_parallel(&new, |(key, host)| (home.run(host, &words, None), address_of(key)));
         for ((key, _), (output, address)) in new.into_iter().zip(outputs) {
             let host = match output.is_ok && output.out.lines().any(|line| line == "end of records") {
                 true => Ok(Host::parse(&output.out)),
                 false => Err(format!(
-                    "cannot list the data directories of {key}: {}",
+                    "cannot {} of {key}: {}",
+                    if self.systemd.is_some() { "read the units" } else { "list the data directories" },
                     output.err.trim().replace('\r', "")
                 )),
             };
+            if host.is_err() && !output.is_disconnected {
+                self.refusing.insert(key.clone());
+            } else {
+                self.refusing.remove(&key);
+            }
             self.addresses.insert(key.clone(), address.unwrap_or_else(|_| key.clone()));
             self.hosts.insert(key, host);
         }

@@ -1,9 +1,6 @@
-# Prints what this host has of the installation in $METASTORE_HOME, one fact per line, for survey.rs to interpret.
-# It is sent over ssh, because the host may have an earlier release or none. $1 is the config directory of a systemd
-# installation.
-# shellcheck shell=sh
-home=$(realpath -m -- "$METASTORE_HOME") || exit
-server=$home/bin/metastored
+# Prints what this host has of the installation, one fact per line, for survey.rs to interpret.
+# shellcheck shell=sh disable=SC2154 # common.sh sets the variables.
+home=$(realpath -m -- "$home") || exit
 
 # instance PID: prints its start time, its id, and whether it runs the installed binary.
 instance() {
@@ -12,17 +9,18 @@ instance() {
   printf '%s %s %s' "$(sed 's/.*) //' "/proc/$1/stat" | cut -d ' ' -f 20)" "$1" "$binary"
 }
 
-if [ -x "$server" ]; then
-  echo installed
-  # The digest holds only until the binary is replaced by hand.
-  sed -n "s/^$(stat -Lc %i-%s-%Y "$server") /release /p" "$home/bin/.release" 2> /dev/null
-  sed 's/^/staged /' "$home/bin/.staged/.digest" 2> /dev/null
+# Under systemd, an archive without its units is no installation.
+if [ -x "$server" ] && [ -n "${found-no units are needed}" ]; then
+  echo "installed $("$server" --version 2> /dev/null), $(stat -Lc %s "$server") bytes"
+  ! has_package || echo package
+  installed_digest | sed 's/^/release /'
 fi
+cat "$home/.staged/.digest" ${METASTORE_UNITS:+"$cache/staged/.digest"} 2> /dev/null | sed 's/^/staged /'
 
-if [ -n "${1:-}" ]; then
-  for role in replica dispatcher jobmaster; do
-    [ -e "$1/$role.toml" ] || continue
-    printed=$("$server" "$role" --config "$1/$role.toml" --print-config) || exit
+if [ -n "${METASTORE_UNITS:-}" ]; then
+  for role in $roles; do
+    [ -e "$METASTORE_UNITS/$role.toml" ] || continue
+    printed=$("$server" "$role" --config "$METASTORE_UNITS/$role.toml" --print-config) || exit
     printf '%s\n' "$printed" | sed "s/^/config $role /"
     pid=$(systemctl show --property MainPID --value "metastore-$role") || exit
     [ "$pid" = 0 ] || echo "unit $role $(instance "$pid" 2> /dev/null)"

@@ -8,15 +8,16 @@ use crate::commands::cluster::installation::{
     Entry, Home, Layout, Output, Peers, Route, assign_names, inventory, is_local, same_host,
 };
 use crate::commands::cluster::setup::{Kind, Process};
-use crate::exit::Failure;
+use crate::commands::cluster::{push, site::Site};
+use crate::{cli::Globals, exit::Failure};
 
 pub fn start(script: &mut Script, arguments: &[&str]) -> Result<(), Failure> {
-    let mut listed = Layout::read(&script.home)?;
+    if arguments == ["--push"] {
+        return push(&script.home);
+    }
+    let mut listed = read_layout(&script.home)?;
     if let Some(directory) = listed.directory.as_ref().filter(|_| arguments != ["--dry-run"]) {
         inventory::keep(&script.home, directory)?;
-    }
-    if arguments == ["--push"] {
-        return push(script, &listed);
     }
     let separate_jobmasters = listed.has_separate_jobmasters(&script.home)?;
     if !separate_jobmasters && !listed.is_secured {
@@ -69,23 +70,21 @@ fn describe(Entry { process, problem, .. }: &Entry, separate_jobmasters: bool) -
     }
 }
 
-fn push(script: &mut Script, layout: &Layout) -> Result<(), Failure> {
-    let directory = layout.directory.as_deref().ok_or_else(|| {
-        Failure::usage(
-            "--push needs the directory that 'metactl cluster init' wrote: set METASTORE_SECURE_DIR",
-        )
-    })?;
-    for kind in Kind::ALL {
-        script.each(layout.of_kind(kind), |home, Entry { process, .. }| {
-            let out = format!("installed the files of {} on {}\n", process.name, process.host);
-            inventory::push(home, Some(directory), process).then(|| Output {
-                is_ok: true,
-                out,
-                err: String::new(),
-            })
-        });
+fn push(home: &Home) -> Result<(), Failure> {
+    let (site, globals) = (Site::of_home(home.clone())?, Globals::offline(None, push::TIMEOUT));
+    let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
+    runtime.block_on(push::push(&site, &globals, Some(push::TIMEOUT))).map(drop)
+}
+
+/// Fails for a cluster under systemd, beside which the scripts would start a second one without data.
+fn read_layout(home: &Home) -> Result<Layout, Failure> {
+    let layout = Layout::read(home)?;
+    match Site::of_home(home.clone())?.systemd {
+        Some(_) => Err(Failure::usage(
+            "systemd runs this cluster: use systemctl on its hosts, or metactl cluster restart",
+        )),
+        None => Ok(layout),
     }
-    Ok(())
 }
 
 fn locate(home: &Home, listed: &Layout) -> (Layout, Survey) {
@@ -117,7 +116,7 @@ fn warn(layout: &Layout, survey: &Survey) {
 }
 
 pub fn stop(script: &mut Script) -> Result<(), Failure> {
-    let mut listed = Layout::read(&script.home)?;
+    let mut listed = read_layout(&script.home)?;
     // A secured cluster lists only the JobMaster processes that it uses.
     let uses_jobmasters = listed.is_secured || listed.has_separate_jobmasters(&script.home)?;
     listed.entries.retain(|entry| uses_jobmasters || entry.process.kind != Kind::Jobmaster);

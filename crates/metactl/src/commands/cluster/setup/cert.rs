@@ -5,8 +5,9 @@ use records::names::flink_cluster_id;
 use serde_json::json;
 
 use super::DISTRIBUTE;
-use super::directory::{Directory, Location};
+use super::directory::Directory;
 use super::issuer::{Issuer, Validity, unknown_name};
+use super::location::Location;
 use super::state::{Certificate, State, User, UserRole};
 use crate::cli::Globals;
 use crate::exit::{CommandResult, Failure};

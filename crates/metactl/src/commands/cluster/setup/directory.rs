@@ -8,48 +8,12 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::{DirBuilderExt as _, OpenOptionsExt as _};
 use std::path::{Path, PathBuf};
 
-use clap::Args;
-use process_kit::config::expand_path;
-
+use super::location::Location;
 use super::state::{self, State};
 use crate::exit::{CONFLICT, Failure};
 
 const STAGING: &str = ".staging";
 const COMMIT: &str = ".commit";
-
-/// The flag that names the cluster directory.
-#[derive(Debug, Args)]
-pub struct Location {
-    /// Cluster directory. It holds the CA's key, so keep it off the servers [default: secure/ in the unpacked archive]
-    #[arg(long, env = "METASTORE_SECURE_DIR", value_parser = expand_path)]
-    dir: Option<PathBuf>,
-}
-
-impl Location {
-    pub fn at(path: &Path) -> Self {
-        Self { dir: Some(path.to_owned()) }
-    }
-
-    /// The directory, unless it is the default.
-    pub fn named(&self) -> Option<&Path> {
-        self.dir.as_deref()
-    }
-
-    fn path(&self) -> Result<PathBuf, Failure> {
-        let path = self.dir.clone().unwrap_or_else(|| home().join("secure"));
-        std::path::absolute(&path).map_err(|error| Failure::of_file(&path, error))
-    }
-}
-
-/// Returns the unpacked archive: `METASTORE_HOME`, the archive that contains this program, or the working directory.
-pub fn home() -> PathBuf {
-    let own = || Some(std::env::current_exe().ok()?.parent()?.parent()?.to_owned());
-    let named = std::env::var_os("METASTORE_HOME").filter(|home| !home.is_empty());
-    named
-        .map(PathBuf::from)
-        .or_else(|| own().filter(|home| home.join("conf/REPLICAS").exists()))
-        .unwrap_or_default()
-}
 
 /// A file of a change. Its mode is 0600, unless it is a certificate or a CRL.
 pub struct NewFile {
@@ -67,7 +31,7 @@ pub struct Directory {
 impl Directory {
     /// Creates the directory, or accepts an empty one.
     pub fn create(location: &Location) -> Result<Self, Failure> {
-        let path = location.path()?;
+        let path = location.new_path()?;
         create_private(&path).map_err(|error| Failure::of_file(&path, error))?;
         let directory = Self::lock(&path).map_err(|error| Failure::of_file(&path, error))?;
         let mut entries = fs::read_dir(&path).map_err(|error| Failure::of_file(&path, error))?;
@@ -199,7 +163,7 @@ mod tests {
     #[test]
     fn an_interrupted_change_is_discarded_or_completed() {
         let temporary = tempfile::tempdir().unwrap();
-        let (path, location) = (temporary.path(), Location { dir: Some(temporary.path().into()) });
+        let (path, location) = (temporary.path(), Location::at(temporary.path()));
         Directory::create(&location).unwrap().stage(&change("lost")).unwrap();
         Directory::create(&location).unwrap().commit(&change("old")).unwrap();
 

@@ -7,9 +7,10 @@ use process_kit::config::expand_path;
 use serde_json::json;
 
 use super::DISTRIBUTE;
-use super::directory::{Directory, Location, home};
+use super::directory::Directory;
 use super::hosts::{self, Hosts};
 use super::issuer::{Issuer, Validity};
+use super::location::{Location, home};
 use super::state::{DATA_DIR, Kind, Process, SECRETS_DIR, State, User, UserRole};
 use crate::cli::Globals;
 use crate::exit::{CONFLICT, CommandResult, Failure, OK};
@@ -20,7 +21,7 @@ const EXAMPLES: &str = "Examples:
   metactl cluster init --replicas a,b,c --dispatchers a,b --jobmasters d,e --rest-names jobs.example.com
   metactl cluster init          read the hosts from conf/REPLICAS, DISPATCHERS and JOB_MASTERS
 
-Then run start-cluster.sh.";
+Then run metactl cluster install, or start-cluster.sh.";
 
 /// The flags of `cluster init`.
 #[derive(Debug, Args)]

@@ -9,7 +9,8 @@ use tls_kit::TlsError;
 use tls_kit::pki::{self, Ca, KeyKind, Request};
 use tls_kit::secrets::KeyRing;
 
-use super::directory::{Directory, Location, NewFile};
+use super::directory::{Directory, NewFile};
+use super::location::Location;
 use super::render::{self, KEY_FILE};
 use super::state::{self, Certificate, Kind, Process, State, User};
 use crate::cli::duration;

@@ -2,12 +2,13 @@
 //!
 //! Unlike `add-host` and `remove-host`, each change can be repeated.
 
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
-use super::directory::{Directory, Location};
+use super::directory::Directory;
 use super::issuer::{Issuer, Validity};
+use super::location::Location;
 use super::render;
-use super::state::{Process, State};
+use super::state::{Process, State, UserRole};
 use crate::exit::Failure;
 
 fn state(directory: &Path) -> Result<State, Failure> {
@@ -21,6 +22,38 @@ pub fn listed(directory: &Path) -> Result<Vec<Process>, Failure> {
 /// The names to which a certificate was ever issued.
 pub fn certified(directory: &Path) -> Result<Vec<String>, Failure> {
     Ok(state(directory)?.certificates.into_iter().map(|certificate| certificate.name).collect())
+}
+
+/// The names whose latest certificate is revoked.
+pub fn revoked(directory: &Path) -> Result<Vec<String>, Failure> {
+    let state = state(directory)?;
+    Ok(state.certificates.iter().map(|it| it.name.clone()).filter(|name| state.is_revoked(name)).collect())
+}
+
+/// Whether the directory has issued the certificate in `pem`.
+pub fn has_issued(directory: &Path, pem: &str) -> Result<bool, Failure> {
+    let found = tls_kit::pki::inspect(pem.as_bytes()).unwrap_or_default();
+    let serial = found.first().map(|identity| hex::encode(&identity.serial));
+    Ok(state(directory)?.certificates.iter().any(|it| Some(&it.serial) == serial.as_ref()))
+}
+
+/// The context of the first administrator whose certificate is valid, and whose files are still here.
+pub fn administrator_context(directory: &Path) -> Result<PathBuf, Failure> {
+    let (state, now) = (state(directory)?, crate::show::now_ms() / 1000);
+    let is_valid = |name: &str| state.latest(name).is_some_and(|it| !it.revoked && it.not_after > now);
+    let users = state.users.iter().filter(|user| user.role == UserRole::Admin && is_valid(&user.name));
+    let mut contexts = users.map(|user| directory.join("users").join(&user.name).join("context.toml"));
+    contexts.find(|file| file.exists() && file.with_file_name("tls.key").exists()).ok_or_else(|| {
+        Failure::failed(format!(
+            "{} has no valid certificate of an administrator: run metactl cluster cert issue NAME --role admin",
+            directory.display()
+        ))
+    })
+}
+
+/// Where the generated configs keep data on the hosts.
+pub fn data_on_hosts(directory: &Path) -> Result<PathBuf, Failure> {
+    Ok(state(directory)?.data_dir)
 }
 
 pub fn read(directory: &Path, file: &str) -> Result<String, Failure> {

@@ -1,26 +1,26 @@
 //! Creates and maintains a cluster directory: the CA, the keys for secrets, and the files of processes and users.
 //!
-//! These commands work on local files and contact no cluster. `start-cluster.sh` or the operator distributes
-//! the result.
+//! These commands work on local files and contact no cluster. `cluster install` and `cluster push`
+//! distribute the result.
 
 mod cert;
 mod directory;
 mod hosts;
 mod init;
 mod issuer;
+mod location;
 pub mod members;
 mod render;
 mod rotate;
 mod state;
 
 pub use cert::Cert;
-pub use directory::{Location, home};
 pub use hosts::{HOSTING_PORT, Hosts, PORT_STEP, SEPARATE_JOBMASTERS, parse as parse_host};
 pub use init::{AddHost, Init, RemoveHost};
 pub use issuer::{Issuer, Validity, read_keys};
+pub use location::{Location, home, is_default, is_directory, remember};
 pub use rotate::RotateCa;
 pub use state::{Kind, Process};
 
 /// The last sentence of a command that changed files of processes.
-const DISTRIBUTE: &str =
-    "Copy the changed files to the hosts with start-cluster.sh --push; no restart is needed.";
+const DISTRIBUTE: &str = "This takes effect after metactl cluster push; no restart is needed.";

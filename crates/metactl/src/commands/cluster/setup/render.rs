@@ -9,7 +9,7 @@ use super::hosts::SEPARATE_JOBMASTERS;
 use super::state::{Kind, Process, State, User, UserRole};
 
 const CONFIG_HEAD: &str = "\
-# Written by `metactl cluster init`, which never rewrites it. conf/ in the archive describes every key.
+# Written by `metactl cluster init`, and yours to edit. `metastored conf ROLE` describes every key.
 # start-cluster.sh uses only the security.* keys and the tls.* keys that name no file; it takes the rest from conf/.
 ";
 
@@ -48,6 +48,10 @@ pub fn config(state: &State, process: &Process) -> String {
         set("store.endpoints", replicas.map(Process::address).collect());
         set("work-dir", path(&data.join("work")));
         set("job.sandbox.hidden-paths", json!([path(&state.secrets_dir), path(&state.data_dir)]));
+    }
+    if process.runs_jobs() && state.of_kind(Kind::Replica).any(|replica| replica.host == process.host) {
+        // The default, and the 500 MiB that an empty replica needs.
+        set("node.reserve.memory", json!("768MiB"));
     }
     if process.kind == Kind::Dispatcher {
         set("web.tmpdir", path(&data.join("upload")));

@@ -3,8 +3,8 @@
 use clap::{Args, ValueEnum};
 
 use super::DISTRIBUTE;
-use super::directory::Location;
 use super::issuer::{Issuer, Validity};
+use super::location::Location;
 use crate::cli::Globals;
 use crate::exit::{CONFLICT, CommandResult, Failure};
 use crate::show;

@@ -105,6 +105,10 @@ impl Process {
         format!("{}:{}", self.host, self.port)
     }
 
+    pub fn runs_jobs(&self) -> bool {
+        self.kind == Kind::Jobmaster || (self.kind == Kind::Dispatcher && self.second_port.is_some())
+    }
+
     pub fn second_address(&self) -> Option<String> {
         self.second_port.map(|port| format!("{}:{port}", self.host))
     }

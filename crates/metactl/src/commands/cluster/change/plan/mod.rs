@@ -64,7 +64,7 @@ impl Planner<'_> {
         }
         steps.extend(self.restarts());
         steps.extend(self.removals().into_iter().chain(unregister));
-        steps.extend(listed(Step::Distribute, intent.changes_processes()));
+        steps.extend(intent.changes_processes().then_some(Step::Distribute));
         let is_whole_upgrade = intent.release.is_some() && intent.restart.len() == intent.keep.len();
         steps.extend(is_whole_upgrade.then_some(Step::UpgradeThisMachine));
         let mut unique = Vec::new();
@@ -194,7 +194,18 @@ impl Planner<'_> {
         let unreachable = needed.into_iter().find_map(|host| self.survey.error(host));
         let describe =
             |error| format!("a process would start on a host that is unavailable: {}", one_line(error));
-        unreachable.map(describe).or_else(|| self.quorum_objection(steps))
+        unreachable.map(describe).or_else(|| self.refusing_host()).or_else(|| self.quorum_objection(steps))
+    }
+
+    /// A leaving host that lets the user in is not dead, even if it cannot be read.
+    fn refusing_host(&self) -> Option<String> {
+        let is_refusing = |process: &&Process| self.survey.refusing.contains(&same_host(&process.host));
+        let Process { name, host, .. } =
+            self.intent.remove.iter().filter(is_refusing).find(|it| self.serves(it))?;
+        let error = one_line(self.survey.error(host)?);
+        Some(format!(
+            "{name} serves, and could not be stopped: {error}; correct that, or stop the host's processes first"
+        ))
     }
 
     /// Follows the voters through the steps.

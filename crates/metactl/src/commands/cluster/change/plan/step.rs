@@ -16,7 +16,7 @@ pub enum Step {
     /// Adds the new processes to the cluster directory or the host lists.
     Register,
     Unregister,
-    /// Sends the changed lists, or the revocation list, to the hosts.
+    /// Sends the hosts the changed lists, the members and the revocation list.
     Distribute,
     Process(Action, Process),
 }
@@ -47,7 +47,7 @@ impl fmt::Display for Step {
             }
             Self::Install(host) => return write!(f, "install the release on {host}"),
             Self::UpgradeThisMachine => return write!(f, "install the release on this machine"),
-            Self::Provision(host) => return write!(f, "copy bin/ and conf/ from another host to {host}"),
+            Self::Provision(host) => return write!(f, "copy the release from another host to {host}"),
             Self::Register => return write!(f, "list the new processes, and issue any certificates"),
             Self::Unregister => return write!(f, "unlist the old processes, and revoke any certificates"),
             Self::Distribute => return write!(f, "send the changed files to the hosts"),

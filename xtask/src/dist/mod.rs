@@ -1,4 +1,6 @@
-//! Implements `cargo xtask dist`: writes the archive that operators unpack, and checks that it runs a job.
+//! Implements `cargo xtask dist`: writes the archive and the packages, and checks that the archive runs a job.
+
+pub mod packages;
 
 use std::{
     fs,
@@ -14,9 +16,25 @@ use crate::{flink_plugin, installed, tidy, tools};
 /// What `meta_types::controls` leaves in a binary that has the known bugs in it.
 const MARK: &[u8] = concat!("known bugs are ", "built in").as_bytes();
 
-/// Builds and writes `metastore-VERSION-linux-ARCH.tar.gz` into `out`.
-pub fn run(out: &Path, prebuilt: Option<&Path>) -> anyhow::Result<()> {
-    println!("{}", write(out, prebuilt)?.display());
+/// Builds and writes `metastore-VERSION-linux-ARCH.tar.gz` into `out`, and then the packages with its content.
+pub fn run(out: &Path, prebuilt: Option<&Path>, is_archive_only: bool) -> anyhow::Result<()> {
+    if let Some(program) = packages::PROGRAMS.iter().find(|program| !is_archive_only && !tools::has(program))
+    {
+        bail!(
+            "the packages need {program}: apt-get install binutils dpkg lintian rpm, or pass --archive-only"
+        );
+    }
+    let archive = write(out, prebuilt)?;
+    println!("{}", archive.display());
+    if !is_archive_only {
+        let tree = tempfile::tempdir()?;
+        tools::run(
+            tools::program("tar", &["--strip-components=1", "-xpf"]).arg(&archive).current_dir(&tree),
+        )?;
+        for package in packages::write(tree.path(), &tools::root().join(out), packages::Compression::Best)? {
+            println!("{}", package.display());
+        }
+    }
     Ok(())
 }
 
@@ -67,7 +85,8 @@ fn has_mark(bytes: &[u8]) -> bool {
     bytes.windows(MARK.len()).any(|window| window == MARK)
 }
 
-fn lay_out(root: &Path, built: &Path, plugin_jars: &[PathBuf], tree: &Path) -> anyhow::Result<()> {
+/// Writes the content of the archive into `tree`.
+pub fn lay_out(root: &Path, built: &Path, plugin_jars: &[PathBuf], tree: &Path) -> anyhow::Result<()> {
     let bin = tree.join("bin");
     fs::create_dir_all(&bin)?;
     for binary in BINARIES {

@@ -1,0 +1,318 @@
+//! Implements `metactl cluster install`: installs, configures, enables and starts the processes of a cluster directory.
+//!
+//! Every step is skipped where its effect exists, so the same command continues after an interruption. It never replaces
+//! the software of a host that has a config, nor a setting of that config.
+
+use std::collections::BTreeSet;
+use std::path::{Path, PathBuf};
+use std::time::{Duration, Instant};
+
+use clap::Args;
+use process_kit::config::expand_path;
+use serde_json::json;
+
+use super::installation::survey::Survey;
+use super::installation::{config, in_parallel};
+use super::setup::{self, Kind, Process, members};
+use super::site::{Flink, Release, Script, Site, SiteFlags, push::Outcome, warn};
+use crate::cli::{Globals, duration};
+use crate::exit::{CONFLICT, CommandResult, Failure};
+use crate::show::{self, Progress};
+
+const EXAMPLES: &str = "Examples:
+  metactl cluster install metastore_0.2.0_amd64.deb
+  metactl cluster install metastore-0.2.0-1.x86_64.rpm --flink flink-2.3.0-bin.tgz --flink-state-dir /mnt/shared/flink
+
+It needs ssh to every host, as root or as a user who may use sudo without a password. If it fails, run it again.";
+
+const FLINK_KEYS: [&str; 2] = ["engine.flink.home", "engine.flink.state-dir"];
+
+/// The flags of `cluster install`.
+#[derive(Debug, Args)]
+#[command(after_help = EXAMPLES)]
+pub struct Install {
+    /// The .deb, the .rpm or the archive on this machine [default: the hosts have it already]
+    #[arg(value_name = "RELEASE", value_parser = expand_path)]
+    release: Option<PathBuf>,
+    /// Flink's binary archive on this machine, or its directory. The nodes get it in /opt/flink-VERSION, with the plugin.
+    #[arg(long, value_name = "PATH", value_parser = expand_path, requires = "flink_state_dir")]
+    flink: Option<PathBuf>,
+    /// Where Flink applications keep their state: a directory that all nodes share, or a URL such as s3://bucket/flink.
+    #[arg(long, value_name = "DIR|URL", value_parser = state_dir, requires = "flink")]
+    flink_state_dir: Option<String>,
+    /// Maximum time for the started processes to form the cluster.
+    #[arg(long, value_name = "TIME", default_value = "2m", value_parser = duration)]
+    timeout: Duration,
+    #[command(flatten)]
+    site: SiteFlags,
+}
+
+fn state_dir(text: &str) -> Result<String, &'static str> {
+    let text =
+        text.strip_prefix("file://").or(text.strip_prefix("file:")).unwrap_or(text).trim_end_matches('/');
+    let is_valid = text.starts_with('/') || text.contains("://");
+    is_valid.then(|| text.to_owned()).ok_or("expected an absolute path, or a URL such as s3://bucket/flink")
+}
+
+impl Install {
+    pub async fn run(self, globals: &Globals) -> CommandResult {
+        let site = Site::open(&self.site, true)?;
+        let directory = site.cluster_directory()?;
+        let (processes, administrator) = (members::listed(directory)?, site.as_administrator(globals)?);
+        let release = self.release.as_deref().map(Release::open).transpose()?;
+        let flink = self.flink.as_deref().map(Flink::open).transpose()?;
+        let mut run =
+            Run { site: &site, processes: &processes, survey: site.survey(), progress: Progress::new() };
+        run.survey.add(&site.home, processes.iter().map(|process| process.host.as_str()));
+        run.check(release.as_ref()).map_err(|failure| failure.with_note("nothing was changed"))?;
+        site.remember()?;
+        let installed = run.install(release.as_ref(), flink.as_ref().zip(self.flink_state_dir.as_deref()));
+        let note = "correct this, and run the same command again";
+        installed.map_err(|failure| failure.with_note(note))?;
+        run.await_service(&administrator, self.timeout).await.map_err(|failure| failure.with_note(note))?;
+
+        let context = members::administrator_context(directory)?;
+        let mut text =
+            format!("the cluster runs {} processes on {} hosts", processes.len(), run.hosts().len());
+        if !setup::is_default(directory) {
+            text += &format!("\nto manage it: export METASTORE_SECURE_DIR={}", directory.display());
+        }
+        if !crate::context::adopt_as_default(&context) {
+            text += &format!("\nto use it: export METACTL_CONTEXT={}", context.display());
+        }
+        let result = json!({ "processes": processes, "dir": directory, "context": context });
+        show::result(globals, &result, text)
+    }
+}
+
+struct Run<'a> {
+    site: &'a Site,
+    processes: &'a [Process],
+    survey: Survey,
+    progress: Progress,
+}
+
+impl Run<'_> {
+    fn hosts(&self) -> Vec<&str> {
+        BTreeSet::from_iter(self.processes.iter().map(|process| process.host.as_str())).into_iter().collect()
+    }
+
+    /// One process of each host that runs jobs.
+    fn nodes(&self) -> Vec<&Process> {
+        let mut hosts = BTreeSet::new();
+        self.processes.iter().filter(|it| it.runs_jobs() && hosts.insert(&it.host)).collect()
+    }
+
+    fn lacks(&self, host: &str, release: &Release) -> bool {
+        self.survey.host(host).is_some_and(|found| found.release.as_ref() != Some(&release.digest))
+    }
+
+    /// Fails unless every host can be reached, and is free for its processes.
+    fn check(&self, release: Option<&Release>) -> Result<(), Failure> {
+        for Process { name, host, kind, .. } in self.processes {
+            let found = self.survey.host(host);
+            let found = found.ok_or_else(|| {
+                Failure::failed(show::one_line(self.survey.error(host).unwrap_or_default()))
+            })?;
+            let listed =
+                self.processes.iter().filter(|it| it.kind == *kind && it.host == *host).map(|it| &it.name);
+            let present = found.records.iter().filter(|it| it.kind == *kind).map(|it| &it.name);
+            let conflict = if let Some(other) = listed.chain(present).find(|other| *other != name) {
+                format!("{host} can run one {} under systemd, not {name} and {other}", kind.name())
+            } else if found.configs.contains_key(kind) && !self.has_own_ca(host, name)? {
+                format!("{} on {host} belongs to another cluster", self.site.config(*kind))
+            } else if release.is_some_and(|it| self.lacks(host, it)) && !found.records.is_empty() {
+                format!(
+                    "{host} has configs and another release: omit the release, or use metactl cluster upgrade"
+                )
+            } else if release.is_none() && !found.is_installed {
+                format!("{host} does not have Metastore: name the .deb, the .rpm or the archive")
+            } else {
+                continue;
+            };
+            return Err(Failure::new(CONFLICT, conflict));
+        }
+        Ok(())
+    }
+
+    /// Whether the process's certificate on its host was issued by this cluster directory.
+    fn has_own_ca(&self, host: &str, name: &str) -> Result<bool, Failure> {
+        let directory = self.site.cluster_directory()?;
+        let file = format!("{}/tls.crt", members::secrets_on_host(directory, name)?);
+        let certificate = self.site.operate(host, Script::Files, &["cat", &file], None).unwrap_or_default();
+        members::has_issued(directory, &certificate)
+    }
+
+    /// Applies `work` to all items at once, and names the item in each failure.
+    fn each<T: Sync>(
+        &self,
+        action: &str,
+        items: &[T],
+        label: impl Fn(&T) -> String,
+        work: impl Fn(&T) -> Result<(), Failure> + Sync,
+    ) -> Result<(), Failure> {
+        if !items.is_empty() {
+            self.progress
+                .line(format!("{action} {}", items.iter().map(&label).collect::<Vec<_>>().join(", ")));
+        }
+        let results = items.iter().zip(in_parallel(items, work));
+        let failures: Vec<_> =
+            results.filter_map(|(item, it)| Some(it.err()?.with_context(&label(item)))).collect();
+        if failures.is_empty() {
+            Ok(())
+        } else {
+            Err(Failure::of_all(&format!("failed to {action} "), &failures))
+        }
+    }
+
+    fn install(&self, release: Option<&Release>, flink: Option<(&Flink, &str)>) -> Result<(), Failure> {
+        let site = self.site;
+        let (host, name) = (|it: &&Process| it.host.clone(), |it: &&Process| it.name.clone());
+        if let Some(release) = release {
+            let hosts: Vec<_> = self.hosts().into_iter().filter(|host| self.lacks(host, release)).collect();
+            self.each(
+                "install Metastore on",
+                &hosts,
+                |host| (*host).to_owned(),
+                |host| site.stage(host, release, &[]).and_then(|()| site.install(host)),
+            )?;
+        }
+        let nodes = self.nodes();
+        let java = in_parallel(&nodes, |node| site.operate(&node.host, Script::Units, &["has_java"], None));
+        for (node, _) in
+            nodes.iter().zip(java).filter(|(_, found)| found.as_ref().is_ok_and(String::is_empty))
+        {
+            warn(format!(
+                "{} has no java: install Java 17, or set engine.process.java, and restart {}",
+                node.host, node.name
+            ));
+        }
+        if let Some((flink, state_dir)) = flink {
+            if state_dir.starts_with('/') {
+                self.check_shared(&nodes, state_dir)?;
+            }
+            self.each("install Flink on", &nodes, host, |node| {
+                site.install_flink(node, &flink.home_on_hosts, &|to| flink.pack(to))
+            })?;
+        }
+        let all: Vec<_> = self.processes.iter().collect();
+        let settings = flink.map(|(flink, state_dir)| [flink.home_on_hosts.as_str(), state_dir]);
+        let (survey, directory) = (&self.survey, site.cluster_directory()?);
+        for kind in Kind::ALL {
+            let of_kind: Vec<_> = all.iter().copied().filter(|process| process.kind == kind).collect();
+            self.each("configure", &of_kind, name, |process| {
+                configure(site, survey, directory, process, settings.filter(|_| process.runs_jobs()))?;
+                site.check_config(process, false)
+            })?;
+        }
+        self.each("start", &all, name, |process| site.systemctl(process, &["enable", "--quiet", "--now"]))
+    }
+
+    /// A state directory on each node's own disk would lose the state at the first failover.
+    fn check_shared(&self, nodes: &[&Process], path: &str) -> Result<(), Failure> {
+        let Some((first, others)) = nodes.split_first() else { return Ok(()) };
+        let (site, probe) = (self.site, format!(".metastore-probe-{:016x}", rand::random::<u64>()));
+        let on = |node: &Process, operation| {
+            site.run(&node.host, Script::Units, &[operation, node.kind.name(), path, &probe])
+        };
+        on(first, "offer_shared").map_err(|failure| failure.with_context(&first.host))?;
+        let used = self.each(
+            "check the state directory on",
+            others,
+            |node| node.host.clone(),
+            |node| on(node, "use_shared"),
+        );
+        used.and(on(first, "forget_shared"))
+    }
+
+    /// Waits until every process serves with its current TLS files.
+    async fn await_service(&mut self, globals: &Globals, timeout: Duration) -> Result<(), Failure> {
+        self.progress.line("wait until every process serves");
+        let (site, began) = (self.site, Instant::now());
+        let all: Vec<_> = self.processes.iter().collect();
+        self.survey = site.survey();
+        self.survey.add(&site.home, all.iter().map(|process| process.host.as_str()));
+        site.push(&self.survey, &all).into_iter().collect::<Result<(), _>>()?;
+        let outcomes = site.await_loaded(globals, &self.survey, &all, timeout).await?;
+        let problem = |(process, outcome): (&&Process, Outcome)| {
+            let reason = match outcome {
+                Outcome::Loaded | Outcome::Unreported => return None,
+                Outcome::Stopped => "it has exited".to_owned(),
+                Outcome::Revoked => "its certificate is revoked".to_owned(),
+                Outcome::Pending(reason) => reason,
+            };
+            let Process { name, host, kind, .. } = process;
+            Some(format!("{name}: {reason} (see journalctl -u metastore-{} on {host})", kind.name()))
+        };
+        let problems: Vec<_> = all.iter().zip(outcomes).filter_map(problem).collect();
+        if !problems.is_empty() {
+            return Err(Failure::unavailable(problems.join("; ")));
+        }
+        // Replicas report their files without a quorum.
+        loop {
+            match crate::commands::member::Members::load(globals).await {
+                Err(_) if began.elapsed() < timeout => tokio::time::sleep(Duration::from_millis(300)).await,
+                loaded => return loaded.map(drop),
+            }
+        }
+    }
+}
+
+/// Writes a process's first config. One that exists gets only the keys of Flink that it lacks.
+fn configure(
+    site: &Site,
+    survey: &Survey,
+    directory: &Path,
+    process: &Process,
+    flink: Option<[&str; 2]>,
+) -> Result<(), Failure> {
+    let settings = || FLINK_KEYS.into_iter().zip(flink.into_iter().flatten());
+    // JSON's strings are valid TOML. A key at the top belongs to no table.
+    let line = |(key, value): (&str, &str)| format!("{key} = {}\n", json!(value));
+    let Some(printed) = survey.host(&process.host).and_then(|host| host.configs.get(&process.kind)) else {
+        let text = members::read(directory, &format!("processes/{}/config.toml", process.name))?;
+        let missing: String =
+            settings().filter(|(key, _)| !text.lines().any(|it| it.starts_with(key))).map(line).collect();
+        return site.configure_unit(process, &with_lines(&text, &missing));
+    };
+    let (missing, set): (Vec<_>, Vec<_>) =
+        settings().partition(|(key, _)| config::value(printed, key).is_empty());
+    for (key, _) in set.into_iter().filter(|(key, value)| config::value(printed, key) != *value) {
+        warn(format!("{} keeps its own {key}, {}", process.name, config::value(printed, key)));
+    }
+    if missing.is_empty() {
+        return Ok(());
+    }
+    let before = site.read_config(process)?;
+    site.write_config(process, &with_lines(&before, &missing.into_iter().map(line).collect::<String>()))?;
+    if let Err(failure) = site.check_config(process, false) {
+        site.write_config(process, &before)?;
+        return Err(failure);
+    }
+    if survey.running(process).is_some() {
+        warn(format!("{0} uses Flink after a restart: run metactl cluster restart {0}", process.name));
+    }
+    Ok(())
+}
+
+/// Adds lines to a config, before its first table.
+fn with_lines(text: &str, lines: &str) -> String {
+    let is_table = |line: &&str| line.starts_with('[');
+    let top: String = text.split_inclusive('\n').take_while(|line| !is_table(line)).collect();
+    let separator = if top.is_empty() || top.ends_with('\n') { "" } else { "\n" };
+    format!("{top}{separator}{lines}{}", &text[top.len()..])
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn added_keys_belong_to_no_table() {
+        assert_eq!(with_lines("a = 1", "b = 2\n"), "a = 1\nb = 2\n");
+        assert_eq!(
+            with_lines("a = 1\n[log]\nlevel = 'x'\n", "b = 2\n"),
+            "a = 1\nb = 2\n[log]\nlevel = 'x'\n"
+        );
+    }
+}

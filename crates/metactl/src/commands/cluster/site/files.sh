@@ -1,0 +1,77 @@
+# The operations on the files of a host's processes. Each can be repeated after it was interrupted.
+# shellcheck shell=sh disable=SC2154 # common.sh sets the variables.
+
+# set_aside DIRECTORY NAME: renames the data of a removed process. A mount point cannot be renamed.
+set_aside() {
+  [ ! -e "$1" ] || mv -T "$1" "${1%/*}/removed-$2-$(date +%s)" || echo "warning: delete $1 before you reuse it" >&2
+}
+
+lists() {
+  unpack "$home/conf/.lists"
+  mv -f "$home/conf/.lists"/* "$home/conf/"
+  rmdir "$home/conf/.lists"
+}
+
+# retire NAME
+retire() {
+  "$home/bin/process.sh" stop "$1"
+  rm -f "$home/secrets/$1/tls.key" "$home/secrets/$1/secrets.key"
+  data=${METASTORE_DATA:-$home/data}
+  [ "${data%%/*}" != '~' ] || [ -e "$data" ] || data=$HOME${data#?}
+  set_aside "$data/$1" "$1"
+}
+
+# retire_unit ROLE NAME DATA [KEY-FILE]...
+retire_unit() {
+  systemctl disable --quiet --now "metastore-$1"
+  config=$METASTORE_UNITS/$1.toml name=$2
+  case $3 in /*) set_aside "${3%/}" "$name" ;; esac
+  shift 3
+  rm -f -- "$@"
+  mv "$config" "$config.removed-$name"
+}
+
+# write FILE SIZE: replaces its content with standard input, if that has the size. It keeps its owner and mode.
+write() {
+  file=$(readlink -f "$1")
+  cp -p --remove-destination "$file" "$file.new"
+  cat > "$file.new"
+  [ "$(wc -c < "$file.new")" = "$2" ]
+  sync "$file.new"
+  mv "$file.new" "$file"
+}
+
+# install_secrets ROLE DIRECTORY: puts the changed TLS files of the tar archive on standard input into the directory.
+# It ignores the archive's config, and leaves links alone, because those are the host's own.
+install_secrets() {
+  if [ ! -d "$2" ]; then
+    user=$(systemctl show --property User --value "metastore-$1")
+    (umask 022 && mkdir -p "${2%/*}")
+    install -d -m 700 -o "${user:-root}" -g "$(id -g "${user:-root}")" "$2"
+  fi
+  # The directory itself stays, because running jobs have a mount over it.
+  staged=${2%/*}/.staged-${2##*/}
+  (umask 077 && unpack "$staged")
+  [ -s "$staged/PROCESSES" ] || die 'the files have not arrived completely'
+  # A certificate follows its key.
+  for file in crl.pem ca.crt secrets.key tls.key tls.crt; do
+    if [ ! -e "$staged/$file" ] || [ -L "$2/$file" ] || cmp -s "$staged/$file" "$2/$file"; then
+      continue
+    elif [ -e "$2/$file" ]; then
+      chown --reference "$2/$file" "$staged/$file"
+      chmod --reference "$2/$file" "$staged/$file"
+    else
+      chown --reference "$2/" "$staged/$file"
+      chmod 600 "$staged/$file"
+    fi
+    mv -fT "$staged/$file" "$2/$file"
+  done
+  rm -r "$staged"
+  sync "$2"
+  # An earlier start-cluster.sh --push has left the keys in the archive, where no unit reads them.
+  unused=$home/secrets/${2##*/}
+  [ "$(realpath -m "$unused")" = "$(realpath "$2")" ] || rm -f "$unused/tls.key" "$unused/secrets.key"
+}
+
+# is_directory PATH: prints yes if it is one.
+is_directory() { [ ! -d "$1" ] || echo yes; }

@@ -1,0 +1,89 @@
+//! Runs hosts with a real systemd, sshd and sudo, through `raft-tests/hosts/hosts.sh`.
+
+use std::collections::BTreeSet;
+use std::io::{BufRead as _, BufReader};
+use std::path::{Path, PathBuf};
+use std::process::{Child, Command, Output, Stdio};
+use std::sync::Mutex;
+
+use testkit::{Missing, binaries};
+
+/// The hosts of one test. They end when this is dropped, or when its process dies.
+pub struct Hosts {
+    holder: Child,
+    booted: Mutex<BTreeSet<String>>,
+    directory: tempfile::TempDir,
+}
+
+fn script() -> PathBuf {
+    binaries::root().join("raft-tests/hosts/hosts.sh")
+}
+
+impl Hosts {
+    /// Every host will have each path of this machine at the second path. Returns `None` after a skip.
+    pub fn start(mounts: &[(&Path, &Path)]) -> Option<Self> {
+        let lacking = Command::new(script()).arg("lacking").output().unwrap().stdout;
+        match String::from_utf8_lossy(&lacking).trim() {
+            "" if testkit::lacks_namespaces(&["unshare", "--mount", "--net", "--pid", "--fork"]) => {
+                return None;
+            }
+            "" => {}
+            lacking => {
+                testkit::skip(if lacking == "root" { Missing::Root } else { Missing::Program(lacking) });
+                return None;
+            }
+        }
+        let directory = tempfile::Builder::new().prefix("hosts-").tempdir().unwrap();
+        let mut serve = Command::new(script());
+        serve.arg("serve").arg(directory.path());
+        serve.args(mounts.iter().map(|(from, to)| format!("{}:{}", from.display(), to.display())));
+        let mut holder = serve.stdin(Stdio::piped()).stdout(Stdio::piped()).spawn().unwrap();
+        let mut line = String::new();
+        BufReader::new(holder.stdout.take().unwrap()).read_line(&mut line).unwrap();
+        let hosts = Self { holder, booted: Mutex::default(), directory };
+        assert_eq!(line, "ready\n", "hosts.sh has not started");
+        Some(hosts)
+    }
+
+    /// Boots a host unless it runs, and then runs `set_up` there as root.
+    pub fn boot(&self, name: &str, address: &str, set_up: &str) {
+        let mut booted = self.booted.lock().unwrap();
+        if booted.insert(name.to_owned()) {
+            for words in [&["boot", name, address][..], &["root", name, "sh", "-ec", set_up]] {
+                let output = self.run(words);
+                assert!(output.status.success(), "{words:?}: {output:?}");
+            }
+        }
+    }
+
+    /// Cuts a host's power, and deletes its disk.
+    pub fn wipe(&self, name: &str) {
+        assert!(self.run(&["wipe", name]).status.success());
+        self.booted.lock().unwrap().remove(name);
+    }
+
+    /// Runs a verb of `hosts.sh`.
+    pub fn run(&self, words: &[&str]) -> Output {
+        let mut command = Command::new(script());
+        command
+            .arg(words[0])
+            .arg(self.directory.path())
+            .args(&words[1..])
+            .stdin(Stdio::null())
+            .output()
+            .unwrap()
+    }
+}
+
+impl Drop for Hosts {
+    fn drop(&mut self) {
+        let booted = self.booted.lock().map(|booted| booted.clone()).unwrap_or_default();
+        for name in booted.iter().filter(|_| std::thread::panicking()) {
+            let journal =
+                self.run(&["root", name, "journalctl", "--quiet", "--lines=30", "--unit=metastore-*"]);
+            eprintln!("--- the journal of {name}\n{}", String::from_utf8_lossy(&journal.stdout));
+        }
+        drop(self.holder.stdin.take());
+        let _ = self.holder.wait();
+    }
+}

@@ -1,0 +1,27 @@
+#!/bin/sh
+# Creates Metastore's users and directories, unless they exist. It starts and restarts nothing.
+# The packages run it after they are installed, and so does `metactl cluster install` for an archive.
+set -e
+
+# add_user NAME ID: the id is the same on all hosts unless it is taken, because a shared file system knows only ids.
+add_user() {
+  ! getent passwd "$1" > /dev/null || return 0
+  getent group "$1" > /dev/null || groupadd --system --gid "$2" "$1" 2> /dev/null || groupadd --system "$1"
+  id=$2
+  set -- --system --gid "$1" --no-create-home --home-dir "/var/lib/$1" --shell /usr/sbin/nologin "$1"
+  useradd --uid "$id" "$@" 2> /dev/null || useradd "$@"
+}
+
+# add_directory PATH MODE OWNER GROUP
+add_directory() { [ -e "$1" ] || install -d -m "$2" -o "$3" -g "$4" "$1"; }
+
+add_user metastore 781
+add_user metastore-backup 782
+add_directory /etc/metastore 755 root root
+add_directory /etc/metastore/secrets 750 root metastore
+add_directory /etc/metastore-backup 750 root metastore-backup
+add_directory /var/lib/metastore 700 metastore metastore
+
+if [ -d /run/systemd/system ]; then
+  systemctl --system daemon-reload > /dev/null || true
+fi

@@ -1,0 +1,187 @@
+"""Installs a cluster from the package on empty hosts, as an administrator who is not root, and operates it with a Flink application."""
+import re
+
+from installation import Client
+from machines import ADDRESSES, ADMIN, FIRST, ROLES, check, until
+
+UNITS = " ".join(f"metastore-{role}" for role in ROLES)
+# Like a remote file system that may fail, for which nothing waits at boot.
+MOUNT = "mkdir /mnt/shared; echo '/srv/shared /mnt/shared none bind,_netdev,nofail' >> /etc/fstab; systemctl daemon-reload; mount /mnt/shared"
+DEPLOYMENT = """name: count
+run:
+  mode: application
+  jar: /usr/share/metastore/examples/count.sql
+  memory: 1GiB
+  config:
+    jobmanager.memory.process.size: 1g
+    env.java.opts.all: -XX:TieredStopAtLevel=1
+"""
+
+
+def package_file(machines):
+    return machines.on(ADMIN, "ls /srv/release/*.deb")
+
+
+def fails(what, done, text):
+    check(what, done.returncode != 0 and text in done.stdout + done.stderr, done)
+
+
+def main_pids(machines, host):
+    return machines.on(host, f"systemctl show --value -p MainPID {UNITS}").split()
+
+
+def is_healthy(ctl):
+    return ctl.attempt("cluster", "status", "--check").returncode == 0 and ctl.attempt("node", "list").stdout.count("alive") == 6
+
+
+def install(ctl):
+    machines, package = ctl.machines, package_file(ctl.machines)
+    machines.on(ADMIN, f"sudo apt-get install --yes {package}")
+    ctl.run("cluster", "init", "--hosts", ",".join(FIRST), "--data-dir", "/data/metastore")
+    command = ("cluster", "install", package, "--flink", "/srv/flink", "--flink-state-dir")
+    fails("a state directory on each host's own disk is rejected", ctl.attempt(*command, "/mnt/flink"), "mount the same storage")
+    check("nothing has started by then", set(main_pids(machines, FIRST[0])) == {"0"})
+    ctl.run(*command, "/mnt/shared/flink")
+    machines.on(ADMIN, 'echo "$1" > count.yaml', DEPLOYMENT)
+    ctl.run("deployment", "apply", "-f", "count.yaml")
+    status = ctl.run("cluster", "status", "--check")
+    version = ctl.run("--version").split()[1]
+    check("the cluster is secured, and shows its version", "security: secured" in status and f"version: {version}\n" in status, status)
+    before = main_pids(machines, FIRST[0])
+    ctl.run(*command, "/mnt/shared/flink")
+    check("a second install restarts nothing", main_pids(machines, FIRST[0]) == before)
+
+
+def counts(ctl):
+    """The counts that the application's current TaskManager has printed since its task last started."""
+    job = re.search(r'"job": *"(\w+)"', ctl.attempt("-o", "json", "deployment", "describe", "count").stdout)
+    log = ctl.attempt("job", "logs", job[1], "--process", "taskmanager-1").stdout if job else ""
+    return [int(count) for count in re.findall(r"^\+[IU]\[v1, (\d+)\]$", log.split("from INITIALIZING to RUNNING")[-1], re.MULTILINE)]
+
+
+def units(ctl):
+    machines, host = ctl.machines, FIRST[0]
+    before = main_pids(machines, host)
+    machines.on(host, f"systemctl reload {UNITS}")
+    until("each process has reloaded", lambda: machines.on(host, "journalctl -u 'metastore-*' | grep -c 'received SIGHUP' || true") == "3")
+    machines.on(host, f"NEEDRESTART_SUSPEND=1 dpkg --install {package_file(machines)}")
+    listed = machines.on(host, "needrestart -l -r a 2>&1")
+    check("needrestart sees the replaced binaries", "metastore-replica" in listed, listed)
+    check("a reload, a new package and needrestart restart nothing", main_pids(machines, host) == before, listed)
+    fails("another account cannot read the data", machines.try_on(host, "ls /data/metastore", user="admin"), "Permission denied")
+    order = machines.on(host, "systemctl show --value -p After metastore-jobmaster").split()
+    check("a node starts after remote file systems and the replica", {"remote-fs.target", "metastore-replica.service"} <= set(order), order)
+
+    host, key = FIRST[2], "/etc/metastore/secrets/dispatcher-3/tls.key"
+    before = main_pids(machines, host)
+    machines.on(host, f"chown root {key}")
+    fails("a config is checked as the unit's user", ctl.attempt("cluster", "restart", "dispatcher-3"), "permission denied")
+    machines.on(host, "mv /etc/systemd/system/metastore-replica.service.d{,.away}; systemctl daemon-reload")
+    fails("and with its restrictions", ctl.attempt("cluster", "restart", "replica-3", "--abandon"), "ReadWritePaths")
+    check("neither process was stopped", main_pids(machines, host) == before)
+    machines.on(host, "mv /etc/systemd/system/metastore-replica.service.d{.away,}; systemctl daemon-reload")
+    fails("a failed start fails systemctl", machines.try_on(host, "systemctl restart metastore-dispatcher"), "failed")
+    until("its cause is an error in the journal", lambda: "permission denied" in machines.on(host, "journalctl -p err -u metastore-dispatcher"))
+    machines.on(host, f"chown metastore {key}")
+    ctl.run("cluster", "restart", "dispatcher-3", "--abandon")
+
+
+def certificates(ctl):
+    machines = ctl.machines
+    context = ctl.json("cluster", "cert", "issue", "alice", "--role", "admin")["context"]
+    ctl.run("--context", context, "put", "by", "alice")
+    check("a new user needs no push", "has not loaded" not in ctl.run("doctor"))
+    ctl.run("cluster", "cert", "revoke", "alice")
+    check("doctor names the processes that lack the revocation", ctl.run("doctor").count("has not loaded the current revocations") == 9)
+
+    machines.on(FIRST[1], """cd /etc/metastore/secrets/jobmaster-2; mv crl.pem own.pem; ln -s own.pem crl.pem
+        echo 'node.labels = ["own=yes"]' >> /etc/metastore/jobmaster.toml""")
+    fails("a push fails while one process lacks it", ctl.attempt("cluster", "push", "--timeout", "5s"), "jobmaster-2 on 10.0.0.2: it has not loaded")
+    machines.on(FIRST[1], "cd /etc/metastore/secrets/jobmaster-2; mv own.pem crl.pem")
+    check("a push reaches every process", ctl.run("cluster", "push").count("has loaded them") == 9)
+    for host in FIRST:
+        denied = ctl.attempt("--context", context, "--endpoints", f"{host}:2379", "put", "by", "alice")
+        fails(f"{host} rejects the revoked administrator", denied, "revoked")
+    check("the host keeps its own settings", "own=yes" in machines.on(FIRST[1], "cat /etc/metastore/jobmaster.toml"))
+
+    before = main_pids(machines, FIRST[0])
+    ctl.run("cluster", "cert", "renew", "--valid-for", "100d")
+    ctl.run("cluster", "push")
+    ends = {process["certificate-expires"] for process in ctl.json("cluster", "status")["security"]["processes"]}
+    limit = machines.on(ADMIN, "date -u -d '101 days' +%F")
+    check("renewed certificates are in service without a restart", max(ends) < limit and main_pids(machines, FIRST[0]) == before, ends)
+    check("doctor is content", "has not loaded" not in ctl.run("doctor"))
+
+
+def backup_timer(ctl):
+    ctl.run("cluster", "cert", "issue", "backup", "--role", "admin")
+    ctl.machines.on(ADMIN, """sudo install -o metastore-backup -m 600 -t /etc/metastore-backup ~/.local/share/metastore/cluster/users/backup/*
+        sudo systemctl enable --now metastore-backup.timer
+        sudo systemctl start metastore-backup""")
+    verified = ctl.machines.on(ADMIN, "sudo metactl backup verify /var/lib/metastore-backup/backups")
+    check("the timer's unit saves a backup", "is intact" in verified, verified)
+
+
+def task_manager_host(ctl):
+    def scores(host):
+        return ctl.machines.on(host, "for pid in $(pgrep -f 'java.*[T]askManagerRunner' || true); do cat /proc/$pid/oom_score_adj; done")
+
+    host = next(host for host in ctl.machines.servers if scores(host))
+    check("the kernel would kill a job first", scores(host) == "1000", scores(host))
+    return host
+
+
+def reboot_without_the_mount(ctl, host):
+    machines = ctl.machines
+    boot = machines.on(host, "sed -i 's|^/srv/shared|/dev/absent|; s|none bind|ext4 ro|' /etc/fstab; cat /proc/sys/kernel/random/boot_id")
+    machines.try_on(host, "systemctl reboot")
+
+    def journal():
+        done = machines.try_on(host, "cat /proc/sys/kernel/random/boot_id; journalctl -b -p err -u metastore-jobmaster")
+        return "" if done.stdout.startswith(boot) else done.stdout
+
+    until("the node refuses the empty mount point", lambda: "/mnt/shared holds a shared path, and is not mounted" in journal())
+    check("nothing was written there", machines.on(host, "ls -A /mnt/shared") == "")
+    machines.on(host, "mount --bind /srv/shared /mnt/shared")
+    until("the rebooted host serves", lambda: is_healthy(ctl), pause=1)
+    machines.on(host, "umount /mnt/shared")
+    until("a mount that goes away is reported", lambda: "is not mounted" in ctl.attempt("doctor").stdout, pause=1)
+    machines.on(host, "mount --bind /srv/shared /mnt/shared")
+
+
+def replace(ctl, old):
+    machines, new = ctl.machines, ADDRESSES[3]
+    machines.on(old, "rm /etc/sudoers.d/admin")
+    fails("a host that refuses sudo does not count as dead", ctl.attempt("cluster", "replace", old, new), "could not be stopped")
+    machines.destroy(old)
+    for address in (ADMIN, *machines.servers):
+        machines.on(address, "ip neigh flush all", user="root")
+    until("the store serves", lambda: ctl.attempt("put", "elected", "yes").returncode == 0)
+    ctl.run("cluster", "replace", old, new)
+    until("the cluster is healthy", lambda: is_healthy(ctl), pause=1)
+    check("the new host has the package and Flink", machines.try_on(new, "dpkg -s metastore; ls /opt/flink-*/lib/metastore-*").returncode == 0)
+    lists = {machines.on(host, "grep ^cluster.initial /etc/metastore/replica.toml") for host in machines.servers}
+    check("every replica's config lists the present members", len(lists) == 1 and all(new in line and old not in line for line in lists), lists)
+    warnings = "".join(machines.on(host, "journalctl -q -p warning..warning -u 'metastore-*' -o cat") for host in machines.servers)
+    check("warnings have their priority in the journal", " WARN " in warnings and " INFO " not in warnings, warnings)
+
+
+def campaign(machines):
+    machines.boot(*ADDRESSES[:4])
+    for host in machines.servers:
+        machines.on(host, MOUNT)
+    ctl = Client(machines, "metactl")
+    install(ctl)
+    units(ctl)
+    certificates(ctl)
+    backup_timer(ctl)
+    until("the application counts", lambda: len(counts(ctl)) > 100, pause=2)
+    host = task_manager_host(ctl)
+    reboot_without_the_mount(ctl, host)
+    replace(ctl, host)
+    resumed = until("the application counts again", lambda: (found := counts(ctl)) and found[0] > 1 and found, pause=2)
+    until("it goes on", lambda: (found := counts(ctl)) and found[-1] > resumed[-1], pause=2)
+    check(f"it has kept its state, and continued at {resumed[0]}", resumed[0] > 10)
+    host = machines.servers[0]
+    machines.on(host, "NEEDRESTART_SUSPEND=1 dpkg --remove metastore; test -s /data/metastore/replica-*/identity")
+    check("removing the package stops the processes, and keeps the data", not machines.processes(host))

@@ -1,0 +1,195 @@
+//! Builds the `.deb` and the `.rpm` from the content of the archive, with dpkg-deb and rpmbuild (`deploy/package`).
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use anyhow::{Context as _, bail, ensure};
+
+use super::{copy, copy_tree, list};
+use crate::shipped::BINARIES;
+use crate::tools;
+
+pub const PROGRAMS: [&str; 5] = ["dpkg-deb", "lintian", "rpmbuild", "readelf", "strip"];
+
+/// The newest glibc that the binaries may need. RHEL 9 has it; Ubuntu 22.04 and Debian 12 have newer ones.
+const GLIBC: (u32, u32) = (2, 34);
+/// The libraries that the packages depend on.
+const LIBRARIES: [&str; 4] = ["libc.so.6", "libm.so.6", "libgcc_s.so.1", "ld-linux"];
+const VERSION: &str = env!("CARGO_PKG_VERSION");
+const COMPLETIONS: [(&str, &str); 3] = [
+    ("bash", "bash-completion/completions/metactl"),
+    ("fish", "fish/vendor_completions.d/metactl.fish"),
+    ("zsh", "zsh/vendor-completions/_metactl"),
+];
+const NEEDRESTART: &str = "etc/needrestart/conf.d/metastore.conf";
+
+#[derive(Clone, Copy)]
+pub enum Compression {
+    Best,
+    /// For the large binaries of tests.
+    Fast,
+}
+
+/// Writes both packages into `out`, and returns their paths. Fails if lintian finds an error.
+pub fn write(archive: &Path, out: &Path, compression: Compression) -> anyhow::Result<[PathBuf; 2]> {
+    BINARIES.iter().try_for_each(|binary| check_libraries(&archive.join("bin").join(binary)))?;
+    let scratch = tempfile::tempdir()?;
+    let (tree, scripts) = (scratch.path().join("tree"), scratch.path().join("DEBIAN"));
+    lay_out(archive, &tree)?;
+    let fill = template(&tree)?;
+    put(&scripts.join("control"), &fill("control")?)?;
+    put(&scripts.join("conffiles"), &format!("/{NEEDRESTART}\n"))?;
+    copy(&archive.join("systemd/prepare-host.sh"), &scripts.join("postinst"))?;
+    copy(&tools::root().join("deploy/package/before-removal.sh"), &scripts.join("prerm"))?;
+    put(&tree.join("usr/share/doc/metastore/changelog"), &fill("changelog")?)?;
+    put(&tree.join("usr/share/doc/metastore/copyright"), &fill("copyright")?)?;
+    put(&scratch.path().join("metastore.spec"), &fill("metastore.spec")?)?;
+    let finish = "gzip -9n tree/usr/share/doc/metastore/changelog && cd tree &&
+        find usr -type f -print0 | LC_ALL=C sort -z | xargs -0 md5sum > ../DEBIAN/md5sums && chmod -R u=rwX,go=rX ..";
+    tools::run(tools::program("sh", &["-c", finish]).current_dir(&scratch))?;
+    let rpm = build_rpm(scratch.path(), out, compression)?;
+    fs::rename(&scripts, tree.join("DEBIAN"))?;
+    Ok([build_deb(&tree, out, compression)?, rpm])
+}
+
+fn put(path: &Path, text: &str) -> anyhow::Result<()> {
+    fs::create_dir_all(path.parent().context("a file has a directory")?)?;
+    fs::write(path, text).with_context(|| format!("writing {}", path.display()))
+}
+
+fn lay_out(archive: &Path, tree: &Path) -> anyhow::Result<()> {
+    let (bin, share) = (tree.join("usr/bin"), tree.join("usr/share"));
+    fs::create_dir_all(&bin)?;
+    for binary in BINARIES {
+        let mut strip = tools::program("strip", &["--remove-section=.comment", "-o"]);
+        tools::run(strip.arg(bin.join(binary)).arg(archive.join("bin").join(binary)))?;
+    }
+    for unit in list(&archive.join("systemd"))? {
+        let name = unit.file_name().unwrap_or_default().to_string_lossy();
+        let text = fs::read_to_string(&unit)?.replace("/opt/metastore/bin", "/usr/bin");
+        let text = text.replace("/opt/metastore", "/usr/share/doc/metastore");
+        match &*name {
+            "needrestart.conf" => put(&tree.join(NEEDRESTART), &text)?,
+            _ if name.starts_with("metastore-") => {
+                put(&tree.join("usr/lib/systemd/system").join(&*name), &text)?
+            }
+            _ => {}
+        }
+    }
+    for (shell, file) in COMPLETIONS {
+        let script =
+            tools::output(std::process::Command::new(bin.join("metactl")).args(["completion", shell]))?;
+        put(&share.join(file), &script)?;
+    }
+    for part in ["conf", "examples", "integrations", "monitoring"] {
+        copy_tree(&archive.join(part), &share.join("metastore").join(part))?;
+    }
+    ["docs", "README.md"]
+        .iter()
+        .try_for_each(|part| copy_tree(&archive.join(part), &share.join("doc/metastore").join(part)))
+}
+
+fn debian_architecture() -> anyhow::Result<String> {
+    Ok(tools::output(&mut tools::program("dpkg", &["--print-architecture"]))?.trim().to_owned())
+}
+
+/// Returns a function that reads a file of `deploy/package`, and fills in its values.
+fn template(tree: &Path) -> anyhow::Result<impl Fn(&str) -> anyhow::Result<String> + use<>> {
+    let maintainer = std::env::var("METASTORE_MAINTAINER");
+    let size = tools::output(tools::program("du", &["-sk", "--apparent-size"]).arg(tree))?;
+    let values = [
+        ("@VERSION@", VERSION.to_owned()),
+        ("@DEBIAN_ARCHITECTURE@", debian_architecture()?),
+        (
+            "@MAINTAINER@",
+            maintainer.unwrap_or_else(|_| "Metastore maintainers <metastore@example.org>".to_owned()),
+        ),
+        ("@KIB@", size.split_whitespace().next().unwrap_or_default().to_owned()),
+        ("@GLIBC@", format!("{}.{}", GLIBC.0, GLIBC.1)),
+        ("@DATE@", tools::output(&mut tools::program("date", &["--rfc-email", "--utc"]))?.trim().to_owned()),
+    ];
+    Ok(move |name: &str| {
+        let text = fs::read_to_string(tools::root().join("deploy/package").join(name))?;
+        Ok(values.iter().fold(text, |text, (name, value)| text.replace(name, value)))
+    })
+}
+
+fn build_deb(tree: &Path, out: &Path, compression: Compression) -> anyhow::Result<PathBuf> {
+    let package = out.join(format!("metastore_{VERSION}_{}.deb", debian_architecture()?));
+    let flags = match compression {
+        Compression::Best => ["-Zxz", "-z6"],
+        Compression::Fast => ["-Zgzip", "-z1"],
+    };
+    tools::output(
+        tools::program("dpkg-deb", &flags).args(["--root-owner-group", "--build"]).arg(tree).arg(&package),
+    )?;
+    // The caller's stdout is for the paths.
+    let mut lintian = tools::program("lintian", &["--allow-root", "--no-cfg", "--fail-on", "error"]);
+    tools::run(lintian.arg(&package).stdout(std::io::stderr()))?;
+    Ok(package)
+}
+
+fn build_rpm(scratch: &Path, out: &Path, compression: Compression) -> anyhow::Result<PathBuf> {
+    let name = format!("metastore-{VERSION}-1.{}.rpm", std::env::consts::ARCH);
+    let payload = match compression {
+        Compression::Best => "w6.xzdio",
+        Compression::Fast => "w1.gzdio",
+    };
+    let mut build = tools::program("rpmbuild", &["-bb", "--quiet"]);
+    for (name, below) in [("_topdir", "rpm"), ("_dbpath", "rpm/db"), ("tree", "tree"), ("scripts", "DEBIAN")]
+    {
+        build.arg("--define").arg(format!("{name} {}", scratch.join(below).display()));
+    }
+    for definition in [
+        format!("_rpmdir {}", out.display()),
+        format!("_rpmfilename {name}"),
+        format!("_binary_payload {payload}"),
+    ] {
+        build.arg("--define").arg(definition);
+    }
+    tools::output(build.arg(scratch.join("metastore.spec")))?;
+    Ok(out.join(name))
+}
+
+/// Fails if a binary needs a library, or a version of glibc, that a supported distribution lacks.
+fn check_libraries(binary: &Path) -> anyhow::Result<()> {
+    let report = tools::output(
+        tools::program("readelf", &["--dynamic", "--version-info", "--wide"]).env("LC_ALL", "C").arg(binary),
+    )?;
+    check_report(&report)
+        .with_context(|| format!("{} would not run on every supported distribution", binary.display()))
+}
+
+fn check_report(report: &str) -> anyhow::Result<()> {
+    let mut needed = report.split("Shared library: [").skip(1).filter_map(|rest| rest.split(']').next());
+    if let Some(library) = needed.find(|library| !LIBRARIES.iter().any(|known| library.starts_with(known))) {
+        bail!("it needs {library}");
+    }
+    let version = |rest: &str| {
+        let mut numbers = rest.split_whitespace().next()?.split('.').map(|number| number.parse().ok());
+        numbers.next()?.zip(numbers.next()?)
+    };
+    let newest: (u32, u32) =
+        report.split("Name: GLIBC_").skip(1).filter_map(version).max().context("it needs no glibc")?;
+    ensure!(
+        newest <= GLIBC,
+        "it needs glibc {}.{}; build it on Debian 12, Ubuntu 22.04 or RHEL 9",
+        newest.0,
+        newest.1
+    );
+    Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_newer_glibc_and_an_unknown_library_are_rejected() {
+        let report = "Shared library: [libc.so.6]\n Name: GLIBC_2.4 Flags\n Name: GLIBC_2.34 Flags\n Name: GLIBC_2.2.5";
+        check_report(report).unwrap();
+        for (from, to, reason) in [("2.34", "2.39", "glibc 2.39"), ("libc.so.6", "libssl.so.3", "libssl")] {
+            assert!(check_report(&report.replace(from, to)).unwrap_err().to_string().contains(reason));
+        }
+    }
+}
