@@ -2,10 +2,10 @@
 
 use std::os::unix::fs::PermissionsExt as _;
 
-use testkit::{Cluster, ClusterOptions, Ctl, eventually, own_address};
+use testkit::{Cluster, ClusterOptions, Ctl, own_address};
 
+use super::all_say;
 use super::home::{Home, serves};
-use super::{PATIENCE, all_say};
 
 /// Replaces ssh. The remote host has its own copy of the archive, in `remote/`.
 pub const SSH: &str = r#"#!/bin/bash

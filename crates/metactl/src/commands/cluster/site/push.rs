@@ -72,10 +72,9 @@ impl Site {
     pub fn as_administrator(&self, base: &Globals) -> Result<Globals, Failure> {
         let directory = self.cluster_directory()?;
         let replicas = members::listed(directory)?.into_iter().filter(|it| it.kind == Kind::Replica);
-        let mut settings = Settings::default();
-        settings.endpoints = replicas.map(|replica| format!("https://{}", replica.address())).collect();
-        settings.context = Some(members::administrator_context(directory)?);
-        settings.resolve(base)
+        let endpoints = replicas.map(|replica| format!("https://{}", replica.address())).collect();
+        let context = Some(members::administrator_context(directory)?);
+        Settings { endpoints, context, ..Settings::default() }.resolve(base)
     }
 
     /// Waits until every process has loaded its files or does not run, for at most `timeout`.
