@@ -56,6 +56,19 @@ pub fn to_bytes<T: Record>(record: &T) -> Bytes {
 
 /// Decodes a record, and fails if its version is newer than [`Record::VERSION`].
 pub fn from_bytes<T: Record>(bytes: &[u8]) -> Result<T, RecordError> {
+    #[cfg(feature = "testing")]
+    if let Some(decoded) = crate::testing::memo::recall(std::any::TypeId::of::<T>(), bytes, &|| {
+        std::rc::Rc::new(decode::<T>(bytes))
+    }) {
+        return decoded
+            .downcast_ref::<Result<T, RecordError>>()
+            .expect("it is stored under its type")
+            .clone();
+    }
+    decode(bytes)
+}
+
+fn decode<T: Record>(bytes: &[u8]) -> Result<T, RecordError> {
     let malformed = |e: serde_json::Error| RecordError::Malformed(e.to_string());
     let mut fields: Extra = serde_json::from_slice(bytes).map_err(malformed)?;
     let v = fields.remove("v").and_then(|v| v.as_u64()).and_then(|v| u32::try_from(v).ok());

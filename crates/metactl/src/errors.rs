@@ -19,7 +19,7 @@ pub fn print(failure: &Failure, is_json: bool) {
         false => format!("metactl: {}", show::plain(&failure.to_string())),
     };
     // A closed stderr must not change the exit code.
-    let _ = writeln!(io::stderr().lock(), "{line}");
+    let _ = writeln!(io::stderr().lock(), "{}{line}", process_kit::service::error_priority());
 }
 
 /// Converts an error in the command line to one line, without the usage summary.

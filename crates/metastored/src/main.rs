@@ -38,7 +38,7 @@ fn main() -> ExitCode {
         },
     };
     done.unwrap_or_else(|error| {
-        eprintln!("{}metastored: {error:#}", service::stderr_priority(tracing::Level::ERROR));
+        eprintln!("{}metastored: {error:#}", service::error_priority());
         ExitCode::from(if error.is::<ConfigError>() { EXIT_USAGE } else { 1 })
     })
 }

@@ -7,7 +7,9 @@ use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::MetadataExt as _;
 use std::os::unix::net::{SocketAddr, UnixDatagram};
 use std::sync::LazyLock;
+use std::time::Duration;
 
+use rustix::process::{Signal, getpid, kill_process};
 use tokio::signal::unix::{SignalKind, signal};
 use tracing::Level;
 
@@ -33,24 +35,45 @@ pub fn started() {
     }
 }
 
-/// Makes SIGHUP reload the TLS files. It would otherwise end the process, which systemd counts as a clean exit.
+/// Makes SIGHUP reload the TLS files. It would otherwise end the process, which systemd counts as a clean exit. A process
+/// in the foreground still stops when its terminal hangs up.
 #[doc(hidden)]
 pub fn reload_on_hangup() -> io::Result<()> {
+    let has_terminal = || std::fs::File::open("/dev/tty").is_ok();
+    let ends_with_terminal = has_terminal() && !ignores_hangup();
     let mut hangup = signal(SignalKind::hangup())?;
     tokio::spawn(async move {
         while hangup.recv().await.is_some() {
             let _ = tokio::task::spawn_blocking(tls_kit::reload_all).await;
+            // The kernel may signal a moment before it takes the terminal away.
+            tokio::time::sleep(Duration::from_millis(100)).await;
+            if ends_with_terminal && !has_terminal() {
+                let _ = kill_process(getpid(), Signal::TERM);
+                return;
+            }
             tracing::info!("received SIGHUP; reloaded any TLS files; other settings need a restart");
         }
     });
     Ok(())
 }
 
+/// True under `nohup`. SIGHUP is the lowest bit of the mask.
+fn ignores_hangup() -> bool {
+    let status = std::fs::read_to_string("/proc/self/status").unwrap_or_default();
+    let mask = status.lines().find_map(|line| line.strip_prefix("SigIgn:"));
+    mask.and_then(|mask| u128::from_str_radix(mask.trim(), 16).ok()).is_some_and(|mask| mask & 1 == 1)
+}
+
 /// The prefix that gives a line of stderr its priority in the journal. Empty unless stderr is the journal.
-#[doc(hidden)]
-pub fn stderr_priority(level: Level) -> &'static str {
+pub(crate) fn stderr_priority(level: Level) -> &'static str {
     static IS_JOURNAL: LazyLock<bool> = LazyLock::new(|| is_journal("/proc/self/fd/2"));
     if *IS_JOURNAL { priority(level) } else { "" }
+}
+
+/// The prefix that makes a line of stderr an error in the journal. Empty unless stderr is the journal.
+#[doc(hidden)]
+pub fn error_priority() -> &'static str {
+    stderr_priority(Level::ERROR)
 }
 
 /// Like [`stderr_priority`], for stdout.

@@ -148,7 +148,8 @@ pub(crate) struct Revoked {
 }
 
 impl Revoked {
-    pub(crate) fn parse(bytes: &[u8]) -> Result<Self, String> {
+    /// Returns the issuer and the serial number of each revoked certificate.
+    pub(crate) fn entries(bytes: &[u8]) -> Result<BTreeSet<(String, Vec<u8>)>, String> {
         let lists = file::sections(bytes, |der| Some(CertificateRevocationListDer::from(der)))?;
         if lists.is_empty() {
             return Err(
@@ -164,6 +165,11 @@ impl Revoked {
             let serials = list.iter_revoked_certificates().map(|entry| entry.serial().to_bytes_be());
             revoked.extend(serials.map(|serial| (issuer.clone(), serial)));
         }
+        Ok(revoked)
+    }
+
+    pub(crate) fn parse(bytes: &[u8]) -> Result<Self, String> {
+        let revoked = Self::entries(bytes)?;
         let parts = revoked.iter().flat_map(|(issuer, serial)| [issuer.as_bytes(), serial]);
         Ok(Self {
             ids: revoked.iter().map(|(issuer, serial)| id_of(issuer, serial)).collect(),

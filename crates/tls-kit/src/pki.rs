@@ -197,6 +197,13 @@ pub fn inspect(bundle: &[u8]) -> Result<Vec<Identity>, TlsError> {
     all.iter().map(|der| Identity::parse(der, &[]).map_err(TlsError)).collect()
 }
 
+/// Returns the [`Identity::serial`] numbers that the content of a CRL file revokes.
+#[doc(hidden)]
+pub fn revoked_serials(lists: &[u8]) -> Result<Vec<Vec<u8>>, TlsError> {
+    let entries = material::Revoked::entries(lists).map_err(TlsError)?;
+    Ok(entries.into_iter().map(|(_, serial)| serial).collect())
+}
+
 /// Fails unless the content of `options.cert` and `options.key` is a current certificate and its key. A self-issued
 /// certificate must also have an intact signature.
 pub fn check_pair(options: &TlsOptions, cert: &[u8], key: &[u8]) -> Result<(), TlsError> {

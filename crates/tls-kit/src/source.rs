@@ -53,7 +53,7 @@ impl Material {
 }
 
 /// Short hashes of public content. They ignore a file's formatting, and a CRL's dates and signature.
-#[derive(Debug, Clone, PartialEq, Eq)]
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
 #[doc(hidden)]
 pub struct Fingerprints {
     /// Of the endpoint's own certificate.
@@ -229,8 +229,8 @@ impl Tls {
         ends.into_iter().filter_map(expiry).collect()
     }
 
-    /// Identifies the certificate, the CAs and the revocations that are in service. `None` without a certificate, and
-    /// while another endpoint of this process has other content of the same files.
+    /// Identifies the certificate, the CAs and the revocations that are in service. `None` without a certificate. All are
+    /// empty while another endpoint of this process has other content of the same files.
     #[doc(hidden)]
     pub fn fingerprints(&self) -> Option<Fingerprints> {
         let paths = |tls: &Self| {
@@ -238,7 +238,8 @@ impl Tls {
         };
         let own = self.material().fingerprints()?;
         let mut twins = all().into_iter().filter(|other| paths(other) == paths(self));
-        twins.all(|twin| twin.material().fingerprints().as_ref() == Some(&own)).then_some(own)
+        let is_settled = twins.all(|twin| twin.material().fingerprints().as_ref() == Some(&own));
+        Some(if is_settled { own } else { Fingerprints::default() })
     }
 
     pub(crate) fn material(&self) -> Material {

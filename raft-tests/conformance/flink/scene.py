@@ -91,7 +91,7 @@ def compile_jobs(home, place):
     libraries = Path(home, "lib", "*")
     sources = sorted((HERE / "jobs").glob("*.java"))
     more = list((HERE / "jobs/flink-1.18").glob("*.java")) if any(Path(home, "lib").glob("flink-dist-1.18*")) else []
-    subprocess.run(["javac", "--release", "11", "-nowarn", "-proc:none", "-cp", libraries, "-d", classes, *sources, *more],
+    subprocess.run(["javac", "-J-XX:TieredStopAtLevel=1", "--release", "11", "-nowarn", "-proc:none", "-cp", libraries, "-d", classes, *sources, *more],
                    check=True)
     jars = {}
     for source in sources:

@@ -41,6 +41,10 @@ def install(ctl):
     command = ("cluster", "install", package, "--flink", "/srv/flink", "--flink-state-dir")
     fails("a state directory on each host's own disk is rejected", ctl.attempt(*command, "/mnt/flink"), "mount the same storage")
     check("nothing has started by then", set(main_pids(machines, FIRST[0])) == {"0"})
+    config = ".local/share/metastore/cluster/processes/replica-2/config.toml"
+    machines.on(ADMIN, f"echo 'qouta = 1' >> {config}")
+    fails("so is a mistyped key", ctl.attempt(*command, "/mnt/shared/flink"), "qouta")
+    machines.on(ADMIN, f"sed -i /qouta/d {config}")
     ctl.run(*command, "/mnt/shared/flink")
     machines.on(ADMIN, 'echo "$1" > count.yaml', DEPLOYMENT)
     ctl.run("deployment", "apply", "-f", "count.yaml")
@@ -72,6 +76,14 @@ def units(ctl):
     order = machines.on(host, "systemctl show --value -p After metastore-jobmaster").split()
     check("a node starts after remote file systems and the replica", {"remote-fs.target", "metastore-replica.service"} <= set(order), order)
 
+    # The check of a config has another unit name, and so another directory of credentials.
+    machines.on(host, """cd /etc/metastore; cp dispatcher.toml dispatcher.before
+        printf '[Service]\\nLoadCredential=k:%s\\n' $PWD/secrets/dispatcher-1/secrets.key > /etc/systemd/system/metastore-dispatcher.service.d/k.conf
+        sed -i 's|^secrets.key-file.*|secrets.key-file = "/run/credentials/metastore-dispatcher.service/k"|' dispatcher.toml
+        systemctl daemon-reload""")
+    ctl.run("cluster", "restart", "dispatcher-1")
+    machines.on(host, "cat /etc/metastore/dispatcher.before > /etc/metastore/dispatcher.toml")
+
     host, key = FIRST[2], "/etc/metastore/secrets/dispatcher-3/tls.key"
     before = main_pids(machines, host)
     machines.on(host, f"chown root {key}")
@@ -91,14 +103,23 @@ def certificates(ctl):
     context = ctl.json("cluster", "cert", "issue", "alice", "--role", "admin")["context"]
     ctl.run("--context", context, "put", "by", "alice")
     check("a new user needs no push", "has not loaded" not in ctl.run("doctor"))
+    machines.on(ADMIN, "cp -a .local/share/metastore/cluster older")
     ctl.run("cluster", "cert", "revoke", "alice")
     check("doctor names the processes that lack the revocation", ctl.run("doctor").count("has not loaded the current revocations") == 9)
 
-    machines.on(FIRST[1], """cd /etc/metastore/secrets/jobmaster-2; mv crl.pem own.pem; ln -s own.pem crl.pem
-        echo 'node.labels = ["own=yes"]' >> /etc/metastore/jobmaster.toml""")
-    fails("a push fails while one process lacks it", ctl.attempt("cluster", "push", "--timeout", "5s"), "jobmaster-2 on 10.0.0.2: it has not loaded")
-    machines.on(FIRST[1], "cd /etc/metastore/secrets/jobmaster-2; mv own.pem crl.pem")
+    secrets, config = "/etc/metastore/secrets/jobmaster-2", "/etc/metastore/jobmaster.toml"
+    machines.on(FIRST[0], f"echo 'node.lables = []' >> {config}")
+    machines.on(FIRST[1], f"""chown root {secrets}/crl.pem; chmod 600 {secrets}/crl.pem; echo 'node.labels = ["own=yes"]' >> {config}""")
+    machines.on(FIRST[2], "sed -i 's/^tls.crl-file/#&/' /etc/metastore/dispatcher.toml")
+    pushed = ctl.attempt("cluster", "push", "--timeout", "3s")
+    fails("a push fails for a process that cannot load the list", pushed, "jobmaster-2 on 10.0.0.2: it has not loaded")
+    fails("and for one that would not after a restart", pushed, "dispatcher-3 on 10.0.0.3: its config does not name crl.pem")
+    fails("an invalid config does not keep it from the host's other processes", pushed, "replica-1 on 10.0.0.1; it has loaded")
+    machines.on(FIRST[0], f"sed -i /lables/d {config}")
+    machines.on(FIRST[1], f"chown metastore {secrets}/crl.pem")
+    machines.on(FIRST[2], "sed -i 's/^#tls/tls/' /etc/metastore/dispatcher.toml")
     check("a push reaches every process", ctl.run("cluster", "push").count("has loaded them") == 9)
+    fails("an older copy of the directory cannot undo it", ctl.attempt("cluster", "push", "--dir", "older"), "has a revocation that")
     for host in FIRST:
         denied = ctl.attempt("--context", context, "--endpoints", f"{host}:2379", "put", "by", "alice")
         fails(f"{host} rejects the revoked administrator", denied, "revoked")
@@ -185,3 +206,5 @@ def campaign(machines):
     host = machines.servers[0]
     machines.on(host, "NEEDRESTART_SUSPEND=1 dpkg --remove metastore; test -s /data/metastore/replica-*/identity")
     check("removing the package stops the processes, and keeps the data", not machines.processes(host))
+    ctl.run("cluster", "install", package_file(machines))
+    until("it can be installed again", lambda: is_healthy(ctl), pause=1)

@@ -37,13 +37,14 @@ fn systemd_accepts_the_units() {
     let dir = tempfile::tempdir().unwrap();
     let mut verify = Command::new("systemd-analyze");
     verify.arg("verify").arg("--man=no");
-    for unit in std::fs::read_dir(units).unwrap() {
-        let unit = unit.unwrap();
+    let files = std::fs::read_dir(units).unwrap().map(Result::unwrap);
+    for unit in files.filter(|file| file.file_name().to_string_lossy().starts_with("metastore-")) {
         // The program is not installed where the test runs; everything else is verified as it stands.
         let text = std::fs::read_to_string(unit.path()).unwrap();
-        assert!(text.contains("ExecStart=/opt/metastore/bin/metastored "));
+        assert!(text.contains("ExecStart=/opt/metastore/bin/meta") || text.contains("[Timer]"));
         let copy = dir.path().join(unit.file_name());
-        std::fs::write(&copy, text.replace("/opt/metastore/bin/metastored", "/bin/true")).unwrap();
+        let text = text.replace("/opt/metastore/bin/metastored", "/bin/true");
+        std::fs::write(&copy, text.replace("/opt/metastore/bin/metactl", "/bin/true")).unwrap();
         verify.arg(copy);
     }
     let output = verify.output().unwrap();

@@ -2,5 +2,8 @@
 //! for [`crate::MemKv`].
 
 pub mod faulty;
+#[cfg(feature = "testing")]
+#[doc(hidden)]
+pub mod memo;
 pub mod server;
 pub mod suite;

@@ -47,3 +47,7 @@ mod templates;
 mod tokens;
 mod upkeep;
 mod world;
+
+/// The campaigns parse millions of small records, which takes less time with jemalloc than with glibc.
+#[global_allocator]
+static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;

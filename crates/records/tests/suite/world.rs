@@ -73,6 +73,7 @@ pub fn stated(digest: &str) -> StatedRequest {
 
 impl World {
     pub fn view(&self) -> View {
+        meta_client::testing::memo::enable();
         self.kv.snapshot().into()
     }
 

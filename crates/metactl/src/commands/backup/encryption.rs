@@ -50,6 +50,7 @@ pub struct Recipients {
 }
 
 /// The private keys, if any.
+#[derive(Default)]
 pub struct Identities(Vec<x25519::Identity>);
 
 impl RecipientFlags {

@@ -153,7 +153,12 @@ impl Schedule {
             metrics.failed();
         }
         if let Some(Err(failure)) = self.metrics_file.as_deref().map(|path| metrics.write(path)) {
-            log(&format!("failed to write the metrics: {failure}"));
+            let failure = failure.with_context("failed to write the metrics");
+            // Without the file no alert fires, so the unit must fail.
+            if self.once && outcome.is_ok() {
+                return Err(failure);
+            }
+            log(&failure.to_string());
         }
         outcome
     }

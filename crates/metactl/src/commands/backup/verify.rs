@@ -7,7 +7,9 @@ use clap::Args;
 use serde_json::json;
 use tokio_util::sync::CancellationToken;
 
-use super::format::{ENCRYPTED, INDEX, Index, PACKAGE_LIST, SHARED, SNAPSHOT};
+use super::encryption::Identities;
+use super::format::{ENCRYPTED, FILES, INDEX, Index, PACKAGE_LIST, SHARED, SNAPSHOT, blob_path};
+use super::reader::Reader;
 use super::storage::{Location, at, failure};
 use super::{Source, catalog};
 use crate::cli::Globals;
@@ -61,7 +63,7 @@ fn check_readable(globals: &Globals, location: &Location) -> CommandResult {
     show::result(
         globals,
         &json!({ "readable": backups.len() }),
-        format!("every file of {} backups can be read", backups.len()),
+        format!("every file of {} backup(s) can be read", backups.len()),
     )
 }
 
@@ -81,6 +83,21 @@ fn probe_backup(backup: &Location, shared: &mut BTreeMap<String, Result<(), Stri
                     .map_err(at(&directory))?
                     .iter()
                     .map(|it| format!("{part}/{}", it.file_name().display())),
+            );
+        }
+    }
+    // A local backup has its own package files. If it is encrypted, their checksums show which it should have.
+    own.extend(
+        own.iter()
+            .filter_map(|name| name.strip_suffix(".age.b3"))
+            .map(|name| format!("{name}{ENCRYPTED}"))
+            .collect::<Vec<_>>(),
+    );
+    if index.encrypted.is_none() && index.shared.is_none() {
+        let reader = Reader::open(backup, Identities::default())?;
+        for package in &index.packages {
+            own.extend(
+                reader.manifest(package)?.files().iter().map(|file| blob_path(FILES, &file.blake3, None)),
             );
         }
     }

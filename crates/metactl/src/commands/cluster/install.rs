@@ -12,7 +12,7 @@ use process_kit::config::expand_path;
 use serde_json::json;
 
 use super::installation::survey::Survey;
-use super::installation::{config, in_parallel};
+use super::installation::{config, in_parallel, quote};
 use super::setup::{self, Kind, Process, members};
 use super::site::{Flink, Release, Script, Site, SiteFlags, push::Outcome, warn};
 use crate::cli::{Globals, duration};
@@ -62,23 +62,27 @@ impl Install {
         let release = self.release.as_deref().map(Release::open).transpose()?;
         let flink = self.flink.as_deref().map(Flink::open).transpose()?;
         let mut run =
-            Run { site: &site, processes: &processes, survey: site.survey(), progress: Progress::new() };
-        run.survey.add(&site.home, processes.iter().map(|process| process.host.as_str()));
+            Run { site: &site, processes: &processes, survey: Survey::default(), progress: Progress::new() };
+        run.read_hosts();
         run.check(release.as_ref()).map_err(|failure| failure.with_note("nothing was changed"))?;
         site.remember()?;
-        let installed = run.install(release.as_ref(), flink.as_ref().zip(self.flink_state_dir.as_deref()));
+        let installed = release.as_ref().map_or(Ok(()), |release| run.install_release(release));
+        let installed =
+            installed.and_then(|()| run.start(flink.as_ref().zip(self.flink_state_dir.as_deref())));
         let note = "correct this, and run the same command again";
         installed.map_err(|failure| failure.with_note(note))?;
         run.await_service(&administrator, self.timeout).await.map_err(|failure| failure.with_note(note))?;
 
         let context = members::administrator_context(directory)?;
-        let mut text =
-            format!("the cluster runs {} processes on {} hosts", processes.len(), run.hosts().len());
+        let mut text = format!("the cluster runs on {}", run.hosts().join(", "));
         if !setup::is_default(directory) {
-            text += &format!("\nto manage it: export METASTORE_SECURE_DIR={}", directory.display());
+            text += &format!(
+                "\nto manage it: export METASTORE_SECURE_DIR={}",
+                quote(&directory.to_string_lossy())
+            );
         }
         if !crate::context::adopt_as_default(&context) {
-            text += &format!("\nto use it: export METACTL_CONTEXT={}", context.display());
+            text += &format!("\nto use it: export METACTL_CONTEXT={}", quote(&context.to_string_lossy()));
         }
         let result = json!({ "processes": processes, "dir": directory, "context": context });
         show::result(globals, &result, text)
@@ -93,6 +97,11 @@ struct Run<'a> {
 }
 
 impl Run<'_> {
+    fn read_hosts(&mut self) {
+        self.survey = self.site.survey().lenient();
+        self.survey.add(&self.site.home, self.processes.iter().map(|process| process.host.as_str()));
+    }
+
     fn hosts(&self) -> Vec<&str> {
         BTreeSet::from_iter(self.processes.iter().map(|process| process.host.as_str())).into_iter().collect()
     }
@@ -119,8 +128,8 @@ impl Run<'_> {
             let present = found.records.iter().filter(|it| it.kind == *kind).map(|it| &it.name);
             let conflict = if let Some(other) = listed.chain(present).find(|other| *other != name) {
                 format!("{host} can run one {} under systemd, not {name} and {other}", kind.name())
-            } else if found.configs.contains_key(kind) && !self.has_own_ca(host, name)? {
-                format!("{} on {host} belongs to another cluster", self.site.config(*kind))
+            } else if let Some(reason) = found.unreadable.get(kind).filter(|_| found.is_installed) {
+                format!("correct the config of {name} on {host}: {reason}")
             } else if release.is_some_and(|it| self.lacks(host, it)) && !found.records.is_empty() {
                 format!(
                     "{host} has configs and another release: omit the release, or use metactl cluster upgrade"
@@ -132,15 +141,7 @@ impl Run<'_> {
             };
             return Err(Failure::new(CONFLICT, conflict));
         }
-        Ok(())
-    }
-
-    /// Whether the process's certificate on its host was issued by this cluster directory.
-    fn has_own_ca(&self, host: &str, name: &str) -> Result<bool, Failure> {
-        let directory = self.site.cluster_directory()?;
-        let file = format!("{}/tls.crt", members::secrets_on_host(directory, name)?);
-        let certificate = self.site.operate(host, Script::Files, &["cat", &file], None).unwrap_or_default();
-        members::has_issued(directory, &certificate)
+        self.site.check_newest(&self.survey, &self.processes.iter().collect::<Vec<_>>())
     }
 
     /// Applies `work` to all items at once, and names the item in each failure.
@@ -165,18 +166,22 @@ impl Run<'_> {
         }
     }
 
-    fn install(&self, release: Option<&Release>, flink: Option<(&Flink, &str)>) -> Result<(), Failure> {
+    fn install_release(&mut self, release: &Release) -> Result<(), Failure> {
+        let hosts: Vec<_> = self.hosts().into_iter().filter(|host| self.lacks(host, release)).collect();
+        let install =
+            |host: &&str| self.site.stage(host, release, &[]).and_then(|()| self.site.install(host));
+        self.each("install Metastore on", &hosts, |host| (*host).to_owned(), install)?;
+        // A host whose package was removed has configs, which can be read only now.
+        if self.survey.hosts.values().flatten().any(|host| !host.unreadable.is_empty()) {
+            self.read_hosts();
+            self.check(Some(release))?;
+        }
+        Ok(())
+    }
+
+    fn start(&self, flink: Option<(&Flink, &str)>) -> Result<(), Failure> {
         let site = self.site;
         let (host, name) = (|it: &&Process| it.host.clone(), |it: &&Process| it.name.clone());
-        if let Some(release) = release {
-            let hosts: Vec<_> = self.hosts().into_iter().filter(|host| self.lacks(host, release)).collect();
-            self.each(
-                "install Metastore on",
-                &hosts,
-                |host| (*host).to_owned(),
-                |host| site.stage(host, release, &[]).and_then(|()| site.install(host)),
-            )?;
-        }
         let nodes = self.nodes();
         let java = in_parallel(&nodes, |node| site.operate(&node.host, Script::Units, &["has_java"], None));
         for (node, _) in
@@ -201,8 +206,7 @@ impl Run<'_> {
         for kind in Kind::ALL {
             let of_kind: Vec<_> = all.iter().copied().filter(|process| process.kind == kind).collect();
             self.each("configure", &of_kind, name, |process| {
-                configure(site, survey, directory, process, settings.filter(|_| process.runs_jobs()))?;
-                site.check_config(process, false)
+                configure(site, survey, directory, process, settings.filter(|_| process.runs_jobs()))
             })?;
         }
         self.each("start", &all, name, |process| site.systemctl(process, &["enable", "--quiet", "--now"]))
@@ -230,9 +234,8 @@ impl Run<'_> {
         self.progress.line("wait until every process serves");
         let (site, began) = (self.site, Instant::now());
         let all: Vec<_> = self.processes.iter().collect();
-        self.survey = site.survey();
-        self.survey.add(&site.home, all.iter().map(|process| process.host.as_str()));
-        site.push(&self.survey, &all).into_iter().collect::<Result<(), _>>()?;
+        self.read_hosts();
+        site.push(&self.survey, &all, false).into_iter().collect::<Result<(), _>>()?;
         let outcomes = site.await_loaded(globals, &self.survey, &all, timeout).await?;
         let problem = |(process, outcome): (&&Process, Outcome)| {
             let reason = match outcome {
@@ -258,7 +261,7 @@ impl Run<'_> {
     }
 }
 
-/// Writes a process's first config. One that exists gets only the keys of Flink that it lacks.
+/// Writes and checks a process's first config. One that exists gets only the keys of Flink that it lacks.
 fn configure(
     site: &Site,
     survey: &Survey,
@@ -273,7 +276,12 @@ fn configure(
         let text = members::read(directory, &format!("processes/{}/config.toml", process.name))?;
         let missing: String =
             settings().filter(|(key, _)| !text.lines().any(|it| it.starts_with(key))).map(line).collect();
-        return site.configure_unit(process, &with_lines(&text, &missing));
+        site.configure_unit(process, &with_lines(&text, &missing))?;
+        let Err(failure) = site.check_config(process, false) else { return Ok(()) };
+        // The next attempt then takes the corrected config from the cluster directory.
+        site.run(&process.host, Script::Files, &["rm", &site.config(process.kind)])?;
+        let source = directory.join("processes").join(&process.name).join("config.toml");
+        return Err(failure.with_note(&format!("the config is from {}", source.display())));
     };
     let (missing, set): (Vec<_>, Vec<_>) =
         settings().partition(|(key, _)| config::value(printed, key).is_empty());
@@ -281,7 +289,7 @@ fn configure(
         warn(format!("{} keeps its own {key}, {}", process.name, config::value(printed, key)));
     }
     if missing.is_empty() {
-        return Ok(());
+        return site.check_config(process, false);
     }
     let before = site.read_config(process)?;
     site.write_config(process, &with_lines(&before, &missing.into_iter().map(line).collect::<String>()))?;

@@ -29,6 +29,9 @@ pub struct Push {
     /// Only copy the files, as for processes that do not use TLS yet.
     #[arg(long, conflicts_with = "timeout")]
     no_wait: bool,
+    /// Also replace files that this cluster directory does not know. That can undo revocations, and lose secrets.
+    #[arg(long)]
+    force: bool,
     #[command(flatten)]
     systemd: SystemdFlag,
     #[command(flatten)]
@@ -38,20 +41,29 @@ pub struct Push {
 impl Push {
     pub async fn run(self, globals: &Globals) -> CommandResult {
         let site = Site::open(&self.site, self.systemd.systemd)?;
-        push(&site, globals, (!self.no_wait).then_some(self.timeout.unwrap_or(TIMEOUT))).await
+        push(&site, globals, (!self.no_wait).then_some(self.timeout.unwrap_or(TIMEOUT)), self.force).await
     }
 }
 
 /// Pushes to every listed process, prints a line for each, and fails unless all have the files in service.
-pub(super) async fn push(site: &Site, globals: &Globals, wait: Option<Duration>) -> CommandResult {
+pub(super) async fn push(
+    site: &Site,
+    globals: &Globals,
+    wait: Option<Duration>,
+    is_forced: bool,
+) -> CommandResult {
     let directory = site.cluster_directory()?;
-    let (listed, mut survey) = (members::listed(directory)?, site.survey());
+    let (listed, mut survey) = (members::listed(directory)?, site.survey().lenient());
     survey.add(&site.home, listed.iter().map(|process| process.host.as_str()));
-    let (mut copied, mut failures) = (Vec::new(), Vec::new());
-    for (process, result) in listed.iter().zip(site.push(&survey, &listed.iter().collect::<Vec<_>>())) {
+    let all: Vec<_> = listed.iter().collect();
+    if !is_forced {
+        site.check_newest(&survey, &all).map_err(|failure| failure.with_note("nothing was changed"))?;
+    }
+    let (mut copied, mut failures, mut unlisted) = (Vec::new(), Vec::new(), Vec::new());
+    for (process, result) in listed.iter().zip(site.push(&survey, &all, wait.is_some())) {
         match result {
             Ok(()) => copied.push(process),
-            Err(failure) => failures.push((process, format!("failed to copy its files: {failure}"))),
+            Err(failure) => failures.push((process, failure.to_string())),
         }
     }
     if !copied.is_empty() {
@@ -61,11 +73,11 @@ pub(super) async fn push(site: &Site, globals: &Globals, wait: Option<Duration>)
         Some(timeout) => {
             let note = "the files are copied, but may not be in service";
             let administrator = site.as_administrator(globals).map_err(|failure| failure.with_note(note))?;
-            site.await_loaded(&administrator, &survey, &copied, timeout)
-                .await?
-                .into_iter()
-                .map(Some)
-                .collect()
+            let outcomes = site.await_loaded(&administrator, &survey, &copied, timeout).await?;
+            if outcomes.iter().any(|outcome| *outcome != Outcome::Stopped) {
+                unlisted = site.unlisted(&administrator).await?;
+            }
+            outcomes.into_iter().map(Some).collect()
         }
         None => vec![None; copied.len()],
     };
@@ -96,10 +108,16 @@ pub(super) async fn push(site: &Site, globals: &Globals, wait: Option<Duration>)
         rows.push(json!({ "name": name, "host": host, "state": "failed", "error": reason }));
         show::Progress::new().line(format!("{name} on {host}: {}", show::one_line(reason)));
     }
+    for name in &unlisted {
+        let reason = "it is in the cluster, but not in the cluster directory, and has other revocations";
+        rows.push(json!({ "name": name, "state": "failed", "error": reason }));
+        show::Progress::new().line(format!("{name}: {reason}"));
+    }
     if globals.json() {
         show::json_line(&json!({ "processes": rows }))?;
     }
-    let names: Vec<_> = failures.iter().map(|(process, _)| process.name.as_str()).collect();
+    let names: Vec<_> =
+        failures.iter().map(|(process, _)| &process.name).chain(&unlisted).map(String::as_str).collect();
     match names.is_empty() {
         true => Ok(OK),
         false => Err(Failure::failed(format!("the files may not be in service in {}", names.join(", ")))),

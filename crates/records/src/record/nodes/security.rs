@@ -25,7 +25,8 @@ pub struct SecurityStatus {
     /// When the CA of that certificate expires, in seconds since 1970.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub ca_expires: Option<i64>,
-    /// The fingerprints of the certificate, the CAs and the revocations in service. Releases before 0.2.0 omit them.
+    /// The fingerprints of the certificate, the CAs and the revocations in service. All are empty during a reload.
+    /// Releases before 0.2.0 omit them.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub loaded: Option<[String; 3]>,
 }

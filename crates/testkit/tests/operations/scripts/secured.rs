@@ -93,6 +93,22 @@ fn each_host_gets_only_its_own_files_and_reloads_renewed_ones() {
     );
     assert_eq!(pid, home.running("dispatcher-1"));
 
+    // A revoked dispatcher gets no new key, and a process that the directory has lost is not overlooked.
+    let keys = || std::fs::read(home.path("secure/processes/dispatcher-1/secrets.key")).unwrap();
+    let (before, listed) = (keys(), std::fs::read(home.path("secure/cluster.json")).unwrap());
+    home.ok("metactl cluster cert revoke dispatcher-1");
+    home.ok("metactl secret key add");
+    assert_eq!(keys(), before);
+    let mut state: serde_json::Value = serde_json::from_slice(&listed).unwrap();
+    state["processes"].as_array_mut().unwrap().retain(|process| process["name"] != "jobmaster-1");
+    std::fs::write(home.path("secure/cluster.json"), state.to_string()).unwrap();
+    home.ok("metactl cluster cert revoke jobmaster-1 --superseded");
+    let did = home.run("metactl cluster push");
+    assert!(did.code == 1 && did.err.contains("jobmaster-1: it is in the cluster, but not in"), "{did:?}");
+    std::fs::write(home.path("secure/cluster.json"), listed).unwrap();
+    home.ok("metactl cluster cert revoke jobmaster-1 --superseded");
+    home.ok("metactl cluster push");
+
     // The scripts work while the CA is offline.
     std::fs::rename(home.path("secure"), home.path("offline")).unwrap();
     all_say(&home.ok("stop-cluster.sh"), &["jobmaster-1", "dispatcher-1", "replica-1"], "stopped");

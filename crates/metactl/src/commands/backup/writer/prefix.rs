@@ -14,6 +14,7 @@ use std::{
 
 use icp_store::Digest;
 use object_store::path::Path as Key;
+use rand::seq::IteratorRandom as _;
 
 use super::{
     Blob, Repository, Staged,
@@ -106,8 +107,7 @@ impl Prefix {
 fn sample(listed: &BTreeMap<String, Object>) -> BTreeSet<&String> {
     let from = |bytes: u64| listed.iter().filter(move |(_, object)| object.size >= bytes);
     let oldest = |bytes| from(bytes).min_by_key(|(_, object)| object.modified);
-    let names: Vec<_> = from(1).collect();
-    let random = (0..RANDOM_PROBES.min(names.len())).map(|_| names[rand::random_range(0..names.len())]);
+    let random = from(1).choose_multiple(&mut rand::rng(), RANDOM_PROBES).into_iter();
     random.chain(oldest(1)).chain(oldest(128 << 10)).map(|(name, _)| name).collect()
 }
 

@@ -135,7 +135,8 @@ impl Hosts<'_> {
 
     /// Puts the revocation list in service.
     async fn push(&self, globals: &Globals, processes: &[&Process]) -> Result<(), Failure> {
-        self.site.push(self.survey, processes).into_iter().collect::<Result<(), _>>()?;
+        self.site.check_newest(self.survey, processes)?;
+        self.site.push(self.survey, processes, false).into_iter().collect::<Result<(), _>>()?;
         let outcomes = self.site.await_loaded(globals, self.survey, processes, LOAD_TIMEOUT).await?;
         for (process, outcome) in processes.iter().zip(outcomes) {
             // The change itself is complete, and must not stay unfinished for a process that was in trouble before it.

@@ -156,8 +156,9 @@ fn check_managed(site: &Site, cluster: &Cluster, survey: &Survey, intent: &Inten
     };
     if !listed.iter().any(|process| cluster.members.iter().any(|member| member.is_at(process))) {
         return Err(Failure::usage(format!(
-            "no member of the store is listed in {}: check --context or --endpoints, or pass --systemd",
-            site.directory.as_ref().unwrap_or(&site.home.path).display()
+            "no member of the store is listed in {}: check --context or --endpoints, or pass {}",
+            site.directory.as_ref().unwrap_or(&site.home.path).display(),
+            if site.systemd.is_some() { "--dir" } else { "--systemd" }
         )));
     }
     let is_foreign = |process: &&Process| {

@@ -12,7 +12,9 @@ server=$home/bin/metastored
 unit_server() {
   for role in $roles; do [ ! -e "$METASTORE_UNITS/$role.toml" ] || set -- "$@" "metastore-$role"; done
   [ $# != 0 ] || set -- metastore-replica metastore-dispatcher metastore-jobmaster
-  systemctl show --property ExecStart --value "$@" | sed -n 's|^{ path=\(.*/bin/metastored\) ; argv.*|\1|p' | head -n 1
+  # The second pattern is for a wrapper such as nice.
+  systemctl show --property ExecStart --value "$@" |
+    sed -n 's|^{ path=\(.*/bin/metastored\) ; argv.*|\1|p; s|.* \(/[^ ]*/bin/metastored\) .*|\1|p' | head -n 1
 }
 
 has_package() { [ "$server" = /usr/bin/metastored ]; }
@@ -21,6 +23,7 @@ if [ -n "${METASTORE_UNITS:-}" ]; then
   [ -d /run/systemd/system ] || { echo 'systemd does not run on this host' >&2 && exit 1; }
   # shellcheck disable=SC2119 # Its arguments are a local list.
   found=$(unit_server)
+  [ -n "$found" ] || [ -x "$server" ] || [ ! -x /usr/bin/metastored ] || found=/usr/bin/metastored
   server=${found:-$server}
   has_package || home=${server%/bin/metastored}
 fi

@@ -15,7 +15,7 @@ use std::path::{Component, Path, PathBuf};
 
 pub use self::launch::{Peers, Route, settings};
 pub use self::names::assign_names;
-pub use self::remote::{Input, Output, Terminal, address_of, in_parallel, is_local, same_host};
+pub use self::remote::{Input, Output, Terminal, address_of, in_parallel, is_local, quote, same_host};
 use self::survey::Record;
 use super::setup::{Kind, Process};
 use crate::exit::Failure;

@@ -156,7 +156,7 @@ impl Home {
 }
 
 /// Quotes a word for the login shell of another host.
-fn quote(word: &str) -> String {
+pub fn quote(word: &str) -> String {
     let escape = |char: char| match char {
         '\n' => "'\n'".to_owned(),
         _ if char.is_ascii_alphanumeric() || "_-./:=,@+".contains(char) => char.to_string(),

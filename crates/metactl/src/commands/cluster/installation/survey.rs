@@ -107,6 +107,8 @@ pub struct Host {
     pub staged: Option<String>,
     /// The printed config of each systemd unit.
     pub configs: BTreeMap<Kind, String>,
+    /// Why a unit's config could not be printed. Only a [lenient](Survey::lenient) survey has such a host.
+    pub unreadable: BTreeMap<Kind, String>,
 }
 
 impl Host {
@@ -121,6 +123,7 @@ impl Host {
                 ("release", _) => host.release = Some(rest.to_owned()),
                 ("staged", _) => host.staged = Some(rest.to_owned()),
                 ("config", Some(kind)) => host.configs.entry(kind).or_default().extend([text, "\n"]),
+                ("unreadable", Some(kind)) => drop(host.unreadable.insert(kind, text.to_owned())),
                 ("unit", Some(kind)) => drop(units.insert(kind, text)),
                 ("process", _) => host.add_process(rest),
                 ("directory" | "id" | "addresses" | "log", _) => host.add_directory(fact, subject, text),
@@ -196,11 +199,17 @@ pub struct Survey {
     /// The hosts that have let the user in, and still could not be read, as when sudo is refused.
     pub refusing: BTreeSet<String>,
     addresses: BTreeMap<String, String>,
+    is_lenient: bool,
 }
 
 impl Survey {
     pub fn new(systemd: Option<String>) -> Self {
         Self { systemd, ..Self::default() }
+    }
+
+    /// Also accepts a host that has an invalid config, or configs without a program.
+    pub fn lenient(self) -> Self {
+        Self { is_lenient: true, ..self }
     }
 
     /// Reads those of `hosts` that have not been read yet, all at once.
@@ -218,6 +227,11 @@ impl Survey {
                     output.err.trim().replace('\r', "")
                 )),
             };
+            let host =
+                host.and_then(|host| match host.unreadable.values().next().filter(|_| !self.is_lenient) {
+                    Some(reason) => Err(format!("cannot read the units of {key}: {reason}")),
+                    None => Ok(host),
+                });
             if host.is_err() && !output.is_disconnected {
                 self.refusing.insert(key.clone());
             } else {

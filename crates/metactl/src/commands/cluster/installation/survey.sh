@@ -10,7 +10,8 @@ instance() {
 }
 
 # Under systemd, an archive without its units is no installation.
-if [ -x "$server" ] && [ -n "${found-no units are needed}" ]; then
+has_units() { [ -n "$found" ] || systemctl list-unit-files --no-legend 'metastore-*.service' | grep -q .; }
+if [ -x "$server" ] && { [ -z "${METASTORE_UNITS:-}" ] || has_units; }; then
   echo "installed $("$server" --version 2> /dev/null), $(stat -Lc %s "$server") bytes"
   ! has_package || echo package
   installed_digest | sed 's/^/release /'
@@ -20,7 +21,10 @@ cat "$home/.staged/.digest" ${METASTORE_UNITS:+"$cache/staged/.digest"} 2> /dev/
 if [ -n "${METASTORE_UNITS:-}" ]; then
   for role in $roles; do
     [ -e "$METASTORE_UNITS/$role.toml" ] || continue
-    printed=$("$server" "$role" --config "$METASTORE_UNITS/$role.toml" --print-config) || exit
+    if ! printed=$("$server" "$role" --config "$METASTORE_UNITS/$role.toml" --print-config 2>&1); then
+      printf 'unreadable %s %s\n' "$role" "$(printf %s "$printed" | tr '\n' ' ')"
+      continue
+    fi
     printf '%s\n' "$printed" | sed "s/^/config $role /"
     pid=$(systemctl show --property MainPID --value "metastore-$role") || exit
     [ "$pid" = 0 ] || echo "unit $role $(instance "$pid" 2> /dev/null)"

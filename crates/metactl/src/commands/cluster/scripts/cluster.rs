@@ -73,7 +73,7 @@ fn describe(Entry { process, problem, .. }: &Entry, separate_jobmasters: bool) -
 fn push(home: &Home) -> Result<(), Failure> {
     let (site, globals) = (Site::of_home(home.clone())?, Globals::offline(None, push::TIMEOUT));
     let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build()?;
-    runtime.block_on(push::push(&site, &globals, Some(push::TIMEOUT))).map(drop)
+    runtime.block_on(push::push(&site, &globals, Some(push::TIMEOUT), false)).map(drop)
 }
 
 /// Fails for a cluster under systemd, beside which the scripts would start a second one without data.

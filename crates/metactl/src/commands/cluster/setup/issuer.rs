@@ -170,8 +170,9 @@ impl Issuer {
             self.write(format!("{folder}crl.pem"), lists.clone());
         }
         if !self.secret_keys.ids().is_empty() {
-            let copies =
-                self.state.of_kind(Kind::Dispatcher).map(|it| format!("processes/{}/{KEY_FILE}", it.name));
+            // A revoked dispatcher may be in other hands, so it gets no new key.
+            let trusted = self.state.of_kind(Kind::Dispatcher).filter(|it| !self.state.is_revoked(&it.name));
+            let copies = trusted.map(|it| format!("processes/{}/{KEY_FILE}", it.name));
             for path in copies.chain([KEY_FILE.to_owned()]).collect::<Vec<_>>() {
                 self.write(path, self.secret_keys.to_file());
             }

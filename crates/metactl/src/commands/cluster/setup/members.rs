@@ -4,8 +4,10 @@
 
 use std::path::{Path, PathBuf};
 
+use tls_kit::{pki, secrets::KeyRing};
+
 use super::directory::Directory;
-use super::issuer::{Issuer, Validity};
+use super::issuer::{Issuer, Validity, read_keys};
 use super::location::Location;
 use super::render;
 use super::state::{Process, State, UserRole};
@@ -30,19 +32,37 @@ pub fn revoked(directory: &Path) -> Result<Vec<String>, Failure> {
     Ok(state.certificates.iter().map(|it| it.name.clone()).filter(|name| state.is_revoked(name)).collect())
 }
 
-/// Whether the directory has issued the certificate in `pem`.
-pub fn has_issued(directory: &Path, pem: &str) -> Result<bool, Failure> {
-    let found = tls_kit::pki::inspect(pem.as_bytes()).unwrap_or_default();
-    let serial = found.first().map(|identity| hex::encode(&identity.serial));
-    Ok(state(directory)?.certificates.iter().any(|it| Some(&it.serial) == serial.as_ref()))
+/// Names something in the content of a host's files that the directory has never had. A missing file is empty.
+pub fn find_unknown(
+    directory: &Path,
+    certificate: &str,
+    list: &str,
+    keys: &str,
+) -> Result<Option<&'static str>, Failure> {
+    let certificates = state(directory)?.certificates;
+    let find = |serial: &Vec<u8>| certificates.iter().find(|it| it.serial == hex::encode(serial));
+    let own = pki::inspect(certificate.as_bytes()).unwrap_or_default();
+    let revoked = pki::revoked_serials(list.as_bytes()).unwrap_or_default();
+    // An older key may have been removed on purpose, but not the one that encrypts.
+    let newest_key = KeyRing::parse(keys).unwrap_or_default().ids().pop();
+    let known_keys = read_keys(&directory.join(render::KEY_FILE))?.ids();
+    Ok(if own.first().is_some_and(|identity| find(&identity.serial).is_none()) {
+        Some("a certificate")
+    } else if revoked.iter().any(|serial| !find(serial).is_some_and(|it| it.revoked)) {
+        Some("a revocation")
+    } else {
+        newest_key.filter(|id| !known_keys.contains(id)).map(|_| "a key for secrets")
+    })
 }
 
-/// The context of the first administrator whose certificate is valid, and whose files are still here.
+/// The context of `admin`, or else of another administrator, whose certificate is valid, and whose files are still here.
 pub fn administrator_context(directory: &Path) -> Result<PathBuf, Failure> {
     let (state, now) = (state(directory)?, crate::show::now_ms() / 1000);
     let is_valid = |name: &str| state.latest(name).is_some_and(|it| !it.revoked && it.not_after > now);
-    let users = state.users.iter().filter(|user| user.role == UserRole::Admin && is_valid(&user.name));
-    let mut contexts = users.map(|user| directory.join("users").join(&user.name).join("context.toml"));
+    let mut users: Vec<_> =
+        state.users.iter().filter(|user| user.role == UserRole::Admin && is_valid(&user.name)).collect();
+    users.sort_by_key(|user| user.name != "admin");
+    let mut contexts = users.iter().map(|user| directory.join("users").join(&user.name).join("context.toml"));
     contexts.find(|file| file.exists() && file.with_file_name("tls.key").exists()).ok_or_else(|| {
         Failure::failed(format!(
             "{} has no valid certificate of an administrator: run metactl cluster cert issue NAME --role admin",

@@ -41,8 +41,17 @@ write() {
   mv "$file.new" "$file"
 }
 
-# install_secrets ROLE DIRECTORY: puts the changed TLS files of the tar archive on standard input into the directory.
-# It ignores the archive's config, and leaves links alone, because those are the host's own.
+# show_secrets DIRECTORY: prints the certificate, the revocations and the keys for secrets. Each ends with a NUL.
+show_secrets() {
+  for file in tls.crt crl.pem secrets.key; do
+    [ ! -e "$1/$file" ] || cat "$1/$file"
+    printf '\0'
+  done
+}
+
+# install_secrets ROLE DIRECTORY [FILE=PATH]...: puts the changed files of the tar archive on standard input into the
+# directory. It ignores the archive's config, and leaves links alone, because those are the host's own. Then it fails
+# unless each PATH has the content of its FILE.
 install_secrets() {
   if [ ! -d "$2" ]; then
     user=$(systemctl show --property User --value "metastore-$1")
@@ -53,6 +62,7 @@ install_secrets() {
   staged=${2%/*}/.staged-${2##*/}
   (umask 077 && unpack "$staged")
   [ -s "$staged/PROCESSES" ] || die 'the files have not arrived completely'
+  sums=$(cd "$staged" && sha256sum -- *)
   # A certificate follows its key.
   for file in crl.pem ca.crt secrets.key tls.key tls.crt; do
     if [ ! -e "$staged/$file" ] || [ -L "$2/$file" ] || cmp -s "$staged/$file" "$2/$file"; then
@@ -71,6 +81,13 @@ install_secrets() {
   # An earlier start-cluster.sh --push has left the keys in the archive, where no unit reads them.
   unused=$home/secrets/${2##*/}
   [ "$(realpath -m "$unused")" = "$(realpath "$2")" ] || rm -f "$unused/tls.key" "$unused/secrets.key"
+  shift 2
+  for pair in "$@"; do
+    file=${pair%%=*} path=${pair#*=}
+    [ -n "$path" ] || die "its config does not name $file"
+    printf '%s\n' "$sums" | grep -qxF "$(sha256sum < "$path" | cut -d ' ' -f 1)  $file" ||
+      die "its config names $path, which is not the current $file"
+  done
 }
 
 # is_directory PATH: prints yes if it is one.

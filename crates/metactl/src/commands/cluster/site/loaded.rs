@@ -37,8 +37,12 @@ pub fn difference(expected: &Fingerprints, loaded: &Fingerprints) -> Option<Stri
 /// Warns of each process that lacks the current files of this machine's cluster directory. Without that, it can only
 /// tell that processes disagree.
 pub fn warnings(statuses: &[(String, SecurityStatus)]) -> Vec<String> {
-    let reports: Vec<_> =
-        statuses.iter().filter_map(|(name, it)| Some((name, it.loaded.as_ref()?))).collect();
+    let reports: Vec<_> = statuses
+        .iter()
+        .filter_map(|(name, it)| {
+            Some((name, it.loaded.as_ref().filter(|[certificate, ..]| !certificate.is_empty())?))
+        })
+        .collect();
     let directory = Location::of_environment().path().ok().filter(|_| !reports.is_empty());
     let listed = directory.as_deref().and_then(|it| members::listed(it).ok()).unwrap_or_default();
     let expect = |name: &String| {

@@ -211,7 +211,7 @@ impl Site {
             directories.push(process_kit::text::unquote(value).to_owned());
         }
         if let Some(directory) = &self.directory {
-            self.install_secrets(process, &members::secrets_on_host(directory, &process.name)?)?;
+            self.install_secrets(process, &members::secrets_on_host(directory, &process.name)?, &[])?;
             let root = members::data_on_hosts(directory)?;
             if directories.iter().any(|path| Path::new(path).starts_with(&root)) {
                 directories.insert(0, root.display().to_string());
@@ -224,17 +224,14 @@ impl Site {
         self.operate(&process.host, Script::Units, &arguments, Some(&input)).map(drop)
     }
 
-    /// Copies the TLS files of a unit into `secrets` on its host.
-    fn install_secrets(&self, process: &Process, secrets: &str) -> Result<(), Failure> {
+    /// Copies the TLS files of a unit into `secrets` on its host. Each of `used` is `FILE=PATH`, for a path that must
+    /// then have that file's content.
+    fn install_secrets(&self, process: &Process, secrets: &str, used: &[String]) -> Result<(), Failure> {
         let directory = self.cluster_directory()?;
         let files = |to: &mut dyn Write| inventory::pack(directory, &process.name, to);
-        self.operate(
-            &process.host,
-            Script::Files,
-            &["install_secrets", process.kind.name(), secrets],
-            Some(&files),
-        )
-        .map(drop)
+        let mut arguments = vec!["install_secrets", process.kind.name(), secrets];
+        arguments.extend(used.iter().map(String::as_str));
+        self.operate(&process.host, Script::Files, &arguments, Some(&files)).map(drop)
     }
 
     /// Fails unless the installed `metastored`, or the staged one, runs on the host and accepts the process's config.

@@ -10,16 +10,24 @@ use records::{Scope, keys::NodeKey};
 use tokio::net::TcpStream;
 
 use super::loaded::{self, Fingerprints};
-use super::{Site, report, warn};
+use super::{Script, Site, report};
 use crate::cli::Globals;
-use crate::commands::cluster::installation::survey::Survey;
+use crate::commands::cluster::installation::inventory::KEY_FILE;
+use crate::commands::cluster::installation::survey::{Host, Survey};
 use crate::commands::cluster::installation::{config, in_parallel, inventory};
 use crate::commands::cluster::setup::{Kind, Process, members};
-use crate::commands::quorum::security_at;
+use crate::commands::quorum::{Census, security_at};
 use crate::context::Settings;
-use crate::exit::Failure;
+use crate::exit::{CONFLICT, Failure};
 use crate::show::one_line;
 
+/// The keys of a config that name TLS files, and those files.
+const TLS_FILES: [(&str, &str); 4] = [
+    ("tls.crl-file", "crl.pem"),
+    ("tls.ca-file", "ca.crt"),
+    ("tls.cert-file", "tls.crt"),
+    ("tls.key-file", "tls.key"),
+];
 const POLL: Duration = Duration::from_millis(300);
 /// The longest wait for one response, so that a dead replica does not use up the time.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(5);
@@ -37,35 +45,136 @@ pub enum Outcome {
 }
 
 impl Site {
-    /// Copies the files of each process to its host, all at once. `survey` has read those hosts.
-    pub fn push(&self, survey: &Survey, processes: &[&Process]) -> Vec<Result<(), Failure>> {
+    /// The directory with the files of a process on its host.
+    fn secrets(&self, survey: &Survey, process: &Process) -> Result<String, Failure> {
+        if self.systemd.is_none() {
+            return Ok(self.home.file(&format!("secrets/{}", process.name)));
+        }
+        let printed = survey.host(&process.host).and_then(|host| host.configs.get(&process.kind));
+        let moved =
+            printed.and_then(|printed| config::value(printed, "tls.cert-file").strip_suffix("/tls.crt"));
+        match moved.filter(|path| path.starts_with('/')) {
+            Some(path) => Ok(path.to_owned()),
+            None => members::secrets_on_host(self.cluster_directory()?, &process.name),
+        }
+    }
+
+    /// Fails if a host has files that the cluster directory does not know. A push would then undo a revocation, delete a
+    /// key for secrets, or take over another cluster.
+    pub fn check_newest(&self, survey: &Survey, processes: &[&Process]) -> Result<(), Failure> {
+        let directory = self.cluster_directory()?;
+        let check = |process: &&Process| {
+            let Process { name, host, .. } = process;
+            if survey.host(host).is_none() {
+                return Ok(());
+            }
+            let files =
+                self.operate(host, Script::Files, &["show_secrets", &self.secrets(survey, process)?], None)?;
+            let [certificate, list, keys, ..] = files.split('\0').collect::<Vec<_>>()[..] else {
+                return Err(Failure::failed(format!("cannot read the files of {name} on {host}")));
+            };
+            let Some(unknown) = members::find_unknown(directory, certificate, list, keys)? else {
+                return Ok(());
+            };
+            let reason = format!(
+                "{name} on {host} has {unknown} that {} does not know: that directory is an older copy, or belongs to \
+                 another cluster; use the current one, or replace the hosts' files with metactl cluster push --force",
+                directory.display()
+            );
+            Err(Failure::new(CONFLICT, reason))
+        };
+        in_parallel(processes, check).into_iter().collect()
+    }
+
+    /// Copies the files of each process to its host, all at once. `survey` has read those hosts. With `checks_config`, a
+    /// unit's config must name those files, so that the process also has them after its next start.
+    pub fn push(
+        &self,
+        survey: &Survey,
+        processes: &[&Process],
+        checks_config: bool,
+    ) -> Vec<Result<(), Failure>> {
         in_parallel(processes, |process| {
-            let Process { name, host, kind, .. } = process;
-            let (directory, found) = (self.cluster_directory()?, survey.host(host));
+            let (host, secrets) = (&process.host, self.secrets(survey, process)?);
+            let found = survey.host(host);
             let found =
                 found.ok_or_else(|| Failure::failed(one_line(survey.error(host).unwrap_or_default())))?;
-            let secrets = members::secrets_on_host(directory, name)?;
-            if self.systemd.is_some() {
-                let printed = found.configs.get(kind).filter(|_| survey.record(process).is_some());
-                let printed = printed.ok_or_else(|| {
-                    Failure::failed(format!(
-                        "{} on {host} is not its config: run metactl cluster install",
-                        self.config(*kind)
-                    ))
-                })?;
-                let moved = config::value(printed, "tls.cert-file").strip_suffix("/tls.crt");
-                return self
-                    .install_secrets(process, moved.filter(|it| it.starts_with('/')).unwrap_or(&secrets));
+            if self.systemd.is_none() {
+                return self.push_to_archive(survey, process, found, &secrets);
             }
-            let is_elsewhere =
-                survey.record(process).is_none() && secrets != self.home.file(&format!("secrets/{name}"));
-            if is_elsewhere && self.has_directory(host, &secrets)? {
-                return Err(Failure::failed(format!(
-                    "it reads {secrets}, and not the files of the start scripts: run metactl cluster push --systemd"
-                )));
+            if let Some(reason) = found.unreadable.get(&process.kind) {
+                // The process may be running with an earlier config.
+                self.install_secrets(process, &secrets, &[])?;
+                return Err(Failure::failed(format!("its config is invalid: {reason}")));
             }
-            report(inventory::push(&self.home, Some(directory), process)).map(drop)
+            let printed = found.configs.get(&process.kind).filter(|_| survey.record(process).is_some());
+            let printed = printed.ok_or_else(|| {
+                Failure::failed(format!(
+                    "{} is not its config: run metactl cluster install",
+                    self.config(process.kind)
+                ))
+            })?;
+            let has_keys =
+                self.cluster_directory()?.join("processes").join(&process.name).join(KEY_FILE).exists();
+            let keys = Some(("secrets.key-file", KEY_FILE))
+                .filter(|(key, _)| has_keys && !config::value(printed, key).is_empty());
+            let used = TLS_FILES.into_iter().chain(keys).filter(|_| checks_config);
+            let used: Vec<_> =
+                used.map(|(key, file)| format!("{file}={}", config::value(printed, key))).collect();
+            self.install_secrets(process, &secrets, &used)
         })
+    }
+
+    fn push_to_archive(
+        &self,
+        survey: &Survey,
+        process: &Process,
+        host: &Host,
+        secrets: &str,
+    ) -> Result<(), Failure> {
+        let (directory, advice) =
+            (self.cluster_directory()?, "if systemd runs it, use metactl cluster push --systemd");
+        let of_unit = members::secrets_on_host(directory, &process.name)?;
+        if !host.is_installed {
+            return Err(Failure::failed(format!(
+                "the host has no archive in {}; {advice}",
+                self.home.path.display()
+            )));
+        }
+        if survey.record(process).is_none()
+            && of_unit != secrets
+            && self.has_directory(&process.host, &of_unit)?
+        {
+            return Err(Failure::failed(format!(
+                "it reads {of_unit}, and not the files of the start scripts; {advice}"
+            )));
+        }
+        report(inventory::push(&self.home, Some(directory), process)).map(drop)
+    }
+
+    /// Names the store's members and the registered nodes that the cluster directory does not list, and that do not report
+    /// its revocations.
+    pub async fn unlisted(&self, globals: &Globals) -> Result<Vec<String>, Failure> {
+        let (directory, globals) = (self.cluster_directory()?, with_short_timeout(globals));
+        let (listed, revoked) = (members::listed(directory)?, members::revoked(directory)?);
+        let expected =
+            listed.first().map(|process| loaded::expected(directory, &process.name)).transpose()?;
+        let mut found = registered(&globals).await.unwrap_or_default();
+        if let Ok(census) = Census::take(&globals).await {
+            for (member, _) in census.members.iter().filter(|(member, _)| !member.name.is_empty()) {
+                found.insert(
+                    member.name.clone(),
+                    census.security.get(&member.id).cloned().unwrap_or_default(),
+                );
+            }
+        }
+        let list_of = |files: &Option<Fingerprints>| files.as_ref().map(|[.., list]| list.clone());
+        found.retain(|name, status| {
+            listed.iter().all(|process| process.name != *name)
+                && !revoked.contains(name)
+                && list_of(&status.loaded) != list_of(&expected)
+        });
+        Ok(found.keys().map(|name| one_line(name)).collect())
     }
 
     /// Connects as an administrator of the cluster directory, whose files always fit those of the processes.
@@ -86,7 +195,7 @@ impl Site {
         timeout: Duration,
     ) -> Result<Vec<Outcome>, Failure> {
         let (directory, began) = (self.cluster_directory()?, Instant::now());
-        let globals = Globals { command_timeout: REQUEST_TIMEOUT, ..globals.clone() };
+        let globals = with_short_timeout(globals);
         let revoked = members::revoked(directory)?;
         let expected = processes.iter().map(|process| loaded::expected(directory, &process.name));
         let expected = expected.collect::<Result<Vec<_>, _>>()?;
@@ -101,9 +210,8 @@ impl Site {
             };
         let mut outcomes: Vec<_> = processes.iter().zip(stopped).map(first).collect();
         let is_pending = |outcome: &Outcome| matches!(outcome, Outcome::Pending(_));
-        let mut nodes = Ok(BTreeMap::new());
         while outcomes.iter().any(is_pending) {
-            nodes = registered(&globals).await;
+            let nodes = registered(&globals).await;
             for ((process, expected), outcome) in processes.iter().zip(&expected).zip(&mut outcomes) {
                 if is_pending(outcome) {
                     *outcome = judge(expected, status_of(&globals, process, &nodes).await);
@@ -114,14 +222,12 @@ impl Site {
             }
             tokio::time::sleep(POLL).await;
         }
-        let listed = members::listed(directory)?;
-        for name in nodes.iter().flat_map(BTreeMap::keys).filter(|name| !revoked.contains(*name)) {
-            if listed.iter().all(|process| process.name != *name) {
-                warn(format!("{} is registered but not listed, so it has not got the files", one_line(name)));
-            }
-        }
         Ok(outcomes)
     }
+}
+
+fn with_short_timeout(globals: &Globals) -> Globals {
+    Globals { command_timeout: REQUEST_TIMEOUT, ..globals.clone() }
 }
 
 /// A process that was started by hand is not in the survey, so its port must be closed too.

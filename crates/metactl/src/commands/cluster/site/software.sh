@@ -90,12 +90,15 @@ install_units() {
     fi
   done
   systemctl daemon-reload
+  for program in metactl metastored; do
+    has_package || [ -e "/usr/local/bin/$program" ] || [ -L "/usr/local/bin/$program" ] || ln -s "$home/bin/$program" /usr/local/bin/ || true
+  done
 }
 
 install_package() {
   cd "$cache/staged" || exit
   digest=$(cat .digest)
-  if [ -e package.deb ]; then install_deb; else install_rpm; fi > ../log 2>&1 || die "$(tail -n 5 ../log)"
+  if [ -e package.deb ]; then install_deb; else install_rpm; fi > ../log 2>&1 || die "$(tail -n 12 ../log | tr '\t' ' ')"
   for path in /usr/lib/systemd/system/metastore-*; do
     name=${path##*/}
     file=$(own_unit "$name")
@@ -108,6 +111,10 @@ install_package() {
   # shellcheck disable=SC2119 # Its arguments are a local list.
   server=$(unit_server)
   has_package || die "a unit still starts $server: remove its own ExecStart"
+  # These links to an archive would hide the package's programs.
+  for program in metactl metastored; do
+    [ "$(readlink "/usr/local/bin/$program")" != "$home/bin/$program" ] || rm "/usr/local/bin/$program"
+  done
   update_plugins
   # A new host gets this file.
   rm -f ../package.*
@@ -195,6 +202,6 @@ receive_flink() {
 
 # install_flink DIRECTORY: moves a received Flink into place, and adds the plugin.
 install_flink() {
-  [ -d "$1/lib" ] || mv -T "$1.staged" "$1"
+  if [ -d "$1/lib" ]; then echo "warning: $(uname -n) keeps the Flink that it has in $1" >&2; else mv -T "$1.staged" "$1"; fi
   problem=$(bash "$(plugins)/install.sh" "$1" 2>&1) || die "$problem"
 }

@@ -57,7 +57,12 @@ check() {
   printf '%s\n' "$server" "$1" "$METASTORE_UNITS/$1.toml" > "$scratch/arguments"
   cat > "$scratch/check" << 'END'
 { read -r server && read -r role && read -r config; } < "${0%/*}/arguments"
-"$server" "$role" --config "$config" --check-config || exit
+# This unit has its credentials under its own name.
+for setting in $("$server" "$role" --config "$config" --print-config 2> /dev/null |
+  sed -n "s|^\([a-z.-]*\) = .\?/run/credentials/metastore-$role.service/\([^\"]*\).*|\1=$CREDENTIALS_DIRECTORY/\2|p"); do
+  set -- "$@" --set "$setting"
+done
+"$server" "$role" --config "$config" "$@" --check-config || exit
 "$server" "$role" --config "$config" --print-config |
   sed -nE 's/^(data-dir|wal-dir|work-dir|web\.tmpdir) = "(.+)"  # (.).*/\3 \1 \2/p' | while read -r source key path; do
   # A dispatcher that runs no jobs also works without its default directories.
