@@ -66,16 +66,13 @@ pub(super) fn applications(is_short: bool) -> anyhow::Result<Ended> {
     on_versions(is_short, &binaries()?, &[("applications.py", if is_short { &["tour"] } else { &[] })])
 }
 
-/// Compares SQL scripts with Flink's client and searches for secrets on each version, or in part on the newest.
+/// Compares SQL scripts with Flink's client and searches for secrets on each version, or only searches on the newest.
 pub(super) fn sql(is_short: bool) -> anyhow::Result<Ended> {
     if let Some(lacks) = lacking(&["mvn"]) {
         return Ok(lacks);
     }
-    on_versions(
-        is_short,
-        &binaries()?,
-        &[("scripts.py", if is_short { &["failover"] } else { &[] }), ("leaks.py", &[])],
-    )
+    let runs: [(&str, &[&str]); 2] = [("leaks.py", &[]), ("scripts.py", &[])];
+    on_versions(is_short, &binaries()?, if is_short { &runs[..1] } else { &runs })
 }
 
 /// Runs a short check on one release of each line, or on `only`.

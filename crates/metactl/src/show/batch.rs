@@ -9,10 +9,11 @@ thread_local! {
 }
 
 /// Runs `print`, and writes its lines and tables to stdout in one call.
-pub fn at_once(print: impl FnOnce() -> io::Result<()>) -> io::Result<()> {
+pub fn at_once<T, E: From<io::Error>>(print: impl FnOnce() -> Result<T, E>) -> Result<T, E> {
     BATCH.set(Some(Vec::new()));
     let printed = print();
-    io::stdout().lock().write_all(&BATCH.take().unwrap_or_default()).and(printed)
+    io::stdout().lock().write_all(&BATCH.take().unwrap_or_default())?;
+    printed
 }
 
 pub(super) fn write(bytes: &[u8]) -> io::Result<()> {

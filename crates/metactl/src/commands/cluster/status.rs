@@ -67,7 +67,7 @@ impl Status {
         if globals.json() {
             show::json_line(&page.to_json())?;
         } else {
-            page.print(self.verbose)?;
+            show::at_once(|| page.print(self.verbose))?;
         }
         Ok(if self.check && page.health.verdict != Verdict::Healthy { DEGRADED } else { OK })
     }

@@ -73,6 +73,10 @@ pub fn list(globals: &Globals, list: &Deployments) -> CommandResult {
 }
 
 pub fn describe(globals: &Globals, details: &DeploymentDetails) -> CommandResult {
+    show::at_once(|| print_details(globals, details))
+}
+
+fn print_details(globals: &Globals, details: &DeploymentDetails) -> CommandResult {
     let row = &details.row;
     if globals.json() {
         return show::result(globals, details, "");

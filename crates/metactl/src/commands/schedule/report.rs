@@ -35,6 +35,10 @@ pub fn list(globals: &Globals, list: &Schedules) -> CommandResult {
 }
 
 pub fn describe(globals: &Globals, details: &ScheduleDetails) -> CommandResult {
+    show::at_once(|| print_details(globals, details))
+}
+
+fn print_details(globals: &Globals, details: &ScheduleDetails) -> CommandResult {
     let row = &details.row;
     if globals.json() {
         return show::result(globals, details, "");
