@@ -76,7 +76,8 @@ def failures(tally, flink):
                 flink.kill(process)
             for process in ("jobmanager", "taskmanager"):
                 flink.start(process)
-        until("another job runs", lambda job=job: (it := tally.describe())["job"] != job and it["status"] == "RUNNING")
+        # This may include a start of Flink, and the time for which a lost job is awaited.
+        until("another job runs", lambda job=job: (it := tally.describe())["job"] != job and it["status"] == "RUNNING", within=240)
         continues(f"a job that is {what} restarts from its last checkpoint", "v4")
 
     tally.ok(*tally.write("v4"))

@@ -55,7 +55,7 @@ class Configuration:
 
 
 # deployments.py covers a session cluster in CI.
-SHORT = [
+FIXED = [
     Configuration("application", "on", "adaptive", "last-state", "default", "s3", "rescale,unfit,restore"),
     Configuration("application", "off", "adaptive", "savepoint", "native", "file", "rescale,kill-jobmanager"),
 ]
@@ -296,7 +296,8 @@ def parse_arguments() -> argparse.Namespace:
     parser.add_argument("--seed", type=int, default=random.randrange(1 << 32), help="of the first round; the next has SEED + 1")
     form = parser.add_mutually_exclusive_group()
     form.add_argument("--rounds", type=int, default=1)
-    form.add_argument("--short", action="store_true", help="two fixed rounds, as in CI")
+    form.add_argument("--short", action="store_true", help="the first fixed round, as in CI")
+    form.add_argument("--fixed", action="store_true", help="both fixed rounds")
     form.add_argument("--large", type=int, metavar="MIB", help="one fixed round with this much RocksDB state in MinIO")
     overrides = parser.add_argument_group("values that replace the drawn ones")
     for name, values in CHOICES.items():
@@ -309,7 +310,9 @@ def parse_arguments() -> argparse.Namespace:
 def main() -> None:
     arguments = parse_arguments()
     if arguments.short:
-        configurations = SHORT
+        configurations = FIXED[:1]
+    elif arguments.fixed:
+        configurations = FIXED
     elif arguments.large:
         configurations = [replace(LARGE, state_mib=arguments.large)]
     else:

@@ -195,7 +195,7 @@ def main():
         shutil.rmtree(place, ignore_errors=True)
         with Machines(place, {"/srv/release": args.release.resolve(), "/srv/flink": args.flink.resolve()}) as machines:
             if variant == "package":
-                packaged.campaign(machines)
+                packaged.campaign(machines, is_short=not args.old)
             else:
                 changes(machines, variant, args.old)
         # The logs of a failed campaign stay.

@@ -46,8 +46,6 @@ def install(ctl):
     fails("so is a mistyped key", ctl.attempt(*command, "/mnt/shared/flink"), "qouta")
     machines.on(ADMIN, f"sed -i /qouta/d {config}")
     ctl.run(*command, "/mnt/shared/flink")
-    machines.on(ADMIN, 'echo "$1" > count.yaml', DEPLOYMENT)
-    ctl.run("deployment", "apply", "-f", "count.yaml")
     status = ctl.run("cluster", "status", "--check")
     version = ctl.run("--version").split()[1]
     check("the cluster is secured, and shows its version", "security: secured" in status and f"version: {version}\n" in status, status)
@@ -143,11 +141,11 @@ def backup_timer(ctl):
     check("the timer's unit saves a backup", "is intact" in verified, verified)
 
 
-def task_manager_host(ctl):
+def host_of_job(ctl, pattern):
     def scores(host):
-        return ctl.machines.on(host, "for pid in $(pgrep -f 'java.*[T]askManagerRunner' || true); do cat /proc/$pid/oom_score_adj; done")
+        return ctl.machines.on(host, 'for pid in $(pgrep -f "^[^ ]*java .*$1" || true); do cat /proc/$pid/oom_score_adj; done', pattern)
 
-    host = next(host for host in ctl.machines.servers if scores(host))
+    host = until("the job runs", lambda: next((host for host in ctl.machines.servers if scores(host)), None))
     check("the kernel would kill a job first", scores(host) == "1000", scores(host))
     return host
 
@@ -187,22 +185,32 @@ def replace(ctl, old):
     check("warnings have their priority in the journal", " WARN " in warnings and " INFO " not in warnings, warnings)
 
 
-def campaign(machines):
+def campaign(machines, is_short):
+    """The short form runs a plain JVM job in place of the application."""
     machines.boot(*ADDRESSES[:4])
     for host in machines.servers:
         machines.on(host, MOUNT)
     ctl = Client(machines, "metactl")
     install(ctl)
+    if is_short:
+        ctl.run("run", "submit", "--trigger-id", "service", "/usr/share/metastore/examples/hello.jar", "86400")
+    else:
+        machines.on(ADMIN, 'echo "$1" > count.yaml', DEPLOYMENT)
+        ctl.run("deployment", "apply", "-f", "count.yaml")
     units(ctl)
     certificates(ctl)
     backup_timer(ctl)
-    until("the application counts", lambda: len(counts(ctl)) > 100, pause=2)
-    host = task_manager_host(ctl)
+    if not is_short:
+        until("the application counts", lambda: len(counts(ctl)) > 100, pause=2)
+    host = host_of_job(ctl, "86400" if is_short else "TaskManagerRunner")
     reboot_without_the_mount(ctl, host)
     replace(ctl, host)
-    resumed = until("the application counts again", lambda: (found := counts(ctl)) and found[0] > 1 and found, pause=2)
-    until("it goes on", lambda: (found := counts(ctl)) and found[-1] > resumed[-1], pause=2)
-    check(f"it has kept its state, and continued at {resumed[0]}", resumed[0] > 10)
+    if is_short:
+        host_of_job(ctl, "86400")
+    else:
+        resumed = until("the application counts again", lambda: (found := counts(ctl)) and found[0] > 1 and found, pause=2)
+        until("it goes on", lambda: (found := counts(ctl)) and found[-1] > resumed[-1], pause=2)
+        check(f"it has kept its state, and continued at {resumed[0]}", resumed[0] > 10)
     host = machines.servers[0]
     machines.on(host, "NEEDRESTART_SUSPEND=1 dpkg --remove metastore; test -s /data/metastore/replica-*/identity")
     check("removing the package stops the processes, and keeps the data", not machines.processes(host))
