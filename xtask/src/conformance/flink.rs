@@ -104,7 +104,11 @@ pub(super) fn recovery(args: &Conformance) -> anyhow::Result<Ended> {
     }
     let seed = args.seed.map(|seed| format!("--seed={seed}"));
     let rounds: Vec<_> = ["--rounds", RECOVERY_ROUNDS].into_iter().chain(seed.as_deref()).collect();
-    on_versions(false, &binaries, &[("recovery.py", &rounds), ("pipeline.py", &[])])?;
+    on_versions(
+        false,
+        &binaries,
+        &[("recovery.py", &["--fixed"]), ("recovery.py", &rounds), ("pipeline.py", &[])],
+    )?;
     on_versions(true, &binaries, &[("recovery.py", &["--large", &args.state_mib.to_string()])])
 }
 

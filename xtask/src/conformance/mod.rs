@@ -63,7 +63,7 @@ pub struct Conformance {
     #[arg(long, default_value_t = 1)]
     rounds: u32,
     /// Only the tour, on the newest version (flink, flink-applications); only one failover (flink-ha); only the default
-    /// installation (chart); only two installations, without an older release (operations); only two fixed rounds, on the
+    /// installation (chart); only two installations, without an older release (operations); only one fixed round, on the
     /// newest version (flink-recovery).
     #[arg(long)]
     short: bool,
