@@ -13,6 +13,7 @@
 //! supervisor   the node's side of job guards: attempts, control pipes, the work directory
 //! engine       turns a job into a program to start: a Java process or a Flink submission
 //! sandbox      what a sandboxed job may see, and as which user it runs
+//! mounts       whether the file systems of the shared paths are mounted
 //! config       configuration keys and limits
 //! guard        the job guard, a separate process that kills an attempt at its deadline
 //! ```

@@ -1,7 +1,7 @@
 //! Describes the processes of an installation, and runs commands on their hosts.
 //!
-//! The start scripts (`scripts`) and the commands that change a running cluster (`change`) both build on this. A host
-//! may have an earlier release, so it is asked only to run its `process.sh` or a script that is sent along.
+//! The start scripts (`scripts`) and the operations on hosts (`site`) both build on this. A host may have an earlier
+//! release, so it is asked only to run its `process.sh` or a script that is sent along.
 
 pub mod config;
 pub mod inventory;
