@@ -3,6 +3,7 @@
 //! Every dispatcher exports them, so queries take the `max`. One that cannot read the store exports no values instead
 //! of its last ones, which would hide those of the others. They are read for a scrape, so an idle cluster pays nothing.
 
+use std::collections::HashSet;
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -13,7 +14,7 @@ use prometheus_client::encoding::DescriptorEncoder;
 use prometheus_client::metrics::MetricType;
 use records::deployments::Status;
 use records::frozen::refuse_if_frozen;
-use records::keys::{CopyKey, DeploymentKey, FrozenKey, NodeKey, ScheduleKey, UnitKey};
+use records::keys::{CopyKey, DeploymentKey, FrozenKey, JobCancelKey, NodeKey, ScheduleKey, UnitKey};
 use records::record::JobState;
 use records::{Changes, Rejection, Scope, View, live, nodes, packages};
 use tokio::time::{Instant, timeout};
@@ -168,12 +169,16 @@ fn of_jobs(jobs: &JobSnapshot, now_ms: u64) -> Result<Vec<Sample>, Rejection> {
         used += i64::from(node.slots) - node.free;
         free += if node.closed { 0 } else { node.free.max(0) };
     }
-    let jobs = jobs.joined()?;
+    // Joining the jobs with their owners would parse every owner key for each scrape.
+    let cancelled: HashSet<_> = jobs.view().keys::<JobCancelKey>()?.into_iter().map(|key| key.job).collect();
     // A TaskManager is part of its application's job.
-    let jobs = || jobs.iter().filter(|job| !job.job.is_task_manager());
-    let in_state = |state| jobs().filter(|job| job.state() == state).count() as i64;
-    let waiting = || jobs().filter(|job| !job.job.state.is_terminal() && !job.job.is_created());
-    let longest_ms = waiting().map(|job| now_ms.saturating_sub(job.job.admitted_at_ms)).max().unwrap_or(0);
+    let live = jobs.iter().filter(|(_, job)| !job.state.is_terminal() && !job.is_task_manager());
+    let live: Vec<_> = live
+        .map(|(id, job)| (if cancelled.contains(id) { JobState::Cancelling } else { job.state }, job))
+        .collect();
+    let in_state = |state| live.iter().filter(|(shown, _)| *shown == state).count() as i64;
+    let waiting = || live.iter().map(|(_, job)| job).filter(|job| !job.is_created());
+    let longest_ms = waiting().map(|job| now_ms.saturating_sub(job.admitted_at_ms)).max().unwrap_or(0);
     Ok(vec![
         (SLOTS, Some("used"), used),
         (SLOTS, Some("free"), free),
