@@ -17,7 +17,7 @@
 //! | reports and repairs | `listing`, `export`, `live`, `health`, `invariants`, `budget`, `damaged`, `frozen`, `pruning` |
 //! | controllers, which admit runs from a template | `deployments`, `schedules` |
 //! | runs | `runs`, with the run template |
-//! | jobs | `applications`, `progress`, `jobs`, with the scheduler |
+//! | jobs | `applications`, `progress`, `fencing`, `jobs`, with the scheduler |
 //! | what a job needs | `packages`, `nodes`, `quotas`, `secrets`, `tokens`, `launch`, `history`, `index`, `ownership` |
 //! | reading and planning | `reader`, `plan`, `parsed`, `view`, `scan` |
 //! | stored forms | `keys`, `record`, with a folder for each subsystem |
@@ -29,6 +29,8 @@ mod compat;
 pub mod damaged;
 pub mod deployments;
 pub mod export;
+#[doc(hidden)]
+pub mod fencing;
 pub mod frozen;
 pub mod health;
 pub mod history;

@@ -52,7 +52,8 @@ fn restore_owner(view: &View, steps: Steps, key: &JobOwnerKey, job: &Job) -> Res
     let epoch = view.created_at(key)?;
     let started = job.attempts.last().filter(|attempt| Some(attempt.epoch) == epoch);
     let placed = job.placed.as_ref().map(|at| NodeRef { node: at.node.clone(), incarnation: at.incarnation });
-    let Some(NodeRef { node, incarnation }) = started.map(|attempt| attempt.owner.clone()).or(placed) else {
+    let Some(NodeRef { node, mut incarnation }) = started.map(|attempt| attempt.owner.clone()).or(placed)
+    else {
         // A job without a placement cannot have been claimed.
         return Ok(steps.delete(key));
     };
@@ -61,6 +62,11 @@ fn restore_owner(view: &View, steps: Steps, key: &JobOwnerKey, job: &Job) -> Res
     let lease = match &registration {
         _ if started.is_some() && job.spec.on_lost_store == OnLostStore::Keep => 0,
         Some(registration) if registration.create_revision == incarnation => registration.lease,
+        // A later process may have reattached to the attempt.
+        Some(registration) if started.is_some() => {
+            incarnation = registration.create_revision;
+            registration.lease
+        }
         // The key would have expired with that incarnation's lease.
         _ => return Ok(steps.gone(&node_key, incarnation).delete(key)),
     };

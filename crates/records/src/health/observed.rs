@@ -4,6 +4,8 @@ use std::collections::BTreeMap;
 
 /// The row of `GET /reconcilers` in which a server node reports whether its Flink cluster responds.
 pub const FLINK_PROBE: &str = "flink-probe";
+/// The row in which a server node reports whether the dispatchers respond to its requests for promises.
+pub const WITNESS_PROBE: &str = "witness-probe";
 
 /// What the replicas and the server nodes report.
 #[derive(Debug, Clone, Default)]

@@ -33,8 +33,8 @@ pub(super) fn pinned(view: &View, found: &mut Findings) -> Result<(), Rejection>
     Ok(())
 }
 
-/// I10: an owner key belongs to an active job, and either names a live node or has no lease and a kept attempt of its
-/// epoch.
+/// I10: an owner key belongs to an active job. Without a lease, it has an attempt of its epoch, which is kept or has a
+/// fence. A lease is that of its node's registration, unless that has ended.
 pub(super) fn owners(view: &View, found: &mut Findings) -> Result<(), Rejection> {
     for (key, owner) in view.all::<JobOwnerKey>()? {
         let job = or_skip!(view.get(&JobKey::new(&key.job))).filter(|job| !job.state.is_terminal());
@@ -42,15 +42,19 @@ pub(super) fn owners(view: &View, found: &mut Findings) -> Result<(), Rejection>
             found.note(&key, "its job has ended or does not exist");
             continue;
         };
-        if is_kept(&owner) {
-            let is_same_epoch = job.attempts.last().is_some_and(|last| last.epoch == owner.create_revision);
-            if job.spec.on_lost_store != OnLostStore::Keep || !is_same_epoch {
-                found.note(&key, "has no lease, but its job has no kept attempt in this epoch");
-            }
-            continue;
+        let is_same_epoch = job.attempts.last().is_some_and(|last| last.epoch == owner.create_revision);
+        let may_lack_lease = !is_kept(&owner) || job.spec.on_lost_store == OnLostStore::Keep;
+        if owner.lease == 0 && !(is_same_epoch && may_lack_lease) {
+            found.note(&key, "has no lease, but its job has no kept attempt in this epoch");
         }
         let node = or_skip!(view.get(&NodeKey::new(&owner.node)));
-        if node.is_none_or(|node| node.create_revision != owner.incarnation || node.lease != owner.lease) {
+        let lease = owner.fence().map_or(owner.lease, |fence| fence.lease);
+        let is_consistent = match node.filter(|node| node.create_revision == owner.incarnation) {
+            Some(node) => node.lease == lease,
+            // Only a process on the same work directory can reattach to the attempt.
+            None => owner.work_dir.is_some(),
+        };
+        if !is_kept(&owner) && !is_consistent {
             found.note(&key, format!("the registration of its node {} has expired", owner.node));
         }
     }
@@ -90,8 +94,8 @@ pub(super) fn slots(view: &View, found: &mut Findings) -> Result<(), Rejection> 
     let mut owned: BTreeMap<String, Resources> = BTreeMap::new();
     for (key, owner) in view.all::<JobOwnerKey>()? {
         let node_ref = NodeRef { node: owner.node.clone(), incarnation: owner.incarnation };
-        // A kept job of an earlier incarnation counts only once the current one has resumed it.
-        let counts = !is_kept(&owner) || nodes::is_alive(view, &node_ref)?;
+        // A job of an earlier incarnation counts only once the current one has resumed it.
+        let counts = nodes::is_alive(view, &node_ref)?;
         if let Some(job) = or_skip!(view.get(&JobKey::new(&key.job))).filter(|_| counts) {
             let taken = owned.entry(owner.node.clone()).or_default();
             *taken = taken.plus(job.demand());
@@ -144,7 +148,7 @@ pub(super) fn uses(view: &View, found: &mut Findings) -> Result<(), Rejection> {
         let node_ref = NodeRef { node: owner.node.clone(), incarnation: owner.incarnation };
         let runs_here = |last: &Attempt| last.epoch == owner.create_revision && !last.not_started;
         let is_started = job.attempts.last().is_some_and(runs_here);
-        if !is_started || (is_kept(&owner) && !nodes::is_alive(view, &node_ref)?) {
+        if !is_started || !nodes::is_alive(view, &node_ref)? {
             continue;
         }
         for package in job.packages() {

@@ -9,7 +9,7 @@
 //! | I1 | every key under a known prefix is well formed, and its record is readable |
 //! | I2 | every package has a name record with its exact spelling, and every name record has a package |
 //! | I3 | a copy belongs to a package with the same operation id |
-//! | I4 | a use belongs to a package with the same operation id, and is attached to a live node's lease |
+//! | I4 | a use belongs to a package with the same operation id, and is attached to its node's lease |
 //! | I5 | a pin belongs to an active job, a deployment or a schedule, and to a READY or REMOVING package with the same operation id (P4) |
 //! | I6 | an active job has pinned each of its packages, except those removed by force (P4) |
 //! | I7 | a trigger id has created only the job that its run names (P3) |

@@ -42,15 +42,17 @@ pub(super) fn copies(view: &View, found: &mut Findings) -> Result<(), Rejection>
     Ok(())
 }
 
-/// I4: a use belongs to a package with the same operation id, and is attached to a live node's lease.
+/// I4: a use belongs to a package with the same operation id, and is attached to its node's lease. That lease outlives
+/// the registration while the node's process restarts.
 pub(super) fn uses(view: &View, found: &mut Findings) -> Result<(), Rejection> {
     for (key, held) in view.all::<UseKey>()? {
         if or_skip!(view.get(&UnitKey::new(&key.unit))).is_none_or(|unit| unit.op != held.op) {
             found.note(&key, "its package was removed or replaced");
         }
         let node = or_skip!(view.get(&NodeKey::new(&key.node)));
-        if node.is_none_or(|node| node.create_revision != held.incarnation || node.lease != held.lease) {
-            found.note(&key, "the registration of its node has expired");
+        let node = node.filter(|node| node.create_revision == held.incarnation);
+        if held.lease == 0 || node.is_some_and(|node| node.lease != held.lease) {
+            found.note(&key, "is not attached to the lease of its node");
         }
     }
     Ok(())

@@ -4,7 +4,6 @@
 use meta_client::Stored;
 use meta_types::{LeaseId, Revision};
 
-use super::keep::is_kept;
 use super::placement::{Server, Shape};
 use crate::keys::{JobCancelKey, JobKey, JobOwnerKey, NodeDrainKey, NodeKey};
 use crate::names::JobId;
@@ -99,11 +98,10 @@ pub fn claim_within(
         .answer_at(|epoch| epoch))
 }
 
-/// Returns what a node's jobs take, including the kept jobs of an earlier incarnation. Scope: the owner keys.
+/// Returns what a node's jobs take, including those of an earlier incarnation. Scope: the owner keys.
 pub fn taken(view: &View, me: &NodeRef) -> Result<Resources, Rejection> {
     let owners = view.all::<JobOwnerKey>()?.into_iter().map(|(_, owner)| owner);
-    let own = owners
-        .filter(|owner| owner.node == me.node && (owner.incarnation == me.incarnation || is_kept(owner)));
+    let own = owners.filter(|owner| owner.node == me.node);
     Ok(own.fold(Resources::default(), |sum, owner| sum.plus(owner.demand())))
 }
 

@@ -1,7 +1,8 @@
 //! Plans the life cycle of jobs: placing, claiming, starting and ending. A job's record has one writer at a time:
 //!
 //! * While `/job-owner/<job>` exists, only the owner writes the record. The precondition is that key's create revision,
-//!   the **epoch**. The key is attached to the node's lease, so a dead node's epoch ends when the lease expires.
+//!   the **epoch**. The key is attached to the node's lease or has a fence (see `fencing`), so a dead node's epoch ends
+//!   with the lease.
 //! * While the owner key is absent, dispatchers write, with that absence as the precondition. The [`Scheduler`] places
 //!   the job, or ends it if it was cancelled or may not start again.
 //! * With `on-lost-store: keep`, the owner key has no lease once main() has started. The job is then neither placed nor
@@ -54,11 +55,11 @@ pub use keep::{ON_LOST_STORE, cancel_by_force, is_kept, lost_host, on_lost_store
 #[doc(hidden)]
 pub use killed::{KILLED, UNRESPONSIVE, may_restart_unstarted};
 pub use list::{JobView, job, jobs, jobs_among, readable_job};
-pub(crate) use owner::update;
 pub use owner::{
     Release, adopt, cancelling, created, ended, ended_using, release_job, say_waiting_at, start_attempt,
     submit,
 };
+pub(crate) use owner::{owned, update};
 pub use placement::{CLAIM_WITHIN, Planned, Round, STATUS_DELAY, STEP_IN_AFTER, Scheduled, Scheduler};
 pub use restart::{AfterFailure, MainFailed, main_failed, main_failed_using};
 #[doc(hidden)]

@@ -258,11 +258,11 @@ pub fn release_job(view: &View, request: Release<'_>) -> Result<Plan<()>, Reject
     Ok(owned.release_steps(job, record, now_ms).answer(()))
 }
 
-pub(super) struct Owned {
+pub(crate) struct Owned {
     pub(super) key: JobKey,
     pub(super) found: Stored<Job>,
-    pub(super) owner_key: JobOwnerKey,
-    pub(super) owner: Stored<JobOwner>,
+    pub(crate) owner_key: JobOwnerKey,
+    pub(crate) owner: Stored<JobOwner>,
     epoch: Revision,
 }
 
@@ -273,7 +273,7 @@ impl Owned {
     }
 
     /// Returns the owner's preconditions, plus one for the job's use of each package on the owner's node.
-    pub(super) fn packages_in_use(&self, view: &View, job: &JobId) -> Result<Steps, Rejection> {
+    pub(crate) fn packages_in_use(&self, view: &View, job: &JobId) -> Result<Steps, Rejection> {
         let packages: BTreeMap<_, _> =
             self.found.packages().map(|package| (package.unit.clone(), package)).collect();
         let mut steps = self.steps();
@@ -320,7 +320,7 @@ impl Owned {
         uses.iter().fold(steps, |steps, used| steps.delete(used))
     }
 
-    pub(super) fn started(&self) -> Result<(), Rejection> {
+    pub(crate) fn started(&self) -> Result<(), Rejection> {
         if self.found.attempts.last().is_some_and(|attempt| attempt.epoch == self.epoch) {
             return Ok(());
         }
@@ -328,7 +328,7 @@ impl Owned {
     }
 }
 
-pub(super) fn owned(view: &View, job: &JobId, epoch: Revision) -> Result<Owned, Rejection> {
+pub(crate) fn owned(view: &View, job: &JobId, epoch: Revision) -> Result<Owned, Rejection> {
     let (key, owner_key) = (JobKey::new(job), JobOwnerKey::new(job));
     let owner = view.get(&owner_key)?.filter(|owner| owner.create_revision == epoch);
     let owner =

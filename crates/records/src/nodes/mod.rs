@@ -1,12 +1,13 @@
 //! Registers and drains nodes, and reports which are alive and which have left.
 
 mod departures;
+mod drain;
 pub(crate) mod freeze;
 mod register;
 
 use meta_client::Stored;
 
-use crate::keys::{NodeDrainKey, NodeKey};
+use crate::keys::NodeKey;
 use crate::record::{Node, NodeRef};
 use crate::refusal::Rejection;
 use crate::view::View;
@@ -14,7 +15,8 @@ use crate::view::View;
 pub use departures::{
     DEPARTED_RETENTION, MAX_DEPARTED, departed, departures_scope, forget, mark_stopped, settle_departures,
 };
-pub use register::{Register, cancel_drain, drain, register, say_stopping, update};
+pub use drain::{cancel_drain, cordon, drain, drain_until, is_cordoned, is_draining, leaves_at};
+pub use register::{Register, end_registration, register, say_stopping, update};
 
 /// True if this incarnation of the node is still registered.
 pub fn is_alive(view: &View, node: &NodeRef) -> Result<bool, Rejection> {
@@ -76,9 +78,4 @@ pub fn servers_line(view: &View) -> Result<String, Rejection> {
 pub fn is_leaving(view: &View, node: &NodeRef) -> Result<bool, Rejection> {
     let found = view.get(&NodeKey::new(&node.node))?;
     Ok(found.is_some_and(|found| found.create_revision == node.incarnation && found.stopping))
-}
-
-/// True if an operator has requested a drain of the node.
-pub fn is_draining(view: &View, node: &str) -> Result<bool, Rejection> {
-    Ok(view.created_at(&NodeDrainKey { node: node.into() })?.is_some())
 }

@@ -1,4 +1,4 @@
-//! Registers a process as `/node/<node>`, attached to its lease, and records drain requests.
+//! Registers a process as `/node/<node>`, attached to its lease.
 //!
 //! The key's create revision is the node's incarnation. When the lease expires the key is deleted, which fences every
 //! write of that incarnation.
@@ -7,11 +7,11 @@ use meta_client::TypedKey as _;
 use meta_types::LeaseId;
 
 use super::freeze::refuse_if_frozen;
-use super::{registration, servers_line};
-use crate::keys::{FrozenKey, NodeDrainKey, NodeKey, NodeSeenKey};
+use super::registration;
+use crate::keys::{FrozenKey, NodeKey, NodeSeenKey, RunOwnerKey};
 use crate::names::check_node;
 use crate::plan::{Plan, Steps, put_kept};
-use crate::record::{Node, NodeDrain, NodeRef, NodeSeen};
+use crate::record::{Node, NodeRef, NodeSeen};
 use crate::refusal::{Class, Rejection};
 use crate::view::View;
 
@@ -69,36 +69,21 @@ pub fn say_stopping(view: &View, me: &NodeRef) -> Result<Plan<()>, Rejection> {
     update(view, me, &Node { stopping: true, ..registration(view, me)?.value })
 }
 
-/// Requests that a node take no new jobs and release those that may move. A job whose main() may start only once stays
-/// until it ends. Scope: [`crate::Scope::nodes`].
-pub fn drain(view: &View, node: &str, now_ms: u64) -> Result<Plan<()>, Rejection> {
-    let key = NodeDrainKey { node: node.into() };
-    if view.created_at(&key)?.is_some() {
-        return Ok(Plan::already(()));
-    }
-    match view.get(&NodeKey { node: node.into() })? {
-        None => {
-            let line = servers_line(view)?;
-            return Err(Rejection::not_found(format!("there is no live node {node}; {line}")));
+/// Ends the registration of a process that has left attempts running, without revoking the lease that they depend on.
+/// The runs that it drives lose their owner too. Returns true if more remains than fits into one transaction.
+/// Scope: the node and, for a dispatcher, the owners of runs.
+#[doc(hidden)]
+pub fn end_registration(view: &View, me: &NodeRef) -> Result<Plan<bool>, Rejection> {
+    let Ok(held) = registration(view, me) else { return Ok(Plan::already(false)) };
+    let key = NodeKey::new(&me.node);
+    let mut steps = Steps::new().stands(&key, me.incarnation);
+    let runs = if held.is_dispatcher() { view.all::<RunOwnerKey>()? } else { Vec::new() };
+    for (run, owner) in runs.into_iter().filter(|(_, owner)| owner.lease == held.lease) {
+        let release = Steps::new().unchanged(&run, &owner).delete(&run);
+        if !steps.has_room_for(&release.clone().delete(&key)) {
+            return Ok(steps.answer(true));
         }
-        Some(found) if !found.is_server() => {
-            let line = servers_line(view)?;
-            return Err(Rejection::wrong_state(format!(
-                "node {node} runs no jobs: nothing to drain; {line}"
-            )));
-        }
-        Some(_) => {}
+        steps = steps.and(release);
     }
-    let record = NodeDrain { since_ms: now_ms, ..NodeDrain::default() };
-    Ok(Steps::new().absent(&key).put(&key, &record).answer(()))
-}
-
-/// Deletes a node's drain request, if there is one. Scope: [`crate::Scope::nodes`].
-pub fn cancel_drain(view: &View, node: &str) -> Result<Plan<()>, Rejection> {
-    let key = NodeDrainKey { node: node.into() };
-    if view.is_damaged(&key)? {
-        return Ok(Steps::new().as_in(view, &key).delete(&key).answer(()));
-    }
-    let Some(held) = view.get(&key)? else { return Ok(Plan::already(())) };
-    Ok(Steps::new().unchanged(&key, &held).delete(&key).answer(()))
+    Ok(steps.delete(&key).answer(false))
 }

@@ -65,6 +65,13 @@ impl Judge {
             .collect()
     }
 
+    /// Begins the stall timeout again, because checkpoints had to wait for the store. A known stall stays.
+    pub fn excuse_outage(&mut self, now_ms: u64) {
+        if !self.is_stalled {
+            self.progressed_ms = self.progressed_ms.map(|_| now_ms);
+        }
+    }
+
     fn stalled_since(&mut self, reading: &Reading, timeout_ms: Option<u64>, now_ms: u64) -> Option<u64> {
         let checkpoints = &reading.checkpoints;
         let elapsed_ms = now_ms - std::mem::replace(&mut self.observed_ms, now_ms);

@@ -29,6 +29,8 @@ pub use flink::cluster::{FlinkJob, FlinkLeader, FlinkOperation};
 pub(crate) use flink::snapshots::keep_last;
 pub use flink::snapshots::{SnapshotAction, SnapshotRequest, Snapshots, StateSnapshot};
 pub use flink::tracking::{Backend, NewestState, SavepointFormat, StatePolicy, Tracking};
+#[doc(hidden)]
+pub use jobs::fence::{Fence, Witness};
 pub use jobs::history::{OutputTail, Repeat, Repeats, StreamTail};
 pub use jobs::index::{IndexEntry, IndexStatus};
 pub use jobs::job::{Attempt, CancelIntent, Engine, Exit, Job, JobOwner, JobSpec, JobState, Placed};

@@ -12,6 +12,7 @@ mod drain;
 mod drive_sim;
 mod due_times;
 mod failover;
+mod fencing;
 mod flink;
 mod frozen;
 mod guess;

@@ -100,6 +100,26 @@ fn judged(kind: ProblemKind, job: impl Fn(u64, &mut Reading, &mut Totals)) -> Op
 }
 
 #[test]
+fn checkpoints_that_wait_for_the_store_are_not_stalled() {
+    let checkpoints = CheckpointReading {
+        interval_ms: 1000,
+        timeout_ms: 600_000,
+        latest_id: Some(1),
+        completed_at_ms: Some(0),
+        ..CheckpointReading::default()
+    };
+    let reading = Reading { is_running: true, checkpoints, ..Reading::default() };
+    let mut judge = Judge::default();
+    let first_stalled = (0..1200).step_by(10).find(|second| {
+        if *second <= 600 {
+            judge.excuse_outage(second * 1000);
+        }
+        !judge.observe(&reading, &Totals::default(), Some(60_000), second * 1000).is_empty()
+    });
+    assert!(matches!(first_stalled, Some(660..=670)), "{first_stalled:?}");
+}
+
+#[test]
 fn checkpoints_are_stalled_after_three_of_their_own_cycles() {
     let outage = |change: fn(&mut CheckpointReading)| {
         judged(StalledCheckpoints, |second, reading, _| {

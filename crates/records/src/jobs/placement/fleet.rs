@@ -6,7 +6,6 @@ use std::ops::{Bound, Index};
 use super::ranking::{Ranking, Versions};
 use super::reservation::Outlook;
 use super::server::{Holding, Server, Shape};
-use crate::jobs::is_kept;
 use crate::keys::JobOwnerKey;
 use crate::names::JobId;
 use crate::nodes;
@@ -17,6 +16,8 @@ use crate::view::View;
 
 /// Among the nodes with equally many free slots, a hash of job and node chooses one of this many.
 const TIES: usize = 8;
+/// A node that has started within this time counts as part of the current maintenance.
+const MAINTENANCE_MS: u64 = 24 * 3600 * 1000;
 
 /// The nodes in the orders that jobs of one shape need.
 #[derive(Debug)]
@@ -112,8 +113,8 @@ impl Fleet {
         let placed = job.placed.as_ref().and_then(|placed| self.find(&placed.node, Some(placed.incarnation)));
         placed.or_else(|| {
             let owner = view.readable(&JobOwnerKey::new(id)).ok()??;
-            // A kept job of an earlier incarnation takes capacity of the current one, which resumes it.
-            self.find(&owner.node, Some(owner.incarnation).filter(|_| !is_kept(&owner)))
+            // A job of an earlier incarnation takes capacity of the current one, which resumes it.
+            self.find(&owner.node, None)
         })
     }
 
@@ -196,6 +197,26 @@ impl Fleet {
             };
             best(last_resort).or_else(|| best(&[]))
         })
+    }
+
+    /// Chooses, for a job whose node is under maintenance, a node that has restarted since the job's last attempt began.
+    /// In a rolling reboot, any other node would soon have to release the job again.
+    pub fn choose_restarted(
+        &mut self,
+        (id, job): (&JobId, &Job),
+        shape: &Shape,
+        now_ms: u64,
+        is_allowed: impl Fn(usize) -> bool,
+    ) -> Option<usize> {
+        let last = job.attempts.last().filter(|_| job.ended_cleanly() && job.unfit.is_empty())?;
+        if self.find(&last.owner.node, None).is_some_and(|node| !self[node].is_closed) {
+            return None;
+        }
+        let has_restarted = |server: &Server| {
+            server.id.incarnation > last.epoch && now_ms.saturating_sub(server.started_at_ms) < MAINTENANCE_MS
+        };
+        let restarted: Vec<bool> = self.servers.iter().map(has_restarted).collect();
+        self.choose(shape, id, &[], |node| restarted[node] && is_allowed(node))
     }
 
     /// Returns the allowed node that is likely to have the capacity for a blocked job first.

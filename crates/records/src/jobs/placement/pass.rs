@@ -107,7 +107,9 @@ impl<'a> Pass<'a> {
         let is_allowed =
             |node| self.reservations.get(&node).is_none_or(|reservation| reservation.admits(holding));
         let unfit = record().map_or(&[][..], |job| &job.unfit);
-        let Some(node) = self.fleet.choose(&key.shape, id, unfit, is_allowed) else {
+        let restarted = record()
+            .and_then(|job| self.fleet.choose_restarted((id, job), &key.shape, self.now_ms, is_allowed));
+        let Some(node) = restarted.or_else(|| self.fleet.choose(&key.shape, id, unfit, is_allowed)) else {
             self.block(key, record);
             return Err(Cause::Reserved);
         };

@@ -55,6 +55,7 @@ pub(crate) struct Server {
     pub flink_line: Option<String>,
     /// True if it takes no new jobs.
     pub is_closed: bool,
+    pub started_at_ms: u64,
     pub jobs: BTreeMap<JobId, Holding>,
     /// The sum of the demands of `jobs`.
     pub used: Resources,
@@ -71,6 +72,7 @@ impl Server {
             has_flink: node.flink.is_some(),
             flink_line: node.flink_line().map(Into::into),
             is_closed,
+            started_at_ms: node.started_at_ms,
             ..Self::default()
         }
     }

@@ -6,6 +6,7 @@ use meta_client::{Extra, Record};
 use meta_types::Revision;
 use serde::{Deserialize, Serialize};
 
+use super::fence::Fence;
 use super::log::Log;
 use super::resources::Usage;
 use super::restart::{OnLostStore, RestartStrategy};
@@ -337,6 +338,8 @@ impl Job {
 /// `/job-owner/<jobId>`: the node that owns the job, attached to that node's lease. The key's create revision is the
 /// epoch, `JOB_EPOCH`.
 ///
+/// A key with a fence has no lease, and is deleted when its job is evicted: see `fencing`.
+///
 /// With `on-lost-store: keep`, the key has no lease once main() has started. Only a process on the same work directory
 /// knows what still runs, so only it ends or releases the job. A forced cancel is the exception.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -361,6 +364,9 @@ fields!(JobOwner {
     "memory_bytes": u64 => pub(in crate::record) memory_bytes, pub(in crate::record) set_memory_bytes;
     /// The thousandths of a CPU that the job takes.
     "cpu_millis": u64 => pub(in crate::record) cpu_millis, pub(in crate::record) set_cpu_millis;
+    /// Returns the terms on which the attempt outlives the lease, if it has any.
+    #[doc(hidden)]
+    "fence": Option<Fence> => pub fence, pub(crate) set_fence;
 });
 
 /// `/job-cancel/<jobId>`: a pending cancel request, which tells the job's owner to stop it.

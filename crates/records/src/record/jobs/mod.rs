@@ -1,5 +1,6 @@
 //! Defines the records of jobs, with their resources, restarts, history and indexes.
 
+pub(super) mod fence;
 pub(super) mod history;
 pub(super) mod index;
 pub(super) mod job;

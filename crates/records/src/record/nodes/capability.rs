@@ -46,6 +46,10 @@ impl Capability {
     pub const PRUNING: Self = Self("pruning");
     /// Samples the Flink jobs of deployments, and records their problems.
     pub const SAMPLES: Self = Self("samples");
+    /// Keeps its jobs when it is cordoned, and until the deadline of a drain.
+    pub const CORDON: Self = Self("cordon");
+    /// Leaves its jobs running when its process restarts, and reattaches to them.
+    pub const REATTACH: Self = Self("reattach");
 
     /// Returns the name that records and listings use.
     pub fn as_str(self) -> &'static str {

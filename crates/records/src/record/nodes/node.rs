@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use meta_client::{Extra, Record};
+use meta_client::Extra;
 use meta_types::Revision;
 use serde::{Deserialize, Serialize};
 
@@ -94,11 +94,20 @@ fields!(Node {
     "labels": BTreeMap<String, String> => pub labels, pub set_labels(&BTreeMap<String, String>);
     /// Returns the public key for which dispatchers encrypt the secrets of the node's jobs.
     "sealing_key": Option<&str> => pub sealing_key, pub set_sealing_key;
+    /// Returns the id under which a dispatcher promises not to evict jobs. Only one process at a time has it.
+    #[doc(hidden)]
+    "witness_id": Option<&str> => pub witness_id, pub set_witness_id;
     /// `https` if the REST API uses TLS. Earlier releases prepend `http://` to `rest_address`, so it has no scheme.
     "rest_scheme": Option<&str> => rest_scheme, set_rest_scheme;
 });
 
 impl Node {
+    /// Returns the witness id of a dispatcher. `instance` is the id of its locked directory, or else its boot id.
+    #[doc(hidden)]
+    pub fn witness_id_of(name: &str, instance: &str) -> String {
+        format!("{name}/{instance}")
+    }
+
     /// True for a server node, which stores packages and runs jobs.
     pub fn is_server(&self) -> bool {
         self.roles.contains(&Role::Jobmaster)
@@ -133,4 +142,9 @@ pub struct NodeDrain {
     pub extra: Extra,
 }
 
-impl Record for NodeDrain {}
+fields!(NodeDrain {
+    /// True if the node keeps the jobs that it has.
+    "cordon": bool => pub is_cordon, pub(crate) set_cordon;
+    /// Returns until when batch jobs may stay, in Unix milliseconds.
+    "deadline_ms": Option<u64> => pub deadline_ms, pub(crate) set_deadline_ms;
+});

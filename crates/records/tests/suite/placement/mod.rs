@@ -58,6 +58,26 @@ fn a_later_job_passes_a_blocked_one_only_if_it_does_not_delay_it() {
 }
 
 #[test]
+fn a_drained_job_prefers_a_node_that_has_had_its_reboot() {
+    for (hours_ago, expected) in [(1, "rebooted"), (25, "waiting")] {
+        let mut site = with_slots(1);
+        let id = site.submit("u", 1, json!({}));
+        site.start("waiting", Resources::new(8, GIB, 1000), "y");
+        site.world.must(|view| records::nodes::drain(view, "waiting", 0));
+        site.tick();
+        site.world.must(|view| records::nodes::cancel_drain(view, "waiting"));
+        site.start("rebooted", Resources::new(1, GIB, 1000), "x");
+        site.now_ms += hours_ago * 3_600_000;
+        site.world.must(|view| records::nodes::drain(view, "a", 0));
+        let epoch = site.record(&id).attempts[0].epoch;
+        site.world
+            .must(|view| jobs::release_job(view, jobs::Release::new(&id, epoch, "drained", site.now_ms)));
+        site.tick();
+        assert_eq!(site.owner(&id).as_deref(), Some(expected));
+    }
+}
+
+#[test]
 fn a_job_that_fits_no_node_says_why_and_blocks_nothing() {
     let mut site = with_slots(2);
     site.start("b", Resources::new(2, GIB, 8000), "y");

@@ -59,6 +59,7 @@ impl Site {
         let mut offer = Offer::default();
         (offer.memory_bytes, offer.cpu_millis) = (capacity.memory_bytes, capacity.cpu_millis);
         record.set_offer(&offer);
+        record.started_at_ms = self.now_ms;
         record.set_labels(&[("zone".to_owned(), zone.to_owned())].into());
         record.set_sealing_key(Some(name));
         record.advertise(Capability::RESOURCES);

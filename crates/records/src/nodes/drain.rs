@@ -1,0 +1,102 @@
+//! Records an operator's requests to cordon or drain a node, and says what they mean for its jobs.
+
+use super::servers_line;
+use crate::keys::{NodeDrainKey, NodeKey};
+use crate::plan::{Plan, Steps};
+use crate::record::{Capability, Job, NodeDrain};
+use crate::refusal::Rejection;
+use crate::view::View;
+
+/// Requests that a node take no new jobs and release those that may move. A job whose main() may start only once stays
+/// until it ends. Scope: [`crate::Scope::nodes`].
+pub fn drain(view: &View, node: &str, now_ms: u64) -> Result<Plan<()>, Rejection> {
+    close(view, node, NodeDrain { since_ms: now_ms, ..NodeDrain::default() })
+}
+
+/// Like [`drain`], but batch jobs stay until they end, or until `deadline_ms`. Scope: [`crate::Scope::nodes`].
+pub fn drain_until(view: &View, node: &str, now_ms: u64, deadline_ms: u64) -> Result<Plan<()>, Rejection> {
+    let mut record = NodeDrain { since_ms: now_ms, ..NodeDrain::default() };
+    record.set_deadline_ms(Some(deadline_ms));
+    close(view, node, record)
+}
+
+/// Requests that a node take no new jobs, and keep those that it has. A drain stays in effect.
+/// Scope: [`crate::Scope::nodes`].
+pub fn cordon(view: &View, node: &str, now_ms: u64) -> Result<Plan<()>, Rejection> {
+    if view.created_at(&NodeDrainKey { node: node.into() })?.is_some() {
+        return Ok(Plan::already(()));
+    }
+    let mut record = NodeDrain { since_ms: now_ms, ..NodeDrain::default() };
+    record.set_cordon(true);
+    close(view, node, record)
+}
+
+fn close(view: &View, node: &str, record: NodeDrain) -> Result<Plan<()>, Rejection> {
+    let key = NodeDrainKey { node: node.into() };
+    let terms = |it: &NodeDrain| (it.is_cordon(), it.deadline_ms());
+    let exists = view.created_at(&key)?.is_some();
+    if exists && terms(&view.readable(&key)?.map(|it| it.value).unwrap_or_default()) == terms(&record) {
+        return Ok(Plan::already(()));
+    }
+    let is_plain = terms(&record) == (false, None);
+    match view.get(&NodeKey { node: node.into() })? {
+        None if exists && is_plain => {}
+        None => {
+            let line = servers_line(view)?;
+            return Err(Rejection::not_found(format!("there is no live node {node}; {line}")));
+        }
+        Some(found) if !found.is_server() => {
+            let line = servers_line(view)?;
+            return Err(Rejection::wrong_state(format!(
+                "node {node} runs no jobs: nothing to drain; {line}"
+            )));
+        }
+        Some(found) if !is_plain && !found.capabilities().contains(Capability::CORDON) => {
+            return Err(Rejection::wrong_state(format!(
+                "node {node} is of an earlier release, and would move its jobs at once: upgrade it, or drain it \
+                 without a deadline"
+            )));
+        }
+        Some(_) => {}
+    }
+    Ok(Steps::new().as_in(view, &key).put(&key, &record).answer(()))
+}
+
+/// Deletes a node's cordon or drain request, if there is one. Scope: [`crate::Scope::nodes`].
+pub fn cancel_drain(view: &View, node: &str) -> Result<Plan<()>, Rejection> {
+    let key = NodeDrainKey { node: node.into() };
+    if view.is_damaged(&key)? {
+        return Ok(Steps::new().as_in(view, &key).delete(&key).answer(()));
+    }
+    let Some(held) = view.get(&key)? else { return Ok(Plan::already(())) };
+    Ok(Steps::new().unchanged(&key, &held).delete(&key).answer(()))
+}
+
+/// True if an operator has closed the node to new jobs, by a cordon or a drain.
+pub fn is_draining(view: &View, node: &str) -> Result<bool, Rejection> {
+    Ok(view.created_at(&NodeDrainKey { node: node.into() })?.is_some())
+}
+
+/// True if the node takes no new jobs, but keeps those that it has.
+pub fn is_cordoned(view: &View, node: &str) -> Result<bool, Rejection> {
+    Ok(view.readable(&NodeDrainKey { node: node.into() })?.is_some_and(|drain| drain.is_cordon()))
+}
+
+/// Returns the wall-clock time from which a started job must leave the node, or `None` if it may stay. An unreadable
+/// request counts as a drain.
+#[doc(hidden)]
+pub fn leaves_at(view: &View, node: &str, job: &Job) -> Result<Option<u64>, Rejection> {
+    if !is_draining(view, node)? {
+        return Ok(None);
+    }
+    let drain = view.readable(&NodeDrainKey { node: node.into() })?.map(|it| it.value).unwrap_or_default();
+    Ok((!drain.is_cordon()).then(|| drain.deadline_ms().filter(|_| is_batch(job)).unwrap_or(0)))
+}
+
+/// True for a job that is expected to end by itself. One on a session cluster is not disturbed when its owner moves.
+fn is_batch(job: &Job) -> bool {
+    match job.is_application() {
+        true => job.membership().is_none() && job.tracking().backend.is_some_and(|backend| backend.is_batch),
+        false => job.spec.engine.is_process() && job.membership().is_none() && !job.is_task_manager(),
+    }
+}

@@ -1,0 +1,225 @@
+//! Checks that a job is dead before it loses its owner (P5), and that it outlives restarts and outages (P10).
+
+mod plans;
+mod sim;
+
+use testkit::campaign_size;
+
+use self::sim::{Bug, NODE, PROCESSES, STORE, Sim, TTL_MS};
+
+const HALF_AN_HOUR_MS: u64 = 1_800_000;
+const DISPATCHERS: [usize; 3] = [NODE + 1, NODE + 2, NODE + 3];
+
+/// Applies random faults until the job is dead and evicted.
+fn run_seed(seed: u64, bug: Option<Bug>) -> Result<Sim, String> {
+    let mut sim = Sim::new(seed, 1 + (seed % 3) as usize, 4 * TTL_MS, bug);
+    sim.slow_one_in = [0, 30, 4][(seed / 3 % 3) as usize];
+    sim.run(5_000)?;
+    for _ in 0..12 {
+        if sim.evicted_ms.is_some() {
+            break;
+        }
+        for _ in 0..=sim.below(3) {
+            inject_fault(&mut sim);
+        }
+        let longest_ms = [TTL_MS / 3, TTL_MS, 2 * TTL_MS, 6 * TTL_MS][sim.below(4) as usize];
+        let ms = sim.below(longest_ms);
+        sim.run(ms)?;
+    }
+    Ok(sim)
+}
+
+fn inject_fault(sim: &mut Sim) {
+    let (any, other) = (sim.below(PROCESSES as u64) as usize, sim.below(PROCESSES as u64) as usize);
+    let dispatcher = DISPATCHERS[sim.below(3) as usize];
+    match sim.below(14) {
+        0..=2 => {
+            sim.cut(&[]);
+            sim.has_quorum = true;
+        }
+        3 => sim.has_quorum = false,
+        4 => sim.cut(&[STORE]),
+        5 => {
+            let side: Vec<_> = (0..PROCESSES).filter(|_| sim.below(2) == 0).collect();
+            sim.cut(&side);
+        }
+        6 => sim.links[any][other] = false,
+        7 => sim.links[NODE][STORE] = false,
+        8 => sim.links[STORE][NODE] = false,
+        9 => {
+            let ms = sim.below(2 * TTL_MS);
+            sim.freeze(any.max(NODE), ms);
+        }
+        10 => sim.start(NODE),
+        11 => sim.start(dispatcher),
+        12 => sim.replace(dispatcher),
+        _ => sim.kill(dispatcher),
+    }
+}
+
+#[test]
+fn campaign_a_job_is_dead_before_it_loses_its_owner() {
+    let (seeds, mut evictions) = (campaign_size(100, 600), 0);
+    for seed in 0..seeds {
+        let sim = run_seed(seed, None).unwrap_or_else(|violation| panic!("seed {seed}: {violation}"));
+        evictions += u64::from(sim.evicted_ms.is_some());
+    }
+    assert!(evictions > seeds / 4, "only {evictions} of {seeds} seeds reached an eviction");
+}
+
+/// A schedule of faults. Its number is a seed, or a time offset that the test varies.
+type Schedule = fn(u64, Option<Bug>) -> Result<Sim, String>;
+
+/// A dispatcher joins, and the node and its old witness are cut off while the node is writing the new fence.
+fn cut_during_a_change(offset: u64, bug: Option<Bug>) -> Result<Sim, String> {
+    let mut sim = with_one_witness(bug)?;
+    sim.replace(DISPATCHERS[1]);
+    sim.run(offset * 100)?;
+    sim.cut(&[NODE, DISPATCHERS[0]]);
+    sim.run(7 * TTL_MS).map(|()| sim)
+}
+
+/// The node lives on promises, and reaches the store just long enough to add a witness, but not to renew its lease.
+fn change_between_renewals(offset: u64, bug: Option<Bug>) -> Result<Sim, String> {
+    let mut sim = with_one_witness(bug)?;
+    sim.cut(&[NODE, DISPATCHERS[0]]);
+    sim.replace(DISPATCHERS[1]);
+    sim.run(TTL_MS * 2 / 3 + offset * 100)?;
+    sim.cut(&[]);
+    sim.run(1_200)?;
+    sim.cut(&[NODE]);
+    sim.run(2 * TTL_MS).map(|()| sim)
+}
+
+/// The witness evicts the job, restarts without the store, and promises again.
+fn promise_after_an_eviction(offset: u64, bug: Option<Bug>) -> Result<Sim, String> {
+    let mut sim = with_one_witness(bug)?;
+    sim.cut(&[NODE]);
+    sim.run(TTL_MS + offset * 100)?;
+    sim.cut(&[STORE]);
+    sim.start(DISPATCHERS[0]);
+    sim.run(TTL_MS).map(|()| sim)
+}
+
+fn with_one_witness(bug: Option<Bug>) -> Result<Sim, String> {
+    let mut sim = Sim::new(1, 1, 4 * TTL_MS, bug);
+    sim.run(TTL_MS).map(|()| sim)
+}
+
+const OFFSETS: u64 = 30;
+
+#[test]
+fn races_that_random_faults_seldom_produce_keep_the_job_fenced() {
+    for (number, race) in
+        [cut_during_a_change, change_between_renewals, promise_after_an_eviction].iter().enumerate()
+    {
+        for offset in 0..OFFSETS {
+            race(offset, None)
+                .unwrap_or_else(|violation| panic!("race {number}, offset {offset}: {violation}"));
+        }
+    }
+}
+
+/// The number that caught a bug last is tried first, which only saves time.
+#[test]
+fn breaking_any_rule_is_caught() {
+    let bugs: [(Bug, Schedule, u64); 11] = [
+        (Bug::OneWitnessSuffices, run_seed, 0),
+        (Bug::PromiseCountsFromItsReceipt, run_seed, 453),
+        (Bug::NoOutageTimeout, cut_during_a_change, 0),
+        (Bug::ObeysOnlyTheOldFenceInDoubt, cut_during_a_change, 0),
+        (Bug::ChangesFenceWithoutWaiting, change_between_renewals, 0),
+        (Bug::EvictsWhileTheLeaseLives, run_seed, 10),
+        (Bug::EvictsDespiteItsPromise, run_seed, 22),
+        (Bug::ForgetsPromisesAtStart, run_seed, 41),
+        (Bug::JoinerEvictsAtOnce, run_seed, 4),
+        (Bug::EvictsAChangedKey, run_seed, 240),
+        (Bug::GuardAcceptsLateDeadline, promise_after_an_eviction, 0),
+    ];
+    for (bug, schedule, likely) in bugs {
+        let caught =
+            [likely].into_iter().chain(0..1_000).find(|number| schedule(*number, Some(bug)).is_err());
+        let number = caught.unwrap_or_else(|| panic!("no schedule catches {bug:?}"));
+        println!("{bug:?} is caught by {number}");
+        assert!(schedule(number, None).is_ok(), "{number} fails without {bug:?} too");
+    }
+}
+
+fn settled() -> Sim {
+    let mut sim = Sim::new(1, 2, HALF_AN_HOUR_MS, None);
+    sim.run(2 * TTL_MS).unwrap();
+    sim
+}
+
+fn assert_survives(mut sim: Sim) {
+    sim.cut(&[]);
+    sim.has_quorum = true;
+    sim.run(4 * TTL_MS).unwrap();
+    assert_eq!((sim.killed_ms, sim.evicted_ms), (None, None));
+}
+
+#[test]
+fn a_job_outlives_ten_minutes_without_a_quorum_in_which_every_process_restarts() {
+    let mut sim = settled();
+    sim.has_quorum = false;
+    for process in [DISPATCHERS[0], NODE, DISPATCHERS[1]] {
+        sim.run(100_000).unwrap();
+        sim.start(process);
+    }
+    sim.replace(DISPATCHERS[2]);
+    sim.run(300_000).unwrap();
+    assert_survives(sim);
+}
+
+#[test]
+fn a_job_outlives_a_partition_from_the_whole_store_in_which_all_leases_expire() {
+    let mut sim = settled();
+    sim.cut(&[STORE]);
+    sim.run(600_000).unwrap();
+    assert_survives(sim);
+}
+
+#[test]
+fn a_job_outlives_restarts_of_its_node() {
+    let mut sim = settled();
+    for pause_ms in (0..20).map(|round| round * 250) {
+        sim.kill(NODE);
+        sim.run(pause_ms).unwrap();
+        sim.start(NODE);
+        sim.run(TTL_MS / 2).unwrap();
+    }
+    assert_survives(sim);
+}
+
+#[test]
+fn an_outage_ends_a_job_after_the_outage_timeout() {
+    let mut sim = settled();
+    sim.has_quorum = false;
+    sim.run(HALF_AN_HOUR_MS).unwrap();
+    assert!(sim.killed_ms.is_some_and(|at_ms| at_ms > HALF_AN_HOUR_MS * 95 / 100), "{:?}", sim.killed_ms);
+}
+
+#[test]
+fn the_job_of_a_node_that_is_cut_off_moves_within_one_lease_or_two_if_it_reaches_the_dispatchers() {
+    for leases in [1, 2] {
+        let mut sim = settled();
+        if leases == 1 {
+            sim.cut(&[NODE])
+        } else {
+            sim.links[NODE][STORE] = false
+        }
+        sim.run(leases * TTL_MS + 2_000).unwrap();
+        assert!(sim.evicted_ms.is_some(), "not within {leases} leases");
+    }
+}
+
+#[test]
+fn dispatchers_that_the_node_never_knew_move_its_job_after_the_outage_timeout() {
+    let mut sim = settled();
+    sim.kill(NODE);
+    DISPATCHERS.into_iter().for_each(|at| sim.replace(at));
+    sim.run(HALF_AN_HOUR_MS * 98 / 100).unwrap();
+    assert_eq!(sim.evicted_ms, None);
+    sim.run(HALF_AN_HOUR_MS / 20).unwrap();
+    assert!(sim.evicted_ms.is_some());
+}

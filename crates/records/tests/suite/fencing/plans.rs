@@ -1,0 +1,138 @@
+//! Checks the planners of fences, restarts and maintenance, with all invariants after each transaction.
+
+use std::time::Duration;
+
+use meta_client::Record;
+use meta_client::record::{from_bytes, to_bytes};
+use records::fencing::{evict, set_fence, witnesses};
+use records::keys::{JobKey, JobOwnerKey, NodeKey, RunOwnerKey};
+use records::nodes::{self, Register};
+use records::record::{Capability, Fence, JobOwner, NodeDrain, Role, Witness};
+use records::{Class, jobs, packages};
+
+use crate::failover::{Setup, setup};
+use crate::world::{Proc, begin, job, node, trigger};
+
+fn fence(of: &Proc) -> Fence {
+    let mut fence = Fence::leased(of.lease, 15_000, 3_000);
+    (fence.witnesses, fence.outage_ms) = (vec![Witness::new("d/1".into(), "http://d".into())], 60_000);
+    fence
+}
+
+fn running() -> (Setup, Proc, i64) {
+    let s = setup(|_| {});
+    let first = s.place().clone();
+    let epoch = s.world.launch(&job(1), &first);
+    s.world.must(|view| set_fence(view, &job(1), epoch, &first.me, &fence(&first)));
+    (s, first, epoch)
+}
+
+fn register(s: &Setup, name: &str, boot: &str) -> Proc {
+    let (lease, mut node) = (s.world.kv.grant(Duration::from_secs(15)).id, node(&[Role::Jobmaster], 4, boot));
+    node.advertise(Capability::CORDON);
+    let request = Register { name: name.into(), node, lease };
+    Proc { me: s.world.must(|view| nodes::register(view, &request)), lease }
+}
+
+#[test]
+fn a_fenced_job_waits_for_its_eviction_and_is_not_kept() {
+    let (s, first, _) = running();
+    s.world.kill(&first);
+    let view = s.world.view();
+    let waiting = jobs::job(&view, &job(1)).unwrap().unwrap();
+    assert_eq!((waiting.is_kept, jobs::lost_host(&view, &waiting)), (false, Ok(None)));
+    assert!(waiting.waits_for(&view, 0).unwrap().contains("moves after 60 s (node.outage-timeout)"));
+    let owner = view.get(&JobOwnerKey::new(&job(1))).unwrap().unwrap();
+    assert!(s.world.must(|view| evict(view, &job(1), &owner)));
+    assert!(!s.world.must(|view| evict(view, &job(1), &owner)));
+    assert_ne!(s.place().me, first.me);
+}
+
+#[test]
+fn only_a_process_on_the_same_work_directory_takes_an_attempt_over() {
+    let (s, first, epoch) = running();
+    let (name, before) =
+        (first.me.node.as_str(), s.world.view().get(&JobOwnerKey::new(&job(1))).unwrap().unwrap());
+    s.world.must(|view| nodes::end_registration(view, &first.me));
+    let stranger = register(&s, name, "elsewhere-1");
+    let take = |view: &records::View, by: &Proc| set_fence(view, &job(1), epoch, &by.me, &fence(by));
+    assert_eq!(s.world.refused(|view| take(view, &stranger)).class, Class::Fenced);
+    s.world.kill(&stranger);
+    let next = register(&s, name, &format!("{name}-next"));
+    assert_eq!(s.world.refused(|view| take(view, &next)).class, Class::UnitNotReady);
+    let program = s.world.view().get(&JobKey::new(&job(1))).unwrap().unwrap().spec.program.clone();
+    s.world.must(|view| packages::begin_use(view, &begin(&program, &job(1), &next)));
+    s.world.must(|view| take(view, &next));
+    s.world.kill(&first);
+    assert!(
+        !s.world.must(|view| evict(view, &job(1), &before)),
+        "the eviction was decided before the takeover"
+    );
+    assert_eq!(jobs::job(&s.world.view(), &job(1)).unwrap().unwrap().epoch, Some(epoch));
+}
+
+#[test]
+fn ending_a_registration_releases_its_runs_and_keeps_its_lease() {
+    let s = setup(|_| {});
+    assert!(!s.world.must(|view| nodes::end_registration(view, &s.d.me)));
+    let view = s.world.view();
+    assert_eq!(view.created_at(&RunOwnerKey::new(&trigger("t"))), Ok(None));
+    assert_eq!(view.created_at(&NodeKey::new(&s.d.me.node)), Ok(None));
+    assert!(s.world.kv.keep_alive(s.d.lease));
+}
+
+#[test]
+fn a_dispatcher_of_an_earlier_release_puts_the_owner_key_back_on_the_lease() {
+    let (older, mut newer) = (node(&[Role::Dispatcher], 0, "older"), node(&[Role::Dispatcher], 0, "newer"));
+    newer.set_witness_id(Some("d/1"));
+    newer.set_rest_url("d");
+    assert_eq!(witnesses([&newer].into_iter()).map(|all| all.len()), Some(1));
+    assert_eq!(witnesses([&newer, &older].into_iter()), Some(Vec::new()));
+    let (s, first, epoch) = running();
+    s.world
+        .must(|view| set_fence(view, &job(1), epoch, &first.me, &Fence::leased(first.lease, 15_000, 3_000)));
+    s.world.kill(&first);
+    assert_eq!(s.world.view().created_at(&JobOwnerKey::new(&job(1))), Ok(None));
+}
+
+#[test]
+fn a_cordon_keeps_jobs_and_a_deadline_keeps_batch_jobs() {
+    let s = setup(|_| {});
+    assert_eq!(
+        s.world.refused(|view| nodes::cordon(view, "a", 1)).class,
+        Class::WrongState,
+        "it lacks the capability"
+    );
+    register(&s, "c", "c-1");
+    let batch = s.world.view().get(&JobKey::new(&job(1))).unwrap().unwrap().value;
+    let mut on_flink = batch.clone();
+    on_flink.spec.engine = records::record::Engine::Flink;
+    let leave = || [&batch, &on_flink].map(|job| nodes::leaves_at(&s.world.view(), "c", job).unwrap());
+    s.world.must(|view| nodes::cordon(view, "c", 1));
+    assert_eq!((leave(), nodes::is_draining(&s.world.view(), "c")), ([None, None], Ok(true)));
+    s.world.must(|view| nodes::drain_until(view, "c", 1, 900));
+    s.world.must(|view| nodes::cordon(view, "c", 2));
+    assert_eq!(leave(), [Some(900), Some(0)]);
+    s.world.must(|view| nodes::drain(view, "c", 3));
+    assert_eq!(leave(), [Some(0), Some(0)]);
+}
+
+#[test]
+fn stored_fences_cordons_and_deadlines_keep_their_form() {
+    fn read<T: Record>(stored: &str) -> T {
+        let record = from_bytes(stored.as_bytes()).unwrap();
+        let json = |bytes: &[u8]| serde_json::from_slice::<serde_json::Value>(bytes).unwrap();
+        assert_eq!(json(&to_bytes(&record)), json(stored.as_bytes()));
+        record
+    }
+    let fence =
+        read::<JobOwner>(include_str!("../../../testdata/job-owner-with-fence.json")).fence().unwrap();
+    assert_eq!(
+        (fence.lease, fence.valid_ms(), fence.outage_ms),
+        (7_587_890_123_456_789_012, 12_000, 1_800_000)
+    );
+    assert_eq!(fence.witnesses, [Witness::new("d1/w".into(), "https://d1:8081".into())]);
+    assert!(read::<NodeDrain>(include_str!("../../../testdata/node-cordon.json")).is_cordon());
+    let drain = read::<NodeDrain>(include_str!("../../../testdata/node-drain-with-deadline.json"));
+    assert_eq!((drain.is_cordon(), drain.deadline_ms()), (false, Some(3_601_000)));
+}

@@ -1,0 +1,475 @@
+//! Simulates one running job: its guard, its node, the dispatchers and the store, each on a clock of its own, over a network
+//! that delays and drops messages. The permit, the promises and the planners are the product's.
+
+use std::collections::{BTreeMap, BTreeSet, HashSet};
+use std::time::Duration;
+
+use meta_types::{LeaseId, Txn};
+use records::fencing::{Permit, Promises, evict, set_fence, witnesses};
+use records::keys::{JobOwnerKey, NodeKey};
+use records::nodes::{Register, end_registration, register};
+use records::record::{Fence, Node as NodeRecord, PackageRef, Role, Witness};
+use records::{View, nodes, packages};
+
+use crate::world::{Proc, World, admit_wish, begin, drive_wish, job, node};
+
+pub const TTL_MS: u64 = 15_000;
+/// The least that a node accepts.
+const MARGIN_MS: u64 = TTL_MS / 50;
+const STEP_MS: u64 = 100;
+
+/// The indexes of the processes. The dispatchers follow.
+pub const STORE: usize = 0;
+pub const NODE: usize = 1;
+pub const PROCESSES: usize = 5;
+
+/// A violation of one rule of `records::fencing`.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Bug {
+    OneWitnessSuffices,
+    PromiseCountsFromItsReceipt,
+    NoOutageTimeout,
+    ObeysOnlyTheOldFenceInDoubt,
+    ChangesFenceWithoutWaiting,
+    EvictsWhileTheLeaseLives,
+    EvictsDespiteItsPromise,
+    ForgetsPromisesAtStart,
+    JoinerEvictsAtOnce,
+    EvictsAChangedKey,
+    GuardAcceptsLateDeadline,
+}
+
+#[derive(Clone)]
+enum Message {
+    Renew {
+        lease: LeaseId,
+        sent_ms: u64,
+    },
+    Renewed {
+        lease: LeaseId,
+        sent_ms: u64,
+        is_alive: bool,
+    },
+    Register(Box<NodeRecord>, String, u64),
+    Registered(Proc, u64),
+    Read,
+    Records(View),
+    /// A transaction, with the number of the node's change of its fence.
+    Commit(Txn, u64),
+    Committed(u64),
+    Probe(LeaseId),
+    Ended(LeaseId),
+    Ask {
+        id: String,
+        leases: BTreeSet<LeaseId>,
+        sent_ms: u64,
+    },
+    Promised {
+        id: String,
+        leases: BTreeSet<LeaseId>,
+        sent_ms: u64,
+    },
+}
+
+/// What a process has in memory.
+#[derive(Default)]
+struct Process {
+    /// Responses to an earlier process are dropped, like those on a closed connection.
+    boot: u64,
+    is_up: bool,
+    frozen_until_ms: u64,
+    /// Thousandths of a clock's tick for each real one.
+    rate: u64,
+    started_ms: u64,
+    session: Option<Proc>,
+    renewed_ms: u64,
+    view: Option<View>,
+    promises: Option<Promises>,
+    witnesses: Vec<Witness>,
+    /// The fence that the node is writing, and the number of that change.
+    change: Option<(Fence, u64)>,
+    /// The promises of each round, by the time at which it was sent.
+    rounds: BTreeMap<u64, BTreeSet<(String, LeaseId)>>,
+}
+
+pub struct Sim {
+    world: World,
+    program: PackageRef,
+    epoch: i64,
+    bug: Option<Bug>,
+    outage_ms: u64,
+    random: u64,
+    pub now_ms: u64,
+    /// Whether messages from the first process reach the second.
+    pub links: [[bool; PROCESSES]; PROCESSES],
+    pub has_quorum: bool,
+    /// One message in this many is delayed by up to two TTLs. 0 delays none.
+    pub slow_one_in: u64,
+    processes: Vec<Process>,
+    /// The ids of the dispatchers, which follow their directories.
+    ids: Vec<String>,
+    /// By the time of delivery: sender, receiver, the boot of whichever is not the server, and the message.
+    flights: BTreeMap<(u64, u64), (usize, usize, u64, Message)>,
+    numbers: u64,
+    lease_time_ms: u64,
+    expiries: BTreeMap<LeaseId, u64>,
+    /// The handover file, which outlives the node's process.
+    permit: Permit,
+    /// When the guard killed the attempt.
+    pub killed_ms: Option<u64>,
+    pub evicted_ms: Option<u64>,
+}
+
+impl Sim {
+    pub fn new(seed: u64, dispatchers: usize, outage_ms: u64, bug: Option<Bug>) -> Self {
+        let world = World { sparse: i64::MAX - 1, unguarded: true, ..World::default() };
+        let (owner, admitting) = (world.server("n"), world.dispatcher("admitting"));
+        let program = world.package("p:1", &owner, "x");
+        world.admit(&admit_wish("t", 1, &program, &admitting));
+        world.must(|view| records::jobs::drive(view, &drive_wish(&job(1))));
+        let epoch = world.launch(&job(1), &owner);
+        world.kv.revoke(admitting.lease);
+        let mut sim = Self {
+            world,
+            program,
+            epoch,
+            bug,
+            outage_ms,
+            random: seed.wrapping_mul(0x9E37_79B9_7F4A_7C15) | 1,
+            now_ms: 0,
+            links: [[true; PROCESSES]; PROCESSES],
+            has_quorum: true,
+            slow_one_in: 0,
+            processes: (0..PROCESSES).map(|_| Process::default()).collect(),
+            ids: (0..PROCESSES).map(|at| format!("d{at}")).collect(),
+            flights: BTreeMap::new(),
+            numbers: 0,
+            lease_time_ms: 0,
+            expiries: BTreeMap::from([(owner.lease, TTL_MS * 1000)]),
+            permit: Permit::new(Fence::leased(owner.lease, TTL_MS, MARGIN_MS), 0),
+            killed_ms: None,
+            evicted_ms: None,
+        };
+        for at in 0..PROCESSES {
+            sim.processes[at].rate = 995 + 10 * sim.below(2);
+            if at < NODE + 1 + dispatchers {
+                sim.start(at);
+            }
+        }
+        sim.processes[NODE].session = Some(owner);
+        sim
+    }
+
+    pub fn below(&mut self, limit: u64) -> u64 {
+        self.random ^= self.random << 13;
+        self.random ^= self.random >> 7;
+        self.random ^= self.random << 17;
+        (self.random >> 8) % limit
+    }
+
+    /// Starts a process on its directory, after killing the one that runs there.
+    pub fn start(&mut self, at: usize) {
+        let Process { boot, rate, .. } = self.processes[at];
+        let (started_ms, promises) = (self.clock(at), Some(Promises::new(self.ids[at].clone())));
+        self.processes[at] =
+            Process { boot: boot + 1, is_up: true, rate, started_ms, promises, ..Process::default() };
+    }
+
+    pub fn kill(&mut self, at: usize) {
+        self.processes[at].is_up = false;
+    }
+
+    /// Starts a dispatcher that has never been in the cluster.
+    pub fn replace(&mut self, at: usize) {
+        self.numbers += 1;
+        self.ids[at] = format!("d{at}-{}", self.numbers);
+        self.start(at);
+    }
+
+    pub fn freeze(&mut self, at: usize, ms: u64) {
+        self.processes[at].frozen_until_ms = self.now_ms + ms;
+    }
+
+    /// Drops all messages between `side` and the other processes.
+    pub fn cut(&mut self, side: &[usize]) {
+        for (from, row) in self.links.iter_mut().enumerate() {
+            for (to, link) in row.iter_mut().enumerate() {
+                *link = side.contains(&from) == side.contains(&to);
+            }
+        }
+    }
+
+    /// Advances time. The error describes a violation of P5.
+    pub fn run(&mut self, ms: u64) -> Result<(), String> {
+        let end_ms = self.now_ms + ms;
+        while self.now_ms < end_ms {
+            self.now_ms += STEP_MS;
+            self.guard();
+            while let Some(entry) = self.flights.first_entry().filter(|it| it.key().0 <= self.now_ms) {
+                let flight = entry.remove();
+                self.deliver(flight);
+            }
+            for at in 0..PROCESSES {
+                if self.processes[at].is_up && self.processes[at].frozen_until_ms <= self.now_ms {
+                    self.tick(at);
+                }
+            }
+            if let (Some(at_ms), None) = (self.evicted_ms, self.killed_ms) {
+                return Err(format!("the job lost its owner at {at_ms} ms, and runs at {} ms", self.now_ms));
+            }
+        }
+        Ok(())
+    }
+
+    fn has(&self, bug: Bug) -> bool {
+        self.bug == Some(bug)
+    }
+
+    fn clock(&self, at: usize) -> u64 {
+        self.now_ms * self.processes[at].rate / 1000
+    }
+
+    /// The time of a dispatcher's promises.
+    fn uptime(&self, at: usize) -> u64 {
+        let skipped_ms = if self.has(Bug::ForgetsPromisesAtStart) { TTL_MS } else { 0 };
+        self.clock(at) - self.processes[at].started_ms + skipped_ms
+    }
+
+    fn guard(&mut self) {
+        if self.clock(NODE) >= self.permit.deadline_ms() {
+            self.killed_ms.get_or_insert(self.now_ms);
+        } else if self.has(Bug::GuardAcceptsLateDeadline) {
+            self.killed_ms = None;
+        }
+    }
+
+    fn send(&mut self, from: usize, to: usize, boot: u64, message: Message) {
+        let is_slow = self.slow_one_in > 0 && self.below(self.slow_one_in) == 0;
+        let delay_ms = if is_slow { self.below(2 * TTL_MS) } else { 0 };
+        self.numbers += 1;
+        if self.links[from][to] {
+            self.flights.insert((self.now_ms + delay_ms, self.numbers), (from, to, boot, message));
+        }
+    }
+
+    fn request(&mut self, from: usize, to: usize, message: Message) {
+        self.send(from, to, self.processes[from].boot, message);
+    }
+
+    fn deliver(&mut self, (from, to, boot, message): (usize, usize, u64, Message)) {
+        let receiver = &self.processes[to];
+        if receiver.frozen_until_ms > self.now_ms {
+            self.numbers += 1;
+            self.flights.insert((receiver.frozen_until_ms, self.numbers), (from, to, boot, message));
+        } else if to == STORE && self.has_quorum {
+            if let Some(response) = self.serve(from, message) {
+                self.send(STORE, from, boot, response);
+            }
+            self.check_owner();
+        } else if let Message::Ask { id, mut leases, sent_ms } = message {
+            if receiver.is_up && id == self.ids[to] {
+                let (now_ms, forgets) = (self.uptime(to), self.has(Bug::EvictsDespiteItsPromise));
+                let promises = self.processes[to].promises.as_mut().unwrap();
+                leases.retain(|lease| promises.promise(*lease, if forgets { 0 } else { now_ms }));
+                self.send(to, from, boot, Message::Promised { id, leases, sent_ms });
+            }
+        } else if to != STORE && receiver.is_up && receiver.boot == boot {
+            self.receive(to, message);
+        }
+    }
+
+    fn check_owner(&mut self) {
+        if self.world.view().created_at(&JobOwnerKey::new(&job(1))).unwrap().is_none() {
+            self.evicted_ms.get_or_insert(self.now_ms);
+        }
+    }
+
+    fn serve(&mut self, from: usize, message: Message) -> Option<Message> {
+        let expiry = self.lease_time_ms + TTL_MS * 1000;
+        Some(match message {
+            Message::Renew { lease, sent_ms } => {
+                let is_alive = self.expiries.get_mut(&lease).map(|at| *at = expiry).is_some();
+                Message::Renewed { lease, sent_ms, is_alive }
+            }
+            Message::Register(record, name, sent_ms) => {
+                if let Some(earlier) = nodes::current(&self.world.view(), &name).unwrap() {
+                    self.world.must(|view| end_registration(view, &earlier));
+                }
+                let lease = self.world.kv.grant(Duration::from_millis(TTL_MS)).id;
+                self.expiries.insert(lease, expiry);
+                let request = Register { name, node: *record, lease };
+                let session = Proc { me: self.world.must(|view| register(view, &request)), lease };
+                if from == NODE {
+                    self.world
+                        .must(|view| packages::begin_use(view, &begin(&self.program, &job(1), &session)));
+                }
+                Message::Registered(session, sent_ms)
+            }
+            Message::Read => Message::Records(self.world.view()),
+            Message::Commit(txn, number) => self.world.apply(&txn).map(|_| Message::Committed(number))?,
+            Message::Probe(lease) if !self.expiries.contains_key(&lease) => Message::Ended(lease),
+            _ => return None,
+        })
+    }
+
+    fn receive(&mut self, at: usize, message: Message) {
+        let (now_ms, uptime_ms) = (self.clock(at), self.uptime(at));
+        let process = &mut self.processes[at];
+        match message {
+            Message::Renewed { lease, sent_ms, is_alive } => {
+                if process.session.as_ref().is_some_and(|session| session.lease == lease) {
+                    process.renewed_ms = process.renewed_ms.max(sent_ms);
+                    if !is_alive {
+                        (process.session, process.change) = (None, None);
+                    }
+                }
+                if at == NODE && is_alive {
+                    self.permit.renewed(lease, sent_ms);
+                }
+            }
+            Message::Registered(session, sent_ms) => {
+                (process.session, process.renewed_ms, process.change) = (Some(session), sent_ms, None);
+            }
+            Message::Records(view)
+                if process.view.as_ref().is_none_or(|old| old.revision() < view.revision()) =>
+            {
+                let live = nodes::live(&view).unwrap();
+                process.witnesses =
+                    witnesses(live.iter().map(|(_, it)| &it.value)).unwrap_or(process.witnesses.clone());
+                let fence = view.get(&JobOwnerKey::new(&job(1))).unwrap().and_then(|owner| owner.fence());
+                let leases: HashSet<_> =
+                    live.iter().map(|(_, it)| it.lease).chain(fence.map(|it| it.lease)).collect();
+                process.promises.as_mut().unwrap().set_known(leases, uptime_ms);
+                process.view = Some(view);
+            }
+            Message::Committed(number) => {
+                if let Some((fence, _)) = process.change.take_if(|(_, own)| *own == number) {
+                    let (renewed_ms, fence) = (process.renewed_ms, self.as_obeyed(&fence));
+                    self.permit.propose(&fence, renewed_ms);
+                    self.permit.confirm(&fence);
+                }
+            }
+            Message::Ended(lease) => process.promises.as_mut().unwrap().note_ended(lease, uptime_ms),
+            Message::Promised { id, leases, sent_ms } => {
+                let round = process.rounds.entry(sent_ms).or_default();
+                round.extend(leases.into_iter().map(|lease| (id.clone(), lease)));
+                let round = round.clone();
+                let from_ms = if self.has(Bug::PromiseCountsFromItsReceipt) { now_ms } else { sent_ms };
+                let is_lax = self.has(Bug::OneWitnessSuffices) && !round.is_empty();
+                self.permit.promised(from_ms, |witness, lease| {
+                    is_lax || round.contains(&(witness.id.clone(), lease))
+                });
+            }
+            _ => {}
+        }
+    }
+
+    fn as_obeyed(&self, fence: &Fence) -> Fence {
+        let mut obeyed = fence.clone();
+        obeyed.outage_ms *= if self.has(Bug::NoOutageTimeout) { 1000 } else { 1 };
+        obeyed
+    }
+
+    fn tick(&mut self, at: usize) {
+        if at == STORE {
+            return self.expire_leases();
+        }
+        let (now_ms, step) = (self.clock(at), self.now_ms / STEP_MS + at as u64 * 3);
+        let session = self.processes[at].session.clone();
+        if step.is_multiple_of(30) {
+            let mut leases: BTreeSet<_> = session.iter().map(|session| session.lease).collect();
+            leases.extend(self.permit.fences().filter(|_| at == NODE).map(|fence| fence.lease));
+            for lease in leases {
+                self.request(at, STORE, Message::Renew { lease, sent_ms: now_ms });
+            }
+        }
+        if step.is_multiple_of(5) {
+            self.request(at, STORE, Message::Read);
+        }
+        if step.is_multiple_of(10) && session.is_none() {
+            self.register(at);
+        }
+        if at == NODE && step.is_multiple_of(20) {
+            self.ask(now_ms);
+        }
+        if let Some((session, view)) = session.zip(self.processes[at].view.clone()).filter(|_| step % 5 == 1)
+        {
+            if at == NODE { self.change_fence(&session, &view) } else { self.evict(at, &view) }
+        }
+    }
+
+    fn expire_leases(&mut self) {
+        self.lease_time_ms += if self.has_quorum { STEP_MS * self.processes[STORE].rate } else { 0 };
+        let now_ms = self.lease_time_ms;
+        for (lease, _) in self.expiries.clone().into_iter().filter(|(_, at_ms)| *at_ms <= now_ms) {
+            self.expiries.remove(&lease);
+            self.world.kv.revoke(lease);
+            self.check_owner();
+        }
+    }
+
+    fn register(&mut self, at: usize) {
+        self.numbers += 1;
+        let (name, role) = if at == NODE {
+            ("n".to_owned(), Role::Jobmaster)
+        } else {
+            (self.ids[at].clone(), Role::Dispatcher)
+        };
+        let mut record = node(&[role], 4, &format!("{name}-{}", self.numbers));
+        record.set_witness_id(Some(&name));
+        record.set_rest_url(&at.to_string());
+        self.request(at, STORE, Message::Register(Box::new(record), name, self.clock(at)));
+    }
+
+    fn ask(&mut self, now_ms: u64) {
+        let fences: Vec<Fence> = self.permit.overdue(now_ms).cloned().collect();
+        let leases: BTreeSet<_> = fences.iter().map(|fence| fence.lease).collect();
+        for witness in fences.iter().flat_map(|fence| &fence.witnesses).collect::<BTreeSet<_>>() {
+            let to = witness.url.trim_start_matches("http://").parse().unwrap();
+            self.request(
+                NODE,
+                to,
+                Message::Ask { id: witness.id.clone(), leases: leases.clone(), sent_ms: now_ms },
+            );
+        }
+    }
+
+    fn change_fence(&mut self, session: &Proc, view: &View) {
+        let process = &mut self.processes[NODE];
+        let mut wanted = Fence::leased(session.lease, TTL_MS, MARGIN_MS);
+        (wanted.witnesses, wanted.outage_ms) = (process.witnesses.clone(), self.outage_ms);
+        let (renewed_ms, change) = (process.renewed_ms, process.change.clone());
+        if change.is_none() && self.permit.fences().eq([&self.as_obeyed(&wanted)]) {
+            return;
+        }
+        self.numbers += 1;
+        let (fence, number) = self.processes[NODE].change.get_or_insert((wanted, self.numbers)).clone();
+        let obeyed = self.as_obeyed(&fence);
+        let may_write = match self.bug {
+            Some(Bug::ObeysOnlyTheOldFenceInDoubt) => self.permit.clone().propose(&obeyed, renewed_ms),
+            bug => self.permit.propose(&obeyed, renewed_ms) || bug == Some(Bug::ChangesFenceWithoutWaiting),
+        };
+        if let Some(Ok(plan)) = may_write.then(|| set_fence(view, &job(1), self.epoch, &session.me, &fence)) {
+            self.request(NODE, STORE, Message::Commit(plan.txn().clone(), number));
+        }
+    }
+
+    fn evict(&mut self, at: usize, view: &View) {
+        let Some(owner) = view.get(&JobOwnerKey::new(&job(1))).unwrap() else { return };
+        let registered = view.get(&NodeKey { node: "n".into() }).unwrap().map(|node| node.lease);
+        let Some(mut fence) = owner.fence().filter(|fence| Some(fence.lease) != registered) else { return };
+        let (now_ms, bug) = (self.uptime(at), self.bug);
+        self.request(at, STORE, Message::Probe(fence.lease));
+        let promises = self.processes[at].promises.as_mut().unwrap();
+        match bug {
+            Some(Bug::EvictsWhileTheLeaseLives) => promises.note_ended(fence.lease, now_ms),
+            Some(Bug::JoinerEvictsAtOnce) => fence.outage_ms = 0,
+            _ => {}
+        }
+        if promises.may_evict(&fence, now_ms) {
+            let mut txn = evict(view, &job(1), &owner).unwrap().txn().clone();
+            txn.compare.retain(|_| bug != Some(Bug::EvictsAChangedKey));
+            self.request(at, STORE, Message::Commit(txn, 0));
+        }
+    }
+}
