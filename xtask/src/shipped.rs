@@ -21,6 +21,14 @@ pub fn prebuilt_or_release() -> anyhow::Result<PathBuf> {
     }
 }
 
+/// Like [`prebuilt_or_release`], without LTO, which takes much of the build's time and little of a job's.
+pub fn prebuilt_or_quick() -> anyhow::Result<PathBuf> {
+    match std::env::var_os("METASTORE_BIN") {
+        Some(directory) => Ok(std::path::absolute(directory)?),
+        None => build(&["--profile", "quick"]).map(|()| tools::target().join("quick")),
+    }
+}
+
 /// Builds them unoptimized and returns their directory.
 pub fn build_debug() -> anyhow::Result<PathBuf> {
     build(&[])?;

@@ -151,7 +151,14 @@ pub mod job_master {
         pub async fn run(self, left: Option<super::kept::Running>) -> bool {
             let Self { host, tenure, id, epoch, stop } = self;
             let retention = cluster_member::retention::Retention::new(host.options.job_retention);
-            let master = crate::job::master::JobMaster { host, session: tenure, id, epoch, stop };
+            let master = crate::job::master::JobMaster {
+                host,
+                session: tenure,
+                id,
+                epoch,
+                stop,
+                secrets: Default::default(),
+            };
             Box::pin(master.run(left, None, retention.into())).await
         }
     }

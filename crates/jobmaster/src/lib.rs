@@ -11,7 +11,7 @@
 //! state        the state that all of the above share
 //! flink_state  lists and deletes the checkpoints in the state directory
 //! transfer     package uploads and blob fan-out
-//! supervisor   the node's side of job guards: attempts, control pipes, the work directory
+//! supervisor   the node's side of job guards: attempts, control pipes, handover, the work directory
 //! engine       turns a job into a program to start: a Java process or a Flink submission
 //! sandbox      what a sandboxed job may see, and as which user it runs
 //! mounts       whether the file systems of the shared paths are mounted
@@ -49,7 +49,9 @@ pub use config::sandbox::{SandboxConfig, SandboxState};
 pub use config::{HostConfig, JobmasterConfig, NodeOptions};
 pub use engine::process::find_program;
 pub use node::Node;
-pub use node::release::{RELEASE_WITHIN, ReleaseError, release_lease};
+pub use node::release::{
+    RELEASE_WITHIN, ReleaseError, await_successor, prepare_unit_for_successor, release_lease,
+};
 pub use node_error::NodeError;
 pub use packages::copy::to_record as manifest_record;
 pub use supervisor::orphans::adopt_orphans;

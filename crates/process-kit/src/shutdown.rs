@@ -4,7 +4,7 @@ use std::{
     collections::BTreeMap,
     sync::{
         Arc,
-        atomic::{AtomicU64, Ordering},
+        atomic::{AtomicBool, AtomicU64, Ordering},
     },
     time::Duration,
 };
@@ -30,6 +30,7 @@ struct Running {
     names: Mutex<BTreeMap<u64, &'static str>>,
     next: AtomicU64,
     changed: Notify,
+    is_restart: AtomicBool,
 }
 
 /// Held by a task that must finish before the process exits.
@@ -52,18 +53,27 @@ impl Shutdown {
         Self::default()
     }
 
-    /// Creates a shutdown that SIGTERM or SIGINT starts. The process exits with code 1 on a second signal, or if it is
-    /// still running 2 seconds after `grace` has passed.
+    /// Creates a shutdown that SIGTERM or SIGINT starts, or SIGUSR2 for a restart. The process exits with code 1 on a
+    /// further SIGTERM or SIGINT, or if it is still running 2 seconds after `grace` has passed.
     pub fn on_signals(grace: Duration) -> std::io::Result<Self> {
         use tokio::signal::unix::{SignalKind, signal};
         let shutdown = Self::default();
         let mut term = signal(SignalKind::terminate())?;
         let mut int = signal(SignalKind::interrupt())?;
+        let mut restart = signal(SignalKind::user_defined2())?;
         let begun = shutdown.clone();
         tokio::spawn(async move {
-            let name = tokio::select! { _ = term.recv() => "SIGTERM", _ = int.recv() => "SIGINT" };
+            let name = tokio::select! {
+                _ = term.recv() => "SIGTERM",
+                _ = int.recv() => "SIGINT",
+                _ = restart.recv() => "SIGUSR2",
+            };
             tracing::info!(signal = name, "received a signal; stopping");
-            begun.begin();
+            if name == "SIGUSR2" {
+                begun.begin_restart()
+            } else {
+                begun.begin()
+            }
             // Use a separate thread, because a blocked runtime may be what delays the shutdown.
             std::thread::spawn(move || {
                 std::thread::sleep(grace + FORCED_EXIT_DELAY);
@@ -83,6 +93,17 @@ impl Shutdown {
     /// Starts the shutdown by cancelling the token.
     pub fn begin(&self) {
         self.token.cancel();
+    }
+
+    /// Starts a shutdown after which the process is started again at once.
+    pub fn begin_restart(&self) {
+        self.running.is_restart.store(true, Ordering::SeqCst);
+        self.begin();
+    }
+
+    /// True after [`Self::begin_restart`].
+    pub fn is_restart(&self) -> bool {
+        self.running.is_restart.load(Ordering::SeqCst)
     }
 
     /// The token that tasks select on.

@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use process_kit::LastResult;
-use records::health::FLINK_PROBE;
+use records::health::{FLINK_PROBE, WITNESS_PROBE};
 use records::packages::NodePackage;
 use records::record::{Capabilities, Enforcement, Node, NodeRef, Resources, Role};
 use serde::{Deserialize, Serialize};
@@ -35,8 +35,10 @@ pub struct NodeRow {
     pub roles: Vec<Role>,
     /// Always true.
     pub alive: bool,
-    /// Whether the node is drained and so gets no new jobs.
+    /// Whether the node is drained or cordoned, and so gets no new jobs.
     pub draining: bool,
+    /// Whether the node is only cordoned, and so keeps the jobs that it has.
+    pub cordoned: bool,
     /// The store revision at which the process registered. It increases with each registration.
     pub incarnation: i64,
     /// The `HOST:PORT` of a dispatcher's REST API.
@@ -82,6 +84,7 @@ impl NodeRow {
             node: of.node,
             alive: true,
             draining,
+            cordoned: false,
             incarnation: of.incarnation,
             rest_url: node.rest_url(),
             capabilities: node.capabilities(),
@@ -132,7 +135,16 @@ impl Reconcilers {
 
     /// Returns why server nodes cannot reach their Flink cluster, by node name.
     pub fn flink_errors(&self) -> BTreeMap<String, String> {
-        let probes = self.reconcilers.iter().filter(|row| row.result.name == FLINK_PROBE);
+        self.errors_of(FLINK_PROBE)
+    }
+
+    /// Returns why server nodes would get no promises during an outage of the store, by node name.
+    pub fn witness_errors(&self) -> BTreeMap<String, String> {
+        self.errors_of(WITNESS_PROBE)
+    }
+
+    fn errors_of(&self, probe: &str) -> BTreeMap<String, String> {
+        let probes = self.reconcilers.iter().filter(|row| row.result.name == probe);
         let error = |row: &ReconcilerRow| {
             // The last error stays in a row after later rounds have succeeded.
             let error =

@@ -22,7 +22,7 @@ pub fn run(subject: Subject, rounds: usize) -> anyhow::Result<()> {
         Subject::Watching => "watching_bench.py",
         Subject::FlinkHa => "ha_bench.py",
     };
-    let binaries = shipped::prebuilt_or_release()?;
+    let binaries = shipped::prebuilt_or_quick()?;
     for version in VERSIONS {
         println!("Flink {version}");
         script(name, &fetch(version)?, &binaries, &[&rounds.to_string()])?;

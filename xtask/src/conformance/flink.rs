@@ -72,7 +72,7 @@ pub(super) fn applications(is_short: bool) -> anyhow::Result<Ended> {
         // An upgrade changes the version.
         VERSIONS.iter().try_for_each(|version| fetch(version).map(drop))?;
     }
-    let short: [(&str, &[&str]); 2] = [("applications.py", &["tour"]), MANUAL_DRY_RUN];
+    let short: [(&str, &[&str]); 2] = [("applications.py", &["tour", "briefly"]), MANUAL_DRY_RUN];
     on_versions(is_short, &binaries()?, if is_short { &short } else { &[("applications.py", &[])] })
 }
 

@@ -51,6 +51,8 @@ impl Caller {
             {
                 return Ok(());
             }
+            Access::Member if matches!(self.role, Some(Role::Dispatcher | Role::Node)) => return Ok(()),
+            Access::Member => UserRole::Admin,
             Access::AnyRole | Access::ViewerOrDispatcher => UserRole::Viewer,
             Access::Owner(_) => UserRole::Submitter,
             Access::Role(role) => role,

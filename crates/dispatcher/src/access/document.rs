@@ -20,6 +20,7 @@ pub(crate) fn with_roles(mut api: OpenApi) -> OpenApi {
             let role = match policy::rule(&method, Some(route), route).access {
                 Access::Open | Access::Ticket => "none".to_owned(),
                 Access::AnyRole | Access::ViewerOrDispatcher => "viewer".to_owned(),
+                Access::Member => "admin".to_owned(),
                 Access::Role(role) => role.to_string(),
                 Access::Owner(_) => "owner".to_owned(),
             };

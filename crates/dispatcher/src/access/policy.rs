@@ -19,6 +19,8 @@ pub(super) enum Access {
     AnyRole,
     /// A viewer. Other dispatchers may ask for this dispatcher's own results.
     ViewerOrDispatcher,
+    /// An admin, a dispatcher or a server node.
+    Member,
     /// A user with at least this role.
     Role(UserRole),
     /// An admin, or the submitter who created the object in the path.
@@ -100,6 +102,8 @@ pub(super) fn rule(method: &Method, route: Option<&str>, path: &str) -> Rule {
         ("GET" | "HEAD", Some("/ui/login" | "/ui/assets/{version}/{file}"))
         | ("POST", Some("/ui/login" | "/ui/logout")) => Some(Access::Open),
         ("GET" | "HEAD", Some(route)) if route.starts_with("/ui") => Some(Access::Role(console_role(route))),
+        // It changes no record, and would fill the audit log during an outage.
+        ("POST", Some("/promises")) => Some(Access::Member),
         ("GET", Some("/reconcilers")) => Some(Access::ViewerOrDispatcher),
         ("GET", Some(route)) if READS.contains(&route) || flink_reads::is_route(route) => {
             Some(Access::Role(if is_safe_file(route, path) { UserRole::Viewer } else { UserRole::Admin }))

@@ -114,6 +114,12 @@ fn check_application(
         let text = "flinkVersion applies only to mode application: a session cluster has its own version";
         return if options.flink_version.is_some() { Err(bad_request(text)) } else { Ok(None) };
     }
+    if on_lost_store(configuration, "kill") != Ok(OnLostStore::Kill) {
+        return Err(bad_request(
+            "an application does not support on-lost-store; remove it: node.outage-timeout keeps its processes \
+             running during an outage of the store",
+        ));
+    }
     // Flink's entry point for applications overwrites the mode with its default.
     let is_claimed = |(key, value): (&String, &String)| {
         (key.ends_with(".claim-mode") || key.ends_with("-restore-mode"))

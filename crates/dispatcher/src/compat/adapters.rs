@@ -88,7 +88,7 @@ pub async fn start(
     shutdown: &Shutdown,
     drained: CancellationToken,
 ) -> Result<Hosting, NodeError> {
-    hosting::start(kv, options, host, advertised, shutdown, drained, Identity::default()).await
+    Ok(hosting::start(kv, options, host, advertised, shutdown, drained, Identity::default()).await?.0)
 }
 
 pub fn service(app: AppState, metrics: Metrics, readiness: Readiness) -> RestService {

@@ -1,10 +1,11 @@
-//! Runs the background loops that drive runs, deployments, schedules, applications, placement, package cleanup, indexing and
-//! expiry.
+//! Runs the background loops that drive runs, deployments, schedules, applications, placement, evictions, package cleanup,
+//! indexing and expiry.
 
 pub(crate) mod applications;
 mod deferred;
 pub(crate) mod departures;
 pub(crate) mod deployments;
+pub(crate) mod evictions;
 pub(crate) mod history_budget;
 pub(crate) mod indexer;
 pub(crate) mod packages;

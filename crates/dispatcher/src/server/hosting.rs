@@ -37,8 +37,8 @@ pub(crate) struct Identity {
     pub directory: Option<WorkDir>,
 }
 
-/// Registers this process in the configured mode. `drained` is cancelled at shutdown, once the REST server has finished
-/// its requests.
+/// Registers this process in the configured mode, and also returns its witness id. `drained` is cancelled at shutdown,
+/// once the REST server has finished its requests.
 pub(crate) async fn start(
     kv: Arc<dyn Kv>,
     options: &DispatcherOptions,
@@ -47,7 +47,7 @@ pub(crate) async fn start(
     shutdown: &Shutdown,
     drained: CancellationToken,
     Identity { security, directory }: Identity,
-) -> Result<Hosting, jobmaster::NodeError> {
+) -> Result<(Hosting, String), jobmaster::NodeError> {
     if options.single_enable {
         tracing::info!("jobs run in separate JobMaster processes (jobmanager.jobmaster.single.enable)");
         let (sender, session) = watch::channel(None);
@@ -55,19 +55,23 @@ pub(crate) async fn start(
         if let Some(directory) = &directory {
             node.boot.clone_from(&directory.boot);
         }
+        let instance = directory.as_ref().map_or(&node.boot, |directory| &directory.id);
+        let witness_id = Node::witness_id_of(&options.node_name, instance);
+        node.set_witness_id(Some(&witness_id));
         if let Some(security) = security {
             node.set_security(&security_status(&security));
             tokio::spawn(report_security(kv.clone(), security, session.clone()));
         }
         let registrar = Registrar { kv, name: options.node_name.clone(), node, ttl: options.lease, drained };
         shutdown.spawn("registration", registrar.run_on(directory, sender, shutdown.clone()));
-        return Ok(Hosting { session, node: None });
+        return Ok((Hosting { session, node: None }, witness_id));
     }
     tracing::info!(slots = options.slots, "jobs run in this process (jobmanager.jobmaster.single.enable)");
     let node =
         NodeOptions { rest_address: Some(advertised.to_owned()), drained, ..node_options(options, host) };
     let node = jobmaster::Node::start(kv, node, shutdown.clone()).await?;
-    Ok(Hosting { session: node.session(), node: Some(node) })
+    let witness_id = node.witness_id();
+    Ok((Hosting { session: node.session(), node: Some(node) }, witness_id))
 }
 
 /// Returns the options of the server node that a dispatcher embeds when it hosts JobMasters.

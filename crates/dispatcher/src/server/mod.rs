@@ -33,6 +33,7 @@ use crate::console;
 use crate::reconcilers::applications::ApplicationReconciler;
 use crate::reconcilers::departures;
 use crate::reconcilers::deployments::DeploymentReconciler;
+use crate::reconcilers::evictions::Evictor;
 use crate::reconcilers::packages::PackageReconciler;
 use crate::reconcilers::placement::PlacementReconciler;
 use crate::reconcilers::pruning::StatePruner;
@@ -47,6 +48,7 @@ use crate::state::history_metrics::HistoryMetrics;
 use crate::state::job_cache::JobCache;
 use crate::state::live::start_cache;
 use crate::state::metrics::DispatcherMetrics;
+use crate::state::promises::PromiseLog;
 use crate::state::retention::{Retention, Retentions};
 use crate::state::run_queue::RunQueue;
 use crate::state::secret_keys::SecretKeys;
@@ -138,12 +140,13 @@ impl Dispatcher {
         let draining = drained.clone().drop_guard();
         let is_secured = host.security.enable;
         let identity = Identity { security: Some(port.protection.security.clone()), directory };
-        let Hosting { session, node } =
+        let (Hosting { session, node }, witness_id) =
             hosting::start(kv.clone(), &options, host, &advertised, &shutdown, drained, identity).await?;
         let watch_cache = start_cache(kv.clone(), readiness.clone(), &metrics, &shutdown);
         let mut app = app_state(kv, options, &advertised, session.clone(), &metrics, watch_cache, &shutdown)?;
         app.nodes = NodeClient::with_transport(app.mirror.views(), port.protection.transport())?;
         app.flink = flink.map(Arc::new);
+        app.promises = Arc::new(PromiseLog::new(witness_id));
         if let Some(flink) = app.flink.clone() {
             let (kv, end) = (app.kv.clone(), shutdown.token());
             tokio::spawn(
@@ -227,6 +230,7 @@ fn app_state(
         flink: None,
         applications: Arc::default(),
         named: Arc::default(),
+        promises: Arc::new(PromiseLog::new(String::new())),
         kv,
         address: advertised.into(),
         session,
@@ -249,6 +253,8 @@ fn spawn_reconcilers(app: &AppState, is_secured: bool, metrics: &Metrics, shutdo
     shutdown.spawn("run reconciler", runner::run(app.clone(), runs, views.clone(), shutdown.clone()));
     let placement = PlacementReconciler::new(app.clone());
     shutdown.spawn("placement", runner::run(app.clone(), placement, views.clone(), shutdown.clone()));
+    let evictor = Evictor::new(app.clone());
+    shutdown.spawn("evictions", runner::run(app.clone(), evictor, views.clone(), shutdown.clone()));
     let deployments = DeploymentReconciler::new(app.clone());
     shutdown.spawn(
         "deployment reconciler",

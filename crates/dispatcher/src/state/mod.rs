@@ -8,6 +8,7 @@ pub(crate) mod job_cache;
 pub(crate) mod live;
 pub(crate) mod metrics;
 pub(crate) mod named;
+pub(crate) mod promises;
 pub(crate) mod quota;
 pub(crate) mod reader;
 pub(crate) mod retention;
@@ -40,6 +41,7 @@ use crate::state::applications::ApplicationClients;
 use crate::state::job_cache::JobCache;
 use crate::state::metrics::DispatcherMetrics;
 use crate::state::named::NamedSeries;
+use crate::state::promises::PromiseLog;
 use crate::state::retention::Retentions;
 use crate::state::run_queue::RunQueue;
 
@@ -66,6 +68,8 @@ pub struct AppState {
     pub(crate) applications: Arc<ApplicationClients>,
     /// The metrics and samples of each deployment and schedule.
     pub(crate) named: Arc<NamedSeries>,
+    /// What this dispatcher has promised to nodes that cannot reach the store.
+    pub(crate) promises: Arc<PromiseLog>,
     /// The directory that buffers uploads.
     pub spool: Spool,
     /// The leases that expire the records of ended runs and jobs.

@@ -25,6 +25,7 @@ mod many_waiting;
 mod openapi;
 mod packages;
 mod ports;
+mod promises;
 mod pruning;
 mod restarts;
 mod reverse_proxy;

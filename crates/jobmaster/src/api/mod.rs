@@ -16,7 +16,7 @@
 //! | `GET /samples` | the latest sample of each deployment's job |
 //! | `GET /jobs/{job}/attempts/{attempt}/metrics` | the metrics report of an attempt of a JobManager or TaskManager |
 //! | `POST /state/list`, `POST /state/delete` | the entries of `engine.flink.state-dir`; delete some of them |
-//! | `GET /reconcilers` | this node's recent rounds, after a probe of its Flink cluster |
+//! | `GET /reconcilers` | this node's recent rounds, after a probe of its Flink cluster and of the dispatchers |
 //!
 //! An error is `{"errors": ["MESSAGE"], "reason": "CODE"}`. The node reads the rest of a rejected body, so that a client
 //! that is still sending receives the error.
@@ -92,9 +92,12 @@ async fn check_list_length(request: Request, next: Next) -> Result<Response, Api
 }
 
 async fn reconcilers(State(host): State<Arc<Host>>) -> Response {
-    if let Some(flink) = &host.flink {
-        flink.probe(&host.rounds).await;
-    }
+    let flink = async {
+        if let Some(flink) = &host.flink {
+            flink.probe(&host.rounds).await;
+        }
+    };
+    tokio::join!(flink, host.witnesses.probe(&host.rounds));
     axum::Json(Reconcilers::local(host.rounds.all())).into_response()
 }
 

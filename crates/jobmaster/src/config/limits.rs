@@ -79,3 +79,5 @@ pub const MAX_REQUEST_ID: usize = 128;
 
 /// Interval at which an attempt that is waiting to start checks whether the lease has been renewed.
 pub const RENEWAL_POLL: Duration = Duration::from_millis(20);
+/// The longest `node.outage-timeout`.
+pub(crate) const MAX_OUTAGE_TIMEOUT: Duration = Duration::from_secs(12 * 3600);

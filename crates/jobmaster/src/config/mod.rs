@@ -18,7 +18,7 @@ use records::record::Role;
 use tokio_util::sync::CancellationToken;
 
 use crate::config::flink::{FlinkSettings, FlinkTlsOptions};
-use crate::config::limits::{LAST_WRITES, SAY_STOPPING};
+use crate::config::limits::{LAST_WRITES, MAX_OUTAGE_TIMEOUT, SAY_STOPPING};
 use crate::config::resources::ResourceConfig;
 use crate::config::sandbox::{SandboxConfig, SandboxState};
 use crate::guard::logs::STREAM_LIMIT_BYTES;
@@ -104,11 +104,19 @@ process_kit::config! {
         /// another node. A longer time delays shutdown.
         "jobmaster.stop-timeout" => stop_timeout: Duration = Duration::from_secs(10),
         /// Interval between renewals of the node's lease. Jobs are killed if no renewal succeeds for node.lease minus
-        /// node.lease.margin.
+        /// node.lease.margin, unless node.outage-timeout applies.
         "node.keep-alive" => keep_alive: Duration = Duration::from_secs(3),
         /// How long before the node's lease expires its jobs are killed, so that they are dead before another node
         /// starts them. It covers clock drift, and must be at least 2% of node.lease.
         "node.lease.margin" => lease_margin: Duration = Duration::from_secs(3),
+        /// How long jobs keep running after the node's process has died or has been restarted with SIGUSR2, so that its next
+        /// process can reattach to them. They move after this time, or at the end of node.lease. 0s = they end with the
+        /// process.
+        "node.reattach-timeout" => reattach_timeout: Duration = Duration::from_secs(10),
+        /// How long jobs keep running while the store is unavailable, provided that the dispatchers respond. If a node is
+        /// lost together with all dispatchers, their replacements wait this long before they move its jobs. At most 12h.
+        /// 0s = jobs are killed when the node's lease runs out.
+        "node.outage-timeout" => outage_timeout: Duration = Duration::from_secs(30 * 60),
         /// Disk space to keep free in work-dir. A package is rejected if storing it would leave less.
         "icp.min-free" => min_free: ByteSize = ByteSize(256 << 20),
         /// Absolute directories below which `metactl icp register --from DIR` may copy files. Empty = --from is
@@ -147,8 +155,7 @@ process_kit::config! {
         /// Total parallelism of the jobs that this node runs at once. 0 = the number of CPU cores.
         "node.slots" => slots: u32 = 0,
         /// TTL of this node's lease. Its jobs move to other nodes after this time without a renewal. A longer lease
-        /// tolerates longer store outages, but delays failover from a silent host. The lease of a process that is
-        /// killed on a live host is released at once. It must exceed 2 x node.keep-alive + node.lease.margin.
+        /// tolerates longer network faults and slower restarts, but delays failover from a silent host. It must exceed 2 x node.keep-alive + node.lease.margin.
         "node.lease" => lease: Duration = Duration::from_secs(15),
         /// How long the record and the output of a job are kept after it has ended. 0 = forever.
         "job.retention" => job_retention: Duration = Duration::from_secs(7 * 24 * 3600),
@@ -314,6 +321,10 @@ impl NodeOptions {
                 "node.lease.margin",
                 format!("must be at least {:?} (2% of node.lease) to cover clock drift", self.lease / 50),
             ));
+        }
+        if self.host.outage_timeout > MAX_OUTAGE_TIMEOUT {
+            let reason = format!("expected at most 12h, found {:?}", self.host.outage_timeout);
+            return Err(ConfigError::invalid("node.outage-timeout", reason));
         }
         if self.host.work_dir.to_string_lossy().contains(':') {
             return Err(ConfigError::invalid(

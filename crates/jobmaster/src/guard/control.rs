@@ -4,6 +4,9 @@ use std::time::Duration;
 
 use rustix::time::{ClockId, clock_gettime};
 
+/// The environment variable with the path of the FIFO that is the guard's stdin. With it, the guard outlives its parent.
+pub(crate) const CONTROL_ENV: &str = "JOB_GUARD_CONTROL";
+
 /// A point on CLOCK_BOOTTIME, which counts while the host is suspended and never goes back.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub struct Boottime(u64);
@@ -26,6 +29,16 @@ impl Boottime {
     /// Returns the nanoseconds since boot.
     pub fn as_ns(self) -> u64 {
         self.0
+    }
+
+    /// Creates a point from milliseconds since boot.
+    pub(crate) fn from_ms(ms: u64) -> Self {
+        Self(ms.saturating_mul(1_000_000))
+    }
+
+    /// Returns the whole milliseconds since boot.
+    pub(crate) fn as_ms(self) -> u64 {
+        self.0 / 1_000_000
     }
 
     /// Adds a duration, saturating at [`Self::NEVER`].

@@ -53,7 +53,7 @@ pub(super) fn mask() -> Mask {
 
 /// Replaces this guard's own variables with the program's secrets.
 pub(super) fn pass_on(command: &mut Command) {
-    command.env_remove(CPU_MILLIS);
+    command.env_remove(CPU_MILLIS).env_remove(super::control::CONTROL_ENV);
     for (name, value) in std::env::vars_os() {
         if let Some(plain) = name.to_str().and_then(|name| name.strip_prefix(SECRET_PREFIX)) {
             command.env_remove(&name).env(OsString::from(plain), value);

@@ -117,6 +117,10 @@ fn start_with(
     match forked.map_err(|e| format!("failed to clone: {e}"))? {
         (Forked::Child, is_inside) => {
             drop((from_init, to_init));
+            // The guard's stdout has the attempt's deadline, which the job must not be able to reach through init.
+            if sys::replace_stdout(ends.stdout.as_fd()).is_err() {
+                sys::exit_now(1);
+            }
             // A host that runs out of memory then kills a job before a node or a replica. Without /proc, sizes decide.
             let _ = std::fs::write("/proc/self/oom_score_adj", "1000");
             // If it cannot join the groups, the guard and the rlimits enforce the limits.

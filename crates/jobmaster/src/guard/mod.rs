@@ -9,6 +9,8 @@
 //! * The guard has a deadline on CLOCK_BOOTTIME. It gets the first one on its command line, and a later one over the
 //!   pipe after each acknowledged keep-alive. It kills the attempt at the deadline, or as soon as the pipe closes,
 //!   which happens however the parent dies.
+//! * If the pipe is a FIFO that the node has named, the guard holds it open itself once the program runs. It then outlives
+//!   its parent until the deadline, and the node's next process can reattach.
 //! * The guard kills *init*. With a PID namespace, the kernel then kills every process in it before `wait` returns.
 //!   Without one, init and the guard are subreapers, so no process can leave the tree, and the guard kills until it has
 //!   no child left.
@@ -49,7 +51,7 @@ use std::sync::mpsc::Receiver;
 use std::time::Duration;
 
 use cgroup::Group;
-use control::{Boottime, Order};
+use control::{Boottime, CONTROL_ENV, Order};
 use events::{Event, Events};
 use init::InitReport;
 use memory::MemoryWatch;
@@ -115,9 +117,19 @@ fn guard(dir: PathBuf, deadline: Boottime) -> Result<(), String> {
     let written = dir.write_exit(&end, usage);
     // After the record: a job's temporary files can take long to delete.
     dir.remove_temporary_files();
+    remove_control_pipe();
     written.map_err(|e| format!("failed to write the attempt's exit record: {e}"))?;
     drop(lock);
     Ok(())
+}
+
+/// Opens the control pipe for writing, so that it does not close when the parent dies.
+fn hold_control_pipe() -> Option<File> {
+    File::options().write(true).open(std::env::var_os(CONTROL_ENV)?).ok()
+}
+
+fn remove_control_pipe() {
+    let _ = std::env::var_os(CONTROL_ENV).map(std::fs::remove_file);
 }
 
 /// Kills the processes that earlier attempts of the job left on this host, under any owner. Without a namespace,
@@ -219,12 +231,20 @@ fn capture(dir: &Path, name: &str, limit: u64, from: OwnedFd) {
 impl Running {
     /// Waits until the attempt exits or must be killed, then kills all of its processes.
     fn supervise(mut self, dir: &AttemptDir) -> (Cause, InitReport, Usage) {
-        let mut ordered_to_stop = false;
+        let (mut ordered_to_stop, mut held_pipe) = (false, hold_control_pipe());
         let cause = loop {
             match self.events.next() {
-                Event::Ordered(Order::Deadline(next)) => self.events.set_deadline(next),
+                Event::Ordered(Order::Deadline(next)) => {
+                    self.events.set_deadline(next);
+                    if let Some(limit) = self.group.restore_limits() {
+                        let _ = self.memory.start(self.init, limit);
+                    }
+                }
                 Event::Ordered(Order::Terminate) => {
                     ordered_to_stop = true;
+                    // No node may reattach to a program that is stopping.
+                    drop(held_pipe.take());
+                    remove_control_pipe();
                     let _ = kill_process(self.init, Signal::TERM);
                 }
                 Event::Ordered(Order::Kill) => break Cause::Cancelled,

@@ -29,6 +29,7 @@ use std::path::{Path, PathBuf};
 use records::record::Usage;
 use rustix::fs::{FallocateFlags, FlockOperation, fallocate, flock};
 use rustix::io::Errno;
+use rustix::process::Pid;
 use serde::{Deserialize, Serialize};
 
 use super::cgroup::Limited;
@@ -314,6 +315,15 @@ impl AttemptDir {
     /// Process id of the lock's (last) holder.
     pub fn holder(&self) -> Option<i32> {
         fs::read_to_string(self.path.join("lock")).ok()?.trim().parse().ok()
+    }
+
+    /// Returns the PID of the guard that holds the lock. It is trusted only if that process has this directory on its
+    /// command line.
+    pub(crate) fn running_guard(&self) -> Option<Pid> {
+        let pid = self.holder()?;
+        let command = fs::read(format!("/proc/{pid}/cmdline")).ok()?;
+        let is_ours = command.split(|b| *b == 0).any(|arg| arg == self.path.as_os_str().as_encoded_bytes());
+        Pid::from_raw(pid).filter(|_| is_ours)
     }
 
     /// Reads the spec.

@@ -30,6 +30,12 @@ pub fn reset_signals() -> io::Result<()> {
     }
 }
 
+/// Closes this process's stdout, and puts a copy of `fd` in its place.
+pub fn replace_stdout(fd: BorrowedFd<'_>) -> io::Result<()> {
+    // SAFETY: both descriptors are open, and no Rust value owns stdout.
+    check(unsafe { libc::dup2(fd.as_raw_fd(), libc::STDOUT_FILENO) })
+}
+
 fn set_handler(signal: libc::c_int, handler: libc::sighandler_t) -> io::Result<()> {
     // SAFETY: SIG_IGN and SIG_DFL run no code of ours.
     if unsafe { libc::signal(signal, handler) } == libc::SIG_ERR {

@@ -1,6 +1,6 @@
 //! Finds and kills processes, by ancestry or by the marker of an attempt in their environment.
 
-use std::collections::HashMap;
+use std::collections::{HashMap, HashSet};
 use std::fs;
 use std::ops::Range;
 use std::os::unix::fs::MetadataExt;
@@ -65,6 +65,9 @@ pub(super) fn reap_last_child() -> bool {
     (0..2).any(|_| matches!(wait(WaitOptions::NOHANG), Err(Errno::CHILD)))
 }
 
+/// Tells whether a `NAME=VALUE` of an environment selects its process.
+type IsMarker<'a> = &'a dyn Fn(&[u8]) -> bool;
+
 /// Whether the environment of a process contains a marker.
 #[derive(PartialEq, Eq)]
 enum Mark {
@@ -75,19 +78,19 @@ enum Mark {
     Hidden,
 }
 
-fn mark_of(pid: Pid, entry: &[u8]) -> Mark {
+fn mark_of(pid: Pid, is_marker: IsMarker<'_>) -> Mark {
     let process = format!("/proc/{}", pid.as_raw_nonzero());
     // Root in a container lacks CAP_SYS_PTRACE, and can read a job's environment only under the job's ids.
     match fs::metadata(&process).ok().filter(|owner| ATTEMPT_GROUPS.contains(&owner.gid())) {
-        Some(owner) => with_file_ids(owner.uid(), owner.gid(), || read_mark(&process, entry)),
-        None => read_mark(&process, entry),
+        Some(owner) => with_file_ids(owner.uid(), owner.gid(), || read_mark(&process, is_marker)),
+        None => read_mark(&process, is_marker),
     }
 }
 
-fn read_mark(process: &str, entry: &[u8]) -> Mark {
+fn read_mark(process: &str, is_marker: IsMarker<'_>) -> Mark {
     // A process that cannot be read is not one of ours.
     let Ok(environ) = fs::read(format!("{process}/environ")) else { return Mark::None };
-    if environ.split(|b| *b == 0).any(|variable| variable.starts_with(entry)) {
+    if environ.split(|b| *b == 0).any(is_marker) {
         return Mark::Found;
     }
     // Zombies and kernel threads have no executable.
@@ -98,23 +101,30 @@ fn read_mark(process: &str, entry: &[u8]) -> Mark {
 /// Repeatedly kills every process whose marker starts with `mark`, until none is left or `within` has passed. Returns
 /// true if none is left.
 pub fn kill_marked(mark: &str, within: Duration) -> bool {
-    kill_all(&format!("{MARK}={mark}"), within)
+    kill_marked_except(mark, &[], within)
+}
+
+/// Like [`kill_marked`], but spares the processes whose marker is one of `spared`.
+pub(crate) fn kill_marked_except(mark: &str, spared: &[String], within: Duration) -> bool {
+    let entry = format!("{MARK}={mark}");
+    let spared: HashSet<Vec<u8>> = spared.iter().map(|mark| format!("{MARK}={mark}").into_bytes()).collect();
+    kill_all(&|variable| variable.starts_with(entry.as_bytes()) && !spared.contains(variable), within)
 }
 
 /// Like [`kill_marked`], for the processes of all attempts of one job on this host.
 pub fn kill_of_job(mark: &str, within: Duration) -> bool {
-    kill_all(&format!("{JOB_MARK}={mark}"), within)
+    let entry = format!("{JOB_MARK}={mark}");
+    kill_all(&|variable| variable.starts_with(entry.as_bytes()), within)
 }
 
-fn kill_all(entry: &str, within: Duration) -> bool {
-    let entry = entry.as_bytes();
+fn kill_all(is_marker: IsMarker<'_>, within: Duration) -> bool {
     let give_up = Instant::now() + within;
     let mut has_rescanned = false;
     loop {
         let (mut left, mut hidden) = (false, false);
         for pid in all_pids().filter(|pid| *pid != getpid()) {
-            match mark_of(pid, entry) {
-                Mark::Found if kill_if_marked(pid, entry) => left = true,
+            match mark_of(pid, is_marker) {
+                Mark::Found if kill_if_marked(pid, is_marker) => left = true,
                 // It has exited or called `exec` in the meantime.
                 Mark::Found | Mark::Hidden => hidden = true,
                 Mark::None => {}
@@ -132,9 +142,9 @@ fn kill_all(entry: &str, within: Duration) -> bool {
 }
 
 /// Kills through a pidfd, so that a reused PID is never signalled.
-fn kill_if_marked(pid: Pid, entry: &[u8]) -> bool {
+fn kill_if_marked(pid: Pid, is_marker: IsMarker<'_>) -> bool {
     let Ok(fd) = pidfd_open(pid, PidfdFlags::empty()) else { return false };
-    if mark_of(pid, entry) != Mark::Found {
+    if mark_of(pid, is_marker) != Mark::Found {
         return false;
     }
     let _ = pidfd_send_signal(&fd, Signal::KILL);

@@ -1,16 +1,17 @@
 //! Claims jobs that are placed on this node and starts their JobMasters.
 
 use std::collections::HashMap;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use cluster_member::retention::Retention;
 use cluster_member::session::ActiveSession;
 use meta_client::KvError;
 use meta_types::Revision;
+use records::fencing::witnesses;
 use records::jobs::claim_within;
 use records::keys::NodeKey;
 use records::nodes::say_stopping;
-use records::{Failure, JobId, Scope, View, carry_out_from};
+use records::{Failure, JobId, Parsed, Scope, View, carry_out_from};
 use retry_policy::Policy;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -20,7 +21,7 @@ use crate::config::limits::{RESCAN_EVERY, SAY_STOPPING};
 use crate::job::local_jobs::LocalJobs;
 use crate::job::master::JobMaster;
 use crate::job::prune::OutputPruner;
-use crate::job::recovery::report_kept_attempt;
+use crate::job::recovery::report_left_attempt;
 use crate::state::Host;
 use crate::state::kept::RunningAttempt;
 use crate::supervisor::shipping;
@@ -36,6 +37,7 @@ pub struct Claims<'a> {
     /// Tells the JobMasters to release their jobs.
     stop: CancellationToken,
     local: LocalJobs,
+    nodes: Parsed<NodeKey>,
     /// The lease that expires the records of the jobs that end here.
     retention: Arc<Retention>,
 }
@@ -52,6 +54,7 @@ impl<'a> Claims<'a> {
             masters,
             stop: CancellationToken::new(),
             local: LocalJobs::default(),
+            nodes: Parsed::default(),
             retention,
         }
     }
@@ -147,7 +150,8 @@ impl<'a> Claims<'a> {
     async fn reconcile(&mut self, view: &View) -> bool {
         let me = &self.session.me;
         self.local.update(view, me, &self.host.work_dir_id);
-        // Resume the attempts that the previous session kept. Each JobMaster checks that its epoch is still current.
+        self.update_witnesses(view);
+        // Resume the attempts of an earlier session or process. Each JobMaster checks that its epoch is still current.
         for (job, running) in self.host.kept.take() {
             self.start(job, running.epoch, Some(running), None);
         }
@@ -156,7 +160,7 @@ impl<'a> Claims<'a> {
         for (job, epoch) in left {
             let (host, session, id) = (self.host.clone(), self.session.clone(), job.clone());
             let report = async move {
-                report_kept_attempt(&host, &session, &id, epoch).await;
+                report_left_attempt(&host, &session, &id, epoch).await;
                 false
             };
             let task = self.masters.spawn(report);
@@ -199,9 +203,24 @@ impl<'a> Claims<'a> {
         false
     }
 
+    /// The last witnesses stay while no dispatcher is registered, as when the only one restarts.
+    fn update_witnesses(&mut self, view: &View) {
+        if self.nodes.update(view).is_empty() {
+            return;
+        }
+        let mut nodes: Vec<_> = self.nodes.iter().collect();
+        nodes.sort_by_key(|(key, _)| &key.node);
+        if let Some(chosen) = witnesses(nodes.into_iter().map(|(_, node)| &node.value)) {
+            self.host
+                .witnesses
+                .current
+                .send_if_modified(|current| std::mem::replace(current, chosen) != *current);
+        }
+    }
+
     fn start(&mut self, id: JobId, epoch: Revision, left: Option<RunningAttempt>, claimed: Option<View>) {
         let (host, session, stop) = (self.host.clone(), self.session.clone(), self.stop.clone());
-        let master = JobMaster { host, session, id: id.clone(), epoch, stop };
+        let master = JobMaster { host, session, id: id.clone(), epoch, stop, secrets: OnceLock::new() };
         let task = self.masters.spawn(master.run(left, claimed, self.retention.clone()));
         self.running.insert(task.id(), (id, epoch));
     }

@@ -1,14 +1,24 @@
-//! Keeps the processes of a Flink application on a draining node until its job has stopped with a savepoint, if moving
-//! them would lose state. The job's deployment then starts the next job on other nodes.
+//! Decides when a started job leaves a cordoned or draining node.
+//!
+//! A Flink application restarts when any of its processes moves. So those on cordoned nodes leave together with one on a
+//! draining node, and all of them after a checkpoint. If moving would lose state, they stay until the job has stopped with
+//! a savepoint, and its deployment starts the next job on other nodes.
 
+use std::time::Duration;
+
+use cluster_member::now_ms;
 use records::applications::TaskManagerRow;
 use records::jobs::Restart;
-use records::keys::{JobKey, NodeDrainKey};
-use records::nodes::is_draining;
+use records::keys::{JobKey, JobOwnerKey, NodeDrainKey};
+use records::nodes::{is_cordoned, is_draining, leaves_at};
 use records::record::{Job, JobState};
-use records::{Scope, View};
+use records::{JobId, Scope, View};
+use tokio::time::sleep;
 
 use crate::job::master::JobMaster;
+
+/// The interval at which a job on a cordoned or draining node checks whether it must leave.
+const RECHECK: Duration = Duration::from_secs(1);
 
 fn needs_savepoint(application: &Job) -> bool {
     application.is_application()
@@ -17,31 +27,85 @@ fn needs_savepoint(application: &Job) -> bool {
 }
 
 impl JobMaster {
-    /// True if this node is draining, and the job's process must not leave it yet.
-    pub(crate) async fn must_outstay_drain(&self, view: &View, job: &Job) -> bool {
+    /// Returns once the started job must leave this node.
+    pub(crate) async fn until_drained(&self, job: &Job) {
+        let (mut views, node) = (self.host.views.clone(), &self.host.options.name);
         let application = match job.task_manager() {
-            Some(own) => own.deployment.map(|_| own.application),
-            None => Some(self.id.clone()).filter(|_| job.is_application() && job.membership().is_some()),
+            Some(own) => Some(own.application),
+            None => job.is_application().then(|| self.id.clone()),
         };
-        let is_drained = is_draining(view, &self.host.options.name).unwrap_or(false);
-        let Some(job) = application.filter(|_| is_drained) else { return false };
-        let key = JobKey { job };
-        let Ok(view) = View::load(&*self.host.kv, Scope::default().and_key(&key)).await else { return true };
-        view.readable(&key).ok().flatten().is_some_and(|application| needs_savepoint(&application))
+        loop {
+            // A view that predates the claim may show a drain that is over.
+            let is_closed =
+                |view: &View| view.revision() >= self.epoch && is_draining(view, node) == Ok(true);
+            let Ok(view) = views.wait_for(is_closed).await.map(|view| view.clone()) else {
+                return std::future::pending().await;
+            };
+            match &application {
+                Some(id) if self.leaves_with_application(&view, id, job).await => return,
+                Some(_) => {}
+                None => {
+                    // A deployment may have adopted the job since it started.
+                    let cached = view.readable(&JobKey::new(&self.id)).ok().flatten();
+                    if is_due(&view, node, cached.as_ref().map_or(job, |cached| &cached.value)) {
+                        return;
+                    }
+                }
+            }
+            sleep(RECHECK).await;
+        }
+    }
+
+    /// Returns true, after a checkpoint, if this process of the application `id` must leave now.
+    async fn leaves_with_application(&self, view: &View, id: &JobId, own: &Job) -> bool {
+        let closed = view.keys::<NodeDrainKey>().unwrap_or_default();
+        let cordoned = closed.iter().filter(|key| is_cordoned(view, &key.node) == Ok(true)).count();
+        if cordoned == closed.len() {
+            return false;
+        }
+        let key = JobKey::new(id);
+        let Ok(records) = View::load(&*self.host.kv, Scope::default().and_key(&key)).await else {
+            return false;
+        };
+        let node = &self.host.options.name;
+        let Some(application) = records.readable(&key).ok().flatten().map(|it| it.value) else {
+            return is_due(view, node, own);
+        };
+        let is_leaving = is_due(view, node, &application)
+            || self.nodes_of(id, &application).await.iter().any(|node| is_due(view, node, &application));
+        if !is_leaving || (application.membership().is_some() && needs_savepoint(&application)) {
+            return false;
+        }
+        // The processes on cordoned nodes must see this one before it is gone.
+        let notice = sleep(if cordoned > 0 { RECHECK * 2 } else { Duration::ZERO });
+        tokio::join!(notice, Box::pin(self.checkpoint_before_move(id, &application, own)));
+        true
+    }
+
+    /// Returns the nodes that run the processes of an application, as far as the store can tell.
+    async fn nodes_of(&self, id: &JobId, application: &Job) -> Vec<String> {
+        let owner = JobOwnerKey::new(id);
+        let scope = TaskManagerRow::scope(id, application).and_key(&owner);
+        let Ok(view) = View::load(&*self.host.kv, scope).await else { return Vec::new() };
+        let task_managers =
+            TaskManagerRow::all(&view, id, application).into_iter().filter_map(|row| row.node);
+        task_managers.chain(view.readable(&owner).ok().flatten().map(|owner| owner.value.node)).collect()
     }
 
     /// True if one of the processes of this JobMaster's application waits on a draining node.
     pub(crate) async fn must_stop_for_drain(&self, job: &Job) -> bool {
-        let drained = self.host.views.borrow().keys::<NodeDrainKey>().unwrap_or_default();
-        if drained.is_empty() || !job.is_application() || job.forbids(Restart::Move).is_none() {
+        let view = self.host.views.borrow().clone();
+        let closed = view.keys::<NodeDrainKey>().unwrap_or_default();
+        let is_any_due = || closed.iter().any(|key| is_due(&view, &key.node, job));
+        if !job.is_application() || job.forbids(Restart::Move).is_none() || !is_any_due() {
             return false;
         }
         let Ok(job) = self.read().await else { return false };
-        let Ok(view) = View::load(&*self.host.kv, TaskManagerRow::scope(&self.id, &job)).await else {
-            return false;
-        };
-        let task_managers = TaskManagerRow::all(&view, &self.id, &job).into_iter().filter_map(|row| row.node);
-        let mut nodes = task_managers.chain([self.host.options.name.clone()]);
-        needs_savepoint(&job) && nodes.any(|node| drained.contains(&NodeDrainKey { node }))
+        needs_savepoint(&job)
+            && self.nodes_of(&self.id, &job).await.iter().any(|node| is_due(&view, node, &job))
     }
+}
+
+fn is_due(view: &View, node: &str, job: &Job) -> bool {
+    leaves_at(view, node, job).is_ok_and(|at_ms| at_ms.is_some_and(|at_ms| at_ms <= now_ms()))
 }

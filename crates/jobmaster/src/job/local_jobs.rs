@@ -6,7 +6,7 @@
 use std::collections::{BTreeSet, HashMap, HashSet};
 
 use meta_types::Revision;
-use records::jobs::{is_claimable, is_kept};
+use records::jobs::is_claimable;
 use records::keys::{JobKey, JobOwnerKey};
 use records::record::{NodeRef, Resources};
 use records::{Changes, JobId, View, mod_revision};
@@ -20,13 +20,13 @@ pub(super) struct LocalJobs {
     placed: BTreeSet<(Revision, JobId)>,
     /// The create revision and the demand of each job in `placed`.
     placements: HashMap<JobId, (Revision, Resources)>,
-    /// The demands of the jobs that this incarnation owns, and of the kept jobs of earlier ones.
+    /// The demands of the jobs that this incarnation owns, and of the jobs of earlier ones.
     owned_demands: HashMap<JobId, Resources>,
     /// Epochs of the jobs that this incarnation owns.
     owned: HashMap<JobId, Revision>,
     /// Epochs that their JobMasters have ended. Each stays until the watch cache catches up.
     pub done: HashMap<JobId, Revision>,
-    /// Epochs of the kept jobs (`on-lost-store: keep`) of an earlier incarnation on this work directory.
+    /// Epochs of the jobs of an earlier incarnation on this work directory.
     pub left: HashMap<JobId, Revision>,
     /// Jobs that have an owner, on any node.
     taken: HashSet<JobId>,
@@ -64,12 +64,10 @@ impl LocalJobs {
             }
             // An unreadable owner record still counts as an owner.
             if let Ok(Some(owner)) = owner.map(|owner| owner.filter(|owner| owner.node == me.node)) {
-                if owner.incarnation == me.incarnation || is_kept(&owner) {
-                    self.owned_demands.insert(job.clone(), owner.demand());
-                }
+                self.owned_demands.insert(job.clone(), owner.demand());
                 if owner.incarnation == me.incarnation {
                     self.owned.insert(job.clone(), owner.create_revision);
-                } else if is_kept(&owner) && owner.work_dir.as_deref() == Some(work_dir) {
+                } else if owner.work_dir.as_deref() == Some(work_dir) {
                     self.left.insert(job.clone(), owner.create_revision);
                 }
             }

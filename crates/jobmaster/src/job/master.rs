@@ -5,10 +5,10 @@
 //! ```
 //! Every write is fenced by the epoch. A JobMaster stops early if the job is cancelled, the epoch or the registration
 //! ends, a package is removed by force, the time limit ends, or the node is drained or stops. When it returns, the attempt has no live
-//! processes, unless it is kept (`resume`). It always waits for a job guard that is starting.
+//! processes, unless it is handed over (`resume`). It always waits for a job guard that is starting.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 use std::time::Duration;
 
 use cluster_member::now_ms;
@@ -33,9 +33,10 @@ use crate::engine::flink::application::{log, store_ca};
 use crate::engine::process::{
     LaunchError, Start, is_present, judge, lost_its_container, poll_interval, was_created,
 };
+use crate::engine::secrets::Secrets;
 use crate::guard::control::Order;
 use crate::guard::extras::Extras;
-use crate::guard::spec::{AttemptDir, ExitRecord, Spec};
+use crate::guard::spec::{AttemptDir, Cause, ExitRecord, Spec};
 use crate::job::resume::right_to_run;
 use crate::job::stop_reason::StopReason;
 use crate::packages::copy::{EnsureError, Requester, ensure};
@@ -45,6 +46,7 @@ use crate::state::kept::RunningAttempt;
 use crate::state::metrics::End;
 use crate::state::usage::UsageGuard;
 use crate::supervisor::attempt::{Attempt, drop_old_attempts};
+use crate::supervisor::handover::Handover;
 use crate::supervisor::shipping;
 
 /// The metric label of an attempt that ended because the lease, the node or the job guard was lost.
@@ -62,6 +64,8 @@ pub struct JobMaster {
     pub epoch: Revision,
     /// Cancelled when the node releases all of its jobs.
     pub stop: CancellationToken,
+    /// The values of the job's secrets, once they have been read.
+    pub(crate) secrets: OnceLock<Secrets>,
 }
 
 /// The state of a JobMaster that its final writes depend on.
@@ -78,12 +82,14 @@ pub(crate) struct JobProgress {
     pub main_started: bool,
     /// Whether the job cannot start here, because a package could not be fetched or the job guard did not start.
     pub cannot_start: bool,
+    /// Whether the attempt is left running for another JobMaster, so that there is nothing to write.
+    pub is_handed_over: bool,
     /// What the attempt has used, once it has ended.
     pub usage: Usage,
 }
 
 impl JobMaster {
-    /// Supervises the job until it ends or leaves this node. `left` is a kept attempt of an earlier JobMaster to
+    /// Supervises the job until it ends or leaves this node. `left` is an attempt of an earlier JobMaster to
     /// resume. Returns true if the epoch has ended. Every log line has the job, the trigger id and the node.
     ///
     /// `known` is the view that the claim left. Other jobs share `retention`.
@@ -102,6 +108,7 @@ impl JobMaster {
             in_use: Vec::new(),
             main_started: false,
             cannot_start: false,
+            is_handed_over: false,
             usage: Usage::default(),
         };
         Box::pin(self.supervise_and_finish(left, progress)).instrument(span).await
@@ -115,10 +122,13 @@ impl JobMaster {
             }
             Some(running) => {
                 tracing::Span::current().record("trigger", running.job.trigger.as_str());
-                tracing::info!(attempt = running.spec.attempt, "resuming a kept attempt");
+                tracing::info!(attempt = running.spec.attempt, "resuming a running attempt");
                 Box::pin(self.resume_attempt(running, &mut progress)).await
             }
         };
+        if progress.is_handed_over {
+            return false;
+        }
         tracing::info!(reason = %halt, "stopped supervising the job");
         self.settle(halt, progress).await
     }
@@ -142,7 +152,7 @@ impl JobMaster {
         let ops: BTreeSet<&str> = job.packages().map(|package| package.op.as_str()).collect();
         let holds: Vec<UsageGuard> = ops.into_iter().map(|op| self.host.gates.hold(op)).collect();
         if job.is_application() {
-            return Box::pin(self.supervise_application(job.clone(), progress)).await;
+            return Box::pin(self.supervise_application(job.clone(), holds, progress)).await;
         }
         if job.spec.engine == Engine::Flink {
             progress.known = None;
@@ -254,6 +264,7 @@ impl JobMaster {
         };
         let (host, at, guard_spec) = (self.host.clone(), self.attempt_dir(number), spec.clone());
         let right = right_to_run(job);
+        let handover = self.handover(job, number);
         let runtime = tokio::runtime::Handle::current();
         let labels = shipping::name(&self.id, job, number);
         let started = blocking(move || {
@@ -262,7 +273,7 @@ impl JobMaster {
             }
             // The guard's exit is watched by this runtime.
             let _entered = runtime.enter();
-            Attempt::start_with(&host.options, &host.pipes, at.clone(), &guard_spec, &extras, right)
+            Attempt::start_with(&host.options, &host.pipes, at.clone(), &guard_spec, &extras, right, handover)
                 .inspect_err(|_| at.remove_launch_files())
         })
         .await;
@@ -272,6 +283,20 @@ impl JobMaster {
         })?;
         tracing::info!(attempt = number, program = spec.program, "started an attempt");
         Ok((attempt, spec))
+    }
+
+    /// Returns what a later JobMaster needs of the attempt. A main() that submits to a session cluster cannot be resumed.
+    fn handover(&self, job: &Job, number: u32) -> Option<Handover> {
+        let is_flink_process = job.is_application() || job.is_task_manager();
+        if job.spec.engine == Engine::Flink && !is_flink_process {
+            return None;
+        }
+        let mut job = job.clone();
+        job.start_time_limit(now_ms());
+        job.attempts =
+            vec![records::record::Attempt { number, started_at_ms: now_ms(), ..Default::default() }];
+        let secrets = self.secrets.get().filter(|_| is_flink_process).cloned().unwrap_or_default();
+        Some(Handover::new(&self.host.options.name, job, secrets))
     }
 
     /// Decides whether a launch error fails the job or releases it to another node. Marks a damaged package for repair.
@@ -381,13 +406,14 @@ impl JobMaster {
         let RunningAttempt { job, attempt, spec, is_created, is_left, .. } = &mut running;
         let store_ca = store_ca::keep_current(self.host.applications.as_deref(), attempt.dir().clone());
         let (is_task_manager, mut has_registered) = (job.is_task_manager(), false);
+        let permit = (spec.attempt, attempt.permit());
         let stop = tokio::select! {
             exit = attempt.exited() => Ok(exit),
             never = store_ca, if is_task_manager => match never {},
             halt = async { Box::pin(self.until_task_manager_hangs(job, &mut has_registered)).await }, if is_task_manager => Err(halt),
             halt = self.until_stop_reason(job, true) => Err(halt),
             halt = self.record_created(spec, is_created) => Err(halt),
-            halt = self.take(job, spec.attempt, progress), if *is_left => Err(halt),
+            halt = Box::pin(self.maintain_owner(job, permit, *is_left, progress)) => Err(halt),
         };
         progress.usage = attempt.usage;
         if *is_created || stop.is_err() {
@@ -421,12 +447,12 @@ impl JobMaster {
         exit: Option<ExitRecord>,
     ) -> (StopReason, &'static str) {
         let RunningAttempt { job, attempt, spec, is_created, is_left, started_at, .. } = running;
-        let Some(exit) = exit.filter(|exit| !lost_its_container(Some(exit))) else {
+        let Some(exit) = exit.filter(is_programs_own) else {
             let reason =
                 format!("node {} lost its lease, or the job guard was killed", self.host.options.name);
             return (StopReason::Released(reason), LOST);
         };
-        // The file may have appeared just before the exit, and a kept attempt may have been created while it had no
+        // The file may have appeared just before the exit, and a resumed attempt may have been created while it had no
         // JobMaster.
         let is_created = *is_created
             || spec.created_file.as_ref().is_some_and(|file| is_present(file))
@@ -509,6 +535,11 @@ impl JobMaster {
         attempt.tell(Order::Kill);
         attempt.exited().await
     }
+}
+
+/// True unless the guard has ended the attempt. An order to stop it may have come from an earlier process of the node.
+pub(crate) fn is_programs_own(exit: &ExitRecord) -> bool {
+    !lost_its_container(Some(exit)) && exit.cause != Cause::Cancelled
 }
 
 /// Handles a main() that this node could not start, through no fault of the job. The job is released for another try,

@@ -1,5 +1,4 @@
-//! Reports the outcome of attempts that have no JobMaster: those of an earlier process, and kept attempts
-//! (`on-lost-store: keep`) whose JobMaster ended with the lease.
+//! Reports the outcome of attempts that have ended without a JobMaster: those of an earlier process or session.
 
 use std::path::Path;
 use std::time::Duration;
@@ -8,11 +7,14 @@ use cluster_member::now_ms;
 use cluster_member::session::ActiveSession;
 use meta_client::Kv;
 use meta_types::Revision;
+use records::fencing::evict;
 use records::history::with_output;
-use records::jobs::{AfterFailure, Ending, MainFailed, Release, ended_using, main_failed_using, release_job};
+use records::jobs::{
+    AfterFailure, Ending, MainFailed, Release, ended_using, is_kept, main_failed_using, release_job,
+};
 use records::keys::JobOwnerKey;
 use records::record::JobState;
-use records::{Failure, JobId, Scope, View, carry_out};
+use records::{Failure, JobId, Plan, Scope, View, carry_out};
 use retry_policy::Policy;
 use tokio::time::sleep;
 
@@ -71,29 +73,37 @@ async fn report(reporter: Reporter<'_>, leftovers: Vec<Leftover>) {
     }
 }
 
-/// Resolves a kept attempt that the records assign to this node but that has no JobMaster. Reports its exit if there is
-/// one, and otherwise releases the job so that it is placed again.
-pub async fn report_kept_attempt(host: &Host, session: &ActiveSession, job: &JobId, epoch: Revision) {
+/// Resolves a job that an earlier incarnation on this work directory owns, and that has no running attempt. Reports its
+/// exit if there is one, and otherwise ends the epoch, so that the job is placed again.
+pub async fn report_left_attempt(host: &Host, session: &ActiveSession, job: &JobId, epoch: Revision) {
     let job_dir = host.jobs_dir.join(job.as_str());
     match blocking(move || kill_and_read_exit(&job_dir, epoch)).await {
-        Ok(Some((dir, spec, exit))) if exit.cause == Cause::Exited => {
+        Ok(Some((dir, spec, exit))) if exit.cause == Cause::Exited && !spec.submits => {
             return report_end(Reporter::of(host), job, &dir, &spec, &exit).await;
         }
         Ok(_) => {}
         Err(error) => {
-            tracing::error!(%job, epoch, %error, "failed to kill the processes of a kept attempt; retrying");
+            tracing::error!(%job, epoch, %error, "failed to kill the processes of an earlier attempt; retrying");
             return sleep(Policy::UNAVAILABLE.start().next_delay()).await;
         }
     }
     let reason =
         format!("node {} registered again, and the job has no live processes there", host.options.name);
     let scope = Scope::default().and_job(job);
-    match host
-        .commit(session, &scope, |view| release_job(view, Release::new(job, epoch, &reason, now_ms())))
-        .await
-    {
-        Ok(()) => tracing::info!(%job, epoch, "kept attempt has no live processes; released the job"),
-        Err(rejection) => tracing::info!(%job, epoch, %rejection, "release of a kept attempt was rejected"),
+    let end_epoch = |view: &View| match view.get(&JobOwnerKey::new(job))? {
+        // A release would claim more than is known: Flink may still be processing a submission.
+        Some(owner) if owner.create_revision == epoch && !is_kept(&owner) => {
+            // The watch cache may lag behind a JobMaster that has resumed the attempt.
+            let is_left = owner.incarnation != session.me.incarnation;
+            if is_left { Ok(evict(view, job, &owner)?.map(drop)) } else { Ok(Plan::already(())) }
+        }
+        _ => release_job(view, Release::new(job, epoch, &reason, now_ms())),
+    };
+    match host.commit(session, &scope, end_epoch).await {
+        Ok(()) => tracing::info!(%job, epoch, "an earlier attempt has no live processes; released the job"),
+        Err(rejection) => {
+            tracing::info!(%job, epoch, %rejection, "release of an earlier attempt was rejected")
+        }
     }
 }
 

@@ -18,6 +18,9 @@ impl JobMaster {
         if job.secret_names().is_empty() {
             return Ok(Secrets::new());
         }
+        if let Some(known) = self.secrets.get() {
+            return Ok(known.clone());
+        }
         let failed = |reason: String| {
             let text = format!("node {} failed to read the job's secrets: {reason}", self.host.options.name);
             LaunchError::Secrets(failure("CANNOT_START", text))
@@ -30,7 +33,8 @@ impl JobMaster {
             let value = self.host.recipient.open(&sealing_context(&self.id, name), value);
             Ok((name.clone(), value.map_err(|error| failed(error.to_string()))?))
         };
-        sealed.values.iter().map(open).collect()
+        let values = sealed.values.iter().map(open).collect::<Result<Secrets, LaunchError>>()?;
+        Ok(self.secrets.get_or_init(|| values).clone())
     }
 
     /// Returns a text of Flink, such as an exception, without the values of the job's secret settings.

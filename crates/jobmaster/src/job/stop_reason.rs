@@ -5,7 +5,7 @@ use std::time::Duration;
 use meta_types::Revision;
 use records::jobs::time_limit_exit;
 use records::keys::{JobCancelKey, JobKey, JobOwnerKey, UnitKey};
-use records::nodes::is_draining;
+use records::nodes::leaves_at;
 use records::record::{Exit, Job, JobState, PackageRef, UnitState};
 use records::{Class, JobId, Rejection, View};
 use retry_policy::Policy;
@@ -14,9 +14,6 @@ use tokio::time::sleep;
 use crate::engine::failure;
 use crate::job::master::JobMaster;
 use crate::state::kept::out_of_time;
-
-/// The interval at which a process that stays on a draining node checks whether it still must.
-const DRAIN_RECHECK: Duration = Duration::from_secs(1);
 
 /// Why a JobMaster stops supervising its job.
 #[derive(Debug, Clone)]
@@ -93,9 +90,9 @@ impl From<Rejection> for StopReason {
     }
 }
 
-/// Returns the reason to stop that the records show, if any. `may_move` means that main() has not started, or may start
-/// again.
-fn reason_in(view: &View, id: &JobId, epoch: Revision, job: &Job, may_move: bool) -> Option<StopReason> {
+/// Returns the reason to stop that the records show, if any. A job whose main() has not started does not wait for the
+/// deadline of a drain.
+fn reason_in(view: &View, id: &JobId, epoch: Revision, job: &Job, main_started: bool) -> Option<StopReason> {
     let owner = view.get(&JobOwnerKey::new(id)).ok()?.filter(|owner| owner.create_revision == epoch);
     // A job's keys are read together, and may be newer than the view's revision.
     if owner.is_some()
@@ -117,8 +114,12 @@ fn reason_in(view: &View, id: &JobId, epoch: Revision, job: &Job, may_move: bool
         let text = format!("package {} was removed by force", package.unit);
         return Some(StopReason::failed(failure("PACKAGE_REMOVED", text), false));
     }
-    let is_drained = may_move && is_draining(view, &owner.node).unwrap_or(false);
-    is_drained.then(|| StopReason::Released(format!("node {} is being drained", owner.node)))
+    let is_drained = !main_started && leaves_at(view, &owner.node, job).is_ok_and(|at_ms| at_ms.is_some());
+    is_drained.then(|| drained(&owner.node))
+}
+
+fn drained(node: &str) -> StopReason {
+    StopReason::Released(format!("node {node} is being drained"))
 }
 
 impl JobMaster {
@@ -171,11 +172,10 @@ impl JobMaster {
     pub(crate) async fn until_stop_reason(&self, job: &Job, main_started: bool) -> StopReason {
         let mut views = self.host.views.clone();
         let lost = &self.session.lost;
-        let may_move = !main_started || job.spec.may_move();
+        let mut must_leave = Box::pin(self.until_drained(job));
         loop {
             let view = views.borrow_and_update().clone();
-            let stays = main_started && self.must_outstay_drain(&view, job).await;
-            if let Some(halt) = reason_in(&view, &self.id, self.epoch, job, may_move && !stays) {
+            if let Some(halt) = reason_in(&view, &self.id, self.epoch, job, main_started) {
                 return halt;
             }
             tokio::select! {
@@ -186,7 +186,7 @@ impl JobMaster {
                 () = self.stop.cancelled() => {
                     return StopReason::Released(format!("node {} is stopping", self.host.options.name));
                 }
-                () = sleep(DRAIN_RECHECK), if stays => {}
+                () = &mut must_leave, if main_started && job.spec.may_move() => return drained(&self.host.options.name),
                 changed = views.changed() => if changed.is_err() {
                     return StopReason::Released(format!("node {} is stopping", self.host.options.name));
                 }

@@ -1,15 +1,18 @@
-//! Starts and stops a server node. It kills the processes of an earlier run, registers under a lease, and runs the
-//! package agent and the JobMasters for as long as the session lasts.
+//! Starts and stops a server node. It reattaches to or kills the processes of an earlier run, registers under a
+//! lease, and runs the package agent and the JobMasters for as long as the session lasts.
 
 mod capacity;
 mod disk;
 mod kernel;
 mod port;
+mod promises;
+mod reattach;
 pub(crate) mod registrar;
 pub(crate) mod release;
 mod sandbox;
 mod watch_cache;
 
+use std::collections::BTreeSet;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
@@ -20,17 +23,19 @@ use cluster_member::session::{ActiveSession, Session, report_security, security_
 use icp_store::peer::Peers;
 use icp_store::{Fetcher, PackageStore, StoreOptions};
 use meta_client::Kv;
+use meta_types::LeaseId;
 use process_kit::browser::host_of;
 use process_kit::security::Security;
 use process_kit::{ConfigError, Metrics, Readiness, Rounds, Shutdown, ops_routes};
 use records::frozen::refuse_if_frozen;
-use records::keys::{FrozenKey, UnitKey};
+use records::keys::{FrozenKey, NodeKey, NodeSeenKey, UnitKey};
+use records::nodes::mark_stopped;
 use records::record::{Capabilities, Capability, Node as NodeRecord, Offer, UnitState};
-use records::{Class, Scope, View};
+use records::{Class, Scope, View, carry_out};
 use retry_policy::Policy;
 use tls_kit::secrets::Recipient;
 use tokio::sync::{Notify, watch};
-use tokio::time::sleep;
+use tokio::time::{sleep, timeout};
 
 use crate::api;
 use crate::blocking::blocking;
@@ -42,6 +47,7 @@ use crate::engine::flink::cancelled::CancelledJobs;
 use crate::engine::flink::installations::{Installations, line_of};
 use crate::engine::process::find_program;
 use crate::guard::cgroup;
+use crate::guard::control::Boottime;
 use crate::job::claims::Claims;
 use crate::job::recovery::{self, Reporter};
 use crate::mounts::Mounts;
@@ -57,6 +63,8 @@ use crate::state::kept::KeptAttempts;
 use crate::state::locks::OperationLocks;
 use crate::state::metrics::NodeMetrics;
 use crate::state::usage::UsageCounts;
+use crate::state::witnesses::Witnesses;
+use crate::supervisor::handover::Survivor;
 use crate::supervisor::pipes::GuardPipes;
 use crate::supervisor::work_dir::WorkDir;
 use crate::transfer::fan_out::FanOut;
@@ -78,7 +86,7 @@ impl Node {
         prepare(options).map(drop)
     }
 
-    /// Starts a node: binds its port, kills the processes of an earlier run, and continues in background tasks until
+    /// Starts a node: binds its port, takes over the processes of an earlier run, and continues in background tasks until
     /// the shutdown. The store need not be reachable yet; `/readyz` reports what the node is waiting for.
     pub async fn start(kv: Arc<dyn Kv>, options: NodeOptions, shutdown: Shutdown) -> Result<Self, NodeError> {
         let port = prepare(&options)?;
@@ -89,8 +97,8 @@ impl Node {
             .map_err(|source| NodeError::Io { path: options.host.work_dir.clone(), source })?;
         let advertised = options.advertised(address);
         let applications = application_host(&options, &*kv, &port, address)?;
-        let path = options.host.work_dir.clone();
-        let work_dir = blocking(move || take_over(&path)).await?;
+        let (path, name) = (options.host.work_dir.clone(), options.name.clone());
+        let (work_dir, survivors) = blocking(move || take_over(&path, &name)).await?;
         let mounts = shared_mounts(&options)?;
         mounts.remember(work_dir.path());
         // Before the first job guard, which inherits this process's control group.
@@ -106,6 +114,8 @@ impl Node {
         let min_free_bytes = options.host.min_free.0;
         let at = work_dir.path().to_path_buf();
         let store = blocking(move || PackageStore::open(&at, StoreOptions { min_free_bytes })).await?;
+        let witnesses = Witnesses::new(&port.protection.transport())
+            .map_err(|error| ConfigError::invalid("tls", error.to_string()))?;
         let (metrics, readiness) = (Metrics::new("jobmaster"), Readiness::new());
         let views = watch_cache::start(kv.clone(), &options.name, readiness.clone(), &shutdown);
         readiness.waiting("registration", "not registered yet");
@@ -127,6 +137,7 @@ impl Node {
             mounts,
             state_listing: Arc::default(),
             pipes: GuardPipes::default(),
+            witnesses,
             views,
             session,
             jobs_dir: work_dir.jobs(),
@@ -140,6 +151,9 @@ impl Node {
             shutdown: shutdown.clone(),
             options,
         });
+        // Last, because a start that fails must leave the attempts to the next one.
+        let inherited = reattach::adopt(&host, survivors);
+        tokio::spawn(shutdown.token().run_until_cancelled_owned(promises::run(host.clone())));
         let app = api::routes(host.clone()).merge(ops_routes(metrics.clone(), readiness.clone()));
         let security = port.protection.security.clone();
         tokio::spawn(report_security(host.kv.clone(), security.clone(), host.session.clone()));
@@ -150,8 +164,15 @@ impl Node {
             let tasks = async move { tokio::join!(flink_leader::follow(&*kv, &flink.cluster), polls) };
             tokio::spawn(shutdown.token().run_until_cancelled_owned(tasks));
         }
-        let runner =
-            Runner { host: host.clone(), work_dir, readiness: readiness.clone(), address, security, offer };
+        let runner = Runner {
+            host: host.clone(),
+            work_dir,
+            inherited,
+            readiness: readiness.clone(),
+            address,
+            security,
+            offer,
+        };
         shutdown.spawn("container runner", runner.run(session_in));
         Ok(Self { host, address, readiness, metrics })
     }
@@ -164,6 +185,12 @@ impl Node {
     /// Watches the node's current session, which is `None` while it is not registered.
     pub fn session(&self) -> watch::Receiver<Option<Session>> {
         self.host.session.clone()
+    }
+
+    /// Returns the witness id of the dispatcher that hosts this node.
+    #[doc(hidden)]
+    pub fn witness_id(&self) -> String {
+        NodeRecord::witness_id_of(&self.host.options.name, &self.host.work_dir_id)
     }
 
     /// Returns the conditions that `/readyz` reports.
@@ -207,6 +234,7 @@ fn application_host(
 /// Returns the capabilities that this node advertises.
 fn capabilities(node: &NodeRecord, applications: Option<&Installations>) -> Capabilities {
     let always = [
+        Capability::CORDON,
         Capability::DEPLOYMENTS,
         Capability::ENVIRONMENT,
         Capability::FILE_MODES,
@@ -232,11 +260,11 @@ fn capabilities(node: &NodeRecord, applications: Option<&Installations>) -> Capa
     all
 }
 
-fn take_over(path: &Path) -> Result<WorkDir, NodeError> {
+fn take_over(path: &Path, name: &str) -> Result<(WorkDir, Vec<Survivor>), NodeError> {
     let work_dir = WorkDir::take(path)?;
-    work_dir.kill_processes()?;
+    let survivors = work_dir.reattach(name)?;
     cgroup::sweep();
-    Ok(work_dir)
+    Ok((work_dir, survivors))
 }
 
 struct Runner {
@@ -244,6 +272,8 @@ struct Runner {
     security: Security,
     host: Arc<Host>,
     work_dir: WorkDir,
+    /// The leases of earlier processes on which running attempts depend.
+    inherited: BTreeSet<LeaseId>,
     readiness: Readiness,
     address: SocketAddr,
 }
@@ -251,24 +281,33 @@ struct Runner {
 impl Runner {
     async fn run(self, sessions: watch::Sender<Option<Session>>) {
         self.run_sessions(sessions).await;
-        self.host.kept.end(self.host.options.host.stop_timeout).await;
+        let (kept, grace) = (&self.host.kept, self.host.options.host.stop_timeout);
+        if self.host.shutdown.is_restart() {
+            self.host.pipes.detach();
+            kept.end_unreattachable(grace).await;
+        } else {
+            kept.end(grace).await;
+        }
     }
 
     async fn run_sessions(&self, sessions: watch::Sender<Option<Session>>) {
         let end = self.host.shutdown.token();
+        let mind = || self.host.kept.mind(self.host.views.clone(), self.host.options.host.cancel_grace);
         let prepared = async {
+            self.deregister_predecessor().await;
             recovery::report_owned(Reporter::of(&self.host)).await;
             self.sweep().await;
         };
         tokio::select! {
             () = end.cancelled() => return,
+            never = mind() => match never {},
             () = prepared => {}
         }
         let registrar = self.registrar();
         while !end.is_cancelled() {
             let session = tokio::select! {
                 () = end.cancelled() => return,
-                never = self.host.kept.mind(self.host.views.clone(), self.host.options.host.cancel_grace) => match never {},
+                never = mind() => match never {},
                 session = registrar.register(|reason| self.readiness.waiting("registration", reason)) => session,
             };
             self.work_dir.forget_predecessors();
@@ -281,7 +320,11 @@ impl Runner {
                 let lost = session.lost.cancelled();
                 tokio::select! { () = lost => {}, () = until_drained(&self.host.options.drained, me) => {} }
                 sessions.send_replace(None);
-                session.revoke(&*self.host.kv, LAST_WRITES).await;
+                if self.host.shutdown.is_restart() && self.host.kept.has_reattachable() {
+                    self.leave_to_successor(&session).await;
+                } else {
+                    session.revoke(&*self.host.kv, LAST_WRITES).await;
+                }
                 session.lost.cancel();
                 return;
             }
@@ -289,6 +332,38 @@ impl Runner {
             self.readiness.waiting("registration", "lost the node lease; registering again");
             tracing::warn!(node = session.me.node, "lost the node lease; registering again");
         }
+    }
+
+    /// Ends the previous process's registration, whose lease registering would otherwise revoke.
+    async fn deregister_predecessor(&self) {
+        let mut backoff = Policy::UNAVAILABLE.start();
+        let (kv, name) = (&*self.host.kv, &self.host.options.name);
+        while !self.inherited.is_empty()
+            && let Err(error) =
+                reattach::deregister(kv, name, |held| self.inherited.contains(&held.lease)).await
+        {
+            tracing::warn!(%error, "failed to end the registration of the previous process; retrying");
+            sleep(backoff.next_delay()).await;
+        }
+    }
+
+    /// Ends the registration and renews the lease, so that the next process has all of its time. That process repeats what
+    /// fails here.
+    async fn leave_to_successor(&self, session: &ActiveSession) {
+        let (kv, me) = (&*self.host.kv, &session.me);
+        let writes = async {
+            let scope =
+                Scope::default().and_key(&NodeKey::new(&me.node)).and_key(&NodeSeenKey::new(&me.node));
+            carry_out(kv, &scope, |view| mark_stopped(view, me, now_ms())).await?;
+            reattach::deregister(kv, &me.node, |held| held.lease == session.lease).await?;
+            let sent_at = Boottime::now();
+            if kv.lease_keep_alive(session.lease).await?.is_some() {
+                self.host.pipes.renewed(session.lease, sent_at);
+            }
+            Ok::<_, records::Failure>(())
+        };
+        let is_written = matches!(timeout(LAST_WRITES, writes).await, Ok(Ok(())));
+        tracing::info!(is_deregistered = is_written, "left the running jobs to the next process");
     }
 
     fn registrar(&self) -> Registrar {
@@ -316,6 +391,12 @@ impl Runner {
         node.set_security(&security_status(&self.security));
         let applications = self.host.applications.as_ref().map(|it| &it.installations);
         node.advertise(capabilities(&node, applications));
+        if !options.host.reattach_timeout.is_zero() {
+            node.advertise(Capability::REATTACH);
+        }
+        if node.is_dispatcher() {
+            node.set_witness_id(Some(&NodeRecord::witness_id_of(&options.name, &self.work_dir.id)));
+        }
         node.set_flink_line(applications.map(|it| it.default.as_str()));
         node.set_offer(&self.offer);
         node.set_labels(&options.host.resources.labels().unwrap_or_default());
@@ -376,7 +457,10 @@ impl Runner {
             .filter(|(_, unit)| unit.state < UnitState::Removing)
             .map(|(_, unit)| unit.value.op)
             .collect();
-        let report = self.host.on_disk(move |store| store.sweep(|op| live_ops.iter().any(|o| o == op))).await;
+        // A reattached attempt may be running on a package that is being removed.
+        let gates = self.host.gates.clone();
+        let is_live = move |op: &str| gates.count(op) > 0 || live_ops.iter().any(|live| live == op);
+        let report = self.host.on_disk(move |store| store.sweep(is_live)).await;
         match report {
             Ok(report) => tracing::info!(
                 interrupted_operations = ?report.deleted,

@@ -11,7 +11,7 @@ use std::time::Duration;
 use cluster_member::session::{ActiveSession, KeepAlive, Registered, Registration, UnusedLease};
 use meta_client::Kv;
 use meta_types::LeaseId;
-use records::record::Node;
+use records::record::{Fence, Node};
 use retry_policy::Policy;
 use tokio_util::sync::CancellationToken;
 
@@ -41,8 +41,8 @@ pub struct Registrar {
     pub pace: LeaseTiming,
     /// The guards whose deadline follows the lease.
     pub pipes: GuardPipes,
-    /// Boot ids of earlier processes on this work directory. They and their jobs are dead, because this process holds
-    /// all of their locks.
+    /// Boot ids of earlier processes on this work directory. A registration of theirs is revoked, so no running
+    /// attempt may depend on its lease.
     pub predecessors: Vec<String>,
 }
 
@@ -54,6 +54,8 @@ impl Registrar {
         registration.unused_lease = UnusedLease::Revoke;
         registration.predecessors = &self.predecessors;
         let Registered { session, ttl, sent_at, .. } = registration.register(Boottime::now, waiting).await;
+        let (ttl_ms, margin_ms) = (ttl.as_millis() as u64, self.pace.margin.as_millis() as u64);
+        self.pipes.begin(Fence::leased(session.lease, ttl_ms, margin_ms), sent_at);
         let lost = CancellationToken::new();
         let renewer = LeaseRenewer {
             kv: self.kv.clone(),
@@ -63,7 +65,7 @@ impl Registrar {
             pipes: self.pipes.clone(),
             lost: lost.clone(),
         };
-        renewer.start(sent_at);
+        renewer.start();
         ActiveSession { session, lost }
     }
 }
@@ -80,8 +82,7 @@ struct LeaseRenewer {
 }
 
 impl LeaseRenewer {
-    fn start(self, granted_at: Boottime) {
-        self.acknowledged(granted_at);
+    fn start(self) {
         let lost = self.lost.clone();
         let started = std::thread::Builder::new().name("lease".into()).spawn(move || {
             let runtime = tokio::runtime::Builder::new_current_thread().enable_all().build();
@@ -97,10 +98,6 @@ impl LeaseRenewer {
         }
     }
 
-    fn acknowledged(&self, sent_at: Boottime) {
-        self.pipes.push(sent_at.plus(self.ttl.saturating_sub(self.timing.margin)));
-    }
-
     /// Returns when the lease has expired or `lost` is cancelled.
     async fn renew(&self) {
         // These connections belong to this thread, so they work while the main runtime is blocked.
@@ -108,7 +105,8 @@ impl LeaseRenewer {
         let mut keep_alive = KeepAlive::every(self.timing.keep_alive);
         keep_alive.retry = Policy::UNAVAILABLE;
         keep_alive.timeout = Some(self.ttl);
-        let renewing = keep_alive.run(&*kv, self.lease, Boottime::now, |sent_at| self.acknowledged(sent_at));
+        let renewing = keep_alive
+            .run(&*kv, self.lease, Boottime::now, |sent_at| self.pipes.renewed(self.lease, sent_at));
         tokio::select! {
             () = self.lost.cancelled() => {}
             () = renewing => tracing::warn!(lease = self.lease, "the node lease has expired"),

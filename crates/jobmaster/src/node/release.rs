@@ -1,10 +1,13 @@
 //! Releases the lease of a dead process, so that its runs and jobs move without waiting for the lease to expire.
 //!
+//! If its guards are still running, [`await_successor`] first gives the next process time to reattach to them.
+//!
 //! 1. Lock the work directory. That proves that every process whose boot id is recorded there is dead.
 //! 2. Read the registration. Its lease is released only if it has one of those boot ids.
-//! 3. Wait until the guards of the owned jobs have exited, and kill the processes that remain (P5).
+//! 3. Stop the guards, wait until they have exited, and kill the processes that remain (P5).
 //! 4. Record the outcomes of attempts that had exited, so that a main() that succeeded does not run again.
-//! 5. Revoke the lease. This has the same effect as its expiry, so kept jobs still wait for their node.
+//! 5. Evict the jobs whose owner keys would outlast the lease.
+//! 6. Revoke the lease. This has the same effect as its expiry, so kept jobs still wait for their node.
 //!
 //! The lock is never held during a call to the store, so that a restart does not wait for one. Every step can be
 //! repeated. After a crash, the lease expires or the next process on the directory revokes it.
@@ -14,18 +17,23 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use cluster_member::session::LEASE_NOT_FOUND;
-use meta_client::{Kv, KvError};
+use meta_client::{Kv, KvError, Stored};
+use records::fencing::evict;
+use records::jobs::is_kept;
 use records::keys::{JobKey, JobOwnerKey, NodeKey};
-use records::record::{Engine, Job, NodeRef};
-use records::{Failure, JobId, Rejection, Scope, View};
+use records::record::{Engine, Job, JobOwner};
+use records::{Failure, JobId, Rejection, Scope, View, carry_out};
 use retry_policy::Policy;
 use thiserror::Error;
 use tokio::time::{sleep, timeout};
 
 use crate::blocking::blocking;
+use crate::guard::cgroup;
 use crate::job::recovery::{Reporter, report_owned};
+use crate::node::reattach::deregister;
 use crate::node_error::NodeError;
-use crate::supervisor::work_dir::Vacant;
+use crate::supervisor::handover::live_guards;
+use crate::supervisor::work_dir::{Vacant, boots_of, id_of};
 
 /// How long [`release_lease`] tries. After that, a lease of the default length is about to expire.
 pub const RELEASE_WITHIN: Duration = Duration::from_secs(10);
@@ -33,6 +41,8 @@ pub const RELEASE_WITHIN: Duration = Duration::from_secs(10);
 const UNLOCKED_WITHIN: Duration = Duration::from_secs(2);
 /// Delay between two attempts to lock the work directory.
 const LOCK_PAUSE: Duration = Duration::from_millis(10);
+/// How often a supervisor checks for the next process and for running guards.
+const SUCCESSOR_POLL: Duration = Duration::from_millis(50);
 
 /// Why a lease was not released.
 #[derive(Debug, Error)]
@@ -78,6 +88,47 @@ impl From<Rejection> for ReleaseError {
     }
 }
 
+/// Returns true if attempts are running on `work_dir`, and lets systemd start their next node in this unit.
+#[doc(hidden)]
+pub fn prepare_unit_for_successor(work_dir: &Path) -> bool {
+    let has_attempts = !live_guards(work_dir).is_empty();
+    if has_attempts && let Err(error) = cgroup::disable_controllers() {
+        tracing::warn!(%error, "failed to disable the unit's cgroup controllers; it cannot start until its jobs have ended");
+    }
+    has_attempts
+}
+
+/// Waits for the next process on `work_dir`, while the dead one's attempts are running and for at most `within`. Returns
+/// true if one has started. Meanwhile it ends the dead one's registration, so that its other work moves at once.
+#[doc(hidden)]
+pub async fn await_successor(kv: &dyn Kv, name: &str, work_dir: &Path, within: Duration) -> bool {
+    if live_guards(work_dir).is_empty() {
+        return false;
+    }
+    let path = work_dir.to_path_buf();
+    let boots = match blocking(move || dead_boots(&path)).await {
+        Ok(boots) => boots,
+        Err(error) => return matches!(error, NodeError::InUse { .. }),
+    };
+    tracing::info!(node = name, ?within, "jobs are running; waiting for the node's next process");
+    let has_started = || boots_of(work_dir).last() != boots.last();
+    let ends = async {
+        while !has_started() && !live_guards(work_dir).is_empty() {
+            sleep(SUCCESSOR_POLL).await;
+        }
+    };
+    let deregistered = async {
+        if let Err(error) = deregister(kv, name, |held| boots.contains(&held.boot)).await {
+            tracing::warn!(node = name, %error, "failed to end the registration of a dead process");
+        }
+        std::future::pending().await
+    };
+    tokio::select! {
+        _ = timeout(within, ends) => has_started(),
+        never = deregistered => never,
+    }
+}
+
 /// Revokes the lease under which a dead process on `work_dir` is registered as `name`, after confirming that its jobs
 /// are dead. Returns false if there is no such lease. `job_retention` applies to the jobs that it finds ended.
 pub async fn release_lease(
@@ -96,6 +147,10 @@ pub async fn release_lease(
     let release = async {
         let path = work_dir.clone();
         let boots = blocking(move || dead_boots(&path)).await?;
+        // Without the store too, because a kept attempt has no deadline.
+        if !live_guards(&work_dir).is_empty() {
+            kill_attempts(&work_dir, &boots, Vec::new()).await?;
+        }
         let mut backoff = Policy::UNAVAILABLE.start();
         loop {
             match try_release(kv, name, &work_dir, &boots, job_retention).await {
@@ -121,6 +176,19 @@ fn dead_boots(work_dir: &Path) -> Result<Vec<String>, NodeError> {
     }
 }
 
+/// Kills all attempts, and waits for the guards of `jobs`. Fails if another process than those of `boots` has run since.
+async fn kill_attempts(work_dir: &Path, boots: &[String], jobs: Vec<JobId>) -> Result<(), ReleaseError> {
+    let (path, last) = (work_dir.to_path_buf(), boots.last().cloned());
+    blocking(move || {
+        let vacant = Vacant::lock(&path)?;
+        if vacant.boots.last() != last.as_ref() {
+            return Err(ReleaseError::Running(String::new()));
+        }
+        Ok(vacant.kill_attempts(&jobs)?)
+    })
+    .await
+}
+
 async fn try_release(
     kv: &dyn Kv,
     name: &str,
@@ -130,48 +198,48 @@ async fn try_release(
 ) -> Result<bool, ReleaseError> {
     let key = NodeKey { node: name.to_owned() };
     let view = View::load(kv, Scope::default().and_key(&key).and_all::<JobOwnerKey>()).await?;
-    let Some(held) = view.get(&key)?.filter(|held| boots.contains(&held.boot) && held.lease != 0) else {
-        return Ok(false);
+    let held = view.get(&key)?.filter(|held| boots.contains(&held.boot) && held.lease != 0);
+    let lease = held.as_ref().map(|held| held.lease);
+    let id = id_of(work_dir);
+    let is_own = |owner: &Stored<JobOwner>| {
+        owner.node == name && (Some(owner.lease) == lease || (id.is_some() && owner.work_dir == id))
     };
-    if held.is_server() {
-        let jobs = owned_jobs(&view, &NodeRef { node: name.to_owned(), incarnation: held.create_revision })?;
-        let (path, attempted) = (work_dir.to_path_buf(), jobs.clone());
-        blocking(move || Vacant::lock(&path)?.kill_attempts(&attempted)).await?;
+    let mut owners = view.all::<JobOwnerKey>()?;
+    owners.retain(|(_, owner)| is_own(owner));
+    let has_evictions = owners.iter().any(|(_, owner)| !is_kept(owner));
+    if held.as_ref().is_some_and(|held| held.is_server()) || has_evictions {
+        let mut jobs = view.keys::<JobOwnerKey>()?;
+        // An unreadable owner may be this node.
+        jobs.retain(|key| view.readable(key).ok().flatten().is_none_or(|owner| is_own(&owner)));
+        kill_attempts(work_dir, boots, jobs.into_iter().map(|key| key.job).collect()).await?;
         report_owned(Reporter { kv, jobs_dir: &work_dir.join("jobs"), job_retention }).await;
-        if held.flink.is_some() {
-            check_submissions(kv, jobs).await?;
+    }
+    let has_flink = held.as_ref().is_none_or(|held| held.flink.is_some());
+    let mut submitting = None;
+    for (JobOwnerKey { job }, owner) in owners {
+        let scope = Scope::default().and_job(&job);
+        // Nothing on this host shows whether Flink is still working on a submission.
+        if has_flink
+            && View::load(kv, scope.clone())
+                .await?
+                .get(&JobKey::new(&job))?
+                .is_some_and(|it| is_submitting(&it))
+        {
+            submitting = Some(job);
+        } else if Some(owner.lease) != lease {
+            carry_out(kv, &scope, |view| evict(view, &job, &owner)).await?;
         }
     }
-    match kv.lease_revoke(held.lease).await {
+    if let Some(job) = submitting {
+        return Err(ReleaseError::Submitting(job));
+    }
+    let Some(lease) = lease else { return Ok(has_evictions) };
+    match kv.lease_revoke(lease).await {
         Ok(()) | Err(KvError::Rejected { code: LEASE_NOT_FOUND, .. }) => Ok(true),
         Err(error) => Err(error.into()),
     }
 }
 
-/// Returns the jobs that the node owns, and those whose owner is unreadable.
-fn owned_jobs(view: &View, node: &NodeRef) -> Result<Vec<JobId>, Rejection> {
-    let mut jobs = Vec::new();
-    for key in view.keys::<JobOwnerKey>()? {
-        let owner = view.readable(&key)?;
-        if owner.is_none_or(|owner| owner.node == node.node && owner.incarnation == node.incarnation) {
-            jobs.push(key.job);
-        }
-    }
-    Ok(jobs)
-}
-
-/// Fails if one of the jobs was being submitted. Nothing on this host shows whether Flink is still working on that.
-async fn check_submissions(kv: &dyn Kv, jobs: Vec<JobId>) -> Result<(), ReleaseError> {
-    for job in jobs {
-        let key = JobKey::new(&job);
-        let view = View::load(kv, Scope::default().and_key(&key)).await?;
-        if view.get(&key)?.is_some_and(|record| is_submitting(&record)) {
-            return Err(ReleaseError::Submitting(job));
-        }
-    }
-    Ok(())
-}
-
 fn is_submitting(job: &Job) -> bool {
-    job.spec.engine == Engine::Flink && job.main_starts() > 0 && !job.is_created()
+    job.spec.engine == Engine::Flink && !job.is_application() && job.main_starts() > 0 && !job.is_created()
 }

@@ -1,5 +1,5 @@
-//! Holds the attempts that keep running while this node has no lease (`on-lost-store: keep`), until a JobMaster of the
-//! next session resumes them. An attempt is killed as soon as the records show that its epoch has ended.
+//! Holds the attempts that keep running while this node is not registered, until a JobMaster of the next session resumes
+//! them. An attempt is killed as soon as the records show that its epoch has ended.
 
 use std::collections::HashMap;
 use std::convert::Infallible;
@@ -71,6 +71,11 @@ impl KeptAttempts {
         self.running.lock().drain().collect()
     }
 
+    /// True if an attempt is waiting that the node's next process can reattach to.
+    pub(crate) fn has_reattachable(&self) -> bool {
+        self.running.lock().values().any(|running| running.attempt.is_reattachable())
+    }
+
     /// Kills each kept attempt whose epoch has ended, which happens when its job is cancelled by force, and stops each
     /// at its time limit, with `grace` before SIGKILL. Never returns.
     pub async fn mind(&self, mut views: watch::Receiver<View>, grace: Duration) -> Infallible {
@@ -106,6 +111,12 @@ impl KeptAttempts {
     /// starts again.
     pub async fn end(&self, grace: Duration) {
         join_all(self.take().into_iter().map(|(_, running)| running.end(grace))).await;
+    }
+
+    /// Like [`Self::end`], for the attempts that cannot outlive this process.
+    pub(crate) async fn end_unreattachable(&self, grace: Duration) {
+        let ending: Vec<_> = self.running.lock().extract_if(|_, it| !it.attempt.is_reattachable()).collect();
+        join_all(ending.into_iter().map(|(_, running)| running.end(grace))).await;
     }
 }
 

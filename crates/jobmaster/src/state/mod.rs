@@ -6,6 +6,7 @@ pub(crate) mod locks;
 pub(crate) mod metrics;
 pub(crate) mod samples;
 pub(crate) mod usage;
+pub(crate) mod witnesses;
 
 use std::path::PathBuf;
 use std::sync::Arc;
@@ -31,6 +32,7 @@ use crate::state::locks::OperationLocks;
 use crate::state::metrics::NodeMetrics;
 use crate::state::samples::Samples;
 use crate::state::usage::UsageCounts;
+use crate::state::witnesses::Witnesses;
 use crate::supervisor::pipes::GuardPipes;
 use crate::transfer::fan_out::FanOut;
 use crate::transfer::upload::Uploads;
@@ -71,6 +73,8 @@ pub struct Host {
     pub(crate) state_listing: Arc<tokio::sync::Mutex<()>>,
     /// The control pipes to the job guards.
     pub pipes: GuardPipes,
+    /// The dispatchers whose promises keep jobs running during an outage of the store.
+    pub(crate) witnesses: Witnesses,
     /// The watch cache, which may be stale. It has the nodes, packages and copies, but only this node's jobs: a job
     /// that is absent may exist elsewhere. The node's own writes to a job can take a second to appear.
     pub views: watch::Receiver<View>,

@@ -1,38 +1,61 @@
 //! Starts the job guard of one attempt and waits for its exit.
 
+use std::fmt;
 use std::io;
+use std::os::fd::OwnedFd;
 use std::path::Path;
 use std::process::Stdio;
 
 use records::record::Usage;
 use rustix::pipe::{PipeFlags, pipe_with};
+use tokio::net::unix::pipe::Receiver;
 use tokio::process::{Child, Command};
 
 use crate::blocking::blocking;
 use crate::config::NodeOptions;
 use crate::config::limits::ATTEMPTS_KEPT;
+use crate::engine::secrets::Secrets;
 use crate::guard::TAKE_OVER_WITHIN;
-use crate::guard::control::{Boottime, Order};
+use crate::guard::control::{Boottime, CONTROL_ENV, Order};
 use crate::guard::extras::Extras;
 use crate::guard::remove::remove_tree;
 use crate::guard::sandbox::SANDBOX_ENV;
 use crate::guard::spec::{AttemptDir, ExitRecord, ISOLATION_ENV, SOFT_OPEN_FILES_ENV, Spec};
 use crate::guard::tree::kill_marked;
 use crate::sandbox::inherited_variables;
+use crate::supervisor::handover::{ControlPath, Handover, HandoverFile, Survivor};
 use crate::supervisor::orphans;
 use crate::supervisor::orphans::kill_adopted;
-use crate::supervisor::pipes::{GuardPipe, GuardPipes, RightToRun};
+use crate::supervisor::pipes::{GuardPipe, GuardPipes, PermitHandle, RightToRun};
 use crate::supervisor::shipping;
 use crate::supervisor::work_dir::attempts_of;
 
+/// How often the exit of a guard is checked if the runtime cannot watch it.
+const EXIT_POLL: std::time::Duration = std::time::Duration::from_millis(100);
+
 /// A running attempt. Dropping it closes the control pipe, which makes the guard kill the attempt.
-#[derive(Debug)]
 pub struct Attempt {
     dir: AttemptDir,
-    guard: Child,
+    guard: Guard,
     pipe: GuardPipe,
+    /// The name of the control pipe, if the node's next process can reattach.
+    control: Option<ControlPath>,
+    /// The values that a later JobMaster needs, and can no longer read from the store.
+    secrets: Secrets,
     /// What it has used, once it has exited.
     pub(crate) usage: Usage,
+}
+
+enum Guard {
+    Child(Child),
+    /// The pidfd of a guard that an earlier process has started.
+    Reattached(OwnedFd),
+}
+
+impl fmt::Debug for Attempt {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        f.debug_struct("Attempt").field("dir", &self.dir).finish_non_exhaustive()
+    }
 }
 
 impl Attempt {
@@ -44,10 +67,10 @@ impl Attempt {
         spec: &Spec,
         right: RightToRun,
     ) -> io::Result<Self> {
-        Self::start_with(options, pipes, dir, spec, &Extras::default(), right)
+        Self::start_with(options, pipes, dir, spec, &Extras::default(), right, None)
     }
 
-    /// Like [`Self::start`], with a CPU limit and secrets.
+    /// Like [`Self::start`], with a CPU limit and secrets. With `handover`, the attempt can outlive this process.
     pub(crate) fn start_with(
         options: &NodeOptions,
         pipes: &GuardPipes,
@@ -55,18 +78,29 @@ impl Attempt {
         spec: &Spec,
         extras: &Extras,
         right: RightToRun,
+        handover: Option<Handover>,
     ) -> io::Result<Self> {
         if let Some(job_dir) = dir.path().parent() {
             drop_old_attempts(job_dir, spec.attempt);
         }
         dir.prepare(spec)?;
-        let (read, write) = pipe_with(PipeFlags::CLOEXEC)?;
+        let permit = (right == RightToRun::Leased).then(|| pipes.new_permit());
+        let deadline = permit.as_ref().map_or(Boottime::NEVER, |it| Boottime::from_ms(it.deadline_ms()));
+        let work_dir = dir.path().ancestors().nth(3).filter(|_| !options.host.reattach_timeout.is_zero());
+        let named = work_dir.zip(handover.as_ref()).and_then(|(work_dir, handover)| {
+            let control = ControlPath::of(work_dir, spec);
+            let created = HandoverFile::create(handover, permit.as_ref()).and_then(|file| Ok((file, control.create()?)));
+            let warn = |error: &io::Error| {
+                tracing::warn!(%error, "failed to create a named control pipe; the attempt will end with this process");
+            };
+            created.inspect_err(warn).ok().map(|(file, ends)| (Some(control), Some(file), ends))
+        });
+        let (control, file, (read, write)) = match named {
+            Some(named) => named,
+            None => (None, None, pipe_with(PipeFlags::CLOEXEC)?),
+        };
         // Only the node's end is non-blocking: a command must never block the thread that renews the lease.
         rustix::io::ioctl_fionbio(&write, true)?;
-        let deadline = match right {
-            RightToRun::Leased => pipes.deadline(),
-            RightToRun::Kept => Boottime::NEVER,
-        };
         let mut command = match options.guard.split_first() {
             Some((program, args)) => {
                 let mut command = Command::new(program);
@@ -94,9 +128,43 @@ impl Attempt {
         };
         // The URLs may hold the node's password for Flink, which a job must not inherit.
         command.env_remove(format!("{}ENGINE_FLINK_REST", process_kit::boot::ENV_PREFIX));
-        command.envs(extras.variables()).stdin(Stdio::from(read)).stdout(Stdio::null());
-        let guard = orphans::spawn(&mut command)?;
-        Ok(Self { dir, guard, pipe: pipes.add(write, right), usage: Usage::default() })
+        match &control {
+            Some(control) => command.env(CONTROL_ENV, control.path()),
+            None => command.env_remove(CONTROL_ENV),
+        };
+        let stdout =
+            file.as_ref().map(HandoverFile::share).transpose()?.map_or_else(Stdio::null, Stdio::from);
+        command.envs(extras.variables()).stdin(Stdio::from(read)).stdout(stdout);
+        let guard =
+            orphans::spawn(&mut command).inspect_err(|_| control.iter().for_each(ControlPath::remove))?;
+        let (pipe, secrets) =
+            (pipes.attach(write, file, permit), handover.map(|it| it.secrets).unwrap_or_default());
+        Ok(Self { dir, guard: Guard::Child(guard), pipe, control, secrets, usage: Usage::default() })
+    }
+
+    /// Continues with a guard of an earlier process.
+    pub(crate) fn reattach(pipes: &GuardPipes, survivor: Survivor) -> Self {
+        let Survivor { guard, handover, permit, file, pipe, pidfd, .. } = survivor;
+        Self {
+            dir: guard.dir,
+            guard: Guard::Reattached(pidfd),
+            pipe: pipes.attach(pipe, Some(file), permit),
+            control: Some(guard.control),
+            secrets: handover.secrets,
+            usage: Usage::default(),
+        }
+    }
+
+    pub(crate) fn is_reattachable(&self) -> bool {
+        self.pipe.is_reattachable()
+    }
+
+    pub(crate) fn permit(&self) -> PermitHandle {
+        self.pipe.permit()
+    }
+
+    pub(crate) fn secrets(&self) -> Option<&Secrets> {
+        Some(&self.secrets).filter(|secrets| !secrets.is_empty())
     }
 
     /// Returns the attempt's directory.
@@ -112,8 +180,15 @@ impl Attempt {
     /// Waits until the attempt has no live processes, and returns the guard's exit record if it wrote one. May be
     /// called repeatedly.
     pub async fn exited(&mut self) -> Option<ExitRecord> {
-        if let Err(error) = orphans::wait(&mut self.guard).await {
+        let waited = match &mut self.guard {
+            Guard::Child(child) => orphans::wait(child).await,
+            Guard::Reattached(pidfd) => until_readable(pidfd).await,
+        };
+        if let Err(error) = waited {
             tracing::warn!(%error, "failed to wait for a job guard");
+            while self.dir.running_guard().is_some() {
+                tokio::time::sleep(EXIT_POLL).await;
+            }
         }
         match self.dir.read_end() {
             Ok(Some((exit, usage))) => {
@@ -132,10 +207,16 @@ impl Attempt {
                 "failed to kill a process of an ended attempt; retrying"
             );
         }
+        self.control.iter().for_each(ControlPath::remove);
         let dir = self.dir.clone();
         blocking(move || dir.remove_launch_files()).await;
         None
     }
+}
+
+/// A pidfd becomes readable when its process exits. Nothing is read, so it can stand in for a pipe.
+async fn until_readable(fd: &OwnedFd) -> io::Result<()> {
+    Receiver::from_owned_fd_unchecked(fd.try_clone()?)?.readable().await
 }
 
 /// Deletes a job's oldest attempts, so that `ATTEMPTS_KEPT` remain, including the next one.

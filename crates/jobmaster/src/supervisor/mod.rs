@@ -1,6 +1,7 @@
 //! Starts and controls job guards from the node's side, and kills the processes that a dead guard or node left behind.
 
 pub(crate) mod attempt;
+pub(crate) mod handover;
 pub(crate) mod orphans;
 pub(crate) mod pipes;
 pub(crate) mod shipping;

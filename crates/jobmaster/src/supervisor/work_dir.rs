@@ -1,15 +1,17 @@
-//! Takes over the work directory at startup: ensures that no process started by an earlier run is alive, and reads
-//! how its attempts ended.
+//! Takes over the work directory at startup: ensures that every process of an earlier run is either reattached or dead,
+//! and reads how its attempts ended.
 //!
 //! 1. Lock the work directory, so that only one process uses it.
-//! 2. Lock every attempt. A guard whose parent died exits within moments; one that does not is killed.
-//! 3. Kill every process that has a marker of this directory in its environment.
-//! 4. Read the attempts' exit records, which are reported if their epoch is still current.
+//! 2. Open the guards that are still running, and order those that cannot be opened to kill their attempts.
+//! 3. Lock every other attempt. Its guard exits within moments; one that does not is killed.
+//! 4. Kill every process that has the marker of such an attempt in its environment.
+//! 5. Read the attempts' exit records, which are reported if their epoch is still current.
 //!
 //! Only then does the node end its predecessor's registration, register, delete files or start anything.
 //!
 //! The supervisor of a dead process takes the same steps through a [`Vacant`] directory before it releases the lease.
 
+use std::collections::HashSet;
 use std::fs::{File, OpenOptions};
 use std::io::Write;
 use std::path::{Path, PathBuf};
@@ -19,13 +21,14 @@ use std::{fs, io};
 use records::JobId;
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Signal, kill_process};
 
 use crate::config::limits::TAKE_OVER_GRACE;
 use crate::guard::TAKE_OVER_WITHIN;
 use crate::guard::spec::{AttemptDir, ExitRecord, Spec};
-use crate::guard::tree::kill_marked;
+use crate::guard::tree::{kill_marked, kill_marked_except};
 use crate::node_error::NodeError;
+use crate::supervisor::handover::{LiveGuard, Survivor, live_guards, remove_stale_pipes};
 
 /// Delay between two attempts to take a lock.
 const PAUSE: Duration = Duration::from_millis(10);
@@ -84,9 +87,7 @@ impl Vacant {
             let holder = if pid.is_empty() { pid } else { format!(" (pid {pid})") };
             return Err(NodeError::InUse { path: path.into(), holder });
         }
-        let boots =
-            fs::read_to_string(path.join("boots")).unwrap_or_default().lines().map(Into::into).collect();
-        Ok(Self { path: path.into(), boots, lock, _takeover: takeover })
+        Ok(Self { path: path.into(), boots: boots_of(path), lock, _takeover: takeover })
     }
 
     /// Returns once the attempts of `jobs` have no guard, and no process has a marker of this directory. Its time does
@@ -94,8 +95,24 @@ impl Vacant {
     pub(crate) fn kill_attempts(&self, jobs: &[JobId]) -> Result<(), NodeError> {
         let jobs_dir = self.path.join("jobs");
         let attempts = jobs.iter().flat_map(|job| attempts_of(&jobs_dir.join(job.as_str())));
-        kill_attempts(&jobs_dir, attempts.map(|(_, dir)| dir))
+        let live = live_guards(&self.path);
+        live.iter().for_each(LiveGuard::kill);
+        let mut dirs: Vec<_> =
+            attempts.map(|(_, dir)| dir).chain(live.into_iter().map(|it| it.dir)).collect();
+        dirs.sort_by(|one, other| one.path().cmp(other.path()));
+        dirs.dedup();
+        kill_attempts(&jobs_dir, dirs.into_iter(), &[])
     }
+}
+
+/// Returns the id of a work directory, if it has one.
+pub(crate) fn id_of(work_dir: &Path) -> Option<String> {
+    fs::read_to_string(work_dir.join("id")).ok().map(|id| id.trim().to_owned())
+}
+
+/// Returns the boot ids of the processes that have locked a work directory, newest last.
+pub(crate) fn boots_of(work_dir: &Path) -> Vec<String> {
+    fs::read_to_string(work_dir.join("boots")).unwrap_or_default().lines().map(Into::into).collect()
 }
 
 impl WorkDir {
@@ -137,12 +154,34 @@ impl WorkDir {
 
     /// Kills the processes of an earlier run. It needs neither memory nor a descriptor for an attempt that has ended.
     pub(crate) fn kill_processes(&self) -> Result<(), NodeError> {
-        kill_attempts(&self.jobs(), each_attempt(&self.jobs()).map(|(_, dir)| dir))
+        live_guards(&self.path).iter().for_each(LiveGuard::kill);
+        self.kill_all_but(&[])
+    }
+
+    /// Opens the running guards of the node with this name, and kills all other processes of an earlier run.
+    pub(crate) fn reattach(&self, node: &str) -> Result<Vec<Survivor>, NodeError> {
+        let survivors: Vec<_> =
+            live_guards(&self.path).into_iter().filter_map(|guard| guard.open(node)).collect();
+        self.kill_all_but(&Vec::from_iter(survivors.iter().map(|it| it.guard.dir.mark())))?;
+        Ok(survivors)
+    }
+
+    fn kill_all_but(&self, spared: &[String]) -> Result<(), NodeError> {
+        let attempts = each_attempt(&self.jobs()).map(|(_, dir)| dir);
+        let spared_set: HashSet<_> = spared.iter().collect();
+        kill_attempts(&self.jobs(), attempts.filter(|dir| !spared_set.contains(&dir.mark())), spared)?;
+        remove_stale_pipes(&self.path);
+        Ok(())
     }
 }
 
-/// Waits for the guards of `attempts`, then kills every process that has a marker of the directory `jobs`.
-fn kill_attempts(jobs: &Path, attempts: impl Iterator<Item = AttemptDir>) -> Result<(), NodeError> {
+/// Waits for the guards of `attempts`, then kills every process that has a marker of the directory `jobs`, other
+/// than one of `spared`.
+fn kill_attempts(
+    jobs: &Path,
+    attempts: impl Iterator<Item = AttemptDir>,
+    spared: &[String],
+) -> Result<(), NodeError> {
     let mut unfinished = Vec::new();
     for dir in attempts {
         let lock = take_lock(&dir)?;
@@ -153,7 +192,7 @@ fn kill_attempts(jobs: &Path, attempts: impl Iterator<Item = AttemptDir>) -> Res
             unfinished.push((dir, lock));
         }
     }
-    if !kill_marked(&format!("{}/", jobs.display()), TAKE_OVER_WITHIN) {
+    if !kill_marked_except(&format!("{}/", jobs.display()), spared, TAKE_OVER_WITHIN) {
         return Err(NodeError::Leftover { path: jobs.into() });
     }
     for (dir, _lock) in unfinished {
@@ -245,13 +284,9 @@ fn take_lock(dir: &AttemptDir) -> Result<File, NodeError> {
     }
 }
 
-/// Kills the guard that holds the lock, and with it the attempt. The PID is trusted only if that process has the
-/// attempt's directory on its command line.
+/// Kills the guard that holds the lock, and with it the attempt.
 fn kill_guard(dir: &AttemptDir) {
-    let Some(pid) = dir.holder() else { return };
-    let command = fs::read(format!("/proc/{pid}/cmdline")).unwrap_or_default();
-    let ours = command.split(|b| *b == 0).any(|arg| arg == dir.path().as_os_str().as_encoded_bytes());
-    if let (true, Some(pid)) = (ours, Pid::from_raw(pid)) {
+    if let Some(pid) = dir.running_guard() {
         tracing::warn!(attempt = %dir.path().display(), "a job guard of an earlier process did not exit; killing it");
         let _ = kill_process(pid, Signal::KILL);
     }

@@ -96,6 +96,23 @@ impl Beginning<'_> {
         false
     }
 
+    /// Returns the keys with this prefix whose value `test` accepts. A value that cannot be read is skipped.
+    #[doc(hidden)]
+    pub fn keys_where(&self, prefix: &str, test: impl Fn(&[u8]) -> bool) -> Vec<Vec<u8>> {
+        let Ok(mut lookup) = self.core.lookup(&RangeRequest::prefix(prefix.to_owned())) else {
+            return Vec::new();
+        };
+        let mut keys = Vec::new();
+        while !lookup.is_empty()
+            && let Ok(part) = lookup.load_part(1 << 20)
+        {
+            keys.extend(
+                part.contents().filter(|content| test(content.value)).map(|content| content.key.to_vec()),
+            );
+        }
+        keys
+    }
+
     /// Returns the leases to which keys with this prefix are attached.
     pub fn leases_of(&self, prefix: &str) -> BTreeSet<LeaseId> {
         let all = RangeRequest { keys_only: true, ..RangeRequest::prefix(prefix.to_owned()) };

@@ -25,6 +25,7 @@ use crate::{
 #[serde(rename_all = "lowercase")]
 pub enum NodeState {
     Alive,
+    Cordoned,
     Draining,
     Stopping,
     Stopped,
@@ -96,10 +97,18 @@ impl Client<'_> {
         }
     }
 
-    /// Drains a node, and reports the jobs that are left on it after each change. Returns false after `timeout`.
+    /// Stops placements on a node.
+    pub async fn cordon(self, node: &str) -> Result<(), Failure> {
+        let now_ms = show::now_ms();
+        self.commit(&Scope::nodes(), "node list", |view: &View| nodes::cordon(view, node, now_ms)).await
+    }
+
+    /// Drains a node, and reports the jobs that are left on it after each change. Batch jobs may stay for `deadline`.
+    /// Returns false after `timeout`.
     pub async fn drain(
         self,
         node: &str,
+        deadline: Option<Duration>,
         timeout: Duration,
         mut report: impl FnMut(Vec<JobId>),
     ) -> Result<bool, Failure> {
@@ -109,7 +118,10 @@ impl Client<'_> {
                 let reason = format!("{node} is a dispatcher without JobMasters, so it has no jobs to drain");
                 return Err(Rejection::wrong_state(reason));
             }
-            nodes::drain(view, node, now_ms)
+            match deadline.map(|it| now_ms.saturating_add(it.as_millis().try_into().unwrap_or(u64::MAX))) {
+                Some(deadline_ms) => nodes::drain_until(view, node, now_ms, deadline_ms),
+                None => nodes::drain(view, node, now_ms),
+            }
         };
         self.commit(&Scope::nodes(), "node list", drain).await?;
         let check = |view: &View| {
@@ -127,7 +139,7 @@ impl Client<'_> {
         Ok(self.until(&Scope::nodes().and_all::<JobOwnerKey>(), Some(timeout), check).await?.is_some())
     }
 
-    /// Lets a drained node accept jobs again.
+    /// Lets a drained or cordoned node accept jobs again.
     pub async fn cancel_drain(self, node: &str) -> Result<(), Failure> {
         let cancel = |view: &View| {
             if view.get(&NodeKey { node: node.into() })?.is_none()
@@ -156,6 +168,7 @@ fn registered(view: &View) -> Result<Vec<NodeSummary>, Failure> {
         let (node, draining) = (stored.value, nodes::is_draining(view, &name)?);
         let state = match (node.stopping, draining) {
             (true, _) => NodeState::Stopping,
+            (false, true) if nodes::is_cordoned(view, &name)? => NodeState::Cordoned,
             (false, true) => NodeState::Draining,
             (false, false) => NodeState::Alive,
         };

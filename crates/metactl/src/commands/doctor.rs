@@ -15,7 +15,7 @@ use records::{
     invariants,
     keys::{DeploymentKey, NodeKey, ScheduleKey, SecretKey, UnitKey},
     kinds,
-    nodes::live_servers,
+    nodes::{live, live_servers},
 };
 use rest_model::{FlinkClusters, SecretRow, Secrets};
 use serde_json::json;
@@ -38,7 +38,7 @@ const EXAMPLES: &str = "Example:
 Exits 1 if there is a violation: records that contradict each other or cannot be read, or a package that is LOST.
 A package that lacks only some copies, or whose nodes are down, is a warning. So are unrepaired damage on a
 replica's disk, a process that has not loaded the current certificates or revocations, a secret whose key a dispatcher
-lacks, an unhealthy deployment, and a Flink cluster that has jobs and no leader.";
+lacks, an unhealthy deployment, a node that cannot reach a dispatcher, and a Flink cluster that has jobs and no leader.";
 
 /// Check that all records are consistent, and that every package has an intact copy.
 #[derive(Debug, Args)]
@@ -62,6 +62,7 @@ impl Doctor {
         warnings.extend(check_deployments(&view)?);
         warnings.extend(check_schedules(&view)?);
         warnings.extend(check_flink_clusters(globals).await.unwrap_or_default());
+        warnings.extend(check_witnesses(globals, &view).await.unwrap_or_default());
         let has_secrets = has_secrets(globals).await.unwrap_or(false);
         if has_secrets {
             warnings.extend(check_secrets(globals).await);
@@ -110,6 +111,21 @@ async fn check_details(globals: &Globals) -> Result<(Vec<Violation>, Vec<String>
         }
     }
     Ok((violations, warnings))
+}
+
+/// Returns a warning if nodes cannot reach a dispatcher, whose promise they need during an outage of the store.
+async fn check_witnesses(globals: &Globals, view: &View) -> Result<Option<String>, Failure> {
+    if live(view)?.iter().all(|(_, node)| node.witness_id().is_none()) {
+        return Ok(None);
+    }
+    let errors = globals.client().reconcilers().await?.witness_errors();
+    let others = if errors.len() > 1 { format!(" and {} more", errors.len() - 1) } else { String::new() };
+    Ok(errors.first_key_value().map(|(node, error)| {
+        format!(
+            "an outage of the store would stop the jobs of node {node}{others}: {}",
+            show::one_line(error)
+        )
+    }))
 }
 
 /// Returns the packages that are lost, and warnings about those that lack copies.

@@ -58,8 +58,8 @@ impl Tone {
     pub fn of_state(state: &str) -> Option<Self> {
         match state.to_ascii_lowercase().as_str() {
             "healthy" | "leader" | "running" | "finished" | "ready" | "present" | "alive" => Some(Self::Good),
-            "degraded" | "restarting" | "cancelling" | "canceled" | "suspended" | "removing" | "draining"
-            | "stopping" | "stopped" => Some(Self::Warning),
+            "degraded" | "restarting" | "cancelling" | "canceled" | "suspended" | "removing" | "cordoned"
+            | "draining" | "stopping" | "stopped" => Some(Self::Warning),
             "no quorum" | "unavailable" | "no leader" | "unhealthy" | "unreachable" | "failed"
             | "failing" | "lost" | "corrupt" => Some(Self::Bad),
             _ => None,

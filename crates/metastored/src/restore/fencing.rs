@@ -1,14 +1,15 @@
 //! Keeps a restored cluster from acting on stale records of nodes, packages, runs and jobs.
 //!
-//! Such a cluster starts frozen, and the leases of its node registrations are revoked. A process that outlived the old
-//! cluster must therefore register again, and cannot do so until the cluster is unfrozen.
+//! Such a cluster starts frozen, the leases of its nodes are revoked, and their jobs are evicted. A process that outlived
+//! the old cluster must therefore register again, and cannot do so until the cluster is unfrozen.
 
+use meta_client::record::from_bytes;
 use meta_client::{TypedKey as _, to_bytes};
 use meta_replica::restore::Beginning;
-use meta_types::{Command, PutRequest};
+use meta_types::{Command, DeleteRangeRequest, KeyRange, PutRequest};
 use process_kit::seams::now_ms;
-use records::keys::{FrozenKey, JobKey, NodeKey, RunKey, UnitKey};
-use records::record::Frozen;
+use records::keys::{FrozenKey, JobKey, JobOwnerKey, NodeKey, RunKey, UnitKey};
+use records::record::{Frozen, JobOwner};
 use serde_json::Value;
 
 const PREFIXES: [&str; 4] = [NodeKey::PREFIX, UnitKey::PREFIX, RunKey::PREFIX, JobKey::PREFIX];
@@ -34,7 +35,12 @@ pub(super) fn freeze_commands(beginning: &Beginning<'_>) -> Vec<Command> {
     };
     let key = FrozenKey::new(&format!("{:x}", beginning.cluster_id)).encode();
     let marker = PutRequest { key: key.into(), value: to_bytes(&frozen), ..PutRequest::default() };
-    let registrations =
-        beginning.leases_of(NodeKey::PREFIX).into_iter().map(|id| Command::LeaseRevoke { id });
-    std::iter::once(Command::Put(marker)).chain(registrations).collect()
+    // The lease of a restarting node has owner keys, but no registration.
+    let leases = &beginning.leases_of(NodeKey::PREFIX) | &beginning.leases_of(JobOwnerKey::PREFIX);
+    let has_fence = |value: &[u8]| from_bytes::<JobOwner>(value).is_ok_and(|owner| owner.fence().is_some());
+    let evictions = beginning.keys_where(JobOwnerKey::PREFIX, has_fence).into_iter();
+    let evictions = evictions
+        .map(|key| Command::DeleteRange(DeleteRangeRequest { range: KeyRange::one(key), prev_kv: false }));
+    let revocations = leases.into_iter().map(|id| Command::LeaseRevoke { id });
+    std::iter::once(Command::Put(marker)).chain(revocations).chain(evictions).collect()
 }

@@ -43,7 +43,7 @@ fn check(config: &DispatcherRole) -> anyhow::Result<()> {
     Ok(Dispatcher::check(&config.dispatcher, &config.host)?)
 }
 
-/// Runs a dispatcher until it receives SIGTERM or SIGINT.
+/// Runs a dispatcher until it receives SIGTERM, SIGINT or SIGUSR2.
 pub async fn run(args: &BootArgs) -> anyhow::Result<()> {
     let Some(config) = super::boot_with_jobs(args, check, |config| &mut config.host)? else { return Ok(()) };
     let security = config.host.security.load(Role::Dispatcher)?;
@@ -56,7 +56,7 @@ pub async fn run(args: &BootArgs) -> anyhow::Result<()> {
     }
     let grace = grace_with_jobs(&config.host);
     let shutdown = Shutdown::on_signals(grace)?;
-    let _supervisor = Supervisor::start();
+    let _supervisor = Supervisor::start(&shutdown);
     let directory = if config.dispatcher.single_enable {
         config.take_directory()
     } else {

@@ -24,7 +24,7 @@ fn check(config: &JobmasterRole) -> anyhow::Result<()> {
     Ok(Node::check(&config.jobmaster.node_options())?)
 }
 
-/// Runs a server node until it receives SIGTERM or SIGINT.
+/// Runs a server node until it receives SIGTERM, SIGINT or SIGUSR2.
 pub async fn run(args: &BootArgs) -> anyhow::Result<()> {
     let Some(config) = super::boot_with_jobs(args, check, |config| &mut config.jobmaster.host)? else {
         return Ok(());
@@ -32,7 +32,7 @@ pub async fn run(args: &BootArgs) -> anyhow::Result<()> {
     let kv = connect(&config)?;
     let grace = grace_with_jobs(&config.jobmaster.host);
     let shutdown = Shutdown::on_signals(grace)?;
-    let _supervisor = Supervisor::start();
+    let _supervisor = Supervisor::start(&shutdown);
     adopt_orphans();
     let node = Node::start(kv, config.jobmaster.node_options(), shutdown.clone()).await?;
     if until_registered(node.session(), &shutdown).await {

@@ -205,7 +205,9 @@ mod tests {
     #[test]
     fn the_units_leave_guards_and_jobs_what_they_need() {
         for unit in UNITS {
-            for needed in ["KillMode=mixed", "Delegate=yes", "TasksMax=infinity"] {
+            for needed in
+                ["KillMode=process", "RestartKillSignal=SIGUSR2", "Delegate=yes", "TasksMax=infinity"]
+            {
                 assert!(unit.lines().any(|line| line == needed), "{needed} is missing in {unit}");
             }
             for taken in

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use jobmaster::{ReleaseError, release_lease};
+use jobmaster::{ReleaseError, await_successor, prepare_unit_for_successor, release_lease};
 use process_kit::boot;
 use process_kit::security::Security;
 use tls_kit::Role;
@@ -13,6 +13,7 @@ use super::dispatcher::DispatcherRole;
 use super::jobmaster::JobmasterRole;
 use super::{StoreConfig, store};
 use crate::args::Leased;
+use crate::supervisor::sibling::{self, Supervisor};
 
 /// The deadline of one call to the store. It leaves time for further attempts within [`jobmaster::RELEASE_WITHIN`].
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
@@ -22,19 +23,35 @@ struct DeadProcess {
     name: String,
     directory: PathBuf,
     job_retention: Duration,
+    reattach_timeout: Duration,
     store: StoreConfig,
     security: Security,
 }
 
-/// Releases the lease if a dead process holds one. Fails if a running process uses the directory.
+/// Releases the lease if a dead process holds one. Fails if a running process uses the directory. A supervisor first
+/// waits for the next process if jobs are running.
 pub async fn run(role: &Leased) -> anyhow::Result<()> {
+    let is_supervisor = sibling::is_this_process();
+    let unit_result = std::env::var_os("SERVICE_RESULT").filter(|_| !is_supervisor);
     // systemd runs ExecStopPost after a clean stop too, which must not wait for a store that is stopping as well.
-    if std::env::var_os("SERVICE_RESULT").is_some_and(|result| result == "success") {
+    let was_clean = unit_result.as_ref().is_some_and(|result| result == "success");
+    let Some(dead) = load(role).or_else(|error| if was_clean { Ok(None) } else { Err(error) })? else {
+        return Ok(());
+    };
+    // systemd starts the next process only after ExecStopPost has exited.
+    if unit_result.is_some() && prepare_unit_for_successor(&dead.directory) {
+        return Supervisor::start_for_dead_server()
+            .context("failed to start a supervisor for the running jobs");
+    }
+    if was_clean {
         return Ok(());
     }
-    let Some(dead) = load(role)? else { return Ok(()) };
     let kv = store(&dead.store, &dead.security, CALL_TIMEOUT)?;
     let node = dead.name.as_str();
+    if is_supervisor && await_successor(&*kv, node, &dead.directory, dead.reattach_timeout).await {
+        tracing::info!(node, "the node's next process has started");
+        return Ok(());
+    }
     let released = release_lease(&*kv, node, &dead.directory, dead.job_retention).await;
     let outcome = match released {
         Err(ReleaseError::Running(_)) => "",
@@ -56,6 +73,7 @@ fn load(role: &Leased) -> anyhow::Result<Option<DeadProcess>> {
             DeadProcess {
                 directory: config.locked_directory(),
                 security: config.host.security.load(Role::Dispatcher)?,
+                reattach_timeout: config.host.reattach_timeout,
                 name: config.dispatcher.node_name,
                 job_retention: config.dispatcher.job_retention,
                 store: config.store,
@@ -65,6 +83,7 @@ fn load(role: &Leased) -> anyhow::Result<Option<DeadProcess>> {
             let Some(config) = boot::start::<JobmasterRole>(args, |_| Ok(()))? else { return Ok(None) };
             DeadProcess {
                 security: config.jobmaster.host.security.load(Role::Node)?,
+                reattach_timeout: config.jobmaster.host.reattach_timeout,
                 directory: config.jobmaster.host.work_dir,
                 name: config.jobmaster.node_name,
                 job_retention: config.jobmaster.job_retention,

@@ -147,6 +147,9 @@ pub async fn run(args: &BootArgs, ports: Ports) -> anyhow::Result<()> {
     }
     shutdown.begun().await;
     // Stop the dispatcher and the node first, so that they can revoke their leases while the store is up.
+    if shutdown.is_restart() {
+        consumers.begin_restart();
+    }
     consumers.finish(grace).await;
     stop_replica(replica).await;
     Ok(())

@@ -1,7 +1,7 @@
 //! Runs the supervisor as a detached process beside the server: `metastored supervisor SERVER_PID`.
 //!
 //! Its stdin is a socket whose other end only the server holds, so it closes however the server dies. The server sends
-//! its arguments over it, each followed by NUL, and one more byte before an orderly exit. The arguments are not on the
+//! its arguments over it, each followed by NUL, and one more byte before it exits for good. The arguments are not on the
 //! supervisor's command line, because scripts find the server by them.
 
 use std::ffi::{OsStr, OsString};
@@ -13,6 +13,7 @@ use std::os::unix::process::CommandExt as _;
 use std::process::{Command, ExitCode, Stdio};
 
 use anyhow::{Context as _, bail};
+use process_kit::Shutdown;
 use tokio::io::AsyncReadExt as _;
 use tokio::task::JoinHandle;
 
@@ -26,31 +27,31 @@ const DETACH: &str = "--detach";
 const DISMISSED: &[u8] = b".";
 const CONSEQUENCE: &str = "if this process is killed, failover takes node.lease";
 
-/// The server's handle on its supervisor. Dropping it, other than by a panic, makes the supervisor exit.
+/// The server's handle on its supervisor. Dropping it makes the supervisor exit, except after a panic and in a restart.
 pub struct Supervisor {
     socket: UnixStream,
+    shutdown: Shutdown,
     watch: JoinHandle<()>,
 }
 
 impl Supervisor {
     /// Starts the supervisor, unless there is one. Call it before this process becomes a subreaper and would adopt it.
-    pub fn start() -> Option<Self> {
+    pub fn start(shutdown: &Shutdown) -> Option<Self> {
         if is_supervised() {
             return None;
         }
-        Self::spawn()
+        Self::spawn(shutdown)
             .inspect_err(|error| tracing::warn!(%error, "failed to start the supervisor; {CONSEQUENCE}"))
             .ok()
     }
 
-    fn spawn() -> io::Result<Self> {
-        let (mut socket, theirs) = UnixStream::pair()?;
-        let pid = std::process::id().to_string();
-        let status = command().args([DETACH, &pid]).stdin(OwnedFd::from(theirs)).process_group(0).status()?;
-        if !status.success() {
-            return Err(io::Error::other(status.to_string()));
-        }
-        socket.write_all(&encode(&arguments()))?;
+    /// Starts a supervisor that acts at once, for the server that this `metastored release` has the arguments of.
+    pub fn start_for_dead_server() -> io::Result<()> {
+        detach(arguments().get(1..).unwrap_or_default()).map(drop)
+    }
+
+    fn spawn(shutdown: &Shutdown) -> io::Result<Self> {
+        let socket = detach(&arguments())?;
         socket.set_nonblocking(true)?;
         let mut watched = tokio::net::UnixStream::from_std(socket.try_clone()?)?;
         let watch = tokio::spawn(async move {
@@ -58,14 +59,31 @@ impl Supervisor {
             let _ = watched.read_u8().await;
             tracing::warn!("the supervisor has exited; {CONSEQUENCE}");
         });
-        Ok(Self { socket, watch })
+        Ok(Self { socket, shutdown: shutdown.clone(), watch })
     }
+}
+
+/// Starts the supervisor of the server with these arguments. It acts when the returned socket closes.
+fn detach(server: &[OsString]) -> io::Result<UnixStream> {
+    let (mut socket, theirs) = UnixStream::pair()?;
+    let pid = std::process::id().to_string();
+    let status = command().args([DETACH, &pid]).stdin(OwnedFd::from(theirs)).process_group(0).status()?;
+    if !status.success() {
+        return Err(io::Error::other(status.to_string()));
+    }
+    socket.write_all(&encode(server))?;
+    Ok(socket)
+}
+
+/// True in the supervisor process.
+pub fn is_this_process() -> bool {
+    arguments().first().is_some_and(|first| first == COMMAND)
 }
 
 impl Drop for Supervisor {
     fn drop(&mut self) {
         self.watch.abort();
-        if std::thread::panicking() {
+        if std::thread::panicking() || self.shutdown.is_restart() {
             return;
         }
         // This fails only if the supervisor has exited.

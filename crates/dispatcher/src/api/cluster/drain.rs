@@ -1,4 +1,4 @@
-//! Handles `/nodes/:node/drain`, which starts and cancels the drain of a server node.
+//! Handles `/nodes/:node/drain` and `/nodes/:node/cordon`, which close a server node to new jobs and open it again.
 
 use axum::extract::{Path, Request, State};
 use axum::response::Response;
@@ -6,10 +6,11 @@ use cluster_member::now_ms;
 use flink_rest::respond;
 use http::StatusCode;
 use records::names::check_node;
+use records::record::TimeLimit;
 use records::{Plan, Rejection, Scope, View, nodes};
 use rest_model::ErrorResponse;
 
-use crate::error::ApiError;
+use crate::error::{ApiError, bad_request};
 use crate::params::parameters_of;
 use crate::state::AppState;
 
@@ -18,21 +19,45 @@ use crate::state::AppState;
 /// The node takes no new jobs, and releases those that may move. The request does not wait for that. The drain stays in
 /// effect until it is cancelled.
 #[utoipa::path(put, path = "/nodes/{node}/drain", tag = "nodes", operation_id = "node_drain",
-    params(("node" = String, Path, description = "The node's name")),
+    params(("node" = String, Path, description = "The node's name"),
+        ("deadline" = Option<String>, Query, description = "How long batch jobs may stay in order to finish, such as 30m")),
     responses((status = 200, description = "The drain is requested", body = Object),
         (status = 404, description = "No live node has this name", body = ErrorResponse),
-        (status = 409, description = "The process is not a server node", body = ErrorResponse)))]
+        (status = 409, description = "The process is not a server node, or is too old for a deadline", body = ErrorResponse)))]
 pub(crate) async fn drain(
+    State(app): State<AppState>,
+    Path(node): Path<String>,
+    request: Request,
+) -> Result<Response, ApiError> {
+    let (query, now) = (parameters_of(&request, &["deadline"])?, now_ms());
+    let deadline = query.non_empty("deadline").map(str::parse::<TimeLimit>).transpose();
+    let deadline = deadline.map_err(|error| bad_request(format!("deadline: {error}")))?;
+    commit(&app, &node, |view| match deadline {
+        Some(deadline) => nodes::drain_until(view, &node, now, now.saturating_add(deadline.millis())),
+        None => nodes::drain(view, &node, now),
+    })
+    .await
+}
+
+/// Cordons a server node.
+///
+/// The node takes no new jobs, and keeps those that it has. `DELETE /nodes/{node}/drain` ends a cordon too.
+#[utoipa::path(put, path = "/nodes/{node}/cordon", tag = "nodes", operation_id = "node_cordon",
+    params(("node" = String, Path, description = "The node's name")),
+    responses((status = 200, description = "The node is cordoned, or is being drained", body = Object),
+        (status = 404, description = "No live node has this name", body = ErrorResponse),
+        (status = 409, description = "The process is not a server node, or is too old", body = ErrorResponse)))]
+pub(crate) async fn cordon(
     State(app): State<AppState>,
     Path(node): Path<String>,
     request: Request,
 ) -> Result<Response, ApiError> {
     parameters_of(&request, &[])?;
     let now = now_ms();
-    commit(&app, &node, |view| nodes::drain(view, &node, now)).await
+    commit(&app, &node, |view| nodes::cordon(view, &node, now)).await
 }
 
-/// Cancels the drain of a server node.
+/// Cancels the drain or the cordon of a server node.
 #[utoipa::path(delete, path = "/nodes/{node}/drain", tag = "nodes", operation_id = "node_drain_cancel",
     params(("node" = String, Path, description = "The node's name")),
     responses((status = 200, description = "The node is not being drained", body = Object)))]

@@ -5,6 +5,7 @@ pub(crate) mod flink_clusters;
 pub(crate) mod job_manager;
 pub(crate) mod node_facts;
 pub(crate) mod overview;
+pub(crate) mod promises;
 pub(crate) mod reconcilers;
 pub(crate) mod record_pages;
 pub(crate) mod stored_records;

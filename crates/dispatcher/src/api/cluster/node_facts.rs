@@ -2,7 +2,7 @@
 
 use meta_client::Stored;
 use records::Rejection;
-use records::nodes::{is_draining, live};
+use records::nodes::{is_cordoned, is_draining, live};
 use records::record::{Node, NodeRef, Resources};
 use rest_model::NodeRow;
 use serde_json::{Value, json};
@@ -16,15 +16,16 @@ pub(super) struct NodeFacts {
     pub(super) free: u64,
     used: Resources,
     draining: bool,
+    cordoned: bool,
 }
 
 impl NodeFacts {
     pub(super) fn all(jobs: &JobSnapshot) -> Result<Vec<Self>, Rejection> {
         let (view, load) = (jobs.view(), jobs.load()?);
         let nodes = live(view)?.into_iter().map(|(of, node)| {
-            let draining = is_draining(view, &of.node)?;
+            let (draining, cordoned) = (is_draining(view, &of.node)?, is_cordoned(view, &of.node)?);
             let load = load.get(&of).copied().unwrap_or_default();
-            Ok(Self { name: of.node, node, free: load.free().slots, used: load.used, draining })
+            Ok(Self { name: of.node, node, free: load.free().slots, used: load.used, draining, cordoned })
         });
         nodes.collect()
     }
@@ -35,7 +36,9 @@ impl NodeFacts {
 
     pub(super) fn into_row(self) -> NodeRow {
         let of = NodeRef { node: self.name, incarnation: self.node.create_revision };
-        NodeRow::new(of, self.node.value, self.draining, self.used)
+        let mut row = NodeRow::new(of, self.node.value, self.draining, self.used);
+        row.cordoned = self.cordoned;
+        row
     }
 
     /// Describes the node as a Flink task manager. JVM measurements are zero.

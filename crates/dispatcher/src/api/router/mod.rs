@@ -74,6 +74,8 @@ fn own_routes() -> OpenApiRouter<AppState> {
         .routes(routes!(packages::copies::refs))
         .routes(routes!(cluster::overview::nodes))
         .routes(routes!(cluster::drain::drain, cluster::drain::cancel_drain))
+        .routes(routes!(cluster::drain::cordon))
+        .routes(routes!(cluster::promises::promise))
         .routes(routes!(deployments::status::list))
         .routes(routes!(
             deployments::status::describe,

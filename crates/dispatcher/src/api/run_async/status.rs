@@ -7,7 +7,6 @@ use flink_rest::query::Query;
 use flink_rest::{RestError, respond};
 use http::StatusCode;
 use meta_types::Revision;
-use records::jobs::is_kept;
 use records::keys::{JobOwnerKey, RunKey, RunOwnerKey, RunTokenKey};
 use records::record::{Phase, RunResult, RunToken, TokenEnd};
 use records::runs::RunState;
@@ -65,8 +64,8 @@ pub async fn status(
             break (view, run.value.job);
         }
     };
-    // Only a kept job can wait for an unreachable host, so no other needs the nodes.
-    if view.readable(&JobOwnerKey::new(&id))?.as_ref().is_some_and(is_kept) {
+    // Only a job whose owner key has no lease can wait for an unreachable host, so no other needs the nodes.
+    if view.readable(&JobOwnerKey::new(&id))?.is_some_and(|owner| owner.lease == 0) {
         view = app.view(Scope::run(&trigger).and_job(&id).and_nodes(), freshness).await?;
     }
     let state = RunState::read(&view, &id, Some(&trigger), now_ms())?;

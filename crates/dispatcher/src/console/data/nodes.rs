@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 
 use records::jobs::JobView;
-use records::nodes::{is_draining, live};
+use records::nodes::{is_cordoned, is_draining, live};
 use records::record::{Node, Resources};
 
 use crate::error::ApiError;
@@ -14,6 +14,7 @@ pub(in crate::console) struct LiveNode {
     pub name: String,
     pub record: Node,
     pub is_draining: bool,
+    pub is_cordoned: bool,
     pub used: Resources,
     /// The active jobs that it owns or that are placed on it.
     pub jobs: Vec<JobView>,
@@ -23,6 +24,7 @@ impl LiveNode {
     pub fn state(&self) -> &'static str {
         match (self.record.stopping, self.is_draining) {
             (true, _) => "stopping",
+            _ if self.is_cordoned => "cordoned",
             (_, true) if self.jobs.is_empty() => "drained",
             (_, true) => "draining",
             _ => "ready",
@@ -45,6 +47,7 @@ pub(in crate::console) async fn read(app: &AppState) -> Result<Vec<LiveNode>, Ap
     for (of, record) in live(snapshot.view())? {
         nodes.push(LiveNode {
             is_draining: is_draining(snapshot.view(), &of.node)?,
+            is_cordoned: is_cordoned(snapshot.view(), &of.node)?,
             used: load.get(&of).map(|it| it.used).unwrap_or_default(),
             jobs: jobs.remove(&of.node).unwrap_or_default(),
             name: of.node,

@@ -2,7 +2,7 @@
 
 use maud::{Markup, html};
 use records::keys::encode_segment;
-use records::record::{Cpus, Role, UserRole};
+use records::record::{Capability, Cpus, Role, UserRole};
 
 use super::action::Action;
 use super::format::{bytes, count};
@@ -38,21 +38,34 @@ pub(in crate::console) fn cpus(used: u64, total: u64) -> Markup {
     )
 }
 
-/// Renders the button that starts or cancels a drain, if the user may use it.
+/// Renders the buttons that cordon, drain and reopen a node, if the user may use them.
 pub(in crate::console) fn drain_button(context: &Context, node: &LiveNode) -> Markup {
     if !node.record.is_server() || !context.has_role(UserRole::Admin) {
         return html! {};
     }
-    let url = context.url(&format!("/nodes/{}/drain", encode_segment(&node.name)));
-    let action = Action { url, subject: node.name.clone(), ..Action::default() };
-    if node.is_draining {
+    let action = |route: &str| {
+        let url = context.url(&format!("/nodes/{}/{route}", encode_segment(&node.name)));
+        Action { url, subject: node.name.clone(), ..Action::default() }
+    };
+    let reopen = |label| {
         let done = format!("Node {} accepts jobs again.", node.name);
-        return html! { (Action { label: "Cancel drain", method: "DELETE", done, ..action }) };
+        Action { label, method: "DELETE", done, ..action("drain") }
+    };
+    if node.is_draining && !node.is_cordoned {
+        return html! { (reopen("Cancel drain")) };
     }
     let confirm = format!(
         "The node takes no new jobs. It has {}; those that may move start again on other nodes.",
         count(node.jobs.len(), "job")
     );
     let done = format!("Node {} is draining.", node.name);
-    html! { (Action { label: "Drain", method: "PUT", confirm, done, ..action }) }
+    html! {
+        @if node.is_cordoned {
+            (reopen("Uncordon")) " "
+        } @else if node.record.capabilities().contains(Capability::CORDON) {
+            @let done = format!("Node {} takes no new jobs.", node.name);
+            (Action { label: "Cordon", method: "PUT", done, ..action("cordon") }) " "
+        }
+        (Action { label: "Drain", method: "PUT", confirm, done, ..action("drain") })
+    }
 }

@@ -21,8 +21,8 @@ impl Tone {
             "finished" | "ready" | "present" | "healthy" | "scheduled" | "leader" | "follower" => Self::Good,
             "running" | "active" | "creating" | "fetching" => Self::Active,
             "initializing" | "restarting" | "cancelling" | "waiting" | "removing" | "purging"
-            | "draining" | "stopping" | "learner" | "starting" | "upgrading" | "suspending" | "deleting"
-            | "pending" => Self::Waiting,
+            | "cordoned" | "draining" | "stopping" | "learner" | "starting" | "upgrading" | "suspending"
+            | "deleting" | "pending" => Self::Waiting,
             "rolling-back" | "degraded" | "offline" | "no leader" | "bottleneck" => Self::Warning,
             "blocked" | "failing" | "failed" | "lost" | "corrupt" | "unreadable" | "unreachable"
             | "unhealthy" | "no quorum" | "unavailable" | "nospace" => Self::Bad,

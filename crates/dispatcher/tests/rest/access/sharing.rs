@@ -35,6 +35,7 @@ async fn invalid_resources_and_references_get_400() {
         (application("flinkVersion", json!("1.20.5")), "two numbers"),
         (application("parallelism", json!(31)), "numberOfTaskSlots to at least 2"),
         (application("restoreMode", json!("CLAIM")), "NO_CLAIM"),
+        (application("flinkConfiguration", json!({ "on-lost-store": "keep" })), "node.outage-timeout"),
         (
             application("flinkConfiguration", json!({ "jobmanager.memory.process.size": "1.5g" })),
             "such as 1600m",

@@ -16,6 +16,10 @@ use super::hierarchy::{OWN_SUBGROUP, Version, own_hierarchies};
 const CONTROLLERS: [&str; 3] = ["cpu", "memory", "pids"];
 /// A process can start in the group while the others are being moved.
 const MOVE_ROUNDS: usize = 5;
+/// An empty group beside the leaf. It records that the service manager starts the node in the delegated group itself.
+const MOVED_MARK: &str = "metastore-moved";
+/// The leaf in which systemd runs `ExecStopPost`.
+const CONTROL_SUBGROUP: &str = ".control";
 
 /// Enables the controllers that this process's v2 group has. The error says why jobs cannot use them.
 pub(crate) fn enable_controllers() -> Result<(), String> {
@@ -49,6 +53,23 @@ pub(crate) fn enable_controllers() -> Result<(), String> {
     enable().map_err(|error| format!("failed to enable the controllers of {}: {error}", group.display()))
 }
 
+/// Lets systemd start the next process while jobs remain in the unit's group. Before version 254 it has no
+/// `DelegateSubgroup`, and starts it in that group, which the kernel rejects while the group has enabled controllers.
+/// Call it from `ExecStopPost`.
+pub(crate) fn disable_controllers() -> io::Result<()> {
+    let own = own_hierarchies().into_iter().find(|it| it.version == Version::Two).map(|it| it.directory);
+    let Some(group) = own.as_deref().filter(|own| own.ends_with(CONTROL_SUBGROUP)).and_then(Path::parent)
+    else {
+        return Ok(());
+    };
+    if !group.join(MOVED_MARK).exists() {
+        return Ok(());
+    }
+    let all: Vec<String> =
+        words(group, "cgroup.subtree_control").iter().map(|name| format!("-{name}")).collect();
+    fs::write(group.join("cgroup.subtree_control"), all.join(" "))
+}
+
 fn words(group: &Path, file: &str) -> Vec<String> {
     fs::read_to_string(group.join(file)).unwrap_or_default().split_whitespace().map(Into::into).collect()
 }
@@ -71,6 +92,9 @@ fn is_delegated(group: &Path) -> bool {
 fn move_to_leaf(group: &Path) -> io::Result<()> {
     let leaf = group.join(OWN_SUBGROUP);
     fs::create_dir_all(&leaf)?;
+    if !words(group, "cgroup.procs").is_empty() {
+        fs::create_dir_all(group.join(MOVED_MARK))?;
+    }
     for _ in 0..MOVE_ROUNDS {
         for pid in words(group, "cgroup.procs") {
             // The process may have exited. One that stays fails the caller's next write.

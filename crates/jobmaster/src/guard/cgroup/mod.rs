@@ -14,7 +14,7 @@ use std::time::{Duration, Instant};
 
 use records::record::{Enforcement, Usage};
 
-pub(crate) use self::delegation::enable_controllers;
+pub(crate) use self::delegation::{disable_controllers, enable_controllers};
 pub(crate) use self::hierarchy::ceilings;
 use self::hierarchy::{Hierarchy, Version, own_hierarchies};
 use super::spec::Limits;
@@ -41,6 +41,10 @@ pub struct Group {
     unified: Option<PathBuf>,
     /// The limits that these groups enforce.
     limited: Limited,
+    /// The files of the v2 group that have a limit, with their values.
+    written: Vec<(&'static str, String)>,
+    /// The memory limit of the v2 group, until its accounting has been reset.
+    memory_bytes: Option<u64>,
 }
 
 /// The limits that a control group enforces, and that therefore need no rlimit or sampling.
@@ -81,8 +85,12 @@ impl Group {
             if !is_needed || fs::create_dir(&directory).is_err() {
                 continue;
             }
-            let set = |file, value: Option<&str>| {
-                value.is_some_and(|it| fs::write(directory.join(file), it).is_ok())
+            let mut set = |file, value: Option<&str>| {
+                let value = value.filter(|it| fs::write(directory.join(file), it).is_ok());
+                group
+                    .written
+                    .extend(value.filter(|_| version == Version::Two).map(|it| (file, it.to_owned())));
+                value.is_some()
             };
             let (memory, processes, quota) = (memory.as_deref(), processes.as_deref(), quota.as_deref());
             let [has_memory, has_processes, has_cpu] = match version {
@@ -102,6 +110,7 @@ impl Group {
             }
             if version == Version::Two {
                 group.unified = Some(directory.clone());
+                group.memory_bytes = limits.memory_bytes.filter(|_| has_memory);
             } else if !(has_memory || has_processes || has_cpu) {
                 let _ = fs::remove_dir(&directory);
                 continue;
@@ -113,6 +122,20 @@ impl Group {
             group.directories.push(directory);
         }
         group
+    }
+
+    /// Sets the limits again if [`disable_controllers`] has removed them. The group then no longer counts the memory
+    /// that the job had before, so this returns the memory limit, once, for the caller to enforce by sampling.
+    pub(super) fn restore_limits(&mut self) -> Option<u64> {
+        let (directory, (first, _)) = self.unified.as_ref().zip(self.written.first())?;
+        if fs::read_to_string(directory.join(first)).is_ok_and(|limit| !limit.starts_with("max")) {
+            return None;
+        }
+        for (file, value) in &self.written {
+            // The files are missing until the node has enabled the controllers again.
+            let _ = fs::write(directory.join(file), value);
+        }
+        self.memory_bytes.take()
     }
 
     /// Opens the v2 group, if there is one, for use with `CLONE_INTO_CGROUP`.

@@ -24,11 +24,12 @@ use crate::engine::failure;
 use crate::engine::flink::application::{client, log, store_ca};
 use crate::engine::flink::script::{self, Status};
 use crate::engine::flink::{Flink, PERIOD};
-use crate::engine::process::lost_its_container;
 use crate::guard::control::Order;
-use crate::guard::spec::{AttemptDir, ExitRecord};
-use crate::job::master::{JobMaster, JobProgress, not_started};
+use crate::guard::spec::{AttemptDir, ExitRecord, Spec};
+use crate::job::master::{JobMaster, JobProgress, is_programs_own, not_started};
 use crate::job::stop_reason::StopReason;
+use crate::state::kept::RunningAttempt;
+use crate::state::usage::UsageGuard;
 use crate::supervisor::attempt::Attempt;
 
 /// The classes of the failures of a job that main() could not start.
@@ -51,6 +52,12 @@ enum Death {
     Hung(Exit),
 }
 
+/// Why a JobMaster stops following a JobManager, and whether that still has processes.
+enum SessionEnd {
+    Dead(StopReason),
+    Running(StopReason),
+}
+
 /// One attempt of an application's JobManager.
 struct Session<'a> {
     master: &'a JobMaster,
@@ -66,37 +73,77 @@ struct Session<'a> {
 
 impl JobMaster {
     /// Supervises a claimed job that has Flink processes of its own.
-    pub(crate) async fn supervise_application(&self, mut job: Job, progress: &mut JobProgress) -> StopReason {
+    pub(crate) async fn supervise_application(
+        &self,
+        mut job: Job,
+        holds: Vec<UsageGuard>,
+        progress: &mut JobProgress,
+    ) -> StopReason {
         if let Some((state, exit)) =
             job.application().and_then(|it| it.outcome).or_else(|| job.instead_of_recovery())
         {
             return StopReason::Over { state, exit, created: job.is_created() };
         }
-        let (flink, mut attempt) = match self.start_job_manager(&job, progress).await {
+        let (flink, (attempt, spec)) = match self.start_job_manager(&job, progress).await {
             Ok(started) => started,
             Err(halt) => return halt,
         };
-        (progress.known, progress.main_started) = (None, true);
         job.start_time_limit(now_ms());
-        let (dir, is_created) = (attempt.dir().clone(), job.is_created());
-        let mut session = Session {
-            master: self,
-            flink: &flink,
-            job: &job,
-            dir,
-            is_created,
-            is_listed: false,
-            has_finished: false,
+        let (epoch, started_at, is_created) = (self.epoch, Instant::now(), job.is_created());
+        let running =
+            RunningAttempt { job, epoch, attempt, spec, started_at, is_created, is_left: false, holds };
+        Box::pin(self.supervise_job_manager(&flink, running, progress)).await
+    }
+
+    /// Continues with a JobManager that an earlier JobMaster has left running.
+    pub(crate) async fn resume_application(
+        &self,
+        running: RunningAttempt,
+        progress: &mut JobProgress,
+    ) -> StopReason {
+        let job = &running.job;
+        let cluster = client(&self.id, job, &self.secrets.get().cloned().unwrap_or_default());
+        let halt = match (job.application().and_then(|it| it.outcome), cluster) {
+            (Some((state, exit)), _) => StopReason::Over { state, exit, created: job.is_created() },
+            (None, Ok(cluster)) => {
+                let flink = Flink::observing(cluster);
+                return Box::pin(self.supervise_job_manager(&flink, running, progress)).await;
+            }
+            (None, Err(reason)) => StopReason::Released(reason),
         };
+        let mut attempt = running.attempt;
+        self.stop(&mut attempt, &halt).await;
+        halt
+    }
+
+    async fn supervise_job_manager(
+        &self,
+        flink: &Flink,
+        mut running: RunningAttempt,
+        progress: &mut JobProgress,
+    ) -> StopReason {
+        (progress.known, progress.main_started) = (None, true);
+        let RunningAttempt { job, attempt, spec, is_left, .. } = &mut running;
+        let (dir, is_created) = (attempt.dir().clone(), job.is_created());
+        let mut session =
+            Session { master: self, flink, job, dir, is_created, is_listed: false, has_finished: false };
         self.host.metrics.running.inc();
         let store_ca = store_ca::keep_current(self.host.applications.as_deref(), attempt.dir().clone());
-        let halt = tokio::select! {
-            halt = session.run(&mut attempt, progress) => halt,
+        let end = tokio::select! {
+            end = session.run(attempt, (spec.attempt, *is_left), progress) => end,
             never = store_ca => match never {},
             (_, never) = async { tokio::join!(flink_leader::follow(&*self.host.kv, &flink.cluster), flink.poll_jobs(None)) } => match never {},
         };
         self.host.metrics.running.dec();
         progress.usage = attempt.usage;
+        let halt = match end {
+            SessionEnd::Dead(halt) => return halt,
+            SessionEnd::Running(halt) => halt,
+        };
+        if let Some(mut running) = self.hand_over(running, &halt, progress) {
+            self.stop(&mut running.attempt, &halt).await;
+            progress.usage = running.attempt.usage;
+        }
         halt
     }
 
@@ -104,7 +151,7 @@ impl JobMaster {
         &self,
         job: &Job,
         progress: &mut JobProgress,
-    ) -> Result<(Flink, Attempt), StopReason> {
+    ) -> Result<(Flink, (Attempt, Spec)), StopReason> {
         let prepared = tokio::select! {
             halt = self.until_stop_reason(job, false) => return Err(halt),
             prepared = self.prepare(job, progress) => prepared,
@@ -117,20 +164,26 @@ impl JobMaster {
             };
             let cluster = client(&self.id, job, &secrets);
             let cluster = cluster.map_err(|reason| not_started(job, failure("CANNOT_START", reason)))?;
-            Ok((Flink::observing(cluster), self.launch(job, number).await?.0))
+            Ok((Flink::observing(cluster), self.launch(job, number).await?))
         };
         started.await.inspect_err(|halt| progress.cannot_start = matches!(halt, StopReason::Released(_)))
     }
 }
 
 impl Session<'_> {
-    /// Returns when the JobManager has no live processes.
-    async fn run(&mut self, attempt: &mut Attempt, progress: &mut JobProgress) -> StopReason {
+    /// Follows the attempt with this number, which an earlier JobMaster may have left.
+    async fn run(
+        &mut self,
+        attempt: &mut Attempt,
+        (number, is_left): (u32, bool),
+        progress: &mut JobProgress,
+    ) -> SessionEnd {
         let (master, flink, job, uptime) = (self.master, self.flink, self.job, Uptime::default());
         let (mut observer, mut tracker) =
             (ClusterObserver::new(master, flink), SnapshotTracker::new(master, flink, job));
         let (task_manager_failure, missing) = watch::channel(None);
         observer.missing_task_manager = Some(missing);
+        let permit = (number, attempt.permit());
         let stop = tokio::select! {
             exit = attempt.exited() => Err(Death::Exited(exit)),
             exit = master.until_job_manager_hangs(flink, &uptime) => Err(Death::Hung(exit)),
@@ -138,6 +191,7 @@ impl Session<'_> {
                 Ok(StopReason::failed(exit, false))
             }
             halt = master.until_stop_reason(job, true) => Ok(halt),
+            halt = Box::pin(master.maintain_owner(job, permit, is_left, progress)) => Ok(halt),
             halt = self.follow(&mut observer, &mut tracker) => Ok(halt),
         };
         let halt = match stop {
@@ -155,14 +209,13 @@ impl Session<'_> {
                 if !self.is_listed && self.may_fail_job(&halt) {
                     let _ = tracker.note_forgotten().await;
                 }
-                return halt;
+                return SessionEnd::Dead(halt);
             }
         };
         if matches!(halt, StopReason::Cancelled(_) | StopReason::Over { .. }) {
-            return self.end(halt, attempt, &mut observer, &mut tracker).await;
+            return SessionEnd::Dead(self.end(halt, attempt, &mut observer, &mut tracker).await);
         }
-        master.stop(attempt, &halt).await;
-        halt
+        SessionEnd::Running(halt)
     }
 
     /// A job that is not created must not be recorded as one that never ran, if another JobManager will start it.
@@ -309,7 +362,7 @@ impl Session<'_> {
         progress: &mut JobProgress,
     ) -> StopReason {
         let node = &self.master.host.options.name;
-        let Some(exit) = exit.filter(|exit| !lost_its_container(Some(exit))) else {
+        let Some(exit) = exit.filter(is_programs_own) else {
             return StopReason::Released(format!("node {node} lost its lease, or the job guard was killed"));
         };
         if let Some(reason) = &exit.error {

@@ -12,6 +12,7 @@
 mod application;
 mod disk;
 mod health;
+mod moving;
 mod observer;
 mod operations;
 mod report;

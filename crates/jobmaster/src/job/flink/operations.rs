@@ -52,7 +52,7 @@ pub(super) async fn savepoint(
     Ok(path)
 }
 
-async fn checkpoint(flink: &Flink, job: &str) -> Result<(), String> {
+pub(super) async fn checkpoint(flink: &Flink, job: &str) -> Result<(), String> {
     let (started, failed) = (Instant::now(), |error: ClusterError| error.to_string());
     let trigger = flink.cluster.trigger_checkpoint(job).await.map_err(failed)?;
     loop {

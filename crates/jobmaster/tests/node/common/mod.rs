@@ -94,7 +94,7 @@ impl Cluster {
         let shutdown = Shutdown::new();
         let give_up = Instant::now() + BOUND;
         let node = loop {
-            match Node::start(kv.clone(), options.clone(), shutdown.clone()).await {
+            match Box::pin(Node::start(kv.clone(), options.clone(), shutdown.clone())).await {
                 // A child that another test has forked shares a stopped node's lock until it calls exec.
                 Err(NodeError::InUse { .. }) if Instant::now() < give_up => {
                     sleep(Duration::from_millis(20)).await;

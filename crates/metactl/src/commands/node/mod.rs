@@ -1,4 +1,4 @@
-//! Implements `metactl node`: lists, drains and forgets nodes.
+//! Implements `metactl node`: lists, cordons, drains and forgets nodes.
 
 mod list;
 
@@ -15,12 +15,24 @@ use crate::{
     show,
 };
 
-/// List dispatchers and server nodes, and drain nodes.
+/// List dispatchers and server nodes, and cordon or drain nodes.
 #[derive(Debug, Subcommand)]
 #[command(after_help = EXAMPLES)]
 pub enum Node {
     /// List the live dispatchers and server nodes.
     List(List),
+    /// Stop placing jobs on nodes. Their running jobs stay.
+    Cordon {
+        /// Names of server nodes.
+        #[arg(value_name = "NODE", required = true)]
+        nodes: Vec<String>,
+    },
+    /// Let cordoned or drained nodes accept jobs again.
+    Uncordon {
+        /// Names of server nodes.
+        #[arg(value_name = "NODE", required = true)]
+        nodes: Vec<String>,
+    },
     /// Stop placing jobs on a node, and wait until it has none left.
     Drain(Drain),
     /// Forget nodes that have left for good, so that `cluster status` no longer reports them.
@@ -35,7 +47,9 @@ const EXAMPLES: &str = "Examples:
   metactl node list -o json
   metactl node list --all --watch
   metactl node drain n1 --timeout 10m && ssh n1 systemctl stop metastore-jobmaster
-  metactl node drain n1 --cancel
+  metactl node drain n1 --deadline 1h
+  metactl node cordon n2 n3
+  metactl node uncordon n1
   metactl node forget n1
 
 A drain stays in effect until it is cancelled, even after this command exits. The node keeps its packages.";
@@ -45,7 +59,10 @@ A drain stays in effect until it is cancelled, even after this command exits. Th
 pub struct Drain {
     /// Name of the server node.
     node: String,
-    /// Maximum time to wait. The drain continues after a timeout.
+    /// Let batch jobs finish for up to this time before they are moved. Deployments and streaming jobs move at once.
+    #[arg(long, value_name = "TIME", value_parser = duration, conflicts_with = "cancel")]
+    deadline: Option<Duration>,
+    /// Maximum time to wait, after any deadline. The drain continues after a timeout.
     #[arg(long, default_value = "5m", value_parser = duration)]
     timeout: Duration,
     /// Cancel the drain, so that the node accepts jobs again.
@@ -58,6 +75,20 @@ impl Node {
         match self {
             Self::List(list) => list.run(globals).await,
             Self::Drain(drain) => drain.run(globals).await,
+            Self::Cordon { nodes } => {
+                for name in nodes {
+                    globals.client().cordon(&name).await?;
+                    show::done(globals, format!("node {name} cordoned"))?;
+                }
+                Ok(OK)
+            }
+            Self::Uncordon { nodes } => {
+                for name in nodes {
+                    globals.client().cancel_drain(&name).await?;
+                    show::done(globals, format!("node {name} uncordoned"))?;
+                }
+                Ok(OK)
+            }
             Self::Forget { nodes } => {
                 for name in nodes {
                     globals.client().forget_node(&name).await?;
@@ -78,9 +109,10 @@ impl Drain {
                 left = jobs;
             }
         };
+        let timeout = self.timeout.saturating_add(self.deadline.unwrap_or_default());
         if self.cancel {
             globals.client().cancel_drain(node).await?;
-        } else if !globals.client().drain(node, self.timeout, report).await? {
+        } else if !globals.client().drain(node, self.deadline, timeout, report).await? {
             return Err(Failure::unavailable(format!(
                 "timed out: {} on {node}: {}; the drain continues: check with metactl node list, or cancel it with \
                  metactl node drain {node} --cancel",

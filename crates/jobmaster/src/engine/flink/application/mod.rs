@@ -197,6 +197,8 @@ impl Start<'_> {
         all.extend(reporter);
         all.extend(script::status_setting(self.job, self.dir));
         all.insert("high-availability.metastore.epoch".into(), self.epoch.to_string());
+        let outage_ms = self.options.host.outage_timeout.as_millis();
+        all.insert("high-availability.metastore.outage-timeout".into(), format!("{outage_ms} ms"));
         let (own, files) =
             settings::security(node, credential(self.job, self.secrets), &self.dir.launch_dir())
                 .map_err(|it| self.cannot_start(it))?;

@@ -19,7 +19,7 @@ const DEFAULTS: [(&str, &str); 5] = [
     ("heartbeat.interval", "1000"),
     // How soon main() learns that its job has ended.
     ("client.retry-period", "500 ms"),
-    // A successor does not wait for this lease, so it only has to outlast outages of the store.
+    // A successor does not wait for this lease, and node.outage-timeout is added to it.
     ("high-availability.metastore.lease", "30 s"),
     ("cluster.registration.error-delay", "1000"),
     ("cluster.registration.refused-registration-delay", "1000"),

@@ -70,6 +70,9 @@ impl JobMaster {
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
             ticks.tick().await;
+            if self.host.pipes.is_renewal_overdue() {
+                judge.excuse_outage(start.elapsed().as_millis() as u64);
+            }
             let reading = match sampler.read().await {
                 Ok(reading) => reading,
                 Err(error) => {

@@ -208,10 +208,12 @@ impl Hosts<'_> {
         .map(drop)
     }
 
-    pub fn restart(&self, process: &Process) -> Result<(), Failure> {
+    pub fn restart(&self, process: &Process, keeps_jobs: bool) -> Result<(), Failure> {
         self.site.check_config(process, false)?;
         if self.site.systemd.is_none() {
-            report(self.site.home.stop(&process.host, &process.name))?;
+            let home = &self.site.home;
+            let words = home.process_sh(&[if keeps_jobs { "hand-over" } else { "stop" }, &process.name]);
+            report(home.run(&process.host, &words, None))?;
             return self.start(process);
         }
         if !self.intent.changes_processes() {
@@ -222,7 +224,10 @@ impl Hosts<'_> {
         let edited =
             edited.ok_or_else(|| Failure::failed(format!("{file} must set store.endpoints on one line")))?;
         // The file changes only while the unit is stopped, so it always shows the endpoints of a running process.
-        self.site.systemctl(process, &["stop"])?;
+        match keeps_jobs {
+            true => self.site.run(&process.host, Script::Units, &["hand_over", process.kind.name()])?,
+            false => self.site.systemctl(process, &["stop"])?,
+        }
         self.site.write_config(process, &edited)?;
         if let Some(directory) = &self.site.directory {
             members::edit_config(directory, &process.name, |text| {

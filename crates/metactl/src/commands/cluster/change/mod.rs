@@ -41,7 +41,7 @@ pub struct Options {
     /// Maximum time that one step waits, as for a drain or for a replica to catch up.
     #[arg(long, value_name = "TIME", default_value = "10m", value_parser = duration)]
     timeout: Duration,
-    /// Stop nodes without draining them. Running jobs with restart strategy none then fail.
+    /// Do not drain a node whose jobs would be stopped. Running jobs with restart strategy none then fail.
     #[arg(long)]
     no_drain: bool,
     /// Discard an unfinished command instead of continuing it. Its completed steps stay in effect.

@@ -7,12 +7,12 @@ use futures_util::future::join_all;
 use meta_api::pb::etcdserverpb as pb;
 use meta_api::socket_url::preferred_url;
 use meta_api::status::member_problem;
-use records::record::Role;
+use records::record::{Capability, Role};
 
 use super::intent::Intent;
 use crate::address::without_scheme;
 use crate::cli::Globals;
-use crate::client::{NodeState, NodeSummary};
+use crate::client::{NodeState, NodeSummary, Presence};
 use crate::commands::cluster::installation::same_host;
 use crate::commands::cluster::setup::{Kind, Process};
 use crate::exit::Failure;
@@ -41,6 +41,8 @@ pub struct Node {
     pub state: NodeState,
     pub runs_jobs: bool,
     pub is_draining: bool,
+    /// True if its jobs outlive a restart of its process.
+    pub reattaches: bool,
 }
 
 impl Node {
@@ -49,7 +51,7 @@ impl Node {
     }
 
     pub fn serves(&self) -> bool {
-        matches!(self.state, NodeState::Alive | NodeState::Draining)
+        matches!(self.state, NodeState::Alive | NodeState::Cordoned | NodeState::Draining)
     }
 
     fn of(row: NodeSummary) -> Self {
@@ -59,7 +61,9 @@ impl Node {
             Some(rest) => (Kind::Dispatcher, Some(rest), node.map(|(_, port)| port)),
             None => (Kind::Jobmaster, node, None),
         };
+        let reattaches = matches!(&row.presence, Presence::Registered { capabilities, .. } if capabilities.contains(Capability::REATTACH));
         Self {
+            reattaches,
             process: address.map(|(host, port)| Process { name: row.node, kind, host, port, second_port }),
             state: row.state,
             runs_jobs: row.roles.iter().any(|role| *role != Role::Dispatcher),

@@ -355,7 +355,9 @@ impl Run<'_> {
             Step::Provision(host) => hosts.provision(host).map(|()| host)?,
             Step::Process(Action::Configure, it) => hosts.configure(it).map(|()| &it.host)?,
             Step::Process(Action::Start, it) => hosts.start(it).map(|()| &it.host)?,
-            Step::Process(Action::Restart, it) => hosts.restart(it).map(|()| &it.host)?,
+            Step::Process(Action::Restart, it) => {
+                hosts.restart(it, self.planner().keeps_jobs(it)).map(|()| &it.host)?
+            }
             Step::Process(Action::Retire, it) => hosts.retire(it).map(|()| &it.host)?,
             Step::UpgradeThisMachine => {
                 release.inspect(|release| hosts.upgrade_this_machine(release));

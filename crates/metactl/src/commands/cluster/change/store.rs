@@ -43,7 +43,7 @@ pub async fn drain(
     progress: &mut Progress,
 ) -> Result<(), Failure> {
     let report = |jobs: Vec<_>| progress.status(format!("  jobs left on {node}: {}", jobs.len()));
-    match globals.client().drain(node, timeout, report).await {
+    match globals.client().drain(node, None, timeout, report).await {
         Ok(false) => Err(Failure::unavailable(format!(
             "{node} still has jobs: see metactl job list, and raise --timeout or pass --no-drain"
         ))),

@@ -105,6 +105,8 @@ pub struct Host {
     /// The digests of the release that `cluster upgrade` has installed, and of one that it has only copied.
     pub release: Option<String>,
     pub staged: Option<String>,
+    /// The roles whose restart stops their jobs, because of the installed release, their unit or systemd's version.
+    pub stops_jobs: BTreeSet<Kind>,
     /// The printed config of each systemd unit.
     pub configs: BTreeMap<Kind, String>,
     /// Why a unit's config could not be printed. Only a [lenient](Survey::lenient) survey has such a host.
@@ -124,6 +126,7 @@ impl Host {
                 ("staged", _) => host.staged = Some(rest.to_owned()),
                 ("config", Some(kind)) => host.configs.entry(kind).or_default().extend([text, "\n"]),
                 ("unreadable", Some(kind)) => drop(host.unreadable.insert(kind, text.to_owned())),
+                ("stops-jobs", Some(kind)) => drop(host.stops_jobs.insert(kind)),
                 ("unit", Some(kind)) => drop(units.insert(kind, text)),
                 ("process", _) => host.add_process(rest),
                 ("directory" | "id" | "addresses" | "log", _) => host.add_directory(fact, subject, text),

@@ -13,6 +13,7 @@ instance() {
 has_units() { [ -n "$found" ] || systemctl list-unit-files --no-legend 'metastore-*.service' | grep -q .; }
 if [ -x "$server" ] && { [ -z "${METASTORE_UNITS:-}" ] || has_units; }; then
   echo "installed $("$server" --version 2> /dev/null), $(stat -Lc %s "$server") bytes"
+  "$server" conf jobmaster 2> /dev/null | grep -q reattach-timeout || printf 'stops-jobs %s\n' dispatcher jobmaster
   ! has_package || echo package
   installed_digest | sed 's/^/release /'
 fi
@@ -26,6 +27,8 @@ if [ -n "${METASTORE_UNITS:-}" ]; then
       continue
     fi
     printf '%s\n' "$printed" | sed "s/^/config $role /"
+    systemctl show --property KillMode --property RestartKillSignal "metastore-$role" |
+      grep -cx -e KillMode=process -e RestartKillSignal=12 | grep -qx 2 || echo "stops-jobs $role"
     pid=$(systemctl show --property MainPID --value "metastore-$role") || exit
     [ "$pid" = 0 ] || echo "unit $role $(instance "$pid" 2> /dev/null)"
   done

@@ -96,6 +96,15 @@ control() {
   die "systemctl $* $unit has failed: see journalctl -u $unit"
 }
 
+# hand_over ROLE: stops the unit's process as a restart does, so that its jobs keep running for the next one.
+hand_over() {
+  pid=$(systemctl show --property MainPID --value "metastore-$1")
+  [ "$pid" = 0 ] || kill -USR2 "$pid"
+  tries=300
+  while [ "$pid" != 0 ] && [ -e "/proc/$pid" ] && [ $((tries -= 1)) != 0 ]; do sleep 0.1; done
+  control "$1" stop
+}
+
 # offer_shared ROLE DIRECTORY NAME: creates the directory if its parent exists, and in it a private one for the user.
 offer_shared() {
   user=$(unit_user "$1")

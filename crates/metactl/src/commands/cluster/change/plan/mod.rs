@@ -102,6 +102,12 @@ impl Planner<'_> {
             && self.cluster.nodes.get(&process.name).is_some_and(|node| node.runs_jobs && node.serves())
     }
 
+    /// True if a restart leaves the process's jobs running. Installing an earlier release makes it false.
+    pub fn keeps_jobs(&self, process: &Process) -> bool {
+        self.cluster.nodes.get(&process.name).is_some_and(|node| node.reattaches)
+            && self.survey.host(&process.host).is_some_and(|host| !host.stops_jobs.contains(&process.kind))
+    }
+
     fn addition(&self, process: &Process) -> Vec<Step> {
         let has_own_config = self.has_directory || self.survey.systemd.is_some();
         let lacks_member =
@@ -141,7 +147,10 @@ impl Planner<'_> {
         let mut steps = Vec::new();
         for process in processes {
             let restarts = self.needs_restart(process);
-            let drains = restarts && self.survey.running(process).is_some() && self.needs_drain(process);
+            let drains = restarts
+                && self.survey.running(process).is_some()
+                && self.needs_drain(process)
+                && !self.keeps_jobs(process);
             steps.extend(on(process, drains.then_some(Action::Drain)));
             steps.extend((!self.has_release(process)).then(|| Step::Install(same_host(&process.host))));
             let actions = [

@@ -89,9 +89,10 @@ impl Model {
         } else if process.kind != Kind::Replica {
             let is_draining = self.cluster.nodes.get(&process.name).is_some_and(|node| node.is_draining);
             let state = if serves { NodeState::Alive } else { NodeState::Lost };
-            self.cluster
-                .nodes
-                .insert(process.name.clone(), Node { process: None, state, runs_jobs: true, is_draining });
+            self.cluster.nodes.insert(
+                process.name.clone(),
+                Node { process: None, state, runs_jobs: true, is_draining, reattaches: false },
+            );
         }
     }
 
@@ -218,6 +219,23 @@ fn each_process_restarts_once_with_the_leader_last_and_an_operators_drain_stays(
         let order = "Restart replica-2, Restart replica-3, Restart replica-1, Restart jobmaster-1, Restart jobmaster-2";
         assert_resumes(&model, order);
     }
+}
+
+#[test]
+fn a_restart_drains_only_the_nodes_whose_jobs_it_would_stop() {
+    let mut model = Model::new(THREE).restart(None);
+    let drained = |model: &Model| -> Vec<String> {
+        let name = |step| match step {
+            Step::Process(Action::Drain, process) => Some(process.name),
+            _ => None,
+        };
+        model.planner().steps().into_iter().filter_map(name).collect()
+    };
+    assert_eq!(drained(&model), ["jobmaster-1", "jobmaster-2"]);
+    model.cluster.nodes.values_mut().for_each(|node| node.reattaches = true);
+    assert_eq!(drained(&model), [""; 0]);
+    model.host("b").stops_jobs.insert(process("jobmaster-2@b").kind);
+    assert_eq!(drained(&model), ["jobmaster-2"]);
 }
 
 #[test]

@@ -38,7 +38,8 @@ pub fn run(home: &Home, arguments: &[&str]) -> Result<(), Failure> {
             machine.restore(kind(role)?, name, backup, settings)
         }
         ["install", name] => machine.install(name),
-        ["stop", name] => machine.stop(name),
+        ["stop", name] => machine.stop(name, Signal::TERM),
+        ["hand-over", name] => machine.stop(name, Signal::USR2),
         ["stop-all", role] => machine.stop_all(kind(role)?),
         _ => Err(Failure::usage("unknown arguments")),
     }
@@ -114,7 +115,7 @@ impl Machine {
         }
     }
 
-    fn stop(&self, name: &str) -> Result<(), Failure> {
+    fn stop(&self, name: &str, signal: Signal) -> Result<(), Failure> {
         let _lock = self.lock(name)?;
         let Some(pid) = self.pid_of(name) else {
             print(format!("{name} is not running"));
@@ -125,10 +126,11 @@ impl Machine {
             let _ = Pid::from_raw(pid).map(|pid| kill_process(pid, signal));
             wait_for(timeout, || !self.is_process(pid, name) && !procfs::is_dying(pid))
         };
-        if !ends_after(Signal::TERM, self.stop_timeout) {
+        if !ends_after(signal, self.stop_timeout) {
             say(format!(
-                "{name} is still running {} s after SIGTERM; sending SIGKILL",
-                self.stop_timeout.as_secs()
+                "{name} is still running {} s after {}; sending SIGKILL",
+                self.stop_timeout.as_secs(),
+                if signal == Signal::TERM { "SIGTERM" } else { "SIGUSR2" }
             ));
             if !ends_after(Signal::KILL, KILL_TIMEOUT) {
                 return Err(Failure::failed(format!("{name} is still running after SIGKILL")));
@@ -145,7 +147,7 @@ impl Machine {
         if names.is_empty() {
             print(format!("no {} is running", kind.name()));
         }
-        in_parallel(&Vec::from_iter(names), |name| self.stop(name)).into_iter().collect()
+        in_parallel(&Vec::from_iter(names), |name| self.stop(name, Signal::TERM)).into_iter().collect()
     }
 
     /// Restores the store for a replica, and the packages for any other process. `-` reads a tar archive.

@@ -175,7 +175,7 @@ final class Election implements LeaderElectionDriverFactory, AutoCloseable {
 
         private void campaign() throws StoreException, InterruptedException {
             long sentAt = System.nanoTime();
-            JsonNode granted = store.call("lease/grant", Json.object().put("TTL", store.settings.lease.toSeconds()));
+            JsonNode granted = store.call("lease/grant", Json.object().put("TTL", store.settings.ttl().toSeconds()));
             heldLease = granted.path("ID").asLong();
             Term candidate = new Term(store, heldLease);
             if (candidate.win(sentAt)) {

@@ -26,9 +26,11 @@ final class Settings {
     static final ConfigOption<String> KEY_FILE = text("tls.key-file");
     static final ConfigOption<String> USER = text("user");
     static final ConfigOption<String> PASSWORD_FILE = text("password-file");
-    // A node sets these three for the processes of an application.
+    // A node sets these four for the processes of an application.
     static final ConfigOption<String> TOKEN_FILE = text("token-file");
     static final ConfigOption<Long> EPOCH = ConfigOptions.key(PREFIX + "epoch").longType().defaultValue(0L);
+    static final ConfigOption<Duration> OUTAGE_TIMEOUT =
+            ConfigOptions.key(PREFIX + "outage-timeout").durationType().defaultValue(Duration.ZERO);
     static final ConfigOption<Boolean> RETAIN_RESULTS =
             ConfigOptions.key(PREFIX + "retain-results").booleanType().defaultValue(false);
     // And these for the JobManager of a deployment: see DeploymentState.
@@ -54,6 +56,8 @@ final class Settings {
     @Nullable final Path tokenFile;
     /** If it is not 0, every JobManager with a lower epoch is known to be dead. */
     final long epoch;
+    /** How much longer than its lease a leader waits for the store. Only a JobManager that its node fences may. */
+    private final Duration outageTimeout;
 
     Settings(Configuration configuration) {
         keys = new Keys(configuration.get(HighAvailabilityOptions.HA_CLUSTER_ID));
@@ -68,6 +72,7 @@ final class Settings {
         passwordFile = path(configuration, PASSWORD_FILE);
         tokenFile = path(configuration, TOKEN_FILE);
         epoch = configuration.get(EPOCH);
+        outageTimeout = Duration.ofSeconds(epoch > 0 ? configuration.get(OUTAGE_TIMEOUT).toSeconds() : 0);
         if ((certFile == null) != (keyFile == null)) {
             throw invalid(CERT_FILE, "set it together with " + KEY_FILE.key());
         }
@@ -85,6 +90,11 @@ final class Settings {
         }
     }
 
+    /** The TTL of the leader's lease in the store. */
+    Duration ttl() {
+        return lease.plus(outageTimeout);
+    }
+
     /** The interval between renewals of the lease. A leader also steps down this long before the lease can expire. */
     Duration renewal() {
         return lease.dividedBy(8);
@@ -97,6 +107,11 @@ final class Settings {
 
     /** How long a request is retried. It outlasts the lease, so that Flink sees a lost leadership before the failure. */
     Duration retryTimeout() {
+        return startupTimeout().plus(outageTimeout);
+    }
+
+    /** How long a starting process tries to reach the store. */
+    Duration startupTimeout() {
         return lease.multipliedBy(2);
     }
 

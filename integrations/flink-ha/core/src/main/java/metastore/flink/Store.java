@@ -109,6 +109,7 @@ final class Store {
 
     private Snapshot read(String key, boolean isStartup) throws StoreException {
         long began = System.nanoTime();
+        Duration timeout = isStartup ? settings.startupTimeout() : settings.retryTimeout();
         Map<URI, StoreException> failures = new TreeMap<>();
         do {
             URI endpoint = endpoint();
@@ -125,7 +126,7 @@ final class Store {
                     && failures.values().stream().allMatch(e -> e.outcome == Outcome.MISCONFIGURED)) {
                 break;
             }
-        } while (System.nanoTime() - began < settings.retryTimeout().toNanos() && pause());
+        } while (System.nanoTime() - began < timeout.toNanos() && pause());
         String reasons = failures.values().stream().map(Throwable::getMessage).distinct().collect(joining("; "));
         throw new StoreException(Outcome.NOT_SENT, "failed to read from the store: " + reasons);
     }

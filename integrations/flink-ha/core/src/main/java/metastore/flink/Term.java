@@ -172,6 +172,6 @@ final class Term {
 
     /** The store counts the lease from a later time, so this JobManager steps down before another can be elected. */
     private long deadlineAfter(long sentAt) {
-        return sentAt + store.settings.lease.minus(store.settings.renewal()).toNanos();
+        return sentAt + store.settings.ttl().minus(store.settings.renewal()).toNanos();
     }
 }

@@ -89,6 +89,22 @@ class ElectionTest {
     }
 
     @Test
+    void aLeaderThatItsNodeFencesWaitsForTheStore() throws Exception {
+        try (Proxy proxy = new Proxy(Replica.shared().endpoint)) {
+            Configuration behindProxy = through(proxy).set(Settings.EPOCH, 1L);
+            behindProxy.setString(Settings.LEASE.key(), "4 s");
+            behindProxy.setString(Settings.OUTAGE_TIMEOUT.key(), "1 h");
+            JobManager leader = cluster.start(behindProxy);
+            leader.granted();
+            proxy.rule = route -> Fault.STAY_SILENT;
+            assertThat(leader.events.poll(6, SECONDS)).isNull();
+            proxy.rule = route -> Fault.NONE;
+            assertThat(leader.services.backend.counter(new JobID()).getAndIncrement()).isEqualTo(1);
+            leader.close();
+        }
+    }
+
+    @Test
     void aCompactedWatchMissesNoLeaderAndReportsNoLoss() throws Exception {
         JobManager leader = cluster.start(configuration);
         UUID session = leader.lead("http://first");

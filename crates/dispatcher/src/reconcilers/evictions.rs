@@ -1,0 +1,112 @@
+//! Evicts the jobs of nodes whose lease has ended, once this dispatcher's promises allow it: see `records::fencing`.
+
+use std::collections::{BTreeSet, HashSet};
+use std::sync::Arc;
+use std::time::Duration;
+
+use cluster_member::reconciler::{RECONCILE_EVERY, Reconciler};
+use futures_util::{StreamExt as _, stream};
+use meta_client::Stored;
+use process_kit::RoundReport;
+use records::fencing::evict;
+use records::keys::{JobOwnerKey, NodeKey};
+use records::record::{Fence, JobOwner};
+use records::{Failure, JobId, Parsed, Scope, View};
+use tokio::time::Instant;
+
+use super::runner::skip_record;
+use crate::error::ApiError;
+use crate::state::{AppState, with_deadline};
+
+/// How often a lease is checked that has outlived its registration, as during a restart of its node's process.
+const LEASE_POLL: Duration = Duration::from_millis(250);
+/// The evictions in flight, so that the jobs of a large node move together.
+const CONCURRENCY: usize = 32;
+
+/// A job whose fence names no registered node.
+struct Orphan {
+    job: JobId,
+    owner: Arc<Stored<JobOwner>>,
+    fence: Fence,
+}
+
+pub(crate) struct Evictor {
+    app: AppState,
+    nodes: Parsed<NodeKey>,
+    owners: Parsed<JobOwnerKey>,
+    orphans: Vec<Orphan>,
+    checked_at: Option<Instant>,
+}
+
+impl Evictor {
+    pub fn new(app: AppState) -> Self {
+        Self {
+            app,
+            nodes: Parsed::default(),
+            owners: Parsed::default(),
+            orphans: Vec::new(),
+            checked_at: None,
+        }
+    }
+
+    fn find_orphans(&mut self, view: &View) {
+        self.owners.update(view);
+        let mut leases: HashSet<_> = self.nodes.iter().map(|(_, node)| node.lease).collect();
+        let orphan = |(key, owner): (&JobOwnerKey, &Arc<Stored<JobOwner>>)| {
+            let fence = owner.fence().filter(|fence| !leases.contains(&fence.lease))?;
+            Some(Orphan { job: key.job.clone(), owner: owner.clone(), fence })
+        };
+        self.orphans = self.owners.iter().filter_map(orphan).collect();
+        leases.extend(self.orphans.iter().map(|orphan| orphan.fence.lease));
+        self.app.promises.with(|promises, now_ms| promises.set_known(leases, now_ms));
+    }
+}
+
+impl Reconciler for Evictor {
+    const NAME: &'static str = "evictions";
+    type Error = ApiError;
+
+    async fn round(&mut self, view: &View, report: &mut RoundReport) -> Result<(), ApiError> {
+        // A fence is written only under a registered lease, so a job becomes an orphan only when a registration changes.
+        let has_changed = !self.nodes.update(view).is_empty();
+        if !has_changed && self.checked_at.is_some_and(|at| at.elapsed() < self.next_due()) {
+            return Ok(());
+        }
+        self.checked_at = Some(Instant::now());
+        self.find_orphans(view);
+        let app = &self.app;
+        for lease in self.orphans.iter().map(|orphan| orphan.fence.lease).collect::<BTreeSet<_>>() {
+            let has_ended = app.promises.with(|promises, _| promises.has_ended(lease));
+            if !has_ended && with_deadline(app.kv.lease_time_to_live(lease)).await?.is_none() {
+                app.promises.with(|promises, now_ms| promises.note_ended(lease, now_ms));
+            }
+        }
+        let is_due = |orphan: &&Orphan| app.promises.with(|it, now_ms| it.may_evict(&orphan.fence, now_ms));
+        let due: Vec<_> = self.orphans.iter().filter(is_due).map(|orphan| commit(app, orphan)).collect();
+        let outcomes: Vec<_> = stream::iter(due).buffer_unordered(CONCURRENCY).collect().await;
+        for (orphan, outcome) in outcomes {
+            match outcome {
+                Ok(true) => {
+                    tracing::info!(job = %orphan.job, node = orphan.owner.node, "evicted the job of a lost node");
+                    report.add("evicted", 1);
+                }
+                Ok(false) | Err(Failure::Contended) => {}
+                Err(Failure::Refused(rejection)) => {
+                    skip_record(report, &JobOwnerKey::new(&orphan.job), rejection.into())?
+                }
+                Err(Failure::Store(error)) => return Err(error.into()),
+            }
+        }
+        Ok(())
+    }
+
+    fn next_due(&self) -> Duration {
+        if self.orphans.is_empty() { RECONCILE_EVERY } else { LEASE_POLL }
+    }
+}
+
+async fn commit<'a>(app: &AppState, orphan: &'a Orphan) -> (&'a Orphan, Result<bool, Failure>) {
+    let scope = Scope::default().and_job(&orphan.job);
+    let done = app.carry(&scope, |view| evict(view, &orphan.job, &orphan.owner)).await;
+    (orphan, done.map(|done| done.answer))
+}

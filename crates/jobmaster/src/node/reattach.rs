@@ -1,0 +1,82 @@
+//! Continues with the attempts that the node's previous process has left running, and leaves them to the next one.
+//!
+//! Their owner keys name the previous lease, which is therefore renewed until the JobMasters of the new session have
+//! given each key the new one. Only the registration ends, so that all other work of the old process fails over.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
+
+use cluster_member::session::KeepAlive;
+use meta_client::{Kv, Stored};
+use meta_types::LeaseId;
+use records::keys::{NodeKey, RunOwnerKey};
+use records::nodes::end_registration;
+use records::record::{Node, NodeRef};
+use records::{Failure, Scope, View, carry_out};
+use retry_policy::Policy;
+use tokio::time::{Instant, sleep};
+
+use crate::guard::control::Boottime;
+use crate::state::Host;
+use crate::state::kept::RunningAttempt;
+use crate::supervisor::attempt::Attempt;
+use crate::supervisor::handover::Survivor;
+
+/// The interval between renewals of an earlier lease. The first is urgent, because the restart has used up its time.
+const RENEW_EVERY: Duration = Duration::from_millis(250);
+
+/// Makes the survivors wait for the JobMasters of the next session. Returns the leases that they depend on.
+pub(super) fn adopt(host: &Arc<Host>, survivors: Vec<Survivor>) -> BTreeSet<LeaseId> {
+    for survivor in survivors {
+        let (id, job, spec) =
+            (survivor.guard.job.clone(), survivor.handover.job.clone(), survivor.spec.clone());
+        tracing::info!(job = %id, attempt = spec.attempt, "reattached to a running attempt");
+        let holds = job.packages().map(|package| host.gates.hold(&package.op)).collect();
+        let started_at_ms = job.attempts.last().map_or(0, |attempt| attempt.started_at_ms);
+        let age = Duration::from_millis(cluster_member::now_ms().saturating_sub(started_at_ms));
+        let started_at = Instant::now().checked_sub(age).unwrap_or_else(Instant::now);
+        let (attempt, epoch) = (Attempt::reattach(&host.pipes, survivor), spec.epoch);
+        let (is_created, is_left) = (false, true);
+        host.kept
+            .leave(id, RunningAttempt { job, epoch, attempt, spec, started_at, is_created, is_left, holds });
+    }
+    let leases: BTreeSet<LeaseId> = host.pipes.fences().iter().map(|fence| fence.lease).collect();
+    for lease in &leases {
+        tokio::spawn(host.shutdown.token().run_until_cancelled_owned(renew(host.clone(), *lease)));
+    }
+    leases
+}
+
+/// Renews a lease of an earlier process, for as long as an attempt depends on it.
+async fn renew(host: Arc<Host>, lease: LeaseId) {
+    let mut keep_alive = KeepAlive::every(RENEW_EVERY);
+    keep_alive.retry = Policy::UNAVAILABLE;
+    keep_alive.timeout = Some(host.options.host.keep_alive);
+    let is_unused = async {
+        while host.pipes.fences().iter().any(|fence| fence.lease == lease) {
+            sleep(RENEW_EVERY).await;
+        }
+    };
+    tokio::select! {
+        () = keep_alive.run(&*host.kv, lease, Boottime::now, |sent_at| host.pipes.renewed(lease, sent_at)) => {}
+        () = is_unused => {}
+    }
+}
+
+/// Ends the registration under `name` if `is_ended` accepts it, and keeps its lease.
+pub(super) async fn deregister(
+    kv: &dyn Kv,
+    name: &str,
+    is_ended: impl Fn(&Stored<Node>) -> bool,
+) -> Result<(), Failure> {
+    let key = NodeKey { node: name.to_owned() };
+    let scope = Scope::default().and_key(&key);
+    let Some(held) = View::load(kv, scope.clone()).await?.readable(&key)?.filter(is_ended) else {
+        return Ok(());
+    };
+    let scope = if held.is_dispatcher() { scope.and_all::<RunOwnerKey>() } else { scope };
+    let ended = NodeRef { node: key.node, incarnation: held.create_revision };
+    while carry_out(kv, &scope, |view| end_registration(view, &ended)).await?.answer {}
+    Ok(())
+}
