@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
 """Flink applications on our nodes: `applications.py FLINK_HOME METASTORED DIR [PART]...`. Needs root.
 
-The parts are tour, access, upgrades, drain, faults, failures, task_managers, finished_once, metrics, sql, examples and
-versions; the default is all. The cluster is secured, and each node has a network namespace. A deployment of Tally runs throughout.
+The parts are tour, access, upgrades, drain, faults, failures, task_managers, finished_once, metrics, sql, examples, versions
+and those of undisturbed.py; the default is all. The cluster is secured, and each node has a network namespace. A deployment of Tally runs throughout.
 """
 import json
 import os
@@ -18,6 +18,7 @@ from contextlib import ExitStack, suppress
 from pathlib import Path
 
 import scrapes
+import undisturbed
 from ha_cluster import prepare, with_plugin
 from hosts import NODES, REPLICAS, Hosts, jvms, leave_the_host_network
 from scene import check, check_quietly, until
@@ -180,7 +181,7 @@ def faults(scene):
     print(f"seed {seed}", flush=True)
     chance, counts, hosts, first = random.Random(seed), Counter(), scene.hosts, scene.tally.describe()["job"]
     for _ in range(FAULTS):
-        kind = chance.choice(["jobmanager", "taskmanager", "node", "partition", "short partition", "replica", "dispatcher"])
+        kind = chance.choice(["jobmanager", "taskmanager", "node", "node restart", "partition", "short partition", "replica", "dispatcher"])
         counts[kind] += 1
         processes, starts = scene.processes(), len(scene.tally.starts())
         node = chance.choice(processes)[1]
@@ -192,11 +193,11 @@ def faults(scene):
             time.sleep(chance.uniform(1, 5)) if kind.startswith("short") else scene.recovers(starts)
             hosts.partition(node, False)
         else:
-            name = {"node": node, "replica": chance.choice(list(REPLICAS)), "dispatcher": "dispatcher-1"}[kind]
+            name = {"replica": chance.choice(list(REPLICAS)), "dispatcher": "dispatcher-1"}.get(kind, node)
             hosts.kill(name)
-            hosts.start(name)
             if kind == "node":
                 scene.recovers(starts)
+            hosts.start(name)
         scene.tally.checkpoints_again(within=180)
         until("the cluster is whole", lambda: all(name in str(hosts.ask("/nodes")) for name in NODES))
     scene.tally.check_recoveries()
@@ -287,7 +288,7 @@ def end(scene):
 
 def main():
     parts = (tour, access, upgrades, drain, faults, failures, task_managers, finished_once, scrapes.metrics)
-    parts += (examples.sql, examples.examples, versions)
+    parts += (*undisturbed.PARTS, examples.sql, examples.examples, versions)
     parts = {part.__name__: part for part in parts}
     chosen = sys.argv[4:] or parts
     if "examples" in chosen:

@@ -79,6 +79,10 @@ class Hosts:
         self.processes[name].kill()
         self.processes[name].wait()
 
+    def is_ready(self, name):
+        port = REPLICAS.get(name) or (8092 if name in NODES else 8081)
+        return self.ask("/readyz", url=f"https://{NODES.get(name, GATEWAY)}:{port}")[0] == 200
+
     def partition(self, name, is_cut):
         """Drops the node's packets silently, or ends that."""
         run("ip", "link", "set", name, *(["nomaster"] if is_cut else ["master", "br0"]))

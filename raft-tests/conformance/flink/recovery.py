@@ -268,7 +268,7 @@ class Round:
         check_quietly("the old job keeps running", is_untouched and self.tally.lines()[-1].event != "last", self.tally.describe())
 
     def kill(self, victim: str) -> None:
-        if victim == "dispatcher" or (victim == "node" and self.testbed.session):
+        if victim == "dispatcher" or victim == "node":
             # The job itself would not notice.
             self.upgrade(victim)
             return

@@ -150,6 +150,28 @@ def host_of_job(ctl, pattern):
     return host
 
 
+def restarts_keep_the_job(ctl, host, pattern):
+    machines = ctl.machines
+
+    def pids():
+        return machines.on(host, 'pgrep -f "^[^ ]*java .*$1" || true', pattern)
+
+    before, node = pids(), f"jobmaster-{host[-1]}"
+    for what, action in [
+        ("systemctl restart", lambda: machines.on(host, "systemctl restart metastore-jobmaster")),
+        ("a crash", lambda: machines.on(host, "systemctl kill --kill-who=main --signal=KILL metastore-jobmaster")),
+        ("a package upgrade", lambda: ctl.run("cluster", "upgrade", package_file(machines), node)),
+        ("cluster restart", lambda: ctl.run("cluster", "restart", node)),
+    ]:
+        owners = ctl.run("get", "--prefix", "/job-owner/")
+        action()
+        until("the node has reattached", lambda owners=owners: is_healthy(ctl) and ctl.run("get", "--prefix", "/job-owner/") != owners)
+        check(f"{what} leaves the job's process running", pids() == before, (before, pids()))
+    machines.on(host, "systemctl stop metastore-jobmaster")
+    check("systemctl stop ends the job's process", not pids(), pids())
+    machines.on(host, "systemctl start metastore-jobmaster")
+
+
 def reboot_without_the_mount(ctl, host):
     machines = ctl.machines
     boot = machines.on(host, "sed -i 's|^/srv/shared|/dev/absent|; s|none bind|ext4 ro|' /etc/fstab; cat /proc/sys/kernel/random/boot_id")
@@ -202,7 +224,9 @@ def campaign(machines, is_short):
     backup_timer(ctl)
     if not is_short:
         until("the application counts", lambda: len(counts(ctl)) > 100, pause=2)
-    host = host_of_job(ctl, "86400" if is_short else "TaskManagerRunner")
+    pattern = "86400" if is_short else "TaskManagerRunner"
+    restarts_keep_the_job(ctl, host_of_job(ctl, pattern), pattern)
+    host = host_of_job(ctl, pattern)
     reboot_without_the_mount(ctl, host)
     replace(ctl, host)
     if is_short:

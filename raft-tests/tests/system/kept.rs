@@ -39,7 +39,10 @@ struct Scene {
 
 impl Scene {
     async fn start() -> Self {
-        let world = JobCluster::start(3, 1, 2, |options| steady_leases(options).set("node.slots", SLOTS));
+        // Without promises, an outage kills the jobs that are not kept.
+        let world = JobCluster::start(3, 1, 2, |options| {
+            steady_leases(options).set("node.slots", SLOTS).set("node.outage-timeout", "0s")
+        });
         let go = world.scratch.path().join("go");
         mknodat(CWD, &go, FileType::Fifo, Mode::RUSR | Mode::WUSR, 0).expect("a FIFO can be made");
         world.cluster.ctl().ok(&["node", "drain", OTHER]);

@@ -7,6 +7,7 @@ mod kept;
 mod leader_deaths;
 mod package_faults;
 mod read_your_runs;
+mod reattach;
 mod rounds;
 mod run_cases;
 mod run_deletes;

@@ -14,7 +14,7 @@ use testkit::{ClusterOptions, Rest, eventually_async};
 const NEVER: &str = "10m";
 
 pub fn no_lease_ends(options: ClusterOptions) -> ClusterOptions {
-    options.set("node.lease", NEVER).set("node.lease.margin", "60s")
+    options.set("node.lease", NEVER).set("node.lease.margin", "60s").set("node.reattach-timeout", "200ms")
 }
 
 async fn until_gone(pid: u32) {

@@ -1,0 +1,226 @@
+//! Tests that jobs outlive their node's process, and that whatever cannot be reattached is dead before anything starts.
+
+use raft_tests::rounds::steady_leases;
+use raft_tests::strike::{children, is_gone, kill_supervisor, processes_of, send};
+use raft_tests::{JobCluster, RECOVERY, job_of, job_reaches, run_request};
+use rustix::process::Signal;
+use serde_json::{Value, json};
+use testkit::{ClusterOptions, eventually};
+
+const NODE: &str = "jobmaster-1";
+
+/// One replica, one dispatcher and one node, with a job that ends when [`Scene::finish`] is called.
+struct Scene {
+    world: JobCluster,
+    node: &'static str,
+    job: String,
+    main: u32,
+}
+
+impl Scene {
+    async fn start(node: &'static str, configuration: Value) -> Self {
+        Self::start_with(node, configuration, |options| options).await
+    }
+
+    async fn start_with(
+        node: &'static str,
+        configuration: Value,
+        configure: fn(ClusterOptions) -> ClusterOptions,
+    ) -> Self {
+        let world = JobCluster::start(1, 1, usize::from(node == NODE), configure);
+        assert!(
+            std::process::Command::new("mkfifo")
+                .arg(world.scratch.path().join("go"))
+                .status()
+                .unwrap()
+                .success()
+        );
+        let directory = world.scratch.path().display().to_string();
+        let mut request = run_request(&world.upload().await, "t", "LockedUntil", &[&directory]);
+        request["flinkConfiguration"] = configuration;
+        let rest = world.cluster.rest(0);
+        assert_eq!(rest.post("/run-async", &request).await.unwrap().0, 200);
+        let job = job_of(&rest, "t").await;
+        job_reaches(&rest, &job, "RUNNING").await;
+        let scene = Self { main: processes_of(&job)[0], world, node, job };
+        if request["flinkConfiguration"]["on-lost-store"] != "keep" {
+            scene.until("the owner key has a fence", || scene.owner().contains("witnesses"));
+        }
+        scene
+    }
+
+    fn until(&self, what: &str, holds: impl Fn() -> bool) {
+        eventually(RECOVERY, what, || if holds() { Ok(()) } else { Err(self.owner()) });
+    }
+
+    fn owner(&self) -> String {
+        self.world.cluster.ctl().ok(&["get", &format!("/job-owner/{}", self.job), "--print-value-only"])
+    }
+
+    fn pid(&self) -> u32 {
+        self.world.cluster.pids[self.node]
+    }
+
+    fn stop(&self, signal: Signal) {
+        let pid = self.pid();
+        send(pid, signal);
+        self.until("the process has exited", || is_gone(pid));
+    }
+
+    /// Restarts the node, and waits until its new incarnation owns the job.
+    fn restart(&mut self, signal: Signal) {
+        let before = self.owner();
+        self.stop(signal);
+        self.world.cluster.restart(self.node);
+        self.until("the attempt is resumed", || self.owner() != before);
+    }
+
+    fn until_starts(&self, count: usize) {
+        self.until("main() starts", || self.world.starts_of(&self.job).len() == count);
+        self.world.no_overlap();
+    }
+
+    async fn finish(&self, starts: usize) {
+        std::fs::write(self.world.scratch.path().join("go"), "").unwrap();
+        job_reaches(&self.world.cluster.rest(0), &self.job, "FINISHED").await;
+        self.until_starts(starts);
+        self.world.cluster.ctl().ok(&["doctor"]);
+    }
+
+    fn work_dir(&self) -> std::path::PathBuf {
+        self.world.cluster.path().join(format!("{}/work", self.node))
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_job_outlives_restarts_and_crashes_of_a_node_and_of_a_hosting_dispatcher() {
+    let once = json!({ "restart-strategy.type": "none" });
+    for (node, configuration) in
+        [(NODE, once.clone()), ("dispatcher-1", once), (NODE, json!({ "on-lost-store": "keep" }))]
+    {
+        let mut s = Scene::start(node, configuration).await;
+        for signal in [Signal::USR2, Signal::KILL] {
+            s.restart(signal);
+            assert_eq!(processes_of(&s.job), [s.main], "{node}, {signal:?}");
+        }
+        s.finish(1).await;
+        assert_eq!(std::fs::read_dir(s.work_dir().join("guards")).unwrap().count(), 0);
+    }
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_job_that_ends_without_a_node_is_recorded_and_a_reattached_one_can_be_stopped() {
+    let mut s = Scene::start(NODE, json!({})).await;
+    s.restart(Signal::USR2);
+    s.stop(Signal::TERM);
+    assert!(is_gone(s.main), "a node that stops takes its jobs with it");
+    s.world.cluster.restart(NODE);
+    s.until_starts(2);
+    kill_supervisor(s.pid());
+    s.stop(Signal::KILL);
+    std::fs::write(s.world.scratch.path().join("go"), "").unwrap();
+    s.until("main() has exited", || processes_of(&s.job).is_empty());
+    s.world.cluster.restart(NODE);
+    job_reaches(&s.world.cluster.rest(0), &s.job, "FINISHED").await;
+    s.until_starts(2);
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_job_outlives_an_outage_in_which_its_node_restarts_but_not_the_loss_of_its_witness() {
+    let mut s = Scene::start_with(NODE, json!({}), steady_leases).await;
+    s.world.cluster.kill("replica-1");
+    s.stop(Signal::KILL);
+    s.world.cluster.restart(NODE);
+    // The length of the fault: two leases.
+    tokio::time::sleep(2 * raft_tests::rounds::STEADY_LEASE).await;
+    assert!(!is_gone(s.main), "killed by the outage");
+    s.world.cluster.kill("dispatcher-1");
+    eventually(RECOVERY, "the guard kills the job", || is_gone(s.main).then_some(()).ok_or(String::new()));
+    s.world.cluster.restart("replica-1");
+    s.world.cluster.restart("dispatcher-1");
+    s.until_starts(2);
+    s.finish(2).await;
+}
+
+/// Nomad's issue 1795: after a reboot, the node starts nothing from its own files while the store cannot be asked.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_rebooted_node_starts_nothing_by_itself() {
+    let mut s = Scene::start(NODE, json!({})).await;
+    let guards = children(s.pid());
+    kill_supervisor(s.pid());
+    s.stop(Signal::KILL);
+    guards.into_iter().for_each(|guard| send(guard, Signal::KILL));
+    s.world.cluster.ctl().ok(&["job", "cancel", &s.job, "--no-wait"]);
+    s.world.cluster.kill("replica-1");
+    s.world.cluster.restart(NODE);
+    let pipes = s.work_dir().join("guards");
+    eventually(RECOVERY, "the takeover", || {
+        (pipes.read_dir().unwrap().count() == 0).then_some(()).ok_or(String::new())
+    });
+    assert!(processes_of(&s.job).is_empty());
+    s.world.cluster.restart("replica-1");
+    job_reaches(&s.world.cluster.rest(0), &s.job, "CANCELED").await;
+    s.until_starts(1);
+}
+
+/// Nomad's issue 17424: the job has lost its owner while the node was away, and the node's first view may not show that.
+#[tokio::test(flavor = "multi_thread")]
+async fn a_reattached_attempt_whose_epoch_has_ended_is_killed_before_the_next_starts() {
+    let mut s = Scene::start(NODE, json!({})).await;
+    kill_supervisor(s.pid());
+    s.stop(Signal::KILL);
+    s.world.cluster.ctl().ok(&["del", &format!("/job-owner/{}", s.job)]);
+    assert!(!is_gone(s.main));
+    s.world.cluster.restart(NODE);
+    s.until_starts(2);
+    assert!(is_gone(s.main));
+    s.finish(2).await;
+}
+
+/// Nomad's issue 632: a failed reattachment leaves no process behind.
+#[tokio::test(flavor = "multi_thread")]
+async fn an_attempt_that_cannot_be_reattached_is_killed() {
+    use std::os::unix::fs::FileExt as _;
+    let mut s = Scene::start(NODE, json!({})).await;
+    for (damage, starts) in [("a later protocol", 2), ("no control pipe", 3)] {
+        let (guard, main) = (children(s.pid())[0], processes_of(&s.job)[0]);
+        kill_supervisor(s.pid());
+        s.stop(Signal::KILL);
+        if damage == "a later protocol" {
+            let file = std::fs::File::options().write(true).open(format!("/proc/{guard}/fd/1")).unwrap();
+            file.write_all_at(br#"{"protocol":9"#, 4096).unwrap();
+        } else {
+            std::fs::remove_dir_all(s.work_dir().join("guards")).unwrap();
+        }
+        s.world.cluster.restart(NODE);
+        assert!(is_gone(main), "{damage}: the node has registered");
+        s.until_starts(starts);
+    }
+    s.finish(3).await;
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_cordon_and_the_deadline_of_a_drain_let_a_batch_job_finish() {
+    let s = Scene::start(NODE, json!({})).await;
+    let (ctl, rest) = (s.world.cluster.ctl(), s.world.cluster.rest(0));
+    ctl.ok(&["node", "cordon", NODE]);
+    assert!(ctl.ok(&["node", "list"]).contains("cordoned"));
+    let nodes = rest.get_ok("/nodes").await;
+    assert_eq!(
+        (&nodes["nodes"][1]["cordoned"], &nodes["nodes"][1]["draining"]),
+        (&json!(true), &json!(true))
+    );
+    let began = std::time::Instant::now();
+    assert!(!is_gone(s.main));
+    ctl.ok(&["node", "drain", NODE, "--deadline", "3s"]);
+    assert!(began.elapsed().as_secs() >= 3 && is_gone(s.main), "{:?}", began.elapsed());
+    ctl.ok(&["node", "uncordon", NODE]);
+    s.until_starts(2);
+    std::thread::scope(|scope| {
+        scope.spawn(|| ctl.ok(&["node", "drain", NODE, "--deadline", "1h"]));
+        s.until("the drain has begun", || ctl.ok(&["node", "list"]).contains("draining"));
+        std::fs::write(s.world.scratch.path().join("go"), "").unwrap();
+    });
+    job_reaches(&rest, &s.job, "FINISHED").await;
+    s.until_starts(2);
+}
