@@ -25,6 +25,7 @@ const ROUTE_ROOTS: &[&str] = &[
     "nodes",
     "openapi.json",
     "overview",
+    "promises",
     "quotas",
     "readyz",
     "reconcilers",

@@ -60,7 +60,11 @@ async fn a_job_moves_only_after_its_processes_are_dead() {
     // A paused guard does not kill its attempt, so the supervisor must.
     let _guard = Stopped::stop(&children(node));
     send(node, Signal::KILL);
-    until_state(&world.cluster, &owner, "lost");
+    let key = format!("/job-owner/{job}");
+    eventually(RECOVERY, "the job is evicted", || match world.cluster.ctl().ok(&["get", &key]) {
+        record if record.contains(&format!("\"node\":\"{owner}\"")) => Err(record),
+        _ => Ok(()),
+    });
     assert!(
         !attempt.is_empty() && attempt.iter().all(|pid| is_gone(*pid)),
         "released before {attempt:?} died"

@@ -160,13 +160,14 @@ async fn a_guard_that_is_killed_alone_and_with_its_process() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_store_that_is_away_for_three_leases() {
+async fn the_store_and_the_dispatcher_are_away_for_three_leases() {
     let scene = Scene::start("Locked").await;
     let owner = scene.owner().await;
     let replicas: Vec<u32> = (1..=3).map(|number| scene.pid(&format!("replica-{number}"))).collect();
     let guard = children(scene.pid(&owner));
     let away = Stopped::stop(&replicas);
-    // Without a store nobody renews: the child is dead before the lease ends.
+    let silent = Stopped::stop(&[scene.pid("dispatcher-1")]);
+    // Nothing renews the lease or promises to wait, so the child is dead before the lease ends.
     eventually_async(RECOVERY, "the child dies", || async {
         let left: Vec<u32> =
             children(scene.pid(&owner)).into_iter().filter(|pid| guard.contains(pid)).collect();
@@ -176,7 +177,7 @@ async fn a_store_that_is_away_for_three_leases() {
     // The length of the fault, not a wait for something.
     tokio::time::sleep(3 * STEADY_LEASE).await;
     assert_eq!(scene.starts().len(), 1, "nothing starts without a store");
-    drop(away);
+    drop((away, silent));
     scene.started(2).await;
     scene.world.no_overlap();
     scene.second_stays().await;

@@ -66,7 +66,7 @@ async fn a_coordinator_killed_in_the_middle_of_a_create_leaves_nothing_and_the_n
 /// removed. The job goes on with it; the package goes when the job is over.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_package_is_removed_while_the_jobmaster_process_of_its_job_dies_and_comes_back() {
-    let mut world = JobCluster::start(3, 1, 2, |o| o);
+    let mut world = JobCluster::start(3, 1, 2, |options| options.set("node.reattach-timeout", "0s"));
     let ctl = world.cluster.ctl();
     let file = world.scratch.path().join("app.jar");
     std::fs::write(&file, "whole").unwrap();

@@ -142,6 +142,40 @@ async fn a_job_outlives_an_outage_in_which_its_node_restarts_but_not_the_loss_of
     s.finish(2).await;
 }
 
+#[tokio::test(flavor = "multi_thread")]
+async fn a_start_that_fails_leaves_no_job_running_for_ever() {
+    let s = Scene::start(NODE, json!({ "on-lost-store": "keep" })).await;
+    kill_supervisor(s.pid());
+    s.stop(Signal::KILL);
+    let store = s.work_dir().join("icp-store");
+    std::fs::rename(&store, s.work_dir().join("aside")).and_then(|()| std::fs::write(&store, "")).unwrap();
+    let mut start = std::process::Command::new(testkit::binaries::path("metastored"));
+    start.args(["jobmaster", "--config"]).arg(s.world.cluster.path().join(format!("{NODE}.toml")));
+    assert!(!start.args(["--set", "node.reattach-timeout=1s"]).output().unwrap().status.success());
+    s.until("the job is killed", || is_gone(s.main));
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn a_job_whose_node_and_witness_are_replaced_says_how_to_move_it() {
+    let mut s = Scene::start_with("dispatcher-1", json!({}), steady_leases).await;
+    let guards = children(s.pid());
+    kill_supervisor(s.pid());
+    s.stop(Signal::KILL);
+    guards.into_iter().for_each(|guard| send(guard, Signal::KILL));
+    std::fs::remove_file(s.work_dir().join("id")).unwrap();
+    std::fs::remove_dir_all(s.work_dir().join("jobs")).unwrap();
+    s.world.cluster.restart(s.node);
+    let (ctl, key) = (s.world.cluster.ctl(), format!("/job-owner/{}", s.job));
+    for command in [&["job", "list"][..], &["doctor"]] {
+        let names_remedy =
+            || String::from_utf8_lossy(&ctl.run(command).stdout).contains(&format!("del {key}"));
+        s.until(&format!("{command:?} names the remedy"), names_remedy);
+    }
+    ctl.ok(&["del", &key]);
+    s.until_starts(2);
+    s.finish(2).await;
+}
+
 /// Nomad's issue 1795: after a reboot, the node starts nothing from its own files while the store cannot be asked.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rebooted_node_starts_nothing_by_itself() {
@@ -150,7 +184,7 @@ async fn a_rebooted_node_starts_nothing_by_itself() {
     kill_supervisor(s.pid());
     s.stop(Signal::KILL);
     guards.into_iter().for_each(|guard| send(guard, Signal::KILL));
-    s.world.cluster.ctl().ok(&["job", "cancel", &s.job, "--no-wait"]);
+    s.world.cluster.ctl().ok(&["job", "cancel", &s.job]);
     s.world.cluster.kill("replica-1");
     s.world.cluster.restart(NODE);
     let pipes = s.work_dir().join("guards");

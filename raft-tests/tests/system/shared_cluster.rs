@@ -6,6 +6,8 @@ use std::os::unix::fs::PermissionsExt as _;
 use std::process::Output;
 
 use raft_tests::RECOVERY;
+use raft_tests::strike::{is_gone, processes_of, send};
+use rustix::process::Signal;
 use serde_json::json;
 use testkit::{Cluster, ClusterOptions, Ctl, binaries, eventually};
 
@@ -112,7 +114,8 @@ fn a_time_limit_stops_the_job_gracefully_also_after_a_failover() {
 
 #[test]
 fn each_attempt_gets_the_current_secret_and_no_file_keeps_it() {
-    let mut site = Shared::start(Cluster::start_secured, ClusterOptions::new(1, 1, 1));
+    let options = ClusterOptions::new(1, 1, 1).set("node.reattach-timeout", "0s");
+    let mut site = Shared::start(Cluster::start_secured, options);
     let script = r#"echo "[$DB] [$(cat db.txt)]" | tr a-z A-Z; [ "$JOB_ATTEMPT" != 1 ] || exec sleep 600"#;
     site.submit("t", "--secret-env DB=db --secret-file db.txt=db", script);
     site.until("run status t", "secret db does not exist");
@@ -148,6 +151,27 @@ fn each_attempt_gets_the_current_secret_and_no_file_keeps_it() {
     site.until("doctor", &format!("such as db: add key {old}"));
     site.until("secret reencrypt", "failed to decrypt secret db");
     site.ok("secret delete db");
+}
+
+#[test]
+fn a_job_that_is_slow_to_stop_takes_no_other_with_it_when_their_node_restarts() {
+    let options = ClusterOptions::new(1, 1, 1)
+        .set("node.slots", "2")
+        .set("job.cancel.grace", "60s")
+        .set("jobmaster.stop-timeout", "1s");
+    let mut site = Shared::start(Cluster::start, options);
+    site.submit("slow", "--priority 50", "trap 'echo stopping' TERM; echo up; while :; do sleep 1; done");
+    site.submit("healthy", "--priority 50", "while :; do echo attempt $JOB_ATTEMPT; sleep 1; done");
+    site.until("run logs slow", "up");
+    site.until("run logs healthy", "attempt 1");
+    site.ok("job cancel slow");
+    site.until("run logs slow", "stopping");
+    let job = site.ctl.json(&["run", "describe", "healthy"])["job"].as_str().unwrap().to_owned();
+    let (node, main) = (site.cluster.pids["jobmaster-1"], processes_of(&job).into_iter().min().unwrap());
+    send(node, Signal::USR2);
+    eventually(RECOVERY, "the node exits", || is_gone(node).then_some(()).ok_or(String::new()));
+    site.cluster.restart("jobmaster-1");
+    assert!(!is_gone(main));
 }
 
 #[test]

@@ -6,9 +6,9 @@ use std::time::Duration;
 
 use cluster_member::reconciler::{RECONCILE_EVERY, Reconciler};
 use futures_util::{StreamExt as _, stream};
-use meta_client::Stored;
+use meta_client::{Stored, TypedKey as _};
 use process_kit::RoundReport;
-use records::fencing::evict;
+use records::fencing::{Orphan, evict};
 use records::keys::{JobOwnerKey, NodeKey};
 use records::record::{Fence, JobOwner};
 use records::{Failure, JobId, Parsed, Scope, View};
@@ -24,7 +24,7 @@ const LEASE_POLL: Duration = Duration::from_millis(250);
 const CONCURRENCY: usize = 32;
 
 /// A job whose fence names no registered node.
-struct Orphan {
+struct Candidate {
     job: JobId,
     owner: Arc<Stored<JobOwner>>,
     fence: Fence,
@@ -34,7 +34,7 @@ pub(crate) struct Evictor {
     app: AppState,
     nodes: Parsed<NodeKey>,
     owners: Parsed<JobOwnerKey>,
-    orphans: Vec<Orphan>,
+    candidates: Vec<Candidate>,
     checked_at: Option<Instant>,
 }
 
@@ -44,55 +44,71 @@ impl Evictor {
             app,
             nodes: Parsed::default(),
             owners: Parsed::default(),
-            orphans: Vec::new(),
+            candidates: Vec::new(),
             checked_at: None,
         }
     }
 
-    fn find_orphans(&mut self, view: &View) {
+    fn find_candidates(&mut self, view: &View) {
         self.owners.update(view);
         let mut leases: HashSet<_> = self.nodes.iter().map(|(_, node)| node.lease).collect();
-        let orphan = |(key, owner): (&JobOwnerKey, &Arc<Stored<JobOwner>>)| {
+        let candidate = |(key, owner): (&JobOwnerKey, &Arc<Stored<JobOwner>>)| {
             let fence = owner.fence().filter(|fence| !leases.contains(&fence.lease))?;
-            Some(Orphan { job: key.job.clone(), owner: owner.clone(), fence })
+            Some(Candidate { job: key.job.clone(), owner: owner.clone(), fence })
         };
-        self.orphans = self.owners.iter().filter_map(orphan).collect();
-        leases.extend(self.orphans.iter().map(|orphan| orphan.fence.lease));
+        self.candidates = self.owners.iter().filter_map(candidate).collect();
+        leases.extend(self.candidates.iter().map(|candidate| candidate.fence.lease));
         self.app.promises.with(|promises, now_ms| promises.set_known(leases, now_ms));
+    }
+
+    /// Makes `doctor` and the metrics show that a job waits for the outage timeout. The first job stands for the others.
+    fn report_stranded(&self, view: &View, report: &mut RoundReport) {
+        let has_ended =
+            |it: &&Candidate| self.app.promises.with(|promises, _| promises.has_ended(it.fence.lease));
+        let stranded = self.candidates.iter().filter(has_ended).find_map(|Candidate { job, .. }| {
+            Some((job, Orphan::of(view, job).ok()?.filter(Orphan::is_stranded)?))
+        });
+        if let Some((job, orphan)) = stranded {
+            report.note_failure();
+            report.leave_aside(JobOwnerKey::new(job).encode(), orphan);
+        }
     }
 }
 
 impl Reconciler for Evictor {
-    const NAME: &'static str = "evictions";
+    const NAME: &'static str = records::health::EVICTIONS;
     type Error = ApiError;
 
     async fn round(&mut self, view: &View, report: &mut RoundReport) -> Result<(), ApiError> {
-        // A fence is written only under a registered lease, so a job becomes an orphan only when a registration changes.
+        self.report_stranded(view, report);
+        // A fence is written only under a registered lease, so a job becomes a candidate only when a registration changes.
         let has_changed = !self.nodes.update(view).is_empty();
         if !has_changed && self.checked_at.is_some_and(|at| at.elapsed() < self.next_due()) {
             return Ok(());
         }
         self.checked_at = Some(Instant::now());
-        self.find_orphans(view);
+        self.find_candidates(view);
         let app = &self.app;
-        for lease in self.orphans.iter().map(|orphan| orphan.fence.lease).collect::<BTreeSet<_>>() {
+        for lease in self.candidates.iter().map(|candidate| candidate.fence.lease).collect::<BTreeSet<_>>() {
             let has_ended = app.promises.with(|promises, _| promises.has_ended(lease));
             if !has_ended && with_deadline(app.kv.lease_time_to_live(lease)).await?.is_none() {
                 app.promises.with(|promises, now_ms| promises.note_ended(lease, now_ms));
             }
         }
-        let is_due = |orphan: &&Orphan| app.promises.with(|it, now_ms| it.may_evict(&orphan.fence, now_ms));
-        let due: Vec<_> = self.orphans.iter().filter(is_due).map(|orphan| commit(app, orphan)).collect();
+        let is_due =
+            |candidate: &&Candidate| app.promises.with(|it, now_ms| it.may_evict(&candidate.fence, now_ms));
+        let due: Vec<_> =
+            self.candidates.iter().filter(is_due).map(|candidate| commit(app, candidate)).collect();
         let outcomes: Vec<_> = stream::iter(due).buffer_unordered(CONCURRENCY).collect().await;
-        for (orphan, outcome) in outcomes {
+        for (candidate, outcome) in outcomes {
             match outcome {
                 Ok(true) => {
-                    tracing::info!(job = %orphan.job, node = orphan.owner.node, "evicted the job of a lost node");
+                    tracing::info!(job = %candidate.job, node = candidate.owner.node, "evicted the job of a lost node");
                     report.add("evicted", 1);
                 }
                 Ok(false) | Err(Failure::Contended) => {}
                 Err(Failure::Refused(rejection)) => {
-                    skip_record(report, &JobOwnerKey::new(&orphan.job), rejection.into())?
+                    skip_record(report, &JobOwnerKey::new(&candidate.job), rejection.into())?
                 }
                 Err(Failure::Store(error)) => return Err(error.into()),
             }
@@ -101,12 +117,12 @@ impl Reconciler for Evictor {
     }
 
     fn next_due(&self) -> Duration {
-        if self.orphans.is_empty() { RECONCILE_EVERY } else { LEASE_POLL }
+        if self.candidates.is_empty() { RECONCILE_EVERY } else { LEASE_POLL }
     }
 }
 
-async fn commit<'a>(app: &AppState, orphan: &'a Orphan) -> (&'a Orphan, Result<bool, Failure>) {
-    let scope = Scope::default().and_job(&orphan.job);
-    let done = app.carry(&scope, |view| evict(view, &orphan.job, &orphan.owner)).await;
-    (orphan, done.map(|done| done.answer))
+async fn commit<'a>(app: &AppState, candidate: &'a Candidate) -> (&'a Candidate, Result<bool, Failure>) {
+    let scope = Scope::default().and_job(&candidate.job);
+    let done = app.carry(&scope, |view| evict(view, &candidate.job, &candidate.owner)).await;
+    (candidate, done.map(|done| done.answer))
 }

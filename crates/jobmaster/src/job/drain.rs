@@ -79,7 +79,8 @@ impl JobMaster {
         // The processes on cordoned nodes must see this one before it is gone.
         let notice = sleep(if cordoned > 0 { RECHECK * 2 } else { Duration::ZERO });
         tokio::join!(notice, Box::pin(self.checkpoint_before_move(id, &application, own)));
-        true
+        // The drain may have been cancelled meanwhile.
+        is_draining(&self.host.views.borrow(), node) != Ok(false)
     }
 
     /// Returns the nodes that run the processes of an application, as far as the store can tell.

@@ -20,6 +20,7 @@ use std::sync::Arc;
 use cluster_member::flink_leader;
 use cluster_member::now_ms;
 use cluster_member::session::{ActiveSession, Session, report_security, security_status, until_drained};
+use futures_util::future::join_all;
 use icp_store::peer::Peers;
 use icp_store::{Fetcher, PackageStore, StoreOptions};
 use meta_client::Kv;
@@ -153,7 +154,6 @@ impl Node {
         });
         // Last, because a start that fails must leave the attempts to the next one.
         let inherited = reattach::adopt(&host, survivors);
-        tokio::spawn(shutdown.token().run_until_cancelled_owned(promises::run(host.clone())));
         let app = api::routes(host.clone()).merge(ops_routes(metrics.clone(), readiness.clone()));
         let security = port.protection.security.clone();
         tokio::spawn(report_security(host.kv.clone(), security.clone(), host.session.clone()));
@@ -280,13 +280,29 @@ struct Runner {
 
 impl Runner {
     async fn run(self, sessions: watch::Sender<Option<Session>>) {
-        self.run_sessions(sessions).await;
+        // These go on during a shutdown, which a job that is slow to stop can prolong.
+        let renewals = join_all(self.inherited.iter().map(|lease| reattach::renew(&self.host, *lease)));
+        let protects =
+            async { tokio::join!(promises::run(&self.host), renewals, self.detach_on_restart()).0 };
+        tokio::select! {
+            biased;
+            never = protects => match never {},
+            () = Box::pin(self.run_sessions(sessions)) => {}
+        }
         let (kept, grace) = (&self.host.kept, self.host.options.host.stop_timeout);
         if self.host.shutdown.is_restart() {
             self.host.pipes.detach();
             kept.end_unreattachable(grace).await;
         } else {
             kept.end(grace).await;
+        }
+    }
+
+    /// From then on, the attempts survive even an exit that does not wait for every task.
+    async fn detach_on_restart(&self) {
+        self.host.shutdown.begun().await;
+        if self.host.shutdown.is_restart() {
+            self.host.pipes.detach();
         }
     }
 

@@ -1,7 +1,7 @@
 //! Asks the dispatchers for promises while the node's lease cannot be renewed. `records::fencing` has the protocol.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
+use std::convert::Infallible;
 use std::time::Duration;
 
 use records::record::Fence;
@@ -15,8 +15,8 @@ const CHECK_EVERY: Duration = Duration::from_millis(250);
 /// The rounds of requests within the time of one promise, so that several may fail.
 const ROUNDS_PER_PROMISE: u32 = 6;
 
-/// Runs until it is dropped.
-pub(super) async fn run(host: Arc<Host>) {
+/// Asks whenever a renewal is overdue.
+pub(super) async fn run(host: &Host) -> Infallible {
     let mut reported = None;
     loop {
         let fences = host.pipes.overdue();

@@ -4,7 +4,6 @@
 //! given each key the new one. Only the registration ends, so that all other work of the old process fails over.
 
 use std::collections::BTreeSet;
-use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_member::session::KeepAlive;
@@ -27,7 +26,7 @@ use crate::supervisor::handover::Survivor;
 const RENEW_EVERY: Duration = Duration::from_millis(250);
 
 /// Makes the survivors wait for the JobMasters of the next session. Returns the leases that they depend on.
-pub(super) fn adopt(host: &Arc<Host>, survivors: Vec<Survivor>) -> BTreeSet<LeaseId> {
+pub(super) fn adopt(host: &Host, survivors: Vec<Survivor>) -> BTreeSet<LeaseId> {
     for survivor in survivors {
         let (id, job, spec) =
             (survivor.guard.job.clone(), survivor.handover.job.clone(), survivor.spec.clone());
@@ -41,15 +40,11 @@ pub(super) fn adopt(host: &Arc<Host>, survivors: Vec<Survivor>) -> BTreeSet<Leas
         host.kept
             .leave(id, RunningAttempt { job, epoch, attempt, spec, started_at, is_created, is_left, holds });
     }
-    let leases: BTreeSet<LeaseId> = host.pipes.fences().iter().map(|fence| fence.lease).collect();
-    for lease in &leases {
-        tokio::spawn(host.shutdown.token().run_until_cancelled_owned(renew(host.clone(), *lease)));
-    }
-    leases
+    host.pipes.fences().iter().map(|fence| fence.lease).collect()
 }
 
 /// Renews a lease of an earlier process, for as long as an attempt depends on it.
-async fn renew(host: Arc<Host>, lease: LeaseId) {
+pub(super) async fn renew(host: &Host, lease: LeaseId) {
     let mut keep_alive = KeepAlive::every(RENEW_EVERY);
     keep_alive.retry = Policy::UNAVAILABLE;
     keep_alive.timeout = Some(host.options.host.keep_alive);

@@ -88,10 +88,16 @@ impl From<Rejection> for ReleaseError {
     }
 }
 
+/// True if job guards are running on `work_dir`.
+#[doc(hidden)]
+pub fn has_running_attempts(work_dir: &Path) -> bool {
+    !live_guards(work_dir).is_empty()
+}
+
 /// Returns true if attempts are running on `work_dir`, and lets systemd start their next node in this unit.
 #[doc(hidden)]
 pub fn prepare_unit_for_successor(work_dir: &Path) -> bool {
-    let has_attempts = !live_guards(work_dir).is_empty();
+    let has_attempts = has_running_attempts(work_dir);
     if has_attempts && let Err(error) = cgroup::disable_controllers() {
         tracing::warn!(%error, "failed to disable the unit's cgroup controllers; it cannot start until its jobs have ended");
     }

@@ -7,6 +7,7 @@ use clap::Args;
 use meta_api::convert::range_request_to_wire;
 use meta_client::TypedKey as _;
 use meta_types::{KeyRange, RangeRequest};
+use records::health::EVICTIONS;
 use records::keys::FlinkApplicationKey;
 use records::{
     View, Violation,
@@ -113,19 +114,25 @@ async fn check_details(globals: &Globals) -> Result<(Vec<Violation>, Vec<String>
     Ok((violations, warnings))
 }
 
-/// Returns a warning if nodes cannot reach a dispatcher, whose promise they need during an outage of the store.
-async fn check_witnesses(globals: &Globals, view: &View) -> Result<Option<String>, Failure> {
+/// Returns warnings if nodes cannot reach a dispatcher, whose promise they need during an outage of the store, and if a
+/// job of a lost node cannot be evicted.
+async fn check_witnesses(globals: &Globals, view: &View) -> Result<Vec<String>, Failure> {
     if live(view)?.iter().all(|(_, node)| node.witness_id().is_none()) {
-        return Ok(None);
+        return Ok(Vec::new());
     }
-    let errors = globals.client().reconcilers().await?.witness_errors();
+    let all = globals.client().reconcilers().await?;
+    let errors = all.witness_errors();
     let others = if errors.len() > 1 { format!(" and {} more", errors.len() - 1) } else { String::new() };
-    Ok(errors.first_key_value().map(|(node, error)| {
+    let unprotected = errors.first_key_value().map(|(node, error)| {
         format!(
             "an outage of the store would stop the jobs of node {node}{others}: {}",
             show::one_line(error)
         )
-    }))
+    });
+    let mut evictions = all.reconcilers.iter().filter(|row| row.result.name == EVICTIONS);
+    let stranded = evictions.find_map(|row| row.result.left_aside.iter().next());
+    let stranded = stranded.map(|(key, reason)| format!("{key}: {}", show::one_line(reason)));
+    Ok(unprotected.into_iter().chain(stranded).collect())
 }
 
 /// Returns the packages that are lost, and warnings about those that lack copies.

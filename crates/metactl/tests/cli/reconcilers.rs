@@ -93,7 +93,7 @@ async fn each_reconciler_shows_when_it_ran_what_it_did_and_its_last_error() {
 async fn a_process_that_gives_no_answer_is_named_and_the_page_stands() {
     let site = Site::start().await;
     let without_nodes = site.json("cluster status").await;
-    assert_eq!(without_nodes["reconcilers"].as_array().unwrap().len(), 8, "{without_nodes}");
+    assert_eq!(without_nodes["reconcilers"].as_array().unwrap().len(), 9, "{without_nodes}");
     let _silent = silent_node(&site).await;
     let page = site.json("cluster status").await;
     let warnings: Vec<&str> = page["warnings"].as_array().unwrap().iter().filter_map(Value::as_str).collect();

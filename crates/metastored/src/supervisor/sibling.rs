@@ -10,6 +10,7 @@ use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt as _;
+use std::path::PathBuf;
 use std::process::{Command, ExitCode, Stdio};
 
 use anyhow::{Context as _, bail};
@@ -27,20 +28,22 @@ const DETACH: &str = "--detach";
 const DISMISSED: &[u8] = b".";
 const CONSEQUENCE: &str = "if this process is killed, failover takes node.lease";
 
-/// The server's handle on its supervisor. Dropping it makes the supervisor exit, except after a panic and in a restart.
+/// The server's handle on its supervisor. Dropping it makes the supervisor exit, except after a panic, in a restart, and
+/// after a failed start that leaves attempts running.
 pub struct Supervisor {
     socket: UnixStream,
     shutdown: Shutdown,
+    work_dir: PathBuf,
     watch: JoinHandle<()>,
 }
 
 impl Supervisor {
     /// Starts the supervisor, unless there is one. Call it before this process becomes a subreaper and would adopt it.
-    pub fn start(shutdown: &Shutdown) -> Option<Self> {
+    pub fn start(shutdown: &Shutdown, work_dir: PathBuf) -> Option<Self> {
         if is_supervised() {
             return None;
         }
-        Self::spawn(shutdown)
+        Self::spawn(shutdown, work_dir)
             .inspect_err(|error| tracing::warn!(%error, "failed to start the supervisor; {CONSEQUENCE}"))
             .ok()
     }
@@ -50,7 +53,7 @@ impl Supervisor {
         detach(arguments().get(1..).unwrap_or_default()).map(drop)
     }
 
-    fn spawn(shutdown: &Shutdown) -> io::Result<Self> {
+    fn spawn(shutdown: &Shutdown, work_dir: PathBuf) -> io::Result<Self> {
         let socket = detach(&arguments())?;
         socket.set_nonblocking(true)?;
         let mut watched = tokio::net::UnixStream::from_std(socket.try_clone()?)?;
@@ -59,7 +62,7 @@ impl Supervisor {
             let _ = watched.read_u8().await;
             tracing::warn!("the supervisor has exited; {CONSEQUENCE}");
         });
-        Ok(Self { socket, shutdown: shutdown.clone(), watch })
+        Ok(Self { socket, shutdown: shutdown.clone(), work_dir, watch })
     }
 }
 
@@ -83,7 +86,9 @@ pub fn is_this_process() -> bool {
 impl Drop for Supervisor {
     fn drop(&mut self) {
         self.watch.abort();
-        if std::thread::panicking() || self.shutdown.is_restart() {
+        let has_failed = !self.shutdown.token().is_cancelled();
+        let leaves_attempts = has_failed && jobmaster::has_running_attempts(&self.work_dir);
+        if std::thread::panicking() || self.shutdown.is_restart() || leaves_attempts {
             return;
         }
         // This fails only if the supervisor has exited.

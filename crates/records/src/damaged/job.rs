@@ -67,6 +67,16 @@ fn restore_owner(view: &View, steps: Steps, key: &JobOwnerKey, job: &Job) -> Res
             incarnation = registration.create_revision;
             registration.lease
         }
+        None if started.is_some() => {
+            let text = format!(
+                "the owner key of job {} is damaged, and node {node}, which may still be running the job, is not \
+                 registered: start the node, or make sure that its jobs are gone and run metactl del {}; then cancel \
+                 again",
+                key.job,
+                key.encode()
+            );
+            return Err(Rejection::new(Class::Unreadable, text));
+        }
         // The key would have expired with that incarnation's lease.
         _ => return Ok(steps.gone(&node_key, incarnation).delete(key)),
     };

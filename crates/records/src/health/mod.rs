@@ -9,7 +9,7 @@ mod reasons;
 
 use serde::Serialize;
 
-pub use self::observed::{Alarm, FLINK_PROBE, Observed, Replica, WITNESS_PROBE};
+pub use self::observed::{Alarm, EVICTIONS, FLINK_PROBE, Observed, Replica, WITNESS_PROBE};
 pub use self::quorum::Quorum;
 use crate::keys::{FrozenKey, NodeSeenKey};
 use crate::refusal::Rejection;

@@ -6,6 +6,8 @@ use std::collections::BTreeMap;
 pub const FLINK_PROBE: &str = "flink-probe";
 /// The row in which a server node reports whether the dispatchers respond to its requests for promises.
 pub const WITNESS_PROBE: &str = "witness-probe";
+/// The row in which a dispatcher reports the jobs of lost nodes that it cannot evict.
+pub const EVICTIONS: &str = "evictions";
 
 /// What the replicas and the server nodes report.
 #[derive(Debug, Clone, Default)]

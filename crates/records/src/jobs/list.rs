@@ -5,10 +5,10 @@ use std::sync::Arc;
 use meta_client::Stored;
 use meta_types::Revision;
 
+use crate::fencing::Orphan;
 use crate::keys::{JobCancelKey, JobKey, JobOwnerKey};
 use crate::names::JobId;
-use crate::nodes;
-use crate::record::{Job, JobState, NodeRef, Witness};
+use crate::record::{Job, JobState, NodeRef};
 use crate::refusal::Rejection;
 use crate::view::View;
 
@@ -42,8 +42,12 @@ impl JobView {
     /// Returns what the job waits for, including an unreachable host. If the node's record is unreadable, the job's own
     /// reason is used. Scope: the nodes, if the owner key has no lease.
     pub fn waits_for(&self, view: &View, now_ms: u64) -> Option<String> {
-        let unreachable = if self.is_kept { super::lost_host } else { unreachable_owner };
-        unreachable(view, self).ok().flatten().or_else(|| self.wait_reason(now_ms))
+        let unreachable = match self.is_kept {
+            true => super::lost_host(view, self),
+            false if self.owner.is_some() => Orphan::of(view, &self.id).map(|it| it.map(|it| it.to_string())),
+            false => Ok(None),
+        };
+        unreachable.ok().flatten().or_else(|| self.wait_reason(now_ms))
     }
 }
 
@@ -81,29 +85,4 @@ fn join(view: &View, id: JobId, job: Arc<Stored<Job>>) -> Result<JobView, Reject
     let epoch = owner.as_ref().map(|owner| owner.create_revision);
     let owner = owner.map(|owner| NodeRef { node: owner.node.clone(), incarnation: owner.incarnation });
     Ok(JobView { id, job, owner, is_kept, epoch, cancel_wished })
-}
-
-/// Returns the wait reason of a job that may still be running on a node that is not registered. Scope: the job's owner
-/// and the nodes.
-fn unreachable_owner(view: &View, job: &JobView) -> Result<Option<String>, Rejection> {
-    let Some(owner) = &job.owner else { return Ok(None) };
-    let fence = view.readable(&JobOwnerKey::new(&job.id))?.and_then(|owner| owner.fence());
-    let Some(fence) = fence else { return Ok(None) };
-    if nodes::current(view, &owner.node)?.is_some() {
-        return Ok(None);
-    }
-    let live = nodes::live(view)?;
-    let is_live = |witness: &Witness| live.iter().any(|(_, node)| node.witness_id() == Some(&witness.id));
-    let delay = match fence.witnesses.iter().any(is_live) {
-        true => format!("within {} s", fence.ttl_ms * 2 / 1000),
-        false => format!(
-            "after {} s (node.outage-timeout), because the dispatchers that it knew have left",
-            fence.outage_ms / 1000
-        ),
-    };
-    Ok(Some(format!(
-        "waiting for node {}, which is not registered and may still be running the job; unless it returns, the job \
-         moves {delay}",
-        owner.node
-    )))
 }

@@ -87,6 +87,17 @@ fn a_cancel_request_and_a_salvage_rewrite_the_entry_that_the_owner_watches() {
     }
 }
 
+#[test]
+fn a_damaged_owner_key_is_not_discarded_while_its_node_may_be_restarting() {
+    let (world, a, _) = setup();
+    launch(&world, &a);
+    let damage = Txn { success: vec![Op::put(JobOwnerKey::new(&job(1)).encode(), "{")], ..Txn::default() };
+    world.kv.apply_txn(&damage).unwrap();
+    world.kv.revoke(a.lease);
+    let rejection = salvage_job(&world.view(), &cancel(&job(1))).err().unwrap();
+    assert!(rejection.text.contains("may still be running"), "{rejection}");
+}
+
 /// Deleting a run races with "created": either cancelled and no job, or completed and the job exists.
 #[test]
 fn delete_and_created_exclude_each_other() {

@@ -7,7 +7,7 @@ use axum::Extension;
 use maud::{Markup, html};
 use records::health::Verdict;
 use records::index::is_trusted;
-use records::jobs::{JobView, lost_host};
+use records::jobs::JobView;
 use records::keys::DeploymentKey;
 use records::listing::{Kind, Order, Query};
 use records::record::JobState;
@@ -155,7 +155,7 @@ async fn load(context: &Context) -> Result<Load, ApiError> {
     jobs.retain(|job| !job.state().is_terminal());
     let mut waits = BTreeMap::<_, Vec<_>>::new();
     for job in &jobs {
-        if let Some(reason) = lost_host(live.view(), job)?.or_else(|| job.wait_reason(context.now_ms)) {
+        if let Some(reason) = job.waits_for(live.view(), context.now_ms) {
             waits.entry(reason).or_default().push(job.clone());
         }
     }

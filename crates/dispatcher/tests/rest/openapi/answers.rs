@@ -137,6 +137,8 @@ async fn packages(asking: &Asking) {
     asking.ask("live_records", "/records/live?select=/token/", 400).await;
     asking.ask("record_changes", "/records/changes?select=/icp/unit/&after=1&wait=5s", 200).await;
     asking.ask("node_icp", "/nodes/d1/icp", 200).await;
+    asking.ask_with("node_promises", "/promises", 200, &[], br#"{"leases":[1]}"#.to_vec()).await;
+    asking.ask("node_cordon", "/nodes/d1/cordon", 200).await;
     asking.ask("node_drain", "/nodes/d1/drain", 200).await;
     asking.ask("node_drain_cancel", "/nodes/d1/drain", 200).await;
     asking.ask("icp_remove", "/icp/mylib/1.0.0?dry-run=true", 200).await;

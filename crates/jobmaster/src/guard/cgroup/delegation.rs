@@ -20,6 +20,8 @@ const MOVE_ROUNDS: usize = 5;
 const MOVED_MARK: &str = "metastore-moved";
 /// The leaf in which systemd runs `ExecStopPost`.
 const CONTROL_SUBGROUP: &str = ".control";
+/// The exit status of a start in which systemd could not enter the unit's group.
+const EXIT_CGROUP: &str = "219";
 
 /// Enables the controllers that this process's v2 group has. The error says why jobs cannot use them.
 pub(crate) fn enable_controllers() -> Result<(), String> {
@@ -62,7 +64,9 @@ pub(crate) fn disable_controllers() -> io::Result<()> {
     else {
         return Ok(());
     };
-    if !group.join(MOVED_MARK).exists() {
+    // systemd deletes the empty mark when the unit stops, so an earlier call may have missed it.
+    let has_failed = std::env::var("EXIT_STATUS").is_ok_and(|status| status == EXIT_CGROUP);
+    if !has_failed && !group.join(MOVED_MARK).exists() {
         return Ok(());
     }
     let all: Vec<String> =

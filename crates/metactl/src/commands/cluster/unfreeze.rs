@@ -26,6 +26,7 @@ const ABOUT: &str = "\
 A run that was accepted after the snapshot is unknown to the restored cluster, so submitting it again starts it again.
 A run in the snapshot may have ended since. --resume restarts its job as after a node failure, subject to its restart
 strategy. A job with restart strategy none fails, also if it was still queued, because its main() may have run since.
+Stop the old cluster's nodes first: without a store, their jobs keep running for up to node.outage-timeout.
 A token that was revoked after the snapshot is valid again.
 A deployment's Flink application continues from the newest checkpoint in its state directory. A stateful deployment on
 a session cluster goes on only if its job is still running. Otherwise either waits for you to name its state.

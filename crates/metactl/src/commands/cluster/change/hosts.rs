@@ -217,7 +217,12 @@ impl Hosts<'_> {
             return self.start(process);
         }
         if !self.intent.changes_processes() {
-            return self.site.systemctl(process, &["restart"]);
+            if keeps_jobs || process.kind == Kind::Replica {
+                return self.site.systemctl(process, &["restart"]);
+            }
+            // The signal of a restart would kill a process of an earlier release at once.
+            self.site.systemctl(process, &["stop"])?;
+            return self.site.systemctl(process, &["start"]);
         }
         let (file, endpoints) = (self.site.config(process.kind), self.intent.endpoints());
         let edited = configure::with_endpoints(&self.site.read_config(process)?, &endpoints);
