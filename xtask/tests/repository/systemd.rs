@@ -11,12 +11,13 @@ fn only_the_process_itself_is_told_to_stop() {
     for role in ["jobmaster", "dispatcher"] {
         let text = std::fs::read_to_string(units.join(format!("metastore-{role}.service"))).unwrap();
         let modes: Vec<&str> = text.lines().filter(|line| line.starts_with("KillMode=")).collect();
-        assert_eq!(modes, ["KillMode=mixed"], "{role}");
+        assert_eq!(modes, ["KillMode=process"], "{role}");
+        assert!(text.contains("\nRestartKillSignal=SIGUSR2\n"), "{role} keeps its jobs in a restart");
         assert!(text.contains("\nDelegate=yes\n"), "{role} may make a control group for each job");
     }
 }
 
-/// systemd kills the supervisor together with the main process, so the unit must release the lease.
+/// `systemctl kill` reaches the supervisor too, so the unit must release the lease.
 #[test]
 fn the_lease_is_released_with_the_flags_of_the_start() {
     let units = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().join("deploy/systemd");
@@ -49,5 +50,7 @@ fn systemd_accepts_the_units() {
     }
     let output = verify.output().unwrap();
     let said = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success() && !said.contains("metastore-"), "{said}");
+    // systemd before 254 ignores this key.
+    let mut problems = said.lines().filter(|line| !line.contains("'DelegateSubgroup'"));
+    assert!(output.status.success() && !problems.any(|line| line.contains("metastore-")), "{said}");
 }
