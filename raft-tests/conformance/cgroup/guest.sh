@@ -47,6 +47,7 @@ cat > /etc/metastore/jobmaster.toml <<'TOML'
 node.name = "node"
 node.lease = "60s"
 node.slots = 4
+node.reattach-timeout = "45s"
 work-dir = "/var/lib/metastore/node"
 icp.min-free = 0
 engine.process.java = "/opt/metastore/bin/java"
@@ -77,9 +78,16 @@ time=$(used busy cpu-time-ms)
 echo "ok: a job with 0.2 CPUs used $time ms of CPU time in 10 s"
 
 # systemd cannot start a process in a group that still has controllers enabled for its children.
-systemctl kill --kill-who=main --signal=KILL metastore-jobmaster
-eventually "the unit restarts after a crash, and the job with it" '^2 +node .*running' metactl run describe held
-eventually "the new attempt has its limits" '^67108864$' bash -c "cat $unit/metastore-job-*/memory.max"
+owner() { metactl get --prefix /job-owner/ --print-value-only; }
+for command in "kill --kill-who=main --signal=KILL" restart; do
+  pid=$(pgrep -xf 'sleep 600') before=$(owner)
+  # shellcheck disable=SC2086 # The command has several words.
+  systemctl $command metastore-jobmaster
+  is_resumed() { now=$(owner) && [ -n "$now" ] && [ "$now" != "$before" ] && echo yes; }
+  eventually "after systemctl $command, the next process has the job" '^yes$' is_resumed
+  eventually "it is the same process" "^$pid\$" pgrep -xf 'sleep 600'
+  eventually "with its limits" '^67108864 50000 100000$' bash -c "cat $unit/metastore-job-*/{memory,cpu}.max | xargs"
+done
 metactl run cancel held > /dev/null
 eventually "no group of a job is left" '^0$' bash -c "ls $unit | grep -c metastore-job-"
 
