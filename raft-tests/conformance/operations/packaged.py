@@ -156,11 +156,15 @@ def restarts_keep_the_job(ctl, host, pattern):
     def pids():
         return machines.on(host, 'pgrep -f "^[^ ]*java .*$1" || true', pattern)
 
+    def upgrade():
+        machines.on(host, f"NEEDRESTART_SUSPEND=1 dpkg --install {package_file(machines)}")
+        ctl.run("cluster", "upgrade", package_file(machines), node)
+
     before, node = pids(), f"jobmaster-{host[-1]}"
     for what, action in [
         ("systemctl restart", lambda: machines.on(host, "systemctl restart metastore-jobmaster")),
         ("a crash", lambda: machines.on(host, "systemctl kill --kill-who=main --signal=KILL metastore-jobmaster")),
-        ("a package upgrade", lambda: ctl.run("cluster", "upgrade", package_file(machines), node)),
+        ("a package upgrade", upgrade),
         ("cluster restart", lambda: ctl.run("cluster", "restart", node)),
     ]:
         owners = ctl.run("get", "--prefix", "/job-owner/")
