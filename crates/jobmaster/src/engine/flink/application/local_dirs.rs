@@ -48,13 +48,11 @@ pub(super) struct Process<'a> {
 }
 
 impl Process<'_> {
-    /// Returns the directory that Flink is to use inside one of the process's own.
-    fn usable(&self, own: &Path) -> String {
-        let missing = MIN_TASK_MANAGER_PATH.saturating_sub(own.to_string_lossy().chars().count());
-        match self.is_task_manager && missing > 0 {
-            true => own.join("_".repeat(missing)).display().to_string(),
-            false => own.display().to_string(),
-        }
+    /// Returns the subdirectory `name` of `base`, which is padded for a TaskManager. Flink creates only this one level.
+    fn inside(&self, base: &Path, name: &str) -> PathBuf {
+        let length = base.join(name).components().as_path().to_string_lossy().chars().count();
+        let missing = if self.is_task_manager { MIN_TASK_MANAGER_PATH.saturating_sub(length) } else { 0 };
+        base.join(format!("{name}{}", "_".repeat(missing)))
     }
 }
 
@@ -72,18 +70,19 @@ impl LocalDirs {
                 let value = value.map(|value| value.replace("file://", "").replace("file:", ""));
                 let bases = value.iter().flat_map(|value| value.split(separators)).map(str::trim);
                 let bases = bases.filter(|base| !base.is_empty());
-                bases.map(|base| process.current_dir.join(base).join(process.name)).collect()
+                bases.map(|base| process.inside(&process.current_dir.join(base), process.name)).collect()
             };
             let (installed, stated) = (subdirectories(installation), subdirectories(run));
             offered.extend(installed.iter().filter(|path| !path.starts_with(process.current_dir)).cloned());
             let chosen = if stated.is_empty() { installed } else { stated };
-            let paths: Vec<_> = chosen.iter().map(|path| process.usable(path)).collect();
+            let paths: Vec<_> = chosen.iter().map(|path| path.display().to_string()).collect();
             if !paths.is_empty() {
                 // Flink 1.19 knows only the older name of this key.
                 let older = deprecated.iter().filter(|_| key == LOCAL_BACKUP_DIRS);
                 dirs.settings.extend([key].iter().chain(older).map(|name| ((*name).into(), paths.join(","))));
             } else if key == TMP_DIRS {
-                dirs.settings.push((key.into(), process.usable(process.default_tmp)));
+                let tmp = process.inside(process.default_tmp, "");
+                dirs.settings.push((key.into(), tmp.components().as_path().display().to_string()));
             }
             dirs.all.extend(chosen);
         }
@@ -124,8 +123,8 @@ mod tests {
         let process = Process { name: "own", current_dir, default_tmp, is_task_manager: true };
         let installation = BTreeMap::from([("state.backend.rocksdb.localdir".into(), "/ssd".into())]);
         let settings = LocalDirs::of(&process, &installation, &BTreeMap::new()).settings;
-        for ((_, path), own) in settings.iter().zip(["/tmp/_", "/ssd/own/_"]) {
-            assert!(path.starts_with(own) && path.len() > MIN_TASK_MANAGER_PATH, "{path}");
+        for ((_, path), own) in settings.iter().zip(["/tmp/", "/ssd/own"]) {
+            assert!(path.trim_end_matches('_') == own && path.len() >= MIN_TASK_MANAGER_PATH, "{path}");
         }
     }
 
