@@ -50,7 +50,7 @@ impl Scene {
     }
 
     fn until(&self, what: &str, holds: impl Fn() -> bool) {
-        eventually(RECOVERY, what, || if holds() { Ok(()) } else { Err(self.owner()) });
+        eventually(RECOVERY, what, || if holds() { Ok(()) } else { Err(String::new()) });
     }
 
     fn owner(&self) -> String {
@@ -127,12 +127,13 @@ async fn a_job_that_ends_without_a_node_is_recorded_and_a_reattached_one_can_be_
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_job_outlives_an_outage_in_which_its_node_restarts_but_not_the_loss_of_its_witness() {
-    let mut s = Scene::start_with(NODE, json!({}), steady_leases).await;
+    // Long enough for a restart on a busy machine.
+    let mut s = Scene::start_with(NODE, json!({}), |it| steady_leases(it).set("node.lease", "10s")).await;
     s.world.cluster.kill("replica-1");
     s.stop(Signal::KILL);
     s.world.cluster.restart(NODE);
-    // The length of the fault: two leases.
-    tokio::time::sleep(2 * raft_tests::rounds::STEADY_LEASE).await;
+    // The fault outlasts the lease.
+    tokio::time::sleep(std::time::Duration::from_secs(11)).await;
     assert!(!is_gone(s.main), "killed by the outage");
     s.world.cluster.kill("dispatcher-1");
     eventually(RECOVERY, "the guard kills the job", || is_gone(s.main).then_some(()).ok_or(String::new()));

@@ -99,6 +99,6 @@ async fn a_process_that_gives_no_answer_is_named_and_the_page_stands() {
     let warnings: Vec<&str> = page["warnings"].as_array().unwrap().iter().filter_map(Value::as_str).collect();
     let named = "server silent: failed to get its reconciler status: ";
     assert!(warnings.iter().any(|text| text.starts_with(named)), "{page}");
-    assert_eq!(page["reconcilers"].as_array().unwrap().len(), 8, "the others are there: {page}");
+    assert_eq!(page["reconcilers"].as_array().unwrap().len(), 9, "the others are there: {page}");
     end(site, Vec::new()).await;
 }

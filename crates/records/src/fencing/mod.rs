@@ -18,12 +18,10 @@
 //! The job guard adds rule 9: it ignores a deadline that arrives after the previous one has passed.
 //! docs/learn/design.md explains why these suffice.
 
-mod orphan;
 mod permit;
 mod plans;
 mod promises;
 
-pub use orphan::Orphan;
 pub use permit::Permit;
 pub use plans::{MAX_TTL_MS, evict, set_fence, witnesses};
 pub use promises::Promises;

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use meta_client::Stored;
 use meta_types::Revision;
 
-use crate::fencing::Orphan;
+use super::Orphan;
 use crate::keys::{JobCancelKey, JobKey, JobOwnerKey};
 use crate::names::JobId;
 use crate::record::{Job, JobState, NodeRef};

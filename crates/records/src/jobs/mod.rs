@@ -27,6 +27,7 @@ mod keep;
 mod killed;
 mod list;
 mod lost_package;
+mod orphan;
 mod owner;
 mod placement;
 mod restart;
@@ -55,6 +56,7 @@ pub use keep::{ON_LOST_STORE, cancel_by_force, is_kept, lost_host, on_lost_store
 #[doc(hidden)]
 pub use killed::{KILLED, UNRESPONSIVE, may_restart_unstarted};
 pub use list::{JobView, job, jobs, jobs_among, readable_job};
+pub use orphan::Orphan;
 pub use owner::{
     Release, adopt, cancelling, created, ended, ended_using, release_job, say_waiting_at, start_attempt,
     submit,

@@ -98,7 +98,7 @@ async fn each_route_admits_exactly_its_roles() {
     let site = Secured::start().await;
     let routes = filled_routes(&site, SUBMITTED_JOB).await;
     let processes = [Some(Role::Node), Some(Role::Replica), Some(Role::Dispatcher), None];
-    let processes = processes.map(|role| site.peer_with("alice", role));
+    let processes = processes.map(|role| (role, site.peer_with("alice", role)));
     let before = site.forwarded.lock().len();
     for (line, needed) in &routes {
         for (user, _) in &USERS[..*needed] {
@@ -112,12 +112,10 @@ async fn each_route_admits_exactly_its_roles() {
             assert_eq!(response.header("www-authenticate").is_some(), user.is_empty(), "{line}");
             assert!(user.is_empty() || response.error().contains("requires the role "), "{}", response.text);
         }
-        for peer in &processes {
-            assert_eq!(
-                site.send(site.request("", line).extension(peer.clone()), ()).await.status,
-                403,
-                "{line}"
-            );
+        for (role, peer) in &processes {
+            let is_admitted = line == "POST /promises" && matches!(role, Some(Role::Node | Role::Dispatcher));
+            let response = site.send(site.request("", line).extension(peer.clone()), ()).await;
+            assert_eq!(response.status, if is_admitted { 400 } else { 403 }, "{role:?} {line}");
         }
         let (user, (method, path)) = (USERS[needed - 1].0, line.split_once(' ').unwrap());
         for spelling in [format!("/v1{path}/"), format!("/proxy/v1{path}")] {
