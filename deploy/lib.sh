@@ -47,7 +47,7 @@ bin_dir() {
   [[ $target = /* ]] || target=$PWD/$target
   [ "$1" = debug ] || release=(--release)
   # Cargo finds its config only from the working directory, and that sets the allocator's page size.
-  cargo build --quiet --manifest-path "$root_dir/Cargo.toml" --config "$root_dir/.cargo/config.toml" \
+  cargo build --manifest-path "$root_dir/Cargo.toml" --config "$root_dir/.cargo/config.toml" \
     --target-dir "$target" "${release[@]}" \
     -p metastored -p metactl >&2 || die "the build failed"
   printf '%s\n' "$target/$1"

@@ -103,6 +103,7 @@ pub const BODY_FIELDS: &[&str] = &[
     "savepointPath",
     "secretEnv",
     "secretFiles",
+    "standby",
     "timeLimit",
     "triggerId",
 ];

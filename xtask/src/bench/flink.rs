@@ -9,7 +9,7 @@ use crate::shipped;
 pub enum Subject {
     /// Flink's failover on the store, beside ZooKeeper. Needs Debian's libzookeeper-java.
     FlinkHa,
-    /// Flink applications on our nodes, beside ones that are started by hand. Needs libzookeeper-java too.
+    /// Flink applications on our nodes, beside ones that are started by hand. Needs libzookeeper-java and MinIO.
     FlinkApplications,
     /// What sampling costs a job, and what 1,000 deployments cost a scrape of a dispatcher.
     Watching,

@@ -7,9 +7,18 @@ pub fn run(rounds: usize) -> anyhow::Result<()> {
     npm::install()?;
     let dir = tools::target().join("bench/release");
     releases::check_out(&dir, releases::LATEST).map_err(anyhow::Error::msg)?;
-    let (released, built) = (releases::build(&dir, true)?, shipped::build_release()?);
-    let mut bench =
-        tools::cargo(&["run", "--quiet", "--release", "--package", "bench", "--bin", "many_runs", "--"]);
+    let (released, built) = (releases::build(&dir, true)?, shipped::prebuilt_or_quick()?);
+    let mut bench = tools::cargo(&[
+        "run",
+        "--quiet",
+        "--profile",
+        "quick",
+        "--package",
+        "bench",
+        "--bin",
+        "many_runs",
+        "--",
+    ]);
     bench.arg("--bin").arg(built).arg("--released").arg(released);
     tools::run(bench.args(["--rounds", &rounds.to_string()]))
 }

@@ -28,7 +28,7 @@ enum Part {
     Placement,
     /// The cost of 10,000 idle schedules, and the rate at which 1,000 are admitted.
     Schedules,
-    /// Short JVM jobs per second, beside Nomad and xargs. It needs `nomad`, `java` and the right to create namespaces.
+    /// Short JVM jobs per second, beside Nomad and xargs. It needs `java` and the right to create namespaces.
     Nomad,
     /// The console's pages in a small and in a large cluster. It needs Node.js and Chromium.
     Console,

@@ -15,6 +15,8 @@ use tokio::process::{Child, Command};
 use crate::report;
 
 const JOBS: usize = 200;
+/// What a node passes to the JVM of a job with these limits. The peers get them too, because they choose its collector.
+const JVM_OPTIONS: [&str; 2] = ["-Xmx128m", "-XX:ActiveProcessorCount=1"];
 const DEADLINE: Duration = Duration::from_secs(600);
 /// Set in the process that runs inside the namespace.
 const ISOLATED: &str = "MANY_RUNS_ISOLATED";
@@ -25,16 +27,20 @@ pub async fn measure(bin: &Path, rounds: usize) -> Result<()> {
         return isolate(bin, rounds).await;
     }
     let jar = testkit::binaries::root().join("examples/hello.jar");
+    let has_nomad = Command::new("nomad").arg("version").output().await.is_ok();
+    if !has_nomad {
+        eprintln!("skipped the comparison with Nomad: put nomad on PATH");
+    }
     let mut rates = Vec::new();
     for _ in 0..rounds.max(1) {
-        let times = [xargs(&jar).await?, metastore(bin, &jar).await?, nomad(&jar).await?];
+        let (limit, ours) = (xargs(&jar).await?, metastore(bin, &jar).await?);
+        let times = [limit, ours, if has_nomad { nomad(&jar).await? } else { Duration::MAX }];
         let [limit, ours, peer] = times.map(|time| JOBS as f64 / time.as_secs_f64());
         eprintln!("jobs per second: xargs {limit:.1}, this build {ours:.1}, Nomad {peer:.1}");
         rates.push((ours, [peer, limit]));
     }
-    for (peer, (name, target)) in
-        [("Nomad", "at least 6"), ("`xargs -P4`", "at least 0.9")].into_iter().enumerate()
-    {
+    let peers = [("Nomad", "at least 6"), ("`xargs -P4`", "at least 0.9")];
+    for (peer, (name, target)) in peers.into_iter().enumerate().skip(usize::from(!has_nomad)) {
         rates.sort_by(|a, b| (a.0 / a.1[peer]).total_cmp(&(b.0 / b.1[peer])));
         let (ours, peers) = rates[rates.len() / 2];
         report(&format!("short JVM jobs per second, beside {name}"), peers[peer], ours, target);
@@ -44,10 +50,6 @@ pub async fn measure(bin: &Path, rounds: usize) -> Result<()> {
 
 /// Runs this part again in a new network namespace, and prints its rows.
 async fn isolate(bin: &Path, rounds: usize) -> Result<()> {
-    if Command::new("nomad").arg("version").output().await.is_err() {
-        eprintln!("skipped the comparison with Nomad: put nomad on PATH");
-        return Ok(());
-    }
     let mut unshare = Command::new("unshare");
     unshare
         .args(["--net", "sh", "-c", r#"ip link set lo up && exec "$@""#, "sh"])
@@ -60,7 +62,8 @@ async fn isolate(bin: &Path, rounds: usize) -> Result<()> {
 }
 
 async fn xargs(jar: &Path) -> Result<Duration> {
-    let (script, started) = (format!(r#"seq {JOBS} | xargs -P4 -I@ java -jar "$0" 0"#), Instant::now());
+    let script = format!(r#"seq {JOBS} | xargs -P4 -I@ java {} -jar "$0" 0"#, JVM_OPTIONS.join(" "));
+    let started = Instant::now();
     ensure!(
         Command::new("sh").arg("-c").arg(script).arg(jar).stdout(Stdio::null()).status().await?.success()
     );
@@ -113,7 +116,7 @@ async fn nomad(jar: &Path) -> Result<Duration> {
     let server = start(Command::new("nomad").args(["agent", "-config=agent.json"]), dir.path())?;
     until(&rest, "/nodes", |nodes| nodes[0]["Status"] == "ready").await?;
     let java = Command::new("sh").args(["-c", "command -v java"]).output().await?.stdout;
-    let config = json!({ "command": String::from_utf8(java)?.trim(), "args": ["-jar", jar, "0"] });
+    let config = json!({ "command": String::from_utf8(java)?.trim(), "args": [JVM_OPTIONS[0], JVM_OPTIONS[1], "-jar", jar, "0"] });
     let task = json!({ "Name": "t", "Driver": "raw_exec", "Config": config, "Resources": { "CPU": 1000, "MemoryMB": 512 } });
     let started = Instant::now();
     for number in 0..JOBS {

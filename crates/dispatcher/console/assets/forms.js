@@ -96,6 +96,7 @@ function runRequest(form) {
     labels: edited("labels", original.labels, (lines) => parsePairs("Labels", lines)),
     mode: text("mode"),
     flinkVersion: text("flinkVersion"),
+    standby: text("standby"),
     memory: text("memory"),
     cpus: text("cpus"),
     timeLimit: text("timeLimit"),

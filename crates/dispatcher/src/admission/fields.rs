@@ -51,6 +51,7 @@ impl Fields {
         options.priority = body.options.priority.or(options.priority);
         options.mode = body.options.mode.or(options.mode);
         options.flink_version = body.options.flink_version.or(options.flink_version);
+        options.standby = body.options.standby.or(options.standby);
         let options = options.validated().map_err(invalid)?;
         Ok(Self { request: RunRequest::merge(self.request, body.request)?, options })
     }
@@ -84,6 +85,8 @@ fn read_options(options: &mut RunOptions, value_of: impl Fn(&str) -> Option<Valu
     options.priority = parse("priority", text("priority")?, |text| {
         text.parse().or(Err("expected a whole number from 1 to 100"))
     })?;
+    options.standby =
+        parse("standby", text("standby")?, |text| text.parse().or(Err("expected a whole number")))?;
     options.mode = parse("mode", text("mode")?, str::parse)?;
     // As a JSON number, 1.20 would be 1.2.
     if value_of("flinkVersion").is_some_and(|value| value.is_number()) {

@@ -13,11 +13,12 @@ use records::record::{
     Capabilities, Capability, Engine, JobSpec, OnLostStore, PackageRef, Resources, RestartStrategy,
     RestoreMode, RunOptions, StatedRequest,
 };
+use records::{Scope, nodes};
 
 use super::program::Program;
 use super::script;
 use crate::config::engine;
-use crate::error::bad_request;
+use crate::error::{bad_request, unavailable};
 use crate::services::jar_deploy::JAR_PATH;
 use crate::state::AppState;
 
@@ -76,6 +77,9 @@ impl Settings {
         }
         LaunchSettings::of(configuration, engine).map_err(|rejection| invalid(&rejection.text))?;
         let application = check_application(stated, configuration, options, parallelism)?;
+        if options.standby.is_some_and(|count| count > 0) {
+            check_dispatchers(app).await?;
+        }
         let (restart, on_lost_store) = match engine {
             Engine::Process => (
                 restart_strategy(configuration, &app.options.restart.settings())
@@ -103,6 +107,14 @@ impl Settings {
     }
 }
 
+/// A dispatcher of an earlier release would keep cancelling the standby TaskManagers.
+async fn check_dispatchers(app: &AppState) -> Result<(), RestError> {
+    let view = app.fresh(Scope::default().and_nodes()).await;
+    let view = view.map_err(|error| unavailable(&format!("failed to read the dispatchers: {error}")))?;
+    let Ok(Some(name)) = nodes::dispatcher_without(&view, Capability::STANDBY) else { return Ok(()) };
+    Err(bad_request(format!("standby needs every dispatcher to support it: upgrade {name}")))
+}
+
 /// Returns what an application takes, or `None` for another run.
 fn check_application(
     stated: &StatedRequest,
@@ -110,6 +122,11 @@ fn check_application(
     options: &RunOptions,
     parallelism: u32,
 ) -> Result<Option<Resources>, RestError> {
+    if !options.is_application() && options.standby.is_some() {
+        return Err(bad_request(
+            "standby applies only to mode application, whose TaskManagers the nodes start",
+        ));
+    }
     if !options.is_application() {
         let text = "flinkVersion applies only to mode application: a session cluster has its own version";
         return if options.flink_version.is_some() { Err(bad_request(text)) } else { Ok(None) };

@@ -8,7 +8,7 @@ use cluster_member::session::LEASE_NOT_FOUND;
 use meta_client::KvError;
 use process_kit::RoundReport;
 use records::applications::{
-    Credential, Due, Preparation, Tracker, clean_up, prepare, prepare_scope, resize, resize_scope,
+    Credential, Due, Preparation, Tracker, clean_up, prepare, prepare_scope, release, resize, resize_scope,
 };
 use records::jobs::{Cancel, request_cancel};
 use records::keys::{FlinkApplicationKey, FlinkLeaderKey, JobKey};
@@ -99,15 +99,26 @@ impl Reconciler for ApplicationReconciler {
     }
 
     async fn round(&mut self, view: &View, report: &mut RoundReport) -> Result<(), ApiError> {
+        for id in self.tracker.releasable(view)? {
+            let scope = Scope::default().and_key(&JobKey::new(&id));
+            let done = self.app.carry(&scope, |view| release(view, &id)).await;
+            note(report, &id, done.map(|done| done.wrote))?;
+        }
         for (id, due) in self.tracker.due(view)? {
-            match self.step(&id, &due).await {
-                Ok(wrote) => report.add("steps", u64::from(wrote)),
-                // The records have changed, which starts another round.
-                Err(Failure::Contended) => {}
-                Err(Failure::Refused(rejection)) => skip_record(report, &JobKey::new(&id), rejection.into())?,
-                Err(Failure::Store(error)) => return Err(error.into()),
-            }
+            note(report, &id, self.step(&id, &due).await)?;
         }
         Ok(())
     }
+}
+
+/// Adds the outcome of a step, which is true if it wrote, to the report of its round.
+fn note(report: &mut RoundReport, id: &JobId, outcome: Result<bool, Failure>) -> Result<(), ApiError> {
+    match outcome {
+        Ok(wrote) => report.add("steps", u64::from(wrote)),
+        // The records have changed, which starts another round.
+        Err(Failure::Contended) => {}
+        Err(Failure::Refused(rejection)) => skip_record(report, &JobKey::new(id), rejection.into())?,
+        Err(Failure::Store(error)) => return Err(error.into()),
+    }
+    Ok(())
 }

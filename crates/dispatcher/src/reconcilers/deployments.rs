@@ -23,8 +23,8 @@ use crate::state::AppState;
 pub(crate) struct DeploymentReconciler {
     app: AppState,
     deployments: Parsed<DeploymentKey>,
-    /// For each deployment, the revisions of its record and its job at its last step, and when the next one is due.
-    planned: HashMap<DeploymentKey, ([Revision; 2], Option<u64>)>,
+    /// For each deployment, the revisions of its record and its jobs at its last step, and when the next one is due.
+    planned: HashMap<DeploymentKey, ([Revision; 3], Option<u64>)>,
 }
 
 impl DeploymentReconciler {
@@ -84,9 +84,10 @@ impl Reconciler for DeploymentReconciler {
         }
         skip_unreadable(report, &self.deployments);
         for (key, record) in self.deployments.iter() {
-            let revisions =
-                [record.mod_revision, record.job().map_or(0, |job| mod_revision(view, &JobKey::new(job)))];
-            let is_settled = |(known, due_ms): &([Revision; 2], Option<u64>)| {
+            let [job, next] = [record.job(), record.next_job()]
+                .map(|job| job.map_or(0, |job| mod_revision(view, &JobKey::new(job))));
+            let revisions = [record.mod_revision, job, next];
+            let is_settled = |(known, due_ms): &([Revision; 3], Option<u64>)| {
                 *known == revisions && due_ms.is_none_or(|at| now_ms() < at)
             };
             if self.planned.get(key).is_some_and(is_settled) {

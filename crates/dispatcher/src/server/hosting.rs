@@ -116,6 +116,7 @@ fn record(options: &DispatcherOptions, advertised: &str) -> Node {
         Capability::DEPLOYMENTS,
         Capability::SCHEDULES,
         Capability::PRUNING,
+        Capability::STANDBY,
     ] {
         node.advertise(capability);
     }

@@ -74,6 +74,9 @@ process_kit::config! {
         "engine.flink.state-dir" => flink_state_dir: String = String::new(),
         /// Installations of further Flink versions, which an application can choose with flinkVersion.
         "engine.flink.other-homes" => flink_other_homes: Vec<String> = Vec::new(),
+        /// Starts the JVMs of Flink applications without Flink's scripts, and with a class data archive, which takes about
+        /// 100 MiB of work-dir for each installation. If false, a process takes more than twice as long to start.
+        "engine.flink.direct-start" => flink_direct_start: bool = true,
         /// Maximum concurrent submissions to Flink, at least 1; each needs a JVM of about 140 MiB. A main() that
         /// continues after Flink lists its job keeps its JVM, but no longer counts.
         "engine.flink.submissions" => flink_submissions: u32 = 4,

@@ -30,13 +30,24 @@ pub(crate) fn all_tools(config: &HostConfig) -> Vec<PathBuf> {
     tools
 }
 
-fn flink_paths(program: &Path) -> Vec<PathBuf> {
+pub(super) fn flink_paths(program: &Path) -> Vec<PathBuf> {
     let mut paths = find_program("java").map(|java| java_paths(&java)).unwrap_or_default();
     let real = program.canonicalize().unwrap_or_default();
     let home = real.ancestors().nth(2).into_iter();
     paths.extend(home.flat_map(|home| FLINK_DIRECTORIES.map(|name| home.join(name))));
     paths.extend([program.to_owned(), configuration(program)]);
     paths
+}
+
+/// The paths that a process of an application gets beyond those of every job.
+#[derive(Default)]
+pub(super) struct Grants {
+    /// Directories of the host that it may write to.
+    pub writable: BTreeSet<PathBuf>,
+    /// A directory in the work directory that it may write to, and that outlasts the attempt.
+    pub kept: Option<PathBuf>,
+    /// A file in the work directory that it may read.
+    pub readable: Option<PathBuf>,
 }
 
 /// Creates a directory of an application for the sandbox's user, and adds it to the writable paths.
@@ -55,25 +66,21 @@ fn share(dir: &Path, level: &Level, config: &mut HostConfig) -> std::io::Result<
 impl Start<'_> {
     /// Writes the attempt's secret files and its sandbox. Every other file that the program reads must exist by now.
     pub(super) fn confine(&self, spec: &mut Spec) -> Result<(), LaunchError> {
-        self.confine_with(spec, &BTreeSet::new())
+        self.confine_with(spec, &Grants::default())
     }
 
-    /// Like [`Self::confine`]. The program may also write to the directories `writable`.
-    pub(super) fn confine_with(
-        &self,
-        spec: &mut Spec,
-        writable: &BTreeSet<PathBuf>,
-    ) -> Result<(), LaunchError> {
-        if let Some(problem) = Mounts::of_paths(writable).problem() {
+    /// Like [`Self::confine`]. The program also gets the `grants`.
+    pub(super) fn confine_with(&self, spec: &mut Spec, grants: &Grants) -> Result<(), LaunchError> {
+        if let Some(problem) = Mounts::of_paths(&grants.writable).problem() {
             let text = format!("on node {}, {problem}", self.options.name);
             return Err(LaunchError::Flink(failure("CANNOT_START", text)));
         }
         self.write_secret_files()?;
-        self.write_sandbox(spec, writable)?;
+        self.write_sandbox(spec, grants)?;
         self.link_secret_files()
     }
 
-    fn write_sandbox(&self, spec: &mut Spec, writable: &BTreeSet<PathBuf>) -> Result<(), LaunchError> {
+    fn write_sandbox(&self, spec: &mut Spec, grants: &Grants) -> Result<(), LaunchError> {
         let Some(level) = &self.options.sandbox.level else { return Ok(()) };
         let is_client = spec.submits;
         let failed = |reason: String| {
@@ -84,13 +91,14 @@ impl Start<'_> {
         let program = PathBuf::from(&spec.program);
         let tools = if is_client { flink_paths(&program) } else { java_paths(&program) };
         let mut config = self.options.host.clone();
-        for dir in writable {
+        for dir in &grants.writable {
             share(dir, level, &mut config).map_err(|error| failed(format!("{}: {error}", dir.display())))?;
         }
         let sandbox = Sandbox::new(&config, level, self.dir, &tools);
-        let sandbox = sandbox.map_err(|error| failed(error.to_string()))?;
+        let mut sandbox = sandbox.map_err(|error| failed(error.to_string()))?;
+        grants.kept.iter().for_each(|dir| sandbox.keep(dir));
         let packages = self.job.packages().map(|package| self.package_dir(package));
-        let packages = packages.collect::<Result<Vec<_>, _>>()?;
+        let mut packages = packages.collect::<Result<Vec<_>, _>>()?;
         // A package that was registered in place keeps its modes.
         let jar = (!packages.is_empty()).then(|| self.jar()).transpose()?;
         if let Some(path) = packages.iter().chain(&jar).find(|path| !sandbox.may_read(path)) {
@@ -105,6 +113,7 @@ impl Start<'_> {
         }
         let mut files = [OPTIONS_FILE, MERGED_JAR].map(|name| self.dir.path().join(name)).to_vec();
         files.push(self.dir.launch_dir());
+        packages.extend(grants.readable.clone());
         let written = sandbox.prepare(spec, &packages, &files).and_then(|plan| self.dir.write_sandbox(&plan));
         written.map_err(|error| failed(error.to_string()))
     }

@@ -19,6 +19,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::config::limits::{RESCAN_EVERY, SAY_STOPPING};
 use crate::job::local_jobs::LocalJobs;
+use crate::job::local_state_sweep::LocalStateSweeper;
 use crate::job::master::JobMaster;
 use crate::job::prune::OutputPruner;
 use crate::job::recovery::report_left_attempt;
@@ -94,6 +95,7 @@ impl<'a> Claims<'a> {
         let jobs_dir = self.host.jobs_dir.clone();
         tokio::task::spawn_blocking(move || shipping::remove_orphans(&jobs_dir));
         let mut pruner = OutputPruner::new(self.host.jobs_dir.clone());
+        let mut sweeper = LocalStateSweeper::new(self.host.jobs_dir.parent().unwrap_or(&self.host.jobs_dir));
         loop {
             let view = views.borrow_and_update().clone();
             let mut pause = RESCAN_EVERY;
@@ -113,7 +115,12 @@ impl<'a> Claims<'a> {
                     () = self.session.lost.cancelled() => return,
                     () = pruner.prune_if_due(&*self.host.kv, |job| self.is_running(job)) => {}
                 }
-                pause = pruner.due_in();
+                tokio::select! {
+                    () = end.cancelled() => return,
+                    () = self.session.lost.cancelled() => return,
+                    () = sweeper.sweep_if_due(&*self.host.kv, &self.session.me.node, |job| self.is_running(job)) => {}
+                }
+                pause = pruner.due_in().min(sweeper.due_in());
             }
             if again {
                 pause = backoff.next_delay();

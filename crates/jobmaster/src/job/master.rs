@@ -29,7 +29,7 @@ use tracing::field::Empty;
 use crate::blocking::blocking;
 use crate::config::limits::{ALIVE_AFTER, MAX_FALSE_STARTS, RELEASE_PAUSE, RENEWAL_POLL, SUCCESSOR_PAUSE};
 use crate::engine::failure;
-use crate::engine::flink::application::{log, store_ca};
+use crate::engine::flink::application::{direct, log, store_ca};
 use crate::engine::process::{
     LaunchError, Start, is_present, judge, lost_its_container, poll_interval, was_created,
 };
@@ -323,9 +323,13 @@ impl JobMaster {
     async fn spec(&self, job: &Job, attempt: u32) -> Result<(Spec, Extras), LaunchError> {
         let flink = self.host.flink.clone().filter(|_| job.spec.engine == Engine::Flink);
         let applications = self.host.applications.clone();
+        let direct = match applications.as_ref().filter(|_| job.is_application() || job.is_task_manager()) {
+            Some(node) => Box::pin(direct::prepare(&self.host.options, node, &self.id, job)).await,
+            None => None,
+        };
         self.make_ready(job, attempt, move |start| {
             if start.job.is_application() || start.job.is_task_manager() {
-                return start.application_process(applications.as_deref());
+                return start.application_process(applications.as_deref(), direct);
             }
             let extras = start.extras()?;
             Ok((flink.map_or_else(|| start.spec(), |flink| start.submission(&flink))?, extras))
@@ -410,6 +414,7 @@ impl JobMaster {
         let stop = tokio::select! {
             exit = attempt.exited() => Ok(exit),
             never = store_ca, if is_task_manager => match never {},
+            never = async { Box::pin(self.report_local_state(job)).await }, if is_task_manager => match never {},
             halt = async { Box::pin(self.until_task_manager_hangs(job, &mut has_registered)).await }, if is_task_manager => Err(halt),
             halt = self.until_stop_reason(job, true) => Err(halt),
             halt = self.record_created(spec, is_created) => Err(halt),

@@ -5,6 +5,7 @@ mod drain;
 pub(crate) mod finish;
 pub(crate) mod flink;
 mod local_jobs;
+mod local_state_sweep;
 pub(crate) mod master;
 mod output_tail;
 mod prune;

@@ -43,7 +43,7 @@ use crate::blocking::blocking;
 use crate::config::NodeOptions;
 use crate::config::limits::LAST_WRITES;
 use crate::engine::flink::Flink;
-use crate::engine::flink::application::ApplicationHost;
+use crate::engine::flink::application::{ApplicationHost, direct};
 use crate::engine::flink::cancelled::CancelledJobs;
 use crate::engine::flink::installations::{Installations, line_of};
 use crate::engine::process::find_program;
@@ -97,9 +97,9 @@ impl Node {
             .local_addr()
             .map_err(|source| NodeError::Io { path: options.host.work_dir.clone(), source })?;
         let advertised = options.advertised(address);
-        let applications = application_host(&options, &*kv, &port, address)?;
         let (path, name) = (options.host.work_dir.clone(), options.name.clone());
         let (work_dir, survivors) = blocking(move || take_over(&path, &name)).await?;
+        let applications = application_host(&options, &*kv, &port, address, work_dir.path())?;
         let mounts = shared_mounts(&options)?;
         mounts.remember(work_dir.path());
         // Before the first job guard, which inherits this process's control group.
@@ -164,6 +164,11 @@ impl Node {
             let tasks = async move { tokio::join!(flink_leader::follow(&*kv, &flink.cluster), polls) };
             tokio::spawn(shutdown.token().run_until_cancelled_owned(tasks));
         }
+        if let Some(node) = host.applications.clone() {
+            tokio::spawn(
+                shutdown.token().run_until_cancelled_owned(direct::keep_archives(host.options.clone(), node)),
+            );
+        }
         let runner = Runner {
             host: host.clone(),
             work_dir,
@@ -223,12 +228,15 @@ fn application_host(
     kv: &dyn Kv,
     port: &NodePort,
     address: SocketAddr,
+    work_dir: &Path,
 ) -> Result<Option<Arc<ApplicationHost>>, ConfigError> {
     let tls = port.protection.security.tls().filter(|_| port.protection.security.calls_use_tls());
     let ca_file = tls.map(|tls| &tls.options().ca).filter(|ca| ca.is_set()).map(|ca| ca.path.clone());
     let (host, bind, endpoints) = (host_of(&options.advertised(address)), address.ip(), kv.endpoints());
-    Ok(Installations::of(&options.host)?
-        .map(|installations| Arc::new(ApplicationHost { installations, host, bind, endpoints, ca_file })))
+    let (work_dir, launcher) = (work_dir.to_owned(), Default::default());
+    Ok(Installations::of(&options.host)?.map(|installations| {
+        Arc::new(ApplicationHost { installations, host, bind, endpoints, ca_file, work_dir, launcher })
+    }))
 }
 
 /// Returns the capabilities that this node advertises.
@@ -245,6 +253,7 @@ fn capabilities(node: &NodeRecord, applications: Option<&Installations>) -> Capa
         Capability::SAMPLES,
         Capability::RESOURCES,
         Capability::SECRETS,
+        Capability::STANDBY,
     ];
     let flink_client = node.flink_home.is_some().then_some(Capability::FLINK_CLIENT);
     let dispatching =
@@ -257,6 +266,9 @@ fn capabilities(node: &NodeRecord, applications: Option<&Installations>) -> Capa
     let mut all: Capabilities =
         always.into_iter().chain(flink_client).chain(dispatching).chain(scripts).collect();
     applications.iter().flat_map(|it| it.homes.keys()).for_each(|line| all.insert_flink(line));
+    if applications.is_some_and(Installations::can_hold_jobs) {
+        all.insert(Capability::HELD_JOBS);
+    }
     all
 }
 

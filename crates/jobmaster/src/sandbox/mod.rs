@@ -45,6 +45,7 @@ pub(crate) struct Sandbox<'a> {
     level: &'a Level,
     policy: Policy,
     dir: &'a AttemptDir,
+    kept: Option<&'a Path>,
 }
 
 impl<'a> Sandbox<'a> {
@@ -55,7 +56,13 @@ impl<'a> Sandbox<'a> {
         dir: &'a AttemptDir,
         tools: &[PathBuf],
     ) -> Result<Self, ConfigError> {
-        Ok(Self { level, policy: Policy::of(config, tools)?, dir })
+        Ok(Self { level, policy: Policy::of(config, tools)?, dir, kept: None })
+    }
+
+    /// Lets the job write to a directory in the work directory that outlasts its attempt. Its parent is the job's own too.
+    pub fn keep(&mut self, dir: &'a Path) {
+        self.policy.add_own(dir);
+        self.kept = Some(dir);
     }
 
     /// Returns true if the job's user could read this file, and it is not hidden.
@@ -92,8 +99,13 @@ impl<'a> Sandbox<'a> {
         if let Some(user) = &user {
             writable.iter().try_for_each(|path| lchown(path, Some(user.uid), Some(user.gid)))?;
             launch_files.iter().try_for_each(|path| share_with_group(path, user.gid))?;
+            self.kept.iter().try_for_each(|path| lchown(path, Some(user.uid), Some(user.gid)))?;
             if !self.level.has_own_root {
                 open_to_group(dir, user.gid)?;
+                if let Some(parent) = self.kept.and_then(Path::parent) {
+                    lchown(parent, None, Some(user.gid))?;
+                    fs::set_permissions(parent, Permissions::from_mode(0o710))?;
+                }
             }
         }
         let tmp = if self.level.has_own_root { "/tmp".into() } else { dir.tmp_dir() };

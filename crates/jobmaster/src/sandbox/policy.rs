@@ -78,6 +78,11 @@ impl Policy {
         Ok(())
     }
 
+    /// Lets one job write to a directory that the node has made for it, which may be inside the work directory.
+    pub fn add_own(&mut self, dir: &Path) {
+        self.writable.push(Resolved::of(dir));
+    }
+
     /// Returns true if `path` leads to a hidden file.
     pub fn hides(&self, path: &Path) -> bool {
         self.hidden.contains(&Resolved::of(path).path)

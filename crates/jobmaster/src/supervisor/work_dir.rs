@@ -226,7 +226,7 @@ fn identity(path: &Path) -> io::Result<String> {
     }
 }
 
-fn write_durably(directory: &Path, name: &str, text: &str) -> io::Result<()> {
+pub(crate) fn write_durably(directory: &Path, name: &str, text: &str) -> io::Result<()> {
     let temporary = directory.join(format!("{name}.tmp"));
     let mut file = File::create(&temporary)?;
     file.write_all(text.as_bytes())?;

@@ -4,6 +4,7 @@
 //! |---|---|---|
 //! | [`prepare`] | a dispatcher | the application's record and its credentials |
 //! | first placement | the scheduler | the placed jobs of all TaskManagers, in one transaction with the JobManager's |
+//! | [`release`] | a dispatcher | lets a job that was held back start, once no process of the previous one is left |
 //! | [`resize`] | a dispatcher | new TaskManagers after a rescale, or in place of ended ones |
 //! | [`report`] | the job's owner | the parallelism that was reached, and the outcome |
 //! | [`clean_up`] | a dispatcher | once all jobs have ended, deletes the record, the credentials and Flink's keys |
@@ -23,5 +24,7 @@ pub use size::{MAX_TASK_MANAGERS, size};
 pub use start_failure::{NO_TASK_MANAGER, start_failure};
 pub use status::TaskManagerRow;
 pub use steps::{Credential, Preparation, clean_up, prepare, prepare_scope, report, resize, resize_scope};
+#[doc(hidden)]
+pub use steps::{release, report_local_state};
 pub use task_managers::{job_manager_process, task_manager_process};
 pub use tracker::{Due, Tracker};

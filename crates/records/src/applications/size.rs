@@ -10,6 +10,7 @@ use crate::refusal::Rejection;
 pub const MAX_TASK_MANAGERS: usize = 30;
 
 const SLOTS: &str = "taskmanager.numberOfTaskSlots";
+const SCHEDULER_MODE: &str = "scheduler-mode";
 const TASK_MANAGER_MEMORY: &str = "taskmanager.memory.process.size";
 const JOB_MANAGER_MEMORY: &str = "jobmanager.memory.process.size";
 const JOB_MANAGER_CPUS: &str = "jobmanager.cpus";
@@ -51,14 +52,22 @@ pub fn size(
         task_manager: Resources::new(slots.into(), task_manager_bytes, options.cpus.map_or(0, Cpus::millis)),
         version: options.flink_version.clone(),
         running_parallelism: parallelism,
+        standby: options.standby.unwrap_or(0),
         ..Application::default()
     };
+    if application.standby > 0
+        && setting(SCHEDULER_MODE).is_some_and(|mode| mode.eq_ignore_ascii_case("reactive"))
+    {
+        let reason = "the reactive mode uses every TaskManager, so none is a standby; remove one of the two";
+        return Err(invalid(SCHEDULER_MODE, reason.into()));
+    }
     let count = application.task_managers_for(parallelism);
     if count > MAX_TASK_MANAGERS {
+        let standby = if application.standby > 0 { " with the standbys" } else { "" };
         return Err(Rejection::bad_request(format!(
-            "a parallelism of {parallelism} needs {count} TaskManagers, and the limit is {MAX_TASK_MANAGERS}; set \
+            "a parallelism of {parallelism} needs {count} TaskManagers{standby}, and the limit is {MAX_TASK_MANAGERS}; set \
              {SLOTS} to at least {}",
-            parallelism.div_ceil(MAX_TASK_MANAGERS as u32)
+            parallelism.div_ceil((MAX_TASK_MANAGERS as u32).saturating_sub(application.standby).max(1))
         )));
     }
     Ok(application)

@@ -31,6 +31,9 @@ pub struct TaskManagerRow {
     /// The cause of its last failure, in one line.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub failure: Option<String>,
+    /// The approximate size of the state on its node's disk, or 0 if there is little.
+    #[serde(rename = "localStateBytes")]
+    pub local_state_bytes: u64,
     /// How often it had failed in a row by then.
     #[serde(skip)]
     pub(super) failures: u32,
@@ -61,6 +64,7 @@ impl TaskManagerRow {
                 attempt: record.attempt,
                 started_at_ms: record.attempts.last().map_or(0, |last| last.started_at_ms),
                 failure: failure.map(|line| line.chars().take(MAX_FAILURE_CHARS).collect()),
+                local_state_bytes: record.task_manager().map_or(0, |own| own.local_state_bytes),
                 failures: record.failures,
                 exit: record.last_failure.clone(),
             })

@@ -5,13 +5,15 @@ use meta_types::Revision;
 
 use crate::jobs::task_manager::new_task_manager;
 use crate::jobs::update;
-use crate::keys::{FlinkApplicationKey, FlinkTokenKey, JobCancelKey, JobKey, SecretGrantKey, SecretKey};
+use crate::keys::{
+    FlinkApplicationKey, FlinkTokenKey, JobCancelKey, JobKey, JobStartKey, SecretGrantKey, SecretKey,
+};
 use crate::kinds;
 use crate::names::JobId;
 use crate::plan::{Plan, Steps};
 use crate::record::{
-    Application, CancelIntent, Encrypted, FlinkApplication, IndexEntry, Job, JobState, Secret, SecretGrant,
-    TaskManager,
+    Application, CancelIntent, Encrypted, FlinkApplication, Hold, IndexEntry, Job, JobStart, JobState,
+    Secret, SecretGrant, TaskManager,
 };
 use crate::refusal::Rejection;
 use crate::view::{Scope, View};
@@ -88,6 +90,18 @@ pub fn prepare(view: &View, id: &JobId, inputs: &Preparation) -> Result<Plan<()>
     Ok(steps.put_job(id, Some(&found.value), &job).answer(()))
 }
 
+/// Lets a JobManager start the job that it holds back. Scope: the job's key.
+pub fn release(view: &View, id: &JobId) -> Result<Plan<()>, Rejection> {
+    let Some((found, _)) = live(view, id)?.filter(|(_, it)| it.hold == Some(Hold::Due)) else {
+        return Ok(Plan::already(()));
+    };
+    let mut job = found.value.clone();
+    job.set_hold(None);
+    let start = JobStart { path: job.spec.savepoint_path.clone() };
+    let steps = Steps::new().unchanged(&JobKey::new(id), &found).put(&JobStartKey(id.clone()), &start);
+    Ok(steps.put_job(id, Some(&found.value), &job).answer(()))
+}
+
 /// Selects the records that [`resize`] reads, if the application still has these TaskManagers.
 pub fn resize_scope(id: &JobId, numbers: &[u32]) -> Scope {
     let own = Scope::default().and_job(id);
@@ -97,7 +111,9 @@ pub fn resize_scope(id: &JobId, numbers: &[u32]) -> Scope {
 /// Gives a placed application as many TaskManagers as its parallelism needs. The surplus ones leave its list, after
 /// which they are cancelled. A TaskManager that has failed for good cancels the application.
 pub fn resize(view: &View, id: &JobId, now_ms: u64) -> Result<Plan<()>, Rejection> {
-    let Some((found, mut application)) = live(view, id)?.filter(|(_, it)| it.last_number > 0) else {
+    let Some((found, mut application)) =
+        live(view, id)?.filter(|(_, it)| it.last_number > 0 && it.outcome.is_none())
+    else {
         return Ok(Plan::already(()));
     };
     let mut steps = Steps::new().unchanged(&JobKey::new(id), &found);
@@ -158,6 +174,18 @@ pub fn report(
         let mut application = job.application();
         application.as_mut().map(change);
         job.set_application(application);
+    })
+}
+
+/// Records the size of a TaskManager's local state. Scope: its job ([`Scope::and_job`]).
+pub fn report_local_state(
+    view: &View,
+    id: &JobId,
+    epoch: Revision,
+    bytes: u64,
+) -> Result<Plan<()>, Rejection> {
+    update(view, id, epoch, 0, |job| {
+        job.set_task_manager(job.task_manager().map(|own| TaskManager { local_state_bytes: bytes, ..own }));
     })
 }
 

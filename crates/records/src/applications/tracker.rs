@@ -6,7 +6,7 @@ use crate::jobs::sibling::{Sibling, sibling};
 use crate::keys::{DeploymentKey, FlinkApplicationKey, JobCancelKey, JobKey};
 use crate::names::JobId;
 use crate::parsed::{Changes, mod_revision};
-use crate::record::Application;
+use crate::record::{Application, Hold};
 use crate::refusal::Rejection;
 use crate::view::View;
 
@@ -43,8 +43,9 @@ impl Tracker {
         let mut live: BTreeMap<&JobId, Vec<u32>> = BTreeMap::new();
         for (id, (application, number)) in &self.task_managers {
             live.entry(application).or_default().push(*number);
-            let is_needed =
-                self.applications.get(application).is_some_and(|(it, _)| it.task_managers.contains(number));
+            // They end while their JobManager shuts down, because a deployment's next job waits for all of them.
+            let owner = self.applications.get(application).filter(|(it, _)| it.outcome.is_none());
+            let is_needed = owner.is_some_and(|(it, _)| it.task_managers.contains(number));
             if !is_needed
                 && !self.unreadable.contains(application)
                 && mod_revision(view, &JobCancelKey::new(id)) == 0
@@ -58,14 +59,17 @@ impl Tracker {
                 numbers.len() == *wanted
                     && numbers.iter().all(|it| live.get(id).is_some_and(|all| all.contains(it)))
             };
-            // P9: no process of a deployment's earlier job is left when the next one starts.
-            let follows = |earlier: &FlinkApplicationKey| {
-                sibling(id, earlier.job.as_str()) == Some(Sibling::Earlier)
-                    && !self.applications.contains_key(&earlier.job)
+            // P9: no process of a deployment's earlier job is left when the next job starts.
+            let earlier =
+                || recorded.iter().filter(|key| sibling(id, key.job.as_str()) == Some(Sibling::Earlier));
+            let has_ended = |key: &FlinkApplicationKey| {
+                // A held job that is being cancelled is not the deployment's any more.
+                self.applications.get(&key.job).is_none_or(|(it, _)| it.hold.is_some())
             };
-            if !application.prepared && !recorded.iter().any(follows) {
-                due.push((id.clone(), Due::Prepare));
-            } else if application.last_number > 0 && !is_complete() {
+            if !application.prepared {
+                let may_start = application.hold.is_some() || !earlier().any(has_ended);
+                due.extend(may_start.then(|| (id.clone(), Due::Prepare)));
+            } else if application.last_number > 0 && application.outcome.is_none() && !is_complete() {
                 due.push((id.clone(), Due::Resize(numbers.clone())));
             }
         }
@@ -81,6 +85,19 @@ impl Tracker {
             }
         }
         due.extend(over.into_iter().map(|id| (id.clone(), Due::CleanUp)));
+        Ok(due)
+    }
+
+    /// Returns the jobs for which [`super::release`] is due (P9), in a view like that of [`Self::due`].
+    #[doc(hidden)]
+    pub fn releasable(&mut self, view: &View) -> Result<Vec<JobId>, Rejection> {
+        self.update(view);
+        let mut due = Vec::new();
+        for (id, _) in self.applications.iter().filter(|(_, (it, _))| it.hold == Some(Hold::Due)) {
+            let is_earlier =
+                |key: &FlinkApplicationKey| sibling(id, key.job.as_str()) == Some(Sibling::Earlier);
+            due.extend((!view.keys::<FlinkApplicationKey>()?.iter().any(is_earlier)).then(|| id.clone()));
+        }
         Ok(due)
     }
 

@@ -82,6 +82,7 @@ pub fn admit_labeled(
             membership: None,
             state_policy: Default::default(),
             pin_holder: None,
+            is_held: false,
             trigger,
             stated,
             options,

@@ -166,6 +166,8 @@ fn new_record(request: &ChangeRequest) -> Deployment {
         finished: None,
         sequence: 0,
         current: None,
+        next: None,
+        last_early_start: 0,
         unconfirmed: Vec::new(),
         savepoints: Vec::new(),
         failures: 0,

@@ -1,7 +1,8 @@
 //! Plans the life cycle of deployments (P9).
 //!
 //! A user's request only changes what is desired ([`change()`]). [`step()`] then takes one step at a time, each in one
-//! transaction, so any dispatcher continues after any other. A deployment has at most one job, in one of these phases:
+//! transaction, so any dispatcher continues after any other. A deployment has at most one job that may process, in one of
+//! these phases:
 //!
 //! ```text
 //! no job -admit-> Starting -checkpoint-> Running -upgrade, suspend, delete-> Stopping -record its state-> no job
@@ -10,11 +11,13 @@
 //! ```
 //! The transaction that forgets a job records its state, as `jobs::continuation` derives it. The job's owner is the only
 //! process that talks to Flink, and writes what it sees into the job's record ([`crate::record::Snapshots`]).
+//! An application's next job is admitted earlier, and held back (`early_start`).
 //!
 //! Delays and timeouts are wall-clock times. A wrong clock changes when a step is taken, never the state that is used.
 
 mod change;
 mod difference;
+mod early_start;
 mod end;
 mod health;
 mod ids;

@@ -27,6 +27,7 @@ pub fn reconcile_scope(key: &DeploymentKey, record: &Deployment) -> Result<Scope
     if let Some(job) = record.job() {
         scope = scope.and_job(job).and_key(&NewestStateKey(job.clone()));
     }
+    scope = record.next_job().iter().fold(scope, |scope, job| scope.and_job(job));
     let Some(Generation { run, .. }) = record.generation(record.desired) else { return Ok(scope) };
     scope = run.add_packages(scope, &record.pin_holder());
     let secrets = run.options.secret_names(&run.spec.configuration);
@@ -45,6 +46,7 @@ pub fn step(
     let record = Deployment { obstacle: None, ..stored.value.clone() };
     let mut step = Step { view, live, name: &key.name, tick, record, due_ms: None };
     let (mut steps, mut live_job) = (Steps::new(), None);
+    step.observe_next()?;
     if let Some(mut current) = step.record.current.take() {
         match view.get(&JobKey::new(&current.job))? {
             Some(job) if !job.state.is_terminal() => {
@@ -71,6 +73,7 @@ pub fn step(
     } else if step.record.current.is_none() && step.record.desired == stored.desired {
         steps = step.start()?;
     }
+    steps = steps.and(step.cancel_unwanted_next(stored.next.as_ref())?);
     match step.record.obstacle.clone() {
         None => step.record.obstacle_since_ms = 0,
         Some(_) if stored.obstacle.is_some() => {}

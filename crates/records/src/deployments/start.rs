@@ -13,6 +13,7 @@ use crate::record::{
 };
 use crate::refusal::Rejection;
 use crate::runs::{Admission, admit_run};
+use crate::view::View;
 
 /// Flink's key that makes the last checkpoint outlive a job that fails or is cancelled.
 const RETENTION: (&str, &str) =
@@ -25,6 +26,11 @@ pub(super) fn not_adoptable(job: &Job) -> Option<String> {
     }
     let is_tracked = job.snapshots().interval_ms.is_some() && !job.state.is_terminal();
     (!is_tracked).then(|| "it is not running on Flink, or its node is of an earlier release".to_owned())
+}
+
+/// True if a run has this trigger id, or has had it.
+pub(super) fn is_taken(view: &View, trigger: &TriggerId) -> Result<bool, Rejection> {
+    Ok(view.created_at(&RunKey::new(trigger))?.or(view.created_at(&RunTokenKey::new(trigger))?).is_some())
 }
 
 impl Deployment {
@@ -50,18 +56,19 @@ impl Step<'_> {
         let is_idle = record.goal != Goal::Run
             || record.finished == Some(record.desired)
             || record.missing_state(self.name).is_some();
-        if is_idle || !self.has_reached(retry_at_ms) || !self.may_start(None)? {
+        if is_idle || !self.has_reached(retry_at_ms) {
+            return Ok(Steps::new());
+        }
+        if let Some(steps) = self.promote_next(&from)? {
+            return Ok(steps);
+        }
+        if !self.may_start(None)? {
             return Ok(Steps::new());
         }
         let (trigger, id) = ids::next(self.name, &self.record)?;
         self.record.sequence += 1;
         let existing = self.view.get(&JobKey::new(&id))?;
-        let is_taken = self
-            .view
-            .created_at(&RunKey::new(&trigger))?
-            .or(self.view.created_at(&RunTokenKey::new(&trigger))?)
-            .is_some();
-        if is_taken || (existing.is_some() && !adopted) {
+        if is_taken(self.view, &trigger)? || (existing.is_some() && !adopted) {
             // A user's run has one of the ids. The next step tries the next ones.
             return Ok(Steps::new());
         }
@@ -69,7 +76,7 @@ impl Step<'_> {
             (self.record.start, self.record.state) = (None, from.clone());
             self.record.unconfirmed.retain(|job| *job != id);
         }
-        let (generation, now_ms) = (self.record.desired, self.tick.now_ms);
+        let generation = self.record.desired;
         let steps = match &existing {
             None => {
                 let mut request = self.admission(trigger, id.clone())?;
@@ -88,6 +95,13 @@ impl Step<'_> {
                 Steps::new().unchanged(&JobKey::new(&id), job).put_job(&id, Some(&job.value), &record)
             }
         };
+        self.note_started(id, from, adopted);
+        Ok(steps)
+    }
+
+    /// Makes a job of the desired generation the current one.
+    pub(super) fn note_started(&mut self, id: JobId, from: SavedState, adopted: bool) -> CurrentJob {
+        let (generation, now_ms) = (self.record.desired, self.tick.now_ms);
         self.update_generation(generation, |generation| generation.job = Some(id.clone()));
         let action = match &from {
             _ if adopted => format!("adopting job {id}"),
@@ -95,7 +109,7 @@ impl Step<'_> {
             _ => format!("starting job {id}"),
         };
         self.info(&format!("generation {generation}: {action}"));
-        self.record.current = Some(CurrentJob {
+        let current = CurrentJob {
             job: id,
             generation,
             from,
@@ -106,11 +120,11 @@ impl Step<'_> {
             failed_stops: 0,
             last_result: 0,
             extra: Default::default(),
-        });
-        Ok(steps)
+        };
+        self.record.current.insert(current).clone()
     }
 
-    fn membership(&self, adopted: bool) -> Membership {
+    pub(super) fn membership(&self, adopted: bool) -> Membership {
         let (deployment, unconfirmed) = (self.name.to_owned(), self.record.unconfirmed.clone());
         Membership { deployment, adopted, unconfirmed, extra: Default::default() }
     }

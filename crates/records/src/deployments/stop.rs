@@ -67,8 +67,13 @@ impl Step<'_> {
         if !is_leaving && let Some(steps) = self.rescale(current, job)? {
             return Ok(steps);
         }
-        if !current.phase.is_stopping() && !self.may_replace(current, is_leaving)? {
-            return Ok(Steps::new());
+        if !current.phase.is_stopping() {
+            if !self.may_replace(current, is_leaving)? {
+                return Ok(Steps::new());
+            }
+            if let Some(steps) = self.start_early(current, job)? {
+                return Ok(steps);
+            }
         }
         self.stop(current, job)
     }
@@ -82,7 +87,7 @@ impl Step<'_> {
     /// A job makes way for a later generation only if that can start.
     fn may_replace(&mut self, current: &CurrentJob, is_leaving: bool) -> Result<bool, Rejection> {
         let is_upgrade = !is_leaving && self.record.desired > current.generation;
-        Ok(!is_upgrade || self.may_start(Some(current))?)
+        Ok(!is_upgrade || self.record.next.is_some() || self.may_start(Some(current))?)
     }
 
     fn stop(&mut self, current: &mut CurrentJob, job: &Stored<Job>) -> Result<Steps, Rejection> {

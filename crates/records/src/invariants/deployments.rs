@@ -5,7 +5,7 @@ use crate::keys::{DeploymentKey, JobKey};
 use crate::refusal::Rejection;
 use crate::view::View;
 
-/// I20: a deployment has the generations that it names, and its only active job is its current one.
+/// I20: a deployment has the generations that it names, and its only active job is its current one, besides held ones.
 pub(super) fn jobs(view: &View, found: &mut Findings) -> Result<(), Rejection> {
     let deployments = view.all::<DeploymentKey>()?;
     for (key, record) in &deployments {
@@ -16,7 +16,10 @@ pub(super) fn jobs(view: &View, found: &mut Findings) -> Result<(), Rejection> {
         }
     }
     for (key, job) in view.all::<JobKey>()? {
-        let Some(member) = job.membership().filter(|_| !job.state.is_terminal()) else { continue };
+        let Some(member) = job.membership().filter(|_| !job.state.is_terminal() && job.hold().is_none())
+        else {
+            continue;
+        };
         let deployment = or_skip!(view.get(&DeploymentKey::new(&member.deployment)));
         if deployment.is_none_or(|deployment| deployment.job() != Some(&key.job)) {
             found.note(&key, format!("is active, but is not the job of deployment {}", member.deployment));

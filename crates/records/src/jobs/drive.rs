@@ -10,10 +10,10 @@ use super::claim::is_placed_on;
 use super::placement::{Fleet, Shape};
 use super::{Ending, terminate, time_limit_exit};
 use crate::history;
-use crate::keys::{JobCancelKey, JobKey, JobOwnerKey, NodeKey};
+use crate::keys::{DeadTaskManagerKey, JobCancelKey, JobKey, JobOwnerKey, NodeKey};
 use crate::names::JobId;
 use crate::plan::{Plan, Steps};
-use crate::record::{Engine, Job, JobState, NodeRef, Placed};
+use crate::record::{Engine, IndexEntry, Job, JobState, NodeRef, Placed};
 use crate::refusal::Rejection;
 use crate::view::View;
 
@@ -175,6 +175,11 @@ fn between_attempts(found: &Job) -> Job {
 
 fn rewrite(id: &JobId, found: &Stored<Job>, mut record: Job, now_ms: u64) -> Steps {
     history::record(&found.value, &mut record, now_ms);
-    let steps = Steps::new().absent(&JobOwnerKey::new(id)).absent(&JobCancelKey::new(id));
+    let mut steps = Steps::new().absent(&JobOwnerKey::new(id)).absent(&JobCancelKey::new(id));
+    // A job without an owner has no process (P5), so its JobManager need not wait for missed heartbeats.
+    if let Some(own) = found.task_manager().filter(|_| found.attempt > 0) {
+        let key = DeadTaskManagerKey { application: own.application, number: own.number };
+        steps = steps.put(&key, &IndexEntry::default());
+    }
     steps.unchanged(&JobKey::new(id), found).put_job(id, Some(&found.value), &record)
 }

@@ -49,6 +49,7 @@ pub(crate) fn new_task_manager(
         version: application.version.clone().unwrap_or_default(),
         credential: application.credential.clone(),
         deployment: job.membership().map(|member| member.deployment),
+        local_state_bytes: 0,
         extra: Default::default(),
     }));
     Ok((TaskManager::job_id(id, number), record))

@@ -4,8 +4,8 @@
 //! Every segment is percent-encoded, so a trigger id that contains `/` is still one segment. Encoding leaves package,
 //! version and node names unchanged.
 
+mod flink_plugin;
 pub(crate) mod index;
-mod newest_state;
 
 use std::str::FromStr;
 
@@ -13,8 +13,9 @@ use meta_client::{RecordError, Stored, TypedKey};
 use meta_types::KeyValue;
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_decode_str, utf8_percent_encode};
 
+pub use self::flink_plugin::NewestStateKey;
+pub(crate) use self::flink_plugin::{DeadTaskManagerKey, JobStartKey};
 use self::index::{Facet, NewestFirst};
-pub use self::newest_state::NewestStateKey;
 use crate::names::{JobId, TriggerId, UnitId};
 use crate::record;
 

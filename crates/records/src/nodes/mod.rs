@@ -8,7 +8,7 @@ mod register;
 use meta_client::Stored;
 
 use crate::keys::NodeKey;
-use crate::record::{Node, NodeRef};
+use crate::record::{Capability, Node, NodeRef};
 use crate::refusal::Rejection;
 use crate::view::View;
 
@@ -58,6 +58,13 @@ pub fn live_servers(view: &View) -> Result<Vec<(NodeRef, Stored<Node>)>, Rejecti
     let mut nodes = live(view)?;
     nodes.retain(|(_, node)| node.is_server());
     Ok(nodes)
+}
+
+/// Returns the name of a registered dispatcher that lacks a capability. Scope: the nodes.
+#[doc(hidden)]
+pub fn dispatcher_without(view: &View, capability: Capability) -> Result<Option<String>, Rejection> {
+    let lacks = |node: &Node| node.is_dispatcher() && !node.capabilities().contains(capability);
+    Ok(live(view)?.into_iter().find(|(_, node)| lacks(node)).map(|(id, _)| id.node))
 }
 
 /// True if a server node with this name is registered.

@@ -19,15 +19,16 @@ pub use access::secret::{Encrypted, SECRET_REFERENCE, SealedSecrets, Secret, Sec
 pub use access::token::{Token, UserRole};
 pub(crate) use deployment::RESTORED;
 pub use deployment::phase::DeploymentEvent;
-pub(crate) use deployment::phase::{Activity, CurrentJob, Goal, Phase as JobPhase, SavedState};
+pub(crate) use deployment::phase::{Activity, CurrentJob, Goal, NextJob, Phase as JobPhase, SavedState};
 pub use deployment::policy::{DeploymentPolicy, UpgradeMode};
 pub(crate) use deployment::problem::RecentRestarts;
 pub use deployment::problem::{Problem, ProblemKind};
 pub use deployment::{Deployment, DeploymentSavepoint, Generation, Membership, StartFrom, Verdict};
-pub use flink::application::{Application, FlinkApplication, Mode, TaskManager};
+pub use flink::application::{Application, FlinkApplication, Hold, Mode, TaskManager};
 pub use flink::cluster::{FlinkJob, FlinkLeader, FlinkOperation};
 pub(crate) use flink::snapshots::keep_last;
 pub use flink::snapshots::{SnapshotAction, SnapshotRequest, Snapshots, StateSnapshot};
+pub(crate) use flink::tracking::JobStart;
 pub use flink::tracking::{Backend, NewestState, SavepointFormat, StatePolicy, Tracking};
 #[doc(hidden)]
 pub use jobs::fence::{Fence, Witness};

@@ -17,7 +17,7 @@ use crate::ownership::Actor;
 use crate::packages::guard_ready;
 use crate::plan::{Plan, Steps};
 use crate::record::{
-    Capabilities, Job, JobSpec, Membership, NodeRef, PackageRef, Phase, Pin, Run, RunOptions, RunOwner,
+    Capabilities, Hold, Job, JobSpec, Membership, NodeRef, PackageRef, Phase, Pin, Run, RunOptions, RunOwner,
     StatePolicy, StatedRequest, TokenEnd,
 };
 use crate::refusal::{Class, Rejection};
@@ -60,6 +60,8 @@ pub struct Admission {
     pub(crate) state_policy: StatePolicy,
     /// The id under which a deployment or a schedule has pinned the packages.
     pub(crate) pin_holder: Option<JobId>,
+    /// True for an application whose processes start while its deployment's previous job runs.
+    pub(crate) is_held: bool,
 }
 
 impl Admission {
@@ -88,6 +90,7 @@ impl Admission {
             membership: None,
             state_policy: StatePolicy::default(),
             pin_holder: None,
+            is_held: false,
         }
     }
 }
@@ -251,6 +254,7 @@ pub(crate) fn new_job(view: &View, request: &Admission) -> Result<Job, Rejection
     if options.is_application() {
         let size = applications::size(&request.spec.configuration, request.spec.parallelism, &options)?;
         job.set_application(Some(size));
+        job.set_hold(request.is_held.then_some(Hold::Starting));
         job.spec.restart = applications::JOB_MANAGER_RESTARTS;
     }
     job.set_accepted_by(Some(&request.dispatcher.node));

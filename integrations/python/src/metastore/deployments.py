@@ -43,6 +43,7 @@ class AsyncDeployments:
         prune_state_after: Duration | None = None,
         stall_timeout: Duration | None = None,
         restart_after_stall: Duration | None = None,
+        start_early: bool | None = None,
         from_savepoint: str | None = None,
         without_state: bool = False,
         adopt: str | None = None,
@@ -61,6 +62,7 @@ class AsyncDeployments:
             "prune-state-after": duration_text(prune_state_after),
             "stall-timeout": duration_text(stall_timeout),
             "restart-after-stall": duration_text(restart_after_stall),
+            "start-early": start_early,
         }
         body = {key: value for key, value in policy.items() if value is not None} | {"run": spec.body()}
         query = _query(from_savepoint, without_state) | {"adopt": adopt, "dry-run": dry_run}

@@ -54,7 +54,10 @@ public final class Tally {
         env.execute("tally");
     }
 
-    /** Stores an incompressible block for each of the first numbers. Every later number reads one block and verifies it. */
+    /**
+     * Stores an incompressible block for each of the first numbers. Every later number reads one block and verifies it.
+     * If FILE.ballast exists, each task adds the time of its first number to it.
+     */
     private static final class Ballast extends RichFilterFunction<Long> {
         static final int BLOCK_BYTES = 256 << 10;
         private static final long serialVersionUID = 1;
@@ -72,6 +75,10 @@ public final class Tally {
         public boolean filter(Long number) throws IOException {
             if (block == null) {
                 block = getRuntimeContext().getState(new ValueStateDescriptor<>("block", byte[].class));
+                Path starts = Path.of(file + ".ballast");
+                if (Files.exists(starts)) {
+                    Files.writeString(starts, System.currentTimeMillis() + "\n", StandardOpenOption.APPEND);
+                }
             }
             byte[] expected = new byte[BLOCK_BYTES];
             new SplittableRandom(number % blocks).nextBytes(expected);

@@ -121,10 +121,10 @@ impl Targets<'_> {
             let is_alone = schedule.policy.overlap != Overlap::Allow && schedule.active_jobs().count() == 1;
             scheduled.extend(schedule.active_jobs().map(|job| (job, (key.name.as_str(), is_alone))));
         }
-        // A process that waits for its first node is not down.
+        // A process that waits for its first node is not down. A held job would have the labels of the one that it follows.
         let started: HashMap<&JobId, &Job> = jobs
             .iter()
-            .filter(|(_, job)| job.attempt > 0 && !job.state.is_terminal())
+            .filter(|(_, job)| job.attempt > 0 && !job.state.is_terminal() && job.hold().is_none())
             .map(|(id, job)| (id, &job.value))
             .collect();
         for (id, job) in jobs.iter().filter(|(id, job)| job.is_application() && started.contains_key(id)) {

@@ -13,7 +13,7 @@ use records::{JobId, TriggerId};
 use super::PageResult;
 use crate::console::context::Context;
 use crate::console::data::run_details::{self, RunDetails};
-use crate::console::html::format::{ago, duration, printable, quoted, utc};
+use crate::console::html::format::{ago, bytes, duration, printable, quoted, utc};
 use crate::console::html::{
     Action, Page, Section, Tone, attempts, badge, callout, card, empty, fact, labels, pairs, script, table,
     tabs,
@@ -143,11 +143,12 @@ fn task_managers(context: &Context, run: &RunDetails) -> Markup {
             td { (badge(it.state.as_str())) }
             td { (it.node.as_deref().unwrap_or_default()) }
             td { (it.attempt) }
+            td { @if it.local_state_bytes > 0 { "about " (bytes(it.local_state_bytes)) } }
             td { (it.failure.as_deref().unwrap_or_default()) }
         }
     } };
     html! { @if !run.task_managers.is_empty() {
-        (card("task-managers", "TaskManagers", html! {}, table("TaskManagers", &["Process", "State", "Node", "Attempt", "Last failure"], rows)))
+        (card("task-managers", "TaskManagers", html! {}, table("TaskManagers", &["Process", "State", "Node", "Attempt", "Local state", "Last failure"], rows)))
     } }
 }
 
@@ -242,6 +243,7 @@ fn request(context: &Context, id: &JobId, job: &Job) -> Markup {
             @if let Some(application) = job.application() {
                 (fact("Mode", "application"))
                 @if let Some(version) = application.version { (fact("Flink version", version)) }
+                @if application.standby > 0 { (fact("Standby TaskManagers", application.standby)) }
             }
             @if let Some(own) = job.task_manager() {
                 (fact("Application", html! { a href=(context.url(&format!("/ui/jobs/{}", own.application))) { (own.application) } }))

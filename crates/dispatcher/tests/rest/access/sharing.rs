@@ -30,6 +30,8 @@ async fn invalid_resources_and_references_get_400() {
             json!({ "mode": "application", "flinkConfiguration": { "engine": "process" } }),
             "needs engine flink",
         ),
+        (json!({ "standby": 1 }), "only to mode application"),
+        (application("standby", json!(17)), "0 to 16"),
         (json!({ "flinkVersion": "1.20" }), "only to mode application"),
         (application("flinkVersion", json!(1.20)), "found a number"),
         (application("flinkVersion", json!("1.20.5")), "two numbers"),

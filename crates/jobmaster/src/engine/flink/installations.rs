@@ -11,6 +11,8 @@ use crate::config::HostConfig;
 
 const STATE_KEY: &str = "engine.flink.state-dir";
 const PLUGIN: &str = "metastore-flink-ha-";
+/// The class of the plugin that holds back a job.
+pub(super) const HOLD_CLASS: &str = "metastore.flink.Hold";
 
 /// The validated settings of a node that runs Flink applications.
 #[derive(Debug)]
@@ -48,6 +50,11 @@ impl Installations {
         }
         let state_dir = state_url(state_dir).map_err(|reason| ConfigError::invalid(STATE_KEY, reason))?;
         Ok(Some(Self { default, homes, state_dir }))
+    }
+
+    /// True if the plugin of every installation can hold back a job.
+    pub fn can_hold_jobs(&self) -> bool {
+        self.homes.values().all(|home| plugin_has_class(home, HOLD_CLASS))
     }
 
     /// Reads the configuration of `engine.flink.home`.

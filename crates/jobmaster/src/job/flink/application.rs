@@ -170,7 +170,7 @@ impl JobMaster {
     }
 }
 
-impl Session<'_> {
+impl<'a> Session<'a> {
     /// Follows the attempt with this number, which an earlier JobMaster may have left.
     async fn run(
         &mut self,
@@ -229,14 +229,25 @@ impl Session<'_> {
     async fn follow(
         &mut self,
         observer: &mut ClusterObserver<'_>,
-        tracker: &mut SnapshotTracker<'_>,
+        tracker: &mut SnapshotTracker<'a>,
     ) -> StopReason {
         let (master, flink) = (self.master, self.flink);
-        let state = match self.until_listed().await {
+        let listed = tokio::select! {
+            listed = self.until_listed() => listed,
+            never = Box::pin(master.report_when_ready(flink, self.job)) => match never {},
+        };
+        let state = match listed {
             Ok(state) => state,
             Err(halt) => return halt,
         };
         self.is_listed = true;
+        // The job got its state only when it was released.
+        if self.job.hold().is_some() {
+            match master.read().await {
+                Ok(job) => *tracker = SnapshotTracker::new(master, flink, &job),
+                Err(halt) => return halt,
+            }
+        }
         if state == "FAILED" && !self.is_created {
             let exit = master.failure_cause(flink).await;
             // An `Error` of main(), such as a missing class, is not wrapped in one of those exceptions.

@@ -12,6 +12,8 @@
 mod application;
 mod disk;
 mod health;
+mod held;
+mod local_state;
 mod moving;
 mod observer;
 mod operations;

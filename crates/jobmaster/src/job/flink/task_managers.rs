@@ -41,7 +41,7 @@ impl JobMaster {
                 self.note(|view| report(view, &self.id, self.epoch, |it| it.has_had_task_manager = true))
                     .await;
             }
-            let is_complete = present.len() >= application.task_managers.len();
+            let is_complete = present.len() >= application.needed_task_managers();
             let missing = if is_complete { Vec::new() } else { self.missing(&job, &present).await };
             if let Some(exit) = start_failure(&application, &missing) {
                 return exit;

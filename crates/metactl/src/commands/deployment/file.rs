@@ -11,6 +11,7 @@ impl Settings for DeploymentPolicy {
     const KEYS: &[&str] = &[
         "name",
         "upgrade-mode",
+        "start-early",
         "health-timeout",
         "healthy-after",
         "restore-timeout",
@@ -34,6 +35,7 @@ impl Settings for DeploymentPolicy {
                 let modes = [UpgradeMode::Savepoint, UpgradeMode::LastState, UpgradeMode::Stateless];
                 self.upgrade_mode = modes[entry.one_of(&["savepoint", "last-state", "stateless"])?];
             }
+            "start-early" => self.start_early = Some(entry.one_of(&["false", "true"])? == 1),
             "health-timeout" => self.health_timeout = entry.parsed()?,
             "healthy-after" => self.healthy_after = entry.parsed()?,
             "restore-timeout" => self.restore_timeout = Some(entry.parsed()?),

@@ -17,10 +17,11 @@ use crate::{client::Client, exit::Failure};
 
 const MAX_BYTES: usize = 64 << 10;
 
-const RUN_KEYS: [&str; 20] = [
+const RUN_KEYS: [&str; 21] = [
     "engine",
     "mode",
     "flink-version",
+    "standby",
     "jar",
     "class",
     "args",
@@ -193,6 +194,7 @@ impl<S: Settings> JobFile<S> {
             )?,
             "mode" => run.options.mode = Some(entry.parsed()?),
             "flink-version" => run.options.flink_version = Some(entry.text()?),
+            "standby" => run.options.standby = Some(entry.parsed()?),
             "labels" => run.options.labels = entry.map()?,
             "memory" => run.options.memory = Some(entry.parsed()?),
             "cpus" => run.options.cpus = Some(entry.parsed()?),

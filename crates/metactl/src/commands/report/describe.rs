@@ -106,6 +106,9 @@ fn print_task_manager((index, row): (usize, &TaskManagerRow)) -> io::Result<()> 
     let node =
         row.node.as_ref().map(|node| format!("  attempt {} on {node}", row.attempt)).unwrap_or_default();
     show::line(format_args!("{:14}  {:12}  job {}{node}", row.name, row.state.as_str(), row.job))?;
+    if row.local_state_bytes > 0 {
+        show::line(format_args!("  local state: about {}", show::size(row.local_state_bytes)))?;
+    }
     row.failure
         .iter()
         .try_for_each(|cause| show::line(format_args!("  last failure: {}", show::one_line(cause))))

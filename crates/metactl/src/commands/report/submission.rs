@@ -132,6 +132,7 @@ impl Submission {
             ("Mode", one(options.mode.map(|mode| mode.as_str().to_owned()))),
             ("Flink version", one(report.job.as_ref().and_then(|job| job.job.application()?.version))),
             ("Parallelism", one(self.parallelism.map(|count| count.to_string()))),
+            ("Standby", one(options.standby.map(|count| count.to_string()))),
             ("Memory", one(options.memory.map(|memory| memory.to_string()))),
             ("CPUs", one(options.cpus.map(|cpus| cpus.to_string()))),
             ("Time limit", one(options.time_limit.map(|limit| limit.to_string()))),

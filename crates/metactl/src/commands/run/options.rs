@@ -20,6 +20,9 @@ pub struct Options {
     /// The Flink version of an application, such as 1.20. Must come before the JAR [default: that of engine.flink.home]
     #[arg(long, value_name = "VERSION")]
     flink_version: Option<String>,
+    /// Spare TaskManagers of an application, which take over when one fails. Must come before the JAR [default: 0]
+    #[arg(long, value_name = "N")]
+    standby: Option<u32>,
     /// Memory to reserve for the job, such as 2GiB. The job is killed if it uses more. Must come before the JAR.
     #[arg(long, value_name = "SIZE")]
     memory: Option<Memory>,
@@ -48,6 +51,7 @@ impl Options {
     pub fn parse(&self) -> Result<RunOptions, Failure> {
         let mut options = RunOptions::from(Labels::parse(&self.labels)?);
         (options.mode, options.flink_version) = (self.mode, self.flink_version.clone());
+        options.standby = self.standby;
         (options.memory, options.cpus) = (self.memory, self.cpus);
         (options.time_limit, options.priority) = (self.time_limit, self.priority);
         options.require = Labels::of_field("require", Labels::split("require", &self.require)?)?.into();

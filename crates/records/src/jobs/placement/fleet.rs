@@ -10,7 +10,7 @@ use crate::keys::JobOwnerKey;
 use crate::names::JobId;
 use crate::nodes;
 use crate::rank::rank;
-use crate::record::{Job, Node, NodeRef};
+use crate::record::{Job, Node, NodeRef, TaskManager};
 use crate::refusal::Rejection;
 use crate::view::View;
 
@@ -217,6 +217,27 @@ impl Fleet {
         };
         let restarted: Vec<bool> = self.servers.iter().map(has_restarted).collect();
         self.choose(shape, id, &[], |node| restarted[node] && is_allowed(node))
+    }
+
+    /// Chooses the node that has a TaskManager's local state, or else one without another TaskManager of its application.
+    pub fn choose_for_task_manager(
+        &mut self,
+        (id, job): (&JobId, &Job),
+        shape: &Shape,
+        is_allowed: impl Fn(usize) -> bool,
+    ) -> Option<usize> {
+        let application = Holding::application_of(job).filter(|_| job.unfit.is_empty())?;
+        let last = job.attempts.last().and_then(|last| self.find(&last.owner.node, None));
+        let fits = |node: usize| self[node].suits(shape) && shape.demand.fits_in(self[node].free());
+        if job.failures <= TaskManager::MAX_FAILURES_IN_PLACE
+            && last.is_some_and(|node| fits(node) && is_allowed(node))
+        {
+            return last;
+        }
+        let has_sibling =
+            |server: &Server| server.jobs.values().any(|it| it.application == Some(application));
+        let taken: Vec<bool> = self.servers.iter().map(has_sibling).collect();
+        self.choose(shape, id, &[], |node| !taken[node] && Some(node) != last && is_allowed(node))
     }
 
     /// Returns the allowed node that is likely to have the capacity for a blocked job first.

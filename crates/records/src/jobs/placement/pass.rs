@@ -103,13 +103,16 @@ impl<'a> Pass<'a> {
         }
         self.decide_reservations();
         let until_ms = key.time_limit_ms.map(|limit| self.now_ms.saturating_add(limit));
-        let holding = Holding { demand: key.shape.demand, since_ms: self.now_ms, until_ms };
+        let application = record().and_then(Holding::application_of);
+        let holding = Holding { demand: key.shape.demand, since_ms: self.now_ms, until_ms, application };
         let is_allowed =
             |node| self.reservations.get(&node).is_none_or(|reservation| reservation.admits(holding));
         let unfit = record().map_or(&[][..], |job| &job.unfit);
-        let restarted = record()
-            .and_then(|job| self.fleet.choose_restarted((id, job), &key.shape, self.now_ms, is_allowed));
-        let Some(node) = restarted.or_else(|| self.fleet.choose(&key.shape, id, unfit, is_allowed)) else {
+        let preferred = record().and_then(|job| {
+            let restarted = self.fleet.choose_restarted((id, job), &key.shape, self.now_ms, is_allowed);
+            restarted.or_else(|| self.fleet.choose_for_task_manager((id, job), &key.shape, is_allowed))
+        });
+        let Some(node) = preferred.or_else(|| self.fleet.choose(&key.shape, id, unfit, is_allowed)) else {
             self.block(key, record);
             return Err(Cause::Reserved);
         };

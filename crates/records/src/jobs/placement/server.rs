@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use crate::names::JobId;
+use crate::rank::rank;
 use crate::record::{Capabilities, Engine, Job, Node, NodeRef, Resources};
 
 /// Everything that decides on which nodes a job can run.
@@ -33,12 +34,19 @@ pub(crate) struct Holding {
     pub since_ms: u64,
     /// When its time limit ends, if it has one.
     pub until_ms: Option<u64>,
+    /// Of a TaskManager: a hash of its application's id.
+    pub application: Option<u64>,
 }
 
 impl Holding {
     pub fn of(job: &Job, since_ms: u64) -> Self {
         let planned = || job.options().time_limit.map(|limit| since_ms.saturating_add(limit.millis()));
-        Self { demand: job.demand(), since_ms, until_ms: job.deadline_ms().or_else(planned) }
+        let (until_ms, application) = (job.deadline_ms().or_else(planned), Self::application_of(job));
+        Self { demand: job.demand(), since_ms, until_ms, application }
+    }
+
+    pub fn application_of(job: &Job) -> Option<u64> {
+        job.task_manager().map(|own| rank(own.application.as_str(), ""))
     }
 }
 

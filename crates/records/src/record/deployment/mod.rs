@@ -11,7 +11,7 @@ use meta_client::Extra;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-use self::phase::{CurrentJob, DeploymentEvent, Goal, SavedState};
+use self::phase::{CurrentJob, DeploymentEvent, Goal, NextJob, SavedState};
 use self::policy::{DeploymentPolicy, UpgradeMode};
 use self::problem::HealthState;
 use self::stored::StoredDeployment;
@@ -133,6 +133,9 @@ pub struct Deployment {
     /// The number of its jobs so far.
     pub(crate) sequence: u32,
     pub(crate) current: Option<CurrentJob>,
+    pub(crate) next: Option<NextJob>,
+    /// The last generation that had a next job, or 0. No generation gets two.
+    pub(crate) last_early_start: u32,
     /// The last jobs whose end Flink has not confirmed.
     pub(crate) unconfirmed: Vec<JobId>,
     /// Its recent savepoints, oldest first.
@@ -169,6 +172,11 @@ impl Deployment {
     /// Returns the id of its job, until it has recorded that job's end.
     pub fn job(&self) -> Option<&JobId> {
         self.current.as_ref().map(|current| &current.job)
+    }
+
+    /// Returns the id of the job that is to follow the current one, while that is held back.
+    pub fn next_job(&self) -> Option<&JobId> {
+        self.next.as_ref().map(|next| &next.job)
     }
 
     /// Returns the job id under which it pins its packages. No job has this id.

@@ -99,6 +99,17 @@ pub(crate) struct CurrentJob {
     pub extra: Extra,
 }
 
+/// The job that is to follow the current one, and whose processes already run.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct NextJob {
+    pub job: JobId,
+    pub generation: u32,
+    pub admitted_at_ms: u64,
+    /// Fields added by newer releases, preserved on rewrite.
+    #[serde(flatten)]
+    pub extra: Extra,
+}
+
 /// Something that a deployment has done or observed.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]

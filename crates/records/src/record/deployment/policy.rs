@@ -53,6 +53,10 @@ pub struct DeploymentPolicy {
     /// How long after their last write the checkpoints of an application's replaced jobs are deleted. By default they stay.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub prune_state_after: Option<TimeLimit>,
+    /// Whether an upgrade starts the next application's processes and its main() before it stops the current job. The
+    /// default is true.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub start_early: Option<bool>,
     /// Fields added by newer releases, preserved on rewrite.
     #[serde(flatten)]
     #[schema(ignore)]
@@ -73,6 +77,7 @@ impl Default for DeploymentPolicy {
             stall_timeout: None,
             restart_after_stall: None,
             prune_state_after: None,
+            start_early: None,
             extra: Extra::new(),
         }
     }

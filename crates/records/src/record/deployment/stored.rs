@@ -9,7 +9,7 @@ use std::collections::BTreeMap;
 use meta_client::Extra;
 use serde::{Deserialize, Serialize};
 
-use super::phase::{Activity, CurrentJob, DeploymentEvent, Goal, Phase, SavedState};
+use super::phase::{Activity, CurrentJob, DeploymentEvent, Goal, NextJob, Phase, SavedState};
 use super::policy::DeploymentPolicy;
 use super::problem::HealthState;
 use super::{Deployment, DeploymentSavepoint, Generation, RESTORED, StartFrom};
@@ -51,6 +51,12 @@ pub(super) struct StoredDeployment {
     stall_timeout: Option<TimeLimit>,
     #[serde(default, skip_serializing_if = "is_default")]
     restart_after_stall: Option<TimeLimit>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    start_early: Option<bool>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    next: Option<NextJob>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    last_early_start: u32,
     #[serde(default, skip_serializing_if = "is_default")]
     replaced_policy: Option<(u32, DeploymentPolicy)>,
     /// By the number of the generation.
@@ -190,6 +196,7 @@ impl From<StoredDeployment> for Deployment {
                 prune_state_after: stored.prune_state_after,
                 stall_timeout: stored.stall_timeout,
                 restart_after_stall: stored.restart_after_stall,
+                start_early: stored.start_early,
                 ..stored.policy
             },
             replaced_policy: stored.replaced_policy,
@@ -211,6 +218,8 @@ impl From<StoredDeployment> for Deployment {
             finished: stored.finished,
             sequence: stored.sequence,
             current: stored.current.map(|job| job.into_current(stored.maybe_stale)),
+            next: stored.next,
+            last_early_start: stored.last_early_start,
             unconfirmed: stored.unconfirmed,
             savepoints: stored.savepoints,
             failures: stored.failures,
@@ -238,6 +247,7 @@ impl From<Deployment> for StoredDeployment {
             prune_state_after: record.policy.prune_state_after,
             stall_timeout: record.policy.stall_timeout,
             restart_after_stall: record.policy.restart_after_stall,
+            start_early: record.policy.start_early,
             policy: record.policy,
             replaced_policy: record.replaced_policy,
             flink_lines: record.generations.iter().filter_map(line).collect(),
@@ -253,6 +263,8 @@ impl From<Deployment> for StoredDeployment {
             sequence: record.sequence,
             maybe_stale: record.current.as_ref().is_some_and(|current| current.phase.is_confirming()),
             current: record.current.map(Into::into),
+            next: record.next,
+            last_early_start: record.last_early_start,
             unconfirmed: record.unconfirmed,
             savepoints: record.savepoints,
             failures: record.failures,

@@ -8,6 +8,7 @@ use meta_client::{Extra, Record};
 use serde::{Deserialize, Serialize};
 
 use crate::names::JobId;
+use crate::record::fields::is_default;
 use crate::record::unknown::{Unknown, keep_unknown};
 use crate::record::{Exit, Job, JobState, Resources};
 
@@ -43,6 +44,20 @@ impl FromStr for Mode {
     }
 }
 
+/// How far an application has come whose job is held back until its deployment's previous job has ended.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(rename_all = "kebab-case")]
+#[non_exhaustive]
+pub enum Hold {
+    /// Its processes are starting.
+    Starting,
+    /// Its JobManager waits, and has the TaskManagers that the job needs.
+    Ready,
+    /// The previous job has ended, but may still have processes.
+    Due,
+}
+
 /// The size and the progress of an application, in the record of its job.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default, remote = "Self")]
@@ -70,6 +85,13 @@ pub struct Application {
     /// True once any TaskManager has registered with a JobManager.
     #[serde(skip_serializing_if = "std::ops::Not::not")]
     pub has_had_task_manager: bool,
+    /// The TaskManagers that it keeps beyond those that its parallelism needs.
+    #[serde(skip_serializing_if = "is_default")]
+    pub standby: u32,
+    /// Set until its job may start, if its processes were started early.
+    #[doc(hidden)]
+    #[serde(skip_serializing_if = "is_default")]
+    pub hold: Option<Hold>,
     /// How the job has ended. It is written before Flink deletes its HA data, so that no JobManager starts again.
     pub outcome: Option<(JobState, Exit)>,
     /// Fields added by newer releases, preserved on rewrite.
@@ -80,9 +102,16 @@ pub struct Application {
 keep_unknown!(Application);
 
 impl Application {
-    /// Returns how many TaskManagers a parallelism needs.
+    /// Returns how many TaskManagers it has at a parallelism, with its standbys.
     pub fn task_managers_for(&self, parallelism: u32) -> usize {
-        usize::try_from(u64::from(parallelism).div_ceil(self.task_manager.slots.max(1))).unwrap_or(usize::MAX)
+        let needed = u64::from(parallelism).div_ceil(self.task_manager.slots.max(1));
+        usize::try_from(needed + u64::from(self.standby)).unwrap_or(usize::MAX)
+    }
+
+    /// Returns how many of its TaskManagers must be registered for its job to run.
+    #[doc(hidden)]
+    pub fn needed_task_managers(&self) -> usize {
+        self.task_managers.len().saturating_sub(self.standby as usize)
     }
 }
 
@@ -100,12 +129,19 @@ pub struct TaskManager {
     pub credential: Option<String>,
     /// The application's deployment, if it has one.
     pub deployment: Option<String>,
+    /// The approximate size of the state on its node's disk, or 0 if there is little.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub local_state_bytes: u64,
     /// Fields added by newer releases, preserved on rewrite.
     #[serde(flatten)]
     pub(crate) extra: Extra,
 }
 
 impl TaskManager {
+    /// After more failures in a row, its node or its local state may be the cause, so it starts without either.
+    #[doc(hidden)]
+    pub const MAX_FAILURES_IN_PLACE: u32 = 3;
+
     /// Returns the job of an application's TaskManager.
     pub fn job_id(application: &JobId, number: u32) -> JobId {
         let hash = blake3::hash(format!("{application}/taskmanager/{number}").as_bytes());
@@ -161,6 +197,16 @@ impl Job {
     /// True if the job runs the JobManager of an application.
     pub fn is_application(&self) -> bool {
         self.extra.contains_key("application")
+    }
+
+    /// Returns why the job of an application may not start yet, although its processes may run.
+    #[doc(hidden)]
+    pub fn hold(&self) -> Option<Hold> {
+        self.application()?.hold
+    }
+
+    pub(crate) fn set_hold(&mut self, hold: Option<Hold>) {
+        self.set_application(self.application().map(|application| Application { hold, ..application }));
     }
 
     /// True if the job runs one of its TaskManagers.

@@ -70,3 +70,11 @@ pub struct FlinkLeader {
 }
 
 impl Record for FlinkLeader {}
+
+impl FlinkLeader {
+    /// True once the JobManager of an application has done all that it may do while its job is held back.
+    #[doc(hidden)]
+    pub fn awaits_release(&self) -> bool {
+        self.extra.get("awaits_release").is_some_and(|value| value == true)
+    }
+}

@@ -97,3 +97,12 @@ pub struct NewestState {
 }
 
 impl Record for NewestState {}
+
+/// `/flink-ha/<jobId>/start`: the state from which a JobManager starts the job that it has held back.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct JobStart {
+    /// A savepoint or checkpoint. Without one, the job starts empty.
+    pub path: Option<String>,
+}
+
+impl Record for JobStart {}

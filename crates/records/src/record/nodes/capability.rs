@@ -50,6 +50,10 @@ impl Capability {
     pub const CORDON: Self = Self("cordon");
     /// Leaves its jobs running when its process restarts, and reattaches to them.
     pub const REATTACH: Self = Self("reattach");
+    /// Knows the standby TaskManagers of applications. A dispatcher with it also starts the next generation early.
+    pub const STANDBY: Self = Self("standby");
+    /// Has a plugin in each installation of Flink that can hold back the job of an application.
+    pub const HELD_JOBS: Self = Self("held-jobs");
 
     /// Returns the name that records and listings use.
     pub fn as_str(self) -> &'static str {
@@ -154,8 +158,14 @@ impl Job {
         if self.is_application() || self.is_task_manager() {
             // A node that has these has every earlier capability.
             required.merge([Capability::RESOURCES, Capability::FLINK_APPLICATIONS].into_iter().collect());
-            let version =
-                self.application().map_or_else(|| Some(self.task_manager()?.version), |it| it.version);
+            let application = self.application();
+            if application.as_ref().is_some_and(|it| it.standby > 0) {
+                required.insert(Capability::STANDBY);
+            }
+            if application.as_ref().is_some_and(|it| it.hold.is_some()) {
+                required.insert(Capability::HELD_JOBS);
+            }
+            let version = application.map_or_else(|| Some(self.task_manager()?.version), |it| it.version);
             version.inspect(|line| required.insert_flink(line));
             return required;
         }

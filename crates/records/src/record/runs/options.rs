@@ -44,10 +44,15 @@ pub struct RunOptions {
     pub mode: Option<Mode>,
     /// The line of Flink that an application runs on, such as `1.20`. The default is that of `engine.flink.home`.
     pub flink_version: Option<String>,
+    /// The spare TaskManagers of an application, which take over the tasks of one that fails. The default is 0.
+    pub standby: Option<u32>,
 }
 
 /// The priority of a run that states none.
 const DEFAULT_PRIORITY: u32 = 50;
+
+/// The most spare TaskManagers of an application.
+const MAX_STANDBY: u32 = 16;
 
 /// Rejects a stated value outside `range`.
 fn check_range<T: PartialOrd + Display>(
@@ -74,6 +79,7 @@ impl RunOptions {
         let [shortest, longest] = [1, 36_500 * 86_400].map(|seconds| Duration::from_secs(seconds).into());
         check_range("timeLimit", self.time_limit, shortest..=longest)?;
         check_range("priority", self.priority, 1..=100)?;
+        check_range("standby", self.standby, 0..=MAX_STANDBY)?;
         let is_number =
             |part: &str| (1..=3).contains(&part.len()) && part.bytes().all(|it| it.is_ascii_digit());
         let is_line = |text: &str| {

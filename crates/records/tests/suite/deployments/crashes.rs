@@ -25,8 +25,9 @@ fn a_crash_at_any_step_of_an_upgrade_loses_no_state() {
     let mut blocked = 0;
     let upgrades =
         [(UpgradeMode::Savepoint, "v2"), (UpgradeMode::Savepoint, "broken"), (UpgradeMode::LastState, "v2")];
-    for (base, (mode, version)) in
-        [Config::default(), Config::application()].into_iter().flat_map(|it| upgrades.map(|up| (it, up)))
+    for (base, (mode, version)) in [Config::default(), Config::application(), Config::starting_early()]
+        .into_iter()
+        .flat_map(|it| upgrades.map(|up| (it, up)))
     {
         for (kind, step) in (0..crashes.len()).flat_map(|kind| (0..STEPS).map(move |step| (kind, step))) {
             let mut model = Model::running_with(Config { mode, ..base });
@@ -56,12 +57,13 @@ fn a_crash_at_any_step_of_an_upgrade_loses_no_state() {
 fn configs() -> impl Strategy<Value = Config> {
     let modes =
         [UpgradeMode::Savepoint, UpgradeMode::Savepoint, UpgradeMode::LastState, UpgradeMode::Stateless];
-    (any::<[bool; 5]>(), 0..modes.len()).prop_map(move |(choices, mode)| Config {
+    (any::<[bool; 6]>(), 0..modes.len()).prop_map(move |(choices, mode)| Config {
         has_checkpoints: choices[0],
         checkpoints_kept: if choices[1] { 3 } else { 1 },
         is_application: choices[2],
         is_adaptive: choices[3],
         has_local_files: choices[4],
+        holds_jobs: choices[5],
         mode: modes[mode],
     })
 }

@@ -2,6 +2,7 @@
 
 mod continuity;
 mod crashes;
+mod early_start;
 mod flink;
 pub mod model;
 mod owner;

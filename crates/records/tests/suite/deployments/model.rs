@@ -22,6 +22,8 @@ pub struct Config {
     pub checkpoints_kept: u64,
     pub is_application: bool,
     pub is_adaptive: bool,
+    /// Otherwise the plugin is of an earlier release.
+    pub holds_jobs: bool,
     pub mode: UpgradeMode,
     /// Otherwise the state is in object storage, which no node can read.
     pub has_local_files: bool,
@@ -34,6 +36,7 @@ impl Default for Config {
             checkpoints_kept: 1,
             is_application: false,
             is_adaptive: false,
+            holds_jobs: false,
             mode: UpgradeMode::Savepoint,
             has_local_files: true,
         }
@@ -43,6 +46,10 @@ impl Default for Config {
 impl Config {
     pub fn application() -> Self {
         Self { is_application: true, has_local_files: false, ..Self::default() }
+    }
+
+    pub fn starting_early() -> Self {
+        Self { holds_jobs: true, ..Self::application() }
     }
 
     pub fn is_stateful(&self) -> bool {
@@ -74,7 +81,7 @@ pub fn key() -> DeploymentKey {
 }
 
 /// Starts a node with 8 GiB.
-fn flink_node(world: &World, lines: &[&str]) -> Proc {
+fn flink_node(world: &World, lines: &[&str], config: Config) -> Proc {
     let server = world.server("n");
     let mut record = node(&[Role::Jobmaster], 4, &format!("n-{}", server.lease));
     let (mut capabilities, mut offer) = (
@@ -82,12 +89,23 @@ fn flink_node(world: &World, lines: &[&str]) -> Proc {
         Offer::default(),
     );
     lines.iter().for_each(|line| capabilities.insert_flink(line));
+    if config.holds_jobs {
+        capabilities.insert(Capability::HELD_JOBS);
+    }
     (record.flink, offer.memory_bytes) = (Some("flink:8081".into()), 8 << 30);
     record.advertise(capabilities);
     record.set_offer(&offer);
     record.set_flink_line(lines.first().copied());
     world.must(|view| nodes::update(view, &server.me, &record));
     server
+}
+
+fn dispatcher(world: &World) -> Proc {
+    let dispatcher = world.dispatcher("d");
+    let mut record = node(&[Role::Dispatcher], 0, &format!("d-{}", dispatcher.lease));
+    record.advertise(Capability::STANDBY);
+    world.must(|view| nodes::update(view, &dispatcher.me, &record));
+    dispatcher
 }
 
 impl Model {
@@ -97,7 +115,7 @@ impl Model {
 
     pub fn of(config: Config) -> Self {
         let (world, lines) = (World { sparse: 31, ..World::default() }, vec!["1.20"]);
-        let (node, dispatcher) = (flink_node(&world, &lines), world.dispatcher("d"));
+        let (node, dispatcher) = (flink_node(&world, &lines, config), dispatcher(&world));
         let (program, mut policy) = (world.package("p:1", &node, "x"), DeploymentPolicy::default());
         policy.upgrade_mode = config.mode;
         let mut flink = Flink::new(config, world.kv.clone());
@@ -180,12 +198,12 @@ impl Model {
 
     pub fn kill_dispatcher(&mut self) {
         self.world.kill(&self.dispatcher);
-        self.dispatcher = self.world.dispatcher("d");
+        self.dispatcher = dispatcher(&self.world);
     }
 
     pub fn kill_node(&mut self) {
         self.world.kill(&self.node);
-        self.node = flink_node(&self.world, &self.lines);
+        self.node = flink_node(&self.world, &self.lines, self.flink.config);
         if self.flink.config.is_application {
             self.flink.kill_job_manager();
         }
@@ -213,7 +231,8 @@ impl Model {
             let request = jobs::Cancel { job, reason: "restored".into(), retention: 0, now_ms };
             self.world.must(|view| frozen::give_up(view, &request));
         }
-        (self.node, self.dispatcher) = (flink_node(&self.world, &self.lines), self.world.dispatcher("d"));
+        (self.node, self.dispatcher) =
+            (flink_node(&self.world, &self.lines, self.flink.config), dispatcher(&self.world));
     }
 
     /// One step of each of the dispatcher's reconcilers, and one of the owner.
@@ -223,10 +242,14 @@ impl Model {
             self.reconcile_applications();
         }
         self.world.commit(self.plan()).unwrap();
+        self.held_steps();
         self.owner_step();
     }
 
     fn reconcile_applications(&mut self) {
+        for id in self.tracker.releasable(&self.world.view()).unwrap() {
+            self.world.must(|view| applications::release(view, &id));
+        }
         for (id, due) in self.tracker.due(&self.world.view()).unwrap() {
             match due {
                 Due::Prepare => {

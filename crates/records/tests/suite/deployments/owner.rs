@@ -3,8 +3,8 @@
 
 use records::applications;
 use records::jobs::{self, Drive, Ending, MainFailed, Observed, Release, Restart};
-use records::keys::{JobCancelKey, JobOwnerKey};
-use records::record::{Exit, Job, JobState, SnapshotAction};
+use records::keys::{JobCancelKey, JobKey, JobOwnerKey};
+use records::record::{Exit, Hold, Job, JobState, SnapshotAction};
 use records::{JobId, deployments, packages};
 
 use super::flink::FlinkJob;
@@ -23,19 +23,53 @@ fn failure(class: Option<&str>, text: &str) -> Exit {
 }
 
 impl Model {
+    /// Takes a step for each job that is held back. The main() of version `throws` fails, and that of `hangs` never submits.
+    pub fn held_steps(&mut self) {
+        for (JobKey { job: id }, job) in self.world.view().all::<JobKey>().unwrap() {
+            let Some(hold) = job.hold().filter(|_| !job.state.is_terminal()) else { continue };
+            let Some(epoch) = self.place(&id, &job) else { continue };
+            let is_cancelled = self.world.view().get(&JobCancelKey::new(&id)).unwrap().is_some();
+            let has_attempt = job.attempts.last().is_some_and(|last| last.epoch == epoch);
+            let owned = &Owned { id, job: job.value, epoch };
+            let end = |state| {
+                let ending = self.ending(owned, state, failure(None, "boom"));
+                self.world.must(|view| jobs::ended(view, &owned.id, epoch, &ending));
+            };
+            match owned.job.spec.args[0].as_str() {
+                _ if is_cancelled => end(JobState::Canceled),
+                _ if !has_attempt => self.begin_attempt(owned),
+                "throws" => end(JobState::Failed),
+                version if version != "hangs" && hold == Hold::Starting => {
+                    self.world.must(|view| {
+                        applications::report(view, &owned.id, epoch, |it| it.hold = Some(Hold::Ready))
+                    });
+                }
+                _ => {}
+            }
+        }
+    }
+
+    /// Returns the epoch of a job's owner, or else takes the scheduler's or the node's next step towards one.
+    fn place(&self, id: &JobId, job: &Job) -> Option<i64> {
+        let (view, me) = (self.world.view(), &self.node);
+        let epoch = view.created_at(&JobOwnerKey::new(id)).unwrap();
+        if epoch.is_some() {
+            return epoch;
+        }
+        if jobs::is_claimable(job, &me.me) && view.get(&JobCancelKey::new(id)).unwrap().is_none() {
+            self.world.must(|view| jobs::claim(view, id, &me.me, me.lease));
+        } else {
+            self.world.must(|view| jobs::drive(view, &Drive { waited_ms: u64::MAX, ..drive_wish(id) }));
+        }
+        None
+    }
+
     /// Takes the next step of the scheduler or of the job's owner: one transaction, or one request to Flink.
     pub fn owner_step(&mut self) {
-        let Some((id, job)) = self.job().filter(|(_, job)| !job.state.is_terminal()) else { return };
-        let (view, me) = (self.world.view(), self.node.clone());
-        let is_cancelled = view.get(&JobCancelKey::new(&id)).unwrap().is_some();
-        let Some(epoch) = view.created_at(&JobOwnerKey::new(&id)).unwrap() else {
-            if jobs::is_claimable(&job, &me.me) && !is_cancelled {
-                self.world.must(|view| jobs::claim(view, &id, &me.me, me.lease));
-            } else {
-                self.world.must(|view| jobs::drive(view, &Drive { waited_ms: u64::MAX, ..drive_wish(&id) }));
-            }
-            return;
-        };
+        let job = self.job().filter(|(_, job)| !job.state.is_terminal() && job.hold().is_none());
+        let Some((id, job)) = job else { return };
+        let Some(epoch) = self.place(&id, &job) else { return };
+        let is_cancelled = self.world.view().get(&JobCancelKey::new(&id)).unwrap().is_some();
         let owned = &Owned { id, job, epoch };
         let Owned { id, job, .. } = owned;
         if is_cancelled {

@@ -131,6 +131,41 @@ fn kill_job_manager(site: &Site, id: &JobId, class: &str, created: bool) -> Afte
 }
 
 #[test]
+fn a_standby_is_on_another_node_and_counts_against_the_quota() {
+    let mut site = with_nodes(&["2.3"; 3]);
+    site.set_quota("u", json!({ "memory": "5GiB" }));
+    let id = site.submit("u", 1, json!({ "mode": "application", "memory": "2GiB", "standby": 1 }));
+    reconcile(&site);
+    site.assert_waits(&id, "quota");
+    site.set_quota("u", json!({ "memory": "6GiB" }));
+    site.tick();
+    let nodes: BTreeSet<_> = task_managers(&site, &id).iter().map(|job| site.owner(job).unwrap()).collect();
+    assert_eq!((nodes.len(), reconcile(&site)), (2, vec![]));
+}
+
+#[test]
+fn a_dead_task_manager_is_reported_and_returns_to_its_node_until_it_keeps_failing() {
+    let mut site = with_nodes(&["2.3"; 6]);
+    let id = submit(&mut site, 2);
+    site.tick();
+    let [own, sibling] = &task_managers(&site, &id)[..] else { panic!() };
+    let reports =
+        |site: &Site| site.world.view().snapshot().scan(format!("/flink-ha/{id}/dead/").as_bytes()).count();
+    let first = site.owner(own);
+    assert_eq!(reports(&site), 0);
+    for failures in 1..=4 {
+        kill_job_manager(&site, own, records::jobs::KILLED, true);
+        assert!((0..60).any(|_| site.tick().contains(own)));
+        assert_eq!(
+            (site.owner(own) == first, reports(&site)),
+            (failures <= 3, 1),
+            "after {failures} failures"
+        );
+        assert_ne!(site.owner(own), site.owner(sibling));
+    }
+}
+
+#[test]
 fn a_job_manager_that_never_starts_its_job_is_replaced_ten_times() {
     let mut site = with_nodes(&["2.3"; 2]);
     let id = submit(&mut site, 1);

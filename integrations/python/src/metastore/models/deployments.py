@@ -157,6 +157,7 @@ class Policy(Model):
     prune_state_after: str | None = None
     stall_timeout: str | None = None
     restart_after_stall: str | None = None
+    start_early: bool | None = None
 
 
 class Deployment(DeploymentRow):

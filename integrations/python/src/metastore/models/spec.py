@@ -82,6 +82,8 @@ class RunSpec(BaseModel):
     engine: Literal["process", "flink"] | None = None
     mode: Literal["session", "application"] | None = None
     flink_version: _Name | None = None
+    standby: int | None = None
+    """The spare TaskManagers of an application."""
     config: Mapping[str, _Setting] = Field(default={}, serialization_alias="flinkConfiguration", repr=False)
     """Settings. A list is sent in Flink's syntax, as "a;b"."""
     env: Mapping[str, str] = Field(default={}, repr=False)

@@ -1,7 +1,8 @@
 //! Gives a Flink process its own subdirectory in each local directory that the installation or the run configures.
 //!
 //! Flink names its working directory after the process's id, which is unique only within an application, and a killed
-//! process leaves its files behind. The subdirectories are deleted when the attempt ends.
+//! process leaves its files behind. The subdirectories are deleted when the attempt ends, except for those
+//! with a TaskManager's local state, which [`super::local_state`] keeps.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::path::{Path, PathBuf};
@@ -9,7 +10,11 @@ use std::path::{Path, PathBuf};
 use crate::engine::flink::conf::Setting;
 
 const TMP_DIRS: &str = "io.tmp.dirs";
+const WORKING_DIR: &str = "process.working-dir";
+const TASK_MANAGER_WORKING_DIR: &str = "process.taskmanager.working-dir";
+const ROCKSDB_DIRS: &str = "state.backend.rocksdb.localdir";
 const LOCAL_BACKUP_DIRS: &str = "execution.checkpointing.local-backup.dirs";
+const OLDER_BACKUP_DIRS: &str = "taskmanager.state.local.root-dirs";
 
 /// Flink names a RocksDB's log file after the database's whole path, unless that has over 251 characters. It overlooks that
 /// a scale-in opens a second database at a longer path, whose log then fails the task at every restart. With what Flink
@@ -19,21 +24,25 @@ const MIN_TASK_MANAGER_PATH: usize = 125;
 /// Each key that names local directories, its deprecated names, and the separators of its list.
 const KEYS: [(&str, &[&str], &[char]); 7] = [
     (TMP_DIRS, &["taskmanager.tmp.dirs"], &[',', '|', ':']),
-    ("process.working-dir", &[], &[]),
+    (WORKING_DIR, &[], &[]),
     ("process.jobmanager.working-dir", &[], &[]),
-    ("process.taskmanager.working-dir", &[], &[]),
-    ("state.backend.rocksdb.localdir", &["state.backend.rocksdb.checkpointdir"], &[',', ':']),
+    (TASK_MANAGER_WORKING_DIR, &[], &[]),
+    (ROCKSDB_DIRS, &["state.backend.rocksdb.checkpointdir"], &[',', ':']),
     ("state.backend.forst.local-dir", &[], &[',', ':']),
-    (LOCAL_BACKUP_DIRS, &["taskmanager.state.local.root-dirs"], &[',', ':']),
+    (LOCAL_BACKUP_DIRS, &[OLDER_BACKUP_DIRS], &[',', ':']),
 ];
 
 /// The local directories of one process.
 #[derive(Debug, Default, PartialEq, Eq)]
 pub(super) struct LocalDirs {
     pub settings: Vec<Setting>,
-    /// The process's subdirectories.
+    /// The subdirectories of this attempt.
     pub all: BTreeSet<PathBuf>,
-    /// Those in a directory of the installation, which a sandbox makes writable. A run cannot widen its sandbox.
+    /// The subdirectories that a TaskManager's next attempt uses again.
+    pub kept: BTreeSet<PathBuf>,
+    /// False if local copies of RocksDB's files could not be hard links, so that each checkpoint would copy them all.
+    pub suits_local_recovery: bool,
+    /// Those of both kinds in a directory of the installation, which a sandbox makes writable. A run cannot widen its sandbox.
     pub granted: BTreeSet<PathBuf>,
 }
 
@@ -44,16 +53,39 @@ pub(super) struct Process<'a> {
     pub current_dir: &'a Path,
     /// Its temporary directory, if none is configured. Flink's defaults for all other keys are inside it.
     pub default_tmp: &'a Path,
-    pub is_task_manager: bool,
+    /// `None` for a JobManager.
+    pub kept: Option<Kept<'a>>,
+}
+
+/// What stays the same for the attempts of a TaskManager on one node.
+#[derive(Clone, Copy)]
+pub(super) struct Kept<'a> {
+    /// Like [`Process::name`].
+    pub name: &'a str,
+    /// The parent of its working directory, if no key names one.
+    pub default_base: &'a Path,
+    pub number: u32,
 }
 
 impl Process<'_> {
     /// Returns the subdirectory `name` of `base`, which is padded for a TaskManager. Flink creates only this one level.
     fn inside(&self, base: &Path, name: &str) -> PathBuf {
         let length = base.join(name).components().as_path().to_string_lossy().chars().count();
-        let missing = if self.is_task_manager { MIN_TASK_MANAGER_PATH.saturating_sub(length) } else { 0 };
+        let missing = if self.kept.is_some() { MIN_TASK_MANAGER_PATH.saturating_sub(length) } else { 0 };
         base.join(format!("{name}{}", "_".repeat(missing)))
     }
+}
+
+/// Returns the directories that each key of `settings` names.
+fn bases(settings: &BTreeMap<String, String>, current_dir: &Path) -> BTreeMap<&'static str, Vec<PathBuf>> {
+    let of_key = |(key, deprecated, separators): (&'static str, &[&str], &[char])| {
+        let value = [key].iter().chain(deprecated).find_map(|key| settings.get(*key))?;
+        let value = value.replace("file://", "").replace("file:", "");
+        let bases = value.split(separators).map(str::trim).filter(|base| !base.is_empty());
+        Some((key, Vec::from_iter(bases.map(|base| current_dir.join(base)))))
+            .filter(|(_, all)| !all.is_empty())
+    };
+    KEYS.into_iter().filter_map(of_key).collect()
 }
 
 impl LocalDirs {
@@ -63,31 +95,63 @@ impl LocalDirs {
         installation: &BTreeMap<String, String>,
         run: &BTreeMap<String, String>,
     ) -> Self {
-        let (mut dirs, mut offered) = (Self::default(), BTreeSet::new());
-        for (key, deprecated, separators) in KEYS {
-            let subdirectories = |settings: &BTreeMap<String, String>| -> Vec<PathBuf> {
-                let value = [key].iter().chain(deprecated).find_map(|key| settings.get(*key));
-                let value = value.map(|value| value.replace("file://", "").replace("file:", ""));
-                let bases = value.iter().flat_map(|value| value.split(separators)).map(str::trim);
-                let bases = bases.filter(|base| !base.is_empty());
-                bases.map(|base| process.inside(&process.current_dir.join(base), process.name)).collect()
-            };
-            let (installed, stated) = (subdirectories(installation), subdirectories(run));
-            offered.extend(installed.iter().filter(|path| !path.starts_with(process.current_dir)).cloned());
-            let chosen = if stated.is_empty() { installed } else { stated };
-            let paths: Vec<_> = chosen.iter().map(|path| path.display().to_string()).collect();
-            if !paths.is_empty() {
-                // Flink 1.19 knows only the older name of this key.
-                let older = deprecated.iter().filter(|_| key == LOCAL_BACKUP_DIRS);
-                dirs.settings.extend([key].iter().chain(older).map(|name| ((*name).into(), paths.join(","))));
-            } else if key == TMP_DIRS {
-                let tmp = process.inside(process.default_tmp, "");
-                dirs.settings.push((key.into(), tmp.components().as_path().display().to_string()));
-            }
-            dirs.all.extend(chosen);
+        let mut chosen = bases(installation, process.current_dir);
+        let is_lasting = |base: &&PathBuf| !base.starts_with(process.current_dir);
+        let offered: BTreeSet<PathBuf> = chosen.values().flatten().filter(is_lasting).cloned().collect();
+        chosen.extend(bases(run, process.current_dir));
+        let mut dirs = Self { suits_local_recovery: true, ..Self::default() };
+        if let Some(kept) = process.kept {
+            dirs.keep_working_dir(process, kept, &mut chosen);
         }
-        dirs.granted = &dirs.all & &offered;
+        if !chosen.contains_key(TMP_DIRS) {
+            dirs.set(TMP_DIRS, &[process.inside(process.default_tmp, "")]);
+        }
+        for (key, bases) in chosen {
+            let kept = process.kept.filter(|_| key == LOCAL_BACKUP_DIRS);
+            let name = kept.map_or(process.name, |kept| kept.name);
+            let paths = Vec::from_iter(bases.iter().map(|base| process.inside(base, name)));
+            dirs.set(key, &paths);
+            if kept.is_some() { dirs.kept.extend(paths) } else { dirs.all.extend(paths) }
+        }
+        let is_offered = |dir: &&PathBuf| dir.parent().is_some_and(|base| offered.contains(base));
+        dirs.granted = dirs.all.union(&dirs.kept).filter(is_offered).cloned().collect();
         dirs
+    }
+
+    /// Chooses a TaskManager's working directory, in which Flink keeps its slots and its local state, and removes the keys
+    /// that this settles from `chosen`.
+    fn keep_working_dir(
+        &mut self,
+        process: &Process<'_>,
+        kept: Kept<'_>,
+        chosen: &mut BTreeMap<&'static str, Vec<PathBuf>>,
+    ) {
+        // Flink would choose one of several at random. Its name makes the choice the same for each attempt.
+        let choice = usize::from(blake3::hash(kept.name.as_bytes()).as_bytes()[0]);
+        let configured = [TASK_MANAGER_WORKING_DIR, WORKING_DIR, ROCKSDB_DIRS, TMP_DIRS]
+            .into_iter()
+            .filter_map(|key| chosen.get(key).map(|bases| bases[choice % bases.len()].clone()))
+            .find(|base| !base.starts_with(process.current_dir));
+        let base = configured.unwrap_or_else(|| kept.default_base.to_owned());
+        let dir = process.inside(&base, kept.name);
+        chosen.retain(|key, _| ![TASK_MANAGER_WORKING_DIR, WORKING_DIR].contains(key));
+        if chosen.get(ROCKSDB_DIRS).is_some_and(|bases| bases[..] == [base]) {
+            // Flink's default, which it empties at each start. A link between two mounts of a sandbox would fail.
+            chosen.remove(ROCKSDB_DIRS);
+            self.set(ROCKSDB_DIRS, &[dir.join(format!("tm_taskmanager-{}/tmp", kept.number))]);
+        }
+        self.suits_local_recovery =
+            !chosen.contains_key(ROCKSDB_DIRS) && !chosen.contains_key(LOCAL_BACKUP_DIRS);
+        self.set(TASK_MANAGER_WORKING_DIR, std::slice::from_ref(&dir));
+        self.kept.insert(dir);
+    }
+
+    fn set(&mut self, key: &str, paths: &[PathBuf]) {
+        let paths =
+            Vec::from_iter(paths.iter().map(|path| path.components().as_path().display().to_string()));
+        // Flink 1.19 knows only the older name of this key.
+        let older = (key == LOCAL_BACKUP_DIRS).then_some(OLDER_BACKUP_DIRS);
+        self.settings.extend([key].into_iter().chain(older).map(|name| (name.to_owned(), paths.join(","))));
     }
 }
 
@@ -102,7 +166,7 @@ mod tests {
             name: "own",
             current_dir: Path::new("/cwd"),
             default_tmp: Path::new("/tmp"),
-            is_task_manager: false,
+            kept: None,
         };
         LocalDirs::of(&process, &map(installation), &map(run))
     }
@@ -113,19 +177,54 @@ mod tests {
 
     #[test]
     fn by_default_everything_is_in_the_attempts_temporary_directory() {
-        let expected = LocalDirs { settings: vec![(TMP_DIRS.into(), "/tmp".into())], ..LocalDirs::default() };
+        let expected = LocalDirs {
+            settings: vec![(TMP_DIRS.into(), "/tmp".into())],
+            suits_local_recovery: true,
+            ..LocalDirs::default()
+        };
         assert_eq!(of(&[], &[(TMP_DIRS, " ")]), expected);
+    }
+
+    /// Returns the directories of a TaskManager, and its settings without their padding.
+    fn of_task_manager(installation: &[(&str, &str)]) -> (LocalDirs, BTreeMap<String, String>) {
+        let kept = Some(Kept { name: "kept", default_base: Path::new("/local"), number: 2 });
+        let process =
+            Process { name: "own", current_dir: Path::new("/cwd"), default_tmp: Path::new("/tmp"), kept };
+        let installation = installation.iter().map(|&(key, value)| (key.into(), value.into())).collect();
+        let dirs = LocalDirs::of(&process, &installation, &BTreeMap::new());
+        let settings = dirs.settings.iter().map(|(key, path)| (key.clone(), path.replace('_', ""))).collect();
+        (dirs, settings)
     }
 
     #[test]
     fn a_task_managers_paths_are_too_long_to_name_a_log_file() {
-        let (current_dir, default_tmp) = (Path::new("/cwd"), Path::new("/tmp"));
-        let process = Process { name: "own", current_dir, default_tmp, is_task_manager: true };
-        let installation = BTreeMap::from([("state.backend.rocksdb.localdir".into(), "/ssd".into())]);
-        let settings = LocalDirs::of(&process, &installation, &BTreeMap::new()).settings;
-        for ((_, path), own) in settings.iter().zip(["/tmp/", "/ssd/own"]) {
-            assert!(path.trim_end_matches('_') == own && path.len() >= MIN_TASK_MANAGER_PATH, "{path}");
+        let (dirs, _) = of_task_manager(&[(ROCKSDB_DIRS, "/a,/b")]);
+        let mut paths = dirs.settings.iter().flat_map(|(_, paths)| paths.split(','));
+        assert!(paths.all(|path| path.len() >= MIN_TASK_MANAGER_PATH), "{dirs:?}");
+    }
+
+    #[test]
+    fn a_task_manager_keeps_its_working_directory_on_the_configured_disk() {
+        for (installation, working, is_granted, suits_local_recovery) in [
+            (vec![], "/local/kept", false, true),
+            (vec![(TMP_DIRS, "relative")], "/local/kept", false, true),
+            (vec![(TMP_DIRS, "/a")], "/a/kept", true, true),
+            (vec![(TMP_DIRS, "/a"), (WORKING_DIR, "/b")], "/b/kept", true, true),
+            (vec![(TMP_DIRS, "/a"), (ROCKSDB_DIRS, "/ssd")], "/ssd/kept", true, true),
+            (vec![(WORKING_DIR, "/b"), (ROCKSDB_DIRS, "/ssd")], "/b/kept", true, false),
+        ] {
+            let (dirs, settings) = of_task_manager(&installation);
+            assert_eq!(settings[TASK_MANAGER_WORKING_DIR], working);
+            assert_eq!((dirs.kept.len(), dirs.kept.is_subset(&dirs.granted)), (1, is_granted), "{dirs:?}");
+            assert!(
+                dirs.all.is_disjoint(&dirs.kept) && dirs.suits_local_recovery == suits_local_recovery,
+                "{dirs:?}"
+            );
         }
+        assert_eq!(
+            of_task_manager(&[(ROCKSDB_DIRS, "/ssd")]).1[ROCKSDB_DIRS],
+            "/ssd/kept/tmtaskmanager-2/tmp"
+        );
     }
 
     #[test]

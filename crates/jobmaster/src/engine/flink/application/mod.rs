@@ -1,15 +1,17 @@
-//! Prepares the JobManager or a TaskManager of an application, which Flink's own scripts start.
+//! Prepares the JobManager or a TaskManager of an application.
 //!
-//! Each process gets a private copy of its installation's configuration, with the [`settings`] in it.
+//! Each process gets a private copy of its installation's configuration, with the [`settings`] in it. It is started
+//! with the command that Flink's scripts would use ([`direct`]), or else by those scripts.
 
+pub(crate) mod direct;
 mod local_dirs;
+pub(crate) mod local_state;
 pub(crate) mod log;
 mod log4j;
 pub(crate) mod metrics;
 mod settings;
 pub(crate) mod store_ca;
 
-use std::collections::BTreeSet;
 use std::fs;
 use std::net::IpAddr;
 use std::os::unix::fs::{MetadataExt as _, lchown};
@@ -22,18 +24,23 @@ use records::applications::{job_manager_process, task_manager_process};
 use records::record::Job;
 use tls_kit::ApplicationCredential;
 
-use self::local_dirs::{LocalDirs, Process};
-use super::installations::Installations;
+use self::direct::{DirectStart, Launcher};
+use self::local_dirs::{Kept, LocalDirs, Process};
+use self::local_state::LocalState;
+use super::installations::{HOLD_CLASS, Installations, plugin_has_class};
 use super::restore::Restore;
 use super::submission::{CONFIGURATION, PRIVATE_CONFIGURATION, configuration};
 use super::{conf, script};
+use crate::engine::confine::Grants;
 use crate::engine::failure;
 use crate::engine::process::{LaunchError, Start, find_program};
 use crate::engine::secrets::{Secrets, hidden_settings};
 use crate::guard::extras::Extras;
-use crate::guard::spec::Spec;
+use crate::guard::spec::{AttemptDir, Spec};
 
 const LOG_DIR: &str = "flink-log";
+/// The first argument of Flink's scripts.
+const FOREGROUND: &str = "start-foreground";
 
 /// What a node adds to the processes of applications.
 #[derive(Debug)]
@@ -45,6 +52,36 @@ pub(crate) struct ApplicationHost {
     /// The store's addresses, and its CAs if it uses TLS.
     pub endpoints: Vec<String>,
     pub ca_file: Option<PathBuf>,
+    pub work_dir: PathBuf,
+    pub launcher: Launcher,
+}
+
+/// The two kinds of process.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+enum Kind {
+    JobManager,
+    TaskManager,
+}
+
+impl Kind {
+    fn of(job: &Job) -> Self {
+        if job.is_task_manager() { Self::TaskManager } else { Self::JobManager }
+    }
+
+    fn script(self, home: &Path) -> PathBuf {
+        home.join(match self {
+            Self::JobManager => "bin/standalone-job.sh",
+            Self::TaskManager => "bin/taskmanager.sh",
+        })
+    }
+
+    /// Returns the job with the JVM options, the variables and the limits of this kind of process.
+    fn process(self, job: &Job) -> Job {
+        match self {
+            Self::JobManager => job_manager_process(job),
+            Self::TaskManager => task_manager_process(job),
+        }
+    }
 }
 
 /// What the jobs of both kinds of process say about their application.
@@ -74,6 +111,17 @@ impl Member {
     }
 }
 
+/// Returns the variables through which Flink's scripts get an attempt's configuration and log directory.
+fn script_variables(conf: &Path, logs: &Path, dir: &AttemptDir) -> [(String, String); 4] {
+    let variables = [
+        (CONFIGURATION, conf.display().to_string()),
+        ("FLINK_LOG_DIR", logs.display().to_string()),
+        ("FLINK_PID_DIR", dir.current_dir().display().to_string()),
+        ("STD_REDIRECT_TO_FILE", "false".to_owned()),
+    ];
+    variables.map(|(name, value)| (name.to_owned(), value))
+}
+
 /// Returns the credentials of the job's application, if it has any.
 fn credential(job: &Job, secrets: &Secrets) -> Option<ApplicationCredential> {
     secrets.get(&job.application_credential()?).map(|bytes| ApplicationCredential::from_bytes(bytes))
@@ -90,38 +138,41 @@ impl Start<'_> {
     pub(crate) fn application_process(
         &self,
         node: Option<&ApplicationHost>,
+        direct: Option<DirectStart>,
     ) -> Result<(Spec, Extras), LaunchError> {
         let member = Member::of(self.id, self.job);
         let found = node.and_then(|node| Some((node, node.installations.homes.get(&member.version)?)));
         let (node, home) =
             found.ok_or_else(|| self.cannot_start(format_args!("it has no Flink {}", member.version)))?;
-        let (script, args, process) = match member.task_manager {
-            Some(_) => ("taskmanager.sh", Vec::new(), task_manager_process(self.job)),
-            None => ("standalone-job.sh", self.job_manager_arguments(home)?, job_manager_process(self.job)),
-        };
-        let program = find_program(&home.join("bin").join(script).to_string_lossy())
-            .map_err(|reason| self.cannot_start(reason))?;
-        let (private, mut writable) =
+        if self.job.hold().is_some() && !plugin_has_class(home, HOLD_CLASS) {
+            return Err(
+                self.cannot_start(format_args!("the plugin in {} is of an earlier release", home.display()))
+            );
+        }
+        let kind = Kind::of(self.job);
+        let args = if kind == Kind::JobManager { self.job_manager_arguments(home)? } else { Vec::new() };
+        let program =
+            find_program(&kind.script(home).to_string_lossy()).map_err(|reason| self.cannot_start(reason))?;
+        let (private, mut grants) =
             self.write_configuration(node, &member, home, &configuration(&program))?;
-        let (start, args) =
-            (Start { job: &process, ..*self }, [vec!["start-foreground".to_owned()], args].concat());
+        let (process, args) = (kind.process(self.job), [vec![FOREGROUND.to_owned()], args].concat());
+        let start = Start { job: &process, ..*self };
         let mut spec = Spec { submits: true, limits: start.limits(), ..start.program(&program, args) };
         start.configure_flink_process(&mut spec)?;
         let (logs, logs_on_host) = self.log_dir();
-        let variables = [
-            (CONFIGURATION, private.display().to_string()),
-            ("FLINK_LOG_DIR", logs.display().to_string()),
-            ("FLINK_PID_DIR", self.dir.current_dir().display().to_string()),
-        ];
-        spec.env.extend(variables.map(|(name, value)| (name.to_owned(), value)));
-        spec.env.insert("STD_REDIRECT_TO_FILE".into(), "false".into());
+        spec.env.extend(script_variables(&private, &logs, self.dir));
         let state = node
             .installations
             .state_dir
             .strip_prefix("file://")
             .map(|root| Path::new(root).join(&member.directory));
-        writable.extend(state);
-        start.confine_with(&mut spec, &writable)?;
+        grants.writable.extend(state);
+        grants.readable = direct.as_ref().and_then(|direct| direct.archive.clone());
+        start.confine_with(&mut spec, &grants)?;
+        // After the sandbox is prepared, which finds the installation through the script.
+        if let Some(direct) = direct {
+            direct.replace_script(&mut spec, self.options);
+        }
         // After the sandbox is prepared, which empties the parent and gives it to the job's user.
         let create = || {
             let parent = self.dir.current_dir().metadata()?;
@@ -174,23 +225,32 @@ impl Start<'_> {
         member: &Member,
         home: &Path,
         original: &Path,
-    ) -> Result<(PathBuf, BTreeSet<PathBuf>), LaunchError> {
+    ) -> Result<(PathBuf, Grants), LaunchError> {
         let private = self.dir.path().join(PRIVATE_CONFIGURATION);
         let stated = [self.settings(), self.secret_settings()?].concat();
-        let mut all = settings::merged(node, member, self.job, stated);
+        let installation = conf::read(original).map_err(|reason| self.cannot_start(reason))?;
+        let mut all = settings::merged(node, member, self.job, stated, &installation);
         // Nothing deletes a killed process's files from the host's /tmp.
         let tmp = self.tmp_dir();
         all.entry("web.tmpdir".into()).or_insert_with(|| tmp.display().to_string());
-        let installation = conf::read(original).map_err(|reason| self.cannot_start(reason))?;
+        let failed = |error| self.cannot_start(format_args!("failed to prepare the local state: {error}"));
+        let state = member.task_manager.map(|_| LocalState::open(&node.work_dir, self.id, self.job));
+        let state = state.transpose().map_err(failed)?;
         let name = format!("metastore-{}-{}-{:016x}", self.id, self.attempt, rand::random::<u64>());
         let process = Process {
             name: &name,
             current_dir: &self.dir.current_dir(),
             default_tmp: &tmp,
-            is_task_manager: member.task_manager.is_some(),
+            kept: state.as_ref().zip(member.task_manager).map(|(state, number)| Kept {
+                name: state.name(),
+                default_base: state.path(),
+                number,
+            }),
         };
         let local = LocalDirs::of(&process, &installation, &all);
+        let kept = state.map(|state| state.use_dirs(&local.kept)).transpose().map_err(failed)?.flatten();
         all.extend(local.settings);
+        all.extend(settings::local_recovery(&installation, &all, local.suits_local_recovery));
         let reporter = metrics::settings(home, &installation, &all, &tmp)
             .map_err(|reason| failure("BAD_CONFIGURATION", reason))?;
         let has_reporter = !reporter.is_empty();
@@ -227,7 +287,7 @@ impl Start<'_> {
         write().map_err(|error| {
             self.cannot_start(format_args!("failed to copy {}: {error}", original.display()))
         })?;
-        Ok((private, local.granted))
+        Ok((private, Grants { writable: local.granted, kept, readable: None }))
     }
 
     fn cannot_start(&self, reason: impl std::fmt::Display) -> LaunchError {

@@ -25,6 +25,18 @@ const DEFAULTS: [(&str, &str); 5] = [
     ("cluster.registration.refused-registration-delay", "1000"),
 ];
 
+/// Defaults that an installation overrides too.
+const WEAK_DEFAULTS: [(&str, &str); 2] = [
+    // Flink's default of a second is most of the pause if a standby takes over. It grows with each failure.
+    ("restart-strategy.exponential-delay.initial-backoff", "100 ms"),
+    // After this time, a job that lacks a slot fails again instead of waiting for the replacement of its TaskManager.
+    // Flink's timers overflow at 248 days.
+    ("resourcemanager.standalone.start-up-time", "17280000000"),
+];
+
+/// The key that turns local recovery on, and its name in Flink 1.19.
+const LOCAL_RECOVERY: [&str; 2] = ["execution.state-recovery.from-local", "state.backend.local-recovery"];
+
 const FIXED: [(&str, &str); 13] = [
     ("high-availability.type", "metastore.flink.MetastoreHaServicesFactory"),
     // With these three, an ended job stays visible and never runs again, until its owner has recorded the end.
@@ -63,6 +75,7 @@ pub(super) fn merged(
     member: &Member,
     job: &Job,
     stated: Vec<Setting>,
+    installation: &BTreeMap<String, String>,
 ) -> BTreeMap<String, String> {
     let (state, mut all) =
         (format!("{}/{}", node.installations.state_dir, member.directory), BTreeMap::from_iter(stated));
@@ -78,7 +91,8 @@ pub(super) fn merged(
             all.insert(deprecated.into(), value);
         }
     }
-    for (key, value) in DEFAULTS {
+    let weak = WEAK_DEFAULTS.into_iter().filter(|(key, _)| !installation.contains_key(*key));
+    for (key, value) in DEFAULTS.into_iter().chain(weak) {
         all.entry(key.into()).or_insert_with(|| value.into());
     }
     let mut set = |key: &str, value: &dyn ToString| all.insert(key.to_owned(), value.to_string());
@@ -100,29 +114,49 @@ pub(super) fn merged(
     set("high-availability.cluster-id", &member.application);
     set("high-availability.storageDir", &format!("{state}/ha"));
     set(&format!("{PLUGIN}endpoints"), &node.endpoints.join(","));
-    let memory = format!("{} b", job.demand().memory_bytes);
-    if let Some(number) = member.task_manager {
+    match member.task_manager {
         // Flink replaces the registration of a dead TaskManager as soon as another one has its id.
-        set("taskmanager.resource-id", &format!("taskmanager-{number}"));
-        set("taskmanager.numberOfTaskSlots", &job.spec.parallelism);
-        set("taskmanager.memory.process.size", &memory);
-    } else {
-        set("parallelism.default", &job.spec.parallelism);
-        set("jobmanager.memory.process.size", &memory);
-    }
+        Some(number) => set("taskmanager.resource-id", &format!("taskmanager-{number}")),
+        None => set("parallelism.default", &job.spec.parallelism),
+    };
+    all.extend(size(job));
     let of_deployment = deployment(member, job, &state, &all[SAVEPOINT_DIR]);
     all.extend(of_deployment.map(|(key, value)| (format!("{PLUGIN}deployment.{key}"), value)));
     all
 }
 
+/// Returns the settings that give a process the memory and the slots of its job.
+pub(super) fn size(job: &Job) -> Vec<Setting> {
+    let memory = format!("{} b", job.demand().memory_bytes);
+    match job.is_task_manager() {
+        true => vec![
+            ("taskmanager.memory.process.size".into(), memory),
+            ("taskmanager.numberOfTaskSlots".into(), job.spec.parallelism.to_string()),
+        ],
+        false => vec![("jobmanager.memory.process.size".into(), memory)],
+    }
+}
+
+/// Returns the settings for local recovery, which is `default` unless the run or the installation chooses.
+pub(super) fn local_recovery(
+    installation: &BTreeMap<String, String>,
+    run: &BTreeMap<String, String>,
+    default: bool,
+) -> [Setting; 2] {
+    let chosen =
+        [run, installation].into_iter().find_map(|all| LOCAL_RECOVERY.iter().find_map(|key| all.get(*key)));
+    LOCAL_RECOVERY.map(|key| (key.to_owned(), chosen.cloned().unwrap_or_else(|| default.to_string())))
+}
+
 /// Returns the settings of the plugin's `DeploymentState`, which an empty index turns off.
-fn deployment(member: &Member, job: &Job, state: &str, savepoint_dir: &str) -> [(&'static str, String); 3] {
+fn deployment(member: &Member, job: &Job, state: &str, savepoint_dir: &str) -> [(&'static str, String); 4] {
     // The jobs of a deployment end with the same digits. One that is created again under its name has others.
     let index = job.membership().map(|_| format!("{state}/index/{}", &member.application.as_str()[16..]));
     let stop = job.snapshots().pending().filter(|_| job.has_unsettled_stop()).cloned();
     let stop_dir = stop.map(|stop| stop.target.unwrap_or_else(|| savepoint_dir.to_owned()));
     [
         ("state-index", index.unwrap_or_default()),
+        ("held", job.hold().is_some().to_string()),
         ("stateful", job.state_policy().is_stateful.to_string()),
         ("interrupted-stop-dir", stop_dir.unwrap_or_default()),
     ]

@@ -26,6 +26,7 @@ import org.apache.flink.runtime.jobmaster.JobResult;
 import org.apache.flink.runtime.persistence.StateHandleStore.NotExistException;
 import org.apache.flink.runtime.state.SharedStateRegistry;
 import org.apache.flink.util.FlinkRuntimeException;
+import org.apache.flink.util.function.RunnableWithException;
 
 /**
  * Creates the stores that every Flink version needs. Flink creates most of them again after each election. Those keep
@@ -48,6 +49,8 @@ final class Backend {
     final Store store;
     final Keys keys;
     final Election election;
+    /** Present if this process has started before its deployment's previous job has ended. */
+    final Optional<Hold> hold;
     private final Path directory;
     private final Optional<DeploymentState> deployment;
 
@@ -57,7 +60,17 @@ final class Backend {
         store = Store.connect(settings);
         keys = store.keys;
         election = new Election(store);
-        deployment = DeploymentState.of(store, configuration);
+        hold = configuration.get(Settings.HELD) ? Optional.of(new Hold(store, election)) : Optional.empty();
+        deployment = DeploymentState.of(store, configuration, hold);
+    }
+
+    /** Stores the plan of a job that is being submitted. That of a held job is stored when its state is known. */
+    void storePlan(JobID job, RunnableWithException put) throws Exception {
+        if (hold.isPresent()) {
+            hold.get().store(job, put);
+        } else {
+            put.run();
+        }
     }
 
     boolean isDeployment() {

@@ -37,11 +37,13 @@ final class DeploymentState {
     private final Store store;
     private final StateIndex index;
     private final SavepointRestoreSettings intended;
+    private final Optional<Hold> hold;
     private final boolean isStateful;
     private final String stopDirectory;
 
-    private DeploymentState(Store store, Configuration configuration) {
+    private DeploymentState(Store store, Configuration configuration, Optional<Hold> hold) {
         this.store = store;
+        this.hold = hold;
         index = new StateIndex(new Path(configuration.get(Settings.STATE_INDEX)));
         intended = SavepointRestoreSettings.fromConfiguration(configuration);
         isStateful = configuration.get(Settings.STATEFUL);
@@ -49,9 +51,9 @@ final class DeploymentState {
     }
 
     /** Returns nothing unless this process is the JobManager of a deployment. */
-    static Optional<DeploymentState> of(Store store, Configuration configuration) {
+    static Optional<DeploymentState> of(Store store, Configuration configuration, Optional<Hold> hold) {
         boolean isDeployment = !configuration.get(Settings.STATE_INDEX).isEmpty();
-        return isDeployment ? Optional.of(new DeploymentState(store, configuration)) : Optional.empty();
+        return isDeployment ? Optional.of(new DeploymentState(store, configuration, hold)) : Optional.empty();
     }
 
     /** An application's job has the id of its cluster. Flink 2.3 allows further ones, which have no state of ours. */
@@ -61,11 +63,13 @@ final class DeploymentState {
 
     /** Returns the settings with which a job starts, given those that its program has left. */
     SavepointRestoreSettings restoreSettings(SavepointRestoreSettings ofProgram) throws IOException {
-        if (!isStateful) {
+        boolean isProgramsOwn = ofProgram.restoreSavepoint() && !ofProgram.getRestorePath().equals(intended.getRestorePath());
+        if (!isStateful && (isProgramsOwn || hold.isEmpty())) {
             return ofProgram;
         }
-        String path = intended.getRestorePath();
-        if (ofProgram.restoreSavepoint() && !ofProgram.getRestorePath().equals(path)) {
+        // The configuration of a held job has a placeholder.
+        String path = hold.isPresent() ? hold.get().path() : intended.getRestorePath();
+        if (isProgramsOwn) {
             if (path == null) {
                 throw new IOException("the program sets execution.state-recovery.path, but a deployment chooses the state of "
                         + "its jobs: remove that setting, and name the first savepoint in the deployment's run");

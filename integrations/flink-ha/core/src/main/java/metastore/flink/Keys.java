@@ -55,6 +55,16 @@ final class Keys {
         return root() + "state";
     }
 
+    /** Releases the job of an application that is held back. */
+    String start() {
+        return root() + "start";
+    }
+
+    /** The TaskManagers of an application whose processes have ended, by their ids. */
+    String deadTaskManagers() {
+        return root() + "dead/";
+    }
+
     /** How far an application's SQL script has run. */
     String script() {
         return root() + "script";

@@ -43,6 +43,10 @@ final class ScriptJournal implements Journal {
 
     @Override
     public void record(int started, int finished) throws IOException {
+        // A statement with a lasting effect, such as TRUNCATE, must not run beside the previous job.
+        if (backend.hold.isPresent()) {
+            backend.hold.get().await();
+        }
         this.started = started;
         this.finished = finished;
         write();

@@ -38,6 +38,7 @@ final class Settings {
     static final ConfigOption<Boolean> STATEFUL =
             ConfigOptions.key(PREFIX + "deployment.stateful").booleanType().defaultValue(false);
     static final ConfigOption<String> INTERRUPTED_STOP_DIR = text("deployment.interrupted-stop-dir");
+    static final ConfigOption<Boolean> HELD = ConfigOptions.key(PREFIX + "deployment.held").booleanType().defaultValue(false);
     // And this for the JobManager of a SQL script: see SqlScript.
     static final ConfigOption<String> SCRIPT_STATUS_FILE = text("script.status-file");
 

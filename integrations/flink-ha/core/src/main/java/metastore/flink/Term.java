@@ -100,9 +100,19 @@ final class Term {
 
     /** Like {@link #write}, and sets the REST address in the leader key. An empty one removes it. */
     void writeWithRestAddress(JsonNode operation, String address) throws StoreException {
-        ObjectNode changed = leaderRecord.deepCopy();
-        leaderRecord = address.isEmpty() ? changed.without("rest") : changed.put("rest", address);
+        synchronized (this) {
+            ObjectNode changed = leaderRecord.deepCopy();
+            leaderRecord = address.isEmpty() ? changed.without("rest") : changed.put("rest", address);
+        }
         commit(Json.txn(List.of(), List.of(operation), List.of()), true);
+    }
+
+    /** Records in the leader key that the JobManager waits for the release of its job. */
+    void announceWait() throws StoreException {
+        synchronized (this) {
+            leaderRecord = leaderRecord.deepCopy().put("awaits_release", true);
+        }
+        commit(Json.txn(List.of(), List.of(), List.of()), true);
     }
 
     /**

@@ -134,6 +134,6 @@ class DeploymentStateTest {
         if (path != null) {
             SavepointRestoreSettings.toConfiguration(SavepointRestoreSettings.forPath(path), own);
         }
-        return DeploymentState.of(backend.store, own).orElseThrow();
+        return DeploymentState.of(backend.store, own, backend.hold).orElseThrow();
     }
 }

@@ -43,7 +43,12 @@ abstract class Adapter extends AbstractHaServices {
             }
         };
         return new DefaultJobGraphStore<>(
-                backend.plans(this::submitting, Adapter::result), NoOpJobGraphStoreWatcher.INSTANCE, names);
+                backend.plans(this::submitting, Adapter::result), NoOpJobGraphStoreWatcher.INSTANCE, names) {
+            @Override
+            public void putJobGraph(JobGraph plan) throws Exception {
+                backend.storePlan(plan.getJobID(), () -> super.putJobGraph(plan));
+            }
+        };
     }
 
     static JobResult result(JobGraph plan, JobStatus status) {

@@ -39,7 +39,12 @@ abstract class Adapter extends BaseAdapter {
         };
         HandleStore<ExecutionPlan> plans = backend.plans(this::submitting, BaseAdapter::result);
         prepareRecovery();
-        return new DefaultExecutionPlanStore<>(plans, NoOpExecutionPlanStoreWatcher.INSTANCE, names);
+        return new DefaultExecutionPlanStore<>(plans, NoOpExecutionPlanStoreWatcher.INSTANCE, names) {
+            @Override
+            public void putExecutionPlan(ExecutionPlan plan) throws Exception {
+                backend.storePlan(plan.getJobID(), () -> super.putExecutionPlan(plan));
+            }
+        };
     }
 
     /** Flink runs the same object that it stores. */

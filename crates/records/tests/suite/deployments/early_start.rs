@@ -1,0 +1,87 @@
+//! Tests that the next application starts beside the current one, and that only its job waits.
+
+use records::deployments::{Change, Status};
+use records::keys::{FlinkApplicationKey, JobKey};
+use records::quotas;
+use records::record::{Caps, Hold, Job, JobState, UpgradeMode};
+
+use super::model::{Config, Model};
+
+fn next(model: &Model) -> Option<Job> {
+    Some(model.world.view().get(&JobKey::new(model.record().next_job()?)).unwrap()?.value)
+}
+
+fn live_jobs(model: &Model) -> usize {
+    model.world.view().all::<JobKey>().unwrap().iter().filter(|(_, job)| !job.state.is_terminal()).count()
+}
+
+#[test]
+fn the_job_stops_when_the_next_is_ready_which_starts_when_its_processes_are_gone() {
+    for mode in [UpgradeMode::Savepoint, UpgradeMode::LastState, UpgradeMode::Stateless] {
+        let mut model = Model::running_with(Config { mode, ..Config::starting_early() });
+        let (old, _) = model.job().unwrap();
+        model.apply("v2");
+        model.until(|model| next(model).is_some_and(|job| job.hold() == Some(Hold::Ready)));
+        assert!(model.job().unwrap().1.snapshots().requests.is_empty() && model.flink.starts.len() == 1);
+        model.until(|model| model.job().is_some_and(|(id, job)| id != old && job.hold().is_none()));
+        assert!(model.world.view().get(&FlinkApplicationKey::new(&old)).unwrap().is_none());
+        assert_eq!(model.job().unwrap().1.spec.savepoint_path.is_none(), mode == UpgradeMode::Stateless);
+        model.settle(Status::Running);
+        assert_eq!((model.last_start().0, model.job().unwrap().1.attempt), ("v2", 1));
+    }
+}
+
+#[test]
+fn a_generation_that_cannot_start_never_stops_the_job() {
+    let mut model = Model::running_with(Config::starting_early());
+    model.apply("throws");
+    model.settle(Status::Running);
+    assert!(model.record().failure.unwrap().ends_with("is FAILED: boom"));
+    model.policy.health_timeout = "8s".parse().unwrap();
+    model.apply("hangs");
+    model.settle(Status::Running);
+    assert!(model.record().failure.unwrap().contains("was not ready"));
+    model.until(|model| live_jobs(model) == 1);
+    assert_eq!((model.record().desired, model.flink.starts.len()), (1, 1));
+    assert_eq!(model.job().unwrap().1.state, JobState::Running);
+}
+
+#[test]
+fn without_capacity_or_consent_the_job_stops_first() {
+    for lacks_capacity in [true, false] {
+        let mut model = Model::running_with(Config::starting_early());
+        if lacks_capacity {
+            let caps: Caps = serde_json::from_value(serde_json::json!({ "memory": "4GiB" })).unwrap();
+            model.world.must(|view| quotas::set(view, quotas::DEFAULT, caps));
+        } else {
+            model.policy.start_early = Some(false);
+        }
+        model.apply("v2");
+        model.until(|model| {
+            assert!(live_jobs(model) <= 1);
+            model.record().status() == Status::Running
+        });
+        assert_eq!(model.last_start().0, "v2");
+    }
+}
+
+#[test]
+fn a_next_job_that_is_no_longer_wanted_ends() {
+    for change in [None, Some(Change::Suspend), Some(Change::ForceDelete)] {
+        let mut model = Model::running_with(Config::starting_early());
+        model.apply("hangs");
+        model.until(|model| next(model).is_some_and(|job| job.attempt == 1));
+        match change {
+            Some(change) => {
+                model.request(change, None).unwrap();
+                (0..20).for_each(|_| model.step());
+                assert_eq!((live_jobs(&model), model.flink.starts.len()), (0, 1));
+            }
+            None => {
+                model.apply("v3");
+                model.settle(Status::Running);
+                assert_eq!((live_jobs(&model), model.flink.starts.len(), model.last_start().0), (1, 2, "v3"));
+            }
+        }
+    }
+}
