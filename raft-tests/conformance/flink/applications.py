@@ -2,7 +2,8 @@
 """Flink applications on our nodes: `applications.py FLINK_HOME METASTORED DIR [PART]...`. Needs root.
 
 The parts are tour, access, upgrades, drain, faults, failures, task_managers, finished_once, metrics, sql, examples, versions
-and those of undisturbed.py; the default is all. The cluster is secured, and each node has a network namespace. A deployment of Tally runs throughout.
+and those of pauses.py and undisturbed.py; the default is all.
+The cluster is secured, and each node has a network namespace. A deployment of Tally runs throughout.
 """
 import json
 import os
@@ -17,6 +18,7 @@ from collections import Counter
 from contextlib import ExitStack, suppress
 from pathlib import Path
 
+import pauses
 import scrapes
 import undisturbed
 from ha_cluster import prepare, with_plugin
@@ -176,14 +178,21 @@ def drain(scene):
 
 
 def faults(scene):
-    scene.apply("wide-3", parallelism=2, config=SMALL)
+    """Half of the faults hit an application with a standby. Both have local state."""
     seed = int(os.environ.get("SEED") or random.randrange(1 << 32))
     print(f"seed {seed}", flush=True)
-    chance, counts, hosts, first = random.Random(seed), Counter(), scene.hosts, scene.tally.describe()["job"]
-    for _ in range(FAULTS):
+    chance = random.Random(seed)
+    for standby in (1, 0):
+        with pauses.with_keyed_state(scene, f"faults-{standby}", parallelism=2, standby=standby):
+            inject_faults(scene, chance, FAULTS // 2)
+
+
+def inject_faults(scene, chance, count):
+    counts, hosts, first = Counter(), scene.hosts, scene.tally.describe()["job"]
+    for _ in range(count):
         kind = chance.choice(["jobmanager", "taskmanager", "node", "node restart", "partition", "short partition", "replica", "dispatcher"])
         counts[kind] += 1
-        processes, starts = scene.processes(), len(scene.tally.starts())
+        processes, starts = scene.processes()[:1] + pauses.busy_task_managers(scene), len(scene.tally.starts())
         node = chance.choice(processes)[1]
         time.sleep(chance.random())
         if kind.endswith("manager"):
@@ -240,7 +249,7 @@ def task_managers(scene):
     options.write_text("-Xss1k")
     with_file = run | {"config": SMALL | {"env.java.opts.taskmanager": f"-XX:VMOptionsFile={options}"}}
     known, starts = len(scene.tally.handovers()), len(scene.tally.starts())
-    code, output = scene.tally.ctl(*scene.tally.write("wide-5", with_file), "--wait")
+    code, output = scene.tally.ctl(*scene.tally.write("wide-5", with_file, start_early=False), "--wait")
     check("apply --wait fails with the cause", code != 0 and "stack size" in output, output)
     scene.recovers(starts)
     scene.tally.check_exact(known)
@@ -288,7 +297,7 @@ def end(scene):
 
 def main():
     parts = (tour, access, upgrades, drain, faults, failures, task_managers, finished_once, scrapes.metrics)
-    parts += (*undisturbed.PARTS, examples.sql, examples.examples, versions)
+    parts += (*undisturbed.PARTS, *pauses.PARTS, examples.sql, examples.examples, versions)
     parts = {part.__name__: part for part in parts}
     chosen = sys.argv[4:] or parts
     if "examples" in chosen:

@@ -72,7 +72,8 @@ pub(super) fn applications(is_short: bool) -> anyhow::Result<Ended> {
         // An upgrade changes the version.
         VERSIONS.iter().try_for_each(|version| fetch(version).map(drop))?;
     }
-    let short: [(&str, &[&str]); 2] = [("applications.py", &["tour", "briefly"]), MANUAL_DRY_RUN];
+    let short: [(&str, &[&str]); 2] =
+        [("applications.py", &["tour", "briefly", "early_start"]), MANUAL_DRY_RUN];
     on_versions(is_short, &binaries()?, if is_short { &short } else { &[("applications.py", &[])] })
 }
 
@@ -105,7 +106,12 @@ pub(super) fn versions(only: Option<&str>) -> anyhow::Result<Ended> {
         let home = fetch(version)?;
         eprintln!("Flink {version}");
         script("ha.py", &home, &binaries, &["tour"])?;
-        script("applications.py", &home, &binaries, &["tour", "upgrades", "sql"])?;
+        script(
+            "applications.py",
+            &home,
+            &binaries,
+            &["tour", "early_start", "upgrades", "local_recovery", "class_data", "sql"],
+        )?;
     }
     Ok(Ended::Passed)
 }

@@ -110,7 +110,7 @@ impl Settings {
 /// A dispatcher of an earlier release would keep cancelling the standby TaskManagers.
 async fn check_dispatchers(app: &AppState) -> Result<(), RestError> {
     let view = app.fresh(Scope::default().and_nodes()).await;
-    let view = view.map_err(|error| unavailable(&format!("failed to read the dispatchers: {error}")))?;
+    let view = view.map_err(|error| unavailable(format!("failed to read the dispatchers: {error}")))?;
     let Ok(Some(name)) = nodes::dispatcher_without(&view, Capability::STANDBY) else { return Ok(()) };
     Err(bad_request(format!("standby needs every dispatcher to support it: upgrade {name}")))
 }

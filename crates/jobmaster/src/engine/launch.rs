@@ -20,6 +20,10 @@ pub(super) const OPTIONS_FILE: &str = "jvm-options";
 const FLINK_JVM_ARGS: &str = "JVM_ARGS";
 /// The variables whose words a JVM takes as options, before those of its command line.
 const JVM_OPTION_VARIABLES: [&str; 2] = ["JAVA_TOOL_OPTIONS", "JDK_JAVA_OPTIONS"];
+/// Flink 2.3 compares a TaskManager's certificate with the name that reverse DNS has for its address, which may be any.
+/// Only the processes of one application have a certificate of its CA, so the name adds nothing.
+pub(super) const ANY_PEER_NAME: &str =
+    "-Dorg.apache.flink.shaded.netty4.io.netty.handler.ssl.defaultEndpointVerificationAlgorithm=NONE";
 
 impl Start<'_> {
     /// Returns the JVM options of engine `process`.
@@ -57,7 +61,9 @@ impl Start<'_> {
     pub(super) fn configure_flink_process(&self, spec: &mut Spec) -> Result<(), LaunchError> {
         // Below 1792 MiB or two CPUs, which includes Flink's default sizes, the JVM would choose the serial collector.
         let collector = "-XX:+AlwaysActAsServerClassMachine".to_owned();
-        self.configure_flink_script(spec, self.processor_count().into_iter().chain([collector]))
+        let uses_tls = self.job.is_task_manager() && self.job.application_credential().is_some();
+        let options = [self.processor_count(), Some(collector), uses_tls.then(|| ANY_PEER_NAME.to_owned())];
+        self.configure_flink_script(spec, options.into_iter().flatten())
     }
 
     /// Without a control group, the JVM would size its thread pools by the host's CPUs.

@@ -20,6 +20,7 @@ use crate::blocking::blocking;
 use crate::config::NodeOptions;
 use crate::engine::flink::application::{ApplicationHost, Kind, settings};
 use crate::engine::flink::installations::plugin_has_class;
+use crate::engine::launch::ANY_PEER_NAME;
 use crate::engine::process::find_program;
 use crate::sandbox::java_paths;
 
@@ -122,10 +123,11 @@ fn training_arguments(command: &Command, helper: &Helper) -> Result<Vec<String>,
         "-XX:+UseG1GC".into(),
         "-XX:TieredStopAtLevel=1".into(),
         "-Xmx512m".into(),
+        ANY_PEER_NAME.into(),
         format!("-XX:ArchiveClassesAtExit={OUTPUT}"),
         "-Xlog:cds*=off".into(),
-        "-Djava.io.tmpdir=.".into(),
-        "-Dlog.file=training.log".into(),
+        format!("-Djava.io.tmpdir={}", helper.dir.current_dir().display()),
+        format!("-Dlog.file={}/training.log", helper.dir.current_dir().display()),
         format!("-Dlog4j.configurationFile=file:{conf}/log4j-console.properties"),
         "-classpath".into(),
         jars.join(":"),

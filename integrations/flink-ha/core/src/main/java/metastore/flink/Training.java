@@ -1,5 +1,7 @@
 package metastore.flink;
 
+import static java.util.stream.Collectors.toList;
+
 import java.io.IOException;
 import java.net.URI;
 import java.net.http.HttpClient;
@@ -7,6 +9,7 @@ import java.net.http.HttpRequest;
 import java.net.http.HttpResponse.BodyHandlers;
 import java.nio.file.Path;
 import java.time.Duration;
+import java.util.Arrays;
 import java.util.Collections;
 import java.util.List;
 import java.util.Map;
@@ -62,8 +65,11 @@ public final class Training {
             // Before the cluster closes its class loaders, whose classes the archive would then lack.
             System.exit(0);
         } catch (Exception e) {
-            System.err.println(e);
-            System.exit(1);
+            for (Throwable cause = e; cause != null; cause = cause.getCause()) {
+                System.err.println(cause + " at " + Arrays.stream(cause.getStackTrace()).limit(2).collect(toList()));
+            }
+            // The JVM would write an archive at its exit.
+            Runtime.getRuntime().halt(1);
         }
     }
 
@@ -72,7 +78,7 @@ public final class Training {
         String directory = Path.of("state").toAbsolutePath().toUri().toString();
         Configuration settings = Configuration.fromMap(Map.of(
                 "state.backend.type", savepoint == null ? "hashmap" : "rocksdb", "state.checkpoints.dir", directory,
-                "execution.checkpointing.interval", "1 h"));
+                "execution.checkpointing.interval", "1 h", "restart-strategy.type", "none"));
         if (savepoint != null) {
             settings.setString("execution.savepoint.path", savepoint);
         }
