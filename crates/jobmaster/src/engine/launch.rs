@@ -24,6 +24,14 @@ const JVM_OPTION_VARIABLES: [&str; 2] = ["JAVA_TOOL_OPTIONS", "JDK_JAVA_OPTIONS"
 /// Only the processes of one application have a certificate of its CA, so the name adds nothing.
 pub(super) const ANY_PEER_NAME: &str =
     "-Dorg.apache.flink.shaded.netty4.io.netty.handler.ssl.defaultEndpointVerificationAlgorithm=NONE";
+/// Ten times HotSpot's thresholds for its optimizing compiler, which would spend a third of a start's CPU time on code
+/// that only the start runs. Code that processes records reaches them within moments.
+const LATE_OPTIMIZER: [&str; 4] = [
+    "-XX:Tier4InvocationThreshold=50000",
+    "-XX:Tier4MinInvocationThreshold=6000",
+    "-XX:Tier4CompileThreshold=150000",
+    "-XX:Tier4BackEdgeThreshold=400000",
+];
 
 impl Start<'_> {
     /// Returns the JVM options of engine `process`.
@@ -63,7 +71,7 @@ impl Start<'_> {
         let collector = "-XX:+AlwaysActAsServerClassMachine".to_owned();
         let uses_tls = self.job.is_task_manager() && self.job.application_credential().is_some();
         let options = [self.processor_count(), Some(collector), uses_tls.then(|| ANY_PEER_NAME.to_owned())];
-        self.configure_flink_script(spec, options.into_iter().flatten())
+        self.configure_flink_script(spec, options.into_iter().flatten().chain(LATE_OPTIMIZER.map(Into::into)))
     }
 
     /// Without a control group, the JVM would size its thread pools by the host's CPUs.
