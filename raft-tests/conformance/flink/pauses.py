@@ -25,8 +25,8 @@ def command_of(job):
     """The command and Flink's variables of a job's JVM, without what differs between any two jobs."""
     process = Path(f"/proc/{jvms(job)[0]}")
     words, variables = ((process / name).read_text().split("\0") for name in ("cmdline", "environ"))
-    if "--fromSavepoint" in words:
-        at = words.index("--fromSavepoint")
+    if "-s" in words:
+        at = words.index("-s")
         del words[at:at + 2]
     words = [word for word in words if not word.startswith(ARCHIVE_OPTIONS)]
     variables = [it for it in variables if re.match("FLINK_|JAVA_HOME|ROOT_LOG|MAX_LOG", it) and it.split("=")[0] not in UNUSED_VARIABLES]

@@ -55,7 +55,9 @@ pub(super) fn has_same_words(one: &str, other: &str) -> bool {
 }
 
 fn no_capable_node(required: &Capabilities) -> String {
-    let advice = if required.contains(Capability::FLINK_APPLICATIONS) {
+    let advice = if required.contains(Capability::STANDBY) {
+        "standby needs an upgraded node with engine.flink.home and engine.flink.state-dir"
+    } else if required.contains(Capability::FLINK_APPLICATIONS) {
         "set engine.flink.home and engine.flink.state-dir on a node, and run integrations/flink-ha/install.sh there"
     } else if required.contains(Capability::FLINK_SCRIPTS) {
         "a script needs a node with engine.flink.home, on which integrations/flink-ha/install.sh was run"

@@ -17,8 +17,9 @@ use crate::refusal::Rejection;
 
 /// What a submitter states about a run beyond Flink's request. A retry must state the same.
 // Each field is stored under its JSON name in the `extra` of the run, the job and the token. The functions below work
-// on the JSON form, so a new field needs only its line here. Its default must mean "not stated", and it must not have
-// `skip_serializing_if`. Every user of the REST API can read these fields.
+// on the JSON form, so a new field needs only its line here. Its default must mean "not stated". One with
+// `skip_serializing_if`, which keeps the stored form of earlier deployments, also needs a line in `fields`.
+// Every user of the REST API can read these fields.
 #[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(rename_all = "camelCase", default)]
 #[non_exhaustive]
@@ -45,6 +46,7 @@ pub struct RunOptions {
     /// The line of Flink that an application runs on, such as `1.20`. The default is that of `engine.flink.home`.
     pub flink_version: Option<String>,
     /// The spare TaskManagers of an application, which take over the tasks of one that fails. The default is 0.
+    #[serde(skip_serializing_if = "Option::is_none")]
     pub standby: Option<u32>,
 }
 
@@ -112,7 +114,10 @@ impl RunOptions {
     /// Returns every option by its JSON name. A token stores all, so that an absent one is known to be unrecorded.
     pub fn fields(&self) -> Extra {
         match serde_json::json!(self) {
-            Value::Object(fields) => fields,
+            Value::Object(mut fields) => {
+                fields.entry("standby").or_insert(Value::Null);
+                fields
+            }
             _ => unreachable!("a struct serializes to an object"),
         }
     }

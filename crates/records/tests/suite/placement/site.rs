@@ -64,6 +64,7 @@ impl Site {
         record.set_sealing_key(Some(name));
         record.advertise(Capability::RESOURCES);
         record.advertise(Capability::SECRETS);
+        record.advertise(Capability::STANDBY);
         // The name of a zone such as `1.20` is also the line of Flink that its nodes have.
         if zone.contains('.') {
             let mut capabilities = records::record::Capabilities::default();
