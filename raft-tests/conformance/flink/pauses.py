@@ -30,7 +30,7 @@ def command_of(job):
         del words[at:at + 2]
     words = [word for word in words if not word.startswith(ARCHIVE_OPTIONS)]
     variables = [it for it in variables if re.match("FLINK_|JAVA_HOME|ROOT_LOG|MAX_LOG", it) and it.split("=")[0] not in UNUSED_VARIABLES]
-    return [re.sub(r"jobmaster-\d|[0-9a-f]{32}(/\d+)?", "", it) for it in words + sorted(variables)]
+    return [re.sub(r"jobmaster(-|%2D)\d|[0-9a-f]{32}(/\d+)?", "", it) for it in words + sorted(variables)]
 
 
 def busy_task_managers(scene):
