@@ -182,7 +182,7 @@ def faults(scene):
     seed = int(os.environ.get("SEED") or random.randrange(1 << 32))
     print(f"seed {seed}", flush=True)
     chance = random.Random(seed)
-    for standby in (1, 0):
+    for standby in (0, 1):
         with pauses.with_keyed_state(scene, f"faults-{standby}", parallelism=2, standby=standby):
             inject_faults(scene, chance, FAULTS // 2)
 

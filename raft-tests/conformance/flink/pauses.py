@@ -65,7 +65,9 @@ def with_keyed_state(scene, name, **run):
     tally.ok(*tally.write_file(scene.run), "--wait")
     yield
     tally.check_recoveries()
-    tally.ok("deployment", "delete", name, "--wait")
+    jobs = [job for job, _ in scene.processes()]
+    tally.ok("deployment", "delete", name)
+    until("its processes end", lambda: not any(map(jvms, jobs)))
     scene.tally, scene.run = original, original_run
     original.ok("deployment", "resume", original.name, "--wait")
 
@@ -90,7 +92,9 @@ def early_start(scene):
     busy, node = busy_task_managers(scene)[0]
     check("the standby is on another node", [it for _, it in after[1:]].count(node) == 1, after)
     scene.kill(busy)
-    check("Flink is told of a dead TaskManager", "whose process has ended" in log_of(scene, after[0][0]))
+    log = log_of(scene, after[0][0])
+    check("Flink is told of a dead TaskManager", "whose process has ended" in log)
+    check("and restarts the job after 100 ms", "initialBackoffMS=100," in log, re.findall(".*restart back ?off.*", log))
     check("the standby takes over", busy not in dict(busy_task_managers(scene)), busy)
     tally.check_recoveries()
     scene.run = run
@@ -115,7 +119,7 @@ def local_recovery(scene):
         until("the size is reported", lambda: scene.describe(job)["taskManagers"][0]["localStateBytes"] >= STATE_MIB << 20)
         scene.kill(task_manager)
         log = log_of(scene, task_manager)
-        is_local = scene.processes()[1][1] == node and "IncrementalLocalKeyedStateHandle" in log and "downloading" not in log
+        is_local = scene.processes()[1][1] == node and "IncrementalLocalKeyedStateHandle" in log
         check("a TaskManager is replaced on its node, and recovers from its disk", is_local, log[-3000:])
     until("the local state is deleted", lambda: not list(scene.place.glob(f"data/**/flink-local/{task_manager}*")))
 

@@ -16,6 +16,12 @@ use rustix::path::Arg;
 pub(crate) fn remove_tree(path: &Path) -> io::Result<()> {
     let top = match open(CWD, path) {
         Err(Errno::NOENT) => return Ok(()),
+        // Such as a path below a file, which a run can configure.
+        Err(Errno::NOTDIR | Errno::LOOP | Errno::NAMETOOLONG | Errno::ACCESS)
+            if path.symlink_metadata().is_err() =>
+        {
+            return Ok(());
+        }
         Err(Errno::NOTDIR | Errno::LOOP) => return fs::remove_file(path),
         other => other?,
     };
@@ -96,6 +102,8 @@ mod tests {
         let thread = std::thread::Builder::new().stack_size(32 << 10).spawn(move || remove_tree(&path));
         thread.unwrap().join().unwrap().unwrap();
         assert!(!tree.exists() && outside.join("file").exists());
-        remove_tree(&tree).unwrap();
+        for missing in [tree, outside.join("file/below"), outside.join("n".repeat(300))] {
+            remove_tree(&missing).unwrap();
+        }
     }
 }

@@ -11,6 +11,7 @@
 //!
 //! [`Tracker`] finds the steps that are due, so any dispatcher continues after a crash.
 
+mod ports;
 mod size;
 mod start_failure;
 mod status;
@@ -18,6 +19,8 @@ mod steps;
 mod task_managers;
 mod tracker;
 
+#[doc(hidden)]
+pub use ports::fixed_port;
 pub(crate) use size::JOB_MANAGER_RESTARTS;
 pub use size::{MAX_TASK_MANAGERS, size};
 #[doc(hidden)]

@@ -10,15 +10,18 @@ use meta_client::Stored;
 
 use super::reconcile::Step;
 use super::{ids, start};
+use crate::applications::fixed_port;
 use crate::jobs::why_unplaceable;
-use crate::keys::{JobCancelKey, JobKey};
+use crate::keys::{FlinkApplicationKey, JobCancelKey, JobKey};
 use crate::nodes;
 use crate::plan::Steps;
 use crate::record::{
     CancelIntent, Capability, CurrentJob, Goal, Hold, Job, NextJob, RestoreMode, SavedState,
+    display_wait_reason,
 };
 use crate::refusal::Rejection;
 use crate::runs::{admit_run, new_job};
+use crate::view::View;
 
 /// The savepoint of a held job until its state is known. No such file exists, so a process that knows nothing of the
 /// hold fails instead of starting the job.
@@ -26,6 +29,9 @@ const HELD_BACK: &str = "/metastore/held-back";
 
 /// A job that is not placed by then has lost the free capacity to another one.
 const PLACE_WITHIN_MS: u64 = 10_000;
+/// How long an upgrade waits for the capacity of a next job that is being cancelled, and how often it checks.
+const END_WITHIN_MS: u64 = 30_000;
+const RECHECK_MS: u64 = 250;
 
 impl Step<'_> {
     /// Forgets a next job that has ended. That fails its generation, unless the current job is already lost.
@@ -55,7 +61,7 @@ impl Step<'_> {
         job: &Job,
     ) -> Result<Option<Steps>, Rejection> {
         let Some((next, held)) = self.next_job()? else {
-            return if self.may_start_early(current, job)? { self.admit_next() } else { Ok(None) };
+            return if self.may_start_early(current, job)? { self.admit_next(current) } else { Ok(None) };
         };
         let (application, timeout) =
             (held.application().unwrap_or_default(), self.record.policy.health_timeout);
@@ -91,17 +97,24 @@ impl Step<'_> {
         Ok(is_suited && nodes::dispatcher_without(self.view, Capability::STANDBY)?.is_none())
     }
 
-    /// Returns `None` if the job does not fit beside all others.
-    fn admit_next(&mut self) -> Result<Option<Steps>, Rejection> {
+    /// Returns `None` if the job cannot run beside the current one.
+    fn admit_next(&mut self, current: &CurrentJob) -> Result<Option<Steps>, Rejection> {
         let Some(live) = self.live else { return Ok(None) };
+        let port = fixed_port(&self.desired()?.run.spec.configuration).map(str::to_owned);
+        if let Some(key) = port.filter(|_| self.record.policy.start_early.is_none()) {
+            return Ok(self.decline(&format!("{key} opens a fixed port")));
+        }
         let (trigger, id) = ids::next(self.name, &self.record)?;
         let mut request = self.admission(trigger, id.clone())?;
         (request.membership, request.is_held) = (Some(self.membership(false)), true);
         (request.spec.savepoint_path, request.stated.savepoint_path) = (Some(HELD_BACK.to_owned()), None);
         let job = new_job(self.view, &request)?;
         // A job that replaces itself releases no capacity.
-        if why_unplaceable(live, (&id, &job), Some(&id), self.tick.now_ms)?.is_some() {
-            return Ok(None);
+        if let Some(reason) = why_unplaceable(live, (&id, &job), Some(&id), self.tick.now_ms)? {
+            if self.has_ending_next(live, current)? {
+                return Ok(Some(Steps::new()));
+            }
+            return Ok(self.decline(&display_wait_reason(&reason)));
         }
         self.record.sequence += 1;
         if start::is_taken(self.view, &request.trigger)? || self.view.created_at(&JobKey::new(&id))?.is_some()
@@ -115,6 +128,25 @@ impl Step<'_> {
         self.record.next = Some(NextJob { job: id, generation, admitted_at_ms, extra: Default::default() });
         self.record.last_early_start = generation;
         Ok(Some(steps))
+    }
+
+    /// True while a next job that was given up may still hold capacity. The step is then repeated soon.
+    fn has_ending_next(&mut self, live: &View, current: &CurrentJob) -> Result<bool, Rejection> {
+        let (mut has_processes, now_ms) = (false, self.tick.now_ms);
+        for job in
+            self.record.generations.iter().filter(|it| it.number > current.generation).flat_map(|it| &it.job)
+        {
+            has_processes |= live.created_at(&FlinkApplicationKey::new(job))?.is_some();
+        }
+        let is_recent = now_ms < self.desired()?.created_at_ms.saturating_add(END_WITHIN_MS);
+        Ok(has_processes && is_recent && !self.has_reached(now_ms + RECHECK_MS))
+    }
+
+    /// Lets the desired generation start only after the current job has stopped.
+    fn decline(&mut self, reason: &str) -> Option<Steps> {
+        self.record.last_early_start = self.record.desired;
+        self.info(&format!("generation {} cannot start early: {reason}", self.record.desired));
+        None
     }
 
     /// Makes the next job the current one, with the state `from`. Returns `None` if the deployment has none.

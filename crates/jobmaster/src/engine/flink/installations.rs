@@ -4,6 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use process_kit::ConfigError;
+use records::applications::fixed_port;
 
 use super::conf;
 use super::submission::configuration;
@@ -52,9 +53,12 @@ impl Installations {
         Ok(Some(Self { default, homes, state_dir }))
     }
 
-    /// True if the plugin of every installation can hold back a job.
+    /// True if every installation has a plugin that can hold back a job, and lets two generations share a node.
     pub fn can_hold_jobs(&self) -> bool {
-        self.homes.values().all(|home| plugin_has_class(home, HOLD_CLASS))
+        self.homes.values().all(|home| {
+            let settings = conf::read(&configuration(&home.join("bin/flink"))).unwrap_or_default();
+            plugin_has_class(home, HOLD_CLASS) && fixed_port(&settings).is_none()
+        })
     }
 
     /// Reads the configuration of `engine.flink.home`.

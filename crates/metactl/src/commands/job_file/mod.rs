@@ -194,7 +194,10 @@ impl<S: Settings> JobFile<S> {
             )?,
             "mode" => run.options.mode = Some(entry.parsed()?),
             "flink-version" => run.options.flink_version = Some(entry.text()?),
-            "standby" => run.options.standby = Some(entry.parsed()?),
+            "standby" => {
+                let count = entry.text()?.parse().map_err(|_| entry.error("expected a whole number"))?;
+                run.options.standby = Some(count);
+            }
             "labels" => run.options.labels = entry.map()?,
             "memory" => run.options.memory = Some(entry.parsed()?),
             "cpus" => run.options.cpus = Some(entry.parsed()?),

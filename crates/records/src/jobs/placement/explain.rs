@@ -55,7 +55,9 @@ pub(super) fn has_same_words(one: &str, other: &str) -> bool {
 }
 
 fn no_capable_node(required: &Capabilities) -> String {
-    let advice = if required.contains(Capability::STANDBY) {
+    let advice = if required.contains(Capability::HELD_JOBS) {
+        "every Flink of a node needs the current plugin, and no fixed port in its configuration"
+    } else if required.contains(Capability::STANDBY) {
         "standby needs an upgraded node with engine.flink.home and engine.flink.state-dir"
     } else if required.contains(Capability::FLINK_APPLICATIONS) {
         "set engine.flink.home and engine.flink.state-dir on a node, and run integrations/flink-ha/install.sh there"

@@ -53,8 +53,8 @@ pub struct DeploymentPolicy {
     /// How long after their last write the checkpoints of an application's replaced jobs are deleted. By default they stay.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub prune_state_after: Option<TimeLimit>,
-    /// Whether an upgrade starts the next application's processes and its main() before it stops the current job. The
-    /// default is true.
+    /// Whether an upgrade starts the next application's processes and its main() before it stops the current job. By
+    /// default it does, unless the run opens a fixed port.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub start_early: Option<bool>,
     /// Fields added by newer releases, preserved on rewrite.

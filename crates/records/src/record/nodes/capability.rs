@@ -52,7 +52,7 @@ impl Capability {
     pub const REATTACH: Self = Self("reattach");
     /// Knows the standby TaskManagers of applications. A dispatcher with it also starts the next generation early.
     pub const STANDBY: Self = Self("standby");
-    /// Has a plugin in each installation of Flink that can hold back the job of an application.
+    /// Can hold back the job of an application: each installation of Flink has a plugin for that, and no fixed port.
     pub const HELD_JOBS: Self = Self("held-jobs");
 
     /// Returns the name that records and listings use.

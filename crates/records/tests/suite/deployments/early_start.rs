@@ -66,6 +66,20 @@ fn without_capacity_or_consent_the_job_stops_first() {
 }
 
 #[test]
+fn a_corrected_upgrade_waits_for_the_capacity_of_the_first_try() {
+    let mut model = Model::running_with(Config::starting_early());
+    let caps: Caps = serde_json::from_value(serde_json::json!({ "memory": "5GiB" })).unwrap();
+    model.world.must(|view| quotas::set(view, quotas::DEFAULT, caps));
+    model.apply("hangs");
+    model.until(|model| next(model).is_some_and(|job| job.attempt == 1));
+    model.apply("throws");
+    // Two steps of the deployment pass before the node has ended the first try.
+    (0..2).for_each(|_| drop(model.world.commit(model.plan())));
+    model.settle(Status::Running);
+    assert_eq!(model.flink.starts.len(), 1, "{:#?}", model.record().events);
+}
+
+#[test]
 fn a_next_job_that_is_no_longer_wanted_ends() {
     for change in [None, Some(Change::Suspend), Some(Change::ForceDelete)] {
         let mut model = Model::running_with(Config::starting_early());

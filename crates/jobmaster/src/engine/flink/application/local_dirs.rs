@@ -14,6 +14,7 @@ const WORKING_DIR: &str = "process.working-dir";
 const TASK_MANAGER_WORKING_DIR: &str = "process.taskmanager.working-dir";
 const ROCKSDB_DIRS: &str = "state.backend.rocksdb.localdir";
 const LOCAL_BACKUP_DIRS: &str = "execution.checkpointing.local-backup.dirs";
+const BACKEND: [&str; 2] = ["state.backend.type", "state.backend"];
 const OLDER_BACKUP_DIRS: &str = "taskmanager.state.local.root-dirs";
 
 /// Flink names a RocksDB's log file after the database's whole path, unless that has over 251 characters. It overlooks that
@@ -101,7 +102,10 @@ impl LocalDirs {
         chosen.extend(bases(run, process.current_dir));
         let mut dirs = Self { suits_local_recovery: true, ..Self::default() };
         if let Some(kept) = process.kept {
-            dirs.keep_working_dir(process, kept, &mut chosen);
+            let backend =
+                [run, installation].into_iter().find_map(|all| BACKEND.iter().find_map(|key| all.get(*key)));
+            let has_rocksdb = backend.is_some_and(|name| name.to_ascii_lowercase().contains("rocksdb"));
+            dirs.keep_working_dir(process, kept, has_rocksdb, &mut chosen);
         }
         if !chosen.contains_key(TMP_DIRS) {
             dirs.set(TMP_DIRS, &[process.inside(process.default_tmp, "")]);
@@ -124,12 +128,17 @@ impl LocalDirs {
         &mut self,
         process: &Process<'_>,
         kept: Kept<'_>,
+        has_rocksdb: bool,
         chosen: &mut BTreeMap<&'static str, Vec<PathBuf>>,
     ) {
         // Flink would choose one of several at random. Its name makes the choice the same for each attempt.
         let choice = usize::from(blake3::hash(kept.name.as_bytes()).as_bytes()[0]);
         let configured = [TASK_MANAGER_WORKING_DIR, WORKING_DIR, ROCKSDB_DIRS, TMP_DIRS]
             .into_iter()
+            // A job that does not depend on that one directory must start without it.
+            .filter(|key| {
+                *key != ROCKSDB_DIRS || (has_rocksdb && chosen.get(key).is_some_and(|bases| bases.len() == 1))
+            })
             .filter_map(|key| chosen.get(key).map(|bases| bases[choice % bases.len()].clone()))
             .find(|base| !base.starts_with(process.current_dir));
         let base = configured.unwrap_or_else(|| kept.default_base.to_owned());
@@ -158,6 +167,8 @@ impl LocalDirs {
 #[cfg(test)]
 mod tests {
     use super::*;
+
+    const ROCKSDB: (&str, &str) = (BACKEND[0], "rocksdb");
 
     fn of(installation: &[(&str, &str)], run: &[(&str, &str)]) -> LocalDirs {
         let map =
@@ -210,7 +221,9 @@ mod tests {
             (vec![(TMP_DIRS, "relative")], "/local/kept", false, true),
             (vec![(TMP_DIRS, "/a")], "/a/kept", true, true),
             (vec![(TMP_DIRS, "/a"), (WORKING_DIR, "/b")], "/b/kept", true, true),
-            (vec![(TMP_DIRS, "/a"), (ROCKSDB_DIRS, "/ssd")], "/ssd/kept", true, true),
+            (vec![(TMP_DIRS, "/a"), (ROCKSDB_DIRS, "/ssd"), ROCKSDB], "/ssd/kept", true, true),
+            (vec![(TMP_DIRS, "/a"), (ROCKSDB_DIRS, "/ssd")], "/a/kept", true, false),
+            (vec![(TMP_DIRS, "/a"), (ROCKSDB_DIRS, "/b,/c"), ROCKSDB], "/a/kept", true, false),
             (vec![(WORKING_DIR, "/b"), (ROCKSDB_DIRS, "/ssd")], "/b/kept", true, false),
         ] {
             let (dirs, settings) = of_task_manager(&installation);
@@ -222,7 +235,7 @@ mod tests {
             );
         }
         assert_eq!(
-            of_task_manager(&[(ROCKSDB_DIRS, "/ssd")]).1[ROCKSDB_DIRS],
+            of_task_manager(&[(ROCKSDB_DIRS, "/ssd"), ROCKSDB]).1[ROCKSDB_DIRS],
             "/ssd/kept/tmtaskmanager-2/tmp"
         );
     }

@@ -122,7 +122,9 @@ pub(crate) fn delete_discarded(work_dir: &Path) {
 
 fn delete(path: &Path) {
     let dirs = Note::read(path).unwrap_or_default().dirs;
-    if let Err(error) = dirs.iter().map(PathBuf::as_path).chain([path]).try_for_each(remove_tree) {
+    // The note goes last, and one failure must not keep the other directories.
+    let results = Vec::from_iter(dirs.iter().map(|dir| remove_tree(dir)));
+    if let Err(error) = results.into_iter().collect::<io::Result<()>>().and_then(|()| remove_tree(path)) {
         tracing::warn!(path = %path.display(), %error, "failed to delete the local state of a TaskManager; retrying");
     }
 }

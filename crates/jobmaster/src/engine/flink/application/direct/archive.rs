@@ -83,7 +83,7 @@ async fn make(options: &NodeOptions, node: &ApplicationHost, cache: &Cache) -> R
         .run(options, Task { program, args, variables: BTreeMap::new(), settings, files, timeout: TIMEOUT })
         .await?;
     let (from, dir, to) = (helper.dir.current_dir().join(OUTPUT), cache.dir.clone(), cache.archive());
-    if !from.is_file() {
+    if !from.symlink_metadata().is_ok_and(|found| found.is_file()) {
         return Err("it needs Java 13 or later, with its default archive".into());
     }
     blocking(move || super::create(&dir).and_then(|()| publish(&from, &to)))

@@ -54,7 +54,7 @@ impl Command {
         kind: Kind,
         size: &BTreeMap<String, String>,
     ) -> Result<Self, String> {
-        let helper = Helper::new(node, "flink-command", home);
+        let helper = Helper::new(node, ["flink-jobmanager", "flink-taskmanager"][kind as usize], home);
         let task = Task {
             program: find_program("bash")?,
             args: ["-c", RECORDER, &kind.script(home).to_string_lossy(), FOREGROUND].map(Into::into).to_vec(),

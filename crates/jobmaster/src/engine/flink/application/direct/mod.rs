@@ -44,8 +44,8 @@ const RETRY_AFTER: Duration = Duration::from_secs(300);
 /// Serializes the recording of commands, so that processes that start together share one.
 #[derive(Debug, Default)]
 pub(crate) struct Launcher {
-    /// When the recording of each command has failed.
-    failures: tokio::sync::Mutex<HashMap<PathBuf, Instant>>,
+    /// For each [`Kind`], when the recording of a command has failed.
+    failures: [tokio::sync::Mutex<HashMap<PathBuf, Instant>>; 2],
 }
 
 /// How to start one process.
@@ -116,7 +116,7 @@ impl Cache {
         if let Some(command) = read().await {
             return Ok(command);
         }
-        let mut failures = node.launcher.failures.lock().await;
+        let mut failures = node.launcher.failures[kind as usize].lock().await;
         failures.retain(|_, at| at.elapsed() < RETRY_AFTER);
         if failures.contains_key(&path) {
             return Err("they have failed for the same settings before".into());

@@ -2,6 +2,7 @@ package metastore.flink;
 
 import java.io.IOException;
 import java.io.Serializable;
+import java.time.Duration;
 import java.util.Collection;
 import java.util.Comparator;
 import java.util.List;
@@ -12,7 +13,9 @@ import java.util.function.BiFunction;
 import java.util.function.Function;
 import org.apache.flink.api.common.JobID;
 import org.apache.flink.api.common.JobStatus;
+import org.apache.flink.configuration.ConfigOption;
 import org.apache.flink.configuration.Configuration;
+import org.apache.flink.configuration.RestartStrategyOptions;
 import org.apache.flink.core.fs.Path;
 import org.apache.flink.runtime.checkpoint.CheckpointIDCounter;
 import org.apache.flink.runtime.checkpoint.CheckpointStoreUtil;
@@ -71,6 +74,25 @@ final class Backend {
         } else {
             put.run();
         }
+    }
+
+    /**
+     * Names Flink's default restart strategy in the job of an application. Flink ignores the strategy's settings unless it
+     * is named, and with them the shorter backoff that a node configures.
+     */
+    void nameRestartStrategy(boolean hasCheckpoints, Configuration job, Configuration cluster) {
+        boolean isNamed = job.contains(RestartStrategyOptions.RESTART_STRATEGY)
+                || cluster.contains(RestartStrategyOptions.RESTART_STRATEGY);
+        if (isApplication() && hasCheckpoints && !isNamed) {
+            ConfigOption<Duration> backoff = RestartStrategyOptions.RESTART_STRATEGY_EXPONENTIAL_DELAY_INITIAL_BACKOFF;
+            job.set(RestartStrategyOptions.RESTART_STRATEGY, "exponential-delay");
+            job.set(backoff, job.getOptional(backoff).orElse(cluster.get(backoff)));
+        }
+    }
+
+    /** True in a process that a node has started. */
+    boolean isApplication() {
+        return store.settings.epoch > 0;
     }
 
     boolean isDeployment() {

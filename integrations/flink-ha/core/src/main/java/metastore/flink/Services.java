@@ -24,7 +24,7 @@ final class Services extends Adapter {
         addresses = new Addresses(backend.store);
         deadTaskManagers = new DeadTaskManagers(backend.store);
         SqlScript.prepare(backend, configuration);
-        if (isApplication()) {
+        if (backend.isApplication()) {
             configuration.getOptional(TaskManagerOptions.TASK_MANAGER_RESOURCE_ID)
                     .ifPresent(id -> DeadTaskManagers.withdraw(backend.store, id));
         }
@@ -50,7 +50,7 @@ final class Services extends Adapter {
 
     /** Lets {@code change} see and replace the contender. A proxy, because the other methods differ between patch releases. */
     private LeaderElection intercept(LeaderElection election, UnaryOperator<LeaderContender> change) {
-        if (!isApplication()) {
+        if (!backend.isApplication()) {
             return election;
         }
         InvocationHandler handler = (proxy, method, args) -> {
@@ -62,11 +62,6 @@ final class Services extends Adapter {
             }
         };
         return (LeaderElection) Proxy.newProxyInstance(getClass().getClassLoader(), new Class<?>[] {LeaderElection.class}, handler);
-    }
-
-    /** True in a process that a node has started. */
-    private boolean isApplication() {
-        return backend.store.settings.epoch > 0;
     }
 
     @Override
