@@ -115,7 +115,7 @@ class Bench:
         flags = [f"--set=engine.flink.home={self.home}", f"--set=engine.flink.state-dir={self.place}", "--set=node.slots=4"]
         self.ours = Ours(program, None, self.place, flags, size=(3, 1, 2))
         stack.callback(self.ours.stop)
-        until("the nodes have their class data archives", lambda: len(list(self.ours.dir.glob("**/flink-cache/**/*.jsa"))) == 2, within=300)
+        until("the nodes have their class data archives", lambda: len(list(self.ours.dir.glob("*/work/flink-cache/*/*/*.jsa"))) == 2, within=300)
 
     def tally(self, name):
         return Tally(self.ours.bin / "metactl", self.ours.endpoints, self.jar, name)

@@ -121,7 +121,7 @@ def local_recovery(scene):
         log = log_of(scene, task_manager)
         is_local = scene.processes()[1][1] == node and "IncrementalLocalKeyedStateHandle" in log
         check("a TaskManager is replaced on its node, and recovers from its disk", is_local, log[-3000:])
-    until("the local state is deleted", lambda: not list(scene.place.glob(f"data/**/flink-local/{task_manager}*")))
+    until("the local state is deleted", lambda: not list(scene.place.glob(f"data/*/work/flink-local/{task_manager}*")))
 
 
 def class_data(scene):
@@ -133,7 +133,7 @@ def class_data(scene):
     scene.kill(task_manager)
     mapped = Path(f"/proc/{until('a JVM', lambda: next(iter(jvms(task_manager)), None))}/maps")
     until("a TaskManager maps its node's archive", lambda: "classes.jsa" in mapped.read_text())
-    for archive in scene.place.glob("data/**/classes.jsa"):
+    for archive in scene.place.glob("data/*/work/flink-cache/*/*/classes.jsa"):
         copy = bytearray(archive.read_bytes())
         copy[len(copy) // 4:len(copy) // 4 + 4096] = bytes(range(256)) * 16
         archive.unlink()
