@@ -190,6 +190,8 @@ def upgrades(bench, stack):
 def large_state(bench, stack):
     minio, args = Minio(stack, bench.place), ["wide-1", "5000", str(LARGE_STATE_MIB)]
     settings = minio.install(bench.home) | {"state.backend.type": "rocksdb", "execution.checkpointing.incremental": "true"}
+    # With the default, a checkpoint waits minutes for the records in flight.
+    settings["taskmanager.memory.segment-size"] = "4kb"
     for side in SIDES:
         with ExitStack() as running:
             tally = bench.tally(f"large-{side}")
