@@ -11,8 +11,8 @@
 //! state        the state that all of the above share
 //! flink_state  lists and deletes the checkpoints in the state directory
 //! transfer     package uploads and blob fan-out
-//! supervisor   the node's side of job guards: attempts, control pipes, handover, the work directory
 //! engine       turns a job into a program to start: a Java process or a Flink submission
+//! supervisor   the node's side of job guards: attempts, control pipes, handover, the work directory
 //! sandbox      what a sandboxed job may see, and as which user it runs
 //! mounts       whether the file systems of the shared paths are mounted
 //! config       configuration keys and limits

@@ -12,10 +12,10 @@ use records::JobId;
 use records::record::{Exit, Job, Memory, PackageRef};
 
 use super::java::{CommandError, JavaCommand, missing_entries_hint};
-use super::secrets::Secrets;
 use super::{failure, restore_mode_name};
 use crate::config::NodeOptions;
 use crate::config::limits::{ALIVE_AFTER, CAUSE_BYTES, CAUSE_LINES, CREATED_POLL, CREATED_POLL_MAX};
+use crate::guard::extras::Secrets;
 use crate::guard::logs;
 use crate::guard::spec::{ATTEMPT_VERSION, AttemptDir, Cause, ExitRecord, Limits, Spec};
 use crate::guard::tree::{JOB_MARK, MARK};

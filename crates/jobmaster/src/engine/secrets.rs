@@ -2,7 +2,6 @@
 //!
 //! Variables never reach the disk. Files are in the attempt's `launch` directory, which is deleted when it ends.
 
-use std::collections::BTreeMap;
 use std::fs::{self, OpenOptions};
 use std::io::{self, Write as _};
 use std::os::unix::fs::{OpenOptionsExt as _, symlink};
@@ -14,10 +13,7 @@ use records::record::{Cpus, Exit, Job, secret_reference};
 
 use super::failure;
 use super::process::{LaunchError, Start};
-use crate::guard::extras::Extras;
-
-/// The values of an attempt's secrets, by their names.
-pub(crate) type Secrets = BTreeMap<String, Vec<u8>>;
+use crate::guard::extras::{Extras, Secrets};
 
 /// Returns the keys and values that Flink may print of a job's secrets, also those that have been replaced since.
 pub(crate) fn hidden_settings(job: &Job, secrets: &Secrets) -> Vec<(String, String)> {

@@ -13,6 +13,9 @@ const SECRET_PREFIX: &str = "JOB_GUARD_SECRET_";
 /// Each such variable has a key, a line break and a value.
 const HIDDEN_PREFIX: &str = "JOB_GUARD_HIDDEN_";
 
+/// The values of an attempt's secrets, by their names.
+pub(crate) type Secrets = BTreeMap<String, Vec<u8>>;
+
 /// An attempt's settings beyond its spec. It has no `Debug`, because of the secrets.
 #[derive(Default)]
 pub(crate) struct Extras {

@@ -33,9 +33,8 @@ use crate::engine::flink::application::{direct, log, store_ca};
 use crate::engine::process::{
     LaunchError, Start, is_present, judge, lost_its_container, poll_interval, was_created,
 };
-use crate::engine::secrets::Secrets;
 use crate::guard::control::Order;
-use crate::guard::extras::Extras;
+use crate::guard::extras::{Extras, Secrets};
 use crate::guard::spec::{AttemptDir, Cause, ExitRecord, Spec};
 use crate::job::resume::right_to_run;
 use crate::job::stop_reason::StopReason;

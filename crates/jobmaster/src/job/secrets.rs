@@ -8,7 +8,8 @@ use records::secrets::sealing_context;
 
 use crate::engine::failure;
 use crate::engine::process::LaunchError;
-use crate::engine::secrets::{Secrets, hidden_settings};
+use crate::engine::secrets::hidden_settings;
+use crate::guard::extras::Secrets;
 use crate::job::master::JobMaster;
 use crate::packages::copy::load;
 

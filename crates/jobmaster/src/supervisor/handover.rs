@@ -22,8 +22,8 @@ use rustix::io::Errno;
 use rustix::process::{Pid, PidfdFlags, pidfd_open};
 use serde::{Deserialize, Serialize};
 
-use crate::engine::secrets::Secrets;
 use crate::guard::control::Order;
+use crate::guard::extras::Secrets;
 use crate::guard::spec::{AttemptDir, Spec};
 
 /// The version of the control pipe's commands and of the handover file.

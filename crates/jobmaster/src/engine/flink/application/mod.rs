@@ -34,8 +34,8 @@ use super::{conf, script};
 use crate::engine::confine::Grants;
 use crate::engine::failure;
 use crate::engine::process::{LaunchError, Start, find_program};
-use crate::engine::secrets::{Secrets, hidden_settings};
-use crate::guard::extras::Extras;
+use crate::engine::secrets::hidden_settings;
+use crate::guard::extras::{Extras, Secrets};
 use crate::guard::spec::{AttemptDir, Spec};
 
 const LOG_DIR: &str = "flink-log";
