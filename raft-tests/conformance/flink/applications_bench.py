@@ -190,8 +190,6 @@ def upgrades(bench, stack):
 def large_state(bench, stack):
     minio, args = Minio(stack, bench.place), ["wide-1", "5000", str(LARGE_STATE_MIB)]
     settings = minio.install(bench.home) | {"state.backend.type": "rocksdb", "execution.checkpointing.incremental": "true"}
-    # With the default, a checkpoint waits minutes for the records in flight.
-    settings["taskmanager.memory.segment-size"] = "4kb"
     # MinIO shares the disk and the CPUs, and the default is 5 s.
     settings["s3.socket-timeout"] = "2m"
     for side in SIDES:
