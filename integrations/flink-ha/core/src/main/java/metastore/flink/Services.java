@@ -61,7 +61,8 @@ final class Services extends Adapter {
                 throw e.getCause();
             }
         };
-        return (LeaderElection) Proxy.newProxyInstance(getClass().getClassLoader(), new Class<?>[] {LeaderElection.class}, handler);
+        Class<?>[] interfaces = {LeaderElection.class};
+        return (LeaderElection) Proxy.newProxyInstance(getClass().getClassLoader(), interfaces, handler);
     }
 
     @Override
