@@ -4,6 +4,7 @@ use proptest::collection::vec;
 use proptest::prelude::{Strategy, any};
 use proptest::test_runner::{self, RngSeed, TestRunner};
 use records::deployments::{Change, Status};
+use records::keys::JobKey;
 use records::record::{JobState, StartFrom, UpgradeMode};
 
 use super::model::{Config, Model};
@@ -84,6 +85,15 @@ fn unblock(model: &mut Model) {
         .unwrap();
 }
 
+/// Does what the next job asks of an operator, if a session cluster runs a job that the restored store does not know.
+fn stop_unknown_jobs(model: &mut Model) {
+    for id in model.flink.live() {
+        if model.world.view().get(&JobKey::new(&id)).unwrap().is_none() {
+            model.flink.end(&id, JobState::Canceled);
+        }
+    }
+}
+
 /// Applies random requests and faults to a deployment that runs, and then lets it settle.
 fn run_events(config: Config, events: Vec<(usize, usize)>) {
     let mut model = Model::running_with(config);
@@ -130,6 +140,9 @@ fn run_events(config: Config, events: Vec<(usize, usize)>) {
         (0..steps).for_each(|_| model.step());
     }
     (model.flink.savepoints_fail, model.flink.stops_fail) = (false, false);
+    if !config.is_stateful() {
+        stop_unknown_jobs(&mut model);
+    }
     model.apply("last");
     model.until(is_settled);
 }

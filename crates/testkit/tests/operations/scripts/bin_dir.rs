@@ -19,7 +19,7 @@ fn a_checkout_builds_the_shipped_packages() {
     for (profile, flag) in [("debug", ""), ("release", " --release")] {
         let output = bin_dir(profile, "");
         let build = format!(
-            "cargo build --quiet --manifest-path {} --config {} --target-dir /built",
+            "cargo build --manifest-path {} --config {} --target-dir /built",
             manifest.display(),
             config.display()
         );

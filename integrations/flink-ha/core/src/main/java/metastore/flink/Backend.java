@@ -10,6 +10,7 @@ import java.util.Locale;
 import java.util.Optional;
 import java.util.concurrent.Executor;
 import java.util.function.BiFunction;
+import java.util.function.BooleanSupplier;
 import java.util.function.Function;
 import org.apache.flink.api.common.JobID;
 import org.apache.flink.api.common.JobStatus;
@@ -79,11 +80,13 @@ final class Backend {
     /**
      * Names Flink's default restart strategy in the job of an application. Flink ignores the strategy's settings unless it
      * is named, and with them the shorter backoff that a node configures.
+     *
+     * @param hasCheckpoints throws for a plan of Flink 2 that a session cluster has not deserialized yet
      */
-    void nameRestartStrategy(boolean hasCheckpoints, Configuration job, Configuration cluster) {
+    void nameRestartStrategy(BooleanSupplier hasCheckpoints, Configuration job, Configuration cluster) {
         boolean isNamed = job.contains(RestartStrategyOptions.RESTART_STRATEGY)
                 || cluster.contains(RestartStrategyOptions.RESTART_STRATEGY);
-        if (isApplication() && hasCheckpoints && !isNamed) {
+        if (isApplication() && !isNamed && hasCheckpoints.getAsBoolean()) {
             ConfigOption<Duration> backoff = RestartStrategyOptions.RESTART_STRATEGY_EXPONENTIAL_DELAY_INITIAL_BACKOFF;
             job.set(RestartStrategyOptions.RESTART_STRATEGY, "exponential-delay");
             job.set(backoff, job.getOptional(backoff).orElse(cluster.get(backoff)));

@@ -59,7 +59,7 @@ abstract class Adapter extends AbstractHaServices {
     /** Flink runs the same object that it stores. */
     private List<JsonNode> submitting(JobGraph plan) throws IOException {
         new ParallelismMarks(configuration).addTo(plan);
-        backend.nameRestartStrategy(plan.isCheckpointingEnabled(), plan.getJobConfiguration(), configuration);
+        backend.nameRestartStrategy(plan::isCheckpointingEnabled, plan.getJobConfiguration(), configuration);
         Optional<DeploymentState> state = backend.deployment(plan.getJobID());
         if (state.isEmpty()) {
             return List.of();

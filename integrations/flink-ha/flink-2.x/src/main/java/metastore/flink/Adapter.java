@@ -50,7 +50,7 @@ abstract class Adapter extends BaseAdapter {
     /** Flink runs the same object that it stores. */
     private List<JsonNode> submitting(ExecutionPlan plan) throws IOException {
         PlanMarks.addTo(plan, configuration);
-        backend.nameRestartStrategy(plan.isCheckpointingEnabled(), plan.getJobConfiguration(), configuration);
+        backend.nameRestartStrategy(plan::isCheckpointingEnabled, plan.getJobConfiguration(), configuration);
         Optional<DeploymentState> state = backend.deployment(plan.getJobID());
         if (state.isEmpty()) {
             return List.of();
