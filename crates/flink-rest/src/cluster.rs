@@ -29,6 +29,8 @@ use tls_kit::Tls;
 
 use self::address::Address;
 use self::election::Election;
+#[doc(hidden)]
+pub use self::rescale::has_own_parallelism;
 pub use self::snapshots::{CheckpointSettings, Completed, Execution, Progress, SavepointRequest, Statistics};
 
 /// The timeout of one request. It allows for a JobManager that is starting or collecting garbage.

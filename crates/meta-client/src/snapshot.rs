@@ -3,6 +3,7 @@
 use std::sync::Arc;
 
 use imbl::OrdSet;
+use meta_types::limits::MAX_TXN_OPS;
 use meta_types::{Event, EventKind, KeyRange, KeyValue, Op, OpReply, RangeRequest, Revision, Txn};
 
 use crate::key_map::KeyMap;
@@ -67,12 +68,20 @@ impl Snapshot {
     pub async fn load(kv: &dyn Kv, ranges: Vec<KeyRange>) -> Result<Self, KvError> {
         let read =
             |range: &KeyRange| Op::Range(RangeRequest { range: range.clone(), ..RangeRequest::default() });
-        let txn = Txn { success: ranges.iter().map(read).collect(), ..Txn::default() };
-        let reply = kv.txn(txn).await?;
-        let kvs = reply.value.replies.into_iter().flat_map(|reply| match reply {
-            OpReply::Range(range) => range.kvs,
-            OpReply::Put(_) | OpReply::DeleteRange(_) | OpReply::Txn(_) => Vec::new(),
-        });
+        let txn = |ranges: &[KeyRange]| Txn { success: ranges.iter().map(read).collect(), ..Txn::default() };
+        // A nested transaction may have the operations that its parent leaves of the limit.
+        let nested = || ranges.chunks(MAX_TXN_OPS / 2).map(|chunk| Op::Txn(txn(chunk))).collect();
+        let is_flat = ranges.len() <= MAX_TXN_OPS;
+        let reply =
+            kv.txn(if is_flat { txn(&ranges) } else { Txn { success: nested(), ..Txn::default() } }).await?;
+        let (mut replies, mut kvs) = (reply.value.replies, Vec::new());
+        while let Some(reply) = replies.pop() {
+            match reply {
+                OpReply::Range(range) => kvs.extend(range.kvs),
+                OpReply::Txn(inner) => replies.extend(inner.replies),
+                OpReply::Put(_) | OpReply::DeleteRange(_) => {}
+            }
+        }
         Ok(Self::new(reply.revision, ranges, kvs))
     }
 

@@ -17,7 +17,7 @@
 //! | reports and repairs | `listing`, `export`, `live`, `health`, `invariants`, `budget`, `damaged`, `frozen`, `pruning` |
 //! | controllers, which admit runs from a template | `deployments`, `schedules` |
 //! | runs | `runs`, with the run template |
-//! | jobs | `applications`, `progress`, `fencing`, `jobs`, with the scheduler |
+//! | jobs | `scaling`, `applications`, `progress`, `fencing`, `jobs`, with the scheduler |
 //! | what a job needs | `packages`, `nodes`, `quotas`, `secrets`, `tokens`, `launch`, `history`, `index`, `ownership` |
 //! | reading and planning | `reader`, `plan`, `parsed`, `view`, `scan` |
 //! | stored forms | `keys`, `record`, with a folder for each subsystem |
@@ -56,6 +56,8 @@ mod reader;
 pub mod record;
 pub mod refusal;
 pub mod runs;
+#[doc(hidden)]
+pub mod scaling;
 mod scan;
 pub mod schedules;
 pub mod secrets;

@@ -7,8 +7,8 @@ use records::deployments::{Health, Status, run_fields};
 use records::ownership::Owned as _;
 use records::progress::{Sample, Totals};
 use records::record::{
-    Deployment, DeploymentEvent, DeploymentPolicy, DeploymentSavepoint, Generation, Problem, StateSnapshot,
-    Verdict,
+    Deployment, DeploymentEvent, DeploymentPolicy, DeploymentSavepoint, Generation, Problem, ScalingStatus,
+    StateSnapshot, Verdict,
 };
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -152,6 +152,9 @@ pub struct DeploymentDetails {
     /// Its last 20 events, oldest first.
     #[serde(default)]
     pub events: Vec<DeploymentEvent>,
+    /// The parallelism to which its operators were scaled, its last ten rescales, and the autoscaler's advice.
+    #[serde(default)]
+    pub scaling: ScalingStatus,
 }
 
 impl DeploymentDetails {
@@ -192,6 +195,7 @@ impl DeploymentDetails {
             savepoints: record.savepoints.clone(),
             generations,
             events: record.events.clone(),
+            scaling: record.scaling().clone(),
         }
     }
 }

@@ -23,6 +23,11 @@ def test_the_life_of_a_deployment(client):
     for setting in ("stall_timeout", "restart_after_stall"):
         with pytest.raises(metastore.InvalidRequestError, match="need engine flink"):
             deployments.apply(name, endless(), **policy, **{setting: timedelta(minutes=5)})
+    with pytest.raises(metastore.InvalidRequestError, match="autoscale needs engine flink"):
+        deployments.apply(name, endless(), autoscale=metastore.Autoscale(max_parallelism=4, catch_up="5m"))
+    with pytest.raises(metastore.ConflictError, match="has no Flink job"):
+        deployments.scale(name, 2, operator="enrich")
+    assert deployments.get(name).scaling.decisions == []
 
     crashing = metastore.RunSpec(jar=HELLO, args=["not a number"], config={"engine.process.created": "signal"})
     broken = deployments.apply(name, crashing, **policy)

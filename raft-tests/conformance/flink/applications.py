@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
 """Flink applications on our nodes: `applications.py FLINK_HOME METASTORED DIR [PART]...`. Needs root.
 
-The parts are tour, access, upgrades, drain, faults, failures, task_managers, finished_once, metrics, sql, examples, versions
-and those of pauses.py and undisturbed.py; the default is all.
+The parts are tour, access, upgrades, drain, faults, failures, task_managers, finished_once, metrics, sql, examples, versions,
+scale and those of pauses.py and undisturbed.py; the default is all.
 The cluster is secured, and each node has a network namespace. A deployment of Tally runs throughout.
 """
 import json
@@ -58,7 +58,8 @@ class Scene:
         self.tally.file = self.shared / "tally.txt"
         self.tally.file.touch()
         self.tally.file.chmod(0o666)
-        self.run = {"mode": "application", "memory": "1GiB", "config": SMALL | {"jobmanager.scheduler": "adaptive"}}
+        adaptive = {"jobmanager.scheduler": "adaptive", "jobmanager.adaptive-scheduler.scaling-interval.min": "1 s"}
+        self.run = {"mode": "application", "memory": "1GiB", "config": SMALL | adaptive}
 
     def apply(self, version, **run):
         self.run |= run
@@ -165,6 +166,23 @@ def upgrades(scene):
     widths = [vertex["parallelism"] for vertex in scene.hosts.ask(f"/jobs/{job}")[1]["vertices"]]
     check("the adaptive scheduler rescales in place", widths == [1, 2] and scene.processes()[0][0] == job, widths)
     scene.tally.check_recoveries()
+
+
+def scale(scene):
+    tally, (job, _), *before = scene.tally, *scene.processes()
+    fixed, wide = scene.hosts.ask(f"/jobs/{job}")[1]["vertices"]
+    code, output = tally.ctl("deployment", "scale", tally.name, "2", "--operator", fixed["id"], "--wait")
+    check("an operator that the program has fixed stays at 1", code == 10 and "has fixed Source" in output, output)
+    width = wide["parallelism"] + 1
+    tally.ok("deployment", "scale", tally.name, str(width), "--operator", wide["id"], "--wait")
+    widths = [vertex["parallelism"] for vertex in scene.hosts.ask(f"/jobs/{job}")[1]["vertices"]]
+    check("one operator is rescaled, on a new TaskManager", widths == [1, width] and len(scene.processes()) == len(before) + 2, widths)
+    tally.ok("deployment", "scale", tally.name, str(width - 1), "--wait")
+    starts = len(tally.starts())
+    until("the empty TaskManager is gone", lambda: len(scene.processes()) == len(before) + 1)
+    tally.checkpoints_again()
+    check("its end does not restart the job", len(tally.starts()) == starts)
+    tally.check_recoveries()
 
 
 def drain(scene):
@@ -297,7 +315,7 @@ def end(scene):
 
 def main():
     parts = (tour, access, upgrades, drain, faults, failures, task_managers, finished_once, scrapes.metrics)
-    parts += (*undisturbed.PARTS, *pauses.PARTS, examples.sql, examples.examples, versions)
+    parts += (*undisturbed.PARTS, *pauses.PARTS, examples.sql, examples.examples, versions, scale)
     parts = {part.__name__: part for part in parts}
     chosen = sys.argv[4:] or parts
     if "examples" in chosen:

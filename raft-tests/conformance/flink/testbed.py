@@ -20,7 +20,8 @@ PROCESSES = {"dispatcher": "dispatcher-1", "node": "jobmaster-1", "replica": "re
 class Testbed:
     """A replica, a dispatcher and a node. The node runs applications, or submits to a session cluster without high availability."""
 
-    def __init__(self, stack: ExitStack, original: Path, program: Path, place: Path, mode: str, storage: str) -> None:
+    def __init__(self, stack: ExitStack, original: Path, program: Path, place: Path, mode: str, storage: str,
+                 more_flink: dict[str, str] | None = None, more_node: dict[str, str] | None = None) -> None:
         # An S3 client that lacked its keys must not ask a cloud's metadata service for some.
         os.environ["AWS_EC2_METADATA_DISABLED"] = "true"
         shutil.rmtree(place, ignore_errors=True)
@@ -29,7 +30,7 @@ class Testbed:
         self.state = place / "state"
         self.state.mkdir()
         self.state_url = self.state.as_uri()
-        flink_settings = {"heartbeat.interval": "1000"}
+        flink_settings = {"heartbeat.interval": "1000"} | (more_flink or {})
         if storage == "s3":
             minio = Minio(stack, place)
             self.state, self.state_url = minio.objects, f"s3://{minio.BUCKET}"
@@ -47,7 +48,7 @@ class Testbed:
                 config.writelines(f"\n{key}: {value}" for key, value in flink_settings.items())
             settings = {"engine.flink.home": str(self.home), "engine.flink.state-dir": self.state_url}
         # The default lease, which outlasts the pauses of a busy machine.
-        settings |= {"node.slots": "8", "node.lease": "15s", "node.keep-alive": "3s", "node.lease.margin": "3s"}
+        settings |= {"node.slots": "8", "node.lease": "15s", "node.keep-alive": "3s", "node.lease.margin": "3s"} | (more_node or {})
         flags = [f"--set={key}={value}" for key, value in settings.items()]
         self.ours = Ours(program, self.session, place, flags, size=(1, 1, 1))
         stack.callback(self.ours.stop)

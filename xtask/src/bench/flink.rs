@@ -13,6 +13,8 @@ pub enum Subject {
     FlinkApplications,
     /// What sampling costs a job, and what 1,000 deployments cost a scrape of a dispatcher.
     Watching,
+    /// The autoscaler under four loads from Kafka, beside the ideal for their rates. It runs once, and needs Maven.
+    Autoscaling,
 }
 
 /// Prints one table for each Flink version.
@@ -20,12 +22,15 @@ pub fn run(subject: Subject, rounds: usize) -> anyhow::Result<()> {
     let name = match subject {
         Subject::FlinkApplications => "applications_bench.py",
         Subject::Watching => "watching_bench.py",
+        Subject::Autoscaling => "autoscaling_bench.py",
         Subject::FlinkHa => "ha_bench.py",
     };
+    let rounds = rounds.to_string();
+    let arguments = if matches!(subject, Subject::Autoscaling) { &[][..] } else { &[&*rounds] };
     let binaries = shipped::prebuilt_or_quick()?;
     for version in VERSIONS {
         println!("Flink {version}");
-        script(name, &fetch(version)?, &binaries, &[&rounds.to_string()])?;
+        script(name, &fetch(version)?, &binaries, arguments)?;
     }
     Ok(())
 }

@@ -73,7 +73,7 @@ pub(super) fn applications(is_short: bool) -> anyhow::Result<Ended> {
         VERSIONS.iter().try_for_each(|version| fetch(version).map(drop))?;
     }
     let short: [(&str, &[&str]); 2] =
-        [("applications.py", &["tour", "briefly", "early_start"]), MANUAL_DRY_RUN];
+        [("applications.py", &["tour", "briefly", "scale", "early_start"]), MANUAL_DRY_RUN];
     on_versions(is_short, &binaries()?, if is_short { &short } else { &[("applications.py", &[])] })
 }
 
@@ -96,6 +96,14 @@ pub(super) fn sql(is_short: bool) -> anyhow::Result<Ended> {
     on_versions(is_short, &binaries()?, if is_short { &runs[..1] } else { &runs })
 }
 
+/// Runs the autoscaler on each version. Its short form is the part `scale` of [`applications`].
+pub(super) fn autoscaling() -> anyhow::Result<Ended> {
+    if let Some(lacks) = lacking(&["mvn"]) {
+        return Ok(lacks);
+    }
+    on_versions(false, &binaries()?, &[("autoscaling.py", &[])])
+}
+
 /// Runs a short check on one release of each line, or on `only`.
 pub(super) fn versions(only: Option<&str>) -> anyhow::Result<Ended> {
     if let Some(lacks) = lacking(&["ip", "nsenter", "unshare", "prometheus", "promtool"]) {
@@ -110,7 +118,7 @@ pub(super) fn versions(only: Option<&str>) -> anyhow::Result<Ended> {
             "applications.py",
             &home,
             &binaries,
-            &["tour", "early_start", "upgrades", "local_recovery", "class_data", "sql"],
+            &["tour", "early_start", "upgrades", "local_recovery", "class_data", "sql", "scale"],
         )?;
     }
     Ok(Ended::Passed)

@@ -123,6 +123,8 @@ enum Part {
     FlinkApplications,
     /// Deployments in random configurations, with large state, and with Kafka, through upgrades, kills and a restore.
     FlinkRecovery,
+    /// The autoscaler on a job that reads from Kafka, in an application and on a session cluster, with too few slots.
+    FlinkAutoscaling,
     /// SQL scripts against Flink's SQL client, and a search for an application's secrets in all that a viewer can read.
     FlinkSql,
     /// The manual's pages on Flink jobs, and its Kafka pipeline with Prometheus and Alertmanager through outages. Needs root.
@@ -171,6 +173,7 @@ pub fn run(args: &Conformance) -> anyhow::Result<ExitCode> {
             Part::Flink => flink::run(args.short),
             Part::FlinkApplications => flink::applications(args.short),
             Part::FlinkRecovery => flink::recovery(args),
+            Part::FlinkAutoscaling => flink::autoscaling(),
             Part::FlinkSql => flink::sql(args.short),
             Part::FlinkManual => flink::manual(args.short),
             Part::FlinkVersions => flink::versions(args.flink.as_deref()),

@@ -9,7 +9,7 @@ mod program;
 mod repeats;
 pub(crate) mod scheduled;
 mod script;
-mod settings;
+pub(crate) mod settings;
 mod sharing;
 pub(crate) mod submission;
 pub(crate) mod template;

@@ -8,6 +8,7 @@ use flink_rest::RestError;
 use flink_rest::jar::Script;
 use flink_rest::run_request::SAVEPOINT_KEYS;
 use records::applications;
+use records::applications::TASK_MANAGERS_PER_TRANSACTION;
 use records::jobs::{LaunchSettings, on_lost_store, restart_strategy};
 use records::record::{
     Capabilities, Capability, Engine, JobSpec, OnLostStore, PackageRef, Resources, RestartStrategy,
@@ -78,7 +79,13 @@ impl Settings {
         LaunchSettings::of(configuration, engine).map_err(|rejection| invalid(&rejection.text))?;
         let application = check_application(stated, configuration, options, parallelism)?;
         if options.standby.is_some_and(|count| count > 0) {
-            check_dispatchers(app).await?;
+            check_dispatchers(app, Capability::STANDBY, "standby").await?;
+        }
+        if options.is_application()
+            && applications::size(configuration, parallelism, options)
+                .is_ok_and(|size| size.task_managers_for(parallelism) > TASK_MANAGERS_PER_TRANSACTION)
+        {
+            check_dispatchers(app, Capability::AUTOSCALING, "an application of this size").await?;
         }
         let (restart, on_lost_store) = match engine {
             Engine::Process => (
@@ -107,12 +114,16 @@ impl Settings {
     }
 }
 
-/// A dispatcher of an earlier release would keep cancelling the standby TaskManagers.
-async fn check_dispatchers(app: &AppState) -> Result<(), RestError> {
+/// A dispatcher of an earlier release would keep cancelling the TaskManagers that it does not expect.
+pub(crate) async fn check_dispatchers(
+    app: &AppState,
+    capability: Capability,
+    feature: &str,
+) -> Result<(), RestError> {
     let view = app.fresh(Scope::default().and_nodes()).await;
     let view = view.map_err(|error| unavailable(format!("failed to read the dispatchers: {error}")))?;
-    let Ok(Some(name)) = nodes::dispatcher_without(&view, Capability::STANDBY) else { return Ok(()) };
-    Err(bad_request(format!("standby needs every dispatcher to support it: upgrade {name}")))
+    let Ok(Some(name)) = nodes::dispatcher_without(&view, capability) else { return Ok(()) };
+    Err(bad_request(format!("{feature} needs every dispatcher to support it: upgrade {name}")))
 }
 
 /// Returns what an application takes, or `None` for another run.

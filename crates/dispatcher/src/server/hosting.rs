@@ -117,6 +117,7 @@ fn record(options: &DispatcherOptions, advertised: &str) -> Node {
         Capability::SCHEDULES,
         Capability::PRUNING,
         Capability::STANDBY,
+        Capability::AUTOSCALING,
     ] {
         node.advertise(capability);
     }

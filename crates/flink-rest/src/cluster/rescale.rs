@@ -3,6 +3,8 @@
 //! Flink's REST API does not say which operators have a parallelism of their own. The plugin's `ParallelismMarks` adds
 //! that to their descriptions, which are stored with the job and are part of its plan.
 
+use std::collections::BTreeMap;
+
 use http::Method;
 use serde_json::{Value, json};
 
@@ -36,6 +38,39 @@ impl Cluster {
     pub async fn can_rescale(&self, job: &str) -> Result<Option<bool>, ClusterError> {
         Ok(is_scalable(&self.get(&format!("/jobs/{job}")).await?))
     }
+
+    /// Returns the parallelism that the adaptive scheduler aims at, by the id of the vertex. Other schedulers reject this.
+    #[doc(hidden)]
+    pub async fn parallelism_bounds(&self, job: &str) -> Result<BTreeMap<String, u32>, ClusterError> {
+        let all = self.get(&format!("/jobs/{job}/resource-requirements")).await?;
+        let upper = |(id, bounds): (&String, &Value)| {
+            Some((id.clone(), bounds["parallelism"]["upperBound"].as_u64()?.try_into().ok()?))
+        };
+        Ok(all.as_object().into_iter().flatten().filter_map(upper).collect())
+    }
+
+    /// Replaces the result of [`Self::parallelism_bounds`]. It must have every vertex.
+    #[doc(hidden)]
+    pub async fn set_parallelism_bounds(
+        &self,
+        job: &str,
+        upper: &BTreeMap<String, u32>,
+    ) -> Result<(), ClusterError> {
+        let all =
+            Value::Object(upper.iter().map(|(id, upper)| (id.clone(), bounds((*upper).into()))).collect());
+        self.send_any(Method::PUT, &format!("/jobs/{job}/resource-requirements"), Some(&all)).await.map(drop)
+    }
+}
+
+/// The lower bound stays at 1, so that missing slots cannot fail the job.
+fn bounds(upper: u64) -> Value {
+    json!({ "parallelism": { "lowerBound": 1, "upperBound": upper } })
+}
+
+/// True if the program has set the parallelism of a node of a job's plan. `None` if the node has no mark.
+#[doc(hidden)]
+pub fn has_own_parallelism(node: &Value) -> Option<bool> {
+    (has_mark(node, OWN) || has_mark(node, FOLLOWS_RUN)).then(|| has_mark(node, OWN))
 }
 
 /// Returns the vertices of the job's plan. The adaptive scheduler has none while the job waits for slots.
@@ -63,8 +98,7 @@ fn requirements(details: &Value, current: &Value, parallelism: u32) -> Option<(V
         }
         let bound = vertex["maxParallelism"].as_u64().unwrap_or(u64::MAX).min(parallelism.into());
         is_reached &= vertex["parallelism"] == bound;
-        let bounds = json!({ "parallelism": { "lowerBound": 1, "upperBound": bound } });
-        wanted.insert(vertex["id"].as_str()?.to_owned(), bounds);
+        wanted.insert(vertex["id"].as_str()?.to_owned(), bounds(bound));
     }
     Some((Value::Object(wanted), is_reached))
 }

@@ -242,6 +242,7 @@ fn application_host(
 /// Returns the capabilities that this node advertises.
 fn capabilities(node: &NodeRecord, applications: Option<&Installations>) -> Capabilities {
     let always = [
+        Capability::AUTOSCALING,
         Capability::CORDON,
         Capability::DEPLOYMENTS,
         Capability::ENVIRONMENT,

@@ -3,9 +3,9 @@
 //! | step | by | writes |
 //! |---|---|---|
 //! | [`prepare`] | a dispatcher | the application's record and its credentials |
-//! | first placement | the scheduler | the placed jobs of all TaskManagers, in one transaction with the JobManager's |
+//! | first placement | the scheduler | the placed jobs of the first 30 TaskManagers, in one transaction with the JobManager's |
 //! | [`release`] | a dispatcher | lets a job that was held back start, once no process of the previous one is left |
-//! | [`resize`] | a dispatcher | new TaskManagers after a rescale, or in place of ended ones |
+//! | [`resize`] | a dispatcher | the further TaskManagers, and new ones for a rescale or in place of ended ones |
 //! | [`report`] | the job's owner | the parallelism that was reached, and the outcome |
 //! | [`clean_up`] | a dispatcher | once all jobs have ended, deletes the record, the credentials and Flink's keys |
 //!
@@ -20,8 +20,10 @@ mod task_managers;
 mod tracker;
 
 #[doc(hidden)]
+pub use crate::jobs::task_manager::TASK_MANAGERS_PER_TRANSACTION;
+#[doc(hidden)]
 pub use ports::fixed_port;
-pub(crate) use size::JOB_MANAGER_RESTARTS;
+pub(crate) use size::{JOB_MANAGER_RESTARTS, check_count};
 pub use size::{MAX_TASK_MANAGERS, size};
 #[doc(hidden)]
 pub use start_failure::{NO_TASK_MANAGER, start_failure};

@@ -6,8 +6,8 @@ use crate::jobs::task_manager::BACKOFF;
 use crate::record::{Application, Backoff, Cpus, Memory, Resources, RestartStrategy, RunOptions};
 use crate::refusal::Rejection;
 
-/// The most TaskManagers of an application. One transaction places them all, with up to four operations for each.
-pub const MAX_TASK_MANAGERS: usize = 30;
+/// The most TaskManagers of an application.
+pub const MAX_TASK_MANAGERS: usize = 200;
 
 const SLOTS: &str = "taskmanager.numberOfTaskSlots";
 const SCHEDULER_MODE: &str = "scheduler-mode";
@@ -61,7 +61,13 @@ pub fn size(
         let reason = "the reactive mode uses every TaskManager, so none is a standby; remove one of the two";
         return Err(invalid(SCHEDULER_MODE, reason.into()));
     }
-    let count = application.task_managers_for(parallelism);
+    check_count(&application, parallelism)?;
+    Ok(application)
+}
+
+/// Rejects a parallelism for which an application would need too many TaskManagers.
+pub(crate) fn check_count(application: &Application, parallelism: u32) -> Result<(), Rejection> {
+    let count = Application { slots: 0, ..application.clone() }.task_managers_for(parallelism);
     if count > MAX_TASK_MANAGERS {
         let standby = if application.standby > 0 { " with the standbys" } else { "" };
         return Err(Rejection::bad_request(format!(
@@ -70,7 +76,7 @@ pub fn size(
             parallelism.div_ceil((MAX_TASK_MANAGERS as u32).saturating_sub(application.standby).max(1))
         )));
     }
-    Ok(application)
+    Ok(())
 }
 
 /// Parses a size as Flink does: a whole number with a unit, in which `kb` is 1024 bytes.

@@ -3,7 +3,7 @@
 use meta_client::{Stored, TypedKey as _};
 use meta_types::Revision;
 
-use crate::jobs::task_manager::new_task_manager;
+use crate::jobs::task_manager::{TASK_MANAGERS_PER_TRANSACTION, new_task_manager};
 use crate::jobs::update;
 use crate::keys::{
     FlinkApplicationKey, FlinkTokenKey, JobCancelKey, JobKey, JobStartKey, SecretGrantKey, SecretKey,
@@ -108,8 +108,8 @@ pub fn resize_scope(id: &JobId, numbers: &[u32]) -> Scope {
     numbers.iter().fold(own, |scope, number| scope.and_key(&JobKey { job: TaskManager::job_id(id, *number) }))
 }
 
-/// Gives a placed application as many TaskManagers as its parallelism needs. The surplus ones leave its list, after
-/// which they are cancelled. A TaskManager that has failed for good cancels the application.
+/// Gives a placed application as many TaskManagers as its parallelism needs. Unless its owner removes the surplus
+/// ones ([`Application::slots`]), they leave its list and are then cancelled. A TaskManager that has failed for good cancels the application.
 pub fn resize(view: &View, id: &JobId, now_ms: u64) -> Result<Plan<()>, Rejection> {
     let Some((found, mut application)) =
         live(view, id)?.filter(|(_, it)| it.last_number > 0 && it.outcome.is_none())
@@ -131,8 +131,10 @@ pub fn resize(view: &View, id: &JobId, now_ms: u64) -> Result<Plan<()>, Rejectio
         }
     }
     let wanted = application.task_managers_for(found.spec.parallelism);
-    kept.truncate(wanted);
-    while kept.len() < wanted {
+    if application.slots == 0 {
+        kept.truncate(wanted);
+    }
+    for _ in (kept.len()..wanted).take(TASK_MANAGERS_PER_TRANSACTION) {
         application.last_number += 1;
         kept.push(application.last_number);
         let (new_id, job) = new_task_manager((id, &found), &application, application.last_number, now_ms)?;

@@ -40,9 +40,9 @@ impl Tracker {
     pub fn due(&mut self, view: &View) -> Result<Vec<(JobId, Due)>, Rejection> {
         self.update(view);
         let (recorded, mut due) = (view.keys::<FlinkApplicationKey>()?, Vec::new());
-        let mut live: BTreeMap<&JobId, Vec<u32>> = BTreeMap::new();
+        let mut live: BTreeMap<&JobId, BTreeSet<u32>> = BTreeMap::new();
         for (id, (application, number)) in &self.task_managers {
-            live.entry(application).or_default().push(*number);
+            live.entry(application).or_default().insert(*number);
             // They end while their JobManager shuts down, because a deployment's next job waits for all of them.
             let owner = self.applications.get(application).filter(|(it, _)| it.outcome.is_none());
             let is_needed = owner.is_some_and(|(it, _)| it.task_managers.contains(number));
@@ -56,7 +56,7 @@ impl Tracker {
         for (id, (application, wanted)) in &self.applications {
             let numbers = &application.task_managers;
             let is_complete = || {
-                numbers.len() == *wanted
+                (numbers.len() == *wanted || (numbers.len() > *wanted && application.slots > 0))
                     && numbers.iter().all(|it| live.get(id).is_some_and(|all| all.contains(it)))
             };
             // P9: no process of a deployment's earlier job is left when the next job starts.

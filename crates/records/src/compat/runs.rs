@@ -83,6 +83,7 @@ pub fn admit_labeled(
             state_policy: Default::default(),
             pin_holder: None,
             is_held: false,
+            scaling: Default::default(),
             trigger,
             stated,
             options,

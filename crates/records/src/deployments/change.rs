@@ -24,6 +24,7 @@ const MAX_PINS: usize = 96;
 /// What a user asks of a deployment.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
+#[expect(clippy::large_enum_variant, reason = "the variants are released, and a request has one")]
 pub enum Change {
     /// Creates the deployment, or gives it these settings and this run.
     Apply(DeploymentPolicy, Box<RunTemplate>),
@@ -39,6 +40,8 @@ pub enum Change {
     Delete,
     /// Cancels the job, and deletes the record.
     ForceDelete,
+    /// Replaces the job with one whose operators have the parallelism of the program again.
+    ResetScaling,
 }
 
 /// A user's request.
@@ -178,6 +181,7 @@ fn new_record(request: &ChangeRequest) -> Deployment {
         restored_at_ms: 0,
         savepoint_failure: None,
         health: Default::default(),
+        scaling: Default::default(),
         events: Vec::new(),
         extra: request.actor.stamp(),
     }
@@ -213,6 +217,10 @@ fn decide(view: &View, request: &ChangeRequest) -> Result<(Deployment, Changed),
             (record.goal, record.retry_at_ms) = (Goal::Run, 0);
         }
         Change::Resume | Change::Restart | Change::Rollback(_) => repeat(view, &mut record, request)?,
+        Change::ResetScaling => {
+            repeat(view, &mut record, request)?;
+            record.scaling.reset_by = record.desired;
+        }
     }
     if record != before {
         record.failure = None;
@@ -257,6 +265,10 @@ fn apply(
     let (mut run, mut start, mut warnings) = (run.clone(), request.start.clone(), Vec::new());
     let initial = run.stated.savepoint_path.take();
     run.spec.savepoint_path = None;
+    if let Some(autoscale) = &policy.autoscale {
+        warnings.extend(autoscale.prepare(&mut run, record.generation(record.desired).map(|it| &it.run))?);
+    }
+    let resets_scaling = record.resets_scaling(policy, &run, &mut warnings);
     if initial != record.initial_savepoint && record.stable.is_none() {
         start = start.or(Some(initial.clone().map_or(StartFrom::Empty, StartFrom::Savepoint)));
         record.initial_savepoint = initial;
@@ -281,9 +293,12 @@ fn apply(
     warnings.extend(lacks_checkpoints(view, record, &run, policy));
     let policy = DeploymentPolicy { extra: record.policy.extra.clone(), ..policy.clone() };
     let before = std::mem::replace(&mut record.policy, policy);
-    if !is_same || start.is_some() {
+    if !is_same || start.is_some() || resets_scaling {
         let user = (request.actor.name().map(Into::into), request.actor.is_restricted());
         add(view, record, request, (run, user), "apply".into(), start)?;
+        if resets_scaling {
+            record.scaling.reset_by = record.desired;
+        }
         if before != record.policy && record.desired > 1 {
             record.replaced_policy.get_or_insert((record.desired, before));
         }
@@ -313,6 +328,7 @@ fn repeat(view: &View, record: &mut Deployment, request: &ChangeRequest) -> Resu
     })?;
     let cause = match request.change {
         Change::Rollback(_) => format!("rollback to {}", source.number),
+        Change::ResetScaling => "a reset of the parallelism".to_owned(),
         Change::Restart if record.goal == Goal::Suspend => {
             return Err(Rejection::wrong_state(format!("deployment {name} is suspended: resume it")));
         }

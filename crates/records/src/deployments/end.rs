@@ -31,6 +31,7 @@ impl Step<'_> {
         }
         let (snapshots, phase, is_on_flink) = (job.snapshots(), current.phase, self.record.is_on_flink());
         self.record_results(&mut current, &snapshots);
+        self.observe_scaling(&current, &job);
         self.info(&format!("job {} is {}", current.job, job.state.as_str()));
         if !snapshots.confirmed && is_on_flink && job.attempt > 0 {
             self.note_unconfirmed(&current);

@@ -19,6 +19,7 @@ impl Step<'_> {
     pub(super) fn observe(&mut self, current: &mut CurrentJob, job: &Job) {
         self.record_results(current, &job.snapshots());
         self.note_activity(current, job);
+        self.observe_scaling(current, job);
         if let Some(line) = job.application().and_then(|application| application.version) {
             self.update_generation(current.generation, |generation| generation.flink_line = Some(line));
         }
@@ -45,7 +46,7 @@ impl Step<'_> {
             return;
         }
         (current.activity, current.activity_since_ms) = (activity, self.tick.now_ms);
-        if activity == Activity::Restarting {
+        if activity == Activity::Restarting && !job.scaling().status.is_rescaling {
             let cause = job.wait_or_failure().map(|cause| format!(": {cause}")).unwrap_or_default();
             self.warn(&format!("job {} is restarting{cause}", current.job));
             // The failure of an earlier upgrade would be taken for the cause.

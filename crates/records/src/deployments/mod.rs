@@ -27,6 +27,7 @@ mod reconcile;
 mod rescale;
 mod restore;
 mod savepoints;
+mod scaling;
 mod start;
 mod status;
 mod stop;

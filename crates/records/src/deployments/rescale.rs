@@ -4,8 +4,9 @@ use meta_client::Stored;
 
 use super::reconcile::Step;
 use crate::jobs::Restart;
+use crate::nodes;
 use crate::plan::Steps;
-use crate::record::{CurrentJob, Deployment, Generation, Job, JobPhase};
+use crate::record::{Application, Capability, CurrentJob, Deployment, Generation, Job, JobPhase};
 use crate::refusal::Rejection;
 use crate::runs::template::run_fields;
 
@@ -41,26 +42,33 @@ impl Step<'_> {
         ));
         let mut record = job.value.clone();
         record.spec.parallelism = parallelism;
+        // The owner then removes the TaskManagers that have become empty. With an earlier release, the last ones go at once.
+        let releases_empty = nodes::has_capable_owner(self.view, job, Capability::AUTOSCALING)?
+            && nodes::dispatcher_without(self.view, Capability::AUTOSCALING)?.is_none();
+        record.set_application(job.application().map(|application| {
+            let slots = application.slots_for(job.spec.parallelism).max(parallelism);
+            Application { slots: if releases_empty { slots } else { 0 }, ..application }
+        }));
         Ok(Some(self.rewrite(current, job, &record)))
     }
 }
 
 impl Deployment {
-    /// True if the job has the adaptive scheduler, and the desired generation differs only in its parallelism.
+    /// True if the job has the adaptive scheduler and no scaled operator, and the desired generation differs only in its parallelism.
     pub(super) fn is_rescale(&self, current: &CurrentJob) -> bool {
         let (Some(running), Some(desired)) =
             (self.generation(current.generation), self.generation(self.desired))
         else {
             return false;
         };
-        let scheduler = running.run.spec.configuration.get("jobmanager.scheduler");
         let rest = |generation: &Generation| {
             let mut fields = run_fields(&generation.run);
             fields.remove("run.parallelism");
             (generation.user.clone(), fields)
         };
         running.run.options.is_application()
-            && scheduler.is_some_and(|name| name.trim().eq_ignore_ascii_case("adaptive"))
+            && running.run.spec.has_adaptive_scheduler()
+            && self.scaling().parallelism.is_empty()
             && running.run.spec.parallelism != desired.run.spec.parallelism
             && rest(running) == rest(desired)
     }

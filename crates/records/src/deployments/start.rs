@@ -146,6 +146,7 @@ impl Step<'_> {
         request.actor = Actor::recorded(generation.user.as_ref(), generation.restricted);
         request.membership = Some(self.membership(false));
         request.state_policy = self.record.state_policy(StatePolicy::default());
+        request.scaling = self.record.next_scaling(&generation.run);
         Ok(request)
     }
 }

@@ -49,6 +49,9 @@ impl Step<'_> {
             record.set_state_policy(policy);
             return Ok(self.rewrite(current, job, &record));
         }
+        if let Some(steps) = self.steer_scaling(current, job)? {
+            return Ok(steps);
+        }
         let is_leaving = self.record.goal != Goal::Run;
         let is_wanted = !is_leaving && self.record.desired == current.generation;
         if let Some(request) = job.snapshots().pending() {

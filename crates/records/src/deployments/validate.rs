@@ -6,7 +6,7 @@ use super::health::WITHOUT_CHECKPOINTS;
 use crate::jobs::{NO_CHANGELOG, check_path};
 use crate::keys::JobKey;
 use crate::record::{
-    Deployment, DeploymentPolicy, RestoreMode, RunOptions, RunTemplate, TimeLimit, UpgradeMode,
+    Autoscale, Deployment, DeploymentPolicy, RestoreMode, RunOptions, RunTemplate, TimeLimit, UpgradeMode,
 };
 use crate::refusal::Rejection;
 use crate::runs::check_template_name;
@@ -55,6 +55,7 @@ impl DeploymentPolicy {
                 "savepoint-keep: expected 1 to {MAX_KEEP}, found {keep}"
             )));
         }
+        self.autoscale.iter().try_for_each(Autoscale::check)?;
         self.savepoint_dir.iter().try_for_each(|dir| check_path("savepoint-dir", dir))
     }
 }

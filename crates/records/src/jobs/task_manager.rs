@@ -8,6 +8,9 @@ use crate::record::{
 };
 use crate::refusal::Rejection;
 
+/// The most TaskManagers that one transaction creates, with up to four operations for each.
+pub const TASK_MANAGERS_PER_TRANSACTION: usize = 30;
+
 /// The delays between the restarts of an application's process.
 pub(crate) const BACKOFF: Backoff = Backoff {
     initial_ms: 50,

@@ -66,8 +66,10 @@ impl Meter {
             checkpoint_duration_ms: checkpoints.duration_ms,
             failed_checkpoints: checkpoints.failed,
             restarts: reading.restarts,
+            slots: None,
+            needed_slots: None,
         };
-        Sample { totals, operators }
+        Sample { totals, operators, autoscaler: None }
     }
 }
 
@@ -116,6 +118,7 @@ fn operator(vertex: &VertexReading, rates: &Rates, is_last: bool, now_ms: u64) -
         name: vertex.name.clone(),
         inputs: vertex.inputs.clone(),
         parallelism: vertex.parallelism,
+        needed_parallelism: None,
         state: vertex.state.clone(),
         records_in_per_second: if vertex.inputs.is_empty() {
             rates.source

@@ -14,6 +14,8 @@ pub struct Reading {
     pub restarts: Option<u64>,
     /// The failures of tasks since the previous reading.
     pub new_failures: usize,
+    /// The highest share of its time that a TaskManager spends in garbage collection. Read only for the autoscaler.
+    pub garbage_collection: Option<f64>,
 }
 
 /// One vertex of the job's graph. Counters are sums over its subtasks, which start at zero after a restart.
@@ -22,7 +24,19 @@ pub struct VertexReading {
     pub id: String,
     pub name: String,
     pub inputs: Vec<String>,
+    /// The inputs that send each record to the subtask with the sender's index.
+    pub forward_inputs: Vec<String>,
+    /// True if an input is partitioned by key.
+    pub is_keyed: bool,
     pub parallelism: u32,
+    /// Also its number of key groups.
+    pub max_parallelism: u32,
+    /// True if the program has set its parallelism, as far as the plugin has marked that.
+    pub has_own_parallelism: Option<bool>,
+    /// Empty if Flink does not report it.
+    pub sharing_group: String,
+    /// The partitions of its source, if that reports them.
+    pub partitions: Option<u32>,
     pub state: String,
     pub running_subtasks: u32,
     /// Records from and to other vertices.
@@ -35,6 +49,8 @@ pub struct VertexReading {
     pub busy_ms: Option<f64>,
     pub idle_ms: Option<f64>,
     pub backpressured_ms: Option<f64>,
+    /// The busy time and the whole time of each running subtask. Read only for the autoscaler.
+    pub subtask_times: Vec<(f64, f64)>,
     pub lag_records: Option<u64>,
     pub watermark_ms: Option<u64>,
 }

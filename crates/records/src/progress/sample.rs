@@ -12,6 +12,8 @@ pub struct Sample {
     pub totals: Totals,
     /// Its first 500 operators. An operator's inputs come before it.
     pub operators: Vec<OperatorSample>,
+    /// What the autoscaler makes of the last window, as a message for users.
+    pub autoscaler: Option<String>,
 }
 
 /// The values of a whole job at one time. Rates and ratios are means over about 30 seconds.
@@ -44,6 +46,10 @@ pub struct Totals {
     pub failed_checkpoints: Option<u64>,
     /// How often Flink has restarted the job's tasks since then.
     pub restarts: Option<u64>,
+    /// The slots that the job's tasks occupy.
+    pub slots: Option<u32>,
+    /// The slots that the load of the autoscaler's last window needs.
+    pub needed_slots: Option<u32>,
 }
 
 /// The values of one vertex of a job's graph, which is a chain of Flink's operators.
@@ -59,6 +65,8 @@ pub struct OperatorSample {
     pub inputs: Vec<String>,
     /// The number of its subtasks.
     pub parallelism: u32,
+    /// The number that the load of the autoscaler's last window needs.
+    pub needed_parallelism: Option<u32>,
     /// Flink's state of the vertex, such as `RUNNING`.
     pub state: String,
     /// The records that it reads each second, from its inputs or from outside the job.

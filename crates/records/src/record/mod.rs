@@ -23,6 +23,9 @@ pub(crate) use deployment::phase::{Activity, CurrentJob, Goal, NextJob, Phase as
 pub use deployment::policy::{DeploymentPolicy, UpgradeMode};
 pub(crate) use deployment::problem::RecentRestarts;
 pub use deployment::problem::{Problem, ProblemKind};
+pub use deployment::scaling::{Autoscale, AutoscaleMode, ScalingAdvice, ScalingDecision, ScalingStatus};
+#[doc(hidden)]
+pub use deployment::scaling::{Baseline, JobScaling, RescaleRequest};
 pub use deployment::{Deployment, DeploymentSavepoint, Generation, Membership, StartFrom, Verdict};
 pub use flink::application::{Application, FlinkApplication, Hold, Mode, TaskManager};
 pub use flink::cluster::{FlinkJob, FlinkLeader, FlinkOperation};
@@ -51,7 +54,7 @@ pub use runs::labels::Labels;
 pub use runs::launch_key::ENV_PREFIX;
 pub(crate) use runs::launch_key::LaunchKey;
 pub use runs::options::RunOptions;
-pub use runs::quantity::{Cpus, Memory, TimeLimit};
+pub use runs::quantity::{Cpus, Memory, TimeLimit, Utilization};
 pub use runs::run::{
     FailureCause, PackageRef, Phase, RestoreMode, Run, RunOwner, RunResult, RunToken, StatedRequest, TokenEnd,
 };

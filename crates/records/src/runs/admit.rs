@@ -17,8 +17,8 @@ use crate::ownership::Actor;
 use crate::packages::guard_ready;
 use crate::plan::{Plan, Steps};
 use crate::record::{
-    Capabilities, Hold, Job, JobSpec, Membership, NodeRef, PackageRef, Phase, Pin, Run, RunOptions, RunOwner,
-    StatePolicy, StatedRequest, TokenEnd,
+    Application, Capabilities, Hold, Job, JobScaling, JobSpec, Membership, NodeRef, PackageRef, Phase, Pin,
+    Run, RunOptions, RunOwner, StatePolicy, StatedRequest, TokenEnd,
 };
 use crate::refusal::{Class, Rejection};
 use crate::time::rfc3339;
@@ -62,6 +62,8 @@ pub struct Admission {
     pub(crate) pin_holder: Option<JobId>,
     /// True for an application whose processes start while its deployment's previous job runs.
     pub(crate) is_held: bool,
+    /// The parallelism that its deployment has scaled its operators to.
+    pub(crate) scaling: JobScaling,
 }
 
 impl Admission {
@@ -91,6 +93,7 @@ impl Admission {
             state_policy: StatePolicy::default(),
             pin_holder: None,
             is_held: false,
+            scaling: JobScaling::default(),
         }
     }
 }
@@ -253,13 +256,14 @@ pub(crate) fn new_job(view: &View, request: &Admission) -> Result<Job, Rejection
     job.set_flinks_parallelism(leaves_parallelism_to_flink(request));
     if options.is_application() {
         let size = applications::size(&request.spec.configuration, request.spec.parallelism, &options)?;
-        job.set_application(Some(size));
+        job.set_application(Some(Application { slots: request.scaling.status.slots, ..size }));
         job.set_hold(request.is_held.then_some(Hold::Starting));
         job.spec.restart = applications::JOB_MANAGER_RESTARTS;
     }
     job.set_accepted_by(Some(&request.dispatcher.node));
     job.set_membership(request.membership.clone());
     job.set_state_policy(request.state_policy.clone());
+    job.set_scaling(request.scaling.clone());
     job.require(request.requires.clone());
     job.require(package_requirements(view, &job)?);
     Ok(job)

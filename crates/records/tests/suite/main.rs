@@ -38,6 +38,7 @@ mod register;
 mod restart;
 mod resume;
 mod retention;
+mod scaling;
 mod schedules;
 mod sim;
 mod sim_disk;

@@ -14,7 +14,7 @@ from .errors import (
     UnavailableError,
     WaitTimeoutError,
 )
-from .models.deployments import Deployment
+from .models.deployments import Autoscale, Deployment
 from .models.packages import Package
 from .models.runs import Run
 from .models.schedules import Schedule
@@ -24,6 +24,7 @@ from .output import Line
 __all__ = [
     "AccessDeniedError",
     "AsyncClient",
+    "Autoscale",
     "Client",
     "ConflictError",
     "Deployment",

@@ -11,7 +11,15 @@ from ._io import Blocking, blocking
 from ._session import Deadline, Session
 from .errors import ConflictError, JobFailedError, NotFoundError
 from .models._base import parse
-from .models.deployments import Deployment, DeploymentChange, DeploymentList, DeploymentMetrics, DeploymentRow, StateReport
+from .models.deployments import (
+    Autoscale,
+    Deployment,
+    DeploymentChange,
+    DeploymentList,
+    DeploymentMetrics,
+    DeploymentRow,
+    StateReport,
+)
 from .models.spec import Duration, RunSpec, duration_text
 
 _log = logging.getLogger("metastore")
@@ -44,6 +52,7 @@ class AsyncDeployments:
         stall_timeout: Duration | None = None,
         restart_after_stall: Duration | None = None,
         start_early: bool | None = None,
+        autoscale: Autoscale | None = None,
         from_savepoint: str | None = None,
         without_state: bool = False,
         adopt: str | None = None,
@@ -63,6 +72,7 @@ class AsyncDeployments:
             "stall-timeout": duration_text(stall_timeout),
             "restart-after-stall": duration_text(restart_after_stall),
             "start-early": start_early,
+            "autoscale": None if autoscale is None else autoscale.model_dump(by_alias=True, exclude_none=True),
         }
         body = {key: value for key, value in policy.items() if value is not None} | {"run": spec.body()}
         query = _query(from_savepoint, without_state) | {"adopt": adopt, "dry-run": dry_run}
@@ -128,6 +138,14 @@ class AsyncDeployments:
         """Upgrades to the run of generation `to`, by default the last healthy one with another run."""
         return await self._act(name, "rollback", _query(from_savepoint, without_state) | {"to": to})
 
+    async def scale(self, name: str, parallelism: int, *, operator: str | None = None) -> DeploymentChange:
+        """Rescales the running job, or the operator with this id or name. The result appears in `Deployment.scaling`."""
+        return await self._act(name, "scale", {"parallelism": parallelism, "operator": operator})
+
+    async def reset_scale(self, name: str) -> DeploymentChange:
+        """Replaces the job with one whose operators have the parallelism of the program."""
+        return await self._act(name, "reset-scale", _query())
+
     async def savepoint(self, name: str) -> DeploymentChange:
         """Requests a savepoint, which then appears in `Deployment.savepoints`."""
         return await self._act(name, "savepoint", _query())
@@ -174,6 +192,8 @@ class Deployments(Blocking[AsyncDeployments]):
     resume = blocking(AsyncDeployments.resume)
     restart = blocking(AsyncDeployments.restart)
     rollback = blocking(AsyncDeployments.rollback)
+    scale = blocking(AsyncDeployments.scale)
+    reset_scale = blocking(AsyncDeployments.reset_scale)
     savepoint = blocking(AsyncDeployments.savepoint)
     state = blocking(AsyncDeployments.state)
     prune_state = blocking(AsyncDeployments.prune_state)

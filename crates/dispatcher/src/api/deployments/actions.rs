@@ -1,4 +1,4 @@
-//! Suspends, resumes, restarts, rolls back and deletes a deployment, and takes its savepoints.
+//! Suspends, resumes, restarts, rescales, rolls back and deletes a deployment, and takes its savepoints.
 
 use axum::extract::{Path, Request, State};
 use axum::response::Response;
@@ -11,17 +11,21 @@ use records::{Rejection, Scope};
 use rest_model::ErrorResponse;
 
 use super::request::{START, StartParameters, change_request, commit, respond_with};
+use super::scale::scale;
 use crate::error::ApiError;
 use crate::params::{above_zero, actor_of, flag_of, parameters_of};
 use crate::services::deployments::{no_deployment, read};
 use crate::state::AppState;
 
-/// Suspends, resumes, restarts or rolls back a deployment, or takes a savepoint of its job.
+/// Suspends, resumes, restarts, rescales or rolls back a deployment, or takes a savepoint of its job.
 ///
 /// The response comes once the request is stored. `resume`, `restart` and `rollback` can name other state to start from.
+/// `scale` changes the running job, and `reset-scale` restarts it with the parallelism of its program.
 #[utoipa::path(post, path = "/deployments/{name}/{action}", tag = "deployments", operation_id = "deployment_action",
     params(("name" = String, Path, description = "The deployment's name"),
-        ("action" = String, Path, description = "`suspend`, `resume`, `restart`, `rollback` or `savepoint`"),
+        ("action" = String, Path, description = "`suspend`, `resume`, `restart`, `rollback`, `savepoint`, `scale` or `reset-scale`"),
+        ("parallelism" = Option<u32>, Query, description = "For `scale`, the new parallelism"),
+        ("operator" = Option<String>, Query, description = "For `scale`, the id, the name or a part of the name of one operator. The default is all that are not fixed at 1"),
         ("to" = Option<u32>, Query, description = "For `rollback`, the generation whose run to return to. The default is the last healthy one with another run"),
         StartParameters),
     responses((status = 200, description = "The request is stored", body = Changed),
@@ -34,6 +38,11 @@ pub(crate) async fn act(
 ) -> Result<Response, ApiError> {
     let (query, change) = match action.as_str() {
         "savepoint" => return savepoint(&app, &name, &parameters_of(&request, &START[..1])?).await,
+        "scale" => {
+            let query = parameters_of(&request, &["parallelism", "operator"])?;
+            return scale(&app, &name, &query, &actor_of(&request)).await;
+        }
+        "reset-scale" => (parameters_of(&request, &START[..1])?, Change::ResetScaling),
         "suspend" => (parameters_of(&request, &START[..1])?, Change::Suspend),
         "resume" => (parameters_of(&request, &START)?, Change::Resume),
         "restart" => (parameters_of(&request, &START)?, Change::Restart),
@@ -44,7 +53,7 @@ pub(crate) async fn act(
         }
         _ => {
             return Err(Rejection::not_found(
-                "the actions are suspend, resume, restart, rollback and savepoint",
+                "the actions are suspend, resume, restart, rollback, savepoint, scale and reset-scale",
             )
             .into());
         }

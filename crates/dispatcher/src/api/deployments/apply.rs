@@ -6,11 +6,12 @@ use flink_rest::RestError;
 use records::Rejection;
 use records::deployments::{Change, Changed, MAX_DEPLOYMENTS, change_scope, preview};
 use records::keys::DeploymentKey;
-use records::record::Deployment;
+use records::record::{Capability, Deployment, DeploymentPolicy};
 use rest_model::{DeploymentRequest, ErrorResponse};
 use utoipa::ToSchema;
 
 use super::request::{START, StartParameters, change_request, commit, respond_with};
+use crate::admission::settings::check_dispatchers;
 use crate::admission::template::{packages_to_upload, read_body, run_template};
 use crate::admission::warnings::warnings_of;
 use crate::error::ApiError;
@@ -51,7 +52,11 @@ pub(crate) async fn apply(
     let _permit = app.room_for_a_run()?;
     let (query, actor) =
         (parameters_of(&request, &[&START[..], &["dry-run", "to-upload"]].concat())?, actor_of(&request));
-    let (policy, run, jar) = read_body(&app, request, "deployment").await.map_err(RestError::in_own_words)?;
+    let (policy, run, jar): (DeploymentPolicy, _, _) =
+        read_body(&app, request, "deployment").await.map_err(RestError::in_own_words)?;
+    if policy.autoscale.is_some() {
+        check_dispatchers(&app, Capability::AUTOSCALING, "autoscale").await?;
+    }
     let (known, warnings) = (deployments::read(&app, &name).await?, warnings_of(&run.0, &run.1));
     if known.is_none()
         && app.mirror.views().borrow().keys::<DeploymentKey>().is_ok_and(|all| all.len() >= MAX_DEPLOYMENTS)

@@ -18,11 +18,13 @@ const DENSE_MS: u64 = 5_000;
 const DETAILED_MS: u64 = 600_000;
 const SPARSE_MS: u64 = 55_000;
 
-const OF_RECORD: [Family; 4] = [
+const OF_RECORD: [Family; 6] = [
     ("metastore_deployment_state", "1 for the current state of a deployment"),
     ("metastore_deployment_problem_since_timestamp_seconds", "When a current problem began"),
     ("metastore_deployment_unhealthy", "1 while a deployment has a problem"),
     ("metastore_deployment_generation", "The generation that is to run"),
+    ("metastore_deployment_rescales_total", "Rescales of single operators, by the autoscaler or on request"),
+    ("metastore_deployment_autoscaler_limited", "1 while a job needs more parallelism than it can get"),
 ];
 const STATE: usize = 0;
 const PROBLEM: usize = 1;
@@ -30,7 +32,7 @@ const RESTARTS: [Family; 1] =
     [("metastore_deployment_restarts_total", "Restarts of the job, and of its tasks inside Flink")];
 const CHECKPOINT_AGE: Family =
     ("metastore_deployment_checkpoint_age_seconds", "Time since the last completed checkpoint");
-const OF_SAMPLE: [Family; 9] = [
+const OF_SAMPLE: [Family; 11] = [
     ("metastore_deployment_checkpoint_size_bytes", "Full size of the last completed checkpoint"),
     ("metastore_deployment_checkpoint_duration_seconds", "Duration of the last completed checkpoint"),
     ("metastore_deployment_checkpoint_failures_total", "Failed checkpoints and savepoints"),
@@ -43,6 +45,8 @@ const OF_SAMPLE: [Family; 9] = [
         "metastore_deployment_backpressured_ratio",
         "Highest share of its time for which an operator waits for the next",
     ),
+    ("metastore_deployment_slots", "Slots that the job's tasks occupy"),
+    ("metastore_deployment_needed_slots", "Slots that the load of the autoscaler's last window needs"),
 ];
 
 /// One deployment.
@@ -53,7 +57,7 @@ struct Entry {
     /// Tells it from an earlier deployment with its name.
     identity: Option<JobId>,
     job: Option<JobId>,
-    lines: Lines<4>,
+    lines: Lines<6>,
     restarts: Lines<1>,
     measured: Measured,
 }
@@ -62,7 +66,7 @@ struct Entry {
 #[derive(Default)]
 struct Measured {
     /// The latest sample of its current job, with its lines and the line of its restarts.
-    latest: Option<(Sample, Lines<9>, Lines<1>)>,
+    latest: Option<(Sample, Lines<11>, Lines<1>)>,
     /// It outlasts the samples, so that the age keeps growing while no job runs.
     checkpoint_at_ms: Option<u64>,
     history: VecDeque<Totals>,
@@ -124,6 +128,8 @@ impl DeploymentSeries {
             totals.watermark_delay_ms.map(seconds),
             totals.busy,
             totals.backpressured,
+            totals.slots.map(f64::from),
+            totals.needed_slots.map(f64::from),
         ];
         let restarts = Lines::of(&RESTARTS, &format!("{label},kind=\"tasks\""), [count(totals.restarts)]);
         measured.latest = Some((sample, Lines::of(&OF_SAMPLE, label, values), restarts));
@@ -163,8 +169,19 @@ impl Entry {
         let (label, status) = (label("deployment", name), record.map(Deployment::status));
         let problems = record.map(Deployment::problems).unwrap_or_default();
         let is_unhealthy = record.is_none() || !problems.is_empty();
-        let values =
-            [None, None, Some(u8::from(is_unhealthy).into()), record.map(|record| record.desired.into())];
+        let scaled =
+            record.filter(|record| record.policy.autoscale.is_some() || record.scaling().rescales > 0);
+        let scaling = scaled.map(Deployment::scaling);
+        let values = [
+            None,
+            None,
+            Some(u8::from(is_unhealthy).into()),
+            record.map(|record| record.desired.into()),
+            scaling.map(|scaling| scaling.rescales.into()),
+            scaling.map(|scaling| {
+                u8::from(scaling.advice.as_ref().is_some_and(|advice| advice.is_limit)).into()
+            }),
+        ];
         let mut lines = Lines::of(&OF_RECORD, &label, values);
         let state = status.map_or("unreadable", Status::as_str);
         lines.add(&OF_RECORD, STATE, format_args!("{label},state=\"{state}\""), 1.0);
@@ -186,7 +203,7 @@ impl Entry {
 }
 
 impl Measured {
-    fn recent(&self, now_ms: u64) -> Option<&(Sample, Lines<9>, Lines<1>)> {
+    fn recent(&self, now_ms: u64) -> Option<&(Sample, Lines<11>, Lines<1>)> {
         self.latest.as_ref().filter(|(sample, ..)| now_ms.abs_diff(sample.totals.at) <= STALE_AFTER_MS)
     }
 

@@ -16,7 +16,6 @@ use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
 use super::observer::ClusterObserver;
-use super::rescale::rescale;
 use super::snapshots::SnapshotTracker;
 use super::watchdog::Uptime;
 use crate::blocking::blocking;
@@ -268,9 +267,8 @@ impl<'a> Session<'a> {
         let dir = self.dir.clone();
         tokio::select! {
             halt = self.until_ended(observer) => halt,
-            never = Box::pin(master.sample(flink, Some(&dir))) => match never {},
+            never = Box::pin(master.sample_and_rescale(flink, Some(&dir))) => match never {},
             never = Box::pin(tracker.track()) => match never {},
-            never = rescale(master, flink) => match never {},
         }
     }
 

@@ -24,6 +24,7 @@ mod siblings;
 mod snapshots;
 mod submit;
 mod task_managers;
+mod vertices;
 mod watchdog;
 
 use std::time::Duration;
@@ -77,7 +78,7 @@ impl JobMaster {
                     halt = self.until_stop_reason(&job, true) => halt,
                     end = self.follow(&flink, &job, &mut observer, &mut main) => end,
                     never = Box::pin(tracker.track()) => match never {},
-                    never = Box::pin(self.sample(&flink, None)) => match never {},
+                    never = Box::pin(self.sample_and_rescale(&flink, None)) => match never {},
                     never = self.cancel_earlier_siblings(&flink, &job) => match never {},
                 };
                 self.host.metrics.running.dec();

@@ -1,7 +1,7 @@
 //! Reads the settings in a deployment's file.
 
 use records::Rejection;
-use records::record::{DeploymentPolicy, SavepointFormat, UpgradeMode};
+use records::record::{Autoscale, AutoscaleMode, DeploymentPolicy, SavepointFormat, UpgradeMode};
 
 use crate::commands::job_file::{Entry, Settings};
 use crate::exit::Failure;
@@ -22,6 +22,7 @@ impl Settings for DeploymentPolicy {
         "savepoint-dir",
         "savepoint-format",
         "prune-state-after",
+        "autoscale",
         "run",
     ];
 
@@ -43,6 +44,7 @@ impl Settings for DeploymentPolicy {
             "restart-after-stall" => self.restart_after_stall = Some(entry.parsed()?),
             "savepoint-interval" => self.savepoint_interval = Some(entry.parsed()?),
             "prune-state-after" => self.prune_state_after = Some(entry.parsed()?),
+            "autoscale" => self.autoscale = Some(autoscale(entry)?),
             "savepoint-keep" => self.savepoint_keep = Some(entry.count()?),
             "savepoint-dir" => self.savepoint_dir = Some(entry.text()?),
             "savepoint-format" => {
@@ -53,6 +55,35 @@ impl Settings for DeploymentPolicy {
         }
         self.check().map_err(|error| entry.at_line(error))
     }
+}
+
+fn autoscale(entry: &Entry<'_>) -> Result<Autoscale, Failure> {
+    const KEYS: [&str; 7] = [
+        "max-parallelism",
+        "min-parallelism",
+        "target-utilization",
+        "catch-up",
+        "window",
+        "scale-down-after",
+        "mode",
+    ];
+    let mut autoscale = Autoscale::default();
+    for entry in entry.entries()? {
+        match entry.key() {
+            "max-parallelism" => autoscale.max_parallelism = entry.count()?,
+            "min-parallelism" => autoscale.min_parallelism = entry.count()?,
+            "target-utilization" => autoscale.target_utilization = entry.parsed()?,
+            "catch-up" => autoscale.catch_up = entry.parsed()?,
+            "window" => autoscale.window = entry.parsed()?,
+            "scale-down-after" => autoscale.scale_down_after = entry.parsed()?,
+            "mode" => {
+                let modes = [AutoscaleMode::Apply, AutoscaleMode::Recommend];
+                autoscale.mode = modes[entry.one_of(&["apply", "recommend"])?];
+            }
+            _ => return Err(entry.unknown(&KEYS, DeploymentPolicy::KEYS, "it belongs at the top level")),
+        }
+    }
+    Ok(autoscale)
 }
 
 #[cfg(test)]
@@ -140,6 +171,24 @@ mod tests {
             ("  classpath: [lib.jar]", "d.yaml:4: classpath: there is no file lib.jar"),
             ("  priority: 101", "d.yaml:4: priority: expected 1 to 100"),
             ("savepoint-keep: 41", "d.yaml:4: savepoint-keep: expected 1 to 40"),
+            ("autoscale:", "d.yaml:4: autoscale: set max-parallelism"),
+            ("autoscale: true", "d.yaml:4: autoscale: expected a mapping"),
+            (
+                "autoscale:\n  max-paralelism: 4",
+                "d.yaml:5: unknown key \"max-paralelism\"; did you mean max-parallelism?",
+            ),
+            (
+                "autoscale:\n  target-utilization: 70",
+                "d.yaml:5: target-utilization: expected a number from 0.1 to 0.9",
+            ),
+            (
+                "autoscale: {max-parallelism: 2, min-parallelism: 3}",
+                "d.yaml:4: autoscale: min-parallelism: expected 1",
+            ),
+            (
+                "autoscale: {max-parallelism: 2, window: 5s}",
+                "d.yaml:4: autoscale: window: expected 30s to 1h",
+            ),
             ("upgrade-mode: last", "d.yaml:4: upgrade-mode: expected savepoint or last-state or stateless"),
             ("---\nname: b", "d.yaml:5: name: a file has one deployment"),
         ] {

@@ -2,6 +2,7 @@
 
 mod file;
 mod report;
+mod scale;
 mod state;
 mod top;
 mod wait;
@@ -27,6 +28,7 @@ const EXAMPLES: &str = "Examples:
   metactl deployment apply -f prices.yaml --wait
   metactl deployment describe prices
   metactl deployment top prices --watch
+  metactl deployment scale prices 8 --operator enrich --wait
   metactl deployment rollback prices --wait
 
 prices.yaml:
@@ -85,6 +87,8 @@ pub enum Deployment {
         #[command(flatten)]
         start: Start,
     },
+    /// Change the parallelism of the running job, or of one operator. The file stays as it is.
+    Scale(scale::Scale),
     /// Take a savepoint and print its path. The deployment never deletes it.
     Savepoint(Name),
     /// List the checkpoints and savepoints of applications, with their size and what needs them, or prune the rest.
@@ -213,6 +217,7 @@ impl Deployment {
                 let path = client.await_savepoint(&job, &id).await?;
                 show::result(globals, &serde_json::json!({ "job": job, "savepoint": path }), &path)
             }
+            Self::Scale(scale) => Box::pin(scale.run(globals)).await,
             Self::State(options) => options.run(globals).await,
             Self::Delete { name: Name { name }, force } => {
                 let before = client.deployment(&name).await.ok();

@@ -84,7 +84,7 @@ pub fn describe(globals: &Globals, details: &DeploymentDetails) -> CommandResult
 }
 
 fn print_details(globals: &Globals, details: &DeploymentDetails) -> CommandResult {
-    let row = &details.row;
+    let (row, scaling) = (&details.row, &details.scaling);
     if globals.json() {
         return show::result(globals, details, "");
     }
@@ -103,6 +103,14 @@ fn print_details(globals: &Globals, details: &DeploymentDetails) -> CommandResul
         ("generation", Some(row.generation.to_string())),
         ("job", row.job.as_ref().map(ToString::to_string)),
         ("flink", desired.and_then(|generation| generation.flink_version.clone())),
+        ("scaled to", (scaling.slots > 0).then(|| format!("{} slots", scaling.slots))),
+        (
+            "autoscaler",
+            scaling.advice.as_ref().map(|advice| match advice.is_limit {
+                true => advice.text.clone(),
+                false => format!("recommends: {}", advice.text),
+            }),
+        ),
         ("checkpoint", checkpoint),
         ("next start from", Some(details.starts_from.clone()).filter(|_| row.engine == "flink")),
         ("owner", row.created_by.clone()),
@@ -132,6 +140,13 @@ fn print_details(globals: &Globals, details: &DeploymentDetails) -> CommandResul
     show::toned_line("\n", Some(Tone::Strong), "Generations", "")?;
     let rows: Vec<_> = details.generations.iter().map(generation).collect();
     show::table(&["generation", "state", "cause", "created", "jar", "job", "note"], &rows)?;
+    if !scaling.decisions.is_empty() {
+        show::toned_line("\n", Some(Tone::Strong), "Rescales", "")?;
+    }
+    for decision in &scaling.decisions {
+        let (time, reason) = (show::time(decision.at), show::one_line(&decision.reason));
+        show::line(format_args!("{time}  {} to {} slots: {reason}", decision.slots_before, decision.slots))?;
+    }
     if !details.events.is_empty() {
         show::toned_line("\n", Some(Tone::Strong), "Events", "")?;
     }

@@ -136,6 +136,7 @@ fn summary(sample: &Sample) -> Vec<String> {
     ];
     let lines = [
         line("bottleneck", &[totals.busy.map(|_| bottleneck.map_or("none", |it| &it.name).to_owned())]),
+        line("autoscaler", std::slice::from_ref(&sample.autoscaler)),
         line("records", &records),
         line("checkpoints", &checkpoints),
         line("restarts inside Flink", &[totals.restarts.map(|restarts| restarts.to_string())]),
@@ -153,7 +154,10 @@ fn operator_cells(operator: &OperatorSample) -> Vec<String> {
         name += "  <- bottleneck";
     }
     let cells = [
-        Some(operator.parallelism.to_string()),
+        Some(match operator.needed_parallelism.filter(|needed| *needed != operator.parallelism) {
+            Some(needed) => format!("{} (needs {needed})", operator.parallelism),
+            None => operator.parallelism.to_string(),
+        }),
         operator.records_in_per_second.map(rate),
         operator.records_out_per_second.map(rate),
         operator.lag_records.map(|lag| lag.to_string()),

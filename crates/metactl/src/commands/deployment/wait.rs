@@ -44,7 +44,7 @@ impl Wait {
         self.until(globals, name, check).await
     }
 
-    async fn until(
+    pub async fn until(
         &self,
         globals: &Globals,
         name: &str,
@@ -107,7 +107,7 @@ fn health(details: &DeploymentDetails, number: u32) -> Outcome {
     }
 }
 
-fn failed(text: String) -> Failure {
+pub fn failed(text: String) -> Failure {
     Failure::new(JOB_FAILED, text)
 }
 

@@ -5,7 +5,7 @@ use meta_client::Stored;
 use super::fleet::Fleet;
 use super::server::{Server, Shape};
 use crate::jobs::drive::{Step, place_step};
-use crate::jobs::task_manager::new_task_manager;
+use crate::jobs::task_manager::{TASK_MANAGERS_PER_TRANSACTION, new_task_manager};
 use crate::keys::{JobKey, NodeKey};
 use crate::names::JobId;
 use crate::plan::Steps;
@@ -62,8 +62,8 @@ impl Gang {
 }
 
 impl Members {
-    /// Returns the step that places the application's job on `node`, and creates its placed TaskManagers. `seal` returns
-    /// the writes that pass secrets to one of them.
+    /// Returns the step that places the application's job on `node`, and creates as many placed TaskManagers as fit into a
+    /// transaction. `applications::resize` creates the others. `seal` returns the writes that pass secrets to one of them.
     pub fn step(
         &self,
         fleet: &Fleet,
@@ -75,7 +75,7 @@ impl Members {
         let mut application = found.application().unwrap_or_default();
         application.version = Some(self.version.clone());
         let mut writes = Steps::new();
-        for node in self.nodes.iter().map(|node| &fleet[*node].id) {
+        for node in self.nodes.iter().take(TASK_MANAGERS_PER_TRANSACTION).map(|node| &fleet[*node].id) {
             application.last_number += 1;
             application.task_managers.push(application.last_number);
             let (member, mut job) =

@@ -1,15 +1,18 @@
 //! Asks the scheduler's own test whether a job that is not admitted yet would start.
 
+use meta_client::Stored;
+
 use super::explain::describe;
 use super::fleet::Fleet;
 use super::gang::Gang;
 use super::pass::{Accounts, Pass};
 use super::queue::LineKey;
 use super::server::Shape;
+use crate::jobs::task_manager::new_task_manager;
 use crate::keys::{JobKey, QuotaKey};
 use crate::names::JobId;
 use crate::quotas;
-use crate::record::{Caps, Job};
+use crate::record::{Caps, Job, TaskManager};
 use crate::refusal::Rejection;
 use crate::view::View;
 
@@ -22,12 +25,55 @@ pub(crate) fn why_unplaceable(
     replaced: Option<&JobId>,
     now_ms: u64,
 ) -> Result<Option<String>, Rejection> {
-    let mut others = if replaced.is_some() { view.all::<JobKey>()? } else { Vec::new() };
+    let mut others = if replaced.is_some() { placed_jobs(view)? } else { Vec::new() };
     others.retain(|(key, other)| {
         let whole = other.task_manager().map_or_else(|| key.job.clone(), |member| member.application);
-        other.placed.is_some() && !other.state.is_terminal() && Some(&whole) != replaced
+        Some(&whole) != replaced
     });
-    let mut fleet = Fleet::of(view, others.iter().map(|(key, other)| (&key.job, &other.value)))?;
+    let (mut fleet, accounts, line) = beside(view, &others, job)?;
+    let cause = Pass::new(&mut fleet, &accounts, now_ms).assign(&line, id, &|| Some(job)).err();
+    Ok(cause.map(|cause| describe(&fleet, &line, cause)))
+}
+
+/// Returns how many of `wanted` TaskManagers a running application can have, with those that are placed, and why it cannot
+/// have more. Scope: the nodes, the quotas, and the live jobs with their owners.
+pub(crate) fn task_manager_capacity(
+    view: &View,
+    (id, job): (&JobId, &Job),
+    wanted: u64,
+    now_ms: u64,
+) -> Result<(u64, Option<String>), Rejection> {
+    let (application, placed) = (job.application().unwrap_or_default(), placed_jobs(view)?);
+    let is_own = |other: &Job| {
+        other
+            .task_manager()
+            .is_some_and(|it| it.application == *id && application.task_managers.contains(&it.number))
+    };
+    let own = placed.iter().filter(|(_, other)| is_own(other)).count() as u64;
+    let (_, member) = new_task_manager((id, job), &application, application.last_number + 1, now_ms)?;
+    let (mut fleet, accounts, line) = beside(view, &placed, &member)?;
+    let mut pass = Pass::new(&mut fleet, &accounts, now_ms);
+    for (count, number) in (own..wanted).zip(application.last_number + 1..) {
+        if let Err(cause) = pass.assign(&line, &TaskManager::job_id(id, number), &|| Some(&member)) {
+            return Ok((count, Some(describe(&fleet, &line, cause))));
+        }
+    }
+    Ok((wanted, None))
+}
+
+fn placed_jobs(view: &View) -> Result<Vec<(JobKey, Stored<Job>)>, Rejection> {
+    let mut jobs = view.all::<JobKey>()?;
+    jobs.retain(|(_, job)| job.placed.is_some() && !job.state.is_terminal());
+    Ok(jobs)
+}
+
+/// Returns the scheduler's state if only `others` held capacity, and the line in which `job` would wait.
+fn beside(
+    view: &View,
+    others: &[(JobKey, Stored<Job>)],
+    job: &Job,
+) -> Result<(Fleet, Accounts, LineKey), Rejection> {
+    let fleet = Fleet::of(view, others.iter().map(|(key, other)| (&key.job, &other.value)))?;
     let (user, mut accounts) = (quotas::user_of(job).to_owned(), Accounts::default());
     if let Some((QuotaKey { user: name }, quota)) = quotas::of_user(view, &user) {
         accounts.caps.insert(name, quota.caps);
@@ -38,8 +84,7 @@ pub(crate) fn why_unplaceable(
     }
     let line =
         LineKey { shape: Shape::of(job), user, time_limit_ms: None, obstacle: None, gang: Gang::of(job) };
-    let cause = Pass::new(&mut fleet, &accounts, now_ms).assign(&line, id, &|| Some(job)).err();
-    Ok(cause.map(|cause| describe(&fleet, &line, cause)))
+    Ok((fleet, accounts, line))
 }
 
 /// Returns the lines of Flink that are the default of a node that could run this JobManager. Scope: the nodes.

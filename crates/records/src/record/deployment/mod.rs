@@ -3,6 +3,7 @@
 pub(super) mod phase;
 pub(super) mod policy;
 pub(super) mod problem;
+pub(super) mod scaling;
 mod stored;
 
 use std::collections::BTreeSet;
@@ -14,6 +15,7 @@ use utoipa::ToSchema;
 use self::phase::{CurrentJob, DeploymentEvent, Goal, NextJob, SavedState};
 use self::policy::{DeploymentPolicy, UpgradeMode};
 use self::problem::HealthState;
+use self::scaling::DeploymentScaling;
 use self::stored::StoredDeployment;
 use super::fields::fields;
 use crate::names::{JobId, UnitId};
@@ -155,6 +157,7 @@ pub struct Deployment {
     /// When the store was last restored from a snapshot.
     pub(crate) restored_at_ms: u64,
     pub(crate) health: HealthState,
+    pub(crate) scaling: DeploymentScaling,
     /// Its recent events, oldest first.
     pub events: Vec<DeploymentEvent>,
     /// The creator, and fields of newer writers.

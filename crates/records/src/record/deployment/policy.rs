@@ -6,6 +6,7 @@ use meta_client::Extra;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use super::scaling::Autoscale;
 use crate::record::{SavepointFormat, TimeLimit};
 
 /// How the state of a Flink job passes from one generation to the next.
@@ -57,6 +58,9 @@ pub struct DeploymentPolicy {
     /// default it does, unless the run opens a fixed port.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub start_early: Option<bool>,
+    /// Lets the parallelism of a Flink job follow its load. Turning it on or off may need a new generation.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub autoscale: Option<Autoscale>,
     /// Fields added by newer releases, preserved on rewrite.
     #[serde(flatten)]
     #[schema(ignore)]
@@ -78,6 +82,7 @@ impl Default for DeploymentPolicy {
             restart_after_stall: None,
             prune_state_after: None,
             start_early: None,
+            autoscale: None,
             extra: Extra::new(),
         }
     }

@@ -12,6 +12,7 @@ use serde::{Deserialize, Serialize};
 use super::phase::{Activity, CurrentJob, DeploymentEvent, Goal, NextJob, Phase, SavedState};
 use super::policy::DeploymentPolicy;
 use super::problem::HealthState;
+use super::scaling::{Autoscale, DeploymentScaling};
 use super::{Deployment, DeploymentSavepoint, Generation, RESTORED, StartFrom};
 use crate::names::JobId;
 use crate::record::fields::is_default;
@@ -53,6 +54,10 @@ pub(super) struct StoredDeployment {
     restart_after_stall: Option<TimeLimit>,
     #[serde(default, skip_serializing_if = "is_default")]
     start_early: Option<bool>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    autoscale: Option<Autoscale>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    scaling: DeploymentScaling,
     #[serde(default, skip_serializing_if = "is_default")]
     next: Option<NextJob>,
     #[serde(default, skip_serializing_if = "is_default")]
@@ -197,6 +202,7 @@ impl From<StoredDeployment> for Deployment {
                 stall_timeout: stored.stall_timeout,
                 restart_after_stall: stored.restart_after_stall,
                 start_early: stored.start_early,
+                autoscale: stored.autoscale,
                 ..stored.policy
             },
             replaced_policy: stored.replaced_policy,
@@ -230,6 +236,7 @@ impl From<StoredDeployment> for Deployment {
             obstacle_since_ms: stored.obstacle_since_ms,
             restored_at_ms: stored.restored_at_ms,
             health: stored.health,
+            scaling: stored.scaling,
             events: stored.events,
             extra: stored.extra,
         }
@@ -248,6 +255,8 @@ impl From<Deployment> for StoredDeployment {
             stall_timeout: record.policy.stall_timeout,
             restart_after_stall: record.policy.restart_after_stall,
             start_early: record.policy.start_early,
+            autoscale: record.policy.autoscale.clone(),
+            scaling: record.scaling,
             policy: record.policy,
             replaced_policy: record.replaced_policy,
             flink_lines: record.generations.iter().filter_map(line).collect(),

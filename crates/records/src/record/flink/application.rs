@@ -88,6 +88,9 @@ pub struct Application {
     /// The TaskManagers that it keeps beyond those that its parallelism needs.
     #[serde(skip_serializing_if = "is_default")]
     pub standby: u32,
+    /// The slots that it has in place of its parallelism, or 0. If it is set, only the job's owner removes TaskManagers.
+    #[serde(skip_serializing_if = "is_default")]
+    pub slots: u32,
     /// Set until its job may start, if its processes were started early.
     #[doc(hidden)]
     #[serde(skip_serializing_if = "is_default")]
@@ -102,9 +105,15 @@ pub struct Application {
 keep_unknown!(Application);
 
 impl Application {
+    /// Returns the slots that it has at a parallelism, without those of its standbys.
+    #[doc(hidden)]
+    pub fn slots_for(&self, parallelism: u32) -> u32 {
+        if self.slots > 0 { self.slots } else { parallelism }
+    }
+
     /// Returns how many TaskManagers it has at a parallelism, with its standbys.
     pub fn task_managers_for(&self, parallelism: u32) -> usize {
-        let needed = u64::from(parallelism).div_ceil(self.task_manager.slots.max(1));
+        let needed = u64::from(self.slots_for(parallelism)).div_ceil(self.task_manager.slots.max(1));
         usize::try_from(needed + u64::from(self.standby)).unwrap_or(usize::MAX)
     }
 

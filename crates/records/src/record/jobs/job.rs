@@ -13,8 +13,8 @@ use super::restart::{OnLostStore, RestartStrategy};
 use crate::names::TriggerId;
 use crate::record::fields::{fields, is_default};
 use crate::record::{
-    Application, Capabilities, Membership, NodeRef, PackageRef, Problem, RestoreMode, Snapshots, StatePolicy,
-    TaskManager, Tracking,
+    Application, Capabilities, JobScaling, Membership, NodeRef, PackageRef, Problem, RestoreMode, Snapshots,
+    StatePolicy, TaskManager, Tracking,
 };
 
 /// A job's state, with Flink's names.
@@ -157,6 +157,17 @@ pub struct Attempt {
 }
 
 impl JobSpec {
+    /// Flink's key for the scheduler.
+    pub(crate) const SCHEDULER: &str = "jobmanager.scheduler";
+
+    /// True if the configuration chooses the scheduler that rescales a job in place.
+    #[doc(hidden)]
+    pub fn has_adaptive_scheduler(&self) -> bool {
+        self.configuration
+            .get(Self::SCHEDULER)
+            .is_some_and(|name| name.trim().eq_ignore_ascii_case("adaptive"))
+    }
+
     /// Returns the slots that the job takes on its owner's node. A Flink job takes none: it uses the Flink cluster's.
     pub fn slots(&self) -> u32 {
         match self.engine {
@@ -269,6 +280,9 @@ fields!(Job with Creator, Options {
     /// Returns what the owner's samples show to be wrong with the Flink job of a deployment.
     #[doc(hidden)]
     "problems": Vec<Problem> => pub problems, pub(crate) set_problems;
+    /// Returns the state of the rescales of a deployment's Flink job.
+    #[doc(hidden)]
+    "scaling": JobScaling => pub scaling, pub(crate) set_scaling;
     /// Returns the job's tie to its deployment, if it has one.
     "deployment": Option<Membership> => pub membership, pub(crate) set_membership;
     /// Returns the state of the Flink application whose JobManager the job runs.

@@ -54,6 +54,8 @@ impl Capability {
     pub const STANDBY: Self = Self("standby");
     /// Can hold back the job of an application: each installation of Flink has a plugin for that, and no fixed port.
     pub const HELD_JOBS: Self = Self("held-jobs");
+    /// Rescales single operators. A dispatcher with it also runs applications of more than 30 TaskManagers.
+    pub const AUTOSCALING: Self = Self("autoscaling");
 
     /// Returns the name that records and listings use.
     pub fn as_str(self) -> &'static str {
@@ -155,6 +157,10 @@ impl Job {
         let (engine, options) = (self.spec.engine, self.options());
         let mut required: Capabilities =
             options.needs_resources().then_some(Capability::RESOURCES).into_iter().collect();
+        let scaling = self.scaling();
+        if scaling.policy.is_some() || scaling.is_active() {
+            required.insert(Capability::AUTOSCALING);
+        }
         if self.is_application() || self.is_task_manager() {
             // A node that has these has every earlier capability.
             required.merge([Capability::RESOURCES, Capability::FLINK_APPLICATIONS].into_iter().collect());

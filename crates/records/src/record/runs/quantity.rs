@@ -1,4 +1,4 @@
-//! Defines the amounts of memory, CPU and time that runs and quotas state. Each has one form in JSON and in flags.
+//! Defines the amounts of memory, CPU and time that runs, quotas and deployments state. Each has one form in JSON and in flags.
 
 use std::fmt;
 use std::str::FromStr;
@@ -81,6 +81,33 @@ impl fmt::Display for Cpus {
     }
 }
 
+/// A share of the time from 0.1 to 0.9, with up to three decimals. `70%` is also accepted.
+#[derive(Debug, Clone, Copy, PartialEq, Eq, utoipa::ToSchema)]
+#[schema(value_type = f64, example = 0.7)]
+pub struct Utilization(u64);
+
+impl Utilization {
+    pub(crate) const DEFAULT: Self = Self(700);
+
+    /// Returns the share as a number below 1.
+    pub fn share(self) -> f64 {
+        self.0 as f64 / 1000.0
+    }
+}
+
+impl FromStr for Utilization {
+    type Err = Rejection;
+
+    fn from_str(text: &str) -> Result<Self, Rejection> {
+        let (number, scale) = text.trim().strip_suffix('%').map_or((text, 1000.0), |percent| (percent, 10.0));
+        let permille = number.trim().parse::<f64>().ok().map(|number| (number * scale).round());
+        let permille = permille.filter(|permille| (100.0..=900.0).contains(permille));
+        permille
+            .map(|permille| Self(permille as u64))
+            .ok_or_else(|| expected("a number from 0.1 to 0.9", text))
+    }
+}
+
 /// A duration with a unit from `ms` to `d`, such as `90m` or `1h30m`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, utoipa::ToSchema)]
 #[schema(value_type = String, example = "2h")]
@@ -138,6 +165,7 @@ macro_rules! json_form {
 json_form! {
     Memory => |it| it.to_string();
     Cpus => |it| it.0 as f64 / 1000.0;
+    Utilization => |it| it.share();
     TimeLimit => |it| it.to_string();
 }
 

@@ -9,6 +9,7 @@ mod owner;
 mod problems;
 mod pruning;
 mod replacement;
+mod scaling;
 mod windows;
 
 use meta_client::record::{from_bytes, to_bytes};

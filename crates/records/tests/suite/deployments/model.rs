@@ -85,7 +85,12 @@ fn flink_node(world: &World, lines: &[&str], config: Config) -> Proc {
     let server = world.server("n");
     let mut record = node(&[Role::Jobmaster], 4, &format!("n-{}", server.lease));
     let (mut capabilities, mut offer) = (
-        Capabilities::from_iter([Capability::DEPLOYMENTS, Capability::RESOURCES, Capability::SAMPLES]),
+        Capabilities::from_iter([
+            Capability::AUTOSCALING,
+            Capability::DEPLOYMENTS,
+            Capability::RESOURCES,
+            Capability::SAMPLES,
+        ]),
         Offer::default(),
     );
     lines.iter().for_each(|line| capabilities.insert_flink(line));
@@ -104,6 +109,7 @@ fn dispatcher(world: &World) -> Proc {
     let dispatcher = world.dispatcher("d");
     let mut record = node(&[Role::Dispatcher], 0, &format!("d-{}", dispatcher.lease));
     record.advertise(Capability::STANDBY);
+    record.advertise(Capability::AUTOSCALING);
     world.must(|view| nodes::update(view, &dispatcher.me, &record));
     dispatcher
 }

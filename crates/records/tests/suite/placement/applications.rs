@@ -2,12 +2,12 @@
 
 use std::collections::BTreeSet;
 
-use records::JobId;
-use records::applications::{self, Credential, Due, Preparation, Tracker};
+use records::applications::{self, Credential, Due, Preparation, TaskManagerRow, Tracker};
 use records::history::{AttemptOutcome, timeline};
 use records::jobs::{AfterFailure, Cancel, Ending, MainFailed, main_failed, request_cancel};
 use records::keys::{FlinkApplicationKey, JobOwnerKey};
 use records::record::{Encrypted, Exit, FlinkApplication, Job, JobState, Resources};
+use records::{JobId, View};
 use serde_json::{Value, json};
 
 use super::read;
@@ -62,6 +62,36 @@ fn all_processes_are_placed_at_once_and_spread() {
     let started = site.tick();
     assert_eq!(BTreeSet::from_iter(&started), task_managers(&site, &id).iter().chain([&id]).collect());
     assert_eq!(started.iter().map(|job| site.owner(job)).collect::<BTreeSet<_>>().len(), 3);
+}
+
+#[tokio::test]
+async fn an_application_has_up_to_200_task_managers() {
+    let mut site = with_nodes(&[]);
+    (0..10).for_each(|number| site.start(&format!("n{number}"), Resources::new(20, 48 * GIB, 4000), "2.3"));
+    let id = submit(&mut site, 200);
+    let mut started = site.tick().len();
+    while !reconcile(&site).is_empty() {}
+    started += site.tick().len();
+    let (job, all) = (site.record(&id), task_managers(&site, &id));
+    assert_eq!((started, all.len()), (201, 200));
+    // More keys than a flat transaction can read.
+    let view = View::load(&site.world.kv, TaskManagerRow::scope(&id, &job)).await.unwrap();
+    assert_eq!(TaskManagerRow::all(&view, &id, &job).len(), 200);
+    let rejection = applications::size(&Default::default(), 201, &job.options()).unwrap_err();
+    assert!(rejection.text.contains("the limit is 200"), "{rejection}");
+}
+
+#[test]
+fn only_empty_task_managers_leave_an_application_that_has_shrunk() {
+    let mut site = with_nodes(&["2.3"; 3]);
+    let id = submit(&mut site, 4);
+    site.tick();
+    let epoch = site.world.view().created_at(&JobOwnerKey::new(&id)).unwrap().unwrap();
+    for (empty, left) in [(&[][..], &[1, 2, 3, 4][..]), (&[2], &[1, 3, 4]), (&[1, 3], &[1, 4])] {
+        site.world.must(|view| records::scaling::release(view, &id, epoch, 2, empty));
+        assert_eq!(reconcile(&site).len(), empty.len().min(1));
+        assert_eq!(site.record(&id).application().unwrap().task_managers, left);
+    }
 }
 
 #[test]

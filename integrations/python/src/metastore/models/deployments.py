@@ -33,6 +33,8 @@ class Totals(Model):
     checkpoint_duration_ms: int | None = None
     failed_checkpoints: int | None = None
     restarts: int | None = None
+    slots: int | None = None
+    needed_slots: int | None = None
 
 
 class OperatorSample(Model):
@@ -42,6 +44,7 @@ class OperatorSample(Model):
     name: str = ""
     inputs: list[str] = Field(default_factory=list)
     parallelism: int = 0
+    needed_parallelism: int | None = None
     state: str = ""
     records_in_per_second: float | None = None
     records_out_per_second: float | None = None
@@ -57,6 +60,7 @@ class Sample(Model):
 
     totals: Totals = Field(default_factory=Totals)
     operators: list[OperatorSample] = Field(default_factory=list)
+    autoscaler: str | None = None
 
 
 class DeploymentRow(Model):
@@ -143,6 +147,50 @@ class Checkpoint(Model):
     completed_at: Time | None = None
 
 
+class Autoscale(Model):
+    """How the parallelism of a deployment's operators follows their load. `mode` is apply or recommend.
+
+    `max_parallelism` is required, and a duration is a text such as `10m`.
+    """
+
+    max_parallelism: int | None = None
+    min_parallelism: int | None = None
+    target_utilization: float | None = None
+    catch_up: str | None = None
+    window: str | None = None
+    scale_down_after: str | None = None
+    mode: str | None = None
+
+
+class ScalingDecision(Model):
+    """A rescale, or the result of a request for one. `is_partial` says that an operator got less than it needed."""
+
+    number: int = 0
+    at: Time | None = None
+    slots_before: int = 0
+    slots: int = 0
+    reason: str = ""
+    is_partial: bool = False
+
+
+class ScalingAdvice(Model):
+    """What the autoscaler would do but does not: a recommendation, or a limit that the job has reached."""
+
+    text: str = ""
+    is_limit: bool = False
+
+
+class ScalingStatus(Model):
+    """The result of a deployment's rescales. `parallelism` has the operators by their ids."""
+
+    parallelism: dict[str, int] = Field(default_factory=dict)
+    slots: int = 0
+    rescales: int = 0
+    is_rescaling: bool = False
+    decisions: list[ScalingDecision] = Field(default_factory=list)
+    advice: ScalingAdvice | None = None
+
+
 class Policy(Model):
     """How a deployment upgrades its job and keeps its savepoints."""
 
@@ -158,6 +206,7 @@ class Policy(Model):
     stall_timeout: str | None = None
     restart_after_stall: str | None = None
     start_early: bool | None = None
+    autoscale: Autoscale | None = None
 
 
 class Deployment(DeploymentRow):
@@ -172,6 +221,7 @@ class Deployment(DeploymentRow):
     savepoints: list[Savepoint]
     checkpoint: Checkpoint | None = None
     events: list[DeploymentEvent] = Field(default_factory=list)
+    scaling: ScalingStatus = Field(default_factory=ScalingStatus)
 
 
 class Difference(Model):

@@ -121,6 +121,11 @@ fn cells(operator: &OperatorSample) -> Markup {
         @for (_, value, _) in &figures {
             td.wide.nowrap { @if let Some(value) = value { (value) } @else { span.muted { "–" } } }
         }
-        td.wide { (operator.parallelism) }
+        td.wide {
+            (operator.parallelism)
+            @if let Some(needed) = operator.needed_parallelism.filter(|needed| *needed != operator.parallelism) {
+                span.muted { " (needs " (needed) ")" }
+            }
+        }
     }
 }

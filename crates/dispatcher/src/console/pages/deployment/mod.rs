@@ -2,6 +2,7 @@
 
 mod logs;
 mod progress;
+mod scaling;
 
 use axum::extract::Path;
 use maud::{Markup, html};
@@ -51,6 +52,7 @@ pub(in crate::console) async fn show(context: Context, Path(name): Path<String>)
         (progress::health(&context, row))
         @if let Some(metrics) = &metrics { (progress::plots(&context, metrics)) }
         @if let Some(sample) = sample.filter(|sample| !sample.operators.is_empty()) { (operators::render(&sample.operators)) }
+        (scaling::render(&context, &details, sample))
         @if !details.events.is_empty() {
             (card("events", "Events", html! {}, table("Recent events", &["Time", "Event"], events)))
         }

@@ -15,7 +15,7 @@ const PERIODS: [(&str, &str, u64); 2] = [("1h", "1 hour", 3_600_000), ("10m", "1
 
 const NOT_REPORTED: &str = "Flink has not reported this yet";
 
-const PLOTS: [Plot; 6] = [
+const PLOTS: [Plot; 7] = [
     Plot {
         id: "records",
         title: "Records",
@@ -52,6 +52,13 @@ const PLOTS: [Plot; 6] = [
         title: "Load",
         unit: Unit::Ratio,
         series: &[("busy", |it| it.busy), ("backpressured", |it| it.backpressured)],
+        absent: NOT_REPORTED,
+    },
+    Plot {
+        id: "slots",
+        title: "Slots",
+        unit: Unit::Count,
+        series: &[("used", |it| it.slots.map(f64::from)), ("needed", |it| it.needed_slots.map(f64::from))],
         absent: NOT_REPORTED,
     },
     Plot {

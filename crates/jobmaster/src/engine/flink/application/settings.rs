@@ -26,7 +26,9 @@ const DEFAULTS: [(&str, &str); 5] = [
 ];
 
 /// Defaults that an installation overrides too.
-const WEAK_DEFAULTS: [(&str, &str); 2] = [
+const WEAK_DEFAULTS: [(&str, &str); 3] = [
+    // Otherwise a job that has shrunk leaves no TaskManager empty.
+    ("jobmanager.adaptive-scheduler.prefer-minimal-taskmanagers", "true"),
     // Flink's default of a second is most of the pause if a standby takes over. It grows with each failure.
     ("restart-strategy.exponential-delay.initial-backoff", "100 ms"),
     // After this time, a job that lacks a slot fails again instead of waiting for the replacement of its TaskManager.
@@ -149,12 +151,15 @@ pub(super) fn local_recovery(
 }
 
 /// Returns the settings of the plugin's `DeploymentState`, which an empty index turns off.
-fn deployment(member: &Member, job: &Job, state: &str, savepoint_dir: &str) -> [(&'static str, String); 4] {
+fn deployment(member: &Member, job: &Job, state: &str, savepoint_dir: &str) -> [(&'static str, String); 5] {
     // The jobs of a deployment end with the same digits. One that is created again under its name has others.
     let index = job.membership().map(|_| format!("{state}/index/{}", &member.application.as_str()[16..]));
     let stop = job.snapshots().pending().filter(|_| job.has_unsettled_stop()).cloned();
     let stop_dir = stop.map(|stop| stop.target.unwrap_or_else(|| savepoint_dir.to_owned()));
+    let scaled: Vec<_> =
+        job.scaling().status.parallelism.iter().map(|(id, count)| format!("{id}:{count}")).collect();
     [
+        ("parallelism", scaled.join(",")),
         ("state-index", index.unwrap_or_default()),
         ("held", job.hold().is_some().to_string()),
         ("stateful", job.state_policy().is_stateful.to_string()),

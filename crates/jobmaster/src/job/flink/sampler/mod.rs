@@ -1,7 +1,7 @@
 //! Samples the Flink job of a deployment, publishes the samples for dispatchers, and records each change of its problems.
 
+mod autoscale;
 mod checkpoints;
-mod vertices;
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -11,11 +11,14 @@ use flink_rest::cluster::ClusterError;
 use records::jobs::report_problems;
 use records::keys::JobKey;
 use records::progress::{Judge, Meter, OperatorSample, Reading, Sample, root_cause};
-use records::record::{Problem, ProblemKind};
+use records::record::{Job, Problem, ProblemKind};
+use records::scaling::Autoscaler;
+use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
 use self::checkpoints::CheckpointReader;
-use self::vertices::VertexReader;
+use super::rescale::Measurement;
+use super::vertices::{VertexReader, add_subtask_times};
 use crate::blocking::blocking;
 use crate::engine::flink::Flink;
 use crate::engine::flink::application::log;
@@ -47,7 +50,12 @@ struct Sampler<'a> {
 
 impl JobMaster {
     /// Runs while the cluster has the job.
-    pub(super) async fn sample(&self, flink: &Flink, dir: Option<&AttemptDir>) -> Infallible {
+    pub(super) async fn sample(
+        &self,
+        flink: &Flink,
+        dir: Option<&AttemptDir>,
+        measurements: &watch::Sender<Measurement>,
+    ) -> Infallible {
         let period = self.host.options.host.flink_sample_interval;
         let cached = || self.host.views.borrow().readable(&JobKey::new(&self.id)).ok().flatten();
         // A deployment can adopt the job of a run at any time.
@@ -66,6 +74,7 @@ impl JobMaster {
         let mut sampler = Sampler { master: self, flink, dir, vertices, checkpoints, restarts: None };
         let (publisher, start) = (self.host.samples.publisher(&self.id), Instant::now());
         let (mut meter, mut judge, mut explained_at) = (Meter::default(), Judge::new(&job, 0), start);
+        let mut autoscaler = Autoscaler::default();
         let mut ticks = interval(period + INTERVAL_MARGIN);
         ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
         loop {
@@ -73,16 +82,24 @@ impl JobMaster {
             if self.host.pipes.is_renewal_overdue() {
                 judge.excuse_outage(start.elapsed().as_millis() as u64);
             }
-            let reading = match sampler.read().await {
+            let job = cached().map(|job| job.value);
+            let reading = match sampler.read(job.as_ref()).await {
                 Ok(reading) => reading,
                 Err(error) => {
                     // The job's record already says that Flink is unavailable.
                     tracing::debug!(%error, "failed to sample the job");
+                    measurements.send_replace(None);
                     continue;
                 }
             };
-            let sample = meter.measure(&reading, now_ms());
-            let stall_timeout_ms = cached().and_then(|job| job.state_policy().stall_timeout_ms);
+            let mut sample = meter.measure(&reading, now_ms());
+            measurements.send_replace(autoscale::measure(
+                &mut autoscaler,
+                job.as_ref(),
+                &reading,
+                &mut sample,
+            ));
+            let stall_timeout_ms = job.and_then(|job| job.state_policy().stall_timeout_ms);
             let found =
                 judge.observe(&reading, &sample.totals, stall_timeout_ms, start.elapsed().as_millis() as u64);
             publisher.publish(sample.clone());
@@ -102,7 +119,7 @@ impl JobMaster {
 }
 
 impl Sampler<'_> {
-    async fn read(&mut self) -> Result<Reading, ClusterError> {
+    async fn read(&mut self, job: Option<&Job>) -> Result<Reading, ClusterError> {
         let (cluster, id) = (&self.flink.cluster, &self.master.id);
         let restarts_path = format!("/jobs/{id}/metrics?get=numRestarts");
         cluster.get(&restarts_path).await?;
@@ -110,7 +127,14 @@ impl Sampler<'_> {
         let restarts =
             cluster.get(&restarts_path).await?[0]["value"].as_str().and_then(|count| count.parse().ok());
         let details = cluster.get(&format!("/jobs/{id}")).await?;
-        let vertices = self.vertices.read(self.master, cluster, &details).await?;
+        let autoscaled = job.filter(|job| job.scaling().policy.is_some());
+        let mut vertices = self.vertices.read(self.master, cluster, &details, autoscaled.is_some()).await?;
+        let mut garbage_collection = None;
+        if let Some(job) = autoscaled {
+            let task_managers = add_subtask_times(cluster, id, &mut vertices).await?;
+            let among = (!job.is_application()).then_some(&task_managers[..]);
+            garbage_collection = autoscale::garbage_collection(cluster, among).await;
+        }
         let is_active = |state: &str| matches!(state, "RUNNING" | "FINISHED");
         Ok(Reading {
             now_ms: details["now"].as_u64().unwrap_or_else(now_ms),
@@ -119,6 +143,7 @@ impl Sampler<'_> {
             vertices,
             checkpoints: self.checkpoints.read(self.flink, id).await?,
             restarts,
+            garbage_collection,
             new_failures: self.new_failures(restarts).await?,
         })
     }

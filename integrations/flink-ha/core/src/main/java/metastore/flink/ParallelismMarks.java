@@ -4,6 +4,7 @@ import org.apache.flink.configuration.Configuration;
 import org.apache.flink.configuration.CoreOptions;
 import org.apache.flink.configuration.JobManagerOptions;
 import org.apache.flink.configuration.PipelineOptions;
+import org.apache.flink.runtime.jobgraph.JobEdge;
 import org.apache.flink.runtime.jobgraph.JobGraph;
 import org.apache.flink.runtime.jobgraph.JobVertex;
 
@@ -31,10 +32,14 @@ final class ParallelismMarks {
 
     /** A parallelism that is not configured can still differ from the run's, if main() has set another default. */
     String of(int parallelism, boolean isConfigured) {
-        return isConfigured || parallelism != ofRun() ? OWN : FOLLOWS_RUN;
+        return isOwn(parallelism, isConfigured) ? OWN : FOLLOWS_RUN;
     }
 
-    /** Marks a job that is being submitted. */
+    boolean isOwn(int parallelism, boolean isConfigured) {
+        return isConfigured || parallelism != ofRun();
+    }
+
+    /** Marks a job that is being submitted, and then gives it its {@link ScaledParallelism}. */
     void addTo(JobGraph job) {
         if (!areWanted(job.getJobConfiguration())) {
             return;
@@ -47,6 +52,19 @@ final class ParallelismMarks {
             vertex.setOperatorPrettyName(description.stripTrailing()
                     + of(vertex.getParallelism(), vertex.isParallelismConfigured()) + (mayBeMixed ? " or" + FOLLOWS_RUN : ""));
         }
+        scale(job);
+    }
+
+    private void scale(JobGraph job) {
+        ScaledParallelism scaled = new ScaledParallelism(cluster);
+        for (JobVertex vertex : job.getVerticesSortedTopologicallyFromSources()) {
+            String id = vertex.getID().toHexString();
+            boolean isOwn = isOwn(vertex.getParallelism(), vertex.isParallelismConfigured());
+            scaled.add(id, vertex.getParallelism(), isOwn, vertex.getMaxParallelism(), vertex::setParallelism);
+            vertex.getInputs().stream().filter(JobEdge::isForward)
+                    .forEach(input -> scaled.join(input.getSource().getProducer().getID().toHexString(), id));
+        }
+        scaled.apply();
     }
 
     private int ofRun() {

@@ -6,6 +6,7 @@ import java.nio.file.Path;
 import java.time.Duration;
 import java.util.ArrayList;
 import java.util.List;
+import java.util.Map;
 import javax.annotation.Nullable;
 import org.apache.flink.configuration.ConfigOption;
 import org.apache.flink.configuration.ConfigOptions;
@@ -39,6 +40,8 @@ final class Settings {
             ConfigOptions.key(PREFIX + "deployment.stateful").booleanType().defaultValue(false);
     static final ConfigOption<String> INTERRUPTED_STOP_DIR = text("deployment.interrupted-stop-dir");
     static final ConfigOption<Boolean> HELD = ConfigOptions.key(PREFIX + "deployment.held").booleanType().defaultValue(false);
+    static final ConfigOption<Map<String, String>> PARALLELISM =
+            ConfigOptions.key(PREFIX + "deployment.parallelism").mapType().defaultValue(Map.of());
     // And this for the JobManager of a SQL script: see SqlScript.
     static final ConfigOption<String> SCRIPT_STATUS_FILE = text("script.status-file");
 

@@ -1,0 +1,93 @@
+//! Finds the slots for a rescale, and gives back the TaskManagers that have become empty.
+
+use std::collections::BTreeSet;
+
+use flink_rest::cluster::ClusterError;
+use records::record::{Application, Job};
+use records::scaling::{release, request_slots};
+use tokio::time::Instant;
+
+use super::{Layout, Rescaler};
+use crate::job::flink::task_managers::registered;
+
+/// The slots that a job can use now.
+pub(super) struct Supply {
+    pub slots: u32,
+    /// Why there are no more.
+    pub limit: String,
+}
+
+impl Rescaler<'_> {
+    /// Moves towards `wanted` slots. Returns `None` while more are about to arrive.
+    pub(super) async fn supply(
+        &mut self,
+        job: &Job,
+        layout: &Layout,
+        wanted: u32,
+    ) -> Result<Option<Supply>, ClusterError> {
+        let (master, cluster) = (self.master, &self.flink.cluster);
+        let Some(application) = job.application() else {
+            let free = cluster.get("/overview").await?["slots-available"].as_u64().unwrap_or(0);
+            let slots = layout.used_slots.saturating_add(free.try_into().unwrap_or(u32::MAX));
+            return Ok(Some(Supply { slots, limit: "the session cluster has no more free slots".into() }));
+        };
+        let (scaling, granted) = (job.scaling(), application.slots_for(job.spec.parallelism));
+        let requested = if scaling.is_active() && wanted > granted { wanted } else { 0 };
+        if scaling.requested_slots != requested {
+            master.note(|view| request_slots(view, &master.id, master.epoch, requested)).await;
+            return Ok(None);
+        }
+        let has_surplus =
+            application.task_managers.len() > application.task_managers_for(job.spec.parallelism);
+        if (wanted < granted || has_surplus) && layout.is_reached && !scaling.status.is_rescaling {
+            let empty = self.empty_task_managers(&application, layout).await?;
+            master.note(|view| release(view, &master.id, master.epoch, wanted, &empty)).await;
+        }
+        let Some(present) = registered(cluster).await else { return Ok(None) };
+        let is_present = |number: &&u32| present.contains(&format!("taskmanager-{number}"));
+        let count = application.task_managers.iter().filter(is_present).count() as u64;
+        let slots = granted.min((count * application.task_manager.slots).try_into().unwrap_or(u32::MAX));
+        let is_unanswered = requested > 0 && scaling.shortage.is_none();
+        if wanted <= layout.slots() || (slots >= wanted.min(granted) && !is_unanswered) {
+            self.awaited = None;
+        } else {
+            self.awaited.take_if(|(awaited, _)| *awaited != granted);
+            let (_, since) = self.awaited.get_or_insert((granted, Instant::now()));
+            if since.elapsed() < master.host.options.host.flink_start_timeout {
+                return Ok(None);
+            }
+        }
+        let limit = match scaling.shortage {
+            _ if slots < granted => "not all of its TaskManagers are running".to_owned(),
+            Some(shortage) => shortage,
+            None => "no dispatcher has added TaskManagers".to_owned(),
+        };
+        Ok(Some(Supply { slots, limit }))
+    }
+
+    /// Returns the numbers of the TaskManagers that run no task.
+    async fn empty_task_managers(
+        &self,
+        application: &Application,
+        layout: &Layout,
+    ) -> Result<Vec<u32>, ClusterError> {
+        let mut used = BTreeSet::new();
+        for vertex in &layout.vertices {
+            let details =
+                self.flink.cluster.get(&format!("/jobs/{}/vertices/{}", self.master.id, vertex.id)).await?;
+            let subtasks = details["subtasks"].as_array().map(Vec::as_slice).unwrap_or_default();
+            let is_placed = |status| ["RUNNING", "FINISHED"].contains(&status);
+            // The job has restarted since its layout was read.
+            if subtasks.len() != vertex.parallelism as usize
+                || !subtasks.iter().all(|subtask| subtask["status"].as_str().is_some_and(is_placed))
+            {
+                return Ok(Vec::new());
+            }
+            used.extend(
+                subtasks.iter().filter_map(|subtask| subtask["taskmanager-id"].as_str()).map(str::to_owned),
+            );
+        }
+        let numbers = application.task_managers.iter().copied();
+        Ok(numbers.filter(|number| !used.contains(&format!("taskmanager-{number}"))).collect())
+    }
+}

@@ -1,0 +1,62 @@
+//! Feeds the autoscaler with the readings of a job, and adds its outcome to the samples.
+
+use cluster_member::now_ms;
+use flink_rest::cluster::Cluster;
+use records::progress::{Reading, Sample};
+use records::record::Job;
+use records::scaling::{Autoscaler, Conditions, fixed_operators, slots};
+
+use crate::job::flink::rescale::Measurement;
+
+const GARBAGE_COLLECTION: &str = "Status.JVM.GarbageCollector.All.TimeMsPerSecond";
+/// Keeps the request within Flink's limit on a URL.
+const MAX_NAMED_TASK_MANAGERS: usize = 30;
+
+/// Returns the highest share of its time that a TaskManager spends in garbage collection. `among` names the job's, on a
+/// cluster that it shares.
+pub(super) async fn garbage_collection(cluster: &Cluster, among: Option<&[String]>) -> Option<f64> {
+    let named = among.map(|ids| {
+        let ids: Vec<_> =
+            ids.iter().take(MAX_NAMED_TASK_MANAGERS).map(|id| records::keys::encode_value(id)).collect();
+        format!("&taskmanagers={}", ids.join(","))
+    });
+    let path = format!("/taskmanagers/metrics?agg=max&get={GARBAGE_COLLECTION}{}", named.unwrap_or_default());
+    Some(cluster.get(&path).await.ok()?[0]["max"].as_f64()? / 1000.0)
+}
+
+/// Runs the autoscaler if the job has one, and completes the sample.
+pub(super) fn measure(
+    autoscaler: &mut Autoscaler,
+    job: Option<&Job>,
+    reading: &Reading,
+    sample: &mut Sample,
+) -> Measurement {
+    let parallelism: Vec<_> = reading.vertices.iter().map(|vertex| vertex.parallelism).collect();
+    sample.totals.slots = reading.is_running.then(|| slots(&reading.vertices, &parallelism));
+    let (job, scaling) = job.map(|job| (job, job.scaling()))?;
+    let Some(policy) = &scaling.policy else {
+        *autoscaler = Autoscaler::default();
+        return None;
+    };
+    let each = job.application().and_then(|application| application.task_manager.slots.try_into().ok());
+    let conditions = Conditions {
+        policy,
+        fixed: &scaling.fixed.unwrap_or_else(|| fixed_operators(&reading.vertices, job.spec.parallelism)),
+        baselines: &scaling.baselines,
+        slots_per_step: each.unwrap_or(1),
+        now_ms: now_ms(),
+    };
+    let Some(outcome) = autoscaler.observe(reading, conditions) else {
+        sample.autoscaler =
+            Some(format!("waiting for {} of metrics without a restart or a gap", policy.window));
+        return None;
+    };
+    sample.totals.needed_slots = Some(slots(&reading.vertices, &outcome.needed));
+    for (operator, needed) in sample.operators.iter_mut().zip(&outcome.needed) {
+        operator.needed_parallelism = Some(*needed);
+    }
+    let proposed = outcome.proposal.as_ref().map(|proposal| proposal.reason());
+    sample.autoscaler =
+        Some(proposed.or(outcome.limit.clone()).unwrap_or_else(|| "no rescale is due".into()));
+    Some((parallelism, outcome))
+}

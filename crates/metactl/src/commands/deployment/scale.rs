@@ -1,0 +1,57 @@
+//! Implements `metactl deployment scale`.
+
+use clap::Args;
+use clap::value_parser;
+use rest_model::DeploymentDetails;
+
+use super::wait::{Wait, failed};
+use super::{Name, report, request_id, with_check};
+use crate::{cli::Globals, exit::CommandResult, show};
+
+#[derive(Debug, Args)]
+pub struct Scale {
+    #[command(flatten)]
+    name: Name,
+    /// The new parallelism.
+    #[arg(required_unless_present = "reset", value_parser = value_parser!(u32).range(1..=32_768))]
+    parallelism: Option<u32>,
+    /// The operator's id, its name in `deployment top`, or a part of that [default: all that are not fixed at 1]
+    #[arg(long, value_name = "NAME")]
+    operator: Option<String>,
+    /// Restart the job with the parallelism of its program, and forget the scaled one.
+    #[arg(long, conflicts_with_all = ["parallelism", "operator"])]
+    reset: bool,
+    #[command(flatten)]
+    wait: Wait,
+}
+
+impl Scale {
+    pub async fn run(self, globals: &Globals) -> CommandResult {
+        let (client, name) = (globals.client(), &self.name.name);
+        let Some(parallelism) = self.parallelism else {
+            let query = [("request-id", Some(request_id()))];
+            let changed =
+                client.act_on_deployment(name, "reset-scale", &query).await.map_err(with_check(name))?;
+            report::changed(globals, name, &changed, false)?;
+            return self.wait.until_healthy(globals, name, changed.generation).await;
+        };
+        let before = client.deployment(name).await?;
+        let query = [("parallelism", Some(parallelism.to_string())), ("operator", self.operator)];
+        let changed = client.act_on_deployment(name, "scale", &query).await.map_err(with_check(name))?;
+        changed.warnings.iter().for_each(|warning| eprintln!("warning: {}", show::plain(warning)));
+        show::done(globals, format!("rescaling deployment {name}"))?;
+        let outcome = |details: &DeploymentDetails| {
+            let is_new = details.scaling.last_number() > before.scaling.last_number();
+            match details.scaling.decisions.last().filter(|_| is_new) {
+                _ if details.row.job != before.row.job => {
+                    Some(Err(failed("its job has been replaced".into())))
+                }
+                Some(_) if details.scaling.is_rescaling => None,
+                Some(decision) if decision.is_partial => Some(Err(failed(decision.reason.clone()))),
+                Some(decision) => Some(Ok(format!("it runs in {} slots", decision.slots))),
+                None => None,
+            }
+        };
+        self.wait.until(globals, name, outcome).await
+    }
+}

@@ -1,0 +1,204 @@
+//! Connects a deployment with the rescales of its jobs ([`crate::scaling`]): it passes on the settings, grants
+//! TaskManagers, and carries the scaled parallelism from one job to the next.
+
+use std::time::Duration;
+
+use meta_client::Stored;
+
+use super::reconcile::Step;
+use crate::applications::MAX_TASK_MANAGERS;
+use crate::jobs::task_manager_capacity;
+use crate::plan::Steps;
+use crate::record::{
+    Autoscale, AutoscaleMode, CurrentJob, Deployment, DeploymentPolicy, Goal, Job, JobScaling, JobSpec,
+    RunTemplate, ScalingStatus, display_wait_reason, keep_last,
+};
+use crate::refusal::Rejection;
+use crate::runs::template::run_fields;
+
+const DECISIONS_IN_DEPLOYMENT: usize = 10;
+/// The interval at which the free capacity is checked again for a job that has too little.
+const RECHECK_MS: u64 = 10_000;
+/// Flink's limit on the parallelism.
+const MAX_PARALLELISM: u32 = 32_768;
+
+impl Autoscale {
+    /// Checks the limits of the settings.
+    pub(super) fn check(&self) -> Result<(), Rejection> {
+        let invalid = |text: String| Err(Rejection::bad_request(format!("autoscale: {text}")));
+        if let Some(name) = self.extra.keys().next() {
+            return invalid(format!("unknown field {:?}", name.chars().take(40).collect::<String>()));
+        } else if !(1..=MAX_PARALLELISM).contains(&self.max_parallelism) {
+            return invalid(format!("set max-parallelism to a number from 1 to {MAX_PARALLELISM}"));
+        } else if !(1..=self.max_parallelism).contains(&self.min_parallelism) {
+            return invalid(format!(
+                "min-parallelism: expected 1 to max-parallelism, found {}",
+                self.min_parallelism
+            ));
+        }
+        for (name, time, range, seconds) in [
+            ("catch-up", self.catch_up, "1m to 7d", 60..=7 * 86_400),
+            ("window", self.window, "30s to 1h", 30..=3600),
+            ("scale-down-after", self.scale_down_after, "30s to 7d", 30..=7 * 86_400),
+        ] {
+            if !seconds.contains(&Duration::from_millis(time.millis()).as_secs()) {
+                return invalid(format!("{name}: expected {range}, found {time}"));
+            }
+        }
+        Ok(())
+    }
+
+    /// Changes a run so that it can be rescaled in place, and returns a warning if that needs one. The autoscaler of a
+    /// deployment that only recommends changes no run, unless `desired` has the change already.
+    pub(super) fn prepare(
+        &self,
+        run: &mut RunTemplate,
+        desired: Option<&RunTemplate>,
+    ) -> Result<Option<String>, Rejection> {
+        let invalid = |text: &str| Err(Rejection::bad_request(format!("autoscale {text}")));
+        let (mut prepared, mut warning) = (run.clone(), None);
+        let configuration = &mut prepared.spec.configuration;
+        if run.spec.engine.is_process() {
+            return invalid("needs engine flink");
+        } else if run.options.is_application() {
+            configuration.entry(JobSpec::SCHEDULER.into()).or_insert_with(|| "adaptive".into());
+        } else if run.spec.parallelism == 1 {
+            (prepared.spec.parallelism, prepared.stated.parallelism) = (2, Some(2));
+            warning = Some(
+                "the job starts with a parallelism of 2, so that the autoscaler recognizes the operators that its \
+                 program has fixed at 1"
+                    .to_owned(),
+            );
+        }
+        if self.mode == AutoscaleMode::Recommend {
+            if desired.is_some_and(|desired| run_fields(desired) == run_fields(&prepared)) {
+                *run = prepared;
+            }
+            return Ok(None);
+        }
+        let conflicting = ["scheduler-mode", "pipeline.jobvertex-parallelism-overrides"];
+        if let Some(key) = conflicting.iter().find(|key| run.spec.configuration.contains_key(**key)) {
+            return invalid(&format!("and {key} both set the parallelism: remove one of them"));
+        } else if run.options.is_application() && !prepared.spec.has_adaptive_scheduler() {
+            return invalid("needs Flink's adaptive scheduler: remove jobmanager.scheduler from the run");
+        }
+        *run = prepared;
+        Ok(warning)
+    }
+}
+
+impl Deployment {
+    /// Returns the result of the rescales of its jobs.
+    pub fn scaling(&self) -> &ScalingStatus {
+        &self.scaling.status
+    }
+
+    /// True if applying this ends the scaled parallelism: it removes the autoscaler, or states another parallelism that
+    /// no autoscaler overrides.
+    pub(super) fn resets_scaling(
+        &self,
+        policy: &DeploymentPolicy,
+        run: &RunTemplate,
+        warnings: &mut Vec<String>,
+    ) -> bool {
+        let desired = self.generation(self.desired).filter(|_| !self.scaling().parallelism.is_empty());
+        let Some(desired) = desired else { return false };
+        let is_restated = desired.run.spec.parallelism != run.spec.parallelism;
+        match policy.autoscale.as_ref().map(|autoscale| autoscale.mode) {
+            Some(AutoscaleMode::Apply) if is_restated => {
+                let text =
+                    "the run's parallelism does not change the operators that the autoscaler has scaled";
+                warnings.push(format!("{text}: use min-parallelism, or metactl deployment scale"));
+                false
+            }
+            Some(_) => is_restated,
+            None => is_restated || self.policy.autoscale.is_some(),
+        }
+    }
+
+    /// Returns the state with which the next job of the desired generation starts.
+    pub(super) fn next_scaling(&self, run: &RunTemplate) -> JobScaling {
+        let (known, mut status) = (&self.scaling, self.scaling.status.clone());
+        let is_reset = known.generation < known.reset_by && known.reset_by <= self.desired;
+        if is_reset || (run.options.is_application() && !run.spec.has_adaptive_scheduler()) {
+            (status.parallelism, status.slots) = Default::default();
+        }
+        // A user who lowers the limit may need the job to fit into fewer slots at once.
+        let applying = self.policy.autoscale.as_ref().filter(|policy| policy.mode == AutoscaleMode::Apply);
+        if let Some((policy, widest)) = applying.zip(status.parallelism.values().copied().max()) {
+            status.slots = status.slots.saturating_sub(widest.saturating_sub(policy.max_parallelism));
+            status.parallelism.values_mut().for_each(|value| *value = policy.max_parallelism.min(*value));
+        }
+        (status.is_rescaling, status.advice) = (false, None);
+        keep_last(&mut status.decisions, 1);
+        JobScaling { policy: self.policy.autoscale.clone(), status, ..JobScaling::default() }
+    }
+}
+
+impl Step<'_> {
+    /// Copies the rescales of the job, and notes what is new.
+    pub(super) fn observe_scaling(&mut self, current: &CurrentJob, job: &Job) {
+        let (mut status, known) = (job.scaling().status, self.record.scaling.status.clone());
+        let mut decisions = std::mem::replace(&mut status.decisions, known.decisions.clone());
+        decisions.retain(|decision| decision.number > known.last_number());
+        // A job that fails before it is healthy leaves the parallelism of the one before it.
+        if decisions.is_empty()
+            && !current.phase.is_healthy()
+            && self.record.scaling.generation != current.generation
+        {
+            return;
+        }
+        for decision in &decisions {
+            self.record.note(self.tick.now_ms, decision.is_partial, &format!("rescale: {}", decision.reason));
+        }
+        match status.advice.as_ref().filter(|_| status.advice != known.advice) {
+            Some(advice) if advice.is_limit => self.warn(&format!("autoscaler: {}", advice.text)),
+            Some(advice) => self.info(&format!("the autoscaler recommends: {}", advice.text)),
+            None => {}
+        }
+        status.decisions.extend(decisions);
+        keep_last(&mut status.decisions, DECISIONS_IN_DEPLOYMENT);
+        if job.state.is_terminal() {
+            (status.is_rescaling, status.advice) = (false, None);
+        }
+        if status != known {
+            (self.record.scaling.status, self.record.scaling.generation) = (status, current.generation);
+        } else if self.record.scaling.generation < self.record.scaling.reset_by {
+            self.record.scaling.generation = current.generation;
+        }
+    }
+
+    /// Returns the write that gives the job the deployment's settings, and the slots that its owner has asked for.
+    pub(super) fn steer_scaling(
+        &mut self,
+        current: &CurrentJob,
+        job: &Stored<Job>,
+    ) -> Result<Option<Steps>, Rejection> {
+        let (mut record, mut scaling) = (job.value.clone(), job.scaling());
+        let stays = self.record.goal == Goal::Run && self.record.desired == current.generation;
+        scaling.policy = self.record.policy.autoscale.clone().filter(|_| stays && self.record.is_on_flink());
+        let lacking =
+            job.application().filter(|it| it.slots_for(job.spec.parallelism) < scaling.requested_slots);
+        if let (Some(mut application), Some(live), true) = (lacking, self.live, stays) {
+            let (each, standby) = (application.task_manager.slots.max(1), u64::from(application.standby));
+            let wanted = u64::from(scaling.requested_slots).div_ceil(each) + standby;
+            let allowed = wanted.min(MAX_TASK_MANAGERS as u64);
+            let (count, reason) =
+                task_manager_capacity(live, (&current.job, job), allowed, self.tick.now_ms)?;
+            let granted = (count.saturating_sub(standby) * each).min(scaling.requested_slots.into()) as u32;
+            let limit = || format!("an application has at most {MAX_TASK_MANAGERS} TaskManagers");
+            let reason =
+                reason.as_deref().map(display_wait_reason).or_else(|| (allowed < wanted).then(limit));
+            let has_grown = granted > application.slots_for(job.spec.parallelism);
+            // The free capacity in a reason changes all the time.
+            if has_grown || scaling.shortage.is_none() {
+                scaling.shortage = reason;
+            }
+            application.slots = if has_grown { granted } else { application.slots };
+            record.set_application(Some(application));
+            self.has_reached(self.tick.now_ms + RECHECK_MS);
+        }
+        record.set_scaling(scaling);
+        Ok((record != job.value).then(|| self.rewrite(current, job, &record)))
+    }
+}

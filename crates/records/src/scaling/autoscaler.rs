@@ -1,0 +1,321 @@
+//! Turns the readings of a job into a parallelism for each vertex. The job grows at once, and shrinks slowly.
+
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+use std::time::Duration;
+
+use super::demand::{Demand, demands};
+use super::graph::{Group, share, slots, widest};
+use super::growth::{is_skewed, records_per_hour};
+use super::proposal::{Proposal, program_limit, short_name};
+use super::window::{Load, Window};
+use crate::progress::{Reading, VertexReading};
+use crate::record::{Autoscale, Baseline, TimeLimit};
+
+/// The part of the way from the target utilization to 1 at which a vertex grows.
+const GROW_AT: f64 = 2.0 / 3.0;
+/// A job shrinks only if that leaves at most this part of its slots. Less is not worth a restart.
+const SHRINK_TO: f64 = 0.8;
+/// From this share of the time in garbage collection, busy time shows a lack of memory.
+const MAX_GARBAGE_COLLECTION: f64 = 0.3;
+/// The needs during `scale-down-after` are kept as this many maxima.
+const PEAKS: u64 = 20;
+/// After this many windows without a measurement, `scale-down-after` begins again.
+const MAX_GAP_WINDOWS: u64 = 4;
+
+/// What the autoscaler knows besides the readings.
+#[derive(Debug, Clone, Copy)]
+pub struct Conditions<'a> {
+    /// The deployment's settings.
+    pub policy: &'a Autoscale,
+    /// The vertices that stay at 1.
+    pub fixed: &'a BTreeSet<String>,
+    /// The throughput of vertices before their last growth.
+    pub baselines: &'a BTreeMap<String, Baseline>,
+    /// The slots that are released together: those of a TaskManager, or 1 on a session cluster.
+    pub slots_per_step: u32,
+    /// The wall-clock time.
+    pub now_ms: u64,
+}
+
+/// The result for one reading.
+#[derive(Debug, Clone, PartialEq)]
+pub struct Outcome {
+    /// The parallelism that the load of the last window needs, within all limits.
+    pub needed: Vec<u32>,
+    /// The rescale that is due.
+    pub proposal: Option<Proposal>,
+    /// Why a vertex that is too slow does not grow.
+    pub limit: Option<String>,
+    /// The baselines that still count, with their verdicts.
+    pub baselines: BTreeMap<String, Baseline>,
+}
+
+/// The recent past of one job.
+#[derive(Debug, Default)]
+pub struct Autoscaler {
+    window: Window,
+    /// The highest needs of each period, with its start.
+    peaks: VecDeque<(u64, Vec<u32>)>,
+    measured_at_ms: u64,
+}
+
+impl Autoscaler {
+    /// Returns `None` until the job has run undisturbed, and with all its metrics, for a whole window.
+    pub fn observe(&mut self, reading: &Reading, conditions: Conditions<'_>) -> Option<Outcome> {
+        let loads = self.window.measure(reading, conditions.policy.window.millis())?;
+        let job = Measured::new(&reading.vertices, &loads, conditions, self.window.garbage_collection());
+        let needed = job.needed();
+        let peak = self.peak(&needed, reading.now_ms, conditions.policy);
+        let proposal = job.growth(&needed).or_else(|| job.shrinkage(&peak?));
+        Some(Outcome { needed, proposal, limit: job.limit(), baselines: job.baselines })
+    }
+
+    /// Returns the highest needs during `scale-down-after`, if the job has been measured for that long.
+    fn peak(&mut self, needed: &[u32], now_ms: u64, policy: &Autoscale) -> Option<Vec<u32>> {
+        let raise = |peak: &mut [u32], other: &[u32]| {
+            peak.iter_mut().zip(other).for_each(|(peak, other)| *peak = (*other).max(*peak));
+        };
+        let gap_ms = now_ms.checked_sub(std::mem::replace(&mut self.measured_at_ms, now_ms));
+        if gap_ms.is_none_or(|gap_ms| gap_ms > MAX_GAP_WINDOWS * policy.window.millis()) {
+            self.peaks.clear();
+        }
+        let length_ms = policy.scale_down_after.millis();
+        match self.peaks.back_mut().filter(|(start_ms, _)| now_ms - start_ms < length_ms / PEAKS) {
+            Some((_, peak)) => raise(peak, needed),
+            None => self.peaks.push_back((now_ms, needed.to_vec())),
+        }
+        let is_old = |(start_ms, _): &(u64, Vec<u32>)| now_ms - start_ms >= length_ms;
+        while self.peaks.get(1).is_some_and(is_old) {
+            self.peaks.pop_front();
+        }
+        let mut highest = needed.to_vec();
+        self.peaks.iter().for_each(|(_, peak)| raise(&mut highest, peak));
+        self.peaks.front().is_some_and(is_old).then_some(highest)
+    }
+}
+
+/// A job during one window.
+struct Measured<'a> {
+    vertices: &'a [VertexReading],
+    loads: &'a [Load],
+    conditions: Conditions<'a>,
+    garbage_collection: f64,
+    groups: Vec<Group>,
+    baselines: BTreeMap<String, Baseline>,
+    /// What the input asks of each vertex.
+    asked: Vec<Demand>,
+    /// The part of that which the slowest vertex can let through, once it has grown as far as it may.
+    feasible: Vec<Demand>,
+}
+
+fn percent(share: f64) -> String {
+    format!("{:.0}%", share * 100.0)
+}
+
+impl<'a> Measured<'a> {
+    fn new(
+        vertices: &'a [VertexReading],
+        loads: &'a [Load],
+        conditions: Conditions<'a>,
+        garbage_collection: f64,
+    ) -> Self {
+        let mut reachable = vec![f64::INFINITY; vertices.len()];
+        let asked = demands(vertices, loads, &reachable, conditions.policy);
+        let (groups, baselines, feasible) = (Group::all(vertices), BTreeMap::new(), Vec::new());
+        let mut job =
+            Self { vertices, loads, conditions, garbage_collection, groups, baselines, asked, feasible };
+        for (at, vertex) in vertices.iter().enumerate() {
+            let is_overloaded = job.is_overloaded(at, &job.asked);
+            let baseline = conditions.baselines.get(&vertex.id);
+            let judged =
+                baseline.and_then(|it| it.judged((vertex, &loads[at]), is_overloaded, conditions.now_ms));
+            job.baselines.extend(judged.map(|judged| (vertex.id.clone(), judged)));
+        }
+        for group in &job.groups {
+            let (_, most) = job.range(group);
+            group.members.iter().for_each(|at| reachable[*at] = 1.0 / job.busy_with(*at, most));
+        }
+        job.feasible = demands(vertices, loads, &reachable, conditions.policy);
+        job
+    }
+
+    /// Returns the busy time that the vertex's busiest subtask would have at the measured rate.
+    fn busy_with(&self, at: usize, parallelism: u32) -> f64 {
+        let (vertex, load) = (&self.vertices[at], &self.loads[at]);
+        let busy =
+            load.busiest.unwrap_or(0.0) * share(vertex, parallelism) / share(vertex, vertex.parallelism);
+        // Subtasks that are mostly idle do not compete for CPUs, and so look faster than they are under load.
+        let under_load = self.baselines.get(&vertex.id).filter(|_| parallelism < vertex.parallelism);
+        under_load.map_or(busy, |baseline| busy.max(load.rate / baseline.expected_rate(vertex, parallelism)))
+    }
+
+    fn is_overloaded(&self, at: usize, demands: &[Demand]) -> bool {
+        let (busy, target) =
+            (self.loads[at].busiest.unwrap_or(0.0), self.conditions.policy.target_utilization.share());
+        busy * demands[at].certain > target + (1.0 - target) * GROW_AT || busy * demands[at].in_time > 1.0
+    }
+
+    /// Returns the member of a group whose last growth has not helped.
+    fn stuck(&self, group: &Group) -> Option<(usize, &Baseline)> {
+        let baseline = |at: &usize| Some((*at, self.baselines.get(&self.vertices[*at].id)?));
+        group.members.iter().filter_map(baseline).find(|(_, baseline)| baseline.has_helped == Some(false))
+    }
+
+    /// Returns the lowest and the highest parallelism that a group may get.
+    fn range(&self, group: &Group) -> (u32, u32) {
+        let (Conditions { policy, fixed, .. }, current) = (self.conditions, group.parallelism(self.vertices));
+        let allowed = group.most(self.vertices, fixed).min(policy.max_parallelism);
+        if group.members.iter().any(|at| self.loads[*at].busiest.is_none()) {
+            return (current.min(allowed), current.min(allowed));
+        }
+        let least = policy.min_parallelism.min(allowed);
+        let may_grow = self.stuck(group).is_none() && self.garbage_collection < MAX_GARBAGE_COLLECTION;
+        let most = if may_grow { allowed } else { current.clamp(least, allowed) };
+        (least, group.aligned(self.vertices, most, least))
+    }
+
+    fn needed(&self) -> Vec<u32> {
+        let (mut needed, target) =
+            (vec![1; self.vertices.len()], self.conditions.policy.target_utilization.share());
+        for group in &self.groups {
+            let suffices = |parallelism: &u32| {
+                group.members.iter().all(|at| {
+                    let Demand { likely, with_margin, .. } = self.feasible[*at];
+                    self.busy_with(*at, *parallelism) * (likely / target).max(with_margin) <= 1.0
+                })
+            };
+            let (least, most) = self.range(group);
+            group.set(&mut needed, (least..most).find(suffices).unwrap_or(most));
+        }
+        needed
+    }
+
+    /// Returns a rescale if a vertex is overloaded, or outside the policy's limits. Other vertices grow with it.
+    fn growth(&self, needed: &[u32]) -> Option<Proposal> {
+        let most = self.conditions.policy.max_parallelism;
+        let wanted = |at: usize| self.vertices[at].parallelism.min(most).max(needed[at]);
+        let parallelism = (0..needed.len()).map(wanted).collect();
+        let grows = |at: &usize| needed[*at] > self.vertices[*at].parallelism;
+        let overloaded = (0..needed.len()).filter(grows).filter(|at| self.is_overloaded(*at, &self.feasible));
+        if let Some(at) = self.busiest(overloaded) {
+            return Some(self.proposal(parallelism, self.symptoms(at), Some(at)));
+        }
+        let is_outside =
+            |group: &Group| !(self.range(group).0..=most).contains(&group.parallelism(self.vertices));
+        let cause = "the parallelism is outside min-parallelism and max-parallelism";
+        self.groups.iter().any(is_outside).then(|| self.proposal(parallelism, cause.into(), None))
+    }
+
+    /// Returns a rescale if that frees enough slots. A vertex loses at most half of its subtasks in one step.
+    fn shrinkage(&self, peak: &[u32]) -> Option<Proposal> {
+        let current: Vec<_> = self.vertices.iter().map(|vertex| vertex.parallelism).collect();
+        let mut lowest = current.clone();
+        for group in &self.groups {
+            let (before, needed) = (group.parallelism(self.vertices), peak[group.members[0]]);
+            let lowered = group.aligned(self.vertices, needed.max(before.div_ceil(2)), needed);
+            group.set(&mut lowest, lowered.min(before));
+        }
+        let (before, after) = (slots(self.vertices, &current), slots(self.vertices, &lowest));
+        let step = self.conditions.slots_per_step.max(1);
+        if after.div_ceil(step) >= before.div_ceil(step) || f64::from(after) > SHRINK_TO * f64::from(before) {
+            return None;
+        }
+        // A vertex that fits into the remaining slots keeps its subtasks.
+        let (remaining, mut parallelism) = (widest(self.vertices, &lowest), current.clone());
+        let is_too_wide = |at: &usize| current[*at] > remaining[self.vertices[*at].sharing_group.as_str()];
+        for group in self.groups.iter().filter(|group| group.members.iter().any(is_too_wide)) {
+            group.set(&mut parallelism, lowest[group.members[0]]);
+        }
+        let at = self.busiest((0..current.len()).filter(is_too_wide))?;
+        let after = self.conditions.policy.scale_down_after;
+        let cause = format!("the job has needed fewer slots for {after}; {}", self.busy_text(at));
+        Some(self.proposal(parallelism, cause, Some(at)))
+    }
+
+    /// Explains the busiest vertex that stays overloaded with the highest parallelism that it may get, and has that.
+    fn limit(&self) -> Option<String> {
+        let at_limit =
+            self.groups.iter().filter(|group| group.parallelism(self.vertices) >= self.range(group).1);
+        let members = at_limit.flat_map(|group| group.members.iter().copied());
+        // Part of the busy time, such as that of checkpoints, does not grow with the rate. So a forecast is not reported.
+        let is_limiting = |at: &usize| {
+            self.is_overloaded(*at, &self.asked)
+                && self.loads[*at].busiest >= Some(self.conditions.policy.target_utilization.share())
+        };
+        let at = self.busiest(members.filter(is_limiting))?;
+        let group = self.groups.iter().find(|group| group.members.contains(&at))?;
+        let (Conditions { policy, fixed, .. }, vertex) = (self.conditions, &self.vertices[at]);
+        let most = group.most(self.vertices, fixed);
+        let why = if let Some((at, baseline)) = self.stuck(group) {
+            self.useless_growth(at, baseline)
+        } else if self.garbage_collection >= MAX_GARBAGE_COLLECTION {
+            let share = percent(self.garbage_collection);
+            format!("a TaskManager spends {share} of its time in garbage collection, and needs more memory")
+        } else if let Some(count) = vertex.partitions.filter(|count| *count <= vertex.parallelism) {
+            format!("its source has only {count} partitions")
+        } else if group.members.iter().any(|at| self.loads[*at].busiest.is_none()) {
+            "it is connected to a legacy source, whose load Flink does not report".to_owned()
+        } else if most <= policy.max_parallelism {
+            program_limit(group, self.vertices, fixed)
+        } else if is_skewed(vertex, &self.loads[at]) {
+            format!("max-parallelism is {}; {}", policy.max_parallelism, self.skew_text(at))
+        } else {
+            format!("max-parallelism is {}", policy.max_parallelism)
+        };
+        Some(format!("{}; it stays at {}, because {why}", self.symptoms(at), vertex.parallelism))
+    }
+
+    fn useless_growth(&self, at: usize, baseline: &Baseline) -> String {
+        let (vertex, load) = (&self.vertices[at], &self.loads[at]);
+        let speedup = baseline.speedup(load).unwrap_or(1.0);
+        let cause = match is_skewed(vertex, load) {
+            true => self.skew_text(at),
+            false => {
+                "its subtasks wait for something that they share, such as a slow sink or the CPUs".into()
+            }
+        };
+        format!(
+            "the growth from {} has made it only {speedup:.1} times as fast: {cause}",
+            baseline.parallelism
+        )
+    }
+
+    fn skew_text(&self, at: usize) -> String {
+        let mean = percent(self.loads[at].mean_busy);
+        format!("its load is skewed, as by a hot key, and the average subtask is {mean} busy")
+    }
+
+    fn busiest(&self, among: impl Iterator<Item = usize>) -> Option<usize> {
+        let busy = |at: &usize| self.loads[*at].busiest.unwrap_or(0.0);
+        among.max_by(|one, other| busy(one).total_cmp(&busy(other)))
+    }
+
+    fn busy_text(&self, at: usize) -> String {
+        format!(
+            "{} is {} busy",
+            short_name(&self.vertices[at]),
+            percent(self.loads[at].busiest.unwrap_or(0.0))
+        )
+    }
+
+    /// Describes an overloaded vertex, and the longest lag as the time in which it has arrived.
+    fn symptoms(&self, at: usize) -> String {
+        let lags = self.loads.iter().filter_map(|load| load.source).filter_map(|source| {
+            let seconds = source.lag? / source.arrived[1].max(source.read[0]);
+            (seconds.is_finite() && seconds >= 1.0)
+                .then_some((seconds as u64, source.arrived[0] > source.read[0]))
+        });
+        let Some((seconds, is_growing)) = lags.max() else { return self.busy_text(at) };
+        let lag =
+            TimeLimit::from(Duration::from_secs(if seconds < 120 { seconds } else { seconds / 60 * 60 }));
+        format!("lag is {lag}{}; {}", if is_growing { " and growing" } else { "" }, self.busy_text(at))
+    }
+
+    fn proposal(&self, parallelism: Vec<u32>, cause: String, subject: Option<usize>) -> Proposal {
+        let measured = self.vertices.iter().zip(self.loads);
+        let throughput =
+            measured.filter_map(|(vertex, load)| Some((vertex.id.clone(), records_per_hour(load)?)));
+        let (vertices, throughput) = (self.vertices.to_vec(), throughput.collect());
+        Proposal { vertices, parallelism, cause, limit: None, throughput, subject }
+    }
+}

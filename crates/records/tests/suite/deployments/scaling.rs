@@ -1,0 +1,194 @@
+//! Tests how a deployment passes on, gates and keeps the rescales of its jobs.
+
+use meta_client::record::{from_bytes, to_bytes};
+use records::deployments::{Change, Status};
+use records::keys::JobOwnerKey;
+use records::progress::VertexReading;
+use records::record::{Autoscale, AutoscaleMode, Deployment, Job, RescaleRequest};
+use records::scaling::{self, Decision, Proposal};
+use records::{JobId, Plan, Rejection, View, quotas};
+
+use super::model::{Config, Model};
+
+fn autoscale(mode: AutoscaleMode) -> Option<Autoscale> {
+    let mut policy = Autoscale::default();
+    (policy.max_parallelism, policy.mode) = (24, mode);
+    Some(policy)
+}
+
+fn autoscaled(config: Config) -> Model {
+    let mut model = Model::of(config);
+    model.policy.autoscale = autoscale(AutoscaleMode::Apply);
+    model.apply("v1");
+    model.settle(Status::Running);
+    model
+}
+
+fn as_owner(model: &Model, step: impl Fn(&View, &JobId, i64) -> Result<Plan<()>, Rejection>) {
+    let (id, _) = model.job().unwrap();
+    let epoch = model.world.view().created_at(&JobOwnerKey::new(&id)).unwrap().unwrap();
+    model.world.must(|view| step(view, &id, epoch));
+}
+
+/// Takes the owner's decision to scale the operator `a` from 1 to this parallelism, and lets the deployment see it.
+fn scale(model: &mut Model, parallelism: u32) {
+    let (id, name) = ("a".to_owned(), "enrich".to_owned());
+    let vertex = VertexReading { id, name, parallelism: 1, max_parallelism: 128, ..VertexReading::default() };
+    let request = RescaleRequest { parallelism, ..RescaleRequest::default() };
+    let granted = Proposal::requested(vec![vertex], &Default::default(), &request);
+    let known = model.job().unwrap().1.scaling();
+    let (follows, now_ms) = (known.status.last_number(), model.flink.now_ms);
+    let decision = Decision { granted, shortage: None, request: known.request, follows, now_ms };
+    // A retry after a lost response.
+    for _ in 0..2 {
+        as_owner(model, |view, id, epoch| scaling::decide(view, id, epoch, &decision));
+    }
+    model.step();
+}
+
+/// Returns the parallelism of `a` and the slots with which the next job starts.
+fn next_start(model: &mut Model) -> (Option<u32>, u32) {
+    let before = model.job().map(|(id, _)| id);
+    model.until(|model| model.job().is_some_and(|(id, _)| Some(id) != before));
+    let (_, job) = model.job().unwrap();
+    (job.scaling().status.parallelism.get("a").copied(), job.application().unwrap().slots)
+}
+
+/// FLINK-32589.
+#[test]
+fn scaled_values_survive_the_same_file_an_upgrade_a_rollback_and_a_failover() {
+    let mut model = autoscaled(Config::application());
+    scale(&mut model, 3);
+    assert_eq!((model.record().scaling().rescales, model.record().scaling().slots), (1, 3));
+    assert_eq!(model.record().events.last().unwrap().text, "rescale: requested by a user; enrich 1 to 3");
+    let changed = model.apply("v1");
+    assert!(!changed.is_new && changed.differences.is_empty());
+
+    model.parallelism = 2;
+    assert!(model.apply("v2").warnings.iter().any(|warning| warning.contains("min-parallelism")));
+    assert_eq!(next_start(&mut model), (Some(3), 3));
+    model.settle(Status::Running);
+    model.apply("broken");
+    assert_eq!([next_start(&mut model), next_start(&mut model)], [(Some(3), 3); 2]);
+    model.kill_node();
+    model.settle(Status::Running);
+    assert_eq!((model.record().scaling().parallelism["a"], model.record().scaling().rescales), (3, 1));
+
+    model.policy.autoscale.as_mut().unwrap().max_parallelism = 2;
+    model.apply("v3");
+    assert_eq!(next_start(&mut model), (Some(2), 2));
+}
+
+#[test]
+fn a_reset_or_the_removal_of_the_autoscaler_returns_to_the_programs_parallelism() {
+    for removes in [false, true] {
+        let mut model = autoscaled(Config { is_adaptive: true, ..Config::application() });
+        scale(&mut model, 3);
+        if removes {
+            model.policy.autoscale = None;
+            assert!(model.apply("v1").is_new);
+        } else {
+            model.request(Change::ResetScaling, None).unwrap();
+        }
+        assert_eq!(next_start(&mut model), (None, 0));
+        model.settle(Status::Running);
+        assert!(model.record().scaling().parallelism.is_empty());
+    }
+}
+
+#[test]
+fn recommending_restarts_nothing() {
+    for first in [None, autoscale(AutoscaleMode::Apply)] {
+        let mut model = Model::of(Config::application());
+        model.policy.autoscale = first;
+        model.apply("v1");
+        model.settle(Status::Running);
+        model.policy.autoscale = autoscale(AutoscaleMode::Recommend);
+        assert!(!model.apply("v1").is_new);
+        model.step();
+        scale(&mut model, 3);
+        assert_eq!(model.record().scaling().rescales, 0);
+    }
+}
+
+#[test]
+fn a_job_that_would_lose_state_is_not_rescaled() {
+    let mut model = autoscaled(Config { has_checkpoints: false, ..Config::application() });
+    scale(&mut model, 3);
+    let ((id, job), request) =
+        (model.job().unwrap(), RescaleRequest { parallelism: 2, ..Default::default() });
+    assert_eq!(job.scaling().status, Default::default());
+    let rejection = scaling::request_rescale(&model.world.view(), &id, &request).err().unwrap();
+    assert!(rejection.text.ends_with("the job takes no checkpoints"), "{rejection}");
+}
+
+#[test]
+fn a_job_that_is_being_replaced_is_not_rescaled() {
+    let mut model = autoscaled(Config::starting_early());
+    model.apply("hangs");
+    model.run_for(10);
+    scale(&mut model, 3);
+    assert_eq!(model.record().scaling().rescales, 0);
+}
+
+#[test]
+fn task_managers_are_granted_within_the_quota_and_the_free_capacity() {
+    let model = autoscaled(Config::application());
+    let set_quota = |model: &Model, memory: &str| {
+        let caps = serde_json::from_value(serde_json::json!({ "memory": memory })).unwrap();
+        model.world.must(|view| quotas::set(view, quotas::DEFAULT, caps));
+    };
+    set_quota(&model, "5GiB");
+    as_owner(&model, |view, id, epoch| scaling::request_slots(view, id, epoch, 8));
+    for (slots, shortage) in [(2, "quota"), (3, "the nodes are busy")] {
+        model.world.commit(model.plan()).unwrap();
+        let (_, job) = model.job().unwrap();
+        assert_eq!(job.application().unwrap().slots, slots);
+        assert!(job.scaling().shortage.unwrap().contains(shortage), "{:?}", job.scaling());
+        set_quota(&model, "1TiB");
+    }
+}
+
+#[test]
+fn dump() {
+    let mut model = autoscaled(Config::application());
+    as_owner(&model, |view, id, epoch| scaling::request_slots(view, id, epoch, 3));
+    model.world.commit(model.plan()).unwrap();
+    scale(&mut model, 3);
+    as_owner(&model, |view, id, epoch| {
+        scaling::update_scaling(view, id, epoch, |it| {
+            it.fixed = Some(["b".to_owned()].into());
+            it.baselines.insert(
+                "a".into(),
+                records::record::Baseline {
+                    parallelism: 1,
+                    records_per_hour: 72000,
+                    at_ms: 1 << 40,
+                    has_helped: Some(true),
+                },
+            );
+            it.request =
+                Some(RescaleRequest { operator: Some("a".into()), parallelism: 4, user: Some("ada".into()) });
+            it.shortage = Some("the nodes are busy".into());
+            it.status.advice =
+                serde_json::from_str(r#"{"text":"max-parallelism is 3","is-limit":true}"#).unwrap();
+        })
+    });
+    model.world.commit(model.plan()).unwrap();
+    std::fs::write("/tmp/w/d.json", to_bytes(&model.record())).unwrap();
+    std::fs::write("/tmp/w/j.json", to_bytes(&model.job().unwrap().1)).unwrap();
+}
+
+#[test]
+fn the_stored_forms_of_scaling_are_pinned() {
+    let stored = [
+        include_str!("../../../testdata/deployment-with-scaling.json"),
+        include_str!("../../../testdata/job-with-scaling.json"),
+    ];
+    let record: Deployment = from_bytes(stored[0].as_bytes()).unwrap();
+    let job: Job = from_bytes(stored[1].as_bytes()).unwrap();
+    assert_eq!([to_bytes(&record), to_bytes(&job)], stored.map(str::trim_end));
+    assert_eq!(record.policy.autoscale, job.scaling().policy);
+    assert_eq!(record.scaling().parallelism, job.scaling().status.parallelism);
+    assert_eq!(job.application().unwrap().slots, record.scaling().slots);
+}

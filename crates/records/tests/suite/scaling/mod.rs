@@ -1,0 +1,114 @@
+//! Tests the autoscaler against a model of a job whose records flow at known rates.
+
+mod failures;
+mod model;
+mod settling;
+
+use self::model::{Operator, Stream};
+
+#[test]
+fn a_fivefold_rise_takes_at_most_two_steps_and_its_lag_is_gone_in_time() {
+    for offset in 0..6 {
+        let mut stream = Stream::pipeline(2, 24.0);
+        stream.run(120 + 10 * offset);
+        stream.rate = 120.0;
+        stream.run(600);
+        assert!(stream.lag < 1.0, "{}", stream.lag);
+        stream.run(7200);
+        assert!(matches!(stream.slots()[..], [9 | 10] | [_, 9 | 10]), "{:?}", stream.rescales);
+    }
+}
+
+#[test]
+fn a_reason_names_the_lag_the_operator_and_the_change() {
+    let mut stream = Stream::pipeline(4, 120.0);
+    stream.lag = 30_000.0;
+    stream.run(70);
+    assert_eq!(stream.rescales[0].1, "lag is 4m and growing; enrich is 100% busy; 4 to 13");
+}
+
+#[test]
+fn growth_stops_at_a_hot_key_and_goes_on_when_it_is_gone() {
+    for (hot_share, rate) in [(0.6, 50.0), (0.3, 100.0), (0.9, 25.0)] {
+        let mut stream = Stream::pipeline(2, rate);
+        (stream.operators[1].hot_share, stream.policy.max_parallelism) = (hot_share, 100);
+        stream.run(3 * 86_400);
+        assert!(stream.rescales.len() <= 2, "{:?}", stream.rescales);
+        assert!(stream.limit().contains("skewed"), "{}", stream.limit());
+
+        (stream.operators[1].hot_share, stream.lag, stream.rate) = (0.0, 0.0, 1000.0);
+        stream.run(1800);
+        assert!(stream.lag < 1.0 && stream.limit().is_empty(), "{:?}", stream.rescales);
+    }
+}
+
+#[test]
+fn growth_stops_at_a_slow_sink_and_leaves_the_other_operators_alone() {
+    let mut stream = Stream::pipeline(2, 30.0);
+    stream.operators[2].shared_limit = 15.0;
+    stream.run(7200);
+    assert!(stream.rescales.len() <= 2 && stream.operators[1].parallelism <= 4, "{:?}", stream.rescales);
+    assert!(
+        stream.limit().contains("sink is 100% busy") && stream.limit().contains("slow sink"),
+        "{}",
+        stream.limit()
+    );
+}
+
+#[test]
+fn an_operator_that_is_fixed_at_one_stays_and_is_named() {
+    let mut stream = Stream::pipeline(1, 100.0);
+    stream.operators[2].capacity = 40.0;
+    stream.fixed.insert("sink".into());
+    stream.run(3600);
+    assert_eq!(stream.parallelism(), [1, 3, 1], "enrich is sized for what the sink takes");
+    assert!(
+        stream.limit().ends_with("it stays at 1, because the program has fixed sink at 1"),
+        "{}",
+        stream.limit()
+    );
+}
+
+#[test]
+fn a_source_gets_no_more_subtasks_than_it_has_partitions() {
+    let mut stream =
+        Stream::new(vec![Operator { partitions: Some(6), ..Operator::new("source", &[], 10.0) }], 90.0);
+    stream.run(3600);
+    assert_eq!(stream.parallelism(), [6]);
+    assert!(stream.limit().ends_with("its source has only 6 partitions"), "{}", stream.limit());
+}
+
+#[test]
+fn operators_with_a_forward_connection_keep_one_parallelism() {
+    let mut stream = Stream::pipeline(1, 50.0);
+    stream.operators[2].is_forward = true;
+    stream.run(1800);
+    assert_eq!(stream.parallelism(), [1, 4, 4]);
+}
+
+#[test]
+fn the_lag_of_a_throttled_source_is_no_reason_to_grow() {
+    let mut stream = Stream::pipeline(4, 100.0);
+    (stream.throttle, stream.lag) = (50.0, 1e6);
+    stream.run(3600);
+    assert_eq!(stream.rescales, []);
+}
+
+#[test]
+fn new_limits_apply_without_a_delay() {
+    let mut stream = Stream::pipeline(8, 100.0);
+    stream.policy.max_parallelism = 6;
+    stream.run(120);
+    assert_eq!(stream.parallelism(), [1, 6, 1]);
+    stream.policy.min_parallelism = 2;
+    stream.run(120);
+    assert_eq!(stream.parallelism(), [2, 6, 2]);
+}
+
+#[test]
+fn a_job_shrinks_only_if_that_empties_a_task_manager() {
+    let mut stream = Stream::pipeline(4, 10.0);
+    stream.slots_per_step = 4;
+    stream.run(7200);
+    assert_eq!(stream.rescales, []);
+}

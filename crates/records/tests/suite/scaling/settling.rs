@@ -1,0 +1,58 @@
+//! Checks on generated graphs that the autoscaler comes to rest, within its limits and with enough capacity.
+
+use proptest::collection::vec;
+use proptest::prelude::{Strategy, any};
+use proptest::sample::{Index, select};
+use proptest::test_runner::{Config, RngSeed, TestRunner};
+
+use super::model::{Operator, Stream};
+
+fn graphs() -> impl Strategy<Value = Vec<Operator>> {
+    let parts = select(vec![None, Some(7), Some(12), Some(128), Some(720)]);
+    let operator = (vec(any::<Index>(), 0..3), 5.0..500.0, 0.05..3.0, parts, 1..8_u32, 0..8_u8);
+    vec(operator, 1..8).prop_map(|all| {
+        let operator = |(at, (inputs, capacity, selectivity, parts, parallelism, kind)): (
+            usize,
+            (Vec<Index>, _, _, _, u32, _),
+        )| {
+            let mut inputs: Vec<_> = inputs.iter().filter(|_| at > 0).map(|input| input.index(at)).collect();
+            inputs.sort_unstable();
+            inputs.dedup();
+            let (partitions, key_groups) = if inputs.is_empty() { (parts, None) } else { (None, parts) };
+            let hot_share = if kind == 0 && key_groups.is_some() { 0.3 } else { 0.0 };
+            let base = Operator::new(&at.to_string(), &inputs, capacity);
+            Operator { selectivity, partitions, key_groups, parallelism, hot_share, ..base }
+        };
+        all.into_iter().enumerate().map(operator).collect()
+    })
+}
+
+#[test]
+fn it_settles_on_generated_graphs() {
+    let cases = testkit::campaign_size(100, 300);
+    let config =
+        Config { cases, rng_seed: RngSeed::Fixed(69), failure_persistence: None, ..Config::default() };
+    let outcome = TestRunner::new(config).run(&(graphs(), vec(1.0..300.0, 1..3)), |(operators, rates)| {
+        let mut stream = Stream::new(operators, 0.0);
+        stream.policy.scale_down_after = "5m".parse().unwrap();
+        for rate in rates {
+            (stream.rate, stream.lag, stream.rescales) = (rate, 0.0, Vec::new());
+            stream.run(3 * 3600);
+            let count = stream.rescales.len();
+            stream.run(1800);
+            let is_at_rest = stream.rescales.len() == count;
+            assert!(count <= 8 && is_at_rest, "{:#?}", stream.rescales);
+            assert!(
+                stream.lag < 60.0 * rate || !stream.limit().is_empty(),
+                "{} {:#?}",
+                stream.lag,
+                stream.rescales
+            );
+            let is_allowed =
+                |it: &Operator| it.parallelism <= it.key_groups.or(it.partitions).unwrap_or(24).min(24);
+            assert!(stream.operators.iter().all(is_allowed));
+        }
+        Ok(())
+    });
+    outcome.unwrap();
+}

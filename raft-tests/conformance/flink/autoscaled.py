@@ -1,0 +1,126 @@
+"""Runs jobs/kafka/Enrich.java as a deployment with an autoscaler, sets the rate of its input, and checks its output."""
+import json
+import subprocess
+import time
+from collections import Counter
+from contextlib import ExitStack
+from pathlib import Path
+from typing import Any
+
+from scene import HERE, ask, check_quietly, until
+from services import JAVA, KAFKA_CONNECTOR, Kafka, fetch_jar, launch, line_of
+from tally import Deployment
+from testbed import Testbed
+
+SOURCES = HERE / "jobs/kafka"
+WITHIN = 300
+SLEEP_MILLIS = 50
+# The records that a subtask processes in a second.
+CAPACITY = 1000 / SLEEP_MILLIS
+UTILIZATION = 0.7
+CATCH_UP_SECONDS = 240
+POLICY = {"max-parallelism": 24, "catch-up": f"{CATCH_UP_SECONDS}s", "window": "30s", "scale-down-after": "30s"}
+CONFIG = {
+    "execution.checkpointing.interval": "10 s", "pipeline.max-parallelism": 720, "jobmanager.memory.process.size": "900m",
+    # Small buffers keep the backlog of a slow job in Kafka, where its lag is measured.
+    "taskmanager.memory.segment-size": "8kb",
+    # These save CPU time, so that two cores can run a dozen JVMs.
+    "execution.buffer-timeout.interval": "500 ms", "heartbeat.interval": "5000",
+    # The optimizing compiler would take the CPUs that the start of further JVMs needs.
+    "env.java.opts.jobmanager": "-XX:TieredStopAtLevel=1", "env.java.opts.taskmanager": "-XX:TieredStopAtLevel=1",
+}
+
+
+class Site:
+    """A cluster, a Kafka broker, and the job's JAR."""
+
+    def __init__(self, stack: ExitStack, home: Path, program: Path, place: Path, mode: str, slots: int) -> None:
+        self.stack, self.place, self.mode = stack, place, mode
+        self.connector = [fetch_jar(artifact) for artifact in KAFKA_CONNECTOR[line_of(home)]]
+        session = {"jobmanager.scheduler": "adaptive", "taskmanager.memory.segment-size": "8kb"} if mode == "session" else {}
+        node = {"node.slots": str(slots), "node.memory": f"{slots + 8}GiB"}
+        self.testbed = Testbed(stack, home, program, place, mode, "file", session, node)
+        self.kafka = Kafka(stack, place)
+        classes, self.jar = place / "classes", place / "Enrich.jar"
+        class_path = ":".join(map(str, [home / "lib/*", *self.connector]))
+        javac = ["javac", "--release", "11", "-nowarn", "-proc:none", "-cp", class_path]
+        subprocess.run([*javac, "-d", classes, SOURCES / "Enrich.java"], check=True)
+        subprocess.run(["jar", "--create", "--file", self.jar, "--main-class", "Enrich", "-C", classes, "."], check=True)
+
+
+class Autoscaled:
+    """One deployment with its topics. It starts with this parallelism, and without input."""
+
+    def __init__(self, site: Site, name: str, parallelism: int, slots_each: int = 1, **policy: object) -> None:
+        self.site, self.name, self.directory = site, name, site.place / name
+        self.directory.mkdir()
+        self.set_rate(0)
+        load = [*JAVA, "-cp", site.kafka.class_path, str(SOURCES / "Load.java"), site.kafka.address, name, str(self.directory)]
+        self.load = launch(site.stack, load, self.directory / "load.log")
+        self.deployment = Deployment(site.testbed.metactl, site.testbed.ours.endpoints, site.jar, name)
+        self.deployment.timeout = WITHIN
+        self.run: dict[str, object] = {
+            "classpath": [str(jar) for jar in site.connector], "args": [site.kafka.address, name, str(SLEEP_MILLIS)],
+            "parallelism": parallelism, "config": {"execution.checkpointing.interval": "5 s"},
+        }
+        if site.mode == "application":
+            self.run |= {"mode": "application", "memory": "1GiB", "config": CONFIG | {"taskmanager.numberOfTaskSlots": slots_each}}
+        until("the topics exist", (self.directory / "produced").exists, WITHIN)
+        self.apply(**policy)
+
+    def apply(self, **policy: object) -> None:
+        """Repeats the command if it meets a dispatcher that is being killed."""
+        command = self.deployment.write_file(self.run, autoscale=POLICY | policy)
+        until("the file is applied", lambda: self.deployment.ctl(*command, "--wait")[0] == 0, WITHIN)
+
+    def set_rate(self, rate: float, hot_share: float = 0) -> None:
+        written = self.directory / "rate.new"
+        written.write_text(f"{rate} {hot_share}")
+        written.rename(self.directory / "rate")
+
+    def get(self, route: str) -> dict[str, Any]:
+        url = f"{self.site.testbed.ours.dispatchers[0]}/deployments/{self.name}{route}"
+        body: dict[str, Any] = until("a dispatcher responds", lambda: (response := ask(url))[0] == 200 and response[1])
+        return body
+
+    def scaling(self) -> dict[str, Any]:
+        scaling: dict[str, Any] = self.get("")["scaling"]
+        return scaling
+
+    def steps(self) -> list[tuple[int, int]]:
+        """Returns the slots before and after each of the last ten rescales."""
+        return [(decision["slots-before"], decision["slots"]) for decision in self.scaling()["decisions"]]
+
+    def advice(self) -> str:
+        return str((self.scaling()["advice"] or {}).get("text", ""))
+
+    def parallelism(self) -> list[int]:
+        """Returns that of the source, of enrich and of the sink, as Flink has last reported it."""
+        sample = until("a sample", lambda: self.get("/metrics")["sample"])
+        return [operator["parallelism"] for operator in sample["operators"]]
+
+    def task_managers(self) -> int:
+        """Counts those that the application has, whether they run or not."""
+        record = self.deployment.ok("get", "--print-value-only", f"/job/{self.get('')['job']}")
+        return len(json.loads(record)["application"]["task_managers"])
+
+    def backlog(self) -> int:
+        """Checks the whole output, and returns the number of records that are produced but not committed."""
+        check_quietly("the producer and the consumer run", self.load.poll() is None, self.directory / "load.log")
+        counts: Counter[str] = Counter()
+        # The last line may be incomplete.
+        for line in (self.directory / "output").read_text().split("\n")[:-1]:
+            key, sequence, count = line.split()
+            counts[key] += 1
+            check_quietly("the output and the state are exact", int(sequence) == int(count) == counts[key], (self.name, line))
+        return int((self.directory / "produced").read_text()) - counts.total()
+
+    def end(self) -> None:
+        """Stops the input, waits until all of it is committed, and deletes the deployment."""
+        self.set_rate(0)
+        time.sleep(1)
+        until(f"{self.name} has committed every record", lambda: self.backlog() == 0 or time.sleep(1), 3 * WITHIN)
+        for decision in self.scaling()["decisions"]:
+            print(f"  {self.name}: {decision['reason']}", flush=True)
+        print(f"ok: the {(self.directory / 'produced').read_text()} records of {self.name} are exact", flush=True)
+        until("it is deleted", lambda: self.deployment.ctl("deployment", "delete", "--force", self.name)[0] in (0, 5))

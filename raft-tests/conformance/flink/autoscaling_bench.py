@@ -1,0 +1,138 @@
+#!/usr/bin/env python3
+"""Measures the autoscaler beside an ideal that is computed from the known rates, and prints a table.
+
+`autoscaling_bench.py FLINK_HOME METASTORED DIR [LOAD]...`. The loads are day, steady, hot_key and rise; the default is all. The day
+runs beside the others. The dispatcher is killed every 45 seconds, and the output of every load must be exact.
+"""
+import math
+import os
+import random
+import signal
+import sys
+import threading
+import time
+from concurrent.futures import ThreadPoolExecutor
+from contextlib import ExitStack
+from pathlib import Path
+
+from autoscaled import CAPACITY, CATCH_UP_SECONDS, UTILIZATION, WITHIN, Autoscaled, Site
+from hosts import jvms
+from scene import until
+
+DAY_SECONDS = 1200
+KILL_EVERY_SECONDS = 45
+# A job without lag has yet to commit the records of up to one checkpoint interval, and those in its buffers.
+UNCOMMITTED_SECONDS = 15
+CAUGHT_UP_SECONDS = 5
+
+
+def ideal_slots(rate: float) -> int:
+    return math.ceil(rate / (CAPACITY * UTILIZATION))
+
+
+def rise(site: Site) -> str:
+    job, rate = Autoscaled(site, "rise", ideal_slots(24), slots_each=2), 24
+    job.set_rate(rate)
+    time.sleep(45)
+    job.set_rate(5 * rate)
+    began = time.monotonic()
+    until("a lag builds up", lambda: job.backlog() > 5 * rate * UNCOMMITTED_SECONDS)
+    # Just after a commit, only the lag is left.
+    until("the lag is gone", lambda: job.backlog() < 5 * rate * CAUGHT_UP_SECONDS or time.sleep(1), 3 * WITHIN)
+    seconds = time.monotonic() - began
+    # Long enough for a reversal.
+    time.sleep(90)
+    steps = job.steps()
+    job.end()
+    reversals = sum(after < before for before, after in steps)
+    return (f"rises fivefold | {len(steps)} rescales {steps}, {reversals} reversals, ideal {ideal_slots(5 * rate)} slots; "
+            f"the lag is gone after {seconds:.0f} s of a catch-up of {CATCH_UP_SECONDS} s")
+
+
+def day(site: Site) -> str:
+    def rate_at(seconds: float) -> float:
+        return 12 + 110 * math.sin(math.pi * seconds / DAY_SECONDS) ** 4
+
+    job = Autoscaled(site, "day", ideal_slots(rate_at(0)))
+    began = last = time.monotonic()
+    used = ideal = worst = 0.0
+    while last - began < DAY_SECONDS:
+        job.set_rate(rate := rate_at(last - began))
+        time.sleep(3)
+        count, worst = job.task_managers(), max(worst, job.backlog() / rate)
+        elapsed, last = time.monotonic() - last, time.monotonic()
+        used, ideal = used + count * elapsed, ideal + ideal_slots(rate) * elapsed
+    rescales, fixed = job.scaling()["rescales"], ideal_slots(rate_at(DAY_SECONDS / 2)) * (last - began)
+    job.end()
+    return (f"a day's curve | {used / ideal:.2f} of the ideal's slot-seconds, {used / fixed:.2f} of those of a fixed size; "
+            f"{rescales} rescales; at most {worst:.0f} s of input uncommitted")
+
+
+def steady(site: Site) -> str:
+    job, chance = Autoscaled(site, "steady", ideal_slots(48)), random.Random(69)
+
+    def noise(seconds: int) -> None:
+        for _ in range(seconds // 5):
+            job.set_rate(48 * chance.uniform(0.7, 1.3))
+            time.sleep(5)
+
+    def jvm(process: int) -> int:
+        owner = until("the dispatcher responds", lambda: jobs_or_none(job))[process]
+        return int(until("the process runs", lambda: next(iter(jvms(owner)), None)))
+
+    noise(60)
+    for process in (1, 0):
+        os.kill(jvm(process), signal.SIGKILL)
+        noise(90)
+    # Its metrics are missing, and its heartbeats do not time out yet.
+    os.kill(paused := jvm(2), signal.SIGSTOP)
+    noise(25)
+    os.kill(paused, signal.SIGCONT)
+    noise(90)
+    steps = job.steps()
+    job.end()
+    return f"steady, with noise, two kills and a paused TaskManager | {len(steps)} rescales {steps}"
+
+
+def jobs_or_none(job: Autoscaled) -> list[str] | None:
+    try:
+        return job.site.testbed.jobs(job.deployment)
+    except SystemExit:
+        return None
+
+
+def hot_key(site: Site) -> str:
+    job = Autoscaled(site, "hot", 2, slots_each=4)
+    job.set_rate(50, hot_share=0.6)
+    reason = until("the autoscaler stops", lambda: job.advice() or time.sleep(1), 2 * WITHIN)
+    time.sleep(60)
+    steps = job.steps()
+    job.end()
+    return f"one hot key | {len(steps)} rescales {steps}; {reason}"
+
+
+def kill_dispatchers(site: Site, is_done: threading.Event) -> int:
+    kills = 0
+    while not is_done.wait(KILL_EVERY_SECONDS):
+        site.testbed.ours.script("start", site.testbed.ours.kill("dispatcher-1"))
+        kills += 1
+    return kills
+
+
+def main() -> None:
+    loads = {load.__name__: load for load in (day, steady, hot_key, rise)}
+    chosen = [loads[name] for name in sys.argv[4:] or loads]
+    with ExitStack() as stack, ThreadPoolExecutor(1) as killer:
+        home, program, place = (Path(argument).resolve() for argument in sys.argv[1:4])
+        site, is_done = Site(stack, home, program, place, "application", slots=48), threading.Event()
+        kills = killer.submit(kill_dispatchers, site, is_done)
+        try:
+            with ThreadPoolExecutor(2) as lanes:
+                for row in lanes.map(lambda load: load(site), chosen):
+                    print(f"| {row} |", flush=True)
+        finally:
+            is_done.set()
+        print(f"The dispatcher was killed {kills.result()} times.")
+
+
+main()
