@@ -119,7 +119,7 @@ class Autoscaled:
         """Stops the input, waits until all of it is committed, and deletes the deployment."""
         self.set_rate(0)
         time.sleep(1)
-        until(f"{self.name} has committed every record", lambda: self.backlog() == 0 or time.sleep(1), 3 * WITHIN)
+        until(f"{self.name} has committed every record", lambda: self.backlog() == 0, 3 * WITHIN, every=1)
         for decision in self.scaling()["decisions"]:
             print(f"  {self.name}: {decision['reason']}", flush=True)
         print(f"ok: the {(self.directory / 'produced').read_text()} records of {self.name} are exact", flush=True)

@@ -38,7 +38,7 @@ def rise(site: Site) -> str:
     began = time.monotonic()
     until("a lag builds up", lambda: job.backlog() > 5 * rate * UNCOMMITTED_SECONDS)
     # Just after a commit, only the lag is left.
-    until("the lag is gone", lambda: job.backlog() < 5 * rate * CAUGHT_UP_SECONDS or time.sleep(1), 3 * WITHIN)
+    until("the lag is gone", lambda: job.backlog() < 5 * rate * CAUGHT_UP_SECONDS, 3 * WITHIN, every=1)
     seconds = time.monotonic() - began
     # Long enough for a reversal.
     time.sleep(90)
@@ -104,7 +104,7 @@ def jobs_or_none(job: Autoscaled) -> list[str] | None:
 def hot_key(site: Site) -> str:
     job = Autoscaled(site, "hot", 2, slots_each=4)
     job.set_rate(50, hot_share=0.6)
-    reason = until("the autoscaler stops", lambda: job.advice() or time.sleep(1), 2 * WITHIN)
+    reason = until("the autoscaler stops", lambda: job.advice() or None, 2 * WITHIN, every=2)
     time.sleep(60)
     steps = job.steps()
     job.end()

@@ -49,14 +49,14 @@ def ask(url, method="GET", body=None, kind="application/json", within=20):
         return None, None
 
 
-def until(what, look, within=WITHIN):
+def until(what, look, within=WITHIN, every=0.2):
     """The first answer of `look` that is not None or False."""
     end = time.monotonic() + within
     while time.monotonic() < end:
         found = look()
         if found not in (None, False):
             return found
-        time.sleep(0.2)
+        time.sleep(every)
     raise SystemExit(f"FAILED: not within {within} s: {what}")
 
 

@@ -39,7 +39,7 @@ const EXAMPLES: &str = "Example:
 Exits 1 if there is a violation: records that contradict each other or cannot be read, or a package that is LOST.
 A package that lacks only some copies, or whose nodes are down, is a warning. So are unrepaired damage on a
 replica's disk, a process that has not loaded the current certificates or revocations, a secret whose key a dispatcher
-lacks, an unhealthy deployment, a node that cannot reach a dispatcher, and a Flink cluster that has jobs and no leader.";
+lacks, a deployment that is unhealthy or cannot grow, a node that cannot reach a dispatcher, and a Flink cluster that has jobs and no leader.";
 
 /// Check that all records are consistent, and that every package has an intact copy.
 #[derive(Debug, Args)]
@@ -176,6 +176,8 @@ fn check_deployments(view: &View) -> Result<Vec<String>, Failure> {
         } else {
             warnings.extend(record.problems().iter().map(|problem| unhealthy_deployment(&name, problem)));
         }
+        let limit = record.scaling().advice.as_ref().filter(|advice| advice.is_limit);
+        warnings.extend(limit.map(|limit| format!("deployment {name} cannot grow: {}", limit.text)));
     }
     Ok(warnings.iter().map(|warning| show::one_line(warning)).collect())
 }

@@ -19,7 +19,6 @@ impl Step<'_> {
     pub(super) fn observe(&mut self, current: &mut CurrentJob, job: &Job) {
         self.record_results(current, &job.snapshots());
         self.note_activity(current, job);
-        self.observe_scaling(current, job);
         if let Some(line) = job.application().and_then(|application| application.version) {
             self.update_generation(current.generation, |generation| generation.flink_line = Some(line));
         }
@@ -31,6 +30,7 @@ impl Step<'_> {
             JobPhase::Starting | JobPhase::Stopping { was_healthy: false } => self.judge(current, job),
             JobPhase::Running | JobPhase::Confirming { .. } | JobPhase::Stopping { .. } => {}
         }
+        self.observe_scaling(current, job);
     }
 
     fn note_activity(&mut self, current: &mut CurrentJob, job: &Job) {

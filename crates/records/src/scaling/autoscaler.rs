@@ -65,7 +65,7 @@ impl Autoscaler {
         let loads = self.window.measure(reading, conditions.policy.window.millis())?;
         let job = Measured::new(&reading.vertices, &loads, conditions, self.window.garbage_collection());
         let needed = job.needed();
-        let peak = self.peak(&needed, reading.now_ms, conditions.policy);
+        let peak = self.peak(&job.kept(&needed), reading.now_ms, conditions.policy);
         let proposal = job.growth(&needed).or_else(|| job.shrinkage(&peak?));
         Some(Outcome { needed, proposal, limit: job.limit(), baselines: job.baselines })
     }
@@ -149,10 +149,15 @@ impl<'a> Measured<'a> {
         under_load.map_or(busy, |baseline| busy.max(load.rate / baseline.expected_rate(vertex, parallelism)))
     }
 
+    /// Returns the busy time above which a vertex grows.
+    fn busy_limit(&self) -> f64 {
+        let target = self.conditions.policy.target_utilization.share();
+        target + (1.0 - target) * GROW_AT
+    }
+
     fn is_overloaded(&self, at: usize, demands: &[Demand]) -> bool {
-        let (busy, target) =
-            (self.loads[at].busiest.unwrap_or(0.0), self.conditions.policy.target_utilization.share());
-        busy * demands[at].certain > target + (1.0 - target) * GROW_AT || busy * demands[at].in_time > 1.0
+        let busy = self.loads[at].busiest.unwrap_or(0.0);
+        busy * demands[at].certain > self.busy_limit() || busy * demands[at].in_time > 1.0
     }
 
     /// Returns the member of a group whose last growth has not helped.
@@ -188,6 +193,17 @@ impl<'a> Measured<'a> {
             group.set(&mut needed, (least..most).find(suffices).unwrap_or(most));
         }
         needed
+    }
+
+    /// Returns the parallelism below which no vertex may shrink. One that is working off a lag keeps what it has.
+    fn kept(&self, needed: &[u32]) -> Vec<u32> {
+        let mut kept = needed.to_vec();
+        for group in &self.groups {
+            if group.members.iter().any(|at| self.loads[*at].busiest >= Some(self.busy_limit())) {
+                group.set(&mut kept, needed[group.members[0]].max(group.parallelism(self.vertices)));
+            }
+        }
+        kept
     }
 
     /// Returns a rescale if a vertex is overloaded, or outside the policy's limits. Other vertices grow with it.

@@ -150,36 +150,6 @@ fn task_managers_are_granted_within_the_quota_and_the_free_capacity() {
 }
 
 #[test]
-fn dump() {
-    let mut model = autoscaled(Config::application());
-    as_owner(&model, |view, id, epoch| scaling::request_slots(view, id, epoch, 3));
-    model.world.commit(model.plan()).unwrap();
-    scale(&mut model, 3);
-    as_owner(&model, |view, id, epoch| {
-        scaling::update_scaling(view, id, epoch, |it| {
-            it.fixed = Some(["b".to_owned()].into());
-            it.baselines.insert(
-                "a".into(),
-                records::record::Baseline {
-                    parallelism: 1,
-                    records_per_hour: 72000,
-                    at_ms: 1 << 40,
-                    has_helped: Some(true),
-                },
-            );
-            it.request =
-                Some(RescaleRequest { operator: Some("a".into()), parallelism: 4, user: Some("ada".into()) });
-            it.shortage = Some("the nodes are busy".into());
-            it.status.advice =
-                serde_json::from_str(r#"{"text":"max-parallelism is 3","is-limit":true}"#).unwrap();
-        })
-    });
-    model.world.commit(model.plan()).unwrap();
-    std::fs::write("/tmp/w/d.json", to_bytes(&model.record())).unwrap();
-    std::fs::write("/tmp/w/j.json", to_bytes(&model.job().unwrap().1)).unwrap();
-}
-
-#[test]
 fn the_stored_forms_of_scaling_are_pinned() {
     let stored = [
         include_str!("../../../testdata/deployment-with-scaling.json"),

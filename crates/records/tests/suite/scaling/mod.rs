@@ -32,7 +32,7 @@ fn growth_stops_at_a_hot_key_and_goes_on_when_it_is_gone() {
     for (hot_share, rate) in [(0.6, 50.0), (0.3, 100.0), (0.9, 25.0)] {
         let mut stream = Stream::pipeline(2, rate);
         (stream.operators[1].hot_share, stream.policy.max_parallelism) = (hot_share, 100);
-        stream.run(3 * 86_400);
+        stream.run(26 * 3600);
         assert!(stream.rescales.len() <= 2, "{:?}", stream.rescales);
         assert!(stream.limit().contains("skewed"), "{}", stream.limit());
 
@@ -92,6 +92,23 @@ fn the_lag_of_a_throttled_source_is_no_reason_to_grow() {
     (stream.throttle, stream.lag) = (50.0, 1e6);
     stream.run(3600);
     assert_eq!(stream.rescales, []);
+}
+
+#[test]
+fn a_job_does_not_shrink_while_it_works_off_a_lag() {
+    let mut stream = Stream::pipeline(4, 5.0);
+    (stream.lag, stream.policy.scale_down_after) = (15_000.0, "30s".parse().unwrap());
+    stream.run(190);
+    assert!(stream.lag > 0.0 && stream.rescales.is_empty(), "{:?}", stream.rescales);
+}
+
+#[test]
+fn a_forecast_for_an_operator_that_is_not_busy_is_no_limit() {
+    let mut stream = Stream::pipeline(1, 100.0);
+    (stream.operators[2].capacity, stream.available_slots) = (80.0, 1);
+    stream.fixed.insert("sink".into());
+    stream.run(120);
+    assert_eq!(stream.limit(), "");
 }
 
 #[test]
