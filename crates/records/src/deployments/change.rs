@@ -266,7 +266,7 @@ fn apply(
     let initial = run.stated.savepoint_path.take();
     run.spec.savepoint_path = None;
     if let Some(autoscale) = &policy.autoscale {
-        warnings.extend(autoscale.prepare(&mut run, record.generation(record.desired).map(|it| &it.run))?);
+        warnings.extend(autoscale.prepare(&mut run, record)?);
     }
     let resets_scaling = record.resets_scaling(policy, &run, &mut warnings);
     if initial != record.initial_savepoint && record.stable.is_none() {
@@ -341,6 +341,10 @@ fn repeat(view: &View, record: &mut Deployment, request: &ChangeRequest) -> Resu
             "resume".to_owned()
         }
     };
+    // The run may be from before the autoscaler was turned on.
+    if let Some(autoscale) = &record.policy.autoscale {
+        autoscale.prepare(&mut source.run, record)?;
+    }
     add(view, record, request, (source.run, (source.user, source.restricted)), cause, request.start.clone())?;
     // Like its packages, only a restart resolves the line of Flink again.
     if let Some(added) = record.generations.last_mut().filter(|_| !matches!(request.change, Change::Restart))

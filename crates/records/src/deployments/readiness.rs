@@ -51,12 +51,7 @@ impl Step<'_> {
             }
         }
         self.resolve_flink(replaced)?;
-        let (trigger, id) = ids::next(self.name, &self.record)?;
-        let job = new_job(self.view, &self.admission(trigger, id.clone())?)?;
-        // Without a job to protect, the next one waits for busy nodes in the queue, where it has its place.
-        let replaced = self.live.and(replaced).map(|current| &current.job);
-        let reason =
-            why_unplaceable(self.live.unwrap_or(self.view), (&id, &job), replaced, self.tick.now_ms)?;
+        let reason = self.why_unplaceable(replaced)?;
         let desired = self.desired()?;
         let is_resolved = desired.run.options.flink_version.is_none();
         Ok(reason.map(|reason| match desired.flink_line.as_ref().filter(|_| is_resolved) {
@@ -66,6 +61,29 @@ impl Step<'_> {
             ),
             _ => display_wait_reason(&reason),
         }))
+    }
+
+    /// Without a job to protect, the next one waits for busy nodes in the queue, where it has its place. If it was scaled
+    /// to more than the nodes or the quota now allow, it starts with fewer slots.
+    fn why_unplaceable(&mut self, replaced: Option<&CurrentJob>) -> Result<Option<String>, Rejection> {
+        let (view, protected) = (self.live.unwrap_or(self.view), self.live.and(replaced).map(|it| &it.job));
+        loop {
+            let (trigger, id) = ids::next(self.name, &self.record)?;
+            let job = new_job(self.view, &self.admission(trigger, id.clone())?)?;
+            let reason = why_unplaceable(view, (&id, &job), protected, self.tick.now_ms)?;
+            let slots = job.application().map_or(0, |application| application.slots);
+            match reason {
+                Some(_) if slots > job.spec.parallelism && replaced.is_none() => {
+                    self.fitting_slots = slots - slots.div_ceil(8);
+                }
+                Some(reason) if slots > job.spec.parallelism => {
+                    return Ok(Some(format!(
+                        "{reason}; it is scaled to {slots} slots: see metactl deployment scale"
+                    )));
+                }
+                reason => return Ok(reason),
+            }
+        }
     }
 
     /// Gives an application that states no version the nodes' default, once. While their defaults differ, it stays on

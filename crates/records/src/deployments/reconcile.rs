@@ -44,7 +44,7 @@ pub fn step(
 ) -> Result<Plan<Stepped>, Rejection> {
     let Some(stored) = view.get(key)? else { return Ok(Plan::already(Stepped::default())) };
     let record = Deployment { obstacle: None, ..stored.value.clone() };
-    let mut step = Step { view, live, name: &key.name, tick, record, due_ms: None };
+    let mut step = Step { view, live, name: &key.name, tick, record, fitting_slots: u32::MAX, due_ms: None };
     let (mut steps, mut live_job) = (Steps::new(), None);
     step.observe_next()?;
     if let Some(mut current) = step.record.current.take() {
@@ -93,6 +93,8 @@ pub(super) struct Step<'a> {
     pub name: &'a str,
     pub tick: &'a Tick,
     pub record: Deployment,
+    /// The most slots with which a scaled job is admitted.
+    pub fitting_slots: u32,
     due_ms: Option<u64>,
 }
 

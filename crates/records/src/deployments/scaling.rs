@@ -10,8 +10,8 @@ use crate::applications::MAX_TASK_MANAGERS;
 use crate::jobs::task_manager_capacity;
 use crate::plan::Steps;
 use crate::record::{
-    Autoscale, AutoscaleMode, CurrentJob, Deployment, DeploymentPolicy, Goal, Job, JobScaling, JobSpec,
-    RunTemplate, ScalingStatus, display_wait_reason, keep_last,
+    Autoscale, AutoscaleMode, CurrentJob, Deployment, DeploymentPolicy, Generation, Goal, Job, JobScaling,
+    JobSpec, RunTemplate, ScalingStatus, display_wait_reason, keep_last,
 };
 use crate::refusal::Rejection;
 use crate::runs::template::run_fields;
@@ -48,12 +48,12 @@ impl Autoscale {
         Ok(())
     }
 
-    /// Changes a run so that it can be rescaled in place, and returns a warning if that needs one. The autoscaler of a
-    /// deployment that only recommends changes no run, unless `desired` has the change already.
+    /// Changes a run so that it can be rescaled in place, and returns a warning if that needs one. An autoscaler that
+    /// only recommends changes no run, unless the deployment has that change already, or scaled values that need it.
     pub(super) fn prepare(
         &self,
         run: &mut RunTemplate,
-        desired: Option<&RunTemplate>,
+        record: &Deployment,
     ) -> Result<Option<String>, Rejection> {
         let invalid = |text: &str| Err(Rejection::bad_request(format!("autoscale {text}")));
         let (mut prepared, mut warning) = (run.clone(), None);
@@ -71,7 +71,10 @@ impl Autoscale {
             );
         }
         if self.mode == AutoscaleMode::Recommend {
-            if desired.is_some_and(|desired| run_fields(desired) == run_fields(&prepared)) {
+            let is_same = |desired: &Generation| run_fields(&desired.run) == run_fields(&prepared);
+            if record.generation(record.desired).is_some_and(is_same)
+                || !record.scaling().parallelism.is_empty()
+            {
                 *run = prepared;
             }
             return Ok(None);

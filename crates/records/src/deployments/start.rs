@@ -90,6 +90,7 @@ impl Step<'_> {
                 }
                 let mut record = job.value.clone();
                 record.set_membership(Some(self.membership(adopted)));
+                record.set_scaling(self.record.next_scaling(&self.desired()?.run));
                 // Its owner reads more of the settings for the job of a deployment.
                 record.set_tracking(Tracking { backend: None, ..job.tracking() });
                 Steps::new().unchanged(&JobKey::new(&id), job).put_job(&id, Some(&job.value), &record)
@@ -147,6 +148,7 @@ impl Step<'_> {
         request.membership = Some(self.membership(false));
         request.state_policy = self.record.state_policy(StatePolicy::default());
         request.scaling = self.record.next_scaling(&generation.run);
+        request.scaling.status.slots = request.scaling.status.slots.min(self.fitting_slots);
         Ok(request)
     }
 }

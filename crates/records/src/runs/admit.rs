@@ -256,7 +256,10 @@ pub(crate) fn new_job(view: &View, request: &Admission) -> Result<Job, Rejection
     job.set_flinks_parallelism(leaves_parallelism_to_flink(request));
     if options.is_application() {
         let size = applications::size(&request.spec.configuration, request.spec.parallelism, &options)?;
-        job.set_application(Some(Application { slots: request.scaling.status.slots, ..size }));
+        // A changed program may need the run's slots to start at all. Its owner releases those that stay empty.
+        let scaled = Some(request.scaling.status.slots).filter(|slots| *slots > 0);
+        let slots = scaled.map_or(0, |slots| slots.max(request.spec.parallelism));
+        job.set_application(Some(Application { slots, ..size }));
         job.set_hold(request.is_held.then_some(Hold::Starting));
         job.spec.restart = applications::JOB_MANAGER_RESTARTS;
     }

@@ -17,7 +17,7 @@ pub(super) struct Load {
     /// From its inputs and from its own source.
     pub rate: f64,
     pub written: f64,
-    /// `None` for a legacy source, and for a vertex that has finished.
+    /// `None` for a legacy source.
     pub busiest: Option<f64>,
     pub mean_busy: f64,
     pub source: Option<SourceLoad>,
@@ -132,7 +132,7 @@ impl<'a> Span<'a> {
 /// Returns `None` if a subtask's counters have stood still, as those of an unreachable TaskManager do.
 fn load([first, recent]: [&Reading; 2], last: &Reading, at: usize) -> Option<Load> {
     if last.vertices[at].running_subtasks == 0 {
-        return Some(Load::default());
+        return Some(Load { busiest: Some(0.0), ..Load::default() });
     }
     let (whole, recent) = (Span::new(first, last, at), Span::new(recent, last, at));
     let least_ms = (last.now_ms - first.now_ms) as f64 / 2.0;

@@ -3,7 +3,7 @@
 use axum::response::Response;
 use cluster_member::now_ms;
 use flink_rest::query::Query;
-use records::deployments::Changed;
+use records::deployments::{Changed, Status};
 use records::ownership::Actor;
 use records::progress::OperatorSample;
 use records::record::{AutoscaleMode, RescaleRequest};
@@ -31,6 +31,13 @@ pub(super) async fn scale(
     let record = read(app, name).await?.ok_or_else(|| no_deployment(name))?;
     let job = record.job().filter(|_| record.is_on_flink());
     let job = job.ok_or_else(|| Rejection::wrong_state(format!("deployment {name} has no Flink job")))?;
+    if record.status() != Status::Running {
+        let status = record.status().as_str();
+        return Err(Rejection::wrong_state(format!(
+            "deployment {name} is {status}: try again when it is RUNNING"
+        ))
+        .into());
+    }
     let operator = query.get("operator").map(|text| operator_id(app, name, text)).transpose()?;
     let request = RescaleRequest { operator, parallelism, user: actor.name().map(Into::into) };
     let (scope, status_route) =

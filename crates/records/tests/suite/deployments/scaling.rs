@@ -97,6 +97,35 @@ fn a_reset_or_the_removal_of_the_autoscaler_returns_to_the_programs_parallelism(
 }
 
 #[test]
+fn scaled_values_survive_the_mode_recommend_and_a_rollback_to_before_the_autoscaler() {
+    let mut model = Model::running_with(Config::application());
+    model.policy.autoscale = autoscale(AutoscaleMode::Apply);
+    model.apply("v2");
+    model.settle(Status::Running);
+    scale(&mut model, 3);
+    model.request(Change::Rollback(Some(1)), None).unwrap();
+    assert_eq!(next_start(&mut model), (Some(3), 3));
+    model.settle(Status::Running);
+    model.policy.autoscale = autoscale(AutoscaleMode::Recommend);
+    model.apply("v3");
+    assert_eq!(next_start(&mut model), (Some(3), 3));
+}
+
+#[test]
+fn a_job_starts_with_at_least_the_runs_slots_and_at_most_those_that_exist() {
+    for (parallelism, scaled, slots) in [(3, 2, 3), (1, 20, 3)] {
+        let mut model = autoscaled(Config::application());
+        scale(&mut model, scaled);
+        model.request(Change::Suspend, None).unwrap();
+        model.settle(Status::Suspended);
+        model.parallelism = parallelism;
+        model.apply("v2");
+        model.request(Change::Resume, None).unwrap();
+        assert_eq!(next_start(&mut model), (Some(scaled), slots));
+    }
+}
+
+#[test]
 fn recommending_restarts_nothing() {
     for first in [None, autoscale(AutoscaleMode::Apply)] {
         let mut model = Model::of(Config::application());

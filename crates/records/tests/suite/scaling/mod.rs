@@ -112,6 +112,14 @@ fn a_forecast_for_an_operator_that_is_not_busy_is_no_limit() {
 }
 
 #[test]
+fn a_source_that_has_finished_does_not_keep_its_slots() {
+    let mut stream = Stream::pipeline(4, 5.0);
+    stream.operators.push(Operator { parallelism: 4, ..Operator::new("bounded", &[], 1e5) });
+    stream.run_with(3600, |reading| reading.vertices[3].running_subtasks = 0);
+    assert_eq!(stream.slots(), [2, 1]);
+}
+
+#[test]
 fn new_limits_apply_without_a_delay() {
     let mut stream = Stream::pipeline(8, 100.0);
     stream.policy.max_parallelism = 6;

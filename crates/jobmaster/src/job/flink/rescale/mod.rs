@@ -31,9 +31,9 @@ const UNSUPPORTED_FOR: Duration = Duration::from_secs(600);
 /// Flink may delay a rescale until the next checkpoint. One that takes longer than this no longer excuses restarts.
 const RESCALE_TIMEOUT_MS: u64 = 600_000;
 
-const NOT_ADAPTIVE: &str = "the job's cluster does not use the adaptive scheduler (jobmanager.scheduler)";
-const UNMARKED: &str = "Flink does not report which operators the program has fixed at 1: install the current plugin, or give the run \
-     a parallelism of at least 2";
+const NOT_ADAPTIVE: &str = "the job does not use the adaptive scheduler (jobmanager.scheduler)";
+const UNMARKED: &str = "Flink does not report which operators the program has fixed at 1: name an operator, or give \
+                        the run a parallelism of at least 2";
 
 /// The autoscaler's latest outcome, with the parallelism at which it was measured.
 pub(super) type Measurement = Option<(Vec<u32>, Outcome)>;
@@ -43,7 +43,8 @@ struct Layout {
     vertices: Vec<VertexReading>,
     /// What Flink has been told, or `None` without the adaptive scheduler.
     bounds: Option<BTreeMap<String, u32>>,
-    /// The slots that the tasks occupy.
+    /// The parallelism with which the tasks run, and the slots that they occupy.
+    actual: Vec<u32>,
     used_slots: u32,
     /// True if all tasks run with the parallelism in `vertices`.
     is_reached: bool,
@@ -56,6 +57,16 @@ impl Layout {
 
     fn slots(&self) -> u32 {
         scaling::slots(&self.vertices, &self.parallelism())
+    }
+
+    /// A job that lacks some of its slots cannot grow, and says nothing about its last growth. It may still shrink.
+    fn applicable(&self, outcome: Outcome, scaling: &JobScaling) -> Option<Outcome> {
+        if self.actual == self.parallelism() {
+            return Some(outcome);
+        }
+        let mut proposal = outcome.proposal.filter(|proposal| proposal.slots() < self.used_slots)?;
+        proposal.vertices.clone_from(&self.vertices);
+        Some(Outcome { proposal: Some(proposal), baselines: scaling.baselines.clone(), ..outcome })
     }
 }
 
@@ -134,8 +145,8 @@ impl Rescaler<'_> {
         if (scaling.is_active() || has_own_slots)
             && let Some(layout) = self.layout(job).await?
         {
-            let outcome = measurement.filter(|(parallelism, _)| *parallelism == layout.parallelism());
-            let outcome = outcome.map(|(_, outcome)| outcome);
+            let outcome = measurement.filter(|(parallelism, _)| *parallelism == layout.actual);
+            let outcome = outcome.and_then(|(_, outcome)| layout.applicable(outcome, &scaling));
             is_busy = self.steer(job, &layout, outcome, &mut advice).await?;
         }
         if let Some(advice) = self.advisor.update(scaling.status.advice.as_ref(), advice, Instant::now()) {
@@ -153,7 +164,8 @@ impl Rescaler<'_> {
             return Ok(None);
         }
         let mut bounds = None;
-        if self.rejected_at.is_none_or(|at| at.elapsed() >= UNSUPPORTED_FOR) {
+        let may_be_adaptive = !job.is_application() || job.spec.has_adaptive_scheduler();
+        if may_be_adaptive && self.rejected_at.is_none_or(|at| at.elapsed() >= UNSUPPORTED_FOR) {
             match cluster.parallelism_bounds(id).await {
                 Ok(found) => bounds = Some(found),
                 Err(ClusterError::Refused { .. }) if !job.is_application() => {
@@ -173,7 +185,7 @@ impl Rescaler<'_> {
                 vertex.parallelism == wanted && ["RUNNING", "FINISHED"].contains(&vertex.state.as_str());
             vertex.parallelism = wanted;
         }
-        Ok(Some(Layout { vertices, bounds, used_slots, is_reached }))
+        Ok(Some(Layout { vertices, bounds, actual, used_slots, is_reached }))
     }
 
     async fn steer(
@@ -204,8 +216,7 @@ impl Rescaler<'_> {
             return Ok(true);
         };
         let Some(proposal) = proposal else {
-            let is_short =
-                scaling.is_active() && !scaling.status.is_rescaling && layout.used_slots < layout.slots();
+            let is_short = !scaling.status.is_rescaling && layout.used_slots < layout.slots();
             *advice = is_short
                 .then(|| Advice::degraded(layout.used_slots, layout.slots(), &supply))
                 .or(advice.take());
@@ -277,7 +288,10 @@ fn obstacle(job: &Job, layout: &Layout) -> Option<String> {
     let is_unmarked = layout.vertices.iter().any(|vertex| vertex.has_own_parallelism.is_none());
     if layout.bounds.is_none() {
         Some(NOT_ADAPTIVE.to_owned())
-    } else if is_unmarked && job.spec.parallelism == 1 && job.scaling().request.is_none() {
+    } else if is_unmarked
+        && job.spec.parallelism == 1
+        && job.scaling().request.is_none_or(|request| request.operator.is_none())
+    {
         Some(UNMARKED.to_owned())
     } else {
         scaling::obstacle(job)

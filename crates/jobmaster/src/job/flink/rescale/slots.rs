@@ -32,7 +32,7 @@ impl Rescaler<'_> {
             return Ok(Some(Supply { slots, limit: "the session cluster has no more free slots".into() }));
         };
         let (scaling, granted) = (job.scaling(), application.slots_for(job.spec.parallelism));
-        let requested = if scaling.is_active() && wanted > granted { wanted } else { 0 };
+        let requested = if wanted > granted { wanted } else { 0 };
         if scaling.requested_slots != requested {
             master.note(|view| request_slots(view, &master.id, master.epoch, requested)).await;
             return Ok(None);
