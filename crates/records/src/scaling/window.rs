@@ -10,6 +10,8 @@ use crate::progress::{Reading, VertexReading};
 const KEPT_PER_WINDOW: u64 = 9;
 /// The latest part of the window, which shows a change of the input sooner than the whole.
 const RECENT_PART: u64 = 3;
+/// How far a subtask's own time may be from the JobManager's, whose copy of the counters is up to 10 seconds old.
+const MAX_DRIFT_MS: f64 = 15_000.0;
 
 /// What one vertex has done. Rates are records per second, and shares are of the time.
 #[derive(Debug, Clone, Default)]
@@ -45,7 +47,7 @@ impl Window {
             self.kept.clear();
             return None;
         }
-        if self.kept.back().is_some_and(|last| !continues(last, reading)) {
+        if self.kept.iter().any(|earlier| !continues(earlier, reading) || has_gap(earlier, reading)) {
             self.kept.clear();
         }
         let age_ms = |earlier: &Reading| reading.now_ms - earlier.now_ms;
@@ -96,6 +98,17 @@ fn continues(before: &Reading, after: &Reading) -> bool {
         && before.vertices.iter().zip(&after.vertices).all(is_same)
 }
 
+/// True if a subtask's counters have stood still, or have jumped after that. Its TaskManager was unreachable, or was paused,
+/// which would count as busy time.
+fn has_gap(before: &Reading, after: &Reading) -> bool {
+    let wall_ms = (after.now_ms - before.now_ms) as f64;
+    let [before, after] =
+        [before, after].map(|it| it.vertices.iter().flat_map(|vertex| &vertex.subtask_times));
+    before
+        .zip(after)
+        .any(|((_, before_ms), (_, after_ms))| (after_ms - before_ms - wall_ms).abs() > MAX_DRIFT_MS)
+}
+
 /// The change of one vertex between two readings.
 struct Span<'a> {
     before: &'a VertexReading,
@@ -129,7 +142,7 @@ impl<'a> Span<'a> {
     }
 }
 
-/// Returns `None` if a subtask's counters have stood still, as those of an unreachable TaskManager do.
+/// Returns `None` if the vertex's counters cover less than half of the window.
 fn load([first, recent]: [&Reading; 2], last: &Reading, at: usize) -> Option<Load> {
     if last.vertices[at].running_subtasks == 0 {
         return Some(Load { busiest: Some(0.0), ..Load::default() });
@@ -137,13 +150,13 @@ fn load([first, recent]: [&Reading; 2], last: &Reading, at: usize) -> Option<Loa
     let (whole, recent) = (Span::new(first, last, at), Span::new(recent, last, at));
     let least_ms = (last.now_ms - first.now_ms) as f64 / 2.0;
     let subtasks = whole.before.subtask_times.iter().zip(&whole.after.subtask_times);
-    let subtasks: Vec<_> = subtasks.map(|(before, after)| (after.0 - before.0, after.1 - before.1)).collect();
-    if whole.seconds * 1000.0 < least_ms || subtasks.iter().any(|(_, run_ms)| *run_ms < least_ms) {
+    if whole.seconds * 1000.0 < least_ms {
         return None;
     }
     let running = f64::from(whole.after.running_subtasks);
     let mean = whole.rate(|it| it.busy_ms).map(|ms| (ms / 1000.0 / running).clamp(0.0, 1.0));
-    let shares = subtasks.iter().map(|(busy_ms, run_ms)| (busy_ms / run_ms).clamp(0.0, 1.0));
+    let shares =
+        subtasks.map(|(before, after)| ((after.0 - before.0) / (after.1 - before.1)).clamp(0.0, 1.0));
     let source = whole.source().map(|(read, arrived)| {
         // Flink may have served the same counters twice.
         let latest = recent.source().filter(|_| recent.seconds >= 1.0).unwrap_or((read, arrived));

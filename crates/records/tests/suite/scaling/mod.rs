@@ -120,6 +120,20 @@ fn a_source_that_has_finished_does_not_keep_its_slots() {
 }
 
 #[test]
+fn a_paused_task_manager_is_no_reason_to_grow() {
+    let mut stream = Stream::pipeline(4, 50.0);
+    stream.run(120);
+    let mut last = None;
+    stream.run_with(30, |reading| {
+        let times = &mut reading.vertices[1].subtask_times[0];
+        *times = *last.get_or_insert(*times);
+    });
+    // The subtask was processing a record all that time.
+    stream.run_with(300, |reading| reading.vertices[1].subtask_times[0].0 += 20_000.0);
+    assert_eq!(stream.rescales, []);
+}
+
+#[test]
 fn new_limits_apply_without_a_delay() {
     let mut stream = Stream::pipeline(8, 100.0);
     stream.policy.max_parallelism = 6;

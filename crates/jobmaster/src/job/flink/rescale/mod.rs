@@ -216,7 +216,8 @@ impl Rescaler<'_> {
             return Ok(true);
         };
         let Some(proposal) = proposal else {
-            let is_short = !scaling.status.is_rescaling && layout.used_slots < layout.slots();
+            let is_short =
+                !scaling.status.is_rescaling && layout.used_slots.max(supply.slots) < layout.slots();
             *advice = is_short
                 .then(|| Advice::degraded(layout.used_slots, layout.slots(), &supply))
                 .or(advice.take());
