@@ -17,7 +17,10 @@ import org.apache.flink.streaming.runtime.partitioner.ForwardPartitioner;
 import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
 
-/** Adds {@link ParallelismMarks} and the {@link ScaledParallelism} to a plan of Flink 2, whose operators are usually not chained yet. */
+/**
+ * Adds {@link ParallelismMarks} and the {@link ScaledParallelism} to a plan of Flink 2, whose operators are usually not
+ * chained yet.
+ */
 final class PlanMarks {
     private static final Logger LOG = LoggerFactory.getLogger(PlanMarks.class);
 
