@@ -381,7 +381,7 @@ step("a stalled Flink deployment is reported on every page until it recovers", a
   await confirm("Suspend");
   await see("#metrics", "There is no recent sample: the deployment is suspended");
   assert.equal(await page.locator("#operators").count(), 0);
-  assert.equal(await page.locator("#metrics .chart").count(), 6);
+  assert.equal(await page.locator("#metrics .chart").count(), 7);
   await Promise.all(Object.keys(GRAPHS).map((name) => cluster.metactl("deployment", "delete", name, "--force")));
 });
 

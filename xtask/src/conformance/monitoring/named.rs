@@ -49,7 +49,7 @@ pub fn check(cluster: &Cluster, prometheus: &Prometheus) -> anyhow::Result<()> {
 
 /// These clusters run no Flink, so a query of samples only has to be valid. A unit test checks the names in it.
 fn check_dashboard(prometheus: &Prometheus) -> anyhow::Result<()> {
-    let of_samples = ["_checkpoint_", "_records", "_watermark_", "_ratio"];
+    let of_samples = ["_checkpoint_", "_records", "_watermark_", "_ratio", "_slots"];
     for query in files::dashboard_queries(files::DEPLOYMENTS_DASHBOARD)? {
         let query = query.replace("$cluster", SECURED).replace("$deployment", "prices");
         match of_samples.iter().any(|part| query.contains(part)) {

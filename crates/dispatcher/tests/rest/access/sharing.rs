@@ -35,7 +35,7 @@ async fn invalid_resources_and_references_get_400() {
         (json!({ "flinkVersion": "1.20" }), "only to mode application"),
         (application("flinkVersion", json!(1.20)), "found a number"),
         (application("flinkVersion", json!("1.20.5")), "two numbers"),
-        (application("parallelism", json!(31)), "numberOfTaskSlots to at least 2"),
+        (application("parallelism", json!(201)), "numberOfTaskSlots to at least 2"),
         (application("restoreMode", json!("CLAIM")), "NO_CLAIM"),
         (application("flinkConfiguration", json!({ "on-lost-store": "keep" })), "node.outage-timeout"),
         (
