@@ -218,7 +218,7 @@ groups:
           runbook: docs/operate/alerts.md#metastorepackagelost
 
       - alert: MetastoreDeploymentBlocked
-        expr: group by (metastore_cluster, deployment) (metastore_deployment_state{state=~"blocked|unreadable"})
+        expr: group by (metastore_cluster, team, deployment) (metastore_deployment_state{state=~"blocked|unreadable"})
         for: 1m
         labels: { severity: critical }
         annotations:
@@ -227,7 +227,7 @@ groups:
 
       - alert: MetastoreDeploymentCheckpointsStalled
         expr: |
-          group by (metastore_cluster, deployment) (metastore_deployment_problem_since_timestamp_seconds{problem="stalled-checkpoints"})
+          group by (metastore_cluster, team, deployment) (metastore_deployment_problem_since_timestamp_seconds{problem="stalled-checkpoints"})
         for: 2m
         labels: { severity: critical }
         annotations:
@@ -236,7 +236,7 @@ groups:
 
       - alert: MetastoreDeploymentNotRunning
         expr: |
-          group by (metastore_cluster, deployment) (metastore_deployment_problem_since_timestamp_seconds{problem="not-running"})
+          group by (metastore_cluster, team, deployment) (metastore_deployment_problem_since_timestamp_seconds{problem="not-running"})
         for: 3m
         labels: { severity: critical }
         annotations:
@@ -245,7 +245,7 @@ groups:
 
       - alert: MetastoreDeploymentRestarting
         expr: |
-          group by (metastore_cluster, deployment) (metastore_deployment_problem_since_timestamp_seconds{problem="restarts"})
+          group by (metastore_cluster, team, deployment) (metastore_deployment_problem_since_timestamp_seconds{problem="restarts"})
         for: 5m
         labels: { severity: warning }
         annotations:
@@ -254,7 +254,7 @@ groups:
 
       - alert: MetastoreDeploymentLagGrowing
         expr: |
-          group by (metastore_cluster, deployment) (metastore_deployment_problem_since_timestamp_seconds{problem="growing-lag"})
+          group by (metastore_cluster, team, deployment) (metastore_deployment_problem_since_timestamp_seconds{problem="growing-lag"})
         for: 10m
         labels: { severity: warning }
         annotations:
@@ -263,7 +263,7 @@ groups:
 
       - alert: MetastoreDeploymentSavepointsFailing
         expr: |
-          group by (metastore_cluster, deployment) (metastore_deployment_problem_since_timestamp_seconds{problem="failing-savepoints"})
+          group by (metastore_cluster, team, deployment) (metastore_deployment_problem_since_timestamp_seconds{problem="failing-savepoints"})
         for: 5m
         labels: { severity: warning }
         annotations:
@@ -272,7 +272,7 @@ groups:
 
       - alert: MetastoreScheduleMissed
         expr: |
-          time() - max by (metastore_cluster, schedule) (metastore_schedule_last_missed_timestamp_seconds) < 3600
+          time() - max by (metastore_cluster, team, schedule) (metastore_schedule_last_missed_timestamp_seconds) < 3600
         for: 1m
         labels: { severity: warning }
         annotations:
@@ -281,7 +281,7 @@ groups:
 
       - alert: MetastoreScheduleFailing
         expr: |
-          group by (metastore_cluster, schedule) (metastore_schedule_state{state=~"failing|blocked|unreadable"})
+          group by (metastore_cluster, team, schedule) (metastore_schedule_state{state=~"failing|blocked|unreadable"})
         for: 10m
         labels: { severity: warning }
         annotations:
@@ -289,7 +289,7 @@ groups:
           runbook: docs/operate/alerts.md#metastoreschedulefailing
 
       - alert: MetastoreScheduleOverrunning
-        expr: max by (metastore_cluster, schedule) (metastore_schedule_overlap_skips) >= 3
+        expr: max by (metastore_cluster, team, schedule) (metastore_schedule_overlap_skips) >= 3
         for: 5m
         labels: { severity: warning }
         annotations:

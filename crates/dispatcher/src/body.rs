@@ -4,8 +4,11 @@ use axum::extract::Request;
 use bytes::{Bytes, BytesMut};
 use cluster_member::body::{check_length, form_error};
 use flink_rest::RestError;
+use flink_rest::run_request::nearest;
 use http::StatusCode;
 use process_kit::Part;
+use serde::de::DeserializeOwned;
+use serde_json::{Map, Value, json};
 
 use crate::error::bad_request;
 use crate::limits::{MAX_JSON_BYTES, MAX_TEXT_PART_BYTES, UPLOAD_IDLE};
@@ -53,4 +56,36 @@ pub(crate) async fn binary_body(request: Request, limit: usize, what: &str) -> R
 fn decode(bytes: &[u8], what: &str) -> Result<String, RestError> {
     let text = process_kit::text::decode(bytes);
     text.map(Into::into).map_err(|error| bad_request(format!("{what}: {error}")))
+}
+
+/// Rejects unknown fields, and parses each by itself, because serde's error does not name it. Every field needs a default.
+pub(crate) fn typed_fields<P: utoipa::PartialSchema + DeserializeOwned>(
+    fields: Map<String, Value>,
+) -> Result<P, RestError> {
+    // A type's own JSON omits some of the settings that have no value.
+    let schema = json!(P::schema());
+    let known: Vec<&str> =
+        schema["properties"].as_object().into_iter().flat_map(Map::keys).map(String::as_str).collect();
+    for (name, value) in &fields {
+        if !known.contains(&name.as_str()) {
+            return Err(bad_request(format!(
+                "unknown field {name:?}; did you mean {:?}?",
+                nearest(name, &known)
+            )));
+        }
+        serde_json::from_value::<P>(json!({ name: value }))
+            .map_err(|error| bad_request(format!("{name}: {error}")))?;
+    }
+    serde_json::from_value(fields.into()).map_err(|error| bad_request(error.to_string()))
+}
+
+/// Reads a JSON object of at most `limit` bytes with [`typed_fields`].
+pub(crate) async fn typed_body<P: utoipa::PartialSchema + DeserializeOwned>(
+    request: Request,
+    limit: usize,
+) -> Result<P, RestError> {
+    let text = text_body(request, limit, "the body").await?;
+    // The error of a wrong type would quote the body, which may be a credential.
+    let fields = serde_json::from_str(&text).map_err(|_| bad_request("the body is not a JSON object"))?;
+    typed_fields(fields)
 }

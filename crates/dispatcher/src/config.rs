@@ -118,6 +118,9 @@ process_kit::config! {
         /// With security.enable, the invalid tokens that one client address may send in a minute; 0 = no limit. Further
         /// ones are delayed and get 429. Valid credentials from that address still work.
         "web.auth.max-failures" => auth_max_failures: u32 = 30,
+        /// The viewers who read the metrics of every team, also of private ones, so that their alerts fire. They get no
+        /// other record of those teams.
+        "web.auth.metrics-users" => metrics_users: Vec<String> = vec!["prometheus".to_owned()],
         /// Maximum size of an uploaded JAR, and of a request that is forwarded to Flink. Larger ones get 413.
         "web.upload.max-bytes" => upload_max_bytes: ByteSize = ByteSize(1 << 30),
         /// Directory in which an uploaded JAR is buffered until a node has stored it. It needs space for all concurrent

@@ -15,6 +15,7 @@
 //! | `flink_proxy`, `reconcilers` | subsystems |
 //! | `services`, `params`, `body` | shared operations; request parameters and bodies |
 //! | `state` | application state |
+//! | `oidc` | the client of identity providers |
 //! | `config`, `error`, `limits`, `public_url` | configuration, error responses, limits, the URL that clients see |
 
 mod access;
@@ -30,6 +31,7 @@ mod error;
 mod flink_proxy;
 mod flink_reads;
 pub mod limits;
+mod oidc;
 mod params;
 mod public_url;
 mod reconcilers;

@@ -36,8 +36,10 @@ const ROUTE_ROOTS: &[&str] = &[
     "schedules",
     "secret-keys",
     "secrets",
+    "sso",
     "state",
     "taskmanagers",
+    "teams",
     "whoami",
 ];
 

@@ -137,6 +137,14 @@ impl Snapshot {
         self.differences(other, b"").is_empty()
     }
 
+    /// Makes the keys that `is_kept` rejects appear absent.
+    #[doc(hidden)]
+    pub fn filtered(&self, is_kept: impl Fn(&KeyValue) -> bool) -> Self {
+        let mut filtered = self.clone();
+        self.iter().filter(|kv| !is_kept(kv)).for_each(|kv| filtered.keys.remove(&kv.key));
+        filtered
+    }
+
     /// Applies watch events and advances to `revision`. Clones are not affected, and share the unchanged keys.
     pub fn advance(&mut self, revision: Revision, events: &[Event]) {
         for event in events.iter().filter(|event| event.kv.mod_revision > self.revision) {

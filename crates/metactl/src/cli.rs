@@ -36,6 +36,12 @@ pub struct Globals {
     pub tls: Credentials,
     /// The `Authorization` header for dispatchers.
     pub token: Option<HeaderValue>,
+    /// Whether `token` is the session of `metactl login`.
+    pub has_session: bool,
+    /// The team that gets what a command creates, and whose objects the lists show.
+    pub team: Option<String>,
+    /// Whether `--team` is on the command line, where it also overrides the team in a file.
+    pub has_team_flag: bool,
     /// The store user.
     pub user: Option<Login>,
     /// The default context, if it was skipped because other addresses were given.
@@ -93,6 +99,21 @@ impl Globals {
         } else {
             address.to_owned()
         }
+    }
+
+    /// Returns these settings with the team that a file names.
+    pub fn with_team_of_file(&self, team: Option<String>) -> Result<Self, Failure> {
+        match team {
+            Some(team) if self.has_team_flag && self.team.as_ref() != Some(&team) => {
+                Err(Failure::usage(format!("the file names team {team}, and --team another: omit the flag")))
+            }
+            team => Ok(Self { team: team.or_else(|| self.team.clone()), ..self.clone() }),
+        }
+    }
+
+    /// Whether a list shows an object of this team.
+    pub fn lists(&self, team: Option<&str>) -> bool {
+        self.team.is_none() || self.team.as_deref() == team
     }
 
     /// Whether `--output json` is set.

@@ -97,7 +97,7 @@ macro_rules! rows {
         SecretKey("/run-secret/", name: String) => record::Secret {
             Detail, UntilDeleted, dispatcher: Write, node: Deny, rest: Hidden, cached_by: [Dispatcher]
         }
-        /// The caps on one user's runs, or with the name `*` on those of every other user.
+        /// The caps on the runs of a user or of `team:NAME`, or with the name `*` on those of every other one.
         QuotaKey("/run-quota/", user: String) => record::Quota {
             Detail, UntilDeleted, dispatcher: Write, node: Deny, rest: Hidden, cached_by: [Dispatcher]
         }
@@ -108,6 +108,10 @@ macro_rules! rows {
         /// A run that is admitted at each due time.
         ScheduleKey("/run-schedule/", name: String) => record::Schedule {
             State, UntilDeleted, dispatcher: Write, node: Deny, rest: Hidden, cached_by: [Dispatcher]
+        }
+        /// A team and its members.
+        TeamKey("/run-team/", name: String) => record::Team {
+            Detail, UntilDeleted, dispatcher: Write, node: Deny, rest: Hidden, cached_by: [Dispatcher]
         }
         /// Marks a job that has not ended. [`crate::index`] describes this key and the next five.
         JobLiveKey("/job-live/", job: JobId) => record::IndexEntry {
@@ -160,6 +164,18 @@ macro_rules! rows {
         /// A bearer token of the REST API.
         TokenKey("/token/", id: String) => record::Token {
             Detail, UntilDeleted, dispatcher: Read, node: Deny, rest: Hidden
+        }
+        /// The OpenID Connect provider that people sign in with.
+        LoginProviderKey("/login/provider/", name: String) => record::LoginProvider {
+            Detail, UntilDeleted, dispatcher: Write, node: Deny, rest: Hidden
+        }
+        /// The signed tokens of a CI system that can be exchanged for a session of this user.
+        LoginRuleKey("/login/rule/", user: String) => record::LoginRule {
+            Detail, UntilDeleted, dispatcher: Write, node: Deny, rest: Hidden
+        }
+        /// The bearer token that a login has created.
+        SessionKey("/login/session/", id: String) => record::Token {
+            Detail, Period, dispatcher: Write, node: Deny, rest: Hidden
         }
         /// Marks a restored cluster that an operator has not yet unfrozen.
         FrozenKey("/cluster-frozen/", cluster: String) => record::Frozen {

@@ -14,16 +14,18 @@
 //!
 //! | layer | modules |
 //! |---|---|
-//! | reports and repairs | `listing`, `export`, `live`, `health`, `invariants`, `budget`, `damaged`, `frozen`, `pruning` |
+//! | reports and repairs | `listing`, `export`, `live`, `health`, `invariants`, `budget`, `damaged`, `frozen`, `pruning`, `logins`, `teams` |
 //! | controllers, which admit runs from a template | `deployments`, `schedules` |
 //! | runs | `runs`, with the run template |
 //! | jobs | `scaling`, `applications`, `progress`, `fencing`, `jobs`, with the scheduler |
-//! | what a job needs | `packages`, `nodes`, `quotas`, `secrets`, `tokens`, `launch`, `history`, `index`, `ownership` |
+//! | what a job needs | `packages`, `nodes`, `quotas`, `secrets`, `tokens`, `launch`, `history`, `index`, `ownership`, `audience` |
 //! | reading and planning | `reader`, `plan`, `parsed`, `view`, `scan` |
 //! | stored forms | `keys`, `record`, with a folder for each subsystem |
 //! | values | `names`, `refusal`, `time`, `rank` |
 
 pub mod applications;
+#[doc(hidden)]
+pub mod audience;
 pub mod budget;
 mod compat;
 pub mod damaged;
@@ -41,6 +43,8 @@ pub mod keys;
 mod launch;
 pub mod listing;
 pub mod live;
+#[doc(hidden)]
+pub mod logins;
 pub mod names;
 pub mod nodes;
 pub mod ownership;
@@ -61,6 +65,8 @@ pub mod scaling;
 mod scan;
 pub mod schedules;
 pub mod secrets;
+#[doc(hidden)]
+pub mod teams;
 pub mod time;
 pub mod tokens;
 pub mod view;

@@ -1,6 +1,6 @@
 //! Sets and reads the caps on users' runs. Placement applies those on running jobs, and admission the one on waiting runs.
 //!
-//! A user without a quota has the one named [`DEFAULT`]. Without authentication, all runs count as those of that name.
+//! A team counts as the user `team:NAME`. A user without a quota has the one named [`DEFAULT`]. Without authentication, all runs count as those of that name.
 
 use std::collections::BTreeMap;
 
@@ -8,10 +8,11 @@ use meta_client::Stored;
 use meta_types::Revision;
 
 use crate::keys::QuotaKey;
+use crate::ownership::describe_owner;
 use crate::plan::{Plan, Steps};
 use crate::record::{Caps, Job, Quota, Resources};
 use crate::refusal::Rejection;
-use crate::tokens::check_user_name;
+use crate::tokens::check_owner_name;
 use crate::view::{Scope, View};
 
 /// The name of the quota of every user who has none.
@@ -36,9 +37,9 @@ pub fn of_user(view: &View, user: &str) -> Option<(QuotaKey, Stored<Quota>)> {
     })
 }
 
-/// Returns the user whose quota a job counts against.
+/// Returns the user or the `team:NAME` whose quota a job counts against.
 pub fn user_of(job: &Job) -> &str {
-    crate::ownership::Owned::created_by(job).unwrap_or(DEFAULT)
+    crate::ownership::Owned::owned_by(job).unwrap_or(DEFAULT)
 }
 
 /// True if a job counts against its user's cap on waiting runs: it has neither started nor ended.
@@ -49,7 +50,7 @@ pub fn is_waiting(job: &Job) -> bool {
 /// Replaces a user's caps. It also repairs a damaged record. Scope: [`scope`].
 pub fn set(view: &View, user: &str, caps: Caps) -> Result<Plan<()>, Rejection> {
     if user != DEFAULT {
-        check_user_name(user)?;
+        check_owner_name(user)?;
     }
     let key = QuotaKey { user: user.into() };
     let stored = if view.is_damaged(&key)? { None } else { view.get(&key)? };
@@ -81,7 +82,11 @@ pub fn check_demand(user: &str, caps: Caps, demand: Resources) -> Result<(), Rej
 
 /// Names a user's quota in a message.
 pub fn describe(user: &str) -> String {
-    if user == DEFAULT { "the default quota".to_owned() } else { format!("the quota of user {user}") }
+    if user == DEFAULT {
+        "the default quota".to_owned()
+    } else {
+        format!("the quota of {}", describe_owner(user))
+    }
 }
 
 /// Keeps concurrent dispatchers from exceeding a cap together. A transaction that places a job under a quota rewrites

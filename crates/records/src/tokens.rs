@@ -7,7 +7,8 @@ use std::fmt;
 
 use meta_client::TypedKey;
 
-use crate::keys::TokenKey;
+use crate::keys::{SessionKey, TokenKey};
+use crate::ownership::TEAM_PREFIX;
 use crate::plan::{Plan, Steps};
 use crate::record::{Token, UserRole};
 use crate::refusal::{Class, Rejection};
@@ -21,6 +22,7 @@ pub const MAX_TOKENS_PER_USER: usize = 32;
 const SECRET_BYTES: usize = 32;
 const ID_DIGITS: usize = 16;
 const MAX_NAME_BYTES: usize = 64;
+const MAX_TEAM_BYTES: usize = 40;
 
 /// A token as a client presents it. `Debug` prints only its id.
 #[derive(Clone)]
@@ -52,7 +54,7 @@ impl Secret {
         blake3::Hash::from_hex(&token.hash).is_ok_and(|stored| stored == self.hash())
     }
 
-    fn hash(&self) -> blake3::Hash {
+    pub(crate) fn hash(&self) -> blake3::Hash {
         blake3::hash(self.0.as_bytes())
     }
 }
@@ -97,7 +99,7 @@ impl NewToken {
 
 /// The scope of every function in this module.
 pub fn scope() -> Scope {
-    Scope::default().and_all::<TokenKey>()
+    Scope::default().and_all::<TokenKey>().and_all::<SessionKey>()
 }
 
 /// Validates a user's name. The error does not quote it, because it may be a token in the wrong place.
@@ -109,14 +111,33 @@ pub fn check_user_name(name: &str) -> Result<(), Rejection> {
     }
     let is_valid = name.len() <= MAX_NAME_BYTES
         && name.starts_with(|first: char| first.is_ascii_alphanumeric())
-        && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-@".contains(&byte));
+        && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-@+'".contains(&byte));
     if is_valid {
         return Ok(());
     }
     Err(Rejection::bad_request(format!(
-        "a name has 1 to {MAX_NAME_BYTES} ASCII letters, digits and the characters . _ - @, and starts with a letter \
-         or a digit"
+        "a name has 1 to {MAX_NAME_BYTES} ASCII letters, digits and the characters . _ - @ + ', and starts with a \
+         letter or a digit"
     )))
+}
+
+/// Validates a team's name.
+#[doc(hidden)]
+pub fn check_team_name(name: &str) -> Result<(), Rejection> {
+    let is_allowed = |byte: u8| byte.is_ascii_lowercase() || byte.is_ascii_digit() || b"-_".contains(&byte);
+    if name.len() <= MAX_TEAM_BYTES && name.bytes().all(is_allowed) && name.starts_with(char::is_alphanumeric)
+    {
+        return Ok(());
+    }
+    Err(Rejection::bad_request(format!(
+        "a team's name has 1 to {MAX_TEAM_BYTES} lower-case ASCII letters, digits, dashes and underscores, and starts \
+         with a letter or a digit"
+    )))
+}
+
+/// Validates a user's name, or `team:NAME`.
+pub fn check_owner_name(name: &str) -> Result<(), Rejection> {
+    name.strip_prefix(TEAM_PREFIX).map_or_else(|| check_user_name(name), check_team_name)
 }
 
 /// Returns the readable tokens by name and age.
@@ -162,14 +183,19 @@ pub fn create(view: &View, request: &NewToken) -> Result<Plan<()>, Rejection> {
     Ok(expired.iter().fold(steps, |steps, (key, _)| steps.delete(key)).put(&key, &token).answer(()))
 }
 
-/// Deletes the token with the id `id`, or all tokens of the user, and returns their ids. The list is empty if there
+/// Deletes the token with the id `id`, or all tokens and sessions of the user, and returns their ids. The list is empty if there
 /// are none.
 pub fn revoke(view: &View, name: &str, id: Option<&str>) -> Result<Plan<Vec<String>>, Rejection> {
     let mut tokens = of_user(view, name)?;
     tokens.retain(|(key, _)| id.is_none_or(|id| id == key.id));
     let steps = Steps::new().none_written_since(TokenKey::PREFIX, view.revision());
     let steps = tokens.iter().fold(steps, |steps, (key, token)| steps.unchanged(key, token).delete(key));
-    Ok(steps.answer(tokens.into_iter().map(|(key, _)| key.id).collect()))
+    // A caller may have loaded only the tokens.
+    let mut sessions = view.all::<SessionKey>().unwrap_or_default();
+    sessions.retain(|(key, session)| session.name == name && id.is_none_or(|id| id == key.id));
+    let steps = sessions.iter().fold(steps, |steps, (key, _)| steps.delete(key));
+    let ids = tokens.into_iter().map(|(key, _)| key.id).chain(sessions.into_iter().map(|(key, _)| key.id));
+    Ok(steps.answer(ids.collect()))
 }
 
 fn of_user(view: &View, name: &str) -> Result<Found<TokenKey>, Rejection> {

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use records::JobId;
 use records::deployments::{Health, Status, run_fields};
-use records::ownership::Owned as _;
+use records::ownership::{Owned as _, team_owner};
 use records::progress::{Sample, Totals};
 use records::record::{
     Deployment, DeploymentEvent, DeploymentPolicy, DeploymentSavepoint, Generation, Problem, ScalingStatus,
@@ -55,8 +55,11 @@ pub struct DeploymentRow {
     pub engine: String,
     /// Its job, if it has one.
     pub job: Option<JobId>,
-    /// The user who owns it. Null if it was created without authentication.
+    /// The user who created it, and who owns it unless a team does. Null if it was created without authentication.
     pub created_by: Option<String>,
+    /// The team that owns it. Absent if a user does.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub team: Option<String>,
     /// Whether it makes progress. Null from a dispatcher of an earlier release.
     #[serde(default)]
     pub health: Option<Health>,
@@ -69,6 +72,11 @@ pub struct DeploymentRow {
 }
 
 impl DeploymentRow {
+    /// Returns the owner: `team:NAME`, or without a team the creator.
+    pub fn owner(&self) -> Option<String> {
+        self.team.as_deref().map(team_owner).or_else(|| self.created_by.clone())
+    }
+
     /// Describes the deployment with this name. `job_waits` is the wait reason of its job.
     pub fn new(name: &str, record: &Deployment, job_waits: Option<String>) -> Self {
         let engine = record.generations.last().map(|last| last.run.spec.engine).unwrap_or_default();
@@ -81,6 +89,7 @@ impl DeploymentRow {
             engine: engine.as_str().to_owned(),
             job: record.job().cloned(),
             created_by: record.created_by().map(Into::into),
+            team: record.team().map(Into::into),
             health: Some(record.health()),
             problems: record.problems().to_vec(),
             totals: None,

@@ -16,8 +16,10 @@ mod run_request;
 mod runs;
 mod schedules;
 mod sharing;
+mod sso;
 mod state;
 mod targets;
+mod teams;
 mod uploads;
 
 pub use caller::WhoAmI;
@@ -35,6 +37,11 @@ pub use run_request::{RunRequest, Triggered};
 pub use runs::{Cancelling, ExpiredRun, JobCreator, OutputPaths, QueueStatus, RunFacts, RunGone, RunStatus};
 pub use schedules::{ScheduleDetails, SchedulePreview, ScheduleRequest, ScheduleRow, Schedules};
 pub use sharing::{QuotaRow, Quotas, Reencrypted, SecretRow, Secrets};
+pub use sso::{
+    Exchange, LoginProgress, LoginProof, LoginRequest, LoginStarted, SessionRow, SessionToken, Sessions,
+    SsoSettings,
+};
 pub use state::StateReport;
 pub use targets::ScrapeTarget;
+pub use teams::{TEAM_HEADER, TeamList, TeamRow, Transferred};
 pub use uploads::{Begun, FileList, ListedFile, Missing, MissingFile, Received};

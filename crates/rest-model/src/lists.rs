@@ -24,6 +24,9 @@ pub struct RunRow {
     /// The user who created it. Absent if it was created without authentication.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub created_by: Option<String>,
+    /// The team that owns it. Absent if a user does.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub team: Option<String>,
     /// Present in a filtered list.
     #[serde(flatten)]
     #[schema(value_type = RunSummary)]
@@ -80,6 +83,7 @@ impl RunRow {
             request_id,
             status: run.phase.into(),
             created_by: run.created_by().map(str::to_owned),
+            team: run.team().map(str::to_owned),
             summary: None,
         }
     }

@@ -17,12 +17,22 @@ pub struct Package {
     /// The user who created it. Absent if it was created without authentication.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub created_by: Option<String>,
+    /// The team that owns it. Absent if a user does.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub team: Option<String>,
 }
 
 impl Package {
     /// Adds the creator to a status.
     pub fn new(status: PackageStatus, created_by: Option<&str>) -> Self {
-        Self { status, created_by: created_by.map(str::to_owned) }
+        Self { status, created_by: created_by.map(str::to_owned), team: None }
+    }
+
+    /// Adds the creator and the team of the package's record to a status.
+    pub fn of(status: PackageStatus, record: Option<&records::record::Unit>) -> Self {
+        use records::ownership::Owned as _;
+        let team = record.and_then(|record| record.team()).map(str::to_owned);
+        Self { team, ..Self::new(status, record.and_then(|record| record.created_by())) }
     }
 }
 

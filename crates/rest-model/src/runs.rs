@@ -78,6 +78,9 @@ pub struct RunFacts {
     /// The user who created it. Absent if it was created without authentication.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub created_by: Option<String>,
+    /// The team that owns it. Absent if a user does.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub team: Option<String>,
 }
 
 /// The routes that serve an attempt's output.
@@ -117,6 +120,7 @@ impl RunStatus {
             completed_at: run.completed_at_ms,
             output: (attempts > 0).then(|| OutputPaths { stdout: path("stdout"), stderr: path("stderr") }),
             created_by: run.created_by().map(str::to_owned),
+            team: run.team().map(str::to_owned),
         };
         Some(Self { status: run.phase.into(), operation: run.result.clone(), run: facts })
     }
@@ -151,13 +155,17 @@ pub struct ExpiredRun {
     /// The user who created it. Absent if it was created without authentication.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub created_by: Option<String>,
+    /// The team that owns it. Absent if a user does.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub team: Option<String>,
 }
 
 impl RunGone {
     /// Describes the run of `token`, which completed with `result`.
     pub fn new(message: String, token: &records::record::RunToken, result: RunResult) -> Self {
         let (phase, created_by) = (Phase::Completed, token.created_by().map(str::to_owned));
-        let run = ExpiredRun { phase, jobid: token.job.clone(), completed_at: token.ended_at_ms, created_by };
+        let (jobid, team) = (token.job.clone(), token.team().map(str::to_owned));
+        let run = ExpiredRun { phase, jobid, completed_at: token.ended_at_ms, created_by, team };
         Self { errors: vec![message], status: phase.into(), operation: result, run }
     }
 }
@@ -188,11 +196,18 @@ pub struct JobCreator {
     /// The user who created it. Absent if it was created without authentication.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub created_by: Option<String>,
+    /// The team that owns it. Absent if a user does.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub team: Option<String>,
 }
 
 impl JobCreator {
     /// Names the creator of a job's `record`.
     pub fn new(jobid: JobId, record: &impl Owned) -> Self {
-        Self { jobid, created_by: record.created_by().map(str::to_owned) }
+        Self {
+            jobid,
+            created_by: record.created_by().map(str::to_owned),
+            team: record.team().map(str::to_owned),
+        }
     }
 }

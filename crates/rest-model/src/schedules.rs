@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use records::ownership::Owned as _;
+use records::ownership::{Owned as _, team_owner};
 use records::record::{Overlap, Schedule, ScheduleEntry, SchedulePolicy};
 use records::schedules::ScheduleStatus;
 use serde::{Deserialize, Serialize};
@@ -58,11 +58,19 @@ pub struct ScheduleRow {
     pub active: usize,
     /// Its latest run among the recent entries.
     pub last_run: Option<ScheduleEntry>,
-    /// The user who owns it. Null if it was created without authentication.
+    /// The user who created it, and who owns it unless a team does. Null if it was created without authentication.
     pub created_by: Option<String>,
+    /// The team that owns it. Absent if a user does.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub team: Option<String>,
 }
 
 impl ScheduleRow {
+    /// Returns the owner: `team:NAME`, or without a team the creator.
+    pub fn owner(&self) -> Option<String> {
+        self.team.as_deref().map(team_owner).or_else(|| self.created_by.clone())
+    }
+
     /// Describes the schedule with this name.
     pub fn new(name: &str, record: &Schedule, now_ms: u64) -> Self {
         Self {
@@ -77,6 +85,7 @@ impl ScheduleRow {
             active: record.active_jobs().count(),
             last_run: record.history.iter().rfind(|entry| entry.job.is_some()).cloned(),
             created_by: record.created_by().map(Into::into),
+            team: record.team().map(Into::into),
         }
     }
 }

@@ -1,6 +1,6 @@
 //! Defines the responses about quotas and secrets. None has a secret's value.
 
-use records::ownership::Owned as _;
+use records::ownership::{Owned as _, team_owner};
 use records::record::{Caps, Resources, Secret};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -18,7 +18,7 @@ pub struct Quotas {
 #[serde(rename_all = "kebab-case")]
 #[non_exhaustive]
 pub struct QuotaRow {
-    /// The user, or `*` for the default quota. Runs without authentication count under `*`.
+    /// The user, `team:NAME`, or `*` for the default quota. Runs without authentication count under `*`.
     pub user: String,
     /// True if the user has no quota of their own, so that the default one applies.
     pub inherited: bool,
@@ -48,9 +48,12 @@ pub struct Secrets {
 pub struct SecretRow {
     /// The name by which runs refer to it.
     pub name: String,
-    /// The user who owns it. Null if it was created without authentication.
+    /// The user who created it, and who owns it unless a team does. Null if it was created without authentication.
     pub created_by: Option<String>,
-    /// The users who may use it besides its owner and the admins.
+    /// The team that owns it. Absent if a user does.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub team: Option<String>,
+    /// The users and the teams (`team:NAME`) who may use it besides its owner and the admins.
     pub allowed: Vec<String>,
     /// When its value was last put, in milliseconds since the Unix epoch.
     pub updated_at: u64,
@@ -59,11 +62,24 @@ pub struct SecretRow {
 }
 
 impl SecretRow {
+    /// Returns the owner: `team:NAME`, or without a team the creator.
+    pub fn owner(&self) -> Option<String> {
+        self.team.as_deref().map(team_owner).or_else(|| self.created_by.clone())
+    }
+
     /// Describes the secret with this name.
     pub fn new(name: String, secret: Secret) -> Self {
+        let team = secret.team().map(Into::into);
         let (created_by, allowed) =
             (secret.created_by().map(Into::into), secret.allowed.into_iter().collect());
-        Self { name, created_by, allowed, updated_at: secret.updated_at_ms, key_id: secret.value.key_id }
+        Self {
+            name,
+            created_by,
+            team,
+            allowed,
+            updated_at: secret.updated_at_ms,
+            key_id: secret.value.key_id,
+        }
     }
 }
 

@@ -10,7 +10,8 @@ These are the dispatcher's own routes. The [OpenAPI document](../openapi.json), 
 `/openapi.json`, has their parameters, bodies and responses. [REST API](rest.md) has examples, and
 [Flink compatibility](flink-compat.md) lists Flink's routes. Every path is also served under `/v1`.
 
-A secured cluster requires at least the listed [role](rest.md#roles). `owner` means an admin, or the submitter who created the object.
+A secured cluster requires at least the listed [role](rest.md#roles). `owner` means an admin, the submitter who
+created the object, or a submitter of the [team](../operate/teams.md) that owns it. For the members of a team, it means an admin of that team.
 
 ";
 

@@ -8,7 +8,8 @@ use records::ownership::Actor;
 /// Returns the parameters to append to a query, each with a leading `&`.
 pub fn actor_query(actor: &Actor) -> String {
     let query = |name| format!("&user={}&admin={}", encode_value(name), !actor.is_restricted());
-    actor.name().map(query).unwrap_or_default()
+    let team = actor.team().map(|team| format!("&team={}", encode_value(team)));
+    actor.name().map(query).into_iter().chain(team).collect()
 }
 
 /// Reads the parameters `user` and `admin` of [`actor_query`].

@@ -52,6 +52,9 @@ export async function call(method, url, body = null, onUpload) {
   const request = new XMLHttpRequest();
   request.open(method, url);
   request.responseType = "json";
+  // A page has at most one form that creates something, and the dispatcher ignores the team of any other request.
+  const team = document.querySelector("select[name=team]");
+  if (team instanceof HTMLSelectElement) request.setRequestHeader("X-Metastore-Team", team.value);
   if (onUpload) request.upload.addEventListener("progress", onUpload);
   if (!(await complete(request, body))) {
     throw new Error("The dispatcher did not respond, so the outcome is unknown. It is safe to try again.");

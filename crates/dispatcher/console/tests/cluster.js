@@ -29,6 +29,8 @@ export async function startCluster(moreSettings = []) {
     directory,
     url: printed("dispatchers"),
     ca: printed("ca"),
+    context: printed("context"),
+    endpoints: printed("endpoints").split(","),
     metactl,
     token: (name, role) => metactl("--command-timeout", "30s", "token", "create", name, "--role", role),
     kill: (name) => script("kill", name),

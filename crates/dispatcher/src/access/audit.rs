@@ -14,7 +14,8 @@ use super::denial::Denial;
 use crate::services::created::Created;
 
 /// The query parameters that are logged. Others may hold program arguments or credentials.
-const LOGGED_PARAMETERS: [&str; 7] = ["allow", "dry-run", "force", "from", "mode", "node", "repair"];
+const LOGGED_PARAMETERS: [&str; 9] =
+    ["allow", "dry-run", "force", "from", "mode", "node", "private", "repair", "role"];
 
 /// The fields of a request that the audit log records.
 #[derive(Debug, Clone)]
@@ -41,6 +42,11 @@ impl AuditedRequest {
 
     pub fn allowed(&self, detail: &str) {
         self.line().allowed(detail);
+    }
+
+    /// Like [`Self::allowed`], for a user who had no credential before the request.
+    pub fn allowed_for(&self, user: &str, role: &str, detail: &str) {
+        self.line().by(user, role).allowed(detail);
     }
 
     pub fn denied(&self, denial: &Denial) {

@@ -2,7 +2,7 @@
 
 use http::HeaderMap;
 use http::header::AUTHORIZATION;
-use records::ownership::Actor;
+use records::ownership::{Actor, TEAM_PREFIX};
 use records::record::{Token, UserRole};
 use records::tokens::{Secret, TOKEN_PREFIX};
 use tls_kit::{Identity, Role};
@@ -18,18 +18,25 @@ pub(super) struct Caller {
     pub role: Option<Role>,
     /// When the token expires, in Unix milliseconds. `None` for a certificate.
     pub expires_at_ms: Option<u64>,
+    /// True if a login has created the token.
+    pub is_session: bool,
+    /// The groups that the provider has named at that login.
+    pub groups: Vec<String>,
 }
 
 impl Caller {
     pub fn of_token(token: &Token) -> Self {
         let role = token.role.as_str().parse().ok();
-        Self { name: token.name.clone(), role, expires_at_ms: token.expires_at_ms }
+        let (is_session, groups) = (token.is_session(), token.groups());
+        Self { name: token.name.clone(), role, expires_at_ms: token.expires_at_ms, is_session, groups }
     }
 
-    /// A certificate without a common name gets no role, because all such users would share their objects.
+    /// A certificate without a common name gets no role, because all such users would share their objects. Nor does
+    /// one whose name is that of a team as an owner.
     pub fn of_certificate(identity: &Identity) -> Self {
         let name = identity.common_name.clone();
-        Self { role: identity.role.filter(|_| !name.is_empty()), name, expires_at_ms: None }
+        let role = identity.role.filter(|_| !name.is_empty() && !name.starts_with(TEAM_PREFIX));
+        Self { role, name, expires_at_ms: None, is_session: false, groups: Vec::new() }
     }
 
     pub fn actor(&self) -> Actor {
@@ -41,10 +48,17 @@ impl Caller {
         self.role.and_then(|role| role.name().parse().ok())
     }
 
-    /// Checks the caller's role. `action` describes the request in the error.
-    pub fn authorize(&self, access: Access, query: Option<&str>, action: &str) -> Result<(), Denial> {
+    /// Checks the caller's role. A submitter of any team passes for a submitter, and [`super::teams`] then checks the
+    /// team. `action` describes the request in the error.
+    pub fn authorize(
+        &self,
+        actor: &Actor,
+        access: Access,
+        query: Option<&str>,
+        action: &str,
+    ) -> Result<(), Denial> {
         let needed = match access {
-            Access::Open | Access::Ticket => return Ok(()),
+            Access::Open | Access::Login | Access::Ticket => return Ok(()),
             Access::AnyRole if self.role.is_some() => return Ok(()),
             Access::ViewerOrDispatcher
                 if self.role == Some(Role::Dispatcher) && query == Some("local=true") =>
@@ -57,7 +71,8 @@ impl Caller {
             Access::Owner(_) => UserRole::Submitter,
             Access::Role(role) => role,
         };
-        if self.user_role().is_some_and(|role| role >= needed) {
+        let in_teams = actor.teams().map(|(_, role)| role.min(UserRole::Submitter));
+        if in_teams.chain(self.user_role()).any(|role| role >= needed) {
             return Ok(());
         }
         let has = self.role.map_or("no role".to_owned(), |role| format!("the role {role}"));

@@ -11,6 +11,9 @@ use super::denial::Denial;
 use crate::public_url::PublicUrl;
 
 const NAME: &str = "metastore-token";
+/// With this prefix, a browser lets no other host set the cookie, which would log the user in as someone else.
+const PENDING: &str = "__Host-metastore-login";
+const PENDING_SECONDS: u32 = 30 * 60;
 /// How long a browser keeps the cookie.
 const MAX_AGE_SECONDS: u32 = 12 * 3600;
 
@@ -18,6 +21,19 @@ const MAX_AGE_SECONDS: u32 = 12 * 3600;
 pub(crate) fn set(secret: Option<&Secret>, public: &PublicUrl) -> String {
     let (value, max_age) = secret.map_or(("", 0), |secret| (secret.expose(), MAX_AGE_SECONDS));
     format!("{NAME}={value}; Path={}/; Max-Age={max_age}; HttpOnly; Secure; SameSite=Lax", public.prefix())
+}
+
+/// Returns the `Set-Cookie` value that keeps a login while the browser is at the provider, or deletes that cookie.
+pub(crate) fn set_pending(value: &str) -> String {
+    let max_age = if value.is_empty() { 0 } else { PENDING_SECONDS };
+    format!("{PENDING}={value}; Path=/; Max-Age={max_age}; HttpOnly; Secure; SameSite=Lax")
+}
+
+/// Returns the value of [`set_pending`].
+pub(crate) fn pending(headers: &HeaderMap) -> Option<&str> {
+    let lines = headers.get_all(COOKIE).iter();
+    let mut pairs = lines.flat_map(|line| line.as_bytes().split(|byte| *byte == b';'));
+    pairs.find_map(|pair| str::from_utf8(pair).ok()?.trim().strip_prefix(PENDING)?.strip_prefix('='))
 }
 
 /// Removes the cookie, so that no handler can forward it, and returns its token. Other cookies stay for a proxy.

@@ -1,7 +1,7 @@
 //! Authenticates and authorizes REST requests when `security.enable` is set. docs/reference/rest.md has the rules.
 //!
 //! [`enforce`] runs after routing and before any handler. It identifies the caller, checks the route's role and the
-//! object's owner, and hands the handler an [`records::ownership::Actor`] for the checks inside transactions.
+//! object's owner and team, and hands the handler an [`records::ownership::Actor`] for the checks inside transactions.
 
 mod audit;
 mod caller;
@@ -11,6 +11,7 @@ pub(crate) mod document;
 mod in_flight;
 mod owners;
 mod policy;
+mod teams;
 mod throttle;
 mod tickets;
 mod tokens;
@@ -27,6 +28,7 @@ use http::StatusCode;
 use http::request::Parts;
 use process_kit::Shutdown;
 use process_kit::serve::Peer;
+use records::keys::SessionKey;
 use records::record::UserRole;
 use records::tokens::Secret;
 use tls_kit::Tls;
@@ -38,8 +40,9 @@ use self::in_flight::Bearer;
 use self::policy::{Access, Rule};
 use self::throttle::Throttle;
 use self::tokens::TokenCache;
-use crate::error::bad_request;
+use crate::error::{ApiError, bad_request};
 use crate::flink_proxy;
+use crate::services::logins::{self, LoggedIn};
 use crate::state::AppState;
 
 /// The delay of a failed authentication from an address that is over its limit.
@@ -66,6 +69,8 @@ pub(crate) struct User {
     pub has_token: bool,
     /// When the token expires, in Unix milliseconds.
     pub expires_at_ms: Option<u64>,
+    /// The record of the token, if a login has created it.
+    pub session: Option<SessionKey>,
 }
 
 /// Enforces access control as a middleware. Without a gate, it only keeps Metastore tokens from being forwarded.
@@ -135,6 +140,10 @@ impl Gate {
         }
         let peer: Peer = head.extensions.get().cloned().unwrap_or_default();
         let mut audit = AuditedRequest::new(&head, peer.address);
+        if rule.access == Access::Login {
+            let response = next.run(Request::from_parts(head, body)).await;
+            return self.audit_login(response, audit, &peer);
+        }
         let admitted = self.admit(&mut head, &peer, rule, &mut audit).await;
         let secret = admitted.inspect_err(|denial| audit.denied(denial))?;
         let bearer = secret.map(|secret| Bearer::Token(self.tokens.clone(), secret.key()));
@@ -153,6 +162,26 @@ impl Gate {
         let streaming = audit.clone();
         let outcome = bearer.read(request, next, move |denial| streaming.denied(&denial)).await;
         outcome.inspect_err(|denial| audit.denied(denial))
+    }
+
+    /// Logs who has logged in, or why a login was rejected.
+    fn audit_login(
+        &self,
+        response: Response,
+        audit: AuditedRequest,
+        peer: &Peer,
+    ) -> Result<Response, Denial> {
+        if let Some(LoggedIn { identity, issuer, subject }) = response.extensions().get() {
+            let detail = format!("logged in as subject {subject:?} of {issuer}");
+            audit.allowed_for(&identity.user, identity.role.as_str(), &detail);
+        } else if let Some(error) = response.extensions().get::<RestError>() {
+            let denial = self.count_failure(error.clone().into(), peer);
+            audit.denied(&denial);
+            if denial.error.status() == StatusCode::TOO_MANY_REQUESTS {
+                return Err(denial);
+            }
+        }
+        Ok(response)
     }
 
     /// Authenticates and authorizes a request before its body is read. Returns the token, if the caller used one.
@@ -174,10 +203,14 @@ impl Gate {
             let text = "the path has an empty or dot segment, or a reserved character in a segment";
             return Err(bad_request(text).into());
         }
-        caller.authorize(access, head.uri.query(), &audit.action())?;
-        let actor = caller.actor();
+        let mut actor = teams::actor_of(&self.app, &caller, head).await.map_err(RestError::from)?;
+        caller.authorize(&actor, access, head.uri.query(), &audit.action())?;
+        teams::check_visible(&self.app, &actor, head).await.map_err(RestError::from)?;
         if let (Access::Owner(object), true) = (access, actor.is_restricted()) {
             owners::check(&self.app, &actor, object, head).await.map_err(RestError::from)?;
+        }
+        if policy::creates(&head.method, route_of(head).unwrap_or_default()) {
+            actor = Box::pin(teams::choose(&self.app, actor, head)).await.map_err(RestError::from)?;
         }
         head.extensions.insert(actor);
         if route_of(head) == Some("/flink-clusters/{jobid}")
@@ -187,7 +220,16 @@ impl Gate {
         }
         if let Some(role) = caller.user_role() {
             let (has_token, expires_at_ms) = (secret.is_some(), caller.expires_at_ms);
-            head.extensions.insert(User { name: caller.name, role, has_cookie, has_token, expires_at_ms });
+            let session =
+                secret.as_ref().filter(|_| caller.is_session).map(|it| SessionKey { id: it.key().id });
+            head.extensions.insert(User {
+                name: caller.name,
+                role,
+                has_cookie,
+                has_token,
+                expires_at_ms,
+                session,
+            });
         }
         Ok(secret)
     }
@@ -212,9 +254,22 @@ impl Gate {
         if denial.error.status() != StatusCode::UNAUTHORIZED {
             return Err(denial);
         }
+        Err(self.count_failure(denial, peer))
+    }
+
+    /// Turns the denial into a 429 if its address is over the limit.
+    fn count_failure(&self, denial: Denial, peer: &Peer) -> Denial {
         let address = peer.address.map_or(Ipv4Addr::UNSPECIFIED.into(), |address| address.ip());
-        let Some(remaining) = self.throttle.count_failure(address) else { return Err(denial) };
-        Err(denial.throttled(address, remaining.as_secs() + 1))
+        match self.throttle.count_failure(address) {
+            Some(remaining) => denial.throttled(address, remaining.as_secs() + 1),
+            None => denial,
+        }
+    }
+
+    /// Ends the session in a request's cookie, if it has one. A token that an admin has created stays valid.
+    pub async fn log_out(&self, headers: &mut http::HeaderMap) -> Result<(), ApiError> {
+        let Some(Ok(secret)) = cookie::take(headers) else { return Ok(()) };
+        logins::end(&self.app, &SessionKey { id: secret.key().id }).await
     }
 }
 

@@ -10,7 +10,8 @@ use http::request::Parts;
 use records::keys::{DeploymentKey, JarKey, ScheduleKey, SecretKey, UnitKey};
 use records::ownership::{Actor, is_job_recorded, job_scope};
 use records::packages::check_create;
-use records::{JobId, Scope, TriggerId, UnitId};
+use records::record::UserRole;
+use records::{JobId, Rejection, Scope, TriggerId, UnitId};
 
 use super::policy::Object;
 use crate::error::{ApiError, bad_request, not_owner};
@@ -48,6 +49,11 @@ pub(super) async fn check(
         Object::Secret => {
             let key = SecretKey { name: parameter("name").to_owned() };
             actor.check(&app.fresh(Scope::default().and_key(&key)).await?, &key)
+        }
+        Object::Team if actor.has_team_role(parameter("team"), UserRole::Admin) => Ok(()),
+        Object::Team => {
+            let text = format!("changing team {} requires the role admin in it", parameter("team"));
+            Err(Rejection::wrong_state(text))
         }
         Object::Package | Object::NewPackage => {
             let unit = UnitId::new(parameter("name"), parameter("version"))?;

@@ -13,6 +13,8 @@ use crate::params::has_odd_segment;
 pub(super) enum Access {
     /// Every caller, without a credential.
     Open,
+    /// Every caller, as a step of a login. Its outcome is audited, and failures are throttled.
+    Login,
     /// Every caller with a ticket in the path, while the ticket's holder has access.
     Ticket,
     /// Every user, and every process of the cluster.
@@ -23,7 +25,7 @@ pub(super) enum Access {
     Member,
     /// A user with at least this role.
     Role(UserRole),
-    /// An admin, or the submitter who created the object in the path.
+    /// An admin, or a submitter who owns the object in the path or is in the team that does.
     Owner(Object),
 }
 
@@ -37,7 +39,8 @@ pub(super) enum Object {
     Secret,
     Deployment,
     Schedule,
-
+    /// A team, which its admins change.
+    Team,
     /// A package that the request creates if it does not exist.
     NewPackage,
 }
@@ -89,6 +92,7 @@ const READS: &[&str] = &[
     "/schedules/{name}",
     "/secrets",
     "/state",
+    "/teams",
     "/whoami",
 ];
 
@@ -101,6 +105,9 @@ pub(super) fn rule(method: &Method, route: Option<&str>, path: &str) -> Rule {
         ("GET" | "HEAD", Some("/metrics")) => Some(Access::AnyRole),
         ("GET" | "HEAD", Some("/ui/login" | "/ui/assets/{version}/{file}"))
         | ("POST", Some("/ui/login" | "/ui/logout")) => Some(Access::Open),
+        ("GET" | "HEAD", Some("/ui/login/sso" | "/ui/login/callback"))
+        | ("POST", Some("/sso/start" | "/sso/finish" | "/sso/exchange")) => Some(Access::Login),
+        ("GET", Some("/sso" | "/sso/sessions")) => Some(Access::Role(UserRole::Admin)),
         ("GET" | "HEAD", Some(route)) if route.starts_with("/ui") => Some(Access::Role(console_role(route))),
         // It changes no record, and would fill the audit log during an outage.
         ("POST", Some("/promises")) => Some(Access::Member),
@@ -147,6 +154,10 @@ fn change(method: &Method, route: &str) -> Access {
         }
         ("POST", "/deployments/{name}/prune-state") => Access::Owner(Object::Deployment),
         ("PUT" | "DELETE", "/secrets/{name}") => Access::Owner(Object::Secret),
+        ("PUT" | "DELETE", "/teams/{team}/members/{member}") => Access::Owner(Object::Team),
+        // The handler checks both sides.
+        ("POST", "/teams/{team}/transfer") => Access::Role(UserRole::Submitter),
+        ("POST", "/sso/logout") => Access::Role(UserRole::Viewer),
         ("PUT", "/icp/{name}/{version}") => Access::Owner(Object::NewPackage),
         ("DELETE", "/icp/{name}/{version}")
         | ("PUT", "/icp/{name}/{version}/files/{digest}")
@@ -157,14 +168,60 @@ fn change(method: &Method, route: &str) -> Access {
     }
 }
 
+/// Returns the kind of object that a route's path names, whatever the method is.
+pub(super) fn object_of(route: &str) -> Option<Object> {
+    let parameters = [
+        ("{jobid}", Object::Job),
+        ("/run-async/{", Object::Run),
+        ("/ui/runs/{", Object::Run),
+        ("{jarid}", Object::Jar),
+        ("{name}/{version}", Object::Package),
+        ("/secrets/{", Object::Secret),
+        ("/deployments/{", Object::Deployment),
+        ("/schedules/{", Object::Schedule),
+    ];
+    parameters.into_iter().find(|(part, _)| route.contains(part)).map(|(_, object)| object)
+}
+
+/// True if a request can create an object or run code, and so is made for a team or for its user.
+pub(super) fn creates(method: &Method, route: &str) -> bool {
+    matches!(
+        (method.as_str(), route),
+        ("PUT", "/deployments/{name}" | "/schedules/{name}" | "/secrets/{name}" | "/icp/{name}/{version}")
+            | (
+                "POST",
+                "/run-async" | "/jars/upload" | "/jars/{jarid}/run" | "/icp/{name}/{version}/register"
+            )
+    ) || uses_session_cluster(method, route)
+}
+
+/// True if a request gives code to the session cluster without a run.
+pub(super) fn uses_session_cluster(method: &Method, route: &str) -> bool {
+    matches!(
+        (method.as_str(), route),
+        ("POST", "/jobs" | "/jars/{jarid}/run-application") | ("GET" | "POST", "/jars/{jarid}/plan")
+    )
+}
+
 /// Returns true if Flink could take the path for another route than the one that was authorized. URL parsers resolve
 /// dot segments and backslashes, Flink decodes a path before it splits it, and some proxies drop `;` parameters.
 pub(super) fn is_ambiguous(route: Option<&str>, path: &str) -> bool {
     // These paths are never forwarded, and their ids may contain any character.
     let is_local = route.is_some_and(|route| {
-        ["/run-async", "/deployments", "/jars", "/icp", "/nodes", "/quotas", "/secrets", "/ui"]
-            .iter()
-            .any(|root| route.starts_with(root))
+        [
+            "/run-async",
+            "/deployments",
+            "/jars",
+            "/icp",
+            "/nodes",
+            "/quotas",
+            "/secrets",
+            "/sso",
+            "/teams",
+            "/ui",
+        ]
+        .iter()
+        .any(|root| route.starts_with(root))
     });
     !is_local && has_odd_segment(path)
 }

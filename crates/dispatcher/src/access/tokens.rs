@@ -1,4 +1,4 @@
-//! Verifies bearer tokens against their records in the store.
+//! Verifies bearer tokens, including those of sessions, against their records in the store.
 //!
 //! A valid token is cached for [`MAX_AGE`] from the start of a linearizable read, which bounds the delay of a
 //! revocation even if the store is unreachable. A miss is never cached, so a new token works at once.
@@ -11,7 +11,7 @@ use cluster_member::now_ms;
 use meta_client::{Kv, Stored, TypedKey as _};
 use meta_types::RangeRequest;
 use parking_lot::Mutex;
-use records::keys::TokenKey;
+use records::keys::{SessionKey, TokenKey};
 use records::record::Token;
 use records::tokens::Secret;
 use tokio::time::{Instant, timeout};
@@ -69,10 +69,10 @@ impl TokenCache {
             return Ok(Some(token.clone()));
         }
         let read_at = Instant::now();
-        let reply = self.kv.range(RangeRequest::get(key.encode())).await;
-        let reply = reply.map_err(|error| Denial::unverifiable(error.to_string()))?;
-        let stored = reply.value.kvs.first().and_then(|kv| Stored::<Token>::read(kv).ok());
-        let token = stored.map(|stored| Arc::new(stored.value));
+        let token = match self.read(key.encode()).await? {
+            None => self.read(SessionKey::new(&key.id).encode()).await?,
+            token => token,
+        };
         *cached = token.clone().map(|token| (read_at, token));
         if known.is_none() && token.is_some() {
             let mut entries = self.entries.lock();
@@ -80,6 +80,13 @@ impl TokenCache {
             entries.insert(key, entry.clone());
         }
         Ok(token)
+    }
+
+    async fn read(&self, key: String) -> Result<Option<Arc<Token>>, Denial> {
+        let reply = self.kv.range(RangeRequest::get(key)).await;
+        let reply = reply.map_err(|error| Denial::unverifiable(error.to_string()))?;
+        let stored = reply.value.kvs.first().and_then(|kv| Stored::<Token>::read(kv).ok());
+        Ok(stored.map(|stored| Arc::new(stored.value)))
     }
 }
 

@@ -114,7 +114,7 @@ async fn admit_or_find(
     if let Some(job) = &stated.job_id {
         check_stated_id(app, actor, job).await?;
     }
-    let class_path = resolve_packages(app, stated.packages.as_deref().unwrap_or_default()).await?;
+    let class_path = resolve_packages(app, stated.packages.as_deref().unwrap_or_default(), actor).await?;
     let program = match &jar {
         Some(file) => private_program(app, &stated, file, actor).await?,
         None => uploaded_program(&stated, preflight.jar.as_ref())?,
@@ -184,6 +184,7 @@ impl Preflight {
         let (view, in_progress) = app.view_and_count(scope, owners).await?;
         let counted = RunCount { in_progress: u64::try_from(in_progress).unwrap_or(0), returned };
         let jar = key.map(|key| view.get(&key)).transpose()?.flatten().map(|jar| jar.value);
+        let jar = jar.filter(|jar| actor.audience().shows(jar));
         Ok(Self { view, jar, counted })
     }
 }
@@ -230,7 +231,11 @@ async fn acquire_permit<'a>(
     }
 }
 
-async fn resolve_packages(app: &AppState, stated: &[String]) -> Result<Vec<PackageRef>, ApiError> {
+async fn resolve_packages(
+    app: &AppState,
+    stated: &[String],
+    actor: &Actor,
+) -> Result<Vec<PackageRef>, ApiError> {
     if stated.is_empty() {
         return Ok(Vec::new());
     }
@@ -238,7 +243,8 @@ async fn resolve_packages(app: &AppState, stated: &[String]) -> Result<Vec<Packa
     for text in stated {
         scope = scope.and_versions(text.split(':').next().unwrap_or(text));
     }
-    let view = app.fresh(scope).await?;
+    // A job can read its packages.
+    let view = actor.audience().restrict(app.fresh(scope).await?, &View::default());
     let packages = stated.iter().map(|text| resolve(&view, text));
     Ok(packages.collect::<Result<_, _>>()?)
 }

@@ -8,7 +8,7 @@ use records::{View, quotas, secrets};
 use rest_model::ErrorCode;
 
 use super::settings::Settings;
-use crate::error::{ApiError, bad_request, not_owner, retry_later, with_code};
+use crate::error::{ApiError, bad_request, no_session_cluster, not_owner, retry_later, with_code};
 use crate::state::{AppState, Freshness};
 
 /// The caps that apply to a submitter.
@@ -19,7 +19,7 @@ pub(super) struct Submitter<'a> {
 
 /// Returns the name under which an actor's runs count against a quota.
 pub(super) fn user_of(actor: &Actor) -> &str {
-    actor.name().unwrap_or(quotas::DEFAULT)
+    actor.owner().unwrap_or(quotas::DEFAULT)
 }
 
 impl<'a> Submitter<'a> {
@@ -35,13 +35,17 @@ impl<'a> Submitter<'a> {
         self.caps.waiting.is_some()
     }
 
-    /// Rejects resources that the engine cannot apply, or that the quota would never allow.
+    /// Rejects resources that the engine cannot apply or that the quota would never allow, and a private team's run on
+    /// the session cluster.
     pub fn check_resources(&self, options: &RunOptions, settings: &Settings) -> Result<(), ApiError> {
         let (memory, cpus) = (options.memory.map_or(0, Memory::bytes), options.cpus.map_or(0, Cpus::millis));
         let process =
             settings.engine.is_process().then(|| Resources::new(settings.parallelism.into(), memory, cpus));
         if let Some(demand) = process.or(settings.application) {
             return Ok(quotas::check_demand(user_of(self.actor), self.caps, demand)?);
+        }
+        if self.actor.works_in_private() {
+            return Err(no_session_cluster().into());
         }
         if memory > 0 || cpus > 0 {
             let text = "memory and cpus apply only to engine process and mode application: a session cluster sizes its own TaskManagers";

@@ -3,7 +3,6 @@
 use axum::extract::Request;
 use cluster_member::body::{SpooledFile, is_multipart};
 use flink_rest::query::Query;
-use flink_rest::run_request::nearest;
 use flink_rest::{RestError, Route};
 use records::keys::JarKey;
 use records::ownership::Actor;
@@ -11,7 +10,7 @@ use records::record::{PackageRef, RunOptions, RunTemplate, StatedRequest};
 use records::runs::PinnedRuns;
 use records::{Scope, UnitId, quotas};
 use serde::de::DeserializeOwned;
-use serde_json::{Map, Value, json};
+use serde_json::{Map, Value};
 
 use super::fields::Fields;
 use super::program::{Program, attached_program, uploaded_program};
@@ -19,7 +18,7 @@ use super::resolve_packages;
 use super::settings::{Settings, job_spec};
 use super::sharing::{Submitter, user_of};
 use super::submission::{Parts, check_one_jar, stated_of};
-use crate::body::json_body;
+use crate::body::{json_body, typed_fields};
 use crate::error::{ApiError, bad_request};
 use crate::params::flag_of;
 use crate::state::AppState;
@@ -44,9 +43,11 @@ pub(crate) async fn run_template(
         (Settings::of(app, &stated, &options, jar).await?, Submitter::new(&view, actor));
     submitter.check_resources(&options, &settings)?;
     submitter.check_secrets(app, &stated, &options, &settings).await?;
-    let class_path = class_path(app, stated.packages.as_deref().unwrap_or_default(), to_upload).await?;
+    let class_path =
+        class_path(app, stated.packages.as_deref().unwrap_or_default(), to_upload, actor).await?;
 
     let uploaded = key.map(|key| view.get(&key)).transpose()?.flatten().map(|jar| jar.value);
+    let uploaded = uploaded.filter(|jar| actor.audience().shows(jar));
     let earlier = known.map(|runs| runs.intact(&view)).unwrap_or_default();
     let named = earlier.iter().rfind(|run| stated.jar_id.is_some() && run.stated.jar_id == stated.jar_id);
     let (program, digest) = match (jar, &uploaded, named) {
@@ -93,13 +94,14 @@ async fn class_path(
     app: &AppState,
     stated: &[String],
     to_upload: &[UnitId],
+    actor: &Actor,
 ) -> Result<Vec<PackageRef>, ApiError> {
     let placeholder = |text: &String| {
         let unit = text.parse().ok().filter(|unit| to_upload.contains(unit))?;
         Some(PackageRef { unit, op: String::new() })
     };
     let stored: Vec<_> = stated.iter().filter(|text| placeholder(text).is_none()).cloned().collect();
-    let mut stored = resolve_packages(app, &stored).await?.into_iter();
+    let mut stored = resolve_packages(app, &stored, actor).await?.into_iter();
     Ok(stated.iter().filter_map(|text| placeholder(text).or_else(|| stored.next())).collect())
 }
 
@@ -137,26 +139,5 @@ pub(crate) async fn read_body<P: utoipa::PartialSchema + DeserializeOwned>(
     if run.trigger_id.is_some() {
         return Err(bad_request(format!("triggerId: a {kind} chooses the trigger ids of its runs")));
     }
-    Ok((policy_of(fields)?, (stated_of(run)?, options), jar))
-}
-
-/// Parses each field by itself, because serde's error does not name it.
-fn policy_of<P: utoipa::PartialSchema + DeserializeOwned>(
-    fields: Map<String, Value>,
-) -> Result<P, RestError> {
-    // A policy's own JSON omits some of the settings that have no value.
-    let schema = json!(P::schema());
-    let known: Vec<&str> =
-        schema["properties"].as_object().into_iter().flat_map(Map::keys).map(String::as_str).collect();
-    for (name, value) in &fields {
-        if !known.contains(&name.as_str()) {
-            return Err(bad_request(format!(
-                "unknown field {name:?}; did you mean {:?}?",
-                nearest(name, &known)
-            )));
-        }
-        serde_json::from_value::<P>(json!({ name: value }))
-            .map_err(|error| bad_request(format!("{name}: {error}")))?;
-    }
-    serde_json::from_value(fields.into()).map_err(|error| bad_request(error.to_string()))
+    Ok((typed_fields(fields)?, (stated_of(run)?, options), jar))
 }

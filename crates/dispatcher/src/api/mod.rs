@@ -19,4 +19,6 @@ pub(crate) mod run_async;
 pub(crate) mod schedules;
 pub(crate) mod secrets;
 pub(crate) mod settings;
+pub(crate) mod sso;
+pub(crate) mod teams;
 pub(crate) mod whoami;

@@ -9,14 +9,14 @@ use records::listing::{self, Kind, Order, Page, Query};
 use serde::Serialize;
 
 use crate::error::ApiError;
-use crate::params::{known_parameters, stale_of};
+use crate::params::{actor_of, known_parameters, stale_of};
 use crate::public_url::PublicUrl;
 use crate::state::reader::StoreReader;
 use crate::state::{AppState, Freshness};
 
 /// The parameters that only a filtered list has.
-pub(crate) const FILTER_PARAMETERS: [&str; 7] =
-    ["cursor", "label", "node", "order", "state", "submitter", "until"];
+pub(crate) const FILTER_PARAMETERS: [&str; 8] =
+    ["cursor", "label", "node", "order", "state", "submitter", "team", "until"];
 
 /// True if the query has one of these parameters.
 pub(crate) fn has_parameter(request: &Request, names: &[&str]) -> bool {
@@ -51,6 +51,7 @@ impl PageRequest {
         let others =
             known_parameters(&Parameters::of_pairs(others).map_err(RestError::in_own_words)?, &known)?;
         let mut query = Query::new(kind, order);
+        query.filter.audience = actor_of(request).audience();
         let labels = labels.iter().map(|(name, value)| (name.as_str(), value.as_str()));
         for (name, value) in labels.chain(others.iter().filter(|(name, _)| *name != "stale")) {
             query.set(name, value)?;

@@ -23,15 +23,16 @@ const FIELDS: [&str; 3] = ["cpus", "memory", "waiting"];
 #[utoipa::path(get, path = "/quotas", tag = "quotas", operation_id = "quota_list",
     responses((status = 200, description = "The quotas", body = Quotas)))]
 pub(crate) async fn list(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
+    let app = app.visible_to(request.extensions());
     parameters_of(&request, &[])?;
     Ok(respond::ok(&sharing::quotas(&app).await?))
 }
 
-/// Replaces a user's quota.
+/// Replaces the quota of a user or a team.
 ///
 /// Running jobs continue, even above the new caps. A quota without caps exempts its user from the default one.
 #[utoipa::path(put, path = "/quotas/{user}", tag = "quotas", operation_id = "quota_set", request_body = Caps,
-    params(("user" = String, Path, description = "The user, or `*` for every user without a quota")),
+    params(("user" = String, Path, description = "The user, `team:NAME`, or `*` for every user without a quota")),
     responses((status = 200, description = "The quota is set", body = Object)))]
 pub(crate) async fn set(
     State(app): State<AppState>,
@@ -58,9 +59,9 @@ pub(crate) async fn set(
     Ok(respond::empty(StatusCode::OK))
 }
 
-/// Deletes a user's quota, so that the default one applies.
+/// Deletes the quota of a user or a team, so that the default one applies.
 #[utoipa::path(delete, path = "/quotas/{user}", tag = "quotas", operation_id = "quota_delete",
-    params(("user" = String, Path, description = "The user, or `*` for the default quota")),
+    params(("user" = String, Path, description = "The user, `team:NAME`, or `*` for the default quota")),
     responses((status = 200, description = "The quota is deleted", body = Object),
         (status = 404, description = "The user has no quota", body = ErrorResponse)))]
 pub(crate) async fn delete(

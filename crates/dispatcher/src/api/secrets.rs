@@ -21,6 +21,7 @@ use crate::state::secret_keys::SecretKeys;
 #[utoipa::path(get, path = "/secrets", tag = "secrets", operation_id = "secret_list",
     responses((status = 200, description = "The secrets", body = Secrets)))]
 pub(crate) async fn list(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
+    let app = app.visible_to(request.extensions());
     parameters_of(&request, &[])?;
     Ok(respond::ok(&sharing::secrets(&app).await?))
 }
@@ -30,7 +31,7 @@ pub(crate) async fn list(State(app): State<AppState>, request: Request) -> Resul
 /// Running attempts keep the value that they started with.
 #[utoipa::path(put, path = "/secrets/{name}", tag = "secrets", operation_id = "secret_put",
     params(("name" = String, Path, description = "1 to 128 letters, digits, dots, dashes and underscores"),
-        ("allow" = Option<String>, Query, description = "The users who may use it besides its owner, separated by commas. Without it, the list stays")),
+        ("allow" = Option<String>, Query, description = "The users and the teams (`team:NAME`) who may use it besides its owner, separated by commas. Without it, the list stays")),
     request_body(content = String, content_type = "application/octet-stream", description = "The value: 1 byte to 64 KiB"),
     responses((status = 200, description = "The secret is stored", body = Object),
         (status = 409, description = "The dispatcher has no key, or the secrets are too large together", body = ErrorResponse)))]

@@ -7,9 +7,9 @@ use rest_model::WhoAmI;
 
 use crate::access::User;
 use crate::error::ApiError;
-use crate::params::parameters_of;
+use crate::params::{actor_of, parameters_of};
 
-/// Shows the caller's user name, role and kind of credential.
+/// Shows the caller's user name, role, teams and kind of credential.
 #[utoipa::path(get, path = "/whoami", tag = "about", operation_id = "whoami",
     responses((status = 200, description = "The caller", body = WhoAmI)))]
 pub(crate) async fn whoami(request: Request) -> Result<Response, ApiError> {
@@ -18,7 +18,13 @@ pub(crate) async fn whoami(request: Request) -> Result<Response, ApiError> {
     if let Some(user) = request.extensions().get::<User>() {
         caller.user = Some(user.name.clone());
         caller.role = Some(user.role.as_str().to_owned());
-        caller.credential = Some(if user.has_token { "token" } else { "certificate" }.to_owned());
+        let credential = match (&user.session, user.has_token) {
+            (Some(_), _) => "session",
+            (None, true) => "token",
+            (None, false) => "certificate",
+        };
+        caller.credential = Some(credential.to_owned());
+        caller.teams = actor_of(&request).teams().map(|(team, role)| (team.to_owned(), role)).collect();
         caller.expires_at = user.expires_at_ms;
     }
     Ok(respond::ok(&caller))

@@ -6,6 +6,7 @@ use axum::extract::FromRequestParts;
 use cluster_member::now_ms;
 use http::request::Parts;
 use records::keys::encode_segment;
+use records::ownership::Actor;
 use records::record::{Engine, Job, UserRole};
 use records::{JobId, UnitId};
 
@@ -17,6 +18,7 @@ use crate::state::AppState;
 
 /// The request for a page.
 pub(super) struct Context {
+    /// Its views lack what the user may not read.
     pub app: AppState,
     pub public: PublicUrl,
     /// The page's path, without a proxy's prefix.
@@ -24,6 +26,7 @@ pub(super) struct Context {
     pub params: Params,
     /// `None` without `security.enable`, and before a login.
     pub user: Option<User>,
+    pub actor: Actor,
     pub gate: Option<Gate>,
     pub now_ms: u64,
 }
@@ -33,11 +36,12 @@ impl FromRequestParts<AppState> for Context {
 
     async fn from_request_parts(head: &mut Parts, app: &AppState) -> Result<Self, Infallible> {
         Ok(Self {
-            app: app.clone(),
+            app: app.visible_to(&head.extensions),
             public: head.extensions.get().cloned().unwrap_or_default(),
             path: head.uri.path().to_owned(),
             params: Params::parse(head.uri.query().unwrap_or_default()),
             user: head.extensions.get().cloned(),
+            actor: head.extensions.get().cloned().unwrap_or(Actor::ANONYMOUS),
             gate: head.extensions.get::<Option<Gate>>().cloned().flatten(),
             now_ms: now_ms(),
         })
@@ -50,20 +54,24 @@ impl Context {
         self.user.as_ref().map_or(self.gate.is_none(), |user| user.role >= role)
     }
 
-    pub fn may_submit(&self) -> bool {
-        self.has_role(UserRole::Submitter) && self.app.options.web_submit
+    /// True for a submitter of the cluster or of any team.
+    pub fn may_create(&self) -> bool {
+        self.has_role(UserRole::Submitter) || self.actor.teams().any(|(_, role)| role >= UserRole::Submitter)
     }
 
-    /// True for an admin, and for the submitter who created the object.
-    pub fn may_change(&self, creator: Option<&str>) -> bool {
-        let is_own = self.user.as_ref().is_some_and(|user| Some(user.name.as_str()) == creator);
-        self.has_role(UserRole::Admin) || (is_own && self.has_role(UserRole::Submitter))
+    pub fn may_submit(&self) -> bool {
+        self.may_create() && self.app.options.web_submit
+    }
+
+    /// True for an admin, and for a submitter who is the owner or is in the team that is.
+    pub fn may_change(&self, owner: Option<&str>) -> bool {
+        self.has_role(UserRole::Admin) || (self.user.is_some() && self.actor.may_change(owner))
     }
 
     /// True if the user may see an object's secrets, such as a run's arguments. Without authentication that is limited
     /// to dispatchers whose clients can run code anyway.
-    pub fn may_see_secrets(&self, creator: Option<&str>) -> bool {
-        self.may_change(creator) && (self.gate.is_some() || self.app.options.web_submit)
+    pub fn may_see_secrets(&self, owner: Option<&str>) -> bool {
+        self.may_change(owner) && (self.gate.is_some() || self.app.options.web_submit)
     }
 }
 

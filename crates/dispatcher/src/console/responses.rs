@@ -54,8 +54,8 @@ pub(super) async fn add_headers(request: Request, next: Next) -> Response {
 }
 
 pub(super) async fn limit_time(request: Request, next: Next) -> Response {
-    // A login has the deadlines of its body and of the token's lookup.
-    if request.method() == Method::POST {
+    // A login has the deadlines of its body, of the token's lookup and of the provider's responses.
+    if request.method() == Method::POST || request.uri().path().starts_with("/ui/login") {
         return next.run(request).await;
     }
     tokio::time::timeout(PAGE_DEADLINE, next.run(request)).await.unwrap_or_else(|_| {

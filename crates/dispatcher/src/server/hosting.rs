@@ -118,6 +118,7 @@ fn record(options: &DispatcherOptions, advertised: &str) -> Node {
         Capability::PRUNING,
         Capability::STANDBY,
         Capability::AUTOSCALING,
+        Capability::TEAMS,
     ] {
         node.advertise(capability);
     }

@@ -4,7 +4,7 @@ use cluster_member::now_ms;
 use flink_rest::sensitive;
 use records::deployments::{Difference, check_name, run_fields};
 use records::keys::{DeploymentKey, JobKey};
-use records::ownership::Actor;
+use records::ownership::{Actor, Owned as _};
 use records::record::{Deployment, ENV_PREFIX, Job, display_wait_reason};
 use records::{Rejection, Scope, View};
 use rest_model::{DeploymentDetails, DeploymentMetrics, DeploymentRow, Deployments};
@@ -74,9 +74,7 @@ pub(crate) async fn details(
     let job = cached_job(&cache, &record);
     let mut details = DeploymentDetails::new(row(app, &cache, name, &record, job.as_ref()), &record);
     details.checkpoint = job.and_then(|job| job.snapshots().checkpoint);
-    if let Some(desired) =
-        record.generation(record.desired).filter(|_| may_see_run(details.row.created_by.as_deref()))
-    {
+    if let Some(desired) = record.generation(record.desired).filter(|_| may_see_run(record.owned_by())) {
         details.run = run_fields(&desired.run);
         details.run.iter_mut().for_each(|(field, value)| mask(field, value));
         let script = scripts::shown(app, &desired.run.spec).await;
@@ -104,7 +102,8 @@ pub(crate) fn mask_all(differences: &mut [Difference]) {
 /// True if the actor may see the run of a deployment or a schedule with this owner.
 pub(crate) fn may_see_run(app: &AppState, actor: &Actor, owner: Option<&str>) -> bool {
     match actor.name() {
-        Some(user) => !actor.is_restricted() || owner == Some(user),
+        // A user whose token has only the role viewer still reads their own.
+        Some(user) => actor.may_change(owner) || owner == Some(user),
         None => app.options.web_submit,
     }
 }

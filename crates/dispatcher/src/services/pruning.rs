@@ -6,7 +6,7 @@ use cluster_member::node_api::{NodeError, StateDeletion, StateFailures, StateLis
 use cluster_member::now_ms;
 use flink_rest::RestError;
 use http::StatusCode;
-use records::pruning::{self, Selection, StateRow, StateStatus, decide, uncovered};
+use records::pruning::{self, Place, Selection, StateRow, StateStatus, decide, uncovered};
 use records::record::Capability;
 use records::{Rejection, View, live};
 use rest_model::StateReport;
@@ -46,7 +46,13 @@ impl<'a> Inventory<'a> {
         report.directory.clone_from(&self.listing.directory);
         report.node.clone_from(&self.node.name);
         report.entries = self.rows()?;
-        report.warnings = uncovered(&self.views[1], &self.selection)?;
+        let visible = self.app.restrict(self.views[1].clone());
+        report.warnings = uncovered(&visible, &self.selection)?;
+        if self.app.audience.is_limited() {
+            // The state of a deleted deployment or an ended job may be a private team's.
+            let is_known = |place: Place<'_>| visible.snapshot().get(place.owner_key().as_bytes()).is_some();
+            report.entries.retain(|row| Place::of(&row.path).is_some_and(is_known));
+        }
         Ok(report)
     }
 

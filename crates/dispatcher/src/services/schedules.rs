@@ -5,6 +5,7 @@ use meta_client::{Stored, TypedKey as _};
 use meta_types::{KeyRange, RangeRequest};
 use records::deployments::run_fields;
 use records::keys::ScheduleKey;
+use records::ownership::Owned as _;
 use records::record::Schedule;
 use records::schedules::check_name;
 use records::{Rejection, Scope};
@@ -37,18 +38,27 @@ pub(crate) async fn list(app: &AppState, cursor: Option<&str>, limit: u16) -> Re
             .ok_or_else(|| bad_request("cursor: expected the value of next in an earlier page"))?;
         range.key = format!("{}\0", ScheduleKey { name: name.into() }.encode()).into();
     }
-    let page = app.piece(RangeRequest { range, limit: limit.into(), ..RangeRequest::default() }).await?.value;
-    let (mut list, now_ms) = (Schedules::default(), now_ms());
-    for kv in &page.kvs {
-        let Some(ScheduleKey { name }) = std::str::from_utf8(&kv.key).ok().and_then(ScheduleKey::decode)
-        else {
-            continue;
-        };
-        match Stored::<Schedule>::read(kv) {
-            Ok(record) => list.schedules.push(ScheduleRow::new(&name, &record, now_ms)),
-            Err(_) => list.unreadable.push(name.clone()),
+    let (mut list, now_ms, limit) = (Schedules::default(), now_ms(), usize::from(limit));
+    // A full page is read past the hidden schedules, so that its cursor does not name one.
+    loop {
+        let request = RangeRequest { range: range.clone(), limit: limit as i64, ..RangeRequest::default() };
+        let page = app.piece(request).await?.value;
+        for (at, kv) in page.kvs.iter().enumerate().filter(|(_, kv)| !app.audience.hides_value(kv)) {
+            let Some(ScheduleKey { name }) = std::str::from_utf8(&kv.key).ok().and_then(ScheduleKey::decode)
+            else {
+                continue;
+            };
+            match Stored::<Schedule>::read(kv) {
+                Ok(record) => list.schedules.push(ScheduleRow::new(&name, &record, now_ms)),
+                Err(_) => list.unreadable.push(name.clone()),
+            }
+            if list.schedules.len() + list.unreadable.len() == limit {
+                list.next = (page.more || at + 1 < page.kvs.len()).then(|| format!("{CURSOR_PREFIX}{name}"));
+                return Ok(list);
+            }
         }
-        list.next = page.more.then(|| format!("{CURSOR_PREFIX}{name}"));
+        let Some(last) = page.kvs.last().filter(|_| page.more) else { break };
+        range.key = [&last.key[..], b"\0"].concat().into();
     }
     Ok(list)
 }
@@ -61,7 +71,7 @@ pub(crate) async fn details(
 ) -> Result<ScheduleDetails, ApiError> {
     let record = read(app, name).await?.ok_or_else(|| no_schedule(name))?;
     let mut details = ScheduleDetails::new(name, &record, now_ms());
-    if may_see_run(details.row.created_by.as_deref()) {
+    if may_see_run(record.owned_by()) {
         details.run = run_fields(&record.run);
         details.run.iter_mut().for_each(|(field, value)| mask(field, value));
         let script = scripts::shown(app, &record.run.spec).await;

@@ -23,7 +23,8 @@ pub(crate) async fn quotas(app: &AppState) -> Result<Quotas, ApiError> {
         stored.iter().map(|(key, it)| (key.user.clone(), row(&key.user, it.caps, false))).collect();
     let default = rows.get(DEFAULT).map(|row| row.caps);
     let jobs = app.live_jobs(Freshness::Linearizable).await?;
-    for (_, job) in jobs.iter().filter(|(_, job)| !job.state.is_terminal()) {
+    for (_, job) in jobs.iter().filter(|(_, job)| !job.state.is_terminal() && app.audience.shows(&job.value))
+    {
         let user = user_of(job);
         if let Some(caps) = default.filter(|_| !rows.contains_key(user)) {
             rows.insert(user.to_owned(), row(user, caps, true));

@@ -14,6 +14,7 @@ pub(crate) mod reader;
 pub(crate) mod retention;
 pub(crate) mod run_queue;
 pub(crate) mod secret_keys;
+pub(crate) mod teams;
 
 use std::sync::Arc;
 
@@ -26,6 +27,7 @@ use flink_rest::cluster::Cluster;
 use meta_client::{Kv, KvError, Revisioned, Snapshot, Stored};
 use meta_types::{KeyRange, Op, OpReply, RangeReply, RangeRequest, Txn};
 use process_kit::Rounds;
+use records::audience::Audience;
 use records::frozen::refuse_if_frozen;
 use records::keys::FrozenKey;
 use records::nodes::{is_draining, live_servers};
@@ -37,6 +39,7 @@ use tokio_util::sync::CancellationToken;
 use crate::config::DispatcherOptions;
 use crate::error::{self, ApiError, unavailable};
 use crate::limits::{SESSION_WAIT, STORE_DEADLINE, WRITE_DEADLINE};
+use crate::oidc::Issuers;
 use crate::state::applications::ApplicationClients;
 use crate::state::job_cache::JobCache;
 use crate::state::metrics::DispatcherMetrics;
@@ -44,6 +47,7 @@ use crate::state::named::NamedSeries;
 use crate::state::promises::PromiseLog;
 use crate::state::retention::Retentions;
 use crate::state::run_queue::RunQueue;
+use crate::state::teams::TeamCache;
 
 /// The state that handlers and reconcilers work with. Clones share it.
 #[derive(Clone)]
@@ -70,6 +74,12 @@ pub struct AppState {
     pub(crate) named: Arc<NamedSeries>,
     /// What this dispatcher has promised to nodes that cannot reach the store.
     pub(crate) promises: Arc<PromiseLog>,
+    /// The parsed teams of the watch cache.
+    pub(crate) teams: Arc<TeamCache>,
+    /// The clients of the identity providers that logins have used.
+    pub(crate) issuers: Arc<Issuers>,
+    /// What [`Self::view`] returns. Only a clone for one request has less than everything.
+    pub(crate) audience: Audience,
     /// The directory that buffers uploads.
     pub spool: Spool,
     /// The leases that expire the records of ended runs and jobs.
@@ -140,7 +150,7 @@ impl AppState {
             OpReply::Range(range) => range.kvs,
             OpReply::Put(_) | OpReply::DeleteRange(_) | OpReply::Txn(_) => Vec::new(),
         });
-        Ok((Snapshot::new(reply.revision, scope.ranges().to_vec(), kvs).into(), count))
+        Ok((self.restrict(Snapshot::new(reply.revision, scope.ranges().to_vec(), kvs).into()), count))
     }
 
     /// Reads a scope, linearizably.

@@ -24,12 +24,13 @@ pub struct PutQuery {
     request: Option<String>,
     user: Option<String>,
     admin: Option<bool>,
+    team: Option<String>,
 }
 
 impl PutQuery {
     /// Returns the user on whose behalf the dispatcher sent the request.
     pub(crate) fn actor(&self) -> Actor {
-        actor_from_query(self.user.as_deref(), self.admin)
+        actor_from_query(self.user.as_deref(), self.admin).for_team(self.team.as_deref())
     }
 
     /// Validates the query and converts it to a create request.

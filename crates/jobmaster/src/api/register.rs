@@ -34,6 +34,7 @@ pub(crate) struct RegisterQuery {
     timeout_ms: Option<u64>,
     user: Option<String>,
     admin: Option<bool>,
+    team: Option<String>,
 }
 
 impl RegisterQuery {
@@ -79,7 +80,7 @@ pub(crate) async fn post(
 ) -> Result<Response, ApiError> {
     let unit = UnitId::new(&name, &version)?;
     let Query(query) = query.map_err(|e| bad_request(e.body_text()))?;
-    let actor = actor_from_query(query.user.as_deref(), query.admin);
+    let actor = actor_from_query(query.user.as_deref(), query.admin).for_team(query.team.as_deref());
     let params = query.register(unit)?;
     match register_package(host, params, actor).await {
         Ok(done) => Ok(Json(Registered::new(done.status, rows_of(&done.rows))).into_response()),

@@ -243,6 +243,7 @@ fn application_host(
 fn capabilities(node: &NodeRecord, applications: Option<&Installations>) -> Capabilities {
     let always = [
         Capability::AUTOSCALING,
+        Capability::TEAMS,
         Capability::CORDON,
         Capability::DEPLOYMENTS,
         Capability::ENVIRONMENT,

@@ -101,7 +101,7 @@ mod tests {
             ("rw", "rw", "/icp/ /icp/unit/ /icp/other/ /node/ /node-seen/"),
             ("rw", "rw", "/job/ /job-owner/ /job-cancel/ /job-live/ /job-assigned/ /job-index/ /job-output/"),
             ("rw", "rw", "/job-secrets/ /job-secrets/grant/ /job-secrets/sealed/"),
-            ("rw", "", "/run-secret/ /run-quota/ /run-deployment/ /run-schedule/"),
+            ("rw", "", "/run-secret/ /run-quota/ /run-deployment/ /run-schedule/ /run-team/ /login/"),
             ("rw", "r", "/node-drain/ /job-index-status/"),
             ("rw", "", "/run/ /run-owner/ /run-token/ /run-live/ /run-index/ /job-repeat/ /jar/"),
             ("rw", "", "/flink-job/ /flink-operation/ /flink-disposal/"),

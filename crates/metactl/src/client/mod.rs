@@ -1,4 +1,4 @@
-//! Provides the operations on packages, runs, jobs, nodes, tokens, quotas and secrets, so that a command is written
+//! Provides the operations on packages, runs, jobs, nodes, tokens, quotas, secrets and teams, so that a command is written
 //! once.
 //!
 //! [`Client`] reads records from the store or through a dispatcher, as the context selects (`source`). It changes runs,
@@ -19,6 +19,7 @@ mod runs;
 mod schedules;
 mod sharing;
 mod source;
+mod teams;
 mod tokens;
 
 use std::time::Duration;

@@ -14,9 +14,12 @@ use records::{
     deployments::Status,
     health::Replica,
     invariants,
-    keys::{DeploymentKey, NodeKey, ScheduleKey, SecretKey, UnitKey},
+    keys::{DeploymentKey, JobKey, NodeKey, ScheduleKey, SecretKey, UnitKey},
     kinds,
     nodes::{live, live_servers},
+    ownership::Owned as _,
+    record::Capability,
+    teams::{self, Teams},
 };
 use rest_model::{FlinkClusters, SecretRow, Secrets};
 use serde_json::json;
@@ -39,7 +42,8 @@ const EXAMPLES: &str = "Example:
 Exits 1 if there is a violation: records that contradict each other or cannot be read, or a package that is LOST.
 A package that lacks only some copies, or whose nodes are down, is a warning. So are unrepaired damage on a
 replica's disk, a process that has not loaded the current certificates or revocations, a secret whose key a dispatcher
-lacks, a deployment that is unhealthy or cannot grow, a node that cannot reach a dispatcher, and a Flink cluster that has jobs and no leader.";
+lacks, a deployment that is unhealthy or cannot grow, a node that cannot reach a dispatcher, a Flink cluster that has
+jobs and no leader, a team that is missing, and a private team that is exposed.";
 
 /// Check that all records are consistent, and that every package has an intact copy.
 #[derive(Debug, Args)]
@@ -64,6 +68,7 @@ impl Doctor {
         warnings.extend(check_schedules(&view)?);
         warnings.extend(check_flink_clusters(globals).await.unwrap_or_default());
         warnings.extend(check_witnesses(globals, &view).await.unwrap_or_default());
+        warnings.extend(check_teams(globals, &view).await.unwrap_or_default());
         let has_secrets = has_secrets(globals).await.unwrap_or(false);
         if has_secrets {
             warnings.extend(check_secrets(globals).await);
@@ -168,7 +173,7 @@ fn check_deployments(view: &View) -> Result<Vec<String>, Failure> {
     for (DeploymentKey { name }, record) in view.all::<DeploymentKey>()? {
         // The advice for a blocked deployment may be longer than the cause of a problem.
         if record.problems().is_empty() || record.status() == Status::Blocked {
-            let job = record.job().and_then(|job| view.readable(&records::keys::JobKey::new(job)).ok()?);
+            let job = record.job().and_then(|job| view.readable(&JobKey::new(job)).ok()?);
             let reason = record.problem(&name, job.as_deref());
             warnings.extend(
                 reason.map(|reason| format!("deployment {name} is {}: {reason}", record.status().as_str())),
@@ -188,6 +193,35 @@ fn check_schedules(view: &View) -> Result<Vec<String>, Failure> {
         Some(format!("schedule {name}: {}", show::one_line(&record.problem(&name, show::now_ms())?)))
     });
     Ok(warnings.collect())
+}
+
+/// Returns warnings about the teams of deployments and schedules that are missing, and about what exposes a private team.
+async fn check_teams(globals: &Globals, view: &View) -> Result<Vec<String>, Failure> {
+    let all = Teams::of(&load_from(&Store::connect(globals).await?, teams::scope()).await?)?;
+    let deployments = view.all::<DeploymentKey>()?.into_iter().filter_map(|(key, record)| {
+        let run = record.generation(record.desired)?.run.clone();
+        Some((format!("deployment {}", key.name), record.team()?.to_owned(), run))
+    });
+    let schedules = view.all::<ScheduleKey>()?.into_iter().filter_map(|(key, record)| {
+        Some((format!("schedule {}", key.name), record.team()?.to_owned(), record.run.clone()))
+    });
+    let mut warnings = Vec::new();
+    for (object, team, run) in deployments.chain(schedules) {
+        let uses_session = !run.spec.engine.is_process() && !run.options.is_application();
+        match all.get(&team) {
+            None => warnings.push(format!("{object} belongs to team {team}, which does not exist: create it again")),
+            Some(found) if found.private && uses_session => warnings.push(format!(
+                "{object} of the private team {team} runs on the session cluster, whose logs every viewer reads: set mode application"
+            )),
+            Some(_) => {}
+        }
+    }
+    if let Some(name) =
+        records::nodes::dispatcher_without(view, Capability::TEAMS)?.filter(|_| !all.is_empty())
+    {
+        warnings.push(format!("dispatcher {name} does not enforce teams: upgrade or stop it"));
+    }
+    Ok(warnings.iter().map(|warning| show::one_line(warning)).collect())
 }
 
 /// Returns a warning for each Flink cluster that has high availability data and no leader.

@@ -100,6 +100,7 @@ impl ListOptions {
             let mut query = Query::new(layout.kind, if limit.is_some() { Order::Newest } else { Order::Any });
             query.filter = self.filter();
             query.filter.is_completed = is_completed;
+            query.filter.team.clone_from(&globals.team);
             query.check()?;
             if globals.json() {
                 // Text takes a fraction of the memory of a `Value`.

@@ -19,6 +19,7 @@ mod job_file;
 mod keys;
 pub mod lease;
 mod listing;
+pub mod login;
 pub mod logs;
 pub mod member;
 pub mod mirror;
@@ -34,6 +35,8 @@ pub mod schedule;
 pub mod secret;
 mod selection;
 pub mod snapshot;
+pub mod sso;
+pub mod team;
 pub mod token;
 mod tree;
 pub mod txn;
@@ -105,6 +108,10 @@ fn works_without_store(command: &Command) -> bool {
             | Command::Secret(_)
             | Command::Quota(_)
             | Command::Whoami(_)
+            | Command::Login(_)
+            | Command::Logout(_)
+            | Command::Team(_)
+            | Command::Sso(_)
             | Command::Node(node::Node::List(_))
     )
 }
@@ -128,6 +135,10 @@ async fn execute(command: Command, globals: &Globals) -> CommandResult {
         Command::Role(command) => command.run(globals).await,
         Command::Token(command) => command.run(globals).await,
         Command::Whoami(command) => command.run(globals).await,
+        Command::Login(command) => Box::pin(command.run(globals)).await,
+        Command::Logout(command) => command.run(globals).await,
+        Command::Team(command) => command.run(globals).await,
+        Command::Sso(command) => command.run(globals).await,
         Command::Backup(command) => Box::pin(command.run(globals)).await,
         Command::Snapshot(command) => command.run(globals).await,
         Command::Mirror(command) => command.run(globals).await,

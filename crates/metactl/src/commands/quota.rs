@@ -14,12 +14,13 @@ use crate::show;
 const EXAMPLES: &str = "Examples:
   metactl quota set --default --memory 16GiB --cpus 8 --waiting 1000
   metactl quota set etl --memory 64GiB --cpus 32
+  metactl quota set team:payments --memory 256GiB
   metactl quota set admin        no caps: exempt from the default quota
   metactl quota list
 
 Without authentication there are no users, and the default quota applies to all runs together.";
 
-/// Cap the memory, the CPUs and the waiting runs of each user.
+/// Cap the memory, the CPUs and the waiting runs of each user and team.
 #[derive(Debug, Subcommand)]
 #[command(after_help = EXAMPLES)]
 pub enum Quota {
@@ -50,7 +51,7 @@ pub enum Quota {
 #[derive(Debug, Args)]
 #[group(required = true, multiple = false)]
 pub struct Holder {
-    /// User, as in `token list` or in a certificate.
+    /// User, as in `token list` or in a certificate, or team:NAME.
     #[arg(value_name = "USER")]
     name: Option<String>,
     /// Select the quota that applies to each user who has none.
@@ -62,7 +63,7 @@ impl Holder {
     fn user(&self) -> Result<&str, records::Rejection> {
         match self.name.as_deref() {
             None | Some(DEFAULT) => Ok(DEFAULT),
-            Some(user) => records::tokens::check_user_name(user).map(|()| user),
+            Some(user) => records::tokens::check_owner_name(user).map(|()| user),
         }
     }
 }

@@ -7,7 +7,7 @@ use records::record::UserRole;
 use records::tokens::{self, NewToken, Secret};
 use serde_json::json;
 
-use crate::address::dispatcher_url;
+use crate::address::{dispatcher_url, is_loopback};
 use crate::cli::{Globals, duration, path};
 use crate::context::portable::PortableContext;
 use crate::exit::{CommandResult, Failure, OK};
@@ -33,7 +33,7 @@ pub enum Token {
     Create(Create),
     /// List the tokens, without their secrets.
     List,
-    /// Revoke a user's tokens. Every dispatcher rejects them within a second.
+    /// Revoke a user's tokens and sessions. Every dispatcher rejects them within a second.
     Revoke {
         /// User whose tokens to revoke.
         name: String,
@@ -97,7 +97,7 @@ impl Create {
             return show::result(globals, &created, secret.expose());
         };
         let (name, id) = (&self.name, secret.key().id);
-        context.finish(secret.expose()).map_err(|failure| {
+        context.finish(Some(("token", secret.expose()))).map_err(|failure| {
             failure.with_note(&format!("the token was created: run metactl token revoke {name} --id {id}"))
         })?;
         (created["token"], created["context"]) = (json!(null), json!(path.to_string_lossy()));
@@ -117,7 +117,14 @@ impl Create {
         if urls.is_empty() {
             urls = globals.client().dispatchers().await?.urls().to_vec();
         }
-        PortableContext::prepare(path, &urls, &globals.tls).map(Some)
+        let context = PortableContext::prepare(path, &urls, &globals.tls)?;
+        if urls.iter().all(|url| is_loopback(url)) {
+            eprintln!(
+                "warning: the dispatchers have loopback addresses, so the context works only on their host; pass \
+                 --context-dispatcher URL for another"
+            );
+        }
+        Ok(Some(context))
     }
 }
 

@@ -6,8 +6,8 @@ use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
 use super::{
     alarm, auth, backup, cluster, compact, completion, defrag, del, deployment, doctor, endpoint, get, icp,
-    jar, job, lease, member, mirror, move_leader, node, put, quota, role, run, schedule, secret, snapshot,
-    token, txn, user, watch, whoami,
+    jar, job, lease, login, member, mirror, move_leader, node, put, quota, role, run, schedule, secret,
+    snapshot, sso, team, token, txn, user, watch, whoami,
 };
 use crate::context::flags::GlobalFlags;
 
@@ -22,7 +22,7 @@ One replica's address is enough; metactl discovers the other processes through t
   metactl --endpoints 127.0.0.1:2379 cluster status
 A context file holds the addresses, the CA and a credential.
   metactl --context admin.toml cluster status
-The run, job, jar, icp, secret and quota commands need only a dispatcher, and in a secured cluster a token in METACTL_TOKEN.
+The run, job, jar, icp, secret and quota commands need only a dispatcher, and in a secured cluster a token or a login.
   metactl --dispatcher https://d1:8081 --cacert ca.crt run list";
 
 /// Manage a Metastore cluster: its keys, members, packages, runs and jobs.
@@ -78,6 +78,12 @@ pub enum Command {
     #[command(subcommand)]
     Token(token::Token),
     Whoami(whoami::WhoAmI),
+    Login(login::Login),
+    Logout(login::Logout),
+    #[command(subcommand)]
+    Team(team::Team),
+    #[command(subcommand)]
+    Sso(sso::Sso),
     #[command(subcommand)]
     Backup(backup::Backup),
     #[command(subcommand)]

@@ -17,7 +17,7 @@ const EXAMPLES: &str = "Example:
 A dispatcher verifies the credential, and the command exits 1 if it is invalid. If a cluster has no dispatcher, the
 store verifies it.";
 
-/// Show the user, the role and the expiry of your credential.
+/// Show the user, the role, the teams and the expiry of your credential.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
 pub struct WhoAmI {}
@@ -35,14 +35,16 @@ impl WhoAmI {
         if globals.json() {
             show::json_line(&json!({
                 "user": caller.user, "role": caller.role, "credential": caller.credential, "expiresAt": expires,
-                "storeUser": store_user, "server": server,
+                "teams": caller.teams, "storeUser": store_user, "server": server,
             }))?;
             return Ok(OK);
         }
         let anonymous = || "anonymous (the server requires no credential)".to_owned();
+        let teams: Vec<_> = caller.teams.iter().map(|(team, role)| format!("{team} ({role})")).collect();
         for (name, value) in [
             ("user", Some(caller.user.unwrap_or_else(anonymous))),
             ("role", caller.role),
+            ("teams", Some(teams.join(", ")).filter(|teams| !teams.is_empty())),
             ("expires", caller.credential.as_ref().map(|_| expires.unwrap_or_else(|| "never".to_owned()))),
             ("credential", caller.credential),
             ("store user", store_user),

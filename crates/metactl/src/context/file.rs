@@ -27,6 +27,8 @@ process_kit::config! {
         "token" => token: Option<String> = None,
         /// A file that holds a token for dispatchers.
         "token-file" => token_file: Option<String> = None,
+        /// The team that gets what commands create.
+        "team" => team: Option<String> = None,
         /// The name of a store user.
         "user" => user: Option<String> = None,
         /// A file that holds the store user's password.
@@ -34,7 +36,8 @@ process_kit::config! {
     }
 }
 
-fn default_location() -> Option<PathBuf> {
+/// Returns where the default context is stored, whether it exists or not.
+pub fn default_location() -> Option<PathBuf> {
     let directory = |name| std::env::var_os(name).map(PathBuf::from).filter(|path| path.is_absolute());
     let config = directory("XDG_CONFIG_HOME").or_else(|| Some(directory("HOME")?.join(".config")))?;
     Some(config.join("metastore/context.toml"))

@@ -51,15 +51,18 @@ pub struct GlobalFlags {
     /// File with the password of --user.
     #[arg(long, global = true, env = "METACTL_PASSWORD_FILE", value_name = "FILE", value_parser = path, help_heading = CONNECTION)]
     password_file: Option<PathBuf>,
+    /// Team that gets what the command creates, and whose runs, jobs, deployments, schedules and secrets are listed; '' for none.
+    #[arg(long = "team", global = true, env = "METACTL_TEAM", value_name = "NAME", help_heading = GLOBAL)]
+    own_team: Option<String>,
     /// Output format [default: table]
     #[arg(short, long, global = true, env = "METACTL_OUTPUT", value_enum, ignore_case = true, help_heading = GLOBAL)]
     output: Option<Output>,
     /// Timeout of each request, such as 500ms or 1m.
     #[arg(long, global = true, env = "METACTL_COMMAND_TIMEOUT", default_value = "5s", value_parser = duration, help_heading = GLOBAL)]
     command_timeout: Duration,
-    /// Where the endpoints, the dispatchers, the user and the password file were given.
+    /// Where the endpoints, the dispatchers, the user, the password file and the team were given.
     #[arg(skip)]
-    layers: [Layer; 4],
+    layers: [Layer; 5],
 }
 
 impl GlobalFlags {
@@ -70,7 +73,7 @@ impl GlobalFlags {
             Some(ValueSource::EnvVariable) => Layer::Variable,
             _ => Layer::Context,
         };
-        self.layers = ["endpoints", "dispatcher_urls", "user", "password_file"].map(layer);
+        self.layers = ["endpoints", "dispatcher_urls", "user", "password_file", "own_team"].map(layer);
     }
 
     /// Returns the settings for a command that contacts no cluster. Reads no file.
@@ -80,7 +83,7 @@ impl GlobalFlags {
 
     /// Combines the flags with the context, and loads the credentials.
     pub fn resolve(self) -> Result<Globals, Failure> {
-        let (base, [endpoints_layer, dispatchers_layer, user_layer, password_layer]) =
+        let (base, [endpoints_layer, dispatchers_layer, user_layer, password_layer, team_layer]) =
             (self.offline(), self.layers);
         let mut settings = Settings {
             context: self.context_file,
@@ -92,6 +95,7 @@ impl GlobalFlags {
             crl_file: given(self.client_crl),
             cert_file: given(self.client_cert),
             key_file: given(self.client_key),
+            team: self.own_team,
             ..Settings::default()
         };
         settings.set_token(given(self.token_file));
@@ -102,6 +106,6 @@ impl GlobalFlags {
             password_file,
             "METACTL_PASSWORD",
         );
-        settings.resolve(&base)
+        Ok(Globals { has_team_flag: team_layer == Layer::Flag, ..settings.resolve(&base)? })
     }
 }

@@ -7,12 +7,14 @@ mod file;
 pub mod flags;
 pub mod portable;
 mod secrets;
+pub mod sessions;
 
 use std::path::{Path, PathBuf};
 
 use meta_client::etcd::Login;
 
-pub use self::file::adopt_as_default;
+pub use self::file::{adopt_as_default, default_location};
+pub use self::secrets::bearer;
 use self::{file::Context, secrets::Secret};
 use crate::{
     address::{dispatcher_url, is_tls, list_item, protects_token, store_endpoint, with_tls, without_scheme},
@@ -62,6 +64,8 @@ pub struct Settings {
     pub key_file: Option<PathBuf>,
     /// The token for dispatchers.
     pub token: Option<Secret>,
+    /// The team, which is empty for none.
+    pub team: Option<String>,
     /// The name of the store user.
     pub user: Option<String>,
     /// The store user's password.
@@ -111,6 +115,10 @@ impl Settings {
         globals.tls = self.credentials()?;
         globals.token = self.token.take().map(|token| secrets::bearer(&token.read("token")?)).transpose()?;
         globals.user = self.login()?;
+        globals.team =
+            self.team.take().map(|team| list_item(&team).to_owned()).filter(|team| !team.is_empty());
+        let bad_team = |rejection| Failure::usage(format!("team: {rejection}"));
+        globals.team.iter().try_for_each(|team| records::teams::check_name(team)).map_err(bad_team)?;
         let has_files = globals.tls.is_configured();
         let store_tls = has_files || self.endpoints.iter().any(|endpoint| is_tls(endpoint));
         let with_scheme = |endpoint: &String| match store_tls && !endpoint.contains("://") {
@@ -125,6 +133,10 @@ impl Settings {
             };
             let needs_tls = globals.token.is_some() && !protects_token(&url(false)?);
             globals.dispatchers.push(url(rest_tls || needs_tls)?);
+        }
+        if globals.token.is_none() && globals.tls.identity().is_none() {
+            globals.token = sessions::read(&globals.dispatchers).and_then(|token| bearer(&token).ok());
+            globals.has_session = globals.token.is_some();
         }
         Ok(globals)
     }
@@ -210,6 +222,7 @@ impl Settings {
             self.password = resolve("password-file", &context.password_file)?.map(Secret::File);
         }
         self.user = self.user.take().or(context.user);
+        self.team = self.team.take().or(context.team);
         Ok(())
     }
 

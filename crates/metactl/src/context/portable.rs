@@ -8,13 +8,13 @@ use std::{
 use serde_json::json;
 use tempfile::NamedTempFile;
 
-use crate::address::{is_loopback, protects_token};
+use crate::address::protects_token;
 use crate::{
     exit::{CONFLICT, Failure},
     tls::Credentials,
 };
 
-/// A context file that lacks only its token, and does not have its name yet.
+/// A context file that lacks only its last key, and does not have its name yet.
 pub struct PortableContext {
     path: PathBuf,
     file: NamedTempFile,
@@ -31,12 +31,6 @@ impl PortableContext {
                 "metactl sends no token over plain HTTP to {url}: enable TLS, or pass an https URL with --context-dispatcher"
             )));
         }
-        if dispatchers.iter().all(|url| is_loopback(url)) {
-            eprintln!(
-                "warning: the dispatchers have loopback addresses, so the context works only on their host; pass \
-                 --context-dispatcher URL for another"
-            );
-        }
         // JSON's strings and arrays are valid TOML.
         let mut text = format!("dispatchers = {}\n", json!(dispatchers));
         if let Some(pem) = tls.ca_pem()? {
@@ -49,11 +43,11 @@ impl PortableContext {
         Ok(Self { path: path.to_owned(), file })
     }
 
-    /// Adds the token, and gives the file its name.
-    pub fn finish(self, token: &str) -> Result<(), Failure> {
+    /// Adds a key with its value, such as the token, and gives the file its name.
+    pub fn finish(self, last: Option<(&str, &str)>) -> Result<(), Failure> {
         let Self { path, mut file } = self;
         let failed = |error| Failure::of_file(&path, error);
-        writeln!(file, "token = {}", json!(token))
+        last.map_or(Ok(()), |(key, value)| writeln!(file, "{key} = {}", json!(value)))
             .and_then(|()| file.as_file().sync_all())
             .map_err(failed)?;
         file.persist_noclobber(&path).map(drop).map_err(|error| failed(error.error))

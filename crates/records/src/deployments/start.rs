@@ -5,7 +5,7 @@ use super::reconcile::Step;
 use super::validate::labelled;
 use crate::keys::{JobKey, RunKey, RunTokenKey};
 use crate::names::{JobId, TriggerId};
-use crate::ownership::Actor;
+use crate::ownership::{Actor, Owned as _};
 use crate::plan::Steps;
 use crate::record::{
     Activity, CurrentJob, Deployment, Goal, Job, JobPhase, Membership, RestoreMode, SavedState, StartFrom,
@@ -144,7 +144,8 @@ impl Step<'_> {
         }
         request.options = labelled(&generation.run, self.name, generation.number);
         request.options.flink_version = generation.flink().map(Into::into);
-        request.actor = Actor::recorded(generation.user.as_ref(), generation.restricted);
+        request.actor =
+            Actor::recorded(generation.user.as_ref(), generation.restricted).for_team(self.record.team());
         request.membership = Some(self.membership(false));
         request.state_policy = self.record.state_policy(StatePolicy::default());
         request.scaling = self.record.next_scaling(&generation.run);

@@ -231,6 +231,10 @@ mod tests {
         pinned(SealedSecretsKey::new(&job), &format!("/job-secrets/sealed/{job_text}"));
         pinned(ScheduleKey::new(&"a.b".into()), "/run-schedule/a.b");
         pinned(DeploymentKey::new(&"a.b".into()), "/run-deployment/a.b");
+        pinned(TeamKey::new(&"a".into()), "/run-team/a");
+        pinned(LoginProviderKey::new(&"oidc".into()), "/login/provider/oidc");
+        pinned(LoginRuleKey::new(&"ci".into()), "/login/rule/ci");
+        pinned(SessionKey::new(&"0a".into()), "/login/session/0a");
         pinned(QuotaKey::new(&"*".into()), "/run-quota/%2A");
     }
 

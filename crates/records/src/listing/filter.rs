@@ -1,5 +1,6 @@
 //! Defines the conditions of a list, and parses their values.
 
+use crate::audience::Audience;
 use crate::index::{Facet, facets};
 use crate::jobs::JobView;
 use crate::record::{Job, JobState, Phase};
@@ -35,6 +36,11 @@ pub struct Filter {
     pub until_ms: Option<u64>,
     /// Whether the run has completed. A list of jobs ignores it.
     pub is_completed: Option<bool>,
+    /// The team that owns the run or the job.
+    pub team: Option<String>,
+    /// What the caller may read. It is no parameter: a dispatcher sets it.
+    #[doc(hidden)]
+    pub audience: Audience,
 }
 
 impl Filter {

@@ -127,7 +127,8 @@ impl<'a> Collector<'a> {
     }
 
     fn finish(self, next: Option<Cursor>) -> Page {
-        let Self { rows, mut unchecked, revision, .. } = self;
+        let Self { rows, mut unchecked, revision, query, .. } = self;
+        unchecked.retain(|kv| !query.filter.audience.hides_value(kv));
         unchecked.extend(rows.iter().flat_map(|row| &row.unchecked).cloned());
         let view = partial_view(revision, rows.iter().flat_map(|row| &row.parsed).chain(&unchecked).cloned());
         Page { rows, next, view, unchecked }

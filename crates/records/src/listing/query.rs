@@ -113,6 +113,7 @@ impl Query {
             "state" => filter.state = Some(parse_state(value)?),
             "label" => filter.labels.push(parse_label(value)?),
             "submitter" => filter.submitter = Some(value.into()),
+            "team" => filter.team = Some(value.into()),
             "node" => filter.node = Some(value.into()),
             "since" => filter.since_ms = Some(parse_time(value)?),
             "until" => filter.until_ms = Some(parse_time(value)?),
@@ -142,6 +143,7 @@ impl Query {
         let others = [
             ("state", filter.state.map(|state| state.as_str().to_owned())),
             ("submitter", filter.submitter.clone()),
+            ("team", filter.team.clone()),
             ("node", filter.node.clone()),
             ("since", filter.since_ms.map(|since| since.to_string())),
             ("until", filter.until_ms.map(|until| until.to_string())),

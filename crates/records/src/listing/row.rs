@@ -15,6 +15,7 @@ use crate::history::{error_line, exit_status};
 use crate::jobs::{JobView, readable_job};
 use crate::keys::{JobCancelKey, JobKey, JobOwnerKey, RunKey};
 use crate::names::{JobId, TriggerId};
+use crate::ownership::Owned as _;
 use crate::record::{Exit, JobState, Run, RunResult, display_wait_reason};
 use crate::runs::RunState;
 use crate::view::View;
@@ -67,7 +68,11 @@ impl Row {
     }
 
     pub(super) fn meets(&self, filter: &Filter) -> bool {
+        // They differ while a transfer is in progress.
+        let teams = [self.run.as_ref().and_then(Run::team), self.job.as_ref().and_then(|job| job.job.team())];
         self.run.as_ref().is_none_or(|run| !run.hidden && filter.allows_phase(run.phase))
+            && !teams.iter().any(|team| filter.audience.hides_team(*team))
+            && (filter.team.is_none() || teams.contains(&filter.team.as_deref()))
             && filter.allows_time(self.admitted_at_ms())
             && filter.allows_job(self.job.as_ref())
     }

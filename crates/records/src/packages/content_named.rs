@@ -16,7 +16,8 @@ pub fn content_version(path: &str, hash: &str) -> String {
     digest.finalize().to_hex()[..VERSION_DIGITS].to_owned()
 }
 
-pub(super) fn is_content_named(unit: &UnitId) -> bool {
+/// True for the package of a class path file.
+pub fn is_content_named(unit: &UnitId) -> bool {
     unit.name.starts_with(NAME_PREFIX)
         && unit.version.len() == VERSION_DIGITS
         && unit.version.bytes().all(|byte| byte.is_ascii_hexdigit())

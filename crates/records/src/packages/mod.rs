@@ -34,6 +34,8 @@ mod status;
 mod uses;
 
 pub use content_named::content_version;
+#[doc(hidden)]
+pub use content_named::is_content_named;
 pub use copies::{CopyReport, corrupt, disk_full, draining, drains, dropped, failed, fetching, present};
 pub use finish::finish;
 pub use jars::{AddJar, add_jar, delete_jar, jars};

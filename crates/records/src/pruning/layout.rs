@@ -8,7 +8,10 @@
 
 use std::collections::BTreeSet;
 
+use meta_client::TypedKey as _;
 use serde::{Deserialize, Serialize};
+
+use crate::keys::{DeploymentKey, JobKey};
 
 /// The file that makes a checkpoint or savepoint complete. It has the paths of the files that it shares with others.
 pub const METADATA: &str = "_metadata";
@@ -65,6 +68,14 @@ pub struct Place<'a> {
 impl<'a> Place<'a> {
     /// The directories that Metastore uses. The state directory may have others.
     pub const ROOTS: [&'static str; 2] = ["deployments", "runs"];
+
+    /// Returns the key of the deployment or the job whose directory holds the entry.
+    pub fn owner_key(&self) -> String {
+        match self.owner {
+            Owner::Deployment(name) => DeploymentKey { name: name.into() }.encode(),
+            Owner::Run(job) => format!("{}{job}", JobKey::PREFIX),
+        }
+    }
 
     /// Returns the entry that a relative path belongs to.
     pub fn of(path: &'a str) -> Option<Self> {

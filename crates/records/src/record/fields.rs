@@ -9,10 +9,33 @@ use serde::{Deserialize, Serialize};
 /// The field that names the user who created a record.
 pub(crate) const CREATED_BY: &str = "created_by";
 
-/// A record that names the user who created it.
+/// The field that names the team that owns a record, as `team:NAME`.
+pub(crate) const OWNED_BY: &str = "owned_by";
+
+/// What precedes a team's name wherever a user's name could also stand. No user's name has a colon.
+pub const TEAM_PREFIX: &str = "team:";
+
+/// A record that names the user who created it, and the team that owns it.
 pub trait Owned {
     /// Returns the creator, or `None` if the record was created without authentication.
     fn created_by(&self) -> Option<&str>;
+
+    /// Returns the owner: `team:NAME`, or without a team the creator.
+    fn owned_by(&self) -> Option<&str> {
+        self.created_by()
+    }
+
+    /// Returns the name of the team that owns the record.
+    fn team(&self) -> Option<&str> {
+        self.owned_by()?.strip_prefix(TEAM_PREFIX)
+    }
+}
+
+/// A record that can be handed to a team.
+#[doc(hidden)]
+pub trait Transferable: Owned + Clone {
+    /// Replaces the owner, and keeps the creator.
+    fn set_owner(&mut self, owner: &str);
 }
 
 /// Implements `Record` for a struct, and declares its fields in `extra` as `"stored name": Type => getter, setter;`.
@@ -20,7 +43,7 @@ pub trait Owned {
 /// An absent field has its type's default, and the default is not stored. A record in which a field has another type
 /// is damaged. So choose a type that accepts what a later release may write: a string rather than a closed enum.
 ///
-/// `with Creator` adds the field behind `Owned`, and `with Options` the fields of `RunOptions`.
+/// `with Creator` adds the fields behind `Owned`, and `with Options` the fields of `RunOptions`.
 macro_rules! fields {
     ($record:ident $(with $($group:ident),+)? {$(
         $(#[$doc:meta])*
@@ -59,10 +82,22 @@ macro_rules! fields {
             fn created_by(&self) -> Option<&str> {
                 $crate::record::fields::get(&self.extra, $crate::record::fields::CREATED_BY)
             }
+
+            fn owned_by(&self) -> Option<&str> {
+                let team: Option<&str> = $crate::record::fields::get(&self.extra, $crate::record::fields::OWNED_BY);
+                team.or_else(|| self.created_by())
+            }
+        }
+
+        impl $crate::record::fields::Transferable for $record {
+            fn set_owner(&mut self, owner: &str) {
+                self.extra.insert($crate::record::fields::OWNED_BY.to_owned(), owner.into());
+            }
         }
     };
     (@check Creator $extra:expr) => {
         $crate::record::fields::read::<Option<&str>>($extra, $crate::record::fields::CREATED_BY)
+            .and($crate::record::fields::read::<Option<&str>>($extra, $crate::record::fields::OWNED_BY))
     };
     (@impl Options $record:ident) => {
         impl $record {
@@ -145,7 +180,7 @@ mod tests {
     #[test]
     fn an_unreadable_field_damages_its_record() {
         let options = RunOptions::default().fields();
-        let of_runs: Vec<&str> = options.keys().map(String::as_str).chain([CREATED_BY]).collect();
+        let of_runs: Vec<&str> = options.keys().map(String::as_str).chain([CREATED_BY, OWNED_BY]).collect();
         assert_checked::<Run>(RUN, &of_runs);
         assert_checked::<RunToken>(TOKEN, &of_runs);
         assert_checked::<Job>(JOB, &of_runs);

@@ -14,8 +14,10 @@ pub(crate) mod runs;
 mod schedule;
 mod unknown;
 
+pub use access::login::{LoginProvider, LoginRule, ProviderSettings, RuleSettings};
 pub use access::quota::{Caps, Quota};
 pub use access::secret::{Encrypted, SECRET_REFERENCE, SealedSecrets, Secret, SecretGrant, secret_reference};
+pub use access::team::{GROUP_PREFIX, Team};
 pub use access::token::{Token, UserRole};
 pub(crate) use deployment::RESTORED;
 pub use deployment::phase::DeploymentEvent;

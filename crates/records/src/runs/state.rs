@@ -124,6 +124,14 @@ impl Owned for RunState {
             (None, None) => self.job.as_ref()?.job.created_by(),
         }
     }
+
+    fn owned_by(&self) -> Option<&str> {
+        match (&self.run, &self.token) {
+            (Some(run), _) => run.owned_by(),
+            (None, Some(token)) => token.owned_by(),
+            (None, None) => self.job.as_ref()?.job.owned_by(),
+        }
+    }
 }
 
 impl Phase {

@@ -235,12 +235,12 @@ impl Step<'_> {
         if self.view.created_at(&run)?.or(self.view.created_at(&token)?).is_none() {
             return Ok(None);
         }
-        let creator = match self.view.readable(&run)? {
-            Some(run) => run.created_by().map(str::to_owned),
-            None => self.view.readable(&token)?.and_then(|token| token.created_by().map(str::to_owned)),
+        let owner = match self.view.readable(&run)? {
+            Some(run) => run.owned_by().map(str::to_owned),
+            None => self.view.readable(&token)?.and_then(|token| token.owned_by().map(str::to_owned)),
         };
-        let is_own =
-            [self.record.user.as_deref(), self.record.created_by(), None].contains(&creator.as_deref());
+        let is_own = [self.record.user.as_deref(), self.record.created_by(), self.record.owned_by(), None]
+            .contains(&owner.as_deref());
         Ok(Some(if is_own {
             (SkipReason::Duplicate, "it has a run already".to_owned())
         } else {

@@ -13,7 +13,7 @@ use super::timetable::{MAX_COUNTED, Timetable};
 use crate::jobs::check_request_id;
 use crate::keys::{JobKey, PinKey, ScheduleKey};
 use crate::names::TriggerId;
-use crate::ownership::Actor;
+use crate::ownership::{Actor, Owned as _};
 use crate::plan::{Failure, Plan, Steps, carry_out};
 use crate::record::{
     Backfill, ManualRun, Overlap, RunTemplate, Schedule, SchedulePolicy, SkipReason, TimeLimit,
@@ -299,9 +299,9 @@ fn plan_backfill(table: &Timetable, from: &str, to: &str, now_ms: u64) -> Result
 }
 
 impl Schedule {
-    /// Returns the user on whose behalf it admits runs.
+    /// Returns the user and the team on whose behalf it admits runs.
     pub fn actor(&self) -> Actor {
-        Actor::recorded(self.user.as_ref(), self.restricted)
+        Actor::recorded(self.user.as_ref(), self.restricted).for_team(self.team())
     }
 
     fn withdraw(&mut self) {

@@ -17,18 +17,19 @@ use meta_client::{Stored, TypedKey as _};
 use meta_types::Revision;
 
 pub use self::origin::{origin, origin_scope};
+pub(crate) use self::retired::retire;
 pub use self::retired::{original_name, sweep, unused_values};
 use crate::keys::{NodeKey, SealedSecretsKey, SecretGrantKey, SecretKey};
 use crate::launch::LaunchSettings;
 use crate::names::JobId;
-use crate::ownership::{Actor, Owned as _};
+use crate::ownership::{Actor, Owned as _, describe_owner};
 use crate::plan::{Plan, Steps};
 use crate::record::{
     Encrypted, Engine, Job, RunOptions, SECRET_REFERENCE, SealedSecrets, Secret, SecretGrant, StatedRequest,
     secret_reference,
 };
 use crate::refusal::Rejection;
-use crate::tokens::check_user_name;
+use crate::tokens::check_owner_name;
 use crate::view::{Scope, View};
 
 /// The maximum size of one value.
@@ -146,16 +147,17 @@ pub fn check_no_reference(stated: &StatedRequest) -> Result<(), Rejection> {
     }
 }
 
-/// Returns the user whose rights limit what the actor may use.
+/// Returns the user or the team whose rights limit what the actor may use.
 fn restriction(actor: &Actor) -> Option<&str> {
-    actor.name().filter(|_| actor.is_restricted())
+    actor.owner().filter(|_| actor.is_restricted())
 }
 
 fn check_use(name: &str, secret: &Secret, user: Option<&str>) -> Result<(), String> {
-    match user.filter(|user| secret.created_by() != Some(user) && !secret.allowed.contains(*user)) {
-        Some(user) => {
-            Err(format!("user {user} may not use secret {name}: its owner can put it with --allow {user}"))
-        }
+    match user.filter(|user| secret.owned_by() != Some(user) && !secret.allowed.contains(*user)) {
+        Some(user) => Err(format!(
+            "{} may not use secret {name}: its owner can put it with --allow {user}",
+            describe_owner(user)
+        )),
         None => Ok(()),
     }
 }
@@ -338,9 +340,11 @@ impl PutSecret {
 /// Stores a secret. An existing one keeps its creator, and only they or an admin may replace it. Scope: [`scope`].
 pub fn put(view: &View, request: &PutSecret) -> Result<Plan<()>, Rejection> {
     check_name(&request.name)?;
-    request.allowed.iter().flatten().try_for_each(|user| check_user_name(user))?;
+    request.allowed.iter().flatten().try_for_each(|user| check_owner_name(user))?;
     if request.allowed.iter().flatten().count() > MAX_LISTED {
-        return Err(Rejection::bad_request(format!("a secret can allow at most {MAX_LISTED} users")));
+        return Err(Rejection::bad_request(format!(
+            "a secret can allow at most {MAX_LISTED} users and teams"
+        )));
     }
     let key = SecretKey::new(&request.name);
     request.actor.check(view, &key)?;

@@ -26,7 +26,7 @@ pub fn original_name(name: &str) -> &str {
 }
 
 /// Adds to the transaction that replaces or deletes a secret.
-pub(super) fn retire(steps: Steps, view: &View, key: &SecretKey) -> Result<Steps, Rejection> {
+pub(crate) fn retire(steps: Steps, view: &View, key: &SecretKey) -> Result<Steps, Rejection> {
     let Some(old) = view.readable(key)? else { return Ok(steps) };
     // The digits make the order of the keys that of the revisions.
     Ok(steps.put(&SecretKey { name: format!("{PREFIX}{}:{:019}", key.name, old.mod_revision) }, &old.value))

@@ -83,3 +83,41 @@ fn only_a_damaged_token_is_reported_under_the_prefix() {
     let keys: Vec<_> = unreadable(&world.view()).into_iter().map(|violation| violation.key).collect();
     assert_eq!(keys, ["/token/0123456789abcdef"]);
 }
+
+#[test]
+fn teams_and_logins_keep_their_stored_form() {
+    use records::ownership::Owned as _;
+    use records::record::{LoginProvider, LoginRule, NameHolder, Team};
+
+    fn read<T: meta_client::Record>(line: usize) -> T {
+        let stored = include_str!("../../testdata/teams-and-logins.json").lines().nth(line).unwrap();
+        let record = from_bytes(stored.as_bytes()).unwrap();
+        assert_eq!(to_bytes(&record), stored);
+        record
+    }
+    assert_eq!(read::<Team>(0).members["group:payments"], UserRole::Submitter);
+    assert_eq!(read::<LoginProvider>(1).settings.roles["ops"], UserRole::Admin);
+    assert_eq!(read::<LoginRule>(2).settings.session_ttl.millis(), 900_000);
+    assert_eq!(read::<Token>(3).groups(), ["payments"]);
+    assert_eq!(read::<NameHolder>(4).team(), Some("payments"));
+}
+
+#[test]
+fn a_login_over_the_limit_ends_the_oldest_session_of_its_user() {
+    use records::logins::{self, Identity, NewSession};
+
+    let world = World::default();
+    for (number, user) in (0..=65).map(|number| (number, if number == 0 { "bob" } else { "alice" })) {
+        let identity = Identity { user: user.into(), role: UserRole::Viewer, groups: Vec::new() };
+        let (secret, issuer) = (Secret::from_random([number; 32]), String::new());
+        let login =
+            NewSession { secret, identity, issuer, now_ms: number.into(), expires_at_ms: 99, lease: 0 };
+        world.must(|view| logins::create_session(view, &login));
+    }
+    let times = |world: &World| -> Vec<u64> {
+        logins::sessions(&world.view()).unwrap().iter().map(|(_, session)| session.created_at_ms).collect()
+    };
+    assert_eq!(times(&world), Vec::from_iter((2..=65).chain([0])));
+    assert_eq!(world.must(|view| tokens::revoke(view, "alice", None)).len(), 64);
+    assert_eq!(times(&world), [0]);
+}

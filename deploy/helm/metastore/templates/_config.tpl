@@ -34,6 +34,7 @@ listen.rest: "{{ .Values.bindAddress }}:8081"
 jobmanager.jobmaster.single.enable: true
 work-dir: /var/lib/metastore/work
 web.tmpdir: /tmp
+web.auth.metrics-users: [prometheus, {{ include "metastore.name" . }}-metrics]
 {{- if include "metastore.keySecret" . }}
 secrets.key-file: /etc/metastore/keys/secrets.key
 {{- end }}

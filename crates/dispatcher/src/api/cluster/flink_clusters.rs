@@ -13,6 +13,7 @@ use crate::state::AppState;
 #[utoipa::path(get, path = "/flink-clusters", tag = "nodes", operation_id = "flink_cluster_list",
     responses((status = 200, description = "The clusters that have a leader", body = FlinkClusters)))]
 pub(crate) async fn list(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
+    let app = app.visible_to(request.extensions());
     parameters_of(&request, &[])?;
     Ok(respond::ok(&FlinkClusters::of(&app.fresh(FlinkClusters::scope()).await?)?))
 }

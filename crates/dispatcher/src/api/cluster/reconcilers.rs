@@ -14,7 +14,7 @@ use records::record::Node;
 use rest_model::Reconcilers;
 
 use crate::error::ApiError;
-use crate::params::{flag_of, parameters_of};
+use crate::params::{actor_of, flag_of, parameters_of};
 use crate::state::AppState;
 
 /// The timeout for each process. All are queried concurrently, and a status report must not hang on one of them.
@@ -39,8 +39,9 @@ struct Target {
     responses((status = 200, description = "The status of each reconciler", body = Reconcilers)))]
 pub async fn reconcilers(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
     let query = parameters_of(&request, &["local"])?;
+    let is_limited = actor_of(&request).audience().is_limited();
     if flag_of(&query, "local")? {
-        return Ok(respond::ok(&Reconcilers::local(app.rounds.all())));
+        return Ok(respond_with(Reconcilers::local(app.rounds.all()), is_limited));
     }
     let nodes = app.fresh(Scope::nodes()).await?.all::<NodeKey>()?;
     let asked: Vec<Target> = nodes.iter().flat_map(|(key, node)| targets_of(&app, key, node)).collect();
@@ -60,7 +61,18 @@ pub async fn reconcilers(State(app): State<AppState>, request: Request) -> Resul
     for (asked, report) in asked.iter().zip(answers) {
         all.add(&asked.node, asked.role, report);
     }
-    Ok(respond::ok(&all))
+    Ok(respond_with(all, is_limited))
+}
+
+/// An error can quote a record of any team, so only a caller who may read them all gets the texts.
+fn respond_with(mut all: Reconcilers, is_limited: bool) -> Response {
+    for row in all.reconcilers.iter_mut().filter(|_| is_limited) {
+        row.result.left_aside.clear();
+        if let Some(error) = &mut row.result.last_error {
+            error.text = "hidden, because it may concern a private team".to_owned();
+        }
+    }
+    respond::ok(&all)
 }
 
 /// Lists the ports to query for a process. A dispatcher that hosts JobMasters has one port for each role.

@@ -6,10 +6,10 @@ use cluster_member::watch_cache::change_after;
 use flink_rest::query::Query;
 use flink_rest::respond;
 use meta_types::Revision;
-use records::Scope;
 use records::export::{Export, LiveExport, parse_selection};
 use records::jobs::JobIdPrefix;
-use records::live;
+use records::keys::JobKey;
+use records::{Scope, live, mod_revision};
 use rest_model::{MatchingJobIds, RecordChanges};
 
 use crate::error::{ApiError, bad_request};
@@ -25,6 +25,7 @@ use crate::state::{AppState, Freshness};
     params(("select" = String, Query, description = "Up to 16 keys and prefixes, separated by commas; a prefix ends with a slash")),
     responses((status = 200, description = "The records", body = Export)))]
 pub async fn read(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
+    let app = app.visible_to(request.extensions());
     let scope = scope_of(&parameters_of(&request, &["select"])?)?;
     Ok(respond::ok(&Export::of(&app.fresh(scope).await?)))
 }
@@ -37,10 +38,11 @@ pub async fn read(State(app): State<AppState>, request: Request) -> Result<Respo
     params(("select" = Option<String>, Query, description = "Further keys and prefixes, as for /records")),
     responses((status = 200, description = "The records", body = LiveExport)))]
 pub async fn read_live(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
+    let app = app.visible_to(request.extensions());
     let query = parameters_of(&request, &["select"])?;
     let extra = if query.get("select").is_some() { scope_of(&query)? } else { Scope::default() };
     let reader = StoreReader::new(&app, Freshness::Linearizable);
-    let view = live::load(&reader, extra).await?;
+    let view = app.restrict(live::load(&reader, extra).await?);
     Ok(respond::ok(&LiveExport::of(&view, live::totals(&reader).await?)))
 }
 
@@ -71,9 +73,16 @@ pub async fn changes(State(app): State<AppState>, request: Request) -> Result<Re
     params(("prefix" = String, Query, description = "The first 1 to 32 hexadecimal digits of a job id")),
     responses((status = 200, description = "The matching ids; empty if there is none", body = MatchingJobIds)))]
 pub async fn job_ids(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
+    let app = app.visible_to(request.extensions());
     let prefix: JobIdPrefix =
         parameters_of(&request, &["prefix"])?.get("prefix").unwrap_or_default().parse()?;
-    Ok(respond::ok(&MatchingJobIds::from(prefix.find(&*app.kv).await?)))
+    let mut ids = prefix.find(&*app.kv).await?;
+    if app.audience.is_limited() {
+        let view =
+            app.fresh(ids.iter().fold(Scope::default(), |scope, id| scope.and_key(&JobKey::new(id)))).await?;
+        ids.retain(|id| mod_revision(&view, &JobKey::new(id)) > 0);
+    }
+    Ok(respond::ok(&MatchingJobIds::from(ids)))
 }
 
 fn scope_of(query: &Query) -> Result<Scope, ApiError> {

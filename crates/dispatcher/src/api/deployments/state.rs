@@ -43,6 +43,7 @@ struct SelectionParameters {
         (status = 409, description = "No live node has a state directory", body = ErrorResponse),
         (status = 502, description = "The node failed to read the storage", body = ErrorResponse)))]
 pub(crate) async fn list(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
+    let app = app.visible_to(request.extensions());
     let query = parameters_of(&request, &SELECTION)?;
     let selection = selection_of(&query, query.get("deployment"))?;
     Ok(respond::ok(&Inventory::take(&app, selection).await?.report()?))

@@ -14,6 +14,7 @@ use crate::state::AppState;
 #[utoipa::path(get, path = "/deployments", tag = "deployments", operation_id = "deployment_list",
     responses((status = 200, description = "The deployments", body = Deployments)))]
 pub(crate) async fn list(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
+    let app = app.visible_to(request.extensions());
     parameters_of(&request, &[])?;
     Ok(respond::ok(&deployments::list(&app).await?))
 }

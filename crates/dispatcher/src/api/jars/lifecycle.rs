@@ -97,6 +97,7 @@ fn upload_error(error: FormError) -> RestError {
 
 /// Handles `GET /jars`, which lists the uploaded JARs.
 pub async fn list(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
+    let app = app.visible_to(request.extensions());
     let view = app.view(Scope::default().and_all::<JarKey>(), freshness_of(&request)?).await?;
     let files = jars(&view)?.into_iter().map(|(id, jar)| JarFile {
         id,

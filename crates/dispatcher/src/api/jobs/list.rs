@@ -43,6 +43,8 @@ struct FilteredRow<'a> {
     request_id: &'a TriggerId,
     #[serde(skip_serializing_if = "Option::is_none")]
     created_by: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    team: Option<&'a str>,
     #[serde(flatten)]
     summary: JobSummary,
 }
@@ -60,7 +62,7 @@ pub async fn overview(State(app): State<AppState>, request: Request) -> Result<R
 async fn serve(app: &AppState, request: Request, format: Format) -> Result<Response, ApiError> {
     if !has_parameter(&request, &FILTER_PARAMETERS) && !has_parameter(&request, &["limit", "since"]) {
         let freshness = freshness_of(&request)?;
-        return all_jobs(app, freshness, format).await;
+        return all_jobs(&app.visible_to(request.extensions()), freshness, format).await;
     }
     let wanted = PageRequest::parse(&request, Kind::Jobs, Order::Newest)?;
     let page = wanted.read(app).await?;
@@ -73,6 +75,7 @@ async fn serve(app: &AppState, request: Request, format: Format) -> Result<Respo
             flink,
             request_id: &row.trigger,
             created_by: job.job.created_by(),
+            team: job.job.team(),
             summary
         }))
     };
@@ -86,12 +89,15 @@ async fn all_jobs(app: &AppState, freshness: Freshness, format: Format) -> Resul
     let reader = StoreReader::new(app, freshness);
     let jobs = AllJobs::find(&reader, cached).await?;
     let flink = FlinkJobs::fetch(app, format.path, format.id).await;
-    let batches = try_unfold(Some((reader, jobs, flink)), move |state| async move {
-        let Some((reader, mut jobs, mut flink)) = state else { return Ok::<_, ApiError>(None) };
+    let batches = try_unfold(Some((reader, jobs, flink, app.audience.clone())), move |state| async move {
+        let Some((reader, mut jobs, mut flink, audience)) = state else { return Ok::<_, ApiError>(None) };
         let Some(batch) = jobs.next_batch(&reader).await? else { return Ok(Some((flink.into_rest(), None))) };
         let now = now_ms();
-        let rows: Vec<_> = batch.iter().map(|job| flink.replace((format.row)(&facts(job), now))).collect();
-        Ok(Some((rows, Some((reader, jobs, flink)))))
+        // A hidden job also takes Flink's row of it out of the list.
+        let rows = batch.iter().map(|job| (job, flink.replace((format.row)(&facts(job), now))));
+        let rows: Vec<_> =
+            rows.filter(|(job, _)| audience.shows(&job.job.value)).map(|(_, row)| row).collect();
+        Ok(Some((rows, Some((reader, jobs, flink, audience)))))
     });
     long_list::send((r#"{"jobs":["#, "]}"), batches).await
 }

@@ -11,8 +11,10 @@ use axum::response::Response;
 use flink_rest::respond;
 use meta_client::KvError;
 use meta_client::inspect::Member;
+use records::audience::Audience;
 use records::frozen::refuse_if_frozen;
 use records::keys::{FrozenKey, ScheduleKey};
+use records::ownership::Owned as _;
 use records::record::{Job, Overlap};
 use records::{JobId, Rejection, View, nodes};
 use rest_model::{ErrorResponse, ScrapeTarget};
@@ -38,6 +40,7 @@ const MEMBERS_TIMEOUT: Duration = Duration::from_secs(1);
     responses((status = 200, description = "Every target", body = Vec<ScrapeTarget>),
         (status = 503, description = "The list could be incomplete: the store is unavailable, or the cluster is frozen", body = ErrorResponse)))]
 pub(crate) async fn list(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
+    let app = app.visible_to(request.extensions());
     let query = parameters_of(&request, &["cluster"])?;
     let cluster = query.non_empty("cluster").unwrap_or(DEFAULT_CLUSTER);
     if cluster.len() > MAX_CLUSTER_BYTES {
@@ -59,7 +62,7 @@ pub(crate) async fn list(State(app): State<AppState>, request: Request) -> Resul
         list.add_own("replica", &member.name, member.url.as_deref());
     }
     list.add_dispatchers_and_nodes(&app, &registered)?;
-    list.add_applications(&*app.last_jobs.at(work).await, &public)?;
+    list.add_applications(&*app.last_jobs.at(work).await, &public, &app.audience)?;
     Ok(respond::ok(&list.all))
 }
 
@@ -113,7 +116,12 @@ impl Targets<'_> {
         Ok(())
     }
 
-    fn add_applications(&mut self, jobs: &JobSnapshot, public: &PublicUrl) -> Result<(), Rejection> {
+    fn add_applications(
+        &mut self,
+        jobs: &JobSnapshot,
+        public: &PublicUrl,
+        audience: &Audience,
+    ) -> Result<(), Rejection> {
         let schedules = jobs.view().all::<ScheduleKey>()?;
         // Any run can have the label `schedule`, so only the schedule's record is trusted.
         let mut scheduled = HashMap::new();
@@ -125,6 +133,7 @@ impl Targets<'_> {
         let started: HashMap<&JobId, &Job> = jobs
             .iter()
             .filter(|(_, job)| job.attempt > 0 && !job.state.is_terminal() && job.hold().is_none())
+            .filter(|(_, job)| audience.shows(&job.value))
             .map(|(id, job)| (id, &job.value))
             .collect();
         for (id, job) in jobs.iter().filter(|(id, job)| job.is_application() && started.contains_key(id)) {
@@ -136,6 +145,7 @@ impl Targets<'_> {
                 (None, Some((schedule, false))) => (&*run, vec![("schedule", *schedule), ("run", &*run)]),
                 (None, None) => (&*run, vec![("run", &*run)]),
             };
+            labels.extend(job.team().map(|team| ("team", team)));
             let task_managers = job.task_manager_jobs(id).into_iter();
             let processes: Vec<_> = std::iter::once(("jobmanager".to_owned(), id.clone()))
                 .chain(task_managers.map(|(number, id)| (format!("taskmanager-{number}"), id)))

@@ -13,6 +13,8 @@ pub(crate) struct ListParameters {
     label: Option<String>,
     /// Return only rows whose job this user submitted
     submitter: Option<String>,
+    /// Return only rows that this team owns
+    team: Option<String>,
     /// Return only rows whose job had an attempt on this node, or is active and placed on it
     node: Option<String>,
     /// Return only rows accepted at or after this time: RFC 3339, or milliseconds since the Unix epoch

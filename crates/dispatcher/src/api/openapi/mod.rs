@@ -11,7 +11,7 @@ use utoipa::openapi::path::{Operation, PathItem};
 use utoipa::openapi::security::{HttpAuthScheme, HttpBuilder, SecurityRequirement, SecurityScheme};
 use utoipa::openapi::{ContentBuilder, InfoBuilder, OpenApi, RefOr, Response};
 
-const DESCRIPTION: &str = "The API for packages, runs, deployments, schedules, nodes, quotas and secrets. Every path is also served under \
+const DESCRIPTION: &str = "The API for packages, runs, deployments, schedules, nodes, quotas, secrets, teams and logins. Every path is also served under \
                            `/v1`. A dispatcher also serves Flink's REST API, `/metrics`, `/livez` and `/readyz`, which \
                            this document does not describe.";
 
@@ -33,7 +33,7 @@ pub fn finish(mut api: OpenApi) -> OpenApi {
 /// The empty requirement stands for a dispatcher without `security.enable`.
 fn add_security(api: &mut OpenApi) {
     let token = HttpBuilder::new().scheme(HttpAuthScheme::Bearer).description(Some(
-        "A token from `metactl token create`. With `security.enable`, a request without a valid credential gets 401, \
+        "A token from `metactl token create` or from a login. With `security.enable`, a request without a valid credential gets 401, \
          and one whose role is too low gets 403.",
     ));
     let certificate = SecurityScheme::MutualTls {

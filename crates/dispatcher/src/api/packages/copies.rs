@@ -10,7 +10,7 @@ use records::names::check_node;
 use records::nodes::servers_line;
 use records::packages::{Found, Published, Refs, node_packages, refs as plan_refs};
 use records::record::Capability;
-use records::{Rejection, Scope, UnitId, View};
+use records::{Rejection, Scope, UnitId, View, mod_revision};
 use rest_model::{ErrorResponse, NodePackages, Pulled};
 use serde::Deserialize;
 use serde_json::Value;
@@ -32,6 +32,7 @@ pub async fn refs(
     Path((name, version)): Path<(String, String)>,
     request: Request,
 ) -> Result<Response, ApiError> {
+    let app = app.visible_to(request.extensions());
     let unit = UnitId::new(&name, &version)?;
     let freshness = stale_of(&parameters_of(&request, &["stale"])?)?;
     let view = app.view(Scope::package(&unit), freshness).await?;
@@ -116,6 +117,7 @@ pub async fn on_node(
     Path(node): Path<String>,
     request: Request,
 ) -> Result<Response, ApiError> {
+    let app = app.visible_to(request.extensions());
     check_node(&node)?;
     let freshness = stale_of(&parameters_of(&request, &["stale"])?)?;
     let view = app.view(Scope::packages(), freshness).await?;
@@ -135,6 +137,12 @@ pub async fn on_node(
     let found: Option<Vec<Found>> =
         disk.as_ref().map(|disk| disk.iter().map(|it| found(it.package.clone())).collect());
     let mut packages = node_packages(&view, &node, found.as_deref())?;
+    if app.audience.is_limited() {
+        // The disk also has the packages that the view hides.
+        packages.retain(|row| {
+            UnitId::new(&row.name, &row.version).is_ok_and(|unit| mod_revision(&view, &UnitKey { unit }) > 0)
+        });
+    }
     for Listed { package, damage } in disk.into_iter().flatten() {
         let row = packages.iter_mut().find(|row| row.name == package.name && row.version == package.version);
         if let Some((row, damage)) = row.filter(|row| row.status == Some("PRESENT") && !row.drift).zip(damage)

@@ -11,7 +11,6 @@ use http::{StatusCode, header};
 use records::damaged::salvage_package;
 use records::keys::{UnitKey, encode_value};
 use records::names::LATEST;
-use records::ownership::Owned as _;
 use records::packages::{
     PackageStatus, Remove, check_abortable, force_remove_as, package_status, packages, preview,
     remove as plan_remove, resolve, versions_status,
@@ -84,6 +83,7 @@ pub async fn create(
 #[utoipa::path(get, path = "/icp", tag = "packages", operation_id = "icp_list", params(Stale),
     responses((status = 200, description = "The status of every package", body = Packages)))]
 pub async fn list(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
+    let app = app.visible_to(request.extensions());
     let freshness = stale_of(&parameters_of(&request, &["stale"])?)?;
     let view = app.view(Scope::packages(), freshness).await?;
     Ok(respond::ok(&describe_all(&view, packages(&view)?)?))
@@ -98,6 +98,7 @@ pub async fn versions(
     Path(name): Path<String>,
     request: Request,
 ) -> Result<Response, ApiError> {
+    let app = app.visible_to(request.extensions());
     records::names::check_name(&name)?;
     let freshness = stale_of(&parameters_of(&request, &["stale"])?)?;
     let view = app.view(Scope::packages(), freshness).await?;
@@ -114,6 +115,7 @@ pub async fn status(
     Path((name, version)): Path<(String, String)>,
     request: Request,
 ) -> Result<Response, ApiError> {
+    let app = app.visible_to(request.extensions());
     let freshness = stale_of(&parameters_of(&request, &["stale"])?)?;
     let unit = if version == LATEST {
         let view = app.view(Scope::default().and_versions(&name), freshness).await?;
@@ -127,7 +129,7 @@ pub async fn status(
 
 fn describe(view: &View, status: PackageStatus) -> Result<Package, Rejection> {
     let record = view.get(&UnitKey::new(&UnitId::new(&status.name, &status.version)?))?;
-    Ok(Package::new(status, record.as_ref().and_then(|record| record.created_by())))
+    Ok(Package::of(status, record.as_deref()))
 }
 
 fn describe_all(view: &View, packages: Vec<PackageStatus>) -> Result<Packages, Rejection> {

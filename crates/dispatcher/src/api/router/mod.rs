@@ -18,7 +18,8 @@ use utoipa_axum::routes;
 
 use crate::access::{self, Gate};
 use crate::api::{
-    cluster, deployments, flink_routes, jobs, openapi, packages, quotas, run_async, schedules, secrets,
+    cluster, deployments, flink_routes, jobs, openapi, packages, quotas, run_async, schedules, secrets, sso,
+    teams,
 };
 use crate::error::bad_request;
 use crate::flink_proxy;
@@ -114,6 +115,19 @@ fn own_routes() -> OpenApiRouter<AppState> {
         .routes(routes!(jobs::history::history))
         .routes(routes!(run_async::history::history))
         .routes(routes!(crate::api::whoami::whoami))
+        .routes(routes!(teams::list))
+        .routes(routes!(teams::put, teams::delete))
+        .routes(routes!(teams::put_member, teams::delete_member))
+        .routes(routes!(teams::transfer))
+        .routes(routes!(sso::settings::show))
+        .routes(routes!(sso::settings::put_provider, sso::settings::delete_provider))
+        .routes(routes!(sso::settings::put_rule, sso::settings::delete_rule))
+        .routes(routes!(sso::sessions::list))
+        .routes(routes!(sso::sessions::revoke))
+        .routes(routes!(sso::sessions::log_out))
+        .routes(routes!(sso::login::start))
+        .routes(routes!(sso::login::finish))
+        .routes(routes!(sso::login::exchange))
 }
 
 /// Returns the OpenAPI document of Metastore's own routes.

@@ -9,7 +9,9 @@ use axum::middleware::{self, Next};
 use axum::response::Response;
 use cluster_member::now_ms;
 use process_kit::{Metrics, Readiness, ops_routes};
+use records::audience::Audience;
 
+use crate::params::actor_of;
 use crate::state::AppState;
 use crate::state::cluster_gauges::ClusterGauges;
 
@@ -38,21 +40,22 @@ async fn refresh(
     }
     let timeout = request.headers().get(SCRAPE_TIMEOUT).and_then(|value| value.to_str().ok());
     gauges.refresh(&app, store_wait(timeout)).await;
+    let audience = actor_of(&request).audience();
     let response = next.run(request).await;
     if gauges.is_current() && response.status().is_success() {
-        with_named_series(&app, response).await
+        with_named_series(&app, audience, response).await
     } else {
         response
     }
 }
 
 /// Adds the metrics of each deployment and schedule. They bypass the registry, which would format every line for each scrape.
-async fn with_named_series(app: &AppState, response: Response) -> Response {
+async fn with_named_series(app: &AppState, audience: Audience, response: Response) -> Response {
     let (mut parts, body) = response.into_parts();
     let registered = to_bytes(body, usize::MAX).await.unwrap_or_default();
     let open_metrics = registered.strip_suffix(OPEN_METRICS_END);
     let mut body = open_metrics.unwrap_or(&registered).to_vec();
-    app.named.write(open_metrics.is_some(), now_ms(), &mut body);
+    app.named.write(open_metrics.is_some(), audience, now_ms(), &mut body);
     body.extend(open_metrics.map_or(&[][..], |_| OPEN_METRICS_END));
     parts.headers.remove(http::header::CONTENT_LENGTH);
     Response::from_parts(parts, body.into())

@@ -15,7 +15,7 @@ use crate::state::AppState;
 /// Lists runs.
 ///
 /// The plain list is ordered by the percent-encoded trigger id, and all its pages are read at one revision. With
-/// `state`, `label`, `submitter`, `node`, `until`, `order` or `cursor` it is a filtered list: its rows also describe the
+/// `state`, `label`, `submitter`, `team`, `node`, `until`, `order` or `cursor` it is a filtered list: its rows also describe the
 /// job, and a page may be short or empty although a next one follows.
 #[utoipa::path(get, path = "/run-async", tag = "runs", operation_id = "run_list",
     params(ListParameters, RunListParameters,
@@ -25,6 +25,7 @@ use crate::state::AppState;
             ("link" = String, description = "The URL of the next page, if there is one"))),
         (status = 410, description = "The revision has been compacted; restart from the first page", body = ErrorResponse)))]
 pub async fn list(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
+    let app = app.visible_to(request.extensions());
     if !has_parameter(&request, &FILTER_PARAMETERS) {
         return plain_list::serve(app, request).await;
     }

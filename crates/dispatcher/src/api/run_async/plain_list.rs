@@ -81,6 +81,7 @@ impl RunScan {
     fn matches(&self, run: &Run) -> bool {
         let is_completed = run.phase == Phase::Completed;
         !run.hidden
+            && self.app.audience.shows(run)
             && self.filter.is_completed.is_none_or(|wanted| wanted == is_completed)
             && self.filter.since_ms.is_none_or(|since| run.accepted_at_ms >= since)
     }

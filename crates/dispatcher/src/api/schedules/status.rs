@@ -21,6 +21,7 @@ const MAX_PAGE: u16 = 200;
         ("limit" = Option<u32>, Query, description = "The most schedules of the page. The default and the maximum are 200")),
     responses((status = 200, description = "One page of the schedules", body = Schedules)))]
 pub(crate) async fn list(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
+    let app = app.visible_to(request.extensions());
     let query = parameters_of(&request, &["cursor", "limit"])?;
     let limit = above_zero::<u32>(&query, "limit")?.and_then(|limit| u16::try_from(limit).ok());
     Ok(respond::ok(

@@ -18,7 +18,7 @@ use crate::state::AppState;
 pub(super) async fn packages_and_nodes(app: &AppState) -> Result<View, ApiError> {
     let revision = app.piece(RangeRequest::get("/node/")).await?.revision;
     match app.mirror.view_at(revision).await {
-        Some(view) => Ok(view),
+        Some(view) => Ok(app.restrict(view)),
         None => Ok(app.fresh(Scope::packages().and_all::<JarKey>()).await?),
     }
 }

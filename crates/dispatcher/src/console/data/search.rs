@@ -17,7 +17,9 @@ use crate::state::{AppState, Freshness};
 
 /// Returns one page, without the ended runs that a user has deleted. The query's limit must fit into a transaction.
 pub(in crate::console) async fn page(app: &AppState, query: &Query) -> Result<Page, ApiError> {
-    without_deleted(app, listing::page(&StoreReader::new(app, Freshness::Linearizable), query).await?).await
+    let mut query = query.clone();
+    query.filter.audience = app.audience.clone();
+    without_deleted(app, listing::page(&StoreReader::new(app, Freshness::Linearizable), &query).await?).await
 }
 
 /// Returns the runs whose trigger id or job id starts with `start`, and whether more than the query's limit do.

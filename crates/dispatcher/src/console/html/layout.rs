@@ -17,6 +17,7 @@ pub(in crate::console) enum Section {
     Nodes,
     Quotas,
     Secrets,
+    Teams,
     Store,
     Login,
     Error,
@@ -82,6 +83,9 @@ fn top_bar(context: &Context, current: Section) -> Markup {
         (Section::Quotas, "/ui/quotas", "Quotas"),
         (Section::Secrets, "/ui/secrets", "Secrets"),
     ];
+    let has_teams =
+        context.user.is_some() && context.app.cached_teams().is_some_and(|teams| !teams.is_empty());
+    let teams = has_teams.then_some((Section::Teams, "/ui/teams", "Teams"));
     let store = context.may_see_secrets(None).then_some((Section::Store, "/ui/store", "Store"));
     html! {
         header #top {
@@ -92,7 +96,7 @@ fn top_bar(context: &Context, current: Section) -> Markup {
             }
             @if current != Section::Login {
                 nav aria-label="Sections" {
-                    @for (section, route, name) in sections.into_iter().chain(store) {
+                    @for (section, route, name) in sections.into_iter().chain(teams).chain(store) {
                         a href=(context.url(route)) aria-current=[(section == current).then_some("page")] { (name) }
                     }
                     @if let Some(url) = context.flink_url() { a href=(url) { "Flink" } }

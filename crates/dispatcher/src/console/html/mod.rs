@@ -17,5 +17,5 @@ pub(super) use layout::{Page, Section};
 pub(super) use paging::{PAGE_ROWS, Paging, cursor_links};
 pub(super) use state::{Tone, badge, callout};
 pub(super) use widgets::{
-    card, empty, fact, field, labels, meter, pairs, script, table, tabs, upload_footer,
+    card, empty, fact, field, labels, meter, pairs, script, table, tabs, team_field, upload_footer,
 };

@@ -3,6 +3,7 @@
 use std::collections::BTreeMap;
 
 use maud::{Markup, Render, html};
+use records::record::UserRole;
 
 use super::format::printable;
 use crate::console::context::Context;
@@ -85,6 +86,20 @@ pub(in crate::console) fn tabs<'a>(
 /// Renders a form's control with its label, and a hint unless that is empty.
 pub(in crate::console) fn field(label: &str, hint: &str, control: Markup) -> Markup {
     html! { label.field { span { (label) } (control) @if !hint.is_empty() { small { (hint) } } } }
+}
+
+/// Renders the choice of the team that gets what a form creates, or nothing if the user can work for none.
+pub(in crate::console) fn team_field(context: &Context, chosen: Option<&str>) -> Markup {
+    let all = context.app.cached_teams().filter(|_| context.user.is_some()).unwrap_or_default();
+    let names = all.iter().map(|(name, _)| name.as_str());
+    let own: Vec<_> = names.filter(|name| context.actor.has_team_role(name, UserRole::Submitter)).collect();
+    let control = html! {
+        select name="team" {
+            @if context.has_role(UserRole::Submitter) { option value="" { "none: it is yours" } }
+            @for name in &own { option selected[chosen == Some(name)] { (name) } }
+        }
+    };
+    html! { @if !own.is_empty() { (field("Team", "", control)) } }
 }
 
 /// Renders the end of a form that `forms.js` sends: its error, its button and the progress of its upload.

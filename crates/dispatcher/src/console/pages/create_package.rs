@@ -4,7 +4,7 @@ use maud::html;
 
 use super::PageResult;
 use crate::console::context::Context;
-use crate::console::html::{Page, Section, field, upload_footer};
+use crate::console::html::{Page, Section, field, team_field, upload_footer};
 
 pub(in crate::console) async fn show(context: Context) -> PageResult {
     context.app.check_submit_enabled()?;
@@ -20,6 +20,7 @@ pub(in crate::console) async fn show(context: Context) -> PageResult {
             (field("Ready when it is on", "", html! {
                 select name="nodes" { option value="all" { "all server nodes" } option value="majority" { "a majority of the server nodes" } }
             }))
+            (team_field(&context, None))
             (upload_footer("Create", &context.url("/ui/packages")))
         }
     };

@@ -49,7 +49,7 @@ fn row(context: &Context, deployment: &DeploymentRow) -> Markup {
                 a href=(context.deployment_url(&deployment.name)) { (deployment.name) }
                 small {
                     (deployment.engine) " · generation " (deployment.generation)
-                    @if let Some(user) = &deployment.created_by { " · " bdi { (user) } }
+                    @if let Some(user) = deployment.owner() { " · " bdi { (user) } }
                 }
                 small.narrow { (deployment.status.as_str().to_ascii_lowercase()) @if !note.is_empty() { " · " (note) } }
             }

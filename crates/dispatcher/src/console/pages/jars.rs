@@ -54,11 +54,11 @@ fn row(context: &Context, view: &View, id: &str, jar: &Jar) -> Markup {
             }
             td { (badge(package.as_ref().map_or("removed", |package| package.status))) }
             td.wide.nowrap { @if let Some(package) = &package { (bytes(package.bytes)) } }
-            td.wide.nowrap { (ago(jar.uploaded_at_ms, context.now_ms)) @if let Some(user) = jar.created_by() { " by " (user) } }
+            td.wide.nowrap { (ago(jar.uploaded_at_ms, context.now_ms)) @if let Some(user) = jar.created_by() { " by " (user) } @if let Some(team) = jar.team() { " for team " (team) } }
             td { div.actions {
                 @if context.may_submit() {
                     a.button href=(context.url_with("/ui/submit", &[("jar", id)])) aria-label={ "Run: " (jar.file_name) } { "Run" }
-                    @if context.may_change(jar.created_by()) { (delete) }
+                    @if context.may_change(jar.owned_by()) { (delete) }
                 }
             } }
         }

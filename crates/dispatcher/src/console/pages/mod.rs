@@ -19,6 +19,7 @@ pub(super) mod schedules;
 pub(super) mod secrets;
 pub(super) mod store;
 pub(super) mod submit;
+pub(super) mod teams;
 
 /// A rendered page. `responses` turns the error into one.
 type PageResult = Result<axum::response::Response, crate::error::ApiError>;

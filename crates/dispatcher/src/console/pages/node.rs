@@ -92,10 +92,12 @@ fn registration(node: &LiveNode) -> Markup {
 }
 
 fn jobs(context: &Context, node: &LiveNode) -> Markup {
-    let paging = Paging::of(context, "jobs", &node.jobs);
+    let shown: Vec<_> = node.jobs.iter().filter(|job| context.app.audience.shows(&job.job.value)).collect();
+    let (paging, hidden) = (Paging::of(context, "jobs", &shown), node.jobs.len() - shown.len());
     html! {
         @if node.jobs.is_empty() { (empty("No job is on this node.", "")) }
         ul.items { @for job in paging.rows { li { a href=(context.job_url(&job.id)) { (job.job.trigger) } (badge(job.state().as_str())) } } }
+        @if hidden > 0 { p.muted { "Jobs of private teams: " (hidden) } }
         (paging.links)
     }
 }

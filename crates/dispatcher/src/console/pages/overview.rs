@@ -111,7 +111,8 @@ async fn work(context: &Context) -> Result<Markup, ApiError> {
 /// Lists the deployments whose problems are newest. It reads the watch cache, and renders nothing if none has one.
 fn unhealthy_deployments(context: &Context) -> Markup {
     let cache = context.app.mirror.views().borrow().clone();
-    let all = cache.all::<DeploymentKey>().unwrap_or_default();
+    let mut all = cache.all::<DeploymentKey>().unwrap_or_default();
+    all.retain(|(_, record)| context.app.audience.shows(&record.value));
     let mut unhealthy: Vec<_> =
         all.iter().filter_map(|(key, record)| Some((&key.name, record.problems().first()?))).collect();
     unhealthy.sort_by_key(|(_, problem)| Reverse(problem.since));
@@ -154,7 +155,7 @@ async fn load(context: &Context) -> Result<Load, ApiError> {
     let mut jobs = live.joined()?;
     jobs.retain(|job| !job.state().is_terminal());
     let mut waits = BTreeMap::<_, Vec<_>>::new();
-    for job in &jobs {
+    for job in jobs.iter().filter(|job| context.app.audience.shows(&job.job.value)) {
         if let Some(reason) = job.waits_for(live.view(), context.now_ms) {
             waits.entry(reason).or_default().push(job.clone());
         }

@@ -33,10 +33,10 @@ pub(in crate::console) async fn show(
                 p.muted {
                     (count(usize::try_from(unit.files).unwrap_or(usize::MAX), "file")) " · " (bytes(unit.bytes))
                     " · created " (ago(unit.created_at_ms, context.now_ms))
-                    @if let Some(user) = unit.created_by() { " by " (user) }
+                    @if let Some(user) = unit.created_by() { " by " (user) } @if let Some(team) = unit.team() { " for team " (team) }
                 }
             }
-            @if context.may_change(unit.created_by()) { (actions(&context, &id, &unit, &refs)) }
+            @if context.may_change(unit.owned_by()) { (actions(&context, &id, &unit, &refs)) }
         }
         (problem(&package))
         (card("copies", "Copies", package_parts::copies(&package), copies(&context, &package)))

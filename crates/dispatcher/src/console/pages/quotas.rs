@@ -31,7 +31,7 @@ pub(in crate::console) async fn show(context: Context) -> PageResult {
         @if context.has_role(UserRole::Admin) {
             form #set-quota .card.form method="dialog" autocomplete="off" data-keep {
                 h2 { "Set a quota" }
-                (field("User", "* stands for every user without a quota. An empty cap below does not apply.", html! {
+                (field("User", "team:NAME for a team, and * for everyone without a quota. An empty cap below does not apply.", html! {
                     input name="user" value=(DEFAULT) required spellcheck="false";
                 }))
                 (field("Memory", "Of the running jobs together, such as 64GiB.", html! { input name="memory"; }))

@@ -33,7 +33,7 @@ async fn show(context: &Context, id: &JobId) -> PageResult {
     let run = run_details::read(&context.app, id, context.now_ms).await?;
     let (job, state) = (&run.job.job.value, run.job.state());
     let end_ms = job.ended_at_ms.unwrap_or(context.now_ms);
-    let shows_script = context.may_see_secrets(job.created_by()) && !job.is_task_manager();
+    let shows_script = context.may_see_secrets(job.owned_by()) && !job.is_task_manager();
     let text = if shows_script { scripts::shown(&context.app, &job.spec).await } else { None };
     let content = html! {
         header.page-head {
@@ -41,7 +41,7 @@ async fn show(context: &Context, id: &JobId) -> PageResult {
                 div.title { h1 { (job.trigger) } (badge(state.as_str())) @if run.is_deleted { (badge("deleted")) } }
                 p.muted {
                     bdi { (job.spec.name) } " · submitted " (ago(job.admitted_at_ms, context.now_ms))
-                    @if let Some(user) = job.created_by() { " by " (user) }
+                    @if let Some(user) = job.created_by() { " by " (user) } @if let Some(team) = job.team() { " for team " (team) }
                     @if state.is_terminal() { " · took " (duration(end_ms.saturating_sub(job.admitted_at_ms))) }
                 }
             }
@@ -106,10 +106,10 @@ fn actions(context: &Context, run: &RunDetails) -> Markup {
     html! {
         div.actions {
             @if let Some(url) = context.flink_job_url(id, job) { a.button href=(url) { "Open in Flink" } }
-            @if context.may_submit() && !job.is_task_manager() && context.may_see_secrets(job.created_by()) {
+            @if context.may_submit() && !job.is_task_manager() && context.may_see_secrets(job.owned_by()) {
                 a.button href=(context.url_with("/ui/submit", &[("from", id.as_str())])) { "Run again" }
             }
-            @if context.may_change(job.created_by()) {
+            @if context.may_change(job.owned_by()) {
                 @if !has_ended && job.snapshots().interval_ms.is_some() {
                     (savepoint("Take savepoint", "", ""))
                     @if job.membership().is_none() {
@@ -221,7 +221,7 @@ fn events(run: &RunDetails) -> Markup {
 }
 
 fn request(context: &Context, id: &JobId, job: &Job) -> Markup {
-    let (spec, shows_secrets) = (&job.spec, context.may_see_secrets(job.created_by()));
+    let (spec, shows_secrets) = (&job.spec, context.may_see_secrets(job.owned_by()));
     let package = |unit| html! { a href=(context.package_url("/ui/packages", unit)) { (unit) } " " };
     html! {
         dl.facts {

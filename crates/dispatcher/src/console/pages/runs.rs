@@ -13,7 +13,7 @@ use crate::console::html::format::{ago, duration};
 use crate::console::html::{PAGE_ROWS, Page, Section, badge, cursor_links, empty, field, labels, table};
 use crate::error::ApiError;
 
-const FILTERS: [&str; 7] = ["q", "state", "label", "node", "submitter", "since", "until"];
+const FILTERS: [&str; 8] = ["q", "state", "label", "node", "submitter", "team", "since", "until"];
 const STATES: [&str; 7] =
     ["INITIALIZING", "RUNNING", "RESTARTING", "CANCELLING", "FINISHED", "FAILED", "CANCELED"];
 
@@ -41,7 +41,7 @@ fn is_filtered(context: &Context) -> bool {
 fn query(context: &Context) -> Result<Query, ApiError> {
     let mut query = Query::new(Kind::Jobs, Order::Newest);
     query.limit = PAGE_ROWS;
-    for name in ["state", "node", "submitter", "since", "until", "cursor"] {
+    for name in ["state", "node", "submitter", "team", "since", "until", "cursor"] {
         let value = context.params.text(name).unwrap_or_default();
         match PERIODS.iter().find(|period| name == "since" && period.id == value) {
             Some(period) => query.filter.since_ms = Some(context.now_ms.saturating_sub(period.length_ms())),
@@ -85,7 +85,7 @@ fn row(context: &Context, row: &Row, view: &View) -> Markup {
             td.name {
                 a href=(context.job_url(&row.job_id)) { (row.trigger) }
                 @if let Some(job) = job {
-                    small { bdi { (job.spec.name) } @if let Some(user) = job.created_by() { " by " (user) } }
+                    small { bdi { (job.spec.name) } @if let Some(user) = job.created_by() { " by " (user) } @if let Some(team) = job.team() { " for team " (team) } }
                 }
                 @if let Some(reason) = &reason { small.narrow { (reason) } }
             }
@@ -125,6 +125,7 @@ fn filters(context: &Context) -> Markup {
             @for label in context.params.all("label").skip(1) { (field("Label", "", html! { input name="label" value=(label); })) }
             (field("Node", "", text("node", "")))
             @if context.gate.is_some() { (field("Submitter", "", text("submitter", ""))) }
+            @if context.app.cached_teams().is_some_and(|teams| !teams.is_empty()) { (field("Team", "", text("team", ""))) }
             div.actions {
                 button { "Filter" }
                 @if is_filtered(context) { a.button href=(context.url("/ui/runs")) { "Clear" } }

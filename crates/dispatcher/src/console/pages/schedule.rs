@@ -18,7 +18,7 @@ pub(in crate::console) async fn show(context: Context, Path(name): Path<String>)
     let details = schedules::details(&context.app, &name, |owner| context.may_see_secrets(owner)).await?;
     let (row, all_runs) =
         (&details.row, context.url_with("/ui/runs", &[("label", &format!("schedule={name}"))]));
-    let may_change = context.may_change(row.created_by.as_deref());
+    let may_change = context.may_change(row.owner().as_deref());
     let entries = html! { @for it in details.history.iter().rev() { (entry(&context, it)) } };
     let history = table("Recent runs and skips", &["Due", "Outcome", "~Origin", "Run or reason"], entries);
     let content = html! {
@@ -91,7 +91,7 @@ fn facts(details: &ScheduleDetails) -> Markup {
             @if let Some((next, to)) = details.backfill_next.zip(details.backfill_to) {
                 (fact("Backfill", html! { (utc(next)) " to " (utc(to)) }))
             }
-            @if let Some(user) = &details.row.created_by { (fact("Owner", html! { bdi { (user) } })) }
+            @if let Some(user) = details.row.owner() { (fact("Owner", html! { bdi { (user) } })) }
             (fact("Settings", pairs(&policy_fields(&details.policy))))
             @if !details.run.is_empty() { (fact("Run", pairs(&details.run))) }
         }

@@ -9,7 +9,7 @@ use super::PageResult;
 use crate::console::context::Context;
 use crate::console::html::format::utc;
 use crate::console::html::{
-    Page, Section, Tone, badge, callout, cursor_links, empty, field, table, upload_footer,
+    Page, Section, Tone, badge, callout, cursor_links, empty, field, table, team_field, upload_footer,
 };
 use crate::services::schedules;
 
@@ -70,6 +70,7 @@ fn form(context: &Context, jars: &[JarKey]) -> Markup {
                 select name="jar" required { @for key in jars { option value=(key.jar) { (key.jar) } } }
             }))
             (field("Arguments", "They can have ${date}, ${time} and ${timestamp}.", html! { input name="arguments" spellcheck="false"; }))
+            (team_field(context, None))
             (upload_footer("Create schedule", &context.url("/ui/schedules")))
         }
     }

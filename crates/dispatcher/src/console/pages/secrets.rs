@@ -2,13 +2,12 @@
 
 use maud::{Markup, html};
 use records::keys::encode_segment;
-use records::record::UserRole;
 use rest_model::SecretRow;
 
 use super::PageResult;
 use crate::console::context::Context;
 use crate::console::html::format::ago;
-use crate::console::html::{Action, Page, Paging, Section, empty, field, table, upload_footer};
+use crate::console::html::{Action, Page, Paging, Section, empty, field, table, team_field, upload_footer};
 use crate::services::sharing;
 
 pub(in crate::console) async fn show(context: Context) -> PageResult {
@@ -25,16 +24,17 @@ pub(in crate::console) async fn show(context: Context) -> PageResult {
                 (paging.links)
             }
         }
-        @if context.has_role(UserRole::Submitter) {
+        @if context.may_create() {
             form #put-secret .card.form method="dialog" autocomplete="off" data-keep {
                 h2 { "Create or replace a secret" }
                 (field("Name", "", html! { input name="name" required maxlength="128" spellcheck="false"; }))
                 (field("Value", "It cannot be shown again. For a file, use metactl secret put.", html! {
                     input name="value" type="password" required autocomplete="new-password";
                 }))
-                (field("Also allowed", "Users, separated by commas. If it is empty, the list stays.", html! {
+                (field("Also allowed", "Users and team:NAME, separated by commas. If it is empty, the list stays.", html! {
                     input name="allow" spellcheck="false";
                 }))
+                (team_field(&context, None))
                 (upload_footer("Store secret", &context.url("/ui/secrets")))
             }
         }
@@ -56,10 +56,10 @@ fn row(context: &Context, secret: &SecretRow) -> Markup {
     html! {
         tr id={ "secret-" (secret.name) } {
             td.name { (secret.name) }
-            td.wide { bdi { (secret.created_by.as_deref().unwrap_or_default()) } }
+            td.wide { bdi { (secret.owner().unwrap_or_default()) } }
             td.wide { (secret.allowed.join(", ")) }
             td.wide.nowrap { (ago(secret.updated_at, context.now_ms)) }
-            td { @if context.may_change(secret.created_by.as_deref()) { (delete) } }
+            td { @if context.may_change(secret.owner().as_deref()) { (delete) } }
         }
     }
 }

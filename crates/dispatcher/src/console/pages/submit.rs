@@ -17,7 +17,7 @@ use super::PageResult;
 use crate::console::context::Context;
 use crate::console::data::{packages_and_nodes, run_details};
 use crate::console::html::format::{quoted, utc};
-use crate::console::html::{Page, Section, field, upload_footer};
+use crate::console::html::{Page, Section, field, team_field, upload_footer};
 use crate::error::ApiError;
 
 /// The most uploaded JARs, and the most packages, that the form suggests.
@@ -57,6 +57,7 @@ pub(in crate::console) async fn show(context: Context) -> PageResult {
             (field("Trigger id", "Sending this form again with the same id starts no second job.", html! {
                 input name="triggerId" value=(format!("run-{:016x}", rand::random::<u64>())) required maxlength="64" spellcheck="false";
             }))
+            (team_field(&context, draft.source.as_ref().and_then(Job::team)))
             (resources(&draft.options))
             (options(stated))
             (upload_footer("Submit", &context.url("/ui/runs")))
@@ -72,8 +73,9 @@ async fn draft(context: &Context) -> Result<Draft, ApiError> {
     };
     let run = run_details::read(&context.app, &from.parse()?, context.now_ms).await?;
     let job = run.job.job.value.clone();
-    if !context.may_see_secrets(job.created_by()) {
-        let text = format!("job {from} belongs to another user: running it again requires the role admin");
+    if !context.may_see_secrets(job.owned_by()) {
+        let text =
+            format!("job {from} belongs to another user or team: running it again requires the role admin");
         return Err(RestError::new(StatusCode::FORBIDDEN, text).into());
     }
     let spec = job.spec.clone();

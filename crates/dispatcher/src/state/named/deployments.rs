@@ -4,11 +4,12 @@ use std::collections::{BTreeMap, HashMap, VecDeque};
 
 use records::deployments::Status;
 use records::keys::DeploymentKey;
+use records::ownership::Owned as _;
 use records::progress::{Sample, Totals};
 use records::record::Deployment;
 use records::{Changes, JobId, View};
 
-use super::lines::{Exposition, Family, Lines, label, seconds};
+use super::lines::{Exposition, Family, Lines, labels_of, seconds};
 
 /// An older sample says nothing about the present. Nodes sample at least every 30 seconds.
 const STALE_AFTER_MS: u64 = 45_000;
@@ -52,6 +53,7 @@ const OF_SAMPLE: [Family; 11] = [
 /// One deployment.
 struct Entry {
     label: String,
+    team: Option<String>,
     /// `None` if its record is unreadable.
     status: Option<Status>,
     /// Tells it from an earlier deployment with its name.
@@ -92,7 +94,7 @@ impl DeploymentSeries {
             let mut entry = Entry::new(&name, record.as_deref().ok());
             if let Some(before) = before.filter(|before| before.identity == entry.identity) {
                 entry.measured = before.measured;
-                entry.measured.latest.take_if(|_| before.job != entry.job);
+                entry.measured.latest.take_if(|_| before.job != entry.job || before.team != entry.team);
                 let is_inactive = matches!(entry.status, Some(Status::Suspended | Status::Finished));
                 entry.measured.checkpoint_at_ms.take_if(|_| is_inactive);
             }
@@ -152,7 +154,10 @@ impl DeploymentSeries {
     }
 
     pub(super) fn write(&self, out: &mut Exposition<'_>, now_ms: u64) {
-        let entries = || self.entries.values();
+        let shown = Vec::from_iter(
+            self.entries.values().filter(|entry| !out.audience.hides_team(entry.team.as_deref())),
+        );
+        let entries = || shown.iter().copied();
         let recent = || entries().filter_map(|entry| entry.measured.recent(now_ms));
         out.families(&OF_RECORD, &Vec::from_iter(entries().map(|entry| &entry.lines)));
         let restarts = entries().map(|entry| &entry.restarts).chain(recent().map(|(.., restarts)| restarts));
@@ -166,7 +171,9 @@ impl DeploymentSeries {
 
 impl Entry {
     fn new(name: &str, record: Option<&Deployment>) -> Self {
-        let (label, status) = (label("deployment", name), record.map(Deployment::status));
+        let team = record.and_then(Deployment::team).map(str::to_owned);
+        let (label, status) =
+            (labels_of("deployment", name, team.as_deref()), record.map(Deployment::status));
         let problems = record.map(Deployment::problems).unwrap_or_default();
         let is_unhealthy = record.is_none() || !problems.is_empty();
         let scaled =
@@ -193,6 +200,7 @@ impl Entry {
         Self {
             restarts: Lines::of(&RESTARTS, &format!("{label},kind=\"job\""), restarts),
             label,
+            team,
             status,
             identity: record.map(Deployment::pin_holder),
             job: record.filter(|record| record.is_on_flink()).and_then(Deployment::job).cloned(),

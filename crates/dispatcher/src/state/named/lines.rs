@@ -3,6 +3,8 @@
 use std::fmt::{Display, Write as _};
 use std::io::Write as _;
 
+use records::audience::Audience;
+
 /// The name and the help text of a metric. The name of a counter ends with `_total`.
 pub(super) type Family = (&'static str, &'static str);
 
@@ -25,8 +27,13 @@ impl<const N: usize> Lines<N> {
 }
 
 /// Returns `KEY="NAME"`. Names need no escapes, but any client of the store can write a record's key.
-pub(super) fn label(key: &str, name: &str) -> String {
+fn label(key: &str, name: &str) -> String {
     format!("{key}=\"{}\"", name.replace('\\', "\\\\").replace('"', "\\\"").replace('\n', "\\n"))
+}
+
+/// Returns the label of a deployment or a schedule, followed by that of its team.
+pub(super) fn labels_of(key: &str, name: &str, team: Option<&str>) -> String {
+    team.into_iter().fold(label(key, name), |own, team| format!("{own},{}", label("team", team)))
 }
 
 pub(super) fn seconds(ms: u64) -> f64 {
@@ -37,6 +44,8 @@ pub(super) fn seconds(ms: u64) -> f64 {
 pub(super) struct Exposition<'a> {
     pub out: &'a mut Vec<u8>,
     pub is_open_metrics: bool,
+    /// Whose deployments and schedules the scraper may read.
+    pub audience: Audience,
 }
 
 impl Exposition<'_> {

@@ -9,6 +9,7 @@ mod schedules;
 use meta_types::Revision;
 use parking_lot::{Mutex, MutexGuard};
 use records::View;
+use records::audience::Audience;
 
 use self::deployments::DeploymentSeries;
 use self::lines::Exposition;
@@ -39,8 +40,8 @@ impl NamedSeries {
     }
 
     /// Appends the metrics of the last view, in the OpenMetrics format or in Prometheus's text format.
-    pub fn write(&self, is_open_metrics: bool, now_ms: u64, out: &mut Vec<u8>) {
-        let (series, mut out) = (self.0.lock(), Exposition { out, is_open_metrics });
+    pub fn write(&self, is_open_metrics: bool, audience: Audience, now_ms: u64, out: &mut Vec<u8>) {
+        let (series, mut out) = (self.0.lock(), Exposition { out, is_open_metrics, audience });
         series.deployments.write(&mut out, now_ms);
         series.schedules.write(&mut out, now_ms);
     }

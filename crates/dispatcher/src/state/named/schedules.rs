@@ -3,10 +3,11 @@
 use std::collections::BTreeMap;
 
 use records::keys::ScheduleKey;
+use records::ownership::Owned as _;
 use records::record::{Schedule, ScheduleOutcome, SkipReason};
 use records::{Changes, View};
 
-use super::lines::{Exposition, Family, Lines, label, seconds};
+use super::lines::{Exposition, Family, Lines, labels_of, seconds};
 
 const FAMILIES: [Family; 6] = [
     ("metastore_schedule_state", "1 for the current state of a schedule"),
@@ -22,6 +23,7 @@ const RUN_AGE: Family =
 
 struct Entry {
     label: String,
+    team: Option<String>,
     lines: Lines<6>,
     active_since_ms: Option<u64>,
 }
@@ -40,7 +42,9 @@ impl ScheduleSeries {
                 self.entries.remove(&name);
                 continue;
             };
-            let (label, record) = (label("schedule", &name), record.as_deref().ok());
+            let record = record.as_deref().ok();
+            let team = record.and_then(Schedule::team).map(str::to_owned);
+            let label = labels_of("schedule", &name, team.as_deref());
             let mut lines = Lines::of(&FAMILIES, &label, record.map(values).unwrap_or_default());
             let state = record.map_or("unreadable", |record| record.status().as_str());
             lines.add(&FAMILIES, STATE, format_args!("{label},state=\"{state}\""), 1.0);
@@ -48,14 +52,17 @@ impl ScheduleSeries {
                 .into_iter()
                 .flat_map(|record| &record.history)
                 .find(|entry| entry.active_job().is_some());
-            self.entries.insert(name, Entry { label, lines, active_since_ms: active.map(|entry| entry.at) });
+            self.entries
+                .insert(name, Entry { label, team, lines, active_since_ms: active.map(|entry| entry.at) });
         }
     }
 
     pub fn write(&self, out: &mut Exposition<'_>, now_ms: u64) {
-        out.families(&FAMILIES, &Vec::from_iter(self.entries.values().map(|entry| &entry.lines)));
-        let active =
-            self.entries.values().filter_map(|entry| Some((entry.label.as_str(), entry.active_since_ms?)));
+        let shown = Vec::from_iter(
+            self.entries.values().filter(|entry| !out.audience.hides_team(entry.team.as_deref())),
+        );
+        out.families(&FAMILIES, &Vec::from_iter(shown.iter().map(|entry| &entry.lines)));
+        let active = shown.iter().filter_map(|entry| Some((entry.label.as_str(), entry.active_since_ms?)));
         out.ages(&RUN_AGE, active, now_ms);
     }
 }

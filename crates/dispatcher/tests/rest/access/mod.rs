@@ -1,4 +1,4 @@
-//! Tests authentication, roles, ownership and the audit log of a dispatcher with `security.enable`.
+//! Tests authentication, roles, ownership, teams, logins and the audit log of a dispatcher with `security.enable`.
 
 mod applications;
 mod audit;
@@ -6,8 +6,11 @@ mod console;
 mod credentials;
 mod deployments;
 mod ownership;
+pub mod provider;
 mod revocation;
 mod routes;
 mod schedules;
-mod secured;
+pub mod secured;
 mod sharing;
+mod sso;
+mod teams;

@@ -2,10 +2,12 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use records::record::UserRole;
 use serde_json::{Value, json};
 use tls_kit::Role;
 
 use super::secured::{FOREIGN_JOB, SUBMITTED_JOB, Secured, assert_response};
+use crate::support::{PATIENCE, hello_jar};
 
 /// The users in the order of their privileges, with the word that `routes.txt` uses for each.
 const USERS: [(&str, &str); 5] =
@@ -54,8 +56,10 @@ fn every_route_has_an_entry() {
     assert!(differing.is_empty(), "update routes.txt and src/access/policy.rs: {differing:#?}");
 }
 
-/// Creates alice's objects, and returns each route with their ids in its path.
+/// Creates alice's objects, and returns each route with their ids in its path. Bob is the admin of another team.
 async fn filled_routes(site: &Secured, job: &str) -> Vec<(String, usize)> {
+    site.create_team("lib", false, &["alice=admin"]).await;
+    site.create_team("other", true, &["bob=admin"]).await;
     let jar = site.upload("alice").await;
     assert_response(&site.send_file("alice", "PUT /icp/lib/1.0.0", "a", b"x").await, 200, "READY");
     assert_response(
@@ -83,6 +87,7 @@ async fn filled_routes(site: &Secured, job: &str) -> Vec<(String, usize)> {
         (
             route
                 .replace("profiler/{filename}", "profiler/cpu.html")
+                .replace("{team}/", "lib/")
                 .split('/')
                 .map(fill)
                 .collect::<Vec<_>>()
@@ -100,7 +105,7 @@ async fn each_route_admits_exactly_its_roles() {
     let processes = [Some(Role::Node), Some(Role::Replica), Some(Role::Dispatcher), None];
     let processes = processes.map(|role| (role, site.peer_with("alice", role)));
     let before = site.forwarded.lock().len();
-    for (line, needed) in &routes {
+    for (line, needed) in routes.iter().filter(|(_, needed)| *needed > 0) {
         for (user, _) in &USERS[..*needed] {
             let response = site.call(user, line).await;
             assert_eq!(
@@ -149,6 +154,167 @@ async fn a_viewer_reads_no_secret_of_a_run() {
         let text = site.call("viewer", line).await.text;
         assert!(!text.contains("sesame") && !text.contains("mst_"), "{line}: {text}");
     }
+    site.stop().await;
+}
+
+/// The name of everything that the private team owns, and the id of its job.
+const CANARY: &str = "canary";
+const CANARY_JOB: &str = "c0ffeec0ffeec0ffeec0ffeec0ffee00";
+
+/// Creates one object of each kind for the private team `vault`, and returns the id of its JAR. Its run also pins the public
+/// package `common`. The team has `viewer` as a submitter, and bob is the admin of another.
+async fn fill_private_team(site: &Secured) -> String {
+    site.create_team("vault", true, &["alice=submitter", "viewer=submitter"]).await;
+    site.create_team("other", true, &["bob=admin"]).await;
+    let uploaded = site.send_file("alice/vault", "POST /jars/upload", "canary.jar", &hello_jar()).await;
+    let jar = uploaded.json["filename"].as_str().unwrap().rsplit('/').next().unwrap().to_owned();
+    assert_response(
+        &site.send_file("alice/vault", "PUT /icp/canary/1.0.0", "canary", b"x").await,
+        200,
+        "READY",
+    );
+    assert_response(&site.send_file("bob", "PUT /icp/common/1.0.0", "a", b"y").await, 200, "READY");
+    let fields =
+        json!({ "jobId": CANARY_JOB, "packages": ["canary", "common"], "labels": { "app": CANARY } });
+    assert_response(&site.submit("alice/vault", CANARY, &jar, fields).await, 200, "");
+    assert_response(&site.send(site.request("alice/vault", "PUT /secrets/canary"), "sesame").await, 200, "");
+    let run = json!({ "jarId": jar, "packages": ["common"], "flinkConfiguration": { "engine": "process" }, "parallelism": 99 });
+    assert_response(
+        &site.send_json("alice/vault", "PUT /deployments/canary", &json!({ "run": run })).await,
+        200,
+        "",
+    );
+    let schedule = json!({ "cron": "@yearly", "run": run });
+    assert_response(&site.send_json("alice/vault", "PUT /schedules/canary", &schedule).await, 200, "");
+    assert_response(
+        &site.send_json("admin", "PUT /quotas/team:vault", &json!({ "waiting": 10 })).await,
+        200,
+        "",
+    );
+    jar
+}
+
+#[tokio::test]
+async fn no_route_admits_a_member_of_another_team_to_a_private_object() {
+    let site = Secured::start().await;
+    let jar = fill_private_team(&site).await;
+    let pages =
+        ["runs/{triggerid}", "jobs/{jobid}", "jobs/{jobid}/output", "deployments/{name}", "schedules/{name}"];
+    let pages =
+        pages.into_iter().chain(["packages/{name}/{version}"]).map(|page| (format!("GET /ui/{page}"), 1));
+    let mut routes: Vec<_> =
+        pages.chain([("GET /flink-clusters/{jobid}/overview".to_owned(), 1)]).chain(table()).collect();
+    let names_object = |route: &str| {
+        ["{jobid}", "{jarid}", "{name}", "run-async/{", "runs/{"].iter().any(|part| route.contains(part))
+    };
+    routes.retain(|(route, _)| names_object(route) && route != "GET /icp/{name}");
+    // The member's requests delete the objects.
+    routes.sort_by_key(|(route, _)| route.starts_with("DELETE"));
+    let fill = |segment: &str| match segment {
+        "{jobid}" => CANARY_JOB.to_owned(),
+        "{jarid}" => jar.clone(),
+        "{name}" | "{triggerid}" => CANARY.to_owned(),
+        "{version}" => "1.0.0".to_owned(),
+        _ if segment.starts_with('{') => FOREIGN_JOB.to_owned(),
+        _ => segment.to_owned(),
+    };
+    let line = |route: &str| route.split('/').map(fill).collect::<Vec<_>>().join("/");
+    for (route, needed) in &routes {
+        for user in ["bob", "bob/other", "bob/vault"] {
+            let reason = if *needed == 4 { "requires the role admin" } else { "belongs to a private team" };
+            assert_response(&site.call(user, &line(route)).await, 403, reason);
+        }
+    }
+    let spelled = format!("GET /v1/jobs/{}/exceptions/", CANARY_JOB.to_uppercase());
+    assert_eq!(site.call("bob", &spelled).await.status, 403);
+    assert_eq!(site.call("bob", "GET /deployments/%63anary").await.status, 403);
+    assert!(!site.forwarded.lock().iter().any(|line| line.contains(CANARY_JOB)));
+    for (route, _) in routes.iter().filter(|(_, needed)| *needed < 4) {
+        let response = site.call("viewer/vault", &line(route)).await;
+        assert!(![401, 403].contains(&response.status), "{route}: {}", response.text);
+    }
+    site.stop().await;
+}
+
+#[tokio::test]
+async fn no_list_shows_a_private_team_to_a_member_of_another() {
+    let site = Secured::start().await;
+    let jar = fill_private_team(&site).await;
+    let revealing = [
+        "/deployments",
+        "/icp",
+        "/icp/canary",
+        "/icp/common/1.0.0/refs",
+        "/jars",
+        "/jobs",
+        "/jobs/overview",
+        "/jobs?submitter=alice",
+        "/jobs/overview?team=vault",
+        "/metrics",
+        "/nodes/d1/icp",
+        "/quotas",
+        "/records?select=/run/,/run-owner/,/job/,/icp/unit/,/icp/name/",
+        "/records?select=/icp/node/",
+        "/records?select=/icp/pin/",
+        "/records?select=/run-owner/",
+        "/records/job-ids?prefix=c",
+        "/records/jobs",
+        "/records/live",
+        "/records/runs?order=newest",
+        "/run-async",
+        "/run-async?limit=1",
+        "/run-async?state=INITIALIZING",
+        "/schedules?limit=1",
+        "/secrets",
+        "/ui/",
+        "/ui/deployments",
+        "/ui/jars",
+        "/ui/nodes/d1",
+        "/ui/packages",
+        "/ui/packages/common/1.0.0",
+        "/ui/quotas",
+        "/ui/runs",
+        "/ui/runs?q=can",
+        "/ui/runs?team=vault",
+        "/ui/schedules",
+        "/ui/secrets",
+        "/ui/submit",
+    ];
+    let reveals = |text: &str| [CANARY, CANARY_JOB, "team:vault"].iter().any(|word| text.contains(word));
+    let plain = table().into_keys().filter(|route| route.starts_with("GET") && !route.contains('{'));
+    let plain = plain.filter(|route| route != "GET /records/changes");
+    for line in revealing.iter().map(|path| format!("GET {path}")).chain(plain) {
+        let text = site.call("bob", &line).await.text;
+        let text = text.replace("there is no package canary", "");
+        assert!(!reveals(&text), "{line}: {text}");
+    }
+    for path in revealing {
+        let shown = async || reveals(&site.call("viewer", &format!("GET {path}")).await.text);
+        let deadline = tokio::time::Instant::now() + PATIENCE;
+        while !shown().await {
+            assert!(tokio::time::Instant::now() < deadline, "{path} shows a member nothing");
+            tokio::time::sleep(std::time::Duration::from_millis(50)).await;
+        }
+    }
+    assert_response(&site.call("bob", "GET /icp/canary/latest").await, 404, "");
+    assert_response(
+        &site.call("bob", "GET /teams").await,
+        200,
+        r#""name":"vault","private":true,"role":null,"members":null"#,
+    );
+
+    // A job could print what it is given.
+    let own = site.upload("bob").await;
+    assert_response(&site.submit("bob", "a", &jar, json!({})).await, 404, "there is no JAR");
+    assert_response(&site.submit("bob", "b", &own, json!({ "packages": ["canary:1.0.0"] })).await, 404, "");
+    assert_response(&site.submit("bob", "c", &own, json!({ "secretEnv": { "A": CANARY } })).await, 403, "");
+    let run = json!({ "run": { "jarId": jar, "flinkConfiguration": { "engine": "process" } } });
+    assert_response(&site.send_json("bob", "PUT /deployments/d", &run).await, 404, "there is no JAR");
+
+    let monitor = site.create_token("prometheus", UserRole::Viewer, None).await;
+    assert_response(&site.call(&monitor, "GET /metrics").await, 200, r#"{deployment="canary",team="vault""#);
+    assert_response(&site.call(&monitor, "GET /metrics").await, 200, r#"{schedule="canary",team="vault""#);
+    assert_eq!(site.call(&monitor, "GET /deployments/canary").await.status, 403);
     site.stop().await;
 }
 

@@ -121,10 +121,13 @@ impl Secured {
         &self.tokens[user]
     }
 
-    /// Starts a request. `user` is a user's name, a token, or empty.
+    /// Starts a request. `user` is a user's name, a token, or empty. `USER/TEAM` also names a team.
     pub fn request(&self, user: &str, line: &str) -> http::request::Builder {
         let (method, path) = line.split_once(' ').unwrap();
+        let (user, team) = user.split_once('/').map_or((user, None), |(user, team)| (user, Some(team)));
         let request = Request::builder().method(method).uri(path);
+        let request =
+            team.into_iter().fold(request, |request, team| request.header("x-metastore-team", team));
         match self.tokens.get(user).map_or(user, String::as_str) {
             "" => request,
             token => request.header("authorization", format!("Bearer {token}")),
@@ -155,6 +158,20 @@ impl Secured {
 
     pub async fn send_json(&self, user: &str, line: &str, body: &Value) -> Answer {
         self.send(self.request(user, line).header("content-type", "application/json"), body.to_string()).await
+    }
+
+    /// Creates a team. `members` are `NAME=ROLE`.
+    pub async fn create_team(&self, name: &str, is_private: bool, members: &[&str]) {
+        assert_response(
+            &self.call("admin", &format!("PUT /teams/{name}?private={is_private}")).await,
+            200,
+            "",
+        );
+        for (member, role) in members.iter().map(|member| member.rsplit_once('=').unwrap()) {
+            let line =
+                format!("PUT /teams/{name}/members/{}?role={role}", records::keys::encode_segment(member));
+            assert_response(&self.call("admin", &line).await, 200, "");
+        }
     }
 
     /// Uploads a JAR and returns its id.

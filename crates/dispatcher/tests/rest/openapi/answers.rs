@@ -9,7 +9,7 @@ use http::HeaderValue;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
-use super::{document, operations, schema};
+use super::{document, operation_ids, operations, schema};
 use crate::support::http::Part;
 use crate::support::{Answer, Cluster, hello_jar, multipart};
 
@@ -70,10 +70,7 @@ async fn answers_are_as_described() {
     schedules(&asking).await;
     refusals(&asking).await;
     forgotten(&asking).await;
-    let described: BTreeSet<String> = operations(&asking.document)
-        .iter()
-        .map(|(_, _, of)| of["operationId"].as_str().unwrap().to_owned())
-        .collect();
+    let described = operation_ids(&asking.document, false);
     let mut answered = asking.answered.into_inner();
     // Needs a Java; its refusal is compared.
     answered.insert("job_output".to_owned());

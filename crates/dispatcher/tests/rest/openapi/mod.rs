@@ -4,6 +4,7 @@
 mod answers;
 mod parameters;
 mod schema;
+mod teams;
 
 use std::collections::BTreeSet;
 
@@ -24,6 +25,15 @@ fn operations(document: &Value) -> Vec<(&str, &str, &Value)> {
         .flat_map(|(path, item)| {
             item.as_object().unwrap().iter().map(move |(method, of)| (path.as_str(), method.as_str(), of))
         })
+        .collect()
+}
+
+/// Returns the ids of the operations that need a cluster with security, or of the others.
+fn operation_ids(document: &Value, needs_security: bool) -> BTreeSet<String> {
+    operations(document)
+        .iter()
+        .filter(|(_, _, of)| (of["tags"][0] == "sso" || of["tags"][0] == "teams") == needs_security)
+        .map(|(_, _, of)| of["operationId"].as_str().unwrap().to_owned())
         .collect()
 }
 
@@ -71,7 +81,18 @@ fn it_is_an_openapi_document() {
     }
     assert_eq!(
         Vec::from_iter(tags),
-        ["about", "deployments", "nodes", "packages", "quotas", "runs", "schedules", "secrets"]
+        [
+            "about",
+            "deployments",
+            "nodes",
+            "packages",
+            "quotas",
+            "runs",
+            "schedules",
+            "secrets",
+            "sso",
+            "teams"
+        ]
     );
     for (name, schema) in document["components"]["schemas"].as_object().unwrap() {
         assert!(name.chars().all(|c| c.is_ascii_alphanumeric() || "._-".contains(c)), "{name}");

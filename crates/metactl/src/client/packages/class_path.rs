@@ -25,7 +25,7 @@ const TIMEOUT: Duration = Duration::from_secs(300);
 impl Client<'_> {
     /// Deploys `file` unless its package already exists, and returns the package's id.
     pub async fn deploy_file(self, file: &Path) -> Result<UnitId, Failure> {
-        let (unit, content) = read(file).await?;
+        let (unit, content) = read(file, self.globals.team.as_deref()).await?;
         let deployment = Deployment {
             unit,
             content,
@@ -45,23 +45,25 @@ impl Client<'_> {
 
     /// Returns the id that [`Self::deploy_file`] would, and true if that package is READY. It changes nothing.
     pub async fn preview_file(self, file: &Path) -> Result<(UnitId, bool), Failure> {
-        let (unit, _) = read(file).await?;
+        let (unit, _) = read(file, self.globals.team.as_deref()).await?;
         let is_ready = ready_package(&self.load(Scope::package(&unit)).await?, &unit).is_ok();
         Ok((unit, is_ready))
     }
 }
 
-async fn read(file: &Path) -> Result<(UnitId, Content), Failure> {
+async fn read(file: &Path, team: Option<&str>) -> Result<(UnitId, Content), Failure> {
     // The JVM only reads the file, and its mode must not change the package.
     let content = files::read(&[file.to_owned()]).await?.without_modes();
     icp_store::check_path(&content.files[0].path).map_err(|error| Failure::usage(error.to_string()))?;
-    Ok((unit_of(&content.files[0])?, content))
+    Ok((unit_of(&content.files[0], team)?, content))
 }
 
-fn unit_of(file: &ListedFile) -> Result<UnitId, Failure> {
+fn unit_of(file: &ListedFile, team: Option<&str>) -> Result<UnitId, Failure> {
     let plain =
         |c: char| if c.is_ascii_alphanumeric() || "._-".contains(c) { c.to_ascii_lowercase() } else { '_' };
-    let name: String = file.path.chars().take(MAX_NAME_PART).map(plain).collect();
+    // Teams do not share these packages, because one may be private.
+    let path = team.map_or_else(|| file.path.clone(), |team| format!("{team}-{}", file.path));
+    let name: String = path.chars().take(MAX_NAME_PART).map(plain).collect();
     let version = &content_version(&file.path, &file.blake3);
     // The prefix avoids collisions with user-chosen names, and makes reserved names such as `con.jar` valid.
     Ok(UnitId::new(&format!("cp-{name}"), version)?)
@@ -79,7 +81,7 @@ mod tests {
             executable: None,
             at: path.into(),
         };
-        unit_of(&file).unwrap()
+        unit_of(&file, None).unwrap()
     }
 
     #[test]

@@ -29,6 +29,8 @@ pub struct PackageSummary {
     pub bytes: u64,
     pub origin: UnitOrigin,
     created_by: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    team: Option<String>,
     #[serde(skip)]
     pub created_at_ms: u64,
 }
@@ -55,6 +57,7 @@ impl Client<'_> {
                 bytes: unit.bytes,
                 origin: unit.origin,
                 created_by: unit.created_by().map(str::to_owned),
+                team: unit.team().map(str::to_owned),
                 created_at_ms: unit.created_at_ms,
             });
         }
@@ -73,10 +76,7 @@ impl Client<'_> {
         let view = self.load(Scope::package(unit)).await?;
         let mut status = package_status(&view, unit)?;
         self.check_disks(std::slice::from_mut(&mut status)).await;
-        Ok(Package::new(
-            status,
-            view.get(&UnitKey::new(unit))?.as_ref().and_then(|record| record.created_by()),
-        ))
+        Ok(Package::of(status, view.get(&UnitKey::new(unit))?.as_deref()))
     }
 
     /// Returns the record of the package that the operation `op` created, or `None` once that is gone.

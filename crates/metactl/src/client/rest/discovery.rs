@@ -84,7 +84,16 @@ impl Dispatchers {
     }
 
     fn over(Connections { http, first }: Connections, globals: &Globals, urls: Vec<String>) -> Self {
-        Self { urls, first, http, token: globals.token.clone(), tls: globals.tls.clone() }
+        let Globals { token, has_session, team, tls, .. } = globals;
+        Self {
+            urls,
+            first,
+            http,
+            token: token.clone(),
+            has_session: *has_session,
+            team: team.clone(),
+            tls: tls.clone(),
+        }
     }
 
     fn connect(globals: &Globals, urls: &[String]) -> Result<Connections, Failure> {

@@ -43,6 +43,8 @@ pub struct Dispatchers {
     first: Arc<AtomicUsize>,
     http: reqwest::Client,
     token: Option<HeaderValue>,
+    has_session: bool,
+    team: Option<String>,
     tls: Credentials,
 }
 
@@ -87,6 +89,9 @@ impl Dispatchers {
             let mut request = self.http.request(method.clone(), format!("{url}{path}"));
             if let Some(token) = self.token.as_ref().filter(|_| protects_token(url)) {
                 request = request.header(AUTHORIZATION, token);
+            }
+            if let Some(team) = &self.team {
+                request = request.header(rest_model::TEAM_HEADER, team);
             }
             match make(request).await?.send().await {
                 Ok(response) if response.status() == StatusCode::SERVICE_UNAVAILABLE && repeatable => {
@@ -151,7 +156,10 @@ impl Dispatchers {
     /// Describes a 401, with the remedy that fits the credential that was sent.
     async fn unauthorized(&self, url: &str, response: Response) -> Failure {
         let remedy = match &self.token {
-            None => "set METACTL_TOKEN, or pass --token-file or --context",
+            None => {
+                "set METACTL_TOKEN, or pass --token-file or --context; with single sign-on, run metactl login"
+            }
+            Some(_) if self.has_session => "run metactl login",
             Some(_) if protects_token(url) => {
                 "an administrator can issue a new one with metactl token create"
             }

@@ -10,6 +10,7 @@ impl Settings for DeploymentPolicy {
     const KIND: &str = "deployment";
     const KEYS: &[&str] = &[
         "name",
+        "team",
         "upgrade-mode",
         "start-early",
         "health-timeout",

@@ -162,8 +162,9 @@ impl Start {
     }
 
     async fn apply(&self, globals: &Globals, path: &Path, dry_run: bool) -> CommandResult {
-        let (mut file, client, mut request) =
-            (JobFile::read(path)?, globals.client(), DeploymentRequest::default());
+        let mut file = JobFile::read(path)?;
+        let globals = &globals.with_team_of_file(file.team.take())?;
+        let (client, mut request) = (globals.client(), DeploymentRequest::default());
         let to_upload = file.deploy_class_path(client, dry_run).await?;
         let JobFile { name, settings, run, jar, .. } = file;
         (request.policy, request.run) = (settings, run);

@@ -70,13 +70,9 @@ pub fn list(globals: &Globals, list: &Deployments) -> CommandResult {
             shortened(note.unwrap_or_default()),
         ]
     };
-    let rows: Vec<_> = list.deployments.iter().map(cells).collect();
-    show::rows(
-        globals,
-        &list.deployments,
-        &["name", "state", "generation", "engine", "job", "health", "note"],
-        &rows,
-    )
+    let shown: Vec<_> = list.deployments.iter().filter(|row| globals.lists(row.team.as_deref())).collect();
+    let rows: Vec<_> = shown.iter().copied().map(cells).collect();
+    show::rows(globals, &shown, &["name", "state", "generation", "engine", "job", "health", "note"], &rows)
 }
 
 pub fn describe(globals: &Globals, details: &DeploymentDetails) -> CommandResult {
@@ -113,7 +109,7 @@ fn print_details(globals: &Globals, details: &DeploymentDetails) -> CommandResul
         ),
         ("checkpoint", checkpoint),
         ("next start from", Some(details.starts_from.clone()).filter(|_| row.engine == "flink")),
-        ("owner", row.created_by.clone()),
+        ("owner", row.owner()),
     ];
     let facts = verdict
         .into_iter()

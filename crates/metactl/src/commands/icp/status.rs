@@ -113,9 +113,12 @@ async fn versions(globals: &Globals, name: &str) -> CommandResult {
 }
 
 async fn one(globals: &Globals, id: &UnitId) -> CommandResult {
-    let Package { status: found, created_by: creator, .. } = globals.client().package(id).await?;
+    let Package { status: found, created_by: creator, team, .. } = globals.client().package(id).await?;
     if globals.json() {
         let mut object = json!(found);
+        if let Some(team) = team {
+            object["team"] = team.into();
+        }
         if let Some(creator) = creator {
             object["createdBy"] = creator.into();
         }
@@ -131,7 +134,8 @@ async fn one(globals: &Globals, id: &UnitId) -> CommandResult {
         show::line(format_args!("digest {digest}, {} files, {} bytes", found.files, found.bytes))?;
     }
     if let Some(creator) = creator {
-        show::line(format_args!("created by {}", show::one_line(&creator)))?;
+        let team = team.map(|team| format!(" for team {team}")).unwrap_or_default();
+        show::line(format_args!("created by {}", show::one_line(&(creator + &team))))?;
     }
     let rows: Vec<_> = found
         .nodes

@@ -41,7 +41,7 @@ const RUN_KEYS: [&str; 21] = [
     "secret-files",
 ];
 
-/// The keys of one kind of file, besides `name` and `run`.
+/// The keys of one kind of file, besides `name`, `team` and `run`.
 pub trait Settings: Default {
     /// What the file defines.
     const KIND: &str;
@@ -60,6 +60,7 @@ pub trait Settings: Default {
 #[derive(Debug, Default)]
 pub struct JobFile<S> {
     pub name: String,
+    pub team: Option<String>,
     pub settings: S,
     /// The run without its class path, which has to be deployed first.
     pub run: RunRequest,
@@ -154,6 +155,10 @@ impl<S: Settings> JobFile<S> {
             "name" => {
                 self.name = entry.text()?;
                 S::check_name(&self.name).map_err(|error| entry.error(error))
+            }
+            "team" => {
+                let team = self.team.insert(entry.text()?);
+                records::teams::check_name(team).map_err(|error| entry.error(error))
             }
             "run" => entry.entries()?.iter().try_for_each(|entry| self.set_of_run(entry)),
             key if S::KEYS.contains(&key) => self.settings.set(entry),

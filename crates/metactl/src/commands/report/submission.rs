@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, io};
 use flink_rest::sensitive;
 use records::{
     TriggerId,
-    ownership::Owned as _,
+    ownership::Owned,
     record::{ENV_PREFIX, Job, PackageRef, RestartStrategy, RunOptions, StatedRequest, secret_reference},
 };
 use serde::Serialize;
@@ -21,6 +21,8 @@ use crate::{
 #[serde(rename_all = "camelCase")]
 pub struct Submission {
     created_by: Option<String>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    team: Option<String>,
     accepted_at: Option<Timestamp>,
     #[serde(flatten)]
     options: RunOptions,
@@ -46,11 +48,9 @@ impl Submission {
             (None, Some(run), _) => Self {
                 program: Some(run.program.unit.to_string()),
                 packages: names(&run.class_path),
-                ..Self::of_request(&run.stated, run.created_by(), run.accepted_at_ms)
+                ..Self::of_request(&run.stated, run, run.accepted_at_ms)
             },
-            (None, None, Some(token)) => {
-                Self::of_request(&token.stated, token.created_by(), token.accepted_at_ms)
-            }
+            (None, None, Some(token)) => Self::of_request(&token.stated, token, token.accepted_at_ms),
             (None, None, None) => Self::default(),
         };
         submission.options = report.options();
@@ -67,6 +67,7 @@ impl Submission {
         let spec = &job.spec;
         Self {
             created_by: job.created_by().map(str::to_owned),
+            team: job.team().map(str::to_owned),
             accepted_at: Some(Timestamp(job.admitted_at_ms)),
             options: RunOptions::default(),
             jar: Some(spec.jar_file.clone()),
@@ -83,9 +84,10 @@ impl Submission {
         }
     }
 
-    fn of_request(request: &StatedRequest, user: Option<&str>, accepted_at_ms: u64) -> Self {
+    fn of_request(request: &StatedRequest, record: &impl Owned, accepted_at_ms: u64) -> Self {
         Self {
-            created_by: user.map(str::to_owned),
+            created_by: record.created_by().map(str::to_owned),
+            team: record.team().map(str::to_owned),
             accepted_at: Some(Timestamp(accepted_at_ms)).filter(|at| at.0 > 0),
             jar: request.jar_id.clone(),
             entry_class: request.entry_class.clone(),
@@ -122,6 +124,7 @@ impl Submission {
             ("Submitted", one(self.accepted_at.map(|at| when(at.0)))),
             ("Ended", one(report.job.as_ref().and_then(|job| job.job.ended_at_ms).map(when))),
             ("User", one(self.created_by.clone())),
+            ("Team", one(self.team.clone())),
             ("Labels", pairs(&options.labels)),
             ("JAR", one(jar)),
             ("Entry class", one(self.entry_class.clone())),

@@ -21,6 +21,8 @@ pub struct RunSummary<'a> {
     job_state: Option<&'static str>,
     failure: Option<RunFailure>,
     created_by: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    team: Option<&'a str>,
     #[serde(flatten)]
     details: Details<'a>,
 }
@@ -72,6 +74,7 @@ impl<'a> RunSummary<'a> {
             job_state: state.job_state(),
             failure: state.failure().map(|cause| RunFailure { class: cause.class, text: cause.stack_trace }),
             created_by: state.created_by(),
+            team: state.team(),
             details,
         }
     }
@@ -95,6 +98,8 @@ pub struct JobSummary<'a> {
     pub exit: Option<&'a Exit>,
     pub main_failure: Option<&'a Exit>,
     created_by: Option<&'a str>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    team: Option<&'a str>,
     admitted_at: Timestamp,
     ended_at: Option<Timestamp>,
 }
@@ -117,6 +122,7 @@ impl<'a> JobSummary<'a> {
             exit: job.exit.as_ref(),
             main_failure: job.main_failure(),
             created_by: job.created_by(),
+            team: job.team(),
             admitted_at: Timestamp(job.admitted_at_ms),
             ended_at: job.ended_at_ms.map(Timestamp),
         }

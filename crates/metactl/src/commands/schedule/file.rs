@@ -11,6 +11,7 @@ impl Settings for SchedulePolicy {
     const KIND: &str = "schedule";
     const KEYS: &[&str] = &[
         "name",
+        "team",
         "cron",
         "time-zone",
         "overlap",

@@ -172,8 +172,9 @@ async fn act(
 }
 
 async fn apply(globals: &Globals, path: &Path, dry_run: bool) -> CommandResult {
-    let (mut file, client, mut request) =
-        (JobFile::read(path)?, globals.client(), ScheduleRequest::default());
+    let mut file = JobFile::read(path)?;
+    let globals = &globals.with_team_of_file(file.team.take())?;
+    let (client, mut request) = (globals.client(), ScheduleRequest::default());
     let to_upload = file.deploy_class_path(client, dry_run).await?;
     let JobFile { name, settings, run, jar, .. } = file;
     (request.policy, request.run) = (settings, run);

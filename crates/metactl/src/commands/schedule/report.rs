@@ -25,10 +25,11 @@ pub fn list(globals: &Globals, list: &Schedules) -> CommandResult {
             row.waiting.clone().or_else(|| row.problem.clone()).unwrap_or_default(),
         ]
     };
-    let rows: Vec<_> = list.schedules.iter().map(cells).collect();
+    let shown: Vec<_> = list.schedules.iter().filter(|row| globals.lists(row.team.as_deref())).collect();
+    let rows: Vec<_> = shown.iter().copied().map(cells).collect();
     show::rows(
         globals,
-        &list.schedules,
+        &shown,
         &["name", "state", "cron", "time-zone", "next-due", "last-run", "note"],
         &rows,
     )
@@ -51,7 +52,7 @@ fn print_details(globals: &Globals, details: &ScheduleDetails) -> CommandResult 
         ("problem", row.problem.clone()),
         ("next due", row.next_due.map(rfc3339)),
         ("backfill", backfill.map(|(next, to)| format!("{} to {}", rfc3339(next), rfc3339(to)))),
-        ("owner", row.created_by.clone()),
+        ("owner", row.owner()),
     ];
     let facts = facts.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?)));
     for (name, value) in facts.chain(policy_fields(&details.policy)).chain(details.run.clone()) {

@@ -28,7 +28,7 @@ pub enum Secret {
     Put {
         /// Name by which runs refer to the secret.
         name: String,
-        /// Comma-separated users who may use it besides its owner and the admins; '' for none [default: unchanged]
+        /// Comma-separated users and team:NAME who may use it besides its owner and the admins; '' for none [default: unchanged]
         #[arg(long, value_name = "USER", value_delimiter = ',')]
         allow: Option<Vec<String>>,
         /// Catches a value on the command line, which clap's own error would print.
@@ -69,7 +69,8 @@ impl Secret {
                 show::done(globals, format!("stored secret {name}"))
             }
             Self::List => {
-                let secrets = client.secrets().await?.secrets;
+                let mut secrets = client.secrets().await?.secrets;
+                secrets.retain(|secret| globals.lists(secret.team.as_deref()));
                 let rows: Vec<_> = secrets.iter().map(cells).collect();
                 show::rows(globals, &secrets, &["name", "owner", "allowed", "updated", "key"], &rows)
             }
@@ -116,7 +117,7 @@ fn read_value(name: &str) -> Result<Vec<u8>, Failure> {
 fn cells(secret: &SecretRow) -> Vec<String> {
     vec![
         secret.name.clone(),
-        secret.created_by.clone().unwrap_or_default(),
+        secret.owner().unwrap_or_default(),
         secret.allowed.join(","),
         show::time(secret.updated_at),
         secret.key_id.clone(),

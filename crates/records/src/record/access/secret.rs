@@ -31,7 +31,7 @@ impl Encrypted {
 pub struct Secret {
     /// The current value.
     pub value: Encrypted,
-    /// The users who may use it besides its creator and the admins.
+    /// The users and the teams (`team:NAME`) who may use it besides its owner and the admins.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub allowed: BTreeSet<String>,
     /// When the value was last put.
@@ -49,7 +49,7 @@ fields!(Secret with Creator {});
 pub struct SecretGrant {
     /// The names of the secrets that the run refers to.
     pub names: BTreeSet<String>,
-    /// The submitter whose rights apply. `None` for an admin, and without authentication.
+    /// The submitter or the team whose rights apply. `None` for an admin, and without authentication.
     pub restricted_to: Option<String>,
     /// Fields added by newer releases, preserved on rewrite.
     #[serde(flatten)]

@@ -1,15 +1,16 @@
-//! Defines `/token/<id>`: a bearer token of the REST API.
+//! Defines `/token/<id>` and `/login/session/<id>`: a bearer token of the REST API.
 
 use std::fmt;
 use std::str::FromStr;
 
-use meta_client::{Extra, Record};
+use meta_client::Extra;
 use serde::{Deserialize, Serialize};
 
+use crate::record::fields::fields;
 use crate::refusal::Rejection;
 
 /// What a user of the REST API may do. Each role includes the ones before it.
-#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Serialize, Deserialize, utoipa::ToSchema)]
 #[serde(rename_all = "lowercase")]
 #[non_exhaustive]
 pub enum UserRole {
@@ -70,7 +71,12 @@ pub struct Token {
     pub extra: Extra,
 }
 
-impl Record for Token {}
+fields!(Token {
+    /// True if a login has created it. `created_by` is then the issuer that vouched for the user.
+    "is_session": bool => pub is_session, pub(crate) set_session;
+    /// The user's groups at the login, as far as teams had them as members then.
+    "groups": Vec<String> => pub groups, pub(crate) set_groups;
+});
 
 impl Token {
     /// Returns true if the token has expired at `now_ms`.

@@ -56,6 +56,8 @@ impl Capability {
     pub const HELD_JOBS: Self = Self("held-jobs");
     /// Rescales single operators. A dispatcher with it also runs applications of more than 30 TaskManagers.
     pub const AUTOSCALING: Self = Self("autoscaling");
+    /// Records the team that owns a package. A dispatcher with it enforces teams, and accepts the sessions of logins.
+    pub const TEAMS: Self = Self("teams");
 
     /// Returns the name that records and listings use.
     pub fn as_str(self) -> &'static str {

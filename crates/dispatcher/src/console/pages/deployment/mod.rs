@@ -46,7 +46,7 @@ pub(in crate::console) async fn show(context: Context, Path(name): Path<String>)
             div.actions {
                 @if processes.is_some() { a.button href="#logs" { "Logs" } }
                 @if let Some(url) = flink { a.button href=(url) { "Open in Flink" } }
-                @if context.may_change(row.created_by.as_deref()) { (actions(&context, &details)) }
+                @if context.may_change(row.owner().as_deref()) { (actions(&context, &details)) }
             }
         }
         (progress::health(&context, row))
@@ -105,7 +105,7 @@ fn generation(context: &Context, details: &DeploymentDetails, generation: &Gener
     let back = action(context, &row.name, "Roll back", &format!("/rollback?to={number}"), confirm);
     let may_return = generation.verdict == "healthy"
         && number != row.generation
-        && context.may_change(row.created_by.as_deref());
+        && context.may_change(row.owner().as_deref());
     html! {
         tr id={ "generation-" (number) } {
             td.nowrap {
@@ -129,7 +129,7 @@ fn facts(context: &Context, details: &DeploymentDetails) -> Markup {
                 (fact("Latest checkpoint", html! { (checkpoint.id) ", " (ago(checkpoint.completed_at, context.now_ms)) }))
             }
             @if row.engine == "flink" { (fact("Next start from", &details.starts_from)) }
-            @if let Some(user) = &row.created_by { (fact("Owner", html! { bdi { (user) } })) }
+            @if let Some(user) = row.owner() { (fact("Owner", html! { bdi { (user) } })) }
             (fact("Settings", pairs(&policy_fields(policy))))
             @if !details.run.is_empty() { (fact("Run", pairs(&details.run))) }
         }

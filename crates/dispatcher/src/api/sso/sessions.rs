@@ -1,0 +1,74 @@
+//! Lists and ends sessions.
+
+use axum::extract::{Path, Request, State};
+use axum::response::Response;
+use cluster_member::now_ms;
+use flink_rest::respond;
+use http::StatusCode;
+use records::tokens::check_user_name;
+use records::{Rejection, logins};
+use rest_model::{ErrorResponse, Sessions};
+
+use crate::access::User;
+use crate::error::{ApiError, bad_request, of_failure};
+use crate::params::parameters_of;
+use crate::services::logins::end;
+use crate::state::AppState;
+
+/// Ends all sessions of a user.
+pub(super) async fn end_all(app: &AppState, user: &str) -> Result<(), ApiError> {
+    loop {
+        let done = app.carry(&logins::sessions_scope(), |view| logins::end_sessions(view, user)).await;
+        if !done.map_err(|failure| of_failure(failure, "GET /sso/sessions"))?.wrote {
+            return Ok(());
+        }
+    }
+}
+
+/// Lists the sessions that have not expired.
+#[utoipa::path(get, path = "/sso/sessions", tag = "sso", operation_id = "sso_session_list",
+    responses((status = 200, description = "The sessions", body = Sessions)))]
+pub(crate) async fn list(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
+    parameters_of(&request, &[])?;
+    let (all, mut list) =
+        (logins::sessions(&app.fresh(logins::sessions_scope()).await?)?, Sessions::default());
+    let valid =
+        all.into_iter().map(|(_, session)| session.value).filter(|session| !session.is_expired(now_ms()));
+    list.sessions = valid.map(Into::into).collect();
+    Ok(respond::ok(&list))
+}
+
+/// Ends all sessions of a user.
+///
+/// Every dispatcher rejects them within a second. The user can log in again unless the provider has disabled them.
+#[utoipa::path(delete, path = "/sso/sessions/{user}", tag = "sso", operation_id = "sso_session_revoke",
+    params(("user" = String, Path, description = "The user's name")),
+    responses((status = 200, description = "The sessions have ended", body = Object),
+        (status = 404, description = "The user has no session", body = ErrorResponse)))]
+pub(crate) async fn revoke(
+    State(app): State<AppState>,
+    Path(user): Path<String>,
+    request: Request,
+) -> Result<Response, ApiError> {
+    parameters_of(&request, &[])?;
+    check_user_name(&user)?;
+    if logins::end_sessions(&app.fresh(logins::sessions_scope()).await?, &user)?.is_empty() {
+        return Err(
+            Rejection::not_found(format!("user {user} has no session; see metactl sso sessions")).into()
+        );
+    }
+    end_all(&app, &user).await?;
+    Ok(respond::empty(StatusCode::OK))
+}
+
+/// Ends the session that the request is sent with.
+#[utoipa::path(post, path = "/sso/logout", tag = "sso", operation_id = "sso_logout",
+    responses((status = 200, description = "The session has ended", body = Object),
+        (status = 400, description = "The credential is not a session", body = ErrorResponse)))]
+pub(crate) async fn log_out(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
+    parameters_of(&request, &[])?;
+    let session = request.extensions().get::<User>().and_then(|user| user.session.clone());
+    end(&app, &session.ok_or_else(|| bad_request("the request's credential is not the session of a login"))?)
+        .await?;
+    Ok(respond::empty(StatusCode::OK))
+}

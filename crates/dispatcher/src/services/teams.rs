@@ -1,0 +1,165 @@
+//! Lists the teams, hands records to a team, and finds what a team still owns.
+
+use std::collections::BTreeSet;
+
+use meta_client::TypedKey;
+use records::keys::{
+    DeploymentKey, FlinkJobKey, JarKey, JobKey, NameKey, RunKey, RunTokenKey, ScheduleKey, SecretGrantKey,
+    SecretKey, UnitKey,
+};
+use records::ownership::{Actor, Owned, OwnedKey, TEAM_PREFIX, Transferable};
+use records::record::{Job, Secret};
+use records::secrets::original_name;
+use records::teams::{self, Teams, Transfer, find};
+use records::{Plan, Rejection, Scope, View};
+use rest_model::{TeamList, TeamRow, Transferred};
+
+use crate::error::{ApiError, of_failure};
+use crate::state::reader::StoreReader;
+use crate::state::{AppState, Freshness};
+
+/// The most records in one transaction of a transfer.
+const BATCH: usize = 32;
+/// A transfer looks this often for the TaskManagers and runs that were created while it ran.
+const MAX_PASSES: usize = 3;
+
+pub(crate) async fn list(app: &AppState, actor: &Actor) -> Result<TeamList, ApiError> {
+    let (all, mut list) = (Teams::of(&app.fresh(teams::scope()).await?)?, TeamList::default());
+    for (name, team) in all.iter() {
+        let mut row = TeamRow::default();
+        row.name.clone_from(name);
+        row.private = team.private;
+        row.role = actor.teams().find(|(own, _)| own == name).map(|(_, role)| role);
+        row.members =
+            (!team.private || row.role.is_some() || !actor.is_restricted()).then(|| team.members.clone());
+        list.teams.push(row);
+    }
+    Ok(list)
+}
+
+/// Names one record that keeps a team from being deleted. The history of a private team would become readable.
+pub(crate) async fn first_owned(
+    app: &AppState,
+    team: &str,
+    is_private: bool,
+) -> Result<Option<String>, ApiError> {
+    async fn first<K: OwnedKey>(
+        reader: &StoreReader,
+        team: &str,
+        counts: impl Fn(&K, &K::Value) -> bool + Sync,
+    ) -> Result<Option<String>, ApiError> {
+        let owned = |key: K, record: &K::Value| {
+            (record.team() == Some(team) && counts(&key, record)).then(|| key.describe())
+        };
+        Ok(find(reader, owned).await?.into_iter().next())
+    }
+    let reader = &StoreReader::new(app, Freshness::Linearizable);
+    let found = [
+        first::<DeploymentKey>(reader, team, |_, _| true).await?,
+        first::<ScheduleKey>(reader, team, |_, _| true).await?,
+        first::<SecretKey>(reader, team, |key, _| original_name(&key.name) == key.name).await?,
+        first::<JarKey>(reader, team, |_, _| true).await?,
+        first::<JobKey>(reader, team, |_, job| is_private || !job.state.is_terminal()).await?,
+        first::<UnitKey>(reader, team, |_, _| true).await?,
+        first::<RunKey>(reader, team, |_, _| is_private).await?,
+        first::<RunTokenKey>(reader, team, |_, _| is_private).await?,
+    ];
+    Ok(found.into_iter().flatten().next())
+}
+
+/// Hands everything that `from` owns to a team, in the steps that [`Transfer`] describes.
+pub(crate) async fn transfer(app: &AppState, from: &str, team: &str) -> Result<Transferred, ApiError> {
+    let transfer = &Transfer::new(&app.fresh(Transfer::scope()).await?, from, team)?;
+    let mut run = Run {
+        app,
+        transfer,
+        reader: StoreReader::new(app, Freshness::Linearizable),
+        done: Transferred::default(),
+    };
+    let shared =
+        find(&run.reader, |key: SecretKey, secret| transfer.shares(&key, secret).then_some(key)).await?;
+    run.commit(&shared, Scope::and_key, |view, keys| transfer.share(view, keys)).await?;
+
+    run.hand_over::<DeploymentKey>("deployments", |_, record| transfer.takes(record)).await?;
+    run.hand_over::<ScheduleKey>("schedules", |_, record| transfer.takes(record)).await?;
+    run.hand_over::<JarKey>("jars", |_, record| transfer.takes(record)).await?;
+    run.hand_over::<UnitKey>("packages", |key, record| transfer.takes_package(&key.unit, record)).await?;
+    let keeps_name = |key: &NameKey| key.lower.starts_with("cp-") && !from.starts_with(TEAM_PREFIX);
+    run.hand_over::<NameKey>("", |key, record| transfer.takes(record) && !keeps_name(key)).await?;
+    run.hand_over::<FlinkJobKey>("jobs", |_, record| transfer.takes(record)).await?;
+    for _ in 0..MAX_PASSES {
+        if !Box::pin(run.hand_over_runs()).await? {
+            break;
+        }
+    }
+
+    let is_own =
+        |key: &SecretKey, secret: &Secret| transfer.takes(secret) && original_name(&key.name) == key.name;
+    let own = find(&run.reader, |key, secret| is_own(&key, secret).then_some(key)).await?;
+    run.commit(&own, Scope::and_key, |view, keys| transfer.hand_over_secrets(view, keys)).await?;
+    run.count("secrets", own.len());
+    Ok(run.done)
+}
+
+/// A transfer in progress.
+struct Run<'a> {
+    app: &'a AppState,
+    transfer: &'a Transfer,
+    reader: StoreReader,
+    done: Transferred,
+}
+
+impl Run<'_> {
+    /// A kind without a name only accompanies another.
+    fn count(&mut self, kind: &str, moved: usize) {
+        if moved > 0 && !kind.is_empty() {
+            *self.done.moved.entry(kind.to_owned()).or_default() += moved as u64;
+        }
+    }
+
+    /// Moves the jobs with their runs. Returns false if there was none.
+    async fn hand_over_runs(&mut self) -> Result<bool, ApiError> {
+        let transfer = self.transfer;
+        let keys =
+            find(&self.reader, |key: JobKey, job: &Job| transfer.takes_job(job).then_some(key)).await?;
+        let ids: BTreeSet<_> = keys.iter().map(|key| &key.job).collect();
+        self.hand_over::<RunKey>("runs", |_, run| transfer.takes(run) || ids.contains(&run.job)).await?;
+        self.hand_over::<RunTokenKey>("", |_, token| transfer.takes(token) || ids.contains(&token.job))
+            .await?;
+        let with_grant =
+            |scope: Scope, key: &JobKey| scope.and_key(key).and_key(&SecretGrantKey::new(&key.job));
+        self.commit(&keys, with_grant, |view, keys| transfer.hand_over_jobs(view, keys)).await?;
+        self.count("jobs", keys.len());
+        Ok(!keys.is_empty())
+    }
+
+    async fn hand_over<K: TypedKey<Value: Transferable> + Send + Sync>(
+        &mut self,
+        kind: &str,
+        takes: impl Fn(&K, &K::Value) -> bool + Send + Sync,
+    ) -> Result<(), ApiError> {
+        let keys = find(&self.reader, |key: K, record| takes(&key, record).then_some(key)).await?;
+        self.commit(&keys, Scope::and_key, |view, keys| self.transfer.hand_over(view, keys, &takes)).await?;
+        self.count(kind, keys.len());
+        Ok(())
+    }
+
+    /// Commits `planner` for each batch of the keys, until it has nothing left to write.
+    async fn commit<K: Sync>(
+        &self,
+        keys: &[K],
+        select: fn(Scope, &K) -> Scope,
+        planner: impl Fn(&View, &[K]) -> Result<Plan<()>, Rejection> + Send + Sync,
+    ) -> Result<(), ApiError> {
+        for batch in keys.chunks(BATCH) {
+            let scope = batch.iter().fold(Scope::default(), select);
+            loop {
+                let done = self.app.carry(&scope, |view| planner(view, batch)).await;
+                if !done.map_err(|failure| of_failure(failure, "by repeating the transfer"))?.wrote {
+                    break;
+                }
+            }
+        }
+        Ok(())
+    }
+}

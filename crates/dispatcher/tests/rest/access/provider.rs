@@ -1,0 +1,107 @@
+//! An identity provider whose tokens a test can forge. The console's browser tests use a real one.
+
+use std::sync::Arc;
+
+use axum::extract::State;
+use axum::routing::{get, post};
+use axum::{Json, Router};
+use jsonwebtoken::jwk::Jwk;
+use jsonwebtoken::{Algorithm, EncodingKey, Header, encode, get_current_timestamp};
+use parking_lot::Mutex;
+use serde_json::{Value, json};
+use testkit::pki::TestPki;
+use tokio_util::sync::CancellationToken;
+
+pub const CLIENT: &str = "metastore";
+
+#[derive(Default)]
+pub struct Published {
+    pub keys: Vec<Value>,
+    /// What the token endpoint returns.
+    pub id_token: String,
+    pub userinfo: Value,
+    pub key_downloads: usize,
+}
+
+pub struct Provider {
+    pub url: String,
+    pub published: Arc<Mutex<Published>>,
+    key: (String, EncodingKey),
+    stop: CancellationToken,
+}
+
+/// Returns a new key with this id.
+pub fn new_key(id: &str) -> (String, EncodingKey) {
+    let pki = TestPki::new();
+    (id.to_owned(), EncodingKey::from_ec_pem(&std::fs::read(pki.issue(id, None).key).unwrap()).unwrap())
+}
+
+pub fn sign((id, key): &(String, EncodingKey), claims: &Value) -> String {
+    encode(&Header { kid: Some(id.clone()), ..Header::new(Algorithm::ES256) }, claims, key).unwrap()
+}
+
+impl Provider {
+    pub async fn start() -> Self {
+        let listener = tokio::net::TcpListener::bind((testkit::own_address(), 0)).await.unwrap();
+        let url = format!("http://{}", listener.local_addr().unwrap());
+        let metadata = json!({
+            "issuer": url, "jwks_uri": format!("{url}/keys"), "authorization_endpoint": format!("{url}/auth"),
+            "token_endpoint": format!("{url}/token"), "userinfo_endpoint": format!("{url}/me"),
+            "authorization_response_iss_parameter_supported": true,
+        });
+        type Shared = State<Arc<Mutex<Published>>>;
+        let keys = async |State(published): Shared| {
+            let mut published = published.lock();
+            published.key_downloads += 1;
+            Json(json!({ "keys": published.keys }))
+        };
+        let token = async |State(published): Shared| {
+            Json(
+                json!({ "access_token": "a", "token_type": "Bearer", "id_token": published.lock().id_token }),
+            )
+        };
+        let (published, stop) = (Arc::<Mutex<Published>>::default(), CancellationToken::new());
+        let router = Router::new()
+            .route("/.well-known/openid-configuration", get(async move || Json(metadata)))
+            .route("/keys", get(keys))
+            .route("/token", post(token))
+            .route("/me", get(async |State(published): Shared| Json(published.lock().userinfo.clone())))
+            .with_state(published.clone());
+        tokio::spawn(
+            axum::serve(listener, router)
+                .with_graceful_shutdown(stop.clone().cancelled_owned())
+                .into_future(),
+        );
+        let mut provider = Self { url, published, key: new_key("first"), stop };
+        provider.rotate("first");
+        provider
+    }
+
+    /// Replaces the signing key. The set also has a key of an unknown type.
+    pub fn rotate(&mut self, id: &str) {
+        self.key = new_key(id);
+        let mut key = json!(Jwk::from_encoding_key(&self.key.1, Algorithm::ES256).unwrap());
+        key["kid"] = json!(id);
+        self.published.lock().keys = vec![json!({ "kty": "of-tomorrow" }), key];
+    }
+
+    /// Returns valid claims with `changes`, in which null removes a claim.
+    pub fn claims(&self, changes: &Value) -> Value {
+        let mut claims = json!({
+            "iss": self.url, "aud": CLIENT, "sub": "42", "exp": get_current_timestamp() + 300,
+            "email": "Carol@example.com", "groups": ["dev"],
+        });
+        let fields = claims.as_object_mut().unwrap();
+        fields.extend(changes.as_object().unwrap().clone());
+        fields.retain(|_, value| !value.is_null());
+        claims
+    }
+
+    pub fn token(&self, changes: &Value) -> String {
+        sign(&self.key, &self.claims(changes))
+    }
+
+    pub fn stop(&self) {
+        self.stop.cancel();
+    }
+}

@@ -1,0 +1,311 @@
+//! Tests logins against a provider that misbehaves, the exchange of a CI system's token, and the end of sessions.
+
+use std::collections::HashMap;
+use std::time::Duration;
+
+use jsonwebtoken::{Algorithm, EncodingKey, Header, encode, get_current_timestamp};
+use serde_json::{Value, json};
+
+use super::provider::{CLIENT, Provider, new_key, sign};
+use super::secured::{Secured, assert_response};
+use crate::support::Answer;
+
+/// A cluster with two dispatchers, whose team `pay` has the group `dev`.
+async fn start() -> (Secured, Provider) {
+    let (mut site, provider) = (Secured::new().await, Provider::start().await);
+    for _ in 0..2 {
+        site.add(std::sync::Arc::new(site.kv.clone()), |options| options.auth_max_failures = 0).await;
+    }
+    site.create_team("pay", true, &["group:dev=submitter"]).await;
+    let settings = json!({ "issuer": provider.url, "client-id": CLIENT, "roles": { "ops": "admin" } });
+    assert_response(&site.send_json("admin", "PUT /sso/provider", &settings).await, 200, "");
+    (site, provider)
+}
+
+/// A browser that is at the provider.
+struct Pending {
+    cookie: String,
+    query: HashMap<String, String>,
+}
+
+impl Pending {
+    async fn start(site: &Secured, query: &str) -> Self {
+        let response = site.call("", &format!("GET /ui/login/sso{query}")).await;
+        let url = reqwest::Url::parse(response.header("location").expect(&response.text)).unwrap();
+        let cookie = response.header("set-cookie").unwrap().split(';').next().unwrap().to_owned();
+        Self { cookie, query: url.query_pairs().into_owned().collect() }
+    }
+
+    fn response(&self, provider: &Provider) -> String {
+        format!("code=c&state={}&iss={}", self.query["state"], provider.url)
+    }
+
+    /// Returns to the dispatcher that has not started the login.
+    async fn finish(&self, site: &Secured, response: &str) -> Answer {
+        let request =
+            site.request("", &format!("GET /ui/login/callback?{response}")).header("cookie", &self.cookie);
+        crate::support::http::answer(&site.dispatchers[1].service, request.body(Default::default()).unwrap())
+            .await
+    }
+}
+
+/// Signs in with the ID token that `forge` makes of the login's nonce.
+async fn sign_in_with(site: &Secured, provider: &Provider, forge: impl FnOnce(&str) -> String) -> Answer {
+    let pending = Pending::start(site, "").await;
+    provider.published.lock().id_token = forge(&pending.query["nonce"]);
+    pending.finish(site, &pending.response(provider)).await
+}
+
+async fn sign_in(site: &Secured, provider: &Provider, changes: Value) -> Answer {
+    let forge = |nonce: &str| {
+        let mut changes = changes;
+        changes.as_object_mut().unwrap().entry("nonce").or_insert(json!(nonce));
+        provider.token(&changes)
+    };
+    sign_in_with(site, provider, forge).await
+}
+
+#[track_caller]
+fn session_of(response: &Answer) -> String {
+    let cookie = response.header("set-cookie").expect(&response.text);
+    cookie.strip_prefix("metastore-token=").unwrap().split(';').next().unwrap().to_owned()
+}
+
+#[track_caller]
+fn assert_rejected(response: &Answer, cause: &str) {
+    assert_response(response, 403, cause);
+    assert_eq!(response.header("set-cookie"), None);
+}
+
+#[tokio::test]
+async fn a_session_has_the_roles_of_its_groups_and_outlasts_the_provider() {
+    let (site, provider) = start().await;
+    let session = session_of(&sign_in(&site, &provider, json!({})).await);
+    let caller = site.call(&session, "GET /whoami").await.json;
+    let expected = json!(["carol@example.com", "viewer", "session", { "pay": "submitter" }]);
+    assert_eq!(json!([caller["user"], caller["role"], caller["credential"], caller["teams"]]), expected);
+    let admin = session_of(
+        &sign_in(&site, &provider, json!({ "email": "o'dan+x@example.com", "groups": "ops" })).await,
+    );
+    assert_rejected(
+        &sign_in(&site, &provider, json!({ "groups": ["guests"] })).await,
+        "has no role and is in no team",
+    );
+    assert_rejected(&sign_in(&site, &provider, json!({ "email_verified": false })).await, "not verified");
+    assert_rejected(&sign_in(&site, &provider, json!({ "email": "team:pay" })).await, "is no user name");
+
+    provider.stop();
+    assert_response(
+        &site.send(site.request(&format!("{session}/pay"), "PUT /secrets/db"), "x").await,
+        200,
+        "",
+    );
+    assert_response(&sign_in(&site, &provider, json!({})).await, 502, "failed to call");
+    assert_response(&site.call(&admin, "DELETE /teams/pay/members/group:dev").await, 200, "");
+    assert_eq!(site.call(&session, "DELETE /secrets/db").await.status, 403);
+
+    assert_response(&site.call(&admin, "GET /sso/sessions").await, 200, "carol@example.com");
+    assert_response(&site.call(&admin, "DELETE /sso/sessions/carol@example.com").await, 200, "");
+    site.revoke("o'dan+x@example.com").await;
+    tokio::time::sleep(Duration::from_millis(600)).await;
+    for ended in [session, admin] {
+        assert_eq!(site.call(&ended, "GET /whoami").await.status, 401);
+    }
+    site.stop().await;
+}
+
+#[tokio::test]
+async fn a_token_with_a_wrong_claim_or_signature_is_rejected() {
+    let (site, provider) = start().await;
+    let now = get_current_timestamp();
+    for (changes, cause) in [
+        (json!({ "iss": "https://other.example" }), "its issuer is not"),
+        (json!({ "aud": "another-client" }), "its audience is not"),
+        (json!({ "aud": null }), "lacks the claim aud"),
+        (json!({ "aud": [CLIENT, "another-client"] }), "issued to another client"),
+        (json!({ "azp": "another-client" }), "issued to another client"),
+        (json!({ "nonce": "0".repeat(32) }), "nonce of another login"),
+        (json!({ "nonce": null }), "nonce of another login"),
+        (json!({ "exp": now - 120 }), "it has expired"),
+        (json!({ "exp": null }), "lacks the claim exp"),
+        (json!({ "nbf": now + 120 }), "has not begun"),
+    ] {
+        assert_rejected(&sign_in(&site, &provider, changes).await, cause);
+    }
+    let claims = |nonce: &str| provider.claims(&json!({ "nonce": nonce }));
+    let public_key = provider.published.lock().keys[1].to_string();
+    let with_hmac = |nonce: &str| {
+        let header = Header { kid: Some("first".into()), ..Header::new(Algorithm::HS256) };
+        encode(&header, &claims(nonce), &EncodingKey::from_secret(public_key.as_bytes()).unwrap()).unwrap()
+    };
+    assert_rejected(&sign_in_with(&site, &provider, with_hmac).await, "its algorithm is not");
+    // The header is {"alg":"none"}.
+    let unsigned =
+        |nonce: &str| format!("eyJhbGciOiJub25lIn0.{}.", with_hmac(nonce).split('.').nth(1).unwrap());
+    assert_rejected(&sign_in_with(&site, &provider, unsigned).await, "its algorithm is not");
+    let with_other_key = |nonce: &str| sign(&new_key("first"), &claims(nonce));
+    assert_rejected(&sign_in_with(&site, &provider, with_other_key).await, "no key of");
+    assert_eq!(site.call("admin", "GET /sso/sessions").await.json["sessions"], json!([]));
+    site.stop().await;
+}
+
+#[tokio::test]
+async fn only_the_browser_that_started_a_login_finishes_it_and_stays_on_this_site() {
+    let (site, provider) = start().await;
+    let (own, other) =
+        (Pending::start(&site, "?next=/ui/runs%3Fq%3Da.b").await, Pending::start(&site, "").await);
+    assert_eq!(own.query["code_challenge_method"], "S256");
+    provider.published.lock().id_token = provider.token(&json!({ "nonce": own.query["nonce"] }));
+    let state = &own.query["state"];
+    for (response, cause) in [
+        (other.response(&provider), "state of another login"),
+        (format!("code=c&iss={}", provider.url), "state of another login"),
+        (format!("code=c&state={state}"), "not from the issuer"),
+        (format!("code=c&state={state}&iss=https://other.example"), "not from the issuer"),
+        (
+            format!("state={state}&error=access_denied&error_description=%3Cimg%3E"),
+            "access_denied: &lt;img&gt;",
+        ),
+    ] {
+        assert_rejected(&own.finish(&site, &response).await, cause);
+    }
+    assert_rejected(
+        &site.call("", &format!("GET /ui/login/callback?{}", own.response(&provider))).await,
+        "no login in progress",
+    );
+    assert_eq!(own.finish(&site, &own.response(&provider)).await.header("location"), Some("/ui/runs?q=a.b"));
+
+    for next in ["//other.example", "https://other.example", "/ui/../jobs", "/%5Cother.example"] {
+        let pending = Pending::start(&site, &format!("?next={next}")).await;
+        provider.published.lock().id_token = provider.token(&json!({ "nonce": pending.query["nonce"] }));
+        assert_eq!(
+            pending.finish(&site, &pending.response(&provider)).await.header("location"),
+            Some("/ui/"),
+            "{next}"
+        );
+    }
+    for url in
+        ["https://other.example/callback", "http://127.0.0.1@other.example/", "http://localhost.example/"]
+    {
+        assert_response(
+            &site.send_json("", "POST /sso/start", &json!({ "redirect-uri": url })).await,
+            400,
+            "loopback",
+        );
+    }
+    site.stop().await;
+}
+
+#[tokio::test]
+async fn rotated_keys_apply_at_once_and_unknown_ones_cause_few_downloads() {
+    let (site, mut provider) = start().await;
+    let rule = json!({ "issuer": provider.url, "audience": CLIENT, "claims": { "sub": "42" } });
+    assert_response(&site.send_json("admin", "PUT /sso/rules/ci", &rule).await, 200, "");
+    let old = provider.token(&json!({}));
+    for id in ["second", "second"] {
+        session_of(&sign_in(&site, &provider, json!({})).await);
+        provider.rotate(id);
+    }
+    session_of(&sign_in(&site, &provider, json!({})).await);
+    assert_response(&exchange(&site, "ci", &provider.token(&json!({}))).await, 200, "mst_");
+
+    let before = provider.published.lock().key_downloads;
+    for response in futures_util::future::join_all((0..20).map(|_| exchange(&site, "ci", &old))).await {
+        assert_response(&response, 403, "no key of");
+    }
+    assert!(provider.published.lock().key_downloads - before <= 3);
+    site.stop().await;
+}
+
+#[tokio::test]
+async fn five_hundred_groups_fit_into_a_session() {
+    let (site, provider) = start().await;
+    let groups: Vec<_> =
+        (0..500).map(|number| format!("CN=group {number},OU=Groups,DC=example,DC=com")).collect();
+    site.create_team("last", false, &[&format!("group:{}=admin", groups[499])]).await;
+    let response = sign_in(&site, &provider, json!({ "groups": groups })).await;
+    assert!(response.header("set-cookie").unwrap().len() < 200);
+    assert_eq!(
+        site.call(&session_of(&response), "GET /whoami").await.json["teams"],
+        json!({ "last": "admin" })
+    );
+
+    provider.published.lock().userinfo =
+        json!({ "sub": "42", "groups": groups, "email": "other@example.com" });
+    let session = session_of(&sign_in(&site, &provider, json!({ "groups": null })).await);
+    let caller = site.call(&session, "GET /whoami").await.json;
+    assert_eq!(json!([caller["user"], caller["teams"]]), json!(["carol@example.com", { "last": "admin" }]));
+    provider.published.lock().userinfo["sub"] = json!("43");
+    assert_rejected(&sign_in(&site, &provider, json!({ "groups": null })).await, "describes another user");
+    site.stop().await;
+}
+
+async fn exchange(site: &Secured, user: &str, token: &str) -> Answer {
+    site.send_json("", "POST /sso/exchange", &json!({ "user": user, "token": token })).await
+}
+
+#[tokio::test]
+async fn a_pipeline_gets_a_short_session_by_the_claims_of_its_token() {
+    let (site, provider) = start().await;
+    let rule = |claims: Value| json!({ "issuer": provider.url, "audience": "deploy", "claims": claims, "session-ttl": "2s" });
+    for claims in [
+        json!({}),
+        json!({ "aud": "deploy" }),
+        json!({ "repository": "*" }),
+        json!({ "repository": "*/prices" }),
+    ] {
+        assert_response(&site.send_json("admin", "PUT /sso/rules/ci", &rule(claims)).await, 400, "claims: ");
+    }
+    let claims =
+        json!({ "repository": "example/prices", "ref": "refs/tags/v*", "kubernetes.io.protected": "true" });
+    assert_response(&site.send_json("admin", "PUT /sso/rules/ci", &rule(claims)).await, 200, "");
+    assert_response(&site.call("admin", "PUT /teams/pay/members/ci?role=submitter").await, 200, "");
+    let token = |changes: Value| {
+        let mut claims = json!({
+            "aud": "deploy", "repository": "example/prices", "ref": "refs/tags/v1", "kubernetes.io": { "protected": true },
+        });
+        claims.as_object_mut().unwrap().extend(changes.as_object().unwrap().clone());
+        provider.token(&claims)
+    };
+    for (changes, cause) in [
+        (json!({ "repository": "example/prices-fork" }), "repository"),
+        (json!({ "ref": "refs/heads/main" }), "ref"),
+        (json!({ "ref": null }), "ref"),
+        (json!({ "aud": CLIENT }), "audience"),
+        (json!({ "exp": 1 }), "expired"),
+    ] {
+        assert_response(&exchange(&site, "ci", &token(changes)).await, 403, cause);
+    }
+    assert_response(&exchange(&site, "alice", &token(json!({}))).await, 403, "has no rule");
+    let session = exchange(&site, "ci", &token(json!({}))).await.json["token"].as_str().unwrap().to_owned();
+    assert_response(
+        &site.send(site.request(&format!("{session}/pay"), "PUT /secrets/db"), "x").await,
+        200,
+        "",
+    );
+    assert_eq!(site.send(site.request(&session, "PUT /secrets/own"), "x").await.status, 403);
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    assert_response(&site.call(&session, "GET /whoami").await, 401, "expired");
+    site.stop().await;
+}
+
+#[tokio::test]
+async fn settings_that_cannot_work_are_rejected() {
+    let (site, provider) = start().await;
+    for (changes, status, cause) in [
+        (json!({ "issuer": "http://login.example" }), 400, "must use https"),
+        (json!({ "issuer": "login.example" }), 400, "expected a URL"),
+        (json!({ "issuer": format!("{}/", provider.url) }), 502, "names the issuer"),
+        (json!({ "issuer": format!("{}/realm", provider.url) }), 502, "404"),
+        (json!({ "client-id": " " }), 400, "client-id is missing"),
+        (json!({ "clientid": "a" }), 400, "did you mean"),
+        (json!({ "ca": "text" }), 400, "PEM"),
+        (json!({ "session-ttl": "31d" }), 400, "1s to 30d"),
+        (json!({ "client-secret-name": "absent" }), 409, "does not exist"),
+    ] {
+        let mut settings = json!({ "issuer": provider.url, "client-id": CLIENT });
+        settings.as_object_mut().unwrap().extend(changes.as_object().unwrap().clone());
+        assert_response(&site.send_json("admin", "PUT /sso/provider", &settings).await, status, cause);
+    }
+    site.stop().await;
+}

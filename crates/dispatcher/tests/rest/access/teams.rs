@@ -1,0 +1,209 @@
+//! Tests what members may do with a team's objects, and the transfer to a team. `routes` tests what a private team hides.
+
+use meta_client::Kv as _;
+use meta_types::{PutRequest, RangeRequest};
+use records::record::UserRole;
+use serde_json::{Value, json};
+
+use super::secured::{Secured, assert_response};
+use crate::support::PATIENCE;
+
+fn deployment(jar: &str) -> Value {
+    let run = json!({
+        "jarId": jar, "flinkConfiguration": { "engine": "process" },
+        "secretEnv": { "OWN": "own", "LENT": "lent", "LATE": "late" },
+    });
+    json!({ "run": run })
+}
+
+/// Lets the deployment admit its jobs. They then wait, because they may not use an admin's secret.
+async fn put_as_admin(site: &Secured, secrets: &[&str]) {
+    for name in secrets {
+        assert_response(
+            &site.send(site.request("admin", &format!("PUT /secrets/{name}")), "x").await,
+            200,
+            "",
+        );
+    }
+}
+
+async fn record(site: &Secured, key: &str) -> Value {
+    let found = site.kv.range(RangeRequest::get(key.to_owned())).await.unwrap().value.kvs;
+    found.first().map_or(Value::Null, |kv| serde_json::from_slice(&kv.value).unwrap())
+}
+
+/// Waits until the deployment `d` has another job than `before`.
+async fn next_job(site: &Secured, before: &str) -> String {
+    let found = async {
+        loop {
+            match site.call("admin", "GET /deployments/d").await.json["job"].as_str() {
+                Some(job) if job != before => return job.to_owned(),
+                _ => tokio::time::sleep(std::time::Duration::from_millis(20)).await,
+            }
+        }
+    };
+    tokio::time::timeout(PATIENCE, found).await.unwrap()
+}
+
+#[tokio::test]
+async fn members_share_a_deployment_by_their_roles_in_the_team() {
+    let site = Secured::start().await;
+    site.create_team("pay", false, &["alice=submitter", "viewer=submitter", "bob=viewer"]).await;
+    let jar = site.upload("alice/pay").await;
+    assert_response(&site.send_json("alice/pay", "PUT /deployments/d", &deployment(&jar)).await, 200, "");
+    put_as_admin(&site, &["own", "lent", "late"]).await;
+    let job = next_job(&site, "").await;
+    assert_response(
+        &site.call("bob", &format!("GET /jobs/{job}/creator")).await,
+        200,
+        r#""created-by":"alice","team":"pay""#,
+    );
+
+    assert_response(
+        &site.call("bob", "POST /deployments/d/restart").await,
+        403,
+        "role submitter in that team",
+    );
+    assert_response(&site.call("viewer", "POST /deployments/d/restart").await, 200, "");
+    assert_response(&site.call("viewer", "GET /deployments/d").await, 200, "(user viewer)");
+    assert_eq!(record(&site, &format!("/job/{}", next_job(&site, &job).await)).await["owned_by"], "team:pay");
+
+    for name in ["own", "lent", "late"] {
+        assert_response(&site.call("admin", &format!("DELETE /secrets/{name}")).await, 200, "");
+    }
+
+    // An object keeps its owner, and a viewer of the cluster works only for a team.
+    assert_response(&site.send_json("viewer", "PUT /deployments/d", &deployment(&jar)).await, 200, "");
+    assert_response(
+        &site.send_json("viewer", "PUT /deployments/e", &deployment(&jar)).await,
+        403,
+        "--team with one of pay",
+    );
+    assert_response(&site.submit("bob/pay", "t", &jar, json!({})).await, 403, "role submitter in it");
+    assert_response(&site.submit("bob/nobody", "t", &jar, json!({})).await, 400, "there is no team nobody");
+    assert_response(&site.send_json("alice", "PUT /deployments/e", &deployment(&jar)).await, 200, "");
+    assert_response(
+        &site.send_json("alice/pay", "PUT /deployments/e", &deployment(&jar)).await,
+        409,
+        "belongs to user alice",
+    );
+
+    assert_response(&site.call("alice", "DELETE /teams/pay/members/bob").await, 403, "role admin in it");
+    assert_response(&site.call("admin", "DELETE /teams/pay/members/alice").await, 200, "");
+    assert_response(&site.call("alice", "POST /deployments/d/suspend").await, 403, "belongs to team pay");
+    assert_response(&site.call("admin", "DELETE /teams/pay").await, 409, "still owns deployment d");
+    site.stop().await;
+}
+
+#[tokio::test]
+async fn a_team_has_its_own_secrets_quota_and_package_names() {
+    let site = Secured::start().await;
+    site.create_team("pay", true, &["alice=submitter", "bob=submitter"]).await;
+    let jar = site.upload("alice/pay").await;
+    for (user, name) in [("alice/pay", "shared"), ("alice", "personal")] {
+        assert_response(
+            &site.send(site.request(user, &format!("PUT /secrets/{name}")), "sesame").await,
+            200,
+            "",
+        );
+    }
+    let using = |name: &str| json!({ "secretEnv": { "A": name } });
+    assert_response(&site.submit("alice/pay", "a", &jar, using("personal")).await, 403, "--allow team:pay");
+    assert_response(&site.submit("alice", "a", &jar, using("shared")).await, 403, "user alice may not use");
+    assert_response(
+        &site.send_json("admin", "PUT /quotas/team:pay", &json!({ "waiting": 1 })).await,
+        200,
+        "",
+    );
+    assert_response(&site.submit("bob/pay", "a", &jar, using("shared")).await, 200, "");
+    assert_response(&site.submit("alice/pay", "b", &jar, json!({})).await, 429, "the quota of team pay");
+    assert_response(&site.submit("alice", "b", &jar, json!({})).await, 200, "");
+
+    assert_response(&site.send_file("alice/pay", "PUT /icp/lib/1.0.0", "a", b"x").await, 200, "READY");
+    assert_response(&site.send_file("bob", "PUT /icp/lib/2.0.0", "a", b"y").await, 400, "pass --team pay");
+    assert_response(&site.send_file("bob/pay", "PUT /icp/lib/2.0.0", "a", b"y").await, 200, "READY");
+    assert_response(&site.call("alice", "GET /icp/lib/2.0.0").await, 200, r#""team":"pay""#);
+
+    let on_flink = json!({ "flinkConfiguration": { "engine": "flink" } });
+    assert_response(&site.submit("alice/pay", "c", &jar, on_flink).await, 400, "shared session cluster");
+    assert_response(&site.call("alice/pay", "POST /jobs").await, 400, "shared session cluster");
+    site.stop().await;
+}
+
+#[tokio::test]
+async fn a_transfer_keeps_the_job_and_its_secrets_after_the_user_has_left() {
+    let site = Secured::start().await;
+    site.create_team("pay", true, &["alice=submitter", "viewer=submitter"]).await;
+    for (user, target) in [("alice", "own"), ("bob", "lent?allow=alice"), ("bob", "unused?allow=alice")] {
+        assert_response(
+            &site.send(site.request(user, &format!("PUT /secrets/{target}")), "sesame").await,
+            200,
+            "",
+        );
+    }
+    let jar = site.upload("alice").await;
+    assert_response(&site.send_json("alice", "PUT /deployments/d", &deployment(&jar)).await, 200, "");
+    let mut schedule = deployment(&jar);
+    schedule["cron"] = json!("@yearly");
+    assert_response(&site.send_json("alice", "PUT /schedules/s", &schedule).await, 200, "");
+    put_as_admin(&site, &["late"]).await;
+    let job = next_job(&site, "").await;
+    assert_response(&site.call("admin", "DELETE /secrets/late").await, 200, "");
+
+    for (user, from) in [("bob", "alice"), ("bob", "bob"), ("viewer", "alice"), ("alice", "team:other")] {
+        assert_response(
+            &site.call(user, &format!("POST /teams/pay/transfer?from={from}")).await,
+            403,
+            "requires the role",
+        );
+    }
+    let moved = json!({ "deployments": 1, "jars": 1, "jobs": 1, "packages": 1, "runs": 1, "schedules": 1, "secrets": 1 });
+    assert_eq!(site.call("alice", "POST /teams/pay/transfer?from=alice").await.json["moved"], moved);
+    assert_eq!(site.call("admin", "POST /teams/pay/transfer?from=alice").await.json["moved"], json!({}));
+    assert_response(&site.call("admin", "DELETE /teams/pay/members/alice").await, 200, "");
+    site.revoke("alice").await;
+
+    assert_eq!(next_job(&site, "").await, job);
+    assert_eq!(record(&site, &format!("/job-secrets/grant/{job}")).await["restricted_to"], "team:pay");
+    assert_eq!(record(&site, "/run-secret/lent").await["allowed"], json!(["alice", "team:pay"]));
+    assert_eq!(record(&site, "/run-secret/unused").await["allowed"], json!(["alice"]));
+    assert_eq!(site.call("bob", &format!("GET /jobs/{job}")).await.status, 403);
+    assert_response(
+        &site.send_json("viewer/pay", "PUT /deployments/d", &deployment(&jar)).await,
+        200,
+        r#""is-new":false"#,
+    );
+    let triggered = site.call("viewer", "POST /schedules/s/trigger").await;
+    let run = record(&site, &format!("/run/{}", triggered.json["trigger-id"].as_str().unwrap())).await;
+    assert_eq!(run["owned_by"], "team:pay", "{}", triggered.text);
+    assert_eq!(
+        record(&site, &format!("/job-secrets/grant/{}", run["job"].as_str().unwrap())).await["restricted_to"],
+        "team:pay"
+    );
+    site.stop().await;
+}
+
+#[tokio::test]
+async fn a_damaged_team_is_private_and_a_certificate_cannot_pose_as_a_team() {
+    let site = Secured::start().await;
+    site.create_team("pay", false, &["alice=submitter", "group:ops=admin"]).await;
+    let jar = site.upload("alice/pay").await;
+    for name in ["team:pay", "group:ops"] {
+        let peer = site.peer_with(name, Some(tls_kit::Role::Submitter));
+        let request = site.request("", &format!("DELETE /jars/{jar}")).extension(peer);
+        assert_eq!(site.send(request, ()).await.status, 403, "{name}");
+    }
+    site.kv
+        .put(PutRequest { key: "/run-team/pay".into(), value: "{".into(), ..PutRequest::default() })
+        .await
+        .unwrap();
+    site.create_team("later", false, &[]).await;
+    let guest = site.create_token("guest", UserRole::Viewer, None).await;
+    assert!(!site.call(&guest, "GET /jars").await.text.contains(&jar));
+    assert_response(&site.call("admin", "PUT /teams/pay").await, 200, "");
+    assert!(!site.call(&guest, "GET /jars").await.text.contains(&jar));
+    assert_response(&site.call("admin", "PUT /teams/pay?private=false").await, 200, "");
+    assert_response(&site.call(&guest, "GET /jars").await, 200, &jar);
+    assert_response(&site.call("admin", "DELETE /teams/later").await, 200, "");
+    site.stop().await;
+}

@@ -1,0 +1,59 @@
+//! Tests that the routes of teams and logins respond as described. They need a cluster with security.
+
+use std::collections::{BTreeSet, HashMap};
+
+use serde_json::{Value, json};
+
+use super::{document, operation_ids, operations, schema};
+use crate::access::provider::{CLIENT, Provider};
+use crate::access::secured::{Secured, assert_response};
+
+#[tokio::test]
+async fn responses_are_as_described() {
+    let (site, provider, document) = (Secured::start().await, Provider::start().await, document());
+    let mut called = BTreeSet::new();
+    let mut call = async |user: &str, operation: &str, path: &str, body: Option<Value>| {
+        let found = operations(&document).into_iter().find(|(_, _, of)| of["operationId"] == operation);
+        let (_, method, described) = found.unwrap();
+        let line = format!("{} {path}", method.to_uppercase());
+        let response = match body {
+            Some(body) => site.send_json(user, &line, &body).await,
+            None => site.call(user, &line).await,
+        };
+        assert_response(&response, 200, "");
+        let schema = &described["responses"]["200"]["content"]["application/json"]["schema"];
+        assert_eq!(schema::conforms(&document, schema, &response.json), Ok(()), "{line}");
+        called.insert(operation.to_owned());
+        response.json
+    };
+    call("admin", "team_put", "/teams/pay?private=true", None).await;
+    call("admin", "team_member_put", "/teams/pay/members/group:dev?role=submitter", None).await;
+    call("admin", "team_member_put", "/teams/pay/members/ci?role=submitter", None).await;
+    call("admin", "team_transfer", "/teams/pay/transfer?from=alice", None).await;
+    call("admin", "team_list", "/teams", None).await;
+    let settings = json!({ "issuer": provider.url, "client-id": CLIENT });
+    call("admin", "sso_provider_put", "/sso/provider", Some(settings)).await;
+    let rule = json!({ "issuer": provider.url, "audience": CLIENT, "claims": { "sub": "42" } });
+    call("admin", "sso_rule_put", "/sso/rules/ci", Some(rule)).await;
+    call("admin", "sso_show", "/sso", None).await;
+
+    let request = json!({ "redirect-uri": "http://127.0.0.1:1/callback" });
+    let mut started = call("", "sso_start", "/sso/start", Some(request)).await;
+    let url = reqwest::Url::parse(started["url"].as_str().unwrap()).unwrap();
+    let query: HashMap<_, _> = url.query_pairs().collect();
+    provider.published.lock().id_token = provider.token(&json!({ "nonce": query["nonce"] }));
+    started["proof"]["response"] = json!(format!("code=c&state={}&iss={}", query["state"], provider.url));
+    let finished = call("", "sso_finish", "/sso/finish", Some(started["proof"].take())).await;
+    let exchange = json!({ "user": "ci", "token": provider.token(&json!({})) });
+    call("", "sso_exchange", "/sso/exchange", Some(exchange)).await;
+    call("admin", "sso_session_list", "/sso/sessions", None).await;
+
+    call(finished["session"]["token"].as_str().unwrap(), "sso_logout", "/sso/logout", None).await;
+    call("admin", "sso_session_revoke", "/sso/sessions/ci", None).await;
+    call("admin", "sso_rule_delete", "/sso/rules/ci", None).await;
+    call("admin", "sso_provider_delete", "/sso/provider", None).await;
+    call("admin", "team_member_delete", "/teams/pay/members/ci", None).await;
+    call("admin", "team_delete", "/teams/pay", None).await;
+    assert_eq!(called, operation_ids(&document, true));
+    site.stop().await;
+}

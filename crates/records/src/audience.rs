@@ -1,0 +1,118 @@
+//! Decides which records a user may read: all but those of the private teams that the user is not in.
+//!
+//! A record with an owner names its team. A record that only accompanies another, such as a node's copy of a package,
+//! is hidden with it.
+
+use std::collections::BTreeSet;
+use std::sync::Arc;
+
+use meta_client::{Stored, TypedKey};
+use meta_types::KeyValue;
+use serde::Deserialize;
+
+use crate::keys::{
+    CopyKey, DeploymentKey, FlinkLeaderKey, JobKey, JobRepeatKey, PinKey, QuotaKey, RunKey, RunOwnerKey,
+    ScheduleKey, UnitKey, UseKey,
+};
+use crate::record::Pin;
+use crate::record::fields::{OWNED_BY, Owned, TEAM_PREFIX};
+use crate::view::View;
+
+/// What one user may read.
+#[derive(Debug, Clone, Default, PartialEq, Eq)]
+pub enum Audience {
+    /// Every record.
+    #[default]
+    Everything,
+    /// Every record but those of these teams.
+    Except(Arc<BTreeSet<String>>),
+    /// No record of any team. It applies while the teams cannot be read.
+    NoTeam,
+}
+
+#[derive(Deserialize)]
+struct Head {
+    owned_by: Option<String>,
+}
+
+impl Audience {
+    /// Hides the records of these teams.
+    pub fn except(teams: BTreeSet<String>) -> Self {
+        if teams.is_empty() { Self::Everything } else { Self::Except(Arc::new(teams)) }
+    }
+
+    /// True if anything may be hidden.
+    pub fn is_limited(&self) -> bool {
+        *self != Self::Everything
+    }
+
+    /// True if this team's records are hidden.
+    pub fn hides_team(&self, team: Option<&str>) -> bool {
+        team.is_some_and(|team| match self {
+            Self::Everything => false,
+            Self::Except(teams) => teams.contains(team),
+            Self::NoTeam => true,
+        })
+    }
+
+    /// Like [`Self::hides_team`], for a user's name or `team:NAME`.
+    pub fn hides_owner(&self, owner: Option<&str>) -> bool {
+        self.hides_team(owner.and_then(|owner| owner.strip_prefix(TEAM_PREFIX)))
+    }
+
+    /// True if the record may be read.
+    pub fn shows(&self, record: &impl Owned) -> bool {
+        !self.hides_team(record.team())
+    }
+
+    /// True if a stored value names a hidden team. A damaged one that may name any team is hidden too.
+    pub fn hides_value(&self, kv: &KeyValue) -> bool {
+        self.is_limited()
+            && String::from_utf8_lossy(&kv.value).contains(OWNED_BY)
+            && serde_json::from_slice::<Head>(&kv.value)
+                .map_or(true, |head| self.hides_owner(head.owned_by.as_deref()))
+    }
+
+    /// Returns the view without the hidden records, for display. The record that another one accompanies is looked up
+    /// in `view` and then in `context`. If neither has it, the other one is hidden.
+    pub fn restrict(&self, view: View, context: &View) -> View {
+        if !self.is_limited() {
+            return view;
+        }
+        let lookup = |key: String| {
+            let found = [&view, context].into_iter().find_map(|view| view.snapshot().get(key.as_bytes()));
+            found.map(|kv| !self.hides_value(kv))
+        };
+        view.snapshot().filtered(|kv| self.shows_stored(kv, &lookup).unwrap_or(false)).into()
+    }
+
+    /// `is_shown` says whether the record under a key may be read, if it exists.
+    fn shows_stored(&self, kv: &KeyValue, is_shown: &dyn Fn(String) -> Option<bool>) -> Option<bool> {
+        let key = &*String::from_utf8_lossy(&kv.key);
+        if let Some(unit) =
+            CopyKey::decode(key).map(|key| key.unit).or_else(|| Some(UseKey::decode(key)?.unit))
+        {
+            return is_shown(UnitKey { unit }.encode());
+        }
+        if let Some(PinKey { unit, job }) = PinKey::decode(key) {
+            // The pin of a deployment or a schedule has its name in the place of a trigger id.
+            let name = Stored::<Pin>::read(kv).ok()?.value.trigger.to_string();
+            let named = [DeploymentKey::new(&name).encode(), ScheduleKey::new(&name).encode()];
+            let holder =
+                is_shown(JobKey { job }.encode()).or_else(|| named.into_iter().filter_map(is_shown).min());
+            return Some(holder? && is_shown(UnitKey { unit }.encode())?);
+        }
+        if let Some(RunOwnerKey { trigger }) = RunOwnerKey::decode(key) {
+            return is_shown(RunKey { trigger }.encode());
+        }
+        if let Some(JobRepeatKey { job }) = JobRepeatKey::decode(key) {
+            return is_shown(JobKey { job }.encode());
+        }
+        if let Some(FlinkLeaderKey { cluster }) = FlinkLeaderKey::decode(key) {
+            // The id of an application's cluster is that of its job.
+            return cluster.parse().ok().and_then(|job| is_shown(JobKey { job }.encode())).or(Some(true));
+        }
+        let quota_of = QuotaKey::decode(key).map(|key| key.user);
+        Some(!self.hides_owner(quota_of.as_deref()) && !self.hides_value(kv))
+    }
+}
