@@ -85,3 +85,22 @@ def test_variables_override_a_context_but_not_arguments(monkeypatch, tmp_path):
     monkeypatch.setenv("METACTL_ENDPOINTS", "another-cluster")
     with pytest.raises(SettingsError, match="METACTL_DISPATCHER"):
         Client()
+
+
+def test_the_session_of_a_login_applies_only_to_its_dispatchers(tmp_path):
+    sessions = tmp_path / "config/metastore/sessions"
+    sessions.mkdir(parents=True)
+    for name in ("https%3A%2F%2Fd1%3A8081", "https%3A%2F%2Fd2%2Fmeta"):
+        (sessions / name).write_text("sesame")
+    assert resolve("https://D1:8081/,https://d2:443/meta", None, {}).bearer() == "sesame"
+    assert resolve("https://d1:8081,https://d3", None, {}).bearer() is None
+    assert resolve("https://d1:8081", None, {"token": "own"}).bearer() == "own"
+    assert resolve("https://d1:8081", None, {"cert_file": "a", "key_file": "b"}).bearer() is None
+
+
+def test_the_team_comes_from_the_argument_or_the_context(tmp_path):
+    (context := tmp_path / "context.toml").write_text('dispatchers = ["d1"]\nteam = "pay"\n')
+    for credentials, header in [({}, "pay"), ({"team": "search"}, "search"), ({"team": ""}, None)]:
+        assert (resolve(None, context, credentials).team or None) == header
+    with pytest.raises(SettingsError, match="invalid team"):
+        Client("d1", team="a\r\nX: y")

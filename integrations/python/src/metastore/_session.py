@@ -60,6 +60,7 @@ class Session:
         self._timeout, self._retry_timeout = timeout, retry_timeout
         self._preferred = 0
         headers = {"User-Agent": "metastore-python"} | ({"Authorization": f"Bearer {token}"} if token else {})
+        headers |= {"X-Metastore-Team": settings.team} if settings.team else {}
         # As in metactl, the proxy variables are ignored. Long polls must not wait for each other's connections.
         limits = httpx.Limits(max_connections=None, max_keepalive_connections=20)
         self.io = io(headers=headers, verify=_tls.context_of(settings), trust_env=False, limits=limits)

@@ -18,7 +18,8 @@ class Client:
     """A client that blocks. Threads can share it.
 
     `dispatchers` are URLs, in a list or separated by commas, and `context` is a context file of metactl. Without either,
-    the client uses metactl's variables and default context.
+    the client uses metactl's variables and default context. Without a token or a certificate, it uses the session of
+    `metactl login` for those dispatchers.
 
     `timeout` is the number of seconds that a dispatcher may stay silent before the next one is tried. Once all have
     failed, a request is retried for `retry_timeout` seconds.

@@ -73,6 +73,7 @@ class AsyncRuns:
         state: str | None = None,
         labels: Mapping[str, str] | None = None,
         submitter: str | None = None,
+        team: str | None = None,
         node: str | None = None,
         since: datetime | None = None,
         until: datetime | None = None,
@@ -85,7 +86,7 @@ class AsyncRuns:
             raise InvalidRequestError(f"label {floats[0]} is a number, which loses zeros; put it in quotes", "BAD_REQUEST")
         label = [f"{key}={value}" for key, value in (labels or {}).items()]
         filters = {"state": state, "label": label, "submitter": submitter, "node": node, "since": since, "until": until}
-        query = filters | {"order": "newest", "limit": min(limit or _PAGE_ROWS, _PAGE_ROWS)}
+        query = filters | {"team": team, "order": "newest", "limit": min(limit or _PAGE_ROWS, _PAGE_ROWS)}
         count = 0
         async for page in self._session.pages("GET", "/run-async", query):
             for row in parse(list[RunRow], page):

@@ -10,7 +10,7 @@ from collections.abc import Sequence
 from dataclasses import dataclass, field, replace
 from pathlib import Path
 from typing import Any, TypedDict
-from urllib.parse import urlsplit
+from urllib.parse import quote, urlsplit
 
 from .errors import SettingsError
 
@@ -18,7 +18,7 @@ StrPath = str | os.PathLike[str]
 
 _DEFAULT_PORT = 8081
 _PATH_KEYS = ("ca-file", "crl-file", "cert-file", "key-file", "token-file")
-_TEXT_KEYS = ("ca", "token")
+_TEXT_KEYS = ("ca", "token", "team")
 _STORE_KEYS = ("endpoints", "user", "password-file")
 _VARIABLES = {
     "ca_file": "METACTL_CACERT",
@@ -27,13 +27,17 @@ _VARIABLES = {
     "key_file": "METACTL_KEY",
     "token": "METACTL_TOKEN",
     "token_file": "METACTL_TOKEN_FILE",
+    "team": "METACTL_TEAM",
 }
 # A source that sets one field of a group replaces the whole group.
-_GROUPS = (("ca", "ca_file"), ("crl_file",), ("cert_file", "key_file"), ("token", "token_file"))
+_GROUPS = (("ca", "ca_file"), ("crl_file",), ("cert_file", "key_file"), ("token", "token_file"), ("team",))
 
 
 class Credentials(TypedDict, total=False):
-    """The keyword arguments of a client that override the keys of a context. `ca` is the PEM text of `ca_file`."""
+    """The keyword arguments of a client that override the keys of a context. `ca` is the PEM text of `ca_file`.
+
+    `team` gets what the client creates. An empty name overrides the team of a context.
+    """
 
     token: str | None
     token_file: StrPath | None
@@ -42,6 +46,7 @@ class Credentials(TypedDict, total=False):
     crl_file: StrPath | None
     cert_file: StrPath | None
     key_file: StrPath | None
+    team: str | None
 
 
 @dataclass(frozen=True)
@@ -56,6 +61,7 @@ class Settings:
     crl_file: StrPath | None = None
     cert_file: StrPath | None = None
     key_file: StrPath | None = None
+    team: str | None = None
 
     def overridden_by(self, other: Settings) -> Settings:
         """Returns these settings with everything that `other` sets."""
@@ -75,13 +81,15 @@ class Settings:
         return tuple(urls)
 
     def bearer(self) -> str | None:
-        """Returns the token, from its file if necessary. No error quotes it."""
+        """Returns the token, from its file if necessary, or else the session of `metactl login`. No error quotes it."""
         token = self.token
         if token is None and self.token_file is not None:
             try:
                 token = Path(self.token_file).read_text(encoding="utf-8-sig", errors="replace")
             except OSError as error:
                 raise SettingsError(f"cannot read the token file: {error.strerror}") from None
+        if token is None and self.cert_file is None:
+            token = _session(self.urls())
         if token is None:
             return None
         token = token.strip().removeprefix("Bearer ")
@@ -110,6 +118,8 @@ def resolve(dispatchers: str | Sequence[str] | None, context: StrPath | None, cr
         raise SettingsError("no dispatcher is set: pass its URL, set METACTL_DISPATCHER, or add dispatchers to the context")
     if (settings.cert_file is None) != (settings.key_file is None):
         raise SettingsError("a client certificate and its key go together: set both cert_file and key_file")
+    if settings.team and not re.fullmatch(r"[a-z0-9][a-z0-9_-]*", settings.team):
+        raise SettingsError(f"invalid team {settings.team!r}: expected lower-case letters, digits, dashes and underscores")
     return settings
 
 
@@ -151,13 +161,27 @@ def _from_environment() -> Settings:
         raise SettingsError("METACTL_ENDPOINTS is set, but this client needs dispatchers: set METACTL_DISPATCHER")
     if (named := os.environ.get("METACTL_CONTEXT")) is not None:
         return read_context(named).overridden_by(given) if named else given
-    config = os.environ.get("XDG_CONFIG_HOME", "")
-    default = Path(config if os.path.isabs(config) else os.path.expanduser("~/.config"), "metastore/context.toml")
+    default = _directory() / "context.toml"
     if not os.path.lexists(default):
         return given
     context = read_context(default)
     listed = replace(context, dispatchers=given.dispatchers).urls()
     return context.overridden_by(given) if set(listed) <= set(context.urls()) else given
+
+
+def _directory() -> Path:
+    config = os.environ.get("XDG_CONFIG_HOME", "")
+    return Path(config if os.path.isabs(config) else os.path.expanduser("~/.config"), "metastore")
+
+
+def _session(urls: Sequence[str]) -> str | None:
+    """Returns the token if one login covers all of these dispatchers. metactl names a file by its URL."""
+    names = (quote(re.sub(r"^(https://[^/]*):443(?=/|$)", r"\1", url), safe="+") for url in urls)
+    try:
+        tokens = {(_directory() / "sessions" / name).read_text(encoding="ascii") for name in names}
+    except (OSError, ValueError):
+        return None
+    return tokens.pop() if len(tokens) == 1 and all(map(_protects_token, urls)) else None
 
 
 def _beside(context: Path, value: str) -> Path:

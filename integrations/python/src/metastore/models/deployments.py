@@ -77,6 +77,7 @@ class DeploymentRow(Model):
     waiting: str | None = None
     failure: str | None = None
     created_by: str | None = None
+    team: str | None = None
     health: str | None = None
     problems: list[Problem] = Field(default_factory=list)
     totals: Totals | None = None

@@ -34,6 +34,7 @@ class Package(Model):
     jobs: list[str]
     error: str | None = None
     created_by: str | None = None
+    team: str | None = None
 
 
 class PackageList(Model):

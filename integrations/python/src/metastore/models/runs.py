@@ -30,6 +30,7 @@ class RunDetails(Model):
     accepted_by: str | None = None
     completed_at: Time | None = None
     created_by: str | None = None
+    team: str | None = None
     owner: str | None = None
     job_state: str | None = None
     job_node: str | None = None
@@ -74,6 +75,7 @@ class RunRow(Model):
     attempts: int | None = None
     labels: dict[str, str] = {}
     created_by: str | None = None
+    team: str | None = None
     accepted_at: Time | None = None
     completed_at: Time | None = None
     ended_at: Time | None = None

@@ -39,6 +39,7 @@ class ScheduleRow(Model):
     active: int
     last_run: ScheduleEntry | None = None
     created_by: str | None = None
+    team: str | None = None
 
 
 class ScheduleList(Model):
