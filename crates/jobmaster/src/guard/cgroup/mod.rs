@@ -168,7 +168,14 @@ impl Group {
             let is_counted = |line: &str| line.strip_prefix(label).is_some_and(|count| count != "0");
             paths.filter_map(|path| fs::read_to_string(path).ok()).any(|text| text.lines().any(is_counted))
         };
-        let reached_limit = has_counted(&["memory.events"], "oom ")
+        // Recent kernels do not count the failures of v1's limit on memory and swap, so the peak must show those.
+        let peaked = self.directories.iter().any(|at| {
+            let bytes = |file| fs::read_to_string(at.join(file)).ok()?.trim().parse::<u64>().ok();
+            let found = bytes("memory.memsw.max_usage_in_bytes").zip(bytes("memory.memsw.limit_in_bytes"));
+            found.is_some_and(|(peak, limit)| peak >= limit - limit / 100)
+        });
+        let reached_limit = peaked
+            || has_counted(&["memory.events"], "oom ")
             || has_counted(&["memory.failcnt", "memory.memsw.failcnt"], "");
         reached_limit && has_counted(&["memory.events", "memory.oom_control"], "oom_kill ")
     }
@@ -244,13 +251,17 @@ mod tests {
 
     #[test]
     fn a_kill_by_the_host_is_not_blamed_on_the_limit() {
-        for (file, text, is_blamed) in [
-            ("memory.events", "max 0\noom 0\noom_kill 1\n", false),
-            ("memory.events", "max 9\noom 1\noom_kill 1\n", true),
-            ("memory.oom_control", "under_oom 0\noom_kill 1\n", false),
+        for (file, text, peak, is_blamed) in [
+            ("memory.events", "max 0\noom 0\noom_kill 1\n", "", false),
+            ("memory.events", "max 9\noom 1\noom_kill 1\n", "", true),
+            ("memory.oom_control", "under_oom 0\noom_kill 1\n", "4096\n", false),
+            ("memory.oom_control", "under_oom 0\noom_kill 1\n", "8192\n", true),
+            ("memory.oom_control", "under_oom 0\noom_kill 0\n", "8192\n", false),
         ] {
             let scratch = tempfile::tempdir().unwrap();
             fs::write(scratch.path().join(file), text).unwrap();
+            fs::write(scratch.path().join("memory.memsw.limit_in_bytes"), "8192\n").unwrap();
+            fs::write(scratch.path().join("memory.memsw.max_usage_in_bytes"), peak).unwrap();
             let mut group = Group::default();
             group.directories.push(scratch.path().into());
             assert_eq!(group.had_oom_kill(), is_blamed, "{text}");
