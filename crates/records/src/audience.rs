@@ -11,11 +11,11 @@ use meta_types::KeyValue;
 use serde::Deserialize;
 
 use crate::keys::{
-    CopyKey, DeploymentKey, FlinkLeaderKey, JobKey, JobRepeatKey, PinKey, QuotaKey, RunKey, RunOwnerKey,
-    ScheduleKey, UnitKey, UseKey,
+    CopyKey, DeploymentKey, FlinkLeaderKey, JobCancelKey, JobKey, JobOwnerKey, JobRepeatKey, ManifestKey,
+    PinKey, QuotaKey, ReqKey, RunKey, RunOwnerKey, ScheduleKey, UnitKey, UseKey,
 };
-use crate::record::Pin;
 use crate::record::fields::{OWNED_BY, Owned, TEAM_PREFIX};
+use crate::record::{Manifest, Pin, Req};
 use crate::view::View;
 
 /// What one user may read.
@@ -105,8 +105,21 @@ impl Audience {
         if let Some(RunOwnerKey { trigger }) = RunOwnerKey::decode(key) {
             return is_shown(RunKey { trigger }.encode());
         }
-        if let Some(JobRepeatKey { job }) = JobRepeatKey::decode(key) {
+        let job =
+            JobRepeatKey::decode(key).map(|key| key.job).or_else(|| Some(JobOwnerKey::decode(key)?.job));
+        if let Some(job) = job.or_else(|| Some(JobCancelKey::decode(key)?.job)) {
             return is_shown(JobKey { job }.encode());
+        }
+        // A request outlives a package that has failed, and a manifest can be newer than the context.
+        let shows_package = |unit| is_shown(UnitKey { unit }.encode()).unwrap_or(true);
+        if ReqKey::decode(key).is_some() {
+            return Some(shows_package(Stored::<Req>::read(kv).ok()?.value.unit));
+        }
+        if ManifestKey::decode(key).is_some() {
+            let holders = Stored::<Manifest>::read(kv).ok()?.value.holders;
+            return Some(
+                holders.is_empty() || holders.iter().flat_map(|holder| holder.parse()).any(shows_package),
+            );
         }
         if let Some(FlinkLeaderKey { cluster }) = FlinkLeaderKey::decode(key) {
             // The id of an application's cluster is that of its job.
@@ -114,5 +127,32 @@ impl Audience {
         }
         let quota_of = QuotaKey::decode(key).map(|key| key.user);
         Some(!self.hides_owner(quota_of.as_deref()) && !self.hides_value(kv))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use meta_client::Snapshot;
+
+    use super::*;
+    use crate::view::Scope;
+
+    #[test]
+    fn the_owner_and_the_cancellation_of_a_job_are_hidden_with_it() {
+        let key = |kind: &str, digit: &str| format!("/{kind}/{}", digit.repeat(32));
+        let of_job = |digit, team: &str| {
+            let job = (key("job", digit), format!(r#"{{"owned_by":"team:{team}"}}"#));
+            [(key("job-cancel", digit), "{}".to_owned()), (key("job-owner", digit), "{}".to_owned()), job]
+        };
+        let kvs = [of_job("a", "open"), of_job("b", "vault")]
+            .concat()
+            .into_iter()
+            .map(|(key, value)| KeyValue { key: key.into(), value: value.into(), ..KeyValue::default() });
+        let scope = Scope::default().and_all::<JobKey>().and_all::<JobOwnerKey>().and_all::<JobCancelKey>();
+        let view = Snapshot::new(1, scope.ranges().to_vec(), kvs.map(Arc::new)).into();
+        let shown = Audience::except(["vault".to_owned()].into()).restrict(view, &View::default());
+        let keys: Vec<_> =
+            shown.snapshot().iter().map(|kv| String::from_utf8_lossy(&kv.key).into_owned()).collect();
+        assert_eq!(keys, of_job("a", "open").map(|(key, _)| key));
     }
 }

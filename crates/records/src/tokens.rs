@@ -193,7 +193,8 @@ pub fn revoke(view: &View, name: &str, id: Option<&str>) -> Result<Plan<Vec<Stri
     // A caller may have loaded only the tokens.
     let mut sessions = view.all::<SessionKey>().unwrap_or_default();
     sessions.retain(|(key, session)| session.name == name && id.is_none_or(|id| id == key.id));
-    let steps = sessions.iter().fold(steps, |steps, (key, _)| steps.delete(key));
+    let steps =
+        sessions.iter().fold(steps, |steps, (key, session)| steps.unchanged(key, session).delete(key));
     let ids = tokens.into_iter().map(|(key, _)| key.id).chain(sessions.into_iter().map(|(key, _)| key.id));
     Ok(steps.answer(ids.collect()))
 }

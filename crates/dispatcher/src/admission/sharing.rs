@@ -64,7 +64,7 @@ impl<'a> Submitter<'a> {
     ) -> Result<(), ApiError> {
         secrets::check_no_reference(stated)?;
         let names = secrets::check_references(options, &settings.configuration, settings.engine)?;
-        if names.is_empty() || !self.actor.is_restricted() {
+        if names.is_empty() || (!self.actor.is_restricted() && self.actor.team().is_none()) {
             return Ok(());
         }
         secrets::authorize(&app.fresh(secrets::scope(&names)).await?, &names, self.actor).map_err(not_owner)

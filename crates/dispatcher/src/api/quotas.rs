@@ -14,7 +14,7 @@ use serde_json::{Map, Value};
 use crate::body::json_body;
 use crate::error::{ApiError, bad_request};
 use crate::params::parameters_of;
-use crate::services::sharing;
+use crate::services::{sharing, teams};
 use crate::state::AppState;
 
 const FIELDS: [&str; 3] = ["cpus", "memory", "waiting"];
@@ -55,6 +55,7 @@ pub(crate) async fn set(
             bad_request("waiting: expected at least 1, because every run waits until it starts").into()
         );
     }
+    teams::check_exist(&app, [&user]).await?;
     app.commit(&quotas::scope(&user), "GET /quotas", |view| quotas::set(view, &user, caps)).await?;
     Ok(respond::empty(StatusCode::OK))
 }

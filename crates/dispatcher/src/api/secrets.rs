@@ -13,7 +13,7 @@ use rest_model::{ErrorCode, ErrorResponse, Reencrypted, Secrets};
 use crate::body::binary_body;
 use crate::error::{ApiError, bad_request, with_code};
 use crate::params::{actor_of, parameters_of};
-use crate::services::sharing;
+use crate::services::{logins, sharing, teams};
 use crate::state::AppState;
 use crate::state::secret_keys::SecretKeys;
 
@@ -51,6 +51,7 @@ pub(crate) async fn put(
     let users =
         |list: &str| list.split(',').map(str::trim).filter(|user| !user.is_empty()).map(Into::into).collect();
     put.allowed = query.get("allow").map(users);
+    teams::check_exist(&app, put.allowed.iter().flatten()).await?;
     put.check_capacity(&app.mirror.views().borrow())?;
     app.commit(&secrets::scope([&put.name]), "GET /secrets", |view| secrets::put(view, &put)).await?;
     Ok(respond::empty(StatusCode::OK))
@@ -73,6 +74,12 @@ pub(crate) async fn delete(
     let (key, scope, actor) = (SecretKey::new(&name), secrets::scope([&name]), actor_of(&request));
     if app.fresh(scope.clone()).await?.created_at(&key)?.is_none() {
         return Err(Rejection::not_found(format!("there is no secret {name}")).into());
+    }
+    // A damaged record of the provider must not keep every secret from being deleted.
+    let provider = logins::provider(&app).await.ok().flatten();
+    if provider.is_some_and(|provider| provider.client_secret_name.as_ref() == Some(&name)) {
+        let text = format!("every login needs secret {name}: first run metactl sso connect without it");
+        return Err(Rejection::wrong_state(text).into());
     }
     app.commit(&scope, "GET /secrets", |view| secrets::delete(view, &key, &actor)).await?;
     Ok(respond::empty(StatusCode::OK))

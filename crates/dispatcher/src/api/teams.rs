@@ -5,7 +5,7 @@ use axum::response::Response;
 use flink_rest::{RestError, respond};
 use http::StatusCode;
 use records::ownership::{Actor, TEAM_PREFIX, describe_owner, team_owner};
-use records::record::{Capability, Team, UserRole};
+use records::record::{Capability, GROUP_PREFIX, Team, UserRole};
 use records::teams::{self, Teams};
 use records::tokens::check_owner_name;
 use records::{Plan, Rejection, View};
@@ -15,7 +15,7 @@ use crate::admission::detached;
 use crate::admission::settings::check_dispatchers;
 use crate::error::{ApiError, bad_request, not_owner, of_failure};
 use crate::params::{actor_of, flag_of, parameters_of};
-use crate::services::teams as service;
+use crate::services::{logins, teams as service};
 use crate::state::AppState;
 
 /// Fails unless this dispatcher authenticates its users, and every dispatcher enforces teams and accepts sessions.
@@ -107,6 +107,14 @@ pub(crate) async fn put_member(
 ) -> Result<Response, ApiError> {
     let role = parameters_of(&request, &["role"])?.get("role").unwrap_or_default().parse::<UserRole>();
     let role = role.map_err(|rejection| bad_request(format!("role: {rejection}")))?;
+    let lower = member.to_ascii_lowercase();
+    if member != lower
+        && member.contains('@')
+        && !member.starts_with(GROUP_PREFIX)
+        && logins::provider(&app).await?.is_some_and(|provider| provider.user_claim == "email")
+    {
+        return Err(bad_request(format!("a login has its address in lower case: add {lower:?}")).into());
+    }
     commit(&app, |view| teams::set_member(view, &name, &member, Some(role))).await
 }
 
@@ -157,15 +165,16 @@ pub(crate) async fn transfer(
         Some(team) => actor.has_team_role(team, UserRole::Admin),
         None => actor.may_change(Some(&from)) || actor.name() == Some(&from),
     };
-    if !may_give || !actor.has_team_role(&name, UserRole::Submitter) {
-        let text = format!(
-            "this transfer requires the role submitter in team {name}, and the role admin over what {} owns",
-            describe_owner(&from)
-        );
-        return Err(not_owner(Rejection::wrong_state(text)));
+    let missing_role = match (may_give, actor.has_team_role(&name, UserRole::Submitter)) {
+        (false, _) => Some(format!("admin over what {} owns", describe_owner(&from))),
+        (true, false) => Some(format!("submitter in team {name}")),
+        (true, true) => None,
+    };
+    if let Some(role) = missing_role {
+        return Err(not_owner(Rejection::wrong_state(format!("this transfer requires the role {role}"))));
     }
-    read(&app, &name).await?;
+    service::check_exist(&app, [&team_owner(&name), &from]).await?;
     // Stopping halfway would leave the records split between both owners.
-    let done = detached(async move { Box::pin(service::transfer(&app, &from, &name)).await }).await?;
+    let done = detached(async move { Box::pin(service::transfer(&app, &from, &name, &actor)).await }).await?;
     Ok(respond::ok(&done))
 }

@@ -14,7 +14,7 @@ use records::teams::{self, Teams, Transfer, find};
 use records::{Plan, Rejection, Scope, View};
 use rest_model::{TeamList, TeamRow, Transferred};
 
-use crate::error::{ApiError, of_failure};
+use crate::error::{ApiError, not_owner, of_failure};
 use crate::state::reader::StoreReader;
 use crate::state::{AppState, Freshness};
 
@@ -35,6 +35,23 @@ pub(crate) async fn list(app: &AppState, actor: &Actor) -> Result<TeamList, ApiE
         list.teams.push(row);
     }
     Ok(list)
+}
+
+/// Fails if one of these owners is a team that does not exist. A later team of that name would get what is meant for it.
+pub(crate) async fn check_exist(
+    app: &AppState,
+    owners: impl IntoIterator<Item = &String>,
+) -> Result<(), ApiError> {
+    let names: Vec<_> = owners.into_iter().filter_map(|owner| owner.strip_prefix(TEAM_PREFIX)).collect();
+    if names.is_empty() {
+        return Ok(());
+    }
+    let all = Teams::of(&app.fresh(teams::scope()).await?)?;
+    for name in names {
+        teams::check_name(name)?;
+        all.get(name).ok_or_else(|| teams::missing(name))?;
+    }
+    Ok(())
 }
 
 /// Names one record that keeps a team from being deleted. The history of a private team would become readable.
@@ -68,8 +85,14 @@ pub(crate) async fn first_owned(
 }
 
 /// Hands everything that `from` owns to a team, in the steps that [`Transfer`] describes.
-pub(crate) async fn transfer(app: &AppState, from: &str, team: &str) -> Result<Transferred, ApiError> {
-    let transfer = &Transfer::new(&app.fresh(Transfer::scope()).await?, from, team)?;
+pub(crate) async fn transfer(
+    app: &AppState,
+    from: &str,
+    team: &str,
+    actor: &Actor,
+) -> Result<Transferred, ApiError> {
+    let transfer =
+        &Transfer::new(&app.fresh(Transfer::scope()).await?, from, team, actor).map_err(not_owner)?;
     let mut run = Run {
         app,
         transfer,
@@ -93,8 +116,9 @@ pub(crate) async fn transfer(app: &AppState, from: &str, team: &str) -> Result<T
         }
     }
 
-    let is_own =
-        |key: &SecretKey, secret: &Secret| transfer.takes(secret) && original_name(&key.name) == key.name;
+    let is_own = |key: &SecretKey, secret: &Secret| {
+        transfer.takes_secret(key, secret) && original_name(&key.name) == key.name
+    };
     let own = find(&run.reader, |key, secret| is_own(&key, secret).then_some(key)).await?;
     run.commit(&own, Scope::and_key, |view, keys| transfer.hand_over_secrets(view, keys)).await?;
     run.count("secrets", own.len());

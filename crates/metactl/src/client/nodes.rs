@@ -8,11 +8,11 @@ use records::{
     jobs::count_load,
     keys::{JobKey, JobOwnerKey, NodeDrainKey, NodeKey},
     nodes,
-    record::{Capabilities, Cpus, Enforcement, Node, NodeSeen, Role},
+    record::{Capabilities, Cpus, Enforcement, Node, NodeSeen, Resources, Role},
 };
 use reqwest::Method;
 use rest_model::Reconcilers;
-use serde::Serialize;
+use serde::{Deserialize, Serialize};
 
 use super::{Client, source::warn_unreadable};
 use crate::{
@@ -71,12 +71,24 @@ pub enum Presence {
     },
 }
 
+/// What `node list` needs of `GET /nodes`.
+#[derive(Deserialize)]
+struct ReportedNodes {
+    nodes: Vec<ReportedNode>,
+}
+
+#[derive(Deserialize)]
+struct ReportedNode {
+    node: String,
+    used: Resources,
+}
+
 impl Client<'_> {
     /// Returns the registered nodes and then, on request, those that have left.
     pub async fn nodes(self, with_departed: bool) -> Result<Vec<NodeSummary>, Failure> {
         let view = self.load_live(Scope::default()).await?.view;
         warn_unreadable(&view);
-        let mut all = registered(&view)?;
+        let mut all = registered(&view, &self.reported_use().await)?;
         if with_departed {
             // This is a later revision, at which a listed node may have left.
             let mut departed = departed(&self.load(nodes::departures_scope()).await?)?;
@@ -84,6 +96,15 @@ impl Client<'_> {
             all.append(&mut departed);
         }
         Ok(all)
+    }
+
+    /// Returns each node's use as a dispatcher counts it, which includes the jobs of teams that this user cannot read.
+    async fn reported_use(self) -> BTreeMap<String, Resources> {
+        if !self.globals.reads_through_dispatchers {
+            return BTreeMap::new();
+        }
+        let listed = self.fetch::<ReportedNodes>(Method::GET, "/nodes").await;
+        listed.into_iter().flat_map(|listed| listed.nodes).map(|row| (row.node, row.used)).collect()
     }
 
     /// Deletes the record of a node that has left.
@@ -160,7 +181,7 @@ impl Client<'_> {
     }
 }
 
-fn registered(view: &View) -> Result<Vec<NodeSummary>, Failure> {
+fn registered(view: &View, reported: &BTreeMap<String, Resources>) -> Result<Vec<NodeSummary>, Failure> {
     let (mut rows, jobs) = (Vec::new(), view.all::<JobKey>()?);
     let loads = count_load(view, jobs.iter().map(|(key, job)| (&key.job, &job.value)))?;
     let loads: BTreeMap<_, _> = loads.into_iter().map(|(of, load)| (of.node, load)).collect();
@@ -172,7 +193,9 @@ fn registered(view: &View) -> Result<Vec<NodeSummary>, Failure> {
             (false, true) => NodeState::Draining,
             (false, false) => NodeState::Alive,
         };
-        let load = loads.get(&name).copied().unwrap_or_default();
+        let mut load = loads.get(&name).copied().unwrap_or_default();
+        load.used =
+            reported.get(&name).copied().filter(|used| used.slots > load.used.slots).unwrap_or(load.used);
         let presence = Presence::Registered {
             incarnation: stored.create_revision,
             slots: node.slots,

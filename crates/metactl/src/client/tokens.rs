@@ -58,7 +58,7 @@ impl Client<'_> {
         if ids.is_empty() {
             let which = if id.is_some() { " with this id" } else { "" };
             return Err(Failure::not_found(format!(
-                "user {name} has no token{which}; see metactl token list"
+                "user {name} has no token{which}; names are case-sensitive, see metactl token list"
             )));
         }
         self.commit(&tokens::scope(), "token list", planner).await?;

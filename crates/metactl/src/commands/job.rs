@@ -28,7 +28,7 @@ const EXAMPLES: &str = "Examples:
 A job is named by its id, by a unique prefix of at least 4 digits, or by the trigger id of its run.";
 
 /// The fields of `job status`, in the order in which they are printed.
-const FIELDS: [&str; 15] = [
+const FIELDS: [&str; 16] = [
     "job",
     "name",
     "trigger",
@@ -41,6 +41,7 @@ const FIELDS: [&str; 15] = [
     "onLostStore",
     "packages",
     "createdBy",
+    "team",
     "admittedAt",
     "endedAt",
     "labels",

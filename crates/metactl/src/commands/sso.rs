@@ -160,7 +160,13 @@ impl Sso {
             Self::Connect(connect) => {
                 let settings = connect.settings()?;
                 client.set_provider(Some(&settings)).await.map_err(with_check)?;
-                show::done(globals, format!("people now sign in with {}", settings.issuer))
+                let roles: Vec<_> =
+                    settings.roles.iter().map(|(group, role)| format!("{group}={role}")).collect();
+                let roles = if roles.is_empty() { "none".to_owned() } else { roles.join(", ") };
+                show::done(
+                    globals,
+                    format!("people now sign in with {}; roles of groups: {roles}", settings.issuer),
+                )
             }
             Self::Disconnect => {
                 client.set_provider(None).await.map_err(with_check)?;

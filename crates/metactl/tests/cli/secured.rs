@@ -109,6 +109,7 @@ async fn a_secured_cluster() {
 
     cluster.addresses_from_the_store_use_tls();
     cluster.a_token_is_enough_for_its_role();
+    cluster.a_team_owns_what_its_member_creates();
     cluster.a_written_context_works_in_another_home();
     cluster.errors_name_the_cause_and_the_remedy();
     cluster.a_revoked_server_is_rejected();
@@ -205,6 +206,22 @@ impl Secured {
             did if did.code == 1 && did.err.contains("metactl token create") => Ok(()),
             did => Err(format!("{did:?}")),
         });
+    }
+
+    fn a_team_owns_what_its_member_creates(&self) {
+        self.admin("team create pay --private", "team pay is private");
+        self.admin("team add pay submitter --role submitter", "has the role");
+        self.user.expect("--context admin.toml team remove pay ..", 2, "is not a valid name");
+        let member = |line: &str, code, text| {
+            self.user.expect(&format!("--context submitter.toml {line}"), code, text)
+        };
+        member("team list", 0, "submitter=submitter");
+        member(&format!("--team pay run submit --trigger-id paid -p 9 {JAR}"), 0, "paid");
+        member("run status paid", 0, "team: pay");
+        self.admin("team remove pay submitter", "removed");
+        member("run status paid", 5, "paid");
+        self.user.expect("--context admin.toml team delete pay", 4, "still owns");
+        self.admin("run delete paid", "");
     }
 
     fn errors_name_the_cause_and_the_remedy(&self) {

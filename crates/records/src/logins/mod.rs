@@ -164,5 +164,7 @@ pub fn create_session(view: &View, request: &NewSession) -> Result<Plan<()>, Rej
 pub fn end_sessions(view: &View, user: &str) -> Result<Plan<()>, Rejection> {
     let own =
         sessions(view)?.into_iter().filter(|(_, session)| session.name == user).take(MAX_SESSIONS_PER_USER);
-    Ok(own.fold(Steps::new(), |steps, (key, _)| steps.delete(&key)).answer(()))
+    Ok(own
+        .fold(Steps::new(), |steps, (key, session)| steps.unchanged(&key, &session).delete(&key))
+        .answer(()))
 }

@@ -147,9 +147,10 @@ pub fn check_no_reference(stated: &StatedRequest) -> Result<(), Rejection> {
     }
 }
 
-/// Returns the user or the team whose rights limit what the actor may use.
+/// Returns the user or the team whose rights limit what the actor may use. An admin who works for a team has its rights,
+/// because its members can change and read the job.
 fn restriction(actor: &Actor) -> Option<&str> {
-    actor.owner().filter(|_| actor.is_restricted())
+    actor.owner().filter(|_| actor.is_restricted() || actor.team().is_some())
 }
 
 fn check_use(name: &str, secret: &Secret, user: Option<&str>) -> Result<(), String> {

@@ -73,6 +73,9 @@ pub fn set_member(
     role: Option<UserRole>,
 ) -> Result<Plan<()>, Rejection> {
     member.strip_prefix(GROUP_PREFIX).map_or_else(|| check_user_name(member), check_group)?;
+    if member.strip_prefix(GROUP_PREFIX) == Some("*") {
+        return Err(Rejection::bad_request("a member cannot be a wildcard: name a group or a user"));
+    }
     let key = TeamKey { name: name.into() };
     let stored = view.get(&key)?.ok_or_else(|| missing(name))?;
     let mut team = stored.value.clone();

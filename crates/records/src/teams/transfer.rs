@@ -12,9 +12,9 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use meta_client::{Stored, TypedKey};
 
-use crate::keys::{DeploymentKey, JobKey, ScheduleKey, SecretGrantKey, SecretKey};
+use crate::keys::{DeploymentKey, JobKey, LoginProviderKey, ScheduleKey, SecretGrantKey, SecretKey};
 use crate::names::UnitId;
-use crate::ownership::{Owned, TEAM_PREFIX, Transferable, team_owner};
+use crate::ownership::{Actor, Owned, TEAM_PREFIX, Transferable, team_owner};
 use crate::packages::is_content_named;
 use crate::plan::{Plan, Steps, put_kept};
 use crate::reader::{Reader, scan};
@@ -49,29 +49,40 @@ pub struct Transfer {
     deployments: BTreeMap<String, bool>,
     /// The secrets that the moving deployments, schedules and jobs refer to.
     used_secrets: BTreeSet<String>,
+    /// Those of them that an admin has applied, who needs no right to a secret.
+    used_by_admin: BTreeSet<String>,
+    /// The secret of the identity provider's client, which no user hands to a team.
+    client_secret: Option<String>,
 }
 
 impl Transfer {
     /// Selects the input of [`Self::new`].
     pub fn scope() -> Scope {
-        Scope::default().and_all::<DeploymentKey>().and_all::<ScheduleKey>().and_all::<SecretGrantKey>()
+        let named = Scope::default().and_all::<DeploymentKey>().and_all::<ScheduleKey>();
+        named.and_all::<SecretGrantKey>().and_all::<SecretKey>().and_all::<LoginProviderKey>()
     }
 
-    /// Prepares the transfer of everything that `from` owns.
-    pub fn new(view: &View, from: &str, team: &str) -> Result<Self, Rejection> {
-        let (from, to) = (from.to_owned(), team_owner(team));
-        let mut transfer = Self { from, to, deployments: BTreeMap::new(), used_secrets: BTreeSet::new() };
-        let names = |run: &RunTemplate| run.options.secret_names(&run.spec.configuration);
+    /// Prepares the transfer of everything that `from` owns. Fails if the team would get a right that the actor cannot give.
+    pub fn new(view: &View, from: &str, team: &str, actor: &Actor) -> Result<Self, Rejection> {
+        let provider = view.all::<LoginProviderKey>()?.pop().filter(|_| !from.starts_with(TEAM_PREFIX));
+        let mut transfer = Self {
+            from: from.to_owned(),
+            to: team_owner(team),
+            deployments: BTreeMap::new(),
+            used_secrets: BTreeSet::new(),
+            used_by_admin: BTreeSet::new(),
+            client_secret: provider.and_then(|(_, provider)| provider.value.settings.client_secret_name),
+        };
         for (key, record) in view.all::<DeploymentKey>()? {
             let is_moving = transfer.takes(&record.value);
             if is_moving {
-                transfer.used_secrets.extend(record.generations.iter().flat_map(|it| names(&it.run)));
+                record.generations.iter().for_each(|it| transfer.add_use(&it.run, it.restricted));
             }
             transfer.deployments.insert(key.name, is_moving || record.owned_by() == Some(&transfer.to));
         }
         for (_, record) in view.all::<ScheduleKey>()? {
             if transfer.takes(&record.value) {
-                transfer.used_secrets.extend(names(&record.run));
+                transfer.add_use(&record.run, record.restricted);
             }
         }
         for (_, grant) in view.all::<SecretGrantKey>()? {
@@ -79,7 +90,30 @@ impl Transfer {
                 transfer.used_secrets.extend(grant.value.names);
             }
         }
+        for (key, secret) in view.all::<SecretKey>()? {
+            let may_give = !actor.is_restricted() || transfer.takes_secret(&key, &secret);
+            if !may_give && transfer.shares(&key, &secret) && !secret.allowed.contains(from) {
+                return Err(Rejection::wrong_state(format!(
+                    "an admin has applied a job with secret {}, which team {team} may not use: ask an admin for this transfer",
+                    original_name(&key.name)
+                )));
+            }
+        }
         Ok(transfer)
+    }
+
+    fn add_use(&mut self, run: &RunTemplate, is_restricted: bool) {
+        let names = run.options.secret_names(&run.spec.configuration);
+        // A team's job has only the team's rights, whoever has applied it.
+        if !is_restricted && !self.from.starts_with(TEAM_PREFIX) {
+            self.used_by_admin.extend(names.iter().cloned());
+        }
+        self.used_secrets.extend(names);
+    }
+
+    /// True for the source's secrets, but for that of the provider's client.
+    pub fn takes_secret(&self, key: &SecretKey, secret: &Secret) -> bool {
+        self.takes(secret) && self.client_secret.as_deref() != Some(original_name(&key.name))
     }
 
     /// True if the record belongs to the source.
@@ -103,9 +137,10 @@ impl Transfer {
     /// True for a secret that the team's jobs will need and may not use yet: the source's own, and one of another owner that
     /// the source's jobs use. Retired values count, because they are masked only for those who could use them.
     pub fn shares(&self, key: &SecretKey, secret: &Secret) -> bool {
-        let is_borrowed =
-            secret.allowed.contains(&self.from) && self.used_secrets.contains(original_name(&key.name));
-        (self.takes(secret) || is_borrowed) && !secret.allowed.contains(&self.to)
+        let name = original_name(&key.name);
+        let is_lent = secret.allowed.contains(&self.from) && self.used_secrets.contains(name);
+        let has_right = secret.allowed.contains(&self.to) || secret.owned_by() == Some(&self.to);
+        (self.takes_secret(key, secret) || is_lent || self.used_by_admin.contains(name)) && !has_right
     }
 
     /// Allows the team to use these secrets. Scope: the keys.
@@ -151,7 +186,7 @@ impl Transfer {
     /// Scope: the keys.
     pub fn hand_over_secrets(&self, view: &View, keys: &[SecretKey]) -> Result<Plan<()>, Rejection> {
         rewrite(view, keys, |steps, key, secret| {
-            let is_taken = self.takes(secret);
+            let is_taken = self.takes_secret(key, secret);
             secret.set_owner(&self.to);
             secret.allowed.remove(&self.to);
             is_taken.then(|| retire(steps, view, key)).transpose()

@@ -53,9 +53,10 @@ pub(crate) async fn revoke(
     parameters_of(&request, &[])?;
     check_user_name(&user)?;
     if logins::end_sessions(&app.fresh(logins::sessions_scope()).await?, &user)?.is_empty() {
-        return Err(
-            Rejection::not_found(format!("user {user} has no session; see metactl sso sessions")).into()
-        );
+        return Err(Rejection::not_found(format!(
+            "user {user} has no session; names are case-sensitive, see metactl sso sessions"
+        ))
+        .into());
     }
     end_all(&app, &user).await?;
     Ok(respond::empty(StatusCode::OK))

@@ -169,7 +169,7 @@ async fn fill_private_team(site: &Secured) -> String {
     let uploaded = site.send_file("alice/vault", "POST /jars/upload", "canary.jar", &hello_jar()).await;
     let jar = uploaded.json["filename"].as_str().unwrap().rsplit('/').next().unwrap().to_owned();
     assert_response(
-        &site.send_file("alice/vault", "PUT /icp/canary/1.0.0", "canary", b"x").await,
+        &site.send_file("alice/vault", "PUT /icp/canary/1.0.0?request=r1", "canary", b"x").await,
         200,
         "READY",
     );
@@ -240,6 +240,8 @@ async fn no_route_admits_a_member_of_another_team_to_a_private_object() {
 async fn no_list_shows_a_private_team_to_a_member_of_another() {
     let site = Secured::start().await;
     let jar = fill_private_team(&site).await;
+    let manifest = super::teams::record(&site, "/icp/unit/canary/1.0.0").await;
+    let manifest = format!("/records?select=/icp/manifest/{}", manifest["manifest"].as_str().unwrap());
     let revealing = [
         "/deployments",
         "/icp",
@@ -256,6 +258,8 @@ async fn no_list_shows_a_private_team_to_a_member_of_another() {
         "/records?select=/run/,/run-owner/,/job/,/icp/unit/,/icp/name/",
         "/records?select=/icp/node/",
         "/records?select=/icp/pin/",
+        "/records?select=/icp/req/r1",
+        &manifest,
         "/records?select=/run-owner/",
         "/records/job-ids?prefix=c",
         "/records/jobs",

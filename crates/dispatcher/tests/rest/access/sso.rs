@@ -309,3 +309,20 @@ async fn settings_that_cannot_work_are_rejected() {
     }
     site.stop().await;
 }
+
+#[tokio::test]
+async fn no_change_of_a_team_breaks_logins() {
+    let (site, provider) = start().await;
+    assert_response(&site.send(site.request("admin", "PUT /secrets/client"), "x").await, 200, "");
+    let settings = json!({ "issuer": provider.url, "client-id": CLIENT, "client-secret-name": "client" });
+    assert_response(&site.send_json("admin", "PUT /sso/provider", &settings).await, 200, "");
+    assert_eq!(site.call("admin", "POST /teams/pay/transfer?from=admin").await.json["moved"], json!({}));
+    assert_eq!(
+        super::teams::record(&site, "/run-secret/client").await["allowed"].as_array().map_or(0, Vec::len),
+        0
+    );
+    assert_response(&site.call("admin", "DELETE /secrets/client").await, 409, "every login needs");
+    let added = site.call("admin", "PUT /teams/pay/members/Carol@example.com?role=admin").await;
+    assert_response(&added, 400, "lower case");
+    site.stop().await;
+}

@@ -27,7 +27,7 @@ async fn put_as_admin(site: &Secured, secrets: &[&str]) {
     }
 }
 
-async fn record(site: &Secured, key: &str) -> Value {
+pub(super) async fn record(site: &Secured, key: &str) -> Value {
     let found = site.kv.range(RangeRequest::get(key.to_owned())).await.unwrap().value.kvs;
     found.first().map_or(Value::Null, |kv| serde_json::from_slice(&kv.value).unwrap())
 }
@@ -180,6 +180,41 @@ async fn a_transfer_keeps_the_job_and_its_secrets_after_the_user_has_left() {
         record(&site, &format!("/job-secrets/grant/{}", run["job"].as_str().unwrap())).await["restricted_to"],
         "team:pay"
     );
+    site.stop().await;
+}
+
+#[tokio::test]
+async fn an_admin_gives_a_team_no_secret_by_accident() {
+    let site = Secured::start().await;
+    site.create_team("pay", false, &["alice=submitter"]).await;
+    let jar = site.upload("alice").await;
+    assert_response(&site.send_json("alice", "PUT /deployments/d", &deployment(&jar)).await, 200, "");
+    put_as_admin(&site, &["own", "lent", "late"]).await;
+    let mut changed = deployment(&jar);
+    changed["run"]["parallelism"] = json!(99);
+    let for_team = site.send_json("admin/pay", "PUT /deployments/e", &changed).await;
+    assert_response(&for_team, 403, "team pay may not use secret");
+
+    assert_response(&site.send_json("admin", "PUT /deployments/d", &changed).await, 200, "");
+    assert_response(&site.call("alice", "POST /teams/pay/transfer?from=alice").await, 403, "ask an admin");
+    assert_eq!(record(&site, "/run-deployment/d").await["owned_by"], Value::Null);
+    assert_response(&site.call("admin", "POST /teams/pay/transfer?from=alice").await, 200, "");
+    assert_response(&site.send_json("alice/pay", "PUT /deployments/d", &changed).await, 200, "");
+    site.stop().await;
+}
+
+#[tokio::test]
+async fn a_team_or_a_member_that_cannot_exist_is_rejected() {
+    let site = Secured::start().await;
+    site.create_team("pay", false, &[]).await;
+    for line in [
+        "PUT /quotas/team:pya",
+        "PUT /secrets/db?allow=bob,team:pya",
+        "POST /teams/pay/transfer?from=team:pya",
+    ] {
+        assert_response(&site.send_json("admin", line, &json!({})).await, 404, "there is no team pya");
+    }
+    assert_response(&site.call("admin", "PUT /teams/pay/members/group:*?role=viewer").await, 400, "wildcard");
     site.stop().await;
 }
 

@@ -81,6 +81,11 @@ impl Dispatchers {
         repeatable: bool,
         make: impl AsyncFn(RequestBuilder) -> Result<RequestBuilder, Failure>,
     ) -> Result<Response, Failure> {
+        // A URL resolves these segments, even if they are encoded, so the request would reach another route.
+        let mut segments = path.split_once('?').map_or(path, |(path, _)| path).split('/');
+        if let Some(segment) = segments.find(|segment| matches!(*segment, "." | "..")) {
+            return Err(Failure::usage(format!("{segment:?} is not a valid name")));
+        }
         let (mut failures, mut was_sent, mut declined) = (Vec::new(), false, None);
         let (first, count) = (self.first.load(Ordering::Relaxed), self.urls.len());
         for index in (first..first + count).map(|index| index % count) {

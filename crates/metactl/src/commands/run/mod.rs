@@ -43,7 +43,7 @@ The trigger id is an idempotency key: submitting the same run again returns the 
 A run is named by its trigger id, its job id, or a unique prefix of that: at least 8 digits, or 4 for describe and cancel.";
 
 /// The fields of `run status`, in the order in which they are printed.
-const FIELDS: [&str; 16] = [
+const FIELDS: [&str; 17] = [
     "trigger",
     "status",
     "phase",
@@ -57,6 +57,7 @@ const FIELDS: [&str; 16] = [
     "packages",
     "labels",
     "createdBy",
+    "team",
     "acceptedAt",
     "completedAt",
     "endedAt",
