@@ -39,7 +39,8 @@ public final class Load {
         Path directory = Path.of(args[2]);
         try (Admin admin = Admin.create(broker)) {
             // One partition keeps the output of a key in order.
-            admin.createTopics(List.of(new NewTopic(input, PARTITIONS, (short) 1), new NewTopic(output, 1, (short) 1))).all().get();
+            var topics = List.of(new NewTopic(input, PARTITIONS, (short) 1), new NewTopic(output, 1, (short) 1));
+            admin.createTopics(topics).all().get();
         }
         try (var producer = new KafkaProducer<>(broker, new StringSerializer(), new StringSerializer());
                 var consumer = new KafkaConsumer<>(committed, new StringDeserializer(), new StringDeserializer());
