@@ -6,6 +6,7 @@ import { sign } from "node:crypto";
 import { readFile, readdir, writeFile } from "node:fs/promises";
 import https from "node:https";
 import { join } from "node:path";
+import { createInterface } from "node:readline";
 import { text } from "node:stream/consumers";
 import { after, before, test } from "node:test";
 import { setTimeout as sleep } from "node:timers/promises";
@@ -44,7 +45,8 @@ async function newPage() {
 /** Starts `metactl login`, and opens the URL that it prints. */
 async function startLogin(user, flags, env) {
   const login = metactl(user, ["login", "--dispatcher", cluster.url, "--cacert", cluster.ca, ...flags], { env });
-  const url = new Promise((resolve) => login.child.stderr.on("data", (chunk) => /http\S+\n/.test(chunk) && resolve(chunk.match(/http\S+/)[0])));
+  const lines = createInterface({ input: login.child.stderr });
+  const url = new Promise((resolve) => lines.on("line", (line) => /http\S+$/.test(line) && resolve(line.match(/http\S+$/)[0])));
   const page = await newPage();
   await page.goto(await Promise.race([url, login]));
   return { login, page };
@@ -87,17 +89,21 @@ test("a member signs in to the console, and restarts the deployment", async () =
   await audit(page, "login-sso");
   await page.getByRole("link", { name: "Sign in with single sign-on" }).click();
   await signIn(page, "ben");
+  // The buttons appear before the scripts that handle them have loaded.
+  await page.waitForURL("**/ui/deployments/prices");
   await page.locator("main").getByRole("button", { name: /^Restart:/ }).click();
   await page.getByRole("dialog").getByRole("button", { name: "Restart" }).click();
   await page.locator("#events", { hasText: "ben@example.com" }).waitFor();
   await page.locator("#events", { hasText: "generation 2 is healthy" }).waitFor();
 
   await page.getByRole("link", { name: "Secrets" }).click();
+  await page.waitForURL("**/ui/secrets");
   await page.locator("[name=name]").fill("api");
   await page.locator("[name=value]").fill("sesame");
   await page.getByRole("button", { name: "Store secret" }).click();
   await page.locator("#secret-api", { hasText: "team:payments" }).waitFor();
   await page.getByRole("link", { name: "Teams" }).click();
+  await page.waitForURL("**/ui/teams");
   await page.locator("#team-search", { hasText: "Only its members" }).waitFor();
   await audit(page, "teams");
   await page.getByRole("button", { name: "Log out" }).click();
