@@ -154,7 +154,7 @@ impl Actor {
         !self.is_restricted || role.or(working).is_some_and(|role| role >= needed)
     }
 
-    /// True if the actor may change what `owner` owns. Whoever created a team's object has no right of their own to it.
+    /// True if the actor may change what `owner` owns. The creator of a team's object has no additional rights to it.
     pub fn may_change(&self, owner: Option<&str>) -> bool {
         let is_viewer = self.rights.as_ref().is_some_and(|rights| rights.is_viewer);
         match owner.and_then(|owner| owner.strip_prefix(TEAM_PREFIX)) {

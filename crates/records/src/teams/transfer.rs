@@ -104,7 +104,7 @@ impl Transfer {
 
     fn add_use(&mut self, run: &RunTemplate, is_restricted: bool) {
         let names = run.options.secret_names(&run.spec.configuration);
-        // A team's job has only the team's rights, whoever has applied it.
+        // A team's job has only the team's rights, even if an admin applied it.
         if !is_restricted && !self.from.starts_with(TEAM_PREFIX) {
             self.used_by_admin.extend(names.iter().cloned());
         }
@@ -121,7 +121,7 @@ impl Transfer {
         record.owned_by() == Some(&self.from)
     }
 
-    /// A live job follows its deployment, whoever has applied the generation.
+    /// A live job follows its deployment, even if another user applied the generation.
     pub fn takes_job(&self, job: &Job) -> bool {
         let deployment = job.membership().map(|it| it.deployment).or_else(|| job.task_manager()?.deployment);
         let follows =

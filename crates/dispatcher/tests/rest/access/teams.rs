@@ -80,7 +80,7 @@ async fn members_share_a_deployment_by_their_roles_in_the_team() {
         "--team with one of pay",
     );
     assert_response(&site.submit("bob/pay", "t", &jar, json!({})).await, 403, "role submitter in it");
-    assert_response(&site.submit("bob/nobody", "t", &jar, json!({})).await, 400, "there is no team nobody");
+    assert_response(&site.submit("bob/absent", "t", &jar, json!({})).await, 400, "there is no team absent");
     assert_response(&site.send_json("alice", "PUT /deployments/e", &deployment(&jar)).await, 200, "");
     assert_response(
         &site.send_json("alice/pay", "PUT /deployments/e", &deployment(&jar)).await,
