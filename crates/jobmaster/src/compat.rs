@@ -187,9 +187,9 @@ pub mod limits {
         PULL_DEADLINE, RELEASE_PAUSE, RENEWAL_POLL as RENEWAL_LOOK, REQUEST_KEPT, RESCAN_EVERY, SAY_STOPPING,
         SUCCESSOR_PAUSE, TAKE_OVER_GRACE, UNDO_WAIT, UPLOAD_ABANDONED, VERIFY_ROWS,
     };
-    pub use crate::guard::TAKE_OVER_WITHIN;
     pub use cluster_member::node_api::MAX_FILE_LIST_BYTES;
     pub use cluster_member::session::DRAIN_WITHIN;
+    pub use job_guard::TAKE_OVER_WITHIN;
 
     pub const FETCH_RETRY: std::time::Duration = crate::config::limits::FETCH_BACKOFF.cap();
 
@@ -382,10 +382,10 @@ pub mod session {
 #[doc(hidden)]
 #[deprecated = "internal; use the crate root or `cluster_member`"]
 pub mod take_over {
-    use crate::guard::spec::AttemptDir;
     use crate::node_error::NodeError;
     use crate::supervisor::work_dir::each_attempt;
     pub use crate::supervisor::work_dir::{Leftover, WorkDir, attempts_of, kill_left};
+    use job_guard::spec::AttemptDir;
 
     impl WorkDir {
         /// Kills the processes of an earlier run, and returns its attempts. Blocks, usually for at most a few seconds.
@@ -409,8 +409,18 @@ pub mod upload_api {
     pub use rest_model::FileList;
 }
 
+/// The paths below `guard` that have moved to the crate `job-guard`.
+pub(crate) mod guard_paths {
+    pub use job_guard::{TAKE_OVER_WITHIN, cgroup, control, spec, tree};
+
+    #[doc(hidden)]
+    pub mod logs {
+        pub use job_guard::logs::{LogChunk as LogPiece, *};
+    }
+}
+
 #[deprecated(note = "renamed to `LogChunk`")]
-pub use crate::guard::logs::LogChunk as LogPiece;
+pub use job_guard::logs::LogChunk as LogPiece;
 
 /// No public call returns a `Host`, so a program can depend only on the signatures of these adapters.
 #[cfg(test)]

@@ -16,7 +16,7 @@
 //! sandbox      what a sandboxed job may see, and as which user it runs
 //! mounts       whether the file systems of the shared paths are mounted
 //! config       configuration keys and limits
-//! guard        the job guard, a separate process that kills an attempt at its deadline
+//! guard        the entry point of the job guard, a separate process that kills an attempt at its deadline
 //! ```
 //! Every write goes through a planner of `records`. Decisions are made on the watch cache, which may be stale, so each
 //! transaction checks its preconditions in the store.

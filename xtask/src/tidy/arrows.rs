@@ -10,6 +10,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("meta-types", &[]),
     ("record-kinds", &["meta-types"]),
     ("retry-policy", &[]),
+    ("job-guard", &[]),
     ("tls-kit", &[]),
     ("connection-limits", &["retry-policy"]),
     ("meta-core", &["meta-types"]),
@@ -55,6 +56,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     (
         "jobmaster",
         &[
+            "job-guard",
             "cluster-member",
             "meta-types",
             "meta-client",

@@ -5,12 +5,12 @@ use std::sync::Arc;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use axum::response::{IntoResponse, Response};
+use job_guard::spec::AttemptDir;
 use records::JobId;
 
 use crate::api::error::ApiError;
 use crate::blocking::blocking;
 use crate::engine::flink::application::metrics;
-use crate::guard::spec::AttemptDir;
 use crate::state::Host;
 
 /// Responds with 204 if the process has no reporter. It never responds with 404, by which a dispatcher recognizes a node

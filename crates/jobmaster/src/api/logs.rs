@@ -12,13 +12,13 @@ use axum::extract::{Path, Query, State};
 use axum::http::{StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use cluster_member::node_api::{LOG_OFFSET, LOG_SIZE};
+use job_guard::logs;
 use records::JobId;
 use serde::Deserialize;
 
 use crate::api::error::{ApiError, bad_request, disk_failed, not_found};
 use crate::blocking::blocking;
 use crate::config::limits::LOG_RESPONSE_BYTES;
-use crate::guard::logs;
 use crate::state::Host;
 
 #[derive(Debug, Default, Deserialize)]

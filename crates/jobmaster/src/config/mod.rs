@@ -12,6 +12,8 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use cluster_member::CreatedBy;
+use job_guard::logs::STREAM_LIMIT_BYTES;
+use job_guard::spec::{Isolation, Limits};
 use process_kit::address::host_port;
 use process_kit::{ByteSize, ConfigError};
 use records::record::Role;
@@ -21,8 +23,6 @@ use crate::config::flink::{FlinkSettings, FlinkTlsOptions};
 use crate::config::limits::{LAST_WRITES, MAX_OUTAGE_TIMEOUT, SAY_STOPPING};
 use crate::config::resources::ResourceConfig;
 use crate::config::sandbox::{SandboxConfig, SandboxState};
-use crate::guard::logs::STREAM_LIMIT_BYTES;
-use crate::guard::spec::{Isolation, Limits};
 
 /// The value of `engine.process.isolation` that selects the strongest isolation that works.
 const AUTO_ISOLATION: &str = "auto";

@@ -5,13 +5,14 @@ use std::fs;
 use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
+use job_guard::spec::Spec;
+
 use super::failure;
 use super::flink::submission::{MERGED_JAR, PRIVATE_CONFIGURATION, configuration};
 use super::launch::OPTIONS_FILE;
 use super::process::{LaunchError, Start, find_program};
 use crate::config::HostConfig;
 use crate::config::sandbox::Level;
-use crate::guard::spec::Spec;
 use crate::mounts::Mounts;
 use crate::sandbox::{Sandbox, java_paths};
 

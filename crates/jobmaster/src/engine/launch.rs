@@ -4,6 +4,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::fs;
 
 use flink_rest::sensitive::contains_secret;
+use job_guard::spec::Spec;
 use records::jobs::LaunchSettings;
 use records::record::Exit;
 
@@ -11,7 +12,6 @@ use super::heap::max_heap_option;
 use super::process::{LaunchError, Start, find_program};
 use super::{failure, locale};
 use crate::config::resources::host_memory;
-use crate::guard::spec::Spec;
 use crate::sandbox::inherited_variables;
 
 /// The argument file with the run's JVM options, in the attempt's directory.

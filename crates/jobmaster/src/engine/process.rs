@@ -7,6 +7,10 @@ use std::time::Duration;
 
 use cluster_member::CreatedBy;
 use icp_store::PackageStore;
+use job_guard::extras::Secrets;
+use job_guard::logs;
+use job_guard::spec::{ATTEMPT_VERSION, AttemptDir, Cause, ExitRecord, Limits, Spec};
+use job_guard::tree::{JOB_MARK, MARK};
 use process_kit::ByteSize;
 use records::JobId;
 use records::record::{Exit, Job, Memory, PackageRef};
@@ -15,10 +19,6 @@ use super::java::{CommandError, JavaCommand, missing_entries_hint};
 use super::{failure, restore_mode_name};
 use crate::config::NodeOptions;
 use crate::config::limits::{ALIVE_AFTER, CAUSE_BYTES, CAUSE_LINES, CREATED_POLL, CREATED_POLL_MAX};
-use crate::guard::extras::Secrets;
-use crate::guard::logs;
-use crate::guard::spec::{ATTEMPT_VERSION, AttemptDir, Cause, ExitRecord, Limits, Spec};
-use crate::guard::tree::{JOB_MARK, MARK};
 
 /// The key with which a run overrides the node's setting.
 const CREATED_KEY: &str = "engine.process.created";

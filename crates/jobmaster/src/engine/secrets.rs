@@ -7,13 +7,13 @@ use std::io::{self, Write as _};
 use std::os::unix::fs::{OpenOptionsExt as _, symlink};
 use std::path::PathBuf;
 
+use job_guard::extras::{Extras, Secrets};
 use process_kit::text;
 use records::jobs::LaunchSettings;
 use records::record::{Cpus, Exit, Job, secret_reference};
 
 use super::failure;
 use super::process::{LaunchError, Start};
-use crate::guard::extras::{Extras, Secrets};
 
 /// Returns the keys and values that Flink may print of a job's secrets, also those that have been replaced since.
 pub(crate) fn hidden_settings(job: &Job, secrets: &Secrets) -> Vec<(String, String)> {

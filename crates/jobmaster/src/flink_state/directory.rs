@@ -9,11 +9,11 @@ use std::os::fd::{AsFd, AsRawFd as _, OwnedFd};
 use std::path::{Path, PathBuf};
 use std::time::UNIX_EPOCH;
 
+use job_guard::remove::remove_tree;
 use rustix::fs::{AtFlags, Mode, OFlags, openat, unlinkat};
 use tokio_util::sync::CancellationToken;
 
 use super::storage::{Found, Storage, Visitor, interrupted};
-use crate::guard::remove::remove_tree;
 
 /// Flink's deepest files, those of ForSt, are at about half of this depth.
 const MAX_DEPTH: usize = 16;

@@ -7,6 +7,7 @@ use std::os::fd::OwnedFd;
 use std::path::{Path, PathBuf};
 
 use cluster_member::node_api::{StartProblem, StartReport};
+use job_guard::sandbox::open_without_links;
 use records::pruning::METADATA;
 use rustix::io::Errno;
 use tokio_util::sync::CancellationToken;
@@ -15,7 +16,6 @@ use super::directory::{Directory, pinned};
 use super::references::References;
 use super::storage::Storage as _;
 use crate::engine::flink::installations::Installations;
-use crate::guard::sandbox::open_without_links;
 use crate::sandbox::state::StateAccess;
 
 /// The record of every process of the application has all of them.

@@ -14,6 +14,9 @@ use std::time::Duration;
 use cluster_member::now_ms;
 use cluster_member::retention::Retention;
 use cluster_member::session::ActiveSession;
+use job_guard::control::Order;
+use job_guard::extras::{Extras, Secrets};
+use job_guard::spec::{AttemptDir, Cause, ExitRecord, Spec};
 use meta_types::Revision;
 use records::jobs::{created, start_attempt};
 use records::keys::{JobCancelKey, JobOwnerKey};
@@ -33,9 +36,6 @@ use crate::engine::flink::application::{direct, log, store_ca};
 use crate::engine::process::{
     LaunchError, Start, is_present, judge, lost_its_container, poll_interval, was_created,
 };
-use crate::guard::control::Order;
-use crate::guard::extras::{Extras, Secrets};
-use crate::guard::spec::{AttemptDir, Cause, ExitRecord, Spec};
 use crate::job::resume::right_to_run;
 use crate::job::stop_reason::StopReason;
 use crate::packages::copy::{EnsureError, Requester, ensure};

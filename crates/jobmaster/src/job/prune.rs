@@ -6,6 +6,7 @@
 use std::path::PathBuf;
 use std::time::Duration;
 
+use job_guard::remove::remove_tree;
 use meta_client::{Kv, KvError, TypedKey};
 use meta_types::limits::MAX_TXN_OPS;
 use meta_types::{Compare, Op, OpReply, RangeRequest, Txn};
@@ -15,7 +16,6 @@ use tokio::time::Instant;
 
 use crate::blocking::blocking;
 use crate::config::limits::{PRUNE_PAUSE, RESCAN_EVERY};
-use crate::guard::remove::remove_tree;
 use crate::supervisor::shipping;
 use crate::supervisor::work_dir::{attempts_of, job_dirs};
 
@@ -99,7 +99,7 @@ mod tests {
     use meta_client::MemKv;
 
     use super::*;
-    use crate::guard::spec::AttemptDir;
+    use job_guard::spec::AttemptDir;
 
     #[tokio::test]
     async fn a_pass_deletes_expired_output_in_batches() {

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use cluster_member::now_ms;
 use cluster_member::session::ActiveSession;
+use job_guard::spec::{AttemptDir, Cause, ExitRecord, Spec};
 use meta_client::Kv;
 use meta_types::Revision;
 use records::fencing::evict;
@@ -20,10 +21,10 @@ use tokio::time::sleep;
 
 use crate::blocking::blocking;
 use crate::engine::process::{judge, was_created};
-use crate::guard::spec::{AttemptDir, Cause, ExitRecord, Spec};
 use crate::job::output_tail;
 use crate::node_error::NodeError;
 use crate::state::Host;
+use crate::supervisor::attempt::to_record;
 use crate::supervisor::work_dir::{Leftover, attempts_of, kill_left};
 
 /// What reporting an outcome needs. It works without a running node.
@@ -133,7 +134,7 @@ async fn report_end(reporter: Reporter<'_>, job: &JobId, dir: &AttemptDir, spec:
         Ok(end) => (JobState::Finished, end),
         Err(end) => (JobState::Failed, end),
     };
-    let usage = dir.read_end().ok().flatten().map(|(_, usage)| usage).unwrap_or_default();
+    let usage = dir.read_end().ok().flatten().map(|(_, usage)| to_record(usage)).unwrap_or_default();
     let (created, epoch) = (created || state == JobState::Finished, exit.epoch);
     let scope = Scope::default().and_job(job);
     let mut backoff = Policy::UNAVAILABLE.start();
@@ -191,7 +192,7 @@ mod tests {
     use std::os::unix::process::ExitStatusExt;
     use std::process::{Child, Command};
 
-    use crate::guard::tree::MARK;
+    use job_guard::tree::MARK;
 
     use super::*;
 

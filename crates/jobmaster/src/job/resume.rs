@@ -1,5 +1,6 @@
 //! Keeps a running attempt's owner key current, and hands the attempt from one session or process to the next.
 
+use job_guard::spec::Cause;
 use records::Scope;
 use records::fencing::{MAX_TTL_MS, set_fence};
 use records::jobs::resume;
@@ -8,7 +9,6 @@ use records::record::{Fence, Job, OnLostStore, Witness};
 use tokio::time::sleep;
 
 use crate::config::limits::{ALIVE_AFTER, RENEWAL_POLL};
-use crate::guard::spec::Cause;
 use crate::job::master::{JobMaster, JobProgress};
 use crate::job::stop_reason::StopReason;
 use crate::state::kept::RunningAttempt;

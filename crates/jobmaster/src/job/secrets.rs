@@ -1,6 +1,7 @@
 //! Reads and decrypts the secrets that a dispatcher has sealed for this node.
 
 use flink_rest::mask::Mask;
+use job_guard::extras::Secrets;
 use records::Scope;
 use records::keys::{JobKey, SealedSecretsKey};
 use records::record::Job;
@@ -9,7 +10,6 @@ use records::secrets::sealing_context;
 use crate::engine::failure;
 use crate::engine::process::LaunchError;
 use crate::engine::secrets::hidden_settings;
-use crate::guard::extras::Secrets;
 use crate::job::master::JobMaster;
 use crate::packages::copy::load;
 

@@ -1,11 +1,11 @@
 //! Detects what this node can offer to jobs, and prepares the control groups that enforce their limits.
 
+use job_guard::cgroup;
 use records::record::{Cpus, Memory, Offer};
 use rustix::thread::sched_getaffinity;
 
 use crate::config::HostConfig;
 use crate::config::resources::host_memory;
-use crate::guard::cgroup;
 
 /// Returns the offer, and logs it. It may move this process into another control group.
 pub(super) fn detect(host: &HostConfig) -> Offer {
@@ -21,7 +21,7 @@ pub(super) fn detect(host: &HostConfig) -> Offer {
     offer.memory_bytes = memory.saturating_sub(config.reserved_memory.0) >> 20 << 20;
     offer.cpu_millis = cpus.saturating_sub(config.reserved_cpus.0.millis());
     offer.job_memory_bytes = host.limit_memory.map(|bytes| bytes.0);
-    offer.enforcement = cgroup::enforcement();
+    (offer.enforcement.memory, offer.enforcement.cpu) = cgroup::enforcement();
     let (memory, cpus) = (Memory::from_bytes(offer.memory_bytes), Cpus::from_millis(offer.cpu_millis));
     tracing::info!(%memory, %cpus, enforcement = %offer.enforcement, problem, "detected the capacity for jobs");
     offer

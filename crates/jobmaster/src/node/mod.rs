@@ -25,6 +25,8 @@ use cluster_member::session::{
 use futures_util::future::join_all;
 use icp_store::peer::Peers;
 use icp_store::{Fetcher, PackageStore, StoreOptions};
+use job_guard::cgroup;
+use job_guard::control::Boottime;
 use meta_client::Kv;
 use meta_types::LeaseId;
 use process_kit::browser::host_of;
@@ -49,8 +51,6 @@ use crate::engine::flink::application::{ApplicationHost, direct};
 use crate::engine::flink::cancelled::CancelledJobs;
 use crate::engine::flink::installations::{Installations, line_of};
 use crate::engine::process::find_program;
-use crate::guard::cgroup;
-use crate::guard::control::Boottime;
 use crate::job::claims::Claims;
 use crate::job::recovery::{self, Reporter};
 use crate::mounts::Mounts;

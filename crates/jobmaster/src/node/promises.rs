@@ -4,10 +4,10 @@ use std::collections::BTreeSet;
 use std::convert::Infallible;
 use std::time::Duration;
 
+use job_guard::control::Boottime;
 use records::record::Fence;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::guard::control::Boottime;
 use crate::state::Host;
 
 /// How often the renewals are checked.

@@ -7,6 +7,7 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use cluster_member::session::KeepAlive;
+use job_guard::control::Boottime;
 use meta_client::{Kv, Stored};
 use meta_types::LeaseId;
 use records::keys::{NodeKey, RunOwnerKey};
@@ -16,7 +17,6 @@ use records::{Failure, Scope, View, carry_out};
 use retry_policy::Policy;
 use tokio::time::{Instant, sleep};
 
-use crate::guard::control::Boottime;
 use crate::state::Host;
 use crate::state::kept::RunningAttempt;
 use crate::supervisor::attempt::Attempt;

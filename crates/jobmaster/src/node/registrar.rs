@@ -9,13 +9,13 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use cluster_member::session::{ActiveSession, KeepAlive, Registered, Registration, UnusedLease};
+use job_guard::control::Boottime;
 use meta_client::Kv;
 use meta_types::LeaseId;
 use records::record::{Fence, Node};
 use retry_policy::Policy;
 use tokio_util::sync::CancellationToken;
 
-use crate::guard::control::Boottime;
 use crate::supervisor::pipes::GuardPipes;
 
 /// The timing of a server node's lease.

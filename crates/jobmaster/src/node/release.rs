@@ -17,6 +17,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use cluster_member::session::LEASE_NOT_FOUND;
+use job_guard::cgroup;
 use meta_client::{Kv, KvError, Stored};
 use records::fencing::evict;
 use records::jobs::is_kept;
@@ -28,7 +29,6 @@ use thiserror::Error;
 use tokio::time::{sleep, timeout};
 
 use crate::blocking::blocking;
-use crate::guard::cgroup;
 use crate::job::recovery::{Reporter, report_owned};
 use crate::node::reattach::deregister;
 use crate::node_error::NodeError;

@@ -7,6 +7,9 @@ use std::io;
 use std::os::unix::fs::PermissionsExt as _;
 use std::path::Path;
 
+use job_guard::remove::remove_tree;
+use job_guard::sandbox::Plan;
+use job_guard::spec::{ATTEMPT_VERSION, AttemptDir, Cause, Isolation, Limits, Spec};
 use process_kit::ConfigError;
 use rustix::process::geteuid;
 
@@ -14,9 +17,6 @@ use crate::config::NodeOptions;
 use crate::config::limits::SANDBOX_PROBE;
 use crate::config::sandbox::{Level, Mode, SandboxState};
 use crate::engine::confine::all_tools;
-use crate::guard::remove::remove_tree;
-use crate::guard::sandbox::Plan;
-use crate::guard::spec::{ATTEMPT_VERSION, AttemptDir, Cause, Isolation, Limits, Spec};
 use crate::node_error::NodeError;
 use crate::sandbox::{self, Sandbox, account};
 use crate::supervisor::attempt::Attempt;

@@ -7,11 +7,10 @@ use std::fs;
 use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 
+use job_guard::spec::AttemptDir;
 use serde::{Deserialize, Serialize};
 use serde_json::Value;
 use tempfile::TempDir;
-
-use crate::guard::spec::AttemptDir;
 
 /// The content of `recording.json`.
 #[derive(Deserialize)]

@@ -13,6 +13,10 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt, MetadataExt, PermissionsExt, lchown};
 use std::path::{Path, PathBuf};
 
+use job_guard::remove::remove_tree;
+use job_guard::sandbox::{Bind, Credentials, Plan};
+use job_guard::spec::{AttemptDir, Spec};
+use job_guard::tree::ATTEMPT_GROUPS;
 use process_kit::ConfigError;
 
 use self::account::{EXECUTE, READ, permits};
@@ -20,10 +24,6 @@ pub(crate) use self::defaults::java_paths;
 use self::policy::Policy;
 use crate::config::sandbox::Level;
 use crate::config::{HostConfig, NodeOptions};
-use crate::guard::remove::remove_tree;
-use crate::guard::sandbox::{Bind, Credentials, Plan};
-use crate::guard::spec::{AttemptDir, Spec};
-use crate::guard::tree::ATTEMPT_GROUPS;
 
 /// Rejects shared paths that are missing or would undermine the sandbox.
 pub(crate) fn check(config: &HostConfig, tools: &[PathBuf]) -> Result<(), ConfigError> {

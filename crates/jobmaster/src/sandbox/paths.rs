@@ -7,9 +7,10 @@ use std::collections::BTreeMap;
 use std::fs;
 use std::path::{Component, Path, PathBuf};
 
+use job_guard::sandbox::Bind;
+
 use super::account::{EXECUTE, READ, permits};
 use crate::config::sandbox::Account;
-use crate::guard::sandbox::Bind;
 
 /// The kernel's limit on the symbolic links in one path.
 const MAX_LINKS: usize = 40;

@@ -2,6 +2,8 @@
 
 use std::path::{Path, PathBuf};
 
+use job_guard::sandbox::{Bind, Root};
+use job_guard::spec::AttemptDir;
 use process_kit::ConfigError;
 
 use super::account::{WRITE, permits};
@@ -10,8 +12,6 @@ use super::paths::{Hidden, Resolved, Visible};
 use super::resolver;
 use crate::config::HostConfig;
 use crate::config::sandbox::{Account, secrets_of};
-use crate::guard::sandbox::{Bind, Root};
-use crate::guard::spec::AttemptDir;
 
 const READ_KEY: &str = "job.sandbox.read-paths";
 const WRITE_KEY: &str = "job.sandbox.write-paths";

@@ -7,6 +7,8 @@ use std::time::Duration;
 
 use cluster_member::now_ms;
 use futures_util::future::join_all;
+use job_guard::control::Order;
+use job_guard::spec::Spec;
 use meta_types::Revision;
 use parking_lot::Mutex;
 use records::keys::JobOwnerKey;
@@ -15,8 +17,6 @@ use records::{JobId, View};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
-use crate::guard::control::Order;
-use crate::guard::spec::Spec;
 use crate::state::usage::UsageGuard;
 use crate::supervisor::attempt::Attempt;
 

@@ -6,6 +6,13 @@ use std::os::fd::OwnedFd;
 use std::path::Path;
 use std::process::Stdio;
 
+use job_guard::TAKE_OVER_WITHIN;
+use job_guard::control::{Boottime, CONTROL_ENV, Order};
+use job_guard::extras::{Extras, Secrets};
+use job_guard::remove::remove_tree;
+use job_guard::sandbox::SANDBOX_ENV;
+use job_guard::spec::{AttemptDir, ExitRecord, ISOLATION_ENV, SOFT_OPEN_FILES_ENV, Spec};
+use job_guard::tree::kill_marked;
 use records::record::Usage;
 use rustix::pipe::{PipeFlags, pipe_with};
 use tokio::net::unix::pipe::Receiver;
@@ -14,13 +21,6 @@ use tokio::process::{Child, Command};
 use crate::blocking::blocking;
 use crate::config::NodeOptions;
 use crate::config::limits::ATTEMPTS_KEPT;
-use crate::guard::TAKE_OVER_WITHIN;
-use crate::guard::control::{Boottime, CONTROL_ENV, Order};
-use crate::guard::extras::{Extras, Secrets};
-use crate::guard::remove::remove_tree;
-use crate::guard::sandbox::SANDBOX_ENV;
-use crate::guard::spec::{AttemptDir, ExitRecord, ISOLATION_ENV, SOFT_OPEN_FILES_ENV, Spec};
-use crate::guard::tree::kill_marked;
 use crate::sandbox::inherited_variables;
 use crate::supervisor::handover::{ControlPath, Handover, HandoverFile, Survivor};
 use crate::supervisor::orphans;
@@ -191,7 +191,7 @@ impl Attempt {
         }
         match self.dir.read_end() {
             Ok(Some((exit, usage))) => {
-                self.usage = usage;
+                self.usage = to_record(usage);
                 return Some(exit);
             }
             Ok(None) => tracing::warn!(attempt = %self.dir.path().display(), "the job guard was killed"),
@@ -211,6 +211,14 @@ impl Attempt {
         blocking(move || dir.remove_launch_files()).await;
         None
     }
+}
+
+/// Converts what a guard has measured to the form in a job's record.
+pub(crate) fn to_record(measured: job_guard::spec::Usage) -> Usage {
+    let mut usage = Usage::default();
+    usage.peak_memory_bytes = measured.peak_memory_bytes;
+    usage.cpu_time_ms = measured.cpu_time_ms;
+    usage
 }
 
 /// A pidfd becomes readable when its process exits. Nothing is read, so it can stand in for a pipe.

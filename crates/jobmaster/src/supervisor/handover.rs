@@ -15,6 +15,9 @@ use std::os::fd::OwnedFd;
 use std::os::unix::fs::{DirBuilderExt as _, FileExt as _};
 use std::path::{Path, PathBuf};
 
+use job_guard::control::Order;
+use job_guard::extras::Secrets;
+use job_guard::spec::{AttemptDir, Spec};
 use records::JobId;
 use records::fencing::Permit;
 use records::record::Job;
@@ -22,10 +25,6 @@ use rustix::fs::{CWD, FileType, MemfdFlags, Mode, OFlags, memfd_create, mknodat,
 use rustix::io::Errno;
 use rustix::process::{Pid, PidfdFlags, pidfd_open};
 use serde::{Deserialize, Serialize};
-
-use crate::guard::control::Order;
-use crate::guard::extras::Secrets;
-use crate::guard::spec::{AttemptDir, Spec};
 
 /// The version of the control pipe's commands and of the handover file.
 const PROTOCOL: u32 = 1;

@@ -8,11 +8,10 @@
 use std::io;
 use std::time::{Duration, Instant};
 
+use job_guard::tree;
 use parking_lot::Mutex;
 use rustix::process::{Pid, Signal, WaitOptions, getpid, kill_process, set_child_subreaper, waitpid};
 use tokio::process::{Child, Command};
-
-use crate::guard::tree;
 
 /// Pause between two rounds of killing.
 const PAUSE: Duration = Duration::from_millis(10);

@@ -4,13 +4,13 @@ use std::os::fd::OwnedFd;
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
+use job_guard::control::{Boottime, Order};
 use meta_types::LeaseId;
 use parking_lot::Mutex;
 use records::fencing::Permit;
 use records::record::{Fence, Witness};
 
 use super::handover::HandoverFile;
-use crate::guard::control::{Boottime, Order};
 
 /// The control pipes of all leased job guards, and the renewals of the node's lease. Clones share them.
 #[derive(Debug, Clone, Default)]

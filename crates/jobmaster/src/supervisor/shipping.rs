@@ -9,12 +9,11 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, symlink};
 use std::path::{Path, PathBuf};
 
+use job_guard::logs::SHIPPED;
+use job_guard::remove::remove_tree;
+use job_guard::spec::AttemptDir;
 use records::JobId;
 use records::record::Job;
-
-use crate::guard::logs::SHIPPED;
-use crate::guard::remove::remove_tree;
-use crate::guard::spec::AttemptDir;
 
 const LOGS: &str = "logs";
 

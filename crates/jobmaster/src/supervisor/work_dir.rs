@@ -18,15 +18,15 @@ use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 use std::{fs, io};
 
+use job_guard::TAKE_OVER_WITHIN;
+use job_guard::spec::{AttemptDir, ExitRecord, Spec};
+use job_guard::tree::{kill_marked, kill_marked_except};
 use records::JobId;
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
 use rustix::process::{Signal, kill_process};
 
 use crate::config::limits::TAKE_OVER_GRACE;
-use crate::guard::TAKE_OVER_WITHIN;
-use crate::guard::spec::{AttemptDir, ExitRecord, Spec};
-use crate::guard::tree::{kill_marked, kill_marked_except};
 use crate::node_error::NodeError;
 use crate::supervisor::handover::{LiveGuard, Survivor, live_guards, remove_stale_pipes};
 

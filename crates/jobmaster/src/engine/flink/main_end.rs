@@ -1,12 +1,12 @@
 //! Classifies how main() ended, given that the Flink cluster has its job.
 
 use flink_rest::cluster::ClusterError;
+use job_guard::logs;
+use job_guard::spec::{AttemptDir, ExitRecord};
 use records::record::Exit;
 
 use super::submission::{could_not_reach, judge, refused};
 use crate::engine::process::lost_its_container;
-use crate::guard::logs;
-use crate::guard::spec::{AttemptDir, ExitRecord};
 
 /// What Flink's CLI prints when an `execute()` has succeeded.
 const SUBMITTED: &str = "Job has been submitted with JobID";

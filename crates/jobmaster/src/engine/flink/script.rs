@@ -4,12 +4,12 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use flink_rest::jar::Script;
+use job_guard::spec::AttemptDir;
 use records::record::{Exit, Job};
 
 use super::conf::Setting;
 use super::installations::plugin_has_class;
 use crate::engine::failure;
-use crate::guard::spec::AttemptDir;
 
 /// The end of the name of a script's first job, if further steps wait for that job.
 pub(crate) const FIRST_OF_SEVERAL: &str = " (step 1)";

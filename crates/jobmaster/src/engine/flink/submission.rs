@@ -9,6 +9,8 @@ use std::time::Duration;
 use flink_rest::cluster::{Cluster, ClusterError, is_failed_submission, root_cause};
 use flink_rest::jar::{Script, with_libraries};
 use flink_rest::startable::check_class_name;
+use job_guard::logs;
+use job_guard::spec::{AttemptDir, ExitRecord, Spec};
 use records::jobs::LaunchSettings;
 use records::record::{Exit, secret_reference};
 use serde_json::{Map, Value, json};
@@ -18,8 +20,6 @@ use super::super::process::{LaunchError, Start, find_program};
 use super::restore::{MODE_KEYS, Restore};
 use super::{Flink, client_tls, conf, script};
 use crate::config::limits::CAUSE_BYTES;
-use crate::guard::logs;
-use crate::guard::spec::{AttemptDir, ExitRecord, Spec};
 
 /// Flink's key for a fixed job id.
 const JOB_ID: &str = "$internal.pipeline.job-id";

@@ -21,11 +21,11 @@ use std::path::{Path, PathBuf};
 
 use flink_rest::jar::{Archive, Manifest};
 use flink_rest::startable::{MAX_ARGUMENT_BYTES, check_class_name};
+use job_guard::spec::AttemptDir;
 use records::record::Exit;
 
 use super::failure;
 use crate::config::HostConfig;
-use crate::guard::spec::AttemptDir;
 
 /// The file in an attempt's directory that lists the `Class-Path` entries that were not found.
 const MISSING_ENTRIES: &str = "missing-class-path";

@@ -9,6 +9,8 @@
 use std::time::Duration;
 
 use cluster_member::{flink_leader, now_ms};
+use job_guard::control::Order;
+use job_guard::spec::{AttemptDir, ExitRecord, Spec};
 use records::applications::report;
 use records::jobs::{KILLED, RECOVERY_REFUSED, created, may_restart_unstarted};
 use records::record::{Exit, Job, JobState, SnapshotAction};
@@ -23,8 +25,6 @@ use crate::engine::failure;
 use crate::engine::flink::application::{client, log, store_ca};
 use crate::engine::flink::script::{self, Status};
 use crate::engine::flink::{Flink, PERIOD};
-use crate::guard::control::Order;
-use crate::guard::spec::{AttemptDir, ExitRecord, Spec};
 use crate::job::master::{JobMaster, JobProgress, is_programs_own, not_started};
 use crate::job::stop_reason::StopReason;
 use crate::state::kept::RunningAttempt;

@@ -5,6 +5,7 @@ use flink_rest::cluster::ClusterError;
 use flink_rest::mask::Mask;
 use futures_util::FutureExt as _;
 use futures_util::future::BoxFuture;
+use job_guard::spec::{AttemptDir, ExitRecord};
 use records::jobs::{adopt, created, main_ended, submit};
 use records::record::{Exit, Job};
 use rustix::process::Signal;
@@ -19,7 +20,6 @@ use crate::engine::flink::submission::{could_not_reach, has_no_java, judge, refu
 use crate::engine::flink::{Flink, PERIOD};
 use crate::engine::process::{Start, lost_its_container};
 use crate::engine::secrets::hidden_settings;
-use crate::guard::spec::{AttemptDir, ExitRecord};
 use crate::job::master::{JobMaster, JobProgress, not_started};
 use crate::job::stop_reason::StopReason;
 use crate::supervisor::attempt::Attempt;

@@ -13,11 +13,11 @@ use std::io;
 use std::os::unix::fs::{DirBuilderExt as _, MetadataExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 
+use job_guard::remove::remove_tree;
 use records::JobId;
 use records::record::{Job, TaskManager};
 use serde::{Deserialize, Serialize};
 
-use crate::guard::remove::remove_tree;
 use crate::supervisor::work_dir::{job_dirs, write_durably};
 
 const ROOT: &str = "flink-local";

@@ -1,13 +1,13 @@
 //! Reads from the output of a JobManager or a TaskManager why it has exited, or why main() has failed.
 
 use flink_rest::cluster::root_cause;
+use job_guard::logs;
+use job_guard::spec::{AttemptDir, ExitRecord};
 use records::jobs::KILLED;
 use records::record::Exit;
 use rustix::process::Signal;
 
 use crate::engine::flink::submission::refused;
-use crate::guard::logs;
-use crate::guard::spec::{AttemptDir, ExitRecord};
 
 /// How many of the last lines of output are searched.
 const SEARCHED_LINES: usize = 5000;

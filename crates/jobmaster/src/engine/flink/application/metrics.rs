@@ -11,10 +11,10 @@ use std::path::Path;
 use std::time::Duration;
 
 use cluster_member::node_api::MAX_FLINK_METRICS_BYTES;
+use job_guard::spec::AttemptDir;
 
 use crate::engine::flink::conf::Setting;
 use crate::engine::flink::installations::plugin_has_class;
-use crate::guard::spec::AttemptDir;
 
 const NAME: &str = "metastore";
 const ENABLED_KEY: &str = "metrics.reporter.metastore.enabled";

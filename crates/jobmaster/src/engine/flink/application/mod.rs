@@ -19,6 +19,9 @@ use std::path::{Path, PathBuf};
 
 use flink_rest::cluster::Cluster;
 use flink_rest::startable::check_class_name;
+use job_guard::extras::{Extras, Secrets};
+use job_guard::sandbox::open_without_links;
+use job_guard::spec::{AttemptDir, Spec};
 use records::JobId;
 use records::applications::{job_manager_process, task_manager_process};
 use records::record::Job;
@@ -35,9 +38,6 @@ use crate::engine::confine::Grants;
 use crate::engine::failure;
 use crate::engine::process::{LaunchError, Start, find_program};
 use crate::engine::secrets::hidden_settings;
-use crate::guard::extras::{Extras, Secrets};
-use crate::guard::sandbox::open_without_links;
-use crate::guard::spec::{AttemptDir, Spec};
 use crate::sandbox::state::StateAccess;
 
 const LOG_DIR: &str = "flink-log";

@@ -9,11 +9,11 @@ use std::path::Path;
 use std::time::Duration;
 use std::{fs, io};
 
+use job_guard::spec::AttemptDir;
 use tokio::time::sleep;
 
 use super::ApplicationHost;
 use crate::blocking::blocking;
-use crate::guard::spec::AttemptDir;
 
 /// The name of the copy in the attempt's launch directory.
 pub(super) const COPY: &str = "store-ca.pem";

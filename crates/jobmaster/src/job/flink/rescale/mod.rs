@@ -10,6 +10,7 @@ use std::time::Duration;
 
 use cluster_member::now_ms;
 use flink_rest::cluster::ClusterError;
+use job_guard::spec::AttemptDir;
 use records::keys::JobKey;
 use records::progress::VertexReading;
 use records::record::{Job, JobScaling};
@@ -21,7 +22,6 @@ use self::advice::{Advice, Advisor};
 use self::slots::Supply;
 use super::vertices::VertexReader;
 use crate::engine::flink::{Flink, PERIOD};
-use crate::guard::spec::AttemptDir;
 use crate::job::master::JobMaster;
 
 /// How often Flink is asked while no rescale is in progress.

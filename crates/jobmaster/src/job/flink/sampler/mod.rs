@@ -8,6 +8,7 @@ use std::time::Duration;
 
 use cluster_member::now_ms;
 use flink_rest::cluster::ClusterError;
+use job_guard::spec::AttemptDir;
 use records::jobs::report_problems;
 use records::keys::JobKey;
 use records::progress::{Judge, Meter, OperatorSample, Reading, Sample, root_cause};
@@ -22,7 +23,6 @@ use super::vertices::{VertexReader, add_subtask_times};
 use crate::blocking::blocking;
 use crate::engine::flink::Flink;
 use crate::engine::flink::application::log;
-use crate::guard::spec::AttemptDir;
 use crate::job::master::JobMaster;
 
 /// A JobManager fetches metrics from its TaskManagers when it is asked for some, if its own are more than 10 seconds old.

@@ -5,6 +5,7 @@ use std::fs;
 use std::path::Path;
 use std::time::Duration;
 
+use job_guard::spec::Spec;
 use serde::{Deserialize, Serialize};
 
 use super::helper::{Helper, Task};
@@ -13,7 +14,6 @@ use crate::config::NodeOptions;
 use crate::engine::flink::application::{ApplicationHost, FOREGROUND, Kind};
 use crate::engine::flink::submission::CONFIGURATION;
 use crate::engine::process::find_program;
-use crate::guard::spec::Spec;
 use crate::sandbox::inherited_variables;
 
 /// Runs a script with a function in place of `exec`, which writes the JVM's command and environment to files.

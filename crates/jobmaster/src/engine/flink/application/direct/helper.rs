@@ -5,6 +5,11 @@ use std::io;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
+use job_guard::control::Order;
+use job_guard::logs;
+use job_guard::remove::remove_tree;
+use job_guard::spec::{ATTEMPT_VERSION, AttemptDir, Limits, Spec};
+use job_guard::tree::MARK;
 use tokio::time::timeout;
 
 use crate::blocking::blocking;
@@ -14,11 +19,6 @@ use crate::engine::flink::application::{ApplicationHost, Kind, log4j, script_var
 use crate::engine::flink::conf::{self, Setting};
 use crate::engine::flink::submission::{PRIVATE_CONFIGURATION, configuration};
 use crate::engine::locale;
-use crate::guard::control::Order;
-use crate::guard::logs;
-use crate::guard::remove::remove_tree;
-use crate::guard::spec::{ATTEMPT_VERSION, AttemptDir, Limits, Spec};
-use crate::guard::tree::MARK;
 use crate::sandbox::Sandbox;
 use crate::supervisor::attempt::Attempt;
 use crate::supervisor::pipes::{GuardPipes, RightToRun};

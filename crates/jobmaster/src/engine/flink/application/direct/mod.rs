@@ -23,6 +23,8 @@ use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
+use job_guard::remove::remove_tree;
+use job_guard::spec::Spec;
 use records::JobId;
 use records::record::Job;
 
@@ -31,8 +33,6 @@ use self::command::Command;
 use super::{ApplicationHost, Kind, Member};
 use crate::blocking::blocking;
 use crate::config::NodeOptions;
-use crate::guard::remove::remove_tree;
-use crate::guard::spec::Spec;
 use crate::supervisor::work_dir::write_durably;
 
 const CACHE: &str = "flink-cache";

@@ -26,7 +26,6 @@ use std::io::{self, Write};
 use std::os::unix::fs::DirBuilderExt as _;
 use std::path::{Path, PathBuf};
 
-use records::record::Usage;
 use rustix::fs::{FallocateFlags, FlockOperation, fallocate, flock};
 use rustix::io::Errno;
 use rustix::process::Pid;
@@ -62,10 +61,12 @@ pub enum Isolation {
 }
 
 /// Environment variable that gives the guard the soft descriptor limit that the node had before it raised its own.
-pub(crate) const SOFT_OPEN_FILES_ENV: &str = "JOB_GUARD_SOFT_OPEN_FILES";
+#[doc(hidden)]
+pub const SOFT_OPEN_FILES_ENV: &str = "JOB_GUARD_SOFT_OPEN_FILES";
 
 /// Environment variable that names the only isolation that the guard may use.
-pub(crate) const ISOLATION_ENV: &str = "JOB_GUARD_ISOLATION";
+#[doc(hidden)]
+pub const ISOLATION_ENV: &str = "JOB_GUARD_ISOLATION";
 
 /// Resource limits of an attempt. `None` keeps the limit that the JobMaster process was started with.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
@@ -183,7 +184,7 @@ impl ExitRecord {
             signal,
             error,
             started_at_ms,
-            ended_at_ms: cluster_member::now_ms(),
+            ended_at_ms: crate::control::now_ms(),
         }
     }
 
@@ -191,6 +192,17 @@ impl ExitRecord {
     pub fn is_success(&self) -> bool {
         self.cause == Cause::Exited && self.code == Some(0)
     }
+}
+
+/// What the processes of an attempt have used, as far as that is known.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy, Default, Serialize, Deserialize)]
+#[serde(default, rename_all = "kebab-case")]
+pub struct Usage {
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub peak_memory_bytes: Option<u64>,
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub cpu_time_ms: Option<u64>,
 }
 
 /// The content of `exit.json`.
@@ -233,33 +245,39 @@ impl AttemptDir {
     }
 
     /// Directory of the files that the program needs only while it runs.
-    pub(crate) fn launch_dir(&self) -> PathBuf {
+    #[doc(hidden)]
+    pub fn launch_dir(&self) -> PathBuf {
         self.path.join("launch")
     }
 
     /// A sandboxed program's temporary directory.
-    pub(crate) fn tmp_dir(&self) -> PathBuf {
+    #[doc(hidden)]
+    pub fn tmp_dir(&self) -> PathBuf {
         self.path.join("tmp")
     }
 
     /// The directory of a sandboxed program's created file. It cannot write to the attempt's directory itself.
-    pub(crate) fn signal_dir(&self) -> PathBuf {
+    #[doc(hidden)]
+    pub fn signal_dir(&self) -> PathBuf {
         self.path.join("signal")
     }
 
     /// The mount point on which a sandbox's root file system is assembled.
-    pub(crate) fn root_dir(&self) -> PathBuf {
+    #[doc(hidden)]
+    pub fn root_dir(&self) -> PathBuf {
         self.path.join("root")
     }
 
     /// Records temporary directories outside this one. Call it before they are created.
-    pub(crate) fn note_external_dirs(&self, dirs: &BTreeSet<PathBuf>) -> io::Result<()> {
+    #[doc(hidden)]
+    pub fn note_external_dirs(&self, dirs: &BTreeSet<PathBuf>) -> io::Result<()> {
         if dirs.is_empty() { Ok(()) } else { self.write_unsynced(EXTERNAL_DIRS, dirs) }
     }
 
     /// Deletes [`Self::launch_dir`] and the temporary files. What is left inside this directory after a failure is
     /// deleted with the attempt's output.
-    pub(crate) fn remove_launch_files(&self) {
+    #[doc(hidden)]
+    pub fn remove_launch_files(&self) {
         let _ = remove_tree(&self.launch_dir());
         self.remove_temporary_files();
     }
@@ -319,7 +337,8 @@ impl AttemptDir {
 
     /// Returns the PID of the guard that holds the lock. It is trusted only if that process has this directory on its
     /// command line.
-    pub(crate) fn running_guard(&self) -> Option<Pid> {
+    #[doc(hidden)]
+    pub fn running_guard(&self) -> Option<Pid> {
         let pid = self.holder()?;
         let command = fs::read(format!("/proc/{pid}/cmdline")).ok()?;
         let is_ours = command.split(|b| *b == 0).any(|arg| arg == self.path.as_os_str().as_encoded_bytes());
@@ -332,7 +351,8 @@ impl AttemptDir {
     }
 
     /// Not synced: only the guard that is about to start reads it.
-    pub(crate) fn write_sandbox(&self, plan: &Plan) -> io::Result<()> {
+    #[doc(hidden)]
+    pub fn write_sandbox(&self, plan: &Plan) -> io::Result<()> {
         fs::write(self.path.join(SANDBOX), serde_json::to_vec(plan)?)
     }
 
@@ -346,7 +366,8 @@ impl AttemptDir {
     }
 
     /// Like [`Self::read_exit`], with what the attempt has used.
-    pub(crate) fn read_end(&self) -> Result<Option<(ExitRecord, Usage)>, String> {
+    #[doc(hidden)]
+    pub fn read_end(&self) -> Result<Option<(ExitRecord, Usage)>, String> {
         Ok(self.read(EXIT)?.map(|ExitFile { exit, usage }| (exit, usage)))
     }
 

@@ -12,10 +12,10 @@ use super::landlock::Ruleset;
 use super::{Credentials, seccomp};
 
 /// The step that failed, and its error.
-pub(in crate::guard) type Failure = (&'static str, io::Error);
+pub(crate) type Failure = (&'static str, io::Error);
 
 /// The restrictions of a job's processes, prepared so that applying them does not allocate.
-pub(in crate::guard) struct Restriction {
+pub(crate) struct Restriction {
     user: Option<(Uid, Gid, Vec<Gid>)>,
     ruleset: Option<Ruleset>,
     filters_calls: bool,
@@ -31,7 +31,7 @@ impl Restriction {
     }
 
     /// Restricts the calling process, which must have one thread. A change of user clears its parent-death signal.
-    pub(in crate::guard) fn apply(&self) -> Result<(), Failure> {
+    pub(crate) fn apply(&self) -> Result<(), Failure> {
         let failed = |step: &'static str| move |error: rustix::io::Errno| (step, io::Error::from(error));
         // A signal to the job's own process group would reach the guard, even from inside a PID namespace.
         setsid().map_err(failed("start a session"))?;

@@ -1,11 +1,17 @@
 //! Defines the commands that a JobMaster process sends to a job guard: one short line each, on the guard's stdin.
 
-use std::time::Duration;
+use std::time::{Duration, UNIX_EPOCH};
 
 use rustix::time::{ClockId, clock_gettime};
 
 /// The environment variable with the path of the FIFO that is the guard's stdin. With it, the guard outlives its parent.
-pub(crate) const CONTROL_ENV: &str = "JOB_GUARD_CONTROL";
+#[doc(hidden)]
+pub const CONTROL_ENV: &str = "JOB_GUARD_CONTROL";
+
+/// Returns the wall-clock time in Unix milliseconds. No deadline depends on it.
+pub(crate) fn now_ms() -> u64 {
+    UNIX_EPOCH.elapsed().map_or(0, |since| since.as_millis() as u64)
+}
 
 /// A point on CLOCK_BOOTTIME, which counts while the host is suspended and never goes back.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
@@ -32,12 +38,14 @@ impl Boottime {
     }
 
     /// Creates a point from milliseconds since boot.
-    pub(crate) fn from_ms(ms: u64) -> Self {
+    #[doc(hidden)]
+    pub fn from_ms(ms: u64) -> Self {
         Self(ms.saturating_mul(1_000_000))
     }
 
     /// Returns the whole milliseconds since boot.
-    pub(crate) fn as_ms(self) -> u64 {
+    #[doc(hidden)]
+    pub fn as_ms(self) -> u64 {
         self.0 / 1_000_000
     }
 

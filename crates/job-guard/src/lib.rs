@@ -24,17 +24,22 @@
 //!
 //! The guard has no async runtime, and sleeps between events. It is single-threaded until init exists. Then two threads
 //! write the output, which a slow disk may block, and a third samples the memory if no control group limits it.
+//!
+//! Items that are hidden in this documentation serve the crate `jobmaster`, and are not offered to other programs.
 
 pub mod cgroup;
 pub mod control;
 mod events;
-pub(crate) mod extras;
+#[doc(hidden)]
+pub mod extras;
 mod init;
 mod isolation;
 pub mod logs;
 mod memory;
-pub(crate) mod remove;
-pub(crate) mod sandbox;
+#[doc(hidden)]
+pub mod remove;
+#[doc(hidden)]
+pub mod sandbox;
 pub mod spec;
 mod sys;
 pub mod tree;
@@ -55,9 +60,8 @@ use control::{Boottime, CONTROL_ENV, Order};
 use events::{Event, Events};
 use init::InitReport;
 use memory::MemoryWatch;
-use records::record::Usage;
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, wait};
-use spec::{AttemptDir, Cause, ExitRecord, Spec};
+use spec::{AttemptDir, Cause, ExitRecord, Spec, Usage};
 use tree::{JOB_MARK, kill_of_job};
 
 /// How long to keep killing leftover processes before giving up.
@@ -68,8 +72,16 @@ const OUTPUT_GRACE: Duration = Duration::from_secs(2);
 /// Pause between two rounds of killing.
 const KILL_PAUSE: Duration = Duration::from_millis(5);
 
+/// Removes from the pending output what can be written, and returns it with secrets masked. The flag marks the stream's end.
+#[doc(hidden)]
+pub type Mask = Box<dyn Fn(&mut Vec<u8>, bool) -> Vec<u8>>;
+/// Creates the mask for these keys and values.
+#[doc(hidden)]
+pub type NewMask = fn(&[(String, String)]) -> Mask;
+
 /// Runs `guard ATTEMPT_DIR DEADLINE_NS`. `args` excludes the program name. The process must be single-threaded.
-pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
+#[doc(hidden)]
+pub fn main(args: impl IntoIterator<Item = OsString>, new_mask: NewMask) -> ExitCode {
     let args: Vec<_> = args.into_iter().collect();
     let deadline = args.get(1).and_then(|ns| ns.to_str()?.parse().ok()).map(Boottime::from_ns);
     let (2, Some(deadline)) = (args.len(), deadline) else {
@@ -78,7 +90,7 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
         );
         return ExitCode::from(2);
     };
-    match guard(PathBuf::from(&args[0]), deadline) {
+    match guard(PathBuf::from(&args[0]), deadline, new_mask) {
         Ok(()) => ExitCode::SUCCESS,
         Err(reason) => {
             eprintln!("guard: {reason}");
@@ -87,13 +99,13 @@ pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
     }
 }
 
-fn guard(dir: PathBuf, deadline: Boottime) -> Result<(), String> {
+fn guard(dir: PathBuf, deadline: Boottime, new_mask: NewMask) -> Result<(), String> {
     let dir = AttemptDir::at(dir);
     // Lock first: the holder of the lock owns the attempt.
     let lock = dir.lock().map_err(|e| format!("{}: {e}", dir.path().display()))?;
     let spec = dir.read_spec()?;
     detach().map_err(|e| format!("cannot detach: {e}"))?;
-    let started_at_ms = cluster_member::now_ms();
+    let started_at_ms = control::now_ms();
     let record = |cause, report: &InitReport| ExitRecord::new(&spec, cause, report, started_at_ms);
     let mut usage = Usage::default();
     let end = match kill_earlier_attempts(&spec, deadline) {
@@ -104,7 +116,7 @@ fn guard(dir: PathBuf, deadline: Boottime) -> Result<(), String> {
         }
         // The parent may have died before this guard took the lock, and its lease may be released already.
         Ok(()) if sys::is_hung_up(io::stdin().as_fd()) => record(Cause::ParentGone, &InitReport::Killed),
-        Ok(()) => match start(&dir, &spec, deadline) {
+        Ok(()) => match start(&dir, &spec, deadline, new_mask) {
             Ok(running) => {
                 let (cause, report, used) = running.supervise(&dir);
                 usage = used;
@@ -174,7 +186,7 @@ fn is_single_threaded() -> bool {
     std::fs::read_dir("/proc/self/task").map_or(true, |threads| threads.count() == 1)
 }
 
-fn start(dir: &AttemptDir, spec: &Spec, deadline: Boottime) -> Result<Running, String> {
+fn start(dir: &AttemptDir, spec: &Spec, deadline: Boottime, new_mask: NewMask) -> Result<Running, String> {
     if !is_single_threaded() {
         return Err("the guard has more than one thread before it forks: is _RJEM_MALLOC_CONF set?".into());
     }
@@ -203,26 +215,25 @@ fn start(dir: &AttemptDir, spec: &Spec, deadline: Boottime) -> Result<Running, S
     for (name, from) in [("stdout", out.0), ("stderr", err.0)] {
         let (path, limit, done) = (dir.path().to_path_buf(), spec.stream_limit_bytes, done.clone());
         std::thread::spawn(move || {
-            capture(&path, name, limit, from);
+            capture(&path, name, limit, from, &new_mask(&extras::hidden()));
             drop(done);
         });
     }
     Ok(Running { init, group, report: report.0, _alive: alive.1, events, memory, output_done })
 }
 
-fn capture(dir: &Path, name: &str, limit: u64, from: OwnedFd) {
+fn capture(dir: &Path, name: &str, limit: u64, from: OwnedFd, mask: &Mask) {
     let mut from = File::from(from);
     let mut log = logs::LogWriter::open(dir, name, limit);
-    let (mut buffer, mut pending, mask) = (vec![0; 64 * 1024], Vec::new(), extras::mask());
+    let (mut buffer, mut pending) = (vec![0; 64 * 1024], Vec::new());
     loop {
         match from.read(&mut buffer) {
             Err(e) if e.kind() == io::ErrorKind::Interrupted => {}
-            Ok(0) | Err(_) => return log.write(&mask.take(&mut pending, true)),
+            Ok(0) | Err(_) => return log.write(&mask(&mut pending, true)),
             // On a full disk the output is dropped, so that the program never blocks on a write.
-            Ok(n) if mask.is_empty() => log.write(&buffer[..n]),
             Ok(n) => {
                 pending.extend_from_slice(&buffer[..n]);
-                log.write(&mask.take(&mut pending, false));
+                log.write(&mask(&mut pending, false));
             }
         }
     }

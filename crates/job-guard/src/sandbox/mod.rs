@@ -21,12 +21,12 @@ use super::spec::{Isolation, Spec};
 use super::sys;
 
 /// Environment variable that requires the guard to apply the attempt's [`Plan`].
-pub(crate) const SANDBOX_ENV: &str = "JOB_GUARD_SANDBOX";
+pub const SANDBOX_ENV: &str = "JOB_GUARD_SANDBOX";
 
 /// The sandbox of one attempt.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(deny_unknown_fields)]
-pub(crate) struct Plan {
+pub struct Plan {
     /// The job's file system; `None` keeps the host's.
     pub root: Option<Root>,
     /// The only paths that the job may open, enforced by Landlock on the host's file system.
@@ -43,7 +43,7 @@ pub(crate) struct Plan {
 
 /// A root file system that holds only what is listed here. Each path is the same inside and outside.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Root {
+pub struct Root {
     /// An empty directory on which the file system is assembled.
     pub staging: PathBuf,
     /// The directory that becomes `/tmp` and `/var/tmp`.
@@ -58,7 +58,7 @@ pub(crate) struct Root {
 
 /// A file or directory of the host that the job sees.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Bind {
+pub struct Bind {
     pub path: PathBuf,
     pub is_writable: bool,
     /// True for a directory that another job could replace with a link after the node has checked it.
@@ -67,7 +67,7 @@ pub(crate) struct Bind {
 }
 
 /// Opens a directory by its absolute path, and fails if any part of that is a symbolic link.
-pub(crate) fn open_without_links(path: &Path) -> rustix::io::Result<OwnedFd> {
+pub fn open_without_links(path: &Path) -> rustix::io::Result<OwnedFd> {
     let flags = OFlags::PATH | OFlags::DIRECTORY | OFlags::NOFOLLOW | OFlags::CLOEXEC;
     let root = open("/", flags, Mode::empty())?;
     path.iter().skip(1).try_fold(root, |parent, name| openat(parent, name, flags, Mode::empty()))
@@ -75,7 +75,7 @@ pub(crate) fn open_without_links(path: &Path) -> rustix::io::Result<OwnedFd> {
 
 /// A user and its groups.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct Credentials {
+pub struct Credentials {
     pub uid: u32,
     pub gid: u32,
     pub groups: Vec<u32>,

@@ -36,7 +36,8 @@ impl Outside {
 
 impl Isolation {
     /// Every isolation, strongest first.
-    pub(crate) const ALL: [Self; 3] = [Self::Namespace, Self::UserNamespace, Self::Subreaper];
+    #[doc(hidden)]
+    pub const ALL: [Self; 3] = [Self::Namespace, Self::UserNamespace, Self::Subreaper];
 
     /// Returns the name that `engine.process.isolation` uses.
     pub fn as_str(self) -> &'static str {

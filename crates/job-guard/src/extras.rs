@@ -5,8 +5,6 @@ use std::collections::BTreeMap;
 use std::ffi::OsString;
 use std::process::Command;
 
-use flink_rest::mask::Mask;
-
 const CPU_MILLIS: &str = "JOB_GUARD_CPU_MILLIS";
 /// The prefix keeps a name such as `LD_PRELOAD` from taking effect in the guard, which is outside the sandbox.
 const SECRET_PREFIX: &str = "JOB_GUARD_SECRET_";
@@ -14,11 +12,11 @@ const SECRET_PREFIX: &str = "JOB_GUARD_SECRET_";
 const HIDDEN_PREFIX: &str = "JOB_GUARD_HIDDEN_";
 
 /// The values of an attempt's secrets, by their names.
-pub(crate) type Secrets = BTreeMap<String, Vec<u8>>;
+pub type Secrets = BTreeMap<String, Vec<u8>>;
 
 /// An attempt's settings beyond its spec. It has no `Debug`, because of the secrets.
 #[derive(Default)]
-pub(crate) struct Extras {
+pub struct Extras {
     pub cpu_millis: Option<u64>,
     pub secret_variables: BTreeMap<String, String>,
     /// The keys and values of the settings to hide in the output.
@@ -46,12 +44,12 @@ pub(super) fn cpu_millis() -> Option<u64> {
     std::env::var(CPU_MILLIS).ok()?.parse().ok()
 }
 
-/// Returns the mask for the program's output.
-pub(super) fn mask() -> Mask {
+/// Returns the keys and values to hide in the program's output.
+pub(super) fn hidden() -> Vec<(String, String)> {
     let variables = (0..).map_while(|at| std::env::var(format!("{HIDDEN_PREFIX}{at}")).ok());
     let settings =
         variables.filter_map(|text| text.split_once('\n').map(|(key, value)| (key.into(), value.into())));
-    Mask::new(&settings.collect::<Vec<_>>())
+    settings.collect()
 }
 
 /// Replaces this guard's own variables with the program's secrets.

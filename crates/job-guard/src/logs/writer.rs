@@ -63,7 +63,7 @@ impl LogWriter {
 
     /// Appends to the stream, starting new segments as needed. An incomplete line is readable at once.
     pub fn write(&mut self, mut bytes: &[u8]) {
-        let now_ms = cluster_member::now_ms();
+        let now_ms = crate::control::now_ms();
         while !bytes.is_empty() {
             if self.file.is_none() || self.is_full() {
                 self.start_segment(self.end());

@@ -24,7 +24,7 @@ const CONTROL_SUBGROUP: &str = ".control";
 const EXIT_CGROUP: &str = "219";
 
 /// Enables the controllers that this process's v2 group has. The error says why jobs cannot use them.
-pub(crate) fn enable_controllers() -> Result<(), String> {
+pub fn enable_controllers() -> Result<(), String> {
     let Some(group) = own_hierarchies().into_iter().find(|it| it.version == Version::Two) else {
         return Ok(());
     };
@@ -58,7 +58,7 @@ pub(crate) fn enable_controllers() -> Result<(), String> {
 /// Lets systemd start the next process while jobs remain in the unit's group. Before version 254 it has no
 /// `DelegateSubgroup`, and starts it in that group, which the kernel rejects while the group has enabled controllers.
 /// Call it from `ExecStopPost`.
-pub(crate) fn disable_controllers() -> io::Result<()> {
+pub fn disable_controllers() -> io::Result<()> {
     let own = own_hierarchies().into_iter().find(|it| it.version == Version::Two).map(|it| it.directory);
     let Some(group) = own.as_deref().filter(|own| own.ends_with(CONTROL_SUBGROUP)).and_then(Path::parent)
     else {

@@ -70,7 +70,7 @@ fn hierarchies(mounts: &str, own: &str) -> Vec<Hierarchy> {
 
 /// Returns the lowest limits on memory, in bytes, and on CPU, in thousandths, that apply to this process and its jobs,
 /// such as those of its container.
-pub(crate) fn ceilings() -> (Option<u64>, Option<u64>) {
+pub fn ceilings() -> (Option<u64>, Option<u64>) {
     ceilings_of(&own_hierarchies())
 }
 

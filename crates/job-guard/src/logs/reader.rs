@@ -69,7 +69,7 @@ pub fn read(dir: &Path, name: &str, offset: i64, limit: usize) -> io::Result<Log
 
 /// Returns the offset from which a read has every line that was written at or after a time, even if that part was
 /// dropped. Returns `None` for output without a time index.
-pub(crate) fn offset_since(dir: &Path, name: &str, since_ms: u64) -> io::Result<Option<u64>> {
+pub fn offset_since(dir: &Path, name: &str, since_ms: u64) -> io::Result<Option<u64>> {
     // Before the index is read, which then covers all of these bytes.
     match end_of(&open_segments(dir, name)?) {
         0 => Ok(Some(0)),

@@ -12,12 +12,12 @@ use std::os::fd::OwnedFd;
 use std::path::PathBuf;
 use std::time::{Duration, Instant};
 
-use records::record::{Enforcement, Usage};
-
-pub(crate) use self::delegation::{disable_controllers, enable_controllers};
-pub(crate) use self::hierarchy::ceilings;
+#[doc(hidden)]
+pub use self::delegation::{disable_controllers, enable_controllers};
+#[doc(hidden)]
+pub use self::hierarchy::ceilings;
 use self::hierarchy::{Hierarchy, Version, own_hierarchies};
-use super::spec::Limits;
+use super::spec::{Limits, Usage};
 
 /// The period of a CPU quota in microseconds, which is the kernel's default.
 const CPU_PERIOD_US: u64 = 100_000;
@@ -189,10 +189,10 @@ impl Group {
             // A group that init could not join has used nothing.
             texts.filter_map(number).find(|number| *number > 0)
         };
-        let mut usage = Usage::default();
-        usage.peak_memory_bytes = read("memory.peak", "").or_else(|| read("memory.max_usage_in_bytes", ""));
-        usage.cpu_time_ms = read("cpu.stat", "usage_usec ").map(|micros| micros / 1000);
-        usage
+        Usage {
+            peak_memory_bytes: read("memory.peak", "").or_else(|| read("memory.max_usage_in_bytes", "")),
+            cpu_time_ms: read("cpu.stat", "usage_usec ").map(|micros| micros / 1000),
+        }
     }
 
     /// Kills all members atomically, including those being forked. Does nothing if the kernel lacks `cgroup.kill`.
@@ -215,8 +215,9 @@ impl Drop for Group {
     }
 }
 
-/// Finds out how the limits of jobs are enforced, by creating a group with limits.
-pub(crate) fn enforcement() -> Enforcement {
+/// Finds out how the limits on memory and on CPUs are enforced, by creating a group with limits.
+#[doc(hidden)]
+pub fn enforcement() -> (String, String) {
     let limits = Limits { memory_bytes: Some(1 << 30), ..Limits::default() };
     let group = Group::with_cpus(&format!("probe-{:016x}", rand::random::<u64>()), limits, Some(10));
     let name = |version: Option<Version>, otherwise: &str| match version {
@@ -224,9 +225,7 @@ pub(crate) fn enforcement() -> Enforcement {
         Some(Version::Memory1 | Version::Pids1 | Version::Cpu1) => "cgroup-v1".to_owned(),
         None => otherwise.to_owned(),
     };
-    let mut enforcement = Enforcement::default();
-    (enforcement.memory, enforcement.cpu) = (name(group.memory_by, "sampling"), name(group.cpu_by, "none"));
-    enforcement
+    (name(group.memory_by, "sampling"), name(group.cpu_by, "none"))
 }
 
 /// Removes the groups that killed guards left behind. The kernel rejects the removal of a group that has processes. A

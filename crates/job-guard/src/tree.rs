@@ -20,7 +20,8 @@ pub const JOB_MARK: &str = "METASTORE_JOB";
 
 /// The group ids of attempts that run as another user without a mount namespace. Distributions and systemd assign none
 /// of them.
-pub(crate) const ATTEMPT_GROUPS: Range<u32> = 0x7000_0000..0x7F00_0000;
+#[doc(hidden)]
+pub const ATTEMPT_GROUPS: Range<u32> = 0x7000_0000..0x7F00_0000;
 
 /// Pause between two rounds of killing.
 const PAUSE: Duration = Duration::from_millis(10);
@@ -105,7 +106,8 @@ pub fn kill_marked(mark: &str, within: Duration) -> bool {
 }
 
 /// Like [`kill_marked`], but spares the processes whose marker is one of `spared`.
-pub(crate) fn kill_marked_except(mark: &str, spared: &[String], within: Duration) -> bool {
+#[doc(hidden)]
+pub fn kill_marked_except(mark: &str, spared: &[String], within: Duration) -> bool {
     let entry = format!("{MARK}={mark}");
     let spared: HashSet<Vec<u8>> = spared.iter().map(|mark| format!("{MARK}={mark}").into_bytes()).collect();
     kill_all(&|variable| variable.starts_with(entry.as_bytes()) && !spared.contains(variable), within)

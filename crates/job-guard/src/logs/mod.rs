@@ -15,14 +15,13 @@ mod segments;
 mod times;
 mod writer;
 
-pub(crate) use reader::offset_since;
+#[doc(hidden)]
+pub use reader::offset_since;
 pub use reader::{LogChunk, last_lines, read};
 pub use writer::LogWriter;
 
-#[doc(hidden)]
-pub use crate::compat::LogPiece;
-
 /// The optional directory, beside a stream's files, that gets a hard link to each of them.
-pub(crate) const SHIPPED: &str = "shipped";
+#[doc(hidden)]
+pub const SHIPPED: &str = "shipped";
 /// Default bytes kept of a stream.
 pub const STREAM_LIMIT_BYTES: u64 = 64 * 1024 * 1024;

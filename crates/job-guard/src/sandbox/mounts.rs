@@ -13,7 +13,7 @@ use rustix::fs::Mode;
 use rustix::process::{pivot_root, umask};
 
 use super::{Bind, Root, open_without_links};
-use crate::guard::sys::{detach_mount, mount, unshare_ipc};
+use crate::sys::{detach_mount, mount, unshare_ipc};
 
 /// The paths of the job's temporary directory.
 const TMP: [&str; 2] = ["/tmp", "/var/tmp"];

@@ -1,0 +1,17 @@
+//! Runs the job guard of the crate `job-guard`, with the mask that hides secrets in Flink's output.
+
+use std::ffi::OsString;
+use std::process::ExitCode;
+
+use flink_rest::mask::Mask;
+
+#[doc(hidden)]
+pub use crate::compat::guard_paths::*;
+
+/// Runs `guard ATTEMPT_DIR DEADLINE_NS`. `args` excludes the program name. The process must be single-threaded.
+pub fn main(args: impl IntoIterator<Item = OsString>) -> ExitCode {
+    job_guard::main(args, |settings| {
+        let mask = Mask::new(settings);
+        Box::new(move |pending, has_ended| mask.take(pending, has_ended))
+    })
+}
