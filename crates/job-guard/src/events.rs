@@ -1,17 +1,13 @@
-//! Waits for the job guard's next event: a command, the exit of its parent or of init, or the deadline. The timer also
-//! counts while the host is suspended, and a deadline that passed while the guard was stopped fires at once.
+//! Waits for the job guard's next event: a command, the exit of its parent or of init, or the deadline.
 
 use std::collections::VecDeque;
 use std::io;
 use std::os::fd::{AsFd, OwnedFd};
-use std::time::Duration;
 
 use rustix::process::{Pid, PidfdFlags, pidfd_open};
-use rustix::time::{
-    Itimerspec, TimerfdClockId, TimerfdFlags, TimerfdTimerFlags, Timespec, timerfd_create, timerfd_settime,
-};
 
-use super::control::{Boottime, Order};
+use super::control::Order;
+use super::deadline::Deadline;
 use super::sys;
 
 /// An event that wakes the guard.
@@ -30,44 +26,27 @@ pub enum Event {
 /// The event sources of one attempt.
 pub struct Events {
     init: OwnedFd,
-    timer: OwnedFd,
-    deadline: Boottime,
     orders: Orders,
 }
 
 impl Events {
-    /// Watches `init` and the deadline, and reads commands from stdin.
-    pub fn new(init: Pid, deadline: Boottime) -> io::Result<Self> {
-        let timer = timerfd_create(TimerfdClockId::Boottime, TimerfdFlags::CLOEXEC)?;
-        let init = pidfd_open(init, PidfdFlags::empty())?;
-        let mut events = Self { init, timer, deadline, orders: Orders::default() };
-        events.set_deadline(deadline);
-        Ok(events)
-    }
-
-    /// Replaces the deadline and rearms the timer.
-    pub fn set_deadline(&mut self, deadline: Boottime) {
-        self.deadline = deadline;
-        let at = Duration::from_nanos(deadline.as_ns());
-        let zero = Timespec { tv_sec: 0, tv_nsec: 0 };
-        let value = Timespec { tv_sec: at.as_secs() as i64, tv_nsec: i64::from(at.subsec_nanos()) };
-        let value = Itimerspec { it_interval: zero, it_value: value };
-        // This cannot fail: both the timer and the time are valid.
-        let _ = timerfd_settime(&self.timer, TimerfdTimerFlags::ABSTIME, &value);
+    /// Watches `init`, and reads commands from stdin.
+    pub fn new(init: Pid) -> io::Result<Self> {
+        Ok(Self { init: pidfd_open(init, PidfdFlags::empty())?, orders: Orders::default() })
     }
 
     /// Waits for the next event. Init's exit has priority, so a program that exited by itself is recorded as such,
     /// however late the guard notices. The deadline has priority over commands, so a late renewal is ignored.
-    pub fn next(&mut self) -> Event {
+    pub fn next(&mut self, deadline: &Deadline) -> Event {
         loop {
             let stdin = io::stdin();
-            let wait = self.orders.is_empty() && !self.deadline.left().is_zero();
-            let of = [self.init.as_fd(), self.timer.as_fd(), stdin.as_fd()];
+            let wait = self.orders.is_empty() && !deadline.is_due();
+            let of = [self.init.as_fd(), deadline.as_fd(), stdin.as_fd()];
             let [exited, _, can_read] = sys::readable(of, wait);
             if exited {
                 return Event::InitExited;
             }
-            if self.deadline.left().is_zero() {
+            if deadline.is_due() {
                 return Event::DeadlineReached;
             }
             if let Some(order) = self.orders.next() {
@@ -123,6 +102,7 @@ impl Orders {
 #[cfg(test)]
 mod tests {
     use super::*;
+    use crate::control::Boottime;
 
     #[test]
     fn orders_are_read_however_they_are_cut_and_nonsense_is_passed_over() {

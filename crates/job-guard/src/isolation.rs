@@ -13,7 +13,7 @@ use super::cgroup::Limited;
 use super::spec::Isolation;
 use super::sys;
 
-/// How long init may take to report. The deadline is not enforced meanwhile, but the program has not started.
+/// How long init may take to report.
 const REPORT_WITHIN: Duration = Duration::from_secs(10);
 
 /// Init's report: the limits that its control groups enforce, as (memory, processes), or the step that failed.

@@ -9,6 +9,7 @@
 //! * The guard has a deadline on CLOCK_BOOTTIME. It gets the first one on its command line, and a later one over the
 //!   pipe after each acknowledged keep-alive. It kills the attempt at the deadline, or as soon as the pipe closes,
 //!   which happens however the parent dies.
+//! * If the guard cannot act, the kernel kills it at the deadline, and with it the attempt (`deadline`).
 //! * If the pipe is a FIFO that the node has named, the guard holds it open itself once the program runs. It then outlives
 //!   its parent until the deadline, and the node's next process can reattach.
 //! * The guard kills *init*. With a PID namespace, the kernel then kills every process in it before `wait` returns.
@@ -22,13 +23,14 @@
 //! * The guard holds a lock (flock) on the attempt's directory, and durably records how the attempt ended before it
 //!   exits.
 //!
-//! The guard has no async runtime, and sleeps between events. It is single-threaded until init exists. Then two threads
-//! write the output, which a slow disk may block, and a third samples the memory if no control group limits it.
+//! The guard has no async runtime, and sleeps between events. It is single-threaded until init exists. Then other threads
+//! write to the disk, which may block them, and one samples the memory if no control group limits it.
 //!
 //! Items that are hidden in this documentation serve the crate `jobmaster`, and are not offered to other programs.
 
 pub mod cgroup;
 pub mod control;
+mod deadline;
 mod events;
 #[doc(hidden)]
 pub mod extras;
@@ -57,9 +59,11 @@ use std::time::Duration;
 
 use cgroup::Group;
 use control::{Boottime, CONTROL_ENV, Order};
+use deadline::Deadline;
 use events::{Event, Events};
 use init::InitReport;
 use memory::MemoryWatch;
+use rustix::fs::{OFlags, fcntl_setfl};
 use rustix::process::{Pid, Signal, WaitOptions, kill_process, wait};
 use spec::{AttemptDir, Cause, ExitRecord, Spec, Usage};
 use tree::{JOB_MARK, kill_of_job};
@@ -137,7 +141,8 @@ fn guard(dir: PathBuf, deadline: Boottime, new_mask: NewMask) -> Result<(), Stri
 
 /// Opens the control pipe for writing, so that it does not close when the parent dies.
 fn hold_control_pipe() -> Option<File> {
-    File::options().write(true).open(std::env::var_os(CONTROL_ENV)?).ok()
+    // Its path is on a disk, which may hang.
+    std::env::var_os(CONTROL_ENV).and_then(|_| File::options().write(true).open("/proc/self/fd/0").ok())
 }
 
 fn remove_control_pipe() {
@@ -147,11 +152,11 @@ fn remove_control_pipe() {
 /// Kills the processes that earlier attempts of the job left on this host, under any owner. Without a namespace,
 /// processes survive if the guard is killed together with its parent.
 fn kill_earlier_attempts(spec: &Spec, deadline: Boottime) -> Result<(), String> {
-    let Some(mark) = spec.env.get(JOB_MARK).filter(|_| spec.attempt > 1) else { return Ok(()) };
-    if !kill_of_job(mark, TAKE_OVER_WITHIN) {
+    let mark = spec.env.get(JOB_MARK).filter(|_| spec.attempt > 1);
+    if mark.is_some_and(|mark| !kill_of_job(mark, TAKE_OVER_WITHIN)) {
         return Err("failed to kill a process of an earlier attempt on this host".into());
     }
-    if deadline <= Boottime::now() {
+    if deadline::due_before(deadline) <= Boottime::now() {
         return Err("the lease deadline passed before the attempt started".into());
     }
     Ok(())
@@ -176,6 +181,7 @@ struct Running {
     /// Closes when the guard dies. Init checks it, in case that happened before it set its parent-death signal.
     _alive: OwnedFd,
     events: Events,
+    deadline: Deadline,
     memory: MemoryWatch,
     output_done: Receiver<()>,
 }
@@ -199,6 +205,10 @@ fn start(dir: &AttemptDir, spec: &Spec, deadline: Boottime, new_mask: NewMask) -
     let ends = init::Ends { stdout: out.1, stderr: err.1, report: report.1, alive: alive.0 };
     let name = format!("{}-{}-{}", spec.job, spec.attempt, spec.epoch);
     let group = Group::with_cpus(&name, spec.limits, extras::cpu_millis());
+    // A read from the FIFO would otherwise update its access time, and wait for the journal of its file system.
+    let _ = fcntl_setfl(io::stdin(), OFlags::NOATIME);
+    let deadline =
+        Deadline::arm(deadline).map_err(|e| format!("failed to create the deadline's timers: {e}"))?;
     let init::Started { pid: init, isolation, limited, failed } =
         init::start(spec, sandbox.as_ref(), &ends, &group)?;
     // Close the guard's copies of init's ends, or it would never see end of file.
@@ -206,12 +216,16 @@ fn start(dir: &AttemptDir, spec: &Spec, deadline: Boottime, new_mask: NewMask) -
     let memory = MemoryWatch::default();
     let watched =
         spec.limits.not_enforced_by(limited).memory_bytes.map_or(Ok(()), |limit| memory.start(init, limit));
-    let _ = dir.note_guard(isolation, &failed);
-    let events = watched.and_then(|()| Events::new(init, deadline)).map_err(|e| {
+    let events = watched.and_then(|()| Events::new(init)).map_err(|e| {
         kill_all(init, &group);
         format!("failed to watch the program: {e}")
     })?;
     let (done, output_done) = mpsc::channel();
+    let (attempt, noted) = (dir.clone(), done.clone());
+    std::thread::spawn(move || {
+        let _ = attempt.note_guard(isolation, &failed);
+        drop(noted);
+    });
     for (name, from) in [("stdout", out.0), ("stderr", err.0)] {
         let (path, limit, done) = (dir.path().to_path_buf(), spec.stream_limit_bytes, done.clone());
         std::thread::spawn(move || {
@@ -219,7 +233,7 @@ fn start(dir: &AttemptDir, spec: &Spec, deadline: Boottime, new_mask: NewMask) -
             drop(done);
         });
     }
-    Ok(Running { init, group, report: report.0, _alive: alive.1, events, memory, output_done })
+    Ok(Running { init, group, report: report.0, _alive: alive.1, events, deadline, memory, output_done })
 }
 
 fn capture(dir: &Path, name: &str, limit: u64, from: OwnedFd, mask: &Mask) {
@@ -244,9 +258,11 @@ impl Running {
     fn supervise(mut self, dir: &AttemptDir) -> (Cause, InitReport, Usage) {
         let (mut ordered_to_stop, mut held_pipe) = (false, hold_control_pipe());
         let cause = loop {
-            match self.events.next() {
+            match self.events.next(&self.deadline) {
                 Event::Ordered(Order::Deadline(next)) => {
-                    self.events.set_deadline(next);
+                    if self.deadline.set(next).is_err() {
+                        break Cause::Deadline;
+                    }
                     if let Some(limit) = self.group.restore_limits() {
                         let _ = self.memory.start(self.init, limit);
                     }
@@ -255,7 +271,7 @@ impl Running {
                     ordered_to_stop = true;
                     // No node may reattach to a program that is stopping.
                     drop(held_pipe.take());
-                    remove_control_pipe();
+                    let _ = std::thread::Builder::new().spawn(remove_control_pipe);
                     let _ = kill_process(self.init, Signal::TERM);
                 }
                 Event::Ordered(Order::Kill) => break Cause::Cancelled,
@@ -265,6 +281,8 @@ impl Running {
                 Event::InitExited => break Cause::Exited,
             }
         };
+        let _ = kill_process(self.init, Signal::KILL);
+        drop(self.deadline);
         kill_all(self.init, &self.group);
         if self.memory.has_killed() || self.group.had_oom_kill() {
             let _ = dir.note_exceeded_memory();

@@ -86,6 +86,40 @@ pub fn terminate_namespace() {
     }
 }
 
+/// A timer on CLOCK_BOOTTIME, at whose expiry the kernel sends a signal to this process.
+pub struct SignalTimer(libc::timer_t);
+
+impl SignalTimer {
+    /// Creates a timer that is not armed.
+    pub fn new(signal: libc::c_int) -> io::Result<Self> {
+        // SAFETY: zero is valid for every field.
+        let mut event: libc::sigevent = unsafe { std::mem::zeroed() };
+        event.sigev_notify = libc::SIGEV_SIGNAL;
+        event.sigev_signo = signal;
+        let mut id = ptr::null_mut();
+        // SAFETY: both pointers are valid for the call.
+        check(unsafe { libc::timer_create(libc::CLOCK_BOOTTIME, &raw mut event, &raw mut id) })?;
+        Ok(Self(id))
+    }
+
+    /// Makes the timer expire once, at this time since boot.
+    pub fn set(&self, at: Duration) -> io::Result<()> {
+        // SAFETY: the struct has only integers, for which zero is valid.
+        let mut value: libc::itimerspec = unsafe { std::mem::zeroed() };
+        value.it_value.tv_sec = at.as_secs().try_into().map_err(io::Error::other)?;
+        value.it_value.tv_nsec = at.subsec_nanos().into();
+        // SAFETY: the timer exists, and the pointer is valid for the call.
+        check(unsafe { libc::timer_settime(self.0, libc::TIMER_ABSTIME, &raw const value, ptr::null_mut()) })
+    }
+}
+
+impl Drop for SignalTimer {
+    fn drop(&mut self) {
+        // SAFETY: the timer exists, and is not used again.
+        unsafe { libc::timer_delete(self.0) };
+    }
+}
+
 /// Which side of a fork this is.
 pub enum Forked {
     /// The parent, with the child's PID.

@@ -9,10 +9,10 @@ use std::path::{Path, PathBuf};
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
-use jobmaster::guard::control::{Boottime, Order};
-use jobmaster::guard::logs;
-use jobmaster::guard::spec::{ATTEMPT_VERSION, AttemptDir, Cause, ExitRecord, Isolation, Limits, Spec};
-use jobmaster::guard::tree::{JOB_MARK, MARK, kill_marked};
+use job_guard::control::{Boottime, Order};
+use job_guard::logs;
+use job_guard::spec::{ATTEMPT_VERSION, AttemptDir, Cause, ExitRecord, Isolation, Limits, Spec};
+use job_guard::tree::{JOB_MARK, MARK, children, kill_marked};
 use rustix::process::{Pid, Signal, kill_process};
 
 const BOUND: Duration = Duration::from_secs(20);
@@ -171,25 +171,40 @@ fn the_deadline_kills_and_keep_alives_push_it_out() {
         let exit = ended(&mut guard, &attempt);
         assert_eq!((exit.cause, exit.signal), (Cause::Deadline, Some(9)), "{isolation:?}");
         let late = Duration::from_nanos(Boottime::now().as_ns() - last.as_ns().min(Boottime::now().as_ns()));
-        assert!(last.left().is_zero() && late < Duration::from_secs(2), "{late:?} late");
+        assert!(last.left() <= Duration::from_millis(200) && late < Duration::from_secs(2), "{late:?} late");
         assert_eq!(marked(&attempt), 0, "{isolation:?}");
     }
 }
 
 #[test]
-fn a_frozen_guard_kills_when_it_thaws() {
-    let attempt = attempt(TREE, Isolation::Namespace);
-    let ttl = Duration::from_secs(2);
-    let mut guard = start(&attempt, ttl);
-    let deadline = Boottime::now().plus(ttl);
-    wait_for_tree(&attempt);
-    let pid = Pid::from_raw(guard.id() as i32).unwrap();
-    kill_process(pid, Signal::STOP).unwrap();
-    until("the deadline", || deadline.left().is_zero());
-    assert!(marked(&attempt) >= 3, "nobody else kills them");
-    kill_process(pid, Signal::CONT).unwrap();
-    assert_eq!(ended(&mut guard, &attempt).cause, Cause::Deadline);
-    assert_eq!(marked(&attempt), 0);
+fn a_stopped_guard_and_a_stopped_init_do_not_delay_the_deadline() {
+    for isolation in isolations() {
+        let attempt = attempt(TREE, isolation);
+        let mut guard = Stray(start(&attempt, Duration::from_secs(3)));
+        wait_for_tree(&attempt);
+        let pid = Pid::from_child(&guard.0);
+        for pid in children(pid).into_iter().chain([pid]) {
+            kill_process(pid, Signal::STOP).unwrap();
+        }
+        assert_eq!(ended(&mut guard.0, &attempt).cause, Cause::Deadline);
+        assert_eq!(marked(&attempt), 0, "{isolation:?}");
+    }
+}
+
+/// SIGCONT does not resume a process that a debugger has stopped.
+#[test]
+fn the_kernel_kills_the_attempt_of_a_guard_that_cannot_act() {
+    for isolation in isolations() {
+        let attempt = attempt("exec sleep 1000", isolation);
+        let guard = Stray(start(&attempt, Duration::from_secs(3)));
+        until("the program", || marked(&attempt) > 0);
+        // SAFETY: the request takes only a process id.
+        if unsafe { libc::ptrace(libc::PTRACE_ATTACH, guard.0.id(), 0, 0) } != 0 {
+            return testkit::skip(testkit::Missing::Feature("ptrace"));
+        }
+        until("no process of the attempt", || marked(&attempt) == 0);
+        assert_eq!(attempt.dir.read_exit().unwrap(), None, "the guard has acted");
+    }
 }
 
 /// It does not run again because its guard came to see its end too late.
