@@ -6,7 +6,7 @@
 //!
 //! | rule | code |
 //! |---|---|
-//! | 1. An attempt runs until the TTL minus the margin after a renewal was sent, or a request that *all* witnesses granted. | [`Permit`] |
+//! | 1. An attempt runs until the TTL minus the margin after a renewal was sent, or after the oldest of the last requests that *each* witness granted. | [`Permit`] |
 //! | 2. Promises extend it by at most the outage timeout after the last renewal. | [`Permit`] |
 //! | 3. While a change of the fence is in doubt, the attempt obeys both fences. | [`Permit::propose`] |
 //! | 4. A change is written only once the new fence allows the deadline that the guard already has. | [`Permit::propose`] |
@@ -21,7 +21,9 @@
 mod permit;
 mod plans;
 mod promises;
+mod witness_choice;
 
 pub use permit::Permit;
-pub use plans::{MAX_TTL_MS, MAX_WITNESSES, evict, set_fence, witnesses};
+pub use plans::{MAX_TTL_MS, declare_dead, evict, note_stranded, set_fence};
 pub use promises::Promises;
+pub use witness_choice::{MAX_WITNESSES, WitnessChoice, witnesses};

@@ -21,27 +21,43 @@ pub struct Permit {
 struct Grant {
     fence: Fence,
     renewed_ms: u64,
+    /// Every witness has granted a request that was sent at this time or later.
     promised_ms: u64,
+    /// The same for each witness. A successor starts from `promised_ms`.
+    #[serde(skip)]
+    by_witness: Vec<u64>,
 }
 
 impl Grant {
+    fn new(fence: Fence, renewed_ms: u64) -> Self {
+        Self { fence, renewed_ms, promised_ms: 0, by_witness: Vec::new() }
+    }
+
     fn until_ms(&self) -> u64 {
-        let Self { fence, renewed_ms, promised_ms } = self;
-        let limit_ms = renewed_ms.saturating_add(fence.outage_ms - fence.outage_ms / DRIFT_DIVISOR);
-        (renewed_ms + fence.valid_ms()).max((promised_ms + fence.valid_ms()).min(limit_ms))
+        (self.renewed_ms.max(self.promised_ms) + self.fence.valid_ms()).min(self.limit_ms())
+    }
+
+    fn limit_ms(&self) -> u64 {
+        let outage_ms = self.fence.outage_ms - self.fence.outage_ms / DRIFT_DIVISOR;
+        self.renewed_ms.saturating_add(outage_ms.max(self.fence.valid_ms()))
     }
 }
 
 impl Permit {
     /// Creates the permit of an attempt whose owner key has `fence`. Its lease was last renewed at `renewed_ms`.
     pub fn new(fence: Fence, renewed_ms: u64) -> Self {
-        let grant = Grant { fence, renewed_ms, promised_ms: 0 };
+        let grant = Grant::new(fence, renewed_ms);
         Self { deadline_ms: grant.until_ms(), grants: vec![grant] }
     }
 
     /// Returns the time at which the guard must kill the attempt. It never decreases.
     pub fn deadline_ms(&self) -> u64 {
         self.deadline_ms
+    }
+
+    /// Returns the latest deadline that promises can reach without another renewal.
+    pub fn limit_ms(&self) -> u64 {
+        self.grants.iter().map(Grant::limit_ms).min().unwrap_or(0).max(self.deadline_ms)
     }
 
     /// Iterates over the fences that the owner key may have.
@@ -65,10 +81,14 @@ impl Permit {
 
     /// Notes the responses to requests for promises, none of which was sent before `sent_ms`.
     pub fn promised(&mut self, sent_ms: u64, has_promised: impl Fn(&Witness, LeaseId) -> bool) {
-        for Grant { fence, promised_ms, .. } in &mut self.grants {
-            if !fence.witnesses.is_empty() && fence.witnesses.iter().all(|it| has_promised(it, fence.lease)) {
-                *promised_ms = sent_ms.max(*promised_ms);
+        for Grant { fence, promised_ms, by_witness, .. } in &mut self.grants {
+            by_witness.resize(fence.witnesses.len(), *promised_ms);
+            for (witness, granted_ms) in fence.witnesses.iter().zip(by_witness.iter_mut()) {
+                if has_promised(witness, fence.lease) {
+                    *granted_ms = sent_ms.max(*granted_ms);
+                }
             }
+            *promised_ms = by_witness.iter().copied().min().unwrap_or(0);
         }
         self.extend();
     }
@@ -77,7 +97,7 @@ impl Permit {
     /// owner key. Otherwise call this again after a renewal.
     pub fn propose(&mut self, fence: &Fence, renewed_ms: u64) -> bool {
         if self.fences().all(|known| known != fence) {
-            self.grants.push(Grant { fence: fence.clone(), renewed_ms, promised_ms: 0 });
+            self.grants.push(Grant::new(fence.clone(), renewed_ms));
         }
         self.grants.iter().any(|grant| grant.fence == *fence && grant.until_ms() >= self.deadline_ms)
     }

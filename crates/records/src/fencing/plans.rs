@@ -10,28 +10,12 @@ use crate::keys::{JobKey, JobOwnerKey, NodeKey, UseKey};
 use crate::names::JobId;
 use crate::nodes;
 use crate::plan::{Plan, Steps};
-use crate::record::{Fence, JobOwner, Node, NodeRef, Witness};
+use crate::record::{Fence, JobOwner, NodeRef};
 use crate::refusal::Rejection;
 use crate::view::View;
 
 /// The longest TTL of a fence with witnesses.
 pub const MAX_TTL_MS: u64 = 3_600_000;
-/// Any subset of the dispatchers is safe. With more, it is less likely that all respond during an outage.
-#[doc(hidden)]
-pub const MAX_WITNESSES: usize = 5;
-
-/// Chooses the witnesses among the registered processes, which are ordered by name. Returns `None` if no dispatcher is
-/// registered, and none if one is of an earlier release: that one would take the jobs for kept ones.
-pub fn witnesses<'a>(nodes: impl Iterator<Item = &'a Node>) -> Option<Vec<Witness>> {
-    let of = |node: &Node| Some(Witness::new(node.witness_id()?.to_owned(), node.rest_url()?));
-    let all: Vec<Option<Witness>> = nodes.filter(|node| node.is_dispatcher()).map(of).collect();
-    if all.is_empty() {
-        return None;
-    }
-    let mut all = all.into_iter().collect::<Option<Vec<_>>>().unwrap_or_default();
-    all.truncate(MAX_WITNESSES);
-    Some(all)
-}
 
 /// Gives the owner key of a running attempt this fence, and transfers it to `me` if an earlier incarnation on the same
 /// work directory has it. That needs a use of each package. It always writes, so that no earlier write can follow it.
@@ -70,8 +54,34 @@ pub fn set_fence(
 /// Ends the epoch of an attempt that is known to be dead, as the expiry of a lease does. Returns false if the owner key
 /// is no longer the one that was `read`, or is that of a kept job. Scope: the job ([`crate::Scope::and_job`]).
 pub fn evict(view: &View, job: &JobId, read: &Stored<JobOwner>) -> Result<Plan<bool>, Rejection> {
+    if is_kept(read) { Ok(Plan::already(false)) } else { end_epoch(view, job, read) }
+}
+
+/// Like [`evict`], on an operator's word that the node's host is down, and also for a kept job. Returns false if a
+/// process is registered on the job's work directory. Scope: the job and the nodes.
+pub fn declare_dead(view: &View, job: &JobId, read: &Stored<JobOwner>) -> Result<Plan<bool>, Rejection> {
+    let node = view.get(&NodeKey::new(&read.node))?;
+    if read.lease != 0 || node.is_some_and(|node| node.work_dir == read.work_dir) {
+        return Ok(Plan::already(false));
+    }
+    end_epoch(view, job, read)
+}
+
+/// Records the wall-clock time at which a job will move that only the outage timeout can evict. It is for display, and
+/// the owner's next fence removes it. Scope: the job.
+pub fn note_stranded(view: &View, job: &JobId, read: &Stored<JobOwner>, moves_at_ms: u64) -> Plan<()> {
     let key = JobOwnerKey::new(job);
-    if crate::mod_revision(view, &key) != read.mod_revision || is_kept(read) {
+    if crate::mod_revision(view, &key) != read.mod_revision || read.fence().is_none() {
+        return Plan::already(());
+    }
+    let mut owner = read.value.clone();
+    owner.set_fence(read.fence().map(|fence| Fence { moves_at_ms: Some(moves_at_ms), ..fence }));
+    Steps::new().unchanged(&key, read).put(&key, &owner).answer(())
+}
+
+fn end_epoch(view: &View, job: &JobId, read: &Stored<JobOwner>) -> Result<Plan<bool>, Rejection> {
+    let key = JobOwnerKey::new(job);
+    if crate::mod_revision(view, &key) != read.mod_revision {
         return Ok(Plan::already(false));
     }
     let mut uses = BTreeSet::new();

@@ -64,12 +64,17 @@ impl Promises {
 
     /// True if the attempt under `fence` is certain to be dead.
     pub fn may_evict(&self, fence: &Fence, now_ms: u64) -> bool {
-        let Some(ended_ms) = self.ended_ms.get(&fence.lease) else { return false };
+        self.evicts_at_ms(fence).is_some_and(|at_ms| now_ms >= at_ms)
+    }
+
+    /// Returns when that will be, or `None` while the lease may exist.
+    pub fn evicts_at_ms(&self, fence: &Fence) -> Option<u64> {
+        let ended_ms = self.ended_ms.get(&fence.lease)?;
         if fence.witnesses.iter().all(|witness| witness.id != self.id) {
-            return now_ms >= ended_ms.saturating_add(fence.outage_ms);
+            return Some(ended_ms.saturating_add(fence.outage_ms));
         }
         // The previous process of this dispatcher may have promised until this one started.
         let promised_ms = self.promised_ms.get(&fence.lease).copied().unwrap_or(0);
-        now_ms >= promised_ms.saturating_add(fence.ttl_ms)
+        Some(promised_ms.saturating_add(fence.ttl_ms))
     }
 }

@@ -17,7 +17,7 @@ use crate::view::View;
 pub struct JobView {
     /// The job id.
     pub id: JobId,
-    /// The job's record.
+    /// The job's record. A running job that waits for the outage timeout of its lost node has the state RESTARTING here.
     pub job: Arc<Stored<Job>>,
     /// The current owner, if any.
     pub owner: Option<NodeRef>,
@@ -44,7 +44,9 @@ impl JobView {
     pub fn waits_for(&self, view: &View, now_ms: u64) -> Option<String> {
         let unreachable = match self.is_kept {
             true => super::lost_host(view, self),
-            false if self.owner.is_some() => Orphan::of(view, &self.id).map(|it| it.map(|it| it.to_string())),
+            false if self.owner.is_some() => {
+                Orphan::of(view, &self.id).map(|it| it.map(|orphan| orphan.describe(Some(now_ms))))
+            }
             false => Ok(None),
         };
         unreachable.ok().flatten().or_else(|| self.wait_reason(now_ms))
@@ -78,8 +80,12 @@ pub fn jobs_among(
     Ok(all)
 }
 
-fn join(view: &View, id: JobId, job: Arc<Stored<Job>>) -> Result<JobView, Rejection> {
+fn join(view: &View, id: JobId, mut job: Arc<Stored<Job>>) -> Result<JobView, Rejection> {
     let owner = view.readable(&JobOwnerKey::new(&id))?;
+    let is_stranded = owner.as_ref().and_then(|owner| owner.fence()?.moves_at_ms).is_some();
+    if is_stranded && job.state == JobState::Running {
+        Arc::make_mut(&mut job).value.state = JobState::Restarting;
+    }
     let cancel_wished = view.created_at(&JobCancelKey::new(&id))?.is_some();
     let is_kept = owner.as_ref().is_some_and(super::is_kept);
     let epoch = owner.as_ref().map(|owner| owner.create_revision);

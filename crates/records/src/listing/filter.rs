@@ -75,7 +75,7 @@ impl Filter {
         }
     }
 
-    /// Like [`Self::allows_job`], from the record alone. Any active job may have a cancel request.
+    /// Like [`Self::allows_job`], from the record alone. Any active job may have a cancel request or a lost node.
     pub(super) fn may_allow(&self, job: &Job) -> bool {
         if !self.concerns_job() {
             return true;
@@ -83,6 +83,7 @@ impl Filter {
         let mut found = facets(job);
         if !job.state.is_terminal() {
             found.insert(Facet::state(JobState::Cancelling));
+            found.insert(Facet::state(JobState::Restarting));
             found.extend(job.placed.iter().map(|placed| Facet::Node(placed.node.clone())));
         }
         self.facets().iter().all(|facet| found.contains(facet))

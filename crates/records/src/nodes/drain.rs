@@ -1,9 +1,9 @@
 //! Records an operator's requests to cordon or drain a node, and says what they mean for its jobs.
 
 use super::servers_line;
-use crate::keys::{NodeDrainKey, NodeKey};
+use crate::keys::{NodeDrainKey, NodeKey, NodeSeenKey};
 use crate::plan::{Plan, Steps};
-use crate::record::{Capability, Job, NodeDrain};
+use crate::record::{Capability, Job, NodeDrain, Role};
 use crate::refusal::Rejection;
 use crate::view::View;
 
@@ -21,11 +21,17 @@ pub fn drain_until(view: &View, node: &str, now_ms: u64, deadline_ms: u64) -> Re
 }
 
 /// Requests that a node take no new jobs, and keep those that it has. A drain stays in effect.
-/// Scope: [`crate::Scope::nodes`].
+/// Scope: [`crate::Scope::nodes`], or [`super::departures_scope`] to accept a node that has left.
 pub fn cordon(view: &View, node: &str, now_ms: u64) -> Result<Plan<()>, Rejection> {
     if view.created_at(&NodeDrainKey { node: node.into() })?.is_some() {
         return Ok(Plan::already(()));
     }
+    only_cordon(view, node, now_ms)
+}
+
+/// Like [`cordon`], but ends a drain.
+#[doc(hidden)]
+pub fn only_cordon(view: &View, node: &str, now_ms: u64) -> Result<Plan<()>, Rejection> {
     let mut record = NodeDrain { since_ms: now_ms, ..NodeDrain::default() };
     record.set_cordon(true);
     close(view, node, record)
@@ -40,7 +46,7 @@ fn close(view: &View, node: &str, record: NodeDrain) -> Result<Plan<()>, Rejecti
     }
     let is_plain = terms(&record) == (false, None);
     match view.get(&NodeKey { node: node.into() })? {
-        None if exists && is_plain => {}
+        None if (exists && is_plain) || was_server(view, node)? => {}
         None => {
             let line = servers_line(view)?;
             return Err(Rejection::not_found(format!("there is no live node {node}; {line}")));
@@ -60,6 +66,11 @@ fn close(view: &View, node: &str, record: NodeDrain) -> Result<Plan<()>, Rejecti
         Some(_) => {}
     }
     Ok(Steps::new().as_in(view, &key).put(&key, &record).answer(()))
+}
+
+fn was_server(view: &View, node: &str) -> Result<bool, Rejection> {
+    let key = NodeSeenKey { node: node.into() };
+    Ok(view.knows(&key) && view.readable(&key)?.is_some_and(|seen| seen.roles.contains(&Role::Jobmaster)))
 }
 
 /// Deletes a node's cordon or drain request, if there is one. Scope: [`crate::Scope::nodes`].

@@ -17,6 +17,9 @@ pub struct Fence {
     pub outage_ms: u64,
     /// The dispatchers whose promises do that. Without any, the owner key is attached to the lease.
     pub witnesses: Vec<Witness>,
+    /// When the job will move, in Unix milliseconds, if its lease has ended and no witness is left. It is only for display.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub moves_at_ms: Option<u64>,
 }
 
 impl Fence {

@@ -4,10 +4,10 @@ use std::time::Duration;
 
 use meta_client::Record;
 use meta_client::record::{from_bytes, to_bytes};
-use records::fencing::{evict, set_fence, witnesses};
+use records::fencing::{Permit, WitnessChoice, declare_dead, evict, note_stranded, set_fence, witnesses};
 use records::keys::{JobKey, JobOwnerKey, NodeKey, RunOwnerKey};
 use records::nodes::{self, Register};
-use records::record::{Capability, Fence, JobOwner, NodeDrain, Role, Witness};
+use records::record::{Capability, Fence, JobOwner, JobState, NodeDrain, Role, Witness};
 use records::{Class, jobs, packages};
 
 use crate::failover::{Setup, setup};
@@ -46,6 +46,59 @@ fn a_fenced_job_waits_for_its_eviction_and_is_not_kept() {
     assert!(s.world.must(|view| evict(view, &job(1), &owner)));
     assert!(!s.world.must(|view| evict(view, &job(1), &owner)));
     assert_ne!(s.place().me, first.me);
+}
+
+#[test]
+fn a_stranded_job_counts_as_waiting_until_its_node_is_declared_dead() {
+    let (s, first, epoch) = running();
+    s.world.must(|view| jobs::created(view, &job(1), epoch, 1));
+    let owner = || s.world.view().get(&JobOwnerKey::new(&job(1))).unwrap().unwrap();
+    let shown = || jobs::job(&s.world.view(), &job(1)).unwrap().unwrap();
+    let read = owner();
+    assert!(!s.world.must(|view| declare_dead(view, &job(1), &read)), "the node is registered");
+    s.world.kill(&first);
+    assert_eq!(shown().state(), JobState::Running);
+    s.world.must(|view| Ok(note_stranded(view, &job(1), &read, 600_000)));
+    assert_eq!(shown().state(), JobState::Restarting);
+    assert!(shown().waits_for(&s.world.view(), 200_000).unwrap().starts_with("moves in 7 min"));
+    let read = owner();
+    assert!(s.world.must(|view| declare_dead(view, &job(1), &read)));
+    assert_ne!(s.place().me, first.me);
+}
+
+#[test]
+fn witnesses_need_not_promise_in_the_same_round() {
+    let mut fence = Fence::leased(1, 15_000, 3_000);
+    fence.witnesses = ["a", "b"].map(|id| Witness::new(id.into(), id.into())).into();
+    fence.outage_ms = 60_000;
+    let mut permit = Permit::new(fence, 0);
+    for (sent_ms, id, deadline_ms) in
+        [(6_000, "a", 12_000), (8_000, "b", 18_000), (9_000, "b", 18_000), (10_000, "a", 21_000)]
+    {
+        permit.promised(sent_ms, |witness, _| witness.id == id);
+        assert_eq!(permit.deadline_ms(), deadline_ms);
+    }
+}
+
+#[test]
+fn a_departed_witness_stays_for_a_while_if_the_others_would_die_with_the_node() {
+    let mut choice = WitnessChoice::after(Vec::new());
+    let mut chosen = |hosts: &str, now_ms| {
+        let dispatcher = |host| {
+            let mut record = node(&[Role::Dispatcher], 0, host);
+            record.set_witness_id(Some(host));
+            record.set_rest_url(host);
+            record
+        };
+        let registered: Vec<_> = hosts.split(' ').map(dispatcher).collect();
+        let chosen = choice.update(registered.iter(), |url| url.ends_with("own"), now_ms).unwrap();
+        chosen.into_iter().map(|witness| witness.id).collect::<Vec<_>>().join(" ")
+    };
+    assert_eq!(chosen("a b c d e own", 0), "a b c d e own");
+    assert_eq!(chosen("b own", 0), "b own");
+    assert_eq!(chosen("own", 1_000), "own b");
+    assert_eq!(chosen("own", 600_000), "own b");
+    assert_eq!(chosen("own", 601_000), "own");
 }
 
 #[test]
@@ -132,6 +185,8 @@ fn stored_fences_cordons_and_deadlines_keep_their_form() {
         (7_587_890_123_456_789_012, 12_000, 1_800_000)
     );
     assert_eq!(fence.witnesses, [Witness::new("d1/w".into(), "https://d1:8081".into())]);
+    let stranded = read::<JobOwner>(include_str!("../../../testdata/job-owner-stranded.json"));
+    assert_eq!(stranded.fence().unwrap().moves_at_ms, Some(1_767_227_400_000));
     assert!(read::<NodeDrain>(include_str!("../../../testdata/node-cordon.json")).is_cordon());
     let drain = read::<NodeDrain>(include_str!("../../../testdata/node-drain-with-deadline.json"));
     assert_eq!((drain.is_cordon(), drain.deadline_ms()), (false, Some(3_601_000)));
