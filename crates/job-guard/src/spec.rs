@@ -322,11 +322,17 @@ impl AttemptDir {
 
     /// Takes the lock, or fails at once with `WouldBlock`. Closing the file releases it.
     pub fn lock(&self) -> io::Result<File> {
-        let path = self.path.join("lock");
-        let mut file = OpenOptions::new().create(true).truncate(false).write(true).open(path)?;
-        flock(&file, FlockOperation::NonBlockingLockExclusive)?;
+        let mut file = self.lock_without_pid()?;
         file.set_len(0)?;
         write!(file, "{}", std::process::id())?;
+        Ok(file)
+    }
+
+    /// Like [`Self::lock`], without naming this process as the holder, which needs disk space.
+    #[doc(hidden)]
+    pub fn lock_without_pid(&self) -> io::Result<File> {
+        let file = open_to_write(&self.path.join("lock"))?;
+        flock(&file, FlockOperation::NonBlockingLockExclusive)?;
         Ok(file)
     }
 

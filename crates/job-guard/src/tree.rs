@@ -1,9 +1,12 @@
 //! Finds and kills processes, by ancestry or by the marker of an attempt in their environment.
 
 use std::collections::{HashMap, HashSet};
+use std::ffi::OsStr;
 use std::fs;
 use std::ops::Range;
+use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::fs::MetadataExt;
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use rustix::io::Errno;
@@ -11,6 +14,7 @@ use rustix::process::{
     Pid, PidfdFlags, Signal, WaitOptions, getpid, pidfd_open, pidfd_send_signal, wait, waitpid,
 };
 
+use super::spec::AttemptDir;
 use super::sys::with_file_ids;
 
 /// The environment variable that marks every process of an attempt.
@@ -36,6 +40,19 @@ fn all_pids() -> impl Iterator<Item = Pid> {
 fn parent(pid: Pid) -> Option<Pid> {
     let stat = fs::read_to_string(format!("/proc/{}/stat", pid.as_raw_nonzero())).ok()?;
     Pid::from_raw(stat.rsplit_once(')')?.1.split_whitespace().nth(1)?.parse().ok()?)
+}
+
+/// Returns the attempt directory of each running guard whose attempt is below `jobs`, by the guards' command lines.
+#[doc(hidden)]
+pub fn guarded_below(jobs: &Path) -> Vec<AttemptDir> {
+    let attempt_of = |pid: Pid| {
+        let command = fs::read(format!("/proc/{}/cmdline", pid.as_raw_nonzero())).ok()?;
+        // The directory is followed by the deadline, and each argument ends with NUL.
+        let path = Path::new(OsStr::from_bytes(command.rsplit(|byte| *byte == 0).nth(2)?));
+        let is_attempt = path.parent()?.parent()? == jobs && path.is_dir();
+        is_attempt.then(|| AttemptDir::at(path))
+    };
+    all_pids().filter_map(attempt_of).collect()
 }
 
 /// The children of a process.

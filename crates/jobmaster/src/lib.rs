@@ -52,8 +52,8 @@ pub use config::{HostConfig, JobmasterConfig, NodeOptions};
 pub use engine::process::find_program;
 pub use node::Node;
 pub use node::release::{
-    RELEASE_WITHIN, ReleaseError, await_successor, has_running_attempts, prepare_unit_for_successor,
-    release_lease,
+    RELEASE_WITHIN, ReleaseError, await_successor, has_running_attempts, kill_left_attempts,
+    prepare_unit_for_successor, release_lease,
 };
 pub use node_error::NodeError;
 pub use packages::copy::to_record as manifest_record;

@@ -49,8 +49,11 @@ impl Mounts {
     /// Stores the mount points for the next start, which may follow a reboot.
     pub(crate) fn remember(&self, work_dir: &Path) {
         let lines: Vec<_> = self.0.iter().map(|point| point.to_string_lossy()).collect();
-        // A node must start on a full disk.
-        let _ = fs::write(work_dir.join(REMEMBERED), lines.join("\n"));
+        let (path, text) = (work_dir.join(REMEMBERED), lines.join("\n"));
+        // A node must start on a full disk, on which a rewrite could lose the file.
+        if fs::read_to_string(&path).ok().as_ref() != Some(&text) {
+            let _ = fs::write(path, text);
+        }
     }
 
     /// Names a mount point that is not mounted now. It accesses none, because a remote file system can hang.

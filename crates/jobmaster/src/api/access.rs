@@ -25,6 +25,8 @@ pub(crate) async fn authorize(State(confines_nodes): State<bool>, request: Reque
         "/metrics" => &Role::ALL[..],
         // A dispatcher masks the secrets in Flink's metrics.
         path if path.starts_with("/jobs/") && path.ends_with("/metrics") => &[Role::Dispatcher],
+        // A dispatcher checks who may see or kill a job.
+        path if path.starts_with("/attempts") => &[Role::Dispatcher],
         // Output can contain a secret.
         path if confines_nodes && path.starts_with("/jobs/") => &[Role::Dispatcher],
         // Only a dispatcher can tell what is needed.

@@ -13,6 +13,7 @@
 //! | `GET /packages`, `GET .../manifest` | what is on disk, regardless of the records |
 //! | `POST /blobs/have`, `GET /blobs/{digest}` | which of these files this node has; download one |
 //! | `GET /jobs/{job}/attempts/{attempt}/{stream}` | an attempt's output |
+//! | `GET /attempts`, `POST /attempts/{job}/kill` | the running attempts with their deadlines; kill those of a job |
 //! | `GET /samples` | the latest sample of each deployment's job |
 //! | `GET /jobs/{job}/attempts/{attempt}/metrics` | the metrics report of an attempt of a JobManager or TaskManager |
 //! | `POST /state/list`, `POST /state/delete` | the entries of `engine.flink.state-dir`; delete some of them |
@@ -23,6 +24,7 @@
 //! that is still sending receives the error.
 
 pub(crate) mod access;
+mod attempts;
 pub(crate) mod blobs;
 pub(crate) mod create_query;
 pub(crate) mod error;
@@ -55,6 +57,8 @@ pub fn routes(host: Arc<Host>) -> Router {
     Router::new()
         .route("/packages", get(packages::list))
         .route("/reconcilers", get(reconcilers))
+        .route("/attempts", get(attempts::list))
+        .route("/attempts/{job}/kill", post(attempts::kill))
         .route("/samples", get(samples))
         .route(
             "/packages/{name}/{version}",

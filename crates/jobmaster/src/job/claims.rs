@@ -5,9 +5,11 @@ use std::sync::{Arc, OnceLock};
 
 use cluster_member::retention::Retention;
 use cluster_member::session::ActiveSession;
+use job_guard::control::Boottime;
 use meta_client::KvError;
 use meta_types::Revision;
-use records::fencing::witnesses;
+use process_kit::browser::host_of;
+use records::fencing::WitnessChoice;
 use records::jobs::claim_within;
 use records::keys::NodeKey;
 use records::nodes::say_stopping;
@@ -25,7 +27,6 @@ use crate::job::prune::OutputPruner;
 use crate::job::recovery::report_left_attempt;
 use crate::state::Host;
 use crate::state::kept::RunningAttempt;
-use crate::supervisor::shipping;
 
 /// Claims jobs that are placed here and starts their JobMasters.
 pub struct Claims<'a> {
@@ -39,6 +40,7 @@ pub struct Claims<'a> {
     stop: CancellationToken,
     local: LocalJobs,
     nodes: Parsed<NodeKey>,
+    witnesses: WitnessChoice,
     /// The lease that expires the records of the jobs that end here.
     retention: Arc<Retention>,
 }
@@ -56,6 +58,7 @@ impl<'a> Claims<'a> {
             stop: CancellationToken::new(),
             local: LocalJobs::default(),
             nodes: Parsed::default(),
+            witnesses: WitnessChoice::after(host.witnesses.current.borrow().clone()),
             retention,
         }
     }
@@ -92,8 +95,6 @@ impl<'a> Claims<'a> {
         let end = self.host.shutdown.token();
         let mut again = false;
         let mut backoff = Policy::UNAVAILABLE.start();
-        let jobs_dir = self.host.jobs_dir.clone();
-        tokio::task::spawn_blocking(move || shipping::remove_orphans(&jobs_dir));
         let mut pruner = OutputPruner::new(self.host.jobs_dir.clone());
         let mut sweeper = LocalStateSweeper::new(self.host.jobs_dir.parent().unwrap_or(&self.host.jobs_dir));
         loop {
@@ -212,12 +213,16 @@ impl<'a> Claims<'a> {
 
     /// The last witnesses stay while no dispatcher is registered, as when the only one restarts.
     fn update_witnesses(&mut self, view: &View) {
-        if self.nodes.update(view).is_empty() {
+        if self.nodes.update(view).is_empty() && !self.witnesses.has_departed() {
             return;
         }
         let mut nodes: Vec<_> = self.nodes.iter().collect();
         nodes.sort_by_key(|(key, _)| &key.node);
-        if let Some(chosen) = witnesses(nodes.into_iter().map(|(_, node)| &node.value)) {
+        let own = nodes.iter().find(|(key, _)| key.node == self.session.me.node);
+        let own_host = own.and_then(|(_, node)| node.node_address.as_deref()).map(host_of);
+        let is_local = |url: &str| own_host == Some(host_of(url));
+        let registered = nodes.iter().map(|(_, node)| &node.value);
+        if let Some(chosen) = self.witnesses.update(registered, is_local, Boottime::now().as_ms()) {
             self.host
                 .witnesses
                 .current

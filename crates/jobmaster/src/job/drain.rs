@@ -47,13 +47,23 @@ impl JobMaster {
                 None => {
                     // A deployment may have adopted the job since it started.
                     let cached = view.readable(&JobKey::new(&self.id)).ok().flatten();
-                    if is_due(&view, node, cached.as_ref().map_or(job, |cached| &cached.value)) {
+                    let job = cached.as_ref().map_or(job, |cached| &cached.value);
+                    if is_due(&view, node, job)
+                        && self.read_drain().await.is_some_and(|view| is_due(&view, node, job))
+                    {
                         return;
                     }
                 }
             }
             sleep(RECHECK).await;
         }
+    }
+
+    /// Reads this node's drain request. Returns `None` during an outage of the store, in which a job must stay because no
+    /// other node could start it.
+    async fn read_drain(&self) -> Option<View> {
+        let key = NodeDrainKey::new(&self.host.options.name);
+        View::load(&*self.host.kv, Scope::default().and_key(&key)).await.ok()
     }
 
     /// Returns true, after a checkpoint, if this process of the application `id` must leave now.
@@ -80,7 +90,7 @@ impl JobMaster {
         let notice = sleep(if cordoned > 0 { RECHECK * 2 } else { Duration::ZERO });
         tokio::join!(notice, Box::pin(self.checkpoint_before_move(id, &application, own)));
         // The drain may have been cancelled meanwhile.
-        is_draining(&self.host.views.borrow(), node) != Ok(false)
+        self.read_drain().await.is_some_and(|view| is_draining(&view, node) != Ok(false))
     }
 
     /// Returns the nodes that run the processes of an application, as far as the store can tell.

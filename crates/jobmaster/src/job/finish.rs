@@ -18,8 +18,9 @@ use tokio::time::{sleep, timeout};
 use crate::config::limits::{CANCELLING_WRITE, LAST_WRITES, RELEASE_PAUSE};
 use crate::engine::failure;
 use crate::job::master::{JobMaster, JobProgress};
-use crate::job::output_tail;
+use crate::job::recovery::Reporter;
 use crate::job::stop_reason::StopReason;
+use crate::job::{kills, output_tail};
 
 impl JobMaster {
     /// Writes the final record and ends the package uses. A stopping process gives up after `LAST_WRITES`, and leaves
@@ -54,10 +55,12 @@ impl JobMaster {
         match halt {
             StopReason::Fenced(reason) => {
                 tracing::warn!(reason, "lost ownership of the job; not writing its final record");
+                kills::record(Reporter::of(&self.host)).await;
                 self.end_uses(progress).await;
                 Ok(())
             }
             StopReason::Released(reason) if progress.main_started => {
+                kills::record(Reporter::of(&self.host)).await;
                 self.write_last(progress, |view, _| {
                     release_job(view, Release::new(id, epoch, &reason, now_ms()).using(progress.usage))
                 })

@@ -264,6 +264,8 @@ impl JobMaster {
         let (host, at, guard_spec) = (self.host.clone(), self.attempt_dir(number), spec.clone());
         let right = right_to_run(job);
         let handover = self.handover(job, number);
+        // Killing a main() that has submitted to a session cluster would not stop its job.
+        let is_killable = handover.is_some();
         let runtime = tokio::runtime::Handle::current();
         let labels = shipping::name(&self.id, job, number);
         let started = blocking(move || {
@@ -280,6 +282,9 @@ impl JobMaster {
             let text = format!("node {} failed to start the job guard: {error}", self.host.options.name);
             not_started(job, failure("CANNOT_START", text))
         })?;
+        if is_killable {
+            attempt.list(&self.id, job, number);
+        }
         tracing::info!(attempt = number, program = spec.program, "started an attempt");
         Ok((attempt, spec))
     }

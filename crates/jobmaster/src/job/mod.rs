@@ -4,6 +4,7 @@ pub(crate) mod claims;
 mod drain;
 pub(crate) mod finish;
 pub(crate) mod flink;
+pub(crate) mod kills;
 mod local_jobs;
 mod local_state_sweep;
 pub(crate) mod master;

@@ -1,4 +1,4 @@
-//! Deletes the output of jobs whose records have expired.
+//! Deletes the output of jobs whose records have expired, and the temporary files that a killed guard has left.
 //!
 //! A node can hold the output of very many jobs, so a pass over the directory proceeds in batches, each with one read
 //! of the store. Only output that stays causes a pause, so deletion keeps up with any rate of jobs.
@@ -28,11 +28,13 @@ pub(super) struct OutputPruner {
     /// The rest of the current pass.
     pass: Option<Box<dyn Iterator<Item = Output> + Send>>,
     due: Instant,
+    /// The first pass also deletes leftovers, which would delay a start by the size of the history.
+    is_first_pass: bool,
 }
 
 impl OutputPruner {
     pub fn new(jobs_dir: PathBuf) -> Self {
-        Self { jobs_dir, pass: None, due: Instant::now() + RESCAN_EVERY }
+        Self { jobs_dir, pass: None, due: Instant::now() + RESCAN_EVERY, is_first_pass: true }
     }
 
     /// Returns the time until the next batch.
@@ -47,6 +49,9 @@ impl OutputPruner {
         }
         let batch = self.next_batch().await;
         let checked = batch.len();
+        if self.is_first_pass {
+            self.remove_leftovers(batch.iter().filter(|(job, _)| !is_running(job)).cloned().collect()).await;
+        }
         let mut expired = without_record(kv, batch).await.unwrap_or_else(|error| {
             tracing::warn!(%error, "failed to check for expired jobs; retrying in the next pass");
             Vec::new()
@@ -63,6 +68,16 @@ impl OutputPruner {
         })
         .await;
         self.due = Instant::now() + if self.pass.is_some() { PRUNE_PAUSE * kept } else { RESCAN_EVERY };
+    }
+
+    async fn remove_leftovers(&mut self, ended: Vec<Output>) {
+        let attempts = ended.into_iter().flat_map(|(_, path)| attempts_of(&path));
+        blocking(move || attempts.for_each(|(_, dir)| dir.remove_launch_files())).await;
+        if self.pass.is_none() {
+            self.is_first_pass = false;
+            let jobs_dir = self.jobs_dir.clone();
+            tokio::task::spawn_blocking(move || shipping::remove_orphans(&jobs_dir));
+        }
     }
 
     async fn next_batch(&mut self) -> Vec<Output> {
@@ -113,6 +128,9 @@ mod tests {
         let success = jobs[..100].iter().map(|job| Op::put(JobKey::new(job).encode(), "{")).collect();
         kv.apply_txn(&Txn { success, ..Txn::default() }).unwrap();
         std::fs::create_dir(dir.path().join("not-a-job")).unwrap();
+        let launch_dirs =
+            [0, 100].map(|at| AttemptDir::at(dir.path().join(jobs[at].as_str()).join("1")).launch_dir());
+        launch_dirs.iter().for_each(|dir| std::fs::create_dir(dir).unwrap());
         let count = || std::fs::read_dir(dir.path()).unwrap().count();
 
         let mut pruner = OutputPruner::new(dir.path().into());
@@ -124,6 +142,7 @@ mod tests {
             assert_eq!(pruner.pass.is_none(), is_last);
         }
         assert_eq!(count(), 102);
+        assert_eq!(launch_dirs.map(|dir| dir.exists()), [false, true], "only a running job keeps them");
         assert_eq!(std::fs::read_dir(work.path().join("logs")).unwrap().count(), 101);
         assert!(jobs[..=100].iter().all(|job| dir.path().join(job.as_str()).exists()));
     }

@@ -6,8 +6,8 @@ use std::time::Duration;
 use cluster_member::now_ms;
 use cluster_member::session::ActiveSession;
 use job_guard::spec::{AttemptDir, Cause, ExitRecord, Spec};
-use meta_client::Kv;
-use meta_types::Revision;
+use meta_client::{Kv, KvError};
+use meta_types::{LeaseId, Revision};
 use records::fencing::evict;
 use records::history::with_output;
 use records::jobs::{
@@ -21,7 +21,7 @@ use tokio::time::sleep;
 
 use crate::blocking::blocking;
 use crate::engine::process::{judge, was_created};
-use crate::job::output_tail;
+use crate::job::{kills, output_tail};
 use crate::node_error::NodeError;
 use crate::state::Host;
 use crate::supervisor::attempt::to_record;
@@ -39,11 +39,20 @@ impl<'a> Reporter<'a> {
     pub(crate) fn of(host: &'a Host) -> Self {
         Self { kv: &*host.kv, jobs_dir: &host.jobs_dir, job_retention: host.options.job_retention }
     }
+
+    /// Returns the lease that expires the record of an ended job, or 0 if such records are kept forever.
+    pub(super) async fn retention_lease(self) -> Result<LeaseId, KvError> {
+        match self.job_retention {
+            Duration::ZERO => Ok(0),
+            ttl => Ok(self.kv.lease_grant(0, ttl).await?.id),
+        }
+    }
 }
 
 /// Reports the attempts of an earlier process that belong to a current epoch. It starts from the owner keys, because
-/// the work directory also holds the attempts of every job that has ended here.
-pub(crate) async fn report_owned(reporter: Reporter<'_>) {
+/// the work directory also holds the attempts of every job that has ended here. `work_dir` is the directory's id.
+pub(crate) async fn report_owned(reporter: Reporter<'_>, work_dir: Option<&str>) {
+    kills::record(reporter).await;
     let mut backoff = Policy::UNAVAILABLE.start();
     let owners = loop {
         match View::load(reporter.kv, Scope::default().and_all::<JobOwnerKey>()).await {
@@ -53,9 +62,11 @@ pub(crate) async fn report_owned(reporter: Reporter<'_>) {
         sleep(backoff.next_delay()).await;
     };
     let jobs_dir = reporter.jobs_dir.to_path_buf();
+    let mut owned = owners.all::<JobOwnerKey>().unwrap_or_default();
+    owned.retain(|(_, owner)| owner.work_dir.is_none() || owner.work_dir.as_deref() == work_dir);
     let read = move || {
         let mut leftovers = Vec::new();
-        for JobOwnerKey { job } in owners.keys().unwrap_or_default() {
+        for (JobOwnerKey { job }, _) in owned {
             let attempts = attempts_of(&jobs_dir.join(job.as_str()));
             leftovers.extend(attempts.into_iter().filter_map(|(_, dir)| Leftover::read(job.clone(), dir)));
         }
@@ -88,6 +99,7 @@ pub async fn report_left_attempt(host: &Host, session: &ActiveSession, job: &Job
             return sleep(Policy::UNAVAILABLE.start().next_delay()).await;
         }
     }
+    kills::record(Reporter::of(host)).await;
     let reason =
         format!("node {} registered again, and the job has no live processes there", host.options.name);
     let scope = Scope::default().and_job(job);
@@ -145,11 +157,7 @@ async fn report_end(reporter: Reporter<'_>, job: &JobId, dir: &AttemptDir, spec:
             if owner.is_none_or(|owner| owner.create_revision != epoch) {
                 return Ok(());
             }
-            let retention = match reporter.job_retention {
-                // The record is kept forever.
-                Duration::ZERO => 0,
-                ttl => reporter.kv.lease_grant(0, ttl).await?.id,
-            };
+            let retention = reporter.retention_lease().await?;
             let ending = Ending { state, exit: end.clone(), created, retention, now_ms: now_ms() };
             if state == JobState::Failed {
                 // No monotonic clock measured the run time, so assume 0, which does not reset the job's failure count.

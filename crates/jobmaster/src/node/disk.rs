@@ -44,6 +44,11 @@ pub(super) async fn report(host: Arc<Host>, session: ActiveSession) {
     }
 }
 
+/// True if no attempt could start in this directory.
+pub(super) fn is_full(dir: &Path) -> bool {
+    problem(dir, MIN_FREE).is_some()
+}
+
 /// The text has no current figure, so that it changes the record only once.
 fn problem(dir: &Path, reserve: ByteSize) -> Option<String> {
     let stat = statvfs(dir).ok()?;

@@ -3,6 +3,7 @@
 
 mod capacity;
 mod disk;
+mod equipment;
 mod kernel;
 mod port;
 mod promises;
@@ -13,9 +14,11 @@ mod sandbox;
 mod watch_cache;
 
 use std::collections::BTreeSet;
+use std::convert::Infallible;
 use std::net::SocketAddr;
 use std::path::Path;
 use std::sync::Arc;
+use std::time::Duration;
 
 use cluster_member::flink_leader;
 use cluster_member::now_ms;
@@ -23,13 +26,12 @@ use cluster_member::session::{
     ActiveSession, Session, report_failures, report_security, security_status, until_drained,
 };
 use futures_util::future::join_all;
+use icp_store::Fetcher;
 use icp_store::peer::Peers;
-use icp_store::{Fetcher, PackageStore, StoreOptions};
 use job_guard::cgroup;
 use job_guard::control::Boottime;
 use meta_client::Kv;
 use meta_types::LeaseId;
-use process_kit::browser::host_of;
 use process_kit::security::Security;
 use process_kit::{ConfigError, Metrics, Readiness, Rounds, Shutdown, ops_routes};
 use records::frozen::refuse_if_frozen;
@@ -38,7 +40,6 @@ use records::nodes::mark_stopped;
 use records::record::{Capabilities, Capability, Node as NodeRecord, Offer, UnitState};
 use records::{Class, Scope, View, carry_out};
 use retry_policy::Policy;
-use tls_kit::secrets::Recipient;
 use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
 
@@ -47,24 +48,23 @@ use crate::blocking::blocking;
 use crate::config::NodeOptions;
 use crate::config::limits::LAST_WRITES;
 use crate::engine::flink::Flink;
-use crate::engine::flink::application::{ApplicationHost, direct};
+use crate::engine::flink::application::direct;
 use crate::engine::flink::cancelled::CancelledJobs;
 use crate::engine::flink::installations::{Installations, line_of};
 use crate::engine::process::find_program;
 use crate::job::claims::Claims;
 use crate::job::recovery::{self, Reporter};
-use crate::mounts::Mounts;
+use crate::node::equipment::{Equipment, equip, shared_mounts};
 use crate::node::port::NodePort;
 use crate::node::registrar::{LeaseTiming, Registrar};
 use crate::node_error::NodeError;
 use crate::packages::agent::PackageAgent;
 use crate::packages::gc;
-use crate::sandbox::resolver;
 use crate::state::Host;
 use crate::state::inspections::Inspections;
 use crate::state::kept::KeptAttempts;
 use crate::state::locks::OperationLocks;
-use crate::state::metrics::NodeMetrics;
+use crate::state::metrics::{NodeMetrics, OutageGauges};
 use crate::state::usage::UsageCounts;
 use crate::state::witnesses::Witnesses;
 use crate::supervisor::handover::Survivor;
@@ -72,6 +72,10 @@ use crate::supervisor::pipes::GuardPipes;
 use crate::supervisor::work_dir::WorkDir;
 use crate::transfer::fan_out::FanOut;
 use crate::transfer::upload::Uploads;
+
+/// A slow start extends the deadlines of its attempts after this time. One that fails at once does not, so that a node
+/// in a restart loop does not hold its jobs.
+const PROTECT_AFTER: Duration = Duration::from_secs(1);
 
 /// A running server node. It lives until the shutdown it was started with.
 #[derive(Clone)]
@@ -99,26 +103,26 @@ impl Node {
             .local_addr()
             .map_err(|source| NodeError::Io { path: options.host.work_dir.clone(), source })?;
         let advertised = options.advertised(address);
-        let (path, name) = (options.host.work_dir.clone(), options.name.clone());
-        let (work_dir, survivors) = blocking(move || take_over(&path, &name)).await?;
-        let applications = application_host(&options, &*kv, &port, address, work_dir.path())?;
-        let mounts = shared_mounts(&options)?;
-        mounts.remember(work_dir.path());
-        // Before the first job guard, which inherits this process's control group.
-        let config = options.host.clone();
-        let offer = blocking(move || capacity::detect(&config)).await;
-        let recipient =
-            Recipient::generate().map_err(|error| ConfigError::invalid("secrets", error.to_string()))?;
-        let options = NodeOptions { sandbox: sandbox::select(&options, &work_dir.jobs()).await?, ..options };
-        sandbox::close_to_others(&options, work_dir.path());
-        if options.sandbox.level.as_ref().is_some_and(|level| level.has_own_root) {
-            resolver::start(work_dir.path(), &shutdown).await;
-        }
-        let min_free_bytes = options.host.min_free.0;
-        let at = work_dir.path().to_path_buf();
-        let store = blocking(move || PackageStore::open(&at, StoreOptions { min_free_bytes })).await?;
         let witnesses = Witnesses::new(&port.protection.transport())
             .map_err(|error| ConfigError::invalid("tls", error.to_string()))?;
+        let (path, name) = (options.host.work_dir.clone(), options.name.clone());
+        let (work_dir, survivors) = blocking(move || take_over(&path, &name)).await?;
+        let pipes = GuardPipes::default();
+        pipes.inherit(promises::of_predecessor(work_dir.path()));
+        let attempts = reattach::attach(&pipes, survivors);
+        let inherited: BTreeSet<_> = pipes.fences().iter().map(|fence| fence.lease).collect();
+        let keep_alive = options.host.keep_alive;
+        let protects = async {
+            sleep(PROTECT_AFTER).await;
+            protect(&*kv, &pipes, &witnesses, &inherited, keep_alive, work_dir.path()).await
+        };
+        let equipped = tokio::select! {
+            never = Box::pin(protects) => match never {},
+            equipped = Box::pin(equip(options, &*kv, &port, address, &work_dir, &shutdown)) => equipped,
+        };
+        // A start that fails must leave the attempts to the next one.
+        let Equipment { options, applications, mounts, offer, recipient, store } =
+            equipped.inspect_err(|_| pipes.detach())?;
         let (metrics, readiness) = (Metrics::new("jobmaster"), Readiness::new());
         let views = watch_cache::start(kv.clone(), &options.name, readiness.clone(), &shutdown);
         readiness.waiting("registration", "not registered yet");
@@ -139,7 +143,7 @@ impl Node {
             recipient,
             mounts,
             state_listing: Arc::default(),
-            pipes: GuardPipes::default(),
+            pipes,
             witnesses,
             views,
             session,
@@ -154,8 +158,8 @@ impl Node {
             shutdown: shutdown.clone(),
             options,
         });
-        // Last, because a start that fails must leave the attempts to the next one.
-        let inherited = reattach::adopt(&host, survivors);
+        reattach::adopt(&host, attempts);
+        metrics.with(|registry| registry.register_collector(Box::new(OutageGauges(host.pipes.clone()))));
         let app = api::routes(host.clone()).merge(ops_routes(metrics.clone(), readiness.clone()));
         let security = port.protection.security.clone();
         tokio::spawn(report_security(host.kv.clone(), security.clone(), host.session.clone()));
@@ -222,26 +226,6 @@ fn prepare(options: &NodeOptions) -> Result<NodePort, NodeError> {
     NodePort::load(options)
 }
 
-fn shared_mounts(options: &NodeOptions) -> Result<Mounts, ConfigError> {
-    Mounts::of_node(&options.host).map_err(|problem| ConfigError::invalid("shared paths", problem))
-}
-
-fn application_host(
-    options: &NodeOptions,
-    kv: &dyn Kv,
-    port: &NodePort,
-    address: SocketAddr,
-    work_dir: &Path,
-) -> Result<Option<Arc<ApplicationHost>>, ConfigError> {
-    let tls = port.protection.security.tls().filter(|_| port.protection.security.calls_use_tls());
-    let ca_file = tls.map(|tls| &tls.options().ca).filter(|ca| ca.is_set()).map(|ca| ca.path.clone());
-    let (host, bind, endpoints) = (host_of(&options.advertised(address)), address.ip(), kv.endpoints());
-    let (work_dir, launcher) = (work_dir.to_owned(), Default::default());
-    Ok(Installations::of(&options.host)?.map(|installations| {
-        Arc::new(ApplicationHost { installations, host, bind, endpoints, ca_file, work_dir, launcher })
-    }))
-}
-
 /// Returns the capabilities that this node advertises.
 fn capabilities(node: &NodeRecord, applications: Option<&Installations>) -> Capabilities {
     let always = [
@@ -285,6 +269,19 @@ fn take_over(path: &Path, name: &str) -> Result<(WorkDir, Vec<Survivor>), NodeEr
     Ok((work_dir, survivors))
 }
 
+/// Extends the deadlines that the session's own renewals do not: by the leases of earlier processes, and by promises.
+async fn protect(
+    kv: &dyn Kv,
+    pipes: &GuardPipes,
+    witnesses: &Witnesses,
+    inherited: &BTreeSet<LeaseId>,
+    timeout: Duration,
+    work_dir: &Path,
+) -> Infallible {
+    let renewals = join_all(inherited.iter().map(|lease| reattach::renew(kv, pipes, *lease, timeout)));
+    tokio::join!(promises::run(pipes, witnesses, work_dir), renewals).0
+}
+
 struct Runner {
     offer: Offer,
     security: Security,
@@ -299,9 +296,10 @@ struct Runner {
 impl Runner {
     async fn run(self, sessions: watch::Sender<Option<Session>>) {
         // These go on during a shutdown, which a job that is slow to stop can prolong.
-        let renewals = join_all(self.inherited.iter().map(|lease| reattach::renew(&self.host, *lease)));
+        let Host { kv, pipes, witnesses, options, .. } = &*self.host;
         let protects =
-            async { tokio::join!(promises::run(&self.host), renewals, self.detach_on_restart()).0 };
+            protect(&**kv, pipes, witnesses, &self.inherited, options.host.keep_alive, self.work_dir.path());
+        let protects = async { tokio::join!(protects, self.detach_on_restart()).0 };
         tokio::select! {
             biased;
             never = protects => match never {},
@@ -329,7 +327,7 @@ impl Runner {
         let mind = || self.host.kept.mind(self.host.views.clone(), self.host.options.host.cancel_grace);
         let prepared = async {
             self.deregister_predecessor().await;
-            recovery::report_owned(Reporter::of(&self.host)).await;
+            recovery::report_owned(Reporter::of(&self.host), Some(&self.work_dir.id)).await;
             self.sweep().await;
         };
         tokio::select! {

@@ -2,26 +2,51 @@
 
 use std::collections::BTreeSet;
 use std::convert::Infallible;
+use std::fs;
+use std::path::Path;
 use std::time::Duration;
 
 use job_guard::control::Boottime;
 use records::record::Fence;
 use tokio::time::{Instant, sleep, sleep_until};
 
-use crate::state::Host;
+use crate::state::witnesses::Witnesses;
+use crate::supervisor::pipes::GuardPipes;
 
 /// How often the renewals are checked.
 const CHECK_EVERY: Duration = Duration::from_millis(250);
 /// The rounds of requests within the time of one promise, so that several may fail.
 const ROUNDS_PER_PROMISE: u32 = 6;
 
+/// Has the fences that needed promises last. After a restart, the guard of an attempt that has ended no longer names its fence.
+const OVERDUE: &str = "overdue-fences.json";
+
+/// Returns the fences for which the previous process was asking.
+pub(super) fn of_predecessor(work_dir: &Path) -> Vec<Fence> {
+    serde_json::from_slice(&fs::read(work_dir.join(OVERDUE)).unwrap_or_default()).unwrap_or_default()
+}
+
+/// Neither waits for the disk nor reports an error. A stale or missing file extends no deadline.
+fn save(work_dir: &Path, fences: Vec<Fence>) {
+    let path = work_dir.join(OVERDUE);
+    tokio::task::spawn_blocking(move || match fences.is_empty() {
+        true => fs::remove_file(path),
+        false => fs::write(path, serde_json::to_vec(&fences)?),
+    });
+}
+
 /// Asks whenever a renewal is overdue.
-pub(super) async fn run(host: &Host) -> Infallible {
-    let mut reported = None;
+pub(super) async fn run(pipes: &GuardPipes, client: &Witnesses, work_dir: &Path) -> Infallible {
+    let (mut reported, mut saved) = (None, Vec::new());
     loop {
-        let fences = host.pipes.overdue();
+        let fences = pipes.overdue();
+        if fences != saved {
+            saved.clone_from(&fences);
+            save(work_dir, fences.clone());
+        }
         let Some(valid_ms) = fences.iter().map(Fence::valid_ms).min() else {
             reported = None;
+            client.problem.lock().take();
             sleep(CHECK_EVERY).await;
             continue;
         };
@@ -29,8 +54,8 @@ pub(super) async fn run(host: &Host) -> Infallible {
         let (next, sent_at) = (Instant::now() + interval, Boottime::now());
         let leases: BTreeSet<_> = fences.iter().map(|fence| fence.lease).collect();
         let witnesses: BTreeSet<_> = fences.iter().flat_map(|fence| &fence.witnesses).cloned().collect();
-        let responses = host.witnesses.ask(&witnesses, &leases, interval * 2).await;
-        host.pipes.promised(sent_at, |witness, lease| responses.has_promised(witness, lease));
+        let responses = client.ask(&witnesses, &leases, interval * 2).await;
+        pipes.promised(sent_at, |witness, lease| responses.has_promised(witness, lease));
         let problem = responses.problem(&leases);
         if reported.as_ref() != Some(&problem) {
             match &problem {
@@ -42,6 +67,7 @@ pub(super) async fn run(host: &Host) -> Infallible {
                     "the node lease is overdue, and jobs will be killed at their deadline"
                 ),
             }
+            client.problem.lock().clone_from(&problem);
             reported = Some(problem);
         }
         sleep_until(next).await;

@@ -3,7 +3,6 @@
 //! Their owner keys name the previous lease, which is therefore renewed until the JobMasters of the new session have
 //! given each key the new one. Only the registration ends, so that all other work of the old process fails over.
 
-use std::collections::BTreeSet;
 use std::time::Duration;
 
 use cluster_member::session::KeepAlive;
@@ -13,7 +12,7 @@ use meta_types::LeaseId;
 use records::keys::{NodeKey, RunOwnerKey};
 use records::nodes::end_registration;
 use records::record::{Node, NodeRef};
-use records::{Failure, Scope, View, carry_out};
+use records::{Failure, JobId, Scope, View, carry_out};
 use retry_policy::Policy;
 use tokio::time::{Instant, sleep};
 
@@ -21,40 +20,51 @@ use crate::state::Host;
 use crate::state::kept::RunningAttempt;
 use crate::supervisor::attempt::Attempt;
 use crate::supervisor::handover::Survivor;
+use crate::supervisor::pipes::GuardPipes;
 
 /// The interval between renewals of an earlier lease. The first is urgent, because the restart has used up its time.
 const RENEW_EVERY: Duration = Duration::from_millis(250);
 
-/// Makes the survivors wait for the JobMasters of the next session. Returns the leases that they depend on.
-pub(super) fn adopt(host: &Host, survivors: Vec<Survivor>) -> BTreeSet<LeaseId> {
+/// Takes control of the survivors' guards.
+pub(super) fn attach(pipes: &GuardPipes, survivors: Vec<Survivor>) -> Vec<(JobId, RunningAttempt)> {
+    let mut attached = Vec::new();
     for survivor in survivors {
         let (id, job, spec) =
             (survivor.guard.job.clone(), survivor.handover.job.clone(), survivor.spec.clone());
         tracing::info!(job = %id, attempt = spec.attempt, "reattached to a running attempt");
-        let holds = job.packages().map(|package| host.gates.hold(&package.op)).collect();
         let started_at_ms = job.attempts.last().map_or(0, |attempt| attempt.started_at_ms);
         let age = Duration::from_millis(cluster_member::now_ms().saturating_sub(started_at_ms));
         let started_at = Instant::now().checked_sub(age).unwrap_or_else(Instant::now);
-        let (attempt, epoch) = (Attempt::reattach(&host.pipes, survivor), spec.epoch);
+        let (attempt, epoch) = (Attempt::reattach(pipes, survivor), spec.epoch);
+        attempt.list(&id, &job, spec.attempt);
         let (is_created, is_left) = (false, true);
-        host.kept
-            .leave(id, RunningAttempt { job, epoch, attempt, spec, started_at, is_created, is_left, holds });
+        let holds = Vec::new();
+        attached
+            .push((id, RunningAttempt { job, epoch, attempt, spec, started_at, is_created, is_left, holds }));
     }
-    host.pipes.fences().iter().map(|fence| fence.lease).collect()
+    attached
+}
+
+/// Makes the attempts wait for the JobMasters of the next session.
+pub(super) fn adopt(host: &Host, attempts: Vec<(JobId, RunningAttempt)>) {
+    for (id, mut running) in attempts {
+        running.holds = running.job.packages().map(|package| host.gates.hold(&package.op)).collect();
+        host.kept.leave(id, running);
+    }
 }
 
 /// Renews a lease of an earlier process, for as long as an attempt depends on it.
-pub(super) async fn renew(host: &Host, lease: LeaseId) {
+pub(super) async fn renew(kv: &dyn Kv, pipes: &GuardPipes, lease: LeaseId, timeout: Duration) {
     let mut keep_alive = KeepAlive::every(RENEW_EVERY);
     keep_alive.retry = Policy::UNAVAILABLE;
-    keep_alive.timeout = Some(host.options.host.keep_alive);
+    keep_alive.timeout = Some(timeout);
     let is_unused = async {
-        while host.pipes.fences().iter().any(|fence| fence.lease == lease) {
+        while pipes.fences().iter().any(|fence| fence.lease == lease) {
             sleep(RENEW_EVERY).await;
         }
     };
     tokio::select! {
-        () = keep_alive.run(&*host.kv, lease, Boottime::now, |sent_at| host.pipes.renewed(lease, sent_at)) => {}
+        () = keep_alive.run(kv, lease, Boottime::now, |sent_at| pipes.renewed(lease, sent_at)) => {}
         () = is_unused => {}
     }
 }

@@ -2,7 +2,8 @@
 //!
 //! If its guards are still running, [`await_successor`] first gives the next process time to reattach to them.
 //!
-//! 1. Lock the work directory. That proves that every process whose boot id is recorded there is dead.
+//! 1. Lock the work directory. That proves that every process whose boot id is recorded there is dead, unless the
+//!    directory is a copy.
 //! 2. Read the registration. Its lease is released only if it has one of those boot ids.
 //! 3. Stop the guards, wait until they have exited, and kill the processes that remain (P5).
 //! 4. Record the outcomes of attempts that had exited, so that a main() that succeeded does not run again.
@@ -33,7 +34,8 @@ use crate::job::recovery::{Reporter, report_owned};
 use crate::node::reattach::deregister;
 use crate::node_error::NodeError;
 use crate::supervisor::handover::live_guards;
-use crate::supervisor::work_dir::{Vacant, boots_of, id_of};
+use crate::supervisor::identity::{Inheritance, boots_of};
+use crate::supervisor::work_dir::Vacant;
 
 /// How long [`release_lease`] tries. After that, a lease of the default length is about to expire.
 pub const RELEASE_WITHIN: Duration = Duration::from_secs(10);
@@ -107,24 +109,27 @@ pub fn prepare_unit_for_successor(work_dir: &Path) -> bool {
 /// Waits for the next process on `work_dir`, while the dead one's attempts are running and for at most `within`. Returns
 /// true if one has started. Meanwhile it ends the dead one's registration, so that its other work moves at once.
 #[doc(hidden)]
-pub async fn await_successor(kv: &dyn Kv, name: &str, work_dir: &Path, within: Duration) -> bool {
+pub async fn await_successor(kv: Option<&dyn Kv>, name: &str, work_dir: &Path, within: Duration) -> bool {
     if live_guards(work_dir).is_empty() {
         return false;
     }
-    let path = work_dir.to_path_buf();
-    let boots = match blocking(move || dead_boots(&path)).await {
-        Ok(boots) => boots,
+    let Ok(path) = work_dir.canonicalize() else { return false };
+    let listed = boots_of(work_dir);
+    let boots = match blocking(move || once_vacant(&path)).await {
+        Ok(dead) => dead.boots,
         Err(error) => return matches!(error, NodeError::InUse { .. }),
     };
     tracing::info!(node = name, ?within, "jobs are running; waiting for the node's next process");
-    let has_started = || boots_of(work_dir).last() != boots.last();
+    let has_started = || boots_of(work_dir).last() != listed.last();
     let ends = async {
         while !has_started() && !live_guards(work_dir).is_empty() {
             sleep(SUCCESSOR_POLL).await;
         }
     };
     let deregistered = async {
-        if let Err(error) = deregister(kv, name, |held| boots.contains(&held.boot)).await {
+        if let Some(kv) = kv
+            && let Err(error) = deregister(kv, name, |held| boots.contains(&held.boot)).await
+        {
             tracing::warn!(node = name, %error, "failed to end the registration of a dead process");
         }
         std::future::pending().await
@@ -152,14 +157,14 @@ pub async fn release_lease(
     };
     let release = async {
         let path = work_dir.clone();
-        let boots = blocking(move || dead_boots(&path)).await?;
+        let dead = blocking(move || once_vacant(&path)).await?;
         // Without the store too, because a kept attempt has no deadline.
         if !live_guards(&work_dir).is_empty() {
-            kill_attempts(&work_dir, &boots, Vec::new()).await?;
+            kill_attempts(&work_dir, &dead.boots, Vec::new()).await?;
         }
         let mut backoff = Policy::UNAVAILABLE.start();
         loop {
-            match try_release(kv, name, &work_dir, &boots, job_retention).await {
+            match try_release(kv, name, &work_dir, &dead, job_retention).await {
                 Err(ReleaseError::Store(Failure::Store(error))) => {
                     tracing::warn!(node = name, %error, "failed to release the lease of a dead process; retrying");
                 }
@@ -171,13 +176,20 @@ pub async fn release_lease(
     timeout(RELEASE_WITHIN, release).await.unwrap_or(Err(ReleaseError::TimedOut))
 }
 
-/// Returns the boot ids of the processes that ran on the directory, once none of them is alive.
-fn dead_boots(work_dir: &Path) -> Result<Vec<String>, NodeError> {
+/// Kills the attempts of a dead process without the store. Their jobs move once the lease has expired.
+#[doc(hidden)]
+pub async fn kill_left_attempts(work_dir: &Path) -> Result<(), NodeError> {
+    let path = work_dir.canonicalize().map_err(|source| NodeError::Io { path: work_dir.into(), source })?;
+    blocking(move || Vacant::lock(&path)?.kill_attempts(&[])).await
+}
+
+/// Returns what the directory's processes have left, once none of them is alive.
+fn once_vacant(work_dir: &Path) -> Result<Inheritance, NodeError> {
     let give_up = Instant::now() + UNLOCKED_WITHIN;
     loop {
         match Vacant::lock(work_dir) {
             Err(NodeError::InUse { .. }) if Instant::now() < give_up => std::thread::sleep(LOCK_PAUSE),
-            locked => return locked.map(|vacant| vacant.boots),
+            locked => return locked.map(|vacant| vacant.inherited),
         }
     }
 }
@@ -187,7 +199,7 @@ async fn kill_attempts(work_dir: &Path, boots: &[String], jobs: Vec<JobId>) -> R
     let (path, last) = (work_dir.to_path_buf(), boots.last().cloned());
     blocking(move || {
         let vacant = Vacant::lock(&path)?;
-        if vacant.boots.last() != last.as_ref() {
+        if vacant.inherited.boots.last() != last.as_ref() {
             return Err(ReleaseError::Running(String::new()));
         }
         Ok(vacant.kill_attempts(&jobs)?)
@@ -199,16 +211,15 @@ async fn try_release(
     kv: &dyn Kv,
     name: &str,
     work_dir: &Path,
-    boots: &[String],
+    Inheritance { id, boots, .. }: &Inheritance,
     job_retention: Duration,
 ) -> Result<bool, ReleaseError> {
     let key = NodeKey { node: name.to_owned() };
     let view = View::load(kv, Scope::default().and_key(&key).and_all::<JobOwnerKey>()).await?;
     let held = view.get(&key)?.filter(|held| boots.contains(&held.boot) && held.lease != 0);
     let lease = held.as_ref().map(|held| held.lease);
-    let id = id_of(work_dir);
     let is_own = |owner: &Stored<JobOwner>| {
-        owner.node == name && (Some(owner.lease) == lease || (id.is_some() && owner.work_dir == id))
+        owner.node == name && (Some(owner.lease) == lease || (id.is_some() && owner.work_dir == *id))
     };
     let mut owners = view.all::<JobOwnerKey>()?;
     owners.retain(|(_, owner)| is_own(owner));
@@ -218,7 +229,7 @@ async fn try_release(
         // An unreadable owner may be this node.
         jobs.retain(|key| view.readable(key).ok().flatten().is_none_or(|owner| is_own(&owner)));
         kill_attempts(work_dir, boots, jobs.into_iter().map(|key| key.job).collect()).await?;
-        report_owned(Reporter { kv, jobs_dir: &work_dir.join("jobs"), job_retention }).await;
+        report_owned(Reporter { kv, jobs_dir: &work_dir.join("jobs"), job_retention }, id.as_deref()).await;
     }
     let has_flink = held.as_ref().is_none_or(|held| held.flink.is_some());
     let mut submitting = None;

@@ -5,7 +5,7 @@
 use std::fs::{self, Permissions};
 use std::io;
 use std::os::unix::fs::PermissionsExt as _;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 
 use job_guard::remove::remove_tree;
 use job_guard::sandbox::Plan;
@@ -44,7 +44,7 @@ pub(super) fn check(options: &NodeOptions) -> Result<(), ConfigError> {
 /// Selects the sandbox and logs it.
 pub(super) async fn select(options: &NodeOptions, jobs: &Path) -> Result<SandboxState, NodeError> {
     let state = if options.host.wants_sandbox()? {
-        strongest(options, jobs).await?
+        strongest(options, &probe_directory(jobs)).await?
     } else {
         let off = "job.sandbox.mode is off, so jobs can read the node's keys and environment";
         SandboxState { level: None, warning: options.host.security.enable.then(|| off.to_owned()) }
@@ -69,10 +69,19 @@ pub(super) fn close_to_others(options: &NodeOptions, work_dir: &Path) {
     }
 }
 
-async fn strongest(options: &NodeOptions, jobs: &Path) -> Result<SandboxState, NodeError> {
+/// A node on a full disk must start in order to keep its jobs, so it probes in memory then.
+fn probe_directory(jobs: &Path) -> PathBuf {
+    if super::disk::is_full(jobs) {
+        Path::new("/dev/shm").join(format!("metastore-{PROBE}-{:032x}", rand::random::<u128>()))
+    } else {
+        jobs.join(PROBE)
+    }
+}
+
+async fn strongest(options: &NodeOptions, top: &Path) -> Result<SandboxState, NodeError> {
     let mut failures: Vec<String> = Vec::new();
     for level in levels(options)? {
-        match probe(options, &level, jobs).await? {
+        match probe(options, &level, top).await? {
             Ok(()) if failures.is_empty() => return Ok(SandboxState { level: Some(level), warning: None }),
             Ok(()) => {
                 let warning = format!("{} ({})", exposure(&level), failures.join("; "));
@@ -134,10 +143,9 @@ fn exposure(level: &Level) -> String {
 }
 
 /// Runs a guard that only sets up the sandbox. The inner error is the step that the host denied.
-async fn probe(options: &NodeOptions, level: &Level, jobs: &Path) -> Result<Result<(), String>, NodeError> {
-    let top = jobs.join(PROBE);
-    let failed = |source| NodeError::Io { path: top.clone(), source };
-    remove_tree(&top).map_err(failed)?;
+async fn probe(options: &NodeOptions, level: &Level, top: &Path) -> Result<Result<(), String>, NodeError> {
+    let failed = |source| NodeError::Io { path: top.into(), source };
+    remove_tree(top).map_err(failed)?;
     let dir = AttemptDir::at(top.join("1"));
     let sandbox = Sandbox::new(&options.host, level, &dir, &all_tools(&options.host))?;
     let mut spec = probe_spec(options, &dir);
@@ -157,7 +165,7 @@ async fn probe(options: &NodeOptions, level: &Level, jobs: &Path) -> Result<Resu
     if outcome.is_ok() {
         sandbox.warn_of_unwritable_paths();
     }
-    remove_tree(&top).map_err(failed)?;
+    remove_tree(top).map_err(failed)?;
     Ok(outcome)
 }
 

@@ -1,10 +1,14 @@
 //! Defines a server node's metrics.
 
 use process_kit::Metrics;
-use prometheus_client::encoding::EncodeLabelSet;
+use prometheus_client::collector::Collector;
+use prometheus_client::encoding::{DescriptorEncoder, EncodeLabelSet};
+use prometheus_client::metrics::MetricType;
 use prometheus_client::metrics::counter::Counter;
 use prometheus_client::metrics::family::Family;
 use prometheus_client::metrics::gauge::Gauge;
+
+use crate::supervisor::pipes::GuardPipes;
 
 /// The label set for the outcome of an attempt, a fetch, a create or a registration.
 #[derive(Debug, Clone, PartialEq, Eq, Hash, EncodeLabelSet)]
@@ -50,5 +54,30 @@ impl NodeMetrics {
             registry.register("metastore_icp_registers", help, m.registers);
         });
         ours
+    }
+}
+
+/// The gauges of the attempts that run on promises. They are computed for each scrape.
+#[derive(Debug)]
+pub(crate) struct OutageGauges(pub GuardPipes);
+
+impl Collector for OutageGauges {
+    fn encode(&self, mut encoder: DescriptorEncoder<'_>) -> std::fmt::Result {
+        let left_ms = self.0.outage_left_ms();
+        for (name, help, value) in [
+            (
+                "metastore_jobmaster_promised_attempts",
+                "Job attempts that run on promises, because the node cannot renew its lease",
+                left_ms.len() as i64,
+            ),
+            (
+                "metastore_jobmaster_outage_remaining_seconds",
+                "Time until node.outage-timeout kills the first of those attempts; 0 if there is none",
+                left_ms.iter().min().map_or(0, |ms| (ms / 1000) as i64),
+            ),
+        ] {
+            encoder.encode_descriptor(name, help, None, MetricType::Gauge)?.encode_gauge(&value)?;
+        }
+        Ok(())
     }
 }

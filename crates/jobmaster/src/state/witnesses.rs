@@ -8,6 +8,7 @@ use cluster_member::reconciler::Round;
 use futures_util::future::join_all;
 use icp_store::transport::{Transport, describe};
 use meta_types::LeaseId;
+use parking_lot::Mutex;
 use process_kit::Rounds;
 use records::health::WITNESS_PROBE;
 use records::record::Witness;
@@ -22,6 +23,8 @@ const REUSE_MS: u64 = 2000;
 /// The current witnesses, and a client for any.
 pub(crate) struct Witnesses {
     pub current: watch::Sender<Vec<Witness>>,
+    /// Why the last request for promises has failed, while the node needs them.
+    pub problem: Mutex<Option<String>>,
     http: reqwest::Client,
 }
 
@@ -45,7 +48,11 @@ impl Responses {
 
 impl Witnesses {
     pub fn new(transport: &Transport) -> Result<Self, reqwest::Error> {
-        Ok(Self { current: watch::Sender::default(), http: transport.client().build()? })
+        Ok(Self {
+            current: watch::Sender::default(),
+            problem: Mutex::default(),
+            http: transport.client().build()?,
+        })
     }
 
     /// Asks all of `witnesses` at once to promise for `leases`.

@@ -13,7 +13,9 @@ use job_guard::remove::remove_tree;
 use job_guard::sandbox::SANDBOX_ENV;
 use job_guard::spec::{AttemptDir, ExitRecord, ISOLATION_ENV, SOFT_OPEN_FILES_ENV, Spec};
 use job_guard::tree::kill_marked;
-use records::record::Usage;
+use records::JobId;
+use records::record::{Job, Usage};
+use rest_model::RunningJob;
 use rustix::pipe::{PipeFlags, pipe_with};
 use tokio::net::unix::pipe::Receiver;
 use tokio::process::{Child, Command};
@@ -25,7 +27,7 @@ use crate::sandbox::inherited_variables;
 use crate::supervisor::handover::{ControlPath, Handover, HandoverFile, Survivor};
 use crate::supervisor::orphans;
 use crate::supervisor::orphans::kill_adopted;
-use crate::supervisor::pipes::{GuardPipe, GuardPipes, PermitHandle, RightToRun};
+use crate::supervisor::pipes::{AttemptName, GuardPipe, GuardPipes, PermitHandle, RightToRun};
 use crate::supervisor::shipping;
 use crate::supervisor::work_dir::attempts_of;
 
@@ -152,6 +154,13 @@ impl Attempt {
             secrets: handover.secrets,
             usage: Usage::default(),
         }
+    }
+
+    /// Lets an admin see and kill the attempt with this number during an outage of the store.
+    pub(crate) fn list(&self, id: &JobId, job: &Job, number: u32) {
+        let (deployment, id, process) = shipping::labels(id, job);
+        let row = RunningJob::new(id, deployment.unwrap_or_else(|| job.trigger.to_string()), process, number);
+        self.pipe.list(AttemptName { dir: self.dir.clone(), row });
     }
 
     pub(crate) fn is_reattachable(&self) -> bool {

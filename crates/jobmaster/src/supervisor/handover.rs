@@ -153,16 +153,22 @@ pub(crate) struct Survivor {
 
 /// Lists the guards that are running. Its time does not depend on the number of ended jobs.
 pub(crate) fn live_guards(work_dir: &Path) -> Vec<LiveGuard> {
+    // After any other error, the guard may be alive.
+    named_guards(work_dir)
+        .filter(|guard| !matches!(guard.control.connect(), Err(Errno::NXIO | Errno::NOENT)))
+        .collect()
+}
+
+/// Lists the guards that have a control pipe: those that are running, and those that were killed.
+pub(crate) fn named_guards(work_dir: &Path) -> impl Iterator<Item = LiveGuard> {
     let entries = fs::read_dir(work_dir.join("guards")).into_iter().flatten().flatten();
     let guard = |entry: fs::DirEntry| {
         let name = entry.file_name();
         let (job, attempt) = name.to_str()?.rsplit_once('-')?;
         let dir = AttemptDir::at(work_dir.join("jobs").join(job).join(attempt));
-        let guard = LiveGuard { job: job.parse().ok()?, dir, control: ControlPath(entry.path()) };
-        // After any other error, the guard may be alive.
-        (!matches!(guard.control.connect(), Err(Errno::NXIO | Errno::NOENT))).then_some(guard)
+        Some(LiveGuard { job: job.parse().ok()?, dir, control: ControlPath(entry.path()) })
     };
-    entries.filter_map(guard).collect()
+    entries.filter_map(guard)
 }
 
 /// Deletes the pipes of guards that were killed. The caller must have locked the work directory.

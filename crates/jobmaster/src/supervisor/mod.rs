@@ -2,6 +2,7 @@
 
 pub(crate) mod attempt;
 pub(crate) mod handover;
+pub(crate) mod identity;
 pub(crate) mod orphans;
 pub(crate) mod pipes;
 pub(crate) mod shipping;

@@ -5,10 +5,13 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, Ordering};
 
 use job_guard::control::{Boottime, Order};
+use job_guard::spec::AttemptDir;
 use meta_types::LeaseId;
 use parking_lot::Mutex;
+use records::JobId;
 use records::fencing::Permit;
 use records::record::{Fence, Witness};
+use rest_model::RunningJob;
 
 use super::handover::HandoverFile;
 
@@ -31,6 +34,19 @@ struct State {
     fence: Fence,
     renewed_ms: u64,
     guards: Vec<(Arc<Link>, Permit)>,
+    /// The attempts that an admin can list and kill, including the kept ones.
+    listed: Vec<(Arc<Link>, AttemptName)>,
+    /// The fences of attempts that have ended since the last renewal, with the time of that end. Their outcomes may not be
+    /// recorded yet, and an eviction would run them again.
+    ended: Vec<(Fence, u64)>,
+}
+
+/// Identifies an attempt to an admin.
+#[derive(Debug, Clone)]
+pub(crate) struct AttemptName {
+    pub dir: AttemptDir,
+    /// Its row in a report, without the times.
+    pub row: RunningJob,
 }
 
 /// The node's end of one guard.
@@ -117,6 +133,7 @@ impl GuardPipes {
         let mut state = self.shared.state.lock();
         if state.fence.lease == lease {
             state.renewed_ms = sent_at.as_ms();
+            state.ended.retain(|(_, ended_ms)| *ended_ms >= sent_at.as_ms());
         }
         for (link, permit) in &mut state.guards {
             link.update(permit, |permit| permit.renewed(lease, sent_at.as_ms()));
@@ -133,7 +150,45 @@ impl GuardPipes {
     /// Returns the distinct fences that need promises.
     pub(crate) fn overdue(&self) -> Vec<Fence> {
         let (state, now_ms) = (self.shared.state.lock(), Boottime::now().as_ms());
-        distinct(state.guards.iter().flat_map(|(_, permit)| permit.overdue(now_ms)))
+        let ended = state.ended.iter().map(|(fence, _)| fence);
+        let ended = ended.filter(|fence| now_ms > state.renewed_ms + fence.valid_ms() / 2);
+        distinct(state.guards.iter().flat_map(|(_, permit)| permit.overdue(now_ms)).chain(ended))
+    }
+
+    /// Makes the fences of an earlier process overdue until the next renewal, because its outcomes may be unrecorded.
+    pub(crate) fn inherit(&self, fences: Vec<Fence>) {
+        self.shared.state.lock().ended.extend(fences.into_iter().map(|fence| (fence, 0)));
+    }
+
+    /// Returns the attempts with their current times. Some may have just ended.
+    pub(crate) fn attempts(&self) -> Vec<AttemptName> {
+        let (state, now_ms) = (self.shared.state.lock(), Boottime::now().as_ms());
+        let with_times = |(link, name): &(Arc<Link>, AttemptName)| {
+            let mut name = name.clone();
+            if let Some((_, permit)) = state.guards.iter().find(|(other, _)| Arc::ptr_eq(other, link)) {
+                name.row.deadline_in_ms = Some(permit.deadline_ms().saturating_sub(now_ms));
+                name.row.limit_in_ms = Some(permit.limit_ms().saturating_sub(now_ms));
+            }
+            name
+        };
+        state.listed.iter().map(with_times).collect()
+    }
+
+    /// Returns, for each attempt that runs on promises, the time for which they can still extend it.
+    pub(crate) fn outage_left_ms(&self) -> Vec<u64> {
+        let (state, now_ms) = (self.shared.state.lock(), Boottime::now().as_ms());
+        let permits = state.guards.iter().map(|(_, permit)| permit);
+        permits
+            .filter(|permit| permit.deadline_ms() > now_ms && permit.overdue(now_ms).next().is_some())
+            .map(|permit| permit.limit_ms().saturating_sub(now_ms))
+            .collect()
+    }
+
+    /// Orders the guards of a job, and of its TaskManagers, to kill their attempts.
+    pub(crate) fn kill(&self, job: &JobId) {
+        for (link, _) in self.shared.state.lock().listed.iter().filter(|(_, name)| name.row.job == *job) {
+            link.tell(Order::Kill);
+        }
     }
 
     /// Returns the distinct fences of all attempts.
@@ -224,6 +279,11 @@ impl GuardPipe {
         self.handle.link.tell(order);
     }
 
+    /// Adds the attempt to [`GuardPipes::attempts`].
+    pub(crate) fn list(&self, name: AttemptName) {
+        self.handle.pipes.shared.state.lock().listed.push((self.handle.link.clone(), name));
+    }
+
     pub(crate) fn permit(&self) -> PermitHandle {
         self.handle.clone()
     }
@@ -239,6 +299,14 @@ impl Drop for GuardPipe {
         if self.is_reattachable() && !pipes.shared.is_detached.load(Ordering::SeqCst) {
             link.tell(Order::Kill);
         }
-        pipes.shared.state.lock().guards.retain(|(other, _)| !Arc::ptr_eq(other, link));
+        let State { guards, listed, ended, .. } = &mut *pipes.shared.state.lock();
+        listed.retain(|(other, _)| !Arc::ptr_eq(other, link));
+        let now_ms = Boottime::now().as_ms();
+        for (_, permit) in guards.extract_if(.., |(other, _)| Arc::ptr_eq(other, link)) {
+            for fence in permit.fences().filter(|fence| !fence.witnesses.is_empty()) {
+                ended.retain(|(other, _)| other != fence);
+                ended.push((fence.clone(), now_ms));
+            }
+        }
     }
 }

@@ -17,16 +17,21 @@ use records::record::Job;
 
 const LOGS: &str = "logs";
 
-/// Returns the name of an attempt's directory. A TaskManager has the job id of its application.
+/// Returns the name of an attempt's directory.
 pub(crate) fn name(id: &JobId, job: &Job, attempt: u32) -> String {
-    let (deployment, id, process) = match job.task_manager() {
+    let (deployment, id, process) = labels(id, job);
+    format!("deployment={},job={id},process={process},attempt={attempt}", deployment.unwrap_or_default())
+}
+
+/// Returns the deployment, the job id and the name of a job's process. A TaskManager has the id of its application.
+pub(super) fn labels(id: &JobId, job: &Job) -> (Option<String>, JobId, String) {
+    match job.task_manager() {
         Some(own) => (own.deployment, own.application, format!("taskmanager-{}", own.number)),
         None => {
             let process = if job.is_application() { "jobmanager" } else { "main" };
             (job.membership().map(|it| it.deployment), id.clone(), process.to_owned())
         }
-    };
-    format!("deployment={},job={id},process={process},attempt={attempt}", deployment.unwrap_or_default())
+    }
 }
 
 /// Creates the directory `name` for an attempt that is about to start.

@@ -3,11 +3,12 @@
 //!
 //! 1. Lock the work directory, so that only one process uses it.
 //! 2. Open the guards that are still running, and order those that cannot be opened to kill their attempts.
-//! 3. Lock every other attempt. Its guard exits within moments; one that does not is killed.
+//! 3. Lock every other attempt that has a guard or a control pipe. Its guard exits within moments; one that does not is killed.
 //! 4. Kill every process that has the marker of such an attempt in its environment.
 //! 5. Read the attempts' exit records, which are reported if their epoch is still current.
 //!
-//! Only then does the node end its predecessor's registration, register, delete files or start anything.
+//! Only then does the node end its predecessor's registration, register, delete files or start anything. No step
+//! depends on the number of ended jobs, or needs free disk space.
 //!
 //! The supervisor of a dead process takes the same steps through a [`Vacant`] directory before it releases the lease.
 
@@ -20,7 +21,7 @@ use std::{fs, io};
 
 use job_guard::TAKE_OVER_WITHIN;
 use job_guard::spec::{AttemptDir, ExitRecord, Spec};
-use job_guard::tree::{kill_marked, kill_marked_except};
+use job_guard::tree::{guarded_below, kill_marked, kill_marked_except};
 use records::JobId;
 use rustix::fs::{FlockOperation, flock};
 use rustix::io::Errno;
@@ -28,7 +29,8 @@ use rustix::process::{Signal, kill_process};
 
 use crate::config::limits::TAKE_OVER_GRACE;
 use crate::node_error::NodeError;
-use crate::supervisor::handover::{LiveGuard, Survivor, live_guards, remove_stale_pipes};
+use crate::supervisor::handover::{LiveGuard, Survivor, live_guards, named_guards, remove_stale_pipes};
+use crate::supervisor::identity::{Inheritance, write_boots};
 
 /// Delay between two attempts to take a lock.
 const PAUSE: Duration = Duration::from_millis(10);
@@ -37,7 +39,7 @@ const PAUSE: Duration = Duration::from_millis(10);
 #[derive(Debug)]
 pub struct WorkDir {
     path: PathBuf,
-    /// A random id, chosen when the directory is created. A kept job waits for this directory, not for the node's name.
+    /// A random id, chosen when the directory is created or copied. A kept job waits for this directory, not for the node's name.
     pub id: String,
     /// The random id of this process's run.
     pub boot: String,
@@ -62,8 +64,7 @@ pub struct Leftover {
 /// A work directory that no process runs on. While this value exists, a starting process waits instead of failing.
 pub(crate) struct Vacant {
     path: PathBuf,
-    /// Boot ids of the processes that ran here. All of them are dead.
-    pub boots: Vec<String>,
+    pub inherited: Inheritance,
     lock: File,
     /// Held around `lock`, and so dropped after it. A running process holds only `lock`.
     _takeover: File,
@@ -87,7 +88,9 @@ impl Vacant {
             let holder = if pid.is_empty() { pid } else { format!(" (pid {pid})") };
             return Err(NodeError::InUse { path: path.into(), holder });
         }
-        Ok(Self { path: path.into(), boots: boots_of(path), lock, _takeover: takeover })
+        let inherited =
+            Inheritance::read(path).map_err(|source| NodeError::Io { path: path.into(), source })?;
+        Ok(Self { path: path.into(), inherited, lock, _takeover: takeover })
     }
 
     /// Returns once the attempts of `jobs` have no guard, and no process has a marker of this directory. Its time does
@@ -95,24 +98,9 @@ impl Vacant {
     pub(crate) fn kill_attempts(&self, jobs: &[JobId]) -> Result<(), NodeError> {
         let jobs_dir = self.path.join("jobs");
         let attempts = jobs.iter().flat_map(|job| attempts_of(&jobs_dir.join(job.as_str())));
-        let live = live_guards(&self.path);
-        live.iter().for_each(LiveGuard::kill);
-        let mut dirs: Vec<_> =
-            attempts.map(|(_, dir)| dir).chain(live.into_iter().map(|it| it.dir)).collect();
-        dirs.sort_by(|one, other| one.path().cmp(other.path()));
-        dirs.dedup();
-        kill_attempts(&jobs_dir, dirs.into_iter(), &[])
+        live_guards(&self.path).iter().for_each(LiveGuard::kill);
+        kill_attempts(&self.path, attempts.map(|(_, dir)| dir).collect(), &[])
     }
-}
-
-/// Returns the id of a work directory, if it has one.
-pub(crate) fn id_of(work_dir: &Path) -> Option<String> {
-    fs::read_to_string(work_dir.join("id")).ok().map(|id| id.trim().to_owned())
-}
-
-/// Returns the boot ids of the processes that have locked a work directory, newest last.
-pub(crate) fn boots_of(work_dir: &Path) -> Vec<String> {
-    fs::read_to_string(work_dir.join("boots")).unwrap_or_default().lines().map(Into::into).collect()
 }
 
 impl WorkDir {
@@ -121,25 +109,19 @@ impl WorkDir {
         let io = |source| NodeError::Io { path: path.into(), source };
         fs::create_dir_all(path).map_err(io)?;
         let path = path.canonicalize().map_err(io)?;
-        let Vacant { mut lock, boots: predecessors, .. } = Vacant::lock(&path)?;
-        lock.set_len(0).and_then(|()| write!(lock, "{}", std::process::id())).map_err(io)?;
+        let Vacant { mut lock, inherited, .. } = Vacant::lock(&path)?;
+        // The process id serves only an error message, and the disk may be full.
+        let _ = lock.set_len(0).and_then(|()| write!(lock, "{}", std::process::id()));
         let boot = format!("{:032x}", rand::random::<u128>());
-        let id = identity(&path).map_err(io)?;
-        let taken = Self { path, id, boot, predecessors, _lock: lock };
         // Record the boot id before registering, so that a successor can end this registration.
-        let all: Vec<&str> = taken.predecessors.iter().chain([&taken.boot]).map(String::as_str).collect();
-        taken.write_boots(&all).map_err(io)?;
-        Ok(taken)
+        let id = inherited.claim(&path, &boot).map_err(io)?;
+        Ok(Self { path, id, boot, predecessors: inherited.boots, _lock: lock })
     }
 
     /// Drops the predecessors from the list on disk. Call it once their registrations are gone.
     pub fn forget_predecessors(&self) {
         // If this fails, the list only stays longer than necessary.
-        let _ = self.write_boots(&[&self.boot]);
-    }
-
-    fn write_boots(&self, boots: &[&str]) -> io::Result<()> {
-        write_durably(&self.path, "boots", &(boots.join("\n") + "\n"))
+        let _ = write_boots(&self.path, &[&self.boot]);
     }
 
     /// The directory, without symbolic links.
@@ -152,7 +134,7 @@ impl WorkDir {
         self.path.join("jobs")
     }
 
-    /// Kills the processes of an earlier run. It needs neither memory nor a descriptor for an attempt that has ended.
+    /// Kills the processes of an earlier run.
     pub(crate) fn kill_processes(&self) -> Result<(), NodeError> {
         live_guards(&self.path).iter().for_each(LiveGuard::kill);
         self.kill_all_but(&[])
@@ -167,21 +149,19 @@ impl WorkDir {
     }
 
     fn kill_all_but(&self, spared: &[String]) -> Result<(), NodeError> {
-        let attempts = each_attempt(&self.jobs()).map(|(_, dir)| dir);
-        let spared_set: HashSet<_> = spared.iter().collect();
-        kill_attempts(&self.jobs(), attempts.filter(|dir| !spared_set.contains(&dir.mark())), spared)?;
+        kill_attempts(&self.path, Vec::new(), spared)?;
         remove_stale_pipes(&self.path);
         Ok(())
     }
 }
 
-/// Waits for the guards of `attempts`, then kills every process that has a marker of the directory `jobs`, other
-/// than one of `spared`.
-fn kill_attempts(
-    jobs: &Path,
-    attempts: impl Iterator<Item = AttemptDir>,
-    spared: &[String],
-) -> Result<(), NodeError> {
+/// Waits for the guards of `attempts` and for all others in `work_dir`, then kills every process that has a marker of
+/// that directory. It skips the attempts whose marker is in `spared`.
+fn kill_attempts(work_dir: &Path, mut attempts: Vec<AttemptDir>, spared: &[String]) -> Result<(), NodeError> {
+    let jobs = &work_dir.join("jobs");
+    attempts.extend(named_guards(work_dir).map(|guard| guard.dir).chain(guarded_below(jobs)));
+    let mut seen: HashSet<_> = spared.iter().cloned().collect();
+    attempts.retain(|dir| seen.insert(dir.mark()) && dir.path().is_dir());
     let mut unfinished = Vec::new();
     for dir in attempts {
         let lock = take_lock(&dir)?;
@@ -211,28 +191,6 @@ impl Leftover {
         });
         Some(Self { job, dir, spec, exit })
     }
-}
-
-/// Reads the directory's id, and creates it if there is none.
-fn identity(path: &Path) -> io::Result<String> {
-    match fs::read_to_string(path.join("id")) {
-        Ok(id) if !id.trim().is_empty() => Ok(id.trim().to_owned()),
-        Err(error) if error.kind() != io::ErrorKind::NotFound => Err(error),
-        Ok(_) | Err(_) => {
-            let id = format!("{:032x}", rand::random::<u128>());
-            write_durably(path, "id", &id)?;
-            Ok(id)
-        }
-    }
-}
-
-pub(crate) fn write_durably(directory: &Path, name: &str, text: &str) -> io::Result<()> {
-    let temporary = directory.join(format!("{name}.tmp"));
-    let mut file = File::create(&temporary)?;
-    file.write_all(text.as_bytes())?;
-    file.sync_all()?;
-    fs::rename(temporary, directory.join(name))?;
-    File::open(directory)?.sync_all()
 }
 
 /// Kills the processes of an attempt that has no JobMaster. Blocks, usually for at most a few seconds.
@@ -269,7 +227,7 @@ pub fn attempts_of(job_dir: &Path) -> Vec<(u32, AttemptDir)> {
 fn take_lock(dir: &AttemptDir) -> Result<File, NodeError> {
     let started = Instant::now();
     loop {
-        match dir.lock() {
+        match dir.lock_without_pid() {
             Ok(lock) => return Ok(lock),
             Err(e) if e.kind() == io::ErrorKind::WouldBlock => {}
             Err(source) => return Err(NodeError::Io { path: dir.path().into(), source }),

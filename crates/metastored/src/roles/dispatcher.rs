@@ -56,7 +56,7 @@ pub async fn run(args: &BootArgs) -> anyhow::Result<()> {
     }
     let grace = grace_with_jobs(&config.host);
     let shutdown = Shutdown::on_signals(grace)?;
-    let _supervisor = Supervisor::start(&shutdown, config.locked_directory());
+    let _supervisor = Supervisor::start(&shutdown, &config.dispatcher.node_name, config.locked_directory());
     let directory = if config.dispatcher.single_enable {
         config.take_directory()
     } else {

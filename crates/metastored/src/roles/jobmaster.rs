@@ -32,7 +32,8 @@ pub async fn run(args: &BootArgs) -> anyhow::Result<()> {
     let kv = connect(&config)?;
     let grace = grace_with_jobs(&config.jobmaster.host);
     let shutdown = Shutdown::on_signals(grace)?;
-    let _supervisor = Supervisor::start(&shutdown, config.jobmaster.host.work_dir.clone());
+    let _supervisor =
+        Supervisor::start(&shutdown, &config.jobmaster.node_name, config.jobmaster.host.work_dir.clone());
     adopt_orphans();
     let node = Node::start(kv, config.jobmaster.node_options(), shutdown.clone()).await?;
     if until_registered(node.session(), &shutdown).await {

@@ -4,10 +4,14 @@ use std::path::PathBuf;
 use std::time::Duration;
 
 use anyhow::Context as _;
-use jobmaster::{ReleaseError, await_successor, prepare_unit_for_successor, release_lease};
+use jobmaster::{
+    HostConfig, ReleaseError, await_successor, kill_left_attempts, prepare_unit_for_successor, release_lease,
+};
 use process_kit::boot;
 use process_kit::security::Security;
+use rustix::process::getpid;
 use tls_kit::Role;
+use tokio::time::timeout;
 
 use super::dispatcher::DispatcherRole;
 use super::jobmaster::JobmasterRole;
@@ -17,6 +21,8 @@ use crate::supervisor::sibling::{self, Supervisor};
 
 /// The deadline of one call to the store. It leaves time for further attempts within [`jobmaster::RELEASE_WITHIN`].
 const CALL_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a release may delay the next start. During an outage of the store, jobs die if a dispatcher stays away for long.
+const BEFORE_RESTART: Duration = Duration::from_secs(2);
 
 /// The part of a role's config that a release needs.
 struct DeadProcess {
@@ -28,11 +34,12 @@ struct DeadProcess {
     security: Security,
 }
 
-/// Releases the lease if a dead process holds one. Fails if a running process uses the directory. A supervisor first
-/// waits for the next process if jobs are running.
+/// Releases the lease if a dead process holds one. Fails if a running process uses the directory.
 pub async fn run(role: &Leased) -> anyhow::Result<()> {
-    let is_supervisor = sibling::is_this_process();
-    let unit_result = std::env::var_os("SERVICE_RESULT").filter(|_| !is_supervisor);
+    if let Some((name, directory)) = sibling::supervised() {
+        return supervise(role, name, directory).await;
+    }
+    let unit_result = std::env::var_os("SERVICE_RESULT");
     // systemd runs ExecStopPost after a clean stop too, which must not wait for a store that is stopping as well.
     let was_clean = unit_result.as_ref().is_some_and(|result| result == "success");
     let Some(dead) = load(role).or_else(|error| if was_clean { Ok(None) } else { Err(error) })? else {
@@ -40,18 +47,46 @@ pub async fn run(role: &Leased) -> anyhow::Result<()> {
     };
     // systemd starts the next process only after ExecStopPost has exited.
     if unit_result.is_some() && prepare_unit_for_successor(&dead.directory) {
-        return Supervisor::start_for_dead_server()
+        return Supervisor::start_for_dead_server(&dead.name, &dead.directory)
             .context("failed to start a supervisor for the running jobs");
     }
     if was_clean {
         return Ok(());
     }
-    let kv = store(&dead.store, &dead.security, CALL_TIMEOUT)?;
-    let node = dead.name.as_str();
-    if is_supervisor && await_successor(&*kv, node, &dead.directory, dead.reattach_timeout).await {
-        tracing::info!(node, "the node's next process has started");
+    if unit_result.is_none() && !getpid().is_init() {
+        return release(&dead).await;
+    }
+    let released = timeout(BEFORE_RESTART, release(&dead)).await;
+    released.with_context(|| format!("did not release the lease of node {} within {BEFORE_RESTART:?}; leaving that to its next process", dead.name))?
+}
+
+/// Waits for the next process on `directory` if jobs are running, and releases the lease if none starts.
+async fn supervise(role: &Leased, name: String, directory: PathBuf) -> anyhow::Result<()> {
+    let dead = match load(role) {
+        Ok(Some(loaded)) => DeadProcess { name, directory, ..loaded },
+        Ok(None) => return Ok(()),
+        // A kept attempt has no deadline, so it must be killed even if the config has become invalid.
+        Err(error) => {
+            if !await_successor(None, &name, &directory, HostConfig::default().reattach_timeout).await {
+                kill_left_attempts(&directory).await?;
+            }
+            return Err(error);
+        }
+    };
+    let kv = store(&dead.store, &dead.security, CALL_TIMEOUT).ok();
+    if await_successor(kv.as_deref(), &dead.name, &dead.directory, dead.reattach_timeout).await {
+        tracing::info!(node = dead.name, "the node's next process has started");
         return Ok(());
     }
+    if kv.is_none() {
+        kill_left_attempts(&dead.directory).await?;
+    }
+    release(&dead).await
+}
+
+async fn release(dead: &DeadProcess) -> anyhow::Result<()> {
+    let kv = store(&dead.store, &dead.security, CALL_TIMEOUT)?;
+    let node = dead.name.as_str();
     let released = release_lease(&*kv, node, &dead.directory, dead.job_retention).await;
     let outcome = match released {
         Err(ReleaseError::Running(_)) => "",

@@ -10,7 +10,7 @@ use std::os::fd::OwnedFd;
 use std::os::unix::ffi::OsStrExt as _;
 use std::os::unix::net::UnixStream;
 use std::os::unix::process::CommandExt as _;
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 use std::process::{Command, ExitCode, Stdio};
 
 use anyhow::{Context as _, bail};
@@ -26,6 +26,9 @@ pub const COMMAND: &str = "supervisor";
 const DETACH: &str = "--detach";
 /// Sent before an orderly exit, after which there is nothing to release.
 const DISMISSED: &[u8] = b".";
+/// The variables with the server's name and locked directory. Its config may name others by the time of its death.
+const NAME_ENV: &str = "SUPERVISED_NODE_NAME";
+const DIRECTORY_ENV: &str = "SUPERVISED_DIRECTORY";
 const CONSEQUENCE: &str = "if this process is killed, failover takes node.lease";
 
 /// The server's handle on its supervisor. Dropping it makes the supervisor exit, except after a panic, in a restart, and
@@ -39,22 +42,22 @@ pub struct Supervisor {
 
 impl Supervisor {
     /// Starts the supervisor, unless there is one. Call it before this process becomes a subreaper and would adopt it.
-    pub fn start(shutdown: &Shutdown, work_dir: PathBuf) -> Option<Self> {
+    pub fn start(shutdown: &Shutdown, name: &str, work_dir: PathBuf) -> Option<Self> {
         if is_supervised() {
             return None;
         }
-        Self::spawn(shutdown, work_dir)
+        Self::spawn(shutdown, name, work_dir)
             .inspect_err(|error| tracing::warn!(%error, "failed to start the supervisor; {CONSEQUENCE}"))
             .ok()
     }
 
     /// Starts a supervisor that acts at once, for the server that this `metastored release` has the arguments of.
-    pub fn start_for_dead_server() -> io::Result<()> {
-        detach(arguments().get(1..).unwrap_or_default()).map(drop)
+    pub fn start_for_dead_server(name: &str, work_dir: &Path) -> io::Result<()> {
+        detach(arguments().get(1..).unwrap_or_default(), name, work_dir).map(drop)
     }
 
-    fn spawn(shutdown: &Shutdown, work_dir: PathBuf) -> io::Result<Self> {
-        let socket = detach(&arguments())?;
+    fn spawn(shutdown: &Shutdown, name: &str, work_dir: PathBuf) -> io::Result<Self> {
+        let socket = detach(&arguments(), name, &work_dir)?;
         socket.set_nonblocking(true)?;
         let mut watched = tokio::net::UnixStream::from_std(socket.try_clone()?)?;
         let watch = tokio::spawn(async move {
@@ -67,10 +70,18 @@ impl Supervisor {
 }
 
 /// Starts the supervisor of the server with these arguments. It acts when the returned socket closes.
-fn detach(server: &[OsString]) -> io::Result<UnixStream> {
+fn detach(server: &[OsString], name: &str, work_dir: &Path) -> io::Result<UnixStream> {
     let (mut socket, theirs) = UnixStream::pair()?;
     let pid = std::process::id().to_string();
-    let status = command().args([DETACH, &pid]).stdin(OwnedFd::from(theirs)).process_group(0).status()?;
+    // A symbolic link may be changed too.
+    let work_dir = work_dir.canonicalize().unwrap_or_else(|_| work_dir.into());
+    let status = command()
+        .args([DETACH, &pid])
+        .env(NAME_ENV, name)
+        .env(DIRECTORY_ENV, work_dir)
+        .stdin(OwnedFd::from(theirs))
+        .process_group(0)
+        .status()?;
     if !status.success() {
         return Err(io::Error::other(status.to_string()));
     }
@@ -78,9 +89,10 @@ fn detach(server: &[OsString]) -> io::Result<UnixStream> {
     Ok(socket)
 }
 
-/// True in the supervisor process.
-pub fn is_this_process() -> bool {
-    arguments().first().is_some_and(|first| first == COMMAND)
+/// Returns the name and the locked directory of the server, if this process is its supervisor.
+pub fn supervised() -> Option<(String, PathBuf)> {
+    arguments().first().filter(|first| *first == COMMAND)?;
+    Some((std::env::var(NAME_ENV).ok()?, std::env::var_os(DIRECTORY_ENV)?.into()))
 }
 
 impl Drop for Supervisor {

@@ -18,7 +18,8 @@ use records::JobId;
 use records::record::{Job, TaskManager};
 use serde::{Deserialize, Serialize};
 
-use crate::supervisor::work_dir::{job_dirs, write_durably};
+use crate::supervisor::identity::write_durably;
+use crate::supervisor::work_dir::job_dirs;
 
 const ROOT: &str = "flink-local";
 const NOTE: &str = "dirs.json";

@@ -33,7 +33,7 @@ use self::command::Command;
 use super::{ApplicationHost, Kind, Member};
 use crate::blocking::blocking;
 use crate::config::NodeOptions;
-use crate::supervisor::work_dir::write_durably;
+use crate::supervisor::identity::write_durably;
 
 const CACHE: &str = "flink-cache";
 /// The most commands that are kept for one installation.

@@ -1,0 +1,72 @@
+//! Lists and kills the running attempts without the store.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use axum::Json;
+use axum::extract::{Path, State};
+use axum::http::StatusCode;
+use records::JobId;
+use rest_model::{NodeJobs, RunningJob};
+use tokio::time::{sleep, timeout};
+
+use super::error::{ApiError, bad_request};
+use crate::blocking::blocking;
+use crate::job::kills;
+use crate::state::Host;
+
+/// How long a hung disk may delay a kill.
+const NOTE_WITHIN: Duration = Duration::from_millis(500);
+/// Shorter than the time for which a dispatcher waits.
+const EXIT_WITHIN: Duration = Duration::from_secs(8);
+const EXIT_POLL: Duration = Duration::from_millis(50);
+
+pub(super) async fn list(State(host): State<Arc<Host>>) -> Json<NodeJobs> {
+    let mut report = NodeJobs::new(host.options.name.clone());
+    report.jobs = running(&host, None).await;
+    let witnesses = host.pipes.fences().into_iter().flat_map(|fence| fence.witnesses);
+    report.witnesses = witnesses.map(|witness| witness.url).collect();
+    report.promise_error = host.witnesses.problem.lock().clone();
+    Json(report)
+}
+
+/// Responds with the killed attempts, once their processes are dead.
+pub(super) async fn kill(
+    State(host): State<Arc<Host>>,
+    Path(job): Path<String>,
+) -> Result<Json<NodeJobs>, ApiError> {
+    let job: JobId = job.parse().map_err(|_| bad_request("expected a job id"))?;
+    let mut report = NodeJobs::new(host.options.name.clone());
+    report.jobs =
+        host.pipes.attempts().into_iter().map(|name| name.row).filter(|row| row.job == job).collect();
+    if report.jobs.is_empty() {
+        return Ok(Json(report));
+    }
+    let (jobs_dir, id) = (host.jobs_dir.clone(), job.clone());
+    let noted = timeout(NOTE_WITHIN, blocking(move || kills::note(&jobs_dir, &id))).await;
+    host.pipes.kill(&job);
+    tracing::warn!(%job, "killing a job at the request of an admin");
+    if !matches!(noted, Ok(Ok(()))) {
+        tracing::warn!(%job, "failed to note the kill in work-dir; the job may start again before a dispatcher cancels it");
+    }
+    let exited = async {
+        while !running(&host, Some(&job)).await.is_empty() {
+            sleep(EXIT_POLL).await;
+        }
+    };
+    timeout(EXIT_WITHIN, exited).await.map_err(|_| {
+        let text = format!("the job was sent SIGKILL, but its guard has not exited within {EXIT_WITHIN:?}");
+        ApiError::new(StatusCode::GATEWAY_TIMEOUT, "TIMEOUT", text)
+    })?;
+    Ok(Json(report))
+}
+
+/// An attempt without a JobMaster stays listed after its end, so this checks each guard.
+async fn running(host: &Host, of_job: Option<&JobId>) -> Vec<RunningJob> {
+    let mut attempts = host.pipes.attempts();
+    attempts.retain(|name| of_job.is_none_or(|job| name.row.job == *job));
+    blocking(move || {
+        attempts.into_iter().filter(|name| name.dir.running_guard().is_some()).map(|name| name.row).collect()
+    })
+    .await
+}
