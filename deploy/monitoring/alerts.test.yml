@@ -314,6 +314,28 @@ tests:
       - { eval_time: 9m, exp_samples: [], expr: &MetastoreNodeLost 'count by (metastore_cluster) (ALERTS{alertname="MetastoreNodeLost", alertstate="firing"})' }
       - { eval_time: 11m, exp_samples: *bad, expr: *MetastoreNodeLost }
 
+  - name: MetastoreJobsWillBeKilled
+    interval: 1m
+    input_series:
+      - { series: 'metastore_jobmaster_promised_attempts{metastore_cluster="bad"}', values: '2x4 0x5' }
+      - { series: 'metastore_jobmaster_outage_remaining_seconds{metastore_cluster="bad"}', values: '1750-60x4 0x5' }
+      - { series: 'metastore_jobmaster_promised_attempts{metastore_cluster="good"}', values: '0x10' }
+      - { series: 'metastore_jobmaster_outage_remaining_seconds{metastore_cluster="good"}', values: '0x10' }
+    promql_expr_test:
+      - { eval_time: 0m, exp_samples: [], expr: &MetastoreJobsWillBeKilled 'count by (metastore_cluster) (ALERTS{alertname="MetastoreJobsWillBeKilled", alertstate="firing"})' }
+      - { eval_time: 3m, exp_samples: *bad, expr: *MetastoreJobsWillBeKilled }
+      - { eval_time: 7m, exp_samples: [], expr: *MetastoreJobsWillBeKilled }
+
+  - name: MetastoreJobsStranded
+    interval: 1m
+    input_series:
+      - { series: 'metastore_cluster_stranded_jobs{metastore_cluster="bad"}', values: '2x4 0x5' }
+      - { series: 'metastore_cluster_stranded_jobs{metastore_cluster="good"}', values: '0x10' }
+    promql_expr_test:
+      - { eval_time: 0m, exp_samples: [], expr: &MetastoreJobsStranded 'count by (metastore_cluster) (ALERTS{alertname="MetastoreJobsStranded", alertstate="firing"})' }
+      - { eval_time: 3m, exp_samples: *bad, expr: *MetastoreJobsStranded }
+      - { eval_time: 7m, exp_samples: [], expr: *MetastoreJobsStranded }
+
   # Two dispatchers report the same two packages.
   - name: MetastorePackageLost
     interval: 1m

@@ -207,6 +207,25 @@ groups:
           summary: "{{ $labels.metastore_cluster }}: {{ $value }} of the dispatchers and server nodes left without a clean stop"
           runbook: docs/operate/alerts.md#metastorenodelost
 
+      - alert: MetastoreJobsWillBeKilled
+        expr: |
+          min by (metastore_cluster) (
+            metastore_jobmaster_outage_remaining_seconds and metastore_jobmaster_promised_attempts > 0
+          )
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.metastore_cluster }}: jobs run without the store, and will be killed in {{ $value | humanizeDuration }}"
+          runbook: docs/operate/alerts.md#metastorejobswillbekilled
+
+      - alert: MetastoreJobsStranded
+        expr: max by (metastore_cluster) (metastore_cluster_stranded_jobs) > 0
+        for: 1m
+        labels: { severity: critical }
+        annotations:
+          summary: "{{ $labels.metastore_cluster }}: {{ $value }} jobs of a lost node wait for node.outage-timeout"
+          runbook: docs/operate/alerts.md#metastorejobsstranded
+
       - alert: MetastorePackageLost
         expr: |
           max by (metastore_cluster) (metastore_cluster_packages{state="lost"}) > 0

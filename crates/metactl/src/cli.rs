@@ -2,7 +2,7 @@
 
 use std::{
     path::PathBuf,
-    sync::{Arc, OnceLock, atomic::AtomicUsize},
+    sync::{Arc, Mutex, OnceLock, PoisonError, atomic::AtomicUsize},
     time::Duration,
 };
 
@@ -50,10 +50,29 @@ pub struct Globals {
     pub unused_context: Option<PathBuf>,
     /// The connections to `dispatchers`, created at their first use.
     pub rest: Arc<OnceLock<Connections>>,
+    /// Whether dispatchers may respond with their last known records during an outage of the store.
+    pub accepts_stale: bool,
+    /// Whether they have.
+    pub staleness: Staleness,
     /// The output format; a table by default.
     pub output: Option<Output>,
     /// The timeout of each request.
     pub command_timeout: Duration,
+}
+
+/// The age of the records that a command has read last, if they were stale. Clones share it.
+#[derive(Debug, Clone, Default)]
+pub struct Staleness(Arc<Mutex<Option<u64>>>);
+
+impl Staleness {
+    pub fn age_ms(&self) -> Option<u64> {
+        *self.0.lock().unwrap_or_else(PoisonError::into_inner)
+    }
+
+    /// Notes the age of a response, and returns that of the previous one.
+    pub fn replace(&self, age_ms: Option<u64>) -> Option<u64> {
+        std::mem::replace(&mut self.0.lock().unwrap_or_else(PoisonError::into_inner), age_ms)
+    }
 }
 
 /// What all requests to one list of dispatchers share.

@@ -1,13 +1,10 @@
 //! P5 with real processes: whoever is stopped, killed or cut off, the first child is dead before the second one starts,
 //! and what thaws later changes nothing any more. `FROZEN_ROUNDS=20 cargo test --test system frozen::`.
 
-use std::time::Instant;
-
-use futures_util::future::join_all;
 use meta_client::{Commit, EtcdKv, EtcdOptions, commit};
 use meta_types::Revision;
 use raft_tests::rounds::{STEADY_LEASE, steady_leases};
-use raft_tests::strike::{GONE_WITHIN, Stopped, children, descendants, is_gone, send, until_gone};
+use raft_tests::strike::{Stopped, children, descendants, is_gone, send};
 use raft_tests::{JobCluster, RECOVERY, job_of, job_reaches, owner_of, run_request, store_client};
 use records::jobs::{Ending, ended};
 use records::keys::JobOwnerKey;
@@ -113,7 +110,7 @@ fn ending() -> Ending {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_process_that_is_frozen_with_guard_and_child_and_thaws_too_late() {
-    // As on a host of its own: the successor does not find the first child, which so cannot die before the thaw.
+    // As on a host of its own: the successor does not find the first child, so only its guard can kill it.
     let scene = Scene::start("Unmarked").await;
     let kv = store_client(&scene.world.cluster, &scene.world.cluster.endpoints, EtcdOptions::default());
     let id: JobId = scene.job.parse().unwrap();
@@ -123,15 +120,9 @@ async fn a_process_that_is_frozen_with_guard_and_child_and_thaws_too_late() {
     let frozen = Stopped::stop(&all);
     let (epoch, read_at, end) = planned_end(&kv, &id).await;
     scene.started(2).await;
-    assert!(!is_gone(main), "nobody can have told it");
+    assert!(is_gone(main), "the first attempt has outlived its deadline");
 
-    let thawed = Instant::now();
     drop(frozen);
-    let (alive_at, gone) = until_gone(main, thawed).await;
-    println!("gone {gone:?} after the thaw");
-    assert!(alive_at < GONE_WITHIN, "the old child lived {alive_at:?} after the thaw");
-    // The guard first writes down how it ended.
-    join_all(all.iter().filter(|of| **of != pid).map(|below| until_gone(*below, thawed))).await;
     // What the old owner had on its way, and what it would plan now.
     assert_eq!(commit(&kv, end.txn(), read_at).await.unwrap(), Commit::Conflict);
     let again =

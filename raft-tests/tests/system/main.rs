@@ -5,6 +5,7 @@ mod failover;
 mod frozen;
 mod kept;
 mod leader_deaths;
+mod outage;
 mod package_faults;
 mod read_your_runs;
 mod reattach;

@@ -108,7 +108,11 @@ async fn a_job_that_ends_without_a_node_is_recorded_and_a_reattached_one_can_be_
     s.restart(Signal::USR2);
     s.stop(Signal::TERM);
     assert!(is_gone(s.main), "a node that stops takes its jobs with it");
+    let ctl = s.world.cluster.ctl();
+    ctl.ok(&["node", "cordon", NODE]);
     s.world.cluster.restart(NODE);
+    assert!(ctl.ok(&["node", "list"]).contains("cordoned"), "a stopped node can be cordoned");
+    ctl.ok(&["node", "uncordon", NODE]);
     s.until_starts(2);
     kill_supervisor(s.pid());
     s.stop(Signal::KILL);
@@ -161,13 +165,18 @@ async fn a_job_whose_node_and_witness_are_replaced_says_how_to_move_it() {
     std::fs::remove_file(s.work_dir().join("id")).unwrap();
     std::fs::remove_dir_all(s.work_dir().join("jobs")).unwrap();
     s.world.cluster.restart(s.node);
-    let (ctl, key) = (s.world.cluster.ctl(), format!("/job-owner/{}", s.job));
+    let ctl = s.world.cluster.ctl();
     for command in [&["job", "list"][..], &["doctor"]] {
         let names_remedy =
-            || String::from_utf8_lossy(&ctl.run(command).stdout).contains(&format!("del {key}"));
+            || String::from_utf8_lossy(&ctl.run(command).stdout).contains("node declare-dead dispatcher-1");
         s.until(&format!("{command:?} names the remedy"), names_remedy);
     }
-    ctl.ok(&["del", &key]);
+    s.until("the job counts as waiting", || {
+        ctl.ok(&["job", "list", "--state", "restarting"]).contains("moves in 30 min")
+    });
+    let metrics = s.world.cluster.rest(0).get_ok("/metrics").await.to_string();
+    assert!(metrics.contains("metastore_cluster_stranded_jobs 1"), "{metrics}");
+    assert!(ctl.ok(&["node", "declare-dead", s.node]).contains(&s.job));
     s.until_starts(2);
     s.finish(2).await;
 }

@@ -454,13 +454,17 @@ step("it works below a proxy's prefix", async (t) => {
 });
 
 step("a lost replica, quorum or dispatcher is reported until it is back", async () => {
-  const recovered = () => page.locator("#outage:empty").waitFor({ state: "attached" });
+  const recovered = () => page.locator("body:not(:has(#stale)) #outage:empty").waitFor({ state: "attached" });
   await open("");
   await cluster.kill("replica-1");
   await see("#callout", "replica-1 is down");
   await cluster.kill("replica-2");
-  await see("#outage", "The store has no quorum");
+  await see("#stale", "The store has no quorum");
   await audit(page, "outage");
+  await page.locator("#stale a").click();
+  await see("h1", "Running jobs");
+  await audit(page, "running-jobs");
+  await open("");
   await Promise.all([cluster.start("replica-1"), cluster.start("replica-2")]);
   await recovered();
   await see("#callout", "healthy");

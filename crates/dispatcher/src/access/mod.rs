@@ -40,7 +40,7 @@ use self::in_flight::Bearer;
 use self::policy::{Access, Rule};
 use self::throttle::Throttle;
 use self::tokens::TokenCache;
-use crate::error::{ApiError, bad_request};
+use crate::error::{ApiError, bad_request, unavailable};
 use crate::flink_proxy;
 use crate::services::logins::{self, LoggedIn};
 use crate::state::AppState;
@@ -103,6 +103,11 @@ impl Gate {
         }
         let tokens = Arc::new(TokenCache::new(app.kv.clone()));
         Self { tokens, throttle: Arc::new(Throttle::new(app.options.auth_max_failures)), tls, app }
+    }
+
+    /// Returns the gate of the routes that read the last known records. `tokens` has the tokens of the same time.
+    pub fn for_outage(&self, app: AppState, tokens: Arc<dyn meta_client::Kv>) -> Self {
+        Self { app, tokens: Arc::new(TokenCache::new(tokens)), ..self.clone() }
     }
 
     /// Verifies the token of a login to the console. Failures are audited and throttled like those of any request.
@@ -196,6 +201,14 @@ impl Gate {
         let has_cookie = header.is_none() && cookie.is_some();
         let (caller, secret) = self.authenticate(header.or(cookie), peer).await?;
         audit.caller = Some(caller.clone());
+        // The token may have been revoked since, so it reads only what it could have read then.
+        if self.app.online.is_some()
+            && secret.is_some()
+            && (is_change || !policy::shows_only_status(route_of(head)))
+        {
+            let text = "the store is unavailable, so a token can only read the last known status; use a client certificate";
+            return Err(unavailable(text).into());
+        }
         if has_cookie && is_change {
             cookie::check_same_origin(&head.headers)?;
         }

@@ -74,6 +74,7 @@ const READS: &[&str] = &[
     "/nodes",
     "/nodes/{node}/icp",
     "/openapi.json",
+    "/outage",
     "/flink-clusters",
     "/flink-clusters/{jobid}",
     "/flink-clusters/{jobid}/{*path}",
@@ -123,6 +124,16 @@ pub(super) fn rule(method: &Method, route: Option<&str>, path: &str) -> Rule {
     };
     let access = read.unwrap_or_else(|| change(method, route.unwrap_or_default()));
     Rule { access, is_change: read.is_none() }
+}
+
+/// True for the reads that show records and deadlines, and none of a job's output, files or metrics.
+pub(super) fn shows_only_status(route: Option<&str>) -> bool {
+    let route = route.unwrap_or_default();
+    match route.split('/').nth(1).unwrap_or_default() {
+        "outage" | "records" | "run-async" | "schedules" | "whoami" => true,
+        "ui" => !route.ends_with("/output"),
+        _ => matches!(route, "/deployments" | "/deployments/{name}" | "/icp" | "/nodes"),
+    }
 }
 
 /// Returns the role that a page of the console requires. Pages only read: their buttons call the REST API.

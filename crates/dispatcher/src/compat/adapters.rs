@@ -92,7 +92,7 @@ pub async fn start(
 }
 
 pub fn service(app: AppState, metrics: Metrics, readiness: Readiness) -> RestService {
-    router::service(app, metrics, readiness, None, |router| router)
+    router::reverse_proxy::wrap(&app, RestService::new(router::routes(&app, metrics, readiness, None)))
 }
 
 pub fn holders_of(status: &PackageStatus) -> Vec<String> {

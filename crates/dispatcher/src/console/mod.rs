@@ -71,6 +71,7 @@ fn routes() -> Router<AppState> {
         .route("/ui/create-package", get(pages::create_package::show))
         .route("/ui/nodes", get(pages::nodes::show))
         .route("/ui/nodes/{node}", get(pages::node::show))
+        .route("/ui/outage", get(pages::outage::show))
         .route("/ui/quotas", get(pages::quotas::show))
         .route("/ui/secrets", get(pages::secrets::show))
         .route("/ui/teams", get(pages::teams::show))

@@ -4,11 +4,12 @@ use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 use std::time::Duration;
 
+use cluster_member::now_ms;
 use cluster_member::reconciler::{RECONCILE_EVERY, Reconciler};
 use futures_util::{StreamExt as _, stream};
 use meta_client::{Stored, TypedKey as _};
 use process_kit::RoundReport;
-use records::fencing::evict;
+use records::fencing::{evict, note_stranded};
 use records::jobs::Orphan;
 use records::keys::{JobOwnerKey, NodeKey};
 use records::record::{Fence, JobOwner};
@@ -23,6 +24,8 @@ use crate::state::{AppState, with_deadline};
 const LEASE_POLL: Duration = Duration::from_millis(250);
 /// The evictions in flight, so that the jobs of a large node move together.
 const CONCURRENCY: usize = 32;
+/// How long after a job's recorded time to move a dispatcher records a later one. It covers the skew of their clocks.
+const OVERDUE_MS: u64 = 30_000;
 
 /// A job whose fence names no registered node.
 struct Candidate {
@@ -73,6 +76,24 @@ impl Evictor {
             report.note_failure(JobOwnerKey::new(job).encode(), orphan);
         }
     }
+
+    /// Records when each stranded job will move, so that it counts as waiting. The wait of a dispatcher that has restarted
+    /// begins again, so the time can be postponed.
+    async fn date_stranded(&self, view: &View) -> Result<(), ApiError> {
+        for Candidate { job, owner, fence } in &self.candidates {
+            let left_ms =
+                self.app.promises.with(|promises, now_ms| promises.evicts_at_ms(fence)?.checked_sub(now_ms));
+            if let Some(left_ms) = left_ms
+                && fence.moves_at_ms.is_none_or(|at_ms| at_ms.saturating_add(OVERDUE_MS) < now_ms())
+                && Orphan::of(view, job)?.is_some_and(|orphan| orphan.is_stranded())
+            {
+                let note =
+                    |view: &View| Ok(note_stranded(view, job, owner, now_ms().saturating_add(left_ms)));
+                self.app.commit(&Scope::default().and_job(job), "GET /jobs", note).await?;
+            }
+        }
+        Ok(())
+    }
 }
 
 impl Reconciler for Evictor {
@@ -113,7 +134,7 @@ impl Reconciler for Evictor {
                 Err(Failure::Store(error)) => return Err(error.into()),
             }
         }
-        Ok(())
+        self.date_stranded(view).await
     }
 
     fn next_due(&self) -> Duration {

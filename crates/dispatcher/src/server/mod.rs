@@ -48,6 +48,7 @@ use crate::state::history_metrics::HistoryMetrics;
 use crate::state::job_cache::JobCache;
 use crate::state::live::start_cache;
 use crate::state::metrics::DispatcherMetrics;
+use crate::state::outage::{LastKnown, Purpose};
 use crate::state::promises::PromiseLog;
 use crate::state::retention::{Retention, Retentions};
 use crate::state::run_queue::RunQueue;
@@ -155,10 +156,7 @@ impl Dispatcher {
         }
         let tls = port.protection.security.tls().cloned();
         let gate = is_secured.then(|| Gate::start(app.clone(), tls, &shutdown));
-        let with_console = |rest| console::attach(rest, &app, gate.clone());
-        let service =
-            router::service(app.clone(), metrics.clone(), readiness.clone(), gate.clone(), with_console);
-        let service = port.guard(service);
+        let service = port.guard(rest_service(&app, gate, &metrics, &readiness, &shutdown));
         spawn_reconcilers(&app, is_secured, &metrics, &shutdown);
         spawn_maintenance(&app, &metrics, &shutdown);
         spawn_readiness(session.clone(), readiness, &shutdown);
@@ -171,6 +169,41 @@ impl Dispatcher {
         tracing::info!(address = %rest_address, advertised, "serving the REST API");
         Ok(Self { rest_address, advertised: url.address(), service, session, metrics, node })
     }
+}
+
+/// Builds the REST API and the console, both on the store and on the last known records.
+fn rest_service(
+    app: &AppState,
+    gate: Option<Gate>,
+    metrics: &Metrics,
+    readiness: &Readiness,
+    shutdown: &Shutdown,
+) -> RestService {
+    // Stale reads have their own connections, because each failed read of the others makes their client try another replica.
+    let replicas = app.kv.apart().unwrap_or_else(|| app.kv.clone());
+    let records = LastKnown {
+        replicas: replicas.clone(),
+        cache: app.mirror.views(),
+        contact: app.contact.clone(),
+        purpose: Purpose::Display,
+    };
+    let tokens = Arc::new(LastKnown { purpose: Purpose::Authentication, ..records.clone() });
+    let online = Arc::new(app.clone());
+    let stale = AppState {
+        kv: Arc::new(records),
+        online: Some(online.clone()),
+        last_jobs: JobCache::default(),
+        ..app.clone()
+    };
+    let watch = async move { online.contact.watch(&*online.kv, &*replicas, online.mirror.views()).await };
+    tokio::spawn(shutdown.token().run_until_cancelled_owned(watch));
+
+    let stale_gate = gate.as_ref().map(|gate| gate.for_outage(stale.clone(), tokens));
+    let in_outage =
+        move || console::attach(router::outage::routes(&stale, stale_gate.clone()), &stale, stale_gate);
+    let routes =
+        console::attach(router::routes(app, metrics.clone(), readiness.clone(), gate.clone()), app, gate);
+    router::outage::service(app, routes, in_outage)
 }
 
 /// Validates the dispatcher's own options, and loads the TLS files of its port and of its Flink client.
@@ -232,6 +265,8 @@ fn app_state(
         failing: Arc::default(),
         named: Arc::default(),
         teams: Arc::default(),
+        contact: Arc::default(),
+        online: None,
         issuers: Arc::default(),
         audience: Default::default(),
         promises: Arc::new(PromiseLog::new(String::new())),

@@ -8,6 +8,7 @@ pub(crate) mod history;
 pub(crate) mod holders;
 pub(crate) mod jar_deploy;
 pub(crate) mod logins;
+pub(crate) mod outage;
 pub(crate) mod output;
 pub(crate) mod pruning;
 pub(crate) mod schedules;

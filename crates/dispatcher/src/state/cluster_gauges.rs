@@ -3,7 +3,7 @@
 //! Every dispatcher exports them, so queries take the `max`. One that cannot read the store exports no values instead
 //! of its last ones, which would hide those of the others. They are read for a scrape, so an idle cluster pays nothing.
 
-use std::collections::HashSet;
+use std::collections::{HashMap, HashSet};
 use std::fmt;
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,9 +14,11 @@ use prometheus_client::encoding::DescriptorEncoder;
 use prometheus_client::metrics::MetricType;
 use records::deployments::Status;
 use records::frozen::refuse_if_frozen;
-use records::keys::{CopyKey, DeploymentKey, FrozenKey, JobCancelKey, NodeKey, ScheduleKey, UnitKey};
+use records::keys::{
+    CopyKey, DeploymentKey, FrozenKey, JobCancelKey, JobOwnerKey, NodeKey, ScheduleKey, UnitKey,
+};
 use records::record::JobState;
-use records::{Changes, Rejection, Scope, View, live, nodes, packages};
+use records::{Changes, JobId, Parsed, Rejection, Scope, View, live, nodes, packages};
 use tokio::time::{Instant, timeout};
 
 use super::job_cache::JobSnapshot;
@@ -39,8 +41,23 @@ const RUNS_WAITING: Gauge = ("metastore_cluster_runs_waiting", "Runs whose job i
 const LONGEST_WAIT: Gauge = ("metastore_cluster_longest_run_wait_seconds", "Age of the oldest waiting run");
 const PACKAGES: Gauge = ("metastore_cluster_packages", "Packages, by state");
 const DEPLOYMENTS: Gauge = ("metastore_cluster_deployments", "Deployments, by state");
-const GAUGES: [Gauge; 9] =
-    [DEPLOYMENTS, FROZEN, NODES, SERVER_NODES, SLOTS, JOBS, RUNS_WAITING, LONGEST_WAIT, PACKAGES];
+const STRANDED: Gauge =
+    ("metastore_cluster_stranded_jobs", "Jobs of lost nodes that wait for node.outage-timeout");
+const STRANDED_WAIT: Gauge =
+    ("metastore_cluster_stranded_remaining_seconds", "Time until the last stranded job moves");
+const GAUGES: [Gauge; 11] = [
+    STRANDED,
+    STRANDED_WAIT,
+    DEPLOYMENTS,
+    FROZEN,
+    NODES,
+    SERVER_NODES,
+    SLOTS,
+    JOBS,
+    RUNS_WAITING,
+    LONGEST_WAIT,
+    PACKAGES,
+];
 
 /// A gauge, its label `state` if it has one, and the value.
 type Sample = (Gauge, Option<&'static str>, i64);
@@ -50,7 +67,7 @@ type Sample = (Gauge, Option<&'static str>, i64);
 pub(crate) struct ClusterGauges {
     samples: Arc<parking_lot::Mutex<Vec<Sample>>>,
     /// When that read ended. It is locked during a read.
-    last_read: Arc<tokio::sync::Mutex<(Option<Instant>, PackageCounts)>>,
+    last_read: Arc<tokio::sync::Mutex<(Option<Instant>, PackageCounts, Parsed<JobOwnerKey>)>>,
 }
 
 impl fmt::Debug for ClusterGauges {
@@ -62,11 +79,11 @@ impl fmt::Debug for ClusterGauges {
 impl ClusterGauges {
     /// Reads the current values, or removes them if the store does not respond within `limit`.
     pub(crate) async fn refresh(&self, app: &AppState, limit: Duration) {
-        let (read_at, packages) = &mut *self.last_read.lock().await;
+        let (read_at, packages, owners) = &mut *self.last_read.lock().await;
         if read_at.is_some_and(|at| at.elapsed() < REUSE_FOR) {
             return;
         }
-        let samples = match timeout(limit, read(app, packages)).await {
+        let samples = match timeout(limit, read(app, packages, owners)).await {
             Ok(read) => read.map_err(|error| error.to_string()),
             Err(_) => Err(format!("the store did not respond within {limit:?}")),
         };
@@ -99,7 +116,11 @@ impl Collector for ClusterGauges {
     }
 }
 
-async fn read(app: &AppState, packages: &mut PackageCounts) -> Result<Vec<Sample>, ApiError> {
+async fn read(
+    app: &AppState,
+    packages: &mut PackageCounts,
+    owners: &mut Parsed<JobOwnerKey>,
+) -> Result<Vec<Sample>, ApiError> {
     // The watch cache lacks these records. Their revision also shows whether the cache is current.
     let members = app.fresh(nodes::departures_scope().and_all::<FrozenKey>()).await?;
     let work = match app.mirror.view_at(members.revision()).await {
@@ -115,7 +136,10 @@ async fn read(app: &AppState, packages: &mut PackageCounts) -> Result<Vec<Sample
     let mut samples = of_nodes(&members)?;
     samples.extend(packages.at(&work)?);
     samples.extend(of_deployments(app, &work));
-    samples.extend(of_jobs(&*app.last_jobs.at(work).await, now_ms())?);
+    owners.update(&work);
+    let stranded =
+        owners.iter().filter_map(|(key, owner)| Some((&key.job, owner.fence()?.moves_at_ms?))).collect();
+    samples.extend(of_jobs(&*app.last_jobs.at(work).await, &stranded, now_ms())?);
     Ok(samples)
 }
 
@@ -163,7 +187,12 @@ fn of_deployments(app: &AppState, view: &View) -> [Sample; 10] {
     Status::ALL.map(|state| (DEPLOYMENTS, Some(state.as_str()), series.deployments.count(state) as i64))
 }
 
-fn of_jobs(jobs: &JobSnapshot, now_ms: u64) -> Result<Vec<Sample>, Rejection> {
+/// `stranded` has the time at which each stranded job moves.
+fn of_jobs(
+    jobs: &JobSnapshot,
+    stranded: &HashMap<&JobId, u64>,
+    now_ms: u64,
+) -> Result<Vec<Sample>, Rejection> {
     let (mut used, mut free) = (0, 0);
     for node in jobs.slots()?.values() {
         used += i64::from(node.slots) - node.free;
@@ -174,7 +203,11 @@ fn of_jobs(jobs: &JobSnapshot, now_ms: u64) -> Result<Vec<Sample>, Rejection> {
     // A TaskManager is part of its application's job.
     let live = jobs.iter().filter(|(_, job)| !job.state.is_terminal() && !job.is_task_manager());
     let live: Vec<_> = live
-        .map(|(id, job)| (if cancelled.contains(id) { JobState::Cancelling } else { job.state }, job))
+        .map(|(id, job)| match job.state {
+            _ if cancelled.contains(id) => (JobState::Cancelling, job),
+            JobState::Running if stranded.contains_key(id) => (JobState::Restarting, job),
+            state => (state, job),
+        })
         .collect();
     let in_state = |state| live.iter().filter(|(shown, _)| *shown == state).count() as i64;
     let waiting = || live.iter().map(|(_, job)| job).filter(|job| !job.is_created());
@@ -186,6 +219,12 @@ fn of_jobs(jobs: &JobSnapshot, now_ms: u64) -> Result<Vec<Sample>, Rejection> {
         (JOBS, Some("running"), in_state(JobState::Running)),
         (JOBS, Some("restarting"), in_state(JobState::Restarting)),
         (JOBS, Some("cancelling"), in_state(JobState::Cancelling)),
+        (STRANDED, None, stranded.len() as i64),
+        (
+            STRANDED_WAIT,
+            None,
+            stranded.values().max().map_or(0, |at_ms| at_ms.saturating_sub(now_ms) / 1000) as i64,
+        ),
         (RUNS_WAITING, None, waiting().count() as i64),
         (LONGEST_WAIT, None, (longest_ms / 1000) as i64),
     ])

@@ -9,6 +9,7 @@ pub(crate) mod job_cache;
 pub(crate) mod live;
 pub(crate) mod metrics;
 pub(crate) mod named;
+pub(crate) mod outage;
 pub(crate) mod promises;
 pub(crate) mod quota;
 pub(crate) mod reader;
@@ -77,6 +78,10 @@ pub struct AppState {
     pub(crate) named: Arc<NamedSeries>,
     /// What this dispatcher has promised to nodes that cannot reach the store.
     pub(crate) promises: Arc<PromiseLog>,
+    /// Whether this dispatcher reaches the store.
+    pub(crate) contact: Arc<outage::StoreContact>,
+    /// The state with the real client, if this is the clone whose `kv` serves the last known records.
+    pub(crate) online: Option<Arc<AppState>>,
     /// The parsed teams of the watch cache.
     pub(crate) teams: Arc<TeamCache>,
     /// The clients of the identity providers that logins have used.
@@ -116,6 +121,11 @@ impl Freshness {
 }
 
 impl AppState {
+    /// Returns the age of the records that this state reads, if they are stale.
+    pub(crate) fn stale_ms(&self) -> Option<u64> {
+        self.online.as_ref().map(|_| self.contact.outage_ms().unwrap_or(0))
+    }
+
     /// Reads a scope as of one revision.
     pub async fn view(&self, scope: Scope, freshness: Freshness) -> Result<View, KvError> {
         Ok(self.read(scope, freshness, None).await?.0)

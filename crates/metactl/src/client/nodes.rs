@@ -6,12 +6,12 @@ use meta_client::Stored;
 use records::{
     JobId, Rejection, Scope, View,
     jobs::count_load,
-    keys::{JobKey, JobOwnerKey, NodeDrainKey, NodeKey},
+    keys::{JobKey, JobOwnerKey, NodeDrainKey, NodeKey, encode_segment},
     nodes,
     record::{Capabilities, Cpus, Enforcement, Node, NodeSeen, Resources, Role},
 };
 use reqwest::Method;
-use rest_model::Reconcilers;
+use rest_model::{DeclaredDead, OutageReport, Reconcilers};
 use serde::{Deserialize, Serialize};
 
 use super::{Client, source::warn_unreadable};
@@ -121,7 +121,38 @@ impl Client<'_> {
     /// Stops placements on a node.
     pub async fn cordon(self, node: &str) -> Result<(), Failure> {
         let now_ms = show::now_ms();
-        self.commit(&Scope::nodes(), "node list", |view: &View| nodes::cordon(view, node, now_ms)).await
+        self.commit(&nodes::departures_scope(), "node list", |view: &View| nodes::cordon(view, node, now_ms))
+            .await
+    }
+
+    /// Ends the drain of a node, and keeps it closed to new jobs.
+    pub async fn only_cordon(self, node: &str) -> Result<(), Failure> {
+        let now_ms = show::now_ms();
+        self.commit(&nodes::departures_scope(), "node list", |view: &View| {
+            nodes::only_cordon(view, node, now_ms)
+        })
+        .await
+    }
+
+    /// Moves the jobs that wait for a lost node.
+    pub async fn declare_dead(self, node: &str) -> Result<DeclaredDead, Failure> {
+        self.fetch(Method::POST, &format!("/nodes/{}/dead", encode_segment(node))).await
+    }
+
+    /// Asks the nodes, through a dispatcher, which jobs they run. It needs no quorum.
+    pub async fn outage(self) -> Result<OutageReport, Failure> {
+        self.fetch(Method::GET, "/outage").await
+    }
+
+    /// Kills the processes of a job during an outage of the store, and returns them.
+    pub async fn kill_job(self, job: &JobId) -> Result<OutageReport, Failure> {
+        /// How long a dispatcher waits for the nodes.
+        const KILL_TIME: Duration = Duration::from_secs(10);
+        let path = format!("/outage/jobs/{job}/kill");
+        super::rest::parse(
+            self.dispatchers().await?.simple(Method::POST, &path, self.timeout() + KILL_TIME).await?,
+        )
+        .await
     }
 
     /// Drains a node, and reports the jobs that are left on it after each change. Batch jobs may stay for `deadline`.
@@ -144,7 +175,7 @@ impl Client<'_> {
                 None => nodes::drain(view, node, now_ms),
             }
         };
-        self.commit(&Scope::nodes(), "node list", drain).await?;
+        self.commit(&nodes::departures_scope(), "node list", drain).await?;
         let check = |view: &View| {
             if view.created_at(&NodeDrainKey { node: node.into() })?.is_none() {
                 return Err(Failure::new(CONFLICT, format!("the drain of node {node} was cancelled")));

@@ -24,6 +24,7 @@ const EXAMPLES: &str = "Examples:
   metactl job logs nightly-7 -f
   metactl job cancel 4f9c
   metactl job cancel 4f9c --force
+  metactl job kill 4f9c
 
 A job is named by its id, by a unique prefix of at least 4 digits, or by the trigger id of its run.";
 
@@ -63,7 +64,7 @@ pub enum Job {
         /// Job id, a unique prefix of it, or a trigger id.
         id: JobName,
     },
-    /// Cancel a job. Returns once the request is stored; the job's node then stops it.
+    /// Cancel a job. Returns once the request is stored; the job's node then stops it. Without a quorum, use `job kill`.
     Cancel {
         /// Job id, a unique prefix of it, or a trigger id.
         id: JobName,
@@ -71,6 +72,11 @@ pub enum Job {
         /// processes are killed only when that node returns. The flag has no effect on other jobs.
         #[arg(long)]
         force: bool,
+    },
+    /// Kill a job through its nodes while the store is unavailable. It is cancelled when the store is back.
+    Kill {
+        /// Job id, a unique prefix of it, or a trigger id.
+        id: JobName,
     },
     /// Print a job's retained output.
     Logs(Logs),
@@ -94,6 +100,7 @@ impl Job {
             Self::Status { id } => status(globals, &id.job(client).await?).await,
             Self::Describe { id } => describe(globals, &id.job(client).await?, id.as_trigger()).await,
             Self::Cancel { id, force } => cancel(globals, &id.job(client).await?, force).await,
+            Self::Kill { id } => super::outage::kill(globals, &id.job(client).await?).await,
             Self::Logs(logs) => logs::print(globals, &logs.id.job(client).await?, &logs.options).await,
         }
     }

@@ -25,6 +25,7 @@ pub mod member;
 pub mod mirror;
 pub mod move_leader;
 pub mod node;
+mod outage;
 pub mod put;
 mod quorum;
 pub mod quota;
@@ -48,12 +49,12 @@ pub mod whoami;
 pub use self::tree::{Cli, Command};
 use crate::{
     cli::Globals,
-    exit::{CommandResult, Failure},
+    exit::{CommandResult, Failure, UNAVAILABLE},
     store,
 };
 
 /// Runs a command.
-pub async fn run(Cli { flags, command, effect }: Cli) -> CommandResult {
+pub async fn run(Cli { flags, command, effect, in_outage }: Cli) -> CommandResult {
     if !needs_cluster(&command) {
         // A restore acts on its cluster directory, and checks that the user has not named another cluster.
         let is_restore = matches!(command, Command::Cluster(cluster::Cluster::Restore(_)));
@@ -69,8 +70,21 @@ pub async fn run(Cli { flags, command, effect }: Cli) -> CommandResult {
         ));
     }
     target::announce(effect, &globals);
-    let failure = match Box::pin(execute(command, &globals)).await {
+    globals.accepts_stale = in_outage.is_some();
+    let result = match (Box::pin(execute(command, &globals)).await, in_outage) {
+        (Err(failure), Some(command))
+            if failure.code == UNAVAILABLE && !globals.reads_through_dispatchers =>
+        {
+            Box::pin(async {
+                Box::pin(execute(*command, &outage::second_try(&globals, failure).await?)).await
+            })
+            .await
+        }
+        (result, _) => result,
+    };
+    let failure = match Box::pin(outage::conclude(&globals, result)).await {
         Ok(code) => return Ok(code),
+        Err(failure) if globals.staleness.age_ms().is_some() => failure,
         Err(failure) => store::diagnose(&globals, &globals.endpoints, failure).await,
     };
     Err(match &globals.unused_context {
@@ -122,7 +136,7 @@ fn works_without_store(command: &Command) -> bool {
             | Command::Logout(_)
             | Command::Team(_)
             | Command::Sso(_)
-            | Command::Node(node::Node::List(_))
+            | Command::Node(node::Node::List(_) | node::Node::DeclareDead { .. })
     )
 }
 

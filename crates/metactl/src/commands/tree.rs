@@ -39,6 +39,9 @@ pub struct Cli {
     /// Whether the command only reads.
     #[arg(skip)]
     pub(super) effect: Effect,
+    /// A copy of the command if it accepts stale records, for a second try through the dispatchers.
+    #[arg(skip)]
+    pub(super) in_outage: Option<Box<Command>>,
 }
 
 impl Cli {
@@ -50,6 +53,9 @@ impl Cli {
         let mut cli = Self::from_arg_matches(&matches)?;
         cli.flags.note_sources(&matches);
         cli.effect = Effect::of(&matches);
+        if super::outage::accepts_stale(&matches) {
+            cli.in_outage = Some(Box::new(Self::from_arg_matches(&matches)?.command));
+        }
         Ok(cli)
     }
 }

@@ -7,7 +7,7 @@ use flink_rest::respond;
 use http::StatusCode;
 use records::names::check_node;
 use records::record::TimeLimit;
-use records::{Plan, Rejection, Scope, View, nodes};
+use records::{Plan, Rejection, View, nodes};
 use rest_model::ErrorResponse;
 
 use crate::error::{ApiError, bad_request};
@@ -22,7 +22,7 @@ use crate::state::AppState;
     params(("node" = String, Path, description = "The node's name"),
         ("deadline" = Option<String>, Query, description = "How long batch jobs may stay in order to finish, such as 30m")),
     responses((status = 200, description = "The drain is requested", body = Object),
-        (status = 404, description = "No live node has this name", body = ErrorResponse),
+        (status = 404, description = "No known server node has this name", body = ErrorResponse),
         (status = 409, description = "The process is not a server node, or is too old for a deadline", body = ErrorResponse)))]
 pub(crate) async fn drain(
     State(app): State<AppState>,
@@ -45,7 +45,7 @@ pub(crate) async fn drain(
 #[utoipa::path(put, path = "/nodes/{node}/cordon", tag = "nodes", operation_id = "node_cordon",
     params(("node" = String, Path, description = "The node's name")),
     responses((status = 200, description = "The node is cordoned, or is being drained", body = Object),
-        (status = 404, description = "No live node has this name", body = ErrorResponse),
+        (status = 404, description = "No known server node has this name", body = ErrorResponse),
         (status = 409, description = "The process is not a server node, or is too old", body = ErrorResponse)))]
 pub(crate) async fn cordon(
     State(app): State<AppState>,
@@ -76,6 +76,6 @@ async fn commit(
     planner: impl Fn(&View) -> Result<Plan<()>, Rejection> + Send + Sync,
 ) -> Result<Response, ApiError> {
     check_node(node)?;
-    app.commit(&Scope::nodes(), "GET /nodes", planner).await?;
+    app.commit(&nodes::departures_scope(), "GET /nodes", planner).await?;
     Ok(respond::empty(StatusCode::OK))
 }

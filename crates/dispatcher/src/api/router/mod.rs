@@ -2,7 +2,8 @@
 
 pub(crate) mod document;
 mod operations;
-mod reverse_proxy;
+pub(crate) mod outage;
+pub(crate) mod reverse_proxy;
 pub(crate) mod status;
 
 use axum::extract::{DefaultBodyLimit, Request};
@@ -30,17 +31,15 @@ use crate::state::AppState;
 #[doc(alias = "RestEndpoint")]
 pub type RestService = BoxCloneSyncService<Request, Response, std::convert::Infallible>;
 
-/// Builds the REST service. A `gate` decides on every request, including those that match no route. `extend`
-/// adds routes that enforce access control themselves.
-pub(crate) fn service(
-    app: AppState,
+/// Returns the routes of the REST API. A `gate` decides on every request, including those that match no route.
+pub(crate) fn routes(
+    app: &AppState,
     metrics: Metrics,
     readiness: Readiness,
     gate: Option<Gate>,
-    extend: impl FnOnce(axum::Router) -> axum::Router,
-) -> RestService {
+) -> axum::Router {
     let to_flink = middleware::from_fn_with_state(app.clone(), flink_proxy::route);
-    let router = flink_routes::routes()
+    flink_routes::routes()
         .route_layer(to_flink)
         .merge(own_routes())
         .merge(flink_proxy::applications::routes())
@@ -51,8 +50,7 @@ pub(crate) fn service(
         .with_state(app.clone())
         .merge(operations::routes(app.clone(), metrics, readiness))
         .layer(middleware::from_fn_with_state(gate, access::enforce))
-        .layer(middleware::from_fn(process_kit::refused::read_rest));
-    reverse_proxy::wrap(&app, extend(router))
+        .layer(middleware::from_fn(process_kit::refused::read_rest))
 }
 
 /// Returns Metastore's own routes. Each is built from its handler's annotation, so all are in the OpenAPI document.
@@ -77,6 +75,9 @@ fn own_routes() -> OpenApiRouter<AppState> {
         .routes(routes!(cluster::drain::drain, cluster::drain::cancel_drain))
         .routes(routes!(cluster::drain::cordon))
         .routes(routes!(cluster::promises::promise))
+        .routes(routes!(cluster::dead_node::declare))
+        .routes(routes!(cluster::outage::report))
+        .routes(routes!(cluster::outage::kill))
         .routes(routes!(deployments::status::list))
         .routes(routes!(
             deployments::status::describe,

@@ -24,7 +24,7 @@ struct Urls {
 }
 
 /// Wraps the router: removes the prefix from each request, canonicalizes its path, and adds the prefix to redirects.
-pub(super) fn wrap(app: &AppState, router: axum::Router) -> RestService {
+pub(crate) fn wrap(app: &AppState, router: RestService) -> RestService {
     // Both values were validated at startup.
     let urls = Arc::new(Urls {
         advertised: PublicUrl::parse(&app.address).unwrap_or_default(),
@@ -33,7 +33,7 @@ pub(super) fn wrap(app: &AppState, router: axum::Router) -> RestService {
     BoxCloneSyncService::new(service_fn(move |request| serve(urls.clone(), router.clone(), request)))
 }
 
-async fn serve(urls: Arc<Urls>, router: axum::Router, mut request: Request) -> Result<Response, Infallible> {
+async fn serve(urls: Arc<Urls>, router: RestService, mut request: Request) -> Result<Response, Infallible> {
     let public = urls.configured.clone().unwrap_or_else(|| urls.advertised.forwarded(request.headers()));
     let uri = request.uri().clone();
     let query = uri.query().map(|query| format!("?{query}")).unwrap_or_default();

@@ -67,7 +67,7 @@ pub(crate) fn service(app: AppState, gate: Option<Gate>) -> RestService {
         .with_state(app.clone())
         .layer(middleware::from_fn_with_state(gate, access::enforce))
         .layer(middleware::from_fn(process_kit::refused::read_rest));
-    reverse_proxy::wrap(&app, router)
+    reverse_proxy::wrap(&app, RestService::new(router))
 }
 
 /// Rejects writes with 405, and reads that need a node or a Flink cluster with 501.

@@ -73,7 +73,8 @@ async fn assess(app: &AppState) -> Result<Report, ApiError> {
     let alarms = async { timeout(PROBE_TIMEOUT, app.kv.inspect()?.alarms()).await.ok()?.ok() };
     let read = timeout(READ_TIMEOUT, app.fresh(health::scope()));
     let (members, alarms, view, probes) = tokio::join!(members(app), alarms, read, flink_probes(app));
-    let view = view.ok().and_then(Result::ok);
+    // The last known records say nothing about the present health.
+    let view = if app.stale_ms().is_some() { None } else { view.ok().and_then(Result::ok) };
     let known = members.as_deref().unwrap_or_default();
     let mut observed = Observed::default();
     observed.replicas = known

@@ -3,6 +3,7 @@
 use axum::response::{Html, IntoResponse, Response};
 use maud::{DOCTYPE, Markup, html};
 
+use super::format::duration;
 use crate::console::assets;
 use crate::console::context::Context;
 
@@ -62,13 +63,28 @@ impl Page {
                 body data-root=(context.url("")) {
                     (top_bar(context, self.section))
                     div #outage role="alert" {}
-                    main #main tabindex="-1" data-refresh=[self.refresh_ms] { (self.content) }
+                    main #main tabindex="-1" data-refresh=[self.refresh_ms] {
+                        @if self.section != Section::Login { (stale_notice(context)) }
+                        (self.content)
+                    }
                     div #notice role="status" {}
                     (dialog())
                 }
             }
         };
         Html(document.into_string()).into_response()
+    }
+}
+
+fn stale_notice(context: &Context) -> Markup {
+    html! {
+        @if let Some(age_ms) = context.app.stale_ms() {
+            p #stale {
+                "The store has no quorum, or this dispatcher cannot reach it. The records on this page are at least "
+                (duration(age_ms)) " old, and ended jobs may be missing. "
+                a href=(context.url("/ui/outage")) { "See which jobs still run" }
+            }
+        }
     }
 }
 

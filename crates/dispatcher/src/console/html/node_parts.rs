@@ -69,3 +69,18 @@ pub(in crate::console) fn drain_button(context: &Context, node: &LiveNode) -> Ma
         (Action { label: "Drain", method: "PUT", confirm, done, ..action("drain") })
     }
 }
+
+/// Renders the button that moves the jobs which wait for a node that has left.
+pub(in crate::console) fn dead_button(context: &Context, name: &str) -> Action {
+    Action {
+        label: "Declare dead",
+        method: "POST",
+        url: context.url(&format!("/nodes/{}/dead", encode_segment(name))),
+        subject: name.to_owned(),
+        confirm:
+            "The jobs that wait for this node start elsewhere. If its host is only cut off, they run twice."
+                .to_owned(),
+        done: format!("No job waits for node {name}."),
+        ..Action::default()
+    }
+}

@@ -7,6 +7,7 @@ pub(super) mod jars;
 pub(super) mod login;
 pub(super) mod node;
 pub(super) mod nodes;
+pub(super) mod outage;
 pub(super) mod output;
 pub(super) mod overview;
 pub(super) mod package;

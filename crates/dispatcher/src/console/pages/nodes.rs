@@ -6,7 +6,7 @@ use maud::{Markup, html};
 use records::View;
 use records::keys::{CopyKey, UnitKey};
 use records::nodes::{departed, departures_scope};
-use records::record::{NodeSeen, UserRole};
+use records::record::{NodeSeen, Role, UserRole};
 
 use super::PageResult;
 use crate::console::context::Context;
@@ -40,6 +40,8 @@ pub(in crate::console) async fn show(context: Context) -> PageResult {
         "~Started",
     ];
     columns.extend(context.has_role(UserRole::Admin).then_some("~Actions"));
+    let mut left_columns = vec!["Node", "State", "Left", "~Version"];
+    left_columns.extend(context.has_role(UserRole::Admin).then_some("~Actions"));
     let content = html! {
         header.page-head { h1 { "Nodes" } }
         form #filters .filters role="search" data-keep data-filters {
@@ -57,7 +59,7 @@ pub(in crate::console) async fn show(context: Context) -> PageResult {
         }))
         @if !left.is_empty() {
             (card("left", "Nodes that have left", html! {}, html! {
-                (table("Nodes that have left", &["Node", "State", "Left", "~Version"], html! {
+                (table("Nodes that have left", &left_columns, html! {
                     @for (name, seen) in left_page.rows { (departed_row(&context, name, seen)) }
                 }))
                 (left_page.links)
@@ -97,6 +99,9 @@ fn departed_row(context: &Context, name: &str, seen: &NodeSeen) -> Markup {
             td { (badge(if seen.stopped { "stopped" } else { "lost" })) }
             td.nowrap { @if let Some(at) = seen.left_at_ms { (ago(at, context.now_ms)) } }
             td.wide { (seen.version) }
+            @if context.has_role(UserRole::Admin) {
+                td.wide { @if seen.roles.contains(&Role::Jobmaster) { (node_parts::dead_button(context, name)) } }
+            }
         }
     }
 }

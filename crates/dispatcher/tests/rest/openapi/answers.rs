@@ -135,6 +135,9 @@ async fn packages(asking: &Asking) {
     asking.ask("record_changes", "/records/changes?select=/icp/unit/&after=1&wait=5s", 200).await;
     asking.ask("node_icp", "/nodes/d1/icp", 200).await;
     asking.ask_with("node_promises", "/promises", 200, &[], br#"{"leases":[1]}"#.to_vec()).await;
+    asking.ask("node_declare_dead", "/nodes/d1/dead", 409).await;
+    asking.ask("outage", "/outage", 200).await;
+    asking.ask("outage_kill", &format!("/outage/jobs/{:032}/kill", 1), 409).await;
     asking.ask("node_cordon", "/nodes/d1/cordon", 200).await;
     asking.ask("node_drain", "/nodes/d1/drain", 200).await;
     asking.ask("node_drain_cancel", "/nodes/d1/drain", 200).await;

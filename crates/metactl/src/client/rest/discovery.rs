@@ -2,8 +2,11 @@
 
 use std::{sync::Arc, time::Duration};
 
+use futures_util::future::select_ok;
+use meta_client::{Stored, TypedKey as _};
+use meta_types::{Op, OpReply, RangeRequest, Txn};
 use records::{
-    Scope,
+    Reader as _, Scope,
     keys::NodeKey,
     record::{Capability, Node},
 };
@@ -14,6 +17,7 @@ use crate::{
     cli::{Connections, Globals},
     client::Client,
     exit::Failure,
+    store::Store,
 };
 
 /// Timeout for connecting to a dispatcher. It is doubled for TLS.
@@ -32,6 +36,25 @@ impl Client<'_> {
         }
         // Upgraded dispatchers come first: only they record what a job or a package requires of its node.
         Dispatchers::new(globals, [upgraded, others].concat())
+    }
+
+    /// Returns the URLs of the dispatchers that a replica has last known. It needs no quorum.
+    pub async fn last_known_dispatchers(self) -> Result<Vec<String>, Failure> {
+        let read = Op::Range(RangeRequest { serializable: true, ..RangeRequest::prefix(NodeKey::PREFIX) });
+        let txn = &Txn { success: vec![read], ..Txn::default() };
+        // All at once, because a host that is off takes seconds to fail.
+        let reads = self.globals.endpoints.iter().map(|endpoint| {
+            Box::pin(
+                async move { Store::connect_to(endpoint, self.globals).await?.read_txn(txn.clone()).await },
+            )
+        });
+        let (mut reply, _) = select_ok(reads).await?;
+        let Some(OpReply::Range(nodes)) = reply.value.replies.pop() else { return Ok(Vec::new()) };
+        Ok(nodes
+            .kvs
+            .iter()
+            .filter_map(|kv| url_of(self.globals, &Stored::<Node>::read(kv).ok()?.value))
+            .collect())
     }
 
     /// Like [`Self::dispatchers`], without the dispatchers that lack `capability`, which would ignore or reject `what`.
@@ -93,6 +116,7 @@ impl Dispatchers {
             has_session: *has_session,
             team: team.clone(),
             tls: tls.clone(),
+            staleness: globals.accepts_stale.then(|| globals.staleness.clone()),
         }
     }
 

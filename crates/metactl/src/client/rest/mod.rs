@@ -27,6 +27,7 @@ pub use self::{
 };
 use crate::{
     address::{protects_token, without_scheme},
+    cli::Staleness,
     exit::Failure,
     show,
     tls::Credentials,
@@ -46,6 +47,8 @@ pub struct Dispatchers {
     has_session: bool,
     team: Option<String>,
     tls: Credentials,
+    /// Set if the command accepts stale records.
+    staleness: Option<Staleness>,
 }
 
 impl Dispatchers {
@@ -87,17 +90,12 @@ impl Dispatchers {
             return Err(Failure::usage(format!("{segment:?} is not a valid name")));
         }
         let (mut failures, mut was_sent, mut declined) = (Vec::new(), false, None);
+        let mut stale = None;
         let (first, count) = (self.first.load(Ordering::Relaxed), self.urls.len());
         for index in (first..first + count).map(|index| index % count) {
             let url = &self.urls[index];
             let address = url.trim_start_matches("http://");
-            let mut request = self.http.request(method.clone(), format!("{url}{path}"));
-            if let Some(token) = self.token.as_ref().filter(|_| protects_token(url)) {
-                request = request.header(AUTHORIZATION, token);
-            }
-            if let Some(team) = &self.team {
-                request = request.header(rest_model::TEAM_HEADER, team);
-            }
+            let request = self.request(method.clone(), url, path);
             match make(request).await?.send().await {
                 Ok(response) if response.status() == StatusCode::SERVICE_UNAVAILABLE && repeatable => {
                     declined =
@@ -117,11 +115,11 @@ impl Dispatchers {
                 Ok(response) if response.status() == StatusCode::UNAUTHORIZED => {
                     return Err(self.unauthorized(url, response).await);
                 }
-                Ok(response) => {
-                    self.first.store(index, Ordering::Relaxed);
-                    warnings(&response).iter().for_each(|text| eprintln!("warning: {}", show::plain(text)));
-                    return Ok(response);
+                // Another dispatcher may still reach the store.
+                Ok(response) if self.is_first_stale(&response) => {
+                    stale.get_or_insert((index, response));
                 }
+                Ok(response) => return Ok(self.accept(index, response)),
                 Err(error) => match self.tls.failure(address, &error) {
                     Some(failure) if error.is_connect() || method == Method::GET => failures.push(failure),
                     tls => {
@@ -138,12 +136,52 @@ impl Dispatchers {
                 },
             }
         }
+        if let Some((index, response)) = stale {
+            // The body of that response may have timed out while the others were asked.
+            let again = make(self.request(method.clone(), &self.urls[index], path)).await?.send().await;
+            return Ok(self.accept(index, again.unwrap_or(response)));
+        }
         let failure = Failure::of_all("no dispatcher responds: ", &failures);
         match declined {
             Some(response) if !was_sent => Ok(response),
             _ if was_sent && method != Method::GET => Err(Failure::unknown(failure.to_string())),
             _ => Err(failure),
         }
+    }
+
+    fn request(&self, method: Method, url: &str, path: &str) -> RequestBuilder {
+        let mut request = self.http.request(method, format!("{url}{path}"));
+        if let Some(token) = self.token.as_ref().filter(|_| protects_token(url)) {
+            request = request.header(AUTHORIZATION, token);
+        }
+        if let Some(team) = &self.team {
+            request = request.header(rest_model::TEAM_HEADER, team);
+        }
+        if self.staleness.is_some() {
+            request = request.header(rest_model::ACCEPT_STALE_HEADER, "true");
+        }
+        request
+    }
+
+    fn is_first_stale(&self, response: &Response) -> bool {
+        let was_current = self.staleness.as_ref().is_some_and(|staleness| staleness.age_ms().is_none());
+        was_current && self.urls.len() > 1 && stale_ms(response).is_some()
+    }
+
+    /// Prefers the dispatcher at `index` from now on, and prints the warnings of its response.
+    fn accept(&self, index: usize, response: Response) -> Response {
+        self.first.store(index, Ordering::Relaxed);
+        warnings(&response).iter().for_each(|text| eprintln!("warning: {}", show::plain(text)));
+        if let Some(staleness) = &self.staleness
+            && staleness.replace(stale_ms(&response)).is_none()
+            && let Some(age_ms) = staleness.age_ms()
+        {
+            eprintln!(
+                "warning: the store is unavailable; using records that are at least {} old",
+                show::span(age_ms)
+            );
+        }
+        response
     }
 
     /// Fails if TLS or the credential is rejected. A server that rejects a large upload may close the connection before
@@ -179,6 +217,10 @@ impl Dispatchers {
         let repeatable = method == Method::GET || method == Method::DELETE;
         self.call(method, path, repeatable, async |request| Ok(request.timeout(timeout))).await
     }
+}
+
+fn stale_ms(response: &Response) -> Option<u64> {
+    response.headers().get(rest_model::STALE_HEADER)?.to_str().ok()?.parse().ok()
 }
 
 /// Returns the texts of a response's `Warning` headers.

@@ -17,7 +17,7 @@ use rest_model::{DeploymentRow, FlinkClusterRow, FlinkClusters};
 use serde_json::{Value, json};
 
 use super::{
-    super::{alarm, member::Members, quorum::Census, report::unhealthy_deployment},
+    super::{alarm, member::Members, outage, quorum::Census, report::unhealthy_deployment},
     reconcilers::{reconciler_row, reconcilers},
     security::Summary,
 };
@@ -76,20 +76,30 @@ impl Status {
     }
 }
 
-/// Prints the verdict and what the replicas report on their own, and fails.
+/// Prints the verdict and what the replicas and the nodes report on their own, and fails.
 async fn without_reads(globals: &Globals, failure: Failure, alarms: Vec<(Alarm, String)>) -> CommandResult {
-    let Ok(census) = Census::take(globals).await else { return Err(failure) };
+    let (census, running) = tokio::join!(Census::take(globals), Box::pin(outage::report(globals)));
+    let Ok(census) = census else {
+        match running {
+            Some(running) if globals.json() => show::json_line(&json!({ "outage": running }))?,
+            Some(running) => outage::print(&running)?,
+            None => return Err(outage::with_hint(globals, failure)),
+        }
+        return Err(failure);
+    };
     let is_corrupt = alarms.iter().any(|(alarm, _)| *alarm == Alarm::Corrupt);
     let (replicas, quorum) = (replicas(&census), census.verdict(false));
     let health = health::assess(&observed(&census, false, alarms), None)?;
     if globals.json() {
         show::json_line(&json!({
             "verdict": health.verdict, "reasons": health.reasons, "health": quorum.as_str(), "replicas": replicas,
+            "outage": running,
         }))?;
     } else {
         print_verdict(&health)?;
         show::line("")?;
         print_replicas(&replicas)?;
+        running.as_ref().map_or(Ok(()), outage::print)?;
     }
     Err(if is_corrupt { failure } else { Failure::unavailable(quorum.to_string()) })
 }

@@ -32,6 +32,9 @@ A deployment's Flink application continues from the newest checkpoint in its sta
 a session cluster goes on only if its job is still running. Otherwise either waits for you to name its state.
 A schedule skips its due times since the snapshot, because they may have run, unless it sets catch-up-after-restore.";
 
+const MISSED_NODES: &str = "a node of the old cluster that was not stopped keeps its jobs running, and this cluster \
+    would start them a second time; if you cannot reach a node, stop all old dispatchers or wait for node.outage-timeout";
+
 const REPLACED: &str = "the store was restored, and its deployment starts another job from the newest state";
 
 /// The flags of `cluster unfreeze`.
@@ -72,6 +75,9 @@ impl Unfreeze {
         let found = unfinished(&view)?;
         warn_of_tokens(globals).await;
         let in_flight = found.iter().filter(|it| matches!(it.kind, "run" | "job")).count();
+        if found.iter().any(|it| it.kind != "package") {
+            eprintln!("warning: {MISSED_NODES}");
+        }
         if in_flight > 0 && !self.resume && !self.fail_unfinished {
             print(globals, true, &found)?;
             return Err(Failure::new(

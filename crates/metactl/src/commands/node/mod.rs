@@ -35,6 +35,11 @@ pub enum Node {
     },
     /// Stop placing jobs on a node, and wait until it has none left.
     Drain(Drain),
+    /// Move all jobs that wait for a lost node. If its host is only cut off, they run twice.
+    DeclareDead {
+        /// Name of a server node whose processes are certainly gone.
+        node: String,
+    },
     /// Forget nodes that have left for good, so that `cluster status` no longer reports them.
     Forget {
         /// Names of nodes that are stopped or lost.
@@ -50,6 +55,7 @@ const EXAMPLES: &str = "Examples:
   metactl node drain n1 --deadline 1h
   metactl node cordon n2 n3
   metactl node uncordon n1
+  metactl node declare-dead n1
   metactl node forget n1
 
 A drain stays in effect until it is cancelled, even after this command exits. The node keeps its packages.";
@@ -88,6 +94,14 @@ impl Node {
                     show::done(globals, format!("node {name} uncordoned"))?;
                 }
                 Ok(OK)
+            }
+            Self::DeclareDead { node } => {
+                let outcome = globals.client().declare_dead(&node).await?;
+                let text = match outcome.released.as_slice() {
+                    [] => format!("no job waits for node {node}"),
+                    jobs => format!("node {node} declared dead; released {}", shown(jobs)),
+                };
+                show::result(globals, &outcome, text)
             }
             Self::Forget { nodes } => {
                 for name in nodes {

@@ -33,6 +33,9 @@ pub struct Intent {
     pub release: Option<String>,
     /// The nodes that the operator had drained. They stay drained.
     pub drained: BTreeSet<String>,
+    /// Those among them that were only cordoned. They are only cordoned afterwards too.
+    #[serde(default)]
+    pub cordoned: BTreeSet<String>,
     pub separate_jobmasters: bool,
 }
 

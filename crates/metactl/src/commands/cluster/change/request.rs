@@ -3,6 +3,7 @@
 use super::intent::{self, Intent};
 use super::observe::Cluster;
 use super::plan::needs_endpoints;
+use crate::client::NodeState;
 use crate::commands::cluster::installation::{
     Layout, assign_names, lists::is_name, same_host, survey::Survey,
 };
@@ -43,12 +44,14 @@ impl Request {
     /// Surveys the hosts, and decides which processes are kept, added, removed and restarted.
     pub fn resolve(&self, site: &Site, cluster: &Cluster, survey: &mut Survey) -> Result<Intent, Failure> {
         let drained = cluster.nodes.iter().filter(|(_, node)| node.is_draining);
+        let cordoned = cluster.nodes.iter().filter(|(_, node)| node.state == NodeState::Cordoned);
         let mut intent = Intent {
             v: intent::VERSION,
             cluster_id: cluster.id,
             command: self.command(site),
             release: self.release().map(|release| release.digest.clone()),
             drained: drained.map(|(name, _)| name.clone()).collect(),
+            cordoned: cordoned.map(|(name, _)| name.clone()).collect(),
             ..Intent::default()
         };
         let changes_processes = !matches!(self, Self::Restart { .. });

@@ -396,6 +396,7 @@ impl Run<'_> {
                 return store::drain(&self.globals, &it.name, timeout, &mut self.progress).await;
             }
             Step::Process(Action::Undrain, it) => return store::undrain(&self.globals, &it.name).await,
+            Step::Process(Action::Cordon, it) => return self.globals.client().only_cordon(&it.name).await,
             Step::Process(Action::Forget, it) => {
                 return store::forget(&self.globals, &self.cluster, &it.name).await;
             }

@@ -9,6 +9,7 @@ use std::collections::{BTreeMap, BTreeSet};
 pub use self::step::{Action, Step};
 use super::intent::Intent;
 use super::observe::{Cluster, Member};
+use crate::client::NodeState;
 use crate::commands::cluster::installation::{same_host, survey::Survey};
 use crate::commands::cluster::setup::{Kind, Process};
 use crate::show::one_line;
@@ -153,12 +154,18 @@ impl Planner<'_> {
                 && !self.keeps_jobs(process);
             steps.extend(on(process, drains.then_some(Action::Drain)));
             steps.extend((!self.has_release(process)).then(|| Step::Install(same_host(&process.host))));
+            let state = self.cluster.nodes.get(&process.name).map(|node| node.state);
             let actions = [
                 (Action::Restart, restarts),
                 (Action::Await, restarts || !self.serves(process)),
                 (
                     Action::Undrain,
                     is_draining(process) || (drains && !self.intent.drained.contains(&process.name)),
+                ),
+                (
+                    Action::Cordon,
+                    self.intent.cordoned.contains(&process.name)
+                        && (drains || state == Some(NodeState::Draining)),
                 ),
             ];
             steps.extend(on(process, actions.into_iter().filter(|it| it.1).map(|it| it.0)));

@@ -32,6 +32,7 @@ pub enum Action {
     /// Stops the process if it is running, and starts it.
     Restart,
     Undrain,
+    Cordon,
     CopyPackages,
     RemoveMember,
     /// Stops the process for good, and renames its data directory.
@@ -61,6 +62,7 @@ impl fmt::Display for Step {
             Action::Await => write!(f, "wait until {name} is registered"),
             Action::Drain => write!(f, "drain {name}"),
             Action::Restart => write!(f, "restart {name} on {host}"),
+            Action::Cordon => write!(f, "end the drain of {name}, and keep its cordon"),
             Action::Undrain => write!(f, "let {name} accept jobs again"),
             Action::CopyPackages => write!(f, "copy the packages of {name} to another node"),
             Action::RemoveMember => write!(f, "remove {name} from the store"),

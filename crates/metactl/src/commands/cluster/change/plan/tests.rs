@@ -222,6 +222,20 @@ fn each_process_restarts_once_with_the_leader_last_and_an_operators_drain_stays(
 }
 
 #[test]
+fn a_cordoned_node_is_only_cordoned_after_its_drain() {
+    let mut model = Model::new(THREE).restart(None);
+    model.intent.drained.insert("jobmaster-2".to_owned());
+    model.intent.cordoned.insert("jobmaster-2".to_owned());
+    let cordon = Step::Process(Action::Cordon, process("jobmaster-2@b"));
+    assert!(model.planner().steps().contains(&cordon));
+    model.run(usize::MAX);
+    for (state, is_due) in [(NodeState::Draining, true), (NodeState::Cordoned, false)] {
+        model.cluster.nodes.get_mut("jobmaster-2").unwrap().state = state;
+        assert_eq!(model.planner().steps().contains(&cordon), is_due);
+    }
+}
+
+#[test]
 fn a_restart_drains_only_the_nodes_whose_jobs_it_would_stop() {
     let mut model = Model::new(THREE).restart(None);
     let drained = |model: &Model| -> Vec<String> {

@@ -1,0 +1,95 @@
+//! Tests that an operator can see and kill jobs while the store is unavailable.
+
+use raft_tests::strike::processes_of;
+use raft_tests::{JobCluster, RECOVERY, job_of, job_reaches, run_request};
+use serde_json::{Value, json};
+use testkit::eventually;
+
+/// Starts a job under the trigger id `forever`, and waits for its fence.
+async fn running_job(replicas: usize) -> (JobCluster, String) {
+    let world = JobCluster::start(replicas, 1, 1, |options| options.set("node.lease", "15s"));
+    let request = run_request(&world.upload().await, "forever", "OnceForever", &[&world.starts_file()]);
+    let (rest, ctl) = (world.cluster.rest(0), world.cluster.ctl());
+    assert_eq!(rest.post("/run-async", &request).await.unwrap().0, 200);
+    let job = job_of(&rest, "forever").await;
+    job_reaches(&rest, &job, "RUNNING").await;
+    eventually(RECOVERY, "the owner key has a fence", || {
+        let owner = ctl.ok(&["get", &format!("/job-owner/{job}")]);
+        if owner.contains("witnesses") { Ok(()) } else { Err(owner) }
+    });
+    (world, job)
+}
+
+/// Runs `metactl` as the admin, and returns its exit code, stdout and stderr.
+fn metactl(world: &JobCluster, words: &[&str]) -> (Option<i32>, String, String) {
+    let mut command = std::process::Command::new(testkit::binaries::path("metactl"));
+    // Otherwise the replica that is left names the dispatchers.
+    if world.cluster.endpoints.len() == 1 {
+        command.args(["--dispatcher", &world.cluster.dispatchers[0]]);
+    }
+    let output = command.arg("--context").arg(world.cluster.context()).args(words).output().unwrap();
+    let [stdout, stderr] = [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).unwrap());
+    (output.status.code(), stdout, stderr)
+}
+
+fn until_shown_as_stale(world: &JobCluster, words: &[&str], expected: &str) {
+    eventually(RECOVERY, &format!("{words:?} shows {expected}"), || {
+        let (code, stdout, stderr) = metactl(world, words);
+        let is_marked =
+            code == Some(3) && stderr.contains("are at least") && stderr.contains("still run: 1;");
+        if is_marked && stdout.contains(expected) {
+            Ok(())
+        } else {
+            Err(format!("{code:?}\n{stdout}\n{stderr}"))
+        }
+    });
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn without_a_quorum_a_token_reads_the_last_known_status_and_nothing_newer() {
+    let (world, job) = running_job(3).await;
+    let ctl = world.cluster.ctl();
+    let [valid, revoked] = ["valid", "revoked"].map(|name| {
+        world.cluster.rest_with_token(0, Some(ctl.ok(&["token", "create", name, "--role", "admin"]).trim()))
+    });
+    ctl.ok(&["token", "revoke", "revoked"]);
+    // The replica that stays has applied every write once it has served a read.
+    world.cluster.ctl_at(&world.cluster.endpoints[2]).ok(&["get", "any"]);
+    world.cluster.kill("replica-1");
+    world.cluster.kill("replica-2");
+    until_shown_as_stale(&world, &["run", "list"], "forever");
+    until_shown_as_stale(&world, &["run", "describe", "forever"], &job);
+    let status: Value =
+        serde_json::from_str(&metactl(&world, &["-o", "json", "cluster", "status"]).1).unwrap();
+    let running = &status["outage"]["nodes"][0]["jobs"][0];
+    assert_eq!((&status["verdict"], &running["job"]), (&json!("no quorum"), &json!(job)), "{status}");
+    assert!((1_500_000..1_800_000).contains(&running["limit-in-ms"].as_u64().unwrap()));
+
+    for page in ["/ui/runs", "/ui/runs/forever", "/ui/outage"] {
+        let html = valid.get_ok(page).await.to_string();
+        assert!(html.contains("forever") && html.contains("The store has no quorum"), "{page}: {html}");
+    }
+    assert_eq!(revoked.get("/outage").await.unwrap().0, 401);
+    assert_eq!(valid.get(&format!("/ui/jobs/{job}/output")).await.unwrap().0, 503);
+    assert_eq!(valid.post(&format!("/outage/jobs/{job}/kill"), &json!({})).await.unwrap().0, 503);
+    assert_eq!(valid.get("/run-async/forever").await.unwrap().0, 503, "it has not asked for stale data");
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn without_any_replica_an_admin_reads_and_kills_a_job_which_then_stays_cancelled() {
+    let (mut world, job) = running_job(1).await;
+    assert_eq!(metactl(&world, &["job", "kill", &job]).0, Some(4), "the store is available");
+    world.cluster.kill("replica-1");
+    until_shown_as_stale(&world, &["job", "list"], &job);
+    until_shown_as_stale(&world, &["job", "logs", &job[..8]], "OnceForever job=");
+    let (code, stdout, stderr) = metactl(&world, &["job", "kill", &job]);
+    assert_eq!((code, stdout), (Some(0), format!("killed main of job {job} on jobmaster-1\n")), "{stderr}");
+    assert!(processes_of(&job).is_empty());
+
+    // Only the node's disk remembers the kill then.
+    world.cluster.kill("dispatcher-1");
+    world.cluster.kill("jobmaster-1");
+    world.cluster.restart_all(&["replica-1", "dispatcher-1", "jobmaster-1"]);
+    job_reaches(&world.cluster.rest(0), &job, "CANCELED").await;
+    assert_eq!(world.starts_of(&job).len(), 1);
+}
