@@ -68,7 +68,7 @@ pub struct Bench {
     /// Measure the job service instead: runs per second beside the latest release, and the cost of many runs and nodes.
     #[arg(long, conflicts_with_all = ["scenes", "growth"])]
     runs: bool,
-    /// Only these works, with commas: those that begin so.
+    /// Only these works, with commas: those that begin so. With --runs, only these parts, such as aged.
     #[arg(long, value_delimiter = ',')]
     work: Vec<String>,
     /// Only these servers, with commas: metastore, etcd-3.7.3, bare, group-commit.
@@ -88,7 +88,7 @@ pub fn run(bench: &Bench) -> anyhow::Result<()> {
         return flink::run(subject, bench.rounds);
     }
     if bench.runs {
-        return runs::run(bench.rounds);
+        return runs::run(bench.rounds, &bench.work);
     }
     let mut works = works::all(bench.curves);
     let names = works.iter().map(Work::name).collect::<Vec<_>>().join(", ");

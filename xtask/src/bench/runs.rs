@@ -2,8 +2,8 @@
 
 use crate::{npm, releases, shipped, tools};
 
-/// Builds this version and the latest release, and prints the result table.
-pub fn run(rounds: usize) -> anyhow::Result<()> {
+/// Builds this version and the latest release, and prints the result table of `parts`, or of all.
+pub fn run(rounds: usize, parts: &[String]) -> anyhow::Result<()> {
     npm::install()?;
     let dir = tools::target().join("bench/release");
     releases::check_out(&dir, releases::LATEST.commit).map_err(anyhow::Error::msg)?;
@@ -20,5 +20,5 @@ pub fn run(rounds: usize) -> anyhow::Result<()> {
         "--",
     ]);
     bench.arg("--bin").arg(built).arg("--released").arg(released);
-    tools::run(bench.args(["--rounds", &rounds.to_string()]))
+    tools::run(bench.args(["--rounds", &rounds.to_string()]).args(parts))
 }

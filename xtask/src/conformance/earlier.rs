@@ -10,10 +10,11 @@ use crate::releases::{self, Release};
 /// Selects the earlier release.
 #[derive(Debug, Args)]
 pub(super) struct EarlierFlags {
-    /// The release to upgrade from [default: the latest] (upgrade, operations). Only this release (mixed).
+    /// The release to upgrade from [default: the latest] (upgrade, operations). Only this release (mixed). The release
+    /// in which the checker must find two copies of a job (fencing).
     #[arg(long, value_name = "COMMIT", value_parser = Release::parse, conflicts_with = "short")]
     from: Option<&'static Release>,
-    /// A directory with metastored and metactl of that release, which is then not built (upgrade, operations, mixed).
+    /// A directory with metastored and metactl of that release, which is then not built (upgrade, operations, mixed, fencing).
     #[arg(long, value_name = "DIR", conflicts_with = "short")]
     from_binaries: Option<PathBuf>,
 }

@@ -9,6 +9,7 @@ mod console;
 mod deployment;
 mod differential;
 mod earlier;
+mod fencing;
 pub mod flink;
 mod gateway;
 mod golden;
@@ -116,6 +117,8 @@ enum Part {
     Operations,
     /// A secured cluster of the latest release is upgraded on such hosts, while it runs Flink deployments. Needs root.
     Upgrade,
+    /// A job never runs twice on hosts with frozen and full disks, stopped guards, copied directories and changed configs. Needs root.
+    Fencing,
     /// The alert rules and the dashboard, with promtool and a Prometheus that scrapes real clusters.
     Monitoring,
     /// etcd's own alert rules and dashboards, with a Prometheus that scrapes three members.
@@ -172,6 +175,7 @@ pub fn run(args: &Conformance) -> anyhow::Result<ExitCode> {
             Part::Mixed => mixed::run(&args.earlier),
             Part::Operations => operations::run(args.short, &args.earlier),
             Part::Upgrade => operations::upgrade(args.short, &args.earlier),
+            Part::Fencing => fencing::run(args.short, &args.earlier),
             Part::Monitoring => monitoring::run(),
             Part::Mixin => monitoring::mixin::run(),
             Part::Console => console::run(),

@@ -108,12 +108,17 @@ fn last_segment(kv: &KeyValue) -> String {
     String::from_utf8_lossy(&kv.key).rsplit('/').next().unwrap_or_default().to_owned()
 }
 
+/// Returns the job id that [`multiply`] gives to a copy of a real job.
+pub fn id_of_copy(job: &str, copy: usize) -> String {
+    format!("{copy:08x}{}", &job[8..])
+}
+
 async fn write_copy(kv: &EtcdKv, templates: &[Template], copy: usize) -> Result<()> {
     let widest = templates.iter().map(|template| template.keys.len()).max().context("no run has finished")?;
     let write = |batch: &[Template]| {
         let mut success = Vec::new();
         for Template { job, keys } in batch {
-            let new_job = format!("{copy:08x}{}", &job[8..]);
+            let new_job = id_of_copy(job, copy);
             let rename = |bytes: &[u8]| {
                 String::from_utf8_lossy(bytes)
                     .replace(job, &new_job)

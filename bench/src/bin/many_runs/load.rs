@@ -32,7 +32,11 @@ impl Target {
             .unsecured("the figures are compared with those of unsecured peers")
             .set("engine.process.java", NO_OP)
             .set("node.slots", "2");
-        let cluster = Cluster::start_from(bin, &options);
+        Self::on(Cluster::start_from(bin, &options)).await
+    }
+
+    /// Uploads the JAR to a cluster of any shape.
+    pub async fn on(cluster: Cluster) -> Result<Self> {
         let rest = cluster.rest(0);
         let jar = rest
             .upload("hello.jar", std::fs::read(testkit::binaries::root().join("examples/hello.jar"))?)

@@ -2,6 +2,7 @@
 //!
 //! Except beside Nomad, jobs are `/bin/true`, so the figures are those of the job service and not of a JVM.
 
+mod aged;
 mod console;
 mod history;
 mod load;
@@ -32,6 +33,8 @@ enum Part {
     Nomad,
     /// The console's pages in a small and in a large cluster. It needs Node.js and Chromium.
     Console,
+    /// An upgrade, restarts, a backup, `doctor` and the console, on a new cluster and on an aged one.
+    Aged,
 }
 
 #[derive(Debug, Parser)]
@@ -49,7 +52,7 @@ struct Args {
     #[arg(long, default_value_t = 200_000)]
     finished: usize,
     /// What to measure.
-    #[arg(value_enum, default_values = ["rate", "history", "traffic", "placement", "schedules", "nomad", "console"])]
+    #[arg(value_enum, default_values = ["rate", "history", "traffic", "placement", "schedules", "nomad", "console", "aged"])]
     parts: Vec<Part>,
 }
 
@@ -62,6 +65,7 @@ async fn main() -> Result<()> {
             Part::Rate => rate::measure(&args.released, &args.bin, args.rounds).await?,
             Part::History => history::measure(&args.bin, args.finished).await?,
             Part::Console => console::measure(&args.bin, args.finished).await?,
+            Part::Aged => aged::measure(&args.released, &args.bin, args.finished, args.rounds).await?,
             Part::Placement => placement::measure()?,
             Part::Schedules => schedules::measure(&args.bin, args.rounds).await?,
             Part::Nomad => nomad::measure(&args.bin, args.rounds).await?,

@@ -1,0 +1,208 @@
+//! Compares the operations of an admin on a new secured cluster and on an aged one.
+//!
+//! Both start on the latest release, and are upgraded while a job runs. The aged one has many ended runs with their
+//! directories, 1,000 suspended deployments, and one with 1,000 generations among them.
+
+use std::fs;
+use std::os::unix::fs::symlink;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use anyhow::{Result, ensure};
+use meta_client::{EtcdKv, EtcdOptions, Kv as _};
+use meta_types::RangeRequest;
+use raft_tests::figures::{Lengths, rss_mib};
+use raft_tests::strike::{is_gone, processes_of, send};
+use raft_tests::{job_of, job_reaches, run_request};
+use rustix::process::Signal;
+use serde_json::json;
+use testkit::{Cluster, ClusterOptions, fake_java, sandbox};
+
+use crate::history::{self, REAL};
+use crate::load::Target;
+use crate::report;
+
+const NODE: &str = "jobmaster-1";
+const DEPLOYMENTS: usize = 1_000;
+const GENERATIONS: usize = 1_000;
+const PAGES: [&str; 7] =
+    ["", "runs", "runs/service", "deployments", "deployments/d0", "nodes", "nodes/jobmaster-1"];
+const POLL: Duration = Duration::from_millis(2);
+const STEP_TIMEOUT: Duration = Duration::from_secs(60);
+const REATTACHMENT: &str = "reattachment of a node, ms";
+
+/// Reports the figures of the aged cluster, with those of the new one as the baseline.
+pub async fn measure(released: &Path, bin: &Path, finished: usize, rounds: usize) -> Result<()> {
+    let new = figures(released, bin, None, rounds).await?;
+    let aged = figures(released, bin, Some(finished), rounds).await?;
+    for ((name, new), (_, aged)) in new.into_iter().zip(aged) {
+        report(&name, new, aged, if name == REATTACHMENT { "at most 1.5" } else { "" });
+    }
+    Ok(())
+}
+
+async fn figures(
+    released: &Path,
+    bin: &Path,
+    finished: Option<usize>,
+    rounds: usize,
+) -> Result<Vec<(String, f64)>> {
+    let installed = sandbox::readable_directory();
+    install(released, installed.path())?;
+    let mut site = Site::start(installed.path(), finished).await?;
+    let processes = processes_of(&site.job);
+    install(bin, installed.path())?;
+    let mut figures = Vec::new();
+    for name in ["replica-1", "dispatcher-1", NODE] {
+        figures.push((format!("upgrade of {name}, ms"), millis(site.restart(name).await?)));
+    }
+    tokio::time::sleep(history::SETTLE).await;
+    figures.push((REATTACHMENT.to_owned(), median(rounds * 3, async || site.restart(NODE).await).await?));
+    figures.push((
+        "restart of a dispatcher, ms".to_owned(),
+        median(rounds, async || site.restart("dispatcher-1").await).await?,
+    ));
+    let cluster = &site.target.cluster;
+    for page in PAGES {
+        let rest = cluster.rest(0);
+        let load = async || {
+            let started = Instant::now();
+            rest.get_ok(&format!("/ui/{page}")).await;
+            Ok(started.elapsed())
+        };
+        figures.push((format!("`/ui/{page}` served, ms"), median(rounds * 3, load).await?));
+    }
+    let backup = format!("backup save {}", cluster.path().join("backup.tar").display());
+    for command in
+        ["cluster status", "job list", "deployment list", "deployment describe d0", "doctor", &backup]
+    {
+        let words: Vec<_> = command.split(' ').collect();
+        let mut metactl = tokio::process::Command::new(bin.join("metactl"));
+        let started = Instant::now();
+        let output = metactl.arg("--context").arg(cluster.context()).args(&words).output().await?;
+        ensure!(output.status.success(), "metactl {command} failed: {output:?}");
+        figures.push((
+            format!("`metactl {}`, ms", words[..words.len().min(2)].join(" ")),
+            millis(started.elapsed()),
+        ));
+    }
+    figures.push(("memory of the node, MiB".to_owned(), rss_mib(cluster.pids[NODE])));
+    ensure!(!processes.is_empty() && processes_of(&site.job) == processes, "the running job was restarted");
+    Ok(figures)
+}
+
+/// A cluster with one running job.
+struct Site {
+    target: Target,
+    kv: EtcdKv,
+    job: String,
+}
+
+impl Site {
+    async fn start(bin: &Path, finished: Option<usize>) -> Result<Self> {
+        // The JAR's own main class ends at once.
+        let java = fake_java::SCRIPT.replace("  Hello)", "  *Hello*)");
+        let cluster =
+            Cluster::start_from(bin, &ClusterOptions::new(1, 1, 1).java(&java).set("node.slots", "8"));
+        cluster.faults().injects_outage();
+        let kv = EtcdKv::connect_with(
+            &[cluster.url(&cluster.endpoints[0])],
+            EtcdOptions::default(),
+            cluster.connector(),
+        )?;
+        let target = Target::on(cluster).await?;
+        match finished {
+            Some(finished) => age(&target, &kv, finished).await?,
+            None => deploy(&target, 0, 1).await?,
+        }
+        target.rest.post("/run-async", &run_request(&target.jar, "service", "Forever", &[])).await?;
+        let job = job_of(&target.rest, "service").await;
+        job_reaches(&target.rest, &job, "RUNNING").await;
+        tokio::time::sleep(history::SETTLE).await;
+        Ok(Self { target, kv, job })
+    }
+
+    /// Returns the time from the old process's exit until the new one serves, and a node until it owns the job.
+    async fn restart(&mut self, name: &str) -> Result<Duration> {
+        let pid = self.target.cluster.pids[name];
+        send(pid, Signal::USR2);
+        let stopping = Instant::now();
+        while !is_gone(pid) {
+            ensure!(stopping.elapsed() < STEP_TIMEOUT, "{name} does not exit");
+            tokio::time::sleep(POLL).await;
+        }
+        let owner = async |kv: &EtcdKv| {
+            kv.range(RangeRequest::get(format!("/job-owner/{}", self.job))).await.map(|reply| reply.value.kvs)
+        };
+        let before = if name == NODE { Some(owner(&self.kv).await?) } else { None };
+        let started = Instant::now();
+        self.target.cluster.restart(name);
+        while let Some(before) = &before
+            && owner(&self.kv).await? == *before
+        {
+            ensure!(started.elapsed() < STEP_TIMEOUT, "{name} does not take its job over");
+            tokio::time::sleep(POLL).await;
+        }
+        Ok(started.elapsed())
+    }
+}
+
+async fn age(target: &Target, kv: &EtcdKv, finished: usize) -> Result<()> {
+    target.run_all(0..REAL).await?;
+    let copies = history::multiply(target, kv, finished).await? / REAL;
+    copy_directories(&target.cluster.path().join(NODE).join("work/jobs"), copies)?;
+    for number in 0..DEPLOYMENTS {
+        deploy(target, number, 1).await?;
+    }
+    for generation in 2..=GENERATIONS {
+        deploy(target, 0, generation).await?;
+    }
+    Ok(())
+}
+
+/// Gives each copy of a job the files of the real one, as hard links.
+fn copy_directories(jobs: &Path, copies: usize) -> Result<()> {
+    for job in fs::read_dir(jobs)?.collect::<Result<Vec<_>, _>>()? {
+        let files: Vec<_> =
+            fs::read_dir(job.path().join("1"))?.flatten().filter(|entry| entry.path().is_file()).collect();
+        for copy in 1..copies {
+            let attempt = jobs.join(history::id_of_copy(&job.file_name().to_string_lossy(), copy)).join("1");
+            fs::create_dir_all(&attempt)?;
+            files.iter().try_for_each(|file| fs::hard_link(file.path(), attempt.join(file.file_name())))?;
+        }
+    }
+    Ok(())
+}
+
+/// Applies a generation of a deployment, which stays suspended.
+async fn deploy(target: &Target, number: usize, generation: usize) -> Result<()> {
+    let run = json!({
+        "jarId": target.jar, "entryClass": "Forever", "programArgsList": [generation.to_string()],
+        "flinkConfiguration": { "engine": "process" },
+    });
+    let (status, body) = target.rest.put(&format!("/deployments/d{number}"), &json!({ "run": run })).await?;
+    ensure!(status < 300, "failed to apply deployment d{number}: {body}");
+    let (status, body) = target.rest.post(&format!("/deployments/d{number}/suspend"), &json!({})).await?;
+    ensure!(status < 300, "failed to suspend deployment d{number}: {body}");
+    Ok(())
+}
+
+fn install(from: &Path, to: &Path) -> Result<()> {
+    for name in ["metastored", "metactl"] {
+        let _ = fs::remove_file(to.join(name));
+        symlink(from.join(name).canonicalize()?, to.join(name))?;
+    }
+    Ok(())
+}
+
+async fn median(rounds: usize, mut measure: impl AsyncFnMut() -> Result<Duration>) -> Result<f64> {
+    let mut times = Lengths::default();
+    for _ in 0..rounds {
+        times.push(measure().await?);
+    }
+    Ok(millis(times.percentile(50)))
+}
+
+fn millis(time: Duration) -> f64 {
+    time.as_secs_f64() * 1e3
+}
