@@ -66,8 +66,16 @@ type Sample = (Gauge, Option<&'static str>, i64);
 #[derive(Clone, Default)]
 pub(crate) struct ClusterGauges {
     samples: Arc<parking_lot::Mutex<Vec<Sample>>>,
-    /// When that read ended. It is locked during a read.
-    last_read: Arc<tokio::sync::Mutex<(Option<Instant>, PackageCounts, Parsed<JobOwnerKey>)>>,
+    /// It is locked during a read.
+    last_read: Arc<tokio::sync::Mutex<LastRead>>,
+}
+
+/// When the latest read ended, and what the next one can reuse.
+#[derive(Default)]
+struct LastRead {
+    read_at: Option<Instant>,
+    packages: PackageCounts,
+    owners: Parsed<JobOwnerKey>,
 }
 
 impl fmt::Debug for ClusterGauges {
@@ -79,7 +87,7 @@ impl fmt::Debug for ClusterGauges {
 impl ClusterGauges {
     /// Reads the current values, or removes them if the store does not respond within `limit`.
     pub(crate) async fn refresh(&self, app: &AppState, limit: Duration) {
-        let (read_at, packages, owners) = &mut *self.last_read.lock().await;
+        let LastRead { read_at, packages, owners } = &mut *self.last_read.lock().await;
         if read_at.is_some_and(|at| at.elapsed() < REUSE_FOR) {
             return;
         }

@@ -125,6 +125,7 @@ impl Model {
                 self.set_serving(process, false);
             }
             Action::Await => self.set_serving(process, true),
+            Action::Cordon => self.cluster.nodes.get_mut(&process.name).unwrap().state = NodeState::Cordoned,
             Action::Drain | Action::Undrain => {
                 self.cluster.nodes.get_mut(&process.name).unwrap().is_draining = *action == Action::Drain;
             }
