@@ -24,6 +24,7 @@ const ROUTE_ROOTS: &[&str] = &[
     "metrics",
     "nodes",
     "openapi.json",
+    "outage",
     "overview",
     "promises",
     "quotas",

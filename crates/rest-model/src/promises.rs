@@ -9,6 +9,12 @@ use utoipa::ToSchema;
 pub struct PromiseRequest {
     /// The leases under which the jobs run, at most 64.
     pub leases: Vec<i64>,
+    /// The node's name.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub node: Option<String>,
+    /// The `HOST:PORT` of its node API, at which the dispatcher can list and kill its jobs.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub address: Option<String>,
 }
 
 impl PromiseRequest {
@@ -17,7 +23,7 @@ impl PromiseRequest {
 
     /// Creates a request for these leases.
     pub fn new(leases: Vec<i64>) -> Self {
-        Self { leases }
+        Self { leases, node: None, address: None }
     }
 }
 

@@ -55,6 +55,15 @@ impl Rest {
         body
     }
 
+    /// Like [`Self::get_ok`], for a body that is not JSON.
+    pub async fn text(&self, path: &str) -> String {
+        let response =
+            self.http.get(self.url(path)).send().await.unwrap_or_else(|e| panic!("GET {path}: {e}"));
+        let (status, body) = (response.status(), response.text().await.unwrap_or_default());
+        assert_eq!(status, 200, "GET {path}: {body}");
+        body
+    }
+
     /// GET of a page, which must be answered with 200: the rows, and the path of the next page if there is one.
     pub async fn page(&self, path: &str) -> reqwest::Result<(usize, Option<String>)> {
         let response = self.http.get(self.url(path)).send().await?;

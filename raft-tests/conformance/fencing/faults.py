@@ -1,11 +1,11 @@
 """The faults of the campaign. Each gets a running job, checks whether that moves or stays, and repairs the cluster."""
 import shutil
 import time
+import tomllib
 import uuid
 from collections.abc import Callable
 from signal import SIGKILL, SIGTERM, SIGUSR2
 
-import tomllib
 from cluster import ADDRESSES, Cluster, Job
 from scene import until
 

@@ -66,9 +66,11 @@ async fn without_a_quorum_a_token_reads_the_last_known_status_and_nothing_newer(
     assert!((1_500_000..1_800_000).contains(&running["limit-in-ms"].as_u64().unwrap()));
 
     for page in ["/ui/runs", "/ui/runs/forever", "/ui/outage"] {
-        let html = valid.get_ok(page).await.to_string();
+        let html = valid.text(page).await;
         assert!(html.contains("forever") && html.contains("The store has no quorum"), "{page}: {html}");
     }
+    world.cluster.faults().injects("the token is invalid or was revoked");
+    world.cluster.faults().injects("cannot verify the token");
     assert_eq!(revoked.get("/outage").await.unwrap().0, 401);
     assert_eq!(valid.get(&format!("/ui/jobs/{job}/output")).await.unwrap().0, 503);
     assert_eq!(valid.post(&format!("/outage/jobs/{job}/kill"), &json!({})).await.unwrap().0, 503);
@@ -82,7 +84,15 @@ async fn without_any_replica_an_admin_reads_and_kills_a_job_which_then_stays_can
     world.cluster.kill("replica-1");
     until_shown_as_stale(&world, &["job", "list"], &job);
     until_shown_as_stale(&world, &["job", "logs", &job[..8]], "OnceForever job=");
-    let (code, stdout, stderr) = metactl(&world, &["job", "kill", &job]);
+
+    // A dispatcher that starts now knows the node only from its requests for promises.
+    world.cluster.kill("dispatcher-1");
+    world.cluster.restart("dispatcher-1");
+    eventually(RECOVERY, "cluster status lists the job", || {
+        let (_, stdout, stderr) = metactl(&world, &["cluster", "status"]);
+        if stdout.contains(&job) { Ok(()) } else { Err(stderr) }
+    });
+    let (code, stdout, stderr) = metactl(&world, &["job", "kill", "forever"]);
     assert_eq!((code, stdout), (Some(0), format!("killed main of job {job} on jobmaster-1\n")), "{stderr}");
     assert!(processes_of(&job).is_empty());
 

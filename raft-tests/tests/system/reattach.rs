@@ -156,8 +156,20 @@ async fn a_start_that_fails_leaves_no_job_running_for_ever() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_job_whose_node_and_witness_are_replaced_says_how_to_move_it() {
-    let mut s = Scene::start_with("dispatcher-1", json!({}), steady_leases).await;
-    s.world.cluster.faults().injects(&format!(r#"reconciler="evictions" record="/job-owner/{}""#, s.job));
+    let mut s = Scene::start_with("dispatcher-1", json!({}), |options| {
+        steady_leases(options).set("dispatcher.slots", "2")
+    })
+    .await;
+    s.world.cluster.faults().injects(r#"reconciler="evictions" record="/job-owner/"#);
+    let (ctl, rest) = (s.world.cluster.ctl(), s.world.cluster.rest(0));
+    let run = json!({ "jarId": s.world.upload().await, "entryClass": "Forever", "flinkConfiguration": { "engine": "process" } });
+    let (status, body) =
+        rest.put("/deployments/d", &json!({ "healthy-after": "1s", "run": run })).await.unwrap();
+    assert!(status < 300, "{body}");
+    s.until("both jobs have a fence", || {
+        ctl.ok(&["get", "--prefix", "/job-owner/"]).matches("witnesses").count() == 2
+    });
+    s.until("the deployment runs", || ctl.ok(&["deployment", "list"]).contains("running"));
     let guards = children(s.pid());
     kill_supervisor(s.pid());
     s.stop(Signal::KILL);
@@ -165,7 +177,6 @@ async fn a_job_whose_node_and_witness_are_replaced_says_how_to_move_it() {
     std::fs::remove_file(s.work_dir().join("id")).unwrap();
     std::fs::remove_dir_all(s.work_dir().join("jobs")).unwrap();
     s.world.cluster.restart(s.node);
-    let ctl = s.world.cluster.ctl();
     for command in [&["job", "list"][..], &["doctor"]] {
         let names_remedy =
             || String::from_utf8_lossy(&ctl.run(command).stdout).contains("node declare-dead dispatcher-1");
@@ -174,8 +185,12 @@ async fn a_job_whose_node_and_witness_are_replaced_says_how_to_move_it() {
     s.until("the job counts as waiting", || {
         ctl.ok(&["job", "list", "--state", "restarting"]).contains("moves in 30 min")
     });
-    let metrics = s.world.cluster.rest(0).get_ok("/metrics").await.to_string();
-    assert!(metrics.contains("metastore_cluster_stranded_jobs 1"), "{metrics}");
+    s.until("the deployment counts as waiting", || {
+        let list = ctl.ok(&["deployment", "list"]);
+        list.contains("restarting") && list.contains("moves in 30 min")
+    });
+    let metrics = s.world.cluster.rest(0).text("/metrics").await;
+    assert!(metrics.contains("metastore_cluster_stranded_jobs 2"), "{metrics}");
     assert!(ctl.ok(&["node", "declare-dead", s.node]).contains(&s.job));
     s.until_starts(2);
     s.finish(2).await;

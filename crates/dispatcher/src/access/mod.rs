@@ -201,13 +201,9 @@ impl Gate {
         let has_cookie = header.is_none() && cookie.is_some();
         let (caller, secret) = self.authenticate(header.or(cookie), peer).await?;
         audit.caller = Some(caller.clone());
-        // The token may have been revoked since, so it reads only what it could have read then.
-        if self.app.online.is_some()
-            && secret.is_some()
-            && (is_change || !policy::shows_only_status(route_of(head)))
-        {
-            let text = "the store is unavailable, so a token can only read the last known status; use a client certificate";
-            return Err(unavailable(text).into());
+        let is_admin_certificate = secret.is_none() && caller.user_role() == Some(UserRole::Admin);
+        if self.app.online.is_some() && !is_admin_certificate {
+            self.check_stale_rights(head, is_change)?;
         }
         if has_cookie && is_change {
             cookie::check_same_origin(&head.headers)?;
@@ -245,6 +241,17 @@ impl Gate {
             });
         }
         Ok(secret)
+    }
+
+    /// A token or a membership may have been withdrawn since the store was last read, so it allows only the status of
+    /// that time. A dispatcher that has never read the teams cannot tell how old a replica's are.
+    fn check_stale_rights(&self, head: &Parts, is_change: bool) -> Result<(), RestError> {
+        if is_change || !policy::shows_only_status(route_of(head)) || self.app.cached_teams().is_none() {
+            return Err(unavailable(
+                "while the store is unavailable, this request needs an admin's client certificate",
+            ));
+        }
+        Ok(())
     }
 
     /// A token takes precedence over a certificate, which may be a proxy's. A bad token does not fall back to it.

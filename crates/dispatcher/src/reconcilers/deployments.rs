@@ -8,7 +8,7 @@ use cluster_member::reconciler::{Reconciler, skip_unreadable};
 use meta_types::Revision;
 use process_kit::RoundReport;
 use records::deployments::{Tick, reconcile_scope, step};
-use records::keys::{DeploymentKey, JobKey};
+use records::keys::{DeploymentKey, JobKey, JobOwnerKey};
 use records::plan::unless_stale;
 use records::record::Deployment;
 use records::{Failure, Parsed, View, mod_revision};
@@ -23,8 +23,8 @@ use crate::state::AppState;
 pub(crate) struct DeploymentReconciler {
     app: AppState,
     deployments: Parsed<DeploymentKey>,
-    /// For each deployment, the revisions of its record and its jobs at its last step, and when the next one is due.
-    planned: HashMap<DeploymentKey, ([Revision; 3], Option<u64>)>,
+    /// For each deployment, the revisions of its record, its jobs and its owner key at its last step, and when the next one is due.
+    planned: HashMap<DeploymentKey, ([Revision; 4], Option<u64>)>,
 }
 
 impl DeploymentReconciler {
@@ -86,8 +86,9 @@ impl Reconciler for DeploymentReconciler {
         for (key, record) in self.deployments.iter() {
             let [job, next] = [record.job(), record.next_job()]
                 .map(|job| job.map_or(0, |job| mod_revision(view, &JobKey::new(job))));
-            let revisions = [record.mod_revision, job, next];
-            let is_settled = |(known, due_ms): &([Revision; 3], Option<u64>)| {
+            let owner = record.job().map_or(0, |job| mod_revision(view, &JobOwnerKey::new(job)));
+            let revisions = [record.mod_revision, job, next, owner];
+            let is_settled = |(known, due_ms): &([Revision; 4], Option<u64>)| {
                 *known == revisions && due_ms.is_none_or(|at| now_ms() < at)
             };
             if self.planned.get(key).is_some_and(is_settled) {

@@ -65,15 +65,19 @@ impl Evictor {
         self.app.promises.with(|promises, now_ms| promises.set_known(leases, now_ms));
     }
 
-    /// Makes `doctor` and the metrics show that a job waits for the outage timeout. The first job stands for the others.
+    /// Makes `doctor` and the metrics show that a job waits for the outage timeout. One job stands for each node.
     fn report_stranded(&self, view: &View, report: &mut RoundReport) {
         let has_ended =
             |it: &&Candidate| self.app.promises.with(|promises, _| promises.has_ended(it.fence.lease));
-        let stranded = self.candidates.iter().filter(has_ended).find_map(|Candidate { job, .. }| {
-            Some((job, Orphan::of(view, job).ok()?.filter(Orphan::is_stranded)?))
-        });
-        if let Some((job, orphan)) = stranded {
-            report.note_failure(JobOwnerKey::new(job).encode(), orphan);
+        let mut nodes = HashSet::new();
+        for Candidate { job, owner, .. } in self.candidates.iter().filter(has_ended) {
+            if !nodes.contains(&owner.node)
+                && let Ok(Some(orphan)) = Orphan::of(view, job)
+                && orphan.is_stranded()
+            {
+                nodes.insert(&owner.node);
+                report.note_failure(JobOwnerKey::new(job).encode(), orphan.describe(Some(now_ms())));
+            }
         }
     }
 

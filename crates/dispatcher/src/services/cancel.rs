@@ -19,9 +19,20 @@ pub(crate) async fn cancel_job(
     force: bool,
     actor: &Actor,
 ) -> Result<(), ApiError> {
+    cancel_because(app, id, force, actor, "cancelled by a user").await
+}
+
+/// Like [`cancel_job`], with the text of the job's exit.
+pub(super) async fn cancel_because(
+    app: &AppState,
+    id: &JobId,
+    force: bool,
+    actor: &Actor,
+    reason: &str,
+) -> Result<(), ApiError> {
     let mut intent = Cancel {
         job: id.clone(),
-        reason: "cancelled by a user".to_owned(),
+        reason: reason.to_owned(),
         retention: app.retentions.job.lease(&*app.kv).await?,
         now_ms: now_ms(),
     };

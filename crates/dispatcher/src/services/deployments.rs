@@ -3,6 +3,7 @@
 use cluster_member::now_ms;
 use flink_rest::sensitive;
 use records::deployments::{Difference, check_name, run_fields};
+use records::jobs::Orphan;
 use records::keys::{DeploymentKey, JobKey};
 use records::nodes::failing::{APPLICATIONS, DEPLOYMENTS, PLACEMENT};
 use records::ownership::{Actor, Owned as _};
@@ -27,7 +28,9 @@ pub(crate) async fn read(app: &AppState, name: &str) -> Result<Option<Deployment
 
 /// Returns a deployment's live job as the watch cache has it.
 fn cached_job(cache: &View, record: &Deployment) -> Option<Job> {
-    Some(cache.readable(&JobKey::new(record.job()?)).ok()??.value)
+    let id = record.job()?;
+    let job = cache.readable(&JobKey::new(id)).ok()??.value;
+    Some(Orphan::as_waiting(cache, id, &job, Some(now_ms())).unwrap_or(job))
 }
 
 fn row(app: &AppState, cache: &View, name: &str, record: &Deployment, job: Option<&Job>) -> DeploymentRow {

@@ -6,6 +6,7 @@ use std::time::Duration;
 use flink_rest::RestError;
 use futures_util::future::join_all;
 use http::StatusCode;
+use records::jobs::KILLED_BY_ADMIN;
 use records::nodes::live_servers;
 use records::ownership::Actor;
 use records::{JobId, Rejection, Scope};
@@ -14,7 +15,7 @@ use retry_policy::Policy;
 use serde_json::Value;
 use tokio::time::{sleep, timeout};
 
-use super::cancel::cancel_job;
+use super::cancel::cancel_because;
 use crate::error::ApiError;
 use crate::state::{AppState, Freshness};
 
@@ -47,14 +48,14 @@ pub(crate) async fn kill(app: &AppState, job: JobId, actor: Actor) -> Result<Out
     if report.jobs().next().is_none() {
         let unknown = report.risks().join("; ");
         return Err(match unknown.is_empty() {
-            true => Rejection::not_found(format!("no node runs a process of job {job}; cancel a job on a session cluster with Flink's own tools")).into(),
+            true => Rejection::not_found(format!("no node runs job {job}; for a TaskManager name its application, and cancel a job on a session cluster with Flink's own tools")).into(),
             false => RestError::new(StatusCode::BAD_GATEWAY, format!("no node has confirmed a kill of job {job}; {unknown}")).into(),
         });
     }
     // The nodes cancel the job too, unless they are lost before the store is back.
     let cancel = async move {
         let mut backoff = Policy::UNAVAILABLE.start();
-        while let Err(error) = cancel_job(&online, &job, false, &actor).await
+        while let Err(error) = cancel_because(&online, &job, false, &actor, KILLED_BY_ADMIN).await
             && RestError::from(error).status().is_server_error()
         {
             sleep(backoff.next_delay()).await;
@@ -66,13 +67,22 @@ pub(crate) async fn kill(app: &AppState, job: JobId, actor: Actor) -> Result<Out
 
 /// Asks each node for its attempts, or to kill those of a job.
 async fn ask_nodes(app: &AppState, to_kill: Option<&JobId>) -> Result<OutageReport, ApiError> {
-    let servers = live_servers(&app.fresh(Scope::nodes()).await?)?;
-    let reports = servers.into_iter().map(|(id, node)| async move {
-        let response = call(app, node.node_address.as_deref().unwrap_or_default(), to_kill).await;
+    let mut servers = app.contact.nodes_in_outage();
+    match app.fresh(Scope::nodes()).await {
+        Ok(view) => servers.extend(
+            live_servers(&view)?
+                .into_iter()
+                .filter_map(|(id, node)| Some((id.node, node.value.node_address?))),
+        ),
+        Err(error) if servers.is_empty() => return Err(error.into()),
+        Err(_) => {}
+    }
+    let reports = servers.into_iter().map(|(node, address)| async move {
+        let response = call(app, &address, to_kill).await;
         let report =
             response.and_then(|body| serde_json::from_value(body).map_err(|error| error.to_string()));
         report.unwrap_or_else(|error| {
-            let mut unknown = NodeJobs::new(id.node);
+            let mut unknown = NodeJobs::new(node);
             unknown.error = Some(error);
             unknown
         })

@@ -7,23 +7,24 @@ use axum::Json;
 use axum::extract::{Path, State};
 use axum::http::StatusCode;
 use records::JobId;
-use rest_model::{NodeJobs, RunningJob};
+use rest_model::NodeJobs;
 use tokio::time::{sleep, timeout};
 
 use super::error::{ApiError, bad_request};
 use crate::blocking::blocking;
 use crate::job::kills;
 use crate::state::Host;
+use crate::supervisor::pipes::AttemptName;
 
-/// How long a hung disk may delay a kill.
-const NOTE_WITHIN: Duration = Duration::from_millis(500);
+/// How long each access to the disk may delay a kill.
+const DISK_WITHIN: Duration = Duration::from_secs(1);
 /// Shorter than the time for which a dispatcher waits.
-const EXIT_WITHIN: Duration = Duration::from_secs(8);
+const EXIT_WITHIN: Duration = Duration::from_secs(7);
 const EXIT_POLL: Duration = Duration::from_millis(50);
 
 pub(super) async fn list(State(host): State<Arc<Host>>) -> Json<NodeJobs> {
     let mut report = NodeJobs::new(host.options.name.clone());
-    report.jobs = running(&host, None).await;
+    report.jobs = running(&host, None).await.into_iter().map(|name| name.row).collect();
     let witnesses = host.pipes.fences().into_iter().flat_map(|fence| fence.witnesses);
     report.witnesses = witnesses.map(|witness| witness.url).collect();
     report.promise_error = host.witnesses.problem.lock().clone();
@@ -37,13 +38,15 @@ pub(super) async fn kill(
 ) -> Result<Json<NodeJobs>, ApiError> {
     let job: JobId = job.parse().map_err(|_| bad_request("expected a job id"))?;
     let mut report = NodeJobs::new(host.options.name.clone());
-    report.jobs =
-        host.pipes.attempts().into_iter().map(|name| name.row).filter(|row| row.job == job).collect();
-    if report.jobs.is_empty() {
+    let attempts =
+        timeout(DISK_WITHIN, running(&host, Some(&job))).await.unwrap_or_else(|_| listed(&host, Some(&job)));
+    report.jobs = attempts.iter().map(|name| name.row.clone()).collect();
+    if attempts.is_empty() {
         return Ok(Json(report));
     }
-    let (jobs_dir, id) = (host.jobs_dir.clone(), job.clone());
-    let noted = timeout(NOTE_WITHIN, blocking(move || kills::note(&jobs_dir, &id))).await;
+    let noted =
+        timeout(DISK_WITHIN, blocking(move || attempts.iter().try_for_each(|name| kills::note(&name.dir))))
+            .await;
     host.pipes.kill(&job);
     tracing::warn!(%job, "killing a job at the request of an admin");
     if !matches!(noted, Ok(Ok(()))) {
@@ -61,12 +64,14 @@ pub(super) async fn kill(
     Ok(Json(report))
 }
 
-/// An attempt without a JobMaster stays listed after its end, so this checks each guard.
-async fn running(host: &Host, of_job: Option<&JobId>) -> Vec<RunningJob> {
+fn listed(host: &Host, of_job: Option<&JobId>) -> Vec<AttemptName> {
     let mut attempts = host.pipes.attempts();
     attempts.retain(|name| of_job.is_none_or(|job| name.row.job == *job));
-    blocking(move || {
-        attempts.into_iter().filter(|name| name.dir.running_guard().is_some()).map(|name| name.row).collect()
-    })
-    .await
+    attempts
+}
+
+/// An attempt without a JobMaster stays listed after its end, so this checks each guard.
+async fn running(host: &Host, of_job: Option<&JobId>) -> Vec<AttemptName> {
+    let attempts = listed(host, of_job);
+    blocking(move || attempts.into_iter().filter(|name| name.dir.running_guard().is_some()).collect()).await
 }

@@ -18,7 +18,6 @@ use tokio::time::{sleep, timeout};
 use crate::config::limits::{CANCELLING_WRITE, LAST_WRITES, RELEASE_PAUSE};
 use crate::engine::failure;
 use crate::job::master::{JobMaster, JobProgress};
-use crate::job::recovery::Reporter;
 use crate::job::stop_reason::StopReason;
 use crate::job::{kills, output_tail};
 
@@ -55,12 +54,13 @@ impl JobMaster {
         match halt {
             StopReason::Fenced(reason) => {
                 tracing::warn!(reason, "lost ownership of the job; not writing its final record");
-                kills::record(Reporter::of(&self.host)).await;
                 self.end_uses(progress).await;
                 Ok(())
             }
             StopReason::Released(reason) if progress.main_started => {
-                kills::record(Reporter::of(&self.host)).await;
+                if let Some(exit) = kills::exit_of(&self.host.jobs_dir, id, epoch).await {
+                    return self.end(progress, JobState::Canceled, exit, false).await;
+                }
                 self.write_last(progress, |view, _| {
                     release_job(view, Release::new(id, epoch, &reason, now_ms()).using(progress.usage))
                 })

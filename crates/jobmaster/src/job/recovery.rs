@@ -41,7 +41,7 @@ impl<'a> Reporter<'a> {
     }
 
     /// Returns the lease that expires the record of an ended job, or 0 if such records are kept forever.
-    pub(super) async fn retention_lease(self) -> Result<LeaseId, KvError> {
+    async fn retention_lease(self) -> Result<LeaseId, KvError> {
         match self.job_retention {
             Duration::ZERO => Ok(0),
             ttl => Ok(self.kv.lease_grant(0, ttl).await?.id),
@@ -52,7 +52,6 @@ impl<'a> Reporter<'a> {
 /// Reports the attempts of an earlier process that belong to a current epoch. It starts from the owner keys, because
 /// the work directory also holds the attempts of every job that has ended here. `work_dir` is the directory's id.
 pub(crate) async fn report_owned(reporter: Reporter<'_>, work_dir: Option<&str>) {
-    kills::record(reporter).await;
     let mut backoff = Policy::UNAVAILABLE.start();
     let owners = loop {
         match View::load(reporter.kv, Scope::default().and_all::<JobOwnerKey>()).await {
@@ -78,8 +77,7 @@ pub(crate) async fn report_owned(reporter: Reporter<'_>, work_dir: Option<&str>)
 /// Reports the attempts that exited under an earlier process without being reported, if their epoch is still current.
 async fn report(reporter: Reporter<'_>, leftovers: Vec<Leftover>) {
     for leftover in leftovers {
-        let ended = leftover.exit.as_ref().filter(|exit| exit.cause == Cause::Exited);
-        if let Some(exit) = ended.filter(|_| !leftover.spec.submits) {
+        if let Some(exit) = &leftover.exit {
             report_end(reporter, &leftover.job, &leftover.dir, &leftover.spec, exit).await;
         }
     }
@@ -90,16 +88,17 @@ async fn report(reporter: Reporter<'_>, leftovers: Vec<Leftover>) {
 pub async fn report_left_attempt(host: &Host, session: &ActiveSession, job: &JobId, epoch: Revision) {
     let job_dir = host.jobs_dir.join(job.as_str());
     match blocking(move || kill_and_read_exit(&job_dir, epoch)).await {
-        Ok(Some((dir, spec, exit))) if exit.cause == Cause::Exited && !spec.submits => {
-            return report_end(Reporter::of(host), job, &dir, &spec, &exit).await;
+        Ok(Some((dir, spec, exit))) => {
+            if report_end(Reporter::of(host), job, &dir, &spec, &exit).await {
+                return;
+            }
         }
-        Ok(_) => {}
+        Ok(None) => {}
         Err(error) => {
             tracing::error!(%job, epoch, %error, "failed to kill the processes of an earlier attempt; retrying");
             return sleep(Policy::UNAVAILABLE.start().next_delay()).await;
         }
     }
-    kills::record(Reporter::of(host)).await;
     let reason =
         format!("node {} registered again, and the job has no live processes there", host.options.name);
     let scope = Scope::default().and_job(job);
@@ -140,11 +139,24 @@ fn kill_and_read_exit(
     Ok(found)
 }
 
-async fn report_end(reporter: Reporter<'_>, job: &JobId, dir: &AttemptDir, spec: &Spec, exit: &ExitRecord) {
-    let created = was_created(spec, exit);
-    let (state, end) = match judge(dir, spec, exit, created) {
-        Ok(end) => (JobState::Finished, end),
-        Err(end) => (JobState::Failed, end),
+/// Returns false if the end of this attempt is not that of its job, which must then be placed again.
+async fn report_end(
+    reporter: Reporter<'_>,
+    job: &JobId,
+    dir: &AttemptDir,
+    spec: &Spec,
+    exit: &ExitRecord,
+) -> bool {
+    let created = !spec.submits && was_created(spec, exit);
+    let (state, end) = if exit.cause == Cause::Exited && !spec.submits {
+        match judge(dir, spec, exit, created) {
+            Ok(end) => (JobState::Finished, end),
+            Err(end) => (JobState::Failed, end),
+        }
+    } else if let Some(end) = kills::exit_of(reporter.jobs_dir, job, exit.epoch).await {
+        (JobState::Canceled, end)
+    } else {
+        return false;
     };
     let usage = dir.read_end().ok().flatten().map(|(_, usage)| to_record(usage)).unwrap_or_default();
     let (created, epoch) = (created || state == JobState::Finished, exit.epoch);
@@ -184,10 +196,10 @@ async fn report_end(reporter: Reporter<'_>, job: &JobId, dir: &AttemptDir, spec:
             Ok::<_, Failure>(())
         };
         match outcome.await {
-            Ok(()) => return,
+            Ok(()) => return true,
             Err(Failure::Refused(rejection)) => {
                 tracing::info!(%job, epoch, %rejection, "the recovered outcome of an attempt was rejected");
-                return;
+                return true;
             }
             Err(error) => tracing::warn!(%error, "failed to record the outcome of an attempt; retrying"),
         }

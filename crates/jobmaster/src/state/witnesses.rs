@@ -25,6 +25,8 @@ pub(crate) struct Witnesses {
     pub current: watch::Sender<Vec<Witness>>,
     /// Why the last request for promises has failed, while the node needs them.
     pub problem: Mutex<Option<String>>,
+    node_name: String,
+    node_address: String,
     http: reqwest::Client,
 }
 
@@ -47,10 +49,12 @@ impl Responses {
 }
 
 impl Witnesses {
-    pub fn new(transport: &Transport) -> Result<Self, reqwest::Error> {
+    pub fn new(transport: &Transport, name: &str, address: &str) -> Result<Self, reqwest::Error> {
         Ok(Self {
             current: watch::Sender::default(),
             problem: Mutex::default(),
+            node_name: name.to_owned(),
+            node_address: address.to_owned(),
             http: transport.client().build()?,
         })
     }
@@ -62,7 +66,9 @@ impl Witnesses {
         leases: &BTreeSet<LeaseId>,
         timeout: Duration,
     ) -> Responses {
-        let request = PromiseRequest::new(leases.iter().copied().collect());
+        let mut request = PromiseRequest::new(leases.iter().copied().collect());
+        request.node = Some(self.node_name.clone());
+        request.address = Some(self.node_address.clone());
         let calls = witnesses.iter().map(async |it| (it.clone(), self.call(it, &request, timeout).await));
         Responses(join_all(calls).await.into_iter().collect())
     }

@@ -170,7 +170,7 @@ fn the_deadline_kills_and_keep_alives_push_it_out() {
         guard.stdin.as_mut().unwrap().write_all(line.as_bytes()).unwrap();
         let exit = ended(&mut guard, &attempt);
         assert_eq!((exit.cause, exit.signal), (Cause::Deadline, Some(9)), "{isolation:?}");
-        let late = Duration::from_nanos(Boottime::now().as_ns() - last.as_ns().min(Boottime::now().as_ns()));
+        let late = Duration::from_nanos(Boottime::now().as_ns().saturating_sub(last.as_ns()));
         assert!(last.left() <= Duration::from_millis(200) && late < Duration::from_secs(2), "{late:?} late");
         assert_eq!(marked(&attempt), 0, "{isolation:?}");
     }

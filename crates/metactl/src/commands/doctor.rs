@@ -155,8 +155,9 @@ async fn check_witnesses(globals: &Globals, view: &View) -> Result<Vec<String>, 
             show::one_line(error)
         )
     });
-    let mut evictions = all.reconcilers.iter().filter(|row| row.result.name == EVICTIONS);
-    let stranded = evictions.find_map(|row| row.result.left_aside.iter().next());
+    let evictions = all.reconcilers.iter().filter(|row| row.result.name == EVICTIONS);
+    let stranded =
+        evictions.map(|row| &row.result.left_aside).find(|jobs| !jobs.is_empty()).into_iter().flatten();
     let stranded = stranded.map(|(key, reason)| format!("{key}: {}", show::one_line(reason)));
     Ok(unprotected.into_iter().chain(stranded).collect())
 }

@@ -12,7 +12,7 @@ use super::{
 use crate::{
     cli::Globals,
     client::JobName,
-    exit::{CommandResult, OK},
+    exit::{CommandResult, OK, UNAVAILABLE},
     show,
 };
 
@@ -75,7 +75,7 @@ pub enum Job {
     },
     /// Kill a job through its nodes while the store is unavailable. It is cancelled when the store is back.
     Kill {
-        /// Job id, a unique prefix of it, or a trigger id.
+        /// Job id, a unique prefix of it, a trigger id, or a deployment's name.
         id: JobName,
     },
     /// Print a job's retained output.
@@ -99,8 +99,14 @@ impl Job {
             Self::List(list) => list.run(globals).await,
             Self::Status { id } => status(globals, &id.job(client).await?).await,
             Self::Describe { id } => describe(globals, &id.job(client).await?, id.as_trigger()).await,
-            Self::Cancel { id, force } => cancel(globals, &id.job(client).await?, force).await,
-            Self::Kill { id } => super::outage::kill(globals, &id.job(client).await?).await,
+            Self::Cancel { id, force } => {
+                let id = id.job(client).await.map_err(|failure| match failure.code {
+                    UNAVAILABLE => failure.with_note("without a quorum, an admin can run metactl job kill"),
+                    _ => failure,
+                })?;
+                cancel(globals, &id, force).await
+            }
+            Self::Kill { id } => super::outage::kill(globals, &id).await,
             Self::Logs(logs) => logs::print(globals, &logs.id.job(client).await?, &logs.options).await,
         }
     }

@@ -64,6 +64,11 @@ pub async fn run(Cli { flags, command, effect, in_outage }: Cli) -> CommandResul
     let mut globals = flags.resolve()?;
     globals.reads_through_dispatchers = !globals.dispatchers.is_empty() && works_without_store(&command);
     if globals.endpoints.is_empty() && !globals.reads_through_dispatchers {
+        if matches!(command, Command::Cluster(cluster::Cluster::Status(_)))
+            && let Some(failure) = Box::pin(outage::status_without_store(&globals)).await
+        {
+            return Err(failure);
+        }
         return Err(Failure::usage(
             "this command needs the store, but only dispatchers are configured: pass --endpoints, or a context that \
              has endpoints",

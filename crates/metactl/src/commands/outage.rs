@@ -2,14 +2,16 @@
 //!
 //! A command that has printed stale records exits 3, as it would without them, so that no script takes them for current.
 
-use std::io;
+use std::{collections::BTreeSet, io};
 
 use clap::ArgMatches;
 use records::JobId;
 use rest_model::OutageReport;
+use serde_json::json;
 
 use crate::{
     cli::Globals,
+    client::JobName,
     exit::{CommandResult, Failure, OK, PIPE_CLOSED},
     show::{self, Tone},
 };
@@ -21,7 +23,6 @@ pub(super) fn accepts_stale(matches: &ArgMatches) -> bool {
         (subject, below.subcommand_name().unwrap_or_default()),
         ("run" | "job" | "deployment" | "schedule", "list" | "status" | "describe" | "logs")
             | ("node" | "icp", "list")
-            | ("job", "kill")
     )
 }
 
@@ -43,9 +44,10 @@ pub(super) async fn second_try(globals: &Globals, failure: Failure) -> Result<Gl
     }
 }
 
-/// Says how to see the jobs of a cluster of which no replica responds. A single address is more likely to be wrong.
+/// Says how to see the jobs of a cluster of which no replica responds. A single address without TLS is more likely to be wrong.
 pub(super) fn with_hint(globals: &Globals, failure: Failure) -> Failure {
-    if globals.endpoints.len() < 2 || !globals.dispatchers.is_empty() {
+    let may_be_wrong = globals.endpoints.len() < 2 && !globals.tls.is_configured();
+    if may_be_wrong || !globals.dispatchers.is_empty() {
         return failure;
     }
     let context = globals.implied_context.as_ref().map(|path| format!(" --context {}", path.display()));
@@ -120,19 +122,56 @@ pub(super) fn print(report: &OutageReport) -> io::Result<()> {
     Ok(())
 }
 
+/// Implements `cluster status` if no replica can be asked. Returns `None` unless there is an outage.
+pub(super) async fn status_without_store(globals: &Globals) -> Option<Failure> {
+    let report = report(globals).await?;
+    let printed = if globals.json() { show::json_line(&json!({ "outage": report })) } else { print(&report) };
+    Some(printed.map_or_else(Into::into, |()| Failure::unavailable("the store is unavailable")))
+}
+
 /// Implements `job kill`.
-pub(super) async fn kill(globals: &Globals, id: &JobId) -> CommandResult {
-    let killed = globals.client().kill_job(id).await?;
-    for risk in killed.risks() {
-        eprintln!("warning: {}", show::one_line(&risk));
+pub(super) async fn kill(globals: &Globals, name: &JobName) -> CommandResult {
+    let no_replica = |failure| with_hint(globals, failure);
+    let globals = &through_dispatchers(globals).await.map_err(no_replica)?;
+    if globals.dispatchers.is_empty() {
+        return Err(Failure::unavailable("no dispatcher is alive"));
     }
+    // The dispatcher may have no records, so the nodes' report comes first.
+    let id = match running_job(&globals.client().outage().await?, name.as_trigger().as_str())? {
+        Some(id) => id,
+        None => {
+            name.job(
+                Globals { accepts_stale: true, staleness: Default::default(), ..globals.clone() }.client(),
+            )
+            .await?
+        }
+    };
+    let killed = globals.client().kill_job(&id).await?;
     if globals.json() {
         show::json_line(&killed)?;
-        return Ok(OK);
+    } else {
+        for (node, job) in killed.jobs() {
+            show::line(format_args!("killed {} of job {id} on {}", job.process, node.node))?;
+        }
+        eprintln!("the job is cancelled when the store is back; a deployment then starts its next job");
     }
-    for (node, job) in killed.jobs() {
-        show::line(format_args!("killed {} of job {id} on {}", job.process, node.node))?;
+    let has_one_process = killed.jobs().all(|(_, job)| job.process == "main");
+    match killed.risks().join("; ") {
+        unknown if unknown.is_empty() || has_one_process => Ok(OK),
+        unknown => {
+            Err(Failure::unavailable(format!("further processes of the job may still run: {unknown}")))
+        }
     }
-    eprintln!("the job is cancelled when the store is back; a deployment then starts its next job");
-    Ok(OK)
+}
+
+/// Finds a running job by its id or by the name that `cluster status` shows.
+fn running_job(report: &OutageReport, name: &str) -> Result<Option<JobId>, Failure> {
+    let named = report.jobs().map(|(_, row)| row).filter(|row| row.name == name || row.job.as_str() == name);
+    let mut ids: BTreeSet<_> = named.map(|row| row.job.clone()).collect();
+    if ids.len() > 1 {
+        return Err(Failure::usage(format!(
+            "several running jobs have the name {name}: pass an id from metactl cluster status"
+        )));
+    }
+    Ok(ids.pop_first())
 }

@@ -1,6 +1,7 @@
 //! Plans the next step of one deployment.
 
 use super::{Tick, ids};
+use crate::jobs::Orphan;
 use crate::keys::{DeploymentKey, JobKey, NewestStateKey, NodeSeenKey, PinKey, SecretKey};
 use crate::plan::{Plan, Steps};
 use crate::record::{Deployment, DeploymentEvent, Generation, Verdict};
@@ -50,13 +51,14 @@ pub fn step(
     if let Some(mut current) = step.record.current.take() {
         match view.get(&JobKey::new(&current.job))? {
             Some(job) if !job.state.is_terminal() => {
-                step.observe(&mut current, &job);
+                let stranded = Orphan::as_waiting(view, &current.job, &job, None);
+                step.observe(&mut current, stranded.as_ref().unwrap_or(&job));
                 // The scope has the packages of the generation that was desired, so a rollback takes a step of its own.
                 if step.record.desired == stored.desired {
                     steps = step.steer(&mut current, &job)?;
                 }
                 step.record.current = Some(current);
-                live_job = Some(job.value);
+                live_job = Some(stranded.unwrap_or(job.value));
             }
             job => step.conclude(current, job.map(|job| job.value))?,
         }

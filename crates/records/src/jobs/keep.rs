@@ -73,7 +73,8 @@ pub fn lost_host(view: &View, job: &JobView) -> Result<Option<String>, Rejection
     let node = &owner.node;
     Ok(Some(format!(
         "waiting for node {node}, which is unreachable and may still be running the job ({ON_LOST_STORE}: keep): bring \
-         the node back with its work directory, or end the job with metactl job cancel --force"
+         the node back with its work directory, move the job with metactl node declare-dead {node}, or end it with \
+         metactl job cancel --force"
     )))
 }
 

@@ -43,7 +43,7 @@ mod verify;
 mod wait_reason;
 
 pub(crate) use cancel::cancel_live;
-pub use cancel::{Cancel, CancelResponse, request_cancel};
+pub use cancel::{Cancel, CancelResponse, KILLED_BY_ADMIN, request_cancel};
 pub use claim::{claim, claim_within, claimable, is_claimable, taken};
 #[doc(hidden)]
 pub use continuity::{Continuation, NEWEST_STATE, RECOVERY_REFUSED, Restart, continuation};

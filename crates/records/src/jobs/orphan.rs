@@ -5,7 +5,7 @@ use std::fmt;
 use crate::keys::{JobOwnerKey, NodeKey};
 use crate::names::JobId;
 use crate::nodes;
-use crate::record::{Fence, Witness};
+use crate::record::{Fence, Job, JobState, Witness};
 use crate::refusal::Rejection;
 use crate::view::View;
 
@@ -35,13 +35,22 @@ impl Orphan {
         Ok(Some(Self { node: owner.value.node, fence, has_witness, is_replaced: registered.is_some() }))
     }
 
+    /// Returns a stranded job as it is shown: restarting, with its wait reason. Returns `None` for any other job.
+    #[doc(hidden)]
+    pub fn as_waiting(view: &View, id: &JobId, job: &Job, now_ms: Option<u64>) -> Option<Job> {
+        let orphan = Self::of(view, id).ok()?.filter(|orphan| orphan.fence.moves_at_ms.is_some())?;
+        let state = if job.state == JobState::Running { JobState::Restarting } else { job.state };
+        Some(Job { state, waiting: Some(orphan.describe(now_ms)), ..job.clone() })
+    }
+
     /// True if no registered dispatcher may evict the job before the outage timeout.
     pub fn is_stranded(&self) -> bool {
         !self.has_witness
     }
 
     /// Returns the wait reason. With `now_ms`, it has the time that is left.
-    pub(super) fn describe(&self, now_ms: Option<u64>) -> String {
+    #[doc(hidden)]
+    pub fn describe(&self, now_ms: Option<u64>) -> String {
         let Self { node, fence, has_witness, is_replaced } = self;
         let cause = match is_replaced {
             true => format!(

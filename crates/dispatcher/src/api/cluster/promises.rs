@@ -3,6 +3,8 @@
 use axum::extract::{Request, State};
 use axum::response::Response;
 use flink_rest::respond;
+use http::uri::Authority;
+use records::names::check_node;
 use rest_model::{ErrorResponse, PromiseRequest, Promised};
 
 use crate::body::text_body;
@@ -23,11 +25,18 @@ const MAX_BODY_BYTES: usize = 4096;
 pub(crate) async fn promise(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
     parameters_of(&request, &[])?;
     let body = text_body(request, MAX_BODY_BYTES, "the body").await?;
-    let PromiseRequest { mut leases, .. } =
+    let PromiseRequest { mut leases, node, address, .. } =
         serde_json::from_str(&body).map_err(|error| bad_request(format!("the body: {error}")))?;
     if leases.len() > PromiseRequest::MAX_LEASES {
         let text = format!("leases: expected at most {}, found {}", PromiseRequest::MAX_LEASES, leases.len());
         return Err(bad_request(text).into());
+    }
+    // An odd name or address must not cost the node its promises.
+    if let Some((node, address)) = node.zip(address)
+        && check_node(&node).is_ok()
+        && address.parse::<Authority>().is_ok()
+    {
+        app.contact.note_node(node, address);
     }
     Ok(respond::ok(&app.promises.with(|promises, now_ms| {
         leases.retain(|lease| promises.promise(*lease, now_ms));

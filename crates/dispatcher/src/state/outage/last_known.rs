@@ -95,6 +95,11 @@ impl Kv for LastKnown {
         let range = |op| if let Op::Range(range) = op { Some(range) } else { None };
         let ranges: Option<Vec<_>> = txn.success.into_iter().map(range).collect();
         let (Some(ranges), []) = (ranges, txn.compare.as_slice()) else { return no_quorum() };
+        // A replica would wait for a quorum, because no range marks such a transaction as stale.
+        if ranges.is_empty() {
+            let value = TxnReply { succeeded: true, replies: Vec::new() };
+            return Ok(Revisioned { revision: self.cache.borrow().revision(), value });
+        }
         self.read_replica(&ranges).await.or_else(|| self.read_cache(&ranges)).map_or_else(no_quorum, Ok)
     }
 

@@ -5,7 +5,7 @@
 
 mod last_known;
 
-use std::collections::HashMap;
+use std::collections::{BTreeMap, HashMap};
 use std::convert::Infallible;
 use std::sync::Arc;
 use std::time::Duration;
@@ -27,12 +27,16 @@ const PROBE_TIMEOUT: Duration = Duration::from_secs(3);
 const OUTAGE_AFTER: Duration = Duration::from_secs(4);
 /// The runs that are read after one probe. Two keys of each must fit into a transaction.
 const RUNS_PER_PROBE: usize = 64;
+/// The most nodes that are remembered by their requests for promises.
+const MAX_NODES: usize = 2000;
 
 /// This dispatcher's contact with the store.
 pub(crate) struct StoreContact {
     known: Mutex<Known>,
     /// The records of the runs of running jobs. Such a run has completed, so the watch cache lacks it.
     runs: Mutex<HashMap<JobId, Vec<Arc<KeyValue>>>>,
+    /// The addresses of the nodes that have asked for promises. A dispatcher that starts during an outage knows no others.
+    nodes: Mutex<BTreeMap<String, String>>,
 }
 
 #[derive(Clone, Copy)]
@@ -48,7 +52,7 @@ struct Known {
 impl Default for StoreContact {
     fn default() -> Self {
         let known = Known { read_at: Instant::now(), revision: None, has_replica: false };
-        Self { known: Mutex::new(known), runs: Mutex::default() }
+        Self { known: Mutex::new(known), runs: Mutex::default(), nodes: Mutex::default() }
     }
 }
 
@@ -73,6 +77,19 @@ impl StoreContact {
         }
     }
 
+    /// Remembers a node until the store is read again.
+    pub fn note_node(&self, name: String, address: String) {
+        let mut nodes = self.nodes.lock();
+        if nodes.len() < MAX_NODES {
+            nodes.insert(name, address);
+        }
+    }
+
+    /// Returns the addresses of those nodes, by their names.
+    pub fn nodes_in_outage(&self) -> BTreeMap<String, String> {
+        self.nodes.lock().clone()
+    }
+
     /// Probes the store. `replicas` is the client for stale reads.
     pub async fn watch(&self, kv: &dyn Kv, replicas: &dyn Kv, views: watch::Receiver<View>) -> Infallible {
         tokio::join!(self.probe_quorum(kv, views), self.probe_replicas(replicas)).0
@@ -84,6 +101,7 @@ impl StoreContact {
             {
                 *self.known.lock() =
                     Known { read_at: Instant::now(), revision: Some(reply.revision), has_replica: false };
+                self.nodes.lock().clear();
                 if views.has_changed().unwrap_or(false) {
                     let view = views.borrow_and_update().clone();
                     if timeout(PROBE_EVERY, self.remember_runs(kv, &view)).await != Ok(true) {

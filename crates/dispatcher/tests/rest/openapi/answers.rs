@@ -80,6 +80,8 @@ async fn answers_are_as_described() {
     answered.insert("metrics_of_flink_process".to_owned());
     // A redirect has no body; `access::applications` follows it.
     answered.insert("flink_application_ui".to_owned());
+    // These need an outage and a lost node; the tests of whole processes parse their bodies.
+    answered.extend(["outage_kill", "node_declare_dead"].map(String::from));
     assert_eq!(answered, described, "every operation was asked");
     asking.cluster.stop().await;
 }

@@ -80,12 +80,8 @@ impl Status {
 async fn without_reads(globals: &Globals, failure: Failure, alarms: Vec<(Alarm, String)>) -> CommandResult {
     let (census, running) = tokio::join!(Census::take(globals), Box::pin(outage::report(globals)));
     let Ok(census) = census else {
-        match running {
-            Some(running) if globals.json() => show::json_line(&json!({ "outage": running }))?,
-            Some(running) => outage::print(&running)?,
-            None => return Err(outage::with_hint(globals, failure)),
-        }
-        return Err(failure);
+        let printed = Box::pin(outage::status_without_store(globals)).await;
+        return Err(if printed.is_some() { failure } else { outage::with_hint(globals, failure) });
     };
     let is_corrupt = alarms.iter().any(|(alarm, _)| *alarm == Alarm::Corrupt);
     let (replicas, quorum) = (replicas(&census), census.verdict(false));

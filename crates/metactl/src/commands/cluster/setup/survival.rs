@@ -233,7 +233,7 @@ mod tests {
     }
 
     #[test]
-    fn only_the_first_five_dispatchers_by_name_are_witnesses() {
+    fn only_the_first_nine_dispatchers_by_name_are_witnesses() {
         let process = |name: &str, kind, host: &str| Process {
             name: name.into(),
             kind,
@@ -241,10 +241,12 @@ mod tests {
             port: 1,
             second_port: None,
         };
-        for (name, survives) in [("d0", false), ("d6", true)] {
+        for (name, survives) in [("d0", false), ("e", true)] {
             let mut processes = vec![process("r", Kind::Replica, "a"), process(name, Kind::Dispatcher, "a")];
-            processes
-                .extend(["d1", "d2", "d3", "d4", "d5"].map(|name| process(name, Kind::Dispatcher, name)));
+            processes.extend(
+                ["d1", "d2", "d3", "d4", "d5", "d6", "d7", "d8", "d9"]
+                    .map(|name| process(name, Kind::Dispatcher, name)),
+            );
             processes.push(process("j", Kind::Jobmaster, "b"));
             assert_eq!(Placement::of(&processes).survival().unwrap().survives_replica_hosts, survives);
         }
