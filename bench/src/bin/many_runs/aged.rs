@@ -1,11 +1,11 @@
 //! Compares the operations of an admin on a new secured cluster and on an aged one.
 //!
-//! Both start on the latest release, and are upgraded while a job runs. The aged one has many ended runs with their
-//! directories, 1,000 suspended deployments, and one with 1,000 generations among them.
+//! In both, the dispatcher and the node are upgraded from the latest release while a job runs. The aged one has many ended
+//! runs with their directories, 1,000 suspended deployments, and one with 1,000 generations among them.
 
 use std::fs;
 use std::os::unix::fs::symlink;
-use std::path::Path;
+use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
 
 use anyhow::{Result, ensure};
@@ -13,16 +13,18 @@ use meta_client::{EtcdKv, EtcdOptions, Kv as _};
 use meta_types::RangeRequest;
 use raft_tests::figures::{Lengths, rss_mib};
 use raft_tests::strike::{is_gone, processes_of, send};
-use raft_tests::{job_of, job_reaches, run_request};
+use raft_tests::{job_of, job_reaches};
 use rustix::process::Signal;
 use serde_json::json;
-use testkit::{Cluster, ClusterOptions, fake_java, sandbox};
+use testkit::{Cluster, ClusterOptions, sandbox};
 
 use crate::history::{self, REAL};
 use crate::load::Target;
 use crate::report;
 
 const NODE: &str = "jobmaster-1";
+/// Stands in for `java`.
+const JAVA: &str = "#!/bin/sh\necho started\ncase $* in *forever) exec sleep 86400;; esac\n";
 const DEPLOYMENTS: usize = 1_000;
 const GENERATIONS: usize = 1_000;
 const PAGES: [&str; 7] =
@@ -48,12 +50,22 @@ async fn figures(
     rounds: usize,
 ) -> Result<Vec<(String, f64)>> {
     let installed = sandbox::readable_directory();
-    install(released, installed.path())?;
+    install(bin, installed.path())?;
     let mut site = Site::start(installed.path(), finished).await?;
+    install(released, installed.path())?;
+    for name in ["dispatcher-1", NODE] {
+        site.restart(name).await?;
+    }
+    // Version 0.2.0 would not start in time with these.
+    if let Some(finished) = finished {
+        copy_directories(&site.ended, finished / REAL)?;
+    }
+    site.start_job().await?;
     let processes = processes_of(&site.job);
     install(bin, installed.path())?;
     let mut figures = Vec::new();
-    for name in ["replica-1", "dispatcher-1", NODE] {
+    figures.push(("restart of the replica, ms".to_owned(), millis(site.restart("replica-1").await?)));
+    for name in ["dispatcher-1", NODE] {
         figures.push((format!("upgrade of {name}, ms"), millis(site.restart(name).await?)));
     }
     tokio::time::sleep(history::SETTLE).await;
@@ -91,19 +103,20 @@ async fn figures(
     Ok(figures)
 }
 
-/// A cluster with one running job.
+/// A cluster of one replica, one dispatcher and one node.
 struct Site {
     target: Target,
     kv: EtcdKv,
+    /// The directories of the real jobs whose records were copied.
+    ended: Vec<PathBuf>,
+    /// The id of the running job. It is empty until that has started.
     job: String,
 }
 
 impl Site {
     async fn start(bin: &Path, finished: Option<usize>) -> Result<Self> {
-        // The JAR's own main class ends at once.
-        let java = fake_java::SCRIPT.replace("  Hello)", "  *Hello*)");
         let cluster =
-            Cluster::start_from(bin, &ClusterOptions::new(1, 1, 1).java(&java).set("node.slots", "8"));
+            Cluster::start_from(bin, &ClusterOptions::new(1, 1, 1).java(JAVA).set("node.slots", "8"));
         cluster.faults().injects_outage();
         let kv = EtcdKv::connect_with(
             &[cluster.url(&cluster.endpoints[0])],
@@ -111,15 +124,24 @@ impl Site {
             cluster.connector(),
         )?;
         let target = Target::on(cluster).await?;
-        match finished {
+        let ended = match finished {
             Some(finished) => age(&target, &kv, finished).await?,
-            None => deploy(&target, 0, 1).await?,
-        }
-        target.rest.post("/run-async", &run_request(&target.jar, "service", "Forever", &[])).await?;
-        let job = job_of(&target.rest, "service").await;
-        job_reaches(&target.rest, &job, "RUNNING").await;
+            None => deploy(&target, 0, 1).await.map(|()| Vec::new())?,
+        };
+        Ok(Self { target, kv, ended, job: String::new() })
+    }
+
+    async fn start_job(&mut self) -> Result<()> {
+        let Target { rest, jar, .. } = &self.target;
+        rest.post(
+            "/run-async",
+            &json!({ "jarId": jar, "triggerId": "service", "programArgsList": ["forever"] }),
+        )
+        .await?;
+        self.job = job_of(rest, "service").await;
+        job_reaches(rest, &self.job, "RUNNING").await;
         tokio::time::sleep(history::SETTLE).await;
-        Ok(Self { target, kv, job })
+        Ok(())
     }
 
     /// Returns the time from the old process's exit until the new one serves, and a node until it owns the job.
@@ -134,7 +156,7 @@ impl Site {
         let owner = async |kv: &EtcdKv| {
             kv.range(RangeRequest::get(format!("/job-owner/{}", self.job))).await.map(|reply| reply.value.kvs)
         };
-        let before = if name == NODE { Some(owner(&self.kv).await?) } else { None };
+        let before = if name == NODE && !self.job.is_empty() { Some(owner(&self.kv).await?) } else { None };
         let started = Instant::now();
         self.target.cluster.restart(name);
         while let Some(before) = &before
@@ -147,26 +169,29 @@ impl Site {
     }
 }
 
-async fn age(target: &Target, kv: &EtcdKv, finished: usize) -> Result<()> {
+/// Writes the records, and returns the directories of the real runs' jobs.
+async fn age(target: &Target, kv: &EtcdKv, finished: usize) -> Result<Vec<PathBuf>> {
     target.run_all(0..REAL).await?;
-    let copies = history::multiply(target, kv, finished).await? / REAL;
-    copy_directories(&target.cluster.path().join(NODE).join("work/jobs"), copies)?;
+    history::multiply(target, kv, finished).await?;
+    let jobs = fs::read_dir(target.cluster.path().join(NODE).join("work/jobs"))?;
+    let ended = jobs.flatten().map(|job| job.path()).collect();
     for number in 0..DEPLOYMENTS {
         deploy(target, number, 1).await?;
     }
     for generation in 2..=GENERATIONS {
         deploy(target, 0, generation).await?;
     }
-    Ok(())
+    Ok(ended)
 }
 
 /// Gives each copy of a job the files of the real one, as hard links.
-fn copy_directories(jobs: &Path, copies: usize) -> Result<()> {
-    for job in fs::read_dir(jobs)?.collect::<Result<Vec<_>, _>>()? {
+fn copy_directories(jobs: &[PathBuf], copies: usize) -> Result<()> {
+    for job in jobs {
+        let id = job.file_name().unwrap_or_default().to_string_lossy();
         let files: Vec<_> =
-            fs::read_dir(job.path().join("1"))?.flatten().filter(|entry| entry.path().is_file()).collect();
+            fs::read_dir(job.join("1"))?.flatten().filter(|entry| entry.path().is_file()).collect();
         for copy in 1..copies {
-            let attempt = jobs.join(history::id_of_copy(&job.file_name().to_string_lossy(), copy)).join("1");
+            let attempt = job.with_file_name(history::id_of_copy(&id, copy)).join("1");
             fs::create_dir_all(&attempt)?;
             files.iter().try_for_each(|file| fs::hard_link(file.path(), attempt.join(file.file_name())))?;
         }
@@ -177,7 +202,7 @@ fn copy_directories(jobs: &Path, copies: usize) -> Result<()> {
 /// Applies a generation of a deployment, which stays suspended.
 async fn deploy(target: &Target, number: usize, generation: usize) -> Result<()> {
     let run = json!({
-        "jarId": target.jar, "entryClass": "Forever", "programArgsList": [generation.to_string()],
+        "jarId": target.jar, "programArgsList": [generation.to_string(), "forever"],
         "flinkConfiguration": { "engine": "process" },
     });
     let (status, body) = target.rest.put(&format!("/deployments/d{number}"), &json!({ "run": run })).await?;

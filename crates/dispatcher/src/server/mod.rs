@@ -193,6 +193,8 @@ fn rest_service(
         kv: Arc::new(records),
         online: Some(online.clone()),
         last_jobs: JobCache::default(),
+        // The samples of jobs are newer than the rights that could be checked.
+        named: Arc::default(),
         ..app.clone()
     };
     let watch = async move { online.contact.watch(&*online.kv, &*replicas, online.mirror.views()).await };

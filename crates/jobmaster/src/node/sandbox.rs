@@ -4,8 +4,8 @@
 
 use std::fs::{self, Permissions};
 use std::io;
-use std::os::unix::fs::PermissionsExt as _;
-use std::path::{Path, PathBuf};
+use std::os::unix::fs::{DirBuilderExt as _, PermissionsExt as _};
+use std::path::Path;
 
 use job_guard::remove::remove_tree;
 use job_guard::sandbox::Plan;
@@ -13,6 +13,7 @@ use job_guard::spec::{ATTEMPT_VERSION, AttemptDir, Cause, Isolation, Limits, Spe
 use process_kit::ConfigError;
 use rustix::process::geteuid;
 
+use super::disk;
 use crate::config::NodeOptions;
 use crate::config::limits::SANDBOX_PROBE;
 use crate::config::sandbox::{Level, Mode, SandboxState};
@@ -44,7 +45,11 @@ pub(super) fn check(options: &NodeOptions) -> Result<(), ConfigError> {
 /// Selects the sandbox and logs it.
 pub(super) async fn select(options: &NodeOptions, jobs: &Path) -> Result<SandboxState, NodeError> {
     let state = if options.host.wants_sandbox()? {
-        strongest(options, &probe_directory(jobs)).await?
+        if disk::is_full(jobs) {
+            strongest_in_memory(options).await?
+        } else {
+            strongest(options, &jobs.join(PROBE)).await?
+        }
     } else {
         let off = "job.sandbox.mode is off, so jobs can read the node's keys and environment";
         SandboxState { level: None, warning: options.host.security.enable.then(|| off.to_owned()) }
@@ -70,12 +75,16 @@ pub(super) fn close_to_others(options: &NodeOptions, work_dir: &Path) {
 }
 
 /// A node on a full disk must start in order to keep its jobs, so it probes in memory then.
-fn probe_directory(jobs: &Path) -> PathBuf {
-    if super::disk::is_full(jobs) {
-        Path::new("/dev/shm").join(format!("metastore-{PROBE}-{:032x}", rand::random::<u128>()))
-    } else {
-        jobs.join(PROBE)
-    }
+async fn strongest_in_memory(options: &NodeOptions) -> Result<SandboxState, NodeError> {
+    // Each probe creates its directory again, so it needs a parent that other users cannot write to.
+    let parent = Path::new("/dev/shm").join(format!("metastore-{:032x}", rand::random::<u128>()));
+    fs::DirBuilder::new()
+        .mode(0o711)
+        .create(&parent)
+        .map_err(|source| NodeError::Io { path: parent.clone(), source })?;
+    let state = strongest(options, &parent.join(PROBE)).await;
+    let _ = remove_tree(&parent);
+    state
 }
 
 async fn strongest(options: &NodeOptions, top: &Path) -> Result<SandboxState, NodeError> {
