@@ -115,6 +115,8 @@ pub fn id_of_copy(job: &str, copy: usize) -> String {
 
 async fn write_copy(kv: &EtcdKv, templates: &[Template], copy: usize) -> Result<()> {
     let widest = templates.iter().map(|template| template.keys.len()).max().context("no run has finished")?;
+    // As in a real history, in which only the records of a few minutes share a lease.
+    let lease = kv.lease_grant(0, Duration::from_secs(7 * 24 * 3600)).await?.id;
     let write = |batch: &[Template]| {
         let mut success = Vec::new();
         for Template { job, keys } in batch {
@@ -124,8 +126,9 @@ async fn write_copy(kv: &EtcdKv, templates: &[Template], copy: usize) -> Result<
                     .replace(job, &new_job)
                     .replace(TRIGGER, &format!("run-{copy:04}-"))
             };
-            success
-                .extend(keys.iter().map(|it| Op::put_leased(rename(&it.key), rename(&it.value), it.lease)));
+            success.extend(keys.iter().map(|it| {
+                Op::put_leased(rename(&it.key), rename(&it.value), if it.lease == 0 { 0 } else { lease })
+            }));
         }
         kv.txn(Txn { success, ..Txn::default() })
     };

@@ -28,6 +28,10 @@ use crate::job::recovery::report_left_attempt;
 use crate::state::Host;
 use crate::state::kept::RunningAttempt;
 
+/// The most jobs whose records share a lease. A secured store checks every key of the lease whenever a node attaches
+/// another, so the cost of a burst of jobs would otherwise be quadratic.
+const JOBS_PER_RETENTION: u32 = 100;
+
 /// Claims jobs that are placed here and starts their JobMasters.
 pub struct Claims<'a> {
     host: &'a Arc<Host>,
@@ -43,6 +47,8 @@ pub struct Claims<'a> {
     witnesses: WitnessChoice,
     /// The lease that expires the records of the jobs that end here.
     retention: Arc<Retention>,
+    /// The jobs that have been given that lease.
+    retained: u32,
 }
 
 impl<'a> Claims<'a> {
@@ -60,6 +66,7 @@ impl<'a> Claims<'a> {
             nodes: Parsed::default(),
             witnesses: WitnessChoice::after(host.witnesses.current.borrow().clone()),
             retention,
+            retained: 0,
         }
     }
 
@@ -233,6 +240,11 @@ impl<'a> Claims<'a> {
     fn start(&mut self, id: JobId, epoch: Revision, left: Option<RunningAttempt>, claimed: Option<View>) {
         let (host, session, stop) = (self.host.clone(), self.session.clone(), self.stop.clone());
         let master = JobMaster { host, session, id: id.clone(), epoch, stop, secrets: OnceLock::new() };
+        if self.retained == JOBS_PER_RETENTION {
+            self.retention = Arc::new(Retention::new(self.host.options.job_retention));
+            self.retained = 0;
+        }
+        self.retained += 1;
         let task = self.masters.spawn(master.run(left, claimed, self.retention.clone()));
         self.running.insert(task.id(), (id, epoch));
     }
