@@ -19,9 +19,9 @@ use records::{
     index::{NewestFirst, facets},
     invariants,
     keys::{
-        CopyKey, JarKey, JobAssignedKey, JobCancelKey, JobIndexKey, JobKey, JobLiveKey, JobOwnerKey,
-        ManifestKey, NameKey, PinKey, RunIndexKey, RunKey, RunLiveKey, RunOwnerKey, RunTokenKey, ScheduleKey,
-        UseKey,
+        CopyKey, DeploymentKey, JarKey, JobAssignedKey, JobCancelKey, JobIndexKey, JobKey, JobLiveKey,
+        JobOwnerKey, ManifestKey, NameKey, PinKey, RunIndexKey, RunKey, RunLiveKey, RunOwnerKey, RunTokenKey,
+        ScheduleKey, UseKey,
     },
     kinds::{self, Class, Retention},
     record::{Job, Run},
@@ -30,8 +30,11 @@ use records::{
 use super::reads::{At, Records};
 use crate::{exit::Failure, store::Store};
 
-/// The resident kinds that no invariant of a paged record reads. Leaving them out saves parsing them for every page.
-const UNRELATED: [&str; 6] = [
+/// The resident kinds that an invariant of a paged record reads only through [`references`], or not at all. Leaving them out
+/// saves checking them for every page.
+const UNRELATED: [&str; 8] = [
+    DeploymentKey::PREFIX,
+    PinKey::PREFIX,
     ManifestKey::PREFIX,
     NameKey::PREFIX,
     CopyKey::PREFIX,
@@ -118,7 +121,7 @@ fn violations_in(at: At<'_>, records: impl IntoIterator<Item = Arc<KeyValue>>) -
     invariants(&Snapshot::new(at.revision, scope().ranges().to_vec(), records).into())
 }
 
-/// Returns the keys of the paged records that the invariants of a record read.
+/// Returns the keys of the paged or [`UNRELATED`] records that the invariants of a record read.
 fn references(kv: &Arc<KeyValue>) -> Vec<String> {
     let Ok(key) = std::str::from_utf8(&kv.key) else { return Vec::new() };
     if let Some(JobKey { job: id }) = JobKey::decode(key) {
@@ -126,7 +129,12 @@ fn references(kv: &Arc<KeyValue>) -> Vec<String> {
         let time = NewestFirst::of(job.admitted_at_ms);
         let facets = if job.state.is_terminal() { facets(&job) } else { BTreeSet::new() };
         let entries = facets.iter().map(|facet| JobIndexKey::new(facet, &time, &id).encode());
-        return entries.chain([RunKey::new(&job.trigger).encode()]).collect();
+        let mut keys: Vec<_> = entries.chain([RunKey::new(&job.trigger).encode()]).collect();
+        if !job.state.is_terminal() {
+            keys.extend(job.packages().map(|package| PinKey::new(&package.unit, &id).encode()));
+            keys.extend(job.membership().map(|member| DeploymentKey::new(&member.deployment).encode()));
+        }
+        return keys;
     }
     if let Some(RunKey { trigger }) = RunKey::decode(key) {
         let Ok(run) = Stored::<Run>::read(kv) else { return Vec::new() };
