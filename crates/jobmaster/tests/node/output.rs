@@ -165,7 +165,8 @@ async fn a_restarting_job_keeps_five_attempts_for_readers_and_shippers() {
     // An earlier release deletes only the attempt's own directory.
     fs::remove_dir_all(own(3)).unwrap();
     let restarted = cluster.node("a").await;
-    testkit::eventually_async(Duration::from_secs(30), "the orphan is deleted", || async {
+    // The first pass over the output begins 30 s after the start.
+    testkit::eventually_async(Duration::from_secs(90), "the orphan is deleted", || async {
         if kept(&shipped) == [4, 5, 6, 7] { Ok(()) } else { Err(format!("{:?}", kept(&shipped))) }
     })
     .await;

@@ -147,7 +147,10 @@ impl Secured {
     }
 
     pub async fn send(&self, request: http::request::Builder, body: impl Into<Body>) -> Answer {
-        answer(&self.dispatchers[0].service, request.body(body.into()).unwrap()).await
+        let response = answer(&self.dispatchers[0].service, request.body(body.into()).unwrap()).await;
+        // A refusal never yields, and a dispatcher whose probe of the store cannot run for seconds assumes an outage.
+        tokio::task::yield_now().await;
+        response
     }
 
     /// Sends `METHOD PATH` without a body.
