@@ -60,6 +60,7 @@ use std::time::Duration;
 use cgroup::Group;
 use control::{Boottime, CONTROL_ENV, Order};
 use deadline::Deadline;
+pub use deadline::due_before;
 use events::{Event, Events};
 use init::InitReport;
 use memory::MemoryWatch;
@@ -156,7 +157,7 @@ fn kill_earlier_attempts(spec: &Spec, deadline: Boottime) -> Result<(), String> 
     if mark.is_some_and(|mark| !kill_of_job(mark, TAKE_OVER_WITHIN)) {
         return Err("failed to kill a process of an earlier attempt on this host".into());
     }
-    if deadline::due_before(deadline) <= Boottime::now() {
+    if due_before(deadline) <= Boottime::now() {
         return Err("the lease deadline passed before the attempt started".into());
     }
     Ok(())

@@ -231,8 +231,8 @@ impl JobMaster {
             // The previous owner measured its deadline on another clock.
             sleep(SUCCESSOR_PAUSE).await;
         }
-        // The deadline may have passed since the last renewal, in which case a new attempt would be killed at once.
-        while self.host.pipes.deadline().left().is_zero() {
+        // A guard acts shortly before its deadline. From then until the next renewal, it would kill a new attempt at once.
+        while job_guard::due_before(self.host.pipes.deadline()).left().is_zero() {
             sleep(RENEWAL_POLL).await;
         }
     }

@@ -316,6 +316,7 @@ fn a_guard_that_is_killed_alone() {
         let scene = Scene::start(guard, lock, "locked").await;
         kill_process(scene.guard(), Signal::KILL).unwrap();
         scene.until_second().await;
+        lock.started(2);
         lock.is_overlapped()
     };
     assert!(!breach(async |lock| scene(Guard::Real, lock).await));
