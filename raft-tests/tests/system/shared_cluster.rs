@@ -152,13 +152,14 @@ fn a_job_that_is_slow_to_stop_takes_no_other_with_it_when_their_node_restarts() 
         .set("jobmaster.stop-timeout", "1s");
     let mut site = Shared::start(options);
     site.submit("slow", "--priority 50", "trap 'echo stopping' TERM; echo up; while :; do sleep 1; done");
-    site.submit("healthy", "--priority 50", "while :; do echo attempt $JOB_ATTEMPT; sleep 1; done");
+    site.submit("healthy", "--priority 50", "echo attempt $JOB_ATTEMPT; exec sleep 600");
     site.until("run logs slow", "up");
     site.until("run logs healthy", "attempt 1");
     site.ok("job cancel slow");
     site.until("run logs slow", "stopping");
     let job = site.ctl.json(&["run", "describe", "healthy"])["job"].as_str().unwrap().to_owned();
-    let (node, main) = (site.cluster.pids["jobmaster-1"], processes_of(&job).into_iter().min().unwrap());
+    let node = site.cluster.pids["jobmaster-1"];
+    let [main] = processes_of(&job)[..] else { panic!("expected one process: {:?}", processes_of(&job)) };
     send(node, Signal::USR2);
     eventually(RECOVERY, "the node exits", || is_gone(node).then_some(()).ok_or(String::new()));
     site.cluster.restart("jobmaster-1");
