@@ -87,13 +87,14 @@ pub(super) fn manual(is_short: bool) -> anyhow::Result<Ended> {
     on_versions(true, &binaries()?, &[if is_short { MANUAL_DRY_RUN } else { ("manual.py", &[]) }])
 }
 
-/// Compares SQL scripts with Flink's client and searches for secrets on each version, or only searches on the newest.
+/// Searches for secrets, reads a private team's application as an outsider, and compares SQL scripts with Flink's client, on
+/// each version. The short form runs the first two on the newest.
 pub(super) fn sql(is_short: bool) -> anyhow::Result<Ended> {
     if let Some(lacks) = lacking(&["mvn"]) {
         return Ok(lacks);
     }
-    let runs: [(&str, &[&str]); 2] = [("leaks.py", &[]), ("scripts.py", &[])];
-    on_versions(is_short, &binaries()?, if is_short { &runs[..1] } else { &runs })
+    let runs: [(&str, &[&str]); 3] = [("leaks.py", &[]), ("private_team.py", &[]), ("scripts.py", &[])];
+    on_versions(is_short, &binaries()?, if is_short { &runs[..2] } else { &runs })
 }
 
 /// Runs the autoscaler on each version. Its short form is the part `scale` of [`applications`].

@@ -18,6 +18,7 @@ mod monitoring;
 mod operations;
 mod robustness;
 mod round_trip;
+mod sso;
 
 use std::{
     num::NonZeroUsize,
@@ -133,7 +134,7 @@ enum Part {
     FlinkRecovery,
     /// The autoscaler on a job that reads from Kafka, in an application and on a session cluster, with too few slots.
     FlinkAutoscaling,
-    /// SQL scripts against Flink's SQL client, and a search for an application's secrets in all that a viewer can read.
+    /// SQL scripts against Flink's SQL client, a search for an application's secrets, and an outsider's view of a private team.
     FlinkSql,
     /// The manual's pages on Flink jobs, and its Kafka pipeline with Prometheus and Alertmanager through outages. Needs root.
     FlinkManual,
@@ -141,6 +142,8 @@ enum Part {
     FlinkVersions,
     /// The web console in headless Chromium.
     Console,
+    /// Single sign-on through a real Dex, with a public and a confidential client, in the browser flow and the device flow.
+    Sso,
     /// The limits of jobs on cgroup v2 under systemd, with Debian's kernel in QEMU.
     Cgroup,
 }
@@ -179,6 +182,7 @@ pub fn run(args: &Conformance) -> anyhow::Result<ExitCode> {
             Part::Monitoring => monitoring::run(),
             Part::Mixin => monitoring::mixin::run(),
             Part::Console => console::run(),
+            Part::Sso => sso::run(),
             Part::Cgroup => cgroup::run(),
             Part::Flink => flink::run(args.short),
             Part::FlinkApplications => flink::applications(args.short),

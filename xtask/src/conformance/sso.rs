@@ -1,0 +1,25 @@
+//! Signs people in to a secured cluster through a real Dex (`raft-tests/conformance/sso`).
+
+use std::path::Path;
+
+use anyhow::Context as _;
+
+use super::flink::binaries;
+use super::{Ended, has, place, scripts};
+use crate::tools;
+
+/// Builds Dex on the first run. A build that fails is a failure of the part.
+pub(super) fn run() -> anyhow::Result<Ended> {
+    if let Some(program) = ["go", "python3", "openssl"].iter().find(|name| !has(name)) {
+        return Ok(Ended::Lacks(format!("no {program}")));
+    }
+    let mut get = tools::program("bash", &[]);
+    get.arg(scripts().join("get-dex.sh")).arg(place());
+    let directory = tools::output(&mut get).context("failed to build Dex")?;
+
+    let mut script = tools::program("python3", &["-B"]);
+    script.arg(scripts().join("sso/sign_on.py")).env("PYTHONPATH", scripts().join("flink"));
+    script.arg(Path::new(directory.trim()).join("dex")).arg(binaries()?.join("metastored"));
+    tools::run(script.arg(place().join("sso")))?;
+    Ok(Ended::Passed)
+}
