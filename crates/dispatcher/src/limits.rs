@@ -63,3 +63,6 @@ pub const CANCEL_WAIT: Duration = Duration::from_secs(20);
 /// How long a long poll relies on the watch cache before it opens a watch of its own. This bounds the delay that a
 /// stalled cache can add.
 pub(crate) const CACHED_WAIT: Duration = Duration::from_secs(1);
+
+/// How long a token, the settings of its login and the teams are trusted without another read of the store.
+pub(crate) const RIGHTS_MAX_AGE: Duration = Duration::from_millis(500);

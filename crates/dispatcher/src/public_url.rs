@@ -32,6 +32,7 @@ const ROUTE_ROOTS: &[&str] = &[
     "reconcilers",
     "records",
     "run-async",
+    "run-preview",
     "savepoint-disposal",
     "schedule-preview",
     "schedules",

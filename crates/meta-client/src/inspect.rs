@@ -48,6 +48,12 @@ pub struct MemberStatus {
     pub usage: Usage,
     /// The alarms and failures that it lists.
     pub errors: Vec<String>,
+    /// Its Raft term.
+    pub term: u64,
+    /// The cluster's feature level as it knows it, or 0 from etcd.
+    pub feature_level: u64,
+    /// How it protects its ports, as JSON. etcd does not report that.
+    pub security: Option<String>,
 }
 
 impl MemberStatus {

@@ -129,6 +129,11 @@ impl Failure {
         if is_tls { Self::tls(text) } else { Self::unavailable(text) }
     }
 
+    /// Marks the failure of a read at a revision that is compacted.
+    pub fn compacted(self) -> Self {
+        self.of_kind(Kind::Compacted)
+    }
+
     fn of_kind(self, kind: Kind) -> Self {
         Self { kind, ..self }
     }

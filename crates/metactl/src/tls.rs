@@ -115,6 +115,11 @@ impl Credentials {
         self.tls.as_ref()?.identity()
     }
 
+    /// The file of the client certificate.
+    pub fn certificate_file(&self) -> Option<&std::path::Path> {
+        self.tls.as_ref().map(|tls| &tls.options().cert).filter(|cert| cert.is_set()).map(|cert| &*cert.path)
+    }
+
     /// The connector for replicas and dispatchers.
     pub fn connector(&self) -> Connector {
         // A server node can write an address into its own record, and must not receive a user's secrets that way.

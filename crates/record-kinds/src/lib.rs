@@ -26,6 +26,9 @@ pub struct Kind {
     pub retention: Retention,
     /// What the users of the REST API can see.
     pub rest: Exposure,
+    /// Which of the records a user sees who is outside a private team.
+    #[doc(hidden)]
+    pub visibility: Visibility,
     dispatcher: Permission,
     node: Permission,
     cached_by: &'static [Process],
@@ -119,10 +122,30 @@ pub enum Exposure {
     ByPrefix,
 }
 
+/// Which records of a kind stay in the views of a user who is outside a private team. `records::audience` applies it.
+#[doc(hidden)]
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub enum Visibility {
+    /// All of them: no team owns such a record.
+    Everyone,
+    /// Those whose field `owned_by` does not name the team.
+    ByOwner,
+    /// Those of a visible job, with which the key starts.
+    WithJob,
+    /// Those of a visible run, with which the key starts.
+    WithRun,
+    /// Those of a visible package, with which the key starts.
+    WithPackage,
+    /// Those that the kind's own rule in `records::audience` accepts, and none without such a rule.
+    ByRule,
+    /// None of them.
+    NoUser,
+}
+
 macro_rules! properties {
     ($($(#[$doc:meta])* $name:ident($prefix:literal, $($field:ident: $part:ty),+) => $value:ty {
-        $class:ident, $retention:ident, dispatcher: $dispatcher:ident, node: $node:ident, rest: $rest:ident
-        $(, cached_by: [$($process:ident),+])?
+        $class:ident, $retention:ident, dispatcher: $dispatcher:ident, node: $node:ident, rest: $rest:ident,
+        visible: $visibility:ident $(, cached_by: [$($process:ident),+])?
     })+) => {
         /// Every kind of record.
         pub const KINDS: &[Kind] = &[$(Kind {
@@ -130,6 +153,7 @@ macro_rules! properties {
             class: Class::$class,
             retention: Retention::$retention,
             rest: Exposure::$rest,
+            visibility: Visibility::$visibility,
             dispatcher: Permission::$dispatcher,
             node: Permission::$node,
             cached_by: &[$($(Process::$process),+)?],

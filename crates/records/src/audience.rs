@@ -1,7 +1,7 @@
 //! Decides which records a user may read: all but those of the private teams that the user is not in.
 //!
 //! A record with an owner names its team. A record that only accompanies another, such as a node's copy of a package,
-//! is hidden with it.
+//! is hidden with it. The table of kinds says which applies, and a key of no kind is hidden.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -11,9 +11,10 @@ use meta_types::KeyValue;
 use serde::Deserialize;
 
 use crate::keys::{
-    CopyKey, DeploymentKey, FlinkLeaderKey, JobCancelKey, JobKey, JobOwnerKey, JobRepeatKey, ManifestKey,
-    PinKey, QuotaKey, ReqKey, RunKey, RunOwnerKey, ScheduleKey, UnitKey, UseKey,
+    DeploymentKey, FlinkLeaderKey, JobKey, ManifestKey, PinKey, QuotaKey, ReqKey, RunKey, ScheduleKey,
+    UnitKey,
 };
+use crate::kinds::{KINDS, Visibility};
 use crate::record::fields::{OWNED_BY, Owned, TEAM_PREFIX};
 use crate::record::{Manifest, Pin, Req};
 use crate::view::View;
@@ -89,11 +90,27 @@ impl Audience {
     /// `is_shown` says whether the record under a key may be read, if it exists.
     fn shows_stored(&self, kv: &KeyValue, is_shown: &dyn Fn(String) -> Option<bool>) -> Option<bool> {
         let key = &*String::from_utf8_lossy(&kv.key);
-        if let Some(unit) =
-            CopyKey::decode(key).map(|key| key.unit).or_else(|| Some(UseKey::decode(key)?.unit))
-        {
-            return is_shown(UnitKey { unit }.encode());
+        let (kind, parts) = KINDS.iter().find_map(|kind| Some((kind, key.strip_prefix(kind.prefix)?)))?;
+        let with = |prefix: &str, segments: usize| {
+            is_shown(format!("{prefix}{}", parts.split('/').take(segments).collect::<Vec<_>>().join("/")))
+        };
+        match kind.visibility {
+            Visibility::Everyone => Some(true),
+            Visibility::ByOwner => Some(!self.hides_value(kv)),
+            Visibility::WithJob => with(JobKey::PREFIX, 1),
+            Visibility::WithRun => with(RunKey::PREFIX, 1),
+            Visibility::WithPackage => with(UnitKey::PREFIX, 2),
+            Visibility::ByRule => self.shows_by_rule(key, kv, is_shown),
+            Visibility::NoUser => Some(false),
         }
+    }
+
+    fn shows_by_rule(
+        &self,
+        key: &str,
+        kv: &KeyValue,
+        is_shown: &dyn Fn(String) -> Option<bool>,
+    ) -> Option<bool> {
         if let Some(PinKey { unit, job }) = PinKey::decode(key) {
             // The pin of a deployment or a schedule has its name in the place of a trigger id.
             let name = Stored::<Pin>::read(kv).ok()?.value.trigger.to_string();
@@ -101,14 +118,6 @@ impl Audience {
             let holder =
                 is_shown(JobKey { job }.encode()).or_else(|| named.into_iter().filter_map(is_shown).min());
             return Some(holder? && is_shown(UnitKey { unit }.encode())?);
-        }
-        if let Some(RunOwnerKey { trigger }) = RunOwnerKey::decode(key) {
-            return is_shown(RunKey { trigger }.encode());
-        }
-        let job =
-            JobRepeatKey::decode(key).map(|key| key.job).or_else(|| Some(JobOwnerKey::decode(key)?.job));
-        if let Some(job) = job.or_else(|| Some(JobCancelKey::decode(key)?.job)) {
-            return is_shown(JobKey { job }.encode());
         }
         // A request outlives a package that has failed, and a manifest can be newer than the context.
         let shows_package = |unit| is_shown(UnitKey { unit }.encode()).unwrap_or(true);
@@ -125,8 +134,7 @@ impl Audience {
             // The id of an application's cluster is that of its job.
             return cluster.parse().ok().and_then(|job| is_shown(JobKey { job }.encode())).or(Some(true));
         }
-        let quota_of = QuotaKey::decode(key).map(|key| key.user);
-        Some(!self.hides_owner(quota_of.as_deref()) && !self.hides_value(kv))
+        Some(!self.hides_owner(Some(&QuotaKey::decode(key)?.user)))
     }
 }
 
@@ -135,7 +143,22 @@ mod tests {
     use meta_client::Snapshot;
 
     use super::*;
+    use crate::keys::{JobCancelKey, JobOwnerKey};
     use crate::view::Scope;
+
+    #[test]
+    fn a_record_without_a_known_owner_is_hidden() {
+        let job = "a".repeat(32);
+        for key in [
+            "/of-a-later-release/a",
+            "/token/a",
+            &format!("/job-output/{job}/0"),
+            &format!("/flink-ha/{job}/a"),
+        ] {
+            let kv = KeyValue { key: key.to_owned().into(), value: "{}".into(), ..KeyValue::default() };
+            assert_ne!(Audience::NoTeam.shows_stored(&kv, &|_| None), Some(true), "{key}");
+        }
+    }
 
     #[test]
     fn the_owner_and_the_cancellation_of_a_job_are_hidden_with_it() {

@@ -14,11 +14,11 @@
 //!
 //! | layer | modules |
 //! |---|---|
-//! | reports and repairs | `listing`, `export`, `live`, `health`, `invariants`, `budget`, `damaged`, `frozen`, `pruning`, `logins`, `teams` |
+//! | reports and repairs | `listing`, `export`, `live`, `health`, `invariants`, `budget`, `damaged`, `frozen`, `pruning`, `rights`, `logins`, `teams` |
 //! | controllers, which admit runs from a template | `deployments`, `schedules` |
 //! | runs | `runs`, with the run template |
 //! | jobs | `scaling`, `applications`, `progress`, `fencing`, `jobs`, with the scheduler |
-//! | what a job needs | `packages`, `nodes`, `quotas`, `secrets`, `tokens`, `launch`, `history`, `index`, `ownership`, `audience` |
+//! | what a job needs | `packages`, `nodes`, `quotas`, `secrets`, `tokens`, `users`, `launch`, `history`, `index`, `ownership`, `audience` |
 //! | reading and planning | `reader`, `plan`, `parsed`, `view`, `scan` |
 //! | stored forms | `keys`, `record`, with a folder for each subsystem |
 //! | values | `names`, `refusal`, `time`, `rank` |
@@ -59,6 +59,8 @@ mod rank;
 mod reader;
 pub mod record;
 pub mod refusal;
+#[doc(hidden)]
+pub mod rights;
 pub mod runs;
 #[doc(hidden)]
 pub mod scaling;
@@ -72,6 +74,8 @@ pub mod teams;
 pub mod testing;
 pub mod time;
 pub mod tokens;
+#[doc(hidden)]
+pub mod users;
 pub mod view;
 
 pub use invariants::{Violation, invariants, step_violations};

@@ -56,15 +56,22 @@ pub fn team_owner(team: &str) -> String {
     format!("{TEAM_PREFIX}{team}")
 }
 
+/// What precedes the name of a deleted team as the owner of its history. No user or team can have such a name.
+pub(crate) const DELETED_TEAM_PREFIX: &str = "deleted-team:";
+
 /// Names an owner in a message, as `team NAME` or `user NAME`.
 pub fn describe_owner(owner: &str) -> String {
+    if let Some(team) = owner.strip_prefix(DELETED_TEAM_PREFIX) {
+        return format!("the deleted team {team}");
+    }
     owner.strip_prefix(TEAM_PREFIX).map_or_else(|| format!("user {owner}"), |team| format!("team {team}"))
 }
 
 /// Returns `extra` with the creator and the team of `source`, for a record that replaces `source`.
 pub(crate) fn inherit(source: &impl Owned, mut extra: Extra) -> Extra {
     extra.extend(source.created_by().map(|name| (CREATED_BY.to_owned(), name.into())));
-    extra.extend(source.team().map(|team| (OWNED_BY.to_owned(), team_owner(team).into())));
+    let owner = source.owned_by().filter(|owner| Some(*owner) != source.created_by());
+    extra.extend(owner.map(|owner| (OWNED_BY.to_owned(), owner.into())));
     extra
 }
 
@@ -209,7 +216,9 @@ impl Actor {
             Some(_) if owner == self.name() => {
                 "is yours, but changing it requires the role submitter".to_owned()
             }
-            Some(user) => format!("belongs to user {user}: changing it requires the role admin"),
+            Some(owner) => {
+                format!("belongs to {}: changing it requires the role admin", describe_owner(owner))
+            }
             None => "has no recorded owner: changing it requires the role admin".to_owned(),
         };
         Err(Rejection::wrong_state(format!("{} {reason}", key.describe())))

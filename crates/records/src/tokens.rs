@@ -12,6 +12,7 @@ use crate::ownership::TEAM_PREFIX;
 use crate::plan::{Plan, Steps};
 use crate::record::{Token, UserRole};
 use crate::refusal::{Class, Rejection};
+use crate::users::{self, Credential};
 use crate::view::{Found, Scope, View};
 
 /// The start of every token, by which secret scanners can recognize one.
@@ -21,7 +22,7 @@ pub const MAX_TOKENS_PER_USER: usize = 32;
 
 const SECRET_BYTES: usize = 32;
 const ID_DIGITS: usize = 16;
-const MAX_NAME_BYTES: usize = 64;
+const MAX_NAME_BYTES: usize = 128;
 const MAX_TEAM_BYTES: usize = 40;
 
 /// A token as a client presents it. `Debug` prints only its id.
@@ -102,6 +103,11 @@ pub fn scope() -> Scope {
     Scope::default().and_all::<TokenKey>().and_all::<SessionKey>()
 }
 
+/// Like [`scope`], with which [`create`] and [`revoke`] also keep people from getting the rights of this user.
+pub fn scope_of(name: &str) -> Scope {
+    scope().and_key(&users::key(name))
+}
+
 /// Validates a user's name. The error does not quote it, because it may be a token in the wrong place.
 pub fn check_user_name(name: &str) -> Result<(), Rejection> {
     if name.starts_with(TOKEN_PREFIX) {
@@ -111,12 +117,12 @@ pub fn check_user_name(name: &str) -> Result<(), Rejection> {
     }
     let is_valid = name.len() <= MAX_NAME_BYTES
         && name.starts_with(|first: char| first.is_ascii_alphanumeric())
-        && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-@+'".contains(&byte));
+        && name.bytes().all(|byte| byte.is_ascii_alphanumeric() || b"._-@+'#".contains(&byte));
     if is_valid {
         return Ok(());
     }
     Err(Rejection::bad_request(format!(
-        "a name has 1 to {MAX_NAME_BYTES} ASCII letters, digits and the characters . _ - @ + ', and starts with a \
+        "a name has 1 to {MAX_NAME_BYTES} ASCII letters, digits and the characters . _ - @ + ' #, and starts with a \
          letter or a digit"
     )))
 }
@@ -179,7 +185,8 @@ pub fn create(view: &View, request: &NewToken) -> Result<Plan<()>, Rejection> {
         expires_at_ms: request.expires_at_ms,
         extra: Default::default(),
     };
-    let steps = Steps::new().absent(&key).none_written_since(TokenKey::PREFIX, view.revision());
+    let steps = users::check_no_person(view, name, Credential::Token)?;
+    let steps = steps.absent(&key).none_written_since(TokenKey::PREFIX, view.revision());
     Ok(expired.iter().fold(steps, |steps, (key, _)| steps.delete(key)).put(&key, &token).answer(()))
 }
 
@@ -188,7 +195,8 @@ pub fn create(view: &View, request: &NewToken) -> Result<Plan<()>, Rejection> {
 pub fn revoke(view: &View, name: &str, id: Option<&str>) -> Result<Plan<Vec<String>>, Rejection> {
     let mut tokens = of_user(view, name)?;
     tokens.retain(|(key, _)| id.is_none_or(|id| id == key.id));
-    let steps = Steps::new().none_written_since(TokenKey::PREFIX, view.revision());
+    let steps = if tokens.is_empty() { Steps::new() } else { users::reserve(view, name, Credential::Token)? };
+    let steps = steps.none_written_since(TokenKey::PREFIX, view.revision());
     let steps = tokens.iter().fold(steps, |steps, (key, token)| steps.unchanged(key, token).delete(key));
     // A caller may have loaded only the tokens.
     let mut sessions = view.all::<SessionKey>().unwrap_or_default();

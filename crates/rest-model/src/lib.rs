@@ -19,6 +19,7 @@ mod schedules;
 mod sharing;
 mod sso;
 mod state;
+mod store;
 mod targets;
 mod teams;
 mod uploads;
@@ -40,10 +41,13 @@ pub use runs::{Cancelling, ExpiredRun, JobCreator, OutputPaths, QueueStatus, Run
 pub use schedules::{ScheduleDetails, SchedulePreview, ScheduleRequest, ScheduleRow, Schedules};
 pub use sharing::{QuotaRow, Quotas, Reencrypted, SecretRow, Secrets};
 pub use sso::{
-    Exchange, LoginProgress, LoginProof, LoginRequest, LoginStarted, SessionRow, SessionToken, Sessions,
-    SsoSettings,
+    Exchange, LoginProgress, LoginProof, LoginRequest, LoginStarted, People, PersonRow, SessionRow,
+    SessionToken, Sessions, SsoSettings,
 };
 pub use state::StateReport;
+pub use store::{
+    StoreAlarm, StoreEntry, StoreMember, StoreMembers, StorePage, StorePages, StoreRange, StoreRanges,
+};
 pub use targets::ScrapeTarget;
 pub use teams::{TEAM_HEADER, TeamList, TeamRow, Transferred};
 pub use uploads::{Begun, FileList, ListedFile, Missing, MissingFile, Received};

@@ -92,7 +92,7 @@ pub struct SessionToken {
     pub expires_at: u64,
 }
 
-/// The sessions that have not expired.
+/// The sessions that give access.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
 #[non_exhaustive]
 pub struct Sessions {
@@ -107,9 +107,9 @@ pub struct Sessions {
 pub struct SessionRow {
     /// The user's name.
     pub user: String,
-    /// The user's role in the cluster.
+    /// The user's role in the cluster, by the current settings.
     pub role: UserRole,
-    /// The user's groups that were members of a team at the login.
+    /// The groups of the user's latest login that are members of a team.
     pub groups: Vec<String>,
     /// The issuer that has vouched for the user.
     pub issuer: String,
@@ -130,4 +130,27 @@ impl From<records::record::Token> for SessionRow {
             expires_at: token.expires_at_ms.unwrap_or_default(),
         }
     }
+}
+
+/// The people who have signed in, or whom an admin has linked.
+#[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
+#[non_exhaustive]
+pub struct People {
+    /// The people, ordered by name.
+    pub people: Vec<PersonRow>,
+}
+
+/// A user's name, and the account that it is tied to.
+#[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct PersonRow {
+    /// The user's name.
+    pub user: String,
+    /// The provider of the account. Null until the first login under a linked name.
+    pub issuer: Option<String>,
+    /// The provider's id of the account, likewise.
+    pub subject: Option<String>,
+    /// Whether the person may share the name with tokens, certificates and a pipeline.
+    pub linked: bool,
 }

@@ -10,7 +10,8 @@ use tokio::io::{AsyncRead, AsyncWrite};
 use tokio_rustls::TlsConnector;
 
 use crate::identity::{Identity, Role, server_name};
-use crate::source::Tls;
+use crate::material::Trust;
+use crate::source::{Material, Tls};
 use crate::stream::{Peeked, Stream};
 use crate::verify::Verifier;
 
@@ -29,6 +30,13 @@ impl Connector {
     /// A connector without a certificate. It trusts the system's CAs, which it reads at its first handshake.
     pub fn system() -> Self {
         Tls::without_files().connector()
+    }
+
+    /// A connector without a certificate that trusts only these certificates, which may be the server's own.
+    #[doc(hidden)]
+    pub fn trusting(pem: &str) -> Result<Self, String> {
+        let trust = Some(Arc::new(Trust::parse(pem.as_bytes())?));
+        Ok(Tls::in_memory(Material { trust, ..Material::default() }).connector())
     }
 
     /// Rejects a server whose valid certificate `rule` rejects. Replaces an earlier rule.

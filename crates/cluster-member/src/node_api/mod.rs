@@ -14,7 +14,9 @@ pub use self::client::{
     NodeError, NodeResponse,
 };
 pub use self::sources::sources;
-pub use self::state::{StartProblem, StartQuery, StartReport, StateDeletion, StateFailures, StateListing};
+pub use self::state::{
+    OccupancyQuery, StartProblem, StartQuery, StartReport, StateDeletion, StateFailures, StateListing,
+};
 pub use self::verify::{Repair, Verified, VerifiedFile, WHOLE};
 
 /// Response header of a log read: the offset at which the stream currently ends.

@@ -33,6 +33,14 @@ pub struct StateDeletion {
 #[doc(hidden)]
 pub type StateFailures = BTreeMap<String, String>;
 
+/// The request of `POST /state/occupied`, whose response is true if the directory has any file.
+#[doc(hidden)]
+#[derive(Debug, Serialize, Deserialize)]
+pub struct OccupancyQuery {
+    /// The directory of a deployment or a run, relative to the state directory.
+    pub directory: String,
+}
+
 /// The request of `POST /state/start`.
 #[doc(hidden)]
 #[derive(Debug, Serialize, Deserialize)]

@@ -1,6 +1,7 @@
 //! Writes the audit line of a request that is denied or may change state.
 
 use std::net::SocketAddr;
+use std::sync::Arc;
 
 use axum::response::Response;
 use flink_rest::RestError;
@@ -14,8 +15,8 @@ use super::denial::Denial;
 use crate::services::created::Created;
 
 /// The query parameters that are logged. Others may hold program arguments or credentials.
-const LOGGED_PARAMETERS: [&str; 9] =
-    ["allow", "dry-run", "force", "from", "mode", "node", "private", "repair", "role"];
+const LOGGED_PARAMETERS: [&str; 10] =
+    ["allow", "dry-run", "force", "from", "mode", "node", "private", "repair", "role", "subject"];
 
 /// The fields of a request that the audit log records.
 #[derive(Debug, Clone)]
@@ -23,7 +24,7 @@ pub(super) struct AuditedRequest {
     peer: Option<SocketAddr>,
     method: String,
     resource: String,
-    pub caller: Option<Caller>,
+    pub caller: Option<Arc<Caller>>,
 }
 
 impl AuditedRequest {

@@ -2,10 +2,11 @@
 
 use http::HeaderMap;
 use http::header::AUTHORIZATION;
+use records::logins::SessionRights;
 use records::ownership::{Actor, TEAM_PREFIX};
 use records::record::{Token, UserRole};
 use records::tokens::{Secret, TOKEN_PREFIX};
-use tls_kit::{Identity, Role};
+use tls_kit::Role;
 
 use super::denial::Denial;
 use super::policy::Access;
@@ -18,25 +19,46 @@ pub(super) struct Caller {
     pub role: Option<Role>,
     /// When the token expires, in Unix milliseconds. `None` for a certificate.
     pub expires_at_ms: Option<u64>,
-    /// True if a login has created the token.
-    pub is_session: bool,
-    /// The groups that the provider has named at that login.
+    pub kind: CallerKind,
+    /// The groups that the provider has named at the user's latest login.
     pub groups: Vec<String>,
+    /// True for a person whose groups have no role, and who is a viewer only as the member of a team.
+    pub needs_team: bool,
+}
+
+/// What has authenticated a caller.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(super) enum CallerKind {
+    Token,
+    Session,
+    Certificate,
 }
 
 impl Caller {
+    fn new(name: &str, role: Option<Role>, kind: CallerKind) -> Self {
+        Self { name: name.to_owned(), role, expires_at_ms: None, kind, groups: Vec::new(), needs_team: false }
+    }
+
     pub fn of_token(token: &Token) -> Self {
         let role = token.role.as_str().parse().ok();
-        let (is_session, groups) = (token.is_session(), token.groups());
-        Self { name: token.name.clone(), role, expires_at_ms: token.expires_at_ms, is_session, groups }
+        Self { expires_at_ms: token.expires_at_ms, ..Self::new(&token.name, role, CallerKind::Token) }
+    }
+
+    pub fn of_session(name: &str, rights: SessionRights) -> Self {
+        let role = rights.role.unwrap_or(UserRole::Viewer).as_str().parse().ok();
+        Self {
+            expires_at_ms: Some(rights.expires_at_ms),
+            groups: rights.groups,
+            needs_team: rights.role.is_none(),
+            ..Self::new(name, role, CallerKind::Session)
+        }
     }
 
     /// A certificate without a common name gets no role, because all such users would share their objects. Nor does
     /// one whose name is that of a team as an owner.
-    pub fn of_certificate(identity: &Identity) -> Self {
-        let name = identity.common_name.clone();
-        let role = identity.role.filter(|_| !name.is_empty() && !name.starts_with(TEAM_PREFIX));
-        Self { role, name, expires_at_ms: None, is_session: false, groups: Vec::new() }
+    pub fn of_certificate(name: &str, role: Option<Role>) -> Self {
+        let is_user = !name.is_empty() && !name.starts_with(TEAM_PREFIX);
+        Self::new(name, if is_user { role } else { None }, CallerKind::Certificate)
     }
 
     pub fn actor(&self) -> Actor {

@@ -41,6 +41,10 @@ impl Denial {
         Self::unauthorized(&text, INVALID_TOKEN)
     }
 
+    pub fn ended_session(name: &str, cause: &str) -> Self {
+        Self::unauthorized(&format!("the session of user {name} has ended: {cause}"), INVALID_TOKEN)
+    }
+
     /// 503, not 401: a client must not discard a token that may be valid.
     pub fn unverifiable(cause: String) -> Self {
         let text = "cannot verify the token, because this server cannot read the metastore; try again";

@@ -1,7 +1,7 @@
-//! Applies a revocation to requests that are already in flight: waits, downloads and uploads.
+//! Applies a revocation or a withdrawn right to requests that are already in flight: waits, downloads and uploads.
 //!
-//! Data passes only while the token verifies. While the store is unreachable a transfer stalls, and fails only when
-//! the lookup does, so a leader election breaks no upload.
+//! Data passes only while the request would still be admitted. While the store is unreachable a transfer stalls, and
+//! fails only when the lookup does, so a leader election breaks no upload.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -14,38 +14,80 @@ use futures_util::StreamExt as _;
 use futures_util::stream::unfold;
 use parking_lot::Mutex;
 use records::keys::TokenKey;
+use records::ownership::Actor;
+use records::record::UserRole;
 use tls_kit::{RevocationId, Tls};
-use tokio::time::sleep;
+use tokio::time::{Instant, sleep_until};
 
+use super::caller::Caller;
 use super::denial::Denial;
+use super::target::Target;
+use super::teams;
 use super::tokens::TokenCache;
+use crate::state::AppState;
 
-/// How often an idle request verifies its token. Together with the cache's age it stays below one second.
+/// How often a request's rights are checked again. Together with the age of the caches it stays below one second.
 const RECHECK_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The credential on which a request in flight depends.
-#[derive(Clone)]
 pub(super) enum Bearer {
     Token(Arc<TokenCache>, TokenKey),
-    /// The certificate chain for which a ticket was issued. The TLS layer checks that of a connection.
-    Certificate(Tls, Vec<RevocationId>),
+    /// The certificate of the connection, which the TLS layer closes after a revocation.
+    Connection(Arc<Caller>),
+    /// The certificate chain for which a ticket was issued.
+    Chain(Arc<Caller>, Tls, Vec<RevocationId>),
 }
 
 impl Bearer {
-    /// Fails if the credential is no longer valid.
-    pub async fn recheck(&self) -> Result<(), Denial> {
+    /// Returns whom the credential authenticates now.
+    pub async fn caller(&self) -> Result<Arc<Caller>, Denial> {
         match self {
             Self::Token(tokens, key) => tokens.recheck(key).await,
-            Self::Certificate(tls, chain) if chain.iter().any(|id| tls.is_revoked(id)) => {
+            Self::Chain(_, tls, chain) if chain.iter().any(|id| tls.is_revoked(id)) => {
                 Err(Denial::forbidden("the certificate was revoked".to_owned()))
             }
-            Self::Certificate(..) => Ok(()),
+            Self::Connection(caller) | Self::Chain(caller, ..) => Ok(caller.clone()),
         }
     }
+}
 
-    /// Serves a read. `on_abort` is called if the token becomes invalid after the response has started.
+/// A request that was admitted.
+pub(super) struct InFlight {
+    pub app: AppState,
+    pub bearer: Bearer,
+    pub target: Target,
+    /// The caller's role and teams at the admission, with which the handler works.
+    pub role: Option<UserRole>,
+    pub actor: Actor,
+    /// When the last check of the rights started.
+    pub checked_at: Instant,
+}
+
+impl InFlight {
+    /// Fails if the credential is no longer valid, or has lost a right that the request depends on.
+    async fn recheck(&mut self) -> Result<(), Denial> {
+        let (started_at, caller) = (Instant::now(), self.bearer.caller().await?);
+        if started_at < self.checked_at + RECHECK_INTERVAL {
+            return Ok(());
+        }
+        let actor = Box::pin(teams::authorize(&self.app, &caller, &self.target)).await?;
+        let has_lost_a_role = caller.user_role() < self.role
+            || self.actor.teams().any(|(team, role)| !actor.has_team_role(team, role));
+        // The handler of a change or a list has decided by all roles. A wait for changes returns no record.
+        let is_list = self.target.records.is_empty() && self.target.route != "/records/changes";
+        if has_lost_a_role && (self.target.rule.is_change || is_list) {
+            return Err(Denial::forbidden(format!(
+                "user {} has lost a role during this request",
+                caller.name
+            )));
+        }
+        self.checked_at = started_at;
+        Ok(())
+    }
+
+    /// Serves a read. `on_abort` is called if access ends after the response has started.
     pub async fn read(
-        self,
+        mut self,
         request: Request,
         next: Next,
         on_abort: impl FnOnce(Denial) + Send + 'static,
@@ -65,8 +107,8 @@ impl Bearer {
         denial.map_or(Ok(response), Err)
     }
 
-    /// Returns the output of `work` if the token is still valid when it completes.
-    async fn while_valid<T>(&self, work: impl Future<Output = T>) -> Result<T, Denial> {
+    /// Returns the output of `work` if the caller still has access when it completes.
+    async fn while_valid<T>(&mut self, work: impl Future<Output = T>) -> Result<T, Denial> {
         let output = tokio::select! {
             output = work => output,
             denial = self.invalidated() => return Err(denial),
@@ -75,21 +117,21 @@ impl Bearer {
         Ok(output)
     }
 
-    async fn invalidated(&self) -> Denial {
+    async fn invalidated(&mut self) -> Denial {
         loop {
-            sleep(RECHECK_INTERVAL).await;
+            sleep_until(self.checked_at + RECHECK_INTERVAL).await;
             if let Err(denial) = self.recheck().await {
                 return denial;
             }
         }
     }
 
-    /// Ends the body with an error when the token becomes invalid, so that a truncated body never looks complete.
+    /// Ends the body with an error when access ends, so that a truncated body never looks complete.
     fn guard(self, body: Body, on_abort: impl FnOnce(Denial) + Send + 'static) -> Body {
         let chunks = unfold(Some((self, body.into_data_stream(), on_abort)), |state| async move {
-            let (bearer, mut chunks, on_abort) = state?;
-            match bearer.while_valid(chunks.next()).await {
-                Ok(chunk) => Some((chunk?, Some((bearer, chunks, on_abort)))),
+            let (mut request, mut chunks, on_abort) = state?;
+            match request.while_valid(chunks.next()).await {
+                Ok(chunk) => Some((chunk?, Some((request, chunks, on_abort)))),
                 Err(denial) => {
                     let error = axum::Error::new(denial.error.clone());
                     on_abort(denial);

@@ -5,12 +5,14 @@
 
 mod audit;
 mod caller;
+mod certificate_names;
 pub(crate) mod cookie;
 mod denial;
 pub(crate) mod document;
 mod in_flight;
 mod owners;
 mod policy;
+mod target;
 mod teams;
 mod throttle;
 mod tickets;
@@ -20,24 +22,28 @@ use std::net::Ipv4Addr;
 use std::sync::Arc;
 use std::time::Duration;
 
-use axum::extract::{MatchedPath, Request, State};
+use axum::extract::{Request, State};
 use axum::middleware::Next;
 use axum::response::{IntoResponse, Response};
 use flink_rest::RestError;
-use http::StatusCode;
+use http::header::CACHE_CONTROL;
 use http::request::Parts;
+use http::{HeaderValue, StatusCode};
 use process_kit::Shutdown;
 use process_kit::serve::Peer;
 use records::keys::SessionKey;
 use records::record::UserRole;
 use records::tokens::Secret;
 use tls_kit::Tls;
+use tokio::time::Instant;
 
 use self::audit::{AuditedRequest, PendingChange};
-use self::caller::{Caller, take_token};
+use self::caller::{Caller, CallerKind, take_token};
+use self::certificate_names::CertificateNames;
 use self::denial::Denial;
-use self::in_flight::Bearer;
+use self::in_flight::{Bearer, InFlight};
 use self::policy::{Access, Rule};
+use self::target::{Target, route_of};
 use self::throttle::Throttle;
 use self::tokens::TokenCache;
 use crate::error::{ApiError, bad_request, unavailable};
@@ -54,6 +60,7 @@ pub(crate) struct Gate {
     app: AppState,
     tokens: Arc<TokenCache>,
     throttle: Arc<Throttle>,
+    certificate_names: Arc<CertificateNames>,
     /// The files of the REST port, whose CRLs also end tickets.
     tls: Option<Tls>,
 }
@@ -102,7 +109,13 @@ impl Gate {
             shutdown.spawn("owners of Flink jobs", shutdown.token().run_until_cancelled_owned(expiring));
         }
         let tokens = Arc::new(TokenCache::new(app.kv.clone()));
-        Self { tokens, throttle: Arc::new(Throttle::new(app.options.auth_max_failures)), tls, app }
+        Self {
+            tokens,
+            throttle: Arc::new(Throttle::new(app.options.auth_max_failures)),
+            certificate_names: Arc::default(),
+            tls,
+            app,
+        }
     }
 
     /// Returns the gate of the routes that read the last known records. `tokens` has the tokens of the same time.
@@ -141,31 +154,39 @@ impl Gate {
             return Ok(next.run(Request::from_parts(head, body)).await);
         }
         if rule.access == Access::Ticket {
-            return Ok(self.serve_with_ticket(Request::from_parts(head, body), next).await);
+            return Ok(Box::pin(self.serve_with_ticket(Request::from_parts(head, body), rule, next)).await);
         }
         let peer: Peer = head.extensions.get().cloned().unwrap_or_default();
         let mut audit = AuditedRequest::new(&head, peer.address);
         if rule.access == Access::Login {
-            let response = next.run(Request::from_parts(head, body)).await;
+            let mut response = next.run(Request::from_parts(head, body)).await;
+            response.headers_mut().insert(CACHE_CONTROL, HeaderValue::from_static("no-store"));
+            // Even a login that is rejected replaces the user's groups.
+            if response.extensions().get::<LoggedIn>().is_some() || response.status() == StatusCode::FORBIDDEN
+            {
+                self.tokens.clear();
+            }
             return self.audit_login(response, audit, &peer);
         }
         let admitted = self.admit(&mut head, &peer, rule, &mut audit).await;
-        let secret = admitted.inspect_err(|denial| audit.denied(denial))?;
-        let bearer = secret.map(|secret| Bearer::Token(self.tokens.clone(), secret.key()));
+        let in_flight = admitted.inspect_err(|denial| audit.denied(denial))?;
+        let is_about_logins = route_of(&head).is_some_and(|route| route.starts_with("/sso/"));
         let request = Request::from_parts(head, body);
         if rule.is_change {
             let pending = PendingChange::new(audit);
-            let outcome = match bearer {
-                Some(bearer) => bearer.change(request, next).await,
+            let outcome = match in_flight {
+                Some(in_flight) => in_flight.change(request, next).await,
                 None => Ok(next.run(request).await),
             };
             pending.finish(&outcome);
+            if is_about_logins {
+                self.tokens.clear();
+            }
             return outcome;
         }
-        // The TLS layer closes the connection of a revoked certificate.
-        let Some(bearer) = bearer else { return Ok(next.run(request).await) };
+        let Some(in_flight) = in_flight else { return Ok(next.run(request).await) };
         let streaming = audit.clone();
-        let outcome = bearer.read(request, next, move |denial| streaming.denied(&denial)).await;
+        let outcome = in_flight.read(request, next, move |denial| streaming.denied(&denial)).await;
         outcome.inspect_err(|denial| audit.denied(denial))
     }
 
@@ -176,8 +197,8 @@ impl Gate {
         audit: AuditedRequest,
         peer: &Peer,
     ) -> Result<Response, Denial> {
-        if let Some(LoggedIn { identity, issuer, subject }) = response.extensions().get() {
-            let detail = format!("logged in as subject {subject:?} of {issuer}");
+        if let Some(LoggedIn { identity, issuer }) = response.extensions().get() {
+            let detail = format!("logged in as subject {:?} of {issuer}", identity.attested.subject);
             audit.allowed_for(&identity.user, identity.role.as_str(), &detail);
         } else if let Some(error) = response.extensions().get::<RestError>() {
             let denial = self.count_failure(error.clone().into(), peer);
@@ -189,14 +210,16 @@ impl Gate {
         Ok(response)
     }
 
-    /// Authenticates and authorizes a request before its body is read. Returns the token, if the caller used one.
+    /// Authenticates and authorizes a request before its body is read. Returns `None` for the certificate of an admin or
+    /// a process, whose rights end only with the connection.
     async fn admit(
         &self,
         head: &mut Parts,
         peer: &Peer,
-        Rule { access, is_change }: Rule,
+        rule: Rule,
         audit: &mut AuditedRequest,
-    ) -> Result<Option<Secret>, Denial> {
+    ) -> Result<Option<InFlight>, Denial> {
+        let (Rule { access, is_change }, checked_at) = (rule, Instant::now());
         let (header, cookie) = (take_token(&mut head.headers), cookie::take(&mut head.headers));
         let has_cookie = header.is_none() && cookie.is_some();
         let (caller, secret) = self.authenticate(header.or(cookie), peer).await?;
@@ -212,16 +235,18 @@ impl Gate {
             let text = "the path has an empty or dot segment, or a reserved character in a segment";
             return Err(bad_request(text).into());
         }
-        let mut actor = teams::actor_of(&self.app, &caller, head).await.map_err(RestError::from)?;
-        caller.authorize(&actor, access, head.uri.query(), &audit.action())?;
-        teams::check_visible(&self.app, &actor, head).await.map_err(RestError::from)?;
+        let target = Target::of(head, rule, audit.action()).await;
+        let mut actor = teams::authorize(&self.app, &caller, &target).await?;
         if let (Access::Owner(object), true) = (access, actor.is_restricted()) {
             owners::check(&self.app, &actor, object, head).await.map_err(RestError::from)?;
         }
-        if policy::creates(&head.method, route_of(head).unwrap_or_default()) {
+        if target.creates {
             actor = Box::pin(teams::choose(&self.app, actor, head)).await.map_err(RestError::from)?;
         }
-        head.extensions.insert(actor);
+        if caller.kind == CallerKind::Certificate && (target.creates || actor.teams().next().is_some()) {
+            Box::pin(self.certificate_names.reserve(&self.app, &caller.name)).await;
+        }
+        head.extensions.insert(actor.clone());
         if route_of(head) == Some("/flink-clusters/{jobid}")
             && let Some(holder) = tickets::holder(secret.as_ref(), peer)
         {
@@ -229,10 +254,12 @@ impl Gate {
         }
         if let Some(role) = caller.user_role() {
             let (has_token, expires_at_ms) = (secret.is_some(), caller.expires_at_ms);
-            let session =
-                secret.as_ref().filter(|_| caller.is_session).map(|it| SessionKey { id: it.key().id });
+            let session = secret
+                .as_ref()
+                .filter(|_| caller.kind == CallerKind::Session)
+                .map(|it| SessionKey { id: it.key().id });
             head.extensions.insert(User {
-                name: caller.name,
+                name: caller.name.clone(),
                 role,
                 has_cookie,
                 has_token,
@@ -240,7 +267,13 @@ impl Gate {
                 session,
             });
         }
-        Ok(secret)
+        let role = caller.user_role();
+        let bearer = match (secret, role) {
+            (Some(secret), _) => Bearer::Token(self.tokens.clone(), secret.key()),
+            (None, None | Some(UserRole::Admin)) => return Ok(None),
+            (None, Some(_)) => Bearer::Connection(caller),
+        };
+        Ok(Some(InFlight { app: self.app.clone(), bearer, target, role, actor, checked_at }))
     }
 
     /// A token or a membership may have been withdrawn since the store was last read, so it allows only the status of
@@ -259,14 +292,14 @@ impl Gate {
         &self,
         token: Option<Result<Secret, Denial>>,
         peer: &Peer,
-    ) -> Result<(Caller, Option<Secret>), Denial> {
+    ) -> Result<(Arc<Caller>, Option<Secret>), Denial> {
         let denial = match token {
             None => {
                 let identity = peer.identity.as_deref().ok_or_else(Denial::no_credential)?;
-                return Ok((Caller::of_certificate(identity), None));
+                return Ok((Caller::of_certificate(&identity.common_name, identity.role).into(), None));
             }
             Some(Ok(secret)) => match self.tokens.verify(&secret).await {
-                Ok(token) => return Ok((Caller::of_token(&token), Some(secret))),
+                Ok(caller) => return Ok((caller, Some(secret))),
                 Err(denial) => denial,
             },
             Some(Err(denial)) => denial,
@@ -291,8 +324,4 @@ impl Gate {
         let Some(Ok(secret)) = cookie::take(headers) else { return Ok(()) };
         logins::end(&self.app, &SessionKey { id: secret.key().id }).await
     }
-}
-
-fn route_of(head: &Parts) -> Option<&str> {
-    head.extensions.get::<MatchedPath>().map(MatchedPath::as_str)
 }

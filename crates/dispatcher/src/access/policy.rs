@@ -108,7 +108,8 @@ pub(super) fn rule(method: &Method, route: Option<&str>, path: &str) -> Rule {
         | ("POST", Some("/ui/login" | "/ui/logout")) => Some(Access::Open),
         ("GET" | "HEAD", Some("/ui/login/sso" | "/ui/login/callback"))
         | ("POST", Some("/sso/start" | "/sso/finish" | "/sso/exchange")) => Some(Access::Login),
-        ("GET", Some("/sso" | "/sso/sessions")) => Some(Access::Role(UserRole::Admin)),
+        ("GET", Some("/sso" | "/sso/people" | "/sso/sessions" | "/records/members"))
+        | ("POST", Some("/records/ranges")) => Some(Access::Role(UserRole::Admin)),
         ("GET" | "HEAD", Some(route)) if route.starts_with("/ui") => Some(Access::Role(console_role(route))),
         // It changes no record, and would fill the audit log during an outage.
         ("POST", Some("/promises")) => Some(Access::Member),
@@ -148,7 +149,7 @@ fn console_role(route: &str) -> UserRole {
 fn change(method: &Method, route: &str) -> Access {
     match (method.as_str(), route) {
         // Planning runs the JAR's main().
-        ("POST", "/run-async" | "/jars/upload" | "/jars/{jarid}/run" | "/jobs")
+        ("POST", "/run-async" | "/run-preview" | "/jars/upload" | "/jars/{jarid}/run" | "/jobs")
         | ("GET" | "POST", "/jars/{jarid}/plan") => Access::Role(UserRole::Submitter),
         ("DELETE", "/run-async/{triggerid}") => Access::Owner(Object::Run),
         ("DELETE", "/jars/{jarid}") => Access::Owner(Object::Jar),
@@ -201,7 +202,11 @@ pub(super) fn creates(method: &Method, route: &str) -> bool {
         ("PUT", "/deployments/{name}" | "/schedules/{name}" | "/secrets/{name}" | "/icp/{name}/{version}")
             | (
                 "POST",
-                "/run-async" | "/jars/upload" | "/jars/{jarid}/run" | "/icp/{name}/{version}/register"
+                "/run-async"
+                    | "/run-preview"
+                    | "/jars/upload"
+                    | "/jars/{jarid}/run"
+                    | "/icp/{name}/{version}/register"
             )
     ) || uses_session_cluster(method, route)
 }

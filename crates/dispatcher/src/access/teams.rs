@@ -1,119 +1,100 @@
 //! Applies the teams to a request: the user's roles in them, whether the object in the path is private, and which team
 //! gets what the request creates. Handlers filter lists themselves, with [`AppState::visible_to`].
 
-use axum::extract::{FromRequestParts as _, RawPathParams};
-use flink_rest::query::Query;
-use flink_rest::{RestError, upload};
+use flink_rest::RestError;
 use http::StatusCode;
 use http::request::Parts;
 use records::audience::Audience;
-use records::keys::{
-    DeploymentKey, FlinkJobKey, JarKey, JobKey, NameKey, RunKey, RunTokenKey, ScheduleKey, SecretKey,
-    TeamKey, UnitKey,
-};
+use records::keys::{DeploymentKey, NameKey, ScheduleKey, SecretKey, TeamKey, UnitKey};
 use records::ownership::{Actor, Owned as _, OwnedKey, TeamRights, describe_owner, team_owner};
 use records::packages::is_content_named;
 use records::record::UserRole;
 use records::teams::{self, Teams};
-use records::{Scope, TriggerId, UnitId};
+use records::{Scope, UnitId};
 use rest_model::TEAM_HEADER;
 
-use super::caller::Caller;
+use super::caller::{Caller, CallerKind};
+use super::denial::Denial;
 use super::policy::{self, Object};
-use super::route_of;
+use super::target::{NamedRecord, Target, parameters, route_of};
 use crate::error::{ApiError, bad_request, no_session_cluster};
-use crate::params::{job_id_in_path, path_parameter};
+use crate::params::path_parameter;
 use crate::state::{AppState, Freshness};
 
 fn forbidden(text: String) -> ApiError {
     RestError::new(StatusCode::FORBIDDEN, text).into()
 }
 
+/// Returns the caller as an actor, if their current role and teams let them use the route and see its object.
+pub(super) async fn authorize(app: &AppState, caller: &Caller, target: &Target) -> Result<Actor, Denial> {
+    let actor = actor_of(app, caller, target).await.map_err(RestError::from)?;
+    if caller.needs_team && actor.teams().next().is_none() && target.route != "/sso/logout" {
+        return Err(Denial::ended_session(&caller.name, "the user has no role and is in no team"));
+    }
+    caller.authorize(&actor, target.rule.access, target.query.as_deref(), &target.action)?;
+    check_visible(app, &actor.audience(), target).await.map_err(RestError::from)?;
+    Ok(actor)
+}
+
 /// Returns the caller as an actor with their rights in the teams.
-pub(super) async fn actor_of(app: &AppState, caller: &Caller, head: &Parts) -> Result<Actor, ApiError> {
-    let (actor, route) = (caller.actor(), route_of(head).unwrap_or_default());
+async fn actor_of(app: &AppState, caller: &Caller, target: &Target) -> Result<Actor, ApiError> {
+    let (actor, route) = (caller.actor(), target.route.as_str());
     let Some(role) = caller.user_role() else { return Ok(actor) };
     // A provider may let its users choose their names.
-    if route.starts_with("/metrics") && !caller.is_session && app.options.metrics_users.contains(&caller.name)
+    if route.starts_with("/metrics")
+        && caller.kind != CallerKind::Session
+        && app.options.metrics_users.contains(&caller.name)
     {
         return Ok(actor);
     }
-    let teams = match app.cached_teams() {
-        Some(teams) => teams,
+    let rights_in = |teams: &Teams| teams.rights_of(&caller.name, &caller.groups, role);
+    let rights = match app.cached_teams().as_deref().map(rights_in) {
+        // Only a membership depends on the store, so other holders of certificates are served while it is unavailable.
+        Some(rights)
+            if rights.roles.is_empty() || role == UserRole::Admin || accepts_stale_teams(app, target) =>
+        {
+            rights
+        }
+        Some(_) => rights_in(&*app.current_teams().await?),
         // A dispatcher that has never reached the store must still report that.
-        None if route == "/metrics" => {
-            return Ok(actor.with_rights(TeamRights { audience: Audience::NoTeam, ..TeamRights::default() }));
-        }
-        None if role == UserRole::Admin && !policy::creates(&head.method, route) => return Ok(actor),
-        None => {
-            let freshness =
-                Query::parse(head.uri.query()).map_or(Freshness::Linearizable, |it| Freshness::of(&it));
-            app.teams(freshness).await?
-        }
+        None if route == "/metrics" => TeamRights { audience: Audience::NoTeam, ..TeamRights::default() },
+        None if role == UserRole::Admin && !target.creates => return Ok(actor),
+        None => rights_in(&*app.teams(target.freshness()).await?),
     };
-    Ok(actor.with_rights(teams.rights_of(&caller.name, &caller.groups, role)))
+    Ok(actor.with_rights(rights))
 }
 
-/// A malformed path names no object, and gets its error from the handler.
-async fn parameters(head: &mut Parts) -> Option<RawPathParams> {
-    RawPathParams::from_request_parts(head, &()).await.ok()
+/// True if the response is no newer than the watch cache, or is status that may be stale.
+fn accepts_stale_teams(app: &AppState, target: &Target) -> bool {
+    let is_status = !target.rule.is_change && policy::shows_only_status(Some(&target.route));
+    let wants_stale_status = is_status && target.freshness() == Freshness::Stale;
+    app.online.is_some()
+        || target.route == "/metrics"
+        || (wants_stale_status && app.contact.outage_ms().is_some())
 }
 
-/// Fails with 403 if the path names an object of a private team that the actor is not in.
-pub(super) async fn check_visible(app: &AppState, actor: &Actor, head: &mut Parts) -> Result<(), ApiError> {
-    let audience = actor.audience();
-    let object = route_of(head).and_then(policy::object_of).filter(|_| audience.is_limited());
-    let (Some(object), Some(parameters)) = (object, parameters(head).await) else { return Ok(()) };
-    let parameter = |name: &str| path_parameter(&parameters, name);
-    let (name, check) = (parameter("name").to_owned(), Visibility { app, audience: &audience });
-    match object {
-        Object::Job => {
-            let Ok(job) = job_id_in_path(parameter("jobid")) else { return Ok(()) };
-            if !check.of(JobKey::new(&job)).await? {
-                check.of(FlinkJobKey { job }).await?;
+/// Fails with 403 if the path names an object of a private team that the audience lacks.
+async fn check_visible(app: &AppState, audience: &Audience, target: &Target) -> Result<(), ApiError> {
+    if !audience.is_limited() {
+        return Ok(());
+    }
+    for NamedRecord { key, scope, description } in &target.records {
+        let mut view = app.mirror.views().borrow().clone();
+        // The watch cache may not have a new record yet.
+        if view.snapshot().get(key.as_bytes()).is_none() {
+            view = app.fresh(scope.clone()).await?;
+        }
+        match view.snapshot().get(key.as_bytes()) {
+            Some(kv) if audience.hides_value(kv) => {
+                return Err(forbidden(format!(
+                    "{description} belongs to a private team: using it requires the role viewer in that team"
+                )));
             }
+            Some(_) => break,
+            None => {}
         }
-        Object::Run => {
-            let text = [parameter("triggerid"), parameter("trigger")].concat();
-            let Ok(trigger) = text.parse::<TriggerId>() else { return Ok(()) };
-            if !check.of(RunKey::new(&trigger)).await? {
-                check.of(RunTokenKey { trigger }).await?;
-            }
-        }
-        Object::Package | Object::NewPackage => {
-            let Ok(unit) = UnitId::new(&name, parameter("version")) else { return Ok(()) };
-            check.of(UnitKey { unit }).await?;
-        }
-        Object::Jar => drop(check.of(JarKey { jar: upload::jar_id(parameter("jarid")).to_owned() }).await?),
-        Object::Secret => drop(check.of(SecretKey { name }).await?),
-        Object::Deployment => drop(check.of(DeploymentKey { name }).await?),
-        Object::Schedule => drop(check.of(ScheduleKey { name }).await?),
-        Object::Team => {}
     }
     Ok(())
-}
-
-struct Visibility<'a> {
-    app: &'a AppState,
-    audience: &'a Audience,
-}
-
-impl Visibility<'_> {
-    /// Fails if the record is hidden, and otherwise returns whether it exists.
-    async fn of<K: OwnedKey + Send + Sync>(&self, key: K) -> Result<bool, ApiError> {
-        let (text, mut view) = (key.encode(), self.app.mirror.views().borrow().clone());
-        // The watch cache may not have a new record yet.
-        if view.snapshot().get(text.as_bytes()).is_none() {
-            view = self.app.fresh(Scope::default().and_key(&key)).await?;
-        }
-        match view.snapshot().get(text.as_bytes()) {
-            Some(kv) if self.audience.hides_value(kv) => Err(forbidden(format!(
-                "{} belongs to a private team: using it requires the role viewer in that team",
-                key.describe()
-            ))),
-            found => Ok(found.is_some()),
-        }
-    }
 }
 
 /// Returns the actor of a request that creates something, working for the team that the request names. An object that

@@ -1,7 +1,8 @@
-//! Verifies bearer tokens, including those of sessions, against their records in the store.
+//! Verifies bearer tokens, including those of sessions, against their records in the store, and derives the rights of
+//! a session from the current settings.
 //!
-//! A valid token is cached for [`MAX_AGE`] from the start of a linearizable read, which bounds the delay of a
-//! revocation even if the store is unreachable. A miss is never cached, so a new token works at once.
+//! A valid token is cached for [`RIGHTS_MAX_AGE`] from the start of a linearizable read, which bounds the delay of a
+//! revocation or a withdrawn role even if the store is unreachable. A miss is never cached, so a new token works at once.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -14,17 +15,24 @@ use parking_lot::Mutex;
 use records::keys::{SessionKey, TokenKey};
 use records::record::Token;
 use records::tokens::Secret;
+use records::{View, logins};
 use tokio::time::{Instant, timeout};
 
+use super::caller::Caller;
 use super::denial::Denial;
+use crate::limits::RIGHTS_MAX_AGE;
 
-/// How long a token is trusted without reading its record again.
-const MAX_AGE: Duration = Duration::from_millis(500);
 /// How long a lookup waits for the store. It outlasts a leader election.
 const LOOKUP_DEADLINE: Duration = Duration::from_secs(5);
 
 /// A token's record, and when the read of it started. Concurrent requests wait on the lock and share one read.
-type Entry = Arc<tokio::sync::Mutex<Option<(Instant, Arc<Token>)>>>;
+type Entry = Arc<tokio::sync::Mutex<Option<(Instant, Arc<Known>)>>>;
+
+struct Known {
+    token: Token,
+    /// Whom it authenticates, or why its session has ended.
+    caller: Result<Arc<Caller>, Denial>,
+}
 
 /// The tokens that are in use on this dispatcher.
 pub(super) struct TokenCache {
@@ -37,42 +45,45 @@ impl TokenCache {
         Self { kv, entries: Mutex::default() }
     }
 
-    /// Returns the record of a token that is valid now.
-    pub async fn verify(&self, secret: &Secret) -> Result<Arc<Token>, Denial> {
+    /// Returns the caller of a token that is valid now.
+    pub async fn verify(&self, secret: &Secret) -> Result<Arc<Caller>, Denial> {
         self.current(secret.key(), |token| secret.matches(token)).await
     }
 
-    /// Fails if a token that was verified earlier has since been revoked or has expired.
-    pub async fn recheck(&self, key: &TokenKey) -> Result<(), Denial> {
-        self.current(key.clone(), |_| true).await.map(drop)
+    /// Like [`Self::verify`], for a token that was verified earlier.
+    pub async fn recheck(&self, key: &TokenKey) -> Result<Arc<Caller>, Denial> {
+        self.current(key.clone(), |_| true).await
     }
 
-    async fn current(&self, key: TokenKey, matches: impl Fn(&Token) -> bool) -> Result<Arc<Token>, Denial> {
+    /// Makes a change that this dispatcher has committed apply to its next request.
+    pub fn clear(&self) {
+        self.entries.lock().clear();
+    }
+
+    async fn current(&self, key: TokenKey, matches: impl Fn(&Token) -> bool) -> Result<Arc<Caller>, Denial> {
         let found = timeout(LOOKUP_DEADLINE, self.lookup(key)).await;
         let found =
             found.map_err(|_| Denial::unverifiable(format!("no response within {LOOKUP_DEADLINE:?}")))??;
-        let token = found.filter(|token| matches(token)).ok_or_else(Denial::invalid_token)?;
-        match token.expires_at_ms {
-            Some(expiry) if token.is_expired(now_ms()) => Err(Denial::expired_token(&token.name, expiry)),
-            _ => Ok(token),
+        let caller =
+            found.filter(|known| matches(&known.token)).ok_or_else(Denial::invalid_token)?.caller.clone()?;
+        match caller.expires_at_ms {
+            Some(expiry) if expiry <= now_ms() => Err(Denial::expired_token(&caller.name, expiry)),
+            _ => Ok(caller),
         }
     }
 
-    async fn lookup(&self, key: TokenKey) -> Result<Option<Arc<Token>>, Denial> {
+    async fn lookup(&self, key: TokenKey) -> Result<Option<Arc<Known>>, Denial> {
         let requested_at = Instant::now();
         let known = self.entries.lock().get(&key).cloned();
         let entry = known.clone().unwrap_or_default();
         let mut cached = entry.lock().await;
         if let Some((read_at, token)) = &*cached
-            && requested_at.saturating_duration_since(*read_at) < MAX_AGE
+            && requested_at.saturating_duration_since(*read_at) < RIGHTS_MAX_AGE
         {
             return Ok(Some(token.clone()));
         }
         let read_at = Instant::now();
-        let token = match self.read(key.encode()).await? {
-            None => self.read(SessionKey::new(&key.id).encode()).await?,
-            token => token,
-        };
+        let token = self.load(&key).await?.map(Arc::new);
         *cached = token.clone().map(|token| (read_at, token));
         if known.is_none() && token.is_some() {
             let mut entries = self.entries.lock();
@@ -82,16 +93,31 @@ impl TokenCache {
         Ok(token)
     }
 
-    async fn read(&self, key: String) -> Result<Option<Arc<Token>>, Denial> {
+    async fn load(&self, key: &TokenKey) -> Result<Option<Known>, Denial> {
+        if let Some(stored) = self.read(key.encode()).await? {
+            return Ok(Some(Known { caller: Ok(Arc::new(Caller::of_token(&stored))), token: stored.value }));
+        }
+        let Some(session) = self.read(SessionKey::new(&key.id).encode()).await? else { return Ok(None) };
+        let view = View::load(&*self.kv, logins::rights_scope([&session.name])).await;
+        let caller = match logins::rights_of(
+            &view.map_err(|error| Denial::unverifiable(error.to_string()))?,
+            &session,
+        ) {
+            Ok(rights) => Ok(Arc::new(Caller::of_session(&session.name, rights))),
+            Err(cause) => Err(Denial::ended_session(&session.name, cause)),
+        };
+        Ok(Some(Known { token: session.value, caller }))
+    }
+
+    async fn read(&self, key: String) -> Result<Option<Stored<Token>>, Denial> {
         let reply = self.kv.range(RangeRequest::get(key)).await;
         let reply = reply.map_err(|error| Denial::unverifiable(error.to_string()))?;
-        let stored = reply.value.kvs.first().and_then(|kv| Stored::<Token>::read(kv).ok());
-        Ok(stored.map(|stored| Arc::new(stored.value)))
+        Ok(reply.value.kvs.first().and_then(|kv| Stored::read(kv).ok()))
     }
 }
 
 fn is_in_use(entry: &Entry) -> bool {
     entry
         .try_lock()
-        .map_or(true, |cached| cached.as_ref().is_some_and(|(read_at, _)| read_at.elapsed() < MAX_AGE))
+        .map_or(true, |cached| cached.as_ref().is_some_and(|(read_at, _)| read_at.elapsed() < RIGHTS_MAX_AGE))
 }

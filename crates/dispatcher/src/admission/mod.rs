@@ -16,6 +16,7 @@ pub(crate) mod submission;
 pub(crate) mod template;
 pub(crate) mod warnings;
 
+use cluster_member::body::SpooledFile;
 use cluster_member::now_ms;
 use flink_rest::RestError;
 use http::StatusCode;
@@ -26,9 +27,9 @@ use records::ownership::Actor;
 use records::packages::{resolve, sweep_private};
 use records::record::{Capabilities, Jar, JobSpec, PackageRef, RunOptions, StatedRequest};
 use records::runs::{self, Admission, Admitted, Lookup, find_admitted};
-use records::{Class, Failure, JobId, Scope, TriggerId, View, quotas};
+use records::{Class, Failure, JobId, Scope, TriggerId, UnitId, View, quotas};
 
-use crate::admission::program::{private_program, uploaded_program};
+use crate::admission::program::{attached_program, private_program, uploaded_program};
 use crate::admission::settings::{Settings, job_spec};
 use crate::admission::sharing::{Submitter, user_of};
 use crate::admission::start_state::{Directories, StateReader, start_path};
@@ -97,35 +98,21 @@ async fn admit_or_find(
     submission: Submission,
     origin: &Origin<'_>,
 ) -> Result<Accepted, ApiError> {
-    let Origin { actor, options, .. } = *origin;
+    let actor = origin.actor;
     let Submission { trigger, mut stated, jar } = submission;
     let trigger = trigger.unwrap_or_else(|| TriggerId::from_random(rand::random()));
-    let preflight = Preflight::read(app, &trigger, stated.jar_id.as_deref(), actor).await?;
-    stated.jar_digest = match &jar {
-        Some(file) => Some(file.digest.clone()),
-        None => preflight.jar.as_ref().map(|jar| jar.digest.clone()),
-    };
-    // Check ownership before the lookup, whose error would confirm guesses about another user's arguments.
-    actor.check_run(&preflight.view, &trigger).map_err(not_owner)?;
-    if let Some(admitted) = find_admitted(&preflight.view, Lookup::new(&trigger, &stated, options, actor))? {
+    let (preflight, earlier) = look_up(app, &trigger, &mut stated, jar.as_ref(), origin).await?;
+    if let Some(admitted) = earlier {
         app.metrics.run("repeated");
         return Ok(Accepted { trigger, admitted });
     }
-    check_size(&stated)?;
-    app.check_queue(preflight.counted.in_progress)?;
-    app.queue.quota.check(&*app.kv).await.inspect_err(|_| app.metrics.run("limited"))?;
-    // Validate before an attached JAR is stored.
-    let settings = Settings::of(app, &stated, options, jar.as_ref()).await?;
     let submitter = Submitter::new(&preflight.view, actor);
-    submitter.check_resources(options, &settings)?;
-    submitter.check_secrets(app, &stated, options, &settings).await?;
-    if let Some(job) = &stated.job_id {
-        check_stated_id(app, actor, job).await?;
+    let (settings, readable_state) = validate(app, &stated, jar.as_ref(), &preflight, origin).await?;
+    if jar.is_some()
+        && let Some(admitted) = check_waiting(app, &submitter, &trigger, &stated, origin).await?
+    {
+        return Ok(Accepted { trigger, admitted });
     }
-    let readable_state = match start_path(stated.savepoint_path.as_deref(), &settings.configuration) {
-        Some(path) => StateReader::new(app, actor, options, &settings.configuration).check(path).await?,
-        None => Directories::new(),
-    };
     let class_path = resolve_packages(app, stated.packages.as_deref().unwrap_or_default(), actor).await?;
     let program = match &jar {
         Some(file) => private_program(app, &stated, file, actor).await?,
@@ -137,10 +124,8 @@ async fn admit_or_find(
     let admitted = async {
         let _turn =
             if submitter.has_waiting_cap() { Some(app.queue.turn_of(user_of(actor)).await) } else { None };
-        if let Err(error) = submitter.check_waiting(app).await {
-            // The run that fills the quota may be an equal one that was admitted in the meantime.
-            let view = app.fresh(Scope::run(&trigger)).await?;
-            return find_admitted(&view, Lookup::new(&trigger, &stated, options, actor))?.ok_or(error);
+        if let Some(earlier) = check_waiting(app, &submitter, &trigger, &stated, origin).await? {
+            return Ok(earlier);
         }
         match acquire_permit(app, &trigger, &stated, &preflight.counted, origin).await? {
             Queued::Permit(_permit) => commit_admission(app, &trigger, stated, spec, &needs, origin).await,
@@ -154,6 +139,87 @@ async fn admit_or_find(
     let node = &app.options.node_name;
     tracing::info!(%trigger, job = %admitted.job, node, new = admitted.new, "run accepted");
     Ok(Accepted { trigger, admitted })
+}
+
+/// Fails if [`admit`] would, once the packages of `to_upload` exist. It stores nothing.
+pub(crate) async fn preview(
+    app: &AppState,
+    request: AdmissionRequest,
+    to_upload: &[UnitId],
+) -> Result<(), ApiError> {
+    let AdmissionRequest { submission: Submission { trigger, mut stated, jar }, options, actor, hidden } =
+        request;
+    let origin = Origin { actor: &actor, options: &options, hidden };
+    let trigger = trigger.unwrap_or_else(|| TriggerId::from_random(rand::random()));
+    let (preflight, None) = look_up(app, &trigger, &mut stated, jar.as_ref(), &origin).await? else {
+        return Ok(());
+    };
+    validate(app, &stated, jar.as_ref(), &preflight, &origin).await?;
+    template::class_path(app, stated.packages.as_deref().unwrap_or_default(), to_upload, &actor).await?;
+    match &jar {
+        Some(file) => attached_program(&stated, file, None).await?,
+        None => uploaded_program(&stated, preflight.jar.as_ref())?,
+    };
+    Submitter::new(&preflight.view, &actor).check_waiting(app).await
+}
+
+/// Adds the JAR's digest to the request, and finds the equal run that was admitted before.
+async fn look_up(
+    app: &AppState,
+    trigger: &TriggerId,
+    stated: &mut StatedRequest,
+    jar: Option<&SpooledFile>,
+    &Origin { actor, options, .. }: &Origin<'_>,
+) -> Result<(Preflight, Option<Admitted>), ApiError> {
+    let preflight = Preflight::read(app, trigger, stated.jar_id.as_deref(), actor).await?;
+    stated.jar_digest = match jar {
+        Some(file) => Some(file.digest.clone()),
+        None => preflight.jar.as_ref().map(|jar| jar.digest.clone()),
+    };
+    // Check ownership before the lookup, whose error would confirm guesses about another user's arguments.
+    actor.check_run(&preflight.view, trigger).map_err(not_owner)?;
+    let earlier = find_admitted(&preflight.view, Lookup::new(trigger, stated, options, actor))?;
+    Ok((preflight, earlier))
+}
+
+/// Makes the checks that come before an attached JAR is stored. Also returns the state that the job may read.
+async fn validate(
+    app: &AppState,
+    stated: &StatedRequest,
+    jar: Option<&SpooledFile>,
+    preflight: &Preflight,
+    &Origin { actor, options, .. }: &Origin<'_>,
+) -> Result<(Settings, Directories), ApiError> {
+    check_size(stated)?;
+    app.check_queue(preflight.counted.in_progress)?;
+    app.queue.quota.check(&*app.kv).await.inspect_err(|_| app.metrics.run("limited"))?;
+    let settings = Settings::of(app, stated, options, jar).await?;
+    let submitter = Submitter::new(&preflight.view, actor);
+    submitter.check_resources(options, &settings)?;
+    submitter.check_secrets(app, stated, options, &settings).await?;
+    let reader = StateReader::new(app, actor, options, &settings.configuration);
+    if let Some(job) = &stated.job_id {
+        check_stated_id(app, actor, job).await?;
+        reader.check_unused(job).await?;
+    }
+    let readable_state = match start_path(stated.savepoint_path.as_deref(), &settings.configuration) {
+        Some(path) => reader.check(path).await?,
+        None => Directories::new(),
+    };
+    Ok((settings, readable_state))
+}
+
+/// Fails if the submitter's quota of waiting runs is full, unless an equal run was admitted in the meantime.
+async fn check_waiting(
+    app: &AppState,
+    submitter: &Submitter<'_>,
+    trigger: &TriggerId,
+    stated: &StatedRequest,
+    origin: &Origin<'_>,
+) -> Result<Option<Admitted>, ApiError> {
+    let Err(error) = submitter.check_waiting(app).await else { return Ok(None) };
+    let view = app.fresh(Scope::run(trigger)).await?;
+    find_admitted(&view, Lookup::new(trigger, stated, origin.options, origin.actor))?.map(Some).ok_or(error)
 }
 
 /// Rejects with 413 a request that could be admitted but never start, because a later transaction would be too large.

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Duration;
 
-use cluster_member::node_api::{StartProblem, StartQuery, StartReport};
+use cluster_member::node_api::{OccupancyQuery, StartProblem, StartQuery, StartReport};
 use flink_rest::RestError;
 use flink_rest::run_request::SAVEPOINT_KEYS;
 use futures_util::{StreamExt as _, stream};
@@ -17,8 +17,10 @@ use records::jobs::{JobIdPrefix, NEWEST_STATE};
 use records::keys::{DeploymentKey, JobKey};
 use records::ownership::{Actor, Owned as _, TEAM_PREFIX, describe_owner};
 use records::pruning::{Place, is_key};
-use records::record::{Capabilities, Capability, Job, Node, RunOptions};
+use records::record::{Capabilities, Capability, Deployment, Job, Node, RunOptions};
 use records::{JobId, Scope, nodes};
+use serde::de::DeserializeOwned;
+use serde_json::Value;
 use tokio::time::{Instant, timeout_at};
 
 use super::settings::check_dispatchers;
@@ -107,6 +109,35 @@ impl<'a> StateReader<'a> {
         }
     }
 
+    /// Returns whether an earlier deployment or run has left files in a directory, or `None` if no node has a state directory.
+    pub async fn is_occupied(&self, directory: String) -> Result<Option<bool>, ApiError> {
+        let mut nodes = self.candidates(self.options).await?;
+        if nodes.is_empty() {
+            nodes = self.candidates(&RunOptions::default()).await?;
+        }
+        if nodes.is_empty() {
+            return Ok(None);
+        }
+        let query = serde_json::json!(OccupancyQuery { directory: directory.clone() });
+        let reports = ask_all(self.app, nodes, "/state/occupied", &query).await;
+        let reports: Vec<(_, bool)> = reports.map_err(|cause| unchecked(&directory, &cause))?;
+        Ok(Some(reports.iter().any(|(_, is_occupied)| *is_occupied)))
+    }
+
+    /// Fails if a job id that the user has chosen would give the application the state of a run that has expired.
+    pub async fn check_unused(&self, id: &JobId) -> Result<(), ApiError> {
+        let needs_check = self.options.is_application() && self.actor.is_some_and(Actor::is_restricted);
+        if !needs_check || self.read_job(id).await?.is_some() {
+            return Ok(());
+        }
+        if self.is_occupied(format!("runs/{id}")).await? == Some(true) {
+            return Err(
+                bad_request(format!("an earlier job {id} has left state: choose another jobId")).into()
+            );
+        }
+        Ok(())
+    }
+
     async fn authorize(
         &self,
         path: &str,
@@ -173,7 +204,7 @@ impl<'a> StateReader<'a> {
                 Err(format!("belongs to {team}, and only that team's jobs may read it: submit the job for that team"))
             }
             _ if self.actor.is_some_and(vouches) => Ok(()),
-            Some(user) => Err(format!("belongs to user {user}: that user or an admin must name it as the savepoint")),
+            Some(owner) => Err(format!("belongs to {}: that user or an admin must name it as the savepoint", describe_owner(owner))),
             None => Err("has no recorded owner, and the sandbox hides it: an admin must name it as the savepoint, or \
                          share it with job.sandbox.read-paths"
                 .to_owned()),
@@ -213,9 +244,15 @@ impl<'a> StateReader<'a> {
     }
 
     /// A deleted deployment of the same name may have written the directory. The records of its jobs stay for a while.
-    async fn owner_in_deployment(&self, name: &str, directory: &str) -> Result<Option<String>, ApiError> {
+    async fn owner_in_deployment(
+        &self,
+        state_name: &str,
+        directory: &str,
+    ) -> Result<Option<String>, ApiError> {
+        let name = Deployment::name_in(state_name);
         let key = DeploymentKey { name: name.into() };
         let record = self.app.fresh(Scope::default().and_key(&key)).await?.get(&key)?;
+        let record = record.filter(|record| record.keeps_state_in(state_name));
         let mut ids = match job_prefix(directory) {
             Some(prefix) => prefix.find(&*self.app.kv).await?,
             None => Vec::new(),
@@ -225,7 +262,9 @@ impl<'a> StateReader<'a> {
         ids.retain(|id| holder.as_ref().is_none_or(|holder| id.as_str()[16..] != holder.as_str()[16..]));
         for id in ids {
             let job = self.read_job(&id).await?;
-            if let Some(job) = job.filter(|job| job.state_deployment().as_deref() == Some(name)) {
+            if let Some(job) =
+                job.filter(|job| job.state_name().or(job.state_deployment()).as_deref() == Some(state_name))
+            {
                 return Ok(job.owned_by().map(Into::into));
             }
         }
@@ -249,16 +288,16 @@ impl<'a> StateReader<'a> {
     }
 
     /// Returns the nodes that could run the application. Cordoned ones count only if there is no other.
-    async fn candidates(&self) -> Result<Vec<(String, Node)>, ApiError> {
+    async fn candidates(&self, options: &RunOptions) -> Result<Vec<(String, Node)>, ApiError> {
         let mut needed = Capabilities::from(Capability::FLINK_APPLICATIONS);
-        if let Some(line) = &self.options.flink_version {
+        if let Some(line) = &options.flink_version {
             needed.insert_flink(line);
         }
         let view = self.app.fresh(Scope::nodes()).await?;
         let (mut open, mut cordoned) = (Vec::new(), Vec::new());
         for (id, node) in nodes::live_servers(&view)? {
             let labels = node.labels();
-            let has_labels = self.options.require.iter().all(|(key, value)| labels.get(key) == Some(value));
+            let has_labels = options.require.iter().all(|(key, value)| labels.get(key) == Some(value));
             if has_labels && node.capabilities().covers(&needed) {
                 let list = if nodes::is_draining(&view, &id.node)? { &mut cordoned } else { &mut open };
                 list.push((id.node, node.value));
@@ -272,7 +311,7 @@ impl<'a> StateReader<'a> {
         if !self.options.is_application() || !self.is_local(path) {
             return Ok(Vec::new());
         }
-        let nodes = self.candidates().await?;
+        let nodes = self.candidates(self.options).await?;
         // A cluster without authentication has no sandbox by default, so its job can wait for a node.
         if nodes.is_empty() && self.owner.is_some() {
             return Err(unchecked(
@@ -280,45 +319,56 @@ impl<'a> StateReader<'a> {
                 "no node that could run the application is alive; see metactl node list",
             ));
         }
-        let mut calls = Vec::new();
-        for (name, node) in nodes {
-            let address =
-                node.node_address.clone().filter(|_| node.capabilities().contains(Capability::START_STATE));
-            calls.extend(address.map(|address| ask_node(self.app, name, address, path)));
-        }
-        let mut results = stream::iter(calls).buffer_unordered(CONCURRENT_NODES);
-        let (mut reports, mut failure) = (Vec::new(), None);
-        let mut deadline = Instant::now() + NODE_DEADLINE;
-        loop {
-            match timeout_at(deadline, results.next()).await {
-                Ok(Some(Ok(report))) => {
-                    deadline = deadline.min(Instant::now() + STRAGGLER_WAIT);
-                    reports.push(report);
-                }
-                Ok(Some(Err(cause))) => failure = Some(cause),
-                Ok(None) => break,
-                Err(_) => {
-                    failure.get_or_insert(format!("no node has responded within {NODE_DEADLINE:?}"));
-                    break;
-                }
-            }
-        }
-        reports.sort_by(|one, other| one.0.cmp(&other.0));
-        match failure {
-            Some(cause) if reports.is_empty() => Err(unchecked(path, &cause)),
-            _ => Ok(reports),
-        }
+        let query = serde_json::json!(StartQuery { path: path.to_owned() });
+        ask_all(self.app, nodes, "/state/start", &query).await.map_err(|cause| unchecked(path, &cause))
     }
 }
 
-async fn ask_node(
+/// Sends a query to the nodes that know it, and fails if none of them responds.
+async fn ask_all<T: DeserializeOwned>(
+    app: &AppState,
+    nodes: Vec<(String, Node)>,
+    route: &str,
+    query: &Value,
+) -> Result<Vec<(String, T)>, String> {
+    let mut calls = Vec::new();
+    for (name, node) in nodes {
+        let address =
+            node.node_address.clone().filter(|_| node.capabilities().contains(Capability::START_STATE));
+        calls.extend(address.map(|address| ask_node(app, name, address, route, query)));
+    }
+    let mut results = stream::iter(calls).buffer_unordered(CONCURRENT_NODES);
+    let (mut reports, mut failure) = (Vec::new(), None);
+    let mut deadline = Instant::now() + NODE_DEADLINE;
+    loop {
+        match timeout_at(deadline, results.next()).await {
+            Ok(Some(Ok(report))) => {
+                deadline = deadline.min(Instant::now() + STRAGGLER_WAIT);
+                reports.push(report);
+            }
+            Ok(Some(Err(cause))) => failure = Some(cause),
+            Ok(None) => break,
+            Err(_) => {
+                failure.get_or_insert(format!("no node has responded within {NODE_DEADLINE:?}"));
+                break;
+            }
+        }
+    }
+    reports.sort_by(|one, other| one.0.cmp(&other.0));
+    match failure {
+        Some(cause) if reports.is_empty() => Err(cause),
+        _ => Ok(reports),
+    }
+}
+
+async fn ask_node<T: DeserializeOwned>(
     app: &AppState,
     name: String,
     address: String,
-    path: &str,
-) -> Result<(String, StartReport), String> {
-    let body = serde_json::json!(StartQuery { path: path.to_owned() }).to_string().into();
-    let report = match app.nodes.post_json(&address, "/state/start", body).await {
+    route: &str,
+    query: &Value,
+) -> Result<(String, T), String> {
+    let report = match app.nodes.post_json(&address, route, query.to_string().into()).await {
         Err(error) => Err(error.to_string()),
         Ok(response) if response.status == StatusCode::OK => {
             serde_json::from_value(response.body).map_err(|error| error.to_string())

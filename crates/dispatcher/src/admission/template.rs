@@ -85,12 +85,17 @@ pub(crate) fn packages_to_upload(query: &Query) -> Result<Vec<UnitId>, RestError
     if !flag_of(query, "dry-run")? {
         return Err(bad_request("to-upload requires dry-run: create the packages first"));
     }
+    parse_to_upload(list)
+}
+
+/// Parses a list of packages that do not exist yet.
+pub(crate) fn parse_to_upload(list: &str) -> Result<Vec<UnitId>, RestError> {
     let parse = |text: &str| text.trim().parse().map_err(|error| bad_request(format!("to-upload: {error}")));
     list.split(',').map(parse).collect()
 }
 
 /// Resolves the packages, with a placeholder for each of `to_upload`.
-async fn class_path(
+pub(super) async fn class_path(
     app: &AppState,
     stated: &[String],
     to_upload: &[UnitId],

@@ -55,7 +55,9 @@ pub(crate) async fn set(
             bad_request("waiting: expected at least 1, because every run waits until it starts").into()
         );
     }
-    teams::check_exist(&app, [&user]).await?;
+    if app.fresh(quotas::scope(&user)).await?.created_at(&QuotaKey::new(&user))?.is_none() {
+        teams::check_spelling(&app, vec![&user]).await?;
+    }
     app.commit(&quotas::scope(&user), "GET /quotas", |view| quotas::set(view, &user, caps)).await?;
     Ok(respond::empty(StatusCode::OK))
 }

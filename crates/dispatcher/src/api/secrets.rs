@@ -51,7 +51,11 @@ pub(crate) async fn put(
     let users =
         |list: &str| list.split(',').map(str::trim).filter(|user| !user.is_empty()).map(Into::into).collect();
     put.allowed = query.get("allow").map(users);
-    teams::check_exist(&app, put.allowed.iter().flatten()).await?;
+    if let Some(allowed) = &put.allowed {
+        let stored = app.fresh(secrets::scope([&put.name])).await?.readable(&SecretKey::new(&put.name))?;
+        let before = stored.map(|stored| stored.value.allowed).unwrap_or_default();
+        teams::check_spelling(&app, allowed.difference(&before).collect()).await?;
+    }
     put.check_capacity(&app.mirror.views().borrow())?;
     app.commit(&secrets::scope([&put.name]), "GET /secrets", |view| secrets::put(view, &put)).await?;
     Ok(respond::empty(StatusCode::OK))

@@ -5,7 +5,8 @@ use axum::response::Response;
 use flink_rest::{RestError, respond};
 use http::StatusCode;
 use records::ownership::{Actor, TEAM_PREFIX, describe_owner, team_owner};
-use records::record::{Capability, GROUP_PREFIX, Team, UserRole};
+use records::record::{Capability, Team, UserRole};
+use records::rights::{Names, names_scope};
 use records::teams::{self, Teams};
 use records::tokens::check_owner_name;
 use records::{Plan, Rejection, View};
@@ -13,9 +14,10 @@ use rest_model::{ErrorResponse, TeamList, Transferred};
 
 use crate::admission::detached;
 use crate::admission::settings::check_dispatchers;
+use crate::admission::warnings::with_warnings;
 use crate::error::{ApiError, bad_request, not_owner, of_failure};
 use crate::params::{actor_of, flag_of, parameters_of};
-use crate::services::{logins, teams as service};
+use crate::services::teams as service;
 use crate::state::AppState;
 
 /// Fails unless this dispatcher authenticates its users, and every dispatcher enforces teams and accepts sessions.
@@ -67,10 +69,17 @@ pub(crate) async fn put(
     let query = parameters_of(&request, &["private"])?;
     let private = query.get("private").map(|_| flag_of(&query, "private")).transpose()?;
     check_supported(&app, actor_of(&request), "a team").await?;
+    teams::check_name(&name)?;
+    // Version 0.2.0 has deleted teams without this step.
+    if Teams::of(&app.fresh(teams::scope()).await?)?.get(&name).is_none() {
+        service::disallow(&app, &name).await?;
+    }
     commit(&app, |view| teams::put(view, &name, private)).await
 }
 
-/// Deletes a team that owns nothing, and its quota.
+/// Deletes a team that owns nothing.
+///
+/// A later team of its name gets none of its quota, its rights to secrets, its ended runs or their state.
 #[utoipa::path(delete, path = "/teams/{team}", tag = "teams", operation_id = "team_delete",
     params(("team" = String, Path, description = "The team's name")),
     responses((status = 200, description = "The team is deleted", body = Object),
@@ -88,12 +97,14 @@ pub(crate) async fn delete(
             format!("team {name} still owns {owned}: run metactl team transfer OTHER --from team:{name}");
         return Err(Rejection::wrong_state(text).into());
     }
+    Box::pin(service::disown_history(&app, &name)).await?;
+    service::disallow(&app, &name).await?;
     commit(&app, |view| teams::delete(view, &name)).await
 }
 
 /// Gives a user or a group a role in a team.
 ///
-/// The team's admins may call it. A group applies to a user from their next login.
+/// The team's admins may call it. It also applies to the sessions that exist.
 #[utoipa::path(put, path = "/teams/{team}/members/{member}", tag = "teams", operation_id = "team_member_put",
     params(("team" = String, Path, description = "The team's name"),
         ("member" = String, Path, description = "A user's name, or `group:NAME` for a group of the identity provider"),
@@ -107,15 +118,15 @@ pub(crate) async fn put_member(
 ) -> Result<Response, ApiError> {
     let role = parameters_of(&request, &["role"])?.get("role").unwrap_or_default().parse::<UserRole>();
     let role = role.map_err(|rejection| bad_request(format!("role: {rejection}")))?;
-    let lower = member.to_ascii_lowercase();
-    if member != lower
-        && member.contains('@')
-        && !member.starts_with(GROUP_PREFIX)
-        && logins::provider(&app).await?.is_some_and(|provider| provider.user_claim == "email")
+    let view = app.fresh(names_scope([&member])).await?;
+    let (names, is_stored) = (Names::of(&view)?, read(&app, &name).await?.members.contains_key(&member));
+    if let Some(mistake) = names.address_mistake(&member)?
+        && !is_stored
     {
-        return Err(bad_request(format!("a login has its address in lower case: add {lower:?}")).into());
+        return Err(bad_request(mistake).into());
     }
-    commit(&app, |view| teams::set_member(view, &name, &member, Some(role))).await
+    let response = commit(&app, |view| teams::set_member(view, &name, &member, Some(role))).await?;
+    Ok(with_warnings(response, names.member_doubt(&member)?.as_slice()))
 }
 
 /// Removes a user or a group from a team.

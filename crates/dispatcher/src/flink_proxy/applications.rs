@@ -69,7 +69,8 @@ fn not_running(id: &JobId) -> RestError {
 /// Opens the web UI of a Flink application.
 ///
 /// It redirects to a URL that gives read access to this application for one hour, without another credential. The
-/// URL stops working earlier if the caller's token or certificate expires or is revoked.
+/// URL stops working earlier if the caller's token or certificate expires or is revoked, or if the caller may no longer
+/// read the job.
 #[utoipa::path(get, path = "/flink-clusters/{jobid}", tag = "runs", operation_id = "flink_application_ui",
     params(("jobid" = String, Path, description = "The id of the application's job")),
     responses((status = 303, description = "The UI is at `Location`"),

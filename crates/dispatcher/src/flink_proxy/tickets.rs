@@ -37,7 +37,8 @@ pub(crate) fn holder_in_path(path: &str) -> &str {
 }
 
 pub(crate) fn expired() -> RestError {
-    let text = "this link has expired, or its credential was revoked: open /flink-clusters/JOBID again";
+    let text =
+        "this link has expired, or its credential or its right was revoked: open /flink-clusters/JOBID again";
     RestError::new(StatusCode::FORBIDDEN, text)
 }
 

@@ -15,15 +15,15 @@ use oauth2::{
     PkceCodeVerifier, RedirectUrl, RequestTokenError, Scope, StandardDeviceAuthorizationResponse,
     StandardRevocableToken, StandardTokenResponse, TokenResponse as _, TokenUrl,
 };
-use records::logins::{Claims, has_identity};
+use records::logins::{Claims, add_userinfo, has_identity, lacks_verification};
 use records::record::ProviderSettings;
-use reqwest::Url;
+use reqwest::{StatusCode, Url};
 use serde::{Deserialize, Serialize};
 use serde_json::json;
 use tokio::sync::mpsc;
 
-use super::OidcError;
-use super::issuer::{Issuer, Published};
+use super::issuer::{Issuer, Published, check_tls};
+use super::{OidcError, lenient};
 
 /// The secret of one login. Only the browser or the `metactl` that has started the login holds it.
 pub(crate) struct Ticket(String);
@@ -83,9 +83,16 @@ type Protocol<Auth = EndpointSet, Device = EndpointMaybeSet, Token = EndpointSet
     Token,
 >;
 
+/// What a provider has said about a person who has signed in.
+pub(crate) struct SignedIn {
+    pub claims: Claims,
+    /// Why the claims of the userinfo endpoint are missing, if the login can do without them.
+    pub userinfo_error: Option<String>,
+}
+
 /// The outcome of one poll of the device flow.
 pub(crate) enum Polled {
-    Approved(Claims),
+    Approved(SignedIn),
     /// The user has not decided. The provider may ask for a longer interval.
     Pending {
         slow_down: Duration,
@@ -97,12 +104,49 @@ pub(crate) struct Client {
     issuer: Arc<Issuer>,
     published: Arc<Published>,
     settings: ProviderSettings,
-    protocol: Protocol,
+    /// The client with each way in which it can authenticate, the usual one first. A provider lists the ways that it knows,
+    /// but may accept only the one that the client was registered with.
+    protocols: Vec<Protocol>,
+}
+
+/// Returns the `error` of the provider's response.
+fn code_of<T: ErrorResponse + 'static>(error: &RequestTokenError<OidcError, T>) -> serde_json::Value {
+    match error {
+        RequestTokenError::ServerResponse(response) => json!(response)["error"].take(),
+        _ => serde_json::Value::Null,
+    }
+}
+
+/// Sends a request with each of the clients, until the provider accepts its authentication.
+async fn authenticated<'a, T, E: ErrorResponse + 'static, F>(
+    protocols: Vec<&'a Protocol>,
+    send: impl Fn(&'a Protocol) -> F,
+) -> Result<T, OidcError>
+where
+    F: Future<Output = Result<T, RequestTokenError<OidcError, E>>>,
+{
+    let mut first_error = None;
+    for protocol in protocols {
+        match send(protocol).await {
+            Err(error) if code_of(&error) == "invalid_client" => {
+                first_error = first_error.or(Some(of_request(error)))
+            }
+            result => return result.map_err(of_request),
+        }
+    }
+    let cause = first_error.map(|error| error.to_string()).unwrap_or_default();
+    Err(OidcError::Rejected(format!(
+        "{cause}; an admin can check --client-id and --client-secret-name of metactl sso connect"
+    )))
 }
 
 fn of_request<T: ErrorResponse + 'static>(error: RequestTokenError<OidcError, T>) -> OidcError {
+    let is_temporary = code_of(&error) == lenient::NOT_OAUTH;
     match error {
         RequestTokenError::Request(error) => error,
+        RequestTokenError::ServerResponse(error) if is_temporary => {
+            OidcError::Provider(format!("the provider failed: {error}"))
+        }
         RequestTokenError::ServerResponse(error) => {
             OidcError::Rejected(format!("the provider rejected the login: {error}"))
         }
@@ -127,22 +171,26 @@ impl Client {
         let endpoints = metadata.authorization_endpoint.clone().zip(metadata.token_endpoint.clone());
         let (authorization, token) = endpoints
             .ok_or_else(|| OidcError::Provider(format!("{} has no endpoints to sign in at", issuer.url)))?;
+        // The browser opens this endpoint, and every other is checked when it is called.
+        check_tls(&authorization)?;
         let offers =
             |method: &str| metadata.token_endpoint_auth_methods_supported.iter().any(|it| it == method);
         let needs_body = offers("client_secret_post") && !offers("client_secret_basic");
-        let mut protocol = Protocol::<EndpointNotSet, EndpointNotSet, EndpointNotSet>::new(ClientId::new(
+        let protocol = Protocol::<EndpointNotSet, EndpointNotSet, EndpointNotSet>::new(ClientId::new(
             settings.client_id.clone(),
         ))
         .set_auth_uri(AuthUrl::from_url(authorization))
         .set_token_uri(TokenUrl::from_url(token))
         .set_device_authorization_url_option(
             metadata.device_authorization_endpoint.clone().map(DeviceAuthorizationUrl::from_url),
-        )
-        .set_auth_type(if needs_body { AuthType::RequestBody } else { AuthType::BasicAuth });
-        if let Some(secret) = secret {
-            protocol = protocol.set_client_secret(ClientSecret::new(secret));
-        }
-        Ok(Self { issuer, published, settings, protocol })
+        );
+        let protocols =
+            match secret.map(|secret| protocol.clone().set_client_secret(ClientSecret::new(secret))) {
+                None => vec![protocol.set_auth_type(AuthType::RequestBody)],
+                Some(protocol) if needs_body => vec![protocol.set_auth_type(AuthType::RequestBody)],
+                Some(protocol) => vec![protocol.clone(), protocol.set_auth_type(AuthType::RequestBody)],
+            };
+        Ok(Self { issuer, published, settings, protocols })
     }
 
     pub fn settings(&self) -> &ProviderSettings {
@@ -156,8 +204,7 @@ impl Client {
 
     /// Returns the provider's page at which a browser signs in.
     pub fn authorization_url(&self, ticket: &Ticket, redirect: Url) -> String {
-        let request = self
-            .protocol
+        let request = self.protocols[0]
             .authorize_url(|| CsrfToken::new(ticket.state().to_owned()))
             .add_scopes(self.scopes())
             .add_extra_param("nonce", ticket.nonce())
@@ -167,7 +214,12 @@ impl Client {
     }
 
     /// Finishes a login with the query that the provider has sent the browser back with.
-    pub async fn redeem(&self, ticket: &Ticket, redirect: Url, response: &str) -> Result<Claims, OidcError> {
+    pub async fn redeem(
+        &self,
+        ticket: &Ticket,
+        redirect: Url,
+        response: &str,
+    ) -> Result<SignedIn, OidcError> {
         let fields: HashMap<_, _> = form_urlencoded::parse(response.as_bytes()).collect();
         let field = |name: &str| fields.get(name).map(|value| &**value);
         let rejected = |text: &str| Err(OidcError::Rejected(text.to_owned()));
@@ -179,17 +231,19 @@ impl Client {
             return rejected(&format!("the provider rejected the login: {error}{description}"));
         }
         // RFC 9207: another provider's code must not be sent to this one.
-        let expects_issuer = self.published.metadata.authorization_response_iss_parameter_supported;
+        let expects_issuer = self.published.metadata.authorization_response_iss_parameter_supported == true;
         if field("iss").map_or(expects_issuer, |issuer| issuer != self.issuer.url) {
             return rejected(&format!("the response is not from the issuer {}", self.issuer.url));
         }
         let Some(code) = field("code") else { return rejected("the response has no code") };
-        let request = self
-            .protocol
-            .exchange_code(AuthorizationCode::new(code.to_owned()))
-            .set_pkce_verifier(ticket.verifier())
-            .set_redirect_uri(std::borrow::Cow::Owned(RedirectUrl::from_url(redirect)));
-        let tokens = request.request_async(&*self.issuer).await.map_err(of_request)?;
+        let tokens = authenticated(self.protocols.iter().collect(), |protocol| {
+            protocol
+                .exchange_code(AuthorizationCode::new(code.to_owned()))
+                .set_pkce_verifier(ticket.verifier())
+                .set_redirect_uri(std::borrow::Cow::Owned(RedirectUrl::from_url(redirect.clone())))
+                .request_async(&*self.issuer)
+        })
+        .await?;
         self.claims(&tokens, Some(ticket.nonce())).await
     }
 
@@ -198,17 +252,22 @@ impl Client {
         &self,
         ticket: &Ticket,
     ) -> Result<StandardDeviceAuthorizationResponse, OidcError> {
-        let request = self.protocol.exchange_device_code().map_err(|_| {
-            OidcError::Provider(format!(
-                "{} does not offer the device flow: sign in with a browser",
-                self.issuer.url
-            ))
-        })?;
-        let request = request
-            .add_scopes(self.scopes())
-            .add_extra_param("code_challenge", ticket.challenge().as_str().to_owned())
-            .add_extra_param("code_challenge_method", "S256");
-        request.request_async(&*self.issuer).await.map_err(of_request)
+        // Dex reads the client and its secret only from the body, and reports their absence only in the browser.
+        authenticated(self.protocols.iter().rev().collect(), |protocol| async move {
+            let text = format!("{} does not offer the device flow: sign in with a browser", self.issuer.url);
+            let request = protocol
+                .exchange_device_code()
+                .map_err(|_| RequestTokenError::Request(OidcError::Provider(text)))?;
+            let mut request = request
+                .add_scopes(self.scopes())
+                .add_extra_param("code_challenge", ticket.challenge().as_str().to_owned())
+                .add_extra_param("code_challenge_method", "S256");
+            if matches!(protocol.auth_type(), AuthType::BasicAuth) {
+                request = request.add_extra_param("client_id", self.settings.client_id.clone());
+            }
+            request.request_async(&*self.issuer).await
+        })
+        .await
     }
 
     /// Asks the provider once whether the user has approved the device.
@@ -226,19 +285,25 @@ impl Client {
             let _ = waits.send(interval);
             pending()
         };
-        let request = self
-            .protocol
-            .exchange_device_access_token(&started)
-            .add_extra_param("code_verifier", ticket.verifier().into_secret());
+        let request = authenticated(self.protocols.iter().collect(), |protocol| {
+            protocol
+                .exchange_device_access_token(&started)
+                .add_extra_param("code_verifier", ticket.verifier().into_secret())
+                .request_async(&*self.issuer, sleep.clone(), None)
+        });
         let tokens = tokio::select! {
-            tokens = request.request_async(&*self.issuer, sleep, None) => tokens.map_err(of_request)?,
+            tokens = request => tokens?,
             Some(interval) = wait.recv() => return Ok(Polled::Pending { slow_down: interval.saturating_sub(INTERVAL) }),
         };
-        self.claims(&tokens, None).await.map(Polled::Approved)
+        // The code is spent, so the client must not take any error for a temporary one.
+        self.claims(&tokens, None)
+            .await
+            .map(Polled::Approved)
+            .map_err(|error| OidcError::Rejected(error.to_string()))
     }
 
     /// Verifies the ID token, and adds the claims that the provider serves only at its userinfo endpoint.
-    async fn claims(&self, tokens: &Tokens, nonce: Option<&str>) -> Result<Claims, OidcError> {
+    async fn claims(&self, tokens: &Tokens, nonce: Option<&str>) -> Result<SignedIn, OidcError> {
         let rejected = |text: &str| OidcError::Rejected(text.to_owned());
         let token = tokens
             .extra_fields()
@@ -253,16 +318,51 @@ impl Client {
         if claims.get("azp").map_or(has_other_audiences, |party| *party != *self.settings.client_id) {
             return Err(rejected("the token is not valid: it was issued to another client"));
         }
-        let userinfo = self.published.metadata.userinfo_endpoint.as_ref();
-        if let Some(url) = userinfo.filter(|_| !has_identity(&self.settings, &claims)) {
-            let mut more: Claims =
-                self.issuer.get_json(url.as_str(), Some(tokens.access_token().secret())).await?;
-            if more.get("sub") != claims.get("sub") {
-                return Err(rejected("the provider's userinfo describes another user"));
+        let needs_userinfo =
+            !has_identity(&self.settings, &claims) || lacks_verification(&self.settings, &claims);
+        let (Some(url), true) = (&self.published.metadata.userinfo_endpoint, needs_userinfo) else {
+            return Ok(SignedIn { claims, userinfo_error: None });
+        };
+        let (status, cause) = match self.issuer.get(url.as_str(), Some(tokens.access_token().secret())).await
+        {
+            Ok(response) if response.status().is_success() => {
+                add_userinfo(&mut claims, self.parse_userinfo(response.body()).await?)
+                    .map_err(OidcError::Rejected)?;
+                return Ok(SignedIn { claims, userinfo_error: None });
             }
-            more.append(&mut claims);
-            claims = more;
+            Ok(response) => {
+                (Some(response.status()), format!("HTTP status {} from {url}", response.status()))
+            }
+            Err(error) => (None, error.to_string()),
+        };
+        let error = format!("failed to read the provider's userinfo: {cause}");
+        if self.can_do_without_userinfo(&claims, status) {
+            return Ok(SignedIn { claims, userinfo_error: Some(error) });
         }
-        Ok(claims)
+        Err(OidcError::Provider(error))
+    }
+
+    async fn parse_userinfo(&self, body: &[u8]) -> Result<Claims, OidcError> {
+        let text = String::from_utf8_lossy(body);
+        let text = text.trim_start_matches('\u{feff}').trim();
+        if let Ok(claims) = serde_json::from_str(text) {
+            return Ok(claims);
+        }
+        let verified = self.issuer.verify_present_claims(text, &self.settings.client_id).await;
+        verified
+            .map_err(|error| OidcError::Rejected(format!("the provider's userinfo is not JSON, and {error}")))
+    }
+
+    /// A user can provoke a temporary failure, such as a rate limit, so that must not hide that an address is not verified.
+    fn can_do_without_userinfo(&self, claims: &Claims, status: Option<StatusCode>) -> bool {
+        let supported = self.published.metadata.claims_supported.as_array();
+        let marks_addresses = supported.map(|names| names.contains(&"email_verified".into()));
+        // AD FS never accepts the access token of an application there.
+        let is_closed = status == Some(StatusCode::UNAUTHORIZED);
+        match marks_addresses {
+            Some(true) => is_closed && !lacks_verification(&self.settings, claims),
+            Some(false) => is_closed || has_identity(&self.settings, claims),
+            None => is_closed,
+        }
     }
 }

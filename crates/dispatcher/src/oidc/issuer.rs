@@ -7,17 +7,23 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
+use http::header::ACCEPT;
 use oauth2::{AsyncHttpClient, HttpRequest, HttpResponse};
 use parking_lot::Mutex;
-use reqwest::{Certificate, Url};
+use records::record::{ProviderSettings, RuleSettings};
+use reqwest::{StatusCode, Url};
 use serde::Deserialize;
 use serde::de::DeserializeOwned;
 use serde_json::Value;
+use tls_kit::{Connector, Remedy};
 use tokio::sync::Semaphore;
 use tokio::time::{Instant, sleep_until};
 
-use super::OidcError;
+use super::keys::KeySet;
+use super::{OidcError, lenient};
 
+/// The default rules of web application firewalls reject a request without one.
+const USER_AGENT: &str = concat!("metastore/", env!("CARGO_PKG_VERSION"));
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const MAX_RESPONSE_BYTES: usize = 1 << 20;
 /// How long a key that the issuer has withdrawn is still accepted.
@@ -29,23 +35,42 @@ const MAX_REQUESTS: usize = 32;
 /// The cache is emptied at this size, because settings that were replaced stay in it.
 const MAX_ISSUERS: usize = 64;
 
-/// The URL of an issuer, and the CAs of its certificate.
-type Address = (String, Option<String>);
+/// The URL of an issuer, and how its keys are obtained.
+#[derive(Clone, PartialEq, Eq, Hash)]
+pub(crate) struct IssuerAddress {
+    url: String,
+    ca: Option<String>,
+    keys: Option<String>,
+}
+
+impl From<&ProviderSettings> for IssuerAddress {
+    fn from(settings: &ProviderSettings) -> Self {
+        Self { url: settings.issuer.clone(), ca: settings.ca.clone(), keys: None }
+    }
+}
+
+impl From<&RuleSettings> for IssuerAddress {
+    fn from(settings: &RuleSettings) -> Self {
+        Self { url: settings.issuer.clone(), ca: settings.ca.clone(), keys: settings.keys.clone() }
+    }
+}
 
 /// The issuers that logins have used.
 #[derive(Default)]
-pub(crate) struct Issuers(Mutex<HashMap<Address, Arc<Issuer>>>);
+pub(crate) struct Issuers(Mutex<HashMap<IssuerAddress, Arc<Issuer>>>);
 
 impl Issuers {
-    pub fn get(&self, url: &str, ca: Option<&str>) -> Result<Arc<Issuer>, OidcError> {
-        let (mut all, address) = (self.0.lock(), (url.to_owned(), ca.map(str::to_owned)));
+    pub fn get(&self, address: IssuerAddress) -> Result<Arc<Issuer>, OidcError> {
+        let mut all = self.0.lock();
         if let Some(known) = all.get(&address) {
             return Ok(known.clone());
         }
         if all.len() >= MAX_ISSUERS {
             all.clear();
         }
-        Ok(all.entry(address).insert_entry(Arc::new(Issuer::new(url, ca)?)).get().clone())
+        let issuer = Arc::new(Issuer::new(&address)?);
+        all.insert(address, issuer.clone());
+        Ok(issuer)
     }
 }
 
@@ -59,21 +84,17 @@ pub(super) struct Metadata {
     pub device_authorization_endpoint: Option<Url>,
     pub userinfo_endpoint: Option<Url>,
     #[serde(default)]
-    pub authorization_response_iss_parameter_supported: bool,
+    pub authorization_response_iss_parameter_supported: Value,
     #[serde(default)]
-    pub token_endpoint_auth_methods_supported: Vec<String>,
-}
-
-#[derive(Deserialize)]
-struct KeySet {
-    /// They are parsed one by one, so that a key of an unknown type does no harm.
-    keys: Vec<Value>,
+    pub token_endpoint_auth_methods_supported: Vec<Value>,
+    #[serde(default)]
+    pub claims_supported: Value,
 }
 
 /// What an issuer has published.
 pub(super) struct Published {
     pub metadata: Metadata,
-    pub keys: Vec<Value>,
+    keys: Arc<KeySet>,
 }
 
 /// When a download started, and its outcome.
@@ -82,6 +103,7 @@ type Download = (Instant, Result<Arc<Published>, OidcError>);
 /// The client of one issuer.
 pub(crate) struct Issuer {
     pub(super) url: String,
+    stated_keys: Option<Arc<KeySet>>,
     http: reqwest::Client,
     requests: Semaphore,
     last: tokio::sync::Mutex<Option<Download>>,
@@ -93,14 +115,18 @@ pub(crate) fn is_loopback(url: &Url) -> bool {
     host == "localhost" || host.parse().is_ok_and(|address: IpAddr| address.is_loopback())
 }
 
-fn check_tls(url: &Url) -> Result<(), OidcError> {
+pub(super) fn check_tls(url: &Url) -> Result<(), OidcError> {
     if url.scheme() == "https" || (url.scheme() == "http" && is_loopback(url)) {
         return Ok(());
     }
     Err(OidcError::Provider(format!("{url} must use https, unless it is a loopback address")))
 }
 
-fn root_cause(mut error: &dyn Error) -> String {
+fn root_cause(mut error: &(dyn Error + 'static)) -> String {
+    if let Some(text) = tls_kit::explain(error) {
+        let flag = if Remedy::of(error) == Some(Remedy::CaFile) { " with --issuer-ca" } else { "" };
+        return text + flag;
+    }
     while let Some(source) = error.source() {
         error = source;
     }
@@ -108,8 +134,8 @@ fn root_cause(mut error: &dyn Error) -> String {
 }
 
 impl Issuer {
-    /// Validates the URL and the CAs. It sends no request.
-    pub fn new(url: &str, ca: Option<&str>) -> Result<Self, OidcError> {
+    /// Validates the URL, the CAs and the keys. It sends no request.
+    pub fn new(IssuerAddress { url, ca, keys }: &IssuerAddress) -> Result<Self, OidcError> {
         let is_plain = |parsed: &Url| {
             parsed.query().is_none() && parsed.fragment().is_none() && !parsed.authority().contains('@')
         };
@@ -119,34 +145,44 @@ impl Issuer {
             )
         })?;
         check_tls(&parsed)?;
-        let mut builder =
-            reqwest::Client::builder().timeout(REQUEST_TIMEOUT).redirect(reqwest::redirect::Policy::none());
+        let stated_keys = keys
+            .as_deref()
+            .map(KeySet::stated)
+            .transpose()
+            .map_err(|text| OidcError::Provider(text.into()))?;
+        let connector = ca.as_deref().map_or_else(|| Ok(Connector::system()), Connector::trusting);
+        let connector = connector.map_err(|cause| {
+            OidcError::Provider(format!("ca: expected certificates in PEM format: {cause}"))
+        })?;
+        let mut builder = reqwest::Client::builder()
+            .timeout(REQUEST_TIMEOUT)
+            .redirect(reqwest::redirect::Policy::none())
+            .user_agent(USER_AGENT)
+            .tls_backend_preconfigured(connector.config(&[]));
         if is_loopback(&parsed) {
             builder = builder.no_proxy();
         }
-        if let Some(pem) = ca {
-            let certificates =
-                Certificate::from_pem_bundle(pem.as_bytes()).ok().filter(|all| !all.is_empty());
-            let invalid = || OidcError::Provider("ca: expected certificates in PEM format".to_owned());
-            builder = builder.tls_certs_only(certificates.ok_or_else(invalid)?);
-        } else if parsed.scheme() == "http" {
-            // The host may have no CAs.
-            builder = builder.tls_certs_only([]);
-        }
-        let http = builder.build().map_err(|error| {
-            OidcError::Provider(format!("failed to load the CAs for {url}: {}; set ca", root_cause(&error)))
-        })?;
+        let http = builder.build().map_err(|error| OidcError::Provider(root_cause(&error)))?;
         Ok(Self {
-            url: url.to_owned(),
+            url: url.clone(),
+            stated_keys: stated_keys.map(Arc::new),
             http,
             requests: Semaphore::new(MAX_REQUESTS),
             last: Default::default(),
         })
     }
 
-    /// Fails unless the issuer serves its discovery document and its keys.
+    /// Fails unless the issuer's keys can be obtained.
     pub async fn check(&self) -> Result<(), OidcError> {
-        self.published(None).await.map(drop)
+        self.keys(None).await.map(drop)
+    }
+
+    /// Returns the keys that an admin has stated, or else those of [`Self::published`].
+    pub(super) async fn keys(&self, not_before: Option<Instant>) -> Result<Arc<KeySet>, OidcError> {
+        match &self.stated_keys {
+            Some(keys) => Ok(keys.clone()),
+            None => Ok(self.published(not_before).await?.keys.clone()),
+        }
     }
 
     /// Returns what the issuer has published, as of `not_before` or later if that is given.
@@ -170,7 +206,7 @@ impl Issuer {
 
     async fn download(&self) -> Result<Arc<Published>, OidcError> {
         let url = format!("{}/.well-known/openid-configuration", self.url.trim_end_matches('/'));
-        let metadata: Metadata = self.get_json(&url, None).await?;
+        let metadata: Metadata = self.get_json(&url).await?;
         if metadata.issuer != self.url {
             let text = format!(
                 "the provider at {} names the issuer {:?}: set issuer to that",
@@ -178,25 +214,32 @@ impl Issuer {
             );
             return Err(OidcError::Provider(text));
         }
-        // The browser opens this endpoint, and every other is checked when it is called.
-        metadata.authorization_endpoint.iter().try_for_each(check_tls)?;
-        let KeySet { keys } = self.get_json(metadata.jwks_uri.as_str(), None).await?;
+        let keys = Arc::new(self.get_json(metadata.jwks_uri.as_str()).await?);
         Ok(Arc::new(Published { metadata, keys }))
     }
 
-    pub(super) async fn get_json<T: DeserializeOwned>(
-        &self,
-        url: &str,
-        bearer: Option<&str>,
-    ) -> Result<T, OidcError> {
-        let request =
-            bearer.into_iter().fold(self.http.get(url), |request, token| request.bearer_auth(token));
+    async fn get_json<T: DeserializeOwned>(&self, url: &str) -> Result<T, OidcError> {
         let failed = |cause: String| OidcError::Provider(format!("failed to read {url}: {cause}"));
-        let response = self.send(request.build().map_err(|error| failed(root_cause(&error)))?).await?;
-        if !response.status().is_success() {
-            return Err(failed(format!("HTTP status {}", response.status())));
+        let response = self.get(url, None).await?;
+        match response.status() {
+            status @ (StatusCode::UNAUTHORIZED | StatusCode::FORBIDDEN) => Err(failed(format!(
+                "HTTP status {status}; if a CI system does not publish its keys, as Kubernetes by default, pass them to \
+                 metactl sso trust with --issuer-keys"
+            ))),
+            status if !status.is_success() => Err(failed(format!("HTTP status {status}"))),
+            _ => lenient::object(response.body())
+                .and_then(|fields| serde_json::from_value(fields.into()))
+                .map_err(|error| failed(error.to_string())),
         }
-        serde_json::from_slice(response.body()).map_err(|error| failed(error.to_string()))
+    }
+
+    pub(super) async fn get(&self, url: &str, bearer: Option<&str>) -> Result<HttpResponse, OidcError> {
+        let mut request = self.http.get(url).header(ACCEPT, "application/json, */*;q=0.5");
+        if let Some(token) = bearer {
+            request = request.bearer_auth(token);
+        }
+        let failed = |error| OidcError::Provider(format!("failed to call {url}: {}", root_cause(&error)));
+        self.send(request.build().map_err(failed)?).await
     }
 
     async fn send(&self, request: reqwest::Request) -> Result<HttpResponse, OidcError> {
@@ -228,7 +271,9 @@ impl<'c> AsyncHttpClient<'c> for Issuer {
     fn call(&'c self, request: HttpRequest) -> Self::Future {
         Box::pin(async move {
             let request = reqwest::Request::try_from(request);
-            self.send(request.map_err(|error| OidcError::Provider(root_cause(&error)))?).await
+            let response =
+                self.send(request.map_err(|error| OidcError::Provider(root_cause(&error)))?).await?;
+            Ok(lenient::protocol_response(response))
         })
     }
 }

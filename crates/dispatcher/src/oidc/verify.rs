@@ -1,13 +1,13 @@
 //! Verifies a signed token against its issuer's keys.
 
-use jsonwebtoken::errors::ErrorKind;
-use jsonwebtoken::{AlgorithmFamily, DecodingKey, Header, Validation, decode, decode_header};
+use cluster_member::now_ms;
 use records::logins::Claims;
-use serde_json::{Value, json};
+use serde_json::Value;
 use tokio::time::Instant;
 
-use super::OidcError;
-use super::issuer::{Issuer, Published};
+use super::issuer::Issuer;
+use super::keys::{Header, decode};
+use super::{OidcError, lenient};
 
 /// How far the issuer's clock may be from ours.
 const LEEWAY_SECONDS: u64 = 60;
@@ -19,57 +19,58 @@ fn rejected(reason: &str) -> OidcError {
 impl Issuer {
     /// Returns the claims of a token that this issuer has signed for `audience`, and that has not expired.
     pub async fn verify(&self, token: &str, audience: &str) -> Result<Claims, OidcError> {
-        let arrived_at = Instant::now();
-        // With HMAC, anyone who knows a public key could use it as the secret.
-        let header = decode_header(token).ok().filter(|header| header.alg.family() != AlgorithmFamily::Hmac);
-        let header =
-            header.ok_or_else(|| rejected("it is not a JWT, or its algorithm is not RSA, ECDSA or EdDSA"))?;
-        let mut validation = Validation::new(header.alg);
-        validation.set_issuer(&[&self.url]);
-        validation.set_audience(&[audience]);
-        validation.set_required_spec_claims(&["iss", "aud", "exp", "sub"]);
-        validation.leeway = LEEWAY_SECONDS;
-        validation.validate_nbf = true;
+        let claims = self.verify_present_claims(token, audience).await?;
+        match ["iss", "aud", "exp", "sub"].into_iter().find(|name| !claims.contains_key(*name)) {
+            Some(name) => Err(rejected(&format!("it lacks the claim {name}"))),
+            None => Ok(claims),
+        }
+    }
+
+    /// Like [`Self::verify`], but requires no claim, as for signed userinfo.
+    pub(super) async fn verify_present_claims(
+        &self,
+        token: &str,
+        audience: &str,
+    ) -> Result<Claims, OidcError> {
+        let (claims, now) = (self.signed_claims(token).await?, now_ms() / 1000);
+        let violates =
+            |name: &str, is_valid: &dyn Fn(&Value) -> bool| claims.get(name).is_some_and(|it| !is_valid(it));
+        if violates("iss", &|issuer| *issuer == *self.url) {
+            return Err(rejected(&format!("its issuer is not {}, but {}", self.url, claims["iss"])));
+        }
+        if violates("aud", &|found| {
+            found == audience || found.as_array().is_some_and(|all| all.contains(&audience.into()))
+        }) {
+            return Err(rejected(&format!("its audience is not {audience:?}")));
+        }
+        if violates("exp", &|end| {
+            lenient::seconds(end).is_some_and(|end| now <= end.saturating_add(LEEWAY_SECONDS))
+        }) {
+            return Err(rejected("it has expired, or a clock is wrong"));
+        }
+        if violates("nbf", &|start| {
+            lenient::seconds(start).is_some_and(|start| start <= now + LEEWAY_SECONDS)
+        }) {
+            return Err(rejected("its time has not begun, or a clock is wrong"));
+        }
+        Ok(claims)
+    }
+
+    async fn signed_claims(&self, token: &str) -> Result<Claims, OidcError> {
+        let parse = || {
+            let (message, signature) = token.rsplit_once('.')?;
+            let (header, payload) = message.split_once('.')?;
+            Some((Header::parse(header)?, message, decode(signature)?, decode(payload)?))
+        };
+        let (header, message, signature, payload) = parse()
+            .ok_or_else(|| rejected("it is not a signed JWT, or its algorithm is not RSA, ECDSA or EdDSA"))?;
         // The issuer may have rotated its keys since they were downloaded.
-        for not_before in [None, Some(arrived_at)] {
-            let published = self.published(not_before).await?;
-            for key in candidates(&published, &header) {
-                return Err(
-                    match decode::<Claims>(token, &key, &validation).map_err(|error| error.into_kind()) {
-                        Ok(verified) => return Ok(verified.claims),
-                        Err(ErrorKind::InvalidIssuer) => rejected(&format!("its issuer is not {}", self.url)),
-                        Err(ErrorKind::InvalidAudience) => {
-                            rejected(&format!("its audience is not {audience:?}"))
-                        }
-                        Err(ErrorKind::ExpiredSignature) => rejected("it has expired, or a clock is wrong"),
-                        Err(ErrorKind::ImmatureSignature) => {
-                            rejected("its time has not begun, or a clock is wrong")
-                        }
-                        Err(ErrorKind::MissingRequiredClaim(name)) => {
-                            rejected(&format!("it lacks the claim {name}"))
-                        }
-                        Err(_) => continue,
-                    },
-                );
+        for not_before in [None, Some(Instant::now())] {
+            if self.keys(not_before).await?.has_signed(&header, message, &signature) {
+                return serde_json::from_slice(&payload)
+                    .map_err(|_| rejected("its claims are not a JSON object"));
             }
         }
         Err(rejected(&format!("no key of {} has signed it", self.url)))
     }
-}
-
-/// Returns the issuer's signing keys that fit a token's key id and algorithm.
-fn candidates(published: &Published, header: &Header) -> Vec<DecodingKey> {
-    let fits = |key: &&Value| {
-        let allows =
-            |field: &str, wanted: Value| key[field].is_null() || wanted.is_null() || key[field] == wanted;
-        allows("use", json!("sig")) && allows("kid", json!(header.kid)) && allows("alg", json!(header.alg))
-    };
-    let parse = |key: &Value| DecodingKey::from_jwk(&serde_json::from_value(key.clone()).ok()?).ok();
-    published
-        .keys
-        .iter()
-        .filter(fits)
-        .filter_map(parse)
-        .filter(|key| key.family() == header.alg.family())
-        .collect()
 }

@@ -120,6 +120,7 @@ fn record(options: &DispatcherOptions, advertised: &str) -> Node {
         Capability::AUTOSCALING,
         Capability::TEAMS,
         Capability::START_STATE,
+        Capability::IDENTITIES,
     ] {
         node.advertise(capability);
     }

@@ -5,19 +5,21 @@ use std::time::Duration;
 use cluster_member::now_ms;
 use flink_rest::RestError;
 use http::StatusCode;
-use records::keys::{LoginRuleKey, SecretKey, SessionKey};
-use records::logins::{self, Claims, Identity, NewSession, provider_key};
-use records::record::{ProviderSettings, TimeLimit};
+use meta_client::TypedKey as _;
+use meta_types::KeyRange;
+use records::keys::{LoginRuleKey, LoginUserKey, SecretKey, SessionKey};
+use records::logins::{self, Account, Identity, MAX_PEOPLE, NewSession, provider_key};
+use records::record::{LoginUser, ProviderSettings, TimeLimit};
 use records::secrets::Cipher as _;
-use records::teams::{self, Teams};
 use records::tokens::{Secret, check_user_name};
-use records::{Rejection, Scope, Steps};
-use rest_model::SessionToken;
+use records::{Rejection, Scope, Steps, users};
+use rest_model::{People, PersonRow, SessionToken};
 
-use crate::error::ApiError;
-use crate::oidc::{Client, OidcError};
+use crate::error::{ApiError, unavailable};
+use crate::oidc::{Client, OidcError, SignedIn};
+use crate::state::reader::StoreReader;
 use crate::state::secret_keys::SecretKeys;
-use crate::state::{AppState, with_deadline};
+use crate::state::{AppState, Freshness, with_deadline};
 
 /// An expired session stays this long, so that its user learns that it has expired.
 const LINGER: Duration = Duration::from_secs(3600);
@@ -27,8 +29,6 @@ const LINGER: Duration = Duration::from_secs(3600);
 pub(crate) struct LoggedIn {
     pub identity: Identity,
     pub issuer: String,
-    /// The issuer's own id of the user.
-    pub subject: String,
 }
 
 /// A new session.
@@ -78,7 +78,7 @@ pub(crate) async fn client_of(app: &AppState, settings: ProviderSettings) -> Res
         Some(name) => Some(client_secret(app, name).await?),
         None => None,
     };
-    let issuer = app.issuers.get(&settings.issuer, settings.ca.as_deref())?;
+    let issuer = app.issuers.get((&settings).into())?;
     Ok(Client::new(issuer, settings, secret).await?)
 }
 
@@ -94,10 +94,42 @@ async fn client_secret(app: &AppState, name: &String) -> Result<String, ApiError
 }
 
 /// Creates the session of a person whom the provider has signed in.
-pub(crate) async fn of_person(app: &AppState, client: &Client, claims: &Claims) -> Result<Login, ApiError> {
-    let (settings, teams) = (client.settings(), Teams::of(&app.fresh(teams::scope()).await?)?);
-    let identity = logins::identify(settings, claims, &teams).map_err(OidcError::Rejected)?;
-    create(app, identity, (&settings.issuer, claims), settings.session_ttl).await
+pub(crate) async fn of_person(app: &AppState, client: &Client, person: &SignedIn) -> Result<Login, ApiError> {
+    let settings = client.settings();
+    let rejected = |text: String| {
+        OidcError::Rejected(
+            person.userinfo_error.as_ref().map_or(text.clone(), |cause| format!("{text}; {cause}")),
+        )
+    };
+    let account = logins::identify(settings, &person.claims).map_err(rejected)?;
+    let account = Account { name: spelling(app, &account.name).await?, ..account };
+    let scope = logins::login_scope(&account.name);
+    let outcome =
+        app.commit(&scope, "a new login", |view| logins::record_login(view, settings, &account)).await?;
+    create(app, outcome.map_err(rejected)?, &settings.issuer, settings.session_ttl).await
+}
+
+/// Returns the user's name for a name as the provider has spelt it.
+async fn spelling(app: &AppState, name: &str) -> Result<String, ApiError> {
+    let (view, count) =
+        app.view_and_count(users::scope(name), KeyRange::prefix(LoginUserKey::PREFIX)).await?;
+    if let Some(person) = view.get(&users::key(name))?.and_then(|user| user.value.person) {
+        return Ok(person.name);
+    }
+    if count >= MAX_PEOPLE {
+        let text = format!(
+            "the cluster has its limit of {MAX_PEOPLE} users: an admin removes some with metactl sso forget"
+        );
+        return Err(Rejection::wrong_state(text).into());
+    }
+    if users::key(name).name == name {
+        return Ok(name.to_owned());
+    }
+    let cache = app.mirror.view_at(view.revision()).await;
+    Ok(logins::first_spelling(
+        &cache.ok_or_else(|| unavailable("this dispatcher has not loaded the records yet"))?,
+        name,
+    )?)
 }
 
 /// Creates a session of `user` if their rule accepts the token.
@@ -108,18 +140,13 @@ pub(crate) async fn of_pipeline(app: &AppState, user: &String, token: &str) -> R
     let missing =
         || OidcError::Rejected(format!("user {user} has no rule: an admin adds one with metactl sso trust"));
     let settings = rule.ok_or_else(missing)?.value.settings;
-    let issuer = app.issuers.get(&settings.issuer, settings.ca.as_deref())?;
+    let issuer = app.issuers.get((&settings).into())?;
     let claims = issuer.verify(token, &settings.audience).await?;
     let identity = logins::identify_by_rule(user, &settings, &claims).map_err(OidcError::Rejected)?;
-    create(app, identity, (&settings.issuer, &claims), settings.session_ttl).await
+    create(app, identity, &settings.issuer, settings.session_ttl).await
 }
 
-async fn create(
-    app: &AppState,
-    identity: Identity,
-    (issuer, claims): (&str, &Claims),
-    ttl: TimeLimit,
-) -> Result<Login, ApiError> {
+async fn create(app: &AppState, identity: Identity, issuer: &str, ttl: TimeLimit) -> Result<Login, ApiError> {
     let lease = with_deadline(app.kv.lease_grant(0, Duration::from_millis(ttl.millis()) + LINGER)).await?.id;
     let (secret, now_ms) = (Secret::from_random(rand::random()), now_ms());
     let request = NewSession {
@@ -133,8 +160,7 @@ async fn create(
     app.commit(&logins::sessions_scope(), "a new login", |view| logins::create_session(view, &request))
         .await?;
     let NewSession { secret, identity, issuer, expires_at_ms, .. } = request;
-    let subject = claims.get("sub").and_then(|subject| subject.as_str()).unwrap_or_default().to_owned();
-    Ok(Login { secret, expires_at_ms, user: LoggedIn { identity, issuer, subject } })
+    Ok(Login { secret, expires_at_ms, user: LoggedIn { identity, issuer } })
 }
 
 /// Ends one session, if it exists.
@@ -144,4 +170,19 @@ pub(crate) async fn end(app: &AppState, key: &SessionKey) -> Result<(), ApiError
         Ok(Steps::new().when(exists, |steps| steps.delete(key)).answer(()))
     })
     .await
+}
+
+/// Lists the people who have signed in or are linked.
+pub(crate) async fn people(app: &AppState) -> Result<People, ApiError> {
+    let row = |key: LoginUserKey, user: &LoginUser| {
+        let (person, mut row) = (user.person.as_ref(), PersonRow::default());
+        row.user = person.map_or(key.name, |person| person.name.clone());
+        row.issuer = person.map(|person| person.issuer.clone());
+        row.subject = person.map(|person| person.subject.clone());
+        row.linked = user.linked;
+        (person.is_some() || user.linked).then_some(row)
+    };
+    let mut list = People::default();
+    list.people = records::teams::find(&StoreReader::new(app, Freshness::Linearizable), row).await?;
+    Ok(list)
 }

@@ -50,8 +50,9 @@ impl<'a> Inventory<'a> {
         report.warnings = uncovered(&visible, &self.selection)?;
         if self.app.audience.is_limited() {
             // The state of a deleted deployment or an ended job may be a private team's.
-            let is_known = |place: Place<'_>| visible.snapshot().get(place.owner_key().as_bytes()).is_some();
-            report.entries.retain(|row| Place::of(&row.path).is_some_and(is_known));
+            report
+                .entries
+                .retain(|row| Place::of(&row.path).is_some_and(|place| place.has_owner_in(&visible)));
         }
         Ok(report)
     }

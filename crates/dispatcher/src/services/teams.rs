@@ -1,4 +1,4 @@
-//! Lists the teams, hands records to a team, and finds what a team still owns.
+//! Lists the teams, hands records to a team, and finds and clears what a team still has.
 
 use std::collections::BTreeSet;
 
@@ -7,14 +7,15 @@ use records::keys::{
     DeploymentKey, FlinkJobKey, JarKey, JobKey, NameKey, RunKey, RunTokenKey, ScheduleKey, SecretGrantKey,
     SecretKey, UnitKey,
 };
-use records::ownership::{Actor, Owned, OwnedKey, TEAM_PREFIX, Transferable};
-use records::record::{Job, Secret};
+use records::ownership::{Actor, Owned, OwnedKey, TEAM_PREFIX, Transferable, job_scope, team_owner};
+use records::record::{Job, Secret, TaskManager, UnitOrigin};
+use records::rights::{Names, names_scope};
 use records::secrets::original_name;
 use records::teams::{self, Teams, Transfer, find};
-use records::{Plan, Rejection, Scope, View};
+use records::{JobId, Plan, Rejection, Scope, View};
 use rest_model::{TeamList, TeamRow, Transferred};
 
-use crate::error::{ApiError, not_owner, of_failure};
+use crate::error::{ApiError, bad_request, not_owner, of_failure};
 use crate::state::reader::StoreReader;
 use crate::state::{AppState, Freshness};
 
@@ -50,6 +51,26 @@ pub(crate) async fn check_exist(
     for name in names {
         teams::check_name(name)?;
         all.get(name).ok_or_else(|| teams::missing(name))?;
+    }
+    Ok(())
+}
+
+/// Like [`check_exist`], and also fails for a name that was meant for a team or has the wrong capitals.
+pub(crate) async fn check_spelling(app: &AppState, owners: Vec<&String>) -> Result<(), ApiError> {
+    check_exist(app, owners.clone()).await?;
+    // Without teams and addresses, nothing can be misspelt.
+    if app
+        .cached_teams()
+        .is_some_and(|all| owners.iter().all(|name| all.get(name).is_none() && !name.contains('@')))
+    {
+        return Ok(());
+    }
+    for batch in owners.chunks(BATCH) {
+        let view = app.fresh(names_scope(batch.to_vec())).await?;
+        let names = Names::of(&view)?;
+        for owner in batch {
+            names.owner_mistake(owner)?.map_or(Ok(()), |mistake| Err(bad_request(mistake)))?;
+        }
     }
     Ok(())
 }
@@ -93,12 +114,7 @@ pub(crate) async fn transfer(
 ) -> Result<Transferred, ApiError> {
     let transfer =
         &Transfer::new(&app.fresh(Transfer::scope()).await?, from, team, actor).map_err(not_owner)?;
-    let mut run = Run {
-        app,
-        transfer,
-        reader: StoreReader::new(app, Freshness::Linearizable),
-        done: Transferred::default(),
-    };
+    let mut run = Run::new(app, transfer);
     let shared =
         find(&run.reader, |key: SecretKey, secret| transfer.shares(&key, secret).then_some(key)).await?;
     run.commit(&shared, Scope::and_key, |view, keys| transfer.share(view, keys)).await?;
@@ -115,6 +131,9 @@ pub(crate) async fn transfer(
             break;
         }
     }
+    let grants =
+        find(&run.reader, |key: SecretGrantKey, grant| transfer.takes_grant(grant).then_some(key)).await?;
+    run.commit(&grants, Scope::and_key, |view, keys| transfer.hand_over_grants(view, keys)).await?;
 
     let is_own = |key: &SecretKey, secret: &Secret| {
         transfer.takes_secret(key, secret) && original_name(&key.name) == key.name
@@ -125,6 +144,52 @@ pub(crate) async fn transfer(
     Ok(run.done)
 }
 
+/// Hands a job to a team, with its run, its TaskManagers and the JAR that was sent with it. It keeps its secrets.
+pub(crate) async fn hand_over_job(app: &AppState, id: &JobId, team: &str) -> Result<(), ApiError> {
+    let transfer = &Transfer::to_team(team);
+    let run = Run::new(app, transfer);
+    // From this write on, new TaskManagers belong to the team.
+    run.hand_over_keys(&[JobKey::new(id)], |_, job| job.team().is_none()).await?;
+    run.hand_over_keys(&[FlinkJobKey::new(id)], |_, job| job.team().is_none()).await?;
+    let job = app.fresh(job_scope(id)).await?.get(&JobKey::new(id))?;
+    let Some(job) = job.filter(|job| job.team() == Some(team)) else { return Ok(()) };
+    let numbers = 1..=job.application().map_or(0, |application| application.last_number);
+    let task_managers: Vec<_> =
+        numbers.map(|number| JobKey { job: TaskManager::job_id(id, number) }).collect();
+    run.hand_over_keys(&task_managers, |_, _| true).await?;
+    run.hand_over_keys(&[RunKey::new(&job.trigger)], |_, run| run.job == *id).await?;
+    run.hand_over_keys(&[RunTokenKey::new(&job.trigger)], |_, token| token.job == *id).await?;
+    // The runs of a schedule share their JAR.
+    let (program, is_scheduled) = (&job.spec.program.unit, job.labels().contains_key("schedule"));
+    let package = app
+        .fresh(Scope::default().and_key(&UnitKey::new(program)))
+        .await?
+        .readable(&UnitKey::new(program))?;
+    if !is_scheduled && package.is_some_and(|package| package.origin == UnitOrigin::Private) {
+        run.hand_over_keys(&[NameKey::of(&program.name)], |_, _| true).await?;
+        run.hand_over_keys(&[UnitKey::new(program)], |_, _| true).await?;
+    }
+    Ok(())
+}
+
+/// Takes the ended runs from a team that is about to be deleted. Only admins then read their arguments and their state.
+pub(crate) async fn disown_history(app: &AppState, team: &str) -> Result<(), ApiError> {
+    let transfer = &Transfer::from_deleted(team);
+    let mut run = Run::new(app, transfer);
+    run.hand_over::<NameKey>("", |_, record| transfer.takes(record)).await?;
+    run.hand_over::<FlinkJobKey>("", |_, record| transfer.takes(record)).await?;
+    Box::pin(run.hand_over_runs()).await.map(drop)
+}
+
+/// Takes a team off the lists of those who may use a secret.
+pub(crate) async fn disallow(app: &AppState, team: &str) -> Result<(), ApiError> {
+    let (transfer, owner) = (&Transfer::from_deleted(team), team_owner(team));
+    let run = Run::new(app, transfer);
+    let keys =
+        find(&run.reader, |key: SecretKey, secret| secret.allowed.contains(&owner).then_some(key)).await?;
+    run.commit(&keys, Scope::and_key, |view, keys| teams::disallow(view, keys, team)).await
+}
+
 /// A transfer in progress.
 struct Run<'a> {
     app: &'a AppState,
@@ -133,7 +198,16 @@ struct Run<'a> {
     done: Transferred,
 }
 
-impl Run<'_> {
+impl<'a> Run<'a> {
+    fn new(app: &'a AppState, transfer: &'a Transfer) -> Self {
+        Self {
+            app,
+            transfer,
+            reader: StoreReader::new(app, Freshness::Linearizable),
+            done: Transferred::default(),
+        }
+    }
+
     /// A kind without a name only accompanies another.
     fn count(&mut self, kind: &str, moved: usize) {
         if moved > 0 && !kind.is_empty() {
@@ -163,9 +237,17 @@ impl Run<'_> {
         takes: impl Fn(&K, &K::Value) -> bool + Send + Sync,
     ) -> Result<(), ApiError> {
         let keys = find(&self.reader, |key: K, record| takes(&key, record).then_some(key)).await?;
-        self.commit(&keys, Scope::and_key, |view, keys| self.transfer.hand_over(view, keys, &takes)).await?;
+        self.hand_over_keys(&keys, takes).await?;
         self.count(kind, keys.len());
         Ok(())
+    }
+
+    async fn hand_over_keys<K: TypedKey<Value: Transferable> + Send + Sync>(
+        &self,
+        keys: &[K],
+        takes: impl Fn(&K, &K::Value) -> bool + Send + Sync,
+    ) -> Result<(), ApiError> {
+        self.commit(keys, Scope::and_key, |view, keys| self.transfer.hand_over(view, keys, &takes)).await
     }
 
     /// Commits `planner` for each batch of the keys, until it has nothing left to write.
@@ -175,15 +257,20 @@ impl Run<'_> {
         select: fn(Scope, &K) -> Scope,
         planner: impl Fn(&View, &[K]) -> Result<Plan<()>, Rejection> + Send + Sync,
     ) -> Result<(), ApiError> {
+        let mut last_write = 0;
         for batch in keys.chunks(BATCH) {
             let scope = batch.iter().fold(Scope::default(), select);
             loop {
                 let done = self.app.carry(&scope, |view| planner(view, batch)).await;
-                if !done.map_err(|failure| of_failure(failure, "by repeating the transfer"))?.wrote {
+                let done = done.map_err(|failure| of_failure(failure, "by repeating the request"))?;
+                if !done.wrote {
                     break;
                 }
+                last_write = done.revision;
             }
         }
+        // Access control reads the owners from the watch cache.
+        self.app.mirror.view_at(last_write).await;
         Ok(())
     }
 }

@@ -4,22 +4,29 @@ use std::sync::Arc;
 
 use axum::http::Extensions;
 use meta_client::TypedKey as _;
+use meta_types::{KeyValue, RangeRequest};
 use parking_lot::Mutex;
 use records::View;
 use records::keys::TeamKey;
 use records::ownership::Actor;
 use records::teams::{self, Teams};
+use tokio::time::Instant;
 
-use super::{AppState, Freshness};
+use super::{AppState, Freshness, with_deadline};
 use crate::error::ApiError;
+use crate::limits::RIGHTS_MAX_AGE;
 
-/// The teams, and the view that they were parsed from.
 #[derive(Default)]
-pub(crate) struct TeamCache(Mutex<(View, Arc<Teams>)>);
+pub(crate) struct TeamCache {
+    /// The teams, and the view that they were parsed from.
+    parsed: Mutex<(View, Arc<Teams>)>,
+    /// The start of the last read which showed that the watch cache had the store's teams. Requests share that read.
+    confirmed_at: tokio::sync::Mutex<Option<Instant>>,
+}
 
 impl TeamCache {
     fn at(&self, view: View) -> Option<Arc<Teams>> {
-        let mut cached = self.0.lock();
+        let mut cached = self.parsed.lock();
         if !view.snapshot().differences(cached.0.snapshot(), TeamKey::PREFIX.as_bytes()).is_empty() {
             cached.1 = Arc::new(Teams::of(&view).ok()?);
         }
@@ -42,6 +49,32 @@ impl AppState {
             Some(teams) => Ok(teams),
             None => Ok(Arc::new(Teams::of(&self.view(teams::scope(), freshness).await?)?)),
         }
+    }
+
+    /// Returns teams that are at most [`RIGHTS_MAX_AGE`] old, even if the watch has stalled.
+    pub(crate) async fn current_teams(&self) -> Result<Arc<Teams>, ApiError> {
+        let requested_at = Instant::now();
+        let confirm = async {
+            let mut confirmed_at = self.teams.confirmed_at.lock().await;
+            if confirmed_at.is_some_and(|time| requested_at.saturating_duration_since(time) < RIGHTS_MAX_AGE)
+            {
+                return Ok(true);
+            }
+            let (read_at, keys) =
+                (Instant::now(), RangeRequest { keys_only: true, ..RangeRequest::prefix(TeamKey::PREFIX) });
+            let stored = self.kv.range(keys).await?.value.kvs;
+            let (cache, version) = (self.mirror.views().borrow().clone(), |kv: &Arc<KeyValue>| {
+                (kv.key.clone(), kv.mod_revision)
+            });
+            let is_current =
+                cache.snapshot().scan(TeamKey::PREFIX.as_bytes()).map(version).eq(stored.iter().map(version));
+            *confirmed_at = is_current.then_some(read_at);
+            Ok(is_current)
+        };
+        if with_deadline(confirm).await? {
+            return self.teams(Freshness::Linearizable).await;
+        }
+        Ok(Arc::new(Teams::of(&self.fresh(teams::scope()).await?)?))
     }
 
     /// Returns the state for a request that only reads. Its views lack the records that the user may not read, so no

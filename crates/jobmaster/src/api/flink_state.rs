@@ -7,7 +7,9 @@ use std::time::Duration;
 use axum::Json;
 use axum::extract::State;
 use axum::http::StatusCode;
-use cluster_member::node_api::{StartQuery, StartReport, StateDeletion, StateFailures, StateListing};
+use cluster_member::node_api::{
+    OccupancyQuery, StartQuery, StartReport, StateDeletion, StateFailures, StateListing,
+};
 use records::Rejection;
 use tokio::sync::Semaphore;
 use tokio::time::timeout;
@@ -27,6 +29,8 @@ const WIND_DOWN: Duration = Duration::from_secs(15);
 /// The time for one inspection, during which a user waits for the response to a submission.
 const INSPECTION_DEADLINE: Duration = Duration::from_secs(15);
 
+/// The time in which remote storage must say whether a directory has files.
+const OCCUPANCY_DEADLINE: Duration = Duration::from_secs(3);
 /// Limits the threads that a file system can block if it hangs.
 static INSPECTIONS: Semaphore = Semaphore::const_new(8);
 
@@ -60,6 +64,37 @@ pub(super) async fn start(
         Err(_) => {
             let text = format!("the file system has not responded within {INSPECTION_DEADLINE:?}");
             Err(ApiError::new(StatusCode::GATEWAY_TIMEOUT, "TIMEOUT", text))
+        }
+    }
+}
+
+pub(super) async fn occupied(
+    State(host): State<Arc<Host>>,
+    Json(query): Json<OccupancyQuery>,
+) -> Result<Json<bool>, ApiError> {
+    let root = host.applications.as_ref().and_then(|node| node.installations.local_state_dir());
+    let inspected = async {
+        let permit = INSPECTIONS.acquire().await;
+        // The first application creates the state directory.
+        if let Some(root) = root
+            && matches!(tokio::fs::try_exists(root).await, Ok(false))
+        {
+            return Ok(false);
+        }
+        let inspect = move |storage: &StateDir| {
+            let _permit = permit;
+            storage.is_occupied(&query.directory)
+        };
+        on_storage(&host, None, inspect).await.map(|(_, is_occupied)| is_occupied)
+    };
+    let is_local = root.is_some();
+    match timeout(if is_local { INSPECTION_DEADLINE } else { OCCUPANCY_DEADLINE }, inspected).await {
+        Ok(Ok(is_occupied)) => Ok(Json(is_occupied)),
+        // Only Flink may have credentials for remote storage, and the sandbox does not confine that anyway.
+        _ if !is_local => Ok(Json(false)),
+        Ok(Err(error)) => Err(error),
+        Err(_) => {
+            Err(ApiError::new(StatusCode::GATEWAY_TIMEOUT, "TIMEOUT", "the file system does not respond"))
         }
     }
 }

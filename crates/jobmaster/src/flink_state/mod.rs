@@ -19,7 +19,7 @@ use tokio_util::sync::CancellationToken;
 
 use self::bucket::Bucket;
 use self::directory::Directory;
-use self::storage::Storage;
+use self::storage::{Found, Storage};
 use crate::engine::flink::installations::Installations;
 
 /// The state directory, opened for one request. Its methods block.
@@ -43,6 +43,19 @@ impl StateDir {
 
     pub fn list(&self) -> io::Result<Vec<StateEntry>> {
         listing::all(&*self.0)
+    }
+
+    /// True if the directory of a deployment or a run has anything but empty directories.
+    pub fn is_occupied(&self, directory: &str) -> io::Result<bool> {
+        if Place::of(directory).is_none_or(|place| place.path() != directory) {
+            return Err(io::Error::other("it is not a directory of the state directory"));
+        }
+        let mut is_occupied = false;
+        let walked = self.0.walk(directory, &mut |_, found| {
+            is_occupied |= !matches!(found, Found::Directory { .. });
+            if is_occupied { Err(io::ErrorKind::AlreadyExists.into()) } else { Ok(()) }
+        });
+        if is_occupied { Ok(true) } else { walked.map(|()| false) }
     }
 
     /// Tries every entry, and returns the errors.

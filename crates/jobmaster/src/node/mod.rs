@@ -246,8 +246,9 @@ fn capabilities(node: &NodeRecord, applications: Option<&Installations>) -> Capa
         Capability::START_STATE,
     ];
     let flink_client = node.flink_home.is_some().then_some(Capability::FLINK_CLIENT);
-    let dispatching =
-        [Capability::PLACEMENT, Capability::SCHEDULES].into_iter().filter(|_| node.is_dispatcher());
+    let dispatching = [Capability::PLACEMENT, Capability::SCHEDULES, Capability::IDENTITIES]
+        .into_iter()
+        .filter(|_| node.is_dispatcher());
     let scripts = node
         .flink_home
         .as_ref()

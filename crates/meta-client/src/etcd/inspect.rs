@@ -19,7 +19,13 @@ use crate::inspect::{Alarm, Inspect, Member, MemberStatus};
 use crate::kv::{KvError, Usage};
 
 /// What one endpoint reports: its status and the members that it knows.
-type Report = Result<(pb::StatusResponse, Vec<pb::Member>), String>;
+type Report = Result<(OwnStatus, Vec<pb::Member>), String>;
+
+struct OwnStatus {
+    /// The id of the member that has responded.
+    id: Option<u64>,
+    status: MemberStatus,
+}
 
 #[async_trait]
 impl Inspect for EtcdKv {
@@ -28,29 +34,28 @@ impl Inspect for EtcdKv {
         let (names, lines): (Vec<_>, Vec<_>) = self.connections.all().unzip();
         let reports = join_all(lines.into_iter().map(|line| report(line, timeout))).await;
         let responded = || reports.iter().flatten();
-        let Some((_, members)) = responded().max_by_key(|(status, _)| status.raft_applied_index) else {
+        let Some((_, members)) = responded().max_by_key(|(own, _)| own.status.applied) else {
             let errors = names.iter().zip(&reports).filter_map(|(name, it)| Some((name, it.as_ref().err()?)));
             let errors: Vec<_> = errors.map(|(name, error)| format!("{name}: {error}")).collect();
             return Err(KvError::NotSent(errors.join("; ")));
         };
         let describe = async |member: &pb::Member| {
             let url = preferred_url(&member.client_ur_ls).cloned();
-            let own =
-                responded().find(|(status, _)| status.header.is_some_and(|it| it.member_id == member.id));
+            let own = responded().find(|(own, _)| own.id == Some(member.id));
             let tried = names.iter().position(|name| url.as_ref().is_some_and(|url| is_same(name, url)));
             let status = match (own, tried.and_then(|at| reports[at].as_ref().err()), &url) {
-                (Some((status, _)), ..) => Ok(status.clone()),
+                (Some((own, _)), ..) => Ok(own.status.clone()),
                 (None, Some(error), _) => Err(error.clone()),
                 (None, None, Some(url)) => match self.connections.dial(url) {
-                    Ok(line) => report(line, timeout).await.and_then(|(status, _)| {
-                        check_responder(url, member.id, status.header.map(|it| it.member_id)).map(|()| status)
-                    }),
+                    Ok(line) => report(line, timeout)
+                        .await
+                        .and_then(|(own, _)| check_responder(url, member.id, own.id).map(|()| own.status)),
                     Err(error) => Err(error.to_string()),
                 },
                 (None, None, None) => Err("it has not started yet".to_owned()),
             };
             let (id, name, is_voter) = (member.id, member.name.clone(), !member.is_learner);
-            Member { id, name, url, is_voter, status: status.map(member_status) }
+            Member { id, name, url, is_voter, status }
         };
         Ok(join_all(members.iter().map(describe)).await)
     }
@@ -73,9 +78,13 @@ impl Inspect for EtcdKv {
 
 async fn report(line: Line, timeout: Duration) -> Report {
     let ask = async {
-        let status = MaintenanceClient::new(line.clone()).status(pb::StatusRequest {}).await?.into_inner();
+        let status = MaintenanceClient::new(line.clone()).status(pb::StatusRequest {}).await?;
+        let id = status.get_ref().header.map(|header| header.member_id);
         let members = ClusterClient::new(line).member_list(pb::MemberListRequest::default()).await;
-        Ok::<_, Status>((status, members.map(Response::into_inner)?.members))
+        Ok::<_, Status>((
+            OwnStatus { id, status: member_status(status) },
+            members.map(Response::into_inner)?.members,
+        ))
     };
     match tokio::time::timeout(timeout, ask).await {
         Ok(report) => report.map_err(|status| status.message().to_owned()),
@@ -88,8 +97,14 @@ fn is_same(a: &str, b: &str) -> bool {
     a.rsplit("://").next() == b.rsplit("://").next()
 }
 
-fn member_status(status: pb::StatusResponse) -> MemberStatus {
+fn member_status(response: Response<pb::StatusResponse>) -> MemberStatus {
+    let header = response.metadata().get("metastore-security");
+    let security = header.map(|json| String::from_utf8_lossy(json.as_bytes()).into_owned());
+    let status = response.into_inner();
     MemberStatus {
+        security,
+        term: status.raft_term,
+        feature_level: status.feature_level.into(),
         leader: Some(status.leader).filter(|leader| *leader != 0),
         applied: status.raft_applied_index,
         usage: Usage::new(status.db_size_in_use.unsigned_abs(), status.db_size_quota.unsigned_abs()),

@@ -14,6 +14,7 @@ mod lists;
 mod nodes;
 pub mod output;
 pub mod packages;
+mod raw;
 mod rest;
 mod runs;
 mod schedules;
@@ -32,6 +33,7 @@ use serde::de::DeserializeOwned;
 pub use self::{
     job_name::{JobName, LONG_PREFIX, SHORT_PREFIX},
     nodes::{NodeState, NodeSummary, Presence},
+    raw::RawStore,
     rest::{Dispatchers, PackageFile, Sink},
     runs::{Report, find_job},
     source::{Live, load_at, load_from},

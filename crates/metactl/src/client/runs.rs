@@ -72,6 +72,17 @@ impl Client<'_> {
         Ok((parse(response).await?, is_replay))
     }
 
+    /// Fails if [`Self::submit`] would, once the packages in `to_upload` exist.
+    pub async fn preview_run(
+        self,
+        request: &RunRequest,
+        jar: Option<&Path>,
+        to_upload: Option<String>,
+    ) -> Result<(), Failure> {
+        let path = super::deployments::with_query("/run-preview", &[("to-upload", to_upload)]);
+        self.send_with_jar(&self.dispatchers().await?, Method::POST, &path, request, jar).await.map(drop)
+    }
+
     /// Sends an idempotent request as JSON, or as a form together with a local `jar`.
     pub(super) async fn send_with_jar(
         self,

@@ -72,11 +72,8 @@ impl<'a> Client<'a> {
 
     /// Reads live work, the nodes and the records of `extra`.
     pub async fn load_live(self, extra: Scope) -> Result<Live, Failure> {
-        let (view, Totals { runs, jobs, .. }) = self.read(async |source| source.live(&extra).await).await?;
-        let in_progress =
-            view.all::<RunKey>()?.iter().filter(|(_, run)| run.phase != Phase::Completed).count();
-        let alive = view.all::<JobKey>()?.iter().filter(|(_, job)| !job.state.is_terminal()).count();
-        Ok(Live { view, runs, runs_in_progress: in_progress as u64, jobs, jobs_alive: alive as u64 })
+        let (view, totals) = self.read(async |source| source.live(&extra).await).await?;
+        Live::new(view, &totals)
     }
 
     /// Returns what to do about a frozen cluster, which explains why no node is registered. `None` if it is not frozen, or
@@ -147,13 +144,26 @@ pub struct Live {
     pub jobs_alive: u64,
 }
 
+impl Live {
+    pub fn new(view: View, &Totals { runs, jobs, .. }: &Totals) -> Result<Self, Failure> {
+        let in_progress =
+            view.all::<RunKey>()?.iter().filter(|(_, run)| run.phase != Phase::Completed).count();
+        let alive = view.all::<JobKey>()?.iter().filter(|(_, job)| !job.state.is_terminal()).count();
+        Ok(Self { view, runs, runs_in_progress: in_progress as u64, jobs, jobs_alive: alive as u64 })
+    }
+}
+
 /// Reads a scope from one replica.
-pub async fn load_from(store: &Store, scope: Scope) -> Result<View, Failure> {
+pub async fn load_from(store: &impl Reader<Error = Failure>, scope: Scope) -> Result<View, Failure> {
     load_at(store, scope, 0).await
 }
 
 /// Reads a scope from one replica as it was at `revision`; 0 means the newest.
-pub async fn load_at(store: &Store, scope: Scope, revision: Revision) -> Result<View, Failure> {
+pub async fn load_at(
+    store: &impl Reader<Error = Failure>,
+    scope: Scope,
+    revision: Revision,
+) -> Result<View, Failure> {
     let read = |range: &meta_types::KeyRange| {
         Op::Range(RangeRequest { range: range.clone(), revision, ..RangeRequest::default() })
     };

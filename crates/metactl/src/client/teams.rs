@@ -6,8 +6,8 @@ use records::keys::{encode_segment, encode_value};
 use records::record::{Capability, ProviderSettings, RuleSettings, UserRole};
 use reqwest::{Method, Response};
 use rest_model::{
-    Exchange, LoginProgress, LoginProof, LoginRequest, LoginStarted, SessionToken, Sessions, SsoSettings,
-    TeamList, Transferred,
+    Exchange, LoginProgress, LoginProof, LoginRequest, LoginStarted, People, SessionToken, Sessions,
+    SsoSettings, TeamList, Transferred,
 };
 use serde::Serialize;
 use serde::de::DeserializeOwned;
@@ -104,6 +104,27 @@ impl Client<'_> {
     /// Ends all sessions of a user.
     pub async fn revoke_sessions(self, user: &str) -> Result<(), Failure> {
         self.change_for_teams(Method::DELETE, &format!("/sso/sessions/{}", encode_segment(user))).await
+    }
+
+    async fn call_for_people(self, method: Method, path: &str) -> Result<Response, Failure> {
+        let dispatchers = self.upgraded_dispatchers(Capability::IDENTITIES, "the accounts of people").await?;
+        dispatchers.simple(method, &format!("/sso/people{path}"), self.timeout()).await
+    }
+
+    /// Returns the people who have signed in.
+    pub async fn people(self) -> Result<People, Failure> {
+        parse(self.call_for_people(Method::GET, "").await?).await
+    }
+
+    /// Lets a person share a name with other credentials.
+    pub async fn link_person(self, user: &str, subject: Option<&str>) -> Result<(), Failure> {
+        let query = subject.map(|subject| format!("?subject={}", encode_value(subject))).unwrap_or_default();
+        self.call_for_people(Method::PUT, &format!("/{}{query}", encode_segment(user))).await.map(drop)
+    }
+
+    /// Unties a name from its account.
+    pub async fn forget_person(self, user: &str) -> Result<(), Failure> {
+        self.call_for_people(Method::DELETE, &format!("/{}", encode_segment(user))).await.map(drop)
     }
 
     /// Sends a step of a login, which needs no credential.

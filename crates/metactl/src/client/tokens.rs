@@ -4,6 +4,7 @@ use records::{
     View,
     record::UserRole,
     tokens::{self, NewToken},
+    users::{self, Credential, FIRST_ADMIN},
 };
 use serde::Serialize;
 
@@ -30,7 +31,20 @@ pub struct TokenSummary {
 impl Client<'_> {
     /// Stores the hash of a new token.
     pub async fn create_token(self, request: &NewToken) -> Result<(), Failure> {
-        self.commit(&tokens::scope(), "token list", |view| tokens::create(view, request)).await.map(drop)
+        self.commit(&tokens::scope_of(&request.name), "token list", |view| tokens::create(view, request))
+            .await
+            .map(drop)
+    }
+
+    /// Keeps people from signing in under the names of these certificates.
+    pub async fn reserve_certificate_names(self, names: &[String]) -> Result<(), Failure> {
+        let kv = self.kv()?;
+        for name in names.iter().filter(|name| *name != FIRST_ADMIN) {
+            let reserve = |view: &View| Ok(users::reserve(view, name, Credential::Certificate)?.answer(()));
+            let written = records::carry_out(&kv, &users::scope(name), reserve).await;
+            written.map_err(|failure| Failure::of_plan(failure, "doctor"))?;
+        }
+        Ok(())
     }
 
     /// Returns every token.
@@ -62,7 +76,7 @@ impl Client<'_> {
                  metactl cluster cert revoke {name}"
             )));
         }
-        self.commit(&tokens::scope(), "token list", planner).await?;
+        self.commit(&tokens::scope_of(name), "token list", planner).await?;
         Ok(ids)
     }
 }

@@ -1,11 +1,11 @@
 //! Implements `metactl doctor`: checks the record invariants and the package copies of a live cluster.
 
+mod access;
 mod layout;
 mod paged;
 mod reads;
 
 use clap::Args;
-use meta_api::convert::range_request_to_wire;
 use meta_client::TypedKey as _;
 use meta_types::{KeyRange, RangeRequest};
 use records::health::EVICTIONS;
@@ -18,9 +18,6 @@ use records::{
     keys::{DeploymentKey, JobKey, NodeKey, ScheduleKey, SecretKey, UnitKey},
     kinds,
     nodes::{failing::FailingReconcilers, live, live_servers},
-    ownership::Owned as _,
-    record::Capability,
-    teams::{self, Teams},
 };
 use rest_model::{FlinkClusters, SecretRow, Secrets};
 use serde_json::json;
@@ -29,10 +26,9 @@ use super::cluster::site::loaded;
 use super::quorum::Census;
 use crate::{
     cli::Globals,
-    client::{load_from, packages::Copies},
+    client::{RawStore, load_from, packages::Copies},
     exit::{CommandResult, FAILED, Failure, OK},
     show,
-    store::Store,
 };
 
 use super::report::unhealthy_deployment;
@@ -44,9 +40,12 @@ Exits 1 if there is a violation: records that contradict each other or cannot be
 A package that lacks only some copies, or whose nodes are down, is a warning. So are a reconciler that keeps
 failing, unrepaired damage on a replica's disk, a process that has not loaded the current certificates or revocations,
 a secret whose key a dispatcher lacks, a deployment that is unhealthy or cannot grow, a node that cannot reach a
-dispatcher, a Flink cluster that has jobs and no leader, a team that is missing, and a private team that is exposed.
+dispatcher, a Flink cluster that has jobs and no leader, a team that is missing, a private team that is exposed, a role
+or rule that matches no one or too many, and a person who cannot sign in.
 
-The last lines say which failures of hosts the jobs would survive now. They do not change the exit code.";
+The last lines say which failures of hosts the jobs would survive now. They do not change the exit code.
+
+Without endpoints, the command reads through a dispatcher, which requires the role admin.";
 
 /// Check that all records are consistent, and that every package has an intact copy.
 #[derive(Debug, Args)]
@@ -55,8 +54,9 @@ pub struct Doctor {}
 
 impl Doctor {
     pub async fn run(self, globals: &Globals) -> CommandResult {
-        let (mut violations, view) = Box::pin(paged::check(&Store::connect(globals).await?)).await?;
-        let (unreadable, unchecked) = check_details(globals).await?;
+        let store = &globals.client().raw_store().await?;
+        let (mut violations, view) = Box::pin(paged::check(store)).await?;
+        let (unreadable, unchecked) = check_details(store).await?;
         violations.extend(unreadable);
         let (lost, mut warnings) = match globals.client().freeze_advice().await {
             Some(advice) => (Vec::new(), vec![format!("the packages were not checked, because {advice}")]),
@@ -70,10 +70,11 @@ impl Doctor {
         warnings.extend(check_reconcilers(globals, &view).await);
         warnings.extend(check_deployments(&view)?);
         warnings.extend(check_schedules(&view)?);
-        warnings.extend(check_flink_clusters(globals).await.unwrap_or_default());
+        warnings.extend(check_flink_clusters(store).await.unwrap_or_default());
         warnings.extend(check_witnesses(globals, &view).await.unwrap_or_default());
-        warnings.extend(check_teams(globals, &view).await.unwrap_or_default());
-        let has_secrets = has_secrets(globals).await.unwrap_or(false);
+        warnings.extend(access::check_teams(store, &view).await.unwrap_or_default());
+        warnings.extend(access::check_rights(store, &view).await.unwrap_or_default());
+        let has_secrets = has_secrets(store).await.unwrap_or(false);
         if has_secrets {
             warnings.extend(check_secrets(globals).await);
         }
@@ -112,10 +113,10 @@ impl Doctor {
 
 /// Returns the unreadable records of the kinds that no other invariant needs, and a warning for each kind that the
 /// caller may not read. Such a store user still gets the other checks.
-async fn check_details(globals: &Globals) -> Result<(Vec<Violation>, Vec<String>), Failure> {
-    let (store, mut violations, mut warnings) = (Store::connect(globals).await?, Vec::new(), Vec::new());
+async fn check_details(store: &RawStore) -> Result<(Vec<Violation>, Vec<String>), Failure> {
+    let (mut violations, mut warnings) = (Vec::new(), Vec::new());
     for prefix in kinds::prefixes(|kind| kind.class == kinds::Class::Detail) {
-        match invariants::unreadable_under(&store, prefix).await {
+        match invariants::unreadable_under(store, prefix).await {
             Ok(found) => violations.extend(found),
             Err(failure) if failure.is_about_access() => {
                 warnings.push(format!("the records under {prefix} were not checked: {failure}"));
@@ -217,45 +218,15 @@ fn check_schedules(view: &View) -> Result<Vec<String>, Failure> {
     Ok(warnings.collect())
 }
 
-/// Returns warnings about the teams of deployments and schedules that are missing, and about what exposes a private team.
-async fn check_teams(globals: &Globals, view: &View) -> Result<Vec<String>, Failure> {
-    let all = Teams::of(&load_from(&Store::connect(globals).await?, teams::scope()).await?)?;
-    let deployments = view.all::<DeploymentKey>()?.into_iter().filter_map(|(key, record)| {
-        let run = record.generation(record.desired)?.run.clone();
-        Some((format!("deployment {}", key.name), record.team()?.to_owned(), run))
-    });
-    let schedules = view.all::<ScheduleKey>()?.into_iter().filter_map(|(key, record)| {
-        Some((format!("schedule {}", key.name), record.team()?.to_owned(), record.run.clone()))
-    });
-    let mut warnings = Vec::new();
-    for (object, team, run) in deployments.chain(schedules) {
-        let uses_session = !run.spec.engine.is_process() && !run.options.is_application();
-        match all.get(&team) {
-            None => warnings.push(format!("{object} belongs to team {team}, which does not exist: create it again")),
-            Some(found) if found.private && uses_session => warnings.push(format!(
-                "{object} of the private team {team} runs on the session cluster, whose logs every viewer reads: set mode application"
-            )),
-            Some(_) => {}
-        }
-    }
-    if let Some(name) =
-        records::nodes::dispatcher_without(view, Capability::TEAMS)?.filter(|_| !all.is_empty())
-    {
-        warnings.push(format!("dispatcher {name} does not enforce teams: upgrade or stop it"));
-    }
-    Ok(warnings.iter().map(|warning| show::one_line(warning)).collect())
-}
-
 /// Returns a warning for each Flink cluster that has high availability data and no leader.
-async fn check_flink_clusters(globals: &Globals) -> Result<Vec<String>, Failure> {
-    let store = Store::connect(globals).await?;
-    let view = load_from(&store, FlinkClusters::scope().and_all::<FlinkApplicationKey>()).await?;
+async fn check_flink_clusters(store: &RawStore) -> Result<Vec<String>, Failure> {
+    let view = load_from(store, FlinkClusters::scope().and_all::<FlinkApplicationKey>()).await?;
     let (leaders, applications) = (FlinkClusters::of(&view)?.clusters, view.keys::<FlinkApplicationKey>()?);
     let (mut rest, mut warnings) = (KeyRange::prefix(kinds::FLINK_HA), Vec::new());
     loop {
         let request =
             RangeRequest { range: rest.clone(), limit: 1, keys_only: true, ..RangeRequest::default() };
-        let page = store.call("", store.kv().range(range_request_to_wire(request))).await?;
+        let page = store.range(request).await?;
         let Some(first) = page.kvs.first() else { return Ok(warnings) };
         let below = &first.key[kinds::FLINK_HA.len()..];
         let Some(slash) = below.iter().position(|byte| *byte == b'/') else {
@@ -278,10 +249,9 @@ async fn check_flink_clusters(globals: &Globals) -> Result<Vec<String>, Failure>
     }
 }
 
-async fn has_secrets(globals: &Globals) -> Result<bool, Failure> {
-    let store = Store::connect(globals).await?;
+async fn has_secrets(store: &RawStore) -> Result<bool, Failure> {
     let request = RangeRequest { count_only: true, ..RangeRequest::prefix(SecretKey::PREFIX) };
-    Ok(store.call("", store.kv().range(range_request_to_wire(request))).await?.count > 0)
+    Ok(store.range(request).await?.count > 0)
 }
 
 /// Returns a warning for each dispatcher that lacks the key of a secret.

@@ -178,19 +178,30 @@ async fn on_device(globals: &Globals) -> Result<SessionToken, Failure> {
         (show::one_line(&started.url), show::one_line(started.user_code.as_deref().unwrap_or_default()));
     eprintln!("Open this page in any browser, and confirm the code {code}:\n\n  {url}\n");
     let (began, mut interval) = (Instant::now(), started.interval.max(1));
+    // A request that failed may have spent the code, which the next one would report in place of the cause.
+    let mut earlier = None;
+    let with_cause = |failure: Failure, earlier: Option<Failure>| match earlier {
+        Some(earlier) => failure.with_note(&format!("before that: {earlier}")),
+        None => failure,
+    };
     while began.elapsed().as_secs() < started.expires_in {
         sleep(Duration::from_secs(interval)).await;
         match globals.client().finish_login(&started.proof).await {
             Ok(progress) => match progress.session {
                 Some(session) => return Ok(session),
-                None => interval = interval.saturating_add(progress.slow_down),
+                None => {
+                    interval = interval.saturating_add(progress.slow_down);
+                    earlier = None;
+                }
             },
             // The user may still be signing in when the dispatcher is back.
-            Err(failure) if failure.is_unknown() || failure.code == crate::exit::UNAVAILABLE => {}
-            Err(failure) => return Err(failure),
+            Err(failure) if failure.is_unknown() || failure.code == crate::exit::UNAVAILABLE => {
+                earlier = earlier.or(Some(failure))
+            }
+            Err(failure) => return Err(with_cause(failure, earlier)),
         }
     }
-    Err(not_approved())
+    Err(with_cause(not_approved(), earlier))
 }
 
 fn not_approved() -> Failure {

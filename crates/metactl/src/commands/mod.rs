@@ -62,13 +62,10 @@ pub async fn run(Cli { flags, command, effect, in_outage }: Cli) -> CommandResul
         return Box::pin(execute(command, &globals)).await;
     }
     let mut globals = flags.resolve()?;
-    globals.reads_through_dispatchers = !globals.dispatchers.is_empty() && works_without_store(&command);
+    let prefers_store = matches!(command, Command::Cluster(cluster::Cluster::Status(_)) | Command::Doctor(_));
+    let uses_dispatchers = works_without_store(&command) || (prefers_store && globals.endpoints.is_empty());
+    globals.reads_through_dispatchers = !globals.dispatchers.is_empty() && uses_dispatchers;
     if globals.endpoints.is_empty() && !globals.reads_through_dispatchers {
-        if matches!(command, Command::Cluster(cluster::Cluster::Status(_)))
-            && let Some(failure) = Box::pin(outage::status_without_store(&globals)).await
-        {
-            return Err(failure);
-        }
         return Err(Failure::usage(
             "this command needs the store, but only dispatchers are configured: pass --endpoints, or a context that \
              has endpoints",

@@ -10,6 +10,7 @@ use records::{
     health::{Quorum, Replica},
     record::SecurityStatus,
 };
+use rest_model::StoreMember;
 use tonic::Response;
 
 use crate::{cli::Globals, exit::Failure, store::Store};
@@ -28,6 +29,9 @@ pub struct Census {
 impl Census {
     /// Reads one replica's own member list and asks all members concurrently.
     pub async fn take(globals: &Globals) -> Result<Self, Failure> {
+        if globals.endpoints.is_empty() {
+            return Ok(Self::of_dispatcher(globals.client().store_members().await?.members));
+        }
         let mut members = local_members(globals).await?;
         members.sort_by(|a, b| a.name.cmp(&b.name));
         let ask = async |member: pb::Member| {
@@ -52,6 +56,36 @@ impl Census {
             census.members.push((member, response.map(Response::into_inner)));
         }
         Ok(census)
+    }
+
+    /// Takes what a dispatcher has collected.
+    pub fn of_dispatcher(rows: Vec<StoreMember>) -> Self {
+        let mut census = Self { members: Vec::new(), security: BTreeMap::new() };
+        for row in rows {
+            let (id, is_learner) = (row.id, !row.is_voter);
+            let member = pb::Member {
+                id,
+                name: row.name,
+                client_ur_ls: Vec::from_iter(row.url),
+                is_learner,
+                ..Default::default()
+            };
+            let status = pb::StatusResponse {
+                leader: row.leader.unwrap_or(0),
+                program_version: row.version,
+                feature_level: row.feature_level.try_into().unwrap_or_default(),
+                raft_term: row.term,
+                raft_applied_index: row.applied,
+                errors: row.problems,
+                is_learner,
+                ..Default::default()
+            };
+            census.security.extend(row.security.map(|security| (id, security)));
+            census
+                .members
+                .push((member, row.error.map_or(Ok(status), |error| Err(Failure::unavailable(error)))));
+        }
+        census
     }
 
     /// Returns the store's health. `serves` is whether a linearizable read succeeded.

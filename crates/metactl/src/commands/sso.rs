@@ -1,12 +1,14 @@
-//! Implements `metactl sso`: sets the identity provider and the rules for CI systems, and lists and ends sessions.
+//! Implements `metactl sso`: sets the identity provider and the rules for CI systems, and manages people and their sessions.
 
+use std::io::Read as _;
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use clap::{Args, Subcommand};
 use records::record::{ProviderSettings, RuleSettings, UserRole};
-use rest_model::{SessionRow, SsoSettings};
+use rest_model::{PersonRow, SessionRow, SsoSettings};
 
+use super::cluster::setup::reserve_certificate_names;
 use crate::cli::{Globals, duration, path};
 use crate::exit::{CommandResult, Failure, OK};
 use crate::show;
@@ -16,6 +18,7 @@ const EXAMPLES: &str = "Examples:
   metactl sso connect https://login.example.com/realms/main --client-id metastore --role platform=admin
   metactl sso trust deployer --issuer https://token.actions.githubusercontent.com --audience metastore \\
       --claim repository=example/prices --claim ref=refs/heads/main
+  metactl sso link alice@example.com
   metactl sso sessions
   metactl sso revoke alice@example.com";
 
@@ -23,9 +26,9 @@ const EXAMPLES: &str = "Examples:
 #[derive(Debug, Subcommand)]
 #[command(after_help = EXAMPLES)]
 pub enum Sso {
-    /// Set the OpenID Connect provider that people sign in with. It replaces all earlier settings.
+    /// Set the OpenID Connect provider that people sign in with. It replaces all earlier settings, also for existing sessions.
     Connect(Connect),
-    /// Remove the provider. Sessions last until they expire.
+    /// Remove the provider, and end the sessions of all people.
     Disconnect,
     /// Let a CI system exchange its signed tokens for sessions of a user. It replaces the user's earlier rule.
     Trust(Trust),
@@ -36,6 +39,26 @@ pub enum Sso {
     },
     /// Show the provider and the rules.
     Show,
+    /// List the people who have signed in, with the account that each name is tied to.
+    People,
+    /// Let a person share a name, and so its objects and teams, with tokens, certificates and a pipeline.
+    Link {
+        /// Name under which the person signs in.
+        name: String,
+        /// Give the name to the account with this id at the provider [default: the account that has it, or else the next]
+        #[arg(long, value_name = "ID", allow_hyphen_values = true)]
+        subject: Option<String>,
+    },
+    /// Untie a name from its account, and end its link and its sessions. The next account that signs in under the name
+    /// gets its objects and teams.
+    #[group(required = true, multiple = false)]
+    Forget {
+        /// Name of the person.
+        name: Option<String>,
+        /// Forget all accounts of this provider, after a move to another one.
+        #[arg(long, value_name = "URL")]
+        issuer: Option<String>,
+    },
     /// List the sessions.
     Sessions,
     /// End a user's sessions. Every dispatcher rejects them within a second. `token revoke` also revokes the user's
@@ -100,6 +123,9 @@ pub struct Trust {
     /// CAs of the issuer's certificate [default: those of each dispatcher's host]
     #[arg(long, value_name = "FILE", value_parser = path)]
     issuer_ca: Option<PathBuf>,
+    /// JSON Web Key Set of an issuer that the dispatchers cannot read, as from kubectl get --raw /openid/v1/jwks.
+    #[arg(long, value_name = "FILE", value_parser = path, conflicts_with = "issuer_ca")]
+    issuer_keys: Option<PathBuf>,
 }
 
 /// The name of a group from LDAP has equals signs.
@@ -118,6 +144,19 @@ fn read_ca(file: &Path) -> Result<Option<String>, Failure> {
     Credentials::load(Some(Ca::File(file.to_owned())), None, None, "issuer-")?.ca_pem()
 }
 
+fn read_keys(file: &Path) -> Result<String, Failure> {
+    const MAX_BYTES: u64 = 64 << 10;
+    let mut bytes = Vec::new();
+    let read = std::fs::File::open(file).and_then(|file| file.take(MAX_BYTES + 1).read_to_end(&mut bytes));
+    if read.map_err(|error| Failure::of_file(file, error))? as u64 > MAX_BYTES {
+        return Err(Failure::of_file(file, format_args!("a key set has at most {MAX_BYTES} bytes")));
+    }
+    let text = process_kit::text::decode(&bytes).map_err(|error| Failure::of_file(file, error))?;
+    let keys: serde_json::Value = serde_json::from_str(&text)
+        .map_err(|error| Failure::of_file(file, format_args!("expected a JSON Web Key Set: {error}")))?;
+    Ok(keys.to_string())
+}
+
 impl Connect {
     fn settings(self) -> Result<ProviderSettings, Failure> {
         let mut settings = ProviderSettings::default();
@@ -125,7 +164,13 @@ impl Connect {
         settings.ca = self.issuer_ca.as_deref().map(read_ca).transpose()?.flatten();
         settings.client_id = self.client_id.trim().to_owned();
         settings.client_secret_name = self.client_secret_name;
-        settings.roles = self.roles.into_iter().collect();
+        for (group, role) in self.roles {
+            if settings.roles.insert(group.clone(), role).is_some_and(|other| other != role) {
+                return Err(Failure::usage(format!(
+                    "--role gives the group {group} two roles: name only the higher one"
+                )));
+            }
+        }
         if let Some(scopes) = self.scopes {
             settings.scopes =
                 scopes.iter().flat_map(|scope| scope.split_whitespace()).map(Into::into).collect();
@@ -142,6 +187,7 @@ impl Trust {
         let mut settings = RuleSettings::default();
         settings.issuer = self.issuer.trim().to_owned();
         settings.ca = self.issuer_ca.as_deref().map(read_ca).transpose()?.flatten();
+        settings.keys = self.issuer_keys.as_deref().map(read_keys).transpose()?;
         settings.audience = self.audience.trim().to_owned();
         settings.claims = self.claims.iter().cloned().collect();
         if settings.claims.len() < self.claims.len() {
@@ -160,6 +206,7 @@ impl Sso {
         match self {
             Self::Connect(connect) => {
                 let settings = connect.settings()?;
+                reserve_certificate_names(globals).await;
                 client.set_provider(Some(&settings)).await.map_err(with_check)?;
                 let roles: Vec<_> =
                     settings.roles.iter().map(|(group, role)| format!("{group}={role}")).collect();
@@ -171,7 +218,7 @@ impl Sso {
             }
             Self::Disconnect => {
                 client.set_provider(None).await.map_err(with_check)?;
-                show::done(globals, "removed the provider".to_owned())
+                show::done(globals, "removed the provider, and ended the sessions of all people".to_owned())
             }
             Self::Trust(trust) => {
                 client.set_rule(&trust.name, Some(&trust.settings()?)).await.map_err(with_check)?;
@@ -185,6 +232,22 @@ impl Sso {
                 show::done(globals, format!("deleted the rule and the sessions of user {name}"))
             }
             Self::Show => print_settings(globals, &client.sso_settings().await?),
+            Self::People => {
+                let people = client.people().await?.people;
+                let rows: Vec<_> = people.iter().cloned().map(person_cells).collect();
+                show::rows(globals, &people, &["user", "linked", "issuer", "subject"], &rows)
+            }
+            Self::Link { name, subject } => {
+                let linked = client.link_person(&name, subject.as_deref()).await;
+                linked.map_err(|failure| failure.with_check_command("sso people"))?;
+                show::done(
+                    globals,
+                    format!(
+                        "the person {name} now shares the name with its tokens, certificates and pipeline"
+                    ),
+                )
+            }
+            Self::Forget { name, issuer } => forget(globals, name, issuer).await,
             Self::Sessions => {
                 let sessions = client.sessions().await?.sessions;
                 let rows: Vec<_> = sessions.iter().map(cells).collect();
@@ -197,6 +260,36 @@ impl Sso {
             }
         }
     }
+}
+
+async fn forget(globals: &Globals, name: Option<String>, issuer: Option<String>) -> CommandResult {
+    let (client, mut names) = (globals.client(), Vec::from_iter(name));
+    if issuer.is_some() {
+        let people = client.people().await?.people.into_iter();
+        names.extend(people.filter(|person| person.issuer == issuer).map(|person| person.user));
+        // Forgetting the caller ends the session that this command uses.
+        let caller = client.whoami().await?.1.user;
+        names.sort_by_key(|name| Some(name) == caller.as_ref());
+    }
+    if names.is_empty() {
+        return Err(Failure::not_found("no person has signed in at this issuer; see metactl sso people"));
+    }
+    for name in &names {
+        client.forget_person(name).await.map_err(|failure| failure.with_check_command("sso people"))?;
+    }
+    show::done(
+        globals,
+        format!("forgot {} account(s); the next account that signs in under a name gets it", names.len()),
+    )
+}
+
+fn person_cells(PersonRow { user, issuer, subject, linked, .. }: PersonRow) -> Vec<String> {
+    vec![
+        user,
+        if linked { "yes" } else { "no" }.to_owned(),
+        issuer.unwrap_or_default(),
+        subject.unwrap_or_default(),
+    ]
 }
 
 fn cells(SessionRow { user, role, issuer, created_at, expires_at, .. }: &SessionRow) -> Vec<String> {

@@ -9,7 +9,7 @@ use crate::cli::Globals;
 use crate::show::Progress;
 
 /// The last words of the commands that only read, such as `list` of `run list`.
-const READ_ONLY: [&str; 15] = [
+const READ_ONLY: [&str; 16] = [
     "describe",
     "doctor",
     "get",
@@ -17,6 +17,7 @@ const READ_ONLY: [&str; 15] = [
     "health",
     "list",
     "logs",
+    "people",
     "refs",
     "sessions",
     "show",

@@ -6,6 +6,7 @@ use records::record::UserRole;
 use records::teams::check_name;
 use rest_model::TeamRow;
 
+use super::cluster::setup::reserve_certificate_names;
 use crate::cli::Globals;
 use crate::exit::{CommandResult, Failure};
 use crate::show;
@@ -65,7 +66,7 @@ pub enum Team {
         #[arg(long, value_name = "OWNER")]
         from: String,
     },
-    /// Delete a team that owns nothing.
+    /// Delete a team that owns nothing. A later team of its name gets none of its rights or its history.
     Delete {
         /// Name of the team.
         #[arg(value_parser = team_name)]
@@ -94,6 +95,7 @@ impl Team {
                 show::rows(globals, &teams, &["name", "visibility", "your-role", "members"], &rows)
             }
             Self::Add { name, member, role } => {
+                reserve_certificate_names(globals).await;
                 client.set_member(&name, &member, Some(role)).await.map_err(with_check)?;
                 show::done(globals, format!("{member} has the role {role} in team {name}"))
             }

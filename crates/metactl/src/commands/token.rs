@@ -23,7 +23,8 @@ To rotate a token without an outage:
   metactl token create ci --role submitter --add
   metactl token revoke ci --id OLD_ID
 
-NAME is the user. Runs, jobs and packages belong to the name, so a later token or certificate of that name owns them.";
+NAME is the user. Runs, jobs and packages belong to the name, so a later token or certificate of that name owns them.
+A person who signs in shares a name with a token only after metactl sso link.";
 
 /// Manage the bearer tokens of the REST API. Requires admin access to the store.
 #[derive(Debug, Subcommand)]

@@ -102,6 +102,8 @@ async fn a_secured_cluster() {
     cluster.addresses_from_the_store_use_tls();
     cluster.a_token_is_enough_for_its_role();
     cluster.a_team_owns_what_its_member_creates();
+    cluster.a_rejected_request_uploads_nothing();
+    cluster.an_admin_with_only_a_token_checks_the_cluster();
     cluster.a_written_context_works_in_another_home();
     cluster.errors_name_the_cause_and_the_remedy();
     cluster.a_revoked_server_is_rejected();
@@ -214,6 +216,42 @@ impl Secured {
         member("run status paid", 5, "paid");
         self.user.expect("--context admin.toml team delete pay", 4, "still owns");
         self.admin("run delete paid", "");
+    }
+
+    fn a_rejected_request_uploads_nothing(&self) {
+        self.user.write("rates.jar", "rates");
+        let run = format!("run: {{jar: {JAR}, classpath: [./rates.jar, absent:1]}}");
+        self.user.write("d.yaml", format!("name: d\n{run}"));
+        self.user.write("s.yaml", format!("name: s\ncron: '@yearly'\n{run}"));
+        for line in [
+            "deployment apply -f d.yaml",
+            "schedule apply -f s.yaml",
+            &format!("run submit -C rates.jar -C absent:1 {JAR}"),
+        ] {
+            self.user.expect(&format!("--context submitter.toml {line}"), 5, "absent");
+            assert!(!self.admin("icp list --all", "").contains("rates"), "{line}");
+        }
+    }
+
+    fn an_admin_with_only_a_token_checks_the_cluster(&self) {
+        self.admin("token create operator --role admin --write-context operator.toml", "");
+        self.admin(r#"put /run-quota/pay {"v":1,"caps":{}}"#, "OK");
+        self.admin("put /run-schedule/damaged {", "OK");
+        let report = self.user.expect("--context operator.toml doctor", 1, "/run-schedule/damaged");
+        assert!(
+            report.contains("the quota pay: pay is a team, and no known user: write team:pay"),
+            "{report}"
+        );
+        self.admin("del /run-schedule/damaged", "");
+        self.admin("quota delete pay", "");
+        let status = self.user.expect("--context operator.toml cluster status", 0, "security: secured");
+        assert!(
+            status.contains("r1") && status.contains("leader") && status.contains("server nodes: 1"),
+            "{status}"
+        );
+        for command in ["doctor", "cluster status"] {
+            self.user.expect(&format!("--context submitter.toml {command}"), 1, "requires the role admin");
+        }
     }
 
     fn errors_name_the_cause_and_the_remedy(&self) {

@@ -3,7 +3,7 @@
 use meta_client::{TypedKey as _, record::from_bytes};
 use meta_replica::ReplicaOptions;
 use meta_replica::restore::Beginning;
-use records::keys::{JobKey, NodeKey, TokenKey};
+use records::keys::{JobKey, LoginProviderKey, LoginRuleKey, NodeKey, TeamKey, TokenKey};
 use records::record::Node;
 
 /// Returns one line for each decision. `start-cluster.sh --restore` matches the words `was secured`.
@@ -25,6 +25,13 @@ pub(super) fn of(state: &Beginning<'_>, options: &ReplicaOptions) -> Vec<&'stati
         (
             has_tokens,
             "tokens that were revoked after the snapshot are valid again: review them with metactl token list",
+        ),
+        (
+            [TeamKey::PREFIX, LoginProviderKey::PREFIX, LoginRuleKey::PREFIX]
+                .into_iter()
+                .any(|prefix| state.has(prefix)),
+            "all sessions have ended, and members of teams, roles and rules for pipelines that were removed after the \
+             snapshot are back: list them with metactl cluster unfreeze --dry-run, and repeat later transfers to teams",
         ),
         (
             state.has_authentication(),

@@ -8,8 +8,8 @@ use meta_client::{TypedKey as _, to_bytes};
 use meta_replica::restore::Beginning;
 use meta_types::{Command, DeleteRangeRequest, KeyRange, PutRequest};
 use process_kit::seams::now_ms;
-use records::keys::{FrozenKey, JobKey, JobOwnerKey, NodeKey, RunKey, UnitKey};
-use records::record::{Frozen, JobOwner};
+use records::keys::{FrozenKey, JobKey, JobOwnerKey, NodeKey, RunKey, SessionKey, UnitKey};
+use records::record::{Frozen, JobOwner, Token};
 use serde_json::Value;
 
 const PREFIXES: [&str; 4] = [NodeKey::PREFIX, UnitKey::PREFIX, RunKey::PREFIX, JobKey::PREFIX];
@@ -42,5 +42,16 @@ pub(super) fn freeze_commands(beginning: &Beginning<'_>) -> Vec<Command> {
     let evictions = evictions
         .map(|key| Command::DeleteRange(DeleteRangeRequest { range: KeyRange::one(key), prev_kv: false }));
     let revocations = leases.into_iter().map(|id| Command::LeaseRevoke { id });
-    std::iter::once(Command::Put(marker)).chain(revocations).chain(evictions).collect()
+    std::iter::once(Command::Put(marker))
+        .chain(revocations)
+        .chain(evictions)
+        .chain(logout_commands(beginning))
+        .collect()
+}
+
+/// Returns the commands that end every session, because the snapshot cannot know which have ended since.
+pub(super) fn logout_commands(beginning: &Beginning<'_>) -> Vec<Command> {
+    let sessions = beginning.keys_where(SessionKey::PREFIX, |value| from_bytes::<Token>(value).is_ok());
+    let delete = |key| Command::DeleteRange(DeleteRangeRequest { range: KeyRange::one(key), prev_kv: false });
+    sessions.into_iter().map(delete).collect()
 }

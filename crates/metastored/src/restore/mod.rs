@@ -92,7 +92,7 @@ fn restore_native(args: &RestoreArgs, options: &ReplicaOptions) -> anyhow::Resul
     let restored = restore(options, &args.file, args.bump_revision.unwrap_or(DEFAULT_BUMP), |beginning| {
         frozen = fencing::used_prefix(beginning).is_some();
         decisions = decisions::of(beginning, options);
-        if frozen { fencing::freeze_commands(beginning) } else { Vec::new() }
+        if frozen { fencing::freeze_commands(beginning) } else { fencing::logout_commands(beginning) }
     });
     // `RestoreError` has no offset, so a second pass locates the damage.
     if let (Err(RestoreError::Snapshot(_)), Ok(file)) = (&restored, File::open(&args.file)) {
@@ -134,8 +134,9 @@ fn restore_etcd(
     }
     // Another application's keys say nothing about tokens or jobs.
     let decisions = if frozen { decisions::of(&state.view(), options) } else { Vec::new() };
-    let restored = state
-        .restore(bump, |beginning| if frozen { fencing::freeze_commands(beginning) } else { Vec::new() })?;
+    let restored = state.restore(bump, |beginning| {
+        if frozen { fencing::freeze_commands(beginning) } else { fencing::logout_commands(beginning) }
+    })?;
     warnings.iter().for_each(|warning| eprintln!("warning: {warning}"));
     Ok((restored, Remaining { frozen, decisions }))
 }

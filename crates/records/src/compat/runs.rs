@@ -80,6 +80,7 @@ pub fn admit_labeled(
         view,
         &Admission {
             readable_state: Default::default(),
+            state_name: None,
             membership: None,
             state_policy: Default::default(),
             pin_holder: None,

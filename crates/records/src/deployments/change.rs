@@ -68,12 +68,25 @@ pub struct ChangeRequest {
     /// The path from [`state_to_check`], with the directories that the caller has authorized for it. Defaults to none.
     #[doc(hidden)]
     pub grant: Option<(String, BTreeSet<String>)>,
+    /// True if the directory of the deployment's name has files before its first application. Defaults to false.
+    #[doc(hidden)]
+    pub is_directory_taken: bool,
 }
 
 impl ChangeRequest {
     /// Creates a request with the defaults.
     pub fn new(name: String, change: Change, actor: Actor, dice: u64, now_ms: u64) -> Self {
-        Self { name, change, start: None, id: None, actor, dice, now_ms, grant: None }
+        Self {
+            name,
+            change,
+            start: None,
+            id: None,
+            actor,
+            dice,
+            now_ms,
+            grant: None,
+            is_directory_taken: false,
+        }
     }
 }
 
@@ -241,6 +254,9 @@ fn decide(view: &View, request: &ChangeRequest) -> Result<(Deployment, Changed),
         }
     }
     if record != before {
+        if request.is_directory_taken && !before.has_application() {
+            record.set_separate_state(true);
+        }
         if let Some((path, directories)) = &request.grant {
             record.grant(path, directories.clone());
         }
@@ -430,8 +446,8 @@ fn check_start(
             let busy = record.job().map(|own| format!("the deployment has job {own}: suspend it first"));
             let job = view.get(&JobKey::new(id))?;
             let unfit = job.as_ref().and_then(|job| super::start::not_adoptable(job));
-            // The deployment's later jobs read the application's state.
-            let team = job.as_ref().filter(|job| job.is_application()).and_then(|job| job.value.team());
+            // The deployment controls the job, and its later jobs read the job's state.
+            let team = job.as_ref().and_then(|job| job.value.team());
             let foreign = team
                 .filter(|team| Some(*team) != record.team())
                 .map(|team| format!("its state belongs to team {team}: use a deployment of that team"));

@@ -90,7 +90,9 @@ impl Deployment {
             // It may be from a session cluster, or from an earlier release.
             _ => Ok(match self.next_state() {
                 state if !self.directories_for(&state).is_empty() => None,
-                SavedState::At(path) if !path.contains(&format!("/deployments/{name}/")) => {
+                SavedState::At(path)
+                    if !path.contains(&format!("/deployments/{}/", self.state_name(name))) =>
+                {
                     Some(NextState::Recorded(path))
                 }
                 SavedState::At(_) | SavedState::Empty | SavedState::Missing(_) => None,

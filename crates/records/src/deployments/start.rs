@@ -5,7 +5,7 @@ use super::reconcile::Step;
 use super::validate::labelled;
 use crate::keys::{JobKey, RunKey, RunTokenKey};
 use crate::names::{JobId, TriggerId};
-use crate::ownership::{Actor, Owned as _};
+use crate::ownership::{Actor, Owned as _, Transferable as _, team_owner};
 use crate::plan::Steps;
 use crate::record::{
     Activity, CurrentJob, Deployment, Goal, Job, JobPhase, Membership, RestoreMode, SavedState, StartFrom,
@@ -89,6 +89,9 @@ impl Step<'_> {
                     return Ok(Steps::new());
                 }
                 let mut record = job.value.clone();
+                if let Some(team) = self.record.team() {
+                    record.set_owner(&team_owner(team));
+                }
                 record.set_membership(Some(self.membership(adopted)));
                 record.set_scaling(self.record.next_scaling(&self.desired()?.run));
                 // Its owner reads more of the settings for the job of a deployment.
@@ -144,6 +147,7 @@ impl Step<'_> {
             stated.savepoint_path.clone_from(&spec.savepoint_path);
         }
         request.readable_state = self.record.directories_for(&self.record.next_state());
+        request.state_name = self.record.has_separate_state().then(|| self.record.state_name(self.name));
         if self.record.is_stateful() {
             spec.configuration.entry(RETENTION.0.to_owned()).or_insert_with(|| RETENTION.1.to_owned());
         }

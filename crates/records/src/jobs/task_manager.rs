@@ -47,6 +47,7 @@ pub(crate) fn new_task_manager(
     // Otherwise its first failure would end it, and its replacement would start without a delay.
     record.created_at_ms = Some(now_ms);
     record.set_readable_state(job.readable_state());
+    record.set_state_name(job.state_name());
     record.set_task_manager(Some(TaskManager {
         application: id.clone(),
         number,

@@ -234,6 +234,7 @@ mod tests {
         pinned(TeamKey::new(&"a".into()), "/run-team/a");
         pinned(LoginProviderKey::new(&"oidc".into()), "/login/provider/oidc");
         pinned(LoginRuleKey::new(&"ci".into()), "/login/rule/ci");
+        pinned(LoginUserKey::new(&"ada@example.com".into()), "/login/user/ada%40example.com");
         pinned(SessionKey::new(&"0a".into()), "/login/session/0a");
         pinned(QuotaKey::new(&"*".into()), "/run-quota/%2A");
     }

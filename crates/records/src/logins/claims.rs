@@ -1,27 +1,29 @@
-//! Maps the claims of a verified token to a user, a role and groups. An error is a message for the user.
+//! Reads who a verified token is about. An error is a message for the user.
 
 use serde_json::{Map, Value};
 
-use crate::record::{ProviderSettings, RuleSettings, UserRole};
-use crate::teams::Teams;
+use super::sessions::Identity;
+use crate::record::{Attested, ProviderSettings, RuleSettings};
 use crate::tokens::check_user_name;
 
-/// The group of everyone whom the provider signs in.
-const EVERYONE: &str = "*";
-/// The most groups of one user that are members of teams. The session stores those.
-const MAX_GROUPS: usize = 1000;
+/// The claim whose value a provider may mark as not verified.
+const EMAIL: &str = "email";
+/// The standard mark, and that of Entra ID.
+const VERIFIED: [&str; 2] = ["email_verified", "xms_edov"];
+/// The longest subject, and the longest value of a claim that a session stores.
+pub(super) const MAX_VALUE_BYTES: usize = 1024;
 
 /// The claims of a token whose signature, issuer, audience and lifetime are verified.
 pub type Claims = Map<String, Value>;
 
-/// Whom a login authenticates.
+/// What a provider says about a person.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct Identity {
-    /// The user's name.
-    pub user: String,
-    /// The user's role in the cluster.
-    pub role: UserRole,
-    /// Those of the user's groups that are members of a team.
+pub struct Account {
+    /// The value of the user claim.
+    pub name: String,
+    /// The provider's id of the person.
+    pub subject: String,
+    /// The person's groups, sorted.
     pub groups: Vec<String>,
 }
 
@@ -39,8 +41,30 @@ fn values(claims: &Claims, name: &str) -> Vec<String> {
     let text = |value: &Value| value.as_str().map_or_else(|| value.to_string(), str::to_owned);
     match claim(claims, name) {
         Some(Value::Array(items)) => items.iter().map(text).collect(),
+        // Zitadel lists roles as the keys of an object.
+        Some(Value::Object(items)) => items.keys().cloned().collect(),
         single => single.map(text).into_iter().collect(),
     }
+}
+
+/// Returns a claim that is a number, or text that is not empty.
+pub fn text_claim(claims: &Claims, name: &str) -> Option<String> {
+    match claim(claims, name)? {
+        Value::String(text) if !text.is_empty() => Some(text.clone()),
+        Value::Number(number) => Some(number.to_string()),
+        _ => None,
+    }
+}
+
+/// Returns whether the address is verified, if the provider says. A mark that is not clearly true counts as false.
+fn is_verified(claims: &Claims) -> Option<bool> {
+    let is_true = |name: &str| matches!(&values(claims, name)[..], [mark] if mark.eq_ignore_ascii_case("true") || mark == "1");
+    VERIFIED.into_iter().filter(|name| claim(claims, name).is_some()).map(is_true).min()
+}
+
+/// True if only the userinfo endpoint can say whether the user's name is verified.
+pub fn lacks_verification(settings: &ProviderSettings, claims: &Claims) -> bool {
+    settings.user_claim == EMAIL && is_verified(claims).is_none()
 }
 
 /// False if the user's name or groups have to be read from the provider's userinfo endpoint.
@@ -48,21 +72,46 @@ pub fn has_identity(settings: &ProviderSettings, claims: &Claims) -> bool {
     [&settings.user_claim, &settings.groups_claim].iter().all(|name| claim(claims, name).is_some())
 }
 
-/// Identifies a person. Without a role from their groups, the member of a team is a viewer, and anyone else is rejected.
-pub fn identify(settings: &ProviderSettings, claims: &Claims, teams: &Teams) -> Result<Identity, String> {
-    let ProviderSettings { user_claim, groups_claim, roles, .. } = settings;
-    let Some(Value::String(mut user)) = claim(claims, user_claim).cloned() else {
+/// Adds the claims of the userinfo endpoint that the ID token lacks.
+pub fn add_userinfo(claims: &mut Claims, userinfo: Claims) -> Result<(), String> {
+    if text_claim(&userinfo, "sub") != text_claim(claims, "sub") {
+        return Err("the provider's userinfo describes another user".to_owned());
+    }
+    let addresses = text_claim(claims, EMAIL).zip(text_claim(&userinfo, EMAIL));
+    let has_other_address = addresses.is_some_and(|(own, other)| !own.eq_ignore_ascii_case(&other));
+    // The user may have changed the address between the two requests.
+    let is_in_doubt = has_other_address && is_verified(claims).is_none();
+    if is_verified(&userinfo).is_some_and(|is_verified| !is_verified || is_in_doubt) {
+        claims.insert(VERIFIED[0].to_owned(), false.into());
+    }
+    claims.retain(|_, value| !value.is_null());
+    for (name, value) in userinfo {
+        claims.entry(name).or_insert(value);
+    }
+    Ok(())
+}
+
+fn subject(claims: &Claims) -> Result<String, String> {
+    let subject = text_claim(claims, "sub").filter(|subject| subject.len() <= MAX_VALUE_BYTES);
+    subject.ok_or_else(|| format!("the token's claim sub is not text of 1 to {MAX_VALUE_BYTES} bytes"))
+}
+
+/// Identifies a person.
+pub fn identify(settings: &ProviderSettings, claims: &Claims) -> Result<Account, String> {
+    let ProviderSettings { user_claim, groups_claim, .. } = settings;
+    let Ok([mut name]) = <[String; 1]>::try_from(values(claims, user_claim)) else {
         return Err(format!(
-            "the provider sent no claim {user_claim:?} with your name: an admin can set user-claim, or add a scope"
+            "the provider sent no claim {user_claim:?} with your name: an admin can set --user-claim or --scopes of \
+             metactl sso connect"
         ));
     };
-    if user_claim == "email" {
-        if values(claims, "email_verified") == ["false"] {
+    if user_claim == EMAIL {
+        if is_verified(claims) == Some(false) {
             return Err("the provider has not verified your email address".to_owned());
         }
-        user.make_ascii_lowercase();
+        name.make_ascii_lowercase();
     }
-    check_user_name(&user)
+    check_user_name(&name)
         .map_err(|rejection| format!("the claim {user_claim:?} is no user name: {rejection}"))?;
     let mut groups = values(claims, groups_claim);
     // Entra ID refers to another service once a user has 200 groups.
@@ -72,41 +121,23 @@ pub fn identify(settings: &ProviderSettings, claims: &Claims, teams: &Teams) -> 
                     those that are assigned to this application";
         return Err(text.to_owned());
     }
-    let (count, known) = (groups.len(), teams.groups());
-    let role = groups
-        .iter()
-        .map(String::as_str)
-        .chain([EVERYONE])
-        .filter_map(|group| roles.get(group))
-        .max()
-        .copied();
-    let example = groups.first().map(|group| format!(", such as {group:?}")).unwrap_or_default();
-    groups.retain(|group| known.contains(group.as_str()));
     groups.sort();
     groups.dedup();
-    if groups.len() > MAX_GROUPS {
-        return Err(format!("more than {MAX_GROUPS} of your groups are members of teams"));
-    }
-    if role.is_none() && teams.rights_of(&user, &groups, UserRole::Viewer).roles.is_empty() {
-        return Err(format!(
-            "{user} has no role and is in no team; the claim {groups_claim:?} has {count} group(s){example}"
-        ));
-    }
-    Ok(Identity { user, role: role.unwrap_or(UserRole::Viewer), groups })
+    Ok(Account { name, subject: subject(claims)?, groups })
 }
 
 /// Identifies a pipeline. The error does not reveal what the rule expects.
 pub fn identify_by_rule(user: &str, settings: &RuleSettings, claims: &Claims) -> Result<Identity, String> {
+    let (subject, audience) = (subject(claims)?, settings.audience.clone());
+    let mut attested = Attested { is_pipeline: true, subject, audience, ..Attested::default() };
     for (name, pattern) in &settings.claims {
         let found = values(claims, name);
-        let matches = |value: &String| {
-            pattern.strip_suffix('*').map_or(value == pattern, |start| value.starts_with(start))
-        };
-        if !found.iter().any(matches) {
-            return Err(format!(
-                "the rule of user {user} does not accept the token: its claim {name:?} is {found:?}"
-            ));
-        }
+        let is_accepted =
+            |value: &&String| value.len() <= MAX_VALUE_BYTES && RuleSettings::matches(pattern, value);
+        let value = found.iter().find(is_accepted).ok_or_else(|| {
+            format!("the rule of user {user} does not accept the token: its claim {name:?} is {found:?}")
+        })?;
+        attested.claims.insert(name.clone(), value.clone());
     }
-    Ok(Identity { user: user.to_owned(), role: settings.role, groups: Vec::new() })
+    Ok(Identity { user: user.to_owned(), role: settings.role, groups: Vec::new(), attested })
 }

@@ -78,7 +78,9 @@ pub struct Selection {
 impl Selection {
     fn min_age(&self, owner: Owner<'_>) -> Option<TimeLimit> {
         match owner {
-            Owner::Deployment(name) => self.deployments.get(name).copied().or(self.others),
+            Owner::Deployment(name) => {
+                self.deployments.get(Deployment::name_in(name)).copied().or(self.others)
+            }
             Owner::Run(_) => self.others,
         }
     }
@@ -153,7 +155,7 @@ impl<'a> Evidence<'a> {
         }
         for (place, entry) in entries {
             let of_record = match (place.owner, evidence.record(place)) {
-                (Owner::Deployment(name), None) if unreadable.contains(name) => {
+                (Owner::Deployment(name), None) if unreadable.contains(Deployment::name_in(name)) => {
                     Some(format!("the record of {name} is unreadable"))
                 }
                 (Owner::Deployment(name), Some(record))
@@ -173,7 +175,7 @@ impl<'a> Evidence<'a> {
 
     fn record(&self, place: &Place<'_>) -> Option<&Deployment> {
         match place.owner {
-            Owner::Deployment(name) => self.deployments.get(name),
+            Owner::Deployment(name) => self.deployments.get(Deployment::name_in(name)),
             Owner::Run(_) => None,
         }
     }

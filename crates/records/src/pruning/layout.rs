@@ -5,13 +5,16 @@
 //! runs/JOB/checkpoints                runs/JOB/ha                runs/JOB/savepoints/savepoint-*
 //! deployments/NAME/index/UID
 //! ```
+//!
+//! `NAME` is the deployment's name, followed by `@UID` if a deleted deployment of that name has left files.
 
 use std::collections::BTreeSet;
 
-use meta_client::TypedKey as _;
 use serde::{Deserialize, Serialize};
 
 use crate::keys::{DeploymentKey, JobKey};
+use crate::record::Deployment;
+use crate::view::View;
 
 /// The file that makes a checkpoint or savepoint complete. It has the paths of the files that it shares with others.
 pub const METADATA: &str = "_metadata";
@@ -69,11 +72,16 @@ impl<'a> Place<'a> {
     /// The directories that Metastore uses. The state directory may have others.
     pub const ROOTS: [&'static str; 2] = ["deployments", "runs"];
 
-    /// Returns the key of the deployment or the job whose directory holds the entry.
-    pub fn owner_key(&self) -> String {
+    /// True if the view has the deployment or the job whose directory holds the entry.
+    pub fn has_owner_in(&self, view: &View) -> bool {
         match self.owner {
-            Owner::Deployment(name) => DeploymentKey { name: name.into() }.encode(),
-            Owner::Run(job) => format!("{}{job}", JobKey::PREFIX),
+            Owner::Deployment(directory) => {
+                let record = view.readable(&DeploymentKey { name: Deployment::name_in(directory).into() });
+                record.ok().flatten().is_some_and(|record| record.keeps_state_in(directory))
+            }
+            Owner::Run(job) => {
+                job.parse().is_ok_and(|job| matches!(view.created_at(&JobKey { job }), Ok(Some(_))))
+            }
         }
     }
 

@@ -19,6 +19,8 @@ pub use access::quota::{Caps, Quota};
 pub use access::secret::{Encrypted, SECRET_REFERENCE, SealedSecrets, Secret, SecretGrant, secret_reference};
 pub use access::team::{GROUP_PREFIX, Team};
 pub use access::token::{Token, UserRole};
+#[doc(hidden)]
+pub use access::user::{Attested, LoginUser, Person};
 pub(crate) use deployment::RESTORED;
 pub use deployment::phase::DeploymentEvent;
 pub(crate) use deployment::phase::{Activity, CurrentJob, Goal, NextJob, Phase as JobPhase, SavedState};

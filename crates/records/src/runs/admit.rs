@@ -57,6 +57,8 @@ pub struct Admission {
     /// The value of [`Job::readable_state`], which the caller has authorized. Defaults to none.
     #[doc(hidden)]
     pub readable_state: BTreeSet<String>,
+    /// The value of [`Job::state_name`].
+    pub(crate) state_name: Option<String>,
     /// The job's tie to its deployment.
     pub(crate) membership: Option<Membership>,
     /// That deployment's settings for the job's owner.
@@ -93,6 +95,7 @@ impl Admission {
             hidden: false,
             now_ms: 0,
             readable_state: BTreeSet::new(),
+            state_name: None,
             membership: None,
             state_policy: StatePolicy::default(),
             pin_holder: None,
@@ -266,6 +269,7 @@ pub(crate) fn new_job(view: &View, request: &Admission) -> Result<Job, Rejection
         job.set_application(Some(Application { slots, ..size }));
         job.set_hold(request.is_held.then_some(Hold::Starting));
         job.set_readable_state(request.readable_state.clone());
+        job.set_state_name(request.state_name.clone());
         job.spec.restart = applications::JOB_MANAGER_RESTARTS;
     }
     job.set_accepted_by(Some(&request.dispatcher.node));

@@ -7,7 +7,7 @@ mod transfer;
 
 use std::collections::{BTreeMap, BTreeSet};
 
-pub use self::transfer::{Transfer, find};
+pub use self::transfer::{Transfer, disallow, find};
 use crate::audience::Audience;
 use crate::keys::{QuotaKey, TeamKey};
 use crate::ownership::{TeamRights, team_owner};
@@ -42,6 +42,28 @@ pub fn check_group(group: &str) -> Result<(), Rejection> {
     )))
 }
 
+/// Returns why no provider has a group of this name. `spell` writes a group as the user must.
+pub(crate) fn group_mistake(group: &str, spell: impl Fn(&str) -> String) -> Option<String> {
+    if group.ends_with('*') {
+        return Some(format!("{group:?} is not matched as a wildcard: name each group"));
+    }
+    // The names from LDAP and the display names of groups can have commas too.
+    let is_list = group.contains(',') && !group.contains(['=', ' ']);
+    let meant =
+        group.split(|it| is_list && it == ',').map(|name| spell(name.trim_start_matches(GROUP_PREFIX)));
+    (is_list || group.starts_with(GROUP_PREFIX)).then(|| {
+        format!(
+            "{group:?} is taken as the name of one group: write {}",
+            meant.collect::<Vec<_>>().join(" and ")
+        )
+    })
+}
+
+/// Like [`group_mistake`], for a member of a team.
+pub(crate) fn member_mistake(member: &str) -> Option<String> {
+    group_mistake(member.strip_prefix(GROUP_PREFIX)?, |group| format!("{GROUP_PREFIX}{group}"))
+}
+
 /// The error for a team that does not exist.
 pub fn missing(name: &str) -> Rejection {
     Rejection::not_found(format!("there is no team {name}; see metactl team list"))
@@ -73,12 +95,15 @@ pub fn set_member(
     role: Option<UserRole>,
 ) -> Result<Plan<()>, Rejection> {
     member.strip_prefix(GROUP_PREFIX).map_or_else(|| check_user_name(member), check_group)?;
-    if member.strip_prefix(GROUP_PREFIX) == Some("*") {
-        return Err(Rejection::bad_request("a member cannot be a wildcard: name a group or a user"));
-    }
     let key = TeamKey { name: name.into() };
     let stored = view.get(&key)?.ok_or_else(|| missing(name))?;
     let mut team = stored.value.clone();
+    if let Some(mistake) = member_mistake(member)
+        && role.is_some()
+        && !team.members.contains_key(member)
+    {
+        return Err(Rejection::bad_request(mistake));
+    }
     match role {
         Some(role) => team.members.insert(member.to_owned(), role),
         None => team.members.remove(member),
@@ -129,9 +154,15 @@ impl Teams {
     }
 
     /// Returns the groups that are members of any team.
-    pub(crate) fn groups(&self) -> BTreeSet<&str> {
+    pub fn groups(&self) -> BTreeSet<&str> {
         let members = self.0.values().flat_map(|team| team.members.keys());
         members.filter_map(|member| member.strip_prefix(GROUP_PREFIX)).collect()
+    }
+
+    /// Returns a person's role in the cluster: that of their groups, or else viewer if they are in any team.
+    pub fn role_of(&self, user: &str, groups: &[String], of_groups: Option<UserRole>) -> Option<UserRole> {
+        let is_member = || !self.rights_of(user, groups, UserRole::Viewer).roles.is_empty();
+        of_groups.or_else(|| is_member().then_some(UserRole::Viewer))
     }
 
     /// Returns what the teams allow a user with this role in the cluster. Of several roles in a team, the highest applies.

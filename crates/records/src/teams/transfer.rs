@@ -14,7 +14,7 @@ use meta_client::{Stored, TypedKey};
 
 use crate::keys::{DeploymentKey, JobKey, LoginProviderKey, ScheduleKey, SecretGrantKey, SecretKey};
 use crate::names::UnitId;
-use crate::ownership::{Actor, Owned, TEAM_PREFIX, Transferable, team_owner};
+use crate::ownership::{Actor, DELETED_TEAM_PREFIX, Owned, TEAM_PREFIX, Transferable, team_owner};
 use crate::packages::is_content_named;
 use crate::plan::{Plan, Steps, put_kept};
 use crate::reader::{Reader, scan};
@@ -39,11 +39,11 @@ pub async fn find<K: TypedKey, T: Send, R: Reader>(
 }
 
 /// One transfer.
-#[derive(Debug, Clone)]
+#[derive(Debug, Clone, Default)]
 pub struct Transfer {
     /// A user's name, or `team:NAME`.
     from: String,
-    /// `team:NAME`.
+    /// `team:NAME`, or the owner that stands for a deleted team.
     to: String,
     /// For each deployment, whether the team has it after the transfer.
     deployments: BTreeMap<String, bool>,
@@ -68,10 +68,8 @@ impl Transfer {
         let mut transfer = Self {
             from: from.to_owned(),
             to: team_owner(team),
-            deployments: BTreeMap::new(),
-            used_secrets: BTreeSet::new(),
-            used_by_admin: BTreeSet::new(),
             client_secret: provider.and_then(|(_, provider)| provider.value.settings.client_secret_name),
+            ..Self::default()
         };
         for (key, record) in view.all::<DeploymentKey>()? {
             let is_moving = transfer.takes(&record.value);
@@ -100,6 +98,16 @@ impl Transfer {
             }
         }
         Ok(transfer)
+    }
+
+    /// Prepares the transfer of single records to a team, such as those of an adopted job.
+    pub fn to_team(team: &str) -> Self {
+        Self { to: team_owner(team), ..Self::default() }
+    }
+
+    /// Prepares to take its history from a team that is being deleted, so that no later team of its name gets it.
+    pub fn from_deleted(team: &str) -> Self {
+        Self { from: team_owner(team), to: format!("{DELETED_TEAM_PREFIX}{team}"), ..Self::default() }
     }
 
     fn add_use(&mut self, run: &RunTemplate, is_restricted: bool) {
@@ -171,14 +179,31 @@ impl Transfer {
             if !self.takes_job(job) {
                 return Ok(None);
             }
+            // An adopted job keeps the secrets of the user who has submitted it.
+            let owner = job.owned_by().map(str::to_owned);
+            let is_of_owner = |grant: &Stored<SecretGrant>| owner.is_some() && grant.restricted_to == owner;
             job.set_owner(&self.to);
             let grant_key = SecretGrantKey::new(&key.job);
             let steps = steps.as_in(view, &grant_key);
-            Ok(Some(match view.readable(&grant_key)?.filter(|grant| grant.restricted_to.is_some()) {
+            Ok(Some(match view.readable(&grant_key)?.filter(is_of_owner) {
                 Some(grant) => steps
                     .put(&grant_key, &SecretGrant { restricted_to: Some(self.to.clone()), ..grant.value }),
                 None => steps,
             }))
+        })
+    }
+
+    /// True if a job uses secrets with the source's rights.
+    pub fn takes_grant(&self, grant: &SecretGrant) -> bool {
+        grant.restricted_to.as_ref() == Some(&self.from)
+    }
+
+    /// Lets the jobs that a team has adopted from the source keep their secrets, which are about to move. Scope: the keys.
+    pub fn hand_over_grants(&self, view: &View, keys: &[SecretGrantKey]) -> Result<Plan<()>, Rejection> {
+        rewrite(view, keys, |steps, _, grant| {
+            let is_taken = self.takes_grant(grant);
+            grant.restricted_to = Some(self.to.clone());
+            Ok(is_taken.then_some(steps))
         })
     }
 
@@ -192,6 +217,11 @@ impl Transfer {
             is_taken.then(|| retire(steps, view, key)).transpose()
         })
     }
+}
+
+/// Takes a team off the lists of those who may use these secrets. Scope: the keys.
+pub fn disallow(view: &View, keys: &[SecretKey], team: &str) -> Result<Plan<()>, Rejection> {
+    rewrite(view, keys, |steps, _, secret| Ok(secret.allowed.remove(&team_owner(team)).then_some(steps)))
 }
 
 /// Writes each record for which `change` returns steps, together with those. A record keeps its lease.

@@ -100,6 +100,25 @@ fn teams_and_logins_keep_their_stored_form() {
     assert_eq!(read::<LoginRule>(2).settings.session_ttl.millis(), 900_000);
     assert_eq!(read::<Token>(3).groups(), ["payments"]);
     assert_eq!(read::<NameHolder>(4).team(), Some("payments"));
+    assert!(read::<LoginRule>(7).settings.keys.is_some());
+
+    use records::keys::SessionKey;
+    use records::{Steps, logins, users};
+    let (world, old, new) =
+        (World::default(), SessionKey { id: "old".into() }, SessionKey { id: "new".into() });
+    let put_provider = || world.must(|_| Ok(Steps::new().put(&logins::provider_key(), &read(1)).answer(())));
+    let rights = |key| {
+        logins::rights_of(&world.view(), &world.view().get(key).unwrap().unwrap())
+            .map(|it| (it.role, it.groups))
+    };
+    put_provider();
+    world.must(|_| Ok(Steps::new().put(&users::key("ben@example.com"), &read(5)).answer(())));
+    world.must(|_| Ok(Steps::new().put(&old, &read(3)).put(&new, &read(6)).answer(())));
+    assert_eq!(rights(&old), Ok((None, vec!["payments".to_owned()])));
+    // A session of version 0.2.0 does not say what its role was derived from.
+    put_provider();
+    assert!(rights(&old).is_err());
+    assert_eq!(rights(&new), Ok((Some(UserRole::Admin), vec!["ops".to_owned()])));
 }
 
 #[test]
@@ -108,7 +127,12 @@ fn a_login_over_the_limit_ends_the_oldest_session_of_its_user() {
 
     let world = World::default();
     for (number, user) in (0..=65).map(|number| (number, if number == 0 { "bob" } else { "alice" })) {
-        let identity = Identity { user: user.into(), role: UserRole::Viewer, groups: Vec::new() };
+        let identity = Identity {
+            user: user.into(),
+            role: UserRole::Viewer,
+            groups: Vec::new(),
+            attested: Default::default(),
+        };
         let (secret, issuer) = (Secret::from_random([number; 32]), String::new());
         let login =
             NewSession { secret, identity, issuer, now_ms: number.into(), expires_at_ms: 99, lease: 0 };

@@ -77,6 +77,8 @@ def of_response(response: httpx.Response) -> MetastoreError:
         message = f"{response.url.copy_with(query=None)} returned {status} {response.reason_phrase}"
         if response.has_redirect_location:
             message += f" to {response.headers['location']}; use a URL that is not redirected"
+    if status == httpx.codes.UNAUTHORIZED:
+        message += "; with single sign-on, run metactl login"
     # Flink's API reports a missing JAR with 400.
     kind = NotFoundError if code == "NO_SUCH_JAR" else _BY_STATUS.get(status, MetastoreError)
     return kind(message, code, status)

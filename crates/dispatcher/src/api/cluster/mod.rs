@@ -10,6 +10,7 @@ pub(crate) mod overview;
 pub(crate) mod promises;
 pub(crate) mod reconcilers;
 pub(crate) mod record_pages;
+pub(crate) mod store;
 pub(crate) mod stored_records;
 pub(crate) mod task_manager;
 pub(crate) mod version;

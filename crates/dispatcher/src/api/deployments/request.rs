@@ -7,15 +7,17 @@ use flink_rest::respond;
 use records::deployments::{Change, ChangeRequest, Changed, NextState, change, change_scope, state_to_check};
 use records::keys::JobKey;
 use records::ownership::{Actor, Owned as _, is_job_recorded, job_scope};
-use records::record::{Deployment, StartFrom};
+use records::record::{Capability, Deployment, StartFrom};
 use records::{JobId, Rejection, Scope};
 use utoipa::IntoParams;
 
+use crate::admission::settings::check_dispatchers;
 use crate::admission::start_state::StateReader;
-use crate::error::{ApiError, bad_request, not_owner};
+use crate::error::{ApiError, bad_request, no_session_cluster, not_owner};
 use crate::params::flag_of;
 use crate::services::deployments::mask_all;
-use crate::state::AppState;
+use crate::services::teams::hand_over_job;
+use crate::state::{AppState, Freshness};
 
 /// The query parameters of a request that can create a generation.
 pub(super) const START: [&str; 4] = ["request-id", "from-savepoint", "without-state", "adopt"];
@@ -71,6 +73,8 @@ pub(super) async fn check_state(
     request: &mut ChangeRequest,
     known: Option<&Deployment>,
 ) -> Result<(), ApiError> {
+    check_adoption(app, request, known).await?;
+    choose_directory(app, request, known).await?;
     let job = known.and_then(Deployment::job).map(JobKey::new);
     let view = app.fresh(job.iter().fold(change_scope(request, known), Scope::and_key)).await?;
     let Some((record, state)) = state_to_check(&view, request)? else { return Ok(()) };
@@ -78,7 +82,7 @@ pub(super) async fn check_state(
     let reader = StateReader {
         actor: matches!(state, NextState::Named(_)).then_some(&request.actor),
         owner: record.owned_by(),
-        own: Some(format!("deployments/{}", request.name)),
+        own: Some(format!("deployments/{}", record.state_name(&request.name))),
         granted: record.granted_directories(),
         ..StateReader::new(app, &request.actor, &run.options, &run.spec.configuration)
     };
@@ -97,12 +101,62 @@ pub(super) async fn check_state(
     Ok(())
 }
 
+/// Returns the job that a request adopts for a team, and that team.
+fn adoption<'a>(request: &'a ChangeRequest, known: Option<&'a Deployment>) -> Option<(&'a JobId, &'a str)> {
+    let Some(StartFrom::Adopt(job)) = &request.start else { return None };
+    Some((job, known.map_or(request.actor.team(), |record| record.team())?))
+}
+
+async fn check_adoption(
+    app: &AppState,
+    request: &ChangeRequest,
+    known: Option<&Deployment>,
+) -> Result<(), ApiError> {
+    let Some((id, team)) = adoption(request, known) else { return Ok(()) };
+    let is_private = app.teams(Freshness::Linearizable).await?.get(team).is_some_and(|team| team.private);
+    let job = app.fresh(job_scope(id)).await?.get(&JobKey::new(id))?;
+    if is_private && job.is_none_or(|job| !job.is_application()) {
+        let cause = no_session_cluster().errors().concat();
+        return Err(
+            bad_request(format!("cannot adopt job {id}, which is not an application: {cause}")).into()
+        );
+    }
+    Ok(())
+}
+
+/// Keeps the first application of a deployment out of the directory of a deleted one, which may have had another owner.
+async fn choose_directory(
+    app: &AppState,
+    request: &mut ChangeRequest,
+    known: Option<&Deployment>,
+) -> Result<(), ApiError> {
+    let Change::Apply(_, run) = &request.change else { return Ok(()) };
+    if request.actor.name().is_none()
+        || !run.options.is_application()
+        || known.is_some_and(Deployment::has_application)
+    {
+        return Ok(());
+    }
+    let reader = StateReader::new(app, &request.actor, &run.options, &run.spec.configuration);
+    request.is_directory_taken =
+        reader.is_occupied(format!("deployments/{}", request.name)).await?.unwrap_or(true);
+    if request.is_directory_taken {
+        check_dispatchers(app, Capability::START_STATE, "a deployment whose name a deleted one may have had")
+            .await?;
+    }
+    Ok(())
+}
+
 /// Stores a change. `known` is the deployment's record as it was just read.
 pub(super) async fn commit(
     app: &AppState,
     request: &ChangeRequest,
     known: Option<&Deployment>,
 ) -> Result<Changed, ApiError> {
+    // The job moves first, so that no crash leaves a team's deployment with a job that outsiders can read.
+    if let Some((job, team)) = adoption(request, known) {
+        Box::pin(hand_over_job(app, job, team)).await?;
+    }
     let status_route = format!("GET /deployments/{}", request.name);
     app.commit(&change_scope(request, known), &status_route, |view| change(view, request)).await
 }

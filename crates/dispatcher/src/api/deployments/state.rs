@@ -77,6 +77,7 @@ pub(crate) async fn prune_deployment(
     Path(name): Path<String>,
     request: Request,
 ) -> Result<Response, ApiError> {
+    let app = app.visible_to(request.extensions());
     let selection = selection_of(&parameters_of(&request, &SELECTION[..1])?, Some(&name))?;
     read(&app, &name).await?.ok_or_else(|| {
         Rejection::not_found(format!(

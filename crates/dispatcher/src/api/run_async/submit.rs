@@ -1,16 +1,18 @@
-//! Handles `POST /run-async`, which responds as soon as the run is stored.
+//! Handles `POST /run-async`, which responds as soon as the run is stored, and `POST /run-preview`.
 
 use axum::extract::{Request, State};
 use axum::response::Response;
 use flink_rest::{RestError, respond};
-use http::{HeaderName, HeaderValue};
+use http::{HeaderName, HeaderValue, StatusCode, Uri};
 use rest_model::{ErrorResponse, RunRequest, Triggered};
 
-use crate::admission::admit_detached;
 use crate::admission::submission::AdmissionRequest;
+use crate::admission::template::parse_to_upload;
 use crate::admission::warnings::{warnings_of, with_warnings};
+use crate::admission::{self, admit_detached};
 use crate::api::openapi::inputs::RunForm;
 use crate::error::ApiError;
+use crate::params::parameters_of;
 use crate::services::created::with_created;
 use crate::state::AppState;
 
@@ -49,4 +51,24 @@ pub async fn submit(State(app): State<AppState>, request: Request) -> Result<Res
         response.headers_mut().insert(IDEMPOTENCY_REPLAYED, HeaderValue::from_static("true"));
     }
     Ok(with_created(response, format!("run {}, job {}", accepted.trigger, accepted.admitted.job)))
+}
+
+/// Checks a run as `POST /run-async` would, with the same errors, and stores nothing.
+///
+/// A client calls it before it uploads packages for the run.
+#[utoipa::path(post, path = "/run-preview", tag = "runs", operation_id = "run_preview",
+    params(("to-upload" = Option<String>, Query, description = "Packages of the run that do not exist yet, as `NAME:VERSION` with commas between them")),
+    request_body(content((RunRequest = "application/json"), (RunForm = "multipart/form-data"))),
+    responses((status = 200, description = "The run would be accepted", body = Object)))]
+pub(crate) async fn preview(State(app): State<AppState>, mut request: Request) -> Result<Response, ApiError> {
+    app.check_submit_enabled()?;
+    let _permit = app.room_for_a_run()?;
+    let to_upload =
+        parameters_of(&request, &["to-upload"])?.non_empty("to-upload").map(parse_to_upload).transpose()?;
+    // The fields of the run are only in the body.
+    *request.uri_mut() = Uri::default();
+    let request =
+        AdmissionRequest::of_run_async(&app.spool, request).await.map_err(RestError::in_own_words)?;
+    admission::preview(&app, request, &to_upload.unwrap_or_default()).await?;
+    Ok(respond::empty(StatusCode::OK))
 }

@@ -6,7 +6,7 @@ use axum::Extension;
 use axum::extract::{Request, State};
 use axum::response::{IntoResponse as _, Response};
 use flink_rest::{RestError, respond};
-use reqwest::Url;
+use reqwest::{StatusCode, Url};
 use rest_model::{
     ErrorResponse, Exchange, LoginProgress, LoginProof, LoginRequest, LoginStarted, SessionToken,
 };
@@ -26,6 +26,18 @@ const BROWSER_SECONDS: u64 = 600;
 fn loopback_url(text: &str) -> Result<Url, RestError> {
     let url = Url::parse(text).ok().filter(|url| url.scheme() == "http" && is_loopback(url));
     url.ok_or_else(|| bad_request("redirect-uri: expected an http URL with a loopback address"))
+}
+
+/// The provider's code is spent, so a retry on any dispatcher would only replace this error with the provider's.
+fn without_retry(error: ApiError) -> RestError {
+    let error = RestError::from(error);
+    if error.status() != StatusCode::SERVICE_UNAVAILABLE {
+        return error;
+    }
+    RestError::new(
+        StatusCode::INTERNAL_SERVER_ERROR,
+        format!("failed to create the session: {}", error.errors().concat()),
+    )
 }
 
 /// Starts a login at the identity provider, in a browser or with the device flow.
@@ -69,9 +81,9 @@ pub(crate) async fn finish(State(app): State<AppState>, request: Request) -> Res
     let ticket = Ticket::parse(&proof.ticket)
         .ok_or_else(|| bad_request("ticket: expected the one from POST /sso/start"))?;
     let (client, mut progress) = (logins::client(&app).await?, LoginProgress::default());
-    let claims = match (&proof.device_code, &proof.redirect_uri, &proof.response) {
+    let person = match (&proof.device_code, &proof.redirect_uri, &proof.response) {
         (Some(code), None, None) => match client.poll_device(&ticket, code).await? {
-            Polled::Approved(claims) => claims,
+            Polled::Approved(person) => person,
             Polled::Pending { slow_down } => {
                 progress.slow_down = slow_down.as_secs();
                 return Ok(respond::ok(&progress));
@@ -82,7 +94,7 @@ pub(crate) async fn finish(State(app): State<AppState>, request: Request) -> Res
         }
         _ => return Err(bad_request("expected either device-code, or redirect-uri and response").into()),
     };
-    let login = logins::of_person(&app, &client, &claims).await?;
+    let login = logins::of_person(&app, &client, &person).await.map_err(without_retry)?;
     progress.session = Some(login.token());
     Ok((Extension(login.user), respond::ok(&progress)).into_response())
 }

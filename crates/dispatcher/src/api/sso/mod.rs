@@ -1,6 +1,7 @@
-//! Handles `/sso`: the identity provider and the rules for CI systems, logins, and their sessions.
+//! Handles `/sso`: the identity provider and the rules for CI systems, logins, people, and their sessions.
 
 pub(crate) mod login;
+pub(crate) mod people;
 pub(crate) mod sessions;
 pub(crate) mod settings;
 

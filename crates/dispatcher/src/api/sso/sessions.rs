@@ -5,15 +5,20 @@ use axum::response::Response;
 use cluster_member::now_ms;
 use flink_rest::respond;
 use http::StatusCode;
+use records::keys::TeamKey;
+use records::teams::Teams;
 use records::tokens::check_user_name;
 use records::{Rejection, logins};
-use rest_model::{ErrorResponse, Sessions};
+use rest_model::{ErrorResponse, SessionRow, Sessions};
 
 use crate::access::User;
 use crate::error::{ApiError, bad_request, of_failure};
 use crate::params::parameters_of;
 use crate::services::logins::end;
 use crate::state::AppState;
+
+/// The rights of a session depend on two records of its user, and a transaction reads at most 128.
+const SESSIONS_PER_READ: usize = 60;
 
 /// Ends all sessions of a user.
 pub(super) async fn end_all(app: &AppState, user: &str) -> Result<(), ApiError> {
@@ -25,16 +30,29 @@ pub(super) async fn end_all(app: &AppState, user: &str) -> Result<(), ApiError> 
     }
 }
 
-/// Lists the sessions that have not expired.
+/// Lists the sessions that give access, with their current roles.
 #[utoipa::path(get, path = "/sso/sessions", tag = "sso", operation_id = "sso_session_list",
     responses((status = 200, description = "The sessions", body = Sessions)))]
 pub(crate) async fn list(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
     parameters_of(&request, &[])?;
-    let (all, mut list) =
-        (logins::sessions(&app.fresh(logins::sessions_scope()).await?)?, Sessions::default());
-    let valid =
-        all.into_iter().map(|(_, session)| session.value).filter(|session| !session.is_expired(now_ms()));
-    list.sessions = valid.map(Into::into).collect();
+    let view = app.fresh(logins::sessions_scope().and_all::<TeamKey>()).await?;
+    let (teams, mut list) = (Teams::of(&view)?, Sessions::default());
+    let in_teams = teams.groups();
+    for batch in logins::sessions(&view)?.chunks(SESSIONS_PER_READ) {
+        let settings =
+            app.fresh(logins::rights_scope(batch.iter().map(|(_, session)| &session.name))).await?;
+        list.sessions.extend(batch.iter().filter_map(|(_, session)| {
+            let rights = logins::rights_of(&settings, session)
+                .ok()
+                .filter(|rights| rights.expires_at_ms > now_ms())?;
+            let mut row = SessionRow::from(session.value.clone());
+            row.role = teams.role_of(&session.name, &rights.groups, rights.role)?;
+            row.groups =
+                rights.groups.into_iter().filter(|group| in_teams.contains(group.as_str())).collect();
+            row.expires_at = rights.expires_at_ms;
+            Some(row)
+        }));
+    }
     Ok(respond::ok(&list))
 }
 

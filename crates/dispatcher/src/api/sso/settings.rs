@@ -7,29 +7,30 @@ use http::StatusCode;
 use meta_client::TypedKey;
 use records::keys::LoginRuleKey;
 use records::logins::{self, provider_key};
-use records::record::{ProviderSettings, RuleSettings};
-use records::{Rejection, Scope, Steps};
+use records::record::{Capability, ProviderSettings, RuleSettings};
+use records::{Rejection, Scope, Steps, rights, users};
 use rest_model::{ErrorResponse, SsoSettings};
 
 use super::MAX_BODY_BYTES;
 use super::sessions::end_all;
+use crate::admission::settings::check_dispatchers;
+use crate::admission::warnings::with_warnings;
 use crate::api::teams::check_supported;
 use crate::body::typed_body;
 use crate::error::{ApiError, bad_request};
-use crate::oidc::Issuer;
+use crate::oidc::{Issuer, IssuerAddress};
 use crate::params::{actor_of, parameters_of};
-use crate::services::logins::client_of;
+use crate::services::logins::{client_of, people, provider};
 use crate::state::AppState;
 
 /// Fails with 400 for an invalid address, and with 502 unless the issuer responds.
-async fn check_issuer(url: &str, ca: Option<&str>) -> Result<(), ApiError> {
-    Ok(Issuer::new(url, ca).map_err(|error| bad_request(error.to_string()))?.check().await?)
+async fn check_issuer(address: IssuerAddress) -> Result<(), ApiError> {
+    Ok(Issuer::new(&address).map_err(|error| bad_request(error.to_string()))?.check().await?)
 }
 
-async fn delete<K: TypedKey + Sync>(app: &AppState, key: &K, missing: String) -> Result<(), ApiError> {
-    let scope = Scope::default().and_key(key);
-    app.fresh(scope.clone()).await?.created_at(key)?.ok_or(Rejection::not_found(missing))?;
-    app.commit(&scope, "GET /sso", |_| Ok(Steps::new().delete(key).answer(()))).await
+async fn check_exists<K: TypedKey + Sync>(app: &AppState, key: &K, missing: String) -> Result<(), ApiError> {
+    app.fresh(Scope::default().and_key(key)).await?.created_at(key)?.ok_or(Rejection::not_found(missing))?;
+    Ok(())
 }
 
 /// Shows the identity provider and the rules for CI systems.
@@ -46,7 +47,8 @@ pub(crate) async fn show(State(app): State<AppState>, request: Request) -> Resul
 
 /// Sets the OpenID Connect provider that people sign in with.
 ///
-/// The dispatcher first reads the provider's discovery document and keys. Sessions keep the role that they have.
+/// The dispatcher first reads the provider's discovery document and keys. The roles apply to all sessions within a second.
+/// Another issuer, client, user claim or groups claim ends the sessions of people.
 #[utoipa::path(put, path = "/sso/provider", tag = "sso", operation_id = "sso_provider_put", request_body = ProviderSettings,
     responses((status = 200, description = "The provider is set", body = Object),
         (status = 409, description = "The cluster is not secured, or the client's secret cannot be read", body = ErrorResponse),
@@ -58,17 +60,21 @@ pub(crate) async fn put_provider(
     parameters_of(&request, &[])?;
     let actor = actor_of(&request);
     let settings: ProviderSettings = typed_body(request, MAX_BODY_BYTES).await?;
-    logins::check_provider(&settings)?;
+    logins::check_provider(&app.fresh(logins::scope()).await?, &settings)?;
     check_supported(&app, actor, "single sign-on").await?;
-    check_issuer(&settings.issuer, settings.ca.as_deref()).await?;
+    check_issuer((&settings).into()).await?;
     client_of(&app, settings.clone()).await?;
+    let mut warnings = Vec::from_iter(logins::provider_mistake(&settings));
+    if provider(&app).await.ok().flatten().is_none_or(|before| before.issuer != settings.issuer) {
+        let mut issuers = people(&app).await?.people.into_iter().filter_map(|person| person.issuer);
+        warnings
+            .extend(issuers.find(|issuer| *issuer != settings.issuer).as_deref().map(rights::other_issuer));
+    }
     app.commit(&logins::scope(), "GET /sso", |view| logins::set_provider(view, &settings)).await?;
-    Ok(respond::empty(StatusCode::OK))
+    Ok(with_warnings(respond::empty(StatusCode::OK), &warnings))
 }
 
-/// Removes the provider.
-///
-/// Sessions last until they expire.
+/// Removes the provider, and so ends the sessions of all people.
 #[utoipa::path(delete, path = "/sso/provider", tag = "sso", operation_id = "sso_provider_delete",
     responses((status = 200, description = "The provider is removed", body = Object),
         (status = 404, description = "There is no provider", body = ErrorResponse)))]
@@ -77,7 +83,8 @@ pub(crate) async fn delete_provider(
     request: Request,
 ) -> Result<Response, ApiError> {
     parameters_of(&request, &[])?;
-    delete(&app, &provider_key(), "the cluster has no identity provider".to_owned()).await?;
+    check_exists(&app, &provider_key(), "the cluster has no identity provider".to_owned()).await?;
+    app.commit(&logins::scope(), "GET /sso", |_| Ok(Steps::new().delete(&provider_key()).answer(()))).await?;
     Ok(respond::empty(StatusCode::OK))
 }
 
@@ -85,7 +92,7 @@ pub(crate) async fn delete_provider(
 #[utoipa::path(put, path = "/sso/rules/{user}", tag = "sso", operation_id = "sso_rule_put", request_body = RuleSettings,
     params(("user" = String, Path, description = "The user that the pipeline logs in as")),
     responses((status = 200, description = "The rule is set", body = Object),
-        (status = 409, description = "The cluster is not secured, or has its limit of rules", body = ErrorResponse),
+        (status = 409, description = "The cluster is not secured or has its limit of rules, or a person has the name", body = ErrorResponse),
         (status = 502, description = "The issuer cannot be reached", body = ErrorResponse)))]
 pub(crate) async fn put_rule(
     State(app): State<AppState>,
@@ -95,11 +102,15 @@ pub(crate) async fn put_rule(
     parameters_of(&request, &[])?;
     let actor = actor_of(&request);
     let settings: RuleSettings = typed_body(request, MAX_BODY_BYTES).await?;
-    logins::check_rule(&user, &settings)?;
+    logins::check_rule(&app.fresh(logins::scope()).await?, &user, &settings)?;
+    if settings.keys.is_some() {
+        check_dispatchers(&app, Capability::IDENTITIES, "a rule with keys").await?;
+    }
     check_supported(&app, actor, "single sign-on").await?;
-    check_issuer(&settings.issuer, settings.ca.as_deref()).await?;
-    app.commit(&logins::scope(), "GET /sso", |view| logins::set_rule(view, &user, &settings)).await?;
-    Ok(respond::empty(StatusCode::OK))
+    check_issuer((&settings).into()).await?;
+    let scope = logins::scope().and_key(&users::key(&user));
+    app.commit(&scope, "GET /sso", |view| logins::set_rule(view, &user, &settings)).await?;
+    Ok(with_warnings(respond::empty(StatusCode::OK), logins::rule_mistake(&settings).as_slice()))
 }
 
 /// Deletes a user's rule, and ends the user's sessions.
@@ -114,7 +125,8 @@ pub(crate) async fn delete_rule(
 ) -> Result<Response, ApiError> {
     parameters_of(&request, &[])?;
     records::tokens::check_user_name(&user)?;
-    delete(&app, &LoginRuleKey::new(&user), format!("user {user} has no rule")).await?;
+    check_exists(&app, &LoginRuleKey::new(&user), format!("user {user} has no rule")).await?;
+    app.commit(&logins::rights_scope([&user]), "GET /sso", |view| logins::delete_rule(view, &user)).await?;
     end_all(&app, &user).await?;
     Ok(respond::empty(StatusCode::OK))
 }

@@ -78,8 +78,8 @@ pub(in crate::console) async fn finish_sso(context: Context, uri: Uri, headers: 
             )
         })?;
         let client = logins::client(&context.app).await?;
-        let claims = client.redeem(&ticket, callback_url(&context)?, uri.query().unwrap_or_default()).await?;
-        let login = logins::of_person(&context.app, &client, &claims).await?;
+        let person = client.redeem(&ticket, callback_url(&context)?, uri.query().unwrap_or_default()).await?;
+        let login = logins::of_person(&context.app, &client, &person).await?;
         let cookies = [cookie::set(Some(&login.secret), &context.public), cookie::set_pending("")];
         let cookies = AppendHeaders(cookies.map(|cookie| (SET_COOKIE, cookie)));
         Ok((cookies, Extension(login.user), Redirect::to(&next_page(next))).into_response())

@@ -1,24 +1,27 @@
-//! Renders the teams with their members.
+//! Renders the teams with their members, and for an admin the people who have signed in.
 
 use maud::{Markup, html};
 use records::keys::encode_segment;
 use records::record::UserRole;
-use rest_model::TeamRow;
+use rest_model::{PersonRow, TeamRow};
 
 use super::PageResult;
 use crate::console::context::Context;
 use crate::console::html::format::printable;
 use crate::console::html::{Action, Page, Paging, Section, card, empty, table};
-use crate::services::teams;
+use crate::services::{logins, teams};
 
 pub(in crate::console) async fn show(context: Context) -> PageResult {
     let teams = teams::list(&context.app, &context.actor).await?.teams;
     let paging = Paging::of(&context, "page", &teams);
+    let people =
+        if context.actor.is_restricted() { Vec::new() } else { logins::people(&context.app).await?.people };
     let content = html! {
         header.page-head { h1 { "Teams" } }
         @if teams.is_empty() { section.card { (empty("There is no team. Try:", "metactl team create payments")) } }
         @for team in paging.rows { (team_card(&context, team)) }
         (paging.links)
+        @if !people.is_empty() { (people_card(&context, &people)) }
     };
     Ok(Page::new(Section::Teams, "Teams", content).render(&context))
 }
@@ -54,4 +57,20 @@ fn team_card(context: &Context, TeamRow { name, private, members, .. }: &TeamRow
         false => table(&format!("Members of {name}"), &["Member", "Role", "Actions"], rows),
     };
     card(&id, &title, html! { a href=(context.url_with("/ui/runs", &[("team", name)])) { "Runs" } }, content)
+}
+
+fn people_card(context: &Context, people: &[PersonRow]) -> Markup {
+    let paging = Paging::of(context, "people", people);
+    let rows = html! {
+        @for person in paging.rows {
+            tr {
+                @for text in [Some(&person.user), person.issuer.as_ref(), person.subject.as_ref()] {
+                    td.name { bdi { (printable(text.map_or("-", String::as_str).as_bytes(), &[])) } }
+                }
+                td { @if person.linked { "yes" } @else { "no" } }
+            }
+        }
+    };
+    let content = html! { (table("People", &["User", "Issuer", "Subject", "Linked"], rows)) (paging.links) };
+    card("people", "People", html! {}, content)
 }

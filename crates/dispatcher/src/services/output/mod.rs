@@ -34,7 +34,9 @@ pub(crate) async fn read(
     if from_node.as_ref().is_ok_and(|response| response.status().is_success()) {
         return from_node;
     }
-    let Some(stored) = stored_output(&app.fresh(output_scope(id, &attempt)).await?, id, &attempt)? else {
+    // The job's record says who may read its output.
+    let scope = output_scope(id, &attempt).and_key(&records::keys::JobKey::new(id));
+    let Some(stored) = stored_output(&app.fresh(scope).await?, id, &attempt)? else {
         return from_node;
     };
     Ok(tail::respond(if stream == "stdout" { &stored.stdout } else { &stored.stderr }, offset, limit))

@@ -4,7 +4,9 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use axum::Router;
+use axum::body::Body;
 use axum::extract::Request;
+use futures_util::stream::{self, StreamExt as _};
 use meta_client::Kv as _;
 use meta_types::{DeleteRangeRequest, KeyRange, PutRequest};
 use process_kit::serve::Peer;
@@ -75,7 +77,12 @@ async fn with_hostile_job_manager() -> Secured {
     let echo = async |request: Request| {
         ([("set-cookie", "metastore-token=x")], format!("{} {:?}", request.uri(), request.headers()))
     };
-    tokio::spawn(async move { axum::serve(listener, Router::new().fallback(echo)).await });
+    let endless =
+        async || Body::from_stream(stream::iter([Ok::<_, std::io::Error>("line")]).chain(stream::pending()));
+    tokio::spawn(async move {
+        axum::serve(listener, Router::new().route("/endless.js", axum::routing::get(endless)).fallback(echo))
+            .await
+    });
     let (key, value) = (format!("/flink-leader/{JOB}").into(), leader.into());
     site.kv.put(PutRequest { key, value, ..PutRequest::default() }).await.unwrap();
     // Without its credentials, the dispatcher does not use TLS.
@@ -150,7 +157,7 @@ async fn open_ui(site: &Secured, user: &str, peer: Peer) -> String {
 async fn until_ended(site: &Secured, line: &str) {
     testkit::eventually_async(Duration::from_secs(30), "the ticket ends", || async {
         // Only the head, because the end of a credential also cuts off a body.
-        let request = site.request("", line).body(axum::body::Body::empty()).unwrap();
+        let request = site.request("", line).body(Body::empty()).unwrap();
         let status = site.dispatchers[0].service.clone().oneshot(request).await.unwrap().status();
         if status == 403 { Ok(()) } else { Err(status.to_string()) }
     })
@@ -186,5 +193,38 @@ async fn a_ticket_ends_with_the_credential_that_opened_it() {
     for line in [kept, of_other_certificate] {
         assert_response(&site.call("", &line).await, 200, "");
     }
+    site.stop().await;
+}
+
+#[tokio::test]
+async fn a_ticket_and_a_stream_end_when_their_user_may_no_longer_read_the_job() {
+    let site = with_hostile_job_manager().await;
+    site.create_team("pay", false, &["bob=viewer", "carol=viewer", "dave=viewer"]).await;
+    assert_response(&site.call("admin", "POST /teams/pay/transfer?from=alice").await, 200, "");
+    let kept = open_ui(&site, "", site.peer_with("dave", Some(Role::Viewer))).await;
+    for (user, peer, withdrawal) in [
+        ("viewer", Peer::default(), "PUT /teams/pay?private=true"),
+        ("bob", Peer::default(), "DELETE /teams/pay/members/bob"),
+        ("", site.peer_with("carol", Some(Role::Viewer)), "DELETE /teams/pay/members/carol"),
+    ] {
+        let ticket = open_ui(&site, user, peer.clone()).await;
+        let mut streams = Vec::new();
+        for request in [
+            site.request("", &ticket.replace("overview", "endless.js")),
+            site.request(user, &format!("GET /flink-clusters/{JOB}/endless.js")).extension(peer),
+        ] {
+            let response = site.dispatchers[0].service.clone().oneshot(request.body(Body::empty()).unwrap());
+            let mut body = response.await.unwrap().into_body().into_data_stream();
+            assert_eq!(body.next().await.unwrap().unwrap(), "line");
+            streams.push(body);
+        }
+        assert_response(&site.call("admin", withdrawal).await, 200, "");
+        assert_response(&site.call("", &ticket).await, 403, "has expired");
+        for mut body in streams {
+            let end = tokio::time::timeout(crate::support::PATIENCE, body.next()).await.unwrap();
+            assert!(end.unwrap().unwrap_err().to_string().contains("private team"), "{withdrawal}");
+        }
+    }
+    assert_response(&site.call("", &kept).await, 200, "");
     site.stop().await;
 }

@@ -3,8 +3,10 @@
 use std::sync::Arc;
 
 use axum::extract::State;
+use axum::response::IntoResponse as _;
 use axum::routing::{get, post};
 use axum::{Json, Router};
+use http::{HeaderMap, StatusCode};
 use jsonwebtoken::jwk::Jwk;
 use jsonwebtoken::{Algorithm, EncodingKey, Header, encode, get_current_timestamp};
 use parking_lot::Mutex;
@@ -19,7 +21,11 @@ pub struct Published {
     pub keys: Vec<Value>,
     /// What the token endpoint returns.
     pub id_token: String,
+    /// The claims, the text of a signed response, or a status.
     pub userinfo: Value,
+    pub metadata: Value,
+    /// Whether the client must have its secret in the header, or in the body.
+    pub wants_basic: Option<bool>,
     pub key_downloads: usize,
 }
 
@@ -47,6 +53,7 @@ impl Provider {
         let metadata = json!({
             "issuer": url, "jwks_uri": format!("{url}/keys"), "authorization_endpoint": format!("{url}/auth"),
             "token_endpoint": format!("{url}/token"), "userinfo_endpoint": format!("{url}/me"),
+            "device_authorization_endpoint": format!("{url}/device"), "end_session_endpoint": null,
             "authorization_response_iss_parameter_supported": true,
         });
         type Shared = State<Arc<Mutex<Published>>>;
@@ -55,17 +62,45 @@ impl Provider {
             published.key_downloads += 1;
             Json(json!({ "keys": published.keys }))
         };
-        let token = async |State(published): Shared| {
-            Json(
-                json!({ "access_token": "a", "token_type": "Bearer", "id_token": published.lock().id_token }),
-            )
+        // The forms of Entra ID's v1 endpoints.
+        let token = async |State(published): Shared, headers: HeaderMap, body: String| {
+            let published = published.lock();
+            let has_secret = |in_header| {
+                if in_header {
+                    headers.contains_key("authorization")
+                } else {
+                    body.contains("client_secret=")
+                }
+            };
+            if !published.wants_basic.is_none_or(has_secret) {
+                return (StatusCode::UNAUTHORIZED, json!({ "error": "invalid_client" }).to_string());
+            }
+            let fields = json!({
+                "access_token": "a", "id_token": published.id_token, "expires_in": "600", "scope": ["openid"],
+                "device_code": "d", "user_code": "u", "verification_url": "https://login.example/device", "interval": "1",
+            });
+            (StatusCode::OK, fields.to_string())
         };
-        let (published, stop) = (Arc::<Mutex<Published>>::default(), CancellationToken::new());
+        let userinfo = async |State(published): Shared| match &published.lock().userinfo {
+            Value::Number(status) => status.to_string().parse::<StatusCode>().unwrap().into_response(),
+            Value::String(signed) => signed.clone().into_response(),
+            claims => Json(claims).into_response(),
+        };
+        let discovery = async |State(published): Shared, headers: HeaderMap| match &published.lock().metadata
+        {
+            metadata if metadata.is_null() || !headers.contains_key("user-agent") => {
+                StatusCode::FORBIDDEN.into_response()
+            }
+            metadata => Json(metadata).into_response(),
+        };
+        let published = Published { metadata, userinfo: json!({ "sub": "42" }), ..Published::default() };
+        let (published, stop) = (Arc::new(Mutex::new(published)), CancellationToken::new());
         let router = Router::new()
-            .route("/.well-known/openid-configuration", get(async move || Json(metadata)))
+            .route("/.well-known/openid-configuration", get(discovery))
             .route("/keys", get(keys))
             .route("/token", post(token))
-            .route("/me", get(async |State(published): Shared| Json(published.lock().userinfo.clone())))
+            .route("/device", post(token))
+            .route("/me", get(userinfo))
             .with_state(published.clone());
         tokio::spawn(
             axum::serve(listener, router)

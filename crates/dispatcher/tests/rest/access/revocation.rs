@@ -81,3 +81,21 @@ async fn a_revocation_ends_a_wait_a_stream_and_an_upload() {
     assert_eq!(site.call("admin", "GET /run-async/late").await.status, 404);
     site.stop().await;
 }
+
+#[tokio::test]
+async fn a_membership_is_not_used_by_a_dispatcher_that_cannot_confirm_it() {
+    let mut site = Secured::new().await;
+    let link = Lossy::new(site.kv.clone(), Loss::Request);
+    site.add(Arc::new(link.clone()), |_| ()).await;
+    site.create_team("pay", true, &["carol=viewer"]).await;
+    let status = async |name| {
+        let peer = site.peer_with(name, Some(tls_kit::Role::Viewer));
+        site.send(site.request("", "GET /jobmanager/log").extension(peer), ()).await.status
+    };
+    assert_eq!(status("carol").await, 200);
+    link.away.send_replace(true);
+    sleep(REVOCATION_BOUND).await;
+    assert_eq!((status("carol").await, status("dave").await), (503, 200));
+    link.away.send_replace(false);
+    site.stop().await;
+}

@@ -11,8 +11,9 @@ use dispatcher::{Dispatcher, DispatcherOptions};
 use futures_util::stream::{self, StreamExt as _};
 use http::StatusCode;
 use jobmaster::HostConfig;
-use meta_client::Kv;
 use meta_client::mem::MemKv;
+use meta_client::{Kv, Snapshot};
+use meta_types::PutRequest;
 use parking_lot::Mutex;
 use process_kit::Shutdown;
 use process_kit::serve::Peer;
@@ -118,7 +119,7 @@ impl Secured {
     }
 
     pub async fn revoke(&self, name: &str) {
-        carry_out(&self.kv, &tokens::scope(), |view| tokens::revoke(view, name, None)).await.unwrap();
+        carry_out(&self.kv, &tokens::scope_of(name), |view| tokens::revoke(view, name, None)).await.unwrap();
     }
 
     pub fn token(&self, user: &str) -> &str {
@@ -196,6 +197,25 @@ impl Secured {
         });
         body.as_object_mut().unwrap().extend(fields.as_object().cloned().unwrap_or_default());
         self.send_json(user, "POST /run-async", &body).await
+    }
+
+    pub async fn put(&self, key: &str, record: &Value) {
+        let (key, value) = (key.to_owned().into(), record.to_string().into());
+        self.kv.put(PutRequest { key, value, ..PutRequest::default() }).await.unwrap();
+    }
+
+    /// Starts again on a new store that has the records of a snapshot, without registrations and sessions. The tests of
+    /// the start scripts show that a real restore drops those.
+    pub async fn restore(&mut self, backup: &Snapshot) {
+        std::mem::replace(&mut self.shutdown, Shutdown::new()).finish(PATIENCE).await;
+        self.dispatchers.clear();
+        self.kv = MemKv::new();
+        self.roles = Roles::new(self.kv.clone());
+        for record in backup.iter().filter(|record| record.lease == 0) {
+            let (key, value) = (record.key.clone(), record.value.clone());
+            self.kv.put(PutRequest { key, value, ..PutRequest::default() }).await.unwrap();
+        }
+        self.add(Arc::new(self.kv.clone()), |options| options.auth_max_failures = 0).await;
     }
 
     pub async fn stop(self) {

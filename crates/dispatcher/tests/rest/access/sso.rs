@@ -11,7 +11,7 @@ use super::secured::{Secured, assert_response};
 use crate::support::Answer;
 
 /// A cluster with two dispatchers, whose team `pay` has the group `dev`.
-async fn start() -> (Secured, Provider) {
+pub(super) async fn start() -> (Secured, Provider) {
     let (mut site, provider) = (Secured::new().await, Provider::start().await);
     for _ in 0..2 {
         site.add(std::sync::Arc::new(site.kv.clone()), |options| options.auth_max_failures = 0).await;
@@ -40,23 +40,30 @@ impl Pending {
         format!("code=c&state={}&iss={}", self.query["state"], provider.url)
     }
 
-    /// Returns to the dispatcher that has not started the login.
+    /// Returns to the last dispatcher, which has not started the login if there are two.
     async fn finish(&self, site: &Secured, response: &str) -> Answer {
         let request =
             site.request("", &format!("GET /ui/login/callback?{response}")).header("cookie", &self.cookie);
-        crate::support::http::answer(&site.dispatchers[1].service, request.body(Default::default()).unwrap())
-            .await
+        crate::support::http::answer(
+            &site.dispatchers.last().unwrap().service,
+            request.body(Default::default()).unwrap(),
+        )
+        .await
     }
 }
 
 /// Signs in with the ID token that `forge` makes of the login's nonce.
-async fn sign_in_with(site: &Secured, provider: &Provider, forge: impl FnOnce(&str) -> String) -> Answer {
+pub(super) async fn sign_in_with(
+    site: &Secured,
+    provider: &Provider,
+    forge: impl FnOnce(&str) -> String,
+) -> Answer {
     let pending = Pending::start(site, "").await;
     provider.published.lock().id_token = forge(&pending.query["nonce"]);
     pending.finish(site, &pending.response(provider)).await
 }
 
-async fn sign_in(site: &Secured, provider: &Provider, changes: Value) -> Answer {
+pub(super) async fn sign_in(site: &Secured, provider: &Provider, changes: Value) -> Answer {
     let forge = |nonce: &str| {
         let mut changes = changes;
         changes.as_object_mut().unwrap().entry("nonce").or_insert(json!(nonce));
@@ -66,13 +73,14 @@ async fn sign_in(site: &Secured, provider: &Provider, changes: Value) -> Answer 
 }
 
 #[track_caller]
-fn session_of(response: &Answer) -> String {
+pub(super) fn session_of(response: &Answer) -> String {
     let cookie = response.header("set-cookie").expect(&response.text);
+    assert_eq!(response.header("cache-control"), Some("no-store"));
     cookie.strip_prefix("metastore-token=").unwrap().split(';').next().unwrap().to_owned()
 }
 
 #[track_caller]
-fn assert_rejected(response: &Answer, cause: &str) {
+pub(super) fn assert_rejected(response: &Answer, cause: &str) {
     assert_response(response, 403, cause);
     assert_eq!(response.header("set-cookie"), None);
 }
@@ -88,7 +96,7 @@ async fn a_session_has_the_roles_of_its_groups_and_outlasts_the_provider() {
         &sign_in(&site, &provider, json!({ "email": "o'dan+x@example.com", "groups": "ops" })).await,
     );
     assert_rejected(
-        &sign_in(&site, &provider, json!({ "groups": ["guests"] })).await,
+        &sign_in(&site, &provider, json!({ "email": "guest@example.com", "groups": ["guests"] })).await,
         "has no role and is in no team",
     );
     assert_rejected(&sign_in(&site, &provider, json!({ "email_verified": false })).await, "not verified");
@@ -101,7 +109,7 @@ async fn a_session_has_the_roles_of_its_groups_and_outlasts_the_provider() {
         "",
     );
     assert_response(&sign_in(&site, &provider, json!({})).await, 502, "failed to call");
-    assert_response(&site.call(&admin, "DELETE /teams/pay/members/group:dev").await, 200, "");
+    assert_response(&site.call(&admin, "PUT /teams/pay/members/group:dev?role=viewer").await, 200, "");
     assert_eq!(site.call(&session, "DELETE /secrets/db").await.status, 403);
 
     assert_response(&site.call(&admin, "GET /sso/sessions").await, 200, "carol@example.com");
@@ -240,7 +248,7 @@ async fn five_hundred_groups_fit_into_a_session() {
     site.stop().await;
 }
 
-async fn exchange(site: &Secured, user: &str, token: &str) -> Answer {
+pub(super) async fn exchange(site: &Secured, user: &str, token: &str) -> Answer {
     site.send_json("", "POST /sso/exchange", &json!({ "user": user, "token": token })).await
 }
 
@@ -324,5 +332,32 @@ async fn no_change_of_a_team_breaks_logins() {
     assert_response(&site.call("admin", "DELETE /secrets/client").await, 409, "every login needs");
     let added = site.call("admin", "PUT /teams/pay/members/Carol@example.com?role=admin").await;
     assert_response(&added, 400, "lower case");
+    site.stop().await;
+}
+
+#[tokio::test]
+async fn a_setting_that_misses_its_target_is_rejected_unless_it_is_stored() {
+    let (site, provider) = start().await;
+    let rule = json!({ "issuer": provider.url, "audience": CLIENT, "claims": { "ref": "main" } });
+    let roles = json!({ "issuer": provider.url, "client-id": CLIENT, "roles": { "group:ops": "admin" } });
+    for (line, body, remedy) in [
+        ("PUT /sso/rules/ci", &rule, "repository=OWNER/NAME"),
+        ("PUT /sso/provider", &roles, "--role ops=admin"),
+        ("PUT /quotas/pay", &json!({}), "write team:pay"),
+        ("PUT /quotas/Carol@example.com", &json!({}), "write carol@example.com"),
+        ("PUT /secrets/db?allow=bob,pay", &json!({}), "write team:pay"),
+        ("PUT /teams/pay/members/group:a,group:b?role=viewer", &json!({}), "write group:a and group:b"),
+    ] {
+        assert_response(&site.send_json("admin", line, body).await, 400, remedy);
+    }
+    let added = site.call("admin", "PUT /teams/pay/members/ops?role=viewer").await;
+    assert!(added.header("warning").unwrap().contains("write group:ops"));
+
+    site.put("/login/rule/ci", &json!({ "v": 1, "settings": rule })).await;
+    assert_response(&exchange(&site, "ci", &provider.token(&json!({ "ref": "main" }))).await, 200, "mst_");
+    let repeated = site.send_json("admin", "PUT /sso/rules/ci", &rule).await;
+    assert!(repeated.status == 200 && repeated.header("warning").unwrap().contains("other repositories"));
+    let warnings = records::rights::warnings(&site.kv.snapshot().into()).unwrap();
+    assert!(warnings.len() == 1 && warnings[0].starts_with("the rule of pipeline ci"), "{warnings:?}");
     site.stop().await;
 }

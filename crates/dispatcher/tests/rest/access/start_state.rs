@@ -20,6 +20,7 @@ use super::teams::record;
 use crate::support::{Answer, PATIENCE};
 
 const SAVEPOINT: &str = "savepoints/savepoint-aaaaaa-0123456789ab";
+const EXPIRED_JOB: &str = "eeeeeeeeeeeeeeeeeeeeeeeeeeeeeeee";
 const ALICES_JOB: &str = "aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa";
 
 /// Reports `/state` as the state directory and `/shared` as visible. A path `A+B` is `A` with a reference to `B`.
@@ -32,6 +33,17 @@ async fn report(Json(query): Json<Value>) -> Json<Value> {
         "references": Vec::from_iter(paths.map(name)),
         "problem": path.contains("gone").then(|| json!({ "missing": path })),
     }))
+}
+
+/// A deleted deployment `old` and an expired run have left state.
+async fn occupied(Json(query): Json<Value>) -> Json<bool> {
+    Json(query["directory"] == "deployments/old" || query["directory"] == format!("runs/{EXPIRED_JOB}"))
+}
+
+async fn list() -> Json<Value> {
+    let mut entry = records::pruning::StateEntry::default();
+    entry.path = format!("deployments/old/{SAVEPOINT}");
+    Json(json!({ "directory": "file:///state", "entries": [entry] }))
 }
 
 struct Site {
@@ -48,9 +60,9 @@ impl Site {
         secured.create_team("ads", false, &["alice=submitter", "bob=submitter"]).await;
         let site = Self { jar: secured.upload("admin").await, secured, _node: end.clone().drop_guard() };
         assert_response(&site.submit("alice", json!({ "jobId": ALICES_JOB })).await, 200, "");
-        assert_response(&site.apply("alice/pay", "pay", json!({})).await, 200, "");
         assert_response(&site.submit("admin", from("/old/s")).await, 503, "no node that could run");
         site.add_node(end).await;
+        assert_response(&site.apply("alice/pay", "pay", json!({})).await, 200, "");
         site
     }
 
@@ -65,7 +77,10 @@ impl Site {
             (vec![Role::Jobmaster], Some(listener.local_addr().unwrap().to_string()));
         (node.slots, node.work_dir) = (64, Some("of n".into()));
         node.advertise(Capability::FLINK_APPLICATIONS);
-        let routes = Router::new().route("/state/start", post(report));
+        let routes = Router::new()
+            .route("/state/start", post(report))
+            .route("/state/occupied", post(occupied))
+            .route("/state/list", post(list));
         tokio::spawn(process_kit::serve::serve_with(
             ListenerKind::Rest,
             listener,
@@ -238,4 +253,45 @@ async fn a_schedule_passes_its_right_on_to_its_runs() {
         json!([directory])
     );
     site.secured.stop().await;
+}
+
+#[tokio::test]
+async fn a_new_deployment_gets_nothing_of_a_deleted_one_of_its_name() {
+    for fields in [json!({ "mode": "application" }), json!({ "flinkConfiguration": { "engine": "process" } })]
+    {
+        let (site, mut run) = (Site::start().await, fields.clone());
+        let (secured, path) = (&site.secured, format!("/state/deployments/old/{SAVEPOINT}"));
+        run["jarId"] = site.jar.clone().into();
+        assert_response(&site.apply("bob", "old", from(&path)).await, 403, "has no recorded owner");
+        assert_response(
+            &secured.send_json("bob", "PUT /deployments/old", &json!({ "run": run })).await,
+            200,
+            "",
+        );
+        assert_response(&site.submit("bob", from(&path)).await, 403, "has no recorded owner");
+        for line in ["GET /state?deployment=old", "POST /deployments/old/prune-state"] {
+            assert_response(&secured.call("admin", line).await, 200, SAVEPOINT);
+            assert_response(&secured.call("bob", line).await, 200, r#""entries":[]"#);
+        }
+        if fields["mode"] == "application" {
+            let job = testkit::eventually_async(PATIENCE, "the deployment has a job", || async {
+                let described = secured.call("bob", "GET /deployments/old").await;
+                described.json["job"].as_str().map(str::to_owned).ok_or(described.text)
+            })
+            .await;
+            let own = format!("old@{}", &job[16..]);
+            assert_eq!(record(secured, &format!("/job/{job}")).await["state_name"], own);
+            assert_response(
+                &site.submit("bob", from(&format!("/state/deployments/{own}/{SAVEPOINT}"))).await,
+                200,
+                "",
+            );
+            assert_response(
+                &site.submit("bob", json!({ "jobId": EXPIRED_JOB })).await,
+                400,
+                "has left state",
+            );
+        }
+        site.secured.stop().await;
+    }
 }

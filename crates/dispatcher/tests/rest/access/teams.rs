@@ -2,11 +2,13 @@
 
 use meta_client::Kv as _;
 use meta_types::{PutRequest, RangeRequest};
+use records::keys::JobKey;
 use records::record::UserRole;
+use records::{Scope, Steps, carry_out};
 use serde_json::{Value, json};
 
-use super::secured::{Secured, assert_response};
-use crate::support::PATIENCE;
+use super::secured::{FOREIGN_JOB, Secured, assert_response};
+use crate::support::{PATIENCE, http::Part, multipart};
 
 fn deployment(jar: &str) -> Value {
     let run = json!({
@@ -30,6 +32,17 @@ async fn put_as_admin(site: &Secured, secrets: &[&str]) {
 pub(super) async fn record(site: &Secured, key: &str) -> Value {
     let found = site.kv.range(RangeRequest::get(key.to_owned())).await.unwrap().value.kvs;
     found.first().map_or(Value::Null, |kv| serde_json::from_slice(&kv.value).unwrap())
+}
+
+/// Records what a node does once Flink runs the job, without which no deployment adopts it.
+pub(super) async fn make_adoptable(site: &Secured, job: &str) {
+    let key = JobKey { job: job.parse().unwrap() };
+    let planner = |view: &records::View| {
+        let mut job = view.get(&key)?.unwrap().value;
+        job.extra.insert("snapshots".into(), json!({ "interval-ms": 1000 }));
+        Ok(Steps::new().as_in(view, &key).put(&key, &job).answer(()))
+    };
+    carry_out(&site.kv, &Scope::default().and_key(&key), planner).await.unwrap();
 }
 
 /// Waits until the deployment `d` has another job than `before`.
@@ -240,5 +253,79 @@ async fn a_damaged_team_is_private_and_a_certificate_cannot_pose_as_a_team() {
     assert_response(&site.call("admin", "PUT /teams/pay?private=false").await, 200, "");
     assert_response(&site.call(&guest, "GET /jars").await, 200, &jar);
     assert_response(&site.call("admin", "DELETE /teams/later").await, 200, "");
+    site.stop().await;
+}
+
+#[tokio::test]
+async fn an_adopted_job_joins_the_team_with_its_program_and_keeps_its_secrets() {
+    let (site, job) = (Secured::start().await, "1".repeat(32));
+    site.create_team("pay", true, &["alice=admin"]).await;
+    site.create_team("next", true, &["alice=submitter"]).await;
+    assert_response(&site.send(site.request("alice", "PUT /secrets/own"), "x").await, 200, "");
+    let fields =
+        json!({ "triggerId": "t", "jobId": job, "mode": "application", "secretEnv": { "A": "own" } })
+            .to_string();
+    let (content_type, form) =
+        multipart(&[Part::text("request", &fields), Part::file("jarfile", "a.sql", b"x;")]);
+    let request = site.request("alice", "POST /run-async").header("content-type", content_type);
+    assert_response(&site.send(request, form).await, 200, "");
+    make_adoptable(&site, &job).await;
+    let package = record(&site, &format!("/job/{job}")).await["spec"]["program"]["unit"]["name"].take();
+    let reads = [
+        format!("GET /jobs/{job}/creator"),
+        "GET /run-async/t".into(),
+        format!("GET /icp/{}/1", package.as_str().unwrap()),
+    ];
+
+    let file = json!({ "run": { "jarId": site.upload("admin").await, "mode": "application" } });
+    let on_session_cluster = format!("PUT /deployments/d?adopt={FOREIGN_JOB}");
+    assert_response(
+        &site.send_json("admin/pay", &on_session_cluster, &file).await,
+        400,
+        "shared session cluster",
+    );
+    for (query, status) in [("&dry-run=true", 200), ("", 403)] {
+        assert_response(
+            &site.send_json("alice/pay", &format!("PUT /deployments/d?adopt={job}{query}"), &file).await,
+            200,
+            "",
+        );
+        for line in &reads {
+            assert_response(&site.call("bob", line).await, status, "");
+        }
+    }
+    // The job uses the secret with the rights of the secret's owner.
+    for (from, user) in [("team:pay", "alice"), ("alice", "team:next")] {
+        assert_response(
+            &site.call("alice", &format!("POST /teams/next/transfer?from={from}")).await,
+            200,
+            "",
+        );
+        assert_eq!(record(&site, &format!("/job-secrets/grant/{job}")).await["restricted_to"], user);
+    }
+    site.stop().await;
+}
+
+#[tokio::test]
+async fn a_deleted_team_leaves_no_ended_run_to_the_next_of_its_name() {
+    let (site, job) = (Secured::start().await, "1".repeat(32));
+    site.create_team("pay", false, &["alice=submitter"]).await;
+    assert_response(
+        &site.submit("alice/pay", "t", &site.upload("admin").await, json!({ "jobId": job })).await,
+        200,
+        "",
+    );
+    assert_response(&site.call("alice", &format!("PATCH /jobs/{job}")).await, 202, "");
+    assert_response(&site.call("alice", "GET /run-async/t?wait=1m").await, 200, "COMPLETED");
+    assert_response(&site.call("admin", "DELETE /teams/pay").await, 200, "");
+    site.create_team("pay", false, &["bob=submitter"]).await;
+    for user in ["bob", "alice"] {
+        assert_response(
+            &site.call(user, "DELETE /run-async/t").await,
+            403,
+            "belongs to the deleted team pay",
+        );
+    }
+    assert_eq!(record(&site, &format!("/job/{job}")).await["owned_by"], "deleted-team:pay");
     site.stop().await;
 }

@@ -152,11 +152,27 @@ async fn packages(asking: &Asking) {
     asking.ask("openapi", "/openapi.json", 200).await;
     asking.ask("metrics_targets", "/metrics/targets?cluster=c", 200).await;
     asking.ask("whoami", "/whoami", 200).await;
+    asking.ask("store_members", "/records/members", 200).await;
+    // The first range is /node/, and the second the key `k` of another application.
+    for (range, status) in [(r#""key":"L25vZGUv","end":"L25vZGUw""#, 200), (r#""key":"aw==""#, 400)] {
+        let body = format!(r#"{{"ranges":[{{{range}}}]}}"#).into_bytes();
+        asking
+            .ask_with(
+                "store_ranges",
+                "/records/ranges",
+                status,
+                &[("content-type", "application/json")],
+                body,
+            )
+            .await;
+    }
 }
 
 async fn runs(asking: &Asking) {
     let jar = hello_jar();
     let (form, body) = multipart(&[Part::text("triggerId", "T1"), Part::file("jarfile", "hello.jar", &jar)]);
+    asking.ask_with("run_preview", "/run-preview", 200, &[("content-type", &form)], body.clone()).await;
+    asking.ask("run_status", "/run-async/T1", 404).await;
     asking.ask_with("run_submit", "/run-async", 200, &[("content-type", &form)], body).await;
     asking.ask("run_status", "/run-async/T1", 200).await;
     let completed = asking.cluster.completed(0, "T1").await;

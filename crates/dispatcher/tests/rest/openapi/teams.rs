@@ -49,6 +49,9 @@ async fn responses_are_as_described() {
     call("admin", "sso_session_list", "/sso/sessions", None).await;
 
     call(finished["session"]["token"].as_str().unwrap(), "sso_logout", "/sso/logout", None).await;
+    call("admin", "sso_person_link", "/sso/people/alice", None).await;
+    call("admin", "sso_people_list", "/sso/people", None).await;
+    call("admin", "sso_person_forget", "/sso/people/alice", None).await;
     call("admin", "sso_session_revoke", "/sso/sessions/ci", None).await;
     call("admin", "sso_rule_delete", "/sso/rules/ci", None).await;
     call("admin", "sso_provider_delete", "/sso/provider", None).await;

@@ -68,6 +68,16 @@ async fn a_node_reports_the_directories_of_a_snapshot_or_why_it_is_unusable() {
     let host = Host::new().await;
     let node = host.cluster.node_with(with_flink(&host)).await;
     snapshot(&host, &format!("state/{SAVEPOINT}"), &[], &[]);
+    fs::create_dir_all(host.path("state/deployments/empty/checkpoints")).unwrap();
+    let used = SAVEPOINT.split_once("/savepoints").unwrap().0;
+    for (directory, expected) in
+        [(used, "true"), ("deployments/empty", "false"), ("deployments/absent", "false")]
+    {
+        let request =
+            reqwest::Client::builder().no_proxy().build().unwrap().post(node.url("/state/occupied"));
+        let response = request.json(&json!({ "directory": directory })).send().await.unwrap();
+        assert_eq!(response.text().await.unwrap(), expected, "{directory}");
+    }
     for path in ["state/X", "volume/X/", "state/X/_metadata", "keys/../state//X"] {
         for scheme in ["", "file:", "file://"] {
             let report =

@@ -1,13 +1,19 @@
 //! Deploys a local file as a package, for `metactl run submit -C FILE.jar`.
 //!
 //! The package's name and version are derived from the file's name and content. Repeating the command therefore submits
-//! an identical run, and does not upload the file again.
+//! an identical run, and does not upload the file again. Other users may be able to read the package, so a dispatcher checks
+//! the request that needs it first.
 
-use std::{path::Path, time::Duration};
+use std::{
+    path::{Path, PathBuf},
+    time::Duration,
+};
 
 use records::{
     Scope, UnitId,
+    nodes::dispatcher_without,
     packages::{content_version, ready_package},
+    record::Capability,
 };
 
 use super::{
@@ -22,32 +28,90 @@ const MAX_NAME_PART: usize = 100;
 /// Timeout for deploying one file.
 const TIMEOUT: Duration = Duration::from_secs(300);
 
-impl Client<'_> {
-    /// Deploys `file` unless its package already exists, and returns the package's id.
-    pub async fn deploy_file(self, file: &Path) -> Result<UnitId, Failure> {
-        let (unit, content) = read(file, self.globals.team.as_deref()).await?;
-        let deployment = Deployment {
-            unit,
-            content,
-            nodes: "all".to_owned(),
-            timeout: TIMEOUT,
-            waits: true,
-            is_private: true,
-        };
-        deployment.deploy(self).await?;
-        eprintln!(
-            "{} is deployed as package {}, which is removed when no job needs it",
-            file.display(),
-            deployment.unit
-        );
-        Ok(deployment.unit)
+/// A class path whose local files are not deployed yet.
+#[derive(Default)]
+pub struct ClassPath {
+    packages: Vec<String>,
+    files: Vec<LocalFile>,
+}
+
+struct LocalFile {
+    path: PathBuf,
+    deployment: Deployment,
+    is_ready: bool,
+}
+
+impl ClassPath {
+    /// Reads the entries, each of which has a local file or names a package. It changes nothing.
+    pub async fn read(client: Client<'_>, entries: Vec<(String, Option<PathBuf>)>) -> Result<Self, Failure> {
+        let mut class_path = Self::default();
+        for (text, path) in entries {
+            let Some(path) = path else {
+                class_path.packages.push(text);
+                continue;
+            };
+            let (unit, content) = read(&path, client.globals.team.as_deref()).await?;
+            let is_ready = ready_package(&client.load(Scope::package(&unit)).await?, &unit).is_ok();
+            class_path.packages.push(unit.to_string());
+            let deployment = Deployment {
+                unit,
+                content,
+                nodes: "all".to_owned(),
+                timeout: TIMEOUT,
+                waits: true,
+                is_private: true,
+            };
+            class_path.files.push(LocalFile { path, deployment, is_ready });
+        }
+        Ok(class_path)
     }
 
-    /// Returns the id that [`Self::deploy_file`] would, and true if that package is READY. It changes nothing.
-    pub async fn preview_file(self, file: &Path) -> Result<(UnitId, bool), Failure> {
-        let (unit, _) = read(file, self.globals.team.as_deref()).await?;
-        let is_ready = ready_package(&self.load(Scope::package(&unit)).await?, &unit).is_ok();
-        Ok((unit, is_ready))
+    /// Returns the field `packages` of a run.
+    pub fn packages(&self) -> Option<Vec<String>> {
+        Some(self.packages.clone()).filter(|packages| !packages.is_empty())
+    }
+
+    fn missing(&self) -> impl Iterator<Item = &LocalFile> {
+        self.files.iter().filter(|file| !file.is_ready)
+    }
+
+    /// Returns the parameter `to-upload` of a dry run: the packages that do not exist yet.
+    fn to_upload(&self) -> Option<String> {
+        self.missing()
+            .map(|file| file.deployment.unit.to_string())
+            .reduce(|list, next| format!("{list},{next}"))
+    }
+
+    /// Says what a dry run would deploy, and returns its parameter `to-upload`.
+    pub fn announce(&self) -> Option<String> {
+        for LocalFile { path, deployment, .. } in self.missing() {
+            eprintln!("{} would be deployed as package {}", path.display(), deployment.unit);
+        }
+        self.to_upload()
+    }
+
+    /// Deploys the files if `check` succeeds, which gets the parameter `to-upload`. The check is left out while a
+    /// dispatcher lacks the capability for it.
+    pub async fn deploy<T>(
+        &self,
+        client: Client<'_>,
+        capability: Capability,
+        check: impl AsyncFnOnce(Option<String>) -> Result<T, Failure>,
+    ) -> Result<(), Failure> {
+        if self.missing().next().is_some()
+            && dispatcher_without(&client.load(Scope::nodes()).await?, capability)?.is_none()
+        {
+            Box::pin(check(self.to_upload())).await?;
+        }
+        for LocalFile { path, deployment, .. } in &self.files {
+            deployment.deploy(client).await?;
+            eprintln!(
+                "{} is deployed as package {}, which is removed when no job needs it",
+                path.display(),
+                deployment.unit
+            );
+        }
+        Ok(())
     }
 }
 

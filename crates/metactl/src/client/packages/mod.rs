@@ -25,6 +25,7 @@ use records::{
 use reqwest::{Method, StatusCode};
 use rest_model::{Checked, NodePackages, Pulled, Removal};
 
+pub use self::class_path::ClassPath;
 pub use self::{
     copies::Copies,
     deploy::Deployment,

@@ -8,7 +8,7 @@ use serde_json::{Value, json};
 use tonic::Code;
 
 use super::super::quorum::Census;
-use crate::{cli::Globals, exit::Failure, show, store::Store};
+use crate::{cli::Globals, client::RawStore, exit::Failure, show};
 
 const DAY_SECONDS: i64 = 24 * 3600;
 /// How long before a certificate expires the warning appears.
@@ -29,7 +29,8 @@ struct Process {
 /// The security of every process that responded or is registered.
 pub struct Summary {
     processes: Vec<Process>,
-    store_auth: bool,
+    /// `None` through a dispatcher, which may not ask.
+    store_auth: Option<bool>,
     /// When this client's certificate expires, in seconds since 1970.
     client_expires: Option<i64>,
 }
@@ -38,7 +39,7 @@ impl Summary {
     /// Builds the summary from the replicas' responses and the node records.
     pub async fn collect(
         globals: &Globals,
-        store: &Store,
+        store: &RawStore,
         census: &Census,
         view: &View,
     ) -> Result<Self, Failure> {
@@ -57,10 +58,15 @@ impl Summary {
                 isolation_warning: node.isolation_warning().map(str::to_owned),
             });
         }
-        let store_auth = match store.auth().auth_status(pb::AuthStatusRequest {}).await {
-            Ok(response) => response.get_ref().enabled,
-            // Once authentication is enabled, only root may read its status.
-            Err(status) => status.code() == Code::PermissionDenied,
+        let store_auth = match store {
+            RawStore::Rest { .. } => None,
+            RawStore::Replica(store) => {
+                Some(match store.auth().auth_status(pb::AuthStatusRequest {}).await {
+                    Ok(response) => response.get_ref().enabled,
+                    // Once authentication is enabled, only root may read its status.
+                    Err(status) => status.code() == Code::PermissionDenied,
+                })
+            }
         };
         let client_expires =
             globals.tls.identity().and_then(|own| own.not_after.duration_since(UNIX_EPOCH).ok());
@@ -113,7 +119,7 @@ impl Summary {
     fn open_ports(&self) -> Vec<String> {
         let premise = match self.processes.iter().any(|process| process.status.secured) {
             true => "other processes are secured",
-            false if self.store_auth => "store authentication is enabled",
+            false if self.store_auth == Some(true) => "store authentication is enabled",
             false => return Vec::new(),
         };
         let ports = [
@@ -178,7 +184,11 @@ mod tests {
             status: serde_json::from_value(status.clone()).unwrap(),
             isolation_warning: status["isolation"].as_str().map(str::to_owned),
         };
-        Summary { processes: processes.iter().map(process).collect(), store_auth, client_expires: None }
+        Summary {
+            processes: processes.iter().map(process).collect(),
+            store_auth: Some(store_auth),
+            client_expires: None,
+        }
     }
 
     #[test]

@@ -11,6 +11,7 @@ use records::{
     frozen::refuse_if_frozen,
     health::{self, Alarm, Health, Observed, Quorum, Verdict},
     keys::{DeploymentKey, NodeKey, UnitKey},
+    live,
     record::UnitState,
 };
 use rest_model::{DeploymentRow, FlinkClusterRow, FlinkClusters};
@@ -23,10 +24,9 @@ use super::{
 };
 use crate::{
     cli::Globals,
-    client::{Live, load_from},
+    client::{Live, RawStore, load_from},
     exit::{CommandResult, DEGRADED, Failure, OK, UNAVAILABLE},
     show::{self, Table, Tone},
-    store::Store,
 };
 
 const EXAMPLES: &str = "Examples:
@@ -35,7 +35,9 @@ const EXAMPLES: &str = "Examples:
 
 The verdict is healthy, degraded, no quorum, or unavailable if a majority responds but serves no read. Without --check,
 the command fails only if the store serves no read. Warnings change neither the verdict nor the exit code. An unhealthy
-deployment is a warning, because its cause is usually outside the cluster.";
+deployment is a warning, because its cause is usually outside the cluster.
+
+Without endpoints, the command asks a dispatcher, which requires the role admin.";
 
 const MAX_DEPLOYMENT_WARNINGS: usize = 10;
 
@@ -53,6 +55,12 @@ pub struct Status {
 
 impl Status {
     pub async fn run(self, globals: &Globals) -> CommandResult {
+        if globals.endpoints.is_empty() {
+            return match Box::pin(Page::through_dispatchers(globals)).await {
+                Ok(page) => self.show(globals, &page),
+                Err(failure) => Err(Box::pin(outage::status_without_store(globals)).await.unwrap_or(failure)),
+            };
+        }
         let members = match Members::load(globals).await {
             Err(failure) if failure.code == UNAVAILABLE => {
                 return without_reads(globals, failure, Vec::new()).await;
@@ -66,7 +74,14 @@ impl Status {
             }
             live => live?,
         };
-        let page = Page::collect(globals, &members, &live).await?;
+        let (census, alarms) = (Census::take(globals).await?, alarms(&members).await?);
+        self.show(
+            globals,
+            &Page::collect(globals, &RawStore::Replica(members.store), census, alarms, &live).await?,
+        )
+    }
+
+    fn show(&self, globals: &Globals, page: &Page) -> CommandResult {
         if globals.json() {
             show::json_line(&page.to_json())?;
         } else {
@@ -122,11 +137,27 @@ struct Page {
 }
 
 impl Page {
-    async fn collect(globals: &Globals, members: &Members, live: &Live) -> Result<Self, Failure> {
+    async fn through_dispatchers(globals: &Globals) -> Result<Self, Failure> {
+        let (found, store) = (globals.client().store_members().await?, globals.client().raw_store().await?);
+        let census = Census::of_dispatcher(found.members);
+        let members: Vec<_> = census.members.iter().map(|(member, _)| member.clone()).collect();
+        let kind = |name| pb::AlarmType::from_str_name(name).unwrap_or_default();
+        let alarms =
+            found.alarms.iter().map(|alarm| named(&members, alarm.member, kind(&alarm.kind))).collect();
+        let live = Live::new(live::load(&store, health::scope()).await?, &live::totals(&store).await?)?;
+        Self::collect(globals, &store, census, alarms, &live).await
+    }
+
+    async fn collect(
+        globals: &Globals,
+        store: &RawStore,
+        census: Census,
+        alarms: Vec<(Alarm, String)>,
+        live: &Live,
+    ) -> Result<Self, Failure> {
         let view = &live.view;
-        let census = Census::take(globals).await?;
-        let (quorum, mut observed) = (census.verdict(true), observed(&census, true, alarms(members).await?));
-        let security = Summary::collect(globals, &members.store, &census, view).await?;
+        let (quorum, mut observed) = (census.verdict(true), observed(&census, true, alarms));
+        let security = Summary::collect(globals, store, &census, view).await?;
         let mut warnings = Vec::from_iter(differing_modes(view)?);
         warnings.extend(security.warnings((show::now_ms() / 1000).cast_signed()));
         let reconcilers = reconcilers(globals, view, &mut warnings).await?;
@@ -149,9 +180,9 @@ impl Page {
             replicas: replicas(&census),
             reconcilers,
             flink: flink(view)?,
-            flink_clusters: flink_clusters(&members.store).await,
+            flink_clusters: flink_clusters(store).await,
             counts: counts(live)?,
-            unhealthy: unhealthy_deployments(globals, &members.store, view).await,
+            unhealthy: unhealthy_deployments(globals, store, view).await,
             security,
             versions: versions(&census, view)?,
             warnings,
@@ -302,17 +333,17 @@ fn replica(member: &pb::Member, status: &Result<pb::StatusResponse, Failure>) ->
 /// Returns each active alarm, with the name of the replica that raised it.
 async fn alarms(members: &Members) -> Result<Vec<(Alarm, String)>, Failure> {
     let raised = alarm::send(&members.store, AlarmAction::Get, &pb::AlarmMember::default()).await?;
-    let named = |alarm: &pb::AlarmMember| {
-        let member = members.all.iter().find(|member| member.id == alarm.member_id);
-        let name = member.map_or_else(|| format!("{:x}", alarm.member_id), |member| member.name.clone());
-        let kind = match alarm.alarm() {
-            pb::AlarmType::Nospace => Alarm::NoSpace,
-            pb::AlarmType::Corrupt => Alarm::Corrupt,
-            pb::AlarmType::None => Alarm::Unknown,
-        };
-        (kind, name)
+    Ok(raised.iter().map(|alarm| named(&members.all, alarm.member_id, alarm.alarm())).collect())
+}
+
+fn named(members: &[pb::Member], id: u64, kind: pb::AlarmType) -> (Alarm, String) {
+    let member = members.iter().find(|member| member.id == id);
+    let kind = match kind {
+        pb::AlarmType::Nospace => Alarm::NoSpace,
+        pb::AlarmType::Corrupt => Alarm::Corrupt,
+        pb::AlarmType::None => Alarm::Unknown,
     };
-    Ok(raised.iter().map(named).collect())
+    (kind, member.map_or_else(|| format!("{id:x}"), |member| member.name.clone()))
 }
 
 fn counts(live: &Live) -> Result<Value, Failure> {
@@ -341,13 +372,13 @@ fn flink(view: &View) -> Result<Vec<Value>, Failure> {
 }
 
 /// Lists the leaders that Flink clusters have elected in the store, or none if the caller may not read them.
-async fn flink_clusters(store: &Store) -> Vec<FlinkClusterRow> {
+async fn flink_clusters(store: &RawStore) -> Vec<FlinkClusterRow> {
     let view = load_from(store, FlinkClusters::scope()).await.ok();
     view.and_then(|view| FlinkClusters::of(&view).ok()).unwrap_or_default().clusters
 }
 
 /// Reads the records, or asks a dispatcher if the caller may not.
-async fn unhealthy_deployments(globals: &Globals, store: &Store, nodes: &View) -> Vec<DeploymentRow> {
+async fn unhealthy_deployments(globals: &Globals, store: &RawStore, nodes: &View) -> Vec<DeploymentRow> {
     let has_dispatcher =
         nodes.all::<NodeKey>().is_ok_and(|all| all.iter().any(|(_, node)| node.is_dispatcher()));
     let mut rows = match load_from(store, Scope::default().and_all::<DeploymentKey>()).await {

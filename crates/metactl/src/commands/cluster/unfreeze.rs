@@ -12,7 +12,7 @@ use records::{
     jobs::{Cancel, job as job_view},
     keys::{DeploymentKey, FrozenKey, JobKey, RunKey, UnitKey},
     record::{Job, Phase, UnitState},
-    tokens,
+    rights::{self, Right},
 };
 use serde_json::{Value, json};
 
@@ -27,7 +27,7 @@ A run that was accepted after the snapshot is unknown to the restored cluster, s
 A run in the snapshot may have ended since. --resume restarts its job as after a node failure, subject to its restart
 strategy. A job with restart strategy none fails, also if it was still queued, because its main() may have run since.
 Stop the old cluster's nodes first: without a store, their jobs keep running for up to node.outage-timeout.
-A token that was revoked after the snapshot is valid again.
+All sessions have ended. A token, a member, a role or a rule that was removed after the snapshot is back, and is listed.
 A deployment's Flink application continues from the newest checkpoint in its state directory. A stateful deployment on
 a session cluster goes on only if its job is still running. Otherwise either waits for you to name its state.
 A schedule skips its due times since the snapshot, because they may have run, unless it sets catch-up-after-restore.";
@@ -47,6 +47,9 @@ pub struct Unfreeze {
     /// Mark the unfinished jobs as FAILED, and fail their runs.
     #[arg(long, conflicts_with = "resume")]
     fail_unfinished: bool,
+    /// List the unfinished work and the rights of the snapshot, and change nothing.
+    #[arg(long, conflicts_with_all = ["resume", "fail_unfinished"])]
+    dry_run: bool,
     /// How long the failed jobs' records are kept; 0 = forever. Pass the cluster's job.retention, which is not in the store.
     #[arg(long, default_value = "7d", value_name = "TIME", value_parser = duration)]
     job_retention: Duration,
@@ -70,16 +73,19 @@ impl Unfreeze {
             .await?
             .view;
         let Some((_, frozen)) = frozen::frozen(&view)? else {
-            return done(globals, &[], "the cluster is not frozen: nothing to do");
+            return done(globals, &[], &[], "the cluster is not frozen: nothing to do");
         };
         let found = unfinished(&view)?;
-        warn_of_tokens(globals).await;
+        let rights = restored_rights(globals).await?;
+        if self.dry_run {
+            return print(globals, true, &found, &rights).map(|()| OK);
+        }
         let in_flight = found.iter().filter(|it| matches!(it.kind, "run" | "job")).count();
         if found.iter().any(|it| it.kind != "package") {
             eprintln!("warning: {MISSED_NODES}");
         }
         if in_flight > 0 && !self.resume && !self.fail_unfinished {
-            print(globals, true, &found)?;
+            print(globals, true, &found, &rights)?;
             return Err(Failure::new(
                 CONFLICT,
                 format!(
@@ -102,7 +108,12 @@ impl Unfreeze {
         marked.map_err(|failure| Failure::of_plan(failure, "cluster status"))?;
         let written = carry_out(&kv, &Scope::default().and_all::<FrozenKey>(), frozen::unfreeze).await;
         written.map_err(|failure| Failure::of_plan(failure, "cluster status"))?;
-        done(globals, &found, "the cluster is unfrozen: dispatchers and JobMaster processes can register")
+        done(
+            globals,
+            &found,
+            &rights,
+            "the cluster is unfrozen: dispatchers and JobMaster processes can register",
+        )
     }
 
     async fn fail(&self, kv: &meta_client::EtcdKv, view: &View, reason: &str) -> Result<(), Failure> {
@@ -143,15 +154,25 @@ async fn mark_deployments(kv: &meta_client::EtcdKv) -> Result<(), records::Failu
     Ok(())
 }
 
-async fn warn_of_tokens(globals: &Globals) {
-    // A store user may lack the right to read them.
-    let Ok(view) = globals.client().load(tokens::scope()).await else { return };
-    if let count @ 1.. = tokens::list(&view).unwrap_or_default().len() {
+async fn restored_rights(globals: &Globals) -> Result<Vec<Right>, Failure> {
+    let rights = match globals.client().load(rights::scope()).await {
+        // A store user may lack the right to read them.
+        Err(failure) if failure.is_about_access() => {
+            eprintln!(
+                "warning: failed to list the tokens, teams and rules that the snapshot has brought back: {failure}"
+            );
+            return Ok(Vec::new());
+        }
+        view => rights::list(&view?, show::now_ms())?,
+    };
+    if !rights.is_empty() {
         eprintln!(
-            "warning: the snapshot has {count} tokens, and those that were revoked after it are valid again: review \
-             them with metactl token list, and run metactl token revoke"
+            "warning: the snapshot grants {} rights; tokens, members of teams and sso rules that were revoked after it are \
+             valid again: withdraw those again",
+            rights.len()
         );
     }
+    Ok(rights)
 }
 
 /// Lists the runs and jobs that have not ended, the deployments, and the packages that are being created or removed.
@@ -186,20 +207,28 @@ fn unfinished(view: &View) -> Result<Vec<Unfinished>, Failure> {
     Ok(found)
 }
 
-fn print(globals: &Globals, frozen: bool, found: &[Unfinished]) -> Result<(), Failure> {
+fn print(globals: &Globals, frozen: bool, found: &[Unfinished], rights: &[Right]) -> Result<(), Failure> {
     if globals.json() {
         let list = found.iter().map(|it| json!({ "kind": it.kind, "id": it.id, "state": it.state }));
-        show::json_line(&json!({ "frozen": frozen, "unfinished": list.collect::<Vec<Value>>() }))?;
-    } else if !found.is_empty() {
+        show::json_line(
+            &json!({ "frozen": frozen, "unfinished": list.collect::<Vec<Value>>(), "rights": rights }),
+        )?;
+        return Ok(());
+    }
+    if !found.is_empty() {
         let row =
             |it: &Unfinished| vec![it.kind.to_owned(), it.id.clone(), it.state.clone(), it.note.clone()];
         show::table(&["kind", "id", "state", "note"], &found.iter().map(row).collect::<Vec<_>>())?;
     }
+    if !rights.is_empty() {
+        let row = |it: &Right| vec![it.holder.clone(), it.right.clone(), it.withdraw.to_owned()];
+        show::table(&["holder", "right", "withdraw-with"], &rights.iter().map(row).collect::<Vec<_>>())?;
+    }
     Ok(())
 }
 
-fn done(globals: &Globals, found: &[Unfinished], text: &str) -> CommandResult {
-    print(globals, false, found)?;
+fn done(globals: &Globals, found: &[Unfinished], rights: &[Right], text: &str) -> CommandResult {
+    print(globals, false, found, rights)?;
     eprintln!("{text}");
     Ok(OK)
 }

@@ -10,7 +10,7 @@ mod wait;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
-use records::{JobId, deployments::check_name};
+use records::{JobId, deployments::check_name, record::Capability};
 use rest_model::DeploymentRequest;
 
 pub use self::report::differences;
@@ -19,6 +19,7 @@ use super::job_file::JobFile;
 use super::logs::{self, LogOptions};
 use crate::{
     cli::Globals,
+    client::packages::ClassPath,
     exit::{CommandResult, Failure},
     show,
 };
@@ -165,15 +166,24 @@ impl Start {
         let mut file = JobFile::read(path)?;
         let globals = &globals.with_team_of_file(file.team.take())?;
         let (client, mut request) = (globals.client(), DeploymentRequest::default());
-        let to_upload = file.deploy_class_path(client, dry_run).await?;
-        let JobFile { name, settings, run, jar, .. } = file;
+        let JobFile { name, settings, run, jar, class_path, .. } = file;
+        let class_path = ClassPath::read(client, class_path).await?;
         (request.policy, request.run) = (settings, run);
-        let query = self.query(("dry-run", dry_run.then(|| "true".to_owned())));
-        let query = [&query[..], &[("to-upload", to_upload)]].concat();
-        let changed = client
-            .apply_deployment(&name, &request, jar.as_deref(), &query)
-            .await
-            .map_err(with_check(&name))?;
+        request.run.packages = class_path.packages();
+        let preview = async |to_upload| {
+            let query =
+                [&self.query(("dry-run", Some("true".to_owned())))[..], &[("to-upload", to_upload)]].concat();
+            client.apply_deployment(&name, &request, jar.as_deref(), &query).await
+        };
+        let changed = if dry_run {
+            preview(class_path.announce()).await?
+        } else {
+            class_path.deploy(client, Capability::TEAMS, preview).await?;
+            let applied = client
+                .apply_deployment(&name, &request, jar.as_deref(), &self.query(("dry-run", None)))
+                .await;
+            applied.map_err(with_check(&name))?
+        };
         report::changed(globals, &name, &changed, dry_run)?;
         self.wait.until_healthy(globals, &name, changed.generation).await
     }

@@ -28,7 +28,7 @@ use records::{
 };
 
 use super::reads::{At, Records};
-use crate::{exit::Failure, store::Store};
+use crate::{client::RawStore, exit::Failure};
 
 /// The resident kinds that an invariant of a paged record reads only through [`references`], or not at all. Leaving them out
 /// saves checking them for every page.
@@ -48,7 +48,7 @@ const RUNS_PER_PASS: u64 = 1_000_000;
 const MAX_COMPACTIONS: u32 = 3;
 
 /// Checks every invariant. Returns the violations, and a view of the resident kinds.
-pub async fn check(store: &Store) -> Result<(Vec<Violation>, View), Failure> {
+pub async fn check(store: &RawStore) -> Result<(Vec<Violation>, View), Failure> {
     let at = At::now(store).await?;
     let resident = at.all(&resident_ranges()).await?;
     let mut violations = check_against(at, &resident, &[]).await?;

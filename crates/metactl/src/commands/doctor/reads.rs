@@ -8,7 +8,7 @@ use meta_types::{
 };
 use records::Reader as _;
 
-use crate::{exit::Failure, store::Store};
+use crate::{client::RawStore, exit::Failure};
 
 /// The keys in one page.
 const PAGE_KEYS: i64 = 2_000;
@@ -20,13 +20,13 @@ pub type Records = Vec<Arc<KeyValue>>;
 /// The store at one revision.
 #[derive(Clone, Copy)]
 pub struct At<'a> {
-    pub store: &'a Store,
+    pub store: &'a RawStore,
     pub revision: Revision,
 }
 
 impl<'a> At<'a> {
     /// Selects the current revision, with a linearizable read.
-    pub async fn now(store: &'a Store) -> Result<Self, Failure> {
+    pub async fn now(store: &'a RawStore) -> Result<Self, Failure> {
         let revision = crate::client::load_from(store, records::Scope::nodes()).await?.revision();
         Ok(Self { store, revision })
     }
@@ -39,10 +39,6 @@ impl<'a> At<'a> {
             .collect())
     }
 
-    async fn range(self, request: RangeRequest) -> Result<RangeReply, Failure> {
-        Ok(self.read(vec![request]).await?.pop().unwrap_or_default())
-    }
-
     /// Returns the first page of a range, and the rest of the range.
     pub async fn page(self, range: &KeyRange) -> Result<(Records, Option<KeyRange>), Failure> {
         let after = |reply: &RangeReply| {
@@ -51,10 +47,11 @@ impl<'a> At<'a> {
         };
         // A read at a past revision walks its whole range, so the current keys first narrow it to about one page.
         let request = RangeRequest { range: range.clone(), limit: PAGE_KEYS, ..RangeRequest::default() };
-        let beyond = after(&self.range(RangeRequest { keys_only: true, ..request.clone() }).await?);
+        let beyond = after(&self.store.range(RangeRequest { keys_only: true, ..request.clone() }).await?);
         let end = beyond.as_ref().map_or(&range.end, |beyond| &beyond.key).clone();
         let narrowed = KeyRange::between(range.key.clone(), end);
-        let page = self.range(RangeRequest { range: narrowed, revision: self.revision, ..request }).await?;
+        let page =
+            self.store.range(RangeRequest { range: narrowed, revision: self.revision, ..request }).await?;
         let rest = after(&page).or(beyond);
         Ok((page.kvs, rest))
     }
@@ -85,6 +82,6 @@ impl<'a> At<'a> {
     /// Returns the current number of keys with a prefix.
     pub async fn count(self, prefix: &'static str) -> Result<u64, Failure> {
         let request = RangeRequest { count_only: true, ..RangeRequest::prefix(prefix) };
-        Ok(self.range(request).await?.count.unsigned_abs())
+        Ok(self.store.range(request).await?.count.unsigned_abs())
     }
 }

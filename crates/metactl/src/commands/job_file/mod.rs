@@ -13,7 +13,7 @@ use records::record::ENV_PREFIX;
 use rest_model::RunRequest;
 
 pub use self::entry::Entry;
-use crate::{client::Client, exit::Failure};
+use crate::exit::Failure;
 
 const MAX_BYTES: usize = 64 << 10;
 
@@ -84,32 +84,6 @@ impl<S: Settings> JobFile<S> {
             return Err(invalid(&format_args!("a {}'s file has at most {MAX_BYTES} bytes", S::KIND)));
         }
         Self::parse(path, &process_kit::text::decode(&bytes).map_err(|error| invalid(&error))?)
-    }
-
-    /// Deploys the local files of the class path as packages, and adds the class path to the run. A dry run deploys
-    /// nothing, and returns the packages that do not exist yet, as the value of the parameter `to-upload`.
-    pub async fn deploy_class_path(
-        &mut self,
-        client: Client<'_>,
-        dry_run: bool,
-    ) -> Result<Option<String>, Failure> {
-        let mut to_upload = Vec::new();
-        for (text, file) in std::mem::take(&mut self.class_path) {
-            let package = match file {
-                Some(file) if dry_run => {
-                    let (unit, is_ready) = client.preview_file(&file).await?;
-                    if !is_ready {
-                        eprintln!("{} would be deployed as package {unit}", file.display());
-                        to_upload.push(unit.to_string());
-                    }
-                    unit.to_string()
-                }
-                Some(file) => client.deploy_file(&file).await?.to_string(),
-                None => text,
-            };
-            self.run.packages.get_or_insert_default().push(package);
-        }
-        Ok(Some(to_upload.join(",")).filter(|list| !list.is_empty()))
     }
 
     pub fn parse(path: &Path, text: &str) -> Result<Self, Failure> {

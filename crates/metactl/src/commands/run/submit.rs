@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 
 use clap::Args;
-use records::TriggerId;
+use records::{TriggerId, record::Capability};
 use rest_model::RunRequest;
 
 use super::{
@@ -15,6 +15,7 @@ use super::{
 };
 use crate::{
     cli::Globals,
+    client::packages::ClassPath,
     exit::{CommandResult, Failure},
     show,
 };
@@ -69,7 +70,12 @@ impl Submit {
         let trigger = self.trigger_id.clone().unwrap_or_else(|| TriggerId::from_random(rand::random()));
         let file = file_of(&self.jar)?;
         let mut request = self.request(&trigger, file.is_none())?;
-        request.packages = Some(self.packages(globals).await?).filter(|packages| !packages.is_empty());
+        let entries = self.class_path.iter().map(|text| Ok((text.clone(), file_of(text)?)));
+        let class_path = ClassPath::read(globals.client(), entries.collect::<Result<_, Failure>>()?).await?;
+        request.packages = class_path.packages();
+        let preview =
+            async |to_upload| globals.client().preview_run(&request, file.as_deref(), to_upload).await;
+        class_path.deploy(globals.client(), Capability::IDENTITIES, preview).await?;
         let sent = globals.client().submit(&request, file.as_deref()).await;
         let (response, is_replay) =
             sent.map_err(|failure| failure.with_check_command(&format!("run status {trigger}")))?;
@@ -87,19 +93,6 @@ impl Submit {
             return wait(globals, &trigger, None, if is_replay { Events::New } else { Events::All }).await;
         }
         show::result(globals, &response, trigger)
-    }
-
-    /// Returns the packages of the class path. All entries are checked before any file is deployed.
-    async fn packages(&self, globals: &Globals) -> Result<Vec<String>, Failure> {
-        let files: Vec<_> = self.class_path.iter().map(|text| file_of(text)).collect::<Result<_, _>>()?;
-        let mut packages = Vec::new();
-        for (text, file) in self.class_path.iter().zip(files) {
-            packages.push(match file {
-                Some(file) => globals.client().deploy_file(&file).await?.to_string(),
-                None => text.clone(),
-            });
-        }
-        Ok(packages)
     }
 
     /// Returns the request without its class path, which has to be deployed first.

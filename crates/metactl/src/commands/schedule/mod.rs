@@ -6,6 +6,7 @@ mod report;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
+use records::record::Capability;
 use records::schedules::{ScheduleChanged, check_name};
 use rest_model::{SchedulePreview, ScheduleRequest};
 
@@ -15,6 +16,7 @@ use super::{
 };
 use crate::{
     cli::Globals,
+    client::packages::ClassPath,
     exit::{CommandResult, Failure},
     show,
 };
@@ -175,12 +177,20 @@ async fn apply(globals: &Globals, path: &Path, dry_run: bool) -> CommandResult {
     let mut file = JobFile::read(path)?;
     let globals = &globals.with_team_of_file(file.team.take())?;
     let (client, mut request) = (globals.client(), ScheduleRequest::default());
-    let to_upload = file.deploy_class_path(client, dry_run).await?;
-    let JobFile { name, settings, run, jar, .. } = file;
+    let JobFile { name, settings, run, jar, class_path, .. } = file;
+    let class_path = ClassPath::read(client, class_path).await?;
     (request.policy, request.run) = (settings, run);
-    let query = [("dry-run", Some(dry_run.to_string())), ("to-upload", to_upload)];
-    let changed =
-        client.apply_schedule(&name, &request, jar.as_deref(), &query).await.map_err(with_check(&name))?;
+    request.run.packages = class_path.packages();
+    let preview = async |to_upload| {
+        let query = [("dry-run", Some("true".to_owned())), ("to-upload", to_upload)];
+        client.apply_schedule(&name, &request, jar.as_deref(), &query).await
+    };
+    let changed = if dry_run {
+        preview(class_path.announce()).await?
+    } else {
+        class_path.deploy(client, Capability::TEAMS, preview).await?;
+        client.apply_schedule(&name, &request, jar.as_deref(), &[]).await.map_err(with_check(&name))?
+    };
     changed.warnings.iter().for_each(|warning| eprintln!("warning: {}", show::plain(warning)));
     if !globals.json() {
         differences(&changed.differences)?;

@@ -35,6 +35,17 @@ pub struct ProviderSettings {
     pub session_ttl: TimeLimit,
 }
 
+impl ProviderSettings {
+    /// The group of everyone whom the provider signs in.
+    pub(crate) const EVERYONE: &str = "*";
+
+    /// Returns the highest role of a person with these groups.
+    pub(crate) fn role_of(&self, groups: &[String]) -> Option<UserRole> {
+        let groups = groups.iter().map(String::as_str).chain([Self::EVERYONE]);
+        groups.filter_map(|group| self.roles.get(group)).max().copied()
+    }
+}
+
 impl Default for ProviderSettings {
     fn default() -> Self {
         Self {
@@ -60,6 +71,9 @@ pub struct RuleSettings {
     pub issuer: String,
     /// The CAs that the issuer's certificate is verified with, as PEM. Null for those of the dispatcher's host.
     pub ca: Option<String>,
+    /// The issuer's public keys, as the text of a JSON Web Key Set. With them, the issuer is never called.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub keys: Option<String>,
     /// The audience that a token must have.
     pub audience: String,
     /// The value that each of these claims must have. A value that ends with `*` is a prefix.
@@ -71,11 +85,19 @@ pub struct RuleSettings {
     pub session_ttl: TimeLimit,
 }
 
+impl RuleSettings {
+    /// True if a claim's value fits one of the patterns in `claims`.
+    pub(crate) fn matches(pattern: &str, value: &str) -> bool {
+        pattern.strip_suffix('*').map_or(value == pattern, |start| value.starts_with(start))
+    }
+}
+
 impl Default for RuleSettings {
     fn default() -> Self {
         Self {
             issuer: String::new(),
             ca: None,
+            keys: None,
             audience: String::new(),
             claims: BTreeMap::new(),
             role: UserRole::Viewer,

@@ -5,3 +5,4 @@ pub(super) mod quota;
 pub(super) mod secret;
 pub(super) mod team;
 pub(super) mod token;
+pub(super) mod user;

@@ -6,6 +6,7 @@ use std::str::FromStr;
 use meta_client::Extra;
 use serde::{Deserialize, Serialize};
 
+use crate::record::Attested;
 use crate::record::fields::fields;
 use crate::refusal::Rejection;
 
@@ -55,7 +56,7 @@ impl FromStr for UserRole {
 pub struct Token {
     /// The user. Ownership follows this name, whichever credential presents it.
     pub name: String,
-    /// The user's role with this token.
+    /// The user's role with this token. For a session, it is the role at the login, and the current one is derived.
     pub role: UserRole,
     /// BLAKE3 of the token, in hex.
     pub hash: String,
@@ -76,6 +77,8 @@ fields!(Token {
     "is_session": bool => pub is_session, pub(crate) set_session;
     /// The user's groups at the login, as far as teams had them as members then.
     "groups": Vec<String> => pub groups, pub(crate) set_groups;
+    /// What the rights of a session are derived from. A session that version 0.2.0 has created lacks it.
+    "attested": Option<Attested> => pub(crate) attested, pub(crate) set_attested;
 });
 
 impl Token {

@@ -167,6 +167,8 @@ pub struct Deployment {
 fields!(Deployment with Creator {
     /// For each path that a job may yet start from, the directories that such a job may read.
     "state_grants": BTreeMap<String, BTreeSet<String>> => pub(crate) state_grants, pub(crate) set_state_grants;
+    /// True if a deleted deployment of the same name has left files, so that this one has another directory.
+    "has_separate_state": bool => pub(crate) has_separate_state, pub(crate) set_separate_state;
 });
 
 impl Deployment {
@@ -188,6 +190,30 @@ impl Deployment {
     /// Returns the job id under which it pins its packages. No job has this id.
     pub fn pin_holder(&self) -> JobId {
         JobId::from_random(self.uid_bits().into())
+    }
+
+    /// Returns the name of its directory below `deployments/` in the state directory: `NAME`, or `NAME@UID`.
+    #[doc(hidden)]
+    pub fn state_name(&self, name: &str) -> String {
+        if self.has_separate_state() { format!("{name}@{}", self.uid) } else { name.to_owned() }
+    }
+
+    /// Returns the name of the deployment that a [`Self::state_name`] is from.
+    #[doc(hidden)]
+    pub fn name_in(state_name: &str) -> &str {
+        state_name.split_once('@').map_or(state_name, |(name, _)| name)
+    }
+
+    /// True if one of its generations is an application. Only those use the state directory.
+    #[doc(hidden)]
+    pub fn has_application(&self) -> bool {
+        self.generations.iter().any(|generation| generation.run.options.is_application())
+    }
+
+    /// True if the directory is this deployment's, and not that of a deleted one of its name.
+    #[doc(hidden)]
+    pub fn keeps_state_in(&self, state_name: &str) -> bool {
+        self.has_application() && self.state_name(Self::name_in(state_name)) == state_name
     }
 
     /// Returns the runs of its generations.

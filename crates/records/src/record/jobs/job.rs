@@ -291,6 +291,9 @@ fields!(Job with Creator, Options {
     /// is absolute, or relative to the state directory.
     #[doc(hidden)]
     "readable_state": BTreeSet<String> => pub readable_state, pub(crate) set_readable_state;
+    /// The name of its deployment's directory in the state directory, if that is not the deployment's own name.
+    #[doc(hidden)]
+    "state_name": Option<String> => pub state_name, pub(crate) set_state_name;
     /// Returns which TaskManager of an application the job is.
     "task_manager": Option<TaskManager> => pub task_manager, pub(crate) set_task_manager;
 });

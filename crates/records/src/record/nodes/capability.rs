@@ -58,9 +58,13 @@ impl Capability {
     pub const AUTOSCALING: Self = Self("autoscaling");
     /// Records the team that owns a package. A dispatcher with it enforces teams, and accepts the sessions of logins.
     pub const TEAMS: Self = Self("teams");
-    /// Lets an application read the state of another job. A dispatcher with it passes that right on to the jobs.
+    /// Lets an application read the state of another job, and keeps it out of the directory of a deleted deployment.
+    /// A dispatcher with it passes both on to the jobs.
     #[doc(hidden)]
     pub const START_STATE: Self = Self("start-state");
+    /// Of a dispatcher: ties people to their accounts, derives the rights of sessions, and checks a run before its uploads.
+    #[doc(hidden)]
+    pub const IDENTITIES: Self = Self("identities");
 
     /// Returns the name that records and listings use.
     pub fn as_str(self) -> &'static str {
@@ -176,7 +180,7 @@ impl Job {
             if application.as_ref().is_some_and(|it| it.hold.is_some()) {
                 required.insert(Capability::HELD_JOBS);
             }
-            if !self.readable_state().is_empty() {
+            if !self.readable_state().is_empty() || self.state_name().is_some() {
                 required.insert(Capability::START_STATE);
             }
             let version = application.map_or_else(|| Some(self.task_manager()?.version), |it| it.version);

@@ -77,6 +77,10 @@ fn a_cluster_that_lost_every_disk_runs_jobs_on_restored_packages() {
     await_starts(&home, &starts);
     ctl(&["icp", "remove", "old:1"]);
     ctl(&["token", "create", "ci", "--role", "submitter"]);
+    ctl(&["team", "create", "pay", "--private"]);
+    ctl(&["team", "add", "pay", "ci", "--role", "admin"]);
+    let session = include_str!("../../../../records/testdata/teams-and-logins.json").lines().nth(3).unwrap();
+    ctl(&["put", "/login/session/0123456789abcdef", session]);
     // No node has this many slots, so it is queued in the backup.
     ctl(&[
         "run",
@@ -122,6 +126,9 @@ fn a_cluster_that_lost_every_disk_runs_jobs_on_restored_packages() {
         );
         assert!(format!("{did:?}").contains("cluster unfreeze") && !did.out.contains("LOST"), "{did:?}");
     }
+    assert!(!ctl(&["get", "--prefix", "/login/session/"]).contains("ben@"), "a session has survived");
+    let review = admin.json(&["cluster", "unfreeze", "--dry-run"]);
+    assert!(review["frozen"] == true && review["rights"][1]["right"] == "admin of team pay", "{review}");
     ctl(&["cluster", "unfreeze", "--resume"]);
     assert!(ctl(&["job", "status", "once"]).contains("at most once"));
     starts.push("forever content of old");

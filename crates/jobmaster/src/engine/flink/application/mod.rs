@@ -102,8 +102,10 @@ impl Member {
             Some(own) => (own.application, Some(own.number), Some(own.version), own.deployment),
             None => (id.clone(), None, job.application().and_then(|it| it.version), job.state_deployment()),
         };
-        let directory =
-            deployment.map_or_else(|| format!("runs/{application}"), |name| format!("deployments/{name}"));
+        let directory = job
+            .state_name()
+            .or(deployment)
+            .map_or_else(|| format!("runs/{application}"), |name| format!("deployments/{name}"));
         Self { application, task_manager, version: version.unwrap_or_default(), directory }
     }
 }

@@ -161,6 +161,11 @@ impl Restart {
 
 impl Upgrade {
     pub async fn run(self, globals: &Globals) -> CommandResult {
-        self.restart.run_with(globals, Some(Release::open(&self.release)?)).await
+        let is_dry_run = self.restart.options.dry_run;
+        let code = self.restart.run_with(globals, Some(Release::open(&self.release)?)).await?;
+        if !is_dry_run {
+            super::setup::reserve_certificate_names(globals).await;
+        }
+        Ok(code)
     }
 }

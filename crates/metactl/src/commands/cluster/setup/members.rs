@@ -21,6 +21,16 @@ pub fn listed(directory: &Path) -> Result<Vec<Process>, Failure> {
     Ok(state(directory)?.processes)
 }
 
+/// The users of the REST API to whom a certificate was issued.
+pub fn certified_users(directory: &Path) -> Result<Vec<String>, Failure> {
+    Ok(state(directory)?
+        .users
+        .into_iter()
+        .filter(|user| user.role != UserRole::Flink)
+        .map(|user| user.name)
+        .collect())
+}
+
 /// The names to which a certificate was ever issued.
 pub fn certified(directory: &Path) -> Result<Vec<String>, Failure> {
     Ok(state(directory)?.certificates.into_iter().map(|certificate| certificate.name).collect())

@@ -10,6 +10,7 @@ mod init;
 mod issuer;
 mod location;
 pub mod members;
+mod names;
 mod render;
 mod rotate;
 mod state;
@@ -20,6 +21,7 @@ pub use hosts::{HOSTING_PORT, Hosts, PORT_STEP, SEPARATE_JOBMASTERS, parse as pa
 pub use init::{AddHost, Init, RemoveHost};
 pub use issuer::{Issuer, Validity, read_keys};
 pub use location::{Location, home, is_default, is_directory, remember};
+pub use names::reserve_certificate_names;
 pub use rotate::RotateCa;
 pub use state::{Kind, Process};
 pub use survival::{Placement, Survival};

@@ -1,0 +1,109 @@
+//! Handles `/records/members` and `/records/ranges`, through which `metactl cluster status` and `doctor` work for an
+//! admin who has only a token or a session.
+
+use std::time::Duration;
+
+use axum::extract::{Request, State};
+use axum::response::Response;
+use flink_rest::{RestError, respond};
+use http::StatusCode;
+use meta_client::KvError;
+use meta_client::inspect::Member;
+use meta_types::limits::MAX_TXN_OPS;
+use meta_types::{Access, Op, OpReply, RangeRequest, Txn};
+use records::kinds::profile::DISPATCHER;
+use rest_model::{ErrorResponse, StoreAlarm, StoreMember, StoreMembers, StorePages, StoreRanges};
+
+use crate::body::typed_body;
+use crate::error::{ApiError, bad_request};
+use crate::params::{actor_of, parameters_of};
+use crate::services::deployments::may_see_run;
+use crate::state::{AppState, with_deadline};
+
+/// How long a member has to respond.
+const PROBE_TIMEOUT: Duration = Duration::from_millis(1500);
+const MAX_BODY_BYTES: usize = 256 << 10;
+
+/// Lists the store's members with their status, and its alarms.
+#[utoipa::path(get, path = "/records/members", tag = "about", operation_id = "store_members",
+    responses((status = 200, description = "The members", body = StoreMembers)))]
+pub(crate) async fn members(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
+    parameters_of(&request, &[])?;
+    let mut list = StoreMembers::default();
+    if let Some(store) = app.kv.inspect() {
+        list.members = store.members(PROBE_TIMEOUT).await?.into_iter().map(row).collect();
+        list.members.sort_by(|one, other| one.name.cmp(&other.name));
+        for raised in with_deadline(store.alarms()).await? {
+            let mut alarm = StoreAlarm::default();
+            alarm.member = raised.member;
+            alarm.kind = raised.kind.to_owned();
+            list.alarms.push(alarm);
+        }
+    }
+    Ok(respond::ok(&list))
+}
+
+fn row(member: Member) -> StoreMember {
+    let mut row = StoreMember::default();
+    row.id = member.id;
+    row.name = member.name;
+    row.url = member.url;
+    row.is_voter = member.is_voter;
+    match member.status {
+        Err(error) => row.error = Some(error),
+        Ok(status) => {
+            row.leader = status.leader;
+            row.version = status.version;
+            row.feature_level = status.feature_level;
+            row.term = status.term;
+            row.applied = status.applied;
+            row.problems = status.errors;
+            row.security = status.security.and_then(|json| serde_json::from_str(&json).ok());
+        }
+    }
+    row
+}
+
+/// Reads Metastore's records as they are stored, like the console's pages of the store.
+///
+/// It changes nothing, and reads no key of another application.
+#[utoipa::path(post, path = "/records/ranges", tag = "about", operation_id = "store_ranges", request_body = StoreRanges,
+    responses((status = 200, description = "The records", body = StorePages),
+        (status = 410, description = "The revision is compacted", body = ErrorResponse)))]
+pub(crate) async fn ranges(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
+    parameters_of(&request, &[])?;
+    if !may_see_run(&app, &actor_of(&request), None) {
+        let text = "the records have the arguments of runs, so reading them needs web.submit.enable or security.enable";
+        return Err(RestError::new(StatusCode::FORBIDDEN, text).into());
+    }
+    let wanted: StoreRanges = typed_body(request, MAX_BODY_BYTES).await?;
+    if wanted.ranges.len() > MAX_TXN_OPS {
+        return Err(bad_request(format!("ranges: expected at most {MAX_TXN_OPS}")).into());
+    }
+    let mut txn = Txn::default();
+    for range in wanted.ranges {
+        let request =
+            RangeRequest::try_from(range).map_err(|_| bad_request("ranges: a key is not Base64"))?;
+        if !DISPATCHER.allows(&request.range, Access::Read) {
+            return Err(bad_request(
+                "ranges: each must be within one prefix of Metastore's records, such as /job/",
+            )
+            .into());
+        }
+        txn.success.push(Op::Range(request));
+    }
+    let reply = match with_deadline(app.kv.txn(txn)).await {
+        Err(error @ KvError::Compacted { .. }) => {
+            return Err(RestError::new(StatusCode::GONE, error.to_string()).into());
+        }
+        reply => reply?,
+    };
+    let mut read = StorePages::default();
+    read.revision = reply.revision;
+    for reply in reply.value.replies {
+        if let OpReply::Range(range) = reply {
+            read.pages.push(range.into());
+        }
+    }
+    Ok(respond::ok(&read))
+}

@@ -1,0 +1,118 @@
+//! Verifies signatures with the keys of a JSON Web Key Set.
+
+use aws_lc_rs::signature::{ECDSA_P521_SHA512_FIXED, UnparsedPublicKey};
+use base64::prelude::{BASE64_URL_SAFE_NO_PAD as BASE64, Engine as _};
+use jsonwebtoken::{DecodingKey, crypto};
+use serde::Deserialize;
+use serde_json::Value;
+
+use super::lenient;
+
+/// The accepted algorithms, each with its type of key. With HMAC, anyone who knows a public key could use it as the secret.
+const ALGORITHMS: [(&str, &str); 10] = [
+    ("RS256", "RSA"),
+    ("RS384", "RSA"),
+    ("RS512", "RSA"),
+    ("PS256", "RSA"),
+    ("PS384", "RSA"),
+    ("PS512", "RSA"),
+    ("ES256", "EC"),
+    ("ES384", "EC"),
+    ("ES512", "EC"),
+    ("EdDSA", "OKP"),
+];
+
+/// The header of a token.
+#[derive(Deserialize)]
+pub(super) struct Header {
+    alg: String,
+    kid: Option<Value>,
+    /// Extensions that a verifier must understand. None is known here.
+    crit: Option<Value>,
+}
+
+impl Header {
+    /// Returns `None` unless the token can be verified.
+    pub fn parse(encoded: &str) -> Option<Self> {
+        let header: Self = serde_json::from_slice(&decode(encoded)?).ok()?;
+        (header.key_type().is_some() && header.crit.is_none()).then_some(header)
+    }
+
+    fn key_type(&self) -> Option<&'static str> {
+        ALGORITHMS.iter().find(|(name, _)| *name == self.alg).map(|(_, key_type)| *key_type)
+    }
+}
+
+/// Decodes Base64 in either alphabet, with or without padding.
+pub(super) fn decode(text: &str) -> Option<Vec<u8>> {
+    BASE64.decode(text.trim_end_matches('=').replace('+', "-").replace('/', "_")).ok()
+}
+
+#[derive(Default, Deserialize)]
+pub(super) struct KeySet {
+    /// They are parsed one by one, so that a key of an unknown type does no harm.
+    keys: Vec<Value>,
+}
+
+impl KeySet {
+    /// Parses the keys that an admin has stated.
+    pub fn stated(text: &str) -> Result<Self, &'static str> {
+        let set = lenient::object(text.as_bytes()).and_then(|fields| serde_json::from_value(fields.into()));
+        let Self { keys } = set.unwrap_or_default();
+        if keys.iter().any(|key| !key["d"].is_null() || !key["k"].is_null()) {
+            return Err("keys: the set has a private key; pass only public keys");
+        }
+        if !keys.iter().any(|key| number(key, "n").or_else(|| number(key, "x")).is_some()) {
+            return Err("keys: expected a JSON Web Key Set, as from kubectl get --raw /openid/v1/jwks");
+        }
+        Ok(Self { keys })
+    }
+
+    /// True if a signing key that fits the header's key id and algorithm has signed the message.
+    pub fn has_signed(&self, header: &Header, message: &str, signature: &[u8]) -> bool {
+        let fits = |key: &&Value| {
+            let allows = |field: &str, wanted: &Value| key[field].is_null() || key[field] == *wanted;
+            key["kty"].as_str() == header.key_type()
+                && allows("use", &"sig".into())
+                && allows("alg", &header.alg.as_str().into())
+                && header.kid.as_ref().is_none_or(|id| allows("kid", id))
+        };
+        self.keys
+            .iter()
+            .filter(fits)
+            .any(|key| verify(key, &header.alg, message.as_bytes(), signature) == Some(true))
+    }
+}
+
+/// Returns a key's integer without leading zeros, which some issuers add and others leave out.
+fn number(key: &Value, name: &str) -> Option<Vec<u8>> {
+    Some(decode(key[name].as_str()?)?.into_iter().skip_while(|byte| *byte == 0).collect())
+}
+
+/// Returns an elliptic curve's point in the uncompressed form of SEC 1.
+fn point(key: &Value, coordinate_bytes: usize) -> Option<Vec<u8>> {
+    let mut point = vec![4];
+    for coordinate in [number(key, "x")?, number(key, "y")?] {
+        point.resize(point.len() + coordinate_bytes.checked_sub(coordinate.len())?, 0);
+        point.extend(coordinate);
+    }
+    Some(point)
+}
+
+fn verify(key: &Value, algorithm: &str, message: &[u8], signature: &[u8]) -> Option<bool> {
+    let key = match algorithm {
+        // jsonwebtoken lacks this curve.
+        "ES512" => {
+            return Some(
+                UnparsedPublicKey::new(&ECDSA_P521_SHA512_FIXED, point(key, 66)?)
+                    .verify(message, signature)
+                    .is_ok(),
+            );
+        }
+        "ES384" => DecodingKey::from_ec_der(&point(key, 48)?),
+        "ES256" => DecodingKey::from_ec_der(&point(key, 32)?),
+        "EdDSA" => DecodingKey::from_ed_components(&BASE64.encode(decode(key["x"].as_str()?)?)).ok()?,
+        _ => DecodingKey::from_rsa_raw_components(&number(key, "n")?, &number(key, "e")?),
+    };
+    crypto::verify(&BASE64.encode(signature), message, &key, algorithm.parse().ok()?).ok()
+}

@@ -1,0 +1,406 @@
+//! Mixes grants, withdrawals, logins, transfers, adoptions, deletions and restores at random. After every step, it
+//! compares what each credential may do through the REST API with the model in `rules`.
+
+mod rules;
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::sync::Arc;
+
+use meta_client::Snapshot;
+use process_kit::serve::Peer;
+use rand::prelude::*;
+use records::record::UserRole::{self, Admin, Submitter, Viewer};
+use serde_json::{Value, json};
+
+use self::rules::{Access, Kind, Model, Object, Proof};
+use super::provider::{CLIENT, Provider};
+use super::secured::{Secured, assert_response};
+use super::sso::{exchange, session_of, sign_in};
+use super::teams::make_adoptable;
+use crate::support::Answer;
+
+const STEPS: usize = 120;
+const TEAMS: [&str; 2] = ["red", "blue"];
+const PEOPLE: [&str; 2] = ["ann@example.com", "ben@example.com"];
+const GROUPS: [&str; 2] = ["dev", "ops"];
+const MEMBERS: [&str; 7] = [PEOPLE[0], PEOPLE[1], "group:dev", "group:ops", "alice", "robot", "ci"];
+const ROLES: [UserRole; 4] = [Viewer, Submitter, Submitter, Admin];
+const REPOSITORIES: [&str; 3] = ["a/b", "a/b", "a/c"];
+/// The token and the certificate, after which the sessions follow.
+const FIXED_CALLERS: usize = 2;
+const MAX_CALLERS: usize = 7;
+const MAX_OBJECTS: usize = 8;
+
+#[derive(Clone)]
+struct Caller {
+    name: &'static str,
+    token: String,
+    peer: Peer,
+    proof: Proof,
+}
+
+struct World {
+    site: Secured,
+    provider: Provider,
+    jar: String,
+    random: StdRng,
+    model: Model,
+    callers: Vec<Caller>,
+    backup: Option<(Snapshot, Model)>,
+}
+
+#[tokio::test]
+async fn campaign_every_user_has_the_access_of_the_model_after_every_step() {
+    let mut applied = BTreeSet::new();
+    for seed in 0..testkit::campaign_size(3, 12) {
+        let mut world = World::start(seed).await;
+        for number in 0..STEPS {
+            let Some(step) = Box::pin(world.step()).await else { continue };
+            println!("seed {seed}, step {number}: {step}");
+            applied.insert(step);
+            Box::pin(world.compare()).await;
+        }
+        world.site.stop().await;
+    }
+    for step in
+        ["login", "exchange", "grant", "withdrawal", "transfer", "adoption", "deletion of a team", "restore"]
+    {
+        assert!(applied.contains(step), "no seed has a step of the kind {step}");
+    }
+}
+
+impl World {
+    async fn start(seed: u64) -> Self {
+        let mut site = Secured::new().await;
+        site.add(Arc::new(site.kv.clone()), |options| {
+            (options.single_enable, options.auth_max_failures) = (false, 0)
+        })
+        .await;
+        let peer = site.peer_with("robot", Some(tls_kit::Role::Viewer));
+        let callers = vec![
+            Caller {
+                name: "alice",
+                token: "alice".into(),
+                peer: Peer::default(),
+                proof: Proof::Fixed(Submitter),
+            },
+            Caller { name: "robot", token: String::new(), peer, proof: Proof::Fixed(Viewer) },
+        ];
+        let (jar, provider, random) =
+            (site.upload("admin").await, Provider::start().await, StdRng::seed_from_u64(seed));
+        let mut world = Self { site, provider, jar, random, model: Model::default(), callers, backup: None };
+        world.connect().await;
+        world.put_team().await;
+        world
+    }
+
+    fn any<T: Clone>(&mut self, items: impl IntoIterator<Item = T>) -> Option<T> {
+        Vec::from_iter(items).choose(&mut self.random).cloned()
+    }
+
+    fn any_team(&mut self) -> Option<&'static str> {
+        self.any(self.model.teams.clone().into_keys())
+    }
+
+    fn any_owner(&mut self) -> Option<String> {
+        self.any(self.model.objects.clone().into_values().map(|object| object.owner))
+    }
+
+    /// Sends a request that creates objects for `owner`, if that is a team.
+    async fn send(&self, caller: &Caller, owner: &str, line: &str, body: Option<&Value>) -> Answer {
+        let user = format!("{}/{}", caller.token, owner.strip_prefix("team:").unwrap_or_default());
+        let request = self.site.request(&user, line).extension(caller.peer.clone());
+        self.site.send(request, body.map(Value::to_string).unwrap_or_default()).await
+    }
+
+    async fn as_admin(&self, line: &str, body: &Value) {
+        println!("  {line} {body}");
+        assert_response(&self.site.send_json("admin", line, body).await, 200, "");
+    }
+
+    fn end_sessions(&mut self, ends: impl Fn(&Caller) -> bool) {
+        for caller in self.callers[FIXED_CALLERS..].iter_mut().filter(|caller| ends(caller)) {
+            caller.proof = Proof::Ended;
+        }
+    }
+
+    fn add_session(&mut self, name: &'static str, token: String, proof: Proof) {
+        if self.callers.len() == MAX_CALLERS {
+            self.callers.remove(FIXED_CALLERS);
+        }
+        self.callers.push(Caller { name, token, peer: Peer::default(), proof });
+    }
+
+    /// Returns the kind of the step, or `None` if it does not apply.
+    async fn step(&mut self) -> Option<&'static str> {
+        match self.any(0..40)? {
+            0..3 => self.connect().await,
+            3..9 => self.log_in().await,
+            9..11 => self.trust().await,
+            11..13 => self.exchange().await,
+            13..15 => self.end_logins().await,
+            15..18 => self.put_team().await,
+            18..25 => self.change_member().await,
+            25..31 => self.create().await,
+            31..34 => self.adopt().await,
+            34..36 => self.transfer().await,
+            36..38 => self.delete_team().await,
+            _ => self.save_or_restore().await,
+        }
+    }
+
+    async fn connect(&mut self) -> Option<&'static str> {
+        let mut roles = BTreeMap::new();
+        for group in GROUPS {
+            roles.extend(
+                self.any([None, Some(Viewer), Some(Submitter), Some(Admin)])?
+                    .map(|role| (group.to_owned(), role)),
+            );
+        }
+        self.as_admin(
+            "PUT /sso/provider",
+            &json!({ "issuer": self.provider.url, "client-id": CLIENT, "roles": roles }),
+        )
+        .await;
+        self.model.roles = Some(roles);
+        Some("change of the roles")
+    }
+
+    async fn log_in(&mut self) -> Option<&'static str> {
+        self.model.roles.as_ref()?;
+        let (name, subject) = (self.any(PEOPLE)?, self.any(["own", "own", "own", "other"])?);
+        let groups = self.any([&GROUPS[..0], &GROUPS[..1], &GROUPS[1..], &GROUPS])?.to_vec();
+        let claims = json!({ "email": name, "email_verified": true, "sub": subject, "groups": groups });
+        println!("  {claims}");
+        let (response, proof) =
+            (sign_in(&self.site, &self.provider, claims).await, Proof::Person { subject });
+        if self.model.people.get(name).is_some_and(|person| person.0 != subject) {
+            assert_response(&response, 403, "another account");
+            return Some("login of another account");
+        }
+        let before = self.model.people.insert(name, (subject, groups));
+        if self.model.access(name, proof).is_some() {
+            self.add_session(name, session_of(&response), proof);
+            return Some("login");
+        }
+        assert_response(&response, 403, "has no role");
+        if before.is_none() {
+            self.model.people.remove(name);
+        }
+        Some("login without a role")
+    }
+
+    async fn trust(&mut self) -> Option<&'static str> {
+        let (repository, role) = (self.any(REPOSITORIES)?, self.any(ROLES)?);
+        let rule = json!({ "issuer": self.provider.url, "audience": CLIENT, "claims": { "repository": repository }, "role": role });
+        self.as_admin("PUT /sso/rules/ci", &rule).await;
+        self.model.rule = Some((repository, role));
+        Some("change of the rule")
+    }
+
+    async fn exchange(&mut self) -> Option<&'static str> {
+        let repository = self.any(REPOSITORIES)?;
+        let response =
+            exchange(&self.site, "ci", &self.provider.token(&json!({ "repository": repository }))).await;
+        let proof = Proof::Pipeline { repository };
+        assert_response(&response, if self.model.access("ci", proof).is_some() { 200 } else { 403 }, "");
+        self.add_session("ci", response.json["token"].as_str()?.to_owned(), proof);
+        Some("exchange")
+    }
+
+    async fn end_logins(&mut self) -> Option<&'static str> {
+        let person = self.any(PEOPLE)?;
+        let (line, names) = match self.any(0..3)? {
+            0 => self.model.roles.take().map(|_| ("DELETE /sso/provider".to_owned(), PEOPLE.to_vec()))?,
+            1 => self.model.rule.take().map(|_| ("DELETE /sso/rules/ci".to_owned(), vec!["ci"]))?,
+            _ => self
+                .model
+                .people
+                .remove(person)
+                .map(|_| (format!("DELETE /sso/people/{person}"), vec![person]))?,
+        };
+        self.as_admin(&line, &Value::Null).await;
+        self.end_sessions(|caller| names.contains(&caller.name));
+        Some("end of logins")
+    }
+
+    async fn put_team(&mut self) -> Option<&'static str> {
+        let (team, is_private) = (self.any(TEAMS)?, self.any([true, true, false])?);
+        self.as_admin(&format!("PUT /teams/{team}?private={is_private}"), &Value::Null).await;
+        self.model.teams.entry(team).or_default().is_private = is_private;
+        Some("change of a team")
+    }
+
+    async fn change_member(&mut self) -> Option<&'static str> {
+        let (team, member, role) = (self.any_team()?, self.any(MEMBERS)?, self.any(ROLES)?);
+        let (members, path) =
+            (&mut self.model.teams.get_mut(team)?.members, format!("/teams/{team}/members/{member}"));
+        if members.remove(member).is_some() {
+            self.as_admin(&format!("DELETE {path}"), &Value::Null).await;
+            return Some("withdrawal");
+        }
+        members.insert(member.to_owned(), role);
+        self.as_admin(&format!("PUT {path}?role={role}"), &Value::Null).await;
+        Some("grant")
+    }
+
+    async fn create(&mut self) -> Option<&'static str> {
+        let (caller, team) = (self.any(self.callers.clone())?, format!("team:{}", self.any_team()?));
+        let access = self
+            .model
+            .access(caller.name, caller.proof)
+            .filter(|_| self.model.objects.len() < MAX_OBJECTS)?;
+        let owner = self.any([caller.name, caller.name, &team])?.to_owned();
+        let (kind, name) =
+            (self.any([Kind::Secret, Kind::Run])?, format!("{:032x}", self.random.random::<u128>()));
+        let allowed = BTreeSet::from_iter((kind == Kind::Secret && owner != team).then(|| team.clone()));
+        let line = match kind {
+            Kind::Secret => {
+                format!("PUT /secrets/{name}?allow={}", allowed.first().map_or("", String::as_str))
+            }
+            _ => format!("POST /run-async?triggerId={name}&jobId={name}"),
+        };
+        println!("  {line} for {owner}");
+        let response = self.send(&caller, &owner, &line, Some(&self.run())).await;
+        if !access.may_change(&owner) {
+            assert_response(&response, 403, "requires the role");
+            return None;
+        }
+        assert_response(&response, 200, "");
+        self.model.objects.insert(name, Object { kind, owner, allowed });
+        Some("creation")
+    }
+
+    /// No node has Flink, so such a run waits.
+    fn run(&self) -> Value {
+        json!({ "jarId": self.jar, "mode": "application" })
+    }
+
+    async fn adopt(&mut self) -> Option<&'static str> {
+        let (job, run) =
+            self.any(self.model.objects.clone().into_iter().filter(|(_, it)| it.kind == Kind::Run))?;
+        let (team, name) = (self.any_team()?, format!("of-{}", &job[..8]));
+        let (owner, line) = (format!("team:{team}"), format!("PUT /deployments/{name}?adopt={job}"));
+        make_adoptable(&self.site, &job).await;
+        println!("  {line} for {owner}");
+        let response =
+            self.site.send_json(&format!("admin/{team}"), &line, &json!({ "run": self.run() })).await;
+        if run.owner.starts_with("team:") && run.owner != owner {
+            assert_response(&response, 409, "belongs to team");
+            return Some("adoption from another team");
+        }
+        assert_response(&response, 200, "");
+        for (name, kind) in [(job, Kind::AdoptedRun), (name, Kind::Deployment)] {
+            self.model.objects.insert(name, Object { kind, owner: owner.clone(), allowed: BTreeSet::new() });
+        }
+        Some("adoption")
+    }
+
+    async fn transfer(&mut self) -> Option<&'static str> {
+        let (from, team) = (self.any_owner()?, self.any_team()?);
+        let to = Some(format!("team:{team}")).filter(|to| *to != from)?;
+        self.as_admin(&format!("POST /teams/{team}/transfer?from={from}"), &Value::Null).await;
+        for object in self.model.objects.values_mut().filter(|object| object.owner == from) {
+            object.allowed.remove(&to);
+            object.owner.clone_from(&to);
+        }
+        Some("transfer")
+    }
+
+    async fn delete_team(&mut self) -> Option<&'static str> {
+        let team = self.any_team()?;
+        let (owner, line) = (format!("team:{team}"), format!("DELETE /teams/{team}"));
+        if self.model.objects.values().any(|object| object.owner == owner) {
+            assert_response(&self.site.call("admin", &line).await, 409, "still owns");
+            return Some("rejected deletion of a team");
+        }
+        self.as_admin(&line, &Value::Null).await;
+        self.model.teams.remove(team);
+        for object in self.model.objects.values_mut() {
+            object.allowed.remove(&owner);
+        }
+        Some("deletion of a team")
+    }
+
+    async fn save_or_restore(&mut self) -> Option<&'static str> {
+        let Some((snapshot, model)) = self.backup.take() else {
+            self.backup = Some((self.site.kv.snapshot(), self.model.clone()));
+            return None;
+        };
+        Box::pin(self.site.restore(&snapshot)).await;
+        self.model = model;
+        self.end_sessions(|_| true);
+        Some("restore")
+    }
+
+    async fn compare(&self) {
+        // Any step could be followed by a backup, so the list that its restore would print must be right.
+        let mut listed = records::rights::list(&self.site.kv.snapshot().into(), 0).unwrap();
+        listed.retain(|right| !["token revoke", "sso disconnect"].contains(&right.withdraw));
+        assert_eq!(listed.len(), self.model.rights().len(), "{listed:#?}");
+        for (holder, text) in self.model.rights() {
+            assert!(
+                listed.iter().any(|it| it.holder == holder && it.right.starts_with(&text)),
+                "{holder}: {text}"
+            );
+        }
+        for caller in &self.callers {
+            let (found, who) =
+                (self.send(caller, "", "GET /whoami", None).await, (caller.name, caller.proof));
+            let Some(access) = self.model.access(caller.name, caller.proof) else {
+                assert_eq!(found.status, 401, "{who:?}: {}", found.text);
+                continue;
+            };
+            let teams = found.json.get("teams").cloned().unwrap_or(json!({}));
+            assert_eq!(
+                json!([found.json["role"], teams]),
+                json!([access.role, access.teams]),
+                "{who:?}: {}",
+                found.text
+            );
+            self.compare_objects(caller, &access).await;
+        }
+        for (name, secret) in self.model.objects.iter().filter(|(_, object)| object.kind == Kind::Secret) {
+            for team in self.model.teams.keys() {
+                let (mut run, owner) = (self.run(), format!("team:{team}"));
+                run["secretEnv"] = json!({ "A": name });
+                let status = if secret.owner == owner || secret.allowed.contains(&owner) { 200 } else { 403 };
+                assert_response(
+                    &self.site.send_json(&format!("admin/{team}"), "POST /run-preview", &run).await,
+                    status,
+                    "",
+                );
+            }
+        }
+    }
+
+    async fn compare_objects(&self, caller: &Caller, access: &Access) {
+        let mut lists = String::new();
+        for line in ["GET /secrets", "GET /deployments", "GET /records?select=/job/,/run/"] {
+            lists += &self.send(caller, "", line, None).await.text;
+        }
+        for (name, Object { kind, owner, .. }) in &self.model.objects {
+            let (may_read, who) = (self.model.may_read(access, owner), (caller.name, caller.proof, owner));
+            assert_eq!(lists.contains(name), may_read, "{who:?} lists {kind:?} {name}");
+            let paths = match kind {
+                Kind::Secret => vec![(None, format!("DELETE /secrets/{name}"))],
+                Kind::Deployment => {
+                    vec![(Some(format!("/deployments/{name}")), format!("DELETE /deployments/{name}"))]
+                }
+                Kind::Run | Kind::AdoptedRun => vec![
+                    (Some(format!("/run-async/{name}")), format!("DELETE /run-async/{name}")),
+                    (Some(format!("/jobs/{name}/creator")), format!("POST /jobs/{name}/snapshots")),
+                ],
+            };
+            for (read, change) in paths {
+                if let Some(path) = read {
+                    let status = self.send(caller, "", &format!("GET {path}"), None).await.status;
+                    assert_eq!(status, if may_read { 200 } else { 403 }, "{who:?} reads {path}");
+                }
+                // The handler rejects the parameter, so a change that is admitted has no effect.
+                let status = self.send(caller, "", &format!("{change}?probe=1"), None).await.status;
+                assert_eq!(status, if access.may_change(owner) { 400 } else { 403 }, "{who:?}: {change}");
+            }
+        }
+    }
+}

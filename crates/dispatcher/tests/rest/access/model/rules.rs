@@ -1,0 +1,118 @@
+//! The model: who may do what, without records, caches or revisions.
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use records::record::UserRole::{self, Admin, Submitter, Viewer};
+
+#[derive(Clone, Default)]
+pub struct Model {
+    /// The provider's roles, while there is a provider.
+    pub roles: Option<BTreeMap<String, UserRole>>,
+    /// The repository and the role of the pipeline's rule.
+    pub rule: Option<(&'static str, UserRole)>,
+    /// The subject and the groups of each name's account.
+    pub people: BTreeMap<&'static str, (&'static str, Vec<&'static str>)>,
+    pub teams: BTreeMap<&'static str, Team>,
+    pub objects: BTreeMap<String, Object>,
+}
+
+#[derive(Clone, Default)]
+pub struct Team {
+    pub is_private: bool,
+    pub members: BTreeMap<String, UserRole>,
+}
+
+#[derive(Clone, Copy, PartialEq, Debug)]
+pub enum Kind {
+    Secret,
+    Run,
+    AdoptedRun,
+    Deployment,
+}
+
+#[derive(Clone)]
+pub struct Object {
+    pub kind: Kind,
+    /// A user, or `team:NAME`.
+    pub owner: String,
+    pub allowed: BTreeSet<String>,
+}
+
+#[derive(Clone, Copy, PartialEq, Debug)]
+pub enum Proof {
+    /// A token or a certificate.
+    Fixed(UserRole),
+    Person {
+        subject: &'static str,
+    },
+    Pipeline {
+        repository: &'static str,
+    },
+    Ended,
+}
+
+pub struct Access {
+    pub name: &'static str,
+    pub role: UserRole,
+    pub teams: BTreeMap<&'static str, UserRole>,
+}
+
+impl Model {
+    pub fn access(&self, name: &'static str, proof: Proof) -> Option<Access> {
+        let mut names = vec![name.to_owned()];
+        let role = match proof {
+            Proof::Ended => return None,
+            Proof::Fixed(role) => Some(role),
+            Proof::Pipeline { repository } => Some(self.rule.filter(|rule| rule.0 == repository)?.1),
+            Proof::Person { subject } => {
+                let ((_, groups), roles) =
+                    (self.people.get(name).filter(|it| it.0 == subject)?, self.roles.as_ref()?);
+                names.extend(groups.iter().map(|group| format!("group:{group}")));
+                groups.iter().filter_map(|group| roles.get(*group)).max().copied()
+            }
+        };
+        let role_in = |team: &Team| names.iter().filter_map(|name| team.members.get(name)).max().copied();
+        let teams: BTreeMap<_, _> =
+            self.teams.iter().filter_map(|(name, team)| Some((*name, role_in(team)?))).collect();
+        Some(Access { name, role: role.or((!teams.is_empty()).then_some(Viewer))?, teams })
+    }
+
+    pub fn may_read(&self, access: &Access, owner: &str) -> bool {
+        let is_open = |team| !self.teams[team].is_private || access.teams.contains_key(team);
+        access.role == Admin || owner.strip_prefix("team:").is_none_or(is_open)
+    }
+
+    /// Returns the holder and the start of the text of each right that a restore must list.
+    pub fn rights(&self) -> Vec<(String, String)> {
+        let mut rights =
+            Vec::from_iter(self.rule.map(|(_, role)| ("ci".to_owned(), format!("{role} as a pipeline"))));
+        for (group, role) in self.roles.iter().flatten() {
+            rights.push((format!("group:{group}"), format!("{role} of the cluster")));
+        }
+        for (name, (subject, _)) in &self.people {
+            rights.push((name.to_string(), format!("signs in as subject {subject}")));
+        }
+        for (name, team) in &self.teams {
+            rights.extend(
+                (!team.is_private).then(|| ("every viewer".to_owned(), format!("reads what team {name}"))),
+            );
+            rights.extend(
+                team.members.iter().map(|(member, role)| (member.clone(), format!("{role} of team {name}"))),
+            );
+        }
+        for (name, object) in &self.objects {
+            rights.extend(object.allowed.iter().map(|owner| (owner.clone(), format!("uses secret {name}"))));
+        }
+        rights
+    }
+}
+
+impl Access {
+    pub fn may_change(&self, owner: &str) -> bool {
+        self.role == Admin
+            || match owner.strip_prefix("team:") {
+                Some(team) => self.teams.get(team) >= Some(&Submitter),
+                None => owner == self.name && self.role >= Submitter,
+            }
+    }
+}

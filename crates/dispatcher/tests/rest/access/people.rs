@@ -1,0 +1,128 @@
+//! Tests that a name belongs to one account, and which changes of the settings end a session.
+
+use records::record::UserRole;
+use records::tokens::{self, NewToken, Secret};
+use serde_json::{Value, json};
+use tls_kit::Role;
+
+use super::provider::{CLIENT, Provider};
+use super::secured::{Secured, assert_response};
+use super::sso::{assert_rejected, exchange, session_of, sign_in, start};
+
+async fn connect(site: &Secured, provider: &Provider, changes: Value) {
+    let mut settings = json!({ "issuer": provider.url, "client-id": CLIENT, "user-claim": "upn", "roles": { "*": "submitter" } });
+    settings.as_object_mut().unwrap().extend(changes.as_object().unwrap().clone());
+    assert_response(&site.send_json("admin", "PUT /sso/provider", &settings).await, 200, "");
+}
+
+#[tokio::test]
+async fn a_person_gets_the_name_of_another_credential_only_through_a_link() {
+    let (site, provider) = start().await;
+    connect(&site, &provider, json!({})).await;
+    let rule = json!({ "issuer": provider.url, "audience": CLIENT, "claims": { "sub": "7" } });
+    for line in ["PUT /sso/rules/ci", "PUT /sso/rules/old-ci", "DELETE /sso/rules/old-ci"] {
+        assert_response(&site.send_json("admin", line, &rule).await, 200, "");
+    }
+    site.revoke("bob").await;
+    let squatter = session_of(&sign_in(&site, &provider, json!({ "upn": "robot" })).await);
+    let request =
+        site.request("", "PUT /secrets/own").extension(site.peer_with("robot", Some(Role::Submitter)));
+    assert_response(&site.send(request, "x").await, 200, "");
+    assert_response(&site.call(&squatter, "DELETE /secrets/own").await, 401, "another credential");
+
+    for (name, holder) in [
+        ("admin", "certificate"),
+        ("robot", "certificate"),
+        ("alice", "token"),
+        ("bob", "token"),
+        ("ci", "pipeline"),
+        ("old-ci", "pipeline"),
+    ] {
+        assert_rejected(
+            &sign_in(&site, &provider, json!({ "upn": name })).await,
+            &format!("belongs to a {holder}"),
+        );
+        assert_response(&site.call("admin", &format!("PUT /sso/people/{name}?subject=42")).await, 200, "");
+        assert_rejected(
+            &sign_in(&site, &provider, json!({ "upn": name, "sub": "43" })).await,
+            "another account",
+        );
+        let session = session_of(&sign_in(&site, &provider, json!({ "upn": name })).await);
+        assert_eq!(site.call(&session, "GET /whoami").await.json["role"], "submitter");
+        assert_response(&site.call("admin", &format!("DELETE /sso/people/{name}")).await, 200, "");
+        assert_rejected(
+            &sign_in(&site, &provider, json!({ "upn": name })).await,
+            &format!("belongs to a {holder}"),
+        );
+    }
+
+    session_of(&sign_in(&site, &provider, json!({ "upn": "deployer" })).await);
+    assert_response(
+        &site.send_json("admin", "PUT /sso/rules/deployer", &rule).await,
+        409,
+        "sso link deployer",
+    );
+    let token = NewToken::new(Secret::from_random([1; 32]), "deployer", UserRole::Viewer, 1);
+    assert!(
+        tokens::create(&site.kv.snapshot().into(), &token).unwrap_err().text.contains("sso link deployer")
+    );
+    site.stop().await;
+}
+
+#[tokio::test]
+async fn an_address_is_in_lower_case_unless_its_user_has_objects_under_another_spelling() {
+    let (site, provider) = start().await;
+    connect(&site, &provider, json!({})).await;
+    let secret = json!({ "v": 1, "value": { "key_id": "", "ciphertext": "" }, "updated_at_ms": 0, "created_by": "Old@Example.com" });
+    site.put("/run-secret/old", &secret).await;
+    let guest = "First.Last_subsidiary.example.com#EXT#@contoso-tenant.onmicrosoft.example";
+    for (sent, name) in [
+        ("Old@Example.com", "Old@Example.com"),
+        ("OLD@example.com", "Old@Example.com"),
+        (guest, &guest.to_lowercase()),
+    ] {
+        let session = session_of(&sign_in(&site, &provider, json!({ "upn": sent })).await);
+        assert_eq!(site.call(&session, "GET /whoami").await.json["user"], name);
+        assert_rejected(
+            &sign_in(&site, &provider, json!({ "upn": sent.to_uppercase(), "sub": "43" })).await,
+            "another account",
+        );
+    }
+    site.stop().await;
+}
+
+#[tokio::test]
+async fn a_session_ends_with_the_settings_that_have_vouched_for_it() {
+    let ((site, provider), other) = (start().await, Provider::start().await);
+    for change in [
+        json!({ "client-id": "new" }),
+        json!({ "user-claim": "email" }),
+        json!({ "groups-claim": "roles" }),
+        json!({ "issuer": other.url }),
+    ] {
+        connect(&site, &provider, json!({})).await;
+        let session = session_of(&sign_in(&site, &provider, json!({ "upn": "carol" })).await);
+        connect(&site, &provider, json!({ "session-ttl": "1h", "scopes": [] })).await;
+        let expires_at = site.call(&session, "GET /whoami").await.json["expires-at"].as_u64().unwrap();
+        assert!(expires_at <= cluster_member::now_ms() + 3_600_000);
+        connect(&site, &provider, change).await;
+        assert_response(&site.call(&session, "GET /whoami").await, 401, "provider was removed or changed");
+    }
+    assert_rejected(&sign_in(&site, &other, json!({ "upn": "carol" })).await, "another account");
+
+    let rule = json!({ "issuer": provider.url, "audience": CLIENT, "claims": { "sub": "42" } });
+    for (field, value) in [
+        ("issuer", json!(other.url)),
+        ("audience", json!("new")),
+        ("claims", json!({ "sub": "42", "ref": "a" })),
+    ] {
+        assert_response(&site.send_json("admin", "PUT /sso/rules/ci", &rule).await, 200, "");
+        let session = exchange(&site, "ci", &provider.token(&json!({}))).await.json["token"].take();
+        let mut changed = rule.clone();
+        changed[field] = value;
+        assert_response(&site.send_json("admin", "PUT /sso/rules/ci", &changed).await, 200, "");
+        assert_response(&site.call(session.as_str().unwrap(), "GET /whoami").await, 401, "no longer accepts");
+    }
+    assert_eq!(site.call("admin", "GET /sso/sessions").await.json["sessions"], json!([]));
+    site.stop().await;
+}

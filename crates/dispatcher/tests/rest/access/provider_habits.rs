@@ -1,0 +1,118 @@
+//! Tests logins at providers that deviate from the specifications, as real ones do.
+
+use aws_lc_rs::rand::SystemRandom;
+use aws_lc_rs::signature::{ECDSA_P521_SHA512_FIXED_SIGNING, EcdsaKeyPair, KeyPair as _};
+use base64::prelude::{BASE64_URL_SAFE, BASE64_URL_SAFE_NO_PAD as BASE64, Engine as _};
+use serde_json::json;
+
+use super::provider::{CLIENT, Provider, new_key, sign};
+use super::secured::{Secured, assert_response};
+use super::sso::{assert_rejected, exchange, session_of, sign_in, sign_in_with, start};
+use crate::support::Answer;
+
+#[tokio::test]
+async fn an_address_that_is_not_verified_is_rejected_wherever_the_provider_says_so() {
+    let (site, provider) = start().await;
+    for mark in [json!(false), json!("False"), json!(0), json!(""), json!([true, false])] {
+        provider.published.lock().userinfo = json!({ "sub": "42" });
+        assert_rejected(&sign_in(&site, &provider, json!({ "email_verified": mark })).await, "not verified");
+        provider.published.lock().userinfo["email_verified"] = mark;
+        assert_rejected(&sign_in(&site, &provider, json!({})).await, "not verified");
+    }
+    let verified = json!({ "email_verified": "True", "exp": null });
+    for (userinfo, status, cause) in [
+        (json!({ "sub": 42, "email_verified": 1 }), 303, ""),
+        (json!({ "sub": "42", "email": "other@example.com", "email_verified": true }), 403, "not verified"),
+        (json!(provider.token(&verified)), 303, ""),
+        (json!(provider.token(&json!({ "email_verified": false }))), 403, "not verified"),
+        (json!(provider.token(&json!({ "aud": "another-client" }))), 403, "its audience is not"),
+        (json!(sign(&new_key("first"), &provider.claims(&verified))), 403, "no key of"),
+        // AD FS always responds like this, and a user can provoke the other two.
+        (json!(401), 303, ""),
+        (json!(403), 502, "userinfo"),
+        (json!(429), 502, "userinfo"),
+    ] {
+        provider.published.lock().userinfo = userinfo;
+        assert_response(&sign_in(&site, &provider, json!({})).await, status, cause);
+    }
+    site.stop().await;
+}
+
+async fn on_device(site: &Secured, provider: &Provider) -> Answer {
+    provider.published.lock().id_token = provider.token(&json!({}));
+    let started = site.send_json("", "POST /sso/start", &json!({})).await;
+    assert_response(&started, 200, "https://login.example/device");
+    site.send_json("", "POST /sso/finish", &started.json["proof"]).await
+}
+
+#[tokio::test]
+async fn a_confidential_client_authenticates_as_the_provider_wants_in_both_flows() {
+    let (site, provider) = start().await;
+    assert_response(&site.send(site.request("admin", "PUT /secrets/client"), "x").await, 200, "");
+    let settings = json!({ "issuer": provider.url, "client-id": CLIENT, "client-secret-name": "client" });
+    assert_response(&site.send_json("admin", "PUT /sso/provider", &settings).await, 200, "");
+    for wants_basic in [true, false] {
+        provider.published.lock().wants_basic = Some(wants_basic);
+        session_of(&sign_in(&site, &provider, json!({})).await);
+        let finished = on_device(&site, &provider).await;
+        assert_response(&finished, 200, "mst_");
+        assert_eq!(finished.header("cache-control"), Some("no-store"));
+    }
+    // A client would repeat a 502 with the code that is now spent.
+    provider.published.lock().userinfo = json!(500);
+    assert_response(&on_device(&site, &provider).await, 403, "userinfo");
+    site.stop().await;
+}
+
+#[tokio::test]
+async fn a_token_can_be_signed_with_es512() {
+    let (site, provider) = start().await;
+    let [own, other] = [(); 2].map(|()| EcdsaKeyPair::generate(&ECDSA_P521_SHA512_FIXED_SIGNING).unwrap());
+    let (x, y) = own.public_key().as_ref()[1..].split_at(66);
+    let with_zero = BASE64_URL_SAFE.encode([&[0], x].concat());
+    provider
+        .published
+        .lock()
+        .keys
+        .push(json!({ "kty": "EC", "crv": "P-521", "x": with_zero, "y": BASE64.encode(y) }));
+    for (key, header, status) in [
+        (&own, r#"{"alg":"ES512"}"#, 303),
+        (&other, r#"{"alg":"ES512"}"#, 403),
+        (&own, r#"{"alg":"ES512","crit":["b64"]}"#, 403),
+    ] {
+        let forge = |nonce: &str| {
+            let claims = provider.claims(&json!({ "nonce": nonce })).to_string();
+            let message = format!("{}.{}", BASE64.encode(header), BASE64.encode(claims));
+            format!(
+                "{message}.{}",
+                BASE64.encode(key.sign(&SystemRandom::new(), message.as_bytes()).unwrap())
+            )
+        };
+        assert_response(&sign_in_with(&site, &provider, forge).await, status, "");
+    }
+    site.stop().await;
+}
+
+#[tokio::test]
+async fn a_rule_works_for_kubernetes_with_and_without_discovery() {
+    let (site, mut provider) = start().await;
+    let mut rule = json!({ "issuer": provider.url, "audience": CLIENT, "claims": { "sub": "42" } });
+    provider.published.lock().metadata["authorization_endpoint"] =
+        json!("urn:kubernetes:programmatic_authorization");
+    assert_response(&site.send_json("admin", "PUT /sso/rules/ci", &rule).await, 200, "");
+    provider.published.lock().metadata = json!(null);
+    assert_response(&site.send_json("admin", "PUT /sso/rules/ci", &rule).await, 502, "--issuer-keys");
+    let published = json!(provider.published.lock().keys);
+    for (keys, status, cause) in [
+        (json!([]), 400, "expected a JSON Web Key Set"),
+        (json!([{ "kty": "oct", "k": "AA" }]), 400, "private key"),
+        (published, 200, ""),
+    ] {
+        rule["keys"] = json!({ "keys": keys }).to_string().into();
+        assert_response(&site.send_json("admin", "PUT /sso/rules/ci", &rule).await, status, cause);
+    }
+    assert_response(&exchange(&site, "ci", &provider.token(&json!({ "aud": [CLIENT] }))).await, 200, "mst_");
+    provider.rotate("second");
+    assert_response(&exchange(&site, "ci", &provider.token(&json!({}))).await, 403, "no key of");
+    site.stop().await;
+}

@@ -1,0 +1,199 @@
+//! Creates and ends sessions, and derives their rights from the current settings.
+
+use meta_client::Stored;
+use meta_types::LeaseId;
+
+use super::settings::provider_key;
+use crate::keys::{LoginRuleKey, SessionKey};
+use crate::plan::{Plan, Steps};
+use crate::record::{Attested, LoginUser, RuleSettings, TimeLimit, Token, UserRole};
+use crate::refusal::{Class, Rejection};
+use crate::tokens::Secret;
+use crate::users;
+use crate::view::{Found, Scope, View};
+
+/// A further login ends the user's oldest session. This keeps a revocation within one transaction.
+const MAX_SESSIONS_PER_USER: usize = 64;
+/// Each login reads all sessions.
+const MAX_SESSIONS: usize = 20_000;
+
+const PROVIDER_CHANGED: &str = "the identity provider was removed or changed";
+const RULE_CHANGED: &str = "the user's rule was deleted, or no longer accepts the pipeline";
+
+/// Whom a login authenticates. Dispatchers and replicas of version 0.2.0 apply `role` and `groups` as they are stored.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Identity {
+    /// The user's name.
+    pub user: String,
+    /// The user's role in the cluster at the login.
+    pub role: UserRole,
+    /// Those of the user's groups that are members of a team at the login.
+    pub groups: Vec<String>,
+    /// What the issuer has said.
+    pub attested: Attested,
+}
+
+/// Selects the sessions.
+pub fn sessions_scope() -> Scope {
+    Scope::default().and_all::<SessionKey>()
+}
+
+/// A request to create a session.
+#[derive(Debug, Clone)]
+pub struct NewSession {
+    /// The session's token.
+    pub secret: Secret,
+    /// Whom it authenticates.
+    pub identity: Identity,
+    /// The issuer that has vouched for the user.
+    pub issuer: String,
+    /// The current time.
+    pub now_ms: u64,
+    /// When it expires.
+    pub expires_at_ms: u64,
+    /// A lease that lasts at least until then.
+    pub lease: LeaseId,
+}
+
+/// Returns the sessions by user and age. Scope: [`sessions_scope`].
+pub fn sessions(view: &View) -> Result<Found<SessionKey>, Rejection> {
+    let mut sessions = view.all::<SessionKey>()?;
+    sessions.sort_by_key(|(_, session)| (session.name.clone(), session.create_revision));
+    Ok(sessions)
+}
+
+/// Stores a session. Concurrent logins do not conflict, so together they can exceed a limit. Scope: [`sessions_scope`].
+pub fn create_session(view: &View, request: &NewSession) -> Result<Plan<()>, Rejection> {
+    let (key, Identity { user, role, groups, attested }) =
+        (SessionKey { id: request.secret.key().id }, &request.identity);
+    if view.created_at(&key)?.is_some() {
+        return Ok(Plan::already(()));
+    }
+    let all = sessions(view)?;
+    let own: Vec<_> = all.iter().filter(|(_, session)| session.name == *user).map(|(key, _)| key).collect();
+    let excess = (own.len() + 1).saturating_sub(MAX_SESSIONS_PER_USER).min(MAX_SESSIONS_PER_USER);
+    if all.len() - excess >= MAX_SESSIONS {
+        let text = format!("the cluster has its limit of {MAX_SESSIONS} sessions: shorten session-ttl");
+        return Err(Rejection::new(Class::WrongState, text));
+    }
+    let mut token = Token {
+        name: user.clone(),
+        role: *role,
+        hash: request.secret.hash().to_hex().to_string(),
+        created_at_ms: request.now_ms,
+        created_by: request.issuer.clone(),
+        expires_at_ms: Some(request.expires_at_ms),
+        extra: Default::default(),
+    };
+    token.set_session(true);
+    token.set_groups(groups.clone());
+    token.set_attested(Some(attested.clone()));
+    let steps = own[..excess].iter().fold(Steps::new().absent(&key), |steps, old| steps.delete(*old));
+    Ok(steps.put_leased(&key, &token, request.lease).answer(()))
+}
+
+/// Deletes sessions of a user. Plan again until nothing is left. Scope: [`sessions_scope`].
+pub fn end_sessions(view: &View, user: &str) -> Result<Plan<()>, Rejection> {
+    let own =
+        sessions(view)?.into_iter().filter(|(_, session)| session.name == user).take(MAX_SESSIONS_PER_USER);
+    Ok(own
+        .fold(Steps::new(), |steps, (key, session)| steps.unchanged(&key, &session).delete(&key))
+        .answer(()))
+}
+
+/// What the current settings allow a session.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct SessionRights {
+    /// The role in the cluster. Without one, the member of a team is a viewer, and anyone else has no access.
+    pub role: Option<UserRole>,
+    /// The groups of the person's latest login.
+    pub groups: Vec<String>,
+    /// When the session expires, which is earlier than its record says if `session-ttl` was shortened.
+    pub expires_at_ms: u64,
+}
+
+impl SessionRights {
+    fn new(session: &Token, ttl: TimeLimit, role: Option<UserRole>, groups: Vec<String>) -> Self {
+        let latest_ms = session.created_at_ms.saturating_add(ttl.millis());
+        Self { role, groups, expires_at_ms: session.expires_at_ms.unwrap_or(u64::MAX).min(latest_ms) }
+    }
+}
+
+/// Selects the input of [`rights_of`] for the sessions of these users.
+pub fn rights_scope<'a>(users: impl IntoIterator<Item = &'a String>) -> Scope {
+    let add =
+        |scope: Scope, user: &String| scope.and_key(&LoginRuleKey::new(user)).and_key(&users::key(user));
+    users.into_iter().fold(Scope::default().and_key(&provider_key()), add)
+}
+
+/// Returns the rights of a session, or why it has ended. An unreadable record counts as deleted. Scope: [`rights_scope`].
+pub fn rights_of(view: &View, session: &Stored<Token>) -> Result<SessionRights, &'static str> {
+    match session.attested() {
+        Some(attested) if attested.is_pipeline => of_pipeline(view, session, &attested).ok_or(RULE_CHANGED),
+        Some(attested) => of_person(view, session, &attested),
+        None => {
+            of_earlier_release(view, session).ok_or("the settings or the groups of its login have changed")
+        }
+    }
+}
+
+fn of_pipeline(view: &View, session: &Stored<Token>, attested: &Attested) -> Option<SessionRights> {
+    let rule = view.readable(&LoginRuleKey::new(&session.name)).ok()??;
+    let RuleSettings { issuer, audience, claims, role, session_ttl, .. } = &rule.settings;
+    let has_claims = claims.iter().all(|(name, pattern)| {
+        attested.claims.get(name).is_some_and(|value| RuleSettings::matches(pattern, value))
+    });
+    // A rule that was deleted and created again does not revive sessions.
+    let is_same_rule = rule.create_revision < session.create_revision;
+    let is_accepted =
+        is_same_rule && *issuer == session.created_by && *audience == attested.audience && has_claims;
+    is_accepted.then(|| SessionRights::new(session, *session_ttl, Some(*role), Vec::new()))
+}
+
+fn of_person(
+    view: &View,
+    session: &Stored<Token>,
+    attested: &Attested,
+) -> Result<SessionRights, &'static str> {
+    let provider = view.readable(&provider_key()).ok().flatten().ok_or(PROVIDER_CHANGED)?;
+    let user: LoginUser =
+        view.readable(&users::key(&session.name)).ok().flatten().map(|it| it.value).unwrap_or_default();
+    if user.reserved_by().is_some() {
+        return Err(
+            "another credential has the user's name, and no admin has linked them with metactl sso link",
+        );
+    }
+    let person = user
+        .person
+        .filter(|person| person.issuer == session.created_by && person.subject == attested.subject);
+    let (person, settings) =
+        (person.ok_or("the name no longer belongs to this account")?, &provider.settings);
+    let is_same_provider = provider.create_revision < session.create_revision
+        && settings.issuer == session.created_by
+        && settings.client_id == attested.audience;
+    let has_same_claims =
+        attested.claims.contains_key(&settings.user_claim) && settings.groups_claim == person.groups_claim;
+    if !is_same_provider || !has_same_claims {
+        return Err(PROVIDER_CHANGED);
+    }
+    Ok(SessionRights::new(session, settings.session_ttl, settings.role_of(&person.groups), person.groups))
+}
+
+/// Such a session has only the outcome of its login, which holds until one of the inputs changes.
+fn of_earlier_release(view: &View, session: &Stored<Token>) -> Option<SessionRights> {
+    let rule = view.readable(&LoginRuleKey::new(&session.name)).ok()?;
+    if let Some(rule) = rule.filter(|rule| rule.settings.issuer == session.created_by) {
+        let role = session.role.min(rule.settings.role);
+        return (rule.mod_revision < session.create_revision)
+            .then(|| SessionRights::new(session, rule.settings.session_ttl, Some(role), Vec::new()));
+    }
+    let provider = view.readable(&provider_key()).ok()??;
+    let user = view.get(&users::key(&session.name)).ok()?;
+    let is_unchanged = provider.mod_revision < session.create_revision
+        && user
+            .is_none_or(|user| user.mod_revision < session.create_revision && user.reserved_by().is_none());
+    // A role that no group has is that of a team's member.
+    let role = provider.settings.roles.values().copied().find(|role| *role == session.role);
+    (is_unchanged && provider.settings.issuer == session.created_by)
+        .then(|| SessionRights::new(session, provider.settings.session_ttl, role, session.groups()))
+}
