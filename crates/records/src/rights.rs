@@ -1,12 +1,18 @@
 //! Lists the rights that the store grants, for the review after a restore, and finds those that miss their target.
 
+use std::collections::BTreeSet;
+
 use serde::Serialize;
 
-use crate::keys::{LoginRuleKey, LoginUserKey, QuotaKey, SecretKey, TeamKey, TokenKey};
+use crate::keys::{
+    DeploymentKey, LoginRuleKey, LoginUserKey, QuotaKey, ScheduleKey, SecretKey, SessionKey, TeamKey,
+    TokenKey,
+};
 use crate::logins::{self, provider_key, provider_mistake, rule_mistake};
 use crate::ownership::{TEAM_PREFIX, team_owner};
-use crate::record::GROUP_PREFIX;
+use crate::record::{GROUP_PREFIX, UserRole};
 use crate::refusal::Rejection;
+use crate::secrets::AdminUse;
 use crate::teams::{Teams, member_mistake};
 use crate::view::{Scope, View};
 use crate::{secrets, tokens, users};
@@ -25,7 +31,12 @@ pub struct Right {
 /// Selects the input of [`list`] and [`warnings`].
 pub fn scope() -> Scope {
     let named = logins::scope().and_all::<TeamKey>().and_all::<TokenKey>().and_all::<LoginUserKey>();
-    named.and_all::<SecretKey>().and_all::<QuotaKey>()
+    named
+        .and_all::<SecretKey>()
+        .and_all::<QuotaKey>()
+        .and_all::<DeploymentKey>()
+        .and_all::<ScheduleKey>()
+        .and_all::<SessionKey>()
 }
 
 /// Lists every right that an admin can withdraw, but for sessions and certificates.
@@ -73,7 +84,31 @@ pub fn list(view: &View, now_ms: u64) -> Result<Vec<Right>, Rejection> {
     for (name, owner) in allowed(view)? {
         add(&owner, format!("uses secret {name}"), "secret put --allow");
     }
+    for (kind, name, AdminUse { user, names }) in AdminUse::all(view)? {
+        let withdraw = if kind == "schedule" { "schedule delete" } else { "deployment delete" };
+        for secret in names {
+            add(&user, format!("uses secret {secret} in {kind} {name}, as an admin"), withdraw);
+        }
+    }
     Ok(rights)
+}
+
+/// True if the store knows the user's credentials, and none has the role admin. It does not know the role of a certificate.
+fn is_no_admin(view: &View, name: &String) -> Result<bool, Rejection> {
+    let user = view.readable(&users::key(name))?.map(|stored| stored.value);
+    let tokens = view.all::<TokenKey>()?.into_iter().filter(|(_, token)| token.name == *name);
+    let mut roles: Vec<_> = tokens.map(|(_, token)| token.role).collect();
+    roles.extend(view.readable(&LoginRuleKey::new(name))?.map(|rule| rule.settings.role));
+    if let Some(person) = user.as_ref().and_then(|user| user.person.as_ref()) {
+        roles.extend(
+            view.readable(&provider_key())?.and_then(|provider| provider.settings.role_of(&person.groups)),
+        );
+    }
+    let is_known = match user {
+        Some(user) => !user.credentials.contains(users::Credential::Certificate.as_str()),
+        None => !roles.is_empty(),
+    };
+    Ok(is_known && name != users::FIRST_ADMIN && !roles.contains(&UserRole::Admin))
 }
 
 /// Returns each secret of a user or a team with each owner that it allows.
@@ -176,12 +211,33 @@ pub fn warnings(view: &View) -> Result<Vec<String>, Rejection> {
         let missing = owner.strip_prefix(TEAM_PREFIX).filter(|team| names.teams.get(team).is_none());
         add(&place, missing.map(|team| format!("there is no team {team}")).or(names.owner_mistake(&owner)?));
     }
+    for (kind, name, AdminUse { user, names }) in AdminUse::all(view)? {
+        if let Some(secret) = names.first()
+            && is_no_admin(view, &user)?
+        {
+            let text = format!(
+                "it has secret {secret} only because {user} was an admin: delete it, or allow that user the secret"
+            );
+            add(&format!("{kind} {name}"), Some(text));
+        }
+    }
+    // Version 0.2.0 has let a person sign in under the name of a token.
+    let sessions = view.all::<SessionKey>()?.into_iter().map(|(_, session)| session.value);
+    let of_people = sessions.filter(|session| {
+        session.attested().is_none()
+            && provider.as_ref().is_some_and(|provider| provider.issuer == session.created_by)
+    });
+    for name in of_people.map(|session| session.name).collect::<BTreeSet<_>>() {
+        if names.with_token.contains(&name)
+            && !view.readable(&users::key(&name))?.is_some_and(|user| user.linked)
+        {
+            add(&format!("user {name}"), Some(name_conflict(users::Credential::Token.as_str())));
+        }
+    }
     let mut of_other_issuers = Vec::new();
     for (key, user) in view.all::<LoginUserKey>()? {
         let Some(person) = &user.person else { continue };
-        let conflict =
-            |kind| format!("the person cannot sign in, because a {kind} has the name: see metactl sso link");
-        add(&format!("user {}", key.name), user.reserved_by().map(conflict));
+        add(&format!("user {}", key.name), user.reserved_by().map(name_conflict));
         if provider.as_ref().is_some_and(|provider| provider.issuer != person.issuer) {
             of_other_issuers.push(person.issuer.clone());
         }
@@ -190,6 +246,10 @@ pub fn warnings(view: &View) -> Result<Vec<String>, Rejection> {
     of_other_issuers.dedup();
     warnings.extend(of_other_issuers.iter().map(|issuer| other_issuer(issuer)));
     Ok(warnings)
+}
+
+fn name_conflict(credential: &str) -> String {
+    format!("the person cannot sign in, because a {credential} has the name: see metactl sso link")
 }
 
 /// Warns that people cannot sign in after a change of the provider.

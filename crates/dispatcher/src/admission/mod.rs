@@ -10,7 +10,7 @@ mod repeats;
 pub(crate) mod scheduled;
 mod script;
 pub(crate) mod settings;
-mod sharing;
+pub(crate) mod sharing;
 pub(crate) mod start_state;
 pub(crate) mod submission;
 pub(crate) mod template;

@@ -89,3 +89,18 @@ impl<'a> Submitter<'a> {
         Err(with_code(error, ErrorCode::QuotaReached.code()).into())
     }
 }
+
+/// Keeps a former admin from starting a deployment or a schedule with secrets that they may no longer use.
+pub(crate) async fn check_former_admin(
+    app: &AppState,
+    actor: &Actor,
+    used: Option<secrets::AdminUse>,
+) -> Result<(), ApiError> {
+    match used {
+        Some(secrets::AdminUse { user, names }) if actor.is_restricted() && actor.name() == Some(&user) => {
+            secrets::authorize(&app.fresh(secrets::scope(&names)).await?, &names, &Actor::restricted(user))
+                .map_err(not_owner)
+        }
+        _ => Ok(()),
+    }
+}

@@ -8,7 +8,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use std::path::Path;
 use std::time::Duration;
 
-use cluster_member::node_api::{OccupancyQuery, StartProblem, StartQuery, StartReport};
+use cluster_member::node_api::{OccupancyQuery, StartProblem, StartQuery, StartReport, StateListing};
 use flink_rest::RestError;
 use flink_rest::run_request::SAVEPOINT_KEYS;
 use futures_util::{StreamExt as _, stream};
@@ -117,6 +117,10 @@ impl<'a> StateReader<'a> {
         }
         if nodes.is_empty() {
             return Ok(None);
+        }
+        if !nodes.iter().any(|(_, node)| node.capabilities().contains(Capability::START_STATE)) {
+            let (name, node) = nodes.swap_remove(0);
+            return Ok(Some(is_listed(self.app, name, node, &directory).await));
         }
         let query = serde_json::json!(OccupancyQuery { directory: directory.clone() });
         let reports = ask_all(self.app, nodes, "/state/occupied", &query).await;
@@ -322,6 +326,15 @@ impl<'a> StateReader<'a> {
         let query = serde_json::json!(StartQuery { path: path.to_owned() });
         ask_all(self.app, nodes, "/state/start", &query).await.map_err(|cause| unchecked(path, &cause))
     }
+}
+
+/// True if a node of version 0.2.0 lists state in the directory. If it cannot list, the directory is used as in that version.
+async fn is_listed(app: &AppState, name: String, node: Node, directory: &str) -> bool {
+    let Some(address) = node.node_address else { return false };
+    let listed = ask_node::<StateListing>(app, name, address, "/state/list", &Value::Null);
+    let Ok(Ok((_, listing))) = timeout_at(Instant::now() + NODE_DEADLINE, listed).await else { return false };
+    let prefix = format!("{directory}/");
+    listing.entries.iter().any(|entry| entry.path.starts_with(&prefix))
 }
 
 /// Sends a query to the nodes that know it, and fails if none of them responds.

@@ -35,12 +35,12 @@ impl Header {
     /// Returns `None` unless the token can be verified.
     pub fn parse(encoded: &str) -> Option<Self> {
         let header: Self = serde_json::from_slice(&decode(encoded)?).ok()?;
-        (header.key_type().is_some() && header.crit.is_none()).then_some(header)
+        (key_type(&header.alg).is_some() && header.crit.is_none()).then_some(header)
     }
+}
 
-    fn key_type(&self) -> Option<&'static str> {
-        ALGORITHMS.iter().find(|(name, _)| *name == self.alg).map(|(_, key_type)| *key_type)
-    }
+fn key_type(algorithm: &str) -> Option<&'static str> {
+    ALGORITHMS.iter().find(|(name, _)| *name == algorithm).map(|(_, key_type)| *key_type)
 }
 
 /// Decodes Base64 in either alphabet, with or without padding.
@@ -62,8 +62,10 @@ impl KeySet {
         if keys.iter().any(|key| !key["d"].is_null() || !key["k"].is_null()) {
             return Err("keys: the set has a private key; pass only public keys");
         }
-        if !keys.iter().any(|key| number(key, "n").or_else(|| number(key, "x")).is_some()) {
-            return Err("keys: expected a JSON Web Key Set, as from kubectl get --raw /openid/v1/jwks");
+        if !keys.iter().any(is_usable) {
+            return Err(
+                "keys: expected a JSON Web Key Set with an RSA, EC or OKP key whose use is sig, as from kubectl get --raw /openid/v1/jwks",
+            );
         }
         Ok(Self { keys })
     }
@@ -71,17 +73,33 @@ impl KeySet {
     /// True if a signing key that fits the header's key id and algorithm has signed the message.
     pub fn has_signed(&self, header: &Header, message: &str, signature: &[u8]) -> bool {
         let fits = |key: &&Value| {
-            let allows = |field: &str, wanted: &Value| key[field].is_null() || key[field] == *wanted;
-            key["kty"].as_str() == header.key_type()
-                && allows("use", &"sig".into())
-                && allows("alg", &header.alg.as_str().into())
-                && header.kid.as_ref().is_none_or(|id| allows("kid", id))
+            signs_with(key, &header.alg) && header.kid.as_ref().is_none_or(|id| allows(key, "kid", id))
         };
         self.keys
             .iter()
             .filter(fits)
             .any(|key| verify(key, &header.alg, message.as_bytes(), signature) == Some(true))
     }
+}
+
+fn allows(key: &Value, field: &str, wanted: &Value) -> bool {
+    key[field].is_null() || key[field] == *wanted
+}
+
+fn signs_with(key: &Value, algorithm: &str) -> bool {
+    key["kty"].as_str() == key_type(algorithm)
+        && allows(key, "use", &"sig".into())
+        && allows(key, "alg", &algorithm.into())
+}
+
+fn is_usable(key: &Value) -> bool {
+    let numbers: &[&str] = match key["kty"].as_str() {
+        Some("RSA") => &["n", "e"],
+        Some("EC") => &["x", "y"],
+        _ => &["x"],
+    };
+    ALGORITHMS.iter().any(|(algorithm, _)| signs_with(key, algorithm))
+        && numbers.iter().all(|name| number(key, name).is_some_and(|bytes| !bytes.is_empty()))
 }
 
 /// Returns a key's integer without leading zeros, which some issuers add and others leave out.
@@ -115,4 +133,26 @@ fn verify(key: &Value, algorithm: &str, message: &[u8], signature: &[u8]) -> Opt
         _ => DecodingKey::from_rsa_raw_components(&number(key, "n")?, &number(key, "e")?),
     };
     crypto::verify(&BASE64.encode(signature), message, &key, algorithm.parse().ok()?).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn a_stated_set_needs_a_key_that_can_verify() {
+        for (field, value, is_usable) in [
+            ("use", "sig", true),
+            ("use", "enc", false),
+            ("alg", "HS256", false),
+            ("kty", "EC", false),
+            ("n", "", false),
+        ] {
+            let mut key = json!({ "kty": "RSA", "n": "AQAB", "e": "AQAB" });
+            key[field] = value.into();
+            assert_eq!(KeySet::stated(&json!({ "keys": [key] }).to_string()).is_ok(), is_usable, "{key}");
+        }
+    }
 }

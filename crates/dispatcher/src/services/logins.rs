@@ -106,11 +106,14 @@ pub(crate) async fn of_person(app: &AppState, client: &Client, person: &SignedIn
     let scope = logins::login_scope(&account.name);
     let outcome =
         app.commit(&scope, "a new login", |view| logins::record_login(view, settings, &account)).await?;
+    if outcome.is_err() {
+        Box::pin(end_of_earlier_release(app, &account.name, &settings.issuer)).await?;
+    }
     create(app, outcome.map_err(rejected)?, &settings.issuer, settings.session_ttl).await
 }
 
 /// Returns the user's name for a name as the provider has spelt it.
-async fn spelling(app: &AppState, name: &str) -> Result<String, ApiError> {
+pub(crate) async fn spelling(app: &AppState, name: &str) -> Result<String, ApiError> {
     let (view, count) =
         app.view_and_count(users::scope(name), KeyRange::prefix(LoginUserKey::PREFIX)).await?;
     if let Some(person) = view.get(&users::key(name))?.and_then(|user| user.value.person) {
@@ -165,11 +168,36 @@ async fn create(app: &AppState, identity: Identity, issuer: &str, ttl: TimeLimit
 
 /// Ends one session, if it exists.
 pub(crate) async fn end(app: &AppState, key: &SessionKey) -> Result<(), ApiError> {
-    app.commit(&Scope::default().and_key(key), "GET /whoami", |view| {
-        let exists = view.created_at(key)?.is_some();
-        Ok(Steps::new().when(exists, |steps| steps.delete(key)).answer(()))
+    end_each(app, &[key]).await
+}
+
+/// Ends those of the sessions that exist, in one transaction.
+pub(crate) async fn end_each(app: &AppState, keys: &[&SessionKey]) -> Result<(), ApiError> {
+    if keys.is_empty() {
+        return Ok(());
+    }
+    let scope = keys.iter().copied().fold(Scope::default(), Scope::and_key);
+    app.commit(&scope, "GET /whoami", |view| {
+        let mut steps = Steps::new();
+        for key in keys {
+            steps = steps.when(view.created_at(*key)?.is_some(), |steps| steps.delete(*key));
+        }
+        Ok(steps.answer(()))
     })
     .await
+}
+
+/// Ends a person's sessions of version 0.2.0. They have stored their role, so a rejected login cannot lower it.
+async fn end_of_earlier_release(app: &AppState, name: &str, issuer: &str) -> Result<(), ApiError> {
+    for (key, session) in logins::sessions(&app.fresh(logins::sessions_scope()).await?)? {
+        if session.attested().is_none()
+            && session.created_by == issuer
+            && users::key(&session.name) == users::key(name)
+        {
+            end(app, &key).await?;
+        }
+    }
+    Ok(())
 }
 
 /// Lists the people who have signed in or are linked.

@@ -240,12 +240,15 @@ impl Sso {
             Self::Link { name, subject } => {
                 let linked = client.link_person(&name, subject.as_deref()).await;
                 linked.map_err(|failure| failure.with_check_command("sso people"))?;
-                show::done(
-                    globals,
-                    format!(
+                let text = match subject {
+                    Some(subject) => format!(
+                        "only the account {subject} now signs in as {name}, and has that name's objects and teams"
+                    ),
+                    None => format!(
                         "the person {name} now shares the name with its tokens, certificates and pipeline"
                     ),
-                )
+                };
+                show::done(globals, text)
             }
             Self::Forget { name, issuer } => forget(globals, name, issuer).await,
             Self::Sessions => {
@@ -318,7 +321,7 @@ fn print_settings(globals: &Globals, settings: &SsoSettings) -> CommandResult {
             user.clone(),
             role.to_string(),
             session_ttl.to_string(),
-            issuer.clone(),
+            if rule.keys.is_some() { format!("{issuer} (stated keys)") } else { issuer.clone() },
             audience.clone(),
             claims.join(","),
         ]

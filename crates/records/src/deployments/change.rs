@@ -18,6 +18,7 @@ use crate::record::{
 };
 use crate::refusal::Rejection;
 use crate::runs::template::{Difference, between, run_fields};
+use crate::secrets::AdminUse;
 use crate::view::{Scope, View};
 
 const MAX_GENERATIONS: usize = 10;
@@ -152,6 +153,12 @@ pub fn state_to_check(
     let (before, (record, _)) = (view.get(&DeploymentKey::new(&request.name))?, decide(view, request)?);
     let state = record.unchecked_state(view, &request.name, before.as_deref())?;
     Ok(state.map(|state| (record, state)))
+}
+
+/// Returns the secrets that the deployment would have from an admin after the request. Scope: [`change_scope`].
+#[doc(hidden)]
+pub fn admin_use_after(view: &View, request: &ChangeRequest) -> Result<Option<AdminUse>, Rejection> {
+    Ok(AdminUse::of_deployment(&decide(view, request)?.0))
 }
 
 /// Stores a request. Scope: [`change_scope`].

@@ -35,9 +35,9 @@ mod status;
 mod stop;
 mod validate;
 
-#[doc(hidden)]
-pub use change::state_to_check;
 pub use change::{Change, ChangeRequest, Changed, change, change_scope, preview};
+#[doc(hidden)]
+pub use change::{admin_use_after, state_to_check};
 pub use difference::policy_fields;
 #[doc(hidden)]
 pub use grants::NextState;

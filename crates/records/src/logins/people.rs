@@ -139,7 +139,7 @@ fn other_credential<'a>(
         Some(Credential::Certificate.as_str())
     } else if view.created_at(&LoginRuleKey::new(name))?.is_some() {
         Some(Credential::Pipeline.as_str())
-    } else if view.all::<TokenKey>()?.iter().any(|(_, token)| token.name == *name) {
+    } else if view.all::<TokenKey>()?.iter().any(|(_, token)| users::key(&token.name) == users::key(name)) {
         Some(Credential::Token.as_str())
     } else {
         user.reserved_by()
@@ -155,13 +155,16 @@ fn no_role(settings: &ProviderSettings, Account { name, groups, .. }: &Account) 
     format!("{name} has no role and is in no team; the claim {:?} {detail}", settings.groups_claim)
 }
 
-/// Lets a person share a name with other credentials. With `subject`, only that account at the provider gets the name.
-/// It also repairs a damaged record. Scope: the provider and [`users::scope`].
+/// Lets a person share a name with other credentials. With `subject`, only that account at the provider gets the name,
+/// which stays closed to other credentials if none has it yet. It also repairs a damaged record. Scope: the provider and
+/// [`login_scope`].
 pub fn link(view: &View, name: &str, subject: Option<&str>) -> Result<Plan<()>, Rejection> {
     check_user_name(name)?;
     let key = users::key(name);
     let before = if view.is_damaged(&key)? { None } else { view.get(&key)? };
-    let mut user = LoginUser { linked: true, ..before.map(|stored| stored.value).unwrap_or_default() };
+    let mut user = before.map(|stored| stored.value).unwrap_or_default();
+    let is_shared = subject.is_none() || other_credential(view, &user, &name.to_owned())?.is_some();
+    user.linked |= is_shared;
     if let Some(subject) = subject {
         if !(1..=MAX_VALUE_BYTES).contains(&subject.len()) {
             return Err(Rejection::bad_request(format!("subject: expected 1 to {MAX_VALUE_BYTES} bytes")));

@@ -10,7 +10,7 @@ const PUBLIC_PROVIDERS: [(&str, &str); 2] = [
 ];
 
 /// The claims whose values anyone can repeat in a repository of their own. Anyone can call a reusable workflow.
-const SHARED_CLAIMS: [&str; 33] = [
+const SHARED_CLAIMS: [&str; 34] = [
     "aud",
     "base_ref",
     "branch",
@@ -18,6 +18,7 @@ const SHARED_CLAIMS: [&str; 33] = [
     "ci_config_ref_uri",
     "ci_config_sha",
     "deployment_tier",
+    "email_verified",
     "environment",
     "environment_action",
     "environment_protected",
@@ -46,9 +47,29 @@ const SHARED_CLAIMS: [&str; 33] = [
     "workflow_sha",
 ];
 /// The claims whose values start with an owner and a slash.
-const PATH_CLAIMS: [&str; 4] = ["repository", "project_path", "workflow_ref", "namespace_path"];
+const PATH_CLAIMS: [&str; 6] = [
+    "job_project_path",
+    "job_namespace_path",
+    "repository",
+    "project_path",
+    "workflow_ref",
+    "namespace_path",
+];
 /// The claims that are one name or id, so that a prefix also matches others.
 const NAME_CLAIMS: [&str; 5] = ["repository_owner", "actor", "enterprise", "user_login", "organization_slug"];
+/// The other claims of GitHub and GitLab that say whose repository it is. A user or a runner also works for strangers.
+const OWNER_CLAIMS: [&str; 10] = [
+    "sub",
+    "repository_id",
+    "repository_owner",
+    "repository_owner_id",
+    "enterprise",
+    "enterprise_id",
+    "project_id",
+    "namespace_id",
+    "job_project_id",
+    "job_namespace_id",
+];
 /// How the subjects of GitHub, GitLab, Kubernetes and Buildkite start, and what ends the owner's name after that.
 const SUBJECTS: [(&str, char); 4] =
     [("repo:", '/'), ("project_path:", '/'), ("system:serviceaccount:", ':'), ("organization:", ':')];
@@ -100,7 +121,7 @@ pub fn rule_mistake(settings: &RuleSettings) -> Option<String> {
             return Some(format!("no token has {name}={value}: write --claim {meant}"));
         }
     }
-    if settings.claims.iter().any(|(name, pattern)| names_an_owner(name, pattern)) {
+    if settings.claims.iter().any(|(name, pattern)| names_an_owner(system, name, pattern)) {
         return None;
     }
     let example = match system {
@@ -132,6 +153,20 @@ fn respelled(system: System, name: &str, value: &str) -> Option<String> {
     }
     let url_path = value.split_once("://").and_then(|(_, rest)| Some(rest.split_once('/')?.1));
     match (system, name) {
+        (System::GitHub | System::GitLab, _) if name.starts_with(char::is_uppercase) => {
+            Some(format!("{}={value}", name.to_lowercase()))
+        }
+        (System::GitHub, "repository_owner") if value.contains('/') => Some(format!("repository={value}")),
+        (_, "sub") if !value.ends_with('*') => {
+            match (system, value.split(':').collect::<Vec<_>>().as_slice()) {
+                (System::GitHub, ["repo", path]) => Some(format!("repository={path}")),
+                (System::GitLab, ["project_path", path]) => Some(format!("project_path={path}")),
+                (_, ["system", "serviceaccount", _]) => {
+                    Some("sub=system:serviceaccount:NAMESPACE:NAME".to_owned())
+                }
+                _ => None,
+            }
+        }
         (System::GitHub, "project_path" | "repo") => Some(format!("repository={value}")),
         (System::GitLab, "repository" | "project") => Some(format!("project_path={value}")),
         (System::GitHub, "ref" | "branch") if !value.starts_with("refs") => {
@@ -151,9 +186,10 @@ fn respelled(system: System, name: &str, value: &str) -> Option<String> {
     }
 }
 
-/// False if strangers can have a token whose claim matches. An unknown claim is left to the admin's judgment.
-fn names_an_owner(name: &str, pattern: &str) -> bool {
-    if SHARED_CLAIMS.contains(&name) {
+/// False if strangers can have a token whose claim matches. A claim of an unknown system is left to the admin's judgment.
+fn names_an_owner(system: System, name: &str, pattern: &str) -> bool {
+    let is_of_owner = PATH_CLAIMS.contains(&name) || OWNER_CLAIMS.contains(&name);
+    if SHARED_CLAIMS.contains(&name) || (system != System::Other && !is_of_owner) {
         return false;
     }
     let Some(start) = pattern.strip_suffix('*') else { return true };
@@ -184,6 +220,11 @@ mod tests {
 
     #[test]
     fn a_rule_must_name_an_owner() {
+        assert!(
+            of_rule(GITHUB, "actor=dependabot[bot]").is_some()
+                && of_rule("https://gitlab.com", "runner_id=7").is_some()
+        );
+        assert_eq!(of_rule(GITHUB, "sub=repo:a/b:ref:refs/heads/main"), None);
         for claims in [
             "ref=refs/heads/main environment=production",
             "sub=repo:*",
@@ -192,6 +233,8 @@ mod tests {
             "repository=example*",
             "repository_owner=ex*",
             "repository_id=1*",
+            "job_project_path=example*",
+            "email_verified=true",
             "sub=system:serviceaccount:*",
             "job_workflow_ref=example/ci/*",
         ] {
@@ -214,6 +257,10 @@ mod tests {
         for (issuer, claims, meant) in [
             (GITHUB, "repository=a/b ref=main", "ref=refs/heads/main"),
             (GITHUB, "project_path=a/b", "repository=a/b"),
+            (GITHUB, "sub=repo:a/b", "repository=a/b"),
+            (GITHUB, "Repository=a/b", "repository=a/b"),
+            (GITHUB, "repository_owner=a/b", "repository=a/b"),
+            (OTHER, "sub=system:serviceaccount:a/b", "sub=system:serviceaccount:NAMESPACE:NAME"),
             (GITHUB, "repository=b", "repository=OWNER/b"),
             (GITHUB, "repository=https://github.com/a/b.git", "repository=a/b"),
             ("https://gitlab.com", "repository=a/b", "project_path=a/b"),

@@ -8,6 +8,7 @@
 //!
 //! Flink prints its settings, so nodes and dispatchers hide the values that a job has received as settings.
 
+mod as_admin;
 mod origin;
 mod retired;
 
@@ -16,6 +17,7 @@ use std::collections::{BTreeMap, BTreeSet};
 use meta_client::{Stored, TypedKey as _};
 use meta_types::Revision;
 
+pub use self::as_admin::AdminUse;
 pub use self::origin::{origin, origin_scope};
 pub(crate) use self::retired::retire;
 pub use self::retired::{original_name, sweep, unused_values};

@@ -68,7 +68,7 @@ fn a_new_token_replaces_an_expired_one() {
 #[test]
 fn a_bad_name_is_rejected_without_being_quoted() {
     let token = Secret::from_random([1; 32]);
-    for name in ["a b", "a/b", "-x", "\u{f6}", "a\n", &"n".repeat(65), token.expose()] {
+    for name in ["a b", "a/b", "-x", "\u{f6}", "a\n", &"n".repeat(129), token.expose()] {
         assert!(!check_user_name(name).unwrap_err().text.contains(name), "{name}");
     }
     assert!(check_user_name("").is_err() && check_user_name("a.b_c-1@example.org").is_ok());
@@ -89,8 +89,11 @@ fn teams_and_logins_keep_their_stored_form() {
     use records::ownership::Owned as _;
     use records::record::{LoginProvider, LoginRule, NameHolder, Team};
 
+    fn stored(line: usize) -> &'static str {
+        include_str!("../../testdata/teams-and-logins.json").lines().nth(line).unwrap()
+    }
     fn read<T: meta_client::Record>(line: usize) -> T {
-        let stored = include_str!("../../testdata/teams-and-logins.json").lines().nth(line).unwrap();
+        let stored = stored(line);
         let record = from_bytes(stored.as_bytes()).unwrap();
         assert_eq!(to_bytes(&record), stored);
         record
@@ -103,17 +106,23 @@ fn teams_and_logins_keep_their_stored_form() {
     assert!(read::<LoginRule>(7).settings.keys.is_some());
 
     use records::keys::SessionKey;
-    use records::{Steps, logins, users};
+    use records::logins;
     let (world, old, new) =
         (World::default(), SessionKey { id: "old".into() }, SessionKey { id: "new".into() });
-    let put_provider = || world.must(|_| Ok(Steps::new().put(&logins::provider_key(), &read(1)).answer(())));
+    let put = |key: &'static str, line: usize| {
+        let success = vec![Op::put_leased(key, stored(line), 0)];
+        world.kv.apply_txn(&Txn { success, ..Txn::default() }).unwrap();
+    };
+    let put_provider = || put("/login/provider/oidc", 1);
     let rights = |key| {
         logins::rights_of(&world.view(), &world.view().get(key).unwrap().unwrap())
             .map(|it| (it.role, it.groups))
     };
     put_provider();
-    world.must(|_| Ok(Steps::new().put(&users::key("ben@example.com"), &read(5)).answer(())));
-    world.must(|_| Ok(Steps::new().put(&old, &read(3)).put(&new, &read(6)).answer(())));
+    put("/login/user/ben@example.com", 5);
+    put("/login/session/old", 3);
+    put("/login/session/new", 6);
+    assert!(read::<records::record::LoginUser>(5).linked && read::<Token>(6).attested().is_some());
     assert_eq!(rights(&old), Ok((None, vec!["payments".to_owned()])));
     // A session of version 0.2.0 does not say what its role was derived from.
     put_provider();

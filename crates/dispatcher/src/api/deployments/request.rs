@@ -4,7 +4,9 @@ use axum::response::Response;
 use cluster_member::now_ms;
 use flink_rest::query::Query;
 use flink_rest::respond;
-use records::deployments::{Change, ChangeRequest, Changed, NextState, change, change_scope, state_to_check};
+use records::deployments::{
+    Change, ChangeRequest, Changed, NextState, admin_use_after, change, change_scope, state_to_check,
+};
 use records::keys::JobKey;
 use records::ownership::{Actor, Owned as _, is_job_recorded, job_scope};
 use records::record::{Capability, Deployment, StartFrom};
@@ -12,6 +14,7 @@ use records::{JobId, Rejection, Scope};
 use utoipa::IntoParams;
 
 use crate::admission::settings::check_dispatchers;
+use crate::admission::sharing::check_former_admin;
 use crate::admission::start_state::StateReader;
 use crate::error::{ApiError, bad_request, no_session_cluster, not_owner};
 use crate::params::flag_of;
@@ -67,7 +70,8 @@ pub(super) async fn change_request(
     }
 }
 
-/// Rejects a change whose application could not read its state, and otherwise adds the right to read it.
+/// Rejects a change whose application could not read its state, and otherwise adds the right to read it. Also rejects one
+/// that needs the rights of a former admin.
 pub(super) async fn check_state(
     app: &AppState,
     request: &mut ChangeRequest,
@@ -77,6 +81,9 @@ pub(super) async fn check_state(
     choose_directory(app, request, known).await?;
     let job = known.and_then(Deployment::job).map(JobKey::new);
     let view = app.fresh(job.iter().fold(change_scope(request, known), Scope::and_key)).await?;
+    if !matches!(request.change, Change::Suspend) {
+        check_former_admin(app, &request.actor, admin_use_after(&view, request)?).await?;
+    }
     let Some((record, state)) = state_to_check(&view, request)? else { return Ok(()) };
     let Some(run) = record.generation(record.desired).map(|desired| &desired.run) else { return Ok(()) };
     let reader = StateReader {

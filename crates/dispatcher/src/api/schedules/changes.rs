@@ -13,11 +13,13 @@ use records::record::Schedule;
 use records::schedules::{
     self, MAX_SCHEDULES, ScheduleChange, ScheduleChanged, change_scope, check_name, pinned_runs, preview,
 };
+use records::secrets::AdminUse;
 use records::{Rejection, Scope};
 use rest_model::{ErrorResponse, ScheduleRequest};
 use utoipa::ToSchema;
 
 use crate::admission::scheduled::{Capacity, step};
+use crate::admission::sharing::check_former_admin;
 use crate::admission::start_state::{Directories, StateReader, start_path};
 use crate::admission::template::{packages_to_upload, read_body, run_template};
 use crate::admission::warnings::warnings_of;
@@ -211,6 +213,12 @@ async fn commit(
     request: &schedules::ScheduleRequest,
     known: Option<&Schedule>,
 ) -> Result<ScheduleChanged, ApiError> {
+    if matches!(
+        request.change,
+        ScheduleChange::Trigger(_) | ScheduleChange::Backfill(..) | ScheduleChange::Resume
+    ) {
+        check_former_admin(app, &request.actor, known.and_then(AdminUse::of_schedule)).await?;
+    }
     let status_route = format!("GET /schedules/{}", request.name);
     app.commit(&change_scope(request, known), &status_route, |view| schedules::change(view, request)).await
 }

@@ -9,11 +9,11 @@ use records::tokens::check_user_name;
 use records::{Rejection, logins, users};
 use rest_model::{ErrorResponse, People};
 
-use super::sessions::end_all;
+use super::sessions::{delete_ended, end_all};
 use crate::admission::settings::check_dispatchers;
 use crate::error::ApiError;
 use crate::params::parameters_of;
-use crate::services::logins::people;
+use crate::services::logins::{people, spelling};
 use crate::state::AppState;
 
 /// Lists the people who have signed in, each with the account that their name is tied to.
@@ -27,7 +27,7 @@ pub(crate) async fn list(State(app): State<AppState>, request: Request) -> Resul
 /// Lets a person share a name, and so its objects and teams, with tokens, certificates and a pipeline.
 #[utoipa::path(put, path = "/sso/people/{user}", tag = "sso", operation_id = "sso_person_link",
     params(("user" = String, Path, description = "The user's name"),
-        ("subject" = Option<String>, Query, description = "The provider's id of the account that gets the name. Without it, the account stays, or is the next that signs in under the name")),
+        ("subject" = Option<String>, Query, description = "The provider's id of the account that gets the name. The name is then linked only if another credential has it. Without it, the account stays, or is the next that signs in under the name")),
     responses((status = 200, description = "The name is linked", body = Object),
         (status = 409, description = "There is no provider", body = ErrorResponse)))]
 pub(crate) async fn link(
@@ -38,7 +38,11 @@ pub(crate) async fn link(
     let query = parameters_of(&request, &["subject"])?;
     check_user_name(&user)?;
     check_dispatchers(&app, Capability::IDENTITIES, "a link").await?;
-    let scope = logins::rights_scope([&user]);
+    // A link repairs a damaged record, which has no spelling.
+    let is_damaged = app.fresh(users::scope(&user)).await?.is_damaged(&users::key(&user))?;
+    let user = if is_damaged { user } else { spelling(&app, &user).await? };
+    delete_ended(&app).await?;
+    let scope = logins::login_scope(&user).and_key(&logins::provider_key());
     app.commit(&scope, "GET /sso/people", |view| logins::link(view, &user, query.get("subject"))).await?;
     Ok(respond::empty(StatusCode::OK))
 }

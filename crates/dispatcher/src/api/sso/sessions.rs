@@ -14,7 +14,7 @@ use rest_model::{ErrorResponse, SessionRow, Sessions};
 use crate::access::User;
 use crate::error::{ApiError, bad_request, of_failure};
 use crate::params::parameters_of;
-use crate::services::logins::end;
+use crate::services::logins::{end, end_each};
 use crate::state::AppState;
 
 /// The rights of a session depend on two records of its user, and a transaction reads at most 128.
@@ -28,6 +28,23 @@ pub(super) async fn end_all(app: &AppState, user: &str) -> Result<(), ApiError> 
             return Ok(());
         }
     }
+}
+
+/// Deletes the sessions that the current settings have ended. Call it before a change, which could otherwise revive them.
+pub(super) async fn delete_ended(app: &AppState) -> Result<(), ApiError> {
+    let now = now_ms();
+    let mut sessions = logins::sessions(&app.fresh(logins::sessions_scope()).await?)?;
+    sessions.retain(|(_, session)| !session.is_expired(now));
+    for batch in sessions.chunks(SESSIONS_PER_READ) {
+        let settings =
+            app.fresh(logins::rights_scope(batch.iter().map(|(_, session)| &session.name))).await?;
+        let is_live =
+            |session| logins::rights_of(&settings, session).is_ok_and(|rights| rights.expires_at_ms > now);
+        let ended: Vec<_> =
+            batch.iter().filter(|(_, session)| !is_live(session)).map(|(key, _)| key).collect();
+        end_each(app, &ended).await?;
+    }
+    Ok(())
 }
 
 /// Lists the sessions that give access, with their current roles.

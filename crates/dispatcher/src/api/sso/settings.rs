@@ -12,7 +12,7 @@ use records::{Rejection, Scope, Steps, rights, users};
 use rest_model::{ErrorResponse, SsoSettings};
 
 use super::MAX_BODY_BYTES;
-use super::sessions::end_all;
+use super::sessions::{delete_ended, end_all};
 use crate::admission::settings::check_dispatchers;
 use crate::admission::warnings::with_warnings;
 use crate::api::teams::check_supported;
@@ -70,6 +70,7 @@ pub(crate) async fn put_provider(
         warnings
             .extend(issuers.find(|issuer| *issuer != settings.issuer).as_deref().map(rights::other_issuer));
     }
+    delete_ended(&app).await?;
     app.commit(&logins::scope(), "GET /sso", |view| logins::set_provider(view, &settings)).await?;
     Ok(with_warnings(respond::empty(StatusCode::OK), &warnings))
 }
@@ -108,6 +109,7 @@ pub(crate) async fn put_rule(
     }
     check_supported(&app, actor, "single sign-on").await?;
     check_issuer((&settings).into()).await?;
+    delete_ended(&app).await?;
     let scope = logins::scope().and_key(&users::key(&user));
     app.commit(&scope, "GET /sso", |view| logins::set_rule(view, &user, &settings)).await?;
     Ok(with_warnings(respond::empty(StatusCode::OK), logins::rule_mistake(&settings).as_slice()))

@@ -56,6 +56,8 @@ async fn a_person_gets_the_name_of_another_credential_only_through_a_link() {
         );
     }
 
+    // Tying a name to an account does not open it to other credentials.
+    assert_response(&site.call("admin", "PUT /sso/people/deployer?subject=42").await, 200, "");
     session_of(&sign_in(&site, &provider, json!({ "upn": "deployer" })).await);
     assert_response(
         &site.send_json("admin", "PUT /sso/rules/deployer", &rule).await,
@@ -76,7 +78,9 @@ async fn an_address_is_in_lower_case_unless_its_user_has_objects_under_another_s
     let secret = json!({ "v": 1, "value": { "key_id": "", "ciphertext": "" }, "updated_at_ms": 0, "created_by": "Old@Example.com" });
     site.put("/run-secret/old", &secret).await;
     let guest = "First.Last_subsidiary.example.com#EXT#@contoso-tenant.onmicrosoft.example";
+    assert_response(&site.call("admin", "PUT /sso/people/Tied@Example.com?subject=42").await, 200, "");
     for (sent, name) in [
+        ("TIED@example.com", "tied@example.com"),
         ("Old@Example.com", "Old@Example.com"),
         ("OLD@example.com", "Old@Example.com"),
         (guest, &guest.to_lowercase()),
@@ -107,7 +111,10 @@ async fn a_session_ends_with_the_settings_that_have_vouched_for_it() {
         assert!(expires_at <= cluster_member::now_ms() + 3_600_000);
         connect(&site, &provider, change).await;
         assert_response(&site.call(&session, "GET /whoami").await, 401, "provider was removed or changed");
+        connect(&site, &provider, json!({})).await;
+        assert_response(&site.call(&session, "GET /whoami").await, 401, "");
     }
+    connect(&site, &provider, json!({ "issuer": other.url })).await;
     assert_rejected(&sign_in(&site, &other, json!({ "upn": "carol" })).await, "another account");
 
     let rule = json!({ "issuer": provider.url, "audience": CLIENT, "claims": { "sub": "42" } });
@@ -123,6 +130,50 @@ async fn a_session_ends_with_the_settings_that_have_vouched_for_it() {
         assert_response(&site.send_json("admin", "PUT /sso/rules/ci", &changed).await, 200, "");
         assert_response(&site.call(session.as_str().unwrap(), "GET /whoami").await, 401, "no longer accepts");
     }
+    assert_eq!(site.call("admin", "GET /sso/sessions").await.json["sessions"], json!([]));
+    site.stop().await;
+}
+
+#[tokio::test]
+async fn a_former_admin_cannot_start_what_has_the_secrets_of_others() {
+    let (site, provider) = start().await;
+    connect(&site, &provider, json!({ "roles": { "*": "admin" } })).await;
+    let session = session_of(&sign_in(&site, &provider, json!({ "upn": "carol" })).await);
+    assert_response(&site.send(site.request("alice", "PUT /secrets/pw"), "x").await, 200, "");
+    let run =
+        json!({ "jarId": site.upload("admin").await, "mode": "application", "secretEnv": { "PW": "pw" } });
+    for (line, body) in [
+        ("PUT /deployments/d", json!({ "run": run })),
+        ("PUT /schedules/s", json!({ "run": run, "cron": "@yearly" })),
+    ] {
+        assert_response(&site.send_json(&session, line, &body).await, 200, "");
+    }
+    let warnings = || {
+        let all = records::rights::warnings(&site.kv.snapshot().into()).unwrap();
+        all.iter().filter(|text| text.contains("secret pw only because carol was an admin")).count()
+    };
+    assert_eq!(warnings(), 0);
+
+    connect(&site, &provider, json!({})).await;
+    for line in ["POST /deployments/d/restart", "POST /schedules/s/trigger", "POST /schedules/s/resume"] {
+        assert_response(&site.call(&session, line).await, 403, "may not use secret pw");
+    }
+    for line in ["POST /deployments/d/suspend", "POST /schedules/s/pause"] {
+        assert_response(&site.call(&session, line).await, 200, "");
+    }
+    assert_eq!(warnings(), 2);
+    site.stop().await;
+}
+
+#[tokio::test]
+async fn a_rejected_login_ends_the_sessions_of_an_earlier_release() {
+    let (site, provider) = start().await;
+    connect(&site, &provider, json!({ "roles": { "ops": "admin" } })).await;
+    let session = json!({ "v": 1, "name": "carol", "role": "admin", "hash": "00", "is_session": true,
+        "created_at_ms": cluster_member::now_ms(), "created_by": provider.url });
+    site.put("/login/session/0123456789abcdef", &session).await;
+    assert_response(&site.call("admin", "GET /sso/sessions").await, 200, "carol");
+    assert_rejected(&sign_in(&site, &provider, json!({ "upn": "carol", "groups": [] })).await, "has no role");
     assert_eq!(site.call("admin", "GET /sso/sessions").await.json["sessions"], json!([]));
     site.stop().await;
 }

@@ -76,6 +76,10 @@ impl Site {
         (node.roles, node.node_address) =
             (vec![Role::Jobmaster], Some(listener.local_addr().unwrap().to_string()));
         (node.slots, node.work_dir) = (64, Some("of n".into()));
+        let mut offer = node.offer();
+        offer.memory_bytes = 1 << 40;
+        offer.cpu_millis = 1_000_000;
+        node.set_offer(&offer);
         node.advertise(Capability::FLINK_APPLICATIONS);
         let routes = Router::new()
             .route("/state/start", post(report))

@@ -327,5 +327,12 @@ async fn a_deleted_team_leaves_no_ended_run_to_the_next_of_its_name() {
         );
     }
     assert_eq!(record(&site, &format!("/job/{job}")).await["owned_by"], "deleted-team:pay");
+
+    // Version 0.2.0 has left the history to the team's name.
+    let mut ended = record(&site, &format!("/job/{job}")).await;
+    ended["owned_by"] = "team:old".into();
+    site.put(&format!("/job/{job}"), &ended).await;
+    site.create_team("old", false, &[]).await;
+    assert_eq!(record(&site, &format!("/job/{job}")).await["owned_by"], "deleted-team:old");
     site.stop().await;
 }

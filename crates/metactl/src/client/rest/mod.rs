@@ -204,7 +204,7 @@ impl Dispatchers {
             }
             Some(_) if self.has_session => "run metactl login",
             Some(_) if protects_token(url) => {
-                "an administrator can issue a new one with metactl token create"
+                "an administrator can issue a new one with metactl token create; with single sign-on, run metactl login"
             }
             Some(_) => "the token was not sent, because this address does not use TLS",
         };

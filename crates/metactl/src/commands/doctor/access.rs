@@ -32,6 +32,13 @@ pub async fn check_teams(store: &RawStore, view: &View) -> Result<Vec<String>, F
             Some(_) => {}
         }
     }
+    if let Some(dispatcher) = dispatcher_without(view, Capability::START_STATE)? {
+        for (DeploymentKey { name }, record) in view.all::<DeploymentKey>()? {
+            if record.state_name(&name) != name {
+                warnings.push(format!("dispatcher {dispatcher} does not know the state directory of deployment {name}: upgrade or stop it"));
+            }
+        }
+    }
     if let Some(name) = dispatcher_without(view, Capability::TEAMS)?.filter(|_| !all.is_empty()) {
         warnings.push(format!("dispatcher {name} does not enforce teams: upgrade or stop it"));
     }

@@ -78,7 +78,8 @@ fields!(Token {
     /// The user's groups at the login, as far as teams had them as members then.
     "groups": Vec<String> => pub groups, pub(crate) set_groups;
     /// What the rights of a session are derived from. A session that version 0.2.0 has created lacks it.
-    "attested": Option<Attested> => pub(crate) attested, pub(crate) set_attested;
+    #[doc(hidden)]
+    "attested": Option<Attested> => pub attested, pub(crate) set_attested;
 });
 
 impl Token {

@@ -133,7 +133,10 @@ impl World {
 
     /// Returns the kind of the step, or `None` if it does not apply.
     async fn step(&mut self) -> Option<&'static str> {
-        match self.any(0..40)? {
+        if self.model.teams.is_empty() {
+            return self.put_team().await;
+        }
+        match self.any(0..50)? {
             0..3 => self.connect().await,
             3..9 => self.log_in().await,
             9..11 => self.trust().await,
@@ -141,10 +144,10 @@ impl World {
             13..15 => self.end_logins().await,
             15..18 => self.put_team().await,
             18..25 => self.change_member().await,
-            25..31 => self.create().await,
-            31..34 => self.adopt().await,
-            34..36 => self.transfer().await,
-            36..38 => self.delete_team().await,
+            25..37 => self.create().await,
+            37..42 => self.adopt().await,
+            42..46 => self.transfer().await,
+            46..48 => self.delete_team().await,
             _ => self.save_or_restore().await,
         }
     }
@@ -195,6 +198,7 @@ impl World {
         let rule = json!({ "issuer": self.provider.url, "audience": CLIENT, "claims": { "repository": repository }, "role": role });
         self.as_admin("PUT /sso/rules/ci", &rule).await;
         self.model.rule = Some((repository, role));
+        self.end_sessions(|caller| caller.name == "ci" && caller.proof != Proof::Pipeline { repository });
         Some("change of the rule")
     }
 
@@ -245,7 +249,9 @@ impl World {
     }
 
     async fn create(&mut self) -> Option<&'static str> {
-        let (caller, team) = (self.any(self.callers.clone())?, format!("team:{}", self.any_team()?));
+        let mut callers = self.callers.clone();
+        callers.retain(|caller| self.model.access(caller.name, caller.proof).is_some());
+        let (caller, team) = (self.any(callers)?, format!("team:{}", self.any_team()?));
         let access = self
             .model
             .access(caller.name, caller.proof)
