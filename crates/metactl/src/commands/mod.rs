@@ -1,51 +1,20 @@
 //! Dispatches to the commands. Each has a module with its flags, its examples and its implementation.
 
-pub mod alarm;
-pub mod auth;
+pub mod access;
 pub mod backup;
 pub mod cluster;
-pub mod compact;
 pub mod completion;
-pub mod defrag;
-pub mod del;
-pub mod deployment;
 pub mod doctor;
-pub mod endpoint;
-pub mod get;
-pub mod icp;
-pub mod jar;
-pub mod job;
-mod job_file;
-mod keys;
-pub mod lease;
-mod listing;
-pub mod login;
-pub mod logs;
-pub mod member;
-pub mod mirror;
-pub mod move_leader;
+pub mod jobs;
+pub mod kv;
+pub mod maintenance;
 pub mod node;
-mod outage;
-pub mod put;
-mod quorum;
-pub mod quota;
-mod report;
-pub mod role;
-pub mod run;
-pub mod schedule;
-pub mod secret;
-mod selection;
-pub mod snapshot;
-pub mod sso;
+pub mod packages;
 mod target;
-pub mod team;
-pub mod token;
 mod tree;
-pub mod txn;
-pub mod user;
-pub mod watch;
-pub mod whoami;
 
+use self::jobs::{outage, schedule};
+use self::maintenance::snapshot;
 pub use self::tree::{Cli, Command};
 use crate::{
     cli::Globals,

@@ -4,12 +4,13 @@ use std::ffi::OsString;
 
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
+use super::access::{auth, login, quota, role, secret, sso, team, token, user, whoami};
+use super::jobs::{deployment, job, run, schedule};
+use super::kv::{del, get, lease, mirror, put, txn, watch};
+use super::maintenance::{alarm, compact, defrag, endpoint, member, move_leader, snapshot};
+use super::packages::{icp, jar};
 use super::target::Effect;
-use super::{
-    alarm, auth, backup, cluster, compact, completion, defrag, del, deployment, doctor, endpoint, get, icp,
-    jar, job, lease, login, member, mirror, move_leader, node, put, quota, role, run, schedule, secret,
-    snapshot, sso, team, token, txn, user, watch, whoami,
-};
+use super::{backup, cluster, completion, doctor, node};
 use crate::context::flags::GlobalFlags;
 
 const EXIT_CODES: &str = "\
@@ -53,7 +54,7 @@ impl Cli {
         let mut cli = Self::from_arg_matches(&matches)?;
         cli.flags.note_sources(&matches);
         cli.effect = Effect::of(&matches);
-        if super::outage::accepts_stale(&matches) {
+        if super::jobs::outage::accepts_stale(&matches) {
             cli.in_outage = Some(Box::new(Self::from_arg_matches(&matches)?.command));
         }
         Ok(cli)

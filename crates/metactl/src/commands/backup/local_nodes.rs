@@ -3,7 +3,7 @@
 use std::path::{Path, PathBuf};
 use std::process::Command;
 
-use crate::commands::snapshot::{ReplicaFlags, metastored};
+use crate::commands::maintenance::snapshot::{ReplicaFlags, metastored};
 use crate::exit::Failure;
 
 /// Where the systemd units have their configs.

@@ -18,9 +18,9 @@ use super::{
     storage::at,
     work_dir,
 };
+use crate::commands::maintenance::snapshot::ReplicaFlags;
 use crate::{
     cli::Globals,
-    commands::snapshot::ReplicaFlags,
     exit::{CommandResult, FAILED, Failure, OK},
     show,
 };

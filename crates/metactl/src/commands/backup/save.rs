@@ -25,10 +25,10 @@ use super::{
     write_one,
     writer::{Draft, Output, Writer},
 };
+use crate::commands::maintenance::snapshot::{Download, Format};
 use crate::{
     cli::Globals,
     client::{Dispatchers, PackageFile},
-    commands::snapshot::{Download, Format},
     exit::{CONFLICT, CommandResult, Failure},
     show,
     store::Store,

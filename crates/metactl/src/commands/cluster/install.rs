@@ -16,7 +16,7 @@ use super::installation::{config, in_parallel, quote};
 use super::setup::{self, Kind, Process, members};
 use super::site::{Flink, History, Release, Script, Site, SiteFlags, push::Outcome, warn};
 use crate::cli::{Globals, duration};
-use crate::commands::member::Members;
+use crate::commands::maintenance::member::Members;
 use crate::exit::{CONFLICT, CommandResult, Failure};
 use crate::show::{self, Progress};
 

@@ -7,7 +7,7 @@ use records::{View, keys::NodeKey, record::SecurityStatus};
 use serde_json::{Value, json};
 use tonic::Code;
 
-use super::super::quorum::Census;
+use crate::commands::maintenance::quorum::Census;
 use crate::{cli::Globals, client::RawStore, exit::Failure, show};
 
 const DAY_SECONDS: i64 = 24 * 3600;

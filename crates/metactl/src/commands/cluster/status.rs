@@ -18,10 +18,11 @@ use rest_model::{DeploymentRow, FlinkClusterRow, FlinkClusters};
 use serde_json::{Value, json};
 
 use super::{
-    super::{alarm, member::Members, outage, quorum::Census, report::unhealthy_deployment},
     reconcilers::{reconciler_row, reconcilers},
     security::Summary,
 };
+use crate::commands::jobs::{outage, report::unhealthy_deployment};
+use crate::commands::maintenance::{alarm, member::Members, quorum::Census};
 use crate::{
     cli::Globals,
     client::{Live, RawStore, load_from},

@@ -5,7 +5,7 @@ use records::{View, fencing::witnesses, nodes::live};
 
 use crate::address::host_of;
 use crate::commands::cluster::setup::{Placement, Survival};
-use crate::commands::quorum::Census;
+use crate::commands::maintenance::quorum::Census;
 use crate::exit::Failure;
 
 /// Counts only the processes that are up. Returns `None` if no job can run, or if a process advertises no host.

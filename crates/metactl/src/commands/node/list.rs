@@ -5,10 +5,10 @@ use std::num::NonZeroUsize;
 use clap::Args;
 use records::record::Enforcement;
 
+use crate::commands::jobs::report::pairs;
 use crate::{
     cli::Globals,
     client::{NodeState, NodeSummary, Presence},
-    commands::report::pairs,
     exit::{CommandResult, Failure},
     show::{self, Frame, Table},
 };

@@ -10,8 +10,8 @@ use crate::cli::Globals;
 use crate::commands::cluster::installation::survey::Survey;
 use crate::commands::cluster::setup::{Kind, Process};
 use crate::commands::cluster::site::History;
-use crate::commands::member::Members;
-use crate::commands::quorum::status_of;
+use crate::commands::maintenance::member::Members;
+use crate::commands::maintenance::quorum::status_of;
 use crate::exit::{CONFLICT, Failure};
 use crate::show::one_line;
 

@@ -16,7 +16,7 @@ use crate::commands::cluster::installation::inventory::KEY_FILE;
 use crate::commands::cluster::installation::survey::{Host, Survey};
 use crate::commands::cluster::installation::{config, in_parallel, inventory};
 use crate::commands::cluster::setup::{Kind, Process, members};
-use crate::commands::quorum::{Census, security_at};
+use crate::commands::maintenance::quorum::{Census, security_at};
 use crate::context::Settings;
 use crate::exit::{CONFLICT, Failure};
 use crate::show::one_line;

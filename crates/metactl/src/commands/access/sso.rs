@@ -8,8 +8,8 @@ use clap::{Args, Subcommand};
 use records::record::{ProviderSettings, RuleSettings, UserRole};
 use rest_model::{PersonRow, SessionRow, SsoSettings};
 
-use super::cluster::setup::reserve_certificate_names;
 use crate::cli::{Globals, duration, path};
+use crate::commands::cluster::setup::reserve_certificate_names;
 use crate::exit::{CommandResult, Failure, OK};
 use crate::show;
 use crate::tls::{Ca, Credentials};

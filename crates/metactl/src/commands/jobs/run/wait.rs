@@ -11,10 +11,10 @@ use super::{
     progress::{Events, RunProgress},
     status,
 };
+use crate::commands::jobs::{logs, report::quoted};
 use crate::{
     cli::Globals,
     client::Report,
-    commands::{logs, report::quoted},
     exit::{CommandResult, Failure, JOB_CANCELLED, JOB_FAILED, OK, PIPE_CLOSED},
     show,
 };

@@ -252,7 +252,7 @@ mod tests {
 
     #[test]
     fn the_stored_list_with_modes_is_read() {
-        let list = read_list(include_bytes!("../../../testdata/package-v2.json").as_slice()).unwrap();
+        let list = read_list(include_bytes!("../../../../testdata/package-v2.json").as_slice()).unwrap();
         let executable: Vec<_> = list.content.files.iter().map(|file| file.executable).collect();
         assert_eq!(
             (executable, list.content.directories),

@@ -23,7 +23,7 @@ use rest_model::{FlinkClusters, SecretRow, Secrets};
 use serde_json::json;
 
 use super::cluster::site::loaded;
-use super::quorum::Census;
+use super::maintenance::quorum::Census;
 use crate::{
     cli::Globals,
     client::{RawStore, load_from, packages::Copies},
@@ -31,7 +31,7 @@ use crate::{
     show,
 };
 
-use super::report::unhealthy_deployment;
+use super::jobs::report::unhealthy_deployment;
 
 const EXAMPLES: &str = "Example:
   metactl doctor

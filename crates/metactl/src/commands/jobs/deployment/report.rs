@@ -5,9 +5,9 @@ use std::io;
 use records::deployments::{Changed, Difference, Health, policy_fields};
 use rest_model::{DeploymentDetails, DeploymentRow, Deployments, GenerationRow};
 
+use crate::commands::jobs::report::{print_indented, print_script};
 use crate::{
     cli::Globals,
-    commands::report::{print_indented, print_script},
     exit::{CommandResult, OK},
     show::{self, Tone},
 };

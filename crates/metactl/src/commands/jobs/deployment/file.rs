@@ -3,7 +3,7 @@
 use records::Rejection;
 use records::record::{Autoscale, AutoscaleMode, DeploymentPolicy, SavepointFormat, UpgradeMode};
 
-use crate::commands::job_file::{Entry, Settings};
+use crate::commands::jobs::job_file::{Entry, Settings};
 use crate::exit::Failure;
 
 impl Settings for DeploymentPolicy {
@@ -94,7 +94,7 @@ mod tests {
     use serde_json::json;
 
     use super::*;
-    use crate::commands::job_file::JobFile;
+    use crate::commands::jobs::job_file::JobFile;
 
     fn parse(text: &str) -> Result<JobFile<DeploymentPolicy>, String> {
         let text = text.replace("JAR", "00000000-0000-4000-8000-000000000000_a.jar");

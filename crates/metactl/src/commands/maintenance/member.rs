@@ -5,7 +5,7 @@ use meta_api::pb::etcdserverpb as pb;
 use process_kit::address::{host_port, strip_https};
 use serde_json::{Value, json};
 
-use super::cluster::setup::{Location, members};
+use crate::commands::cluster::setup::{Location, members};
 use crate::{
     address::without_scheme,
     cli::Globals,

@@ -5,7 +5,7 @@ use meta_api::pb::{authpb, authpb::permission::Type, etcdserverpb as pb};
 use meta_types::KeyRange;
 use serde_json::json;
 
-use super::keys::Keys;
+use crate::commands::kv::keys::Keys;
 use crate::{cli::Globals, exit::CommandResult, show, store::Store};
 
 const EXAMPLES: &str = "Examples:

@@ -3,10 +3,10 @@
 use clap::Args;
 use records::record::UnitOrigin;
 
+use crate::commands::packages::selection::Selection;
 use crate::{
     cli::Globals,
     client::packages::PackageSummary,
-    commands::selection::Selection,
     exit::{CommandResult, Failure},
     show::{self, Frame},
 };

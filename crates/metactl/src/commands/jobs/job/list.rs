@@ -6,15 +6,11 @@ use records::{
     listing::{Kind, Row},
 };
 
-use crate::{
-    cli::Globals,
-    commands::{
-        listing::{Layout, ListOptions, common_cells},
-        report::JobSummary,
-    },
-    exit::CommandResult,
-    show,
+use crate::commands::jobs::{
+    listing::{Layout, ListOptions, common_cells},
+    report::JobSummary,
 };
+use crate::{cli::Globals, exit::CommandResult, show};
 
 const EXAMPLES: &str = "Examples:
   metactl job list --state RUNNING --node jobmaster-1

@@ -4,7 +4,7 @@ use records::Rejection;
 use records::record::{Overlap, SchedulePolicy};
 use records::schedules::Timetable;
 
-use crate::commands::job_file::{Entry, Settings};
+use crate::commands::jobs::job_file::{Entry, Settings};
 use crate::{exit::Failure, show};
 
 impl Settings for SchedulePolicy {
@@ -58,7 +58,7 @@ mod tests {
     use std::path::Path;
 
     use super::*;
-    use crate::commands::job_file::JobFile;
+    use crate::commands::jobs::job_file::JobFile;
 
     fn parse(lines: &str) -> Result<SchedulePolicy, String> {
         let text = format!("name: a\nrun: {{jar: 00000000-0000-4000-8000-000000000000_a.jar}}\n{lines}\n");

@@ -8,15 +8,11 @@ use records::{
 };
 use serde_json::Value;
 
-use crate::{
-    cli::Globals,
-    commands::{
-        listing::{Layout, ListOptions, common_cells},
-        report::RunSummary,
-    },
-    exit::CommandResult,
-    show,
+use crate::commands::jobs::{
+    listing::{Layout, ListOptions, common_cells},
+    report::RunSummary,
 };
+use crate::{cli::Globals, exit::CommandResult, show};
 
 const EXAMPLES: &str = "Examples:
   metactl run list --state FAILED --since 2h

@@ -6,8 +6,8 @@ use records::record::UserRole;
 use records::teams::check_name;
 use rest_model::TeamRow;
 
-use super::cluster::setup::reserve_certificate_names;
 use crate::cli::Globals;
+use crate::commands::cluster::setup::reserve_certificate_names;
 use crate::exit::{CommandResult, Failure};
 use crate::show;
 

@@ -3,10 +3,10 @@
 use clap::Args;
 use serde_json::json;
 
+use crate::commands::jobs::deployment::request_id;
 use crate::{
     cli::Globals,
     client::{JobName, LONG_PREFIX},
-    commands::deployment::request_id,
     exit::CommandResult,
     show,
 };

@@ -3,9 +3,9 @@
 use records::{TriggerId, record::ScheduleEntry, schedules::policy_fields, time::rfc3339};
 use rest_model::{ScheduleDetails, ScheduleRow, Schedules};
 
+use crate::commands::jobs::report::print_script;
 use crate::{
     cli::Globals,
-    commands::report::print_script,
     exit::{CommandResult, OK},
     show::{self, Tone},
 };

@@ -1,0 +1,11 @@
+//! Implements the commands of runs, jobs, deployments and schedules.
+
+pub mod deployment;
+pub mod job;
+mod job_file;
+mod listing;
+pub mod logs;
+pub(super) mod outage;
+pub(super) mod report;
+pub mod run;
+pub mod schedule;
