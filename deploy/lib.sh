@@ -49,13 +49,13 @@ bin_dir() {
     return
   fi
   command -v cargo > /dev/null || die "cargo is not in PATH: install Rust (rustup.rs) first"
-  local target=${CARGO_TARGET_DIR:-$root_dir/target} release=()
+  local target=${CARGO_TARGET_DIR:-$root_dir/target} selection=(--release -p metastored -p metactl)
   [[ $target = /* ]] || target=$PWD/$target
-  [ "$1" = debug ] || release=(--release)
+  # There are no examples. Selecting them resolves the features as `cargo test` does, so that both share one build.
+  [ "$1" != debug ] || selection=(--bin metastored --bin metactl --examples)
   # Cargo finds its config only from the working directory, and that sets the allocator's page size.
   cargo build --manifest-path "$root_dir/Cargo.toml" --config "$root_dir/.cargo/config.toml" \
-    --target-dir "$target" "${release[@]}" \
-    -p metastored -p metactl >&2 || die "the build failed"
+    --target-dir "$target" "${selection[@]}" >&2 || die "the build failed"
   printf '%s\n' "$target/$1"
 }
 

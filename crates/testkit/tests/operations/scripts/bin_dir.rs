@@ -16,17 +16,17 @@ fn bin_dir(profile: &str, given: &str) -> Output {
 fn a_checkout_builds_the_shipped_packages() {
     let [manifest, config] = ["Cargo.toml", ".cargo/config.toml"].map(|name| binaries::root().join(name));
     assert!(config.exists());
-    for (profile, flag) in [("debug", ""), ("release", " --release")] {
+    for (profile, flags) in [
+        ("debug", "--bin metastored --bin metactl --examples"),
+        ("release", "--release -p metastored -p metactl"),
+    ] {
         let output = bin_dir(profile, "");
         let build = format!(
             "cargo build --manifest-path {} --config {} --target-dir /built",
             manifest.display(),
             config.display()
         );
-        assert_eq!(
-            String::from_utf8_lossy(&output.stderr),
-            format!("{build}{flag} -p metastored -p metactl\n")
-        );
+        assert_eq!(String::from_utf8_lossy(&output.stderr), format!("{build} {flags}\n"));
         assert_eq!(String::from_utf8_lossy(&output.stdout), format!("/built/{profile}\n"));
     }
 }
