@@ -14,12 +14,19 @@ pub fn run(without_compiler: bool) -> anyhow::Result<()> {
     tools::step("fmt", || tools::run(&mut tools::cargo(&["fmt", "--all", "--check"])))?;
     tools::step("tidy", tidy::run)?;
     tools::step("scripts", scripts::check)?;
+    tools::step("licences and sources", dependencies)?;
     tools::step("eslint and tsc", || tools::run(&mut npm::script("lint")?))?;
     if without_compiler {
         return Ok(());
     }
     tools::step("clippy", clippy)?;
     tools::step("docs", docs)
+}
+
+/// Advisories are left out: they need the network, and a new one would fail an unchanged commit.
+fn dependencies() -> anyhow::Result<()> {
+    anyhow::ensure!(tools::has("cargo-deny"), "cargo-deny is needed: cargo install --locked cargo-deny");
+    tools::run(&mut tools::program("cargo-deny", &["--locked", "check", "licenses", "sources"]))
 }
 
 fn clippy() -> anyhow::Result<()> {
