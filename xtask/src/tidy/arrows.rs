@@ -38,7 +38,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("records", &["meta-types", "meta-client", "record-kinds"]),
     ("icp-store", &["records", "retry-policy", "tls-kit"]),
     ("flink-rest", &["retry-policy", "tls-kit"]),
-    ("rest-model", &["records", "icp-store", "process-kit"]),
+    ("rest-model", &["meta-types", "records", "icp-store", "process-kit"]),
     ("process-kit", &["meta-types", "connection-limits", "retry-policy", "tls-kit"]),
     (
         "cluster-member",

@@ -119,7 +119,7 @@ fn teams_and_logins_keep_their_stored_form() {
             .map(|it| (it.role, it.groups))
     };
     put_provider();
-    put("/login/user/ben@example.com", 5);
+    put("/login/user/ben%40example.com", 5);
     put("/login/session/old", 3);
     put("/login/session/new", 6);
     assert!(read::<records::record::LoginUser>(5).linked && read::<Token>(6).attested().is_some());

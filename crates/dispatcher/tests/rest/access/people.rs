@@ -136,7 +136,7 @@ async fn a_session_ends_with_the_settings_that_have_vouched_for_it() {
 
 #[tokio::test]
 async fn a_former_admin_cannot_start_what_has_the_secrets_of_others() {
-    let (site, provider) = start().await;
+    let (site, provider) = (Secured::start().await, Provider::start().await);
     connect(&site, &provider, json!({ "roles": { "*": "admin" } })).await;
     let session = session_of(&sign_in(&site, &provider, json!({ "upn": "carol" })).await);
     assert_response(&site.send(site.request("alice", "PUT /secrets/pw"), "x").await, 200, "");

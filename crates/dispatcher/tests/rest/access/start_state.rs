@@ -80,6 +80,10 @@ impl Site {
         offer.memory_bytes = 1 << 40;
         offer.cpu_millis = 1_000_000;
         node.set_offer(&offer);
+        let mut line = records::record::Capabilities::default();
+        line.insert_flink("2.3");
+        node.advertise(line);
+        node.set_flink_line(Some("2.3"));
         node.advertise(Capability::FLINK_APPLICATIONS);
         let routes = Router::new()
             .route("/state/start", post(report))
