@@ -105,7 +105,11 @@ impl Reconciler for Evictor {
     type Error = ApiError;
 
     async fn round(&mut self, view: &View, report: &mut RoundReport) -> Result<(), ApiError> {
-        self.report_stranded(view, report);
+        // After an outage, every job seems stranded until its witnesses have registered again, and this may be one.
+        let is_registered = view.created_at(&NodeKey::new(&self.app.options.node_name))?.is_some();
+        if is_registered {
+            self.report_stranded(view, report);
+        }
         // A fence is written only under a registered lease, so a job becomes a candidate only when a registration changes.
         let has_changed = !self.nodes.update(view).is_empty();
         if !has_changed && self.checked_at.is_some_and(|at| at.elapsed() < self.next_due()) {
@@ -138,7 +142,7 @@ impl Reconciler for Evictor {
                 Err(Failure::Store(error)) => return Err(error.into()),
             }
         }
-        self.date_stranded(view).await
+        if is_registered { self.date_stranded(view).await } else { Ok(()) }
     }
 
     fn next_due(&self) -> Duration {
