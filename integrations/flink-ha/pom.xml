@@ -78,11 +78,36 @@
     </dependency>
   </dependencies>
 
+  <profiles>
+    <!-- RunnerTest needs Flink's planner. A build without tests does not download its 45 MB for each line. -->
+    <profile>
+      <id>planner</id>
+      <activation><property><name>!maven.test.skip</name></property></activation>
+      <dependencies>
+        <dependency>
+          <groupId>org.apache.flink</groupId>
+          <artifactId>flink-table-planner-loader</artifactId>
+          <version>${flink.line}.0</version>
+          <scope>test</scope>
+        </dependency>
+        <dependency>
+          <groupId>org.apache.flink</groupId>
+          <artifactId>flink-table-runtime</artifactId>
+          <version>${flink.line}.0</version>
+          <scope>test</scope>
+        </dependency>
+      </dependencies>
+    </profile>
+  </profiles>
+
   <build>
     <finalName>${project.artifactId}</finalName>
     <resources>
       <resource><directory>../core/src/main/resources</directory></resource>
     </resources>
+    <testResources>
+      <testResource><directory>../core/src/test/resources</directory></testResource>
+    </testResources>
     <plugins>
       <plugin>
         <groupId>org.codehaus.mojo</groupId>

@@ -223,10 +223,19 @@ public final class Runner {
                 }
                 tables.executeInternal(operation);
             }
-        } catch (ValidationException e) {
+        } catch (RuntimeException e) {
+            if (!isValidationFailure(e)) {
+                throw e;
+            }
             // A later step may have dropped what it refers to. A step that needs the definition fails by itself.
             LOG.info("Skipping the finished statement in line {}, which is no longer valid: {}", statement.line, e.getMessage());
         }
+    }
+
+    /** For the query of a view, Flink throws Calcite's exception unwrapped. Only the planner can load that class. */
+    private static boolean isValidationFailure(RuntimeException failure) {
+        return failure instanceof ValidationException
+                || failure.getClass().getName().equals("org.apache.calcite.runtime.CalciteContextException");
     }
 
     /**
