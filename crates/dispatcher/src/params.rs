@@ -18,6 +18,78 @@ use crate::error::bad_request;
 use crate::limits::{LONGEST_TIMEOUT, LONGEST_WAIT};
 use crate::state::Freshness;
 
+/// Declares a struct of query parameters, which both parses a query and describes it in the OpenAPI document.
+macro_rules! query_parameters {
+    ($(#[$($meta:tt)*])* struct $name:ident { $($(#[$($field_meta:tt)*])* $key:literal => $field:ident: $type:ident,)* }) => {
+        $(#[$($meta)*])*
+        #[derive(utoipa::IntoParams)]
+        #[into_params(parameter_in = Query)]
+        pub(crate) struct $name {
+            $($(#[$($field_meta)*])* #[param(rename = $key)] pub $field: Option<$type>,)*
+        }
+
+        impl $crate::params::QueryParameters for $name {
+            const NAMES: &[&str] = &[$($key),*];
+
+            fn among(query: &flink_rest::query::Query) -> Result<Self, flink_rest::RestError> {
+                Ok(Self { $($field: $crate::params::QueryValue::parse(query, $key)?,)* })
+            }
+        }
+    };
+}
+pub(crate) use query_parameters;
+
+/// A struct that [`query_parameters`] has declared.
+pub(crate) trait QueryParameters: Sized {
+    const NAMES: &[&str];
+
+    /// Parses a query that may also have other parameters.
+    fn among(query: &Query) -> Result<Self, RestError>;
+
+    /// Parses the query of a route that has no other parameters.
+    fn of(request: &Request) -> Result<Self, RestError> {
+        Self::among(&parameters_of(request, Self::NAMES)?)
+    }
+}
+
+/// The type of a query parameter.
+pub(crate) trait QueryValue: Sized {
+    fn parse(query: &Query, name: &str) -> Result<Option<Self>, RestError>;
+}
+
+impl QueryValue for String {
+    fn parse(query: &Query, name: &str) -> Result<Option<Self>, RestError> {
+        Ok(query.get(name).map(Into::into))
+    }
+}
+
+impl QueryValue for bool {
+    fn parse(query: &Query, name: &str) -> Result<Option<Self>, RestError> {
+        query.get(name).map(|_| flag_of(query, name)).transpose()
+    }
+}
+
+/// A count, which must be above 0.
+impl QueryValue for u64 {
+    fn parse(query: &Query, name: &str) -> Result<Option<Self>, RestError> {
+        above_zero(query, name)
+    }
+}
+
+query_parameters! {
+    /// The parameter that permits a serializable read on one of Metastore's own routes, where an invalid value is an error.
+    struct Stale {
+        /// Allow any replica to serve the read, which may return stale data
+        "stale" => stale: bool,
+    }
+}
+
+impl Stale {
+    pub fn freshness(&self) -> Freshness {
+        if self.stale == Some(true) { Freshness::Stale } else { Freshness::Linearizable }
+    }
+}
+
 /// Returns the user that `access` authenticated. Without authentication, the actor is anonymous.
 pub(crate) fn actor_of(request: &Request) -> Actor {
     request.extensions().get().cloned().unwrap_or(Actor::ANONYMOUS)
@@ -109,9 +181,9 @@ pub fn freshness_of(request: &Request) -> Result<Freshness, RestError> {
     Ok(Freshness::of(&query_of(request)?))
 }
 
-/// Parses the parameter `stale` on one of Metastore's own routes, where an invalid value is an error.
+/// Parses [`Stale`] in a query that has other parameters too.
 pub fn stale_of(query: &Query) -> Result<Freshness, RestError> {
-    Ok(if flag_of(query, "stale")? { Freshness::Stale } else { Freshness::Linearizable })
+    Ok(Stale::among(query)?.freshness())
 }
 
 /// Parses a job id from a path. Fails with Flink's error.

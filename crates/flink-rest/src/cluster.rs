@@ -10,9 +10,11 @@ mod connection;
 mod dedicated;
 mod election;
 mod forward;
+mod reads;
 mod rescale;
 mod run;
 mod snapshots;
+mod stack_trace;
 mod transfer;
 
 use std::collections::HashMap;
@@ -22,7 +24,6 @@ use std::time::Duration;
 use http::{Method, StatusCode};
 use reqwest::redirect::Policy;
 use reqwest::{Client, RequestBuilder};
-use serde::Deserialize;
 use serde_json::Value;
 use thiserror::Error;
 use tls_kit::Tls;
@@ -30,8 +31,14 @@ use tls_kit::Tls;
 use self::address::Address;
 use self::election::Election;
 #[doc(hidden)]
-pub use self::rescale::has_own_parallelism;
+pub use self::reads::required;
+use self::reads::typed;
 pub use self::snapshots::{CheckpointSettings, Completed, Execution, Progress, SavepointRequest, Statistics};
+use self::stack_trace::{class_of, without_envelope};
+pub use self::stack_trace::{is_failed_submission, summarize_trace};
+#[doc(hidden)]
+pub use crate::compat::root_cause;
+use crate::responses::{Errors, WebConfig};
 
 /// The timeout of one request. It allows for a JobManager that is starting or collecting garbage.
 const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
@@ -39,18 +46,6 @@ const REQUEST_TIMEOUT: Duration = Duration::from_secs(10);
 const IDLE_TIMEOUT: Duration = Duration::from_secs(60);
 /// The oldest Flink version whose REST API this client supports.
 const OLDEST: (u32, u32) = (1, 18);
-/// The prefix of each cause in a Java stack trace.
-const CAUSE: &str = "Caused by: ";
-/// Exceptions that say only that something else has failed.
-const WRAPPERS: [&str; 5] = [
-    "java.util.concurrent.CompletionException",
-    "java.util.concurrent.ExecutionException",
-    "org.apache.flink.client.deployment.application.ApplicationExecutionException",
-    "org.apache.flink.runtime.JobException",
-    "org.apache.flink.runtime.client.JobInitializationException",
-];
-/// The prefix with which a JobManager reports one of its own exceptions.
-const ON_SERVER_SIDE: &str = "<Exception on server side:";
 /// The maximum length of a JobManager's process name, in bytes. A longer name is ignored.
 const MAX_NAME: usize = 64;
 
@@ -68,7 +63,7 @@ pub enum ClusterError {
     Refused {
         /// The HTTP status.
         status: StatusCode,
-        /// The reason, as extracted by [`root_cause`].
+        /// The reason, as extracted by [`summarize_trace`].
         text: String,
     },
 }
@@ -220,34 +215,8 @@ impl Cluster {
 
     /// Reads the cluster's version and settings.
     pub async fn about(&self) -> Result<About, ClusterError> {
-        #[derive(Deserialize)]
-        struct Setting {
-            key: String,
-            value: String,
-        }
-        let config = self.call_any(Method::GET, "/config").await?;
-        let version = config["flink-version"].as_str().unwrap_or("(unknown version)").to_owned();
-        let settings = self.call_any(Method::GET, "/jobmanager/config").await?;
-        let settings: Vec<Setting> = serde_json::from_value(settings).unwrap_or_default();
-        let settings = settings.into_iter().map(|setting| (setting.key, setting.value)).collect();
-        Ok(About::of(version, &settings))
-    }
-
-    /// Returns the state of every job that the cluster knows, by job id.
-    pub async fn jobs(&self) -> Result<HashMap<String, String>, ClusterError> {
-        #[derive(Deserialize)]
-        struct Jobs {
-            jobs: Vec<Job>,
-        }
-        #[derive(Deserialize)]
-        struct Job {
-            id: String,
-            status: String,
-        }
-        let found = self.call_any(Method::GET, "/jobs").await?;
-        let found: Jobs = serde_json::from_value(found)
-            .map_err(|error| ClusterError::Silent(format!("failed to parse the job list: {error}")))?;
-        Ok(found.jobs.into_iter().map(|job| (job.id, job.status)).collect())
+        let version = self.read::<WebConfig>("/config").await?.flink_version;
+        Ok(About::of(version.unwrap_or_else(|| "(unknown version)".to_owned()), &self.settings().await?))
     }
 
     /// Sends a GET request and returns the JSON response.
@@ -265,13 +234,10 @@ impl Cluster {
 
     /// Returns why a job failed: the exception's class, and the first lines of the exception and of its root cause.
     pub async fn failure(&self, job: &str) -> Result<(String, String), ClusterError> {
-        let found = self.call_any(Method::GET, &format!("/jobs/{job}/exceptions?maxExceptions=1")).await?;
-        let entry = &found["exceptionHistory"]["entries"][0];
-        let trace = entry["stacktrace"].as_str().or_else(|| found["root-exception"].as_str());
-        let cause = root_cause(trace.unwrap_or_default());
-        let thrown = || class_of(trace.unwrap_or_default().trim_start());
-        let class = entry["exceptionName"].as_str().map_or_else(thrown, Into::into);
-        Ok((class, cause))
+        let found = self.exceptions(job, 1).await?;
+        let newest = found.history.entries.into_iter().next().unwrap_or_default();
+        let trace = newest.stacktrace.or(found.root_exception).unwrap_or_default();
+        Ok((newest.exception_name.unwrap_or_else(|| class_of(trace.trim_start())), summarize_trace(&trace)))
     }
 
     /// Sends a request to each address until one responds, starting with the one that responded last.
@@ -332,8 +298,8 @@ async fn parse(address: &Address, sent: Result<reqwest::Response, String>) -> Re
             .ok_or_else(|| silent("the response is not JSON; check that this is Flink's REST port".into()));
     }
     // An unexpected exception is the last entry, after "Internal server error."
-    let errors = json.as_ref().and_then(|json| json["errors"].as_array());
-    let cause = errors.and_then(|errors| errors.last()?.as_str()).map(without_envelope).map(root_cause);
+    let errors = json.and_then(|json| typed::<Errors>(json).ok()).unwrap_or_default().errors;
+    let cause = errors.last().map(|trace| summarize_trace(without_envelope(trace)));
     let text = cause.filter(|text| !text.is_empty()).unwrap_or_else(|| status.as_str().to_owned());
     match status {
         // There is no leader, or the leader is not ready yet.
@@ -344,11 +310,6 @@ async fn parse(address: &Address, sent: Result<reqwest::Response, String>) -> Re
     }
 }
 
-/// Extracts the stack trace from `<Exception on server side: ... End of exception on server side>`.
-fn without_envelope(text: &str) -> &str {
-    text.strip_prefix(ON_SERVER_SIDE).unwrap_or(text)
-}
-
 /// Describes the TLS failure, or else the innermost cause, such as "Connection refused (os error 111)".
 fn innermost(error: &(dyn std::error::Error + 'static)) -> String {
     let mut at = error;
@@ -356,63 +317,6 @@ fn innermost(error: &(dyn std::error::Error + 'static)) -> String {
         at = next;
     }
     tls_kit::explain(error).unwrap_or_else(|| at.to_string())
-}
-
-/// Reduces a Java stack trace to its first line and the first line of its last cause. If that cause wraps a server-side
-/// exception, the wrapped exception is used. A cause in between is kept if it shows that a network error is Flink's own.
-///
-/// If the first line is only a wrapper, such as `CompletionException`, the last cause comes first, and the lines that add
-/// to it follow indented.
-pub fn root_cause(trace: &str) -> String {
-    let lines: Vec<&str> = trace.lines().map(str::trim).filter(|line| !line.is_empty()).collect();
-    let first = lines.first().copied().unwrap_or_default();
-    let last = lines.iter().rposition(|line| line.starts_with(CAUSE)).map(|at| match lines.get(at + 1) {
-        Some(remote) if lines[at].ends_with(ON_SERVER_SIDE) => remote,
-        _ => &lines[at][CAUSE.len()..],
-    });
-    let is_network_error =
-        last.is_some_and(|last| last.starts_with("java.net.") || last.contains("ConnectException"));
-    let mut causes = lines.iter().filter_map(|line| line.strip_prefix(CAUSE));
-    let submission = causes.rfind(|cause| is_network_error && is_failed_submission(cause));
-    if WRAPPERS.contains(&class_of(first).as_str()) {
-        let outer = without_future_wrappers(first);
-        let root = without_future_wrappers(last.unwrap_or(outer));
-        let context = submission.into_iter().chain([outer]).filter(|line| !line.ends_with(root));
-        return context.fold(root.to_owned(), |text, line| format!("{text}\n  reported as {line}"));
-    }
-    let mut text = first.to_owned();
-    for cause in submission.into_iter().chain(last) {
-        if !text.contains(cause) {
-            text = format!("{text}\n{CAUSE}{cause}");
-        }
-    }
-    text
-}
-
-/// Removes the names of the exceptions in which Java's futures wrap a failure.
-fn without_future_wrappers(line: &str) -> &str {
-    match line.split_once(": ") {
-        Some((class, rest)) if class.starts_with("java.") && WRAPPERS.contains(&class) => {
-            without_future_wrappers(rest)
-        }
-        _ => line,
-    }
-}
-
-/// True if the text has an error with which Flink's client, or a JobManager, fails to hand a job to the leader.
-pub fn is_failed_submission(text: &str) -> bool {
-    [
-        "JobSubmissionException",
-        "FutureUtils$RetryException",
-        "Could not upload job files",
-        "connect to BlobServer",
-    ]
-    .iter()
-    .any(|sign| text.contains(sign))
-}
-
-fn class_of(cause: &str) -> String {
-    cause.split([':', '\n']).next().unwrap_or_default().to_owned()
 }
 
 #[cfg(test)]
@@ -449,28 +353,5 @@ mod tests {
         for bad in ["1.17.2", "0.9", "(unknown version)"] {
             assert!(about(bad, &[]).check().unwrap_err().contains(bad), "{bad}");
         }
-    }
-
-    #[test]
-    fn a_trace_is_told_by_its_first_line_and_its_last_cause() {
-        let trace =
-            "\norg.a.B: it failed\n\tat x\nCaused by: c.D: inner\n\tat y\nCaused by: e.F: boom\n\tat z";
-        assert_eq!(root_cause(trace), "org.a.B: it failed\nCaused by: e.F: boom");
-        assert_eq!(class_of(&root_cause(trace)), "org.a.B");
-        let remote = "a.B: it failed\nCaused by: c.D: [Internal server error., <Exception on server side:\nx.Y: away\n\tat z\n\
-                      End of exception on server side>]\n\tat w";
-        assert_eq!(root_cause(remote), "a.B: it failed\nCaused by: x.Y: away");
-        assert_eq!(root_cause(""), "");
-    }
-
-    #[test]
-    fn the_root_cause_precedes_a_wrapper() {
-        let wrapped = |rest: &str| root_cause(&format!("java.util.concurrent.CompletionException: {rest}"));
-        assert_eq!(
-            wrapped("a.B: no job\n\tat x\nCaused by: a.B: no job\nCaused by: c.D: boom"),
-            "c.D: boom\n  reported as a.B: no job"
-        );
-        assert_eq!(wrapped("a.B: c.D: boom\nCaused by: a.B: c.D: boom\nCaused by: c.D: boom"), "c.D: boom");
-        assert_eq!(wrapped("c.D: boom\n\tat x"), "c.D: boom");
     }
 }

@@ -2,8 +2,12 @@
 
 #![allow(deprecated)]
 
+use std::collections::HashMap;
+
 use serde_json::{Value, json};
 
+#[deprecated(note = "renamed to `summarize_trace`")]
+pub use crate::cluster::summarize_trace as root_cause;
 use crate::error::RestError;
 use crate::jar::Manifest;
 
@@ -51,6 +55,11 @@ impl RestError {
 }
 
 impl crate::cluster::Cluster {
+    /// Returns the state of every job that the cluster knows, by job id.
+    pub async fn jobs(&self) -> Result<HashMap<String, String>, crate::cluster::ClusterError> {
+        Ok(self.job_states().await?.into_iter().map(|(id, state)| (id, state.to_string())).collect())
+    }
+
     #[doc(hidden)]
     #[deprecated(note = "use `request_savepoint`")]
     pub async fn trigger_savepoint(

@@ -1,7 +1,8 @@
 //! Implements Flink's REST contract as recorded from real clusters: request parsing, response bodies, error texts,
 //! paths and JAR files. Also contains a client of a Flink cluster.
 //!
-//! This crate does not depend on the store or its records. The dispatcher converts between the two.
+//! This crate does not depend on the store or its records. The dispatcher converts between the two. Hidden items
+//! are for our own crates, and are not offered to other programs.
 
 pub mod answers;
 pub mod args;
@@ -19,6 +20,9 @@ pub mod mask;
 pub mod path;
 pub mod query;
 pub mod respond;
+#[doc(hidden)]
+#[allow(missing_docs, reason = "the fields have the names of Flink's REST API")]
+pub mod responses;
 mod run_query;
 pub mod run_request;
 pub mod sensitive;

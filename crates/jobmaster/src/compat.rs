@@ -74,7 +74,8 @@ pub mod engines {
     pub use crate::engine::failure;
 
     pub mod flink {
-        pub use crate::engine::flink::{Flink, Jobs, JobsPoll as Look};
+        pub use crate::engine::flink::{Flink, JobsPoll as Look};
+        pub type Jobs = std::sync::Arc<std::collections::HashMap<String, String>>;
 
         impl Flink {
             pub async fn watch(
@@ -151,15 +152,9 @@ pub mod job_master {
         pub async fn run(self, left: Option<super::kept::Running>) -> bool {
             let Self { host, tenure, id, epoch, stop } = self;
             let retention = cluster_member::retention::Retention::new(host.options.job_retention);
-            let master = crate::job::master::JobMaster {
-                host,
-                session: tenure,
-                id,
-                epoch,
-                stop,
-                secrets: Default::default(),
-            };
-            Box::pin(master.run(left, None, retention.into())).await
+            let owner = crate::job::owner::Owner::new(host, tenure, id, epoch, stop);
+            let master = crate::job::master::JobMaster { owner, retention: retention.into() };
+            Box::pin(master.run(left, None)).await
         }
     }
 }
@@ -167,7 +162,7 @@ pub mod job_master {
 #[doc(hidden)]
 #[deprecated = "internal; use the crate root or `cluster_member`"]
 pub mod kept {
-    pub use crate::job::resume::right_to_run;
+    pub use crate::job::running::right_to_run;
     pub use crate::state::kept::{KeptAttempts as Kept, RunningAttempt as Running};
 }
 

@@ -3,12 +3,12 @@
 use std::collections::BTreeMap;
 
 use records::JobId;
-use records::deployments::{Health, Status, run_fields};
+use records::deployments::{DeploymentHealth, Status, run_fields};
 use records::ownership::{Owned as _, team_owner};
 use records::progress::{Sample, Totals};
 use records::record::{
-    Deployment, DeploymentEvent, DeploymentPolicy, DeploymentSavepoint, Generation, Problem, ScalingStatus,
-    StateSnapshot, Verdict,
+    Deployment, DeploymentEvent, DeploymentPolicy, DeploymentSavepoint, Generation, GenerationVerdict,
+    Problem, ScalingStatus, StateSnapshot,
 };
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
@@ -62,7 +62,7 @@ pub struct DeploymentRow {
     pub team: Option<String>,
     /// Whether it makes progress. Null from a dispatcher of an earlier release.
     #[serde(default)]
-    pub health: Option<Health>,
+    pub health: Option<DeploymentHealth>,
     /// Why it is unhealthy, with the likeliest root cause first.
     #[serde(default)]
     pub problems: Vec<Problem>,
@@ -178,7 +178,11 @@ impl DeploymentDetails {
             GenerationRow {
                 number: it.number,
                 verdict: record.verdict_of(it).to_owned(),
-                failure: if let Verdict::Failed(reason) = &it.verdict { Some(reason.clone()) } else { None },
+                failure: if let GenerationVerdict::Failed(reason) = &it.verdict {
+                    Some(reason.clone())
+                } else {
+                    None
+                },
                 cause: it.cause.clone(),
                 changed: changed.cloned().collect(),
                 jar: it.run.jar_name.clone(),

@@ -5,14 +5,69 @@ use axum::response::Response;
 use flink_rest::query::Query as Parameters;
 use flink_rest::{RestError, respond};
 use http::{HeaderValue, header};
+use records::Rejection;
 use records::listing::{self, Kind, Order, Page, Query};
 use serde::Serialize;
 
 use crate::error::ApiError;
-use crate::params::{actor_of, known_parameters, stale_of};
+use crate::params::{QueryParameters as _, Stale, actor_of, known_parameters, query_parameters, stale_of};
 use crate::public_url::PublicUrl;
 use crate::state::reader::StoreReader;
 use crate::state::{AppState, Freshness};
+
+query_parameters! {
+    /// The parameters of a list of runs or jobs.
+    struct ListParameters {
+        /// Return only rows whose job is in this state, such as RUNNING or FAILED
+        "state" => state: String,
+        /// Return only rows whose job has this label, as KEY=VALUE. Repeat it to require up to 16 labels
+        "label" => label: String,
+        /// Return only rows whose job this user submitted
+        "submitter" => submitter: String,
+        /// Return only rows that this team owns
+        "team" => team: String,
+        /// Return only rows whose job had an attempt on this node, or is active and placed on it
+        "node" => node: String,
+        /// Return only rows accepted at or after this time: RFC 3339, or milliseconds since the Unix epoch
+        "since" => since: String,
+        /// Return only rows accepted before this time, in the same forms as `since`
+        "until" => until: String,
+        /// `id` (the default), `newest` for the newest first, or `any` for whichever is faster to read to the end
+        "order" => order: String,
+        /// The maximum number of rows in the response. A filtered page has at most 1000, which is also its default
+        "limit" => limit: u64,
+        /// Where the page starts. The previous page provides the value
+        "cursor" => cursor: String,
+    }
+}
+
+query_parameters! {
+    /// The further parameters of a list of runs.
+    struct RunListParameters {
+        /// Return only IN_PROGRESS or only COMPLETED runs
+        "status" => status: String,
+    }
+}
+
+impl ListParameters {
+    fn apply_to(self, query: &mut Query) -> Result<(), Rejection> {
+        let Self { state, label, submitter, team, node, since, until, order, limit, cursor } = self;
+        let limit = limit.map(|limit| limit.to_string());
+        let values = [
+            ("state", state),
+            ("label", label),
+            ("submitter", submitter),
+            ("team", team),
+            ("node", node),
+            ("since", since),
+            ("until", until),
+            ("order", order),
+            ("limit", limit),
+            ("cursor", cursor),
+        ];
+        values.into_iter().try_for_each(|(name, value)| query.set(name, &value.unwrap_or_default()))
+    }
+}
 
 /// The parameters that only a filtered list has.
 pub(crate) const FILTER_PARAMETERS: [&str; 8] =
@@ -46,16 +101,15 @@ impl PageRequest {
     pub(crate) fn parse(request: &Request, kind: Kind, order: Order) -> Result<Self, ApiError> {
         let pairs = pairs_of(request).map_err(RestError::in_own_words)?;
         let (labels, others): (Vec<_>, Vec<_>) = pairs.into_iter().partition(|(name, _)| name == "label");
-        let mut known = [&FILTER_PARAMETERS[..], &["limit", "since", "stale"]].concat();
-        known.extend((kind == Kind::Runs).then_some("status"));
+        let of_runs = if kind == Kind::Runs { RunListParameters::NAMES } else { &[] };
+        let known = [ListParameters::NAMES, Stale::NAMES, of_runs].concat();
         let others =
             known_parameters(&Parameters::of_pairs(others).map_err(RestError::in_own_words)?, &known)?;
         let mut query = Query::new(kind, order);
         query.filter.audience = actor_of(request).audience();
-        let labels = labels.iter().map(|(name, value)| (name.as_str(), value.as_str()));
-        for (name, value) in labels.chain(others.iter().filter(|(name, _)| *name != "stale")) {
-            query.set(name, value)?;
-        }
+        labels.iter().try_for_each(|(name, value)| query.set(name, value))?;
+        ListParameters::among(&others)?.apply_to(&mut query)?;
+        query.set("status", &RunListParameters::among(&others)?.status.unwrap_or_default())?;
         let path = format!("{}{}", PublicUrl::of(request).prefix(), request.uri().path());
         Ok(Self { query, freshness: stale_of(&others)?, path })
     }

@@ -23,7 +23,7 @@ mod start_page;
 use axum::routing::{get, post};
 use axum::{Extension, Router, middleware};
 
-use self::data::health::HealthCache;
+use self::data::cluster_report::HealthCache;
 use self::pages::store;
 use crate::access::{self, Gate};
 use crate::state::AppState;

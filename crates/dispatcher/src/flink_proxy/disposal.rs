@@ -6,11 +6,12 @@
 use axum::extract::Request;
 use axum::response::Response;
 use flink_rest::cluster::{Cluster, ClusterError};
-use flink_rest::{job_id, respond};
+use flink_rest::{respond, responses};
 use http::StatusCode;
 use meta_client::Kv;
 use records::keys::FlinkDisposalKey;
 use records::record::FlinkOperation;
+use serde::Deserialize as _;
 use serde_json::{Value, json};
 
 use crate::flink_proxy::journal::{buffer, in_progress, kept, note, noted, put, repeat, whole_answer};
@@ -58,7 +59,7 @@ pub async fn read(
         }
         reply => outcome(reply?, operation.trigger.is_some()),
     };
-    if reply["status"]["id"] == "COMPLETED" {
+    if responses::Operation::deserialize(&reply).is_ok_and(|status| status.has_ended()) {
         let _ = put(kv, key, &FlinkOperation { result: Some(reply.to_string()), ..operation }).await;
     }
     Ok(respond::ok(&reply))
@@ -66,8 +67,8 @@ pub async fn read(
 
 /// Returns the result for the client. If a resubmitted disposal finds no savepoint, the first one deleted it.
 fn outcome(reply: Value, is_repeated: bool) -> Value {
-    let cause = &reply["operation"]["failure-cause"];
-    match is_repeated && cause.to_string().contains(FILE_NOT_FOUND) {
+    let operation = responses::Operation::deserialize(&reply).unwrap_or_default();
+    match is_repeated && operation.failure().is_some_and(|trace| trace.contains(FILE_NOT_FOUND)) {
         true => json!({ "status": { "id": "COMPLETED" }, "operation": {} }),
         false => reply,
     }
@@ -83,7 +84,7 @@ async fn read_json(reply: Response) -> Result<(StatusCode, Value), ClusterError>
 
 /// Extracts the trigger id that Flink generated.
 fn trigger_of(reply: &Value) -> Option<String> {
-    job_id::parse(reply["request-id"].as_str()?)
+    responses::Triggered::deserialize(reply).ok()?.trigger_id()
 }
 
 #[cfg(test)]

@@ -8,6 +8,7 @@ use axum::response::Response;
 use bytes::Bytes;
 use flink_rest::cluster::{Cluster, ClusterError};
 use flink_rest::job_id;
+use flink_rest::responses::{self, JobOverview, JobStatus};
 use http::header::CONTENT_LENGTH;
 use http::{HeaderValue, Method, StatusCode};
 use records::JobId;
@@ -126,7 +127,8 @@ async fn read(
             None if is_lost => return resubmit(flink, key, operation).await,
             None => {
                 let text = String::from_utf8_lossy(&body).into_owned();
-                let result = match text.contains("failure-cause") {
+                let status = serde_json::from_str::<responses::Operation>(&text).unwrap_or_default();
+                let result = match status.failure().is_some() {
                     true => mask_of(app, &key.job).await.ok().map(|mask| mask.apply(&text)),
                     false => Some(text),
                 };
@@ -139,8 +141,7 @@ async fn read(
 }
 
 fn is_done(body: &[u8]) -> bool {
-    let response: Option<Value> = serde_json::from_slice(body).ok();
-    response.is_some_and(|response| response["status"]["id"] == "COMPLETED")
+    serde_json::from_slice::<responses::Operation>(body).is_ok_and(|operation| operation.has_ended())
 }
 
 /// Resubmits an operation that was lost in a failover, once the new JobManager runs the job. Until then, the operation
@@ -150,9 +151,8 @@ async fn resubmit(
     key: &FlinkOperationKey,
     operation: FlinkOperation,
 ) -> Result<Response, ClusterError> {
-    let jobs = flink.get("/jobs/overview").await?;
-    let jobs = jobs["jobs"].as_array().map(Vec::as_slice).unwrap_or_default();
-    if jobs.iter().any(|job| job["jid"] == key.job.as_str() && is_ready_for_resubmit(job)) {
+    let jobs = flink.job_overviews().await?;
+    if jobs.iter().any(|job| job.jid == key.job.as_str() && is_ready_for_resubmit(job)) {
         tracing::info!(job = %key.job, trigger = key.trigger, "Flink lost an operation; resubmitting it");
         let response = repeat(flink, &operation).await?;
         if !response.status().is_success() {
@@ -163,12 +163,8 @@ async fn resubmit(
 }
 
 /// Returns true if all of the job's tasks are running, or if it has ended, in which case Flink reports that error.
-fn is_ready_for_resubmit(job: &Value) -> bool {
-    match job["state"].as_str() {
-        Some("RUNNING") => job["tasks"]["running"] == job["tasks"]["total"],
-        Some("FINISHED" | "FAILED" | "CANCELED") => true,
-        _ => false,
-    }
+fn is_ready_for_resubmit(job: &JobOverview) -> bool {
+    job.state.is_terminal() || (job.state == JobStatus::Running && job.tasks.running == job.tasks.total)
 }
 
 #[cfg(test)]

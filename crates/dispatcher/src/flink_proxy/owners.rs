@@ -3,7 +3,6 @@
 //! A job may run for years, so its record has no lease while Flink lists the job as unfinished. After that it expires
 //! with `job.retention`.
 
-use std::collections::HashMap;
 use std::sync::Arc;
 use std::time::Duration;
 
@@ -47,7 +46,7 @@ pub(super) async fn check_resubmission(app: &AppState, actor: &Actor, job: &JobI
 pub(crate) async fn check_stated_id(app: &AppState, actor: &Actor, job: &JobId) -> Result<(), ApiError> {
     let Some(flink) = app.flink.as_ref().filter(|_| actor.is_restricted()) else { return Ok(()) };
     let jobs = flink
-        .jobs()
+        .job_states()
         .await
         .map_err(|error| unavailable(format!("cannot verify that job id {job} is unused: {error}")))?;
     let view = app.fresh(job_scope(job)).await?;
@@ -77,10 +76,10 @@ async fn sweep(app: &AppState, flink: &Cluster) -> Result<(), ApiError> {
         return Ok(());
     }
     // A JobManager that is recovering may omit a job; the next sweep then removes the lease again.
-    let Ok(states) = flink.jobs().await else { return Ok(()) };
+    let Ok(states) = flink.job_states().await else { return Ok(()) };
     for (key, record) in records {
-        let lease =
-            if is_unfinished(&states, &key.job) { 0 } else { app.retentions.job.lease(&*app.kv).await? };
+        let is_live = states.get(key.job.as_str()).is_some_and(|state| !state.is_terminal());
+        let lease = if is_live { 0 } else { app.retentions.job.lease(&*app.kv).await? };
         if (lease == 0) == (record.lease == 0) {
             continue;
         }
@@ -93,10 +92,4 @@ async fn sweep(app: &AppState, flink: &Cluster) -> Result<(), ApiError> {
         app.commit(&Scope::default().and_key(&key), "GET /jobs", planner).await?;
     }
     Ok(())
-}
-
-fn is_unfinished(states: &HashMap<String, String>, job: &JobId) -> bool {
-    states
-        .get(job.as_str())
-        .is_some_and(|state| !matches!(state.as_str(), "FINISHED" | "FAILED" | "CANCELED"))
 }

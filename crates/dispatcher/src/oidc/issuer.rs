@@ -122,7 +122,7 @@ pub(super) fn check_tls(url: &Url) -> Result<(), OidcError> {
     Err(OidcError::Provider(format!("{url} must use https, unless it is a loopback address")))
 }
 
-fn root_cause(mut error: &(dyn Error + 'static)) -> String {
+fn innermost_error(mut error: &(dyn Error + 'static)) -> String {
     if let Some(text) = tls_kit::explain(error) {
         let flag = if Remedy::of(error) == Some(Remedy::CaFile) { " with --issuer-ca" } else { "" };
         return text + flag;
@@ -162,7 +162,7 @@ impl Issuer {
         if is_loopback(&parsed) {
             builder = builder.no_proxy();
         }
-        let http = builder.build().map_err(|error| OidcError::Provider(root_cause(&error)))?;
+        let http = builder.build().map_err(|error| OidcError::Provider(innermost_error(&error)))?;
         Ok(Self {
             url: url.clone(),
             stated_keys: stated_keys.map(Arc::new),
@@ -238,7 +238,8 @@ impl Issuer {
         if let Some(token) = bearer {
             request = request.bearer_auth(token);
         }
-        let failed = |error| OidcError::Provider(format!("failed to call {url}: {}", root_cause(&error)));
+        let failed =
+            |error| OidcError::Provider(format!("failed to call {url}: {}", innermost_error(&error)));
         self.send(request.build().map_err(failed)?).await
     }
 
@@ -250,11 +251,12 @@ impl Issuer {
             .requests
             .try_acquire()
             .map_err(|_| failed(format!("{MAX_REQUESTS} requests are in flight")))?;
-        let mut response = self.http.execute(request).await.map_err(|error| failed(root_cause(&error)))?;
+        let mut response =
+            self.http.execute(request).await.map_err(|error| failed(innermost_error(&error)))?;
         let mut whole = HttpResponse::default();
         *whole.status_mut() = response.status();
         *whole.headers_mut() = response.headers().clone();
-        while let Some(chunk) = response.chunk().await.map_err(|error| failed(root_cause(&error)))? {
+        while let Some(chunk) = response.chunk().await.map_err(|error| failed(innermost_error(&error)))? {
             whole.body_mut().extend_from_slice(&chunk);
             if whole.body().len() > MAX_RESPONSE_BYTES {
                 return Err(failed(format!("the response exceeds {MAX_RESPONSE_BYTES} bytes")));
@@ -272,7 +274,7 @@ impl<'c> AsyncHttpClient<'c> for Issuer {
         Box::pin(async move {
             let request = reqwest::Request::try_from(request);
             let response =
-                self.send(request.map_err(|error| OidcError::Provider(root_cause(&error)))?).await?;
+                self.send(request.map_err(|error| OidcError::Provider(innermost_error(&error)))?).await?;
             Ok(lenient::protocol_response(response))
         })
     }

@@ -46,7 +46,11 @@ impl DeploymentReconciler {
         if let Ok(plan) = step(view, key, &tick, Some(view))
             && plan.is_empty()
         {
-            return Ok(plan.answer(view.revision()).due_ms);
+            let stepped = plan.answer(view.revision());
+            if let Some(subject) = stepped.waits_for {
+                tracing::debug!(deployment = key.name, "waiting for {subject}");
+            }
+            return Ok(stepped.due_ms);
         }
         let planner = |read: &View| unless_stale(read, (key, record), || step(read, key, &tick, Some(view)));
         match self.app.carry(&reconcile_scope(key, record)?, planner).await {

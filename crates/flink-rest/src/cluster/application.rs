@@ -9,7 +9,8 @@ use http::header::{CONTENT_LENGTH, CONTENT_TYPE};
 use http::{Method, Response};
 use reqwest::multipart::Part;
 
-use super::{About, Address, Cluster, ClusterError, IDLE_TIMEOUT, transfer, version_of};
+use super::{About, Address, Cluster, ClusterError, IDLE_TIMEOUT, transfer, typed, version_of};
+use crate::responses::Jars;
 
 /// The first version with `POST /jars/:jarid/run-application`.
 const SINCE: (u32, u32) = (2, 3);
@@ -70,8 +71,7 @@ impl Cluster {
 
     /// The ids of the JARs that were uploaded as `name`.
     async fn jars_named(&self, address: &Address, name: &str) -> Result<Vec<String>, ClusterError> {
-        let list = self.call_one(address, Method::GET, "/jars").await?;
-        let named = list["files"].as_array().into_iter().flatten().filter(|file| file["name"] == name);
-        Ok(named.filter_map(|file| file["id"].as_str().map(Into::into)).collect())
+        let list: Jars = typed(self.call_one(address, Method::GET, "/jars").await?)?;
+        Ok(list.files.into_iter().filter(|file| file.name == name).map(|file| file.id).collect())
     }
 }

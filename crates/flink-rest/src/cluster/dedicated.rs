@@ -3,6 +3,7 @@
 use http::Method;
 
 use super::{Cluster, ClusterError};
+use crate::responses::Applications;
 
 /// The frame that is on a stack of the JobManager while main() runs.
 const MAIN_FRAME: &str = "PackagedProgram.callMainMethod";
@@ -15,8 +16,8 @@ impl Cluster {
 
     /// True if the JobManager reports that its application has ended, which it does since Flink 2.3.
     pub async fn has_application_ended(&self) -> bool {
-        let overview = self.get("/applications/overview").await.unwrap_or_default();
-        ["FINISHED", "FAILED", "CANCELED"].iter().any(|state| overview["applications"][0]["status"] == *state)
+        let overview: Applications = self.read("/applications/overview").await.unwrap_or_default();
+        overview.applications.first().is_some_and(|application| application.status.is_terminal())
     }
 
     /// Makes the JobManager delete its high availability data, and exit.

@@ -6,9 +6,10 @@
 use std::collections::BTreeMap;
 
 use http::Method;
-use serde_json::{Value, json};
+use serde_json::json;
 
-use super::{Cluster, ClusterError};
+use super::{Cluster, ClusterError, required};
+use crate::responses::{Bounds, JobDetails, JobStatus, PlanNode, ResourceRequirements, VertexRequirements};
 
 /// Marks an operator that has the run's parallelism.
 const FOLLOWS_RUN: &str = "[parallelism of the run]";
@@ -19,15 +20,13 @@ impl Cluster {
     /// Asks the adaptive scheduler to run every vertex that has no parallelism of its own with this one, or with its
     /// maximum. Returns true if the job runs with it.
     pub async fn rescale(&self, job: &str, parallelism: u32) -> Result<bool, ClusterError> {
-        let (details, path) =
-            (self.get(&format!("/jobs/{job}")).await?, format!("/jobs/{job}/resource-requirements"));
-        let current = self.get(&path).await?;
+        let (details, current) = (self.job_details(job).await?, self.requirements(job).await?);
         let Some((wanted, is_reached)) = requirements(&details, &current, parallelism) else {
             return Ok(false);
         };
         // Each update restarts the scheduler's delays.
         if current != wanted {
-            self.send_any(Method::PUT, &path, Some(&wanted)).await?;
+            self.set_requirements(job, &wanted).await?;
         }
         Ok(is_reached)
     }
@@ -36,17 +35,14 @@ impl Cluster {
     /// job has a plan.
     #[doc(hidden)]
     pub async fn can_rescale(&self, job: &str) -> Result<Option<bool>, ClusterError> {
-        Ok(is_scalable(&self.get(&format!("/jobs/{job}")).await?))
+        Ok(is_scalable(&self.job_details(job).await?))
     }
 
     /// Returns the parallelism that the adaptive scheduler aims at, by the id of the vertex. Other schedulers reject this.
     #[doc(hidden)]
     pub async fn parallelism_bounds(&self, job: &str) -> Result<BTreeMap<String, u32>, ClusterError> {
-        let all = self.get(&format!("/jobs/{job}/resource-requirements")).await?;
-        let upper = |(id, bounds): (&String, &Value)| {
-            Some((id.clone(), bounds["parallelism"]["upperBound"].as_u64()?.try_into().ok()?))
-        };
-        Ok(all.as_object().into_iter().flatten().filter_map(upper).collect())
+        let all = self.requirements(job).await?.into_iter();
+        all.map(|(id, vertex)| Ok((id, required(vertex.parallelism.upper_bound, "upper bound")?))).collect()
     }
 
     /// Replaces the result of [`Self::parallelism_bounds`]. It must have every vertex.
@@ -56,51 +52,63 @@ impl Cluster {
         job: &str,
         upper: &BTreeMap<String, u32>,
     ) -> Result<(), ClusterError> {
-        let all =
-            Value::Object(upper.iter().map(|(id, upper)| (id.clone(), bounds((*upper).into()))).collect());
-        self.send_any(Method::PUT, &format!("/jobs/{job}/resource-requirements"), Some(&all)).await.map(drop)
+        self.set_requirements(job, &upper.iter().map(|(id, upper)| (id.clone(), up_to(*upper))).collect())
+            .await
+    }
+
+    async fn requirements(&self, job: &str) -> Result<ResourceRequirements, ClusterError> {
+        self.read(&format!("/jobs/{job}/resource-requirements")).await
+    }
+
+    async fn set_requirements(&self, job: &str, all: &ResourceRequirements) -> Result<(), ClusterError> {
+        self.send_any(Method::PUT, &format!("/jobs/{job}/resource-requirements"), Some(&json!(all)))
+            .await
+            .map(drop)
     }
 }
 
 /// The lower bound stays at 1, so that missing slots cannot fail the job.
-fn bounds(upper: u64) -> Value {
-    json!({ "parallelism": { "lowerBound": 1, "upperBound": upper } })
+fn up_to(upper: u32) -> VertexRequirements {
+    VertexRequirements { parallelism: Bounds { lower_bound: Some(1), upper_bound: Some(upper) } }
 }
 
-/// True if the program has set the parallelism of a node of a job's plan. `None` if the node has no mark.
-#[doc(hidden)]
-pub fn has_own_parallelism(node: &Value) -> Option<bool> {
-    (has_mark(node, OWN) || has_mark(node, FOLLOWS_RUN)).then(|| has_mark(node, OWN))
-}
+impl PlanNode {
+    /// True if the program has set its parallelism. `None` if it has no mark.
+    pub fn has_own_parallelism(&self) -> Option<bool> {
+        (self.has_mark(OWN) || self.has_mark(FOLLOWS_RUN)).then(|| self.has_mark(OWN))
+    }
 
-/// Returns the vertices of the job's plan. The adaptive scheduler has none while the job waits for slots.
-fn plan(details: &Value) -> Option<&Vec<Value>> {
-    details["plan"]["nodes"].as_array().filter(|nodes| !nodes.is_empty())
-}
-
-fn has_mark(node: &Value, mark: &str) -> bool {
-    node["description"].as_str().is_some_and(|text| text.contains(mark))
+    fn has_mark(&self, mark: &str) -> bool {
+        self.description.contains(mark)
+    }
 }
 
 /// Only a new job can split a chain. If no vertex follows the run, main() may derive their parallelism from the run's.
-fn is_scalable(details: &Value) -> Option<bool> {
-    let mut following = plan(details)?.iter().filter(|node| has_mark(node, FOLLOWS_RUN)).peekable();
-    Some(following.peek().is_some() && following.all(|node| !has_mark(node, OWN)))
+fn is_scalable(details: &JobDetails) -> Option<bool> {
+    let nodes = &details.plan.nodes;
+    let mut following = nodes.iter().filter(|node| node.has_mark(FOLLOWS_RUN)).peekable();
+    (!nodes.is_empty()).then(|| following.peek().is_some() && following.all(|node| !node.has_mark(OWN)))
 }
 
-/// Returns the job's resource requirements for a parallelism, and whether it runs with that.
-fn requirements(details: &Value, current: &Value, parallelism: u32) -> Option<(Value, bool)> {
-    let (nodes, mut wanted) = (plan(details)?, current.as_object()?.clone());
-    let mut is_reached = details["state"] == "RUNNING";
-    for vertex in details["vertices"].as_array()? {
-        if nodes.iter().any(|node| node["id"] == vertex["id"] && has_mark(node, OWN)) {
+/// Returns the job's resource requirements for a parallelism, and whether it runs with that. `None` without a plan.
+fn requirements(
+    details: &JobDetails,
+    current: &ResourceRequirements,
+    parallelism: u32,
+) -> Option<(ResourceRequirements, bool)> {
+    if details.plan.nodes.is_empty() {
+        return None;
+    }
+    let (mut wanted, mut is_reached) = (current.clone(), details.state == JobStatus::Running);
+    for vertex in &details.vertices {
+        if details.plan.node(&vertex.id).is_some_and(|node| node.has_mark(OWN)) {
             continue;
         }
-        let bound = vertex["maxParallelism"].as_u64().unwrap_or(u64::MAX).min(parallelism.into());
-        is_reached &= vertex["parallelism"] == bound;
-        wanted.insert(vertex["id"].as_str()?.to_owned(), bounds(bound));
+        let bound = vertex.max_parallelism.map_or(parallelism, |max| max.min(parallelism));
+        is_reached &= vertex.parallelism == Some(bound);
+        wanted.insert(vertex.id.clone(), up_to(bound));
     }
-    Some((Value::Object(wanted), is_reached))
+    Some((wanted, is_reached))
 }
 
 #[cfg(test)]
@@ -108,18 +116,21 @@ mod tests {
     use super::*;
 
     /// A running job whose vertices have these descriptions, the parallelism 2, and a maximum of 4.
-    fn job(descriptions: &[&str]) -> Value {
+    fn job(descriptions: &[&str]) -> JobDetails {
         let vertex = |(id, text): (usize, &&str)| json!({ "id": id.to_string(), "description": text, "parallelism": 2, "maxParallelism": 4 });
-        let vertices: Vec<Value> = descriptions.iter().enumerate().map(vertex).collect();
-        json!({ "state": "RUNNING", "vertices": vertices, "plan": { "nodes": vertices } })
+        let vertices: Vec<_> = descriptions.iter().enumerate().map(vertex).collect();
+        serde_json::from_value(
+            json!({ "state": "RUNNING", "vertices": vertices, "plan": { "nodes": vertices } }),
+        )
+        .unwrap()
     }
 
     #[test]
     fn a_vertex_keeps_its_own_parallelism() {
-        let bounds = |upper: u32| json!({ "parallelism": { "lowerBound": 1, "upperBound": upper } });
-        let current = json!({ "0": bounds(2), "1": bounds(2) });
+        let bounds = |first| BTreeMap::from([("0".into(), up_to(first)), ("1".into(), up_to(2))]);
+        let current = bounds(2);
         for (parallelism, bound, is_reached) in [(1, 1, false), (2, 2, true), (9, 4, false)] {
-            let wanted = json!({ "0": bounds(bound), "1": bounds(2) });
+            let wanted = bounds(bound);
             let found = requirements(&job(&[FOLLOWS_RUN, OWN]), &current, parallelism);
             assert_eq!(found, Some((wanted, is_reached)));
         }

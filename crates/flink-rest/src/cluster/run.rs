@@ -9,7 +9,8 @@ use http::header::CONTENT_TYPE;
 use reqwest::multipart::{Form, Part};
 use serde_json::Value;
 
-use super::{Address, Cluster, ClusterError, IDLE_TIMEOUT, parse, read, transfer};
+use super::{Address, Cluster, ClusterError, IDLE_TIMEOUT, parse, read, transfer, typed};
+use crate::responses::Upload;
 
 impl Cluster {
     /// Runs the main() of a JAR and waits for it to return, without a timeout. `request` is the body of Flink's `POST
@@ -64,8 +65,8 @@ impl Cluster {
     ) -> Result<String, ClusterError> {
         let form = Form::new().part("jarfile", jar.file_name(name.to_owned()));
         let call = self.stream.post(address.url("/jars/upload")).multipart(form);
-        let uploaded = parse(address, transfer::send(call, IDLE_TIMEOUT).await).await?;
-        let name = uploaded["filename"].as_str().and_then(|path| path.rsplit('/').next());
+        let uploaded: Upload = typed(parse(address, transfer::send(call, IDLE_TIMEOUT).await).await?)?;
+        let name = uploaded.filename.as_deref().and_then(|path| path.rsplit('/').next());
         let no_name = || ClusterError::Silent(format!("{address}: the upload response has no file name"));
         name.map(str::to_owned).ok_or_else(no_name)
     }

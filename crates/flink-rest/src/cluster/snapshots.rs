@@ -2,10 +2,14 @@
 
 use std::time::Duration;
 
-use http::{Method, StatusCode};
+use http::Method;
 use serde_json::{Value, json};
 
-use super::{Cluster, ClusterError, root_cause};
+use super::{Cluster, ClusterError, required, summarize_trace, typed};
+use crate::responses::{
+    Checkpoint, CheckpointStatistics, Completion, JobDetails, JobStatus, Operation, RestoredCheckpoint,
+    Triggered, WebConfig,
+};
 
 /// Flink's path of a checkpoint that only its JobManager's memory holds.
 const IN_MEMORY: &str = "<checkpoint-not-externally-addressable>";
@@ -102,81 +106,82 @@ pub enum Progress {
     Ended(Result<String, String>),
 }
 
+fn usable_path(path: Option<String>) -> Option<String> {
+    path.filter(|path| path != IN_MEMORY && path.len() <= MAX_PATH_BYTES)
+}
+
+impl Completed {
+    fn of(entry: Checkpoint) -> Result<Self, ClusterError> {
+        Ok(Self {
+            id: required(entry.id, "id of a checkpoint")?,
+            at_ms: required(entry.latest_ack_timestamp.or(entry.trigger_timestamp), "time of a checkpoint")?,
+            stops: entry.stops(),
+            path: usable_path(entry.external_path),
+        })
+    }
+
+    fn of_restore(entry: RestoredCheckpoint) -> Result<Self, ClusterError> {
+        Ok(Self {
+            id: required(entry.id, "id of the restored checkpoint")?,
+            at_ms: required(entry.restore_timestamp, "time of the restore")?,
+            stops: false,
+            path: usable_path(entry.external_path),
+        })
+    }
+}
+
 impl Statistics {
-    fn of(response: &Value) -> Self {
-        let path = |entry: &Value| {
-            let path = entry["external_path"].as_str();
-            path.filter(|path| *path != IN_MEMORY && path.len() <= MAX_PATH_BYTES).map(Into::into)
-        };
-        let completed = |entry: &Value| {
-            let (id, at_ms) = (entry["id"].as_u64()?, entry["latest_ack_timestamp"].as_u64().unwrap_or(0));
-            let stops = entry["checkpoint_type"] == "SYNC_SAVEPOINT";
-            (entry["status"] == "COMPLETED").then(|| Completed { id, path: path(entry), at_ms, stops })
-        };
-        let history = response["history"]
-            .as_array()
-            .into_iter()
-            .flatten()
-            .filter(|entry| entry["is_savepoint"] == true);
-        let mut savepoints: Vec<_> =
-            history.chain([&response["latest"]["savepoint"]]).filter_map(completed).collect();
+    fn of(response: CheckpointStatistics) -> Result<Self, ClusterError> {
+        let CheckpointStatistics { counts, latest, history } = response;
+        let is_completed = |entry: &Checkpoint| entry.status == Some(Completion::Completed);
+        let savepoints = history.into_iter().filter(|entry| entry.is_savepoint).chain(latest.savepoint);
+        let mut savepoints =
+            savepoints.filter(is_completed).map(Completed::of).collect::<Result<Vec<_>, _>>()?;
         savepoints.sort_by_key(|savepoint| savepoint.id);
         savepoints.dedup();
-        let entry = &response["latest"]["restored"];
-        let at_ms = entry["restore_timestamp"].as_u64().unwrap_or(0);
-        Self {
-            checkpoint: completed(&response["latest"]["completed"]),
+        Ok(Self {
+            checkpoint: latest.completed.filter(is_completed).map(Completed::of).transpose()?,
             savepoints,
-            restored: entry["id"].as_u64().map(|id| Completed { id, path: path(entry), at_ms, stops: false }),
-            has_triggered: response["counts"]["total"].as_u64().is_some_and(|count| count > 0),
-        }
+            restored: latest.restored.map(Completed::of_restore).transpose()?,
+            has_triggered: counts.total.is_some_and(|count| count > 0),
+        })
     }
 }
 
-/// Turns a 404 into `null`. Flink sends it for an unknown job, and for a job without checkpointing.
-fn or_null(response: Result<Value, ClusterError>) -> Result<Value, ClusterError> {
-    match response {
-        Err(ClusterError::Refused { status: StatusCode::NOT_FOUND, .. }) => Ok(Value::Null),
-        other => other,
-    }
-}
-
-fn trigger_of(response: &Value) -> Result<String, ClusterError> {
-    let trigger = response["request-id"].as_str().and_then(crate::job_id::parse);
-    trigger.ok_or_else(|| ClusterError::Silent("the response has no trigger id".into()))
+fn trigger_of(response: Value) -> Result<String, ClusterError> {
+    required(typed::<Triggered>(response)?.trigger_id(), "trigger id")
 }
 
 impl Cluster {
     /// Returns how a running job takes checkpoints.
     pub async fn checkpoint_settings(&self, job: &str) -> Result<CheckpointSettings, ClusterError> {
-        let config = or_null(self.get(&format!("/jobs/{job}/checkpoints/config")).await)?;
-        let retained_on_failure = config["externalization"]["enabled"] == true;
+        let Some(config) = self.checkpoint_config(job).await? else {
+            return Ok(CheckpointSettings::default());
+        };
+        let retention = &config.externalization;
         Ok(CheckpointSettings {
-            interval_ms: config["interval"].as_u64().filter(|ms| *ms < i64::MAX.unsigned_abs()).unwrap_or(0),
-            retained_on_failure,
-            retained_on_cancellation: retained_on_failure
-                && config["externalization"]["delete_on_cancellation"] == false,
-            timeout_ms: config["timeout"].as_u64().unwrap_or(0),
-            is_native_only: config["state_backend"].as_str().is_some_and(|name| name.contains("ForSt")),
-            has_changelog: config["state_changelog_enabled"] == true,
-            is_partial: config["state_backend"] == "Unknown",
+            interval_ms: required(config.interval_ms(), "checkpoint interval")?,
+            retained_on_failure: retention.enabled,
+            retained_on_cancellation: retention.enabled && retention.delete_on_cancellation == Some(false),
+            timeout_ms: required(config.timeout, "checkpoint timeout")?,
+            is_native_only: config.state_backend.contains("ForSt"),
+            has_changelog: config.state_changelog_enabled,
+            is_partial: config.state_backend == "Unknown",
         })
     }
 
     /// Returns what the JobManager knows of a job's tasks, as it was up to [`Self::cache_time`] ago.
     #[doc(hidden)]
     pub async fn execution(&self, job: &str) -> Result<Execution, ClusterError> {
-        let details = or_null(self.get(&format!("/jobs/{job}")).await)?;
-        let now_ms = match details["state"].as_str() {
-            Some("RUNNING") => details["now"].as_u64(),
-            Some("FINISHED" | "FAILED" | "CANCELED") => Some(u64::MAX),
-            _ => None,
+        let details: JobDetails = self.find(&format!("/jobs/{job}")).await?.unwrap_or_default();
+        let now_ms = match details.state {
+            JobStatus::Running => details.now,
+            state => state.is_terminal().then_some(u64::MAX),
         };
-        let times = details["timestamps"]["RUNNING"].as_u64().filter(|since_ms| *since_ms > 0).zip(now_ms);
+        let times = details.timestamps.running.filter(|since_ms| *since_ms > 0).zip(now_ms);
         Ok(Execution {
-            has_tasks: details["vertices"].as_array().is_some_and(|vertices| !vertices.is_empty()),
-            // Before Flink 1.20, only the plan says so.
-            is_batch: details["job-type"] == "BATCH" || details["plan"]["type"] == "BATCH",
+            has_tasks: !details.vertices.is_empty(),
+            is_batch: details.is_batch(),
             running: times
                 .map(|(since_ms, now_ms)| (since_ms, Duration::from_millis(now_ms.saturating_sub(since_ms)))),
         })
@@ -184,14 +189,13 @@ impl Cluster {
 
     /// Returns a job's recent snapshots, as they were up to [`Self::cache_time`] ago.
     pub async fn statistics(&self, job: &str) -> Result<Statistics, ClusterError> {
-        Ok(Statistics::of(&or_null(self.get(&format!("/jobs/{job}/checkpoints")).await)?))
+        Statistics::of(self.checkpoint_statistics(job).await?.unwrap_or_default())
     }
 
     /// Returns for how long the cluster caches a job's statistics.
     pub async fn cache_time(&self) -> Result<Duration, ClusterError> {
-        Ok(Duration::from_millis(
-            self.get("/config").await?["refresh-interval"].as_u64().unwrap_or(DEFAULT_CACHE_MS),
-        ))
+        let config: WebConfig = self.read("/config").await?;
+        Ok(Duration::from_millis(config.refresh_interval.unwrap_or(DEFAULT_CACHE_MS)))
     }
 
     /// Triggers a savepoint. A stop does not drain the job, which would fire all its event-time timers.
@@ -222,7 +226,7 @@ impl Cluster {
     /// Triggers a checkpoint, and returns the trigger id that Flink has chosen.
     #[doc(hidden)]
     pub async fn trigger_checkpoint(&self, job: &str) -> Result<String, ClusterError> {
-        trigger_of(&self.send_any(Method::POST, &format!("/jobs/{job}/checkpoints"), Some(&json!({}))).await?)
+        trigger_of(self.send_any(Method::POST, &format!("/jobs/{job}/checkpoints"), Some(&json!({}))).await?)
     }
 
     /// Returns the state of such a checkpoint.
@@ -236,7 +240,7 @@ impl Cluster {
         let response = self
             .send_any(Method::POST, "/savepoint-disposal", Some(&json!({ "savepoint-path": path })))
             .await?;
-        trigger_of(&response)
+        trigger_of(response)
     }
 
     /// Returns the state of a deletion.
@@ -245,17 +249,12 @@ impl Cluster {
     }
 
     async fn progress(&self, path: &str) -> Result<Progress, ClusterError> {
-        let response = or_null(self.get(path).await)?;
-        let (status, operation) = (response["status"]["id"].as_str(), &response["operation"]);
-        Ok(match (status, &operation["failure-cause"]) {
-            (None, _) => Progress::Unknown,
-            (Some("COMPLETED"), Value::Null) => {
-                Progress::Ended(Ok(operation["location"].as_str().unwrap_or_default().into()))
-            }
-            (Some("COMPLETED"), cause) => {
-                Progress::Ended(Err(root_cause(cause["stack-trace"].as_str().unwrap_or("no cause"))))
-            }
-            (Some(_), _) => Progress::Running,
+        let operation: Operation = self.find(path).await?.unwrap_or_default();
+        Ok(match operation.failure() {
+            _ if operation.status.id.is_none() => Progress::Unknown,
+            _ if !operation.has_ended() => Progress::Running,
+            Some(trace) => Progress::Ended(Err(summarize_trace(trace))),
+            None => Progress::Ended(Ok(operation.result.location.unwrap_or_default())),
         })
     }
 }
@@ -264,19 +263,30 @@ impl Cluster {
 mod tests {
     use super::*;
 
+    fn parse(response: Value) -> Result<Statistics, ClusterError> {
+        Statistics::of(typed(response)?)
+    }
+
     #[test]
     fn only_completed_snapshots_count_and_only_a_real_path_is_one() {
-        let savepoint = |id: u64, status: &str, kind: &str| json!({ "id": id, "status": status, "is_savepoint": true, "checkpoint_type": kind, "external_path": format!("s3://{id}") });
+        let savepoint = |id: u64, status: &str, kind: &str| json!({ "id": id, "latest_ack_timestamp": 1, "status": status, "is_savepoint": true, "checkpoint_type": kind, "external_path": format!("s3://{id}") });
         let stop = savepoint(7, "COMPLETED", "SYNC_SAVEPOINT");
-        let found = Statistics::of(&json!({
-            "latest": { "completed": { "id": 5, "status": "COMPLETED", "external_path": IN_MEMORY }, "savepoint": stop },
+        let found = parse(json!({
+            "latest": { "completed": { "id": 5, "trigger_timestamp": 1, "status": "COMPLETED", "external_path": IN_MEMORY }, "savepoint": stop },
             "history": [stop, savepoint(6, "FAILED", "SAVEPOINT"), savepoint(4, "COMPLETED", "SAVEPOINT")],
-        }));
+        })).unwrap();
         assert_eq!(found.checkpoint.map(|it| (it.id, it.path)), Some((5, None)));
         assert_eq!(
             found.savepoints.iter().map(|it| (it.id, it.stops)).collect::<Vec<_>>(),
             [(4, false), (7, true)]
         );
-        assert_eq!(Statistics::of(&Value::Null), Statistics::default());
+        assert_eq!(parse(json!({})), Ok(Statistics::default()));
+    }
+
+    #[test]
+    fn a_restore_without_a_time_is_neither_dropped_nor_at_time_0() {
+        let error =
+            parse(json!({ "latest": { "restored": { "id": 5, "restore_timestamp": -1 } } })).unwrap_err();
+        assert!(error.to_string().contains("no time of the restore"), "{error}");
     }
 }

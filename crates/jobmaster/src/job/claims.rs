@@ -1,7 +1,7 @@
 //! Claims jobs that are placed on this node and starts their JobMasters.
 
 use std::collections::HashMap;
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use cluster_member::retention::Retention;
 use cluster_member::session::ActiveSession;
@@ -23,6 +23,7 @@ use crate::config::limits::{RESCAN_EVERY, SAY_STOPPING};
 use crate::job::local_jobs::LocalJobs;
 use crate::job::local_state_sweep::LocalStateSweeper;
 use crate::job::master::JobMaster;
+use crate::job::owner::Owner;
 use crate::job::prune::OutputPruner;
 use crate::job::recovery::report_left_attempt;
 use crate::state::Host;
@@ -239,13 +240,14 @@ impl<'a> Claims<'a> {
 
     fn start(&mut self, id: JobId, epoch: Revision, left: Option<RunningAttempt>, claimed: Option<View>) {
         let (host, session, stop) = (self.host.clone(), self.session.clone(), self.stop.clone());
-        let master = JobMaster { host, session, id: id.clone(), epoch, stop, secrets: OnceLock::new() };
+        let owner = Owner::new(host, session, id.clone(), epoch, stop);
         if self.retained == JOBS_PER_RETENTION {
             self.retention = Arc::new(Retention::new(self.host.options.job_retention));
             self.retained = 0;
         }
         self.retained += 1;
-        let task = self.masters.spawn(master.run(left, claimed, self.retention.clone()));
+        let master = JobMaster { owner, retention: self.retention.clone() };
+        let task = self.masters.spawn(master.run(left, claimed));
         self.running.insert(task.id(), (id, epoch));
     }
 }

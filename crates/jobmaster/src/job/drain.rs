@@ -15,7 +15,8 @@ use records::record::{Job, JobState};
 use records::{JobId, Scope, View};
 use tokio::time::sleep;
 
-use crate::job::master::JobMaster;
+use crate::job::flink::checkpoint_before_move;
+use crate::job::owner::Owner;
 
 /// The interval at which a job on a cordoned or draining node checks whether it must leave.
 const RECHECK: Duration = Duration::from_secs(1);
@@ -26,95 +27,91 @@ fn needs_savepoint(application: &Job) -> bool {
         && application.forbids(Restart::Move).is_some()
 }
 
-impl JobMaster {
-    /// Returns once the started job must leave this node.
-    pub(crate) async fn until_drained(&self, job: &Job) {
-        let (mut views, node) = (self.host.views.clone(), &self.host.options.name);
-        let application = match job.task_manager() {
-            Some(own) => Some(own.application),
-            None => job.is_application().then(|| self.id.clone()),
+/// Returns once the started job must leave this node.
+pub(crate) async fn until_drained(owner: &Owner, job: &Job) {
+    let (mut views, node) = (owner.host.views.clone(), &owner.host.options.name);
+    let application = match job.task_manager() {
+        Some(own) => Some(own.application),
+        None => job.is_application().then(|| owner.id.clone()),
+    };
+    loop {
+        // A view that predates the claim may show a drain that is over.
+        let is_closed = |view: &View| view.revision() >= owner.epoch && is_draining(view, node) == Ok(true);
+        let Ok(view) = views.wait_for(is_closed).await.map(|view| view.clone()) else {
+            return std::future::pending().await;
         };
-        loop {
-            // A view that predates the claim may show a drain that is over.
-            let is_closed =
-                |view: &View| view.revision() >= self.epoch && is_draining(view, node) == Ok(true);
-            let Ok(view) = views.wait_for(is_closed).await.map(|view| view.clone()) else {
-                return std::future::pending().await;
-            };
-            match &application {
-                Some(id) if self.leaves_with_application(&view, id, job).await => return,
-                Some(_) => {}
-                None => {
-                    // A deployment may have adopted the job since it started.
-                    let cached = view.readable(&JobKey::new(&self.id)).ok().flatten();
-                    let job = cached.as_ref().map_or(job, |cached| &cached.value);
-                    if is_due(&view, node, job)
-                        && self.read_drain().await.is_some_and(|view| is_due(&view, node, job))
-                    {
-                        return;
-                    }
+        match &application {
+            Some(id) if leaves_with_application(owner, &view, id, job).await => return,
+            Some(_) => {}
+            None => {
+                // A deployment may have adopted the job since it started.
+                let cached = view.readable(&JobKey::new(&owner.id)).ok().flatten();
+                let job = cached.as_ref().map_or(job, |cached| &cached.value);
+                if is_due(&view, node, job)
+                    && read_drain(owner).await.is_some_and(|view| is_due(&view, node, job))
+                {
+                    return;
                 }
             }
-            sleep(RECHECK).await;
         }
+        sleep(RECHECK).await;
     }
+}
 
-    /// Reads this node's drain request. Returns `None` during an outage of the store, in which a job must stay because no
-    /// other node could start it.
-    async fn read_drain(&self) -> Option<View> {
-        let key = NodeDrainKey::new(&self.host.options.name);
-        View::load(&*self.host.kv, Scope::default().and_key(&key)).await.ok()
-    }
+/// Reads this node's drain request. Returns `None` during an outage of the store, in which a job must stay because no
+/// other node could start it.
+async fn read_drain(owner: &Owner) -> Option<View> {
+    let key = NodeDrainKey::new(&owner.host.options.name);
+    View::load(&*owner.host.kv, Scope::default().and_key(&key)).await.ok()
+}
 
-    /// Returns true, after a checkpoint, if this process of the application `id` must leave now.
-    async fn leaves_with_application(&self, view: &View, id: &JobId, own: &Job) -> bool {
-        let closed = view.keys::<NodeDrainKey>().unwrap_or_default();
-        let cordoned = closed.iter().filter(|key| is_cordoned(view, &key.node) == Ok(true)).count();
-        if cordoned == closed.len() {
-            return false;
-        }
-        let key = JobKey::new(id);
-        let Ok(records) = View::load(&*self.host.kv, Scope::default().and_key(&key)).await else {
-            return false;
-        };
-        let node = &self.host.options.name;
-        let Some(application) = records.readable(&key).ok().flatten().map(|it| it.value) else {
-            return is_due(view, node, own);
-        };
-        let is_leaving = is_due(view, node, &application)
-            || self.nodes_of(id, &application).await.iter().any(|node| is_due(view, node, &application));
-        if !is_leaving || (application.membership().is_some() && needs_savepoint(&application)) {
-            return false;
-        }
-        // The processes on cordoned nodes must see this one before it is gone.
-        let notice = sleep(if cordoned > 0 { RECHECK * 2 } else { Duration::ZERO });
-        tokio::join!(notice, Box::pin(self.checkpoint_before_move(id, &application, own)));
-        // The drain may have been cancelled meanwhile.
-        self.read_drain().await.is_some_and(|view| is_draining(&view, node) != Ok(false))
+/// Returns true, after a checkpoint, if this process of the application `id` must leave now.
+async fn leaves_with_application(owner: &Owner, view: &View, id: &JobId, own: &Job) -> bool {
+    let closed = view.keys::<NodeDrainKey>().unwrap_or_default();
+    let cordoned = closed.iter().filter(|key| is_cordoned(view, &key.node) == Ok(true)).count();
+    if cordoned == closed.len() {
+        return false;
     }
+    let key = JobKey::new(id);
+    let Ok(records) = View::load(&*owner.host.kv, Scope::default().and_key(&key)).await else {
+        return false;
+    };
+    let node = &owner.host.options.name;
+    let Some(application) = records.readable(&key).ok().flatten().map(|it| it.value) else {
+        return is_due(view, node, own);
+    };
+    let is_leaving = is_due(view, node, &application)
+        || nodes_of(owner, id, &application).await.iter().any(|node| is_due(view, node, &application));
+    if !is_leaving || (application.membership().is_some() && needs_savepoint(&application)) {
+        return false;
+    }
+    // The processes on cordoned nodes must see this one before it is gone.
+    let notice = sleep(if cordoned > 0 { RECHECK * 2 } else { Duration::ZERO });
+    tokio::join!(notice, Box::pin(checkpoint_before_move(owner, id, &application, own)));
+    // The drain may have been cancelled meanwhile.
+    read_drain(owner).await.is_some_and(|view| is_draining(&view, node) != Ok(false))
+}
 
-    /// Returns the nodes that run the processes of an application, as far as the store can tell.
-    async fn nodes_of(&self, id: &JobId, application: &Job) -> Vec<String> {
-        let owner = JobOwnerKey::new(id);
-        let scope = TaskManagerRow::scope(id, application).and_key(&owner);
-        let Ok(view) = View::load(&*self.host.kv, scope).await else { return Vec::new() };
-        let task_managers =
-            TaskManagerRow::all(&view, id, application).into_iter().filter_map(|row| row.node);
-        task_managers.chain(view.readable(&owner).ok().flatten().map(|owner| owner.value.node)).collect()
-    }
+/// Returns the nodes that run the processes of an application, as far as the store can tell.
+async fn nodes_of(owner: &Owner, id: &JobId, application: &Job) -> Vec<String> {
+    let owner_key = JobOwnerKey::new(id);
+    let scope = TaskManagerRow::scope(id, application).and_key(&owner_key);
+    let Ok(view) = View::load(&*owner.host.kv, scope).await else { return Vec::new() };
+    let task_managers = TaskManagerRow::all(&view, id, application).into_iter().filter_map(|row| row.node);
+    task_managers.chain(view.readable(&owner_key).ok().flatten().map(|found| found.value.node)).collect()
+}
 
-    /// True if one of the processes of this JobMaster's application waits on a draining node.
-    pub(crate) async fn must_stop_for_drain(&self, job: &Job) -> bool {
-        let view = self.host.views.borrow().clone();
-        let closed = view.keys::<NodeDrainKey>().unwrap_or_default();
-        let is_any_due = || closed.iter().any(|key| is_due(&view, &key.node, job));
-        if !job.is_application() || job.forbids(Restart::Move).is_none() || !is_any_due() {
-            return false;
-        }
-        let Ok(job) = self.read().await else { return false };
-        needs_savepoint(&job)
-            && self.nodes_of(&self.id, &job).await.iter().any(|node| is_due(&view, node, &job))
+/// True if one of the processes of this JobMaster's application waits on a draining node.
+pub(crate) async fn must_stop_for_drain(owner: &Owner, job: &Job) -> bool {
+    let view = owner.host.views.borrow().clone();
+    let closed = view.keys::<NodeDrainKey>().unwrap_or_default();
+    let is_any_due = || closed.iter().any(|key| is_due(&view, &key.node, job));
+    if !job.is_application() || job.forbids(Restart::Move).is_none() || !is_any_due() {
+        return false;
     }
+    let Ok(job) = owner.read().await else { return false };
+    needs_savepoint(&job)
+        && nodes_of(owner, &owner.id, &job).await.iter().any(|node| is_due(&view, node, &job))
 }
 
 fn is_due(view: &View, node: &str, job: &Job) -> bool {

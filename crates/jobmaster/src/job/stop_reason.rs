@@ -4,15 +4,14 @@ use std::time::Duration;
 
 use meta_types::Revision;
 use records::jobs::time_limit_exit;
-use records::keys::{JobCancelKey, JobKey, JobOwnerKey, UnitKey};
+use records::keys::{JobCancelKey, JobOwnerKey, UnitKey};
 use records::nodes::leaves_at;
 use records::record::{Exit, Job, JobState, PackageRef, UnitState};
 use records::{Class, JobId, Rejection, View};
-use retry_policy::Policy;
-use tokio::time::sleep;
 
 use crate::engine::failure;
-use crate::job::master::JobMaster;
+use crate::job::drain::until_drained;
+use crate::job::owner::Owner;
 use crate::state::kept::out_of_time;
 
 /// Why a JobMaster stops supervising its job.
@@ -122,74 +121,27 @@ fn drained(node: &str) -> StopReason {
     StopReason::Released(format!("node {node} is being drained"))
 }
 
-impl JobMaster {
-    /// Reads the job's record from the store and checks the epoch. The watch cache may be stale, and a job that has
-    /// ended or moved must not start again. Waits for an unreadable record to be repaired, because no other process can
-    /// claim or end the job meanwhile.
-    pub(crate) async fn read(&self) -> Result<Job, StopReason> {
-        let mut is_logged = false;
-        let mut backoff = Policy::BACKGROUND.start();
-        loop {
-            match self.read_once().await {
-                Ok(Ok(job)) => return Ok(job),
-                Ok(Err(rejection)) if !std::mem::replace(&mut is_logged, true) => {
-                    tracing::error!(%rejection, "the job's record is unreadable; waiting for it to be repaired");
-                }
-                Ok(Err(_)) => {}
-                Err(halt) => return Err(halt),
-            }
-            tokio::select! {
-                () = self.session.lost.cancelled() => return Err(StopReason::Fenced("registration lost".into())),
-                () = self.stop.cancelled() => return Err(StopReason::Fenced("the job's record is unreadable".into())),
-                () = sleep(backoff.next_delay()) => {}
-            }
+/// Waits until the job must stop running on this node, and returns the reason.
+pub(crate) async fn until_stop_reason(owner: &Owner, job: &Job, main_started: bool) -> StopReason {
+    let mut views = owner.host.views.clone();
+    let lost = &owner.session.lost;
+    let mut must_leave = Box::pin(until_drained(owner, job));
+    loop {
+        let view = views.borrow_and_update().clone();
+        if let Some(halt) = reason_in(&view, &owner.id, owner.epoch, job, main_started) {
+            return halt;
         }
-    }
-
-    /// The inner error means that the record is unreadable.
-    async fn read_once(&self) -> Result<Result<Job, Rejection>, StopReason> {
-        let mut backoff = Policy::UNAVAILABLE.start();
-        let view = loop {
-            match View::load(&*self.host.kv, self.scope()).await {
-                Ok(view) => break view,
-                Err(_) if self.session.lost.is_cancelled() => {
-                    return Err(StopReason::Fenced("registration lost".into()));
-                }
-                Err(_) => sleep(backoff.next_delay()).await,
+        tokio::select! {
+            biased;
+            // First, because losing the lease also cancels `stop`, and must not be mistaken for a graceful stop.
+            () = lost.cancelled() => return StopReason::Fenced("this node lost its registration".into()),
+            () = out_of_time(job.deadline_ms()) => return StopReason::failed(time_limit_exit(job), false),
+            () = owner.stop.cancelled() => {
+                return StopReason::Released(format!("node {} is stopping", owner.host.options.name));
             }
-        };
-        if view.created_at(&JobOwnerKey::new(&self.id))? != Some(self.epoch) {
-            return Err(StopReason::Fenced(format!("epoch {} is over", self.epoch)));
-        }
-        match view.get(&JobKey::new(&self.id)) {
-            Ok(Some(job)) => Ok(Ok(job.value)),
-            Ok(None) => Err(StopReason::Fenced("the job's record was deleted".into())),
-            Err(rejection) => Ok(Err(rejection)),
-        }
-    }
-
-    /// Waits until the job must stop running on this node, and returns the reason.
-    pub(crate) async fn until_stop_reason(&self, job: &Job, main_started: bool) -> StopReason {
-        let mut views = self.host.views.clone();
-        let lost = &self.session.lost;
-        let mut must_leave = Box::pin(self.until_drained(job));
-        loop {
-            let view = views.borrow_and_update().clone();
-            if let Some(halt) = reason_in(&view, &self.id, self.epoch, job, main_started) {
-                return halt;
-            }
-            tokio::select! {
-                biased;
-                // First, because losing the lease also cancels `stop`, and must not be mistaken for a graceful stop.
-                () = lost.cancelled() => return StopReason::Fenced("this node lost its registration".into()),
-                () = out_of_time(job.deadline_ms()) => return StopReason::failed(time_limit_exit(job), false),
-                () = self.stop.cancelled() => {
-                    return StopReason::Released(format!("node {} is stopping", self.host.options.name));
-                }
-                () = &mut must_leave, if main_started && job.spec.may_move() => return drained(&self.host.options.name),
-                changed = views.changed() => if changed.is_err() {
-                    return StopReason::Released(format!("node {} is stopping", self.host.options.name));
-                }
+            () = &mut must_leave, if main_started && job.spec.may_move() => return drained(&owner.host.options.name),
+            changed = views.changed() => if changed.is_err() {
+                return StopReason::Released(format!("node {} is stopping", owner.host.options.name));
             }
         }
     }

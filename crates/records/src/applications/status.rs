@@ -2,10 +2,9 @@
 
 use serde::Serialize;
 
-use crate::history::error_line;
 use crate::keys::JobKey;
 use crate::names::JobId;
-use crate::record::{Exit, Job, JobState};
+use crate::record::{Exit, Job, JobState, error_line};
 use crate::view::{Scope, View};
 
 /// Fits the numbers in Flink's explanation of too little memory.

@@ -4,17 +4,16 @@ use meta_client::{Stored, TypedKey as _};
 use meta_types::Revision;
 
 use crate::jobs::task_manager::{TASK_MANAGERS_PER_TRANSACTION, new_task_manager};
-use crate::jobs::update;
+use crate::jobs::{store_cancel_request, update};
 use crate::keys::{
-    FlinkApplicationKey, FlinkLeaderKey, FlinkTokenKey, JobCancelKey, JobKey, JobStartKey, SecretGrantKey,
-    SecretKey,
+    FlinkApplicationKey, FlinkLeaderKey, FlinkTokenKey, JobKey, JobStartKey, SecretGrantKey, SecretKey,
 };
 use crate::kinds;
 use crate::names::JobId;
 use crate::plan::{Plan, Steps};
 use crate::record::{
-    Application, CancelIntent, Encrypted, FlinkApplication, Hold, IndexEntry, Job, JobStart, JobState,
-    Secret, SecretGrant, TaskManager,
+    Application, Encrypted, FlinkApplication, Hold, IndexEntry, Job, JobStart, JobState, Secret, SecretGrant,
+    TaskManager,
 };
 use crate::refusal::Rejection;
 use crate::view::{Scope, View};
@@ -156,14 +155,8 @@ fn abandon(
     failed: &Job,
     now_ms: u64,
 ) -> Result<Plan<()>, Rejection> {
-    let key = JobCancelKey::new(id);
-    if view.created_at(&key)?.is_some() {
-        return Ok(Plan::already(()));
-    }
     let reason = format!("{} failed: {}", failed.spec.name, failed.exit.clone().unwrap_or_default().text);
-    let intent = CancelIntent { reason, at_ms: now_ms, force: false, extra: Default::default() };
-    let steps = Steps::new().unchanged(&JobKey::new(id), found).absent(&key);
-    Ok(steps.put(&key, &intent).wake_node(id, found).answer(()))
+    Ok(store_cancel_request(view, id, found, reason, now_ms)?.answer(()))
 }
 
 /// Records what the owner of an application's job has observed. Scope: the job ([`Scope::and_job`]).

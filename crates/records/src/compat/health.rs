@@ -18,3 +18,6 @@ impl Observed {
         self.flink_errors.extend(rows.iter().filter(has_failed).filter_map(error));
     }
 }
+
+#[deprecated(note = "renamed to `ClusterHealth` and `ClusterVerdict`")]
+pub use crate::health::{ClusterHealth as Health, ClusterVerdict as Verdict};

@@ -3,7 +3,7 @@
 #![allow(deprecated, missing_docs)]
 
 pub(crate) mod deployments;
-mod health;
+pub(crate) mod health;
 pub(crate) mod jobs;
 pub(crate) mod packages;
 pub(crate) mod runs;
@@ -22,3 +22,6 @@ pub use crate::packages::Availability as Standing;
 
 #[deprecated(note = "renamed to `NodeSelector`")]
 pub use crate::packages::NodeSelector as Wanted;
+
+#[deprecated(note = "renamed to `GenerationVerdict`")]
+pub use crate::record::GenerationVerdict as Verdict;

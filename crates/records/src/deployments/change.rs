@@ -8,13 +8,14 @@ use utoipa::ToSchema;
 
 use super::difference::policy_fields;
 use super::grants::NextState;
-use super::validate::{check_name, check_run, lacks_checkpoints};
+use super::validate::{check_name, check_run, lacks_checkpoints, not_adoptable};
 use crate::jobs::{check_path, check_request_id};
 use crate::keys::{DeploymentKey, JobKey, PinKey};
 use crate::ownership::{Actor, Owned as _};
 use crate::plan::{Plan, Steps};
 use crate::record::{
-    Deployment, DeploymentPolicy, Generation, Goal, Pin, RunTemplate, SavedState, StartFrom, Verdict,
+    Deployment, DeploymentPolicy, Generation, GenerationVerdict, Goal, Pin, RunTemplate, SavedState,
+    StartFrom,
 };
 use crate::refusal::Rejection;
 use crate::runs::template::{Difference, between, run_fields};
@@ -357,7 +358,7 @@ fn apply(
 fn repeat(view: &View, record: &mut Deployment, request: &ChangeRequest) -> Result<(), Rejection> {
     let (name, desired) = (&request.name, record.generation(record.desired));
     let is_other = |it: &&Generation| {
-        it.verdict == Verdict::Healthy
+        it.verdict == GenerationVerdict::Healthy
             && desired.is_none_or(|desired| run_fields(&desired.run) != run_fields(&it.run))
     };
     let source = match request.change {
@@ -421,7 +422,7 @@ fn add(
         cause,
         request,
         created_at_ms,
-        verdict: Verdict::Pending,
+        verdict: GenerationVerdict::Pending,
         job: None,
         flink_line: None,
         extra: Default::default(),
@@ -452,7 +453,7 @@ fn check_start(
         StartFrom::Adopt(id) => {
             let busy = record.job().map(|own| format!("the deployment has job {own}: suspend it first"));
             let job = view.get(&JobKey::new(id))?;
-            let unfit = job.as_ref().and_then(|job| super::start::not_adoptable(job));
+            let unfit = job.as_ref().and_then(|job| not_adoptable(job));
             // The deployment controls the job, and its later jobs read the job's state.
             let team = job.as_ref().and_then(|job| job.value.team());
             let foreign = team

@@ -11,28 +11,32 @@
 //! ```
 //! The transaction that forgets a job records its state, as `jobs::continuation` derives it. The job's owner is the only
 //! process that talks to Flink, and writes what it sees into the job's record ([`crate::record::Snapshots`]).
-//! An application's next job is admitted earlier, and held back (`early_start`).
+//! An application's next job is admitted earlier, and held back (`decide::early_start`).
+//!
+//! A step has three parts:
+//!
+//! | module | reads | produces |
+//! |---|---|---|
+//! | `observe` | the records of the jobs | the phase, the state and the problems in the deployment's record |
+//! | `decide` | that record, which it cannot change | one outcome of `decision`, with its reason |
+//! | `act` | that outcome | events, and the writes to jobs and runs |
 //!
 //! Delays and timeouts are wall-clock times. A wrong clock changes when a step is taken, never the state that is used.
 
+mod act;
 mod change;
+mod decide;
+mod decision;
 mod difference;
-mod early_start;
-mod end;
+mod draft;
 mod grants;
-mod health;
 mod ids;
-mod interruptions;
-mod problems;
-mod readiness;
+mod observe;
 mod reconcile;
-mod rescale;
 mod restore;
-mod savepoints;
 mod scaling;
-mod start;
+mod situation;
 mod status;
-mod stop;
 mod validate;
 
 pub use change::{Change, ChangeRequest, Changed, change, change_scope, preview};
@@ -43,7 +47,7 @@ pub use difference::policy_fields;
 pub use grants::NextState;
 pub use reconcile::{Stepped, reconcile_scope, step};
 pub use restore::mark_restored;
-pub use status::{Health, Status};
+pub use status::{DeploymentHealth, Status};
 pub use validate::{MAX_DEPLOYMENTS, check_name};
 
 #[doc(hidden)]

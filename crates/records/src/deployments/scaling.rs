@@ -1,24 +1,15 @@
-//! Connects a deployment with the rescales of its jobs ([`crate::scaling`]): it passes on the settings, grants
-//! TaskManagers, and carries the scaled parallelism from one job to the next.
+//! Connects a deployment with the rescales of its jobs ([`crate::scaling`]): it checks the settings, and
+//! carries the scaled parallelism from one job to the next.
 
 use std::time::Duration;
 
-use meta_client::Stored;
-
-use super::reconcile::Step;
-use crate::applications::MAX_TASK_MANAGERS;
-use crate::jobs::task_manager_capacity;
-use crate::plan::Steps;
 use crate::record::{
-    Autoscale, AutoscaleMode, CurrentJob, Deployment, DeploymentPolicy, Generation, Goal, Job, JobScaling,
-    JobSpec, RunTemplate, ScalingStatus, display_wait_reason, keep_last,
+    Autoscale, AutoscaleMode, CurrentJob, Deployment, DeploymentPolicy, Generation, JobScaling, JobSpec,
+    RunTemplate, ScalingStatus, keep_last,
 };
 use crate::refusal::Rejection;
 use crate::runs::template::run_fields;
 
-const DECISIONS_IN_DEPLOYMENT: usize = 10;
-/// The interval at which the free capacity is checked again for a job that has too little.
-const RECHECK_MS: u64 = 10_000;
 /// Flink's limit on the parallelism.
 const MAX_PARALLELISM: u32 = 32_768;
 
@@ -96,6 +87,25 @@ impl Deployment {
         &self.scaling.status
     }
 
+    /// True if the job has the adaptive scheduler and no scaled operator, and the desired generation differs only in its parallelism.
+    pub(super) fn is_rescale(&self, current: &CurrentJob) -> bool {
+        let (Some(running), Some(desired)) =
+            (self.generation(current.generation), self.generation(self.desired))
+        else {
+            return false;
+        };
+        let rest = |generation: &Generation| {
+            let mut fields = run_fields(&generation.run);
+            fields.remove("run.parallelism");
+            (generation.user.clone(), fields)
+        };
+        running.run.options.is_application()
+            && running.run.spec.has_adaptive_scheduler()
+            && self.scaling().parallelism.is_empty()
+            && running.run.spec.parallelism != desired.run.spec.parallelism
+            && rest(running) == rest(desired)
+    }
+
     /// True if applying this ends the scaled parallelism: it removes the autoscaler, or states another parallelism that
     /// no autoscaler overrides.
     pub(super) fn resets_scaling(
@@ -135,73 +145,5 @@ impl Deployment {
         (status.is_rescaling, status.advice) = (false, None);
         keep_last(&mut status.decisions, 1);
         JobScaling { policy: self.policy.autoscale.clone(), status, ..JobScaling::default() }
-    }
-}
-
-impl Step<'_> {
-    /// Copies the rescales of the job, and notes what is new.
-    pub(super) fn observe_scaling(&mut self, current: &CurrentJob, job: &Job) {
-        let (mut status, known) = (job.scaling().status, self.record.scaling.status.clone());
-        let mut decisions = std::mem::replace(&mut status.decisions, known.decisions.clone());
-        decisions.retain(|decision| decision.number > known.last_number());
-        // A job that fails before it is healthy leaves the parallelism of the one before it.
-        if decisions.is_empty()
-            && !current.phase.is_healthy()
-            && self.record.scaling.generation != current.generation
-        {
-            return;
-        }
-        for decision in &decisions {
-            self.record.note(self.tick.now_ms, decision.is_partial, &format!("rescale: {}", decision.reason));
-        }
-        match status.advice.as_ref().filter(|_| status.advice != known.advice) {
-            Some(advice) if advice.is_limit => self.warn(&format!("autoscaler: {}", advice.text)),
-            Some(advice) => self.info(&format!("the autoscaler recommends: {}", advice.text)),
-            None => {}
-        }
-        status.decisions.extend(decisions);
-        keep_last(&mut status.decisions, DECISIONS_IN_DEPLOYMENT);
-        if job.state.is_terminal() {
-            (status.is_rescaling, status.advice) = (false, None);
-        }
-        if status != known {
-            (self.record.scaling.status, self.record.scaling.generation) = (status, current.generation);
-        } else if self.record.scaling.generation < self.record.scaling.reset_by {
-            self.record.scaling.generation = current.generation;
-        }
-    }
-
-    /// Returns the write that gives the job the deployment's settings, and the slots that its owner has asked for.
-    pub(super) fn steer_scaling(
-        &mut self,
-        current: &CurrentJob,
-        job: &Stored<Job>,
-    ) -> Result<Option<Steps>, Rejection> {
-        let (mut record, mut scaling) = (job.value.clone(), job.scaling());
-        let stays = self.record.goal == Goal::Run && self.record.desired == current.generation;
-        scaling.policy = self.record.policy.autoscale.clone().filter(|_| stays && self.record.is_on_flink());
-        let lacking =
-            job.application().filter(|it| it.slots_for(job.spec.parallelism) < scaling.requested_slots);
-        if let (Some(mut application), Some(live), true) = (lacking, self.live, stays) {
-            let (each, standby) = (application.task_manager.slots.max(1), u64::from(application.standby));
-            let wanted = u64::from(scaling.requested_slots).div_ceil(each) + standby;
-            let allowed = wanted.min(MAX_TASK_MANAGERS as u64);
-            let (count, reason) =
-                task_manager_capacity(live, (&current.job, job), allowed, self.tick.now_ms)?;
-            let granted = (count.saturating_sub(standby) * each).min(scaling.requested_slots.into()) as u32;
-            let limit = || format!("an application has at most {MAX_TASK_MANAGERS} TaskManagers");
-            let reason =
-                reason.as_deref().map(display_wait_reason).or_else(|| (allowed < wanted).then(limit));
-            let has_grown = granted > application.slots_for(job.spec.parallelism);
-            // The free capacity in a reason changes all the time.
-            if has_grown || scaling.shortage.is_none() {
-                scaling.shortage = reason;
-            }
-            application.slots = if has_grown { granted } else { application.slots };
-            record.set_application(Some(application));
-            self.has_reached(self.tick.now_ms + RECHECK_MS);
-        }
-        record.set_scaling(scaling);
-        Ok((record != job.value).then(|| self.rewrite(current, job, &record)))
     }
 }

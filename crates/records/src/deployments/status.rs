@@ -5,8 +5,8 @@ use utoipa::ToSchema;
 
 use crate::jobs::NEWEST_STATE;
 use crate::record::{
-    Activity, Deployment, Generation, Goal, Job, JobState, Problem, SavedState, StartFrom, UpgradeMode,
-    Verdict,
+    Activity, Deployment, Generation, GenerationVerdict, Goal, Job, JobState, Problem, SavedState, StartFrom,
+    UpgradeMode,
 };
 
 /// What a deployment is doing.
@@ -72,9 +72,8 @@ impl Status {
 /// Whether a deployment makes progress.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
-#[schema(as = DeploymentHealth)]
 #[non_exhaustive]
-pub enum Health {
+pub enum DeploymentHealth {
     /// Its job runs, and has no problem.
     Healthy,
     /// It has at least one problem.
@@ -85,7 +84,7 @@ pub enum Health {
     Inactive,
 }
 
-impl Health {
+impl DeploymentHealth {
     /// Returns the name that JSON uses.
     pub fn as_str(self) -> &'static str {
         match self {
@@ -99,19 +98,19 @@ impl Health {
 
 impl Deployment {
     /// Returns whether the deployment makes progress.
-    pub fn health(&self) -> Health {
+    pub fn health(&self) -> DeploymentHealth {
         let is_running = self.current.as_ref().is_some_and(|current| current.activity == Activity::Running);
         match self.status() {
-            Status::Suspended | Status::Finished => Health::Inactive,
-            _ if !self.health.problems.is_empty() => Health::Unhealthy,
-            Status::Running if is_running => Health::Healthy,
-            _ => Health::Pending,
+            Status::Suspended | Status::Finished => DeploymentHealth::Inactive,
+            _ if !self.health.problems.is_empty() => DeploymentHealth::Unhealthy,
+            Status::Running if is_running => DeploymentHealth::Healthy,
+            _ => DeploymentHealth::Pending,
         }
     }
 
     /// Returns why the deployment is unhealthy, with the likeliest root cause first.
     pub fn problems(&self) -> &[Problem] {
-        if self.health() == Health::Unhealthy { &self.health.problems } else { &[] }
+        if self.health() == DeploymentHealth::Unhealthy { &self.health.problems } else { &[] }
     }
 
     /// Returns how often its job was started again without a request. Restarts inside Flink do not count.
@@ -131,12 +130,14 @@ impl Deployment {
             _ if self.goal == Goal::Suspend => Status::Suspended,
             None if self.finished == Some(self.desired) => Status::Finished,
             None if self.missing_state("").is_some() => Status::Blocked,
-            Some(own) if own.activity == Activity::Restarting && verdict != Some(&Verdict::Pending) => {
+            Some(own)
+                if own.activity == Activity::Restarting && verdict != Some(&GenerationVerdict::Pending) =>
+            {
                 Status::Restarting
             }
             Some(own) if own.phase.is_confirming() => Status::Starting,
             Some(own) if own.phase.is_healthy() => Status::Running,
-            _ if verdict == Some(&Verdict::Pending) && self.stable.is_some() => Status::Upgrading,
+            _ if verdict == Some(&GenerationVerdict::Pending) && self.stable.is_some() => Status::Upgrading,
             _ if has_fallen_back && self.failures == 0 => Status::RollingBack,
             _ if self.failure.is_some() => Status::Restarting,
             _ => Status::Starting,
@@ -174,6 +175,18 @@ impl Deployment {
         self.waits_for(name).or_else(|| cause.map(Into::into))
     }
 
+    /// Returns the state that the next job starts from, unless the current one leaves another.
+    pub(super) fn next_state(&self) -> SavedState {
+        match &self.start {
+            Some((_, StartFrom::Savepoint(path))) => SavedState::At(path.clone()),
+            Some((_, StartFrom::Adopt(job))) => {
+                SavedState::Missing(format!("the adopted job {job} has left no checkpoint or savepoint"))
+            }
+            None if self.is_stateful() => self.state.clone(),
+            None | Some((_, StartFrom::Empty)) => SavedState::Empty,
+        }
+    }
+
     /// Returns the advice for a deployment that has no job and no state to start one from.
     pub(super) fn missing_state(&self, name: &str) -> Option<String> {
         let SavedState::Missing(reason) = self.next_state() else { return None };
@@ -206,14 +219,20 @@ impl Deployment {
     /// Returns `pending`, `healthy`, `failed`, or `superseded` for a generation that was replaced before it had a verdict.
     pub fn verdict_of(&self, generation: &Generation) -> &'static str {
         match generation.verdict {
-            Verdict::Healthy => "healthy",
+            GenerationVerdict::Healthy => "healthy",
             // Until its job has ended, a checkpoint may turn up that makes it healthy.
-            Verdict::Failed(_) if self.desired < generation.number && self.is_current(generation) => {
+            GenerationVerdict::Failed(_)
+                if self.desired < generation.number && self.is_current(generation) =>
+            {
                 "pending"
             }
-            Verdict::Failed(_) => "failed",
-            Verdict::Pending if generation.number == self.desired || self.is_current(generation) => "pending",
-            Verdict::Pending => "superseded",
+            GenerationVerdict::Failed(_) => "failed",
+            GenerationVerdict::Pending
+                if generation.number == self.desired || self.is_current(generation) =>
+            {
+                "pending"
+            }
+            GenerationVerdict::Pending => "superseded",
         }
     }
 

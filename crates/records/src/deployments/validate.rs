@@ -2,11 +2,11 @@
 
 use std::time::Duration;
 
-use super::health::WITHOUT_CHECKPOINTS;
 use crate::jobs::{NO_CHANGELOG, check_path};
 use crate::keys::JobKey;
 use crate::record::{
-    Autoscale, Deployment, DeploymentPolicy, RestoreMode, RunOptions, RunTemplate, TimeLimit, UpgradeMode,
+    Autoscale, Deployment, DeploymentPolicy, Job, RestoreMode, RunOptions, RunTemplate, TimeLimit,
+    UpgradeMode,
 };
 use crate::refusal::Rejection;
 use crate::runs::check_template_name;
@@ -27,6 +27,10 @@ const RESERVED_KEYS: [&str; 4] = [
 const CHANGELOG_KEYS: [&str; 2] = ["state.changelog.enabled", "state.backend.changelog.enabled"];
 const INTERVAL_KEY: &str = "execution.checkpointing.interval";
 
+/// What a stateful deployment risks without checkpoints.
+pub(super) const WITHOUT_CHECKPOINTS: &str = "the death of a process loses all state since the last savepoint, and \
+     blocks a deployment that has none: set execution.checkpointing.interval, or upgrade-mode to stateless";
+
 /// Validates a deployment's name.
 pub fn check_name(name: &str) -> Result<(), Rejection> {
     check_template_name("deployment", name)
@@ -35,14 +39,31 @@ pub fn check_name(name: &str) -> Result<(), Rejection> {
 impl DeploymentPolicy {
     /// Checks the limits of the settings.
     pub fn check(&self) -> Result<(), Rejection> {
+        // No `..`, so that a new setting does not compile until its limits are considered.
+        let Self {
+            upgrade_mode: _,
+            health_timeout,
+            healthy_after,
+            savepoint_interval,
+            savepoint_keep,
+            savepoint_dir,
+            savepoint_format: _,
+            restore_timeout,
+            stall_timeout,
+            restart_after_stall,
+            prune_state_after,
+            start_early: _,
+            autoscale,
+            extra: _,
+        } = self;
         let times = [
-            ("health-timeout", Some(self.health_timeout)),
-            ("healthy-after", Some(self.healthy_after)),
-            ("savepoint-interval", self.savepoint_interval),
-            ("restore-timeout", self.restore_timeout),
-            ("prune-state-after", self.prune_state_after),
-            ("stall-timeout", self.stall_timeout),
-            ("restart-after-stall", self.restart_after_stall),
+            ("health-timeout", Some(*health_timeout)),
+            ("healthy-after", Some(*healthy_after)),
+            ("savepoint-interval", *savepoint_interval),
+            ("restore-timeout", *restore_timeout),
+            ("prune-state-after", *prune_state_after),
+            ("stall-timeout", *stall_timeout),
+            ("restart-after-stall", *restart_after_stall),
         ];
         let range = TimeLimit::from(Duration::from_secs(1))..=Duration::from_secs(365 * 86_400).into();
         if let Some((name, Some(time))) =
@@ -50,13 +71,13 @@ impl DeploymentPolicy {
         {
             return Err(Rejection::bad_request(format!("{name}: expected 1s to 365d, found {time}")));
         }
-        if let Some(keep) = self.savepoint_keep.filter(|keep| !(1..=MAX_KEEP).contains(keep)) {
+        if let Some(keep) = savepoint_keep.filter(|keep| !(1..=MAX_KEEP).contains(keep)) {
             return Err(Rejection::bad_request(format!(
                 "savepoint-keep: expected 1 to {MAX_KEEP}, found {keep}"
             )));
         }
-        self.autoscale.iter().try_for_each(Autoscale::check)?;
-        self.savepoint_dir.iter().try_for_each(|dir| check_path("savepoint-dir", dir))
+        autoscale.iter().try_for_each(Autoscale::check)?;
+        savepoint_dir.iter().try_for_each(|dir| check_path("savepoint-dir", dir))
     }
 }
 
@@ -127,4 +148,13 @@ pub(super) fn lacks_checkpoints(
             "the run does not enable checkpoints. Unless its program or its Flink does, {WITHOUT_CHECKPOINTS}"
         )),
     }
+}
+
+/// Returns why a deployment cannot take over the job of a run.
+pub(super) fn not_adoptable(job: &Job) -> Option<String> {
+    if let Some(member) = job.membership() {
+        return Some(format!("it belongs to deployment {}", member.deployment));
+    }
+    let is_tracked = job.snapshots().interval_ms.is_some() && !job.state.is_terminal();
+    (!is_tracked).then(|| "it is not running on Flink, or its node is of an earlier release".to_owned())
 }

@@ -11,6 +11,8 @@ use serde::Serialize;
 
 pub use self::observed::{Alarm, EVICTIONS, FLINK_PROBE, Observed, Replica, WITNESS_PROBE};
 pub use self::quorum::Quorum;
+#[doc(hidden)]
+pub use crate::compat::health::{Health, Verdict};
 use crate::keys::{FrozenKey, NodeSeenKey};
 use crate::refusal::Rejection;
 use crate::view::{Scope, View};
@@ -22,7 +24,7 @@ pub const MAX_REASONS_PER_KIND: usize = 10;
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Serialize)]
 #[serde(into = "&'static str")]
 #[non_exhaustive]
-pub enum Verdict {
+pub enum ClusterVerdict {
     /// Nothing needs attention.
     Healthy,
     /// The store serves requests, but something needs attention.
@@ -33,7 +35,7 @@ pub enum Verdict {
     Unavailable,
 }
 
-impl Verdict {
+impl ClusterVerdict {
     /// Returns `healthy`, `degraded`, `no quorum` or `unavailable`.
     pub fn as_str(self) -> &'static str {
         match self {
@@ -45,8 +47,8 @@ impl Verdict {
     }
 }
 
-impl From<Verdict> for &'static str {
-    fn from(verdict: Verdict) -> Self {
+impl From<ClusterVerdict> for &'static str {
+    fn from(verdict: ClusterVerdict) -> Self {
         verdict.as_str()
     }
 }
@@ -97,9 +99,9 @@ pub struct Reason {
 /// A verdict and its reasons, those of the store first.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize)]
 #[non_exhaustive]
-pub struct Health {
+pub struct ClusterHealth {
     /// The verdict.
-    pub verdict: Verdict,
+    pub verdict: ClusterVerdict,
     /// Empty exactly if the verdict is healthy.
     pub reasons: Vec<Reason>,
 }
@@ -110,7 +112,7 @@ pub fn scope() -> Scope {
 }
 
 /// Judges a cluster. `view` is the result of a linearizable read of [`scope`], or `None` if the store did not serve it.
-pub fn assess(observed: &Observed, view: Option<&View>) -> Result<Health, Rejection> {
+pub fn assess(observed: &Observed, view: Option<&View>) -> Result<ClusterHealth, Rejection> {
     let quorum = Quorum::of(&observed.replicas, view.is_some());
     let mut reasons = reasons::of_store(observed, quorum);
     if let Some(view) = view {
@@ -120,8 +122,8 @@ pub fn assess(observed: &Observed, view: Option<&View>) -> Result<Health, Reject
         reasons.extend(reasons::of_flink(observed, view)?);
     }
     let verdict = match quorum.verdict() {
-        Verdict::Healthy if !reasons.is_empty() => Verdict::Degraded,
+        ClusterVerdict::Healthy if !reasons.is_empty() => ClusterVerdict::Degraded,
         verdict => verdict,
     };
-    Ok(Health { verdict, reasons })
+    Ok(ClusterHealth { verdict, reasons })
 }

@@ -2,7 +2,7 @@
 
 use std::fmt;
 
-use super::{Replica, Verdict};
+use super::{ClusterVerdict, Replica};
 
 /// The health of the store's voting members.
 #[derive(Debug, Clone, Copy)]
@@ -26,12 +26,12 @@ impl Quorum {
     }
 
     /// Returns the verdict on the voting members alone.
-    pub fn verdict(self) -> Verdict {
+    pub fn verdict(self) -> ClusterVerdict {
         match self.serves {
-            true if self.all_respond() => Verdict::Healthy,
-            true => Verdict::Degraded,
-            false if self.up < self.required() => Verdict::NoQuorum,
-            false => Verdict::Unavailable,
+            true if self.all_respond() => ClusterVerdict::Healthy,
+            true => ClusterVerdict::Degraded,
+            false if self.up < self.required() => ClusterVerdict::NoQuorum,
+            false => ClusterVerdict::Unavailable,
         }
     }
 
@@ -42,7 +42,7 @@ impl Quorum {
 
     /// True if the store serves reads and every voter responds.
     pub fn is_healthy(self) -> bool {
-        self.verdict() == Verdict::Healthy
+        self.verdict() == ClusterVerdict::Healthy
     }
 
     pub(super) fn all_respond(self) -> bool {

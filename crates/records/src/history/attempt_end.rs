@@ -2,7 +2,7 @@
 
 use super::AttemptOutcome;
 use crate::record::jobs::log::AttemptEnd;
-use crate::record::{Attempt, Engine, Exit, Job, JobState, Placed};
+use crate::record::{Attempt, Engine, Exit, Job, JobState, Placed, error_line};
 
 /// The maximum length of a stored reason or cause, in bytes.
 const MAX_TEXT_BYTES: usize = 300;
@@ -81,7 +81,7 @@ pub(super) fn led_to(job: &Job, placed: &Placed, attempt: &Attempt) -> bool {
 /// Summarizes an exit's text. After an exit code it is the end of stderr; otherwise its first line is the message.
 fn key_line(exit: &Exit) -> String {
     let first = || exit.text.lines().find(|line| !line.trim().is_empty()).unwrap_or_default().to_owned();
-    exit.code.and_then(|_| super::error_line(&exit.text)).unwrap_or_else(first)
+    exit.code.and_then(|_| error_line(&exit.text)).unwrap_or_else(first)
 }
 
 /// Replaces control characters with spaces, and cuts the text at [`MAX_TEXT_BYTES`].

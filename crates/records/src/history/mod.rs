@@ -13,7 +13,6 @@ mod attempt_end;
 mod log;
 mod output;
 mod repeats;
-mod stderr;
 mod timeline;
 mod types;
 
@@ -21,7 +20,6 @@ pub(crate) use attempt_end::exit_status;
 pub(crate) use log::{end_of, record, record_ownerless_end};
 pub use output::{output_scope, stored_output, with_output};
 pub use repeats::{RepeatedRequest, record_repeat};
-pub(crate) use stderr::error_line;
 pub use timeline::{scope, timeline};
 pub use types::{AttemptSummary, Event, EventKind, JobFailure, Timeline};
 

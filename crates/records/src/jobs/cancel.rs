@@ -84,6 +84,22 @@ pub(super) fn plan_cancel(
     }
 }
 
+/// Returns the writes that ask for the end of a live job, or none if it has a cancel request.
+pub(crate) fn store_cancel_request(
+    view: &View,
+    id: &JobId,
+    job: &Stored<Job>,
+    reason: String,
+    now_ms: u64,
+) -> Result<Steps, Rejection> {
+    let key = JobCancelKey::new(id);
+    if view.created_at(&key)?.is_some() {
+        return Ok(Steps::new());
+    }
+    let intent = CancelIntent { reason, at_ms: now_ms, force: false, extra: Default::default() };
+    Ok(Steps::new().unchanged(&JobKey::new(id), job).absent(&key).put(&key, &intent).wake_node(id, job))
+}
+
 /// Adds the cancellation of an active job to `steps`.
 pub(crate) fn cancel_live(
     view: &View,

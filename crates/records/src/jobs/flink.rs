@@ -11,11 +11,6 @@ use crate::record::{Engine, Exit, Job, JobState, Problem};
 use crate::refusal::Rejection;
 use crate::view::View;
 
-/// The wait reason of a job whose tasks take long to start.
-pub const RESTORING: &str = "the job's tasks are initializing and restoring their state";
-/// The start of the wait reason of a job that Flink is restarting.
-pub const FLINK_RESTARTS: &str = "Flink is restarting the job";
-
 impl Job {
     /// The job's parallelism, or `None` if Flink's own `parallelism.default` applies.
     pub fn parallelism(&self) -> Option<u32> {

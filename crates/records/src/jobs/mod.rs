@@ -18,6 +18,7 @@
 //! The transaction that ends a job also deletes its pins, its owner key and its cancel request.
 
 mod cancel;
+mod causes;
 mod claim;
 mod continuity;
 mod drive;
@@ -42,14 +43,17 @@ mod tracking;
 mod verify;
 mod wait_reason;
 
-pub(crate) use cancel::cancel_live;
 pub use cancel::{Cancel, CancelResponse, KILLED_BY_ADMIN, request_cancel};
+pub(crate) use cancel::{cancel_live, store_cancel_request};
+pub(crate) use causes::MissingSnapshot;
+#[doc(hidden)]
+pub use causes::{ENGINE_FORGOT, OUTCOME_UNKNOWN, WaitCause};
 pub use claim::{claim, claim_within, claimable, is_claimable, taken};
 #[doc(hidden)]
 pub use continuity::{Continuation, NEWEST_STATE, RECOVERY_REFUSED, Restart, continuation};
 pub use drive::{Drive, Driven, Step, drive, ownerless};
 #[doc(hidden)]
-pub use flink::{FLINK_RESTARTS, RESTORING, report_problems};
+pub use flink::report_problems;
 pub use flink::{main_ended, report_health_at};
 pub use id_prefix::JobIdPrefix;
 pub use keep::{ON_LOST_STORE, cancel_by_force, is_kept, lost_host, on_lost_store, resume};
@@ -79,7 +83,9 @@ pub use crate::compat::{CancelAnswer, jobs::*};
 pub use crate::launch::LaunchSettings;
 pub(crate) use drive::{drive_on, wait_step};
 pub(crate) use lost_package::lost_package;
-pub(crate) use placement::{Fleet, Server, default_flink_lines, task_manager_capacity, why_unplaceable};
+pub(crate) use placement::{
+    Fleet, Server, Unplaceable, default_flink_lines, task_manager_capacity, why_unplaceable,
+};
 pub(crate) use snapshots::{check_path, check_request_id, send};
 pub(crate) use terminal::terminate;
 pub(crate) use tracking::NO_CHANGELOG;

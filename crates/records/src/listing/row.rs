@@ -11,12 +11,12 @@ use super::cursor::Position;
 use super::filter::Filter;
 use super::query::Kind;
 use super::record_set::key_of;
-use crate::history::{error_line, exit_status};
+use crate::history::exit_status;
 use crate::jobs::{JobView, readable_job};
 use crate::keys::{JobCancelKey, JobKey, JobOwnerKey, RunKey};
 use crate::names::{JobId, TriggerId};
 use crate::ownership::Owned as _;
-use crate::record::{Exit, JobState, Run, RunResult, display_wait_reason};
+use crate::record::{Exit, JobState, Run, RunResult, display_wait_reason, error_line};
 use crate::runs::RunState;
 use crate::view::View;
 

@@ -19,11 +19,3 @@ pub use meter::Meter;
 #[doc(hidden)]
 pub use reading::{CheckpointReading, Reading, VertexReading};
 pub use sample::{OperatorSample, Sample, Totals};
-
-/// Returns the line of a failure that says most: the last cause of a stack trace, or else the last line that is not indented.
-#[doc(hidden)]
-pub fn root_cause(failure: &str) -> &str {
-    let cause = failure.lines().rev().find_map(|line| line.strip_prefix("Caused by: "));
-    let last = || failure.lines().rfind(|line| line.starts_with(|first: char| !first.is_whitespace()));
-    cause.or_else(last).unwrap_or(failure).trim()
-}

@@ -86,7 +86,7 @@ impl Selection {
     }
 }
 
-type Verdict = (StateStatus, String);
+type StatusWithReason = (StateStatus, String);
 
 /// Returns a row for each selected entry. `entries` must be the whole listing, because any entry may refer to another.
 /// `views` are in the order in which they were read, and the last is later than the listing. What any of them needs is
@@ -181,7 +181,7 @@ impl<'a> Evidence<'a> {
     }
 
     /// Judges an entry without regard to its age, or to other entries' references.
-    fn verdict(&self, place: &Place<'a>, entry: &StateEntry) -> Verdict {
+    fn verdict(&self, place: &Place<'a>, entry: &StateEntry) -> StatusWithReason {
         use StateStatus::{Kept, Needed, Orphaned, Unused};
         if let Some(reason) = self.needs.of(place) {
             return (Needed, reason);
@@ -214,7 +214,11 @@ impl<'a> Evidence<'a> {
 }
 
 /// Leaves the status `Unused` to the entries that this selection deletes.
-fn apply_selection(entries: &[(Place<'_>, &StateEntry)], verdicts: &mut [Verdict], selection: &Selection) {
+fn apply_selection(
+    entries: &[(Place<'_>, &StateEntry)],
+    verdicts: &mut [StatusWithReason],
+    selection: &Selection,
+) {
     // Another cluster's live job writes only its own checkpoints, but also needs the older entries beside them.
     let mut last_orphan_write = BTreeMap::new();
     for ((place, entry), (status, _)) in entries.iter().zip(&*verdicts) {
@@ -253,7 +257,7 @@ fn apply_selection(entries: &[(Place<'_>, &StateEntry)], verdicts: &mut [Verdict
 
 /// Keeps the files that the remaining entries consist of. A job that restores with `CLAIM` or `LEGACY` goes on using
 /// the files of its predecessors, for as long as RocksDB does not compact them.
-fn follow_references(entries: &[(Place<'_>, &StateEntry)], verdicts: &mut [Verdict]) {
+fn follow_references(entries: &[(Place<'_>, &StateEntry)], verdicts: &mut [StatusWithReason]) {
     let mut by_key: BTreeMap<&str, Vec<usize>> = BTreeMap::new();
     for (index, (place, _)) in entries.iter().enumerate() {
         if matches!(place.kind, Kind::Checkpoints | Kind::Savepoint) {

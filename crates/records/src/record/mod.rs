@@ -25,12 +25,13 @@ pub(crate) use deployment::RESTORED;
 pub use deployment::phase::DeploymentEvent;
 pub(crate) use deployment::phase::{Activity, CurrentJob, Goal, NextJob, Phase as JobPhase, SavedState};
 pub use deployment::policy::{DeploymentPolicy, UpgradeMode};
-pub(crate) use deployment::problem::RecentRestarts;
 pub use deployment::problem::{Problem, ProblemKind};
+#[doc(hidden)]
+pub use deployment::restarts::RecentRestarts;
 pub use deployment::scaling::{Autoscale, AutoscaleMode, ScalingAdvice, ScalingDecision, ScalingStatus};
 #[doc(hidden)]
 pub use deployment::scaling::{Baseline, JobScaling, RescaleRequest};
-pub use deployment::{Deployment, DeploymentSavepoint, Generation, Membership, StartFrom, Verdict};
+pub use deployment::{Deployment, DeploymentSavepoint, Generation, GenerationVerdict, Membership, StartFrom};
 pub use flink::application::{Application, FlinkApplication, Hold, Mode, TaskManager};
 pub use flink::cluster::{FlinkJob, FlinkLeader, FlinkOperation};
 pub(crate) use flink::snapshots::keep_last;
@@ -44,6 +45,9 @@ pub use jobs::index::{IndexEntry, IndexStatus};
 pub use jobs::job::{Attempt, CancelIntent, Engine, Exit, Job, JobOwner, JobSpec, JobState, Placed};
 pub use jobs::resources::{Enforcement, Offer, Resources, Usage};
 pub use jobs::restart::{Backoff, OnLostStore, Restart, RestartStrategy};
+pub(crate) use jobs::root_cause::error_line;
+#[doc(hidden)]
+pub use jobs::root_cause::root_cause;
 pub use jobs::wait_text::display_wait_reason;
 pub use nodes::capability::{Capabilities, Capability};
 pub use nodes::frozen::Frozen;
@@ -68,3 +72,6 @@ pub(crate) use schedule::{Backfill, ManualRun, SCHEDULE_VARIABLES};
 pub use schedule::{
     Overlap, RunOrigin, Schedule, ScheduleEntry, ScheduleOutcome, SchedulePolicy, SkipReason,
 };
+
+#[doc(hidden)]
+pub use crate::compat::Verdict;

@@ -2,11 +2,12 @@
 
 use super::run::{self, pin_holder, trigger_id};
 use super::timetable::Timetable;
+use crate::jobs::store_cancel_request;
 use crate::keys::{JobCancelKey, JobKey, NodeKey, RunKey, RunOwnerKey, RunTokenKey, ScheduleKey};
 use crate::names::{JobId, TriggerId};
 use crate::ownership::Owned as _;
 use crate::plan::{Plan, Steps};
-use crate::record::{CancelIntent, Overlap, RunOrigin, Schedule, ScheduleEntry, ScheduleOutcome, SkipReason};
+use crate::record::{Overlap, RunOrigin, Schedule, ScheduleEntry, ScheduleOutcome, SkipReason};
 use crate::refusal::{Class, Rejection};
 use crate::runs::admit_run;
 use crate::runs::template::Tick;
@@ -272,12 +273,7 @@ impl Step<'_> {
         }
         let Some(job) = self.view.get(&job_key)? else { return Ok(Steps::new()) };
         entry.outcome = ScheduleOutcome::Stopping;
-        if self.view.created_at(&key)?.is_some() {
-            return Ok(Steps::new());
-        }
         let reason = format!("replaced by a later run of schedule {}", self.name);
-        let intent =
-            CancelIntent { reason, at_ms: self.request.tick.now_ms, force: false, extra: Default::default() };
-        Ok(Steps::new().unchanged(&job_key, &job).absent(&key).put(&key, &intent).wake_node(&id, &job))
+        store_cancel_request(self.view, &id, &job, reason, self.request.tick.now_ms)
     }
 }

@@ -1,7 +1,9 @@
 //! Tests how departed nodes are remembered, and the verdict on a cluster's health.
 
 use meta_client::record::from_bytes;
-use records::health::{Alarm, Health, MAX_REASONS_PER_KIND, Observed, ReasonKind, Replica, Verdict, assess};
+use records::health::{
+    Alarm, ClusterHealth, ClusterVerdict, MAX_REASONS_PER_KIND, Observed, ReasonKind, Replica, assess,
+};
 use records::keys::{FrozenKey, NodeKey};
 use records::nodes::{self, MAX_DEPARTED};
 use records::record::{NodeSeen, Role};
@@ -29,7 +31,7 @@ fn store(up: usize) -> Observed {
     observed
 }
 
-fn kinds(health: &Health) -> Vec<ReasonKind> {
+fn kinds(health: &ClusterHealth) -> Vec<ReasonKind> {
     health.reasons.iter().map(|reason| reason.kind).collect()
 }
 
@@ -108,17 +110,17 @@ fn the_store_decides_between_the_verdicts() {
         let health = assess(observed, serves.then_some(&view)).unwrap();
         (health.verdict, kinds(&health))
     };
-    assert_eq!(judge(&store(3), true), (Verdict::Healthy, vec![]));
-    assert_eq!(judge(&store(2), true), (Verdict::Degraded, vec![Quorum, ReplicaDown]));
-    assert_eq!(judge(&store(1), false), (Verdict::NoQuorum, vec![Quorum, ReplicaDown, ReplicaDown]));
-    assert_eq!(judge(&store(3), false), (Verdict::Unavailable, vec![Quorum]));
+    assert_eq!(judge(&store(3), true), (ClusterVerdict::Healthy, vec![]));
+    assert_eq!(judge(&store(2), true), (ClusterVerdict::Degraded, vec![Quorum, ReplicaDown]));
+    assert_eq!(judge(&store(1), false), (ClusterVerdict::NoQuorum, vec![Quorum, ReplicaDown, ReplicaDown]));
+    assert_eq!(judge(&store(3), false), (ClusterVerdict::Unavailable, vec![Quorum]));
     let mut observed = store(3);
     observed.replicas.push(Replica::new("learner", false, Some("refused".into())));
     observed.alarms.push((Alarm::NoSpace, "r1".into()));
-    assert_eq!(judge(&observed, true), (Verdict::Degraded, vec![ReplicaDown, ReasonKind::Alarm]));
+    assert_eq!(judge(&observed, true), (ClusterVerdict::Degraded, vec![ReplicaDown, ReasonKind::Alarm]));
     let mut observed = store(3);
     observed.alarms.push((Alarm::Corrupt, "r1".into()));
-    assert_eq!(judge(&observed, false), (Verdict::Unavailable, vec![ReasonKind::Alarm]));
+    assert_eq!(judge(&observed, false), (ClusterVerdict::Unavailable, vec![ReasonKind::Alarm]));
     assert!(Alarm::NoSpace.describe("r1").contains("free space on its disk, or delete keys"));
     assert!(Alarm::Corrupt.describe("r1").ends_with("see metactl alarm --help"));
     assert_eq!(json!(assess(&store(1), None).unwrap())["verdict"], "no quorum");
@@ -132,11 +134,11 @@ fn lost_nodes_and_packages_degrade_a_cluster_and_a_clean_stop_does_not() {
     let holder = world.server("a");
     world.package("lib:1", &holder, "content");
     stop(&world, &world.server("b"), 1);
-    assert_eq!(health().verdict, Verdict::Healthy, "{:?}", health());
+    assert_eq!(health().verdict, ClusterVerdict::Healthy, "{:?}", health());
 
     world.kill(&holder);
     let degraded = health();
-    assert_eq!(degraded.verdict, Verdict::Degraded);
+    assert_eq!(degraded.verdict, ClusterVerdict::Degraded);
     assert_eq!(kinds(&degraded), [ReasonKind::NodeLost, ReasonKind::NoServerNode, ReasonKind::PackageLost]);
     assert_eq!(degraded.reasons[2].subject.as_deref(), Some("lib:1"));
     assert!(degraded.reasons[2].text.ends_with("such as a"), "{degraded:?}");
@@ -172,7 +174,7 @@ fn unrepaired_damage_degrades_a_store_whose_members_all_serve() {
     let mut observed = store(3);
     observed.replicas[1].damage = Some("2 unrepaired".into());
     let health = assess(&observed, Some(&World::default().view())).unwrap();
-    assert_eq!((health.verdict, kinds(&health)), (Verdict::Degraded, vec![ReasonKind::DiskDamage]));
+    assert_eq!((health.verdict, kinds(&health)), (ClusterVerdict::Degraded, vec![ReasonKind::DiskDamage]));
     assert_eq!(health.reasons[0].text, "replica r2 has damaged records on disk: 2 unrepaired");
 }
 

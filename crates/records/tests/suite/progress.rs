@@ -1,7 +1,8 @@
 //! Tests the rates and the verdicts that are derived from readings of a Flink job.
 
-use records::progress::{CheckpointReading, Judge, Meter, Reading, Totals, VertexReading, root_cause};
+use records::progress::{CheckpointReading, Judge, Meter, Reading, Totals, VertexReading};
 use records::record::ProblemKind::{self, GrowingLag, Restarts, StalledCheckpoints};
+use records::record::root_cause;
 
 /// A vertex of two subtasks that have run for `seconds`, at 100 records a second and with these shares of time.
 fn vertex(id: &str, inputs: &[&str], seconds: f64, (busy, backpressured): (f64, f64)) -> VertexReading {
@@ -214,6 +215,7 @@ fn the_root_cause_is_one_line() {
             "starting\nException in thread \"main\" a.Root\n\tat a.B.c\n",
             "Exception in thread \"main\" a.Root",
         ),
+        ("a.Handled\nCaused by: a.Earlier\n\tat a.B.c\nerror: no input\n", "error: no input"),
         ("", ""),
     ] {
         assert_eq!(root_cause(failure), expected);

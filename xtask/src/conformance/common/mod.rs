@@ -17,7 +17,7 @@ use std::time::Instant;
 use anyhow::{Context as _, ensure};
 
 use self::shard::Shard;
-use self::verdict::Verdict;
+use self::verdict::SuiteVerdict;
 use super::{Conformance, Ended, has, place, scripts};
 use crate::{shipped, tools};
 
@@ -51,7 +51,7 @@ pub fn run(args: &Conformance) -> anyhow::Result<Ended> {
     ensure!(!shards.is_empty(), "no test's name contains {filter:?}");
 
     let started = Instant::now();
-    let Verdict { passed, skipped, excluded, problems } = suite.run_all(&shards, args.jobs.get());
+    let SuiteVerdict { passed, skipped, excluded, problems } = suite.run_all(&shards, args.jobs.get());
     println!(
         "{passed} passed, {excluded} excluded, {skipped} skipped by the suite itself, {} failed, in {:.0} s",
         problems.len(),
@@ -118,11 +118,11 @@ impl Suite {
     }
 
     /// Runs `jobs` shards at a time, and prints a line for each.
-    fn run_all(&self, shards: &[Shard], jobs: usize) -> Verdict {
+    fn run_all(&self, shards: &[Shard], jobs: usize) -> SuiteVerdict {
         let next = AtomicUsize::new(0);
         let worker = || {
             let taken = std::iter::from_fn(|| shards.get(next.fetch_add(1, Ordering::Relaxed)));
-            taken.map(|shard| self.run_and_report(shard)).sum::<Verdict>()
+            taken.map(|shard| self.run_and_report(shard)).sum::<SuiteVerdict>()
         };
         thread::scope(|scope| {
             let workers: Vec<_> = (0..jobs.min(shards.len())).map(|_| scope.spawn(worker)).collect();
@@ -130,18 +130,18 @@ impl Suite {
         })
     }
 
-    fn run_and_report(&self, shard: &Shard) -> Verdict {
+    fn run_and_report(&self, shard: &Shard) -> SuiteVerdict {
         let started = Instant::now();
         let log = self.logs.join(shard.log_name());
         let mut verdict = self
             .run(shard, &log)
-            .unwrap_or_else(|error| Verdict::problem(format!("{} did not run: {error:#}", shard.test)));
+            .unwrap_or_else(|error| SuiteVerdict::problem(format!("{} did not run: {error:#}", shard.test)));
         println!("{:8} {:4.0} s  {}", verdict.word(), started.elapsed().as_secs_f64(), shard.test);
         verdict.problems.iter_mut().for_each(|problem| *problem += &format!("\n    {}", log.display()));
         verdict
     }
 
-    fn run(&self, shard: &Shard, log: &Path) -> anyhow::Result<Verdict> {
+    fn run(&self, shard: &Shard, log: &Path) -> anyhow::Result<SuiteVerdict> {
         let data = tempfile::tempdir()?;
         let output = File::create(log).with_context(|| format!("creating {}", log.display()))?;
         let mut command = isolated(self.as_root);

@@ -8,7 +8,7 @@ use super::shard::{Shard, is_subtest};
 
 /// The results of one or more shards. A test that has subtests is counted only through them.
 #[derive(Debug, Default, PartialEq, Eq)]
-pub struct Verdict {
+pub struct SuiteVerdict {
     pub passed: usize,
     pub skipped: usize,
     pub excluded: usize,
@@ -16,7 +16,7 @@ pub struct Verdict {
     pub problems: Vec<String>,
 }
 
-impl Verdict {
+impl SuiteVerdict {
     /// The verdict of a shard whose only result is this problem.
     pub fn problem(text: String) -> Self {
         Self { problems: vec![text], ..Self::default() }
@@ -33,7 +33,7 @@ impl Verdict {
     }
 }
 
-impl Sum for Verdict {
+impl Sum for SuiteVerdict {
     fn sum<I: Iterator<Item = Self>>(verdicts: I) -> Self {
         verdicts.fold(Self::default(), |mut total, verdict| {
             total.passed += verdict.passed;
@@ -55,29 +55,29 @@ enum Outcome {
 }
 
 /// Judges a shard by its output and by whether its process exited with 0.
-pub fn judge(shard: &Shard, output: &str, succeeded: bool) -> Verdict {
+pub fn judge(shard: &Shard, output: &str, succeeded: bool) -> SuiteVerdict {
     let outcomes = outcomes(output);
     let test = &shard.test;
     match (shard.expected_failure, outcomes.get(test.as_str())) {
-        (None, None) => Verdict::problem(format!("{test} did not run")),
+        (None, None) => SuiteVerdict::problem(format!("{test} did not run")),
         (None, Some(_)) => count(shard, &outcomes, succeeded),
-        (Some(_), None) => Verdict::problem(format!("{test} is excluded, but did not run")),
+        (Some(_), None) => SuiteVerdict::problem(format!("{test} is excluded, but did not run")),
         (Some(_), Some(Outcome::Passed | Outcome::Skipped)) => {
-            Verdict::problem(format!("{test} is excluded, but does not fail: remove the exclusion"))
+            SuiteVerdict::problem(format!("{test} is excluded, but does not fail: remove the exclusion"))
         }
         // After a timeout, the test's goroutine can crash the process before the result is printed.
         (Some(evidence), Some(Outcome::Failed | Outcome::Unfinished)) => {
             if evidence.iter().any(|text| output.contains(text)) {
-                Verdict { excluded: 1, ..Verdict::default() }
+                SuiteVerdict { excluded: 1, ..SuiteVerdict::default() }
             } else {
-                Verdict::problem(format!("{test} is excluded, but failed without any of {evidence:?}"))
+                SuiteVerdict::problem(format!("{test} is excluded, but failed without any of {evidence:?}"))
             }
         }
     }
 }
 
-fn count(shard: &Shard, outcomes: &BTreeMap<&str, Outcome>, succeeded: bool) -> Verdict {
-    let mut verdict = Verdict::default();
+fn count(shard: &Shard, outcomes: &BTreeMap<&str, Outcome>, succeeded: bool) -> SuiteVerdict {
+    let mut verdict = SuiteVerdict::default();
     for (test, outcome) in outcomes {
         let subtests: Vec<_> = outcomes.iter().filter(|(name, _)| is_subtest(name, test)).collect();
         let is_parent = !subtests.is_empty() || shard.without.iter().any(|name| is_subtest(name, test));
@@ -136,7 +136,10 @@ mod tests {
     #[test]
     fn only_a_finished_test_passes() {
         let passing = output("TestA", "PASS", "x", "PASS");
-        assert_eq!(judge(&shard("TestA", None), &passing, true), Verdict { passed: 1, ..Verdict::default() });
+        assert_eq!(
+            judge(&shard("TestA", None), &passing, true),
+            SuiteVerdict { passed: 1, ..SuiteVerdict::default() }
+        );
         for (output, succeeded, problem) in [
             (output("TestA", "FAIL", "x", "FAIL"), false, "TestA/x failed"),
             (output("TestA", "FAIL", "x", "PASS"), false, "TestA failed"),

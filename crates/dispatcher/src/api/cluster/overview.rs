@@ -11,10 +11,9 @@ use serde_json::{Value, json};
 
 use crate::api::cluster::node_facts::NodeFacts;
 use crate::api::cluster::version::{COMMIT, VERSION};
-use crate::api::openapi::inputs::Stale;
 use crate::error::ApiError;
 use crate::flink_proxy::merge_overview;
-use crate::params::{freshness_of, parameters_of, stale_of};
+use crate::params::{QueryParameters as _, Stale, freshness_of};
 use crate::state::AppState;
 use crate::state::reader::StoreReader;
 
@@ -79,7 +78,7 @@ pub async fn task_managers(State(app): State<AppState>, request: Request) -> Res
 #[utoipa::path(get, path = "/nodes", tag = "nodes", operation_id = "nodes", params(Stale),
     responses((status = 200, description = "The live processes", body = Nodes)))]
 pub async fn nodes(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
-    let freshness = stale_of(&parameters_of(&request, &["stale"])?)?;
+    let freshness = Stale::of(&request)?.freshness();
     let known = app.live_jobs(freshness).await?;
     let nodes: Vec<_> = NodeFacts::all(&known)?.into_iter().map(NodeFacts::into_row).collect();
     Ok(respond::ok(&Nodes::from(nodes)))

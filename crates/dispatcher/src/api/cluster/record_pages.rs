@@ -5,14 +5,14 @@ use axum::response::Response;
 use flink_rest::respond;
 use records::listing::{ExportedPage, Kind, Order};
 
-use crate::api::openapi::list_parameters::{ListParameters, RunListParameters};
-use crate::api::paging::PageRequest;
+use crate::api::paging::{ListParameters, PageRequest, RunListParameters};
 use crate::error::ApiError;
+use crate::params::Stale;
 use crate::state::AppState;
 
 /// Reads the stored records of one page of runs and of their jobs.
 #[utoipa::path(get, path = "/records/runs", tag = "about", operation_id = "run_records",
-    params(ListParameters, RunListParameters),
+    params(ListParameters, Stale, RunListParameters),
     responses((status = 200, description = "The records", body = ExportedPage)))]
 pub(crate) async fn runs(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
     serve(&app, request, Kind::Runs).await
@@ -20,7 +20,7 @@ pub(crate) async fn runs(State(app): State<AppState>, request: Request) -> Resul
 
 /// Reads the stored records of one page of jobs.
 #[utoipa::path(get, path = "/records/jobs", tag = "about", operation_id = "job_records",
-    params(ListParameters),
+    params(ListParameters, Stale),
     responses((status = 200, description = "The records", body = ExportedPage)))]
 pub(crate) async fn jobs(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
     serve(&app, request, Kind::Jobs).await

@@ -10,10 +10,10 @@ use records::keys::JobKey;
 use records::{Rejection, Scope};
 use rest_model::ErrorResponse;
 
-use super::request::{START, StartParameters, change_request, check_state, commit, respond_with};
+use super::request::{StartParameters, change_request, check_state, commit, respond_with};
 use super::scale::scale;
 use crate::error::ApiError;
-use crate::params::{above_zero, actor_of, flag_of, parameters_of};
+use crate::params::{QueryParameters as _, above_zero, actor_of, flag_of, parameters_of};
 use crate::services::deployments::{no_deployment, read};
 use crate::state::AppState;
 
@@ -37,17 +37,17 @@ pub(crate) async fn act(
     request: Request,
 ) -> Result<Response, ApiError> {
     let (query, change) = match action.as_str() {
-        "savepoint" => return savepoint(&app, &name, &parameters_of(&request, &START[..1])?).await,
+        "savepoint" => return savepoint(&app, &name, &parameters_of(&request, &["request-id"])?).await,
         "scale" => {
             let query = parameters_of(&request, &["parallelism", "operator"])?;
             return scale(&app, &name, &query, &actor_of(&request)).await;
         }
-        "reset-scale" => (parameters_of(&request, &START[..1])?, Change::ResetScaling),
-        "suspend" => (parameters_of(&request, &START[..1])?, Change::Suspend),
-        "resume" => (parameters_of(&request, &START)?, Change::Resume),
-        "restart" => (parameters_of(&request, &START)?, Change::Restart),
+        "reset-scale" => (parameters_of(&request, &["request-id"])?, Change::ResetScaling),
+        "suspend" => (parameters_of(&request, &["request-id"])?, Change::Suspend),
+        "resume" => (parameters_of(&request, StartParameters::NAMES)?, Change::Resume),
+        "restart" => (parameters_of(&request, StartParameters::NAMES)?, Change::Restart),
         "rollback" => {
-            let query = parameters_of(&request, &[&START[..], &["to"]].concat())?;
+            let query = parameters_of(&request, &[StartParameters::NAMES, &["to"]].concat())?;
             let change = Change::Rollback(above_zero(&query, "to")?);
             (query, change)
         }

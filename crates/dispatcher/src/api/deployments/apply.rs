@@ -10,12 +10,12 @@ use records::record::{Capability, Deployment, DeploymentPolicy};
 use rest_model::{DeploymentRequest, ErrorResponse};
 use utoipa::ToSchema;
 
-use super::request::{START, StartParameters, change_request, check_state, commit, respond_with};
+use super::request::{StartParameters, change_request, check_state, commit, respond_with};
 use crate::admission::settings::check_dispatchers;
 use crate::admission::template::{packages_to_upload, read_body, run_template};
 use crate::admission::warnings::warnings_of;
 use crate::error::ApiError;
-use crate::params::{actor_of, flag_of, parameters_of};
+use crate::params::{QueryParameters as _, actor_of, flag_of, parameters_of};
 use crate::services::{deployments, jar_deploy, scripts};
 use crate::state::AppState;
 
@@ -50,8 +50,10 @@ pub(crate) async fn apply(
 ) -> Result<Response, ApiError> {
     app.check_submit_enabled()?;
     let _permit = app.room_for_a_run()?;
-    let (query, actor) =
-        (parameters_of(&request, &[&START[..], &["dry-run", "to-upload"]].concat())?, actor_of(&request));
+    let (query, actor) = (
+        parameters_of(&request, &[StartParameters::NAMES, &["dry-run", "to-upload"]].concat())?,
+        actor_of(&request),
+    );
     let (policy, run, jar): (DeploymentPolicy, _, _) =
         read_body(&app, request, "deployment").await.map_err(RestError::in_own_words)?;
     if policy.autoscale.is_some() {

@@ -11,33 +11,28 @@ use records::keys::JobKey;
 use records::ownership::{Actor, Owned as _, is_job_recorded, job_scope};
 use records::record::{Capability, Deployment, StartFrom};
 use records::{JobId, Rejection, Scope};
-use utoipa::IntoParams;
 
 use crate::admission::settings::check_dispatchers;
 use crate::admission::sharing::check_former_admin;
 use crate::admission::start_state::StateReader;
 use crate::error::{ApiError, bad_request, no_session_cluster, not_owner};
-use crate::params::flag_of;
+use crate::params::{QueryParameters as _, query_parameters};
 use crate::services::deployments::mask_all;
 use crate::services::teams::hand_over_job;
 use crate::state::{AppState, Freshness};
 
-/// The query parameters of a request that can create a generation.
-pub(super) const START: [&str; 4] = ["request-id", "from-savepoint", "without-state", "adopt"];
-
-/// The same for the OpenAPI document.
-#[derive(IntoParams)]
-#[into_params(parameter_in = Query, rename_all = "kebab-case")]
-#[expect(dead_code, reason = "only describes the request")]
-pub(super) struct StartParameters {
-    /// An idempotency key of 1 to 64 visible ASCII characters. A retry with it creates no second generation or savepoint
-    request_id: Option<String>,
-    /// Start from this savepoint or retained checkpoint, and not from the deployment's own state
-    from_savepoint: Option<String>,
-    /// Start with empty state
-    without_state: Option<bool>,
-    /// Take over the Flink job with this id, which keeps running
-    adopt: Option<String>,
+query_parameters! {
+    /// The query parameters of a request that can create a generation.
+    struct StartParameters {
+        /// An idempotency key of 1 to 64 visible ASCII characters. A retry with it creates no second generation or savepoint
+        "request-id" => request_id: String,
+        /// Start from this savepoint or retained checkpoint, and not from the deployment's own state
+        "from-savepoint" => from_savepoint: String,
+        /// Start with empty state
+        "without-state" => without_state: bool,
+        /// Take over the Flink job with this id, which keeps running
+        "adopt" => adopt: String,
+    }
 }
 
 pub(super) async fn change_request(
@@ -47,7 +42,8 @@ pub(super) async fn change_request(
     query: &Query,
     actor: Actor,
 ) -> Result<ChangeRequest, ApiError> {
-    let adopted = query.get("adopt").map(str::parse::<JobId>).transpose()?;
+    let StartParameters { request_id, from_savepoint, without_state, adopt } = StartParameters::among(query)?;
+    let adopted = adopt.as_deref().map(str::parse::<JobId>).transpose()?;
     if let Some(job) = adopted.as_ref().filter(|_| actor.is_restricted()) {
         let view = app.fresh(job_scope(job)).await?;
         actor.check_job(&view, job).map_err(not_owner)?;
@@ -57,12 +53,12 @@ pub(super) async fn change_request(
             return Err(not_owner(Rejection::wrong_state(text)));
         }
     }
-    let savepoint = query.get("from-savepoint").map(|path| StartFrom::Savepoint(path.into()));
-    let empty = flag_of(query, "without-state")?.then_some(StartFrom::Empty);
+    let savepoint = from_savepoint.map(StartFrom::Savepoint);
+    let empty = (without_state == Some(true)).then_some(StartFrom::Empty);
     let mut starts = savepoint.into_iter().chain(empty).chain(adopted.map(StartFrom::Adopt));
     let mut request = ChangeRequest::new(name, change, actor, rand::random(), now_ms());
     // With an id, the planner recognizes its own write after a lost response.
-    request.id = Some(query.get("request-id").map_or_else(|| format!("{:016x}", request.dice), Into::into));
+    request.id = Some(request_id.unwrap_or_else(|| format!("{:016x}", request.dice)));
     request.start = starts.next();
     match starts.next() {
         None => Ok(request),

@@ -4,35 +4,31 @@ use std::time::Duration;
 
 use axum::extract::{Path, Request, State};
 use axum::response::Response;
-use flink_rest::query::Query;
 use flink_rest::respond;
 use records::Rejection;
 use records::deployments::check_name;
 use records::pruning::Selection;
 use records::record::TimeLimit;
 use rest_model::{ErrorResponse, StateReport};
-use utoipa::IntoParams;
 
 use crate::error::{ApiError, bad_request};
-use crate::params::{flag_of, parameters_of};
+use crate::params::{QueryParameters as _, parameters_of, query_parameters};
 use crate::services::deployments::read;
 use crate::services::pruning::Inventory;
 use crate::state::AppState;
 
 const DEFAULT_MIN_AGE: Duration = Duration::from_secs(3600);
-const SELECTION: [&str; 3] = ["older-than", "deployment", "orphans"];
 
-/// The same for the OpenAPI document.
-#[derive(IntoParams)]
-#[into_params(parameter_in = Query, rename_all = "kebab-case")]
-#[expect(dead_code, reason = "only describes the request")]
-struct SelectionParameters {
-    /// Keep what was written within this time, such as `0s` or `7d`. The default is `1h`
-    older_than: Option<String>,
-    /// Select only the directory of this deployment, which may be deleted
-    deployment: Option<String>,
-    /// Count as unused what no record accounts for, such as the state of deleted deployments and ended applications
-    orphans: Option<bool>,
+query_parameters! {
+    /// Selects the entries of the state directory that count as unused.
+    struct SelectionParameters {
+        /// Keep what was written within this time, such as `0s` or `7d`. The default is `1h`
+        "older-than" => older_than: String,
+        /// Select only the directory of this deployment, which may be deleted
+        "deployment" => deployment: String,
+        /// Count as unused what no record accounts for, such as the state of deleted deployments and ended applications
+        "orphans" => orphans: bool,
+    }
 }
 
 /// Lists the state directory, with the size of each entry and what needs it.
@@ -44,8 +40,7 @@ struct SelectionParameters {
         (status = 502, description = "The node failed to read the storage", body = ErrorResponse)))]
 pub(crate) async fn list(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
     let app = app.visible_to(request.extensions());
-    let query = parameters_of(&request, &SELECTION)?;
-    let selection = selection_of(&query, query.get("deployment"))?;
+    let selection = selection_of(SelectionParameters::of(&request)?)?;
     Ok(respond::ok(&Inventory::take(&app, selection).await?.report()?))
 }
 
@@ -57,8 +52,7 @@ pub(crate) async fn list(State(app): State<AppState>, request: Request) -> Resul
         (status = 409, description = "No live node has a state directory", body = ErrorResponse),
         (status = 502, description = "The node failed to reach the storage", body = ErrorResponse)))]
 pub(crate) async fn prune(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
-    let query = parameters_of(&request, &SELECTION)?;
-    let selection = selection_of(&query, query.get("deployment"))?;
+    let selection = selection_of(SelectionParameters::of(&request)?)?;
     Ok(respond::ok(&Inventory::take(&app, selection).await?.prune().await?))
 }
 
@@ -78,7 +72,8 @@ pub(crate) async fn prune_deployment(
     request: Request,
 ) -> Result<Response, ApiError> {
     let app = app.visible_to(request.extensions());
-    let selection = selection_of(&parameters_of(&request, &SELECTION[..1])?, Some(&name))?;
+    let parameters = SelectionParameters::among(&parameters_of(&request, &["older-than"])?)?;
+    let selection = selection_of(SelectionParameters { deployment: Some(name.clone()), ..parameters })?;
     read(&app, &name).await?.ok_or_else(|| {
         Rejection::not_found(format!(
             "there is no deployment {name}; an admin can prune what it has left with --orphans"
@@ -87,16 +82,16 @@ pub(crate) async fn prune_deployment(
     Ok(respond::ok(&Inventory::take(&app, selection).await?.prune().await?))
 }
 
-fn selection_of(query: &Query, deployment: Option<&str>) -> Result<Selection, ApiError> {
-    let min_age = match query.get("older-than") {
+fn selection_of(parameters: SelectionParameters) -> Result<Selection, ApiError> {
+    let min_age = match &parameters.older_than {
         None => DEFAULT_MIN_AGE,
         Some(text) => meta_types::duration::parse(text).map_err(|_| {
             bad_request(format!("older-than: expected a duration such as 0s, 30m or 7d, found {text:?}"))
         })?,
     };
     let mut selection = Selection::default();
-    selection.orphans = flag_of(query, "orphans")?;
-    match deployment {
+    selection.orphans = parameters.orphans == Some(true);
+    match &parameters.deployment {
         None => selection.others = Some(TimeLimit::from(min_age)),
         Some(name) => {
             check_name(name)?;

@@ -6,9 +6,8 @@ use flink_rest::{RestError, respond};
 use records::history::Timeline;
 use rest_model::ErrorResponse;
 
-use crate::api::openapi::inputs::Stale;
 use crate::error::{ApiError, no_job};
-use crate::params::{job_id_in_path, parameters_of, stale_of};
+use crate::params::{QueryParameters as _, Stale, job_id_in_path};
 use crate::services::history::of_job;
 use crate::state::AppState;
 
@@ -23,7 +22,7 @@ pub(crate) async fn history(
     request: Request,
 ) -> Result<Response, ApiError> {
     let id = job_id_in_path(&id).map_err(RestError::in_own_words)?;
-    let freshness = stale_of(&parameters_of(&request, &["stale"])?)?;
+    let freshness = Stale::of(&request)?.freshness();
     let timeline = of_job(&app, &id, freshness).await?.ok_or_else(|| no_job(&id))?;
     Ok(respond::ok(&timeline))
 }

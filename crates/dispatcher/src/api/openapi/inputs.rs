@@ -15,15 +15,6 @@ pub struct UnitPath {
     pub version: String,
 }
 
-/// The query parameter that permits a serializable read.
-#[derive(IntoParams)]
-#[into_params(parameter_in = Query)]
-#[allow(dead_code, reason = "only describes the request")]
-pub(crate) struct Stale {
-    /// Allow any replica to serve the read, which may return stale data
-    stale: Option<bool>,
-}
-
 /// The files of a package as a multipart form. Each part's file name is its path in the package.
 #[derive(Debug, ToSchema)]
 pub struct FilesForm {

@@ -3,7 +3,6 @@
 //! The annotation on a handler produces both its route and its description. docs/openapi.json is a generated copy.
 
 pub(crate) mod inputs;
-pub(crate) mod list_parameters;
 
 use rest_model::ErrorResponse;
 use utoipa::ToSchema as _;

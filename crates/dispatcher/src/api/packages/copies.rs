@@ -15,11 +15,11 @@ use rest_model::{ErrorResponse, NodePackages, Pulled};
 use serde::Deserialize;
 use serde_json::Value;
 
-use crate::api::openapi::inputs::{Stale, UnitPath};
+use crate::api::openapi::inputs::UnitPath;
 use crate::api::packages::coordinator::path_of;
 use crate::error::{ApiError, bad_request};
 use crate::limits::{DEPLOY_DEADLINE, NODE_ANSWER};
-use crate::params::{parameters_of, stale_of, timeout_of};
+use crate::params::{QueryParameters as _, Stale, parameters_of, timeout_of};
 use crate::state::AppState;
 
 /// Lists the runs, jobs and nodes that hold a package.
@@ -34,7 +34,7 @@ pub async fn refs(
 ) -> Result<Response, ApiError> {
     let app = app.visible_to(request.extensions());
     let unit = UnitId::new(&name, &version)?;
-    let freshness = stale_of(&parameters_of(&request, &["stale"])?)?;
+    let freshness = Stale::of(&request)?.freshness();
     let view = app.view(Scope::package(&unit), freshness).await?;
     Ok(respond::ok(&plan_refs(&view, &unit)?))
 }
@@ -119,7 +119,7 @@ pub async fn on_node(
 ) -> Result<Response, ApiError> {
     let app = app.visible_to(request.extensions());
     check_node(&node)?;
-    let freshness = stale_of(&parameters_of(&request, &["stale"])?)?;
+    let freshness = Stale::of(&request)?.freshness();
     let view = app.view(Scope::packages(), freshness).await?;
     let alive = view.get(&NodeKey { node: node.clone() })?;
     let (status, disk, disk_error) = match alive {

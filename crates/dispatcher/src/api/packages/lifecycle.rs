@@ -18,11 +18,11 @@ use records::packages::{
 use records::{Rejection, Scope, UnitId, View};
 use rest_model::{Begun, ErrorResponse, FileList, Package, Packages, Removed};
 
-use crate::api::openapi::inputs::{FilesForm, Stale, UnitPath};
+use crate::api::openapi::inputs::{FilesForm, UnitPath};
 use crate::api::packages::coordinator;
 use crate::api::packages::coordinator::{created, reachable_server};
 use crate::error::{ApiError, bad_request, not_owner};
-use crate::params::{actor_of, flag_of, parameters_of, stale_of};
+use crate::params::{QueryParameters as _, Stale, actor_of, flag_of, parameters_of};
 use crate::state::AppState;
 
 /// The query parameters of a create. They are forwarded to the coordinator.
@@ -84,7 +84,7 @@ pub async fn create(
     responses((status = 200, description = "The status of every package", body = Packages)))]
 pub async fn list(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
     let app = app.visible_to(request.extensions());
-    let freshness = stale_of(&parameters_of(&request, &["stale"])?)?;
+    let freshness = Stale::of(&request)?.freshness();
     let view = app.view(Scope::packages(), freshness).await?;
     Ok(respond::ok(&describe_all(&view, packages(&view)?)?))
 }
@@ -100,7 +100,7 @@ pub async fn versions(
 ) -> Result<Response, ApiError> {
     let app = app.visible_to(request.extensions());
     records::names::check_name(&name)?;
-    let freshness = stale_of(&parameters_of(&request, &["stale"])?)?;
+    let freshness = Stale::of(&request)?.freshness();
     let view = app.view(Scope::packages(), freshness).await?;
     Ok(respond::ok(&describe_all(&view, versions_status(&view, &name)?)?))
 }
@@ -116,7 +116,7 @@ pub async fn status(
     request: Request,
 ) -> Result<Response, ApiError> {
     let app = app.visible_to(request.extensions());
-    let freshness = stale_of(&parameters_of(&request, &["stale"])?)?;
+    let freshness = Stale::of(&request)?.freshness();
     let unit = if version == LATEST {
         let view = app.view(Scope::default().and_versions(&name), freshness).await?;
         resolve(&view, &name)?.unit

@@ -11,10 +11,9 @@ use records::record::TokenEnd;
 use rest_model::ErrorResponse;
 
 use crate::admission::submission::parse_trigger;
-use crate::api::openapi::inputs::Stale;
 use crate::api::run_async::response::not_found;
 use crate::error::ApiError;
-use crate::params::{parameters_of, stale_of};
+use crate::params::{QueryParameters as _, Stale};
 use crate::services::history::of_run;
 use crate::state::AppState;
 
@@ -32,7 +31,7 @@ pub(crate) async fn history(
     request: Request,
 ) -> Result<Response, ApiError> {
     let trigger = parse_trigger(&trigger)?;
-    let freshness = stale_of(&parameters_of(&request, &["stale"])?)?;
+    let freshness = Stale::of(&request)?.freshness();
     let view = app.view(Scope::run(&trigger), freshness).await?;
     let job = match view.get(&RunKey::new(&trigger))? {
         Some(run) => run.value.job,

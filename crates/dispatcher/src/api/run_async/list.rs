@@ -6,10 +6,10 @@ use cluster_member::now_ms;
 use records::listing::{Kind, Order};
 use rest_model::{ErrorResponse, RunRow};
 
-use crate::api::openapi::list_parameters::{ListParameters, RunListParameters};
-use crate::api::paging::{FILTER_PARAMETERS, PageRequest, has_parameter};
+use crate::api::paging::{FILTER_PARAMETERS, ListParameters, PageRequest, RunListParameters, has_parameter};
 use crate::api::run_async::plain_list;
 use crate::error::{ApiError, bad_request};
+use crate::params::Stale;
 use crate::state::AppState;
 
 /// Lists runs.
@@ -18,7 +18,7 @@ use crate::state::AppState;
 /// `state`, `label`, `submitter`, `team`, `node`, `until`, `order` or `cursor` it is a filtered list: its rows also describe the
 /// job, and a page may be short or empty although a next one follows.
 #[utoipa::path(get, path = "/run-async", tag = "runs", operation_id = "run_list",
-    params(ListParameters, RunListParameters,
+    params(ListParameters, Stale, RunListParameters,
         ("after" = Option<String>, Query, description = "Start the plain list after this trigger id"),
         ("revision" = Option<i64>, Query, description = "Read the plain list at this store revision. The `Link` header sets it, so that pages are consistent")),
     responses((status = 200, description = "The runs", body = [RunRow], headers(

@@ -17,14 +17,12 @@ use records::record::{Phase, Run};
 use rest_model::RunRow;
 
 use crate::api::long_list;
-use crate::api::paging::{FILTER_PARAMETERS, link_next};
+use crate::api::paging::{ListParameters, RunListParameters, link_next};
 use crate::error::{ApiError, bad_request};
 use crate::limits::LIST_PIECE;
-use crate::params::{above_zero, parameters_of, revision_of, stale_of};
+use crate::params::{QueryParameters as _, Stale, above_zero, parameters_of, revision_of, stale_of};
 use crate::public_url::PublicUrl;
 use crate::state::{AppState, Freshness};
-
-const PARAMETERS: [&str; 6] = ["after", "limit", "revision", "since", "stale", "status"];
 
 pub(super) async fn serve(app: AppState, request: Request) -> Result<Response, ApiError> {
     let (mut scan, limit) = RunScan::parse(app, &request)?;
@@ -64,7 +62,8 @@ impl RunScan {
     /// Returns the scan and the limit that a request asks for.
     fn parse(app: AppState, request: &Request) -> Result<(Self, Option<usize>), ApiError> {
         // The filters are listed so that a misspelled one gets the right hint.
-        let parameters = parameters_of(request, &[&PARAMETERS[..], &FILTER_PARAMETERS].concat())?;
+        let known = [&["after", "revision"], ListParameters::NAMES, RunListParameters::NAMES, Stale::NAMES];
+        let parameters = parameters_of(request, &known.concat())?;
         let mut query = Query::new(Kind::Runs, Order::Id);
         for name in ["status", "since"] {
             query.set(name, parameters.get(name).unwrap_or_default())?;

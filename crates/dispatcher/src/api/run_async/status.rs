@@ -17,10 +17,9 @@ use rest_model::{ErrorResponse, RunGone, RunStatus};
 use tokio::time::Instant;
 
 use crate::admission::submission::parse_trigger;
-use crate::api::openapi::inputs::Stale;
 use crate::api::run_async::response::not_found;
 use crate::error::{ApiError, bad_request};
-use crate::params::{parameters_of, revision_of, stale_of, wait_of};
+use crate::params::{Stale, parameters_of, revision_of, stale_of, wait_of};
 use crate::public_url::PublicUrl;
 use crate::services::wait::{wait_until_watching, while_cached_in_progress};
 use crate::state::AppState;

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 
 use axum::Extension;
 use maud::{Markup, html};
-use records::health::Verdict;
+use records::health::ClusterVerdict;
 use records::index::is_trusted;
 use records::jobs::JobView;
 use records::keys::DeploymentKey;
@@ -16,7 +16,7 @@ use rest_model::FlinkClusters;
 
 use super::PageResult;
 use crate::console::context::Context;
-use crate::console::data::health::{HealthCache, Report};
+use crate::console::data::cluster_report::{HealthCache, Report};
 use crate::console::data::run_counts::{self, PERIODS};
 use crate::console::data::search;
 use crate::console::html::format::{ago, bytes, count, number, printable};
@@ -61,15 +61,15 @@ pub(in crate::console) async fn show(
 fn verdict(report: &Report) -> Markup {
     let verdict = report.health.verdict;
     let title = match verdict {
-        Verdict::Healthy => "The cluster is healthy",
-        Verdict::Degraded => "The cluster is degraded",
-        Verdict::NoQuorum => "The store has no quorum",
+        ClusterVerdict::Healthy => "The cluster is healthy",
+        ClusterVerdict::Degraded => "The cluster is degraded",
+        ClusterVerdict::NoQuorum => "The store has no quorum",
         _ => "The store is unavailable",
     };
     let reasons = html! {
         @if report.members.is_err() && !report.is_readable {
             p { "This dispatcher reaches no replica." }
-        } @else if verdict != Verdict::Healthy {
+        } @else if verdict != ClusterVerdict::Healthy {
             ul { @for reason in &report.health.reasons { li { (reason.text) } } }
         }
     };
@@ -244,7 +244,7 @@ async fn history(context: &Context, load: &Load) -> Result<Markup, ApiError> {
 
 fn replicas(report: &Report) -> Markup {
     // A replica may still remember a leader that has lost its quorum.
-    let has_quorum = report.health.verdict != Verdict::NoQuorum;
+    let has_quorum = report.health.verdict != ClusterVerdict::NoQuorum;
     let members = match &report.members {
         Ok(members) if members.is_empty() => return empty("The store does not list its members.", ""),
         Ok(members) => members,

@@ -22,7 +22,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use flink_rest::cluster::{Cluster, ClusterError};
-use http::StatusCode;
+use flink_rest::responses::{JobOverview, JobStatus};
 use process_kit::ConfigError;
 use records::JobId;
 use tokio::sync::{Notify, Semaphore, watch};
@@ -40,7 +40,7 @@ pub(crate) const PERIOD: Duration = Duration::from_secs(1);
 const IDLE_AFTER: Duration = Duration::from_secs(60);
 
 /// Flink's state of each job on a cluster, by job id.
-pub type Jobs = Arc<HashMap<String, String>>;
+type Jobs = Arc<HashMap<String, JobStatus>>;
 
 /// The result of one poll of the cluster's job list.
 #[derive(Debug, Clone)]
@@ -57,13 +57,28 @@ pub struct JobsPoll {
 #[derive(Debug, Clone, Copy, Default)]
 pub(crate) struct Activity {
     /// When the state of one of its tasks last changed, by the JobManager's clock.
-    pub modified_ms: i64,
+    pub modified_ms: u64,
     /// True if a task is on its way to RUNNING.
     pub is_starting: bool,
     /// True if such a task has its slot.
     pub is_initializing: bool,
-    pub finished_tasks: u64,
+    pub finished_tasks: u32,
     pub has_unscheduled_tasks: bool,
+}
+
+impl Activity {
+    fn of(job: &JobOverview) -> Option<Self> {
+        let tasks = &job.tasks;
+        let has_unscheduled_tasks = tasks.scheduled? > 0;
+        let is_initializing = tasks.deploying? > 0 || tasks.initializing? > 0;
+        Some(Self {
+            modified_ms: job.last_modification?,
+            is_starting: tasks.created? > 0 || has_unscheduled_tasks || is_initializing,
+            is_initializing,
+            finished_tasks: tasks.finished?,
+            has_unscheduled_tasks,
+        })
+    }
 }
 
 /// A node's connection to its Flink cluster, shared by all of its JobMasters.
@@ -146,11 +161,12 @@ impl Flink {
         let mut last_wanted: Option<Instant> = None;
         loop {
             let began = Instant::now();
-            let jobs = self.cluster.jobs().await.map(Arc::new);
+            let jobs = self.cluster.job_states().await.map(Arc::new);
             let derived = Arc::new(DerivedIds::new(jobs.iter().flat_map(|jobs| jobs.keys())));
             let mut activity = Arc::default();
             if let Ok(jobs) = &jobs {
-                if self.polls.receiver_count() > 0 && jobs.values().any(|state| state == "RUNNING") {
+                if self.polls.receiver_count() > 0 && jobs.values().any(|state| *state == JobStatus::Running)
+                {
                     activity = Arc::new(self.activity().await);
                 }
                 if let Some(cancelled) = &mut cancelled {
@@ -174,41 +190,18 @@ impl Flink {
 
     /// Reads the overview. It only refines the job list, so a failure is not an outage.
     async fn activity(&self) -> HashMap<String, Activity> {
-        let overview = self.cluster.get("/jobs/overview").await.unwrap_or_default();
-        let running =
-            overview["jobs"].as_array().into_iter().flatten().filter(|job| job["state"] == "RUNNING");
-        let entries = running.filter_map(|job| {
-            let tasks = |state: &str| job["tasks"][state].as_u64().unwrap_or(0);
-            let activity = Activity {
-                is_starting: ["created", "scheduled", "deploying", "initializing"]
-                    .into_iter()
-                    .any(|state| tasks(state) > 0),
-                is_initializing: tasks("deploying") > 0 || tasks("initializing") > 0,
-                finished_tasks: tasks("finished"),
-                modified_ms: job["last-modification"].as_i64()?,
-                has_unscheduled_tasks: tasks("scheduled") > 0,
-            };
-            Some((job["jid"].as_str()?.to_owned(), activity))
-        });
-        entries.collect()
+        let jobs = self.cluster.job_overviews().await.unwrap_or_default();
+        let running = jobs.iter().filter(|job| job.state == JobStatus::Running);
+        running.filter_map(|job| Some((job.jid.clone(), Activity::of(job)?))).collect()
     }
 
     /// The state of one job, or `None` if the cluster says that it has no such job.
-    pub(crate) async fn status(&self, job: &JobId) -> Result<Option<String>, ClusterError> {
-        match self.cluster.get(&format!("/jobs/{job}/status")).await {
-            Ok(response) => Ok(response["status"].as_str().map(Into::into)),
-            // Flink responds with 500 for an unknown job, as it does for a timeout.
-            Err(ClusterError::Refused { status, text })
-                if status == StatusCode::NOT_FOUND || text.contains("JobNotFoundException") =>
-            {
-                Ok(None)
-            }
-            Err(error) => Err(error),
-        }
+    pub(crate) async fn status(&self, job: &JobId) -> Result<Option<JobStatus>, ClusterError> {
+        self.cluster.job_status(job.as_str()).await
     }
 
     async fn cancel_late_jobs(&self, cancelled: &mut CancelledJobs, jobs: &Jobs) {
-        let live = jobs.iter().filter(|(_, state)| !is_over(state) && *state != "CANCELLING");
+        let live = jobs.iter().filter(|(_, state)| !state.is_terminal() && **state != JobStatus::Cancelling);
         let live: Vec<JobId> = live.filter_map(|(id, _)| id.parse().ok()).collect();
         // An unreachable store must not hold up the polls. The next one checks again.
         for job in timeout(PERIOD, cancelled.among(live)).await.unwrap_or_default() {
@@ -218,9 +211,4 @@ impl Flink {
             }
         }
     }
-}
-
-/// Returns true for Flink's terminal job states.
-pub(crate) fn is_over(state: &str) -> bool {
-    matches!(state, "FINISHED" | "FAILED" | "CANCELED")
 }

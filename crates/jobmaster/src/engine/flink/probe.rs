@@ -24,7 +24,7 @@ impl Flink {
             return;
         }
         let round = Round::begin();
-        let error = match timeout(PROBE_TIMEOUT, self.cluster.jobs()).await {
+        let error = match timeout(PROBE_TIMEOUT, self.cluster.job_states()).await {
             Ok(jobs) => jobs.err().map(|error| error.to_string()),
             Err(_) => Some(format!("no response within {PROBE_TIMEOUT:?}")),
         };

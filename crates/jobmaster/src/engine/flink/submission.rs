@@ -6,7 +6,7 @@
 use std::path::{Path, PathBuf};
 use std::time::Duration;
 
-use flink_rest::cluster::{Cluster, ClusterError, is_failed_submission, root_cause};
+use flink_rest::cluster::{Cluster, ClusterError, is_failed_submission, summarize_trace};
 use flink_rest::jar::{Script, with_libraries};
 use flink_rest::startable::check_class_name;
 use job_guard::logs;
@@ -262,7 +262,7 @@ fn finish(text: &mut String) {
 
 fn cause(output: &str) -> Option<String> {
     let (_, trace) = output.rsplit_once(EXCEPTION)?;
-    Some(root_cause(trace)).filter(|cause| !cause.is_empty())
+    Some(summarize_trace(trace)).filter(|cause| !cause.is_empty())
 }
 
 /// Returns the last line that is neither empty nor a stack frame, of the first output that has one.
@@ -316,7 +316,7 @@ mod tests {
         let is_outage = |causes: &[&str]| {
             let trace =
                 format!("a.B: The main method caused an error\nCaused by: {}", causes.join("\nCaused by: "));
-            could_not_reach(&refused(root_cause(&trace)))
+            could_not_reach(&refused(summarize_trace(&trace)))
         };
         let submission = "org.apache.flink.runtime.client.JobSubmissionException: Failed to submit JobGraph.";
         for network in ["java.net.ConnectException: Connection refused", "java.net.SocketTimeoutException"] {

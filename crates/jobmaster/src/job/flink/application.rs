@@ -9,6 +9,7 @@
 use std::time::Duration;
 
 use cluster_member::{flink_leader, now_ms};
+use flink_rest::responses::JobStatus;
 use job_guard::control::Order;
 use job_guard::spec::{AttemptDir, ExitRecord, Spec};
 use records::applications::report;
@@ -17,16 +18,23 @@ use records::record::{Exit, Job, JobState, SnapshotAction};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::observer::ClusterObserver;
+use super::held::report_when_ready;
+use super::monitor::{AWAITS_MAIN, Monitor, failure_cause};
+use super::rescale::sample_and_rescale;
 use super::snapshots::SnapshotTracker;
-use super::watchdog::Uptime;
+use super::task_managers::until_no_task_manager_starts;
+use super::watchdog::Watchdog;
 use crate::blocking::blocking;
 use crate::engine::failure;
 use crate::engine::flink::application::{client, log, store_ca};
 use crate::engine::flink::script::{self, Status};
 use crate::engine::flink::{Flink, PERIOD};
-use crate::job::master::{JobMaster, JobProgress, is_programs_own, not_started};
-use crate::job::stop_reason::StopReason;
+use crate::job::launch::{blocked, launch, not_started};
+use crate::job::outcome::{Outcome, Stage};
+use crate::job::owner::Owner;
+use crate::job::running::{hand_over, is_programs_own, maintain_owner, stop_attempt};
+use crate::job::start::Starter;
+use crate::job::stop_reason::{StopReason, until_stop_reason};
 use crate::state::kept::RunningAttempt;
 use crate::state::usage::UsageGuard;
 use crate::supervisor::attempt::Attempt;
@@ -52,17 +60,19 @@ enum Death {
 }
 
 /// Why a JobMaster stops following a JobManager, and whether that still has processes.
-enum SessionEnd {
+enum JobManagerEnd {
     Dead(StopReason),
     Running(StopReason),
 }
 
 /// One attempt of an application's JobManager.
-struct Session<'a> {
-    master: &'a JobMaster,
+struct JobManager<'a> {
+    owner: &'a Owner,
     flink: &'a Flink,
     job: &'a Job,
     dir: AttemptDir,
+    monitor: Monitor<'a>,
+    stage: Stage,
     is_created: bool,
     /// True once this JobManager has listed the job.
     is_listed: bool,
@@ -70,151 +80,149 @@ struct Session<'a> {
     has_finished: bool,
 }
 
-impl JobMaster {
-    /// Supervises a claimed job that has Flink processes of its own.
-    pub(crate) async fn supervise_application(
-        &self,
-        mut job: Job,
-        holds: Vec<UsageGuard>,
-        progress: &mut JobProgress,
-    ) -> StopReason {
-        if let Some((state, exit)) =
-            job.application().and_then(|it| it.outcome).or_else(|| job.instead_of_recovery())
-        {
-            return StopReason::Over { state, exit, created: job.is_created() };
-        }
-        let (flink, (attempt, spec)) = match self.start_job_manager(&job, progress).await {
-            Ok(started) => started,
-            Err(halt) => return halt,
-        };
-        job.start_time_limit(now_ms());
-        let (epoch, started_at, is_created) = (self.epoch, Instant::now(), job.is_created());
-        let running =
-            RunningAttempt { job, epoch, attempt, spec, started_at, is_created, is_left: false, holds };
-        Box::pin(self.supervise_job_manager(&flink, running, progress)).await
+/// Starts the JobManager of a claimed job, and supervises it.
+pub(in crate::job) async fn start(
+    owner: &Owner,
+    starter: &mut Starter<'_>,
+    mut job: Job,
+    holds: Vec<UsageGuard>,
+) -> Outcome {
+    if let Some((state, exit)) =
+        job.application().and_then(|it| it.outcome).or_else(|| job.instead_of_recovery())
+    {
+        return Outcome::new(StopReason::Over { state, exit, created: job.is_created() }, Stage::NotStarted);
     }
-
-    /// Continues with a JobManager that an earlier JobMaster has left running.
-    pub(crate) async fn resume_application(
-        &self,
-        running: RunningAttempt,
-        progress: &mut JobProgress,
-    ) -> StopReason {
-        let job = &running.job;
-        let cluster = client(&self.id, job, &self.secrets.get().cloned().unwrap_or_default());
-        let halt = match (job.application().and_then(|it| it.outcome), cluster) {
-            (Some((state, exit)), _) => StopReason::Over { state, exit, created: job.is_created() },
-            (None, Ok(cluster)) => {
-                let flink = Flink::observing(cluster);
-                return Box::pin(self.supervise_job_manager(&flink, running, progress)).await;
-            }
-            (None, Err(reason)) => StopReason::Released(reason),
-        };
-        let mut attempt = running.attempt;
-        self.stop(&mut attempt, &halt).await;
-        halt
-    }
-
-    async fn supervise_job_manager(
-        &self,
-        flink: &Flink,
-        mut running: RunningAttempt,
-        progress: &mut JobProgress,
-    ) -> StopReason {
-        (progress.known, progress.main_started) = (None, true);
-        let RunningAttempt { job, attempt, spec, is_left, .. } = &mut running;
-        let (dir, is_created) = (attempt.dir().clone(), job.is_created());
-        let mut session =
-            Session { master: self, flink, job, dir, is_created, is_listed: false, has_finished: false };
-        self.host.metrics.running.inc();
-        let store_ca = store_ca::keep_current(self.host.applications.as_deref(), attempt.dir().clone());
-        let end = tokio::select! {
-            end = session.run(attempt, (spec.attempt, *is_left), progress) => end,
-            never = store_ca => match never {},
-            (_, never) = async { tokio::join!(flink_leader::follow(&*self.host.kv, &flink.cluster), flink.poll_jobs(None)) } => match never {},
-        };
-        self.host.metrics.running.dec();
-        progress.usage = attempt.usage;
-        let halt = match end {
-            SessionEnd::Dead(halt) => return halt,
-            SessionEnd::Running(halt) => halt,
-        };
-        if let Some(mut running) = self.hand_over(running, &halt, progress) {
-            self.stop(&mut running.attempt, &halt).await;
-            progress.usage = running.attempt.usage;
-        }
-        halt
-    }
-
-    async fn start_job_manager(
-        &self,
-        job: &Job,
-        progress: &mut JobProgress,
-    ) -> Result<(Flink, (Attempt, Spec)), StopReason> {
-        let prepared = tokio::select! {
-            halt = self.until_stop_reason(job, false) => return Err(halt),
-            prepared = self.prepare(job, progress) => prepared,
-        };
-        let started = async {
-            let number = prepared?;
-            let secrets = match self.secrets(job).await {
-                Ok(secrets) => secrets,
-                Err(error) => return Err(self.blocked(job, error).await),
-            };
-            let cluster = client(&self.id, job, &secrets);
-            let cluster = cluster.map_err(|reason| not_started(job, failure("CANNOT_START", reason)))?;
-            Ok((Flink::observing(cluster), self.launch(job, number).await?))
-        };
-        started.await.inspect_err(|halt| progress.cannot_start = matches!(halt, StopReason::Released(_)))
-    }
+    let number = match starter.prepare(&job).await {
+        Ok(number) => number,
+        Err(outcome) => return outcome,
+    };
+    let (flink, (attempt, spec)) = match launch_job_manager(owner, &job, number).await {
+        Ok(started) => started,
+        Err(halt) => return Outcome::new(halt, Stage::CannotStart),
+    };
+    job.start_time_limit(now_ms());
+    let (epoch, started_at, is_created) = (owner.epoch, Instant::now(), job.is_created());
+    let running = RunningAttempt { job, epoch, attempt, spec, started_at, is_created, is_left: false, holds };
+    Box::pin(supervise(owner, starter, &flink, running)).await
 }
 
-impl<'a> Session<'a> {
-    /// Follows the attempt with this number, which an earlier JobMaster may have left.
-    async fn run(
-        &mut self,
-        attempt: &mut Attempt,
-        (number, is_left): (u32, bool),
-        progress: &mut JobProgress,
-    ) -> SessionEnd {
-        let (master, flink, job, uptime) = (self.master, self.flink, self.job, Uptime::default());
-        let (mut observer, mut tracker) =
-            (ClusterObserver::new(master, flink), SnapshotTracker::new(master, flink, job));
+/// Continues with a JobManager that an earlier JobMaster has left running.
+pub(in crate::job) async fn resume(
+    owner: &Owner,
+    starter: &mut Starter<'_>,
+    mut running: RunningAttempt,
+) -> Outcome {
+    let job = &running.job;
+    let cluster = client(&owner.id, job, &owner.known_secrets());
+    let halt = match (job.application().and_then(|it| it.outcome), cluster) {
+        (Some((state, exit)), _) => StopReason::Over { state, exit, created: job.is_created() },
+        (None, Ok(cluster)) => {
+            return Box::pin(supervise(owner, starter, &Flink::observing(cluster), running)).await;
+        }
+        (None, Err(reason)) => StopReason::Released(reason),
+    };
+    stop_attempt(owner, &mut running.attempt, &halt).await;
+    Outcome::new(halt, Stage::Started)
+}
+
+async fn launch_job_manager(
+    owner: &Owner,
+    job: &Job,
+    number: u32,
+) -> Result<(Flink, (Attempt, Spec)), StopReason> {
+    let secrets = match owner.secrets(job).await {
+        Ok(secrets) => secrets,
+        Err(error) => return Err(blocked(owner, job, error).await),
+    };
+    let cluster = client(&owner.id, job, &secrets);
+    let cluster = cluster.map_err(|reason| not_started(job, failure("CANNOT_START", reason)))?;
+    Ok((Flink::observing(cluster), launch(owner, job, number).await?))
+}
+
+async fn supervise(
+    owner: &Owner,
+    starter: &mut Starter<'_>,
+    flink: &Flink,
+    mut running: RunningAttempt,
+) -> Outcome {
+    starter.forget_records();
+    let RunningAttempt { job, attempt, spec, is_left, .. } = &mut running;
+    let mut job_manager = JobManager {
+        owner,
+        flink,
+        job,
+        dir: attempt.dir().clone(),
+        monitor: Monitor::new(owner, flink),
+        stage: Stage::Started,
+        is_created: job.is_created(),
+        is_listed: false,
+        has_finished: false,
+    };
+    let host = &owner.host;
+    host.metrics.running.inc();
+    let store_ca = store_ca::keep_current(host.applications.as_deref(), attempt.dir().clone());
+    let fence =
+        Box::pin(maintain_owner(owner, job, (spec.attempt, attempt.permit()), *is_left, &mut starter.uses));
+    let polls =
+        async { tokio::join!(flink_leader::follow(&*host.kv, &flink.cluster), flink.poll_jobs(None)) };
+    let end = tokio::select! {
+        end = job_manager.run(attempt, fence) => end,
+        never = store_ca => match never {},
+        ((), never) = polls => match never {},
+    };
+    host.metrics.running.dec();
+    let halt = match end {
+        JobManagerEnd::Dead(reason) => {
+            return Outcome { reason, stage: job_manager.stage, usage: attempt.usage };
+        }
+        JobManagerEnd::Running(halt) => halt,
+    };
+    let Some(mut running) = hand_over(owner, running, &halt) else {
+        return Outcome::new(halt, Stage::HandedOver);
+    };
+    stop_attempt(owner, &mut running.attempt, &halt).await;
+    Outcome::started(halt, running.attempt.usage)
+}
+
+impl<'a> JobManager<'a> {
+    /// Follows the attempt. `fence` keeps its owner key current, and returns if that is rejected.
+    async fn run(&mut self, attempt: &mut Attempt, fence: impl Future<Output = StopReason>) -> JobManagerEnd {
+        let (owner, flink, job) = (self.owner, self.flink, self.job);
+        let (mut watchdog, mut tracker) = (Watchdog::new(owner), SnapshotTracker::new(owner, flink, job));
         let (task_manager_failure, missing) = watch::channel(None);
-        observer.missing_task_manager = Some(missing);
-        let permit = (number, attempt.permit());
+        self.monitor.observer.missing_task_manager = Some(missing);
         let stop = tokio::select! {
             exit = attempt.exited() => Err(Death::Exited(exit)),
-            exit = master.until_job_manager_hangs(flink, &uptime) => Err(Death::Hung(exit)),
-            exit = Box::pin(master.until_no_task_manager_starts(flink, &task_manager_failure)) => {
+            exit = watchdog.until_job_manager_hangs(flink) => Err(Death::Hung(exit)),
+            exit = Box::pin(until_no_task_manager_starts(owner, flink, &task_manager_failure)) => {
                 Ok(StopReason::failed(exit, false))
             }
-            halt = master.until_stop_reason(job, true) => Ok(halt),
-            halt = Box::pin(master.maintain_owner(job, permit, is_left, progress)) => Ok(halt),
-            halt = self.follow(&mut observer, &mut tracker) => Ok(halt),
+            halt = until_stop_reason(owner, job, true) => Ok(halt),
+            halt = fence => Ok(halt),
+            halt = self.follow(&mut tracker) => Ok(halt),
         };
         let halt = match stop {
             Ok(halt) => halt.with_created(self.is_created),
             Err(death) => {
                 let halt = match death {
-                    Death::Exited(exit) => self.exited(exit, uptime.get(), progress).await,
+                    Death::Exited(exit) => self.exited(exit, watchdog.uptime()).await,
                     Death::Hung(exit) => {
                         attempt.tell(Order::Kill);
                         attempt.exited().await;
-                        StopReason::MainFailed { exit, created: self.is_created, ran: uptime.get() }
+                        StopReason::MainFailed { exit, created: self.is_created, ran: watchdog.uptime() }
                     }
                 };
                 // The job may fail now, and no JobManager has said which checkpoint is its last.
                 if !self.is_listed && self.may_fail_job(&halt) {
                     let _ = tracker.note_forgotten().await;
                 }
-                return SessionEnd::Dead(halt);
+                return JobManagerEnd::Dead(halt);
             }
         };
         if matches!(halt, StopReason::Cancelled(_) | StopReason::Over { .. }) {
-            return SessionEnd::Dead(self.end(halt, attempt, &mut observer, &mut tracker).await);
+            return JobManagerEnd::Dead(self.end(halt, attempt, &mut tracker).await);
         }
-        SessionEnd::Running(halt)
+        JobManagerEnd::Running(halt)
     }
 
     /// A job that is not created must not be recorded as one that never ran, if another JobManager will start it.
@@ -225,15 +233,11 @@ impl<'a> Session<'a> {
     }
 
     /// Waits until the JobManager has the job, and follows that to its end.
-    async fn follow(
-        &mut self,
-        observer: &mut ClusterObserver<'_>,
-        tracker: &mut SnapshotTracker<'a>,
-    ) -> StopReason {
-        let (master, flink) = (self.master, self.flink);
+    async fn follow(&mut self, tracker: &mut SnapshotTracker<'a>) -> StopReason {
+        let (owner, flink) = (self.owner, self.flink);
         let listed = tokio::select! {
             listed = self.until_listed() => listed,
-            never = Box::pin(master.report_when_ready(flink, self.job)) => match never {},
+            never = Box::pin(report_when_ready(owner, flink, self.job)) => match never {},
         };
         let state = match listed {
             Ok(state) => state,
@@ -242,23 +246,23 @@ impl<'a> Session<'a> {
         self.is_listed = true;
         // The job got its state only when it was released.
         if self.job.hold().is_some() {
-            match master.read().await {
-                Ok(job) => *tracker = SnapshotTracker::new(master, flink, &job),
+            match owner.read().await {
+                Ok(job) => *tracker = SnapshotTracker::new(owner, flink, &job),
                 Err(halt) => return halt,
             }
         }
-        if state == "FAILED" && !self.is_created {
-            let exit = master.failure_cause(flink).await;
+        if state == JobStatus::Failed && !self.is_created {
+            let exit = failure_cause(owner, flink).await;
             // An `Error` of main(), such as a missing class, is not wrapped in one of those exceptions.
-            let details = flink.cluster.get(&format!("/jobs/{}", master.id)).await.unwrap_or_default();
+            let details = flink.cluster.job_details(owner.id.as_str()).await.unwrap_or_default();
             if exit.class.as_deref().is_some_and(|class| NOT_STARTED.iter().any(|name| class.ends_with(name)))
-                || details["name"] == STAND_IN_JOB
+                || details.name.as_deref() == Some(STAND_IN_JOB)
             {
                 return StopReason::failed(exit, false);
             }
         }
         if let Err(halt) =
-            master.commit(&master.scope(), |view| created(view, &master.id, master.epoch, now_ms())).await
+            owner.commit(&owner.scope(), |view| created(view, &owner.id, owner.epoch, now_ms())).await
         {
             return halt;
         }
@@ -266,30 +270,27 @@ impl<'a> Session<'a> {
         tracing::info!("job is running in its own JobManager");
         let dir = self.dir.clone();
         tokio::select! {
-            halt = self.until_ended(observer) => halt,
-            never = Box::pin(master.sample_and_rescale(flink, Some(&dir))) => match never {},
+            halt = self.until_ended() => halt,
+            never = Box::pin(sample_and_rescale(owner, flink, Some(&dir))) => match never {},
             never = Box::pin(tracker.track()) => match never {},
         }
     }
 
     /// Returns the job's first state after its initialization. Flink 2.3 keeps running after a main() without a job.
-    async fn until_listed(&self) -> Result<String, StopReason> {
+    async fn until_listed(&self) -> Result<JobStatus, StopReason> {
         let (cluster, mut ended_at) = (&self.flink.cluster, None);
         loop {
             sleep(PERIOD / 5).await;
             // Flink would log an error for the status of a job that it does not have yet.
-            let Ok(mut jobs) = cluster.jobs().await else { continue };
-            match jobs.remove(self.master.id.as_str()) {
-                Some(state) if state != "INITIALIZING" => return Ok(state),
+            let Ok(mut jobs) = cluster.job_states().await else { continue };
+            match jobs.remove(self.owner.id.as_str()) {
+                Some(state) if state != JobStatus::Initializing => return Ok(state),
                 None if cluster.has_application_ended().await => {}
                 _ => continue,
             }
             // A new JobManager may list an ended job later than its application.
-            let grace = if self.is_created {
-                self.master.host.options.host.flink_forgotten_after
-            } else {
-                PERIOD * 3
-            };
+            let grace =
+                if self.is_created { self.owner.host.options.host.flink_forgotten_after } else { PERIOD * 3 };
             if ended_at.get_or_insert_with(Instant::now).elapsed() > grace {
                 let exit = self
                     .main_failure()
@@ -301,15 +302,15 @@ impl<'a> Session<'a> {
     }
 
     /// A job that has finished by itself ends with its main(), which may do more work.
-    async fn until_ended(&mut self, observer: &mut ClusterObserver<'_>) -> StopReason {
-        let (master, flink) = (self.master, self.flink);
-        let halt = master.follow(flink, self.job, observer, &mut None).await;
+    async fn until_ended(&mut self) -> StopReason {
+        let halt = self.monitor.follow(self.job, &mut None).await;
         match halt {
             StopReason::Over { state: JobState::Finished, .. } => {}
             // Flink 2.3 cancels the jobs of a main() that fails.
             StopReason::Over { state: JobState::Canceled, .. } => return self.unless_main_failed(halt).await,
             StopReason::Over { state, mut exit, created } if exit.text.contains(NO_SLOTS) => {
-                exit.text = observer.with_task_manager_failure(Some(exit.text)).unwrap_or_default();
+                exit.text =
+                    self.monitor.observer.with_task_manager_failure(Some(exit.text)).unwrap_or_default();
                 return StopReason::Over { state, exit, created };
             }
             _ => return halt,
@@ -318,24 +319,24 @@ impl<'a> Session<'a> {
             job.snapshots().stopped
                 || job.snapshots().pending().is_some_and(|it| it.action == SnapshotAction::Stop)
         };
-        if master.read().await.is_ok_and(is_stop) {
+        if self.owner.read().await.is_ok_and(is_stop) {
             return halt;
         }
         self.has_finished = true;
         while self.has_more_work().await {
             // This also reports the jobs of a script's further steps.
             if self.script_status().await == Some(Status::Running) {
-                let halt = master.follow(flink, self.job, observer, &mut None).await;
+                let halt = self.monitor.follow(self.job, &mut None).await;
                 if !matches!(halt, StopReason::Over { state: JobState::Finished, .. }) {
                     return halt;
                 }
             } else {
-                observer.report(Some(super::AWAITS_MAIN)).await;
+                self.monitor.observer.report(Some(AWAITS_MAIN)).await;
                 sleep(PERIOD / 2).await;
             }
         }
         // The log passes through a pipe, and main() may have left further jobs.
-        let halt = master.follow(flink, self.job, observer, &mut None).await;
+        let halt = self.monitor.follow(self.job, &mut None).await;
         self.unless_main_failed(halt).await
     }
 
@@ -364,18 +365,13 @@ impl<'a> Session<'a> {
     }
 
     /// Decides what follows a JobManager that has exited by itself, after it ran its job for `ran`.
-    async fn exited(
-        &self,
-        exit: Option<ExitRecord>,
-        ran: Duration,
-        progress: &mut JobProgress,
-    ) -> StopReason {
-        let node = &self.master.host.options.name;
+    async fn exited(&mut self, exit: Option<ExitRecord>, ran: Duration) -> StopReason {
+        let node = &self.owner.host.options.name;
         let Some(exit) = exit.filter(is_programs_own) else {
             return StopReason::Released(format!("node {node} lost its lease, or the job guard was killed"));
         };
         if let Some(reason) = &exit.error {
-            (progress.main_started, progress.cannot_start) = (false, true);
+            self.stage = Stage::CannotStart;
             return not_started(self.job, failure("CANNOT_START", format!("node {node}: {reason}")));
         }
         let dir = self.dir.clone();
@@ -404,16 +400,15 @@ impl<'a> Session<'a> {
 
     /// Ends the job on Flink, records its last checkpoint and its outcome, and shuts the JobManager down.
     async fn end(
-        &self,
+        &mut self,
         halt: StopReason,
         attempt: &mut Attempt,
-        observer: &mut ClusterObserver<'_>,
         tracker: &mut SnapshotTracker<'_>,
     ) -> StopReason {
-        let (master, flink) = (self.master, self.flink);
+        let (owner, flink) = (self.owner, self.flink);
         let fallback = halt.clone();
         let graceful = async {
-            let halt = master.cancel_on_cluster(flink, observer, halt, self.has_finished).await;
+            let halt = self.monitor.cancel_on_cluster(halt, self.has_finished).await;
             Box::pin(tracker.finish(halt)).await
         };
         let ended = tokio::select! {
@@ -432,13 +427,12 @@ impl<'a> Session<'a> {
             StopReason::Over { state, exit, .. } => Some((*state, exit.clone())),
             StopReason::Fenced(_) | StopReason::Released(_) | StopReason::MainFailed { .. } => None,
         };
-        let record = |view: &records::View| {
-            report(view, &master.id, master.epoch, |it| it.outcome.clone_from(&outcome))
-        };
-        if outcome.is_some() && master.commit(&master.scope(), record).await.is_ok() {
+        let record =
+            |view: &records::View| report(view, &owner.id, owner.epoch, |it| it.outcome.clone_from(&outcome));
+        if outcome.is_some() && owner.commit(&owner.scope(), record).await.is_ok() {
             // The JobManager may close the connection first.
             let _ = flink.cluster.shut_down().await;
-            let _ = timeout(master.host.options.host.cancel_grace, attempt.exited()).await;
+            let _ = timeout(owner.host.options.host.cancel_grace, attempt.exited()).await;
         }
         attempt.tell(Order::Kill);
         attempt.exited().await;

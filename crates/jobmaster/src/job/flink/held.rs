@@ -8,29 +8,26 @@ use records::record::{Hold, Job};
 use records::{Scope, View};
 use tokio::time::sleep;
 
-use super::task_managers::registered;
 use crate::engine::flink::{Flink, PERIOD};
-use crate::job::master::JobMaster;
+use crate::job::owner::Owner;
 
-impl JobMaster {
-    /// Records that a held job is ready, once its JobManager waits and has its TaskManagers.
-    pub(super) async fn report_when_ready(&self, flink: &Flink, job: &Job) -> Infallible {
-        if job.hold() == Some(Hold::Starting) {
-            while self.is_ready(flink).await != Some(true) {
-                sleep(PERIOD / 4).await;
-            }
-            tracing::info!("the application is ready, and waits for the previous job to end");
-            let ready = |hold| if hold == Hold::Starting { Hold::Ready } else { hold };
-            self.note(|view| report(view, &self.id, self.epoch, |it| it.hold = it.hold.map(ready))).await;
+/// Records that a held job is ready, once its JobManager waits and has its TaskManagers.
+pub(super) async fn report_when_ready(owner: &Owner, flink: &Flink, job: &Job) -> Infallible {
+    if job.hold() == Some(Hold::Starting) {
+        while is_ready(owner, flink).await != Some(true) {
+            sleep(PERIOD / 4).await;
         }
-        std::future::pending().await
+        tracing::info!("the application is ready, and waits for the previous job to end");
+        let ready = |hold| if hold == Hold::Starting { Hold::Ready } else { hold };
+        owner.note(|view| report(view, &owner.id, owner.epoch, |it| it.hold = it.hold.map(ready))).await;
     }
+    std::future::pending().await
+}
 
-    async fn is_ready(&self, flink: &Flink) -> Option<bool> {
-        let present = registered(&flink.cluster).await.filter(|present| !present.is_empty())?;
-        let (own, leader) = (JobKey::new(&self.id), FlinkLeaderKey { cluster: self.id.to_string() });
-        let view = View::load(&*self.host.kv, Scope::default().and_key(&own).and_key(&leader)).await.ok()?;
-        let needed = view.readable(&own).ok()??.application()?.needed_task_managers();
-        Some(present.len() >= needed && view.readable(&leader).ok()??.awaits_release())
-    }
+async fn is_ready(owner: &Owner, flink: &Flink) -> Option<bool> {
+    let present = flink.cluster.task_managers().await.ok().filter(|present| !present.is_empty())?;
+    let (own, leader) = (JobKey::new(&owner.id), FlinkLeaderKey { cluster: owner.id.to_string() });
+    let view = View::load(&*owner.host.kv, Scope::default().and_key(&own).and_key(&leader)).await.ok()?;
+    let needed = view.readable(&own).ok()??.application()?.needed_task_managers();
+    Some(present.len() >= needed && view.readable(&leader).ok()??.awaits_release())
 }

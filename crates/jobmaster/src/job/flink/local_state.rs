@@ -3,13 +3,13 @@
 use std::convert::Infallible;
 use std::time::Duration;
 
-use records::applications::report_local_state;
+use records::applications;
 use records::record::Job;
 use tokio::time::sleep;
 
 use crate::blocking::blocking;
 use crate::engine::flink::application::local_state;
-use crate::job::master::JobMaster;
+use crate::job::owner::Owner;
 
 const INTERVAL: Duration = Duration::from_secs(15);
 /// Less counts as none.
@@ -20,22 +20,20 @@ fn has_changed(reported: u64, measured: u64) -> bool {
     measured > reported.saturating_add(reported / 4) || measured < reported / 5 * 2
 }
 
-impl JobMaster {
-    /// Runs while the TaskManager does.
-    pub(crate) async fn report_local_state(&self, job: &Job) -> Infallible {
-        let (Some(node), Some(own)) = (&self.host.applications, job.task_manager()) else {
-            return std::future::pending().await;
-        };
-        let mut reported = own.local_state_bytes;
-        loop {
-            sleep(INTERVAL).await;
-            let (work_dir, id) = (node.work_dir.clone(), self.id.clone());
-            let measured = blocking(move || local_state::size(&work_dir, &id)).await;
-            let measured = if measured < MIN_BYTES { 0 } else { measured };
-            if has_changed(reported, measured) {
-                self.note(|view| report_local_state(view, &self.id, self.epoch, measured)).await;
-                reported = measured;
-            }
+/// Runs while the TaskManager does.
+pub(crate) async fn report_local_state(owner: &Owner, job: &Job) -> Infallible {
+    let (Some(node), Some(own)) = (&owner.host.applications, job.task_manager()) else {
+        return std::future::pending().await;
+    };
+    let mut reported = own.local_state_bytes;
+    loop {
+        sleep(INTERVAL).await;
+        let (work_dir, id) = (node.work_dir.clone(), owner.id.clone());
+        let measured = blocking(move || local_state::size(&work_dir, &id)).await;
+        let measured = if measured < MIN_BYTES { 0 } else { measured };
+        if has_changed(reported, measured) {
+            owner.note(|view| applications::report_local_state(view, &owner.id, owner.epoch, measured)).await;
+            reported = measured;
         }
     }
 }

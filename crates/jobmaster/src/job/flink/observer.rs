@@ -2,7 +2,8 @@
 
 use cluster_member::now_ms;
 use flink_rest::cluster::ClusterError;
-use records::jobs::{report_health_at, say_waiting_at};
+use flink_rest::responses::JobStatus;
+use records::jobs::{WaitCause, report_health_at, say_waiting_at};
 use records::keys::JobKey;
 use records::record::JobState;
 use records::{JobId, Scope};
@@ -10,26 +11,23 @@ use tokio::sync::watch;
 use tokio::time::Instant;
 
 use crate::engine::flink::{Activity, Flink, JobsPoll};
-use crate::job::master::JobMaster;
+use crate::job::owner::Owner;
 use crate::packages::copy::load;
-
-/// Start of the wait reason during an outage.
-const UNREACHABLE: &str = "waiting for the Flink cluster; the job's state there is unknown";
 
 /// The job as of one poll.
 #[derive(Default)]
 pub(super) struct Observation {
     /// Flink's state of the job, or `None` if the cluster does not have it.
-    pub state: Option<String>,
+    pub state: Option<JobStatus>,
     /// What the cluster's overview adds, if it was available.
     pub activity: Option<Activity>,
     /// Id and state of each further job that the same main() submitted.
-    pub further: Vec<(String, String)>,
+    pub further: Vec<(String, JobStatus)>,
 }
 
 /// One JobMaster's view of the cluster.
 pub(super) struct ClusterObserver<'a> {
-    master: &'a JobMaster,
+    owner: &'a Owner,
     flink: &'a Flink,
     polls: watch::Receiver<Option<JobsPoll>>,
     /// When a request to the cluster last failed.
@@ -41,9 +39,9 @@ pub(super) struct ClusterObserver<'a> {
 }
 
 impl<'a> ClusterObserver<'a> {
-    pub fn new(master: &'a JobMaster, flink: &'a Flink) -> Self {
+    pub fn new(owner: &'a Owner, flink: &'a Flink) -> Self {
         Self {
-            master,
+            owner,
             flink,
             polls: flink.polls(),
             last_outage: None,
@@ -61,17 +59,17 @@ impl<'a> ClusterObserver<'a> {
         loop {
             let poll = self.polls.borrow_and_update().clone();
             if let Some(poll) = poll.filter(|poll| poll.began >= since) {
-                let id = self.master.id.as_str();
+                let id = self.owner.id.as_str();
                 match poll.jobs {
                     Ok(jobs) => {
                         let activity = poll.activity.get(id).copied();
                         let mut further = Vec::new();
                         for id in poll.derived.of(id) {
                             if !self.has_record(id).await {
-                                further.push((id.to_owned(), jobs[id].clone()));
+                                further.push((id.to_owned(), jobs[id]));
                             }
                         }
-                        return Observation { state: jobs.get(id).cloned(), activity, further };
+                        return Observation { state: jobs.get(id).copied(), activity, further };
                     }
                     Err(error) => self.report_outage(&error).await,
                 }
@@ -88,7 +86,7 @@ impl<'a> ClusterObserver<'a> {
             if listed.state.is_some() {
                 return listed;
             }
-            match self.flink.status(&self.master.id).await {
+            match self.flink.status(&self.owner.id).await {
                 Ok(state) => return Observation { state, ..listed },
                 Err(error) => self.report_outage(&error).await,
             }
@@ -98,15 +96,13 @@ impl<'a> ClusterObserver<'a> {
     /// Records the first error of an outage, and leaves the job's state as it is.
     pub async fn report_outage(&mut self, error: &ClusterError) {
         self.last_outage = Some(Instant::now());
-        if self
-            .recorded()
-            .is_some_and(|(_, reason)| reason.is_some_and(|reason| reason.starts_with(UNREACHABLE)))
-        {
+        if self.owner.cached().is_some_and(|job| job.wait_cause() == Some(WaitCause::FlinkOutage)) {
             return;
         }
         tracing::warn!(%error, "waiting for the Flink cluster");
-        let (id, epoch, reason) = (&self.master.id, self.master.epoch, format!("{UNREACHABLE}: {error}"));
-        self.master.note(|view| say_waiting_at(view, id, epoch, Some(&reason), now_ms())).await;
+        let (id, epoch, reason) =
+            (&self.owner.id, self.owner.epoch, WaitCause::FlinkOutage.describe(&error.to_string()));
+        self.owner.note(|view| say_waiting_at(view, id, epoch, Some(&reason), now_ms())).await;
     }
 
     /// Adds the failure of a missing TaskManager to a reason, because it is probably the cause.
@@ -127,8 +123,8 @@ impl<'a> ClusterObserver<'a> {
             return;
         }
         tracing::info!(is_restarting, waiting, "the job's status changed");
-        let (id, epoch) = (&self.master.id, self.master.epoch);
-        self.master.note(|view| report_health_at(view, id, epoch, is_restarting, waiting, now_ms())).await;
+        let (id, epoch) = (&self.owner.id, self.owner.epoch);
+        self.owner.note(|view| report_health_at(view, id, epoch, is_restarting, waiting, now_ms())).await;
     }
 
     /// Whether a job belongs to a run of its own: users can choose ids that look derived. Such a job may be on
@@ -136,13 +132,13 @@ impl<'a> ClusterObserver<'a> {
     async fn has_record(&self, id: &str) -> bool {
         let Ok(job) = id.parse::<JobId>() else { return false };
         let key = JobKey { job };
-        let view = load(&self.master.host, &self.master.session, Scope::default().and_key(&key)).await;
+        let view = load(&self.owner.host, &self.owner.session, Scope::default().and_key(&key)).await;
         !matches!(view.and_then(|view| view.created_at(&key)), Ok(None))
     }
 
     /// Whether the record says RESTARTING, and its wait reason. The watch cache may lag; the next poll corrects that.
     fn recorded(&self) -> Option<(bool, Option<String>)> {
-        let job = self.master.host.views.borrow().get(&JobKey::new(&self.master.id)).ok()??;
-        Some((job.state == JobState::Restarting, job.value.waiting))
+        let job = self.owner.cached()?;
+        Some((job.state == JobState::Restarting, job.waiting))
     }
 }

@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use flink_rest::cluster::{ClusterError, Completed};
+use flink_rest::responses::JobStatus;
 use records::JobId;
 use records::jobs::{Checkpointing, Report, Restored, flink_duration_ms};
 use records::record::{Backend, Job, StateSnapshot};
 
-use crate::engine::flink::{Flink, is_over};
+use crate::engine::flink::Flink;
 
 /// Covers the time that the JobManager takes to fill its cache.
 pub(super) const CACHE_MARGIN: Duration = Duration::from_millis(200);
@@ -60,7 +61,8 @@ pub(super) async fn read(flink: &Flink, id: &JobId, job: &Job) -> Result<Report,
         statistics = flink.cluster.statistics(id.as_str()).await?;
         // The adaptive scheduler has none between two executions, while the cached details still say RUNNING.
         let state = flink.status(id).await?;
-        running_since_ms.take_if(|_| state.is_none_or(|state| state != "RUNNING" && !is_over(&state)));
+        running_since_ms
+            .take_if(|_| state.is_none_or(|state| state != JobStatus::Running && !state.is_terminal()));
     }
     let snapshot =
         |completed: &Completed| StateSnapshot::new(completed.id, completed.path.clone(), completed.at_ms);
@@ -110,9 +112,8 @@ pub(super) async fn checkpoint_directory(flink: &Flink, id: &JobId, job: &Job) -
 
 /// Returns the values of a setting in the job's run, and then those in its JobManager's configuration.
 pub(super) async fn configured(flink: &Flink, job: &Job, keys: &[&str]) -> Result<Vec<String>, ClusterError> {
-    let config = flink.cluster.get("/jobmanager/config").await?;
-    let of_cluster =
-        |key: &&str| config.as_array()?.iter().find(|entry| entry["key"] == *key)?["value"].as_str();
+    let settings = flink.cluster.settings().await?;
+    let of_cluster = |key: &&str| settings.get(*key).map(String::as_str);
     let of_run = keys.iter().filter_map(|key| job.spec.configuration.get(*key).map(String::as_str));
     Ok(of_run.chain(keys.iter().filter_map(of_cluster)).map(|value| value.trim().to_owned()).collect())
 }

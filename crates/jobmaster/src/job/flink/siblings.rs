@@ -11,25 +11,32 @@ use records::record::{Job, Membership};
 use tokio::time::sleep;
 
 use super::observer::ClusterObserver;
-use crate::engine::flink::{Flink, PERIOD, is_over};
-use crate::job::master::JobMaster;
+use crate::engine::flink::{Flink, PERIOD};
+use crate::job::owner::Owner;
 
-impl JobMaster {
+/// The other jobs of one job's deployment on a session cluster.
+pub(super) struct Siblings<'a> {
+    owner: &'a Owner,
+    flink: &'a Flink,
+    member: Membership,
+}
+
+impl<'a> Siblings<'a> {
+    /// Returns `None` for a job without a deployment.
+    pub fn of(owner: &'a Owner, flink: &'a Flink, job: &Job) -> Option<Self> {
+        Some(Self { owner, flink, member: job.membership()? })
+    }
+
     /// Waits until the cluster runs no other job of the deployment, and cancels those that were replaced.
-    pub(super) async fn until_alone(
-        &self,
-        flink: &Flink,
-        member: &Membership,
-        observer: &mut ClusterObserver<'_>,
-    ) {
+    pub async fn until_alone(&self, observer: &mut ClusterObserver<'_>) {
         loop {
-            match self.live_sibling(flink, member).await {
+            match self.live_sibling().await {
                 Ok(None) => return,
                 Ok(Some((id, Sibling::Earlier))) => {
                     observer
                         .report(Some(&format!("waiting for Flink to cancel job {id} of the same deployment")))
                         .await;
-                    cancel(flink, &id).await;
+                    cancel(self.flink, &id).await;
                 }
                 Ok(Some((id, _))) => {
                     let reason = format!(
@@ -43,26 +50,21 @@ impl JobMaster {
         }
     }
 
-    async fn live_sibling(
-        &self,
-        flink: &Flink,
-        member: &Membership,
-    ) -> Result<Option<(String, Sibling)>, ClusterError> {
-        let mut jobs = flink.cluster.jobs().await?;
+    async fn live_sibling(&self) -> Result<Option<(String, Sibling)>, ClusterError> {
+        let mut jobs = self.flink.cluster.job_states().await?;
         // Flink's list can omit a live job.
-        for id in &member.unconfirmed {
+        for id in &self.member.unconfirmed {
             if !jobs.contains_key(id.as_str()) {
-                jobs.extend(flink.status(id).await?.map(|state| (id.to_string(), state)));
+                jobs.extend(self.flink.status(id).await?.map(|state| (id.to_string(), state)));
             }
         }
-        let mut live = jobs.into_iter().filter(|(_, state)| !is_over(state));
-        Ok(live.find_map(|(id, _)| self.relation(member, &id).map(|relation| (id, relation))))
+        let mut live = jobs.into_iter().filter(|(_, state)| !state.is_terminal());
+        Ok(live.find_map(|(id, _)| self.relation(&id).map(|relation| (id, relation))))
     }
 
     /// Cancels each replaced job of the deployment that appears on the cluster.
-    pub(super) async fn cancel_earlier_siblings(&self, flink: &Flink, job: &Job) -> Infallible {
-        let Some(member) = job.membership() else { return std::future::pending().await };
-        let mut polls = flink.polls();
+    pub async fn cancel_earlier(&self) -> Infallible {
+        let mut polls = self.flink.polls();
         loop {
             // The sender lives as long as the node.
             let _ = polls.changed().await;
@@ -72,19 +74,19 @@ impl JobMaster {
                 .and_then(|poll| poll.jobs.clone().ok())
                 .unwrap_or_default();
             for (id, state) in jobs.iter() {
-                if !is_over(state) && self.relation(&member, id) == Some(Sibling::Earlier) {
-                    cancel(flink, id).await;
+                if !state.is_terminal() && self.relation(id) == Some(Sibling::Earlier) {
+                    cancel(self.flink, id).await;
                 }
             }
         }
     }
 
-    fn relation(&self, member: &Membership, other: &str) -> Option<Sibling> {
-        if member.unconfirmed.iter().any(|id| id.as_str() == other) {
+    fn relation(&self, other: &str) -> Option<Sibling> {
+        if self.member.unconfirmed.iter().any(|id| id.as_str() == other) {
             return Some(Sibling::Earlier);
         }
         // The id of an adopted job says nothing about its deployment.
-        sibling(&self.id, other).filter(|_| !member.adopted)
+        sibling(&self.owner.id, other).filter(|_| !self.member.adopted)
     }
 }
 

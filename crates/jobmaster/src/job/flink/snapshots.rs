@@ -8,7 +8,8 @@ use std::time::Duration;
 
 use cluster_member::now_ms;
 use flink_rest::cluster::{ClusterError, Progress};
-use records::jobs::{Observed, Report, observe};
+use flink_rest::responses::JobStatus;
+use records::jobs::{OUTCOME_UNKNOWN, Observed, Report, observe};
 use records::keys::JobKey;
 use records::record::{Job, JobState, SnapshotAction, SnapshotRequest};
 use tokio::time::{Instant, sleep, sleep_until};
@@ -16,8 +17,9 @@ use tokio::time::{Instant, sleep, sleep_until};
 use super::report::{self, CACHE_MARGIN};
 use super::{disk, operations};
 use crate::blocking::blocking;
-use crate::engine::flink::{Flink, PERIOD, is_over};
-use crate::job::master::JobMaster;
+use crate::engine::flink::{Flink, PERIOD};
+use crate::job::drain::must_stop_for_drain;
+use crate::job::owner::Owner;
 use crate::job::stop_reason::StopReason;
 
 /// The longest cause that a job's record keeps for a request.
@@ -27,7 +29,7 @@ const IDLE_POLL: Duration = Duration::from_secs(15);
 
 /// Follows the snapshots of one job.
 pub(super) struct SnapshotTracker<'a> {
-    master: &'a JobMaster,
+    owner: &'a Owner,
     flink: &'a Flink,
     /// The job's record as of this owner's last read or write.
     known: Job,
@@ -38,23 +40,23 @@ pub(super) struct SnapshotTracker<'a> {
 }
 
 impl<'a> SnapshotTracker<'a> {
-    pub fn new(master: &'a JobMaster, flink: &'a Flink, job: &Job) -> Self {
-        Self { master, flink, known: job.clone(), was_created: job.is_created(), read_at: None }
+    pub fn new(owner: &'a Owner, flink: &'a Flink, job: &Job) -> Self {
+        Self { owner, flink, known: job.clone(), was_created: job.is_created(), read_at: None }
     }
 
     /// Runs while the cluster has the job.
     pub async fn track(&mut self) -> Infallible {
         self.was_created = true;
-        let (mut views, mut due) = (self.master.host.views.clone(), Instant::now());
+        let (mut views, mut due) = (self.owner.host.views.clone(), Instant::now());
         loop {
-            let cached = views.borrow_and_update().readable(&JobKey::new(&self.master.id)).ok().flatten();
+            let cached = views.borrow_and_update().readable(&JobKey::new(&self.owner.id)).ok().flatten();
             // The watch cache does not follow this owner's own writes, so it only tells when to read the record.
             let number = |job: &Job| job.snapshots().requests.last().map(|last| last.number);
             let has_news = |job: &Job| {
                 number(job) > number(&self.known) || job.state_policy() != self.known.state_policy()
             };
             if cached.is_some_and(|job| has_news(&job))
-                && let Ok(job) = self.master.read().await
+                && let Ok(job) = self.owner.read().await
             {
                 self.known = job;
             }
@@ -65,14 +67,14 @@ impl<'a> SnapshotTracker<'a> {
             }
             if let Some(reason) = self.known.tracking().rejection {
                 tracing::error!(reason, "the job runs on the wrong state; cancelling it");
-                match operations::cancel(self.flink, self.master.id.as_str()).await {}
+                match operations::cancel(self.flink, self.owner.id.as_str()).await {}
             }
             if let Some(request) = request {
                 self.execute(&request).await;
                 due = Instant::now();
                 continue;
             }
-            if self.master.must_stop_for_drain(&self.known).await {
+            if must_stop_for_drain(self.owner, &self.known).await {
                 self.write(Observed::Draining(now_ms())).await;
             }
             tokio::select! {
@@ -86,7 +88,7 @@ impl<'a> SnapshotTracker<'a> {
     async fn poll(&mut self) -> Result<Duration, ClusterError> {
         if self.known.tracking().backend.is_none() {
             let is_initializing =
-                self.flink.status(&self.master.id).await?.is_none_or(|state| state == "INITIALIZING");
+                self.flink.status(&self.owner.id).await?.is_none_or(|state| state == JobStatus::Initializing);
             if is_initializing || !self.note_settings().await? {
                 return Ok(PERIOD);
             }
@@ -106,13 +108,13 @@ impl<'a> SnapshotTracker<'a> {
 
     /// Returns false if Flink does not know them yet.
     async fn note_settings(&mut self) -> Result<bool, ClusterError> {
-        let settings = report::settings(self.flink, &self.master.id, &self.known).await?;
+        let settings = report::settings(self.flink, &self.owner.id, &self.known).await?;
         let Some(settings) = settings else { return Ok(false) };
         Ok(self.write(Observed::Settings(settings)).await)
     }
 
     async fn report(&mut self) -> Result<Report, ClusterError> {
-        let report = report::read(self.flink, &self.master.id, &self.known).await?;
+        let report = report::read(self.flink, &self.owner.id, &self.known).await?;
         self.read_at = Some(Instant::now());
         Ok(report)
     }
@@ -127,7 +129,7 @@ impl<'a> SnapshotTracker<'a> {
         let fresh_at = since + report::cache_time(self.flink, &self.known).await? + CACHE_MARGIN;
         loop {
             let (is_fresh, report) = (fresh_at <= Instant::now(), self.report().await);
-            if self.flink.status(&self.master.id).await?.is_none() {
+            if self.flink.status(&self.owner.id).await?.is_none() {
                 return Ok(None);
             }
             let report = report?;
@@ -142,13 +144,13 @@ impl<'a> SnapshotTracker<'a> {
 
     /// Records an observation, unless it changes nothing. Returns false if this owner may no longer write.
     async fn write(&mut self, seen: Observed) -> bool {
-        let (master, mut expected) = (self.master, self.known.clone());
-        expected.observe(&master.id, &seen);
+        let (owner, mut expected) = (self.owner, self.known.clone());
+        expected.observe(&owner.id, &seen);
         if expected == self.known {
             return true;
         }
-        let planner = |view: &records::View| observe(view, &master.id, master.epoch, &seen);
-        let Ok(Some(job)) = master.host.commit(&master.session, &master.scope(), planner).await else {
+        let planner = |view: &records::View| observe(view, &owner.id, owner.epoch, &seen);
+        let Ok(Some(job)) = owner.host.commit(&owner.session, &owner.scope(), planner).await else {
             return false;
         };
         self.known = job;
@@ -156,7 +158,7 @@ impl<'a> SnapshotTracker<'a> {
     }
 
     async fn execute(&mut self, request: &SnapshotRequest) {
-        let (flink, id, number) = (self.flink, self.master.id.as_str(), request.number);
+        let (flink, id, number) = (self.flink, self.owner.id.as_str(), request.number);
         // Written first: if Flink then loses the job, the record shows that a savepoint may exist.
         if !self.write(Observed::Sending(number)).await {
             return sleep(PERIOD).await;
@@ -171,7 +173,7 @@ impl<'a> SnapshotTracker<'a> {
         let result = match result {
             Ok(path) => Ok(path),
             Err(cause) => {
-                Err(self.master.masked(&cause).await.chars().take(MAX_CAUSE_CHARS).collect::<String>())
+                Err(self.owner.masked(&cause).await.chars().take(MAX_CAUSE_CHARS).collect::<String>())
             }
         };
         let must_verify = self.known.must_verify_savepoints();
@@ -201,9 +203,9 @@ impl<'a> SnapshotTracker<'a> {
 
     async fn is_live(&self) -> bool {
         self.flink
-            .status(&self.master.id)
+            .status(&self.owner.id)
             .await
-            .is_ok_and(|state| state.is_some_and(|state| !is_over(&state)))
+            .is_ok_and(|state| state.is_some_and(|state| !state.is_terminal()))
     }
 
     /// False if the report is from a JobManager that started after the job's end, and has only its result.
@@ -212,19 +214,19 @@ impl<'a> SnapshotTracker<'a> {
             return Ok(true);
         }
         let is_member = self.known.membership().is_some();
-        Ok(!is_member || self.flink.cluster.execution(self.master.id.as_str()).await?.has_tasks)
+        Ok(!is_member || self.flink.cluster.execution(self.owner.id.as_str()).await?.has_tasks)
     }
 
     /// Records the last snapshots of a job that is about to end, and returns its stop reason. The job of a deployment does
     /// not end while the cluster is unreachable.
     pub async fn finish(&mut self, halt: StopReason) -> StopReason {
-        let master = self.master;
+        let owner = self.owner;
         let is_unknown = match &halt {
-            StopReason::Over { exit, .. } => exit.class.as_deref() == Some("OUTCOME_UNKNOWN"),
+            StopReason::Over { exit, .. } => exit.class.as_deref() == Some(OUTCOME_UNKNOWN),
             StopReason::Cancelled(_) => false,
             StopReason::Fenced(_) | StopReason::Released(_) | StopReason::MainFailed { .. } => return halt,
         };
-        self.known = match master.read().await {
+        self.known = match owner.read().await {
             Ok(job) => job,
             Err(fenced) => return fenced,
         };
@@ -239,8 +241,8 @@ impl<'a> SnapshotTracker<'a> {
                 break;
             }
             tokio::select! {
-                () = master.session.lost.cancelled() => return StopReason::Fenced("registration lost".into()),
-                () = master.stop.cancelled() => return StopReason::Released("the node stopped before it had the job's last checkpoint".into()),
+                () = owner.session.lost.cancelled() => return StopReason::Fenced("registration lost".into()),
+                () = owner.stop.cancelled() => return StopReason::Released("the node stopped before it had the job's last checkpoint".into()),
                 () = sleep(PERIOD) => {}
             }
         }
@@ -248,7 +250,7 @@ impl<'a> SnapshotTracker<'a> {
     }
 
     async fn confirm(&mut self, is_member: bool) -> Result<(), ClusterError> {
-        let (id, ended_at, snapshots) = (&self.master.id, Instant::now(), self.known.snapshots());
+        let (id, ended_at, snapshots) = (&self.owner.id, Instant::now(), self.known.snapshots());
         if let Some(stop) = snapshots
             .pending()
             .filter(|_| self.known.has_unsettled_stop() && !self.known.must_verify_savepoints())
@@ -258,10 +260,10 @@ impl<'a> SnapshotTracker<'a> {
             self.write(Observed::Stopped(path, now_ms())).await;
             return Ok(());
         }
-        let state = match self.flink.status(id).await?.as_deref() {
+        let state = match self.flink.status(id).await? {
             None => return self.note_forgotten().await,
-            Some("FINISHED") => JobState::Finished,
-            Some("CANCELED") => JobState::Canceled,
+            Some(JobStatus::Finished) => JobState::Finished,
+            Some(JobStatus::Canceled) => JobState::Canceled,
             Some(_) => JobState::Failed,
         };
         // Others read the statistics too. Only a deployment, which restores from them, waits for that.
@@ -292,7 +294,7 @@ impl<'a> SnapshotTracker<'a> {
 
     /// Handles a job that the cluster does not have. If this node sees its checkpoints, it looks for the last one.
     pub async fn note_forgotten(&mut self) -> Result<(), ClusterError> {
-        let directory = report::checkpoint_directory(self.flink, &self.master.id, &self.known).await;
+        let directory = report::checkpoint_directory(self.flink, &self.owner.id, &self.known).await;
         let on_disk = blocking(move || disk::newest_checkpoint(&directory?)).await;
         self.write(Observed::Forgotten { never_ran: !self.was_created, on_disk }).await;
         Ok(())

@@ -3,26 +3,30 @@
 use cluster_member::now_ms;
 use flink_rest::cluster::ClusterError;
 use flink_rest::mask::Mask;
+use flink_rest::responses::JobStatus;
 use futures_util::FutureExt as _;
-use futures_util::future::BoxFuture;
 use job_guard::spec::{AttemptDir, ExitRecord};
-use records::jobs::{adopt, created, main_ended, submit};
+use records::jobs::{OUTCOME_UNKNOWN, adopt, created, submit};
 use records::record::{Exit, Job};
 use rustix::process::Signal;
 use tokio::sync::SemaphorePermit;
 use tokio::time::{sleep, timeout};
 
+use super::main_method::{Main, Submitted, end_of, record_main_end};
+use super::monitor::failure_cause;
 use super::observer::ClusterObserver;
-use crate::blocking::blocking;
+use super::siblings::Siblings;
 use crate::engine::failure;
-use crate::engine::flink::main_end::MainEnd;
 use crate::engine::flink::submission::{could_not_reach, has_no_java, judge, refused};
 use crate::engine::flink::{Flink, PERIOD};
 use crate::engine::process::{Start, lost_its_container};
 use crate::engine::secrets::hidden_settings;
-use crate::job::master::{JobMaster, JobProgress, not_started};
-use crate::job::stop_reason::StopReason;
-use crate::supervisor::attempt::Attempt;
+use crate::job::launch::{blocked, launch, make_ready, not_started};
+use crate::job::outcome::Stage;
+use crate::job::owner::Owner;
+use crate::job::package_uses::PackageUses;
+use crate::job::start::{count_attempt, until_may_start};
+use crate::job::stop_reason::{StopReason, until_stop_reason};
 
 /// Maximum submissions of a job that the cluster, the network or a signal interrupts. The retries are limited because
 /// user code can cause the same errors.
@@ -36,74 +40,63 @@ enum Begin<'a> {
     Submit(u32, SemaphorePermit<'a>),
 }
 
-/// A running main().
-pub(super) enum Main<'a> {
-    /// In Flink's CLI, under a job guard.
-    Program(Box<Attempt>),
-    /// In a JobManager, which responds when main() ends.
-    JobManager(BoxFuture<'a, Result<(), ClusterError>>),
+/// One JobMaster's try to get a job onto the cluster.
+pub(super) struct Submission<'a> {
+    owner: &'a Owner,
+    flink: &'a Flink,
+    /// How far the attempt has come.
+    pub stage: Stage,
 }
 
-/// The raw result of a [`Main`].
-pub(super) enum Submitted {
-    Program(AttemptDir, Option<ExitRecord>),
-    JobManager(Result<(), ClusterError>),
-}
+impl<'a> Submission<'a> {
+    pub fn new(owner: &'a Owner, flink: &'a Flink) -> Self {
+        Self { owner, flink, stage: Stage::NotStarted }
+    }
 
-/// Waits for main() to end and empties the slot. Never returns if the slot is empty. Cancel safe.
-pub(super) async fn end_of(main: &mut Option<Main<'_>>) -> Submitted {
-    let ended = match main {
-        Some(Main::Program(attempt)) => Submitted::Program(attempt.dir().clone(), attempt.exited().await),
-        Some(Main::JobManager(response)) => Submitted::JobManager(response.await),
-        None => std::future::pending().await,
-    };
-    *main = None;
-    ended
-}
-
-impl JobMaster {
     /// Returns when the cluster has the job and the record says so. A main() that is still running is left in `main`.
-    pub(super) async fn submit_or_adopt<'a>(
-        &self,
-        flink: &'a Flink,
+    pub async fn submit_or_adopt(
+        &mut self,
         job: &mut Job,
         observer: &mut ClusterObserver<'_>,
         main: &mut Option<Main<'a>>,
-        progress: &mut JobProgress,
+        uses: &mut PackageUses<'_>,
     ) -> Result<(), StopReason> {
         let begin = tokio::select! {
-            halt = self.until_stop_reason(job, job.main_starts() > 0) => return Err(halt),
-            begin = self.begin_attempt(flink, job, observer, progress) => begin.inspect_err(|halt| {
-                progress.cannot_start = matches!(halt, StopReason::Released(_));
-            })?,
+            halt = until_stop_reason(self.owner, job, job.main_starts() > 0) => return Err(halt),
+            begin = self.begin_attempt(job, observer, uses) => begin,
         };
+        let begin = begin.inspect_err(|_| self.stage = Stage::CannotStart)?;
         job.start_time_limit(now_ms());
         let mut submitted = None;
         if let Begin::Submit(number, permit) = begin {
-            *main = Some(self.start_main(flink, job, number, progress).await?);
-            progress.main_started = true;
+            *main =
+                Some(self.start_main(job, number).await.inspect_err(|_| self.stage = Stage::CannotStart)?);
+            self.stage = Stage::Started;
             submitted = tokio::select! {
                 submitted = self.until_submitted(observer, main, permit) => submitted,
-                halt = self.until_stop_reason(job, true) => return Err(halt),
+                halt = until_stop_reason(self.owner, job, true) => return Err(halt),
             };
         }
         // Only the cluster knows whether it has the job, whatever main() reported.
         if !job.is_created() {
             let state = tokio::select! {
                 seen = observer.confirmed() => seen.state,
-                halt = self.until_stop_reason(job, true) => return Err(halt),
+                halt = until_stop_reason(self.owner, job, true) => return Err(halt),
             };
-            if state.as_deref() == Some("FAILED") {
-                self.check_initialized(flink).await?;
+            if state == Some(JobStatus::Failed) {
+                self.check_initialized().await?;
             }
             match (state, submitted) {
-                (None, Some(submitted)) => return Err(self.not_submitted(job, submitted, progress)),
-                (Some(state), Some(submitted)) => self.record_main_end(job, submitted, &state).await,
+                (None, Some(submitted)) => return Err(self.not_submitted(job, submitted)),
+                (Some(state), Some(submitted)) => record_main_end(self.owner, job, submitted, state).await,
                 (_, None) => {}
             }
         }
-        self.commit(&self.scope(), |view| created(view, &self.id, self.epoch, now_ms())).await?;
-        tracing::info!(flink = flink.cluster.address(), "job is running on the Flink cluster");
+        self.owner
+            .commit(&self.owner.scope(), |view| created(view, &self.owner.id, self.owner.epoch, now_ms()))
+            .await?;
+        tracing::info!(flink = self.flink.cluster.address(), "job is running on the Flink cluster");
+        self.stage = Stage::Started;
         Ok(())
     }
 
@@ -123,7 +116,7 @@ impl JobMaster {
                 };
                 drop(permit.take());
                 // Initialization can still fail the submission, for example on a missing savepoint.
-                if state != "INITIALIZING" {
+                if state != JobStatus::Initializing {
                     return observer.report(None).await;
                 }
                 observer.report(Some("waiting for Flink to initialize the job")).await;
@@ -133,39 +126,17 @@ impl JobMaster {
             submitted = end_of(main) => return Some(submitted),
             () = accepted => {}
         }
-        timeout(self.host.options.host.flink_main_grace, end_of(main)).await.ok()
-    }
-
-    /// Records the end of a main() whose job the cluster has, in Flink's state `state`.
-    pub(super) async fn record_main_end(&self, job: &Job, submitted: Submitted, state: &str) {
-        let end = match submitted {
-            Submitted::Program(dir, exit) => blocking(move || MainEnd::of_program(&dir, exit.as_ref())).await,
-            Submitted::JobManager(response) => MainEnd::of_response(response, job.main_starts() > 0),
-        };
-        let failure = match end {
-            MainEnd::Interrupted => {
-                return tracing::warn!("main() was interrupted after it submitted the job");
-            }
-            MainEnd::Returned => None,
-            // A main() that waits for its job throws when the job fails or is cancelled. The job's end says more.
-            MainEnd::Failed(_) if matches!(state, "FAILING" | "FAILED" | "CANCELLING" | "CANCELED") => None,
-            MainEnd::Failed(exit) | MainEnd::SecondJob(exit) => {
-                tracing::warn!(cause = exit.text, "main() failed after it submitted the job");
-                Some(exit)
-            }
-        };
-        self.note(|view| main_ended(view, &self.id, self.epoch, failure.as_ref())).await;
+        timeout(self.owner.host.options.host.flink_main_grace, end_of(main)).await.ok()
     }
 
     /// Checks whether the cluster has the job, and records the attempt.
-    async fn begin_attempt<'a>(
+    async fn begin_attempt(
         &self,
-        flink: &'a Flink,
         job: &Job,
         observer: &mut ClusterObserver<'_>,
-        progress: &mut JobProgress,
+        uses: &mut PackageUses<'_>,
     ) -> Result<Begin<'a>, StopReason> {
-        self.until_may_start(job).await;
+        until_may_start(self.owner, job).await;
         // Flink logs an error for the status of an unknown job, so it is only requested if the job can be there.
         let member = job.membership();
         let is_foreign = member.as_ref().is_some_and(|member| member.adopted);
@@ -178,7 +149,8 @@ impl JobMaster {
         };
         // A job that ran there and is missing may still be recovered, so it is adopted too.
         if seen.state.is_some() || job.is_created() {
-            self.count(job, |view| adopt(view, &self.id, self.epoch, now_ms())).await?;
+            count_attempt(self.owner, job, |view| adopt(view, &self.owner.id, self.owner.epoch, now_ms()))
+                .await?;
             return Ok(Begin::Adopted);
         }
         if is_foreign {
@@ -187,13 +159,13 @@ impl JobMaster {
                 false,
             ));
         }
-        if let Some(member) = &member {
-            self.until_alone(flink, member, observer).await;
+        if let Some(siblings) = Siblings::of(self.owner, self.flink, job) {
+            siblings.until_alone(observer).await;
         }
         observer.report(None).await;
-        self.use_packages(job, job.attempt + 1, progress).await?;
+        uses.begin(job, job.attempt + 1).await?;
         let about = loop {
-            match flink.cluster.about().await {
+            match self.flink.cluster.about().await {
                 Ok(about) => break about,
                 Err(error) => observer.report_outage(&error).await,
             }
@@ -205,53 +177,49 @@ impl JobMaster {
         let before = job.attempts.iter().rev().find(|attempt| !attempt.not_started);
         if let Some(before) = before
             && !about.remembers(before.job_manager.as_deref())
-            && !flink.resubmits
+            && !self.flink.resubmits
         {
-            return Err(StopReason::failed(failure("OUTCOME_UNKNOWN", UNKNOWN), false));
+            return Err(StopReason::failed(failure(OUTCOME_UNKNOWN, UNKNOWN), false));
         }
-        let permit = self.submission_permit(flink, observer).await?;
+        let permit = self.submission_permit(observer).await?;
         let job_manager = about.job_manager.as_deref();
-        let number =
-            self.count(job, |view| submit(view, &self.id, self.epoch, job_manager, now_ms())).await?;
+        let number = count_attempt(self.owner, job, |view| {
+            submit(view, &self.owner.id, self.owner.epoch, job_manager, now_ms())
+        })
+        .await?;
         Ok(Begin::Submit(number, permit))
     }
 
     /// Takes a submission permit, and reports the wait if none is free.
-    async fn submission_permit<'a>(
+    async fn submission_permit(
         &self,
-        flink: &'a Flink,
         observer: &ClusterObserver<'_>,
     ) -> Result<SemaphorePermit<'a>, StopReason> {
-        if let Ok(permit) = flink.submissions.try_acquire() {
+        if let Ok(permit) = self.flink.submissions.try_acquire() {
             return Ok(permit);
         }
-        let (node, limit) = (&self.host.options.name, self.host.options.host.flink_submissions);
+        let (node, limit) = (&self.owner.host.options.name, self.owner.host.options.host.flink_submissions);
         let reason = format!(
             "waiting for a submission permit on node {node}: other runs have not submitted their jobs yet \
              (engine.flink.submissions = {limit})"
         );
         observer.report(Some(&reason)).await;
         // The semaphore is never closed.
-        flink.submissions.acquire().await.map_err(|_| StopReason::Released("stopping".into()))
+        self.flink.submissions.acquire().await.map_err(|_| StopReason::Released("stopping".into()))
     }
 
     /// Starts main(). In a JobManager it cannot be stopped; if the job is cancelled meanwhile, it is cancelled on the
     /// cluster when it appears.
-    async fn start_main<'a>(
-        &self,
-        flink: &'a Flink,
-        job: &Job,
-        number: u32,
-        progress: &mut JobProgress,
-    ) -> Result<Main<'a>, StopReason> {
-        let started = if flink.program.is_some() {
+    async fn start_main(&self, job: &Job, number: u32) -> Result<Main<'a>, StopReason> {
+        let flink = self.flink;
+        if flink.program.is_some() {
             // Not cancellable: a guard that is starting must be waited for.
-            self.launch(job, number).await.map(|(attempt, _)| Main::Program(Box::new(attempt)))
+            launch(self.owner, job, number).await.map(|(attempt, _)| Main::Program(Box::new(attempt)))
         } else {
             let prepare = |start: Start<'_>| {
                 Ok((start.request()?, Mask::new(&hidden_settings(start.job, start.secrets))))
             };
-            match self.make_ready(job, number, prepare).await {
+            match make_ready(self.owner, job, number, prepare).await {
                 Ok(((jar, request), mask)) => {
                     let run = async move {
                         flink.cluster.run_jar(&jar, &request).await.map_err(|error| match error {
@@ -263,16 +231,15 @@ impl JobMaster {
                     };
                     Ok(Main::JobManager(run.boxed()))
                 }
-                Err(launch_error) => Err(self.blocked(job, launch_error).await),
+                Err(launch_error) => Err(blocked(self.owner, job, launch_error).await),
             }
-        };
-        started.inspect_err(|halt| progress.cannot_start = matches!(halt, StopReason::Released(_)))
+        }
     }
 
     /// Fails the submission if the cluster accepted the job but could not initialize it, for example because its
     /// savepoint does not exist. Flink's own clients do the same.
-    async fn check_initialized(&self, flink: &Flink) -> Result<(), StopReason> {
-        let reason = self.failure_cause(flink).await;
+    async fn check_initialized(&self) -> Result<(), StopReason> {
+        let reason = failure_cause(self.owner, self.flink).await;
         match reason.class.as_deref().is_some_and(|class| class.ends_with(".JobInitializationException")) {
             true => Err(StopReason::failed(reason, false)),
             false => Ok(()),
@@ -280,9 +247,9 @@ impl JobMaster {
     }
 
     /// Decides whether to retry or fail after a submission that left no job on the cluster.
-    fn not_submitted(&self, job: &Job, submitted: Submitted, progress: &mut JobProgress) -> StopReason {
+    fn not_submitted(&mut self, job: &Job, submitted: Submitted) -> StopReason {
         let reason = match submitted {
-            Submitted::Program(dir, exit) => match self.judge_program(job, &dir, exit, progress) {
+            Submitted::Program(dir, exit) => match self.judge_program(job, &dir, exit) {
                 Ok(reason) => reason,
                 Err(halt) => return halt,
             },
@@ -302,13 +269,12 @@ impl JobMaster {
 
     /// Returns why main() created no job, or a stop reason if the attempt was lost or never started.
     fn judge_program(
-        &self,
+        &mut self,
         job: &Job,
         dir: &AttemptDir,
         exit: Option<ExitRecord>,
-        progress: &mut JobProgress,
     ) -> Result<Exit, StopReason> {
-        let node = &self.host.options.name;
+        let node = &self.owner.host.options.name;
         let Some(exit) = exit.filter(|exit| !lost_its_container(Some(exit))) else {
             let text =
                 format!("node {node} lost its lease during the submission, or the job guard was killed");
@@ -323,7 +289,7 @@ impl JobMaster {
             None if has_no_java(&reason) => failure("NO_JAVA", format!("node {node}: {}", reason.text)),
             None => return Ok(reason),
         };
-        (progress.main_started, progress.cannot_start) = (false, true);
+        self.stage = Stage::CannotStart;
         Err(not_started(job, launch_error))
     }
 }

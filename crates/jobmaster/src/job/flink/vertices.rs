@@ -6,14 +6,13 @@
 use std::collections::{BTreeSet, HashMap};
 use std::time::Duration;
 
-use flink_rest::cluster::{Cluster, ClusterError, has_own_parallelism};
+use flink_rest::cluster::{Cluster, ClusterError};
+use flink_rest::responses::{JobDetails, JobPlan, PlanEdge, PlanNode, Vertex};
 use records::JobId;
-use records::keys::encode_value;
 use records::progress::VertexReading;
-use serde_json::Value;
 use tokio::time::Instant;
 
-use crate::job::master::JobMaster;
+use crate::job::owner::Owner;
 
 const MAX_VERTICES: usize = 500;
 const MAX_NAME_CHARS: usize = 200;
@@ -58,11 +57,11 @@ struct Listed {
 
 impl VertexReader {
     /// Returns the vertices with only what the job's details have.
-    pub async fn structure(&mut self, master: &JobMaster, details: &Value) -> Vec<VertexReading> {
-        let listed = details["vertices"].as_array().into_iter().flatten().take(MAX_VERTICES);
-        let mut vertices: Vec<_> = listed.filter_map(|vertex| of_details(vertex, &details["plan"])).collect();
+    pub async fn structure(&mut self, owner: &Owner, details: &JobDetails) -> Vec<VertexReading> {
+        let listed = details.vertices.iter().take(MAX_VERTICES);
+        let mut vertices: Vec<_> = listed.filter_map(|vertex| of_details(vertex, &details.plan)).collect();
         if vertices.iter().any(|vertex| !self.names.contains_key(&vertex.id)) {
-            self.mask_names(master, &vertices).await;
+            self.mask_names(owner, &vertices).await;
         }
         for vertex in &mut vertices {
             vertex.name = self.names.get(&vertex.id).unwrap_or(&vertex.id).clone();
@@ -73,17 +72,16 @@ impl VertexReader {
     /// `is_autoscaled` makes it notice at once when a source begins to report its lag and its partitions.
     pub async fn read(
         &mut self,
-        master: &JobMaster,
+        owner: &Owner,
         cluster: &Cluster,
-        details: &Value,
+        details: &JobDetails,
         is_autoscaled: bool,
     ) -> Result<Vec<VertexReading>, ClusterError> {
-        let mut vertices = self.structure(master, details).await;
+        let mut vertices = self.structure(owner, details).await;
         let inputs: Vec<String> = vertices.iter().flat_map(|vertex| vertex.inputs.clone()).collect();
         for vertex in &mut vertices {
-            let listed =
-                details["vertices"].as_array().into_iter().flatten().find(|it| it["id"] == vertex.id);
-            let whole_name = listed.and_then(|listed| listed["name"].as_str()).unwrap_or_default();
+            let listed = details.vertices.iter().find(|listed| listed.id == vertex.id);
+            let whole_name = listed.and_then(|listed| listed.name.as_deref()).unwrap_or_default();
             let is_edge = vertex.inputs.is_empty()
                 || !inputs.contains(&vertex.id)
                 || ["Source: ", "Sink: ", ": Writer"].iter().any(|sign| whole_name.contains(sign));
@@ -91,17 +89,16 @@ impl VertexReader {
                 self.metrics.remove(&vertex.id);
             }
             if is_edge && vertex.running_subtasks > 0 {
-                let path = format!("/jobs/{}/vertices/{}/subtasks/metrics", master.id, vertex.id);
-                self.add_operator_metrics(cluster, &path, vertex).await?;
+                self.add_operator_metrics(cluster, owner.id.as_str(), vertex).await?;
             }
         }
         Ok(vertices)
     }
 
     /// Masks all names in one call, which may read the job's secrets from the store.
-    async fn mask_names(&mut self, master: &JobMaster, vertices: &[VertexReading]) {
+    async fn mask_names(&mut self, owner: &Owner, vertices: &[VertexReading]) {
         let joined: String = vertices.iter().map(|vertex| vertex.name.replace('\0', " ") + "\0").collect();
-        let masked = master.masked(&joined).await;
+        let masked = owner.masked(&joined).await;
         if masked.matches('\0').count() == vertices.len() {
             let printable = |letter: char| if letter.is_control() { ' ' } else { letter };
             let names =
@@ -114,14 +111,14 @@ impl VertexReader {
     async fn add_operator_metrics(
         &mut self,
         cluster: &Cluster,
-        path: &str,
+        job: &str,
         vertex: &mut VertexReading,
     ) -> Result<(), ClusterError> {
         // A JobManager knows no metric until it has fetched them from a running task.
         let is_current = |listed: &Listed| listed.at.elapsed() < LIST_EVERY && !listed.names.is_empty();
         if !self.metrics.get(&vertex.id).is_some_and(is_current) {
-            let listed = cluster.get(path).await?;
-            let all = || listed.as_array().into_iter().flatten().filter_map(|metric| metric["id"].as_str());
+            let listed = cluster.vertex_metric_names(job, &vertex.id).await?;
+            let all = || listed.iter().map(String::as_str);
             let mut names: Vec<_> =
                 all().filter_map(|name| Some((meaning(name)?, name.to_owned()))).collect();
             names.sort();
@@ -134,18 +131,15 @@ impl VertexReader {
         let Listed { names: wanted, partitions, .. } = &self.metrics[&vertex.id];
         vertex.partitions = *partitions;
         let names = TASK_METRICS.into_iter().chain(wanted.iter().map(|(_, name)| name.as_str()));
-        let names: Vec<_> = names.map(encode_value).collect();
-        let values = cluster.get(&format!("{path}?agg=sum,min&get={}", names.join(","))).await?;
-        let value = |name: &str, aggregate: &str| {
-            values.as_array()?.iter().find(|metric| metric["id"] == name)?[aggregate].as_f64()
-        };
-        let all = |meaning: Meaning, aggregate: &'static str| {
+        let values = cluster.vertex_metrics(job, &vertex.id, &Vec::from_iter(names)).await?;
+        let metric = |name: &str| values.iter().find(|metric| metric.id == name);
+        let all = |meaning: Meaning| {
             wanted
                 .iter()
                 .filter(move |(other, _)| *other == meaning)
-                .filter_map(move |(_, name)| value(name, aggregate))
+                .filter_map(move |(_, name)| metric(name))
         };
-        let sum = |meaning| all(meaning, "sum").reduce(|one, other| one + other);
+        let sum = |meaning| all(meaning).filter_map(|metric| metric.sum).reduce(|one, other| one + other);
         // The details say whether every subtask has reported.
         if vertex.records_read.is_some() {
             [
@@ -154,13 +148,15 @@ impl VertexReader {
                 vertex.busy_ms,
                 vertex.idle_ms,
                 vertex.backpressured_ms,
-            ] = TASK_METRICS.map(|name| value(name, "sum"));
+            ] = TASK_METRICS.map(|name| metric(name)?.sum);
         }
         vertex.source_records = sum(Meaning::SourceRecords);
         vertex.sink_records = sum(Meaning::SinkRecords);
         vertex.lag_records = sum(Meaning::Lag).map(|lag| lag as u64);
         // The least and the greatest value of a long stand for no watermark, and for the end of the input.
-        let watermarks = all(Meaning::Watermark, "min").filter(|ms| *ms > 0.0 && *ms < i64::MAX as f64);
+        let watermarks = all(Meaning::Watermark)
+            .filter_map(|metric| metric.min)
+            .filter(|ms| *ms > 0.0 && *ms < i64::MAX as f64);
         vertex.watermark_ms = watermarks.reduce(f64::min).map(|ms| ms as u64);
         Ok(())
     }
@@ -174,14 +170,15 @@ pub(super) async fn add_subtask_times(
 ) -> Result<Vec<String>, ClusterError> {
     let mut task_managers = BTreeSet::new();
     for vertex in vertices {
-        let details = cluster.get(&format!("/jobs/{job}/vertices/{}", vertex.id)).await?;
-        for subtask in
-            details["subtasks"].as_array().into_iter().flatten().filter(|it| it["status"] == "RUNNING")
-        {
-            let ms = |kind: &str| subtask["metrics"][format!("accumulated-{kind}-time")].as_f64();
-            let times = || Some((ms("busy")?, ms("busy")? + ms("idle")? + ms("backpressured")?));
+        let subtasks = cluster.subtasks(job.as_str(), &vertex.id).await?;
+        for subtask in subtasks.into_iter().filter(|subtask| subtask.status.is_running()) {
+            let metrics = subtask.metrics;
+            let times = || {
+                let busy = metrics.accumulated_busy_time?;
+                Some((busy, busy + metrics.accumulated_idle_time? + metrics.accumulated_backpressured_time?))
+            };
             vertex.subtask_times.extend(times());
-            task_managers.extend(subtask["taskmanager-id"].as_str().map(str::to_owned));
+            task_managers.extend(subtask.taskmanager_id);
         }
     }
     Ok(task_managers.into_iter().collect())
@@ -202,38 +199,32 @@ fn meaning(name: &str) -> Option<Meaning> {
     }
 }
 
-fn of_details(vertex: &Value, plan: &Value) -> Option<VertexReading> {
-    let id = flink_rest::job_id::parse(vertex["id"].as_str()?)?;
-    let node = plan["nodes"].as_array().into_iter().flatten().find(|node| node["id"] == id);
-    let edges = || node.and_then(|node| node["inputs"].as_array()).into_iter().flatten();
-    let source = |edge: &Value| flink_rest::job_id::parse(edge["id"].as_str()?);
-    let mut inputs: Vec<_> = edges().filter_map(source).collect();
-    inputs.sort();
-    inputs.dedup();
-    let count = |value: &Value| value.as_u64().and_then(|count| count.try_into().ok()).unwrap_or(0);
+fn of_details(vertex: &Vertex, plan: &JobPlan) -> Option<VertexReading> {
+    let id = flink_rest::job_id::parse(&vertex.id)?;
+    let node = plan.node(&id);
+    let edges = || node.iter().flat_map(|node| &node.inputs);
+    let sender = |edge: &PlanEdge| flink_rest::job_id::parse(&edge.id);
     // The counters of an unreachable TaskManager are missing from the sums.
-    let metrics = &vertex["metrics"];
-    let counter = |name: &str| metrics[name].as_f64().filter(|_| metrics["read-records-complete"] == true);
+    let metrics =
+        if vertex.metrics.read_records_complete { vertex.metrics.clone() } else { Default::default() };
     Some(VertexReading {
-        name: vertex["name"].as_str().unwrap_or(&id).to_owned(),
+        name: vertex.name.clone().unwrap_or_else(|| id.clone()),
         id,
-        inputs,
-        forward_inputs: edges()
-            .filter(|edge| edge["ship_strategy"] == "FORWARD")
-            .filter_map(source)
-            .collect(),
-        is_keyed: edges().any(|edge| edge["ship_strategy"] == "HASH"),
-        parallelism: count(&vertex["parallelism"]),
-        max_parallelism: count(&vertex["maxParallelism"]),
-        has_own_parallelism: node.and_then(has_own_parallelism),
-        sharing_group: vertex["slotSharingGroupId"].as_str().unwrap_or_default().chars().take(32).collect(),
-        state: vertex["status"].as_str().unwrap_or_default().chars().take(20).collect(),
-        running_subtasks: count(&vertex["tasks"]["RUNNING"]),
-        records_read: counter("read-records"),
-        records_written: counter("write-records"),
-        busy_ms: counter("accumulated-busy-time"),
-        idle_ms: counter("accumulated-idle-time"),
-        backpressured_ms: counter("accumulated-backpressured-time"),
+        inputs: BTreeSet::from_iter(edges().filter_map(sender)).into_iter().collect(),
+        forward_inputs: edges().filter(|edge| edge.is_forward()).filter_map(sender).collect(),
+        is_keyed: edges().any(PlanEdge::is_keyed),
+        // A batch job's vertex has no subtasks until its parallelism is chosen. No rescale is decided meanwhile.
+        parallelism: vertex.parallelism.unwrap_or(0),
+        max_parallelism: vertex.max_parallelism.unwrap_or(0),
+        has_own_parallelism: node.and_then(PlanNode::has_own_parallelism),
+        sharing_group: vertex.slot_sharing_group_id.as_deref().unwrap_or_default().chars().take(32).collect(),
+        state: vertex.status.as_str().chars().take(20).collect(),
+        running_subtasks: vertex.tasks.running.unwrap_or(0),
+        records_read: metrics.read_records,
+        records_written: metrics.write_records,
+        busy_ms: metrics.accumulated_busy_time,
+        idle_ms: metrics.accumulated_idle_time,
+        backpressured_ms: metrics.accumulated_backpressured_time,
         ..VertexReading::default()
     })
 }

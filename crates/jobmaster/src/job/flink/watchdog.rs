@@ -8,17 +8,16 @@ use std::time::Duration;
 
 use cluster_member::flink_leader;
 use flink_rest::cluster::{Cluster, ClusterError};
-use parking_lot::Mutex;
+use flink_rest::responses::JobStatus;
 use records::JobId;
 use records::jobs::UNRESPONSIVE;
 use records::record::{Exit, Job};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::task_managers::registered;
 use crate::engine::failure;
 use crate::engine::flink::Flink;
 use crate::engine::flink::application::client;
-use crate::job::master::JobMaster;
+use crate::job::owner::Owner;
 use crate::job::stop_reason::StopReason;
 
 const PROBE_INTERVAL: Duration = Duration::from_secs(3);
@@ -75,39 +74,63 @@ impl Deadline {
 
 /// When one JobManager was first and last seen running its job.
 #[derive(Default)]
-pub(super) struct Uptime(Mutex<Option<(Instant, Instant)>>);
+struct Uptime(Option<(Instant, Instant)>);
 
 impl Uptime {
     /// Returns the time from the job's start to the JobManager's last response; zero if the job never ran.
-    pub fn get(&self) -> Duration {
-        self.0.lock().map_or(Duration::ZERO, |(first, last)| last - first)
+    fn get(&self) -> Duration {
+        self.0.map_or(Duration::ZERO, |(first, last)| last - first)
     }
 
-    fn note_response(&self, is_running: bool, now: Instant) {
-        let mut seen = self.0.lock();
-        *seen = seen.map(|(first, _)| (first, now)).or(is_running.then_some((now, now)));
+    fn note_response(&mut self, is_running: bool, now: Instant) {
+        self.0 = self.0.map(|(first, _)| (first, now)).or(is_running.then_some((now, now)));
     }
 }
 
-impl JobMaster {
+/// Probes one process.
+pub(in crate::job) struct Watchdog<'a> {
+    owner: &'a Owner,
+    deadline: Deadline,
+    uptime: Uptime,
+}
+
+impl<'a> Watchdog<'a> {
+    pub fn new(owner: &'a Owner) -> Self {
+        let options = &owner.host.options.host;
+        let deadline = Deadline {
+            start_timeout: options.flink_start_timeout,
+            unresponsive_after: options.flink_unresponsive_after,
+            ..Deadline::default()
+        };
+        Self { owner, deadline, uptime: Uptime::default() }
+    }
+
+    /// True once a JobManager has had its job, or a TaskManager has been registered.
+    pub fn has_started(&self) -> bool {
+        self.deadline.has_started
+    }
+
+    /// Returns for how long a JobManager is known to have run its job.
+    pub fn uptime(&self) -> Duration {
+        self.uptime.get()
+    }
+
     /// Returns once this job's JobManager must be killed.
-    pub(super) async fn until_job_manager_hangs(&self, flink: &Flink, uptime: &Uptime) -> Exit {
-        let mut deadline = self.deadline();
+    pub async fn until_job_manager_hangs(&mut self, flink: &Flink) -> Exit {
         loop {
-            let probe = probe_job_manager(flink, &self.id, deadline.has_started, uptime);
-            if let Some(reason) = self.probe_round(&mut deadline, probe).await {
+            let probe = probe_job_manager(flink, &self.owner.id, self.deadline.has_started, &mut self.uptime);
+            if let Some(reason) = probe_round(self.owner, &mut self.deadline, probe).await {
                 tracing::warn!(reason, "killing an unresponsive JobManager");
                 return failure(UNRESPONSIVE, format!("the JobManager {reason}"));
             }
         }
     }
 
-    /// Returns once this job's TaskManager must be killed. Never returns for another kind of job. Sets
-    /// `has_registered` when its JobManager lists it.
-    pub(crate) async fn until_task_manager_hangs(&self, job: &Job, has_registered: &mut bool) -> StopReason {
+    /// Returns once this job's TaskManager must be killed. Never returns for another kind of job.
+    pub async fn until_task_manager_hangs(&mut self, job: &Job) -> StopReason {
         let Some(own) = job.task_manager() else { return std::future::pending().await };
         let cluster = loop {
-            let secrets = self.secrets(job).await.ok();
+            let secrets = self.owner.secrets(job).await.ok();
             match secrets.map(|secrets| client(&own.application, job, &secrets)) {
                 Some(Ok(cluster)) => break cluster,
                 Some(Err(_)) | None => sleep(MAX_ROUND).await,
@@ -116,58 +139,47 @@ impl JobMaster {
         };
         let (name, started) = (format!("taskmanager-{}", own.number), Instant::now());
         let watch = async {
-            let mut deadline = self.deadline();
             loop {
                 let probe = probe_task_manager(&cluster, &name);
-                if let Some(reason) = self.probe_round(&mut deadline, probe).await {
-                    return (reason, started.elapsed().saturating_sub(deadline.failing_for));
+                if let Some(reason) = probe_round(self.owner, &mut self.deadline, probe).await {
+                    return (reason, started.elapsed().saturating_sub(self.deadline.failing_for));
                 }
-                *has_registered = deadline.has_started;
             }
         };
         let (reason, ran) = tokio::select! {
             hung = watch => hung,
             // Only a client with configured addresses stops following.
-            () = flink_leader::follow(&*self.host.kv, &cluster) => std::future::pending().await,
+            () = flink_leader::follow(&*self.owner.host.kv, &cluster) => std::future::pending().await,
         };
         tracing::warn!(reason, "killing an unresponsive TaskManager");
         let exit = failure(UNRESPONSIVE, format!("the TaskManager {reason}"));
         StopReason::MainFailed { exit, created: true, ran }
     }
-
-    fn deadline(&self) -> Deadline {
-        let options = &self.host.options.host;
-        Deadline {
-            start_timeout: options.flink_start_timeout,
-            unresponsive_after: options.flink_unresponsive_after,
-            ..Deadline::default()
-        }
-    }
-
-    async fn probe_round(
-        &self,
-        deadline: &mut Deadline,
-        probe: impl Future<Output = Probe>,
-    ) -> Option<String> {
-        let began = Instant::now();
-        sleep(PROBE_INTERVAL).await;
-        let probe = match probe.await {
-            Probe::Failed(_) if !self.store_grants_leases().await => Probe::Inconclusive,
-            probe => probe,
-        };
-        deadline.observe(probe, began.elapsed())
-    }
-
-    /// A read would not do: a store that is out of space serves reads, but elects no JobManager.
-    async fn store_grants_leases(&self) -> bool {
-        let granted = timeout(STORE_TIMEOUT, self.host.kv.lease_grant(0, STORE_TIMEOUT)).await;
-        matches!(granted, Ok(Ok(_)))
-    }
 }
 
-async fn probe_job_manager(flink: &Flink, id: &JobId, has_started: bool, uptime: &Uptime) -> Probe {
+async fn probe_round(
+    owner: &Owner,
+    deadline: &mut Deadline,
+    probe: impl Future<Output = Probe>,
+) -> Option<String> {
+    let began = Instant::now();
+    sleep(PROBE_INTERVAL).await;
+    let probe = match probe.await {
+        Probe::Failed(_) if !store_grants_leases(owner).await => Probe::Inconclusive,
+        probe => probe,
+    };
+    deadline.observe(probe, began.elapsed())
+}
+
+/// A read would not do: a store that is out of space serves reads, but elects no JobManager.
+async fn store_grants_leases(owner: &Owner) -> bool {
+    let granted = timeout(STORE_TIMEOUT, owner.host.kv.lease_grant(0, STORE_TIMEOUT)).await;
+    matches!(granted, Ok(Ok(_)))
+}
+
+async fn probe_job_manager(flink: &Flink, id: &JobId, has_started: bool, uptime: &mut Uptime) -> Probe {
     let state = async {
-        match flink.cluster.jobs().await?.remove(id.as_str()) {
+        match flink.cluster.job_states().await?.remove(id.as_str()) {
             // The list omits a job whose scheduler does not respond.
             None if has_started => flink.status(id).await,
             state => Ok::<_, ClusterError>(state),
@@ -177,18 +189,18 @@ async fn probe_job_manager(flink: &Flink, id: &JobId, has_started: bool, uptime:
         Ok(state) => state,
         Err(error) => return Probe::Failed(error.to_string()),
     };
-    uptime.note_response(state.as_deref() == Some("RUNNING"), Instant::now());
-    match state.as_deref() {
-        None | Some("INITIALIZING") => Probe::Starting,
+    uptime.note_response(state == Some(JobStatus::Running), Instant::now());
+    match state {
+        None | Some(JobStatus::Initializing) => Probe::Starting,
         Some(_) => Probe::Working,
     }
 }
 
 async fn probe_task_manager(cluster: &Cluster, name: &str) -> Probe {
-    match registered(cluster).await {
-        Some(all) if all.iter().any(|id| id == name) => Probe::Working,
-        Some(_) => Probe::Failed("it is not registered with its JobManager".into()),
-        None => Probe::Inconclusive,
+    match cluster.task_managers().await {
+        Ok(all) if all.iter().any(|id| id == name) => Probe::Working,
+        Ok(_) => Probe::Failed("it is not registered with its JobManager".into()),
+        Err(_) => Probe::Inconclusive,
     }
 }
 
@@ -244,7 +256,7 @@ mod tests {
 
     #[test]
     fn uptime_counts_only_from_when_the_job_runs() {
-        let (uptime, start) = (Uptime::default(), Instant::now());
+        let (mut uptime, start) = (Uptime::default(), Instant::now());
         for (round, is_running, expected) in [(0, false, 0), (4, false, 0), (5, true, 0), (7, false, 2)] {
             uptime.note_response(is_running, start + ROUND * round);
             assert_eq!(uptime.get(), ROUND * expected);

@@ -124,7 +124,7 @@ impl Dispatchers {
                     Some(failure) if error.is_connect() || method == Method::GET => failures.push(failure),
                     tls => {
                         let reason = tls.map_or_else(
-                            || format!("{address}: {}", root_cause(&error)),
+                            || format!("{address}: {}", innermost_error(&error)),
                             |it| it.to_string(),
                         );
                         if !error.is_connect() && !repeatable {
@@ -248,7 +248,7 @@ fn warning_text(value: &str) -> Option<String> {
 }
 
 /// Describes the innermost cause of a failed request.
-fn root_cause(error: &reqwest::Error) -> String {
+fn innermost_error(error: &reqwest::Error) -> String {
     if error.is_timeout() { "timed out".to_owned() } else { crate::store::innermost(error) }
 }
 

@@ -4,7 +4,7 @@ use reqwest::{Response, StatusCode};
 use rest_model::{ErrorCode, ErrorResponse};
 use serde::de::DeserializeOwned;
 
-use super::{proxy, root_cause};
+use super::{innermost_error, proxy};
 use crate::{client::compat, exit::Failure};
 
 /// A response that was read completely, for a caller that needs the body of an error too.
@@ -58,7 +58,7 @@ impl Reply {
 
 /// Reads a response's body as the JSON form of `T`.
 pub async fn parse<T: DeserializeOwned>(response: Response) -> Result<T, Failure> {
-    response.json().await.map_err(|error| invalid(&root_cause(&error)))
+    response.json().await.map_err(|error| invalid(&innermost_error(&error)))
 }
 
 fn invalid(cause: &str) -> Failure {

@@ -15,7 +15,7 @@ use reqwest::Method;
 use rest_model::{MatchingJobIds, RecordChanges};
 use serde::de::DeserializeOwned;
 
-use super::{Dispatchers, RECORDS, root_cause, success};
+use super::{Dispatchers, RECORDS, innermost_error, success};
 use crate::exit::{Failure, NOT_FOUND};
 
 /// How long one request waits for a change. It also bounds how long a frozen dispatcher delays a waiting command.
@@ -53,7 +53,8 @@ impl Dispatchers {
             response => response?,
         };
         let body = response.bytes().await;
-        let body = body.map_err(|error| Failure::unavailable(format!("{url}: {}", root_cause(&error))))?;
+        let body =
+            body.map_err(|error| Failure::unavailable(format!("{url}: {}", innermost_error(&error))))?;
         serde_json::from_slice(&body).map_err(|_| unsupported())
     }
 

@@ -9,7 +9,7 @@ use meta_api::socket_url::preferred_url;
 use records::{
     Scope, View,
     frozen::refuse_if_frozen,
-    health::{self, Alarm, Health, Observed, Quorum, Verdict},
+    health::{self, Alarm, ClusterHealth, ClusterVerdict, Observed, Quorum},
     keys::{DeploymentKey, NodeKey, UnitKey},
     live,
     record::UnitState,
@@ -88,7 +88,7 @@ impl Status {
         } else {
             show::at_once(|| page.print(self.verbose))?;
         }
-        Ok(if self.check && page.health.verdict != Verdict::Healthy { DEGRADED } else { OK })
+        Ok(if self.check && page.health.verdict != ClusterVerdict::Healthy { DEGRADED } else { OK })
     }
 }
 
@@ -118,7 +118,7 @@ async fn without_reads(globals: &Globals, failure: Failure, alarms: Vec<(Alarm, 
 
 /// The status of a cluster whose store serves reads.
 struct Page {
-    health: Health,
+    health: ClusterHealth,
     quorum: Quorum,
     revision: i64,
     replicas: Vec<Value>,
@@ -276,7 +276,7 @@ fn observed(census: &Census, serves: bool, alarms: Vec<(Alarm, String)>) -> Obse
 }
 
 /// Prints the verdict, and one line for each reason.
-fn print_verdict(health: &Health) -> io::Result<()> {
+fn print_verdict(health: &ClusterHealth) -> io::Result<()> {
     let verdict = health.verdict.as_str();
     show::toned_line("verdict: ", Tone::of_state(verdict), verdict, "")?;
     for reason in &health.reasons {

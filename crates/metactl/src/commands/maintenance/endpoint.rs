@@ -154,7 +154,7 @@ fn status_json(endpoint: &str, status: &pb::StatusResponse) -> Value {
 }
 
 /// The result of one replica's health check.
-struct Health {
+struct EndpointHealth {
     endpoint: String,
     took: Duration,
     error: Option<String>,
@@ -172,9 +172,9 @@ async fn health(globals: &Globals, replicas: &Replicas, wait: Duration) -> Comma
         tokio::time::sleep(RETRY_INTERVAL).await;
     };
     let (verdict, problem) = verdict(globals, &all).await;
-    let took = |one: &Health| format!("{:.1}ms", one.took.as_secs_f64() * 1000.0);
+    let took = |one: &EndpointHealth| format!("{:.1}ms", one.took.as_secs_f64() * 1000.0);
     if globals.json() {
-        let object = |one: &Health| {
+        let object = |one: &EndpointHealth| {
             let mut object = json!({ "endpoint": one.endpoint, "health": one.error.is_none(), "took": took(one), "verdict": verdict });
             if let Some(error) = &one.error {
                 object["error"] = json!(error);
@@ -183,7 +183,7 @@ async fn health(globals: &Globals, replicas: &Replicas, wait: Duration) -> Comma
         };
         show::json_line(&Value::Array(all.iter().map(object).collect()))?;
     } else {
-        let row = |one: &Health| {
+        let row = |one: &EndpointHealth| {
             let error = one.error.clone().unwrap_or_default();
             vec![one.endpoint.clone(), one.error.is_none().to_string(), took(one), error]
         };
@@ -193,7 +193,7 @@ async fn health(globals: &Globals, replicas: &Replicas, wait: Duration) -> Comma
 }
 
 /// Returns the verdict in a word and, if an endpoint is unhealthy, in a sentence.
-async fn verdict(globals: &Globals, all: &[Health]) -> (&'static str, Option<String>) {
+async fn verdict(globals: &Globals, all: &[EndpointHealth]) -> (&'static str, Option<String>) {
     let healthy = all.iter().filter(|one| one.error.is_none()).count();
     if healthy == all.len() {
         return ("healthy", None);
@@ -210,11 +210,11 @@ async fn verdict(globals: &Globals, all: &[Health]) -> (&'static str, Option<Str
     }
 }
 
-async fn check_health(globals: &Globals, replicas: &Replicas) -> Result<Vec<Health>, Failure> {
+async fn check_health(globals: &Globals, replicas: &Replicas) -> Result<Vec<EndpointHealth>, Failure> {
     let check = async |endpoint: String| {
         let start = Instant::now();
         let error = linearizable_read(globals, &endpoint).await.err().map(|failure| failure.to_string());
-        Health { endpoint, took: start.elapsed(), error }
+        EndpointHealth { endpoint, took: start.elapsed(), error }
     };
     Ok(join_all(replicas.endpoints(globals).await?.into_iter().map(check)).await)
 }

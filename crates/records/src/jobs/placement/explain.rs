@@ -48,6 +48,13 @@ pub(super) fn describe(fleet: &Fleet, line: &LineKey, cause: Cause) -> String {
     }
 }
 
+/// True if no node suits the jobs of a line, and some nodes lack their capabilities.
+pub(super) fn involves_capabilities(fleet: &Fleet, line: &LineKey, cause: Cause) -> bool {
+    matches!(cause, Cause::Unsatisfiable | Cause::Busy)
+        && !fleet.servers().iter().any(|server| server.suits(&line.shape))
+        && fleet.servers().iter().any(|server| !server.capabilities.covers(&line.shape.capabilities))
+}
+
 /// True if two reasons differ at most in their numbers.
 pub(super) fn has_same_words(one: &str, other: &str) -> bool {
     let is_kept = |byte: &u8| !byte.is_ascii_digit();

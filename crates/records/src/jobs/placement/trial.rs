@@ -2,7 +2,7 @@
 
 use meta_client::Stored;
 
-use super::explain::describe;
+use super::explain::{describe, involves_capabilities};
 use super::fleet::Fleet;
 use super::gang::Gang;
 use super::pass::{Accounts, Pass};
@@ -16,6 +16,14 @@ use crate::record::{Caps, Job, TaskManager};
 use crate::refusal::Rejection;
 use crate::view::View;
 
+/// Why a job would have to wait.
+pub(crate) struct Unplaceable {
+    /// The wait reason that it would get.
+    pub text: String,
+    /// True if a part of the cause is that nodes lack its capabilities, such as its line of Flink.
+    pub involves_capabilities: bool,
+}
+
 /// Returns why `job` would have to wait. With `replaced`, the other live jobs keep their capacity and their share of the
 /// quota, and that job and its TaskManagers release theirs. Without it, the cluster counts as idle.
 /// Scope: the nodes and the quotas, and with `replaced` the live jobs and their owners.
@@ -24,7 +32,7 @@ pub(crate) fn why_unplaceable(
     (id, job): (&JobId, &Job),
     replaced: Option<&JobId>,
     now_ms: u64,
-) -> Result<Option<String>, Rejection> {
+) -> Result<Option<Unplaceable>, Rejection> {
     let mut others = if replaced.is_some() { placed_jobs(view)? } else { Vec::new() };
     others.retain(|(key, other)| {
         let whole = other.task_manager().map_or_else(|| key.job.clone(), |member| member.application);
@@ -32,7 +40,10 @@ pub(crate) fn why_unplaceable(
     });
     let (mut fleet, accounts, line) = beside(view, &others, job)?;
     let cause = Pass::new(&mut fleet, &accounts, now_ms).assign(&line, id, &|| Some(job)).err();
-    Ok(cause.map(|cause| describe(&fleet, &line, cause)))
+    Ok(cause.map(|cause| Unplaceable {
+        text: describe(&fleet, &line, cause),
+        involves_capabilities: involves_capabilities(&fleet, &line, cause),
+    }))
 }
 
 /// Returns how many of `wanted` TaskManagers a running application can have, with those that are placed, and why it cannot

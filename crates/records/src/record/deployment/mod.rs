@@ -3,6 +3,7 @@
 pub(super) mod phase;
 pub(super) mod policy;
 pub(super) mod problem;
+pub(super) mod restarts;
 pub(super) mod scaling;
 mod stored;
 
@@ -33,7 +34,7 @@ const MAX_EVENT_CHARS: usize = 400;
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(rename_all = "kebab-case")]
 #[non_exhaustive]
-pub enum Verdict {
+pub enum GenerationVerdict {
     /// That is not known yet.
     Pending,
     /// One of its jobs has completed a checkpoint, or has run for long enough.
@@ -61,7 +62,7 @@ pub struct Generation {
     /// When it was created.
     pub created_at_ms: u64,
     /// Whether it works.
-    pub verdict: Verdict,
+    pub verdict: GenerationVerdict,
     /// Its latest job.
     pub job: Option<JobId>,
     /// The line of Flink that its application runs on, once that is resolved. `stored` keeps it.
@@ -70,6 +71,13 @@ pub struct Generation {
     /// Fields added by newer releases, preserved on rewrite.
     #[serde(flatten)]
     pub(crate) extra: Extra,
+}
+
+impl Generation {
+    /// Returns the line of Flink of an application: the one that its run states, or that was resolved for it.
+    pub fn flink(&self) -> Option<&str> {
+        self.run.options.flink_version.as_deref().or(self.flink_line.as_deref())
+    }
 }
 
 /// Where a user tells a deployment to take its state from.
@@ -175,6 +183,11 @@ impl Deployment {
     /// Returns a generation, if the deployment still has it.
     pub fn generation(&self, number: u32) -> Option<&Generation> {
         self.generations.iter().find(|generation| generation.number == number)
+    }
+
+    /// True if the generation has neither become healthy nor failed.
+    pub(crate) fn is_pending(&self, number: u32) -> bool {
+        self.generation(number).is_some_and(|generation| generation.verdict == GenerationVerdict::Pending)
     }
 
     /// Returns the id of its job, until it has recorded that job's end.

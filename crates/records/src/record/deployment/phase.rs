@@ -44,6 +44,11 @@ impl Phase {
         if is_healthy { Self::Running } else { Self::Starting }
     }
 
+    /// Returns the phase after the deployment has asked for the job's end.
+    pub fn stopping(self) -> Self {
+        Self::Stopping { was_healthy: self.is_healthy() }
+    }
+
     pub fn is_healthy(self) -> bool {
         match self {
             Self::Starting => false,

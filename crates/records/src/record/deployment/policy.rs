@@ -1,4 +1,4 @@
-//! Defines the settings of a deployment.
+//! Defines the settings of a deployment. CONTRIBUTING.md has the steps for adding one.
 
 use std::time::Duration;
 
@@ -7,7 +7,10 @@ use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::scaling::Autoscale;
+use crate::record::fields::is_default;
 use crate::record::{SavepointFormat, TimeLimit};
+
+const DEFAULT_RESTORE_TIMEOUT_MS: u64 = 3_600_000;
 
 /// How the state of a Flink job passes from one generation to the next.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq, Serialize, Deserialize, ToSchema)]
@@ -84,6 +87,84 @@ impl Default for DeploymentPolicy {
             start_early: None,
             autoscale: None,
             extra: Extra::new(),
+        }
+    }
+}
+
+impl DeploymentPolicy {
+    pub(crate) fn restore_timeout_ms(&self) -> u64 {
+        self.restore_timeout.map_or(DEFAULT_RESTORE_TIMEOUT_MS, TimeLimit::millis)
+    }
+}
+
+/// The settings that the first release with deployments erases from a stored policy. The record has a copy of them at its
+/// top level. The patterns below have no `..`, so that a new setting does not compile until it is here too.
+#[derive(Serialize, Deserialize)]
+pub(super) struct LaterSettings {
+    #[serde(default, skip_serializing_if = "is_default")]
+    savepoint_format: Option<SavepointFormat>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    restore_timeout: Option<TimeLimit>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    prune_state_after: Option<TimeLimit>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    stall_timeout: Option<TimeLimit>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    restart_after_stall: Option<TimeLimit>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    start_early: Option<bool>,
+    #[serde(default, skip_serializing_if = "is_default")]
+    autoscale: Option<Autoscale>,
+}
+
+impl LaterSettings {
+    pub fn of(policy: DeploymentPolicy) -> Self {
+        let DeploymentPolicy {
+            upgrade_mode: _,
+            health_timeout: _,
+            healthy_after: _,
+            savepoint_interval: _,
+            savepoint_keep: _,
+            savepoint_dir: _,
+            extra: _,
+            savepoint_format,
+            restore_timeout,
+            prune_state_after,
+            stall_timeout,
+            restart_after_stall,
+            start_early,
+            autoscale,
+        } = policy;
+        Self {
+            savepoint_format,
+            restore_timeout,
+            prune_state_after,
+            stall_timeout,
+            restart_after_stall,
+            start_early,
+            autoscale,
+        }
+    }
+
+    pub fn apply_to(self, policy: DeploymentPolicy) -> DeploymentPolicy {
+        let Self {
+            savepoint_format,
+            restore_timeout,
+            prune_state_after,
+            stall_timeout,
+            restart_after_stall,
+            start_early,
+            autoscale,
+        } = self;
+        DeploymentPolicy {
+            savepoint_format,
+            restore_timeout,
+            prune_state_after,
+            stall_timeout,
+            restart_after_stall,
+            start_early,
+            autoscale,
+            ..policy
         }
     }
 }

@@ -7,6 +7,7 @@ use meta_types::Revision;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
+use super::restarts::RecentRestarts;
 use crate::names::JobId;
 
 /// The longest cause that a record keeps.
@@ -96,30 +97,6 @@ impl Problem {
     }
 }
 
-/// The times of the last restarts, oldest first.
-#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
-pub(crate) struct RecentRestarts(Vec<u64>);
-
-impl RecentRestarts {
-    /// This many restarts within `WINDOW_MS` are a problem. The window covers the longest backoff of a deployment.
-    pub const COUNT: usize = 3;
-    const WINDOW_MS: u64 = 900_000;
-    const MIN_QUIET_MS: u64 = 60_000;
-
-    pub fn push(&mut self, at_ms: u64) {
-        self.0.push(at_ms);
-        crate::record::keep_last(&mut self.0, Self::COUNT);
-    }
-
-    /// Returns when a restart loop began, and when it counts as over: after twice the mean time between its restarts.
-    pub fn as_loop(&self) -> Option<(u64, u64)> {
-        let (first, last) = (*self.0.first()?, *self.0.last()?);
-        let span = last.saturating_sub(first);
-        (self.0.len() >= Self::COUNT && span <= Self::WINDOW_MS)
-            .then(|| (first, last.saturating_add(span.max(Self::MIN_QUIET_MS))))
-    }
-}
-
 /// What a deployment's record keeps of its health.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]
@@ -138,6 +115,9 @@ pub(crate) struct HealthState {
     /// For each process of the job, the epoch of the last attempt whose interruption has an event.
     #[serde(skip_serializing_if = "BTreeMap::is_empty")]
     pub interrupted_epochs: BTreeMap<String, Revision>,
+    /// The stalled job of which an event says that it is not restarted.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub unrestartable_job: Option<JobId>,
     /// Fields added by newer releases, preserved on rewrite.
     #[serde(flatten)]
     pub extra: Extra,

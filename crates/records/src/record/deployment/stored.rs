@@ -10,13 +10,12 @@ use meta_client::Extra;
 use serde::{Deserialize, Serialize};
 
 use super::phase::{Activity, CurrentJob, DeploymentEvent, Goal, NextJob, Phase, SavedState};
-use super::policy::DeploymentPolicy;
+use super::policy::{DeploymentPolicy, LaterSettings};
 use super::problem::HealthState;
-use super::scaling::{Autoscale, DeploymentScaling};
+use super::scaling::DeploymentScaling;
 use super::{Deployment, DeploymentSavepoint, Generation, RESTORED, StartFrom};
 use crate::names::JobId;
 use crate::record::fields::is_default;
-use crate::record::{SavepointFormat, TimeLimit};
 
 #[derive(Serialize, Deserialize)]
 pub(super) struct StoredDeployment {
@@ -42,20 +41,8 @@ pub(super) struct StoredDeployment {
     obstacle: Option<String>,
     restored_at_ms: u64,
     maybe_stale: bool,
-    #[serde(default, skip_serializing_if = "is_default")]
-    savepoint_format: Option<SavepointFormat>,
-    #[serde(default, skip_serializing_if = "is_default")]
-    restore_timeout: Option<TimeLimit>,
-    #[serde(default, skip_serializing_if = "is_default")]
-    prune_state_after: Option<TimeLimit>,
-    #[serde(default, skip_serializing_if = "is_default")]
-    stall_timeout: Option<TimeLimit>,
-    #[serde(default, skip_serializing_if = "is_default")]
-    restart_after_stall: Option<TimeLimit>,
-    #[serde(default, skip_serializing_if = "is_default")]
-    start_early: Option<bool>,
-    #[serde(default, skip_serializing_if = "is_default")]
-    autoscale: Option<Autoscale>,
+    #[serde(flatten)]
+    later_settings: LaterSettings,
     #[serde(default, skip_serializing_if = "is_default")]
     scaling: DeploymentScaling,
     #[serde(default, skip_serializing_if = "is_default")]
@@ -195,16 +182,7 @@ impl From<StoredDeployment> for Deployment {
         }
         Self {
             uid: stored.uid,
-            policy: DeploymentPolicy {
-                savepoint_format: stored.savepoint_format,
-                restore_timeout: stored.restore_timeout,
-                prune_state_after: stored.prune_state_after,
-                stall_timeout: stored.stall_timeout,
-                restart_after_stall: stored.restart_after_stall,
-                start_early: stored.start_early,
-                autoscale: stored.autoscale,
-                ..stored.policy
-            },
+            policy: stored.later_settings.apply_to(stored.policy),
             replaced_policy: stored.replaced_policy,
             generations: stored.generations,
             desired: stored.desired,
@@ -249,13 +227,7 @@ impl From<Deployment> for StoredDeployment {
             |generation: &Generation| Some((generation.number.to_string(), generation.flink_line.clone()?));
         Self {
             uid: record.uid,
-            savepoint_format: record.policy.savepoint_format,
-            restore_timeout: record.policy.restore_timeout,
-            prune_state_after: record.policy.prune_state_after,
-            stall_timeout: record.policy.stall_timeout,
-            restart_after_stall: record.policy.restart_after_stall,
-            start_early: record.policy.start_early,
-            autoscale: record.policy.autoscale.clone(),
+            later_settings: LaterSettings::of(record.policy.clone()),
             scaling: record.scaling,
             policy: record.policy,
             replaced_policy: record.replaced_policy,

@@ -8,4 +8,5 @@ pub(crate) mod log;
 mod placement_hold;
 pub(super) mod resources;
 pub(super) mod restart;
+pub(super) mod root_cause;
 pub(super) mod wait_text;

@@ -40,9 +40,10 @@ fn an_equal_run_changes_nothing_and_a_setting_restarts_nothing() {
 #[test]
 fn a_generation_that_fails_or_keeps_crashing_is_rolled_back() {
     let mut model = Model::running();
-    for (version, cause) in
-        [("broken", "Cannot map"), ("crash", "keeps restarting: Flink is restarting the job: it crashes")]
-    {
+    for (version, cause) in [
+        ("broken", "Cannot map"),
+        ("crash", "keeps restarting: Flink is restarting the job; last failure: it crashes"),
+    ] {
         model.apply(version);
         model.settle(Status::RollingBack);
         assert!(model.record().failure.unwrap().contains(cause));

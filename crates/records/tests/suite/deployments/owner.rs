@@ -2,7 +2,7 @@
 //! every decision about state to the same functions of `records`.
 
 use records::applications;
-use records::jobs::{self, Drive, Ending, MainFailed, Observed, Release, Restart};
+use records::jobs::{self, Drive, Ending, MainFailed, Observed, Release, Restart, WaitCause};
 use records::keys::{JobCancelKey, JobKey, JobOwnerKey};
 use records::record::{Exit, Hold, Job, JobState, SnapshotAction};
 use records::{JobId, deployments, packages};
@@ -173,9 +173,11 @@ impl Model {
     fn track(&mut self, owned: &Owned, live: &FlinkJob) {
         let Owned { id, job, epoch } = owned;
         let is_restoring = self.flink.now_ms < live.restoring_until_ms;
-        let crashes = (live.version == "crash").then(|| format!("{}: it crashes", jobs::FLINK_RESTARTS));
-        let waiting = crashes.as_deref().or(is_restoring.then_some(jobs::RESTORING));
-        self.on_node().must(|view| jobs::report_health_at(view, id, *epoch, crashes.is_some(), waiting, 0));
+        let crashes = live.version == "crash";
+        let cause =
+            if crashes { Some(WaitCause::FlinkRestart) } else { is_restoring.then_some(WaitCause::Restore) };
+        let waiting = cause.map(|cause| cause.describe("it crashes"));
+        self.on_node().must(|view| jobs::report_health_at(view, id, *epoch, crashes, waiting.as_deref(), 0));
         if job.tracking().backend.is_none() {
             self.observe(owned, Observed::Settings(self.flink.settings()));
         }

@@ -1,7 +1,7 @@
 //! Tests how a deployment judges its job after that has been healthy.
 
 use meta_client::record::{from_bytes, to_bytes};
-use records::deployments::{Change, Health, Status};
+use records::deployments::{Change, DeploymentHealth, Status};
 use records::jobs::report_problems;
 use records::keys::JobOwnerKey;
 use records::nodes;
@@ -42,12 +42,12 @@ fn steps(model: &mut Model, count: usize) {
 #[test]
 fn a_stall_is_shown_until_the_owner_withdraws_it_and_restarts_nothing() {
     let mut model = Model::running();
-    assert_eq!(model.record().health(), Health::Healthy);
+    assert_eq!(model.record().health(), DeploymentHealth::Healthy);
     let since = stall(&mut model);
     let revision = model.world.view().revision();
     steps(&mut model, 300);
     let record = model.record();
-    assert_eq!((record.status(), record.health()), (Status::Running, Health::Unhealthy));
+    assert_eq!((record.status(), record.health()), (Status::Running, DeploymentHealth::Unhealthy));
     assert_eq!(
         record.problems()[0].describe(since + 300_000),
         "checkpoints are stalled (for 5m): Connection refused"
@@ -56,7 +56,7 @@ fn a_stall_is_shown_until_the_owner_withdraws_it_and_restarts_nothing() {
 
     report(&model, &[]);
     model.step();
-    assert_eq!(model.record().health(), Health::Healthy);
+    assert_eq!(model.record().health(), DeploymentHealth::Healthy);
     assert_eq!(model.record().events.last().unwrap().text, "resolved: checkpoints are stalled");
 }
 
@@ -80,7 +80,7 @@ fn a_stalled_job_is_restarted_from_its_checkpoint_and_stays_unhealthy_until_the_
         let record = model.record();
         assert_eq!((record.problems()[0].since, record.restarts(), record.desired), (since, 1, 1));
         model.settle(Status::Running);
-        assert_eq!(model.record().health(), Health::Healthy);
+        assert_eq!(model.record().health(), DeploymentHealth::Healthy);
     }
 }
 
@@ -99,6 +99,22 @@ fn a_stalled_job_is_restarted_without_a_checkpoint_only_if_it_is_stateless() {
 }
 
 #[test]
+fn a_failed_stop_cancels_only_a_job_that_is_reported_as_stalled() {
+    for (is_stalled, starts) in [(true, 2), (false, 1)] {
+        let mut model = Model::running_with(Config::default());
+        model.flink.savepoints_fail = true;
+        // Without a report, this is within the job's `stall-timeout`.
+        steps(&mut model, 600);
+        if is_stalled {
+            stall(&mut model);
+        }
+        model.apply("v2");
+        steps(&mut model, 60);
+        assert_eq!(model.flink.starts.len(), starts, "{:?}", model.record().events);
+    }
+}
+
+#[test]
 fn jobs_that_keep_failing_are_a_problem_until_one_lasts() {
     let mut model = Model::running();
     for number in 1..=3 {
@@ -110,7 +126,7 @@ fn jobs_that_keep_failing_are_a_problem_until_one_lasts() {
     assert_eq!(kinds(&model), [ProblemKind::Restarts]);
     assert!(model.record().problems()[0].cause.ends_with("it ended"));
     model.run_for(120);
-    assert_eq!(model.record().health(), Health::Healthy);
+    assert_eq!(model.record().health(), DeploymentHealth::Healthy);
 }
 
 #[test]
@@ -123,7 +139,7 @@ fn a_job_manager_that_cannot_start_again_is_a_problem_and_a_suspension_is_none()
     assert_eq!(model.record().problems()[0].cause, "the JobManager has exited");
     model.request(Change::Suspend, None).unwrap();
     model.settle(Status::Suspended);
-    assert_eq!((model.record().health(), kinds(&model)), (Health::Inactive, vec![]));
+    assert_eq!((model.record().health(), kinds(&model)), (DeploymentHealth::Inactive, vec![]));
 }
 
 #[test]
@@ -173,7 +189,7 @@ fn a_stall_ends_when_a_node_of_an_earlier_release_owns_the_job() {
     earlier.advertise(Capability::DEPLOYMENTS);
     model.world.must(|view| nodes::update(view, &model.node.me, &earlier));
     steps(&mut model, 60);
-    assert_eq!((model.flink.starts.len(), model.record().health()), (1, Health::Healthy));
+    assert_eq!((model.flink.starts.len(), model.record().health()), (1, DeploymentHealth::Healthy));
 }
 
 #[test]
@@ -185,6 +201,6 @@ fn the_stored_forms_of_problems_are_pinned() {
     let record: Deployment = from_bytes(stored[0].as_bytes()).unwrap();
     let job: Job = from_bytes(stored[1].as_bytes()).unwrap();
     assert_eq!([to_bytes(&record), to_bytes(&job)], stored.map(str::trim_end));
-    assert_eq!((record.health(), record.problems()), (Health::Unhealthy, &*job.problems()));
+    assert_eq!((record.health(), record.problems()), (DeploymentHealth::Unhealthy, &*job.problems()));
     assert_eq!(record.policy.restart_after_stall, "1m".parse().ok());
 }

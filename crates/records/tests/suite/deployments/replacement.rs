@@ -2,7 +2,7 @@
 
 use records::deployments::{Change, Status};
 use records::quotas;
-use records::record::{Caps, UpgradeMode, Verdict};
+use records::record::{Caps, GenerationVerdict, UpgradeMode};
 
 use super::model::{Config, Model};
 
@@ -101,7 +101,7 @@ fn a_generation_keeps_the_flink_that_it_was_created_with() {
     model.apply("broken");
     model.settle(Status::Running);
     let record = model.record();
-    assert!(matches!(record.generations[1].verdict, Verdict::Failed(_)));
+    assert!(matches!(record.generations[1].verdict, GenerationVerdict::Failed(_)));
     // Only a savepoint is portable between the two.
     assert_eq!(
         (record.generations[1].flink(), record.savepoints.len(), &*version(&model)),

@@ -1,7 +1,7 @@
 //! Renders how a deployment's job progresses: its health, and plots of its samples.
 
 use maud::{Markup, html};
-use records::deployments::{Health, Status};
+use records::deployments::{DeploymentHealth, Status};
 use records::progress::Totals;
 use rest_model::{DeploymentMetrics, DeploymentRow};
 
@@ -73,13 +73,13 @@ const PLOTS: [Plot; 7] = [
 /// Renders the verdict, with each problem, what the deployment waits for, and its last failure.
 pub(super) fn health(context: &Context, row: &DeploymentRow) -> Markup {
     let (tone, title) = match row.health {
-        Some(Health::Unhealthy) => (Tone::Bad, "The deployment is unhealthy".to_owned()),
+        Some(DeploymentHealth::Unhealthy) => (Tone::Bad, "The deployment is unhealthy".to_owned()),
         _ if row.status == Status::Blocked => (Tone::Bad, "The deployment is blocked".to_owned()),
         _ if row.waiting.is_some() => (Tone::Waiting, "The deployment is waiting".to_owned()),
-        Some(Health::Healthy) if row.failure.is_some() => {
+        Some(DeploymentHealth::Healthy) if row.failure.is_some() => {
             (Tone::Warning, "The deployment is healthy after a failure".to_owned())
         }
-        Some(Health::Healthy) => (Tone::Good, "The deployment is healthy".to_owned()),
+        Some(DeploymentHealth::Healthy) => (Tone::Good, "The deployment is healthy".to_owned()),
         _ => {
             let state = row.status.as_str().to_ascii_lowercase().replace('-', " ");
             let tone = if row.failure.is_some() { Tone::Warning } else { Tone::of(row.status.as_str()) };

@@ -4,7 +4,7 @@ use maud::html;
 
 use super::frame::{check_access, render};
 use crate::console::context::Context;
-use crate::console::data::health::{members, named};
+use crate::console::data::cluster_report::{members, named};
 use crate::console::html::{badge, card, empty};
 use crate::console::pages::PageResult;
 use crate::state::with_deadline;

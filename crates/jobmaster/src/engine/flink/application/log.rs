@@ -1,6 +1,6 @@
 //! Reads from the output of a JobManager or a TaskManager why it has exited, or why main() has failed.
 
-use flink_rest::cluster::root_cause;
+use flink_rest::cluster::summarize_trace;
 use job_guard::logs;
 use job_guard::spec::{AttemptDir, ExitRecord};
 use records::jobs::KILLED;
@@ -167,7 +167,7 @@ fn trace_after<'a>(messages: &[&str], output: &'a str) -> Option<Vec<&'a str>> {
 }
 
 fn summary(trace: &[&str]) -> Option<String> {
-    Some(root_cause(&trace.join("\n"))).filter(|cause| !cause.is_empty())
+    Some(summarize_trace(&trace.join("\n"))).filter(|cause| !cause.is_empty())
 }
 
 #[cfg(test)]

@@ -10,8 +10,8 @@ use std::time::Duration;
 
 use cluster_member::now_ms;
 use flink_rest::cluster::ClusterError;
+use flink_rest::responses::JobStatus;
 use job_guard::spec::AttemptDir;
-use records::keys::JobKey;
 use records::progress::VertexReading;
 use records::record::{Job, JobScaling};
 use records::scaling::{self, Decision, Outcome, Proposal, decide, fixed_operators, update_scaling};
@@ -20,9 +20,10 @@ use tokio::time::{Instant, sleep};
 
 use self::advice::{Advice, Advisor};
 use self::slots::Supply;
+use super::sampler::sample;
 use super::vertices::VertexReader;
 use crate::engine::flink::{Flink, PERIOD};
-use crate::job::master::JobMaster;
+use crate::job::owner::Owner;
 
 /// How often Flink is asked while no rescale is in progress.
 const IDLE_PERIOD: Duration = Duration::from_secs(10);
@@ -71,7 +72,7 @@ impl Layout {
 }
 
 struct Rescaler<'a> {
-    master: &'a JobMaster,
+    owner: &'a Owner,
     flink: &'a Flink,
     measurements: watch::Receiver<Measurement>,
     vertices: VertexReader,
@@ -82,41 +83,28 @@ struct Rescaler<'a> {
     awaited: Option<(u32, Instant)>,
 }
 
-impl JobMaster {
-    /// Samples and rescales the job while the cluster has it.
-    pub(super) async fn sample_and_rescale(&self, flink: &Flink, dir: Option<&AttemptDir>) -> Infallible {
-        let (sender, measurements) = watch::channel(None);
-        let (vertices, advisor) = Default::default();
-        let rescaler = Rescaler {
-            master: self,
-            flink,
-            measurements,
-            vertices,
-            advisor,
-            rejected_at: None,
-            awaited: None,
-        };
-        tokio::select! {
-            never = Box::pin(self.sample(flink, dir, &sender)) => never,
-            never = Box::pin(rescaler.run()) => never,
-        }
+/// Samples and rescales the job while the cluster has it.
+pub(super) async fn sample_and_rescale(owner: &Owner, flink: &Flink, dir: Option<&AttemptDir>) -> Infallible {
+    let (sender, measurements) = watch::channel(None);
+    let (vertices, advisor) = Default::default();
+    let rescaler =
+        Rescaler { owner, flink, measurements, vertices, advisor, rejected_at: None, awaited: None };
+    tokio::select! {
+        never = Box::pin(sample(owner, flink, dir, &sender)) => never,
+        never = Box::pin(rescaler.run()) => never,
     }
 }
 
 /// True while the job is being rescaled, which restarts it once or twice.
-pub(super) fn is_in_progress(master: &JobMaster) -> bool {
-    cached(master).is_some_and(|job| run::is_in_progress(&job) || job.scaling().status.is_rescaling)
-}
-
-fn cached(master: &JobMaster) -> Option<Job> {
-    Some(master.host.views.borrow().readable(&JobKey::new(&master.id)).ok()??.value)
+pub(super) fn is_in_progress(owner: &Owner) -> bool {
+    owner.cached().is_some_and(|job| run::is_in_progress(&job) || job.scaling().status.is_rescaling)
 }
 
 impl Rescaler<'_> {
     async fn run(mut self) -> Infallible {
         let (mut is_classified, mut idle_until) = (false, Instant::now());
         loop {
-            if let Some(job) = cached(self.master) {
+            if let Some(job) = self.owner.cached() {
                 is_classified = is_classified || self.classify(&job).await;
                 let has_news =
                     job.scaling().request.is_some() || self.measurements.has_changed().unwrap_or(false);
@@ -157,10 +145,9 @@ impl Rescaler<'_> {
 
     /// Returns `None` while the job has no plan.
     async fn layout(&mut self, job: &Job) -> Result<Option<Layout>, ClusterError> {
-        let (cluster, id) = (&self.flink.cluster, self.master.id.as_str());
-        let details = cluster.get(&format!("/jobs/{id}")).await?;
-        let has_plan = details["plan"]["nodes"].as_array().is_some_and(|nodes| !nodes.is_empty());
-        if details["state"] != "RUNNING" || !has_plan {
+        let (cluster, id) = (&self.flink.cluster, self.owner.id.as_str());
+        let details = cluster.job_details(id).await?;
+        if details.state != JobStatus::Running || !details.has_layout() {
             return Ok(None);
         }
         let mut bounds = None;
@@ -174,15 +161,14 @@ impl Rescaler<'_> {
                 Err(error) => return Err(error),
             }
         }
-        let (mut vertices, scaling) = (self.vertices.structure(self.master, &details).await, job.scaling());
+        let (mut vertices, scaling) = (self.vertices.structure(self.owner, &details).await, job.scaling());
         let actual: Vec<_> = vertices.iter().map(|vertex| vertex.parallelism).collect();
-        let (used_slots, mut is_reached) = (scaling::slots(&vertices, &actual), true);
+        let (used_slots, mut is_reached) = (scaling::slots(&vertices, &actual), details.is_fully_running());
         for vertex in &mut vertices {
             let scaled = scaling.status.parallelism.get(&vertex.id).filter(|_| scaling.fixed.is_some());
             let bound = bounds.as_ref().and_then(|bounds| scaled.or(bounds.get(&vertex.id)));
-            let wanted = bound.map_or(vertex.parallelism, |bound| vertex.max_parallelism.max(1).min(*bound));
-            is_reached &=
-                vertex.parallelism == wanted && ["RUNNING", "FINISHED"].contains(&vertex.state.as_str());
+            let wanted = bound.map_or(vertex.parallelism, |bound| vertex.max_parallelism.min(*bound));
+            is_reached &= vertex.parallelism == wanted;
             vertex.parallelism = wanted;
         }
         Ok(Some(Layout { vertices, bounds, actual, used_slots, is_reached }))
@@ -229,9 +215,9 @@ impl Rescaler<'_> {
             return Ok(false);
         }
         let (follows, request) = (scaling.status.last_number(), scaling.request);
-        let (master, decision) =
-            (self.master, Decision { granted, shortage, request, follows, now_ms: now_ms() });
-        master.note(|view| decide(view, &master.id, master.epoch, &decision)).await;
+        let (owner, decision) =
+            (self.owner, Decision { granted, shortage, request, follows, now_ms: now_ms() });
+        owner.note(|view| decide(view, &owner.id, owner.epoch, &decision)).await;
         Ok(true)
     }
 
@@ -261,12 +247,12 @@ impl Rescaler<'_> {
         let decided_at = scaling.status.decisions.last().map_or(0, |decision| decision.at);
         if let Some(mut bounds) = layout.bounds.as_ref().filter(differs).cloned() {
             // The decision may be of an earlier owner, or of an earlier job (P9).
-            if !self.master.read().await.is_ok_and(|job| scaling::obstacle(&job).is_none()) {
+            if !self.owner.read().await.is_ok_and(|job| scaling::obstacle(&job).is_none()) {
                 return;
             }
             self.note(|scaling| scaling.status.is_rescaling = true).await;
             bounds.extend(layout.vertices.iter().map(|vertex| (vertex.id.clone(), vertex.parallelism)));
-            match self.flink.cluster.set_parallelism_bounds(self.master.id.as_str(), &bounds).await {
+            match self.flink.cluster.set_parallelism_bounds(self.owner.id.as_str(), &bounds).await {
                 Ok(()) => tracing::info!(slots = layout.slots(), "asked Flink to rescale the job"),
                 Err(error) => tracing::warn!(%error, "failed to rescale the job; retrying"),
             }
@@ -279,8 +265,8 @@ impl Rescaler<'_> {
     }
 
     async fn note(&self, change: impl Fn(&mut JobScaling) + Send + Sync) {
-        let master = self.master;
-        master.note(|view| update_scaling(view, &master.id, master.epoch, &change)).await;
+        let owner = self.owner;
+        owner.note(|view| update_scaling(view, &owner.id, owner.epoch, &change)).await;
     }
 }
 

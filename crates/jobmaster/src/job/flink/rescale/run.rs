@@ -4,7 +4,6 @@ use records::applications::report;
 use records::record::{Application, Job};
 
 use super::Rescaler;
-use crate::job::flink::task_managers::registered;
 
 pub(super) fn is_in_progress(job: &Job) -> bool {
     job.application().is_some_and(|application| application.running_parallelism != job.spec.parallelism)
@@ -14,7 +13,7 @@ impl Rescaler<'_> {
     /// Records whether the run's parallelism can be changed in place. Returns false until that is known.
     pub(super) async fn classify(&self, job: &Job) -> bool {
         let Some(application) = job.application() else { return true };
-        let Ok(Some(is_possible)) = self.flink.cluster.can_rescale(self.master.id.as_str()).await else {
+        let Ok(Some(is_possible)) = self.flink.cluster.can_rescale(self.owner.id.as_str()).await else {
             return false;
         };
         if application.rescales_by_upgrade == is_possible {
@@ -27,13 +26,13 @@ impl Rescaler<'_> {
     pub(super) async fn follow_run(&self, job: &Job) {
         let (cluster, wanted) = (&self.flink.cluster, job.spec.parallelism);
         let each = job.application().unwrap_or_default().task_manager.slots;
-        let present = registered(cluster).await.unwrap_or_default().len() as u64;
+        let present = cluster.task_managers().await.unwrap_or_default().len() as u64;
         if present * each < wanted.into() {
             return;
         }
         // Written first, so that a rollback to the old parallelism also reaches Flink.
         self.report(|application| application.running_parallelism = 0).await;
-        match cluster.rescale(self.master.id.as_str(), wanted).await {
+        match cluster.rescale(self.owner.id.as_str(), wanted).await {
             Ok(true) => self.report(|application| application.running_parallelism = wanted).await,
             Ok(false) => {}
             Err(error) => tracing::warn!(%error, parallelism = wanted, "failed to rescale the job; retrying"),
@@ -41,7 +40,7 @@ impl Rescaler<'_> {
     }
 
     async fn report(&self, change: impl Fn(&mut Application) + Send + Sync) {
-        let master = self.master;
-        master.note(|view| report(view, &master.id, master.epoch, &change)).await;
+        let owner = self.owner;
+        owner.note(|view| report(view, &owner.id, owner.epoch, &change)).await;
     }
 }

@@ -8,7 +8,6 @@ use records::scaling::{release, request_slots};
 use tokio::time::Instant;
 
 use super::{Layout, Rescaler};
-use crate::job::flink::task_managers::registered;
 
 /// The slots that a job can use now.
 pub(super) struct Supply {
@@ -25,25 +24,24 @@ impl Rescaler<'_> {
         layout: &Layout,
         wanted: u32,
     ) -> Result<Option<Supply>, ClusterError> {
-        let (master, cluster) = (self.master, &self.flink.cluster);
+        let (owner, cluster) = (self.owner, &self.flink.cluster);
         let Some(application) = job.application() else {
-            let free = cluster.get("/overview").await?["slots-available"].as_u64().unwrap_or(0);
-            let slots = layout.used_slots.saturating_add(free.try_into().unwrap_or(u32::MAX));
+            let slots = layout.used_slots.saturating_add(cluster.free_slots().await?);
             return Ok(Some(Supply { slots, limit: "the session cluster has no more free slots".into() }));
         };
         let (scaling, granted) = (job.scaling(), application.slots_for(job.spec.parallelism));
         let requested = if wanted > granted { wanted } else { 0 };
         if scaling.requested_slots != requested {
-            master.note(|view| request_slots(view, &master.id, master.epoch, requested)).await;
+            owner.note(|view| request_slots(view, &owner.id, owner.epoch, requested)).await;
             return Ok(None);
         }
         let has_surplus =
             application.task_managers.len() > application.task_managers_for(job.spec.parallelism);
         if (wanted < granted || has_surplus) && layout.is_reached && !scaling.status.is_rescaling {
             let empty = self.empty_task_managers(&application, layout).await?;
-            master.note(|view| release(view, &master.id, master.epoch, wanted, &empty)).await;
+            owner.note(|view| release(view, &owner.id, owner.epoch, wanted, &empty)).await;
         }
-        let Some(present) = registered(cluster).await else { return Ok(None) };
+        let Ok(present) = cluster.task_managers().await else { return Ok(None) };
         let is_present = |number: &&u32| present.contains(&format!("taskmanager-{number}"));
         let count = application.task_managers.iter().filter(is_present).count() as u64;
         let slots = granted.min((count * application.task_manager.slots).try_into().unwrap_or(u32::MAX));
@@ -53,7 +51,7 @@ impl Rescaler<'_> {
         } else {
             self.awaited.take_if(|(awaited, _)| *awaited != granted);
             let (_, since) = self.awaited.get_or_insert((granted, Instant::now()));
-            if since.elapsed() < master.host.options.host.flink_start_timeout {
+            if since.elapsed() < owner.host.options.host.flink_start_timeout {
                 return Ok(None);
             }
         }
@@ -73,19 +71,16 @@ impl Rescaler<'_> {
     ) -> Result<Vec<u32>, ClusterError> {
         let mut used = BTreeSet::new();
         for vertex in &layout.vertices {
-            let details =
-                self.flink.cluster.get(&format!("/jobs/{}/vertices/{}", self.master.id, vertex.id)).await?;
-            let subtasks = details["subtasks"].as_array().map(Vec::as_slice).unwrap_or_default();
-            let is_placed = |status| ["RUNNING", "FINISHED"].contains(&status);
+            let subtasks = self.flink.cluster.subtasks(self.owner.id.as_str(), &vertex.id).await?;
             // The job has restarted since its layout was read.
             if subtasks.len() != vertex.parallelism as usize
-                || !subtasks.iter().all(|subtask| subtask["status"].as_str().is_some_and(is_placed))
+                || !subtasks
+                    .iter()
+                    .all(|subtask| subtask.status.has_started() && subtask.taskmanager_id.is_some())
             {
                 return Ok(Vec::new());
             }
-            used.extend(
-                subtasks.iter().filter_map(|subtask| subtask["taskmanager-id"].as_str()).map(str::to_owned),
-            );
+            used.extend(subtasks.into_iter().filter_map(|subtask| subtask.taskmanager_id));
         }
         let numbers = application.task_managers.iter().copied();
         Ok(numbers.filter(|number| !used.contains(&format!("taskmanager-{number}"))).collect())

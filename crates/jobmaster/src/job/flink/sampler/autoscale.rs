@@ -15,13 +15,8 @@ const MAX_NAMED_TASK_MANAGERS: usize = 30;
 /// Returns the highest share of its time that a TaskManager spends in garbage collection. `among` names the job's, on a
 /// cluster that it shares.
 pub(super) async fn garbage_collection(cluster: &Cluster, among: Option<&[String]>) -> Option<f64> {
-    let named = among.map(|ids| {
-        let ids: Vec<_> =
-            ids.iter().take(MAX_NAMED_TASK_MANAGERS).map(|id| records::keys::encode_value(id)).collect();
-        format!("&taskmanagers={}", ids.join(","))
-    });
-    let path = format!("/taskmanagers/metrics?agg=max&get={GARBAGE_COLLECTION}{}", named.unwrap_or_default());
-    Some(cluster.get(&path).await.ok()?[0]["max"].as_f64()? / 1000.0)
+    let among = among.map(|ids| &ids[..ids.len().min(MAX_NAMED_TASK_MANAGERS)]);
+    Some(cluster.task_manager_maximum(GARBAGE_COLLECTION, among).await.ok()?? / 1000.0)
 }
 
 /// Runs the autoscaler if the job has one, and completes the sample.

@@ -1,12 +1,11 @@
 //! Reads a job's checkpoint statistics for its samples.
 
-use flink_rest::cluster::ClusterError;
-use http::StatusCode;
+use flink_rest::cluster::{ClusterError, required};
+use flink_rest::responses::{Acknowledgements, CheckpointStatistics, Completion};
 use records::JobId;
 use records::jobs::flink_duration_ms;
 use records::progress::{CheckpointReading, Reading};
 use records::record::Job;
-use serde_json::Value;
 
 use crate::engine::flink::Flink;
 use crate::job::flink::report;
@@ -32,21 +31,21 @@ impl CheckpointReader {
         let settings = match &self.settings {
             Some(settings) => settings.clone(),
             None => {
-                let config = match flink.cluster.get(&format!("/jobs/{id}/checkpoints/config")).await {
-                    // The job takes no checkpoints, or is still initializing.
-                    Err(ClusterError::Refused { status: StatusCode::NOT_FOUND, .. }) => {
-                        return Ok(CheckpointReading::default());
-                    }
-                    config => config?,
+                let Some(config) = flink.cluster.checkpoint_config(id.as_str()).await? else {
+                    return Ok(CheckpointReading::default());
                 };
-                let interval_ms = config["interval"].as_u64().filter(|ms| *ms < i64::MAX.unsigned_abs());
+                let interval_ms = required(config.interval_ms(), "checkpoint interval")?;
                 let in_backlog = report::configured(flink, &self.job, &[BACKLOG_INTERVAL_KEY]).await?;
                 let backlog_ms = in_backlog.first().and_then(|value| flink_duration_ms(value));
                 let settings = CheckpointReading {
-                    interval_ms: interval_ms.map_or(0, |ms| ms.max(backlog_ms.unwrap_or(0))),
+                    interval_ms: if interval_ms == 0 {
+                        0
+                    } else {
+                        interval_ms.max(backlog_ms.unwrap_or(interval_ms))
+                    },
                     pauses_in_backlog: backlog_ms == Some(0),
-                    min_pause_ms: config["min_pause"].as_u64().unwrap_or(0),
-                    timeout_ms: config["timeout"].as_u64().unwrap_or(0),
+                    min_pause_ms: required(config.min_pause, "pause between checkpoints")?,
+                    timeout_ms: required(config.timeout, "checkpoint timeout")?,
                     cache_ms: report::cache_time(flink, &self.job).await?.as_millis() as u64,
                     ..CheckpointReading::default()
                 };
@@ -56,8 +55,8 @@ impl CheckpointReader {
         if settings.interval_ms == 0 {
             return Ok(settings);
         }
-        let reading =
-            with_statistics(settings, &flink.cluster.get(&format!("/jobs/{id}/checkpoints")).await?);
+        let statistics = required(flink.cluster.checkpoint_statistics(id.as_str()).await?, "checkpoints")?;
+        let reading = with_statistics(settings, statistics);
         self.progress.take_if(|(latest_id, _)| *latest_id != reading.latest_id);
         self.has_new_failures =
             reading.failed > self.progress.get_or_insert((reading.latest_id, reading.failed)).1;
@@ -65,30 +64,26 @@ impl CheckpointReader {
     }
 }
 
-fn with_statistics(settings: CheckpointReading, statistics: &Value) -> CheckpointReading {
-    let (latest, history) = (&statistics["latest"], statistics["history"].as_array());
-    let entries = |status: &'static str, is_savepoint: bool| {
-        let all = history.into_iter().flatten();
-        all.filter(move |entry| entry["status"] == status && entry["is_savepoint"] == is_savepoint)
-    };
-    let (completed, failed) = (&latest["completed"], &latest["failed"]);
-    let latest_id = completed["id"].as_u64();
-    let durations = entries("COMPLETED", false)
-        .chain([completed])
-        .filter_map(|entry| entry["end_to_end_duration"].as_u64());
+fn with_statistics(settings: CheckpointReading, statistics: CheckpointStatistics) -> CheckpointReading {
+    let CheckpointStatistics { counts, latest, history, .. } = statistics;
+    let entries = |status| history.iter().filter(move |entry| entry.status == Some(status));
+    let checkpoints = |status| entries(status).filter(|entry| !entry.is_savepoint);
+    let completed = latest.completed.unwrap_or_default();
+    let durations =
+        checkpoints(Completion::Completed).chain([&completed]).filter_map(|entry| entry.end_to_end_duration);
     CheckpointReading {
-        latest_id,
-        completed_at_ms: completed["latest_ack_timestamp"].as_u64(),
-        size_bytes: completed["state_size"].as_u64(),
-        duration_ms: completed["end_to_end_duration"].as_u64(),
-        longest_ms: durations.max().unwrap_or(0),
-        failed: statistics["counts"]["failed"].as_u64(),
-        in_progress: entries("IN_PROGRESS", false).filter_map(|entry| entry["id"].as_u64()).min(),
-        is_taking_savepoint: entries("IN_PROGRESS", true).next().is_some(),
-        failure: failed["failure_message"]
-            .as_str()
-            .filter(|_| failed["id"].as_u64() > latest_id)
-            .map(Into::into),
+        latest_id: completed.id,
+        completed_at_ms: completed.latest_ack_timestamp,
+        size_bytes: completed.state_size,
+        duration_ms: completed.end_to_end_duration,
+        longest_ms: durations.fold(0, u64::max),
+        failed: counts.failed,
+        in_progress: checkpoints(Completion::InProgress).filter_map(|entry| entry.id).min(),
+        is_taking_savepoint: entries(Completion::InProgress).any(|entry| entry.is_savepoint),
+        failure: latest
+            .failed
+            .filter(|failed| failed.id > completed.id)
+            .and_then(|failed| failed.failure_message),
         ..settings
     }
 }
@@ -101,11 +96,11 @@ pub(super) async fn waiting_for(
     bottleneck: Option<&str>,
 ) -> Option<String> {
     let checkpoint = reading.checkpoints.in_progress?;
-    let details = flink.cluster.get(&format!("/jobs/{id}/checkpoints/details/{checkpoint}")).await.ok()?;
-    let mut waiting = reading.vertices.iter().filter(|vertex| {
-        let task = &details["tasks"][&vertex.id];
-        task["num_acknowledged_subtasks"].as_u64() < task["num_subtasks"].as_u64()
-    });
+    let details = flink.cluster.checkpoint_details(id.as_str(), checkpoint).await.ok()?;
+    let mut waiting = reading
+        .vertices
+        .iter()
+        .filter(|vertex| details.tasks.get(&vertex.id).is_some_and(Acknowledgements::are_missing));
     let vertex =
         waiting.clone().find(|vertex| Some(vertex.id.as_str()) == bottleneck).or_else(|| waiting.next());
     // Once every task has acknowledged it, the JobManager writes its metadata.

@@ -10,9 +10,8 @@ use cluster_member::now_ms;
 use flink_rest::cluster::ClusterError;
 use job_guard::spec::AttemptDir;
 use records::jobs::report_problems;
-use records::keys::JobKey;
-use records::progress::{Judge, Meter, OperatorSample, Reading, Sample, root_cause};
-use records::record::{Job, Problem, ProblemKind};
+use records::progress::{Judge, Meter, OperatorSample, Reading, Sample};
+use records::record::{Job, Problem, ProblemKind, root_cause};
 use records::scaling::Autoscaler;
 use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
@@ -23,7 +22,7 @@ use super::vertices::{VertexReader, add_subtask_times};
 use crate::blocking::blocking;
 use crate::engine::flink::Flink;
 use crate::engine::flink::application::log;
-use crate::job::master::JobMaster;
+use crate::job::owner::Owner;
 
 /// A JobManager fetches metrics from its TaskManagers when it is asked for some, if its own are more than 10 seconds old.
 /// So a sample comes a little later than its interval, and reads the metrics a while after its first request.
@@ -38,7 +37,7 @@ const TOO_MANY_FAILED_CHECKPOINTS: &str = "Exceeded checkpoint tolerable failure
 
 /// The state of the sampling of one job.
 struct Sampler<'a> {
-    master: &'a JobMaster,
+    owner: &'a Owner,
     flink: &'a Flink,
     /// The attempt of an application's JobManager, whose log has the cause of a failed checkpoint.
     dir: Option<&'a AttemptDir>,
@@ -48,98 +47,87 @@ struct Sampler<'a> {
     restarts: Option<(u64, u64)>,
 }
 
-impl JobMaster {
-    /// Runs while the cluster has the job.
-    pub(super) async fn sample(
-        &self,
-        flink: &Flink,
-        dir: Option<&AttemptDir>,
-        measurements: &watch::Sender<Measurement>,
-    ) -> Infallible {
-        let period = self.host.options.host.flink_sample_interval;
-        let cached = || self.host.views.borrow().readable(&JobKey::new(&self.id)).ok().flatten();
-        // A deployment can adopt the job of a run at any time.
-        let job = loop {
-            match cached().filter(|job| job.membership().is_some()) {
-                Some(job) => break self.read().await.unwrap_or(job.value),
-                None => sleep(ADOPTION_POLL).await,
-            }
-        };
-        let mut recorded = job.problems();
-        if period.is_zero() {
-            self.note(|view| report_problems(view, &self.id, self.epoch, &[])).await;
-            return std::future::pending().await;
+/// Runs while the cluster has the job.
+pub(super) async fn sample(
+    owner: &Owner,
+    flink: &Flink,
+    dir: Option<&AttemptDir>,
+    measurements: &watch::Sender<Measurement>,
+) -> Infallible {
+    let period = owner.host.options.host.flink_sample_interval;
+    // A deployment can adopt the job of a run at any time.
+    let job = loop {
+        match owner.cached().filter(|job| job.membership().is_some()) {
+            Some(job) => break owner.read().await.unwrap_or(job),
+            None => sleep(ADOPTION_POLL).await,
         }
-        let (vertices, checkpoints) = (VertexReader::default(), CheckpointReader::new(job.clone()));
-        let mut sampler = Sampler { master: self, flink, dir, vertices, checkpoints, restarts: None };
-        let (publisher, start) = (self.host.samples.publisher(&self.id), Instant::now());
-        let (mut meter, mut judge, mut explained_at) = (Meter::default(), Judge::new(&job, 0), start);
-        let mut autoscaler = Autoscaler::default();
-        let mut ticks = interval(period + INTERVAL_MARGIN);
-        ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
-        loop {
-            ticks.tick().await;
-            if self.host.pipes.is_renewal_overdue() {
-                judge.excuse_outage(start.elapsed().as_millis() as u64);
-            }
-            let job = cached().map(|job| job.value);
-            let reading = match sampler.read(job.as_ref()).await {
-                Ok(reading) => reading,
-                Err(error) => {
-                    // The job's record already says that Flink is unavailable.
-                    tracing::debug!(%error, "failed to sample the job");
-                    measurements.send_replace(None);
-                    continue;
-                }
-            };
-            let mut sample = meter.measure(&reading, now_ms());
-            measurements.send_replace(autoscale::measure(
-                &mut autoscaler,
-                job.as_ref(),
-                &reading,
-                &mut sample,
-            ));
-            let stall_timeout_ms = job.and_then(|job| job.state_policy().stall_timeout_ms);
-            let found =
-                judge.observe(&reading, &sample.totals, stall_timeout_ms, start.elapsed().as_millis() as u64);
-            publisher.publish(sample.clone());
-            let is_same = found.iter().map(|(kind, _)| *kind).eq(recorded.iter().map(|problem| problem.kind));
-            if is_same && explained_at.elapsed() < EXPLAIN_EVERY {
+    };
+    let mut recorded = job.problems();
+    if period.is_zero() {
+        owner.note(|view| report_problems(view, &owner.id, owner.epoch, &[])).await;
+        return std::future::pending().await;
+    }
+    let (vertices, checkpoints) = (VertexReader::default(), CheckpointReader::new(job.clone()));
+    let mut sampler = Sampler { owner, flink, dir, vertices, checkpoints, restarts: None };
+    let (publisher, start) = (owner.host.samples.publisher(&owner.id), Instant::now());
+    let (mut meter, mut judge, mut explained_at) = (Meter::default(), Judge::new(&job, 0), start);
+    let mut autoscaler = Autoscaler::default();
+    let mut ticks = interval(period + INTERVAL_MARGIN);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
+    loop {
+        ticks.tick().await;
+        if owner.host.pipes.is_renewal_overdue() {
+            judge.excuse_outage(start.elapsed().as_millis() as u64);
+        }
+        let job = owner.cached();
+        let reading = match sampler.read(job.as_ref()).await {
+            Ok(reading) => reading,
+            Err(error) => {
+                // The job's record already says that Flink is unavailable.
+                tracing::debug!(%error, "failed to sample the job");
+                measurements.send_replace(None);
                 continue;
             }
-            explained_at = Instant::now();
-            let problems = sampler.explain(&found, &recorded, &reading, &sample).await;
-            if problems != recorded {
-                tracing::info!(problems = ?Vec::from_iter(found.iter().map(|(kind, _)| kind.as_str())), "the job's health changed");
-                self.note(|view| report_problems(view, &self.id, self.epoch, &problems)).await;
-                recorded = problems;
-            }
+        };
+        let mut sample = meter.measure(&reading, now_ms());
+        measurements.send_replace(autoscale::measure(&mut autoscaler, job.as_ref(), &reading, &mut sample));
+        let stall_timeout_ms = job.and_then(|job| job.state_policy().stall_timeout_ms);
+        let found =
+            judge.observe(&reading, &sample.totals, stall_timeout_ms, start.elapsed().as_millis() as u64);
+        publisher.publish(sample.clone());
+        let is_same = found.iter().map(|(kind, _)| *kind).eq(recorded.iter().map(|problem| problem.kind));
+        if is_same && explained_at.elapsed() < EXPLAIN_EVERY {
+            continue;
+        }
+        explained_at = Instant::now();
+        let problems = sampler.explain(&found, &recorded, &reading, &sample).await;
+        if problems != recorded {
+            tracing::info!(problems = ?Vec::from_iter(found.iter().map(|(kind, _)| kind.as_str())), "the job's health changed");
+            owner.note(|view| report_problems(view, &owner.id, owner.epoch, &problems)).await;
+            recorded = problems;
         }
     }
 }
 
 impl Sampler<'_> {
     async fn read(&mut self, job: Option<&Job>) -> Result<Reading, ClusterError> {
-        let (cluster, id) = (&self.flink.cluster, &self.master.id);
-        let restarts_path = format!("/jobs/{id}/metrics?get=numRestarts");
-        cluster.get(&restarts_path).await?;
+        let (cluster, id) = (&self.flink.cluster, &self.owner.id);
+        // This request makes the JobManager fetch the metrics.
+        cluster.restarts(id.as_str()).await?;
         sleep(FETCH_TIME).await;
-        let restarts =
-            cluster.get(&restarts_path).await?[0]["value"].as_str().and_then(|count| count.parse().ok());
-        let details = cluster.get(&format!("/jobs/{id}")).await?;
+        let restarts = cluster.restarts(id.as_str()).await?;
+        let details = cluster.job_details(id.as_str()).await?;
         let autoscaled = job.filter(|job| job.scaling().policy.is_some());
-        let mut vertices = self.vertices.read(self.master, cluster, &details, autoscaled.is_some()).await?;
+        let mut vertices = self.vertices.read(self.owner, cluster, &details, autoscaled.is_some()).await?;
         let mut garbage_collection = None;
         if let Some(job) = autoscaled {
             let task_managers = add_subtask_times(cluster, id, &mut vertices).await?;
             let among = (!job.is_application()).then_some(&task_managers[..]);
             garbage_collection = autoscale::garbage_collection(cluster, among).await;
         }
-        let is_active = |state: &str| matches!(state, "RUNNING" | "FINISHED");
         Ok(Reading {
-            now_ms: details["now"].as_u64().unwrap_or_else(now_ms),
-            is_running: details["state"] == "RUNNING"
-                && vertices.iter().all(|vertex| is_active(&vertex.state)),
+            now_ms: details.now.unwrap_or_else(now_ms),
+            is_running: details.is_fully_running(),
             vertices,
             checkpoints: self.checkpoints.read(self.flink, id).await?,
             restarts,
@@ -154,10 +142,8 @@ impl Sampler<'_> {
         else {
             return Ok(0);
         };
-        let history =
-            self.flink.cluster.get(&format!("/jobs/{}/exceptions?maxExceptions=3", self.master.id)).await?;
-        let entries = history["exceptionHistory"]["entries"].as_array().into_iter().flatten();
-        let times: Vec<u64> = entries.filter_map(|entry| entry["timestamp"].as_u64()).collect();
+        let history = self.flink.cluster.exceptions(self.owner.id.as_str(), 3).await?.history;
+        let times: Vec<u64> = history.entries.iter().filter_map(|entry| entry.timestamp).collect();
         // The failures before the first reading may be months old.
         let known_ms = self.restarts.map_or(u64::MAX, |(_, at_ms)| at_ms);
         self.restarts = Some((count, times.iter().copied().max().unwrap_or(0)));
@@ -180,7 +166,7 @@ impl Sampler<'_> {
                 ProblemKind::GrowingLag => lag_cause(sample),
                 _ => self.last_failure().await.unwrap_or_else(|| "Flink reports no cause".to_owned()),
             };
-            let cause = self.master.masked(&cause).await;
+            let cause = self.owner.masked(&cause).await;
             let known = recorded.iter().find(|known| known.kind == kind);
             let since = known.map_or_else(|| now_ms().saturating_sub(lasted_ms), |known| known.since);
             let problem = Problem::new(kind, since, root_cause(&cause));
@@ -190,7 +176,7 @@ impl Sampler<'_> {
     }
 
     async fn last_failure(&self) -> Option<String> {
-        let (_, trace) = self.flink.cluster.failure(self.master.id.as_str()).await.ok()?;
+        let (_, trace) = self.flink.cluster.failure(self.owner.id.as_str()).await.ok()?;
         Some(trace).filter(|trace| !trace.is_empty())
     }
 
@@ -210,8 +196,7 @@ impl Sampler<'_> {
             return failure;
         }
         let bottleneck = bottleneck(sample).map(|operator| operator.id.as_str());
-        if let Some(waiting) =
-            checkpoints::waiting_for(self.flink, &self.master.id, reading, bottleneck).await
+        if let Some(waiting) = checkpoints::waiting_for(self.flink, &self.owner.id, reading, bottleneck).await
         {
             return waiting;
         }

@@ -89,9 +89,10 @@ fn autoscale(entry: &Entry<'_>) -> Result<Autoscale, Failure> {
 
 #[cfg(test)]
 mod tests {
+    use std::collections::BTreeSet;
     use std::path::Path;
 
-    use serde_json::json;
+    use serde_json::{Value, json};
 
     use super::*;
     use crate::commands::jobs::job_file::JobFile;
@@ -114,6 +115,29 @@ mod tests {
         assert_eq!(request["run"]["programArgsList"], json!(["--n", "010", "1.10", "no", ""]));
         let config = json!({ "engine": "flink", "state.backend.type": "rocksdb", format!("{}TZ", records::record::ENV_PREFIX): "UTC" });
         assert_eq!((&request["run"]["flinkConfiguration"], file.class_path.len()), (&config, 2));
+    }
+
+    #[test]
+    fn a_file_can_state_every_setting_of_the_api() {
+        let document: Value =
+            serde_json::from_str(include_str!("../../../../../../docs/openapi.json")).unwrap();
+        // Each value differs from its default.
+        let settings = json!({
+            "upgrade-mode": "stateless", "start-early": false, "health-timeout": "1s", "healthy-after": "2s",
+            "restore-timeout": "3s", "stall-timeout": "4s", "restart-after-stall": "5s", "prune-state-after": "6s",
+            "savepoint-interval": "7s", "savepoint-keep": 8, "savepoint-dir": "s3://a/b", "savepoint-format": "native",
+            "autoscale": {
+                "max-parallelism": 9, "min-parallelism": 2, "target-utilization": 0.5, "catch-up": "11m",
+                "window": "12m", "scale-down-after": "13m", "mode": "recommend",
+            },
+        });
+        let keys = |object: &Value| object.as_object().unwrap().keys().cloned().collect::<BTreeSet<_>>();
+        for (schema, example) in [("DeploymentPolicy", &settings), ("Autoscale", &settings["autoscale"])] {
+            let declared = keys(&document["components"]["schemas"][schema]["properties"]);
+            assert_eq!(keys(example), declared, "add the new setting to this test");
+        }
+        let lines: String = keys(&settings).iter().map(|key| format!("{key}: {}\n", settings[key])).collect();
+        assert_eq!(json!(parse(&format!("name: a\nrun: {{jar: JAR}}\n{lines}")).unwrap().settings), settings);
     }
 
     #[test]

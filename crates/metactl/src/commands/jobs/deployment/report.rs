@@ -2,7 +2,7 @@
 
 use std::io;
 
-use records::deployments::{Changed, Difference, Health, policy_fields};
+use records::deployments::{Changed, DeploymentHealth, Difference, policy_fields};
 use rest_model::{DeploymentDetails, DeploymentRow, Deployments, GenerationRow};
 
 use crate::commands::jobs::report::{print_indented, print_script};
@@ -66,7 +66,7 @@ pub fn list(globals: &Globals, list: &Deployments) -> CommandResult {
             row.generation.to_string(),
             row.engine.clone(),
             job,
-            row.health.map(Health::as_str).unwrap_or_default().into(),
+            row.health.map(DeploymentHealth::as_str).unwrap_or_default().into(),
             shortened(note.unwrap_or_default()),
         ]
     };

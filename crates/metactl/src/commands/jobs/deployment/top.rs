@@ -1,7 +1,7 @@
 //! Implements `metactl deployment top`: the latest sample of one deployment's operators, or the totals of all.
 
 use clap::Args;
-use records::deployments::{Health, check_name};
+use records::deployments::{DeploymentHealth, check_name};
 use records::progress::{OperatorSample, Sample};
 use rest_model::{DeploymentMetrics, DeploymentRow};
 use serde_json::json;
@@ -92,8 +92,8 @@ async fn one(globals: &Globals, name: &str) -> Result<Frame, Failure> {
 
 fn report(row: &DeploymentRow, sample: Option<&Sample>) -> Report {
     let (state, tone) = match row.health {
-        Some(Health::Healthy) => ("healthy".to_owned(), Some(Tone::Good)),
-        Some(Health::Unhealthy) => ("unhealthy".to_owned(), Some(Tone::Bad)),
+        Some(DeploymentHealth::Healthy) => ("healthy".to_owned(), Some(Tone::Good)),
+        Some(DeploymentHealth::Unhealthy) => ("unhealthy".to_owned(), Some(Tone::Bad)),
         _ => (row.status.as_str().to_ascii_lowercase().replace('-', " "), Some(Tone::Warning)),
     };
     // With the sample's time, a watch on a pipe prints once for each sample.

@@ -16,7 +16,7 @@ use crate::{
 
 /// The first line of `status` and `describe`. It holds no age, so it changes only when the records do.
 #[derive(Debug, Serialize)]
-pub struct Verdict {
+pub struct Headline {
     /// The job's state. Without a readable job, it is what the run's result shows.
     state: &'static str,
     reason: String,
@@ -24,7 +24,7 @@ pub struct Verdict {
     is_failure: bool,
 }
 
-impl Verdict {
+impl Headline {
     /// Prints the verdict to stdout, in colour on a terminal.
     pub fn print(&self) -> io::Result<()> {
         let tone = if self.is_failure { Some(Tone::Bad) } else { Tone::of_state(self.state) };
@@ -32,7 +32,7 @@ impl Verdict {
     }
 }
 
-impl fmt::Display for Verdict {
+impl fmt::Display for Headline {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         write!(f, "{}: {}", self.state, self.reason)
     }
@@ -40,12 +40,12 @@ impl fmt::Display for Verdict {
 
 impl Report {
     /// Returns the state and its reason.
-    pub fn verdict(&self) -> Verdict {
+    pub fn verdict(&self) -> Headline {
         let (state, reason) = match (&self.job, &self.timeline) {
             (Some(job), Some(timeline)) => (job.state().as_str(), self.reason(job, timeline)),
             _ => self.without_job(),
         };
-        Verdict { state, reason: show::one_line(&reason), is_failure: self.cause().is_some() }
+        Headline { state, reason: show::one_line(&reason), is_failure: self.cause().is_some() }
     }
 
     fn reason(&self, job: &JobView, timeline: &Timeline) -> String {

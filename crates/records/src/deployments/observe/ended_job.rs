@@ -1,9 +1,9 @@
 //! Records the end of a deployment's job: the state that it left, and whether its generation has failed.
 
-use super::reconcile::Step;
-use crate::jobs::{Continuation, NEWEST_STATE, RECOVERY_REFUSED, Restart, continuation};
-use crate::keys::NewestStateKey;
-use crate::record::{CurrentJob, Job, JobState, SavedState, SnapshotAction, keep_last};
+use crate::deployments::draft::Draft;
+use crate::jobs::{Continuation, MissingSnapshot, NEWEST_STATE, Restart, continuation};
+use crate::keys::{JobKey, NewestStateKey};
+use crate::record::{CurrentJob, Exit, Job, JobState, SavedState, SnapshotAction, keep_last};
 use crate::refusal::Rejection;
 
 const MAX_UNCONFIRMED: usize = 4;
@@ -13,12 +13,29 @@ const FIRST_BACKOFF_MS: u64 = 1_000;
 /// Also the time after which a job's failure no longer counts as one in a row.
 const MAX_BACKOFF_MS: u64 = 300_000;
 
-/// Flink's messages for a snapshot that does not exist.
-const NOT_FOUND: [&str; 2] = ["Cannot find checkpoint or savepoint", "Cannot find meta data file"];
+impl Draft<'_> {
+    /// Forgets a next job that has ended. That fails its generation, unless the current job is already lost.
+    pub fn observe_next(&mut self) -> Result<(), Rejection> {
+        let Some(next) = self.record.next.clone() else { return Ok(()) };
+        let job = self.view.get(&JobKey::new(&next.job))?;
+        if job.as_ref().is_some_and(|job| !job.state.is_terminal()) {
+            return Ok(());
+        }
+        let running = self.record.current.as_ref().filter(|current| !current.phase.is_stopping());
+        match (job, running.map(|current| current.generation)) {
+            (Some(job), Some(running)) if self.situation().wants(&next, &job) => {
+                let cause = job.exit.as_ref().map_or("", |exit| &exit.text);
+                let reason = format!("job {} is {}: {cause}", next.job, job.state.as_str());
+                self.fail(next.generation, reason.trim_end().trim_end_matches(':'), Some(running));
+            }
+            _ => self.info(&format!("job {} has ended before it started", next.job)),
+        }
+        self.record.next = None;
+        Ok(())
+    }
 
-impl Step<'_> {
     /// Forgets a job that has ended, or whose record is gone.
-    pub(super) fn conclude(&mut self, mut current: CurrentJob, job: Option<Job>) -> Result<(), Rejection> {
+    pub fn conclude(&mut self, mut current: CurrentJob, job: Option<Job>) -> Result<(), Rejection> {
         let Some(mut job) = job else {
             self.lose_state(&current, format!("the record of job {} is gone", current.job));
             self.note_unconfirmed(&current);
@@ -58,8 +75,11 @@ impl Step<'_> {
             snapshots.requests.iter().any(|it| it.action == SnapshotAction::Stop && it.savepoint.is_some());
         if has_finished {
             self.record.finished = Some(current.generation);
-        } else if !phase.is_stopping() && !has_moved && !self.lacks_own_state(&current, &job) {
-            self.back_off(&current, &job);
+        } else if !phase.is_stopping() && !has_moved {
+            match self.missing_own_state(&current, &job) {
+                Some(reason) => self.block(reason),
+                None => self.back_off(&current, &job),
+            }
         }
         Ok(())
     }
@@ -110,21 +130,21 @@ impl Step<'_> {
         keep_last(&mut self.record.unconfirmed, MAX_UNCONFIRMED);
     }
 
-    /// True if Flink did not find the deployment's own state, which is no fault of the generation.
-    fn lacks_own_state(&mut self, current: &CurrentJob, job: &Job) -> bool {
-        let text = job.exit.as_ref().map_or("", |exit| &exit.text);
-        let cause = NOT_FOUND.iter().find_map(|sign| text[text.find(sign)?..].lines().next());
+    /// Returns a reason if Flink did not find the deployment's own state, which is no fault of the generation.
+    fn missing_own_state(&self, current: &CurrentJob, job: &Job) -> Option<String> {
+        let cause = job.exit.as_ref().and_then(Exit::missing_snapshot);
         let is_own =
             !current.phase.is_healthy() && self.record.start.is_none() && current.from == self.record.state;
-        let (SavedState::At(path), Some(cause), true) = (&current.from, cause, is_own) else { return false };
-        self.block(match cause.strip_prefix(NOT_FOUND[0]).and_then(|rest| rest.strip_prefix(": ")) {
+        let (SavedState::At(path), Some(cause), true) = (&current.from, cause, is_own) else { return None };
+        Some(match cause {
             _ if path != NEWEST_STATE => format!("Flink cannot find {path}"),
-            Some(cause) => format!("the store was restored from a backup, and {cause}"),
-            None => format!(
+            MissingSnapshot::InStateDirectory(cause) => {
+                format!("the store was restored from a backup, and {cause}")
+            }
+            MissingSnapshot::AtPath(cause) => format!(
                 "the store was restored from a backup, and Flink cannot find the newest state: {cause}"
             ),
-        });
-        true
+        })
     }
 
     /// Handles an end that the deployment has not asked for.
@@ -143,11 +163,7 @@ impl Step<'_> {
             ),
         };
         let reason = reason.trim_end().trim_end_matches(':');
-        let is_lost = matches!(
-            exit.class.as_deref(),
-            Some("OUTCOME_UNKNOWN" | "ENGINE_FORGOT" | "RESTORED" | RECOVERY_REFUSED)
-        );
-        if is_lost && self.record.failures < MAX_LOST {
+        if exit.is_loss_of_job() && self.record.failures < MAX_LOST {
             self.note_failure(reason);
         } else {
             self.fail(current.generation, reason, self.record.stable);

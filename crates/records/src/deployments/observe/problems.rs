@@ -1,28 +1,18 @@
-//! Keeps the problems of a deployment current for its whole life, and restarts a stalled job if its settings ask for that.
+//! Keeps the problems of a deployment current for its whole life.
 //!
 //! The owner of a Flink job records what only samples show ([`crate::progress`]). This module adds what the records
 //! show, and notes each change as an event.
 
-use meta_client::Stored;
-
-use super::health::DEFAULT_RESTORE_TIMEOUT_MS;
 use super::interruptions::{Interruption, why_down};
-use super::reconcile::Step;
-use crate::jobs::{Restart, continuation, send};
-use crate::keys::NodeKey;
-use crate::plan::Steps;
-use crate::progress::root_cause;
-use crate::record::{
-    Activity, Capability, CurrentJob, Goal, Job, JobPhase, JobState, Problem, ProblemKind, SnapshotAction,
-    TimeLimit, display_wait_reason,
-};
+use crate::deployments::draft::Draft;
+use crate::record::{Activity, Goal, Job, JobState, Problem, ProblemKind, display_wait_reason, root_cause};
 
 /// How long a generation that has been healthy may be without a running job.
 const DOWN_GRACE_MS: u64 = 60_000;
 
-impl Step<'_> {
+impl Draft<'_> {
     /// Brings the record's problems up to date. `job` is its live job.
-    pub(super) fn assess(&mut self, job: Option<&Job>) {
+    pub fn assess(&mut self, job: Option<&Job>) {
         let before = std::mem::take(&mut self.record.health.problems);
         let record = &self.record;
         if record.current.is_none() && (record.goal != Goal::Run || record.finished == Some(record.desired)) {
@@ -30,7 +20,7 @@ impl Step<'_> {
             return;
         }
         let earlier = |kind| before.iter().find(|problem| problem.kind == kind);
-        let mut problems = job.map(|job| self.problems_of(job)).unwrap_or_default();
+        let mut problems = job.map(|job| self.situation().problems_of(job)).unwrap_or_default();
         // A new job ends a stall only with its first checkpoint.
         if !record.current.as_ref().is_some_and(|current| current.phase.is_healthy()) {
             problems.extend(earlier(ProblemKind::StalledCheckpoints).cloned());
@@ -53,22 +43,14 @@ impl Step<'_> {
         for known in before.iter().filter(|known| problems.iter().all(|problem| problem.kind != known.kind)) {
             self.info(&format!("resolved: {}", known.kind.summary()));
         }
+        if problems.iter().all(|problem| problem.kind != ProblemKind::StalledCheckpoints) {
+            self.record.health.unrestartable_job = None;
+        }
         self.record.health.problems = problems;
     }
 
-    /// Returns the problems that a job's owners have recorded, unless its current one would never withdraw them.
-    fn problems_of(&self, job: &Job) -> Vec<Problem> {
-        let mut problems = job.problems();
-        let attempt = job.attempts.last().filter(|_| !problems.is_empty());
-        let node = attempt.and_then(|attempt| self.view.readable(&NodeKey::new(&attempt.owner.node)).ok()?);
-        if node.is_some_and(|node| !node.capabilities().contains(Capability::SAMPLES)) {
-            problems.clear();
-        }
-        problems
-    }
-
     /// Counts a start of the deployment's job that no user has requested.
-    pub(super) fn note_restart(&mut self, at_ms: u64, cause: &str) {
+    pub fn note_restart(&mut self, at_ms: u64, cause: &str) {
         let health = &mut self.record.health;
         health.restarts += 1;
         health.recent.push(at_ms);
@@ -93,7 +75,8 @@ impl Step<'_> {
             }
         }
         let (since_ms, until_ms) = self.record.health.recent.as_loop()?;
-        (!self.has_reached(until_ms))
+        self.wake_at(until_ms);
+        (!self.is_past(until_ms))
             .then(|| Problem::new(ProblemKind::Restarts, since_ms, &self.record.health.restart_cause))
     }
 
@@ -111,10 +94,8 @@ impl Step<'_> {
         let (record, policy) = (&self.record, &self.record.policy);
         let grace_ms = match activity {
             _ if is_reported || record.missing_state(self.name).is_some() => 0,
-            _ if !self.is_pending(record.desired) => DOWN_GRACE_MS,
-            Some(Activity::Restoring) => {
-                policy.restore_timeout.map_or(DEFAULT_RESTORE_TIMEOUT_MS, TimeLimit::millis)
-            }
+            _ if !record.is_pending(record.desired) => DOWN_GRACE_MS,
+            Some(Activity::Restoring) => policy.restore_timeout_ms(),
             _ => policy.health_timeout.millis(),
         };
         let waiting = record.waits_for(self.name);
@@ -122,51 +103,8 @@ impl Step<'_> {
         let of_job = || job.and_then(why_down).map(|reason| display_wait_reason(root_cause(&reason)));
         let cause = waiting.or_else(of_job).or_else(|| failure().map(Into::into));
         let cause = cause.unwrap_or_else(|| "its job is starting".to_owned());
-        self.has_reached(since_ms.saturating_add(grace_ms))
-            .then(|| Problem::new(ProblemKind::NotRunning, since_ms, &cause))
-    }
-
-    /// Returns the request that cancels a stalled job, after which the deployment starts the next from its last checkpoint.
-    pub(super) fn restart_if_stalled(
-        &mut self,
-        current: &mut CurrentJob,
-        job: &Stored<Job>,
-    ) -> Option<Steps> {
-        let after = self.record.policy.restart_after_stall?;
-        let stall = self
-            .problems_of(job)
-            .into_iter()
-            .find(|problem| problem.kind == ProblemKind::StalledCheckpoints)?;
-        // Tasks that wait for slots or load their state would only begin again. A new generation has its health-timeout.
-        let is_eligible = matches!(current.activity, Activity::Running | Activity::Restarting)
-            && !current.phase.is_stopping()
-            && !self.is_pending(current.generation);
-        let snapshots = job.snapshots();
-        let checkpoint_ms = snapshots.checkpoint.as_ref().map_or(0, |checkpoint| checkpoint.completed_at);
-        let due_ms =
-            stall.since.max(current.activity_since_ms).max(checkpoint_ms).saturating_add(after.millis());
-        if !is_eligible || !self.has_reached(due_ms) {
-            return None;
-        }
-        let loses_state = [Restart::Cancellation, Restart::Move]
-            .iter()
-            .any(|restart| continuation(job, *restart).is_lost())
-            || (snapshots.latest().is_none() && job.spec.savepoint_path.is_none())
-            // The next job would start from the checkpoint, which is older than that savepoint (P9).
-            || snapshots.latest() != snapshots.checkpoint.as_ref();
-        if self.record.is_stateful() && loses_state {
-            let text = format!(
-                "job {} is stalled, but is not restarted, because no retained checkpoint has its newest state",
-                current.job
-            );
-            if self.record.events.iter().all(|event| event.text != text) {
-                self.warn(&text);
-            }
-            return None;
-        }
-        self.warn(&format!("restarting job {}, which has completed no checkpoint for {after}", current.job));
-        self.note_restart(self.tick.now_ms, &stall.cause);
-        current.phase = JobPhase::Stopping { was_healthy: current.phase.is_healthy() };
-        Some(send(&current.job, job, SnapshotAction::Cancel, None, None, self.tick.now_ms))
+        let due_ms = since_ms.saturating_add(grace_ms);
+        self.wake_at(due_ms);
+        self.is_past(due_ms).then(|| Problem::new(ProblemKind::NotRunning, since_ms, &cause))
     }
 }

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use meta_types::Revision;
 
-use super::reconcile::Step;
+use crate::deployments::draft::Draft;
 use crate::history::{self, AttemptOutcome};
 use crate::keys::{JobKey, NodeKey, NodeSeenKey};
 use crate::names::JobId;
@@ -68,7 +68,7 @@ pub(super) fn why_down(job: &Job) -> Option<String> {
     job.wait_or_failure().map(str::to_owned)
 }
 
-impl Step<'_> {
+impl Draft<'_> {
     /// Notes an event for each node that has interrupted processes of the job since the last step.
     pub(super) fn note_interruptions(&mut self, id: &JobId, job: &Job) {
         let own_name = if job.is_application() { "the JobManager" } else { "main()" };

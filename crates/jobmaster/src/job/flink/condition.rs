@@ -2,15 +2,13 @@
 
 use std::time::Duration;
 
+use flink_rest::responses::JobStatus;
+use records::record::RecentRestarts;
 use tokio::time::Instant;
 
 use super::observer::Observation;
 use crate::engine::flink::Activity;
 
-/// Two restarts within this time are a restart loop.
-const LOOP_WINDOW: Duration = Duration::from_secs(60);
-/// A job has left a restart loop when it has run for twice the last interval between restarts, and at least this long.
-const MIN_STABLE: Duration = Duration::from_secs(5);
 /// Tasks pass through SCHEDULED in every deployment. After this time they are short of slots.
 const SLOTS_DUE: Duration = Duration::from_secs(3);
 /// Likewise for DEPLOYING and INITIALIZING. A shorter start is not worth a write.
@@ -20,7 +18,7 @@ const START_DUE: Duration = Duration::from_secs(3);
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub(super) enum Condition {
     Running,
-    /// Flink is restarting it, or it is between two restarts of a loop.
+    /// Flink is restarting it, or it has not settled since its last restart.
     Restarting,
     /// Some tasks have no slot.
     Unscheduled,
@@ -33,53 +31,69 @@ pub(super) enum Condition {
 }
 
 /// What earlier polls showed of one job.
-#[derive(Default)]
-pub(super) struct Health {
+pub(super) struct PollHistory {
+    /// The origin of the times in `restarts`.
+    began: Instant,
     was_running: bool,
     /// The last poll, if it showed the job RUNNING and no task starting.
-    settled: Option<Activity>,
-    /// When the last restart was observed.
-    pub last_restart: Option<Instant>,
-    looping_until: Option<Instant>,
+    steady: Option<Activity>,
+    restarts: RecentRestarts,
     unscheduled_since: Option<Instant>,
     starting_since: Option<Instant>,
     missing_since: Option<Instant>,
 }
 
-impl Health {
-    /// Keeps the restarts so far from counting towards a loop, because they were requested.
+impl PollHistory {
+    pub fn new(began: Instant) -> Self {
+        Self {
+            began,
+            was_running: false,
+            steady: None,
+            restarts: RecentRestarts::default(),
+            unscheduled_since: None,
+            starting_since: None,
+            missing_since: None,
+        }
+    }
+
+    /// Identifies the last restart.
+    pub fn last_restart_ms(&self) -> Option<u64> {
+        self.restarts.last_ms()
+    }
+
+    /// Lets the job settle at once after the restarts so far, because they were requested.
     pub fn forget_restarts(&mut self) {
-        (self.last_restart, self.looping_until) = (None, None);
+        self.restarts = RecentRestarts::default();
     }
 
     pub fn observe(&mut self, seen: &Observation, last_outage: Option<Instant>, now: Instant) -> Condition {
-        let Some(state) = seen.state.as_deref() else {
+        let Some(state) = seen.state else {
             // A JobManager that has just started needs time to recover its jobs, so an outage resets the clock.
             let since = self.missing_since.filter(|since| last_outage.is_none_or(|outage| outage < *since));
             return Condition::Missing(now - *self.missing_since.insert(since.unwrap_or(now)));
         };
         self.missing_since = None;
-        let is_running = state == "RUNNING";
+        let is_running = state == JobStatus::Running;
         let activity = seen.activity.filter(|_| is_running);
         // A fast restart falls between two polls, and only moves the time of the last state change. So does a task that starts
         // or finishes.
         let has_restarted = match state {
-            "RESTARTING" => self.was_running || self.last_restart.is_none(),
-            _ => self.settled.zip(activity).is_some_and(|(before, after)| {
+            JobStatus::Restarting => self.was_running || self.last_restart_ms().is_none(),
+            _ => self.steady.zip(activity).is_some_and(|(before, after)| {
                 before.modified_ms < after.modified_ms && after.finished_tasks <= before.finished_tasks
             }),
         };
-        (self.was_running, self.settled) = (is_running, activity.filter(|activity| !activity.is_starting));
+        self.was_running = is_running;
+        self.steady = activity.filter(|activity| !activity.is_starting);
+        let now_ms = (now - self.began).as_millis() as u64;
         if has_restarted {
-            let interval = self.last_restart.replace(now).map(|before| now - before);
-            let interval = interval.filter(|interval| *interval < LOOP_WINDOW);
-            self.looping_until = interval.map(|interval| now + MIN_STABLE.max(interval * 2));
+            self.restarts.push(now_ms);
         }
         let is_unscheduled = activity.is_some_and(|activity| activity.has_unscheduled_tasks);
         self.unscheduled_since = is_unscheduled.then(|| self.unscheduled_since.unwrap_or(now));
         let is_initializing = activity.is_some_and(|activity| activity.is_initializing);
         self.starting_since = is_initializing.then(|| self.starting_since.unwrap_or(now));
-        if state == "RESTARTING" || (is_running && self.looping_until.is_some_and(|until| now < until)) {
+        if state == JobStatus::Restarting || (is_running && !self.restarts.has_settled(now_ms)) {
             Condition::Restarting
         } else if !is_running {
             Condition::Transitional
@@ -99,51 +113,62 @@ mod tests {
     use super::*;
 
     /// Feeds polls of (second, state, time of the last state change) and checks the condition after each.
-    fn check(has_unscheduled_tasks: bool, polls: &[(u64, &str, i64, Condition)]) {
-        let (start, mut health) = (Instant::now(), Health::default());
+    fn check(has_unscheduled_tasks: bool, polls: &[(u64, JobStatus, u64, Condition)]) {
+        let start = Instant::now();
+        let mut history = PollHistory::new(start);
         for &(second, state, modified_ms, expected) in polls {
             let activity = Some(Activity { modified_ms, has_unscheduled_tasks, ..Activity::default() });
-            let seen = Observation { state: Some(state.into()), activity, further: Vec::new() };
-            let condition = health.observe(&seen, None, start + Duration::from_secs(second));
+            let seen = Observation { state: Some(state), activity, further: Vec::new() };
+            let condition = history.observe(&seen, None, start + Duration::from_secs(second));
             assert_eq!(condition, expected, "at second {second}");
         }
     }
 
     #[test]
     fn a_single_restart_is_reported_only_while_it_lasts() {
-        let restart = [(1, "RESTARTING", 2, Restarting), (2, "RESTARTING", 2, Restarting)];
-        check(false, &[(0, "RUNNING", 1, Running), restart[0], restart[1], (3, "RUNNING", 3, Running)]);
-    }
-
-    #[test]
-    fn a_restart_loop_is_detected_even_if_every_poll_shows_running() {
-        let polls =
-            [(0, 1, Running), (1, 2, Running), (11, 3, Restarting), (30, 3, Restarting), (31, 3, Running)];
+        let restart = [(1, JobStatus::Restarting, 2, Restarting), (2, JobStatus::Restarting, 2, Restarting)];
         check(
             false,
-            &polls.map(|(second, modified_ms, expected)| (second, "RUNNING", modified_ms, expected)),
+            &[
+                (0, JobStatus::Running, 1, Running),
+                restart[0],
+                restart[1],
+                (3, JobStatus::Running, 3, Running),
+            ],
         );
     }
 
     #[test]
-    fn the_restarts_of_a_rescale_are_no_loop() {
-        let (now, mut health) = (Instant::now(), Health::default());
-        for state in ["RESTARTING", "RUNNING", "RESTARTING"] {
-            health.observe(&Observation { state: Some(state.into()), ..Observation::default() }, None, now);
+    fn close_restarts_are_detected_even_if_every_poll_shows_running() {
+        let polls =
+            [(0, 1, Running), (1, 2, Running), (11, 3, Restarting), (30, 3, Restarting), (31, 3, Running)];
+        check(
+            false,
+            &polls.map(|(second, modified_ms, expected)| (second, JobStatus::Running, modified_ms, expected)),
+        );
+    }
+
+    #[test]
+    fn a_job_settles_at_once_after_a_rescale() {
+        let now = Instant::now();
+        let mut history = PollHistory::new(now);
+        for state in [JobStatus::Restarting, JobStatus::Running, JobStatus::Restarting] {
+            history.observe(&Observation { state: Some(state), ..Observation::default() }, None, now);
         }
-        health.forget_restarts();
-        let running = Observation { state: Some("RUNNING".into()), ..Observation::default() };
-        assert_eq!(health.observe(&running, None, now + Duration::from_secs(1)), Running);
+        history.forget_restarts();
+        let running = Observation { state: Some(JobStatus::Running), ..Observation::default() };
+        assert_eq!(history.observe(&running, None, now + Duration::from_secs(1)), Running);
     }
 
     #[test]
     fn tasks_that_start_or_finish_are_no_restart() {
-        let (now, mut health) = (Instant::now(), Health::default());
+        let now = Instant::now();
+        let mut history = PollHistory::new(now);
         let polls = [(true, 0), (true, 0), (false, 0), (false, 1), (false, 2)];
         for (modified_ms, (is_starting, finished_tasks)) in (1..).zip(polls) {
             let activity = Some(Activity { modified_ms, is_starting, finished_tasks, ..Activity::default() });
-            let seen = Observation { state: Some("RUNNING".into()), activity, further: Vec::new() };
-            assert_eq!(health.observe(&seen, None, now), Running, "poll {modified_ms}");
+            let seen = Observation { state: Some(JobStatus::Running), activity, further: Vec::new() };
+            assert_eq!(history.observe(&seen, None, now), Running, "poll {modified_ms}");
         }
     }
 
@@ -151,31 +176,37 @@ mod tests {
     fn tasks_without_slots_are_reported_after_a_delay() {
         check(
             true,
-            &[(0, "CREATED", 1, Transitional), (1, "RUNNING", 2, Running), (4, "RUNNING", 2, Unscheduled)],
+            &[
+                (0, JobStatus::Created, 1, Transitional),
+                (1, JobStatus::Running, 2, Running),
+                (4, JobStatus::Running, 2, Unscheduled),
+            ],
         );
     }
 
     #[test]
     fn tasks_that_keep_initializing_are_reported() {
-        let (start, mut health) = (Instant::now(), Health::default());
+        let start = Instant::now();
+        let mut history = PollHistory::new(start);
         for (second, is_initializing, expected) in
             [(0, true, Running), (3, true, Initializing), (4, false, Running)]
         {
             let activity =
                 Some(Activity { is_initializing, is_starting: is_initializing, ..Activity::default() });
-            let seen = Observation { state: Some("RUNNING".into()), activity, further: Vec::new() };
-            assert_eq!(health.observe(&seen, None, start + Duration::from_secs(second)), expected);
+            let seen = Observation { state: Some(JobStatus::Running), activity, further: Vec::new() };
+            assert_eq!(history.observe(&seen, None, start + Duration::from_secs(second)), expected);
         }
     }
 
     #[test]
     fn an_outage_does_not_count_as_time_without_the_job() {
-        let (start, mut health) = (Instant::now(), Health::default());
+        let start = Instant::now();
+        let mut history = PollHistory::new(start);
         let at = |second| start + Duration::from_secs(second);
         let missing = Observation::default();
         for (second, outage, expected) in [(0, None, 0), (9, None, 9), (100, Some(99), 0), (105, Some(99), 5)]
         {
-            let condition = health.observe(&missing, outage.map(at), at(second));
+            let condition = history.observe(&missing, outage.map(at), at(second));
             assert_eq!(condition, Missing(Duration::from_secs(expected)));
         }
     }

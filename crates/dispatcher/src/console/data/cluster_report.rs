@@ -6,7 +6,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use meta_client::inspect::Member;
-use records::health::{self, Alarm, Health, Observed, Replica};
+use records::health::{self, Alarm, ClusterHealth, Observed, Replica};
 use records::keys::NodeKey;
 use rest_model::Reconcilers;
 use tokio::sync::Mutex;
@@ -24,7 +24,7 @@ const READ_TIMEOUT: Duration = Duration::from_secs(3);
 
 /// The health of the cluster.
 pub(in crate::console) struct Report {
-    pub health: Health,
+    pub health: ClusterHealth,
     /// The store's members, or why no endpoint listed them.
     pub members: Result<Vec<Member>, String>,
     /// False if the store served no linearizable read.

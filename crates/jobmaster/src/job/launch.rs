@@ -1,0 +1,168 @@
+//! Prepares an attempt on disk and starts its job guard, and decides what follows if that fails.
+
+use std::time::Duration;
+
+use cluster_member::now_ms;
+use job_guard::extras::{Extras, Secrets};
+use job_guard::spec::{AttemptDir, Spec};
+use records::nodes::live_servers;
+use records::record::{Engine, Exit, Job};
+use tokio::time::{Instant, sleep};
+
+use crate::blocking::blocking;
+use crate::config::limits::MAX_FALSE_STARTS;
+use crate::engine::failure;
+use crate::engine::flink::application::direct;
+use crate::engine::process::{LaunchError, Start};
+use crate::job::owner::Owner;
+use crate::job::running::right_to_run;
+use crate::job::stop_reason::StopReason;
+use crate::packages::repair::mark_corrupt;
+use crate::supervisor::attempt::{Attempt, drop_old_attempts};
+use crate::supervisor::handover::Handover;
+use crate::supervisor::shipping;
+
+/// How long a job waits for the mount of a shared path before it is placed again.
+const MOUNT_WAIT: Duration = Duration::from_secs(10);
+const MOUNT_POLL: Duration = Duration::from_millis(500);
+
+/// Starts the job guard, which starts main(). After an error, nothing is running.
+pub(super) async fn launch(owner: &Owner, job: &Job, number: u32) -> Result<(Attempt, Spec), StopReason> {
+    until_mounted(owner).await?;
+    let (spec, extras) = match spec(owner, job, number).await {
+        Ok(prepared) => prepared,
+        Err(launch_error) => return Err(blocked(owner, job, launch_error).await),
+    };
+    let (host, at, guard_spec) = (owner.host.clone(), attempt_dir(owner, number), spec.clone());
+    let right = right_to_run(job);
+    let handover = handover(owner, job, number);
+    // Killing a main() that has submitted to a session cluster would not stop its job.
+    let is_killable = handover.is_some();
+    let runtime = tokio::runtime::Handle::current();
+    let labels = shipping::name(&owner.id, job, number);
+    let started = blocking(move || {
+        if let Err(error) = shipping::create(&at, &labels) {
+            tracing::warn!(%error, labels, "failed to create the attempt's directory for log shippers");
+        }
+        // The guard's exit is watched by this runtime.
+        let _entered = runtime.enter();
+        Attempt::start_with(&host.options, &host.pipes, at.clone(), &guard_spec, &extras, right, handover)
+            .inspect_err(|_| at.remove_launch_files())
+    })
+    .await;
+    let attempt = started.map_err(|error| {
+        let text = format!("node {} failed to start the job guard: {error}", owner.host.options.name);
+        not_started(job, failure("CANNOT_START", text))
+    })?;
+    if is_killable {
+        attempt.list(&owner.id, job, number);
+    }
+    tracing::info!(attempt = number, program = spec.program, "started an attempt");
+    Ok((attempt, spec))
+}
+
+/// Releases the job unless a missing mount appears soon. It is never failed, because the fault is the node's.
+async fn until_mounted(owner: &Owner) -> Result<(), StopReason> {
+    let deadline = Instant::now() + MOUNT_WAIT;
+    while let Some(problem) = owner.host.mounts.problem() {
+        if Instant::now() >= deadline {
+            return Err(StopReason::Released(format!("on node {}, {problem}", owner.host.options.name)));
+        }
+        sleep(MOUNT_POLL).await;
+    }
+    Ok(())
+}
+
+/// Returns what a later JobMaster needs of the attempt. A main() that submits to a session cluster cannot be resumed.
+fn handover(owner: &Owner, job: &Job, number: u32) -> Option<Handover> {
+    let is_flink_process = job.is_application() || job.is_task_manager();
+    if job.spec.engine == Engine::Flink && !is_flink_process {
+        return None;
+    }
+    let mut job = job.clone();
+    job.start_time_limit(now_ms());
+    job.attempts = vec![records::record::Attempt { number, started_at_ms: now_ms(), ..Default::default() }];
+    let secrets = if is_flink_process { owner.known_secrets() } else { Secrets::new() };
+    Some(Handover::new(&owner.host.options.name, job, secrets))
+}
+
+/// Decides whether a launch error fails the job or releases it to another node. Marks a damaged package for repair.
+pub(super) async fn blocked(owner: &Owner, job: &Job, launch_error: LaunchError) -> StopReason {
+    match launch_error {
+        LaunchError::Job(exit) => StopReason::failed(exit, false),
+        LaunchError::Flink(exit) | LaunchError::Secrets(exit) => not_started(job, exit),
+        LaunchError::Java(exit) if others_have_java(owner) => not_started(job, exit),
+        LaunchError::Java(exit) => StopReason::failed(exit, false),
+        LaunchError::Package(package, exit) => {
+            match mark_corrupt(&owner.host, &owner.session, &package, &exit.text).await {
+                Ok(_) => not_started(job, exit),
+                Err(rejection) => rejection.into(),
+            }
+        }
+    }
+}
+
+fn others_have_java(owner: &Owner) -> bool {
+    let servers = live_servers(&owner.host.views.borrow()).unwrap_or_default();
+    servers.iter().any(|(node, record)| node.node != owner.host.options.name && record.java.is_some())
+}
+
+async fn spec(owner: &Owner, job: &Job, attempt: u32) -> Result<(Spec, Extras), LaunchError> {
+    let flink = owner.host.flink.clone().filter(|_| job.spec.engine == Engine::Flink);
+    let applications = owner.host.applications.clone();
+    let direct = match applications.as_ref().filter(|_| job.is_application() || job.is_task_manager()) {
+        Some(node) => Box::pin(direct::prepare(&owner.host.options, node, &owner.id, job)).await,
+        None => None,
+    };
+    make_ready(owner, job, attempt, move |start| {
+        if start.job.is_application() || start.job.is_task_manager() {
+            return start.application_process(applications.as_deref(), direct);
+        }
+        let extras = start.extras()?;
+        Ok((flink.map_or_else(|| start.spec(), |flink| start.submission(&flink))?, extras))
+    })
+    .await
+}
+
+/// Runs `make`, which prepares an attempt on disk, on the blocking thread pool.
+pub(super) async fn make_ready<T: Send + 'static>(
+    owner: &Owner,
+    job: &Job,
+    attempt: u32,
+    make: impl FnOnce(Start<'_>) -> Result<T, LaunchError> + Send + 'static,
+) -> Result<T, LaunchError> {
+    let (host, id, job, dir, epoch) =
+        (owner.host.clone(), owner.id.clone(), job.clone(), attempt_dir(owner, attempt), owner.epoch);
+    let secrets = owner.secrets(&job).await?;
+    blocking(move || {
+        // An attempt that never gets a job guard leaves files too.
+        drop_old_attempts(&host.jobs_dir.join(id.as_str()), attempt);
+        make(Start {
+            options: &host.options,
+            store: &host.store,
+            id: &id,
+            job: &job,
+            attempt,
+            epoch,
+            dir: &dir,
+            secrets: &secrets,
+        })
+        .inspect_err(|_| dir.remove_launch_files())
+    })
+    .await
+}
+
+fn attempt_dir(owner: &Owner, attempt: u32) -> AttemptDir {
+    AttemptDir::at(owner.host.jobs_dir.join(owner.id.as_str()).join(attempt.to_string()))
+}
+
+/// Handles a main() that this node could not start, through no fault of the job. The job is released for another try,
+/// here or elsewhere, and fails after `MAX_FALSE_STARTS` in a row.
+pub(super) fn not_started(job: &Job, mut exit: Exit) -> StopReason {
+    tracing::warn!(reason = exit.text, "failed to start main()");
+    if job.false_starts() + 1 < MAX_FALSE_STARTS {
+        return StopReason::Released(exit.text);
+    }
+    exit.text = format!("{}; giving up after {MAX_FALSE_STARTS} failed starts in a row", exit.text);
+    StopReason::failed(exit, false)
+}
