@@ -222,9 +222,8 @@ stop_all() {
   local name
   # Consumers before the store: a JobMaster that can still reach it hands its leases back.
   for name in $(names | tac); do
+    [[ $name != replica-* ]] || await_consumers
     is_gone "$name" || kill -TERM "$(pid_of "$name")" 2> /dev/null || true
-    [[ $name = replica-* ]] || continue
-    await_consumers
   done
   for name in $(names); do
     is_gone "$name" || await_end "$name" "$(pid_of "$name")" "$dir/$name.toml " 15 || exit 1
