@@ -1,7 +1,8 @@
 #!/usr/bin/env python3
-"""Deployments on a real Flink cluster: `deployments.py FLINK_HOME METASTORED DIR UPGRADES [--no-tour]`.
+"""Deployments on a real Flink cluster: `deployments.py FLINK_HOME METASTORED DIR UPGRADES [--no-tour | --short]`.
 
 A tour shows each feature once. Then every upgrade has a dispatcher, a node or the store's leader killed at a random time.
+`--short` leaves out the scenes that the node's tests `flink::contract` and `flink::faults` have too.
 """
 import json
 import os
@@ -95,8 +96,11 @@ def failures(tally, flink):
         # This may include a start of Flink, and the time for which a lost job is awaited.
         until("another job runs", lambda job=job: (it := tally.describe())["job"] != job and it["status"] == "RUNNING", within=240)
         continues(f"a job that is {what} restarts from its last checkpoint", "v4")
-
     tally.ok(*tally.write("v4"))
+
+
+def missing_state(tally):
+    check("a manual savepoint is printed", local(tally.ok("deployment", "savepoint", tally.name)).is_dir())
     tally.ok("deployment", "suspend", tally.name, "--wait")
     state = local(tally.describe()["starts-from"])
     moved = state.rename(state.with_name("moved"))
@@ -134,9 +138,11 @@ def main():
             tally.ok(*tally.write("v1"), "--wait")
         else:
             upgrades(tally, runs(tally, flink))
-            health(tally, flink)
-            retention(tally)
-            failures(tally, flink)
+            if "--short" not in sys.argv:
+                health(tally, flink)
+                retention(tally)
+                failures(tally, flink)
+            missing_state(tally)
         campaign(tally, ours, int(sys.argv[4]))
         tally.ok("doctor")
         last = tally.ok("deployment", "delete", tally.name).split()[-1]

@@ -167,7 +167,7 @@ class Flink:
         }
 
     def is_whole(self):
-        return all((ask(f"{url}/overview")[1] or {}).get("slots-total") == SLOTS for url in self.urls)
+        return all((ask(f"{url}/overview")[1] or {}).get("slots-total", 0) >= SLOTS for url in self.urls)
 
     def start(self, what, *args):
         script = what.split("-")[0]

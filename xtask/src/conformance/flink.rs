@@ -48,7 +48,27 @@ pub(super) fn run(is_short: bool) -> anyhow::Result<Ended> {
     if let Some(lacks) = lacking(&[]) {
         return Ok(lacks);
     }
-    on_versions(is_short, &binaries()?, if is_short { &RUNS[..2] } else { &RUNS })
+    let short: [(&str, &[&str]); 2] = [RUNS[0], ("deployments.py", &["3", "--short"])];
+    on_versions(is_short, &binaries()?, if is_short { &short } else { &RUNS })
+}
+
+/// Runs the tests of the node's fake Flink on one release of each line, on `only`, or on the newest.
+pub(super) fn contract(is_short: bool, only: Option<&str>) -> anyhow::Result<Ended> {
+    if let Some(lacks) = lacking(&[]) {
+        return Ok(lacks);
+    }
+    let only = only.or(is_short.then_some(VERSIONS[1]));
+    for version in only.map_or(supported_releases(), |version| vec![version]) {
+        eprintln!("Flink {version}");
+        // The tests have their node in process, and need no binaries.
+        script("contract.py", &fetch(version)?, Path::new(""), &[])?;
+    }
+    Ok(Ended::Passed)
+}
+
+/// Returns one release of each line. The first has no plugin, and is supported only as a session cluster.
+fn supported_releases() -> Vec<&'static str> {
+    ["1.18.1"].into_iter().chain(flink_plugin::RELEASES).collect()
 }
 
 /// Lints and tests the plugin with Maven. Then runs one failover on the newest version, or every fault on each.
@@ -188,4 +208,19 @@ pub fn script(name: &str, home: &Path, binaries: &Path, more: &[&str]) -> anyhow
     let mut program = tools::program("python3", &[]);
     program.arg(scripts().join("flink").join(name)).arg(home).arg(binaries.join("metastored"));
     tools::run(program.arg(scratch).args(more))
+}
+
+#[cfg(test)]
+mod tests {
+    #[test]
+    fn every_supported_line_has_recorded_responses() {
+        for version in super::supported_releases() {
+            let file =
+                crate::tools::root().join(format!("crates/flink-rest/testdata/responses/{version}.json"));
+            assert!(
+                file.is_file(),
+                "run METASTORE_RECORD_FLINK=1 cargo xtask conformance flink-contract --flink {version}"
+            );
+        }
+    }
 }

@@ -67,7 +67,7 @@ pub struct Conformance {
     rounds: u32,
     /// Only the tour, on the newest version (flink, flink-applications); only one failover (flink-ha); only the default
     /// installation (chart); only two installations, without an older release (operations); only one fixed round, on the
-    /// newest version (flink-recovery); only a dry run (flink-manual).
+    /// newest version (flink-recovery); only the newest version (flink-contract); only a dry run (flink-manual).
     #[arg(long)]
     short: bool,
     /// Only the Kafka pipeline, on the newest version (flink-recovery).
@@ -76,7 +76,7 @@ pub struct Conformance {
     /// Only the prunes of the state directory under kills, on the newest version (flink-recovery).
     #[arg(long, conflicts_with_all = ["short", "pipeline"])]
     prunes: bool,
-    /// Only this release of Flink, such as 2.1.0 (flink-versions).
+    /// Only this release of Flink, such as 2.1.0 (flink-versions, flink-contract).
     #[arg(long, value_name = "VERSION")]
     flink: Option<String>,
     /// MiB of RocksDB state in the large round (flink-recovery).
@@ -140,6 +140,8 @@ enum Part {
     FlinkManual,
     /// A short check of every supported line of Flink, as a session cluster and as an application. Needs root.
     FlinkVersions,
+    /// The tests that the node's fake Flink passes, against a real Flink of every supported line.
+    FlinkContract,
     /// The web console in headless Chromium.
     Console,
     /// Single sign-on through a real Dex, with a public and a confidential client, in the browser flow and the device flow.
@@ -191,6 +193,7 @@ pub fn run(args: &Conformance) -> anyhow::Result<ExitCode> {
             Part::FlinkSql => flink::sql(args.short),
             Part::FlinkManual => flink::manual(args.short),
             Part::FlinkVersions => flink::versions(args.flink.as_deref()),
+            Part::FlinkContract => flink::contract(args.short, args.flink.as_deref()),
             Part::FlinkHa => flink::high_availability(args.short),
         };
         match ended {

@@ -39,8 +39,8 @@ const LOOK: Duration = Duration::from_millis(10);
 pub struct Cluster {
     pub kv: Arc<MemKv>,
     pub dir: tempfile::TempDir,
-    dispatcher: NodeRef,
-    dispatcher_lease: i64,
+    pub dispatcher: NodeRef,
+    pub dispatcher_lease: i64,
     end: Shutdown,
     /// `None` if the nodes may access every key.
     roles: Option<Roles>,
@@ -59,11 +59,17 @@ pub fn fake_java() -> String {
 
 impl Cluster {
     pub async fn new() -> Self {
+        let cluster = Self::without_placement().await;
+        tokio::spawn(place_jobs(cluster.kv.clone(), cluster.end.clone()));
+        cluster
+    }
+
+    /// For a test that runs the scheduler itself.
+    pub async fn without_placement() -> Self {
         let kv = Arc::new(MemKv::new());
         let lease = kv.grant(Duration::from_secs(3600)).id;
         let dispatcher = wishes::register_dispatcher(&*kv, lease).await.unwrap();
         let end = Shutdown::new();
-        tokio::spawn(place_jobs(kv.clone(), end.clone()));
         let roles = Some(Roles::new((*kv).clone()));
         Self { kv, dir: tempfile::tempdir().unwrap(), dispatcher, dispatcher_lease: lease, end, roles }
     }
@@ -286,9 +292,17 @@ pub async fn deploy(cluster: &Cluster, node: &TestNode, name: &str, query: &str)
 async fn place_jobs(kv: Arc<MemKv>, end: Shutdown) {
     let token = end.token();
     let mut seen: BTreeMap<JobId, (i64, Instant)> = BTreeMap::new();
+    // The revision at which no job was waiting, so that only a write can give it work.
+    let mut idle_at = None;
     while !token.is_cancelled() {
+        if idle_at == Some(kv.revision()) {
+            sleep(LOOK).await;
+            continue;
+        }
         let view = View::load(&*kv, Scope::jobs()).await.unwrap();
+        idle_at = Some(view.revision());
         for (job, found) in ownerless(&view).unwrap() {
+            idle_at = None;
             let (revision, since) = seen.entry(job.clone()).or_insert((0, Instant::now()));
             if *revision != found.mod_revision {
                 (*revision, *since) = (found.mod_revision, Instant::now());

@@ -1,9 +1,12 @@
-//! Jobs of engine `flink`: a directory stands in for the cluster, a script for Flink's client. `cargo xtask conformance
-//! flink` does the same with a real one.
+//! Tests jobs of engine `flink` against a fake Flink. The tests in `contract` also run against a real one.
 
 mod after_submission;
+mod applications;
+mod contract;
+mod deployment;
 mod election;
 pub mod fake;
+mod faults;
 mod parameters;
 mod release;
 mod tls;

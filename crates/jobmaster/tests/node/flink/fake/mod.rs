@@ -1,5 +1,14 @@
-//! A directory stands in for a Flink cluster.
+//! Serves Flink's REST API for tests.
+//!
+//! The state of each job is a file, which the script that stands in for Flink's client writes too. A job of the class
+//! `Contract` also has an [`Execution`], with checkpoints, savepoints, vertices and metrics.
 
+mod execution;
+pub mod processes;
+mod responses;
+mod routes;
+
+use std::collections::BTreeMap;
 use std::fs::{self, OpenOptions};
 use std::io::Write as _;
 use std::path::{Path, PathBuf};
@@ -7,13 +16,39 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 
 use axum::extract::{Multipart, Path as UrlPath, State};
+use axum::middleware::from_fn_with_state;
 use axum::response::{IntoResponse, Json, Response};
 use axum::routing::{delete, get, post};
 use http::StatusCode;
+use parking_lot::{Mutex, MutexGuard};
 use records::JobId;
 use serde_json::{Value, json};
 
-use super::common::BOUND;
+pub use self::execution::{Execution, Submission, local};
+use crate::common::BOUND;
+
+/// For how long the details, the statistics and the exceptions of a job are cached.
+const CACHE_MS: u64 = 500;
+
+/// What a JobManager has in memory, and the faults that a test has turned on.
+#[derive(Default)]
+pub struct Memory {
+    pub executions: BTreeMap<JobId, Execution>,
+    /// The slots of each registered TaskManager.
+    pub task_managers: BTreeMap<String, u32>,
+    /// The result of each operation by its trigger id.
+    pub operations: BTreeMap<String, Value>,
+    cache: BTreeMap<String, (u64, Value)>,
+    /// No request gets a response.
+    pub is_hung: bool,
+    /// Operations take effect, but are reported as in progress.
+    pub withholds_results: bool,
+    /// Jobs start empty, as if their program overrode the savepoint.
+    pub ignores_savepoints: bool,
+    /// A field that no response about a job or the slots has.
+    pub omitted_field: Option<&'static str>,
+    pub is_shut_down: bool,
+}
 
 /// What a JobManager answers from the files of a directory.
 pub struct FakeFlink {
@@ -27,6 +62,7 @@ pub struct FakeFlink {
     /// Whether every job restarts between two requests for the overview.
     pub is_looping: AtomicBool,
     restarts: AtomicUsize,
+    memory: Mutex<Memory>,
 }
 
 type Shared = State<Arc<FakeFlink>>;
@@ -40,9 +76,13 @@ impl FakeFlink {
             omits_jobs: AtomicBool::new(false),
             is_looping: AtomicBool::new(false),
             restarts: AtomicUsize::new(0),
+            memory: Mutex::default(),
         });
         let app = axum::Router::new()
-            .route("/config", get(|| async { Json(json!({ "flink-version": "1.20.5" })) }))
+            .route(
+                "/config",
+                get(|| async { Json(json!({ "flink-version": "1.20.5", "refresh-interval": CACHE_MS })) }),
+            )
             .route("/jobmanager/config", get(settings))
             .route("/jobs", get(jobs))
             .route("/jobs/overview", get(overview))
@@ -52,12 +92,43 @@ impl FakeFlink {
             .route("/jars/upload", post(upload))
             .route("/jars/{id}", delete(remove))
             .route("/jars/{id}/run", post(run))
+            .layer(from_fn_with_state(flink.clone(), routes::serve))
             .with_state(flink.clone());
         let app = app.clone().nest("/prefix", app);
         let listener = tokio::net::TcpListener::bind(testkit::own_port()).await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         tokio::spawn(async move { axum::serve(listener, app).await });
         (flink, address)
+    }
+
+    /// Returns the memory after all that the running jobs have done since the last call.
+    pub fn memory(&self) -> MutexGuard<'_, Memory> {
+        let mut memory = self.memory.lock();
+        let Memory { executions, task_managers, .. } = &mut *memory;
+        for execution in executions.values_mut().filter(|execution| self.is_running(&execution.id)) {
+            execution.advance(task_managers);
+        }
+        memory
+    }
+
+    pub fn is_running(&self, job: &JobId) -> bool {
+        self.state(job).as_deref() == Some("RUNNING")
+    }
+
+    /// Starts a job of the class `Contract`. One whose savepoint is missing fails.
+    pub fn submit(&self, id: &JobId, mut submission: Submission) {
+        let mut memory = self.memory();
+        submission.savepoint.take_if(|_| memory.ignores_savepoints);
+        let execution = Execution::new(id, submission);
+        self.set(id, if execution.restore_failure.is_some() { "FAILED" } else { "RUNNING" });
+        memory.executions.insert(id.clone(), execution);
+    }
+
+    /// Loses a job as a JobManager without high availability does when it dies, just after a checkpoint.
+    pub fn lose(&self, job: &JobId) {
+        let mut memory = self.memory();
+        memory.executions.remove(job).unwrap().checkpoint();
+        fs::remove_file(self.of(job)).unwrap();
     }
 
     pub fn path(&self) -> &Path {
@@ -69,7 +140,10 @@ impl FakeFlink {
     }
 
     pub fn set(&self, job: &JobId, state: &str) {
-        fs::write(self.of(job), state).unwrap();
+        // A request must not see an empty file.
+        let file = tempfile::NamedTempFile::new_in(self.path()).unwrap();
+        fs::write(&file, state).unwrap();
+        file.persist(self.of(job)).unwrap();
     }
 
     pub fn state(&self, job: &JobId) -> Option<String> {
@@ -116,8 +190,15 @@ async fn jobs(State(flink): Shared) -> Response {
 
 async fn overview(State(flink): Shared) -> Json<Value> {
     let modified = flink.restarts.fetch_add(flink.is_looping.load(Ordering::SeqCst).into(), Ordering::SeqCst);
-    let row =
-        |id: &JobId| json!({ "jid": id.as_str(), "state": flink.state(id), "last-modification": modified });
+    let memory = flink.memory();
+    let row = |id: &JobId| {
+        let modified =
+            memory.executions.get(id).map_or(modified as u64, |execution| execution.running_since_ms);
+        let tasks = json!({
+            "total": 2, "running": 2, "created": 0, "scheduled": 0, "deploying": 0, "initializing": 0, "finished": 0,
+        });
+        json!({ "jid": id.as_str(), "state": flink.state(id), "last-modification": modified, "tasks": tasks })
+    };
     Json(json!({ "jobs": flink.ids().iter().map(row).collect::<Value>() }))
 }
 
@@ -148,7 +229,7 @@ async fn exceptions(State(flink): Shared, UrlPath(id): UrlPath<String>) -> Json<
 /// `POST /jars/upload`: an id that ends in the file's name.
 async fn upload(State(flink): Shared, mut form: Multipart) -> Json<Value> {
     let part = form.next_field().await.unwrap().unwrap();
-    let id = format!("{}_{}", flink.jars(), part.file_name().unwrap());
+    let id = format!("{:x}_{}", rand::random::<u64>(), part.file_name().unwrap());
     fs::write(flink.jar(&id), part.bytes().await.unwrap()).unwrap();
     Json(json!({ "filename": format!("/tmp/flink-web-upload/{id}"), "status": "success" }))
 }
@@ -195,7 +276,11 @@ async fn main_of(flink: Arc<FakeFlink>, request: Value) -> (StatusCode, Json<Val
     if flink.state(&job.parse().unwrap()).is_some() {
         return refused("org.apache.flink.runtime.client.DuplicateJobSubmissionException");
     }
-    flink.set(&job.parse().unwrap(), "RUNNING");
+    if class != "Contract" {
+        flink.set(&job.parse().unwrap(), "RUNNING");
+    } else {
+        flink.submit(&job.parse().unwrap(), Submission::of_request(&request));
+    }
     if class == "await-then-throw" {
         until_resumed().await;
     }

@@ -1,0 +1,157 @@
+//! Tests a deployment whose job has Flink processes of its own.
+
+use std::fs;
+use std::sync::Arc;
+use std::time::Duration;
+
+use records::JobId;
+use records::deployments::Status;
+use records::jobs::UNRESPONSIVE;
+use records::record::{JobState, Mode, RestartStrategy, TaskManager};
+
+use super::deployment::{Orders, until_is};
+use super::fake::processes::Processes;
+use crate::common::Cluster;
+
+async fn start() -> (Orders, Arc<Processes>) {
+    let cluster = Cluster::without_placement().await;
+    let (home, state) = (cluster.dir.path().join("flink"), cluster.dir.path().join("state"));
+    fs::create_dir(&state).unwrap();
+    let processes = Processes::install(cluster.kv.clone(), &home).await;
+    let orders = Orders::new(cluster, b"not read", |options| {
+        options.slots = 8;
+        options.host.flink_home = home;
+        options.host.flink_state_dir = state.display().to_string();
+        options.host.flink_direct_start = false;
+        options.host.flink_unresponsive_after = Duration::from_secs(1);
+        options.host.flink_start_timeout = Duration::from_secs(15);
+    });
+    let mut orders = orders.await;
+    let settings = [
+        ("jobmanager.scheduler", "adaptive"),
+        ("jobmanager.memory.process.size", "256m"),
+        ("taskmanager.memory.process.size", "256m"),
+        ("taskmanager.numberOfTaskSlots", "1"),
+    ];
+    orders.run.spec.configuration.extend(settings.map(|(key, value)| (key.into(), value.into())));
+    orders.run.spec.restart = RestartStrategy::default();
+    orders.run.options.mode = Some(Mode::Application);
+    (orders, processes)
+}
+
+async fn until_processes(processes: &Processes, job: &JobId, names: &[&str]) {
+    until_is("the processes", async || processes.of(job), |live| live == names).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_upgrade_stops_the_job_only_when_the_next_one_has_its_task_managers() {
+    let (orders, processes) = start().await;
+    let first = orders.apply("v1").await;
+    let (flink, _) = processes.cluster(&first).await;
+    let slow_start = processes.second_task_manager.lock().await;
+    orders.request(orders.change_to("v2"), None).await;
+    let next =
+        orders.until("the next job", |record| record.next_job().is_some()).await.next_job().unwrap().clone();
+    until_processes(&processes, &next, &["jobmanager", "taskmanager-1", "taskmanager-2"]).await;
+    // The node checks four times a second whether the next job is ready.
+    tokio::time::sleep(Duration::from_secs(2)).await;
+    assert!(flink.is_running(&first));
+    drop(slow_start);
+    assert_eq!(orders.until_running().await, next);
+    let from = processes.cluster(&next).await.0.memory().executions[&next].submission.savepoint.clone();
+    assert_eq!(from, Some(orders.record().await.savepoints.pop().unwrap().path));
+    assert_eq!(processes.of(&first), [""; 0]);
+    orders.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_outcome_of_a_job_is_recorded_and_its_job_manager_is_shut_down() {
+    let (orders, processes) = start().await;
+    let job = orders.apply("v1").await;
+    let (flink, _) = processes.cluster(&job).await;
+    flink.set(&job, "FINISHED");
+    orders.until_status(Status::Finished).await;
+    let outcome = orders.cluster.job(&job).await.application().unwrap().outcome;
+    assert_eq!(outcome.map(|(state, _)| state), Some(JobState::Finished));
+    assert!(flink.memory().is_shut_down);
+    until_processes(&processes, &job, &[]).await;
+    orders.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_job_manager_that_dies_is_replaced_and_recovers_the_same_job() {
+    let (orders, processes) = start().await;
+    let job = orders.apply("v1").await;
+    processes.kill(&job, "jobmanager");
+    let record = orders
+        .until_job(&job, "the next attempt", |job| job.attempt == 2 && job.state == JobState::Running)
+        .await;
+    assert_eq!(record.last_failure.as_ref().unwrap().code, Some(137));
+    orders.request_savepoint(&job).await;
+    orders.until_savepoint(&job).await;
+    assert_eq!(orders.until_running().await, job);
+    orders.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_job_manager_that_hangs_is_replaced_and_its_task_managers_are_not() {
+    let (orders, processes) = start().await;
+    let job = orders.apply("v1").await;
+    processes.cluster(&job).await.0.memory().is_hung = true;
+    let record = orders
+        .until_job(&job, "the next attempt", |job| job.attempt == 2 && job.state == JobState::Running)
+        .await;
+    assert_eq!(record.last_failure.unwrap().class.as_deref(), Some(UNRESPONSIVE));
+    assert_eq!(orders.cluster.job(&TaskManager::job_id(&job, 1)).await.attempt, 1);
+    orders.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_task_manager_that_is_not_registered_is_replaced() {
+    let (orders, processes) = start().await;
+    let job = orders.apply("v1").await;
+    let (flink, _) = processes.cluster(&job).await;
+    until_is(
+        "its registration",
+        async || flink.memory().task_managers.remove("taskmanager-2"),
+        Option::is_some,
+    )
+    .await;
+    let record =
+        orders.until_job(&TaskManager::job_id(&job, 2), "the next attempt", |job| job.attempt == 2).await;
+    assert_eq!(record.last_failure.unwrap().class.as_deref(), Some(UNRESPONSIVE));
+    assert_eq!(orders.cluster.job(&TaskManager::job_id(&job, 1)).await.attempt, 1);
+    orders.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_rescale_adds_task_managers_and_releases_only_the_empty_ones() {
+    let (mut orders, processes) = start().await;
+    let job = orders.apply("v1").await;
+    let (flink, _) = processes.cluster(&job).await;
+    orders.run.spec.parallelism = 3;
+    assert_eq!(orders.apply("v1").await, job, "it is rescaled in place");
+    assert_eq!(flink.memory().executions[&job].placement.len(), 3);
+    orders.request_rescale(&job, 4).await;
+    orders.until_rescaled(&job).await;
+    assert_eq!(flink.memory().executions[&job].placement.len(), 4);
+    orders.request_rescale(&job, 1).await;
+    until_processes(&processes, &job, &["jobmanager", "taskmanager-4"]).await;
+    orders.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_drain_moves_an_application_after_a_checkpoint() {
+    let (orders, processes) = start().await;
+    let job = orders.apply("v1").await;
+    let other = orders.second_node().await;
+    orders.cluster.drain("a").await;
+    orders
+        .until_job(&job, "the move", |job| {
+            job.state == JobState::Running && job.attempts.last().unwrap().owner.node == "b"
+        })
+        .await;
+    assert!(!processes.cluster(&job).await.0.memory().operations.is_empty());
+    orders.end().await;
+    other.stop().await;
+}

@@ -1,0 +1,207 @@
+//! Tests what a node does for a deployment: checkpoints, savepoints, stops, samples and rescales.
+
+use std::fs;
+
+use flink_rest::cluster::Cluster;
+use flink_rest::responses::JobStatus;
+use records::JobId;
+use records::deployments::{Change, DeploymentHealth, Status};
+use records::record::{Deployment, JobState, ProblemKind, StartFrom, UpgradeMode};
+
+use super::Target;
+use crate::common;
+use crate::flink::deployment::Orders;
+use crate::flink::fake::local;
+
+async fn start() -> (Orders, Cluster) {
+    let Target { address, client, jar, .. } = Target::start().await;
+    (
+        Orders::new(common::Cluster::without_placement().await, &jar, |options| {
+            options.host.flink_rest = vec![address]
+        })
+        .await,
+        client,
+    )
+}
+
+async fn restored_from(flink: &Cluster, job: &JobId) -> String {
+    flink.statistics(job.as_str()).await.unwrap().restored.unwrap().path.unwrap()
+}
+
+fn cause_of(record: &Deployment, kind: ProblemKind) -> Option<&str> {
+    record.problems().iter().find(|problem| problem.kind == kind).map(|problem| problem.cause.as_str())
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_upgrade_continues_from_the_savepoint_of_a_stop_that_does_not_drain() {
+    let (orders, flink) = start().await;
+    let first = orders.apply("v1").await;
+    let second = orders.apply("v2").await;
+    let savepoint = orders.record().await.savepoints.pop().unwrap().path;
+    assert_eq!(restored_from(&flink, &second).await, savepoint);
+    assert_eq!(flink.job_status(first.as_str()).await, Ok(Some(JobStatus::Finished)));
+    let metadata = fs::read(local(&savepoint).join("_metadata")).unwrap();
+    assert!(String::from_utf8_lossy(&metadata).contains("Suspend Savepoint"));
+    orders.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_cancelled_job_is_followed_from_its_very_last_checkpoint() {
+    let (mut orders, flink) = start().await;
+    orders.policy.upgrade_mode = UpgradeMode::LastState;
+    let first = orders.apply("v1").await;
+    let second = orders.apply("v2").await;
+    orders.assert_continues(&first, &second).await;
+    flink.cancel(second.as_str()).await.unwrap();
+    orders.assert_continues(&second, &orders.until_replaced(&second).await).await;
+    orders.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_checkpoint_follows_a_savepoint_so_that_no_restart_goes_back_before_it() {
+    let (mut orders, _) = start().await;
+    orders.run.spec.configuration.insert("execution.checkpointing.interval".into(), "365d".into());
+    orders.request(orders.change_to("v1"), None).await;
+    let job = orders.until("a job", |record| record.job().is_some()).await.job().unwrap().clone();
+    orders.until_sample("running tasks", |sample| sample.totals.slots == Some(2)).await;
+    orders.until_job(&job, "its settings", |job| job.snapshots().interval_ms.is_some()).await;
+    orders.request_savepoint(&job).await;
+    let path = orders.until_savepoint(&job).await;
+    let savepoint = orders.cluster.job(&job).await.snapshots().savepoints.pop().unwrap();
+    assert_eq!(savepoint.path, Some(path));
+    orders
+        .until_job(&job, "a later checkpoint", |job| {
+            job.snapshots().checkpoint.is_some_and(|last| last.id > savepoint.id)
+        })
+        .await;
+    orders.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn old_savepoints_are_deleted_unless_they_are_needed_or_manual() {
+    let (mut orders, flink) = start().await;
+    orders.apply("v1").await;
+    let job = orders.apply("v2").await;
+    orders.request_savepoint(&job).await;
+    let (needed, manual) = (restored_from(&flink, &job).await, orders.until_savepoint(&job).await);
+    orders.policy.savepoint_interval = "1s".parse().ok();
+    orders.apply("v2").await;
+    let listed =
+        orders.until("two periodic savepoints", |record| record.savepoints.len() >= 4).await.savepoints;
+    let (gone, surplus) = (&listed[2].path, &listed[3].path);
+    fs::remove_dir_all(local(gone)).unwrap();
+    orders.policy.savepoint_keep = Some(1);
+    orders.apply("v2").await;
+    orders
+        .until("their deletion", |record| {
+            record.savepoints.iter().all(|it| ![gone, surplus].contains(&&it.path))
+        })
+        .await;
+    assert_eq!([&needed, &manual, surplus].map(|path| local(path).is_dir()), [true, true, false]);
+    orders.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_savepoint_that_fails_is_reported_with_its_cause() {
+    let (mut orders, _) = start().await;
+    orders.policy.savepoint_dir = Some("nowhere://x".into());
+    orders.policy.savepoint_interval = "2s".parse().ok();
+    let job = orders.apply("v1").await;
+    let has_cause = |record: &Deployment| {
+        cause_of(record, ProblemKind::FailingSavepoints)
+            .is_some_and(|cause| cause.contains("UnsupportedFileSystem"))
+    };
+    assert_eq!(orders.until("the problem", has_cause).await.job(), Some(&job));
+    orders.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_deployment_whose_savepoint_is_gone_is_blocked_until_a_user_names_one() {
+    let (orders, flink) = start().await;
+    orders.apply("v1").await;
+    orders.request(Change::Suspend, None).await;
+    let savepoint = orders.until_status(Status::Suspended).await.savepoints.pop().unwrap().path;
+    fs::rename(local(&savepoint), orders.path("moved")).unwrap();
+    orders.request(Change::Resume, None).await;
+    let advice = orders.until_status(Status::Blocked).await.waits_for("orders").unwrap();
+    assert!(advice.starts_with(&format!("Flink cannot find {savepoint}")), "{advice}");
+    let moved = format!("file:{}", orders.path("moved").display());
+    orders.request(Change::Resume, Some(StartFrom::Savepoint(moved.clone()))).await;
+    assert_eq!(restored_from(&flink, &orders.until_running().await).await, moved);
+    orders.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn samples_have_the_rates_the_lag_and_the_watermark() {
+    let (orders, _) = start().await;
+    orders.apply("v1").await;
+    let is_near =
+        |rate: Option<f64>, expected: f64| rate.is_some_and(|rate| (rate / expected - 1.0).abs() < 0.3);
+    let sample = orders.until_sample("the job's rates", |sample| {
+        let totals = &sample.totals;
+        is_near(totals.records_in_per_second, 100.0)
+            && is_near(totals.records_out_per_second, 50.0)
+            && is_near(totals.watermark_delay_ms.map(|ms| ms as f64), 60_000.0)
+            && totals.busy.is_some_and(|share| share < 0.5)
+            && totals.checkpoint_size_bytes > Some(0)
+    });
+    let sample = sample.await;
+    assert_eq!((sample.totals.lag_records, sample.totals.slots), (Some(7), Some(2)));
+    let operators: Vec<_> =
+        sample.operators.iter().map(|operator| (operator.name.as_str(), operator.parallelism)).collect();
+    assert_eq!(operators, [("Source: orders", 1), ("enrich -> prices: Writer", 2)]);
+    assert_eq!(sample.operators[1].inputs, [sample.operators[0].id.clone()]);
+    orders.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_task_that_hangs_stalls_the_checkpoints_until_it_continues() {
+    let (mut orders, _) = start().await;
+    orders.policy.stall_timeout = "3s".parse().ok();
+    orders.apply("v1").await;
+    orders.control("hang");
+    let names_task = |record: &Deployment| {
+        cause_of(record, ProblemKind::StalledCheckpoints)
+            .is_some_and(|cause| cause.contains("is waiting for enrich"))
+    };
+    let record = orders.until("the stall", names_task).await;
+    let lasted_ms = record.events.last().unwrap().at - record.problems()[0].since;
+    assert!(lasted_ms < 30_000, "the default stall-timeout has applied: {lasted_ms} ms");
+    orders.control("");
+    orders.until("its end", |record| record.health() == DeploymentHealth::Healthy).await;
+    orders.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn tasks_that_keep_failing_are_a_restart_loop_with_their_root_cause() {
+    let (orders, _) = start().await;
+    let job = orders.apply("v1").await;
+    orders.control("fail");
+    let cause = "java.io.IOException: the price list is unreachable";
+    orders.until("the problem", |record| cause_of(record, ProblemKind::Restarts) == Some(cause)).await;
+    orders
+        .until_job(&job, "the wait reason", |job| {
+            job.state == JobState::Restarting
+                && job.waiting.as_ref().is_some_and(|reason| reason.ends_with(cause))
+        })
+        .await;
+    orders.control("");
+    orders.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_rescale_changes_only_the_operators_that_the_program_has_not_fixed() {
+    let (orders, flink) = start().await;
+    let job = orders.apply("v1").await;
+    for parallelism in [3, 1] {
+        orders.request_rescale(&job, parallelism).await;
+        orders.until_rescaled(&job).await;
+        let vertices = flink.job_details(job.as_str()).await.unwrap().vertices;
+        assert_eq!(
+            Vec::from_iter(vertices.iter().map(|vertex| vertex.parallelism)),
+            [Some(1), Some(parallelism)]
+        );
+    }
+    assert_eq!(orders.record().await.problems(), []);
+    orders.end().await;
+}

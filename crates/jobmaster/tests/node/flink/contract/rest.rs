@@ -1,0 +1,230 @@
+//! Takes one job through every route that nodes use, and collects the responses.
+//!
+//! Those of a real Flink become its recording if `METASTORE_RECORD_FLINK` is set. Those of the fake may have only
+//! fields that every recording has.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::path::{Path, PathBuf};
+use std::{env, fs};
+
+use flink_rest::cluster::{Cluster, ClusterError, Progress, SavepointRequest, Statistics};
+use flink_rest::responses::JobStatus;
+use serde_json::{Value, json};
+
+use super::Target;
+use crate::flink::deployment::{settings, until, until_is};
+
+const RECORDINGS: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../flink-rest/testdata/responses");
+
+struct Tour {
+    flink: Cluster,
+    job: String,
+    dir: PathBuf,
+    responses: BTreeMap<&'static str, Value>,
+}
+
+fn random_id() -> String {
+    format!("{:032x}", rand::random::<u128>())
+}
+
+async fn result_of(read: impl AsyncFn() -> Result<Progress, ClusterError>) -> Result<String, String> {
+    until("the operation", async || match read().await.unwrap() {
+        Progress::Ended(result) => Ok(result),
+        other => Err(format!("{other:?}")),
+    })
+    .await
+}
+
+impl Tour {
+    /// A path without a leading slash is below the job's.
+    async fn record(&mut self, name: &'static str, path: &str) {
+        let path = if path.starts_with('/') { path.to_owned() } else { format!("/jobs/{}/{path}", self.job) };
+        let read = async || self.flink.get(path.trim_end_matches('/')).await.unwrap();
+        let response = until_is(name, read, |response| *response != json!([])).await;
+        self.responses.insert(name, response);
+    }
+
+    async fn until_statistics(&self, is_wanted: impl Fn(&Statistics) -> bool) -> Statistics {
+        until_is("the statistics", async || self.flink.statistics(&self.job).await.unwrap(), is_wanted).await
+    }
+
+    async fn submit(&self, savepoint: Option<&str>) -> Result<(), ClusterError> {
+        let request = json!({
+            "jobId": self.job, "entryClass": "Contract", "programArgsList": [self.dir.join("control")],
+            "parallelism": 2, "savepointPath": savepoint, "flinkConfiguration": settings(&self.dir),
+        });
+        self.flink.run_jar(&self.dir.join("app.jar"), &request).await
+    }
+
+    async fn fail_to_restore(&mut self) {
+        self.job = random_id();
+        // Flink reports the failure here only if it comes before the response.
+        let _ = self.submit(Some("file:/absent")).await;
+        let read = async || self.flink.failure_in_result(&self.job).await.unwrap();
+        let (_, cause) = until_is("the failure", read, Option::is_some).await.unwrap();
+        assert!(cause.contains("Cannot find checkpoint or savepoint"), "{cause}");
+        self.record("failed-result", "execution-result").await;
+    }
+
+    async fn start_and_fail_once(&mut self) {
+        let (flink, job, control) = (&self.flink, &self.job, self.dir.join("control"));
+        assert_eq!(flink.job_status(job).await, Ok(None));
+        self.submit(None).await.unwrap();
+        self.until_statistics(|found| found.checkpoint.is_some()).await;
+        fs::write(&control, "fail").unwrap();
+        until_is("a restart", async || flink.restarts(job).await.unwrap(), |count| *count > Some(0)).await;
+        fs::write(&control, "").unwrap();
+        self.until_statistics(|found| {
+            found
+                .restored
+                .as_ref()
+                .zip(found.checkpoint.as_ref())
+                .is_some_and(|(from, last)| from.id + 1 < last.id)
+        })
+        .await;
+        assert_eq!(flink.failure(job).await.unwrap().0, "java.lang.IllegalStateException");
+        self.record("exceptions", "exceptions?maxExceptions=1").await;
+    }
+
+    async fn read_running_job(&mut self) {
+        let read = async || self.flink.job_details(&self.job).await.unwrap();
+        let details = until_is("metrics", read, |details| {
+            details.is_fully_running()
+                && details.vertices.iter().all(|vertex| vertex.metrics.read_records_complete)
+        });
+        let source = format!("vertices/{}", details.await.vertices[0].id);
+        let checkpoint =
+            self.until_statistics(|found| found.checkpoint.is_some()).await.checkpoint.unwrap().id;
+        for (name, path) in [
+            ("checkpoint-details", &*format!("checkpoints/details/{checkpoint}")),
+            ("checkpoint-config", "checkpoints/config"),
+            ("config", "/config"),
+            ("settings", "/jobmanager/config"),
+            ("overview", "/overview"),
+            ("taskmanagers", "/taskmanagers"),
+            ("taskmanager-metrics", "/taskmanagers/metrics?agg=max&get=Status.JVM.Threads.Count"),
+            ("jobs", "/jobs"),
+            ("jobs-overview", "/jobs/overview"),
+            ("status", "status"),
+            ("details", ""),
+            ("job-metrics", "metrics?get=numRestarts"),
+            ("requirements", "resource-requirements"),
+            ("vertex", &source),
+            (
+                "vertex-metrics",
+                &format!("{source}/subtasks/metrics?agg=sum,min&get=Source__orders.pendingRecords"),
+            ),
+        ] {
+            self.record(name, path).await;
+        }
+    }
+
+    /// Sends the request twice, as two owners of a job may.
+    async fn savepoint(&mut self, name: &'static str, dir: &str) -> Result<String, String> {
+        let (flink, job, trigger) = (&self.flink, &self.job, &random_id());
+        assert_eq!(flink.savepoint_progress(job, trigger).await, Ok(Progress::Unknown));
+        let request = SavepointRequest { trigger, dir: Some(dir), stops: name == "stop", is_native: false };
+        flink.request_savepoint(job, request).await.unwrap();
+        let result = result_of(async || flink.savepoint_progress(job, trigger).await).await;
+        if result.is_ok() {
+            flink.request_savepoint(job, request).await.unwrap();
+        }
+        self.record(name, &format!("savepoints/{trigger}")).await;
+        result
+    }
+
+    async fn checkpoint(&mut self, name: &'static str) -> Result<String, String> {
+        let trigger = self.flink.trigger_checkpoint(&self.job).await.unwrap();
+        let result = result_of(async || self.flink.checkpoint_progress(&self.job, &trigger).await).await;
+        self.record(name, &format!("checkpoints/{trigger}")).await;
+        result
+    }
+
+    async fn dispose(&mut self, name: &'static str, path: &str) -> Result<String, String> {
+        let trigger = self.flink.trigger_disposal(path).await.unwrap();
+        let result = result_of(async || self.flink.disposal_progress(&trigger).await).await;
+        self.record(name, &format!("/savepoint-disposal/{trigger}")).await;
+        result
+    }
+
+    async fn take_snapshots_and_stop(&mut self) {
+        let dir = format!("file://{}/savepoints", self.dir.display());
+        self.savepoint("failed-savepoint", "nowhere://x").await.unwrap_err();
+        self.checkpoint("checkpoint").await.unwrap();
+        let savepoint = self.savepoint("savepoint", &dir).await.unwrap();
+        let stop = self.savepoint("stop", &dir).await.unwrap();
+        let found =
+            self.until_statistics(|found| found.savepoints.last().is_some_and(|last| last.stops)).await;
+        assert_eq!(found.savepoints.last().unwrap().path, Some(stop));
+        assert_eq!(self.dir.join("savepoints").read_dir().unwrap().count(), 2);
+        self.record("checkpoints", "checkpoints").await;
+        let status = async || self.flink.job_status(&self.job).await.unwrap();
+        until_is("the end", status, |status| *status == Some(JobStatus::Finished)).await;
+        self.checkpoint("failed-checkpoint").await.unwrap_err();
+        self.dispose("disposal", &savepoint).await.unwrap();
+        let cause = self.dispose("failed-disposal", &savepoint).await.unwrap_err();
+        assert!(cause.contains("FileNotFoundException"), "{cause}");
+    }
+}
+
+/// Removes stack frames and serialized exceptions, which would be most of a recording.
+fn shorten(value: &mut Value) {
+    match value {
+        Value::Object(all) => {
+            all.remove("serialized-throwable");
+            all.values_mut().for_each(shorten);
+        }
+        Value::Array(all) => all.iter_mut().for_each(shorten),
+        Value::String(text) => {
+            *text = text.split_inclusive('\n').filter(|line| !line.starts_with("\tat ")).collect()
+        }
+        Value::Null | Value::Bool(_) | Value::Number(_) => {}
+    }
+}
+
+/// Returns the path and the type of each value. Ids and indexes count as one key.
+fn fields(value: &Value, path: &str) -> BTreeSet<String> {
+    let key = |key: &str| {
+        if flink_rest::job_id::parse(key).is_some() { format!("{path}.*") } else { format!("{path}.{key}") }
+    };
+    match value {
+        Value::Object(all) => all.iter().flat_map(|(name, value)| fields(value, &key(name))).collect(),
+        Value::Array(all) => all.iter().flat_map(|value| fields(value, &key("*"))).collect(),
+        Value::Null => BTreeSet::new(),
+        Value::Bool(_) => [format!("{path}: boolean")].into(),
+        Value::Number(_) => [format!("{path}: number")].into(),
+        Value::String(_) => [format!("{path}: string")].into(),
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_job_passes_through_every_route() {
+    let (target, dir) = (Target::start().await, tempfile::tempdir().unwrap());
+    fs::write(dir.path().join("app.jar"), &target.jar).unwrap();
+    let mut tour =
+        Tour { flink: target.client, job: random_id(), dir: dir.path().into(), responses: BTreeMap::new() };
+    tour.start_and_fail_once().await;
+    tour.read_running_job().await;
+    tour.take_snapshots_and_stop().await;
+    tour.fail_to_restore().await;
+    if !target.is_real {
+        for file in fs::read_dir(RECORDINGS).unwrap().map(|entry| entry.unwrap().path()) {
+            let recorded = fields(&serde_json::from_slice(&fs::read(&file).unwrap()).unwrap(), "");
+            assert_eq!(
+                &fields(&json!(tour.responses), "") - &recorded,
+                BTreeSet::new(),
+                "{}",
+                file.display()
+            );
+        }
+    } else if env::var_os("METASTORE_RECORD_FLINK").is_some() {
+        // The other settings have paths of the machine.
+        let settings = tour.responses.get_mut("settings").unwrap().as_array_mut().unwrap();
+        settings.retain(|setting| setting["key"] == "jobmanager.scheduler");
+        tour.responses.values_mut().for_each(shorten);
+        let lines: Vec<_> =
+            tour.responses.iter().map(|(name, response)| format!("{name:?}: {response}")).collect();
+        let file = Path::new(RECORDINGS).join(format!("{}.json", tour.flink.about().await.unwrap().version));
+        fs::write(file, format!("{{\n{}\n}}\n", lines.join(",\n"))).unwrap();
+    }
+}

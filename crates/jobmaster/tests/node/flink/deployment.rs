@@ -1,0 +1,306 @@
+//! Runs one deployment of `Contract.java` with a real node and the real planners.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+use std::sync::Arc;
+use std::time::Duration;
+
+use cluster_member::node_api::JobSamples;
+use cluster_member::now_ms;
+use jobmaster::NodeOptions;
+use meta_client::MemKv;
+use records::applications::{self, Due, Preparation, Tracker};
+use records::deployments::{self, Change, ChangeRequest, Status, Tick};
+use records::jobs::{Round, Scheduler, TakeSavepoint, request_savepoint};
+use records::keys::{DeploymentKey, NodeKey, UnitKey};
+use records::ownership::Actor;
+use records::progress::Sample;
+use records::record::{
+    Capability, Deployment, DeploymentPolicy, Encrypted, Engine, Job, JobSpec, NodeRef, PackageRef,
+    RescaleRequest, RunTemplate, StartFrom, StatedRequest,
+};
+use records::scaling::request_rescale;
+use records::secrets::Cipher;
+use records::{JobId, Scope, View, carry_out, nodes};
+use tokio::time::{Instant, sleep};
+
+use super::fake::local;
+use crate::common::{Cluster, TestNode, spec, unit, wishes};
+
+/// Covers three timeouts of a request to a JobManager that hangs, and a real Flink on a busy machine.
+const BOUND: Duration = Duration::from_secs(100);
+const POLL: Duration = Duration::from_millis(100);
+const NAME: &str = "orders";
+
+/// Polls until `probe` returns a value.
+pub async fn until<T>(what: &str, mut probe: impl AsyncFnMut() -> Result<T, String>) -> T {
+    let deadline = Instant::now() + BOUND;
+    loop {
+        match probe().await {
+            Ok(found) => return found,
+            Err(last) => assert!(Instant::now() < deadline, "waited {BOUND:?} for {what}: {last}"),
+        }
+        sleep(POLL).await;
+    }
+}
+
+/// Polls until what `read` returns is as wanted.
+pub async fn until_is<T: std::fmt::Debug>(
+    what: &str,
+    read: impl AsyncFn() -> T,
+    is_wanted: impl Fn(&T) -> bool,
+) -> T {
+    until(what, async || {
+        let found = read().await;
+        if is_wanted(&found) { Ok(found) } else { Err(format!("{found:?}")) }
+    })
+    .await
+}
+
+/// Returns the settings of a job that takes checkpoints into `dir`.
+pub fn settings(dir: &Path) -> BTreeMap<String, String> {
+    let checkpoints = format!("file://{}/checkpoints", dir.display());
+    let pairs = [
+        ("execution.checkpointing.interval", "1s"),
+        ("execution.checkpointing.dir", &checkpoints),
+        // Before Flink 1.20.
+        ("state.checkpoints.dir", &checkpoints),
+        ("execution.checkpointing.externalized-checkpoint-retention", "RETAIN_ON_CANCELLATION"),
+    ];
+    pairs.iter().map(|(key, value)| ((*key).to_owned(), (*value).to_owned())).collect()
+}
+
+pub struct Orders {
+    pub cluster: Cluster,
+    pub node: TestNode,
+    options: NodeOptions,
+    pub policy: DeploymentPolicy,
+    pub run: RunTemplate,
+}
+
+impl Orders {
+    /// Starts a node that has `jar` as a package. Nothing is applied yet.
+    pub async fn new(cluster: Cluster, jar: &[u8], configure: impl FnOnce(&mut NodeOptions)) -> Self {
+        let mut options = cluster.options("a");
+        options.host.flink_sample_interval = Duration::from_secs(2);
+        options.host.flink_forgotten_after = Duration::from_secs(1);
+        configure(&mut options);
+        let node = cluster.node_with(options.clone()).await;
+        let unit = unit("contract");
+        assert_eq!(node.put(&unit, "", &[("app.jar", jar)]).await.0, 200);
+        let op =
+            cluster.view(Scope::package(&unit)).await.get(&UnitKey::new(&unit)).unwrap().unwrap().value.op;
+        let dir = cluster.dir.path();
+        let spec = spec(&PackageRef { unit, op }, "Contract", &[dir.join("control").to_str().unwrap(), "v1"]);
+        let spec = JobSpec {
+            engine: Engine::Flink,
+            parallelism: 2,
+            configuration: settings(dir),
+            class_path: Vec::new(),
+            ..spec
+        };
+        let run = RunTemplate::new(
+            StatedRequest::default(),
+            Default::default(),
+            spec,
+            Default::default(),
+            "app.jar".into(),
+        );
+        let mut policy = DeploymentPolicy::default();
+        policy.savepoint_dir = Some(format!("file://{}/savepoints", dir.display()));
+        tokio::spawn(dispatch(cluster.kv.clone(), cluster.dispatcher.clone(), cluster.dispatcher_lease));
+        Self { cluster, node, options, policy, run }
+    }
+
+    pub fn path(&self, name: &str) -> PathBuf {
+        self.cluster.dir.path().join(name)
+    }
+
+    /// Makes the job `fail` or `hang`, or work again.
+    pub fn control(&self, command: &str) {
+        fs::write(self.path("control"), command).unwrap();
+    }
+
+    pub async fn second_node(&self) -> TestNode {
+        let mut options = NodeOptions { name: "b".into(), ..self.options.clone() };
+        options.host.work_dir = self.path("b");
+        options.host.listen_node = Some(testkit::own_port());
+        self.cluster.node_with(options).await
+    }
+
+    pub async fn request(&self, change: Change, start: Option<StartFrom>) {
+        let mut request = ChangeRequest::new(NAME.into(), change, Actor::ANONYMOUS, rand::random(), now_ms());
+        request.start = start;
+        carry_out(&*self.cluster.kv, &Scope::namespaces(|_| true), |view| {
+            deployments::change(view, &request)
+        })
+        .await
+        .unwrap();
+    }
+
+    pub fn change_to(&self, version: &str) -> Change {
+        let mut run = self.run.clone();
+        run.spec.args[1] = version.into();
+        run.stated.program_args = Some(run.spec.args.clone());
+        run.stated.parallelism = Some(run.spec.parallelism);
+        Change::Apply(self.policy.clone(), Box::new(run))
+    }
+
+    /// Returns the job once the deployment runs again.
+    pub async fn apply(&self, version: &str) -> JobId {
+        self.request(self.change_to(version), None).await;
+        self.until_running().await
+    }
+
+    pub async fn record(&self) -> Deployment {
+        let key = DeploymentKey { name: NAME.into() };
+        self.cluster.view(Scope::default().and_key(&key)).await.get(&key).unwrap().unwrap().value
+    }
+
+    pub async fn until(&self, what: &str, is_wanted: impl Fn(&Deployment) -> bool) -> Deployment {
+        until(what, async || {
+            let record = self.record().await;
+            if is_wanted(&record) {
+                return Ok(record);
+            }
+            let mut lines: Vec<_> = record.events.iter().map(|event| event.text.clone()).collect();
+            if let Some(job) = record.job() {
+                lines.push(serde_json::to_string(&self.cluster.job(job).await.value).unwrap());
+            }
+            Err(lines.join("\n"))
+        })
+        .await
+    }
+
+    pub async fn until_status(&self, status: Status) -> Deployment {
+        self.until(status.as_str(), |record| record.status() == status).await
+    }
+
+    pub async fn until_running(&self) -> JobId {
+        self.until_status(Status::Running).await.job().unwrap().clone()
+    }
+
+    pub async fn until_replaced(&self, job: &JobId) -> JobId {
+        self.until("another job", |record| record.job() != Some(job)).await;
+        self.until_running().await
+    }
+
+    pub async fn until_job(&self, job: &JobId, what: &str, is_wanted: impl Fn(&Job) -> bool) -> Job {
+        until_is(what, async || self.cluster.job(job).await.value, is_wanted).await
+    }
+
+    pub async fn until_sample(&self, what: &str, is_wanted: impl Fn(&Sample) -> bool) -> Sample {
+        let read = async || {
+            let mut all: JobSamples =
+                serde_json::from_str(&self.node.get("/samples?after=0").await.1).unwrap();
+            all.samples.pop().map(|of_job| of_job.sample)
+        };
+        until_is(what, read, |sample| sample.as_ref().is_some_and(&is_wanted)).await.unwrap()
+    }
+
+    pub async fn request_savepoint(&self, job: &JobId) {
+        let mut request = TakeSavepoint::new(job.clone(), rand::random::<u64>().to_string(), now_ms());
+        request.dir.clone_from(&self.policy.savepoint_dir);
+        carry_out(&*self.cluster.kv, &Scope::jobs(), |view| request_savepoint(view, &request)).await.unwrap();
+    }
+
+    /// Returns the path of the savepoint that was last requested.
+    pub async fn until_savepoint(&self, job: &JobId) -> String {
+        let record = self.until_job(job, "the savepoint", |job| job.snapshots().pending().is_none()).await;
+        let request = record.snapshots().requests.pop().unwrap();
+        request.savepoint.ok_or(request.error).unwrap()
+    }
+
+    pub async fn request_rescale(&self, job: &JobId, parallelism: u32) {
+        let request = RescaleRequest { operator: None, parallelism, user: None };
+        carry_out(&*self.cluster.kv, &Scope::jobs(), |view| request_rescale(view, job, &request))
+            .await
+            .unwrap();
+    }
+
+    pub async fn until_rescaled(&self, job: &JobId) -> Job {
+        self.until_job(job, "the rescale", |job| {
+            job.scaling().request.is_none() && !job.scaling().status.is_rescaling
+        })
+        .await
+    }
+
+    /// Checks that `next` was started from the newest checkpoint that `ended` has left on the disk.
+    pub async fn assert_continues(&self, ended: &JobId, next: &JobId) {
+        let left =
+            self.path(&format!("checkpoints/{ended}")).read_dir().unwrap().map(|entry| entry.unwrap().path());
+        let id = |path: &PathBuf| path.to_str()?.rsplit_once("chk-")?.1.parse::<u64>().ok();
+        let newest = left.filter(|path| path.join("_metadata").exists()).max_by_key(id).unwrap();
+        assert_eq!(self.cluster.job(next).await.spec.savepoint_path.as_deref().map(local), Some(&*newest));
+    }
+
+    /// Ends the job, which would otherwise stay on a real cluster, and stops the node.
+    pub async fn end(self) {
+        let job = self.record().await.job().cloned();
+        self.request(Change::ForceDelete, None).await;
+        if let Some(job) = job {
+            self.cluster.until_over(&job).await;
+        }
+        self.node.stop().await;
+    }
+}
+
+struct NoSecrets;
+
+impl Cipher for NoSecrets {
+    fn decrypt(&self, name: &str, _: &Encrypted) -> Result<Vec<u8>, String> {
+        panic!("the job needs the secret {name}")
+    }
+
+    fn seal(&self, _: &str, context: &str, _: &[u8]) -> Result<String, String> {
+        panic!("the job needs the secret {context}")
+    }
+}
+
+/// Does what a dispatcher's scheduler and its reconcilers of deployments and applications do. A rejected step is planned again.
+async fn dispatch(kv: Arc<MemKv>, me: NodeRef, lease: i64) {
+    let (kv, all, key) = (&*kv, &Scope::namespaces(|_| true), DeploymentKey { name: NAME.into() });
+    let advertise = |view: &View| {
+        let mut record = view.get(&NodeKey::new(&me.node))?.unwrap().value;
+        record.advertise(Capability::STANDBY);
+        record.advertise(Capability::AUTOSCALING);
+        nodes::update(view, &me, &record)
+    };
+    carry_out(kv, all, advertise).await.unwrap();
+    let (mut tracker, mut scheduler, began) = (Tracker::default(), Scheduler::default(), Instant::now());
+    loop {
+        sleep(POLL).await;
+        let tick = Tick::new(me.clone(), lease, now_ms());
+        let view = View::load(kv, all.clone()).await.unwrap();
+        if let Some(record) = view.get(&key).unwrap() {
+            let scope = deployments::reconcile_scope(&key, &record).unwrap();
+            let _ = carry_out(kv, &scope, |read| deployments::step(read, &key, &tick, Some(&view))).await;
+        }
+        let round = Round::new(&me.node, began.elapsed().as_millis() as u64, now_ms(), &NoSecrets);
+        for planned in scheduler.plan(&view, round).unwrap().steps {
+            kv.apply_txn(planned.step.writes.answer(()).txn()).unwrap();
+        }
+        for id in tracker.releasable(&view).unwrap() {
+            let _ = carry_out(kv, all, |view| applications::release(view, &id)).await;
+        }
+        for (id, due) in tracker.due(&view).unwrap() {
+            let inputs = Preparation::new(rand::random(), None, now_ms());
+            match due {
+                Due::Prepare => {
+                    drop(carry_out(kv, all, |view| applications::prepare(view, &id, &inputs)).await)
+                }
+                Due::Resize(_) => {
+                    drop(carry_out(kv, all, |view| applications::resize(view, &id, now_ms())).await)
+                }
+                Due::Cancel => drop(wishes::cancel(kv, &id).await),
+                Due::CleanUp => drop(
+                    carry_out(kv, &applications::clean_up_scope(&id), |view| {
+                        applications::clean_up(view, &id)
+                    })
+                    .await,
+                ),
+            }
+        }
+    }
+}

@@ -1,0 +1,191 @@
+//! Behaves like `Contract.java` under Flink's adaptive scheduler: it takes checkpoints, restarts and rescales.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use cluster_member::now_ms;
+use records::JobId;
+use records::jobs::flink_duration_ms;
+use serde_json::Value;
+
+const RESTART_DELAY_MS: u64 = 1000;
+const TASK_FAILURE: &str = "java.lang.IllegalStateException: cannot enrich\n\tat x\n\
+                            Caused by: java.io.IOException: the price list is unreachable\n\tat y";
+
+#[derive(Clone)]
+pub struct Submission {
+    pub settings: BTreeMap<String, String>,
+    pub parallelism: u32,
+    pub savepoint: Option<String>,
+    /// The file that makes the job `fail` or `hang`.
+    pub control: PathBuf,
+}
+
+impl Submission {
+    pub fn of_request(request: &Value) -> Self {
+        Self {
+            settings: serde_json::from_value(request["flinkConfiguration"].clone()).unwrap(),
+            parallelism: request["parallelism"].as_u64().unwrap_or(1) as u32,
+            savepoint: request["savepointPath"].as_str().map(Into::into),
+            control: request["programArgsList"][0].as_str().unwrap().into(),
+        }
+    }
+
+    pub fn interval_ms(&self) -> Option<u64> {
+        flink_duration_ms(self.settings.get("execution.checkpointing.interval")?)
+    }
+
+    pub fn retains_checkpoints(&self) -> bool {
+        self.settings.contains_key("execution.checkpointing.externalized-checkpoint-retention")
+    }
+}
+
+#[derive(Clone)]
+pub struct Snapshot {
+    pub id: u64,
+    /// Flink's `checkpoint_type`.
+    pub kind: &'static str,
+    /// `None` while it is in progress.
+    pub path: Option<String>,
+    pub at_ms: u64,
+}
+
+impl Snapshot {
+    pub fn is_savepoint(&self) -> bool {
+        self.kind != "CHECKPOINT"
+    }
+}
+
+pub struct Execution {
+    pub id: JobId,
+    pub submission: Submission,
+    /// The parallelism that the second vertex aims at. The source has 1.
+    pub upper_bound: u32,
+    /// The TaskManager of each subtask of the second vertex. Empty while the job waits for slots.
+    pub placement: Vec<String>,
+    pub running_since_ms: u64,
+    pub restored: Option<Snapshot>,
+    /// Oldest first.
+    pub history: Vec<Snapshot>,
+    /// The time and the stack trace of each failure.
+    pub failures: Vec<(u64, String)>,
+    /// Only the job's result has it.
+    pub restore_failure: Option<String>,
+    pub restarts: u64,
+    last_id: u64,
+}
+
+pub fn local(url: &str) -> &Path {
+    Path::new(url.strip_prefix("file://").or(url.strip_prefix("file:")).unwrap_or(url))
+}
+
+impl Execution {
+    pub fn new(id: &JobId, submission: Submission) -> Self {
+        let (mut restored, mut restore_failure) = (None, None);
+        if let Some(path) = &submission.savepoint {
+            match fs::read_to_string(local(path).join("_metadata")) {
+                Ok(text) => {
+                    let id = text.lines().next().unwrap().parse().unwrap();
+                    restored =
+                        Some(Snapshot { id, kind: "SAVEPOINT", path: Some(path.clone()), at_ms: now_ms() });
+                }
+                Err(_) => {
+                    let cause = "java.io.FileNotFoundException: Cannot find checkpoint or savepoint";
+                    restore_failure = Some(format!("{cause} '{path}'\n\tat x"));
+                }
+            }
+        }
+        Self {
+            id: id.clone(),
+            upper_bound: submission.parallelism,
+            submission,
+            placement: Vec::new(),
+            running_since_ms: now_ms(),
+            last_id: restored.as_ref().map_or(0, |snapshot| snapshot.id),
+            restored,
+            history: Vec::new(),
+            failures: Vec::new(),
+            restore_failure,
+            restarts: 0,
+        }
+    }
+
+    pub fn advance(&mut self, task_managers: &BTreeMap<String, u32>) {
+        // The newest TaskManagers come first, so that a shrink does not simply empty the last one.
+        let slots = task_managers.iter().rev().flat_map(|(id, slots)| vec![id.clone(); *slots as usize]);
+        let placement: Vec<_> = slots.take(self.upper_bound as usize).collect();
+        if placement.len() != self.placement.len()
+            || self.placement.iter().any(|id| !task_managers.contains_key(id))
+        {
+            if !self.placement.is_empty() {
+                self.restart();
+            }
+            self.placement = placement;
+        }
+        let last_ms = self.history.last().map_or(0, |last| last.at_ms).max(self.running_since_ms);
+        let is_due = self.submission.interval_ms().is_some_and(|interval| now_ms() >= last_ms + interval);
+        match fs::read_to_string(&self.submission.control).unwrap_or_default().as_str() {
+            _ if self.placement.is_empty() => {}
+            "fail" if now_ms() >= self.running_since_ms + RESTART_DELAY_MS => self.fail(),
+            "hang" if self.history.iter().all(|snapshot| snapshot.path.is_some()) => {
+                self.history.push(Snapshot {
+                    id: self.last_id + 1,
+                    kind: "CHECKPOINT",
+                    path: None,
+                    at_ms: now_ms(),
+                });
+            }
+            "" if is_due => self.checkpoint(),
+            _ => {}
+        }
+    }
+
+    pub fn fail(&mut self) {
+        self.failures.push((now_ms(), TASK_FAILURE.into()));
+        self.restart();
+    }
+
+    /// Flink recovers only from checkpoints, and from the savepoint that the job has started from.
+    pub fn restart(&mut self) {
+        let from = self.latest_checkpoint().or(self.restored.as_ref()).cloned();
+        self.restored = from.map(|snapshot| Snapshot { at_ms: now_ms(), ..snapshot });
+        self.running_since_ms = now_ms();
+        self.restarts += 1;
+    }
+
+    pub fn latest_checkpoint(&self) -> Option<&Snapshot> {
+        self.history.iter().rfind(|snapshot| !snapshot.is_savepoint() && snapshot.path.is_some())
+    }
+
+    /// Completes a checkpoint, and deletes the one before it.
+    pub fn checkpoint(&mut self) {
+        let subsumed = self.latest_checkpoint().and_then(|snapshot| snapshot.path.clone());
+        let parent = local(&self.submission.settings["execution.checkpointing.dir"]);
+        self.write(&parent.join(format!("{}/chk-{}", self.id, self.last_id + 1)), "CHECKPOINT", "Checkpoint");
+        if let Some(path) = subsumed {
+            // The directories of a test that has ended are gone.
+            let _ = fs::remove_dir_all(local(&path));
+        }
+    }
+
+    /// `name` is the type with which Flink ends the savepoint's metadata.
+    pub fn savepoint(&mut self, parent: &str, name: &str) -> Result<String, String> {
+        if !parent.starts_with("file:") {
+            return Err(format!("a.UnsupportedFileSystemSchemeException: no file system for {parent}"));
+        }
+        let directory = format!("savepoint-{}-{:012x}", &self.id.as_str()[..6], rand::random::<u32>());
+        let kind = if name == "Savepoint" { "SAVEPOINT" } else { "SYNC_SAVEPOINT" };
+        Ok(self.write(&local(parent).join(directory), kind, name))
+    }
+
+    fn write(&mut self, directory: &Path, kind: &'static str, name: &str) -> String {
+        self.last_id += 1;
+        fs::create_dir_all(directory).unwrap();
+        fs::write(directory.join("_metadata"), format!("{}\n{name}", self.last_id)).unwrap();
+        let path = format!("file:{}", directory.display());
+        self.history.retain(|snapshot| snapshot.path.is_some());
+        self.history.push(Snapshot { id: self.last_id, kind, path: Some(path.clone()), at_ms: now_ms() });
+        path
+    }
+}

@@ -1,0 +1,181 @@
+//! Stands in for the JobManagers and TaskManagers of applications, and for the plugin in them.
+//!
+//! A node starts a script, which connects to the test and lives as long as that connection. The test serves a
+//! [`FakeFlink`] for each application, which outlives its JobManagers as the data of high availability does.
+
+use std::collections::BTreeMap;
+use std::fs;
+use std::os::unix::fs::PermissionsExt as _;
+use std::path::Path;
+use std::sync::Arc;
+use std::time::Duration;
+
+use meta_client::{Kv as _, MemKv};
+use meta_types::{KeyRange, LeaseId, PutRequest, RangeRequest};
+use parking_lot::Mutex;
+use records::JobId;
+use serde_json::{Value, json};
+use tokio::io::{AsyncBufReadExt as _, AsyncWriteExt as _, BufReader};
+use tokio::net::{TcpListener, TcpStream};
+use tokio::time::sleep;
+use tokio_util::sync::CancellationToken;
+
+use super::{FakeFlink, Submission};
+
+const POLL: Duration = Duration::from_millis(50);
+const HELD_BACK: &str = "/metastore/held-back";
+
+pub struct Processes {
+    kv: Arc<MemKv>,
+    clusters: tokio::sync::Mutex<BTreeMap<JobId, (Arc<FakeFlink>, String)>>,
+    /// By the application and the name: `jobmanager` or `taskmanager-N`. The token kills the process.
+    live: Mutex<BTreeMap<(JobId, String), CancellationToken>>,
+    /// While a test holds this, no `taskmanager-2` registers.
+    pub second_task_manager: tokio::sync::Mutex<()>,
+}
+
+impl Processes {
+    /// Creates an installation of Flink in `home`.
+    pub async fn install(kv: Arc<MemKv>, home: &Path) -> Arc<Self> {
+        let listener = TcpListener::bind(testkit::own_port()).await.unwrap();
+        let device = format!("/dev/tcp/{}", listener.local_addr().unwrap()).replace(':', "/");
+        let script = format!(
+            "#!/bin/bash\nexec 3<> {device}\necho \"$FLINK_CONF_DIR $*\" >&3\nread -r code <&3\nexit \"$code\"\n"
+        );
+        for (name, text) in [
+            ("bin/flink", ""),
+            ("bin/standalone-job.sh", &script),
+            ("bin/taskmanager.sh", &script),
+            ("conf/config.yaml", ""),
+            ("lib/flink-dist-2.3.0.jar", ""),
+            ("lib/metastore-flink-ha-2.3.jar", "metastore/flink/Hold.class"),
+        ] {
+            let path = home.join(name);
+            fs::create_dir_all(path.parent().unwrap()).unwrap();
+            fs::write(&path, text).unwrap();
+            fs::set_permissions(path, fs::Permissions::from_mode(0o755)).unwrap();
+        }
+        let processes = Arc::new(Self {
+            kv,
+            clusters: Default::default(),
+            live: Default::default(),
+            second_task_manager: Default::default(),
+        });
+        let shared = processes.clone();
+        tokio::spawn(async move {
+            while let Ok((connection, _)) = listener.accept().await {
+                tokio::spawn(shared.clone().run(connection));
+            }
+        });
+        processes
+    }
+
+    pub async fn cluster(&self, application: &JobId) -> (Arc<FakeFlink>, String) {
+        let mut clusters = self.clusters.lock().await;
+        if !clusters.contains_key(application) {
+            clusters.insert(application.clone(), FakeFlink::start().await);
+        }
+        clusters[application].clone()
+    }
+
+    /// Returns the names of an application's live processes.
+    pub fn of(&self, application: &JobId) -> Vec<String> {
+        self.live.lock().keys().filter(|(id, _)| id == application).map(|(_, name)| name.clone()).collect()
+    }
+
+    pub fn kill(&self, application: &JobId, name: &str) {
+        self.live.lock()[&(application.clone(), name.to_owned())].cancel();
+    }
+
+    async fn run(self: Arc<Self>, mut connection: TcpStream) {
+        let (reader, mut writer) = connection.split();
+        let mut lines = BufReader::new(reader).lines();
+        let Ok(Some(line)) = lines.next_line().await else { return };
+        let words: Vec<_> = line.split(' ').collect();
+        let settings = read_settings(Path::new(words[0]));
+        let id: JobId = settings["high-availability.cluster-id"].parse().unwrap();
+        let name = settings.get("taskmanager.resource-id").map_or("jobmanager", String::as_str).to_owned();
+        let (flink, address) = self.cluster(&id).await;
+        let (killed, lease) = (CancellationToken::new(), self.kv.grant(Duration::from_secs(3600)).id);
+        self.live.lock().insert((id.clone(), name.clone()), killed.clone());
+        let work = async {
+            if name == "jobmanager" {
+                let after =
+                    |flag| words.iter().skip_while(|word| **word != flag).nth(1).map(|word| word.to_string());
+                let parallelism = settings["parallelism.default"].parse().unwrap();
+                let submission = Submission {
+                    parallelism,
+                    savepoint: after("-s"),
+                    control: after("--").unwrap().into(),
+                    settings,
+                };
+                return self.lead(&id, (&flink, &address), lease, submission).await;
+            } else if name == "taskmanager-2" {
+                drop(self.second_task_manager.lock().await);
+            }
+            flink
+                .memory()
+                .task_managers
+                .insert(name.clone(), settings["taskmanager.numberOfTaskSlots"].parse().unwrap());
+            std::future::pending().await
+        };
+        let exit_code = tokio::select! {
+            () = work => "0\n",
+            () = killed.cancelled() => "137\n",
+            _ = lines.next_line() => "",
+        };
+        self.kv.revoke(lease);
+        flink.memory().task_managers.remove(&name);
+        self.live.lock().remove(&(id, name));
+        let _ = writer.write_all(exit_code.as_bytes()).await;
+    }
+
+    /// Starts or recovers the job, and returns when the JobManager is shut down.
+    async fn lead(
+        &self,
+        id: &JobId,
+        (flink, address): (&FakeFlink, &str),
+        lease: LeaseId,
+        mut submission: Submission,
+    ) {
+        flink.memory().is_hung = false;
+        let is_recovered =
+            flink.memory().executions.get_mut(id).map(|execution| execution.restart()).is_some();
+        let is_held = submission.savepoint.as_deref() == Some(HELD_BACK);
+        let leader = json!({
+            "v": 1, "session": lease.to_string(), "flink": "2.3.0", "since_ms": 1,
+            "rest": format!("http://{address}"), "awaits_release": is_held,
+        });
+        let (key, value) = (format!("/flink-leader/{id}").into(), leader.to_string().into());
+        self.kv.put(PutRequest { key, value, lease, ..PutRequest::default() }).await.unwrap();
+        if is_held {
+            submission.savepoint = self.until_released(id).await;
+        }
+        if !is_recovered {
+            flink.submit(id, submission);
+        }
+        while !flink.memory().is_shut_down {
+            sleep(POLL).await;
+        }
+    }
+
+    async fn until_released(&self, id: &JobId) -> Option<String> {
+        loop {
+            let range = KeyRange::one(format!("/flink-ha/{id}/start"));
+            let found = self.kv.range(RangeRequest { range, ..RangeRequest::default() }).await.unwrap();
+            if let Some(start) = found.value.kvs.first() {
+                return serde_json::from_slice::<Value>(&start.value).unwrap()["path"]
+                    .as_str()
+                    .map(Into::into);
+            }
+            sleep(POLL).await;
+        }
+    }
+}
+
+/// A node writes each key and value as a JSON string.
+fn read_settings(directory: &Path) -> BTreeMap<String, String> {
+    let text = fs::read_to_string(directory.join("config.yaml")).unwrap();
+    let setting = |line| serde_json::from_str::<BTreeMap<String, String>>(&format!("{{{line}}}")).ok();
+    text.lines().filter_map(setting).flatten().collect()
+}

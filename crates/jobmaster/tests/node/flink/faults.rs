@@ -1,0 +1,161 @@
+//! Tests a deployment on a session cluster under the faults that only the fake Flink can cause at the right moment.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use records::deployments::{Change, Status};
+use records::record::{JobState, ProblemKind};
+
+use super::deployment::{Orders, until_is};
+use super::fake::FakeFlink;
+use crate::common::Cluster;
+
+async fn start() -> (Orders, Arc<FakeFlink>) {
+    let (flink, address) = FakeFlink::start().await;
+    flink.memory().task_managers.insert("worker".into(), 4);
+    (
+        Orders::new(Cluster::without_placement().await, b"not read", |options| {
+            options.host.flink_rest = vec![address]
+        })
+        .await,
+        flink,
+    )
+}
+
+async fn until_triggered(flink: &FakeFlink) {
+    until_is("the operation", async || flink.memory().operations.len(), |count| *count > 0).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_lost_job_is_followed_from_the_checkpoint_on_the_disk_and_cancelled_if_it_returns() {
+    let (orders, flink) = start().await;
+    let lost = orders.apply("v1").await;
+    flink.lose(&lost);
+    let next = orders.until_replaced(&lost).await;
+    orders.assert_continues(&lost, &next).await;
+    flink.set(&lost, "RUNNING");
+    until_is("its cancellation", async || flink.is_running(&lost), |is_running| !is_running).await;
+    assert!(flink.is_running(&next));
+    orders.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn no_job_is_submitted_beside_an_earlier_one_that_the_list_omits() {
+    let (orders, flink) = start().await;
+    let lost = orders.apply("v1").await;
+    flink.lose(&lost);
+    orders.until_replaced(&lost).await;
+    orders.request(Change::Suspend, None).await;
+    orders.until_status(Status::Suspended).await;
+    flink.omits_jobs.store(true, std::sync::atomic::Ordering::SeqCst);
+    flink.set(&lost, "RUNNING");
+    orders.request(Change::Resume, None).await;
+    orders.until_running().await;
+    assert!(!flink.is_running(&lost));
+    orders.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_next_owner_joins_a_savepoint_in_progress() {
+    let (mut orders, flink) = start().await;
+    let job = orders.apply("v1").await;
+    flink.memory().withholds_results = true;
+    orders.request_savepoint(&job).await;
+    until_triggered(&flink).await;
+    orders.node.stop().await;
+    flink.memory().withholds_results = false;
+    orders.node = orders.second_node().await;
+    orders.until_savepoint(&job).await;
+    assert_eq!(orders.path("savepoints").read_dir().unwrap().count(), 1);
+    orders.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_savepoint_whose_operation_is_lost_is_taken_again_and_such_a_stop_is_found() {
+    let (orders, flink) = start().await;
+    let job = orders.apply("v1").await;
+    let lose_operation = async || {
+        until_triggered(&flink).await;
+        let mut memory = flink.memory();
+        memory.operations.clear();
+        memory.withholds_results = false;
+    };
+    flink.memory().withholds_results = true;
+    orders.request_savepoint(&job).await;
+    lose_operation().await;
+    orders.until_savepoint(&job).await;
+
+    flink.memory().operations.clear();
+    flink.memory().withholds_results = true;
+    let (next, ()) = tokio::join!(orders.apply("v2"), lose_operation());
+    let stop = flink.memory().executions[&job].history.last().unwrap().clone();
+    assert_eq!(
+        (stop.kind, stop.path),
+        ("SYNC_SAVEPOINT", orders.cluster.job(&next).await.value.spec.savepoint_path)
+    );
+    orders.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_job_whose_stop_fails_keeps_running() {
+    let (mut orders, flink) = start().await;
+    let job = orders.apply("v1").await;
+    orders.policy.savepoint_dir = Some("nowhere://x".into());
+    assert_eq!(orders.apply("v2").await, job);
+    let failure = orders.record().await.failure.unwrap();
+    assert!(failure.contains("keeps running") && failure.contains("nowhere://x"), "{failure}");
+    assert!(flink.is_running(&job));
+    orders.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_job_that_has_not_restored_its_savepoint_is_cancelled() {
+    let (orders, flink) = start().await;
+    let first = orders.apply("v1").await;
+    flink.memory().ignores_savepoints = true;
+    orders.request(orders.change_to("v2"), None).await;
+    let record = orders.until("the next job", |record| record.job().is_some_and(|job| *job != first)).await;
+    let (state, _, wrong) = orders.cluster.until_over(record.job().unwrap()).await;
+    assert_eq!((state, wrong.snapshots().checkpoint), (JobState::Canceled, None));
+    assert!(wrong.tracking().rejection.is_some());
+    orders.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_rescale_gets_the_free_slots_and_waits_while_a_number_is_unknown() {
+    let without = async |field| {
+        let (orders, flink) = start().await;
+        let job = orders.apply("v1").await;
+        flink.memory().omitted_field = Some(field);
+        orders.request_rescale(&job, 8).await;
+        // The node takes a step each second, and decides in its second.
+        tokio::time::sleep(Duration::from_secs(4)).await;
+        assert_eq!(flink.memory().executions[&job].upper_bound, 2, "{field}");
+        flink.memory().omitted_field = None;
+        let decision = orders.until_rescaled(&job).await.scaling().status.decisions.pop().unwrap();
+        assert!(
+            decision.is_partial && decision.reason.contains("no more free slots"),
+            "{field}: {decision:?}"
+        );
+        assert_eq!(flink.memory().executions[&job].upper_bound, 4, "{field}");
+        orders.end().await;
+    };
+    tokio::join!(Box::pin(without("slots-available")), Box::pin(without("maxParallelism")));
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn each_failure_counts_once_towards_a_restart_loop() {
+    let (orders, flink) = start().await;
+    let job = orders.apply("v1").await;
+    orders.until_sample("the first sample", |sample| sample.totals.restarts == Some(0)).await;
+    for count in 1..=3 {
+        assert_eq!(orders.record().await.problems(), [], "before failure {count}");
+        flink.memory().executions.get_mut(&job).unwrap().fail();
+        let seen = orders.until_sample("the restart", |sample| sample.totals.restarts == Some(count)).await;
+        orders.until_sample("the next sample", |sample| sample.totals.at > seen.totals.at).await;
+    }
+    orders
+        .until("the problem", |record| record.problems().iter().any(|it| it.kind == ProblemKind::Restarts))
+        .await;
+    orders.end().await;
+}
