@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use flink_rest::cluster::ClusterError;
 use flink_rest::responses::JobStatus;
 use records::applications::NO_TASK_MANAGER;
 use records::jobs::{ENGINE_FORGOT, TIME_LIMIT, WaitCause, main_ended};
@@ -93,7 +94,7 @@ impl<'a> Monitor<'a> {
                 }
                 Condition::Missing(_) => Some(AWAITS_RECOVERY.into()),
             };
-            // A deployment recognizes a restore by its exact reason.
+            // The reason of a restore has no details: see `WaitCause::describe`.
             let waiting = match condition {
                 Condition::Initializing => waiting,
                 _ => self.observer.with_task_manager_failure(waiting),
@@ -107,7 +108,11 @@ impl<'a> Monitor<'a> {
         let failed =
             seen.further.iter().find(|(_, state)| state.is_terminal() && *state != JobStatus::Finished);
         let Some((id, state)) = failed else { return false };
-        let (_, cause) = self.flink.cluster.failure(id).await.unwrap_or_default();
+        let failure_of_job = match state {
+            JobStatus::Failed => read_failure(self.flink, id).await,
+            _ => self.flink.cluster.failure(id).await,
+        };
+        let (_, cause) = failure_of_job.unwrap_or_default();
         let text =
             format!("job {id}, which main() also submitted, is {state}\n{}", self.owner.masked(&cause).await);
         let exit = failure("FURTHER_JOB_FAILED", text.trim_end());
@@ -208,27 +213,32 @@ impl<'a> Monitor<'a> {
 
 /// Returns why a job has failed on Flink.
 pub(super) async fn failure_cause(owner: &Owner, flink: &Flink) -> Exit {
-    let mut found = flink.cluster.failure(owner.id.as_str()).await;
-    // The JobManager may have cached the job's state from before its failure.
-    if found.as_ref().is_ok_and(|(_, text)| text.is_empty())
-        && let Ok(cache_time) = flink.cluster.cache_time().await
-    {
-        sleep(cache_time.min(MAX_CACHE_WAIT) + CACHE_MARGIN).await;
-        found = flink.cluster.failure(owner.id.as_str()).await;
-    }
-    // The adaptive scheduler lists no exception for a job that fails before it has tasks, as after a failed restore.
-    if found.as_ref().is_ok_and(|(_, text)| text.is_empty())
-        && let Ok(Some(cause)) = flink.cluster.failure_in_result(owner.id.as_str()).await
-    {
-        found = Ok(cause);
-    }
-    match found {
+    match read_failure(flink, owner.id.as_str()).await {
         Ok((class, text)) => Exit { class: Some(class), text: owner.masked(&text).await, ..Exit::default() },
         Err(error) => failure(
             "FAILED",
             format!("failed to get the cause of the failure from the Flink cluster: {error}"),
         ),
     }
+}
+
+/// Returns the class and the text of the exception of a job that has failed.
+async fn read_failure(flink: &Flink, job: &str) -> Result<(String, String), ClusterError> {
+    let mut found = flink.cluster.failure(job).await;
+    // The JobManager may have cached the job's state from before its failure.
+    if found.as_ref().is_ok_and(|(_, text)| text.is_empty())
+        && let Ok(cache_time) = flink.cluster.cache_time().await
+    {
+        sleep(cache_time.min(MAX_CACHE_WAIT) + CACHE_MARGIN).await;
+        found = flink.cluster.failure(job).await;
+    }
+    // The adaptive scheduler lists no exception for a job that fails before it has tasks, as after a failed restore.
+    if found.as_ref().is_ok_and(|(_, text)| text.is_empty())
+        && let Ok(Some(cause)) = flink.cluster.failure_in_result(job).await
+    {
+        found = Ok(cause);
+    }
+    found
 }
 
 /// The cause of a restart, cached so that it is requested once.

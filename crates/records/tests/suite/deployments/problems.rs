@@ -95,6 +95,8 @@ fn a_stalled_job_is_restarted_without_a_checkpoint_only_if_it_is_stateless() {
         let refusals =
             model.record().events.iter().filter(|event| event.text.contains("is not restarted")).count();
         assert_eq!((model.flink.starts.len(), refusals), (starts, 2 - starts));
+        let stored = serde_json::json!(model.record());
+        assert_eq!(stored["health"]["unrestartable_job"].is_string(), refusals == 1);
     }
 }
 

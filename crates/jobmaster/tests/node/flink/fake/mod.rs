@@ -28,7 +28,7 @@ pub use self::execution::{Execution, Submission, local};
 use crate::common::BOUND;
 
 /// For how long the details, the statistics and the exceptions of a job are cached.
-const CACHE_MS: u64 = 500;
+const CACHE_MS: u64 = 1000;
 
 /// What a JobManager has in memory, and the faults that a test has turned on.
 #[derive(Default)]
