@@ -7,7 +7,7 @@ use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, utf8_percent_encode};
 use serde::de::DeserializeOwned;
 use serde_json::Value;
 
-use super::{Cluster, ClusterError, summarize_trace};
+use super::{Cluster, ClusterError, class_of, summarize_trace};
 use crate::responses::{
     Checkpoint, CheckpointConfig, CheckpointStatistics, ClusterOverview, Exceptions, ExecutionResult,
     JobDetails, JobList, JobOverview, JobStatus, JobsOverview, Metric, Setting, Status, Subtask,
@@ -106,7 +106,8 @@ impl Cluster {
     pub async fn failure_in_result(&self, job: &str) -> Result<Option<(String, String)>, ClusterError> {
         let result: ExecutionResult = self.read(&format!("/jobs/{job}/execution-result")).await?;
         let cause = result.job_execution_result.failure_cause.unwrap_or_default();
-        Ok(cause.class.zip(cause.stack_trace.as_deref().map(summarize_trace)))
+        // The class in the result is only that of a wrapper.
+        Ok(cause.stack_trace.as_deref().map(summarize_trace).map(|text| (class_of(&text), text)))
     }
 
     /// Returns Flink's count of the job's restarts, once the JobManager has fetched its metrics.

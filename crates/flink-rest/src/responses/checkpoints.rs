@@ -112,7 +112,6 @@ responses! {
 
     #[serde(rename_all = "kebab-case")]
     struct Throwable {
-        class: Option<String>,
         stack_trace: Option<String>,
     }
 }

@@ -20,6 +20,8 @@ pub struct Judge {
     checkpoint_id: Option<u64>,
     /// When that checkpoint was first seen, or when the tasks first ran.
     progressed_ms: Option<u64>,
+    /// The time since then that does not count, because Flink starts no checkpoint during a savepoint.
+    excused_ms: u64,
     observed_ms: u64,
     is_stalled: bool,
     restarts: RecentRestarts,
@@ -69,6 +71,7 @@ impl Judge {
     pub fn excuse_outage(&mut self, now_ms: u64) {
         if !self.is_stalled {
             self.progressed_ms = self.progressed_ms.map(|_| now_ms);
+            self.excused_ms = 0;
         }
     }
 
@@ -80,14 +83,18 @@ impl Judge {
         if checkpoints.latest_id > self.checkpoint_id || is_paused {
             self.checkpoint_id = self.checkpoint_id.max(checkpoints.latest_id);
             self.progressed_ms = Some(now_ms);
+            self.excused_ms = 0;
             self.is_stalled = false;
+        } else if checkpoints.has_failed_stop {
+            // The stops of an upgrade follow each other closely, and would hide the stall that makes them fail.
+            self.progressed_ms.get_or_insert(now_ms);
+            self.excused_ms = 0;
         } else if checkpoints.is_taking_savepoint && !self.is_stalled {
-            // Flink starts no checkpoint during a savepoint, so that time does not count.
-            self.progressed_ms = self.progressed_ms.map(|at_ms| at_ms + elapsed_ms);
+            self.excused_ms += self.progressed_ms.map_or(0, |at_ms| elapsed_ms.min(now_ms - at_ms));
         } else if reading.is_running {
             self.progressed_ms.get_or_insert(now_ms);
         }
-        let since_ms = self.progressed_ms.unwrap_or(now_ms);
+        let since_ms = self.progressed_ms.map_or(now_ms, |at_ms| at_ms + self.excused_ms);
         let timeout_ms = timeout_ms.unwrap_or_else(|| default_stall_ms(checkpoints));
         self.is_stalled |= now_ms - since_ms > timeout_ms.saturating_add(checkpoints.cache_ms);
         self.is_stalled.then_some(since_ms)

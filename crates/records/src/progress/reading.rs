@@ -78,6 +78,8 @@ pub struct CheckpointReading {
     /// The id of the oldest checkpoint in progress.
     pub in_progress: Option<u64>,
     pub is_taking_savepoint: bool,
+    /// True if the savepoint of a stop has failed after the latest completed checkpoint.
+    pub has_failed_stop: bool,
     /// Flink's message for a checkpoint that has failed after the latest completed one.
     pub failure: Option<String>,
 }

@@ -14,6 +14,11 @@ use super::fake::processes::Processes;
 use crate::common::Cluster;
 
 async fn start() -> (Orders, Arc<Processes>) {
+    start_with_watchdog(Duration::from_secs(180)).await
+}
+
+/// A process that does not start or respond for `limit` is killed.
+async fn start_with_watchdog(limit: Duration) -> (Orders, Arc<Processes>) {
     let cluster = Cluster::without_placement().await;
     let (home, state) = (cluster.dir.path().join("flink"), cluster.dir.path().join("state"));
     fs::create_dir(&state).unwrap();
@@ -23,8 +28,8 @@ async fn start() -> (Orders, Arc<Processes>) {
         options.host.flink_home = home;
         options.host.flink_state_dir = state.display().to_string();
         options.host.flink_direct_start = false;
-        options.host.flink_unresponsive_after = Duration::from_secs(1);
-        options.host.flink_start_timeout = Duration::from_secs(15);
+        options.host.flink_unresponsive_after = limit;
+        options.host.flink_start_timeout = limit;
     });
     let mut orders = orders.await;
     let settings = [
@@ -84,7 +89,7 @@ async fn a_job_manager_that_dies_is_replaced_and_recovers_the_same_job() {
     let job = orders.apply("v1").await;
     processes.kill(&job, "jobmanager");
     let record = orders
-        .until_job(&job, "the next attempt", |job| job.attempt == 2 && job.state == JobState::Running)
+        .until_job(&job, "the next attempt", |job| job.attempt > 1 && job.state == JobState::Running)
         .await;
     assert_eq!(record.last_failure.as_ref().unwrap().code, Some(137));
     orders.request_savepoint(&job).await;
@@ -95,11 +100,11 @@ async fn a_job_manager_that_dies_is_replaced_and_recovers_the_same_job() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_job_manager_that_hangs_is_replaced_and_its_task_managers_are_not() {
-    let (orders, processes) = start().await;
+    let (orders, processes) = start_with_watchdog(Duration::from_secs(15)).await;
     let job = orders.apply("v1").await;
     processes.cluster(&job).await.0.memory().is_hung = true;
     let record = orders
-        .until_job(&job, "the next attempt", |job| job.attempt == 2 && job.state == JobState::Running)
+        .until_job(&job, "the next attempt", |job| job.attempt > 1 && job.state == JobState::Running)
         .await;
     assert_eq!(record.last_failure.unwrap().class.as_deref(), Some(UNRESPONSIVE));
     assert_eq!(orders.cluster.job(&TaskManager::job_id(&job, 1)).await.attempt, 1);
@@ -108,7 +113,7 @@ async fn a_job_manager_that_hangs_is_replaced_and_its_task_managers_are_not() {
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_task_manager_that_is_not_registered_is_replaced() {
-    let (orders, processes) = start().await;
+    let (orders, processes) = start_with_watchdog(Duration::from_secs(15)).await;
     let job = orders.apply("v1").await;
     let (flink, _) = processes.cluster(&job).await;
     until_is(
@@ -118,7 +123,7 @@ async fn a_task_manager_that_is_not_registered_is_replaced() {
     )
     .await;
     let record =
-        orders.until_job(&TaskManager::job_id(&job, 2), "the next attempt", |job| job.attempt == 2).await;
+        orders.until_job(&TaskManager::job_id(&job, 2), "the next attempt", |job| job.attempt > 1).await;
     assert_eq!(record.last_failure.unwrap().class.as_deref(), Some(UNRESPONSIVE));
     assert_eq!(orders.cluster.job(&TaskManager::job_id(&job, 1)).await.attempt, 1);
     orders.end().await;

@@ -1,6 +1,8 @@
 //! Runs the planners of one deployment against models of Flink and of a job's owner. Every call takes one step, so a
 //! test can crash any process between any two.
 
+use std::cell::Cell;
+
 use meta_types::{Op, Txn};
 use records::applications::{self, Due, Preparation, Tracker};
 use records::deployments::{self, Change, ChangeRequest, Changed, Status, Stepped, Tick, mark_restored};
@@ -62,6 +64,8 @@ impl Config {
 }
 
 pub struct Model {
+    /// The revision at which a step last wrote nothing, and when the next one was due.
+    asleep: Cell<Option<(i64, u64)>>,
     pub world: World,
     pub flink: Flink,
     pub policy: DeploymentPolicy,
@@ -144,6 +148,7 @@ impl Model {
             crashing,
             draining,
             single: None,
+            asleep: Cell::new(None),
             node,
             submitted: 0,
             dispatcher,
@@ -218,7 +223,19 @@ impl Model {
         let Some(record) = all.get(&key()).unwrap() else { return Plan::already(Stepped::default()) };
         let view = View::guess(&deployments::reconcile_scope(&key(), &record).unwrap(), &[&all]);
         let tick = Tick::new(self.dispatcher.me.clone(), self.dispatcher.lease, self.flink.now_ms);
-        deployments::step(&view, &key(), &tick, Some(&all)).unwrap()
+        let plan = deployments::step(&view, &key(), &tick, Some(&all)).unwrap();
+        if plan.is_empty() {
+            let stepped = plan.answer(all.revision());
+            self.asleep.set(Some((all.revision(), stepped.due_ms.unwrap_or(u64::MAX))));
+            return Plan::already(stepped);
+        }
+        // A real dispatcher would not have taken this step.
+        let is_asleep = self
+            .asleep
+            .get()
+            .is_some_and(|(revision, due_ms)| revision == all.revision() && self.flink.now_ms < due_ms);
+        assert!(!is_asleep, "no wake-up was asked for: {:?}", plan.txn());
+        plan
     }
 
     pub fn kill_dispatcher(&mut self) {

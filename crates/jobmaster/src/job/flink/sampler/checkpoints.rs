@@ -80,6 +80,7 @@ fn with_statistics(settings: CheckpointReading, statistics: CheckpointStatistics
         failed: counts.failed,
         in_progress: checkpoints(Completion::InProgress).filter_map(|entry| entry.id).min(),
         is_taking_savepoint: entries(Completion::InProgress).any(|entry| entry.is_savepoint),
+        has_failed_stop: entries(Completion::Failed).any(|entry| entry.stops() && entry.id > completed.id),
         failure: latest
             .failed
             .filter(|failed| failed.id > completed.id)

@@ -205,3 +205,24 @@ async fn a_rescale_changes_only_the_operators_that_the_program_has_not_fixed() {
     assert_eq!(orders.record().await.problems(), []);
     orders.end().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_upgrade_replaces_a_job_that_has_only_just_hung() {
+    let (mut orders, _) = start().await;
+    // Longer than the pauses between the three stops, and shorter than two of them.
+    orders.policy.stall_timeout = "12s".parse().ok();
+    for (key, value) in [("timeout", "8s"), ("tolerable-failed-checkpoints", "1000")] {
+        orders.run.spec.configuration.insert(format!("execution.checkpointing.{key}"), value.into());
+    }
+    let hung = orders.apply("v1").await;
+    orders.control("hang");
+    orders.until_sample("the hang", |sample| sample.totals.checkpoint_age_ms > Some(2000)).await;
+    orders.request(orders.change_to("v2"), None).await;
+    let record = orders
+        .until("the end of the stops", |record| record.job() != Some(&hung) || record.desired == 1)
+        .await;
+    assert_eq!(record.failure, None);
+    orders.control("");
+    orders.assert_continues(&hung, &orders.until_running().await).await;
+    orders.end().await;
+}

@@ -61,8 +61,9 @@ impl Tour {
         // Flink reports the failure here only if it comes before the response.
         let _ = self.submit(Some("file:/absent")).await;
         let read = async || self.flink.failure_in_result(&self.job).await.unwrap();
-        let (_, cause) = until_is("the failure", read, Option::is_some).await.unwrap();
+        let (class, cause) = until_is("the failure", read, Option::is_some).await.unwrap();
         assert!(cause.contains("Cannot find checkpoint or savepoint"), "{cause}");
+        assert_eq!(class, "java.io.FileNotFoundException");
         self.record("failed-result", "execution-result").await;
     }
 

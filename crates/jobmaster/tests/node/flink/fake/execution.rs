@@ -36,6 +36,12 @@ impl Submission {
         flink_duration_ms(self.settings.get("execution.checkpointing.interval")?)
     }
 
+    pub fn timeout_ms(&self) -> u64 {
+        self.settings
+            .get("execution.checkpointing.timeout")
+            .map_or(600_000, |time| flink_duration_ms(time).unwrap())
+    }
+
     pub fn retains_checkpoints(&self) -> bool {
         self.settings.contains_key("execution.checkpointing.externalized-checkpoint-retention")
     }
@@ -46,7 +52,7 @@ pub struct Snapshot {
     pub id: u64,
     /// Flink's `checkpoint_type`.
     pub kind: &'static str,
-    /// `None` while it is in progress.
+    /// `None` while it is in progress, and after it has expired.
     pub path: Option<String>,
     pub at_ms: u64,
 }
@@ -125,20 +131,29 @@ impl Execution {
         }
         let last_ms = self.history.last().map_or(0, |last| last.at_ms).max(self.running_since_ms);
         let is_due = self.submission.interval_ms().is_some_and(|interval| now_ms() >= last_ms + interval);
-        match fs::read_to_string(&self.submission.control).unwrap_or_default().as_str() {
+        match self.command().as_str() {
             _ if self.placement.is_empty() => {}
             "fail" if now_ms() >= self.running_since_ms + RESTART_DELAY_MS => self.fail(),
-            "hang" if self.history.iter().all(|snapshot| snapshot.path.is_some()) => {
-                self.history.push(Snapshot {
-                    id: self.last_id + 1,
-                    kind: "CHECKPOINT",
-                    path: None,
-                    at_ms: now_ms(),
-                });
+            "hang" if !self.history.iter().any(|snapshot| self.is_in_progress(snapshot)) => {
+                self.begin_hung("CHECKPOINT")
             }
             "" if is_due => self.checkpoint(),
             _ => {}
         }
+    }
+
+    pub fn command(&self) -> String {
+        fs::read_to_string(&self.submission.control).unwrap_or_default()
+    }
+
+    /// Begins a snapshot that the job does not acknowledge.
+    pub fn begin_hung(&mut self, kind: &'static str) {
+        self.last_id += 1;
+        self.history.push(Snapshot { id: self.last_id, kind, path: None, at_ms: now_ms() });
+    }
+
+    pub fn is_in_progress(&self, snapshot: &Snapshot) -> bool {
+        snapshot.path.is_none() && now_ms() < snapshot.at_ms + self.submission.timeout_ms()
     }
 
     pub fn fail(&mut self) {

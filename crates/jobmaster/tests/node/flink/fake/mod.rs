@@ -38,6 +38,8 @@ pub struct Memory {
     pub task_managers: BTreeMap<String, u32>,
     /// The result of each operation by its trigger id.
     pub operations: BTreeMap<String, Value>,
+    /// Until then, an operation is in progress on a job that hangs.
+    hangs_until_ms: u64,
     cache: BTreeMap<String, (u64, Value)>,
     /// No request gets a response.
     pub is_hung: bool,

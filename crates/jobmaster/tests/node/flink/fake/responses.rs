@@ -88,7 +88,8 @@ impl Execution {
     pub fn checkpoint_config(&self) -> Value {
         let is_retained = self.submission.retains_checkpoints();
         json!({
-            "interval": self.submission.interval_ms().unwrap_or(i64::MAX as u64), "timeout": 600_000, "min_pause": 0,
+            "interval": self.submission.interval_ms().unwrap_or(i64::MAX as u64), "timeout": self.submission.timeout_ms(),
+            "min_pause": 0,
             "externalization": { "enabled": is_retained, "delete_on_cancellation": !is_retained },
             "state_backend": if self.placement.is_empty() { "Unknown" } else { "HashMapStateBackend" },
             "state_changelog_enabled": false,
@@ -96,12 +97,17 @@ impl Execution {
     }
 
     pub fn statistics(&self) -> Value {
+        let entry = |snapshot| self.entry(snapshot);
+        let mut completed = self.history.iter().filter(|snapshot| snapshot.path.is_some());
+        let failed: Vec<_> =
+            self.history.iter().map(entry).filter(|entry| entry["status"] == "FAILED").collect();
         let restored = |from: &Snapshot| json!({ "id": from.id, "restore_timestamp": from.at_ms, "external_path": from.path });
         json!({
-            "counts": { "total": self.history.len(), "failed": 0 },
+            "counts": { "total": self.history.len(), "failed": failed.len() },
             "latest": {
                 "completed": self.latest_checkpoint().map(entry),
-                "savepoint": self.history.iter().rfind(|snapshot| snapshot.is_savepoint()).map(entry),
+                "failed": failed.last(),
+                "savepoint": completed.rfind(|snapshot| snapshot.is_savepoint()).map(entry),
                 "restored": self.restored.as_ref().map(restored),
             },
             "history": self.history.iter().rev().take(10).map(entry).collect::<Value>(),
@@ -113,10 +119,24 @@ impl Execution {
         let tasks =
             |all: usize, done: usize| json!({ "num_subtasks": all, "num_acknowledged_subtasks": done });
         let all = self.placement.len();
-        let mut details = entry(snapshot);
+        let mut details = self.entry(snapshot);
         details["tasks"] =
             json!({ SOURCE: tasks(1, 1), ENRICH: tasks(all, if snapshot.path.is_some() { all } else { 0 }) });
         Some(details)
+    }
+
+    fn entry(&self, snapshot: &Snapshot) -> Value {
+        let status = match snapshot.path {
+            Some(_) => "COMPLETED",
+            None if self.is_in_progress(snapshot) => "IN_PROGRESS",
+            None => "FAILED",
+        };
+        json!({
+            "id": snapshot.id, "status": status,
+            "is_savepoint": snapshot.is_savepoint(), "checkpoint_type": snapshot.kind, "external_path": snapshot.path,
+            "trigger_timestamp": snapshot.at_ms - 5, "latest_ack_timestamp": snapshot.at_ms,
+            "end_to_end_duration": 5, "state_size": 1000,
+        })
     }
 
     pub fn exceptions(&self, count: usize) -> Value {
@@ -125,13 +145,4 @@ impl Execution {
         });
         json!({ "exceptionHistory": { "entries": entries.collect::<Value>() } })
     }
-}
-
-fn entry(snapshot: &Snapshot) -> Value {
-    json!({
-        "id": snapshot.id, "status": if snapshot.path.is_some() { "COMPLETED" } else { "IN_PROGRESS" },
-        "is_savepoint": snapshot.is_savepoint(), "checkpoint_type": snapshot.kind, "external_path": snapshot.path,
-        "trigger_timestamp": snapshot.at_ms - 5, "latest_ack_timestamp": snapshot.at_ms,
-        "end_to_end_duration": 5, "state_size": 1000,
-    })
 }

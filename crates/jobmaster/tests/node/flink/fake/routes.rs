@@ -73,7 +73,7 @@ impl Memory {
                 if trigger != "config" =>
             {
                 match self.operations.get(trigger)? {
-                    _ if self.withholds_results => {
+                    _ if self.withholds_results || now_ms() < self.hangs_until_ms => {
                         json!({ "status": { "id": "IN_PROGRESS" }, "operation": null })
                     }
                     result => json!({ "status": { "id": "COMPLETED" }, "operation": result }),
@@ -100,7 +100,7 @@ impl Memory {
             ["checkpoints", "details", id] => execution.checkpoint_details(id.parse().ok()?)?,
             ["exceptions"] => execution.exceptions(query.get("maxExceptions")?.parse().ok()?),
             ["execution-result"] => {
-                let cause = json!({ "class": "java.io.FileNotFoundException", "stack-trace": execution.restore_failure });
+                let cause = json!({ "stack-trace": execution.restore_failure });
                 json!({ "job-execution-result": { "failure-cause": cause } })
             }
             ["metrics"] => json!([{ "id": "numRestarts", "value": execution.restarts.to_string() }]),
@@ -163,6 +163,11 @@ impl Memory {
         let execution = self.executions.get_mut(&job.parse().ok()?)?;
         let ended = "a.FlinkJobNotFoundException: the job has ended";
         let result = match (action, flink.is_running(&execution.id)) {
+            ("savepoints" | "stop", true) if execution.command() == "hang" => {
+                execution.begin_hung(if action == "stop" { "SYNC_SAVEPOINT" } else { "SAVEPOINT" });
+                self.hangs_until_ms = now_ms() + execution.submission.timeout_ms();
+                Err("a.CheckpointException: Checkpoint expired before completing.".to_owned())
+            }
             ("checkpoints", true) => {
                 execution.checkpoint();
                 return Some(json!({}));
