@@ -40,9 +40,9 @@ const SAME_HASH: u32 = 4;
 /// The feature level from which a replica also reports the hash of its current state.
 const REPORTS_CURRENT_HASH: u32 = 7;
 
-/// The result of a comparison.
+/// How the state hash of this replica relates to those of the voters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Verdict {
+enum HashComparison {
     /// This replica agrees with the majority, or too few voters could be compared.
     Consistent,
     /// A majority of voters has a different state after this entry.
@@ -53,7 +53,7 @@ enum Verdict {
 
 /// Compares the hashes at the newest entry for which a majority of `voters` has one. A learner checks its own hash
 /// against the result, but its hash does not count.
-fn compare(mine: &[StateHash], others: &[Vec<StateHash>], voters: usize, is_voter: bool) -> Verdict {
+fn compare(mine: &[StateHash], others: &[Vec<StateHash>], voters: usize, is_voter: bool) -> HashComparison {
     let majority = voters / 2 + 1;
     for (index, hash) in mine.iter().rev() {
         let at =
@@ -66,12 +66,12 @@ fn compare(mine: &[StateHash], others: &[Vec<StateHash>], voters: usize, is_vote
             continue;
         }
         return match votes.iter().find(|(_, count)| **count >= majority) {
-            Some((agreed, _)) if agreed == hash => Verdict::Consistent,
-            Some(_) => Verdict::Outvoted(*index),
-            None => Verdict::Undecided(*index),
+            Some((agreed, _)) if agreed == hash => HashComparison::Consistent,
+            Some(_) => HashComparison::Outvoted(*index),
+            None => HashComparison::Undecided(*index),
         };
     }
-    Verdict::Consistent
+    HashComparison::Consistent
 }
 
 /// The task that compares state hashes with the voters.
@@ -94,18 +94,20 @@ impl IntegrityMonitor {
             if level < SAME_HASH {
                 continue;
             }
-            let (verdict, is_anyone_blank) = self.compare().await;
+            let (comparison, is_anyone_blank) = self.compare().await;
             let (applied, revision) =
                 (*self.state.applied().borrow(), Some(self.state.core.read().revision()));
             let needs_padding = is_anyone_blank || revision != padded_revision;
-            match verdict {
-                Verdict::Consistent if level < REPORTS_CURRENT_HASH && applied == before && needs_padding => {
+            match comparison {
+                HashComparison::Consistent
+                    if level < REPORTS_CURRENT_HASH && applied == before && needs_padding =>
+                {
                     padded_revision = revision;
                     self.pad(applied.unwrap_or(0)).await;
                 }
-                Verdict::Consistent => {}
-                Verdict::Undecided(index) => self.alarm(index).await,
-                Verdict::Outvoted(index) => {
+                HashComparison::Consistent => {}
+                HashComparison::Undecided(index) => self.alarm(index).await,
+                HashComparison::Outvoted(index) => {
                     let reason = format!(
                         "the state of this replica differs from the majority's after entry {index}: it has stopped \
                          serving; restart it to rebuild its state from the log or a peer"
@@ -130,8 +132,8 @@ impl IntegrityMonitor {
         }
     }
 
-    /// Returns the verdict, and whether a voter has reported no hash, as an older binary does after a restart.
-    async fn compare(&self) -> (Verdict, bool) {
+    /// Returns the result, and whether a voter has reported no hash, as an older binary does after a restart.
+    async fn compare(&self) -> (HashComparison, bool) {
         let status = self.status.borrow().clone();
         let others = status.members.iter().filter(|other| other.voter && other.id != status.member_id);
         let requests = others.map(|other| {
@@ -173,18 +175,18 @@ mod tests {
     #[test]
     fn most_voters_decide_and_a_tie_is_nobodys() {
         let (a, b, c) = (vec![(64, 1), (128, 2)], vec![(64, 1), (128, 9)], vec![(64, 1), (128, 7)]);
-        let verdict = |mine: &Vec<StateHash>, others: &[&Vec<StateHash>], voters| {
+        let comparison = |mine: &Vec<StateHash>, others: &[&Vec<StateHash>], voters| {
             compare(mine, &others.iter().map(|hashes| (*hashes).clone()).collect::<Vec<_>>(), voters, true)
         };
-        assert_eq!(verdict(&a, &[&a, &b], 3), Verdict::Consistent);
-        assert_eq!(verdict(&b, &[&a, &a], 3), Verdict::Outvoted(128));
-        assert_eq!(verdict(&a, &[&b, &c], 3), Verdict::Undecided(128));
-        assert_eq!(verdict(&a, &[&b], 3), Verdict::Undecided(128), "one of three is away");
-        assert_eq!(verdict(&a, &[], 3), Verdict::Consistent, "nobody to compare with");
-        assert_eq!(verdict(&a, &[], 1), Verdict::Consistent);
+        assert_eq!(comparison(&a, &[&a, &b], 3), HashComparison::Consistent);
+        assert_eq!(comparison(&b, &[&a, &a], 3), HashComparison::Outvoted(128));
+        assert_eq!(comparison(&a, &[&b, &c], 3), HashComparison::Undecided(128));
+        assert_eq!(comparison(&a, &[&b], 3), HashComparison::Undecided(128), "one of three is away");
+        assert_eq!(comparison(&a, &[], 3), HashComparison::Consistent, "nobody to compare with");
+        assert_eq!(comparison(&a, &[], 1), HashComparison::Consistent);
         // One that lags is compared where it was last.
-        assert_eq!(verdict(&b, &[&vec![(64, 1)], &vec![(64, 1)]], 3), Verdict::Consistent);
-        // A learner has no say, but learns the verdict.
-        assert_eq!(compare(&b, &[a.clone(), a.clone(), a], 3, false), Verdict::Outvoted(128));
+        assert_eq!(comparison(&b, &[&vec![(64, 1)], &vec![(64, 1)]], 3), HashComparison::Consistent);
+        // A learner has no say, but learns the result.
+        assert_eq!(compare(&b, &[a.clone(), a.clone(), a], 3, false), HashComparison::Outvoted(128));
     }
 }

@@ -22,7 +22,7 @@ use super::replay::Replay;
 use super::{Finding, Findings};
 use crate::history::History;
 
-use self::search::Verdict;
+use self::search::SearchOutcome;
 
 /// Bounds of the search.
 #[derive(Debug, Clone, Copy)]
@@ -48,13 +48,13 @@ pub fn linearizability(
     let actions = actions::of(replay, history, matching);
     for group in groups::of(actions) {
         match search::search(&group, limits.steps) {
-            Verdict::Linearizable => {}
-            Verdict::Illegal { stuck } => {
+            SearchOutcome::Linearizable => {}
+            SearchOutcome::Illegal { stuck } => {
                 let keys = group.keys.len();
                 let text = format!("no order explains {stuck} (a group of {keys} keys)");
                 findings.add(Some(stuck.call), text);
             }
-            Verdict::GaveUp => {
+            SearchOutcome::GaveUp => {
                 let (actions, keys) = (group.actions.len(), group.keys.len());
                 let text =
                     format!("gave up on {actions} actions on {keys} keys after {} steps", limits.steps);

@@ -8,7 +8,7 @@ use super::groups::Group;
 use super::state::State;
 
 /// What the search found.
-pub enum Verdict<'a> {
+pub enum SearchOutcome<'a> {
     /// There is an order.
     Linearizable,
     /// There is none. In the longest attempt this action had to come next and could not.
@@ -164,7 +164,7 @@ struct Level {
 }
 
 /// Looks for an order of a group's actions in which each does what it did.
-pub fn search(group: &Group, mut steps: u64) -> Verdict<'_> {
+pub fn search(group: &Group, mut steps: u64) -> SearchOutcome<'_> {
     let actions = &group.actions;
     let mut timeline = Timeline::new(actions);
     let mut left = timeline.returns.iter().filter(|ret| **ret != NONE).count();
@@ -176,7 +176,7 @@ pub fn search(group: &Group, mut steps: u64) -> Verdict<'_> {
     let (mut candidates, mut next) = (timeline.candidates(actions, &state), 0);
     while left > 0 {
         if steps == 0 {
-            return Verdict::GaveUp;
+            return SearchOutcome::GaveUp;
         }
         steps -= 1;
         if let Some(call) = candidates.get(next).copied() {
@@ -201,7 +201,7 @@ pub fn search(group: &Group, mut steps: u64) -> Verdict<'_> {
         }
         let Some(level) = levels.pop() else {
             let stuck = stuck.1.expect("an action that has to return is left");
-            return Verdict::Illegal { stuck: &actions[stuck] };
+            return SearchOutcome::Illegal { stuck: &actions[stuck] };
         };
         let action = timeline.nodes[level.taken].action;
         taken.remove(action);
@@ -209,5 +209,5 @@ pub fn search(group: &Group, mut steps: u64) -> Verdict<'_> {
         left += usize::from(timeline.returns[action] != NONE);
         (state, candidates, next) = (level.before, level.candidates, level.next);
     }
-    Verdict::Linearizable
+    SearchOutcome::Linearizable
 }
