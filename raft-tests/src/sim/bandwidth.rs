@@ -11,6 +11,7 @@ use meta_raft::{BoxFuture, Connection, Listener, Net};
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio::time::Sleep;
 
+use super::delay::DataConnections;
 use super::net::SimNet;
 
 /// A limited connection delivers this many chunks per second.
@@ -27,16 +28,20 @@ pub struct Limit {
 
 /// The peer network of one replica. Clones share the limit.
 #[derive(Debug, Clone, Default)]
-pub struct LimitedNet(Arc<Mutex<Option<Limit>>>);
+pub struct LimitedNet {
+    limit: Arc<Mutex<Option<Limit>>>,
+    /// The connections whose responses can be delayed.
+    pub outgoing: DataConnections,
+}
 
 impl LimitedNet {
     /// Sets or lifts the limit, also for open connections.
     pub fn set(&self, limit: Option<Limit>) {
-        *self.0.lock().expect("no holder panics") = limit;
+        *self.limit.lock().expect("no holder panics") = limit;
     }
 
     fn limit(&self) -> Option<Limit> {
-        *self.0.lock().expect("no holder panics")
+        *self.limit.lock().expect("no holder panics")
     }
 
     fn wrap(&self, inner: Box<dyn Connection>) -> Box<dyn Connection> {
@@ -52,7 +57,7 @@ impl Net for LimitedNet {
     }
 
     fn connect<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Connection>>> {
-        Box::pin(async move { Ok(self.wrap(SimNet.connect(addr).await?)) })
+        Box::pin(async move { Ok(self.outgoing.wrap(addr, self.wrap(SimNet.connect(addr).await?))) })
     }
 }
 

@@ -64,6 +64,8 @@ pub enum Kind {
     DamagedLog,
     /// The leader and one follower acknowledge writes alone. Then that follower loses them, and the leader is away.
     LostMajority,
+    /// A follower's acknowledgement arrives after the leader has detected the loss of that follower's log.
+    LateResponse,
     /// A replica is removed, and an empty one takes its place.
     Replace,
     /// A replica moves to another peer address.
@@ -179,6 +181,13 @@ pub enum Fault {
         /// The replica.
         replica: usize,
     },
+    /// A follower loses its log while its acknowledgement is in flight.
+    LateResponse {
+        /// The follower.
+        replica: usize,
+        /// It acknowledges a probe, and not an append of a stream.
+        to_probe: bool,
+    },
     /// A table of a checkpoint is damaged.
     DamagedTable {
         /// The replica.
@@ -216,7 +225,7 @@ pub enum Split {
 
 impl Kind {
     /// All that come at any time. [`Self::Replace`] and [`Self::Relocate`] are planned separately: they run to completion.
-    /// [`Self::SlowTransfer`] is planned together with a crash.
+    /// [`Self::SlowTransfer`] is planned together with a crash, and [`Self::LateResponse`] at most once.
     pub const ALL: &'static [Self] = &[
         Self::CrashShort,
         Self::CrashLong,
@@ -301,6 +310,7 @@ impl Kind {
             },
             Self::DamagedLog => Fault::DamagedLog { replica: unlucky, damage: *chance.pick(&LogDamage::ALL) },
             Self::LostMajority => Fault::LostMajority { replica: unlucky },
+            Self::LateResponse => Fault::LateResponse { replica: unlucky, to_probe: chance.one_in(2) },
             Self::Replace => Fault::Replace { replica: victim },
             Self::Relocate => Fault::Relocate { replica: victim },
         })

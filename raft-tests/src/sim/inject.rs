@@ -6,6 +6,7 @@ use meta_types::AlarmKind;
 
 use super::clock::RIGHT;
 use super::fault::{Fault, Split};
+use super::late_response::LateResponse;
 use super::log_damage::LogDamage;
 use super::node::{Process, Trouble};
 use super::plan::Planned;
@@ -40,6 +41,7 @@ enum Lift {
 pub struct Faults {
     to_come: Vec<Planned>,
     on: Vec<(Duration, Planned, Lift)>,
+    late_response: Option<LateResponse>,
     disk: (Duration, Duration),
     latency: Duration,
 }
@@ -49,12 +51,19 @@ impl Faults {
     pub fn new(world: &World, planned: &[Planned], setting: &super::plan::Setting) -> Self {
         let from = world.now();
         let to_come = planned.iter().map(|one| Planned { at: from + one.at, ..one.clone() });
-        Self { to_come: to_come.collect(), on: Vec::new(), disk: setting.disk, latency: setting.latency.1 }
+        Self {
+            to_come: to_come.collect(),
+            on: Vec::new(),
+            late_response: None,
+            disk: setting.disk,
+            latency: setting.latency.1,
+        }
     }
 
     /// Does what is due. What cannot be done yet (there is no leader to crash) waits for its moment.
     pub fn drive(&mut self, world: &mut World) {
         let now = world.now();
+        self.late_response = self.late_response.take().and_then(|fault| fault.advance(world));
         for (end, planned, lift) in std::mem::take(&mut self.on) {
             if end > now {
                 self.on.push((end, planned, lift));
@@ -84,12 +93,13 @@ impl Faults {
 
     /// True if something is still to come or is on.
     pub fn any(&self) -> bool {
-        !self.to_come.is_empty() || !self.on.is_empty()
+        !self.to_come.is_empty() || !self.on.is_empty() || self.late_response.is_some()
     }
 
     /// Ends everything, for good.
     pub fn end(&mut self, world: &mut World) {
         self.to_come.clear();
+        self.late_response = None;
         for (_, planned, lift) in std::mem::take(&mut self.on) {
             self.lift(world, &planned, lift);
         }
@@ -102,6 +112,7 @@ impl Faults {
         world.trace.note(world.now(), format_args!("fault {:?} for {:?}", planned.fault, planned.lasts));
         match lift {
             Done::Over => *world.injected.entry(planned.kind).or_default() += 1,
+            Done::Attempted => {}
             Done::Until(lift) => self.on.push((world.now() + planned.lasts, planned.clone(), lift)),
         }
         true
@@ -127,6 +138,10 @@ impl Faults {
                 let ways: Vec<_> = ways.collect();
                 world.links.block(&mut world.sim, &ways, true);
                 until(Lift::LoseMajority(ways, majority))
+            }
+            Fault::LateResponse { replica, to_probe } => {
+                self.late_response = LateResponse::start(world, replica, to_probe);
+                Some(Done::Attempted)
             }
             Fault::LeaderMove { to } => {
                 let leader = world.leader()?;
@@ -231,6 +246,8 @@ impl Faults {
 /// What an injection leaves to do.
 enum Done {
     Over,
+    /// The fault counts itself if it takes effect.
+    Attempted,
     Until(Lift),
 }
 

@@ -55,13 +55,23 @@ impl LogDamage {
 }
 
 impl World {
-    /// Kills a replica and damages its log. False if that cannot be done now.
+    /// True if the replica runs and serves requests, which implies that its log needs no refill.
+    pub(super) fn is_serving(&self, replica: usize) -> bool {
+        self.nodes[replica].handle().is_some_and(|handle| handle.status().borrow().serving)
+    }
+
+    /// Kills a serving replica and damages its log. False if that cannot be done now.
     pub(super) fn damage_log(&mut self, replica: usize, damage: LogDamage, down: Duration) -> bool {
+        self.is_serving(replica) && self.kill_and_damage_log(replica, damage, down)
+    }
+
+    /// Like [`Self::damage_log`], also for a replica whose log is being refilled.
+    pub(super) fn kill_and_damage_log(&mut self, replica: usize, damage: LogDamage, down: Duration) -> bool {
         let node = self.nodes[replica].clone();
-        let is_serving = node.handle().is_some_and(|handle| handle.status().borrow().serving);
         let watermark = node.disk().contents(Path::new(WATERMARK));
         // A replacement loses a second disk.
-        let Some(watermark) = watermark.filter(|_| is_serving && self.replacement.is_none()) else {
+        let Some(watermark) = watermark.filter(|_| node.handle().is_some() && self.replacement.is_none())
+        else {
             return false;
         };
         self.crash(replica, false, down);

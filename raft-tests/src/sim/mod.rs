@@ -16,9 +16,11 @@
 mod bandwidth;
 mod chance;
 mod clock;
+mod delay;
 mod fault;
 mod first_start;
 mod inject;
+mod late_response;
 mod line;
 mod links;
 mod load;

@@ -85,7 +85,9 @@ impl Plan {
             tick: ms(2),
         };
         let safety = chance.millis(5_000, 14_000);
-        let mut faults = faults(chance, replicas as usize, safety);
+        let unlucky = chance.below(replicas) as usize;
+        let mut faults = faults(chance, replicas as usize, unlucky, safety);
+        faults.extend(late_response(&chance.fork("late response"), unlucky, safety));
         faults.extend(slow_transfer(&chance.fork("slow transfer"), replicas, safety));
         faults.extend(member_change(&chance.fork("replacement"), Kind::Replace, replicas, safety));
         faults.extend(member_change(&chance.fork("relocation"), Kind::Relocate, replicas, safety));
@@ -104,8 +106,7 @@ struct Busy {
     loss: Duration,
 }
 
-fn faults(chance: &Chance, replicas: usize, safety: Duration) -> Vec<Planned> {
-    let unlucky = chance.below(replicas as u64) as usize;
+fn faults(chance: &Chance, replicas: usize, unlucky: usize, safety: Duration) -> Vec<Planned> {
     let mut busy = Busy {
         disk: vec![Duration::ZERO; replicas],
         clock: vec![Duration::ZERO; replicas],
@@ -125,6 +126,14 @@ fn faults(chance: &Chance, replicas: usize, safety: Duration) -> Vec<Planned> {
         }
     }
     faults
+}
+
+/// Plans a late response in half of the seeds. It is tried once, and counted only if it was delivered.
+fn late_response(chance: &Chance, unlucky: usize, safety: Duration) -> Option<Planned> {
+    let kind = Kind::LateResponse;
+    let at = chance.millis(500, safety.as_millis() as u64 / 2);
+    let fault = kind.fault(chance, unlucky, unlucky)?;
+    chance.one_in(2).then_some(Planned { at, lasts: Duration::ZERO, kind, fault })
 }
 
 /// Plans a membership change of this kind in a third of the seeds.

@@ -151,10 +151,14 @@ mod tests {
     use super::*;
 
     fn report_of(fault: Fault, kind: Kind) -> Report {
-        let mut plan = Plan::of(&Chance::new(1).fork("plan"));
         let (at, lasts) = (Duration::from_millis(500), Duration::from_millis(500));
-        plan.faults = vec![Planned { at, lasts, kind, fault }];
-        plan.safety = Duration::from_secs(1);
+        report_of_all(vec![Planned { at, lasts, kind, fault }])
+    }
+
+    fn report_of_all(faults: Vec<Planned>) -> Report {
+        let mut plan = Plan::of(&Chance::new(1).fork("plan"));
+        plan.safety = faults.iter().map(|planned| planned.at + planned.lasts).max().unwrap();
+        plan.faults = faults;
         plan.domain = false;
         // No log grows so large that it is checkpointed.
         plan.setting.checkpoint_bytes = 1 << 30;
@@ -168,6 +172,29 @@ mod tests {
         let [violation] = report.violations.as_slice() else { panic!("{:?}", report.violations) };
         assert!(violation.starts_with("fault-not-injected at "), "{violation}");
         assert!(report.faults.is_empty(), "{:?}", report.faults);
+    }
+
+    fn check_late_response(to_probe: bool) {
+        // One of the three replicas may be the leader.
+        let faults = (0..3).map(|replica| Planned {
+            at: Duration::from_secs(2 + 3 * replica as u64),
+            lasts: Duration::ZERO,
+            kind: Kind::LateResponse,
+            fault: Fault::LateResponse { replica, to_probe },
+        });
+        let report = report_of_all(faults.collect());
+        assert_eq!(report.violations, Vec::<String>::new());
+        assert!(report.faults.contains_key("LateResponse"), "{:?}", report.faults);
+    }
+
+    #[test]
+    fn a_late_response_to_an_append_is_not_counted() {
+        check_late_response(false);
+    }
+
+    #[test]
+    fn a_late_response_to_a_probe_is_not_counted() {
+        check_late_response(true);
     }
 
     #[test]

@@ -66,6 +66,12 @@ impl RaftHandle {
         &self.inner.wal
     }
 
+    /// Returns the last entry that this leader counts as stored on `member`. Only the simulator may use it.
+    #[doc(hidden)]
+    pub fn matched_index(&self, member: u64) -> Option<u64> {
+        self.inner.raft.metrics().borrow_watched().replication.as_ref()?.get(&member)?.map(|id| id.index)
+    }
+
     /// Captures the current Raft state for invariant checks.
     pub fn inspect(&self) -> Inspection {
         let metrics = self.inner.raft.metrics();

@@ -1,0 +1,119 @@
+//! Delays the responses on one peer connection beyond the death of their sender, as a proxy or a congested path can.
+
+use std::collections::BTreeMap;
+use std::io;
+use std::pin::Pin;
+use std::sync::{Arc, Weak};
+use std::task::{Context, Poll, Waker, ready};
+
+use meta_raft::Connection;
+use parking_lot::Mutex;
+use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
+
+/// A write of this size has entries or a part of a checkpoint. Heartbeats and votes are smaller.
+const DATA_BYTES: usize = 128;
+
+/// The outgoing connections of one replica: for each peer address, the one that last carried data.
+#[derive(Debug, Clone, Default)]
+pub struct DataConnections(Arc<Mutex<BTreeMap<String, Weak<Mutex<Responses>>>>>);
+
+#[derive(Debug, Default)]
+struct Responses {
+    is_held: bool,
+    bytes: Vec<u8>,
+    /// The peer closed the connection after `bytes`.
+    is_closed: bool,
+    reader: Option<Waker>,
+}
+
+/// Holds a connection's responses until it is dropped.
+pub struct Hold(Arc<Mutex<Responses>>);
+
+impl DataConnections {
+    /// Tracks a new connection to `addr`.
+    pub fn wrap(&self, addr: &str, inner: Box<dyn Connection>) -> Box<dyn Connection> {
+        Box::new(Delayed { inner, addr: addr.to_owned(), all: self.clone(), responses: Arc::default() })
+    }
+
+    /// Starts to hold the responses from `addr`. Returns `None` if no open connection has carried data to it.
+    pub fn hold(&self, addr: &str) -> Option<Hold> {
+        let responses = self.0.lock().get(addr)?.upgrade()?;
+        responses.lock().is_held = true;
+        Some(Hold(responses))
+    }
+}
+
+impl Hold {
+    /// True once the peer has responded.
+    pub fn has_response(&self) -> bool {
+        !self.0.lock().bytes.is_empty()
+    }
+}
+
+impl Drop for Hold {
+    fn drop(&mut self) {
+        let mut responses = self.0.lock();
+        responses.is_held = false;
+        if let Some(reader) = responses.reader.take() {
+            reader.wake();
+        }
+    }
+}
+
+struct Delayed {
+    inner: Box<dyn Connection>,
+    addr: String,
+    all: DataConnections,
+    responses: Arc<Mutex<Responses>>,
+}
+
+impl Delayed {
+    /// Hides a write error while responses are delayed, because the peer's reset arrives after them.
+    fn delay_error<T>(&self, result: io::Result<T>, success: T) -> Poll<io::Result<T>> {
+        let is_delayed = !self.responses.lock().bytes.is_empty();
+        Poll::Ready(if result.is_err() && is_delayed { Ok(success) } else { result })
+    }
+}
+
+impl AsyncRead for Delayed {
+    fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
+        let this = self.get_mut();
+        let mut responses = this.responses.lock();
+        if responses.is_held {
+            responses.reader = Some(cx.waker().clone());
+            while !responses.is_closed {
+                let mut chunk = [0; 256];
+                let mut chunk = ReadBuf::new(&mut chunk);
+                let read = ready!(Pin::new(&mut this.inner).poll_read(cx, &mut chunk));
+                responses.is_closed = read.is_err() || chunk.filled().is_empty();
+                responses.bytes.extend_from_slice(chunk.filled());
+            }
+            return Poll::Pending;
+        }
+        if responses.bytes.is_empty() && !responses.is_closed {
+            return Pin::new(&mut this.inner).poll_read(cx, buf);
+        }
+        let size = buf.remaining().min(responses.bytes.len());
+        buf.put_slice(responses.bytes.drain(..size).as_slice());
+        Poll::Ready(Ok(()))
+    }
+}
+
+impl AsyncWrite for Delayed {
+    fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
+        if buf.len() >= DATA_BYTES {
+            self.all.0.lock().insert(self.addr.clone(), Arc::downgrade(&self.responses));
+        }
+        let written = ready!(Pin::new(&mut self.inner).poll_write(cx, buf));
+        self.delay_error(written, buf.len())
+    }
+
+    fn poll_flush(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        let flushed = ready!(Pin::new(&mut self.inner).poll_flush(cx));
+        self.delay_error(flushed, ())
+    }
+
+    fn poll_shutdown(mut self: Pin<&mut Self>, cx: &mut Context<'_>) -> Poll<io::Result<()>> {
+        Pin::new(&mut self.inner).poll_shutdown(cx)
+    }
+}
