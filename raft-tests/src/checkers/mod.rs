@@ -12,7 +12,6 @@ mod final_state;
 mod leases;
 mod linearizability;
 mod matching;
-pub mod model;
 mod operators;
 mod replay;
 mod runs;

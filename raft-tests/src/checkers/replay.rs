@@ -5,9 +5,9 @@ use std::collections::BTreeMap;
 use std::time::Duration;
 
 use meta_core::{Core, EntryPosition};
+use meta_model::Model;
 use meta_types::{Batch, Command, Origin, Outcome, Revision, RevisionEvents};
 
-use super::model::Model;
 use super::{Finding, Findings};
 
 /// One committed entry.
@@ -139,7 +139,7 @@ impl Replay {
             disagree(format!("meta_core settled the commands {seqs:?}, the model {:?}", naive.len()));
         }
         for ((seq, outcome), done) in real.outcomes.iter().zip(&naive) {
-            if !agree(outcome, &done.outcome) {
+            if *outcome != done.outcome {
                 disagree(format!("command {seq}: meta_core says {outcome:?}, the model {:?}", done.outcome));
             }
         }
@@ -168,14 +168,4 @@ impl Replay {
             });
         }
     }
-}
-
-/// Which of several refusals is named may differ, that it is refused may not.
-fn agree(real: &Outcome, naive: &Outcome) -> bool {
-    real.revision == naive.revision
-        && match (&real.result, &naive.result) {
-            (Ok(real), Ok(naive)) => real == naive,
-            (Err(_), Err(_)) => true,
-            _ => false,
-        }
 }

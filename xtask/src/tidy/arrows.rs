@@ -14,6 +14,7 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("tls-kit", &[]),
     ("connection-limits", &["retry-policy"]),
     ("meta-core", &["meta-types"]),
+    ("meta-model", &["meta-types"]),
     ("meta-store", &["meta-types"]),
     ("meta-raft", &["meta-types", "meta-core", "meta-store", "connection-limits", "retry-policy", "tls-kit"]),
     ("meta-api", &["meta-types"]),
@@ -126,6 +127,7 @@ const ARROWS: &[(&str, &[&str])] = &[
         &[
             "meta-types",
             "meta-core",
+            "meta-model",
             "meta-store",
             "meta-raft",
             "meta-replica",

@@ -2,14 +2,15 @@
 //! read back, fed the rest of the log, and must have become the same state.
 
 use bytes::Bytes;
-use meta_core::{Core, Frozen, KeyChanges, Record};
+use meta_core::{ClusterInfo, Core, Frozen, KeyChanges, Record};
+use meta_model::Model;
 use meta_types::{
-    Batch, Command, KeyRange, LeaseStamp, Op, Origin, RangeRequest, Rejection, Sequenced, Txn, codec,
+    Batch, Command, KeyRange, KeyValue, LeaseStamp, Op, Origin, RangeRequest, Rejection, Sequenced, Txn,
+    codec,
 };
 use proptest::prelude::*;
 
 use crate::increments::Saved;
-use crate::model::Model;
 use crate::rig::{Rig, replay};
 use crate::strategies::{command, lease, range_request, reading_txn};
 
@@ -91,16 +92,16 @@ struct Pair {
 impl Pair {
     fn new() -> Self {
         let rig = Rig::new();
-        let mut model = Model::new();
+        let mut model = Model::default();
         if let (at, Some(batch)) = &rig.log[0] {
-            model.apply(*at, batch);
+            model.apply(at.term, batch);
         }
         Self { rig, model, time_ms: 0, boots: 100, pinned: None, increment: None, saved: Saved::default() }
     }
 
     /// Revisions come counted back from the head.
     fn revision(&self, back: i64) -> i64 {
-        if back == i64::MAX { 0 } else { self.model.revision + 1 - back }
+        if back == i64::MAX { 0 } else { self.model.keys.revision() + 1 - back }
     }
 
     fn turn(&self, mut request: RangeRequest) -> RangeRequest {
@@ -133,10 +134,11 @@ impl Pair {
         // What is applied went through the codec, as in the log.
         let bytes = codec::encode(1, &batch).unwrap();
         assert_eq!(codec::decode::<Batch>(1, &bytes).unwrap(), batch);
-        let expected = self.model.apply(at, &batch);
+        let expected = self.model.apply(at.term, &batch);
         let applied = self.rig.apply(batch);
-        assert_eq!(applied.outcomes, expected.outcomes);
-        assert_eq!(applied.events(), expected.events);
+        let outcomes: Vec<_> = expected.iter().map(|done| (done.seq, done.outcome.clone())).collect();
+        assert_eq!(applied.outcomes, outcomes);
+        assert_eq!(applied.events(), expected.into_iter().flat_map(|done| done.events).collect::<Vec<_>>());
     }
 
     fn step(&mut self, step: Step) {
@@ -212,13 +214,14 @@ impl Pair {
 
     fn read(&self, step: Step) {
         let core = &self.rig.core;
+        let Model { keys, leases, .. } = &self.model;
         match step {
             Step::Range(request) => {
                 let request = self.turn(request);
                 let expected = if request.range.key.is_empty() {
                     Err(Rejection::EmptyKey)
                 } else {
-                    self.model.check_revision(request.revision).map(|()| self.model.range(&request))
+                    keys.check_range(&request).map(|()| keys.range(&request, keys.revision()))
                 };
                 assert_eq!(core.range(&request), expected, "{request:?}");
             }
@@ -233,14 +236,14 @@ impl Pair {
                     stamp: None,
                     commands: vec![Sequenced { seq, command }],
                 };
-                let applied = origins.apply(self.rig.next_position(), &batch);
-                let expected = applied.outcomes[0].1.result.clone();
+                let applied = origins.apply(self.rig.term, &batch);
+                let expected = applied[0].outcome.result.clone();
                 assert_eq!(core.read_txn(&txn).map(meta_types::Response::Txn), expected, "{txn:?}");
             }
             Step::History(back, max) => {
                 let from = self.revision(back);
                 let found = core.history(from, max);
-                let all = self.model.history(from);
+                let all = keys.history(from);
                 if let (Ok(found), Ok(all)) = (&found, &all) {
                     assert_eq!(found[..], all[..found.len()]);
                     assert_eq!(found.is_empty(), all.is_empty());
@@ -251,11 +254,11 @@ impl Pair {
                 }
             }
             Step::Lease(id) => {
-                let expected = self.model.leases.get(&id).map(|(ttl_s, expiry)| meta_core::LeaseInfo {
+                let expected = leases.get(id).map(|lease| meta_core::LeaseInfo {
                     id,
-                    ttl_s: *ttl_s,
-                    remaining_ms: expiry.saturating_sub(self.model.time_ms),
-                    keys: self.model.lease_keys(id),
+                    ttl_s: lease.ttl_s,
+                    remaining_ms: lease.due_ms.saturating_sub(leases.now_ms()),
+                    keys: keys.on_lease(id),
                 });
                 assert_eq!(core.lease(id), expected);
             }
@@ -287,36 +290,47 @@ impl Pair {
 
 /// Everything that can be asked about the state as a whole.
 fn same(core: &Core, model: &Model) {
-    assert_eq!(core.revision(), model.revision);
-    assert_eq!(core.compact_revision(), model.compact.max(0));
-    assert_eq!(core.state_hash(), core.recompute_hash());
-    assert_eq!(core.live_bytes(), model.live_bytes());
-    assert_eq!(core.lease_time_ms(), model.time_ms);
-    assert_eq!(core.leases(), model.leases.keys().copied().collect::<Vec<_>>());
-    assert_eq!(core.cluster(), model.cluster.as_ref());
-    let alarms = model.alarms.iter().copied().collect();
-    assert_eq!(core.alarms(), &alarms);
+    let keys = &model.keys;
+    let compacted = keys.compacted().unwrap_or(0);
     let everything = KeyRange::prefix(Bytes::new());
-    for revision in model.compact.max(1)..=model.revision {
+    assert_eq!(core.revision(), keys.revision());
+    assert_eq!(core.compact_revision(), compacted);
+    assert_eq!(core.state_hash(), core.recompute_hash());
+    assert_eq!(
+        core.live_bytes(),
+        keys.live(&everything, keys.revision()).iter().map(|kv| size(kv)).sum::<u64>()
+    );
+    assert_eq!(core.lease_time_ms(), model.leases.now_ms());
+    assert_eq!(core.leases(), model.leases.ids());
+    let feature_level = model.feature_level;
+    let cluster =
+        model.cluster.clone().map(|(cluster_id, name)| ClusterInfo { cluster_id, name, feature_level });
+    assert_eq!(core.cluster(), cluster.as_ref());
+    assert_eq!(core.alarms(), &model.alarms);
+    for revision in compacted.max(1)..=keys.revision() {
         let request = RangeRequest { range: everything.clone(), revision, ..RangeRequest::default() };
-        assert_eq!(core.range(&request).unwrap(), model.range(&request));
+        assert_eq!(core.range(&request).unwrap(), keys.range(&request, revision));
     }
-    let from = model.compact.max(0);
-    assert_eq!(core.history(from, usize::MAX), model.history(from));
+    assert_eq!(core.history(compacted, usize::MAX), keys.history(compacted));
+}
+
+fn size(kv: &KeyValue) -> u64 {
+    (kv.key.len() + kv.value.len()) as u64
 }
 
 /// What old versions, tombstones and events take, told from the model.
 fn history_bytes(model: &Model) -> u64 {
-    let size = |kv: &meta_types::KeyValue| (kv.key.len() + kv.value.len()) as u64;
+    let compacted = model.keys.compacted().unwrap_or(0);
     let mut bytes = 0;
-    for (n, kv) in model.versions.iter().enumerate() {
-        let next = model.versions[n + 1..].iter().find(|later| later.key == kv.key);
-        let readable = next.is_none_or(|next| next.mod_revision > model.compact);
-        let remembered = kv.mod_revision >= model.compact;
-        if kv.version == 0 && remembered || kv.version > 0 && next.is_some() && readable {
-            bytes += size(kv) + 160;
+    for versions in model.keys.versions() {
+        for (n, kv) in versions.iter().enumerate() {
+            let readable = versions.get(n + 1).is_some_and(|next| next.mod_revision > compacted);
+            let remembered = kv.mod_revision >= compacted;
+            if kv.version == 0 && remembered || kv.version > 0 && readable {
+                bytes += size(kv) + 160;
+            }
+            bytes += if remembered { 96 } else { 0 };
         }
-        bytes += if remembered { 96 } else { 0 };
     }
     bytes
 }

@@ -7,8 +7,6 @@ mod checkpoints;
 mod fixed_answers;
 mod increments;
 mod leases;
-mod model;
-mod model_writes;
 mod pinned;
 mod rig;
 mod settled_once;

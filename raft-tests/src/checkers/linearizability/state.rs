@@ -5,13 +5,13 @@ use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
 
 use bytes::Bytes;
+use meta_model::holds;
 use meta_types::{
     Compare, DeleteRangeReply, DeleteRangeRequest, KeyRange, KeyValue, Op, OpReply, PutReply, PutRequest,
     RangeReply, RangeRequest, Revision, Txn, TxnReply,
 };
 
 use super::actions::{Action, Does};
-use crate::checkers::model::holds;
 
 /// The live keys, and a sum of their hashes that moves along.
 #[derive(Debug, Clone, Default)]

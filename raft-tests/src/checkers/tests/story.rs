@@ -6,12 +6,12 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use meta_client::WatchRequest;
+use meta_model::Model;
 use meta_types::{
     Batch, Command, DeleteRangeRequest, Event, KeyRange, LeaseId, LeaseStamp, Op, Origin, PutRequest,
     RangeRequest, Rejection, Response, Revision, Sequenced, Txn,
 };
 
-use crate::checkers::model::Model;
 use crate::checkers::{
     Evidence, Figures, FinalState, Finding, LeaseRules, Limits, LogEntry, Recorded, Replay, check_all,
 };
@@ -115,10 +115,7 @@ impl Story {
             self.pass(500);
             self.commit(Command::LeaseTick);
             let ids = (1..=9).filter(|id| {
-                self.model
-                    .leases
-                    .standing(*id)
-                    .is_some_and(|lease| lease.due_ms <= self.model.leases.now_ms())
+                self.model.leases.get(*id).is_some_and(|lease| lease.due_ms <= self.model.leases.now_ms())
             });
             let ids: Vec<LeaseId> = ids.collect();
             if !ids.is_empty() {
@@ -148,8 +145,7 @@ impl Story {
             }
             Input::LeaseTimeToLive(id) => {
                 let now = self.model.leases.now_ms();
-                let left =
-                    self.model.leases.standing(id).map(|lease| lease.due_ms.saturating_sub(now) / 1000);
+                let left = self.model.leases.get(id).map(|lease| lease.due_ms.saturating_sub(now) / 1000);
                 let reply = Reply::LeaseTimeToLive(left.map(Duration::from_secs));
                 return Outcome::Ok { revision: None, reply };
             }

@@ -1,18 +1,21 @@
-//! A second, naive state machine: a map of all versions ever written, leases, applied command numbers. It shares no
-//! code with `meta_core`, is slow where that is clever, and forgets nothing, so that a bug there cannot hide itself.
+//! Implements the store's state machine naively, as the reference for tests. It is not offered to other programs.
+//!
+//! It keeps every version and every applied command number, and answers a request by scanning them. It shares no code with
+//! `meta-core`, so that a bug there shows as a difference. That crate's property test and the simulator both use it.
 
 mod keyspace;
 mod leases;
 mod origins;
 mod writing;
 
+use std::collections::BTreeSet;
+
 use meta_types::{
-    Batch, Command, LeaseId, Outcome, Rejection, Response, Revision, RevisionEvents, Sequenced,
+    Alarm, Batch, Command, LeaseId, Outcome, Rejection, Response, Revision, RevisionEvents, Sequenced,
 };
 
-pub use self::keyspace::Keyspace;
-pub(crate) use self::keyspace::holds;
-pub use self::leases::{Leases, Standing};
+pub use self::keyspace::{Keyspace, holds};
+pub use self::leases::{Lease, Leases};
 use self::origins::Origins;
 use self::writing::{check_command, run_txn};
 
@@ -23,12 +26,18 @@ pub struct Model {
     pub keys: Keyspace,
     /// Leases and lease time.
     pub leases: Leases,
+    /// The cluster's id and name, once they are set.
+    pub cluster: Option<(u64, bytes::Bytes)>,
+    /// The highest feature level that was set.
+    pub feature_level: u32,
+    /// The alarms that are raised.
+    pub alarms: BTreeSet<Alarm>,
     origins: Origins,
-    cluster: Option<(u64, bytes::Bytes)>,
 }
 
 /// What one command of a batch did. A duplicate does nothing and is not told of.
 #[derive(Debug, Clone)]
+#[non_exhaustive]
 pub struct Done {
     /// The command's number.
     pub seq: u64,
@@ -93,7 +102,7 @@ impl Model {
                 Ok((Response::LeaseGrant { id: *id, ttl }, Vec::new()))
             }
             Command::LeaseRevoke { id } => {
-                self.leases.standing(*id).ok_or(Rejection::LeaseNotFound)?;
+                self.leases.get(*id).ok_or(Rejection::LeaseNotFound)?;
                 Ok((Response::Done, self.drop_lease(*id)))
             }
             Command::LeaseKeepAlive { ids } => {
@@ -110,15 +119,23 @@ impl Model {
                 }
                 Ok((Response::Done, events))
             }
-            Command::SetCluster { cluster_id, name, .. } => {
-                let is = self.cluster.get_or_insert_with(|| (*cluster_id, name.clone()));
-                match (is.0, &is.1) == (*cluster_id, name) {
-                    true => Ok((Response::Done, Vec::new())),
-                    false => Err(Rejection::OtherCluster),
+            Command::SetCluster { cluster_id, name, feature_level } => {
+                let cluster = (*cluster_id, name.clone());
+                if *self.cluster.get_or_insert_with(|| cluster.clone()) != cluster {
+                    return Err(Rejection::OtherCluster);
                 }
+                self.feature_level = self.feature_level.max(*feature_level);
+                Ok((Response::Done, Vec::new()))
             }
-            Command::SetAlarm { .. } => Ok((Response::Done, Vec::new())),
-            // Nobody turns authentication on here, so whoever asks may.
+            Command::SetAlarm { alarm, raised } => {
+                if *raised {
+                    self.alarms.insert(*alarm);
+                } else {
+                    self.alarms.remove(alarm);
+                }
+                Ok((Response::Done, Vec::new()))
+            }
+            // The tests never enable authentication, so every user is permitted.
             Command::Auth(_) => Ok((Response::Done, Vec::new())),
             Command::AsUser { command, .. } => self.execute(term, command),
         }

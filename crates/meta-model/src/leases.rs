@@ -7,7 +7,8 @@ use meta_types::{LeaseId, Rejection};
 
 /// A lease that exists.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Standing {
+#[non_exhaustive]
+pub struct Lease {
     /// Seconds granted.
     pub ttl_s: i64,
     /// Lease time at which it is due.
@@ -18,7 +19,7 @@ pub struct Standing {
 #[derive(Debug, Clone, Default)]
 pub struct Leases {
     now_ms: u64,
-    standing: BTreeMap<LeaseId, Standing>,
+    granted: BTreeMap<LeaseId, Lease>,
 }
 
 impl Leases {
@@ -28,8 +29,13 @@ impl Leases {
     }
 
     /// A lease, if it exists.
-    pub fn standing(&self, id: LeaseId) -> Option<Standing> {
-        self.standing.get(&id).copied()
+    pub fn get(&self, id: LeaseId) -> Option<Lease> {
+        self.granted.get(&id).copied()
+    }
+
+    /// The ids of all leases, in ascending order.
+    pub fn ids(&self) -> Vec<LeaseId> {
+        self.granted.keys().copied().collect()
     }
 
     pub(super) fn pass(&mut self, to_ms: u64) {
@@ -39,7 +45,7 @@ impl Leases {
     }
 
     pub(super) fn grant(&mut self, id: LeaseId, ttl_s: i64) -> Result<i64, Rejection> {
-        if self.standing.contains_key(&id) {
+        if self.granted.contains_key(&id) {
             return Err(Rejection::LeaseExists);
         }
         if id == 0 {
@@ -49,13 +55,13 @@ impl Leases {
             return Err(Rejection::LeaseTtlTooLarge);
         }
         let ttl_s = if ttl_s < MIN_LEASE_TTL_S { MIN_LEASE_TTL_S } else { ttl_s };
-        self.standing.insert(id, Standing { ttl_s, due_ms: self.now_ms + 1000 * ttl_s as u64 });
+        self.granted.insert(id, Lease { ttl_s, due_ms: self.now_ms + 1000 * ttl_s as u64 });
         Ok(ttl_s)
     }
 
     /// The seconds it lives from now on; 0 if there is no such lease.
     pub(super) fn renew(&mut self, id: LeaseId) -> i64 {
-        match self.standing.get_mut(&id) {
+        match self.granted.get_mut(&id) {
             Some(lease) => {
                 lease.due_ms = self.now_ms + 1000 * lease.ttl_s as u64;
                 lease.ttl_s
@@ -65,10 +71,10 @@ impl Leases {
     }
 
     pub(super) fn is_due(&self, id: LeaseId) -> bool {
-        self.standing.get(&id).is_some_and(|lease| self.now_ms >= lease.due_ms)
+        self.granted.get(&id).is_some_and(|lease| self.now_ms >= lease.due_ms)
     }
 
     pub(super) fn remove(&mut self, id: LeaseId) {
-        self.standing.remove(&id);
+        self.granted.remove(&id);
     }
 }

@@ -5,30 +5,34 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use meta_types::{
-    Compare, CompareResult, CompareTarget, KeyRange, KeyValue, LeaseId, PutRequest, RangeReply, RangeRequest,
-    Rejection, Revision, SortOrder, SortTarget,
+    Compare, CompareResult, CompareTarget, Event, KeyRange, KeyValue, LeaseId, PutRequest, RangeReply,
+    RangeRequest, Rejection, Revision, RevisionEvents, SortOrder, SortTarget,
 };
 
 use super::leases::Leases;
 use super::writing::Write;
 
-/// See the module.
+/// Every version of every key. A compaction only rejects reads, and removes nothing.
 #[derive(Debug, Clone)]
 pub struct Keyspace {
     /// By key, oldest first; a deletion is a version 0.
     pub(super) versions: BTreeMap<Bytes, Vec<Arc<KeyValue>>>,
+    /// The events of every revision, oldest first.
+    pub(super) events: Vec<RevisionEvents>,
     pub(super) revision: Revision,
     compacted: Option<Revision>,
 }
 
 impl Default for Keyspace {
     fn default() -> Self {
-        Self { versions: BTreeMap::new(), revision: 1, compacted: None }
+        Self { versions: BTreeMap::new(), events: Vec::new(), revision: 1, compacted: None }
     }
 }
 
 /// Reads at this revision see everything.
 pub(super) const NEWEST: Revision = Revision::MAX;
+/// etcd's compact revision before the first compaction.
+const NOT_COMPACTED: Revision = -1;
 
 impl Keyspace {
     /// The revision of the last write; 1 for an empty store.
@@ -53,14 +57,35 @@ impl Keyspace {
 
     /// The keys of a range at a revision, by key.
     pub fn live(&self, range: &KeyRange, revision: Revision) -> Vec<Arc<KeyValue>> {
-        if range.is_single() {
+        if range.end.is_empty() {
             return self.at(&range.key, revision).into_iter().cloned().collect();
         }
-        let keys = self.versions.keys().filter(|key| range.contains(key));
+        let keys = self.versions.keys().filter(|key| in_range(range, key));
         keys.filter_map(|key| self.at(key, revision)).cloned().collect()
     }
 
-    pub(super) fn on_lease(&self, lease: LeaseId) -> Vec<Bytes> {
+    /// The versions of each key, oldest first. A deletion has version 0.
+    pub fn versions(&self) -> impl Iterator<Item = &[Arc<KeyValue>]> {
+        self.versions.values().map(Vec::as_slice)
+    }
+
+    /// The events from a revision on. Those of the compacted revision have lost their previous values.
+    pub fn history(&self, from: Revision) -> Result<Vec<RevisionEvents>, Rejection> {
+        if from < self.compacted.unwrap_or(NOT_COMPACTED) {
+            return Err(self.compacted_error());
+        }
+        let mut history: Vec<_> =
+            self.events.iter().filter(|events| events.revision >= from).cloned().collect();
+        if let Some(first) = history.first_mut()
+            && Some(first.revision) == self.compacted
+        {
+            first.events = first.events.iter().map(|event| Event { prev: None, ..event.clone() }).collect();
+        }
+        Ok(history)
+    }
+
+    /// The live keys that are attached to a lease.
+    pub fn on_lease(&self, lease: LeaseId) -> Vec<Bytes> {
         let keys =
             self.versions.keys().filter(|key| self.at(key, NEWEST).is_some_and(|kv| kv.lease == lease));
         keys.cloned().collect()
@@ -92,7 +117,7 @@ impl Keyspace {
     }
 
     /// Refuses a range whose revision is gone or not there yet.
-    pub(super) fn check_range(&self, request: &RangeRequest) -> Result<(), Rejection> {
+    pub fn check_range(&self, request: &RangeRequest) -> Result<(), Rejection> {
         if request.revision > self.revision {
             return Err(Rejection::FutureRevision);
         }
@@ -104,12 +129,24 @@ impl Keyspace {
         }
     }
 
+    /// Like [`Self::check_range`]. In a transaction, etcd also compares a negative revision with the compacted one.
+    pub(super) fn check_range_in_txn(&self, request: &RangeRequest) -> Result<(), Rejection> {
+        if request.revision < self.compacted.unwrap_or(NOT_COMPACTED).min(0) {
+            return Err(self.compacted_error());
+        }
+        self.check_range(request)
+    }
+
+    fn compacted_error(&self) -> Rejection {
+        Rejection::Compacted { compact_revision: self.compacted.unwrap_or(0) }
+    }
+
     pub(super) fn check_put(&self, request: &PutRequest, leases: &Leases) -> Result<(), Rejection> {
+        if request.lease != 0 && leases.get(request.lease).is_none() {
+            return Err(Rejection::LeaseNotFound);
+        }
         if (request.ignore_value || request.ignore_lease) && self.at(&request.key, NEWEST).is_none() {
             return Err(Rejection::KeyNotFound);
-        }
-        if request.lease != 0 && leases.standing(request.lease).is_none() {
-            return Err(Rejection::LeaseNotFound);
         }
         Ok(())
     }
@@ -118,9 +155,8 @@ impl Keyspace {
         if revision > self.revision {
             return Err(Rejection::FutureRevision);
         }
-        let last = self.compacted.unwrap_or(-1);
-        if revision <= last {
-            return Err(Rejection::Compacted { compact_revision: last });
+        if revision <= self.compacted.unwrap_or(NOT_COMPACTED) {
+            return Err(self.compacted_error());
         }
         self.compacted = Some(revision);
         Ok(())
@@ -133,6 +169,15 @@ impl Keyspace {
             return holds(None, compare);
         }
         kvs.iter().all(|kv| holds(Some(kv), compare))
+    }
+}
+
+/// Avoids `KeyRange::contains`, which the code under test uses.
+pub(super) fn in_range(range: &KeyRange, key: &[u8]) -> bool {
+    match &range.end[..] {
+        b"" => key == range.key,
+        b"\0" => key >= &range.key[..],
+        end => key >= &range.key[..] && key < end,
     }
 }
 
@@ -166,7 +211,7 @@ fn sort(kvs: &mut [Arc<KeyValue>], request: &RangeRequest) {
 }
 
 /// A condition on one key, or on one that is not there.
-pub(crate) fn holds(kv: Option<&KeyValue>, compare: &Compare) -> bool {
+pub fn holds(kv: Option<&KeyValue>, compare: &Compare) -> bool {
     let zero = KeyValue::default();
     let stored = kv.unwrap_or(&zero);
     let order = match &compare.target {

@@ -10,7 +10,7 @@ use meta_types::{
 };
 
 use super::Effect;
-use super::keyspace::{Keyspace, NEWEST};
+use super::keyspace::{Keyspace, NEWEST, in_range};
 use super::leases::Leases;
 
 /// One revision in the making.
@@ -77,7 +77,9 @@ impl<'a> Write<'a> {
             return Vec::new();
         }
         self.keys.revision += 1;
-        vec![RevisionEvents { revision: self.keys.revision, events: self.events.into() }]
+        let events = RevisionEvents { revision: self.keys.revision, events: self.events.into() };
+        self.keys.events.push(events.clone());
+        vec![events]
     }
 }
 
@@ -93,7 +95,7 @@ pub(super) fn run_txn(keys: &mut Keyspace, leases: &Leases, txn: &Txn) -> Effect
 fn check_chosen(keys: &Keyspace, leases: &Leases, txn: &Txn) -> Result<(), Rejection> {
     let succeeded = txn.compare.iter().all(|compare| keys.holds(compare, NEWEST));
     txn.branch(succeeded).iter().try_for_each(|op| match op {
-        Op::Range(request) => keys.check_range(request),
+        Op::Range(request) => keys.check_range_in_txn(request),
         Op::Put(request) => keys.check_put(request, leases),
         Op::DeleteRange(_) => Ok(()),
         Op::Txn(inner) => check_chosen(keys, leases, inner),
@@ -121,7 +123,7 @@ pub(super) fn check_command(command: &Command) -> Result<(), Rejection> {
         Command::Put(put) => check_put(put),
         Command::DeleteRange(delete) => check_key(&delete.range),
         Command::Txn(txn) => {
-            check_compares(txn)?;
+            check_txn(txn)?;
             check_leaves(&txn.leaves())
         }
         Command::LeaseGrant { id, .. } if *id == 0 => Err(Rejection::LeaseNotFound),
@@ -146,27 +148,21 @@ fn check_put(put: &PutRequest) -> Result<(), Rejection> {
     }
 }
 
-fn check_compares(txn: &Txn) -> Result<(), Rejection> {
+fn check_txn(txn: &Txn) -> Result<(), Rejection> {
     txn.compare.iter().try_for_each(|compare| check_key(&compare.range))?;
     txn.ops().try_for_each(|op| match op {
-        Op::Txn(inner) => check_compares(inner),
-        Op::Range(_) | Op::Put(_) | Op::DeleteRange(_) => Ok(()),
+        Op::Txn(inner) => check_txn(inner),
+        Op::Range(request) => check_key(&request.range),
+        Op::DeleteRange(request) => check_key(&request.range),
+        Op::Put(request) => check_put(request),
     })
 }
 
 /// No key is put twice, or put and deleted, by two operations that can both run.
 fn check_leaves(leaves: &[Leaf<'_>]) -> Result<(), Rejection> {
-    for leaf in leaves {
-        match leaf.op {
-            Op::Range(request) => check_key(&request.range)?,
-            Op::DeleteRange(request) => check_key(&request.range)?,
-            Op::Put(request) => check_put(request)?,
-            Op::Txn(_) => {}
-        }
-    }
     let clashes = |one: &Leaf<'_>, other: &Leaf<'_>| match (one.op, other.op) {
         (Op::Put(one), Op::Put(other)) => one.key == other.key,
-        (Op::Put(put), Op::DeleteRange(delete)) => delete.range.contains(&put.key),
+        (Op::Put(put), Op::DeleteRange(delete)) => in_range(&delete.range, &put.key),
         _ => false,
     };
     let twice = |one: &Leaf<'_>| leaves.iter().any(|other| one.runs_with(other) && clashes(one, other));
