@@ -6,7 +6,6 @@ use crate::tools;
 
 /// What each crate may use of ours, tests aside. A crate that is not here may use nothing of ours.
 const ARROWS: &[(&str, &[&str])] = &[
-    ("base2histogram", &[]),
     ("meta-types", &[]),
     ("record-kinds", &["meta-types"]),
     ("retry-policy", &[]),

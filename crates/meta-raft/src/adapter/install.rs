@@ -11,8 +11,7 @@ use crate::types::{TypeConfig, Vote};
 
 /// Installs `snapshot`, and returns this replica's vote once every entry that the snapshot covers is durable here.
 ///
-/// openraft 0.10.0-alpha.37 skips a snapshot whose entries it knows to be committed, and responds at once. Those
-/// entries may still be waiting for their sync, and the leader would count them as replicated.
+/// openraft can truncate and purge the log during the installation, and the log store waits for the sync of neither.
 pub(crate) async fn install_checkpoint(
     raft: &Raft,
     log: &LogStore,

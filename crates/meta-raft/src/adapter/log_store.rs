@@ -19,7 +19,8 @@ use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-use futures_util::Stream;
+use bytes::Bytes;
+use futures_util::{Stream, StreamExt, TryStreamExt};
 use meta_store::{DirectoryLock, LogEntry, Position, Wal, WalError};
 use meta_types::controls::{Control, active};
 use meta_types::seams::Clock;
@@ -28,14 +29,12 @@ use tokio::sync::{Notify, mpsc, oneshot};
 
 use crate::seams::workers::{Priority, Workers};
 use crate::types::payload::{decode_entry, encode_entry};
-use crate::types::{Entry, LogId, TypeConfig, Vote, log_id, term_of};
+use crate::types::{Entry, EntryPayload, LogId, Proposal, TypeConfig, Vote, log_id, term_of};
 
 /// Limit on the bytes queued for the disk. It bounds the delay of an acknowledgement that is queued behind them.
 pub(crate) const QUEUE_BYTES: usize = 4 * 1024 * 1024;
-/// Bytes of entries read for one append to a peer, or for one apply step.
+/// Bytes of entries read for one append to a peer, or in one step of a longer read.
 const READ_BYTES: usize = 1024 * 1024;
-/// Maximum number of entries read for one apply step.
-const APPLY_ENTRIES: u64 = 256;
 
 /// A request to the flusher. It completes once everything queued before it is durable.
 enum Waiter {
@@ -142,6 +141,36 @@ impl LogStore {
         durable.await.map_err(io::Error::other)?.map_err(io::Error::other)
     }
 
+    /// Reads `range` in steps, so that few batches are in memory at a time.
+    async fn read_without_batches(&self, mut range: std::ops::Range<u64>) -> io::Result<Vec<Entry>> {
+        let mut entries = Vec::new();
+        loop {
+            let step = self.read(&range, READ_BYTES)?;
+            range.start = step.last().map_or(range.end, |last| last.log_id.index + 1);
+            entries.extend(step.into_iter().map(without_batch));
+            if range.is_empty() {
+                return Ok(entries);
+            }
+            tokio::task::yield_now().await;
+        }
+    }
+
+    /// Restores the batches of consecutive entries. Those of the replay at startup are complete already.
+    pub(crate) fn load(&self, entries: Vec<Entry>) -> io::Result<Vec<Entry>> {
+        if !entries.iter().any(is_placeholder) {
+            return Ok(entries);
+        }
+        let first = entries[0].log_id.index;
+        let range = first..first + entries.len() as u64;
+        let loaded = self.read(&range, usize::MAX)?;
+        if !loaded.iter().map(|entry| entry.log_id).eq(entries.iter().map(|entry| entry.log_id)) {
+            return Err(io::Error::other(format!(
+                "failed to apply entries {range:?}: the log no longer has them"
+            )));
+        }
+        Ok(loaded)
+    }
+
     async fn wait_for_capacity(&self) {
         loop {
             let flushed = self.flushed.notified();
@@ -195,6 +224,18 @@ impl LogStore {
     }
 }
 
+/// Replaces an entry's batch with an empty placeholder. A real batch has at least a header.
+fn without_batch(mut entry: Entry) -> Entry {
+    if let EntryPayload::Normal(batch) = &mut entry.payload {
+        *batch = Proposal(Bytes::new());
+    }
+    entry
+}
+
+fn is_placeholder(entry: &Entry) -> bool {
+    matches!(&entry.payload, EntryPayload::Normal(batch) if batch.0.is_empty())
+}
+
 fn position(id: LogId) -> Position {
     Position { term: term_of(&id), index: id.index }
 }
@@ -230,36 +271,16 @@ impl RaftLogReader<TypeConfig> for LogStore {
         Ok(entries)
     }
 
+    /// Omits the batches, which the state machine restores with [`LogStore::load`]. openraft reads 1,024 entries ahead of
+    /// a busy state machine, whatever their size, so their batches could take gigabytes.
     async fn entries_stream<RB>(&mut self, range: RB) -> impl Stream<Item = Result<Entry, io::Error>> + Send
     where
         RB: RangeBounds<u64> + Clone + Debug + Send,
     {
-        // Read in steps: a replica that catches up must not load its whole log at once.
-        let store = self.clone();
-        let mut rest = self.held(&range);
-        let mut ready = Vec::new().into_iter();
-        futures_util::stream::poll_fn(move |_| {
-            loop {
-                if let Some(entry) = ready.next() {
-                    return std::task::Poll::Ready(Some(Ok(entry)));
-                }
-                if rest.is_empty() {
-                    return std::task::Poll::Ready(None);
-                }
-                let step = rest.start..rest.end.min(rest.start + APPLY_ENTRIES);
-                match store.read(&step, READ_BYTES) {
-                    Ok(entries) if entries.is_empty() => rest = 0..0,
-                    Ok(entries) => {
-                        rest.start += entries.len() as u64;
-                        ready = entries.into_iter();
-                    }
-                    Err(error) => {
-                        rest = 0..0;
-                        return std::task::Poll::Ready(Some(Err(error)));
-                    }
-                }
-            }
-        })
+        let entries = self.read_without_batches(self.held(&range)).await;
+        futures_util::stream::once(std::future::ready(entries))
+            .map_ok(|entries| futures_util::stream::iter(entries).map(Ok))
+            .try_flatten()
     }
 
     async fn read_vote(&mut self) -> Result<Option<Vote>, io::Error> {

@@ -1,19 +1,11 @@
 //! Implements openraft's traits: log storage, state machine and network.
 //!
-//! The pinned openraft has three known bugs, which 0.10.2 fixes. Each has a workaround and a test:
-//!
-//! | bug | workaround |
-//! |---|---|
-//! | The leader keeps a member's old address until the next election. | Peer clients look up the address on each use (`transport::peers`). |
-//! | A stale replication task pairs its vote with a later term's commit position. | Both ends drop that position (`transport::message`). |
-//! | A skipped snapshot is acknowledged before its entries are synced. | The follower syncs its log first (`install`). |
-//!
 //! Upgrade openraft in a separate change, which must pass its storage suite, the simulator and
-//! `cargo xtask conformance mixed`. Three differences in 0.10.2 need work:
+//! `cargo xtask conformance mixed`. Check that these assumptions about it still hold:
 //!
-//! * `VoteRequest` names the leader that authorized a transfer, where the wire format has a flag.
-//! * Append results have no serializable form, and carry a conflict hint that the wire format cannot express.
-//! * The state machine worker reads a whole apply batch into memory, so catching up needs a memory test.
+//! * Only its state machine worker calls `entries_stream`, and it reads no batch (`log_store`).
+//! * It purges no entry that is queued for the state machine (`state_machine`).
+//! * A leadership transfer to the leader itself only ends that leader's lease (`monitor::early_election`).
 
 pub(crate) mod install;
 pub(crate) mod log_store;

@@ -10,8 +10,8 @@ use meta_types::controls::{Control, active};
 use openraft::errors::{NetworkError, RPCError, ReplicationClosed, StreamingError, Unreachable};
 use openraft::network::{Backoff, RPCOption, RaftNetworkFactory, RaftNetworkV2};
 use openraft::raft::{
-    AppendEntriesRequest, AppendEntriesResponse, SnapshotResponse, StreamAppendResult, TransferLeaderRequest,
-    TransferLeaderResponse, VoteRequest, VoteResponse,
+    AppendEntriesRequest, AppendResult, SnapshotResponse, TransferLeaderRequest, TransferLeaderResponse,
+    VoteRequest, VoteResponse,
 };
 use openraft::type_config::alias::SnapshotOf;
 
@@ -32,7 +32,7 @@ const PIPELINE: usize = 32;
 
 type RpcResult<T> = Result<T, RPCError<TypeConfig>>;
 type AppendStream<'s> =
-    std::pin::Pin<Box<dyn Stream<Item = RpcResult<StreamAppendResult<TypeConfig>>> + Send + 's>>;
+    std::pin::Pin<Box<dyn Stream<Item = RpcResult<AppendResult<TypeConfig>>> + Send + 's>>;
 
 /// Creates openraft's network clients.
 pub(crate) struct NetworkFactory {
@@ -47,9 +47,9 @@ pub(crate) struct PeerClient {
     peers: Arc<Peers>,
     heartbeats: bool,
     target: u64,
-    /// The address at creation. openraft keeps a client when its member moves, so use [`Self::links`].
+    /// The address at creation. Until a move is committed, the member may be at its old one, so use [`Self::links`].
     first_addr: String,
-    /// Minimum timeout of a call.
+    /// Minimum timeout of a call. openraft cancels no vote and no heartbeat, so every call needs its own timeout.
     floor: Duration,
     /// Present while the peer fails to store a checkpoint.
     rejected: Option<retry_policy::Backoff>,
@@ -155,7 +155,7 @@ async fn start_append(link: &Link, rpc: AppendEntriesRequest<TypeConfig>) -> Rpc
     link.start(Request::Append(append), payloads).await.map_err(rpc_error)
 }
 
-async fn await_append(pending: Pending, timeout: Duration) -> RpcResult<StreamAppendResult<TypeConfig>> {
+async fn await_append(pending: Pending, timeout: Duration) -> RpcResult<AppendResult<TypeConfig>> {
     match pending.wait(timeout).await.map_err(rpc_error)? {
         Reply::Append(result) => Ok(result.into()),
         other => Err(unexpected(&other)),
@@ -169,9 +169,9 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         &mut self,
         rpc: AppendEntriesRequest<TypeConfig>,
         option: RPCOption,
-    ) -> RpcResult<AppendEntriesResponse<TypeConfig>> {
+    ) -> RpcResult<AppendResult<TypeConfig>> {
         let pending = start_append(&self.append_link(&self.links()), rpc).await?;
-        await_append(pending, self.deadline(&option)).await.map(Into::into)
+        await_append(pending, self.deadline(&option)).await
     }
 
     fn stream_append<'s, S>(

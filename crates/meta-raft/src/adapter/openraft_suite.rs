@@ -11,7 +11,7 @@ use meta_store::{MemDisk, Wal, WalOptions};
 use meta_types::Origin;
 use meta_types::seams::Clock;
 use openraft::StorageError;
-use openraft::storage::{EntryResponder, RaftStateMachine};
+use openraft::storage::{EntryResponder, IOFlushed, RaftLogReader, RaftLogStorage, RaftStateMachine};
 use openraft::testing::log::{StoreBuilder, Suite};
 use openraft::type_config::alias::SnapshotOf;
 
@@ -25,7 +25,9 @@ use crate::seams::workers::Threads;
 use crate::state::State;
 use crate::state::hook::NoHook;
 use crate::state::lease_clock::LeaseClock;
-use crate::types::{LogId, SnapshotMeta, StoredMembership, TypeConfig, term_of};
+use crate::types::{
+    Entry, EntryPayload, LogId, Proposal, SnapshotMeta, StoredMembership, TypeConfig, log_id, term_of,
+};
 
 struct RealClock(Instant);
 
@@ -98,6 +100,7 @@ impl StoreBuilder<TypeConfig, LogStore, Filled, FlusherGuard> for Builder {
         let storage = Storage::on(disk);
         let state = Arc::new(State::new(Core::new(), StoredMembership::default()));
         let machine = StateMachine {
+            log: log.clone(),
             checkpoints: Arc::new(Checkpoints::new(Arc::new(Threads), storage, state.clone(), None, None)),
             state,
             hook: Arc::new(NoHook),
@@ -115,4 +118,22 @@ struct FlusherGuard {
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn openraft_accepts_our_storage() {
     Suite::test_all(Builder).await.unwrap();
+}
+
+#[tokio::test]
+async fn entries_that_wait_for_the_state_machine_hold_no_batch() {
+    let (_flusher, mut log, _) = Builder.build().await.unwrap();
+    // Only the header of a batch is decoded here. Each is too large to share a read with the next.
+    let batch = bytes::Bytes::from([&[1, 1][..], &vec![0; 600_000]].concat());
+    let payloads = [EntryPayload::Blank, EntryPayload::Normal(Proposal(batch))];
+    let entry = |index| Entry { log_id: log_id(1, index), payload: payloads[index as usize % 2].clone() };
+    log.append((0..4).map(entry), IOFlushed::noop()).await.unwrap();
+
+    let queued: Vec<_> = log.entries_stream(1..4).await.map(Result::unwrap).collect().await;
+    let empty = EntryPayload::Normal(Proposal(bytes::Bytes::new()));
+    assert!(queued.iter().map(|entry| &entry.payload).eq([&empty, &EntryPayload::Blank, &empty]));
+    assert_eq!(log.load(queued.clone()).unwrap(), [entry(1), entry(2), entry(3)]);
+
+    log.purge(log_id(1, 1)).await.unwrap();
+    assert!(log.load(queued).is_err(), "a missing entry must not be skipped");
 }

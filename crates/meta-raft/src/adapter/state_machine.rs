@@ -19,6 +19,7 @@ use openraft::storage::{ApplyResponder, EntryResponder, RaftStateMachine};
 use openraft::type_config::alias::SnapshotOf;
 use retry_policy::Policy;
 
+use super::log_store::LogStore;
 use crate::checkpoint::store::{CheckpointBuilder, CheckpointData, Checkpoints};
 use crate::propose::in_flight::Completion;
 use crate::propose::proposer::Proposer;
@@ -29,11 +30,12 @@ use crate::state::lease_clock::LeaseClock;
 use crate::types::payload::decode_batch;
 use crate::types::{Entry, EntryPayload, LogId, SnapshotMeta, StoredMembership, TypeConfig, log_id, term_of};
 
-/// Entries applied under one write lock.
+/// Entries that are read from the log together, and applied under one write lock.
 const STEP_ENTRIES: usize = 64;
 
 /// Applies committed entries to the shared state and reports their outcomes.
 pub(crate) struct StateMachine {
+    pub(crate) log: LogStore,
     pub(crate) state: Arc<State>,
     pub(crate) checkpoints: Arc<Checkpoints>,
     pub(crate) hook: Arc<dyn ApplyHook>,
@@ -193,7 +195,8 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
     {
         let mut steps = entries.ready_chunks(STEP_ENTRIES);
         while let Some(entries) = steps.next().await {
-            let decoded = entries.into_iter().map(|entry| entry.and_then(Step::new));
+            let (entries, responders): (Vec<_>, Vec<_>) = entries.into_iter().collect::<io::Result<_>>()?;
+            let decoded = self.log.load(entries)?.into_iter().zip(responders).map(Step::new);
             let steps = decoded.collect::<io::Result<VecDeque<_>>>()?;
             // Injected bug: the index is recorded before the data, so a checkpoint in between is inconsistent.
             #[cfg(feature = "positive-controls")]

@@ -28,10 +28,10 @@ pub(crate) fn openraft_config(options: &RaftOptions) -> Result<Arc<Config>, Star
         replication_lag_threshold: u64::MAX,
         // A follower that was partitioned must not depose a healthy leader when it returns.
         enable_pre_vote: Some(true),
-        // A restarted leader's state may be older than what it served before, so it must be elected again.
+        // Otherwise a restarted leader campaigns at once: without a pre-vote, and even while its log needs a refill.
         enable_leader_restore: Some(false),
-        // A leader that lost its quorum pauses its heartbeats periodically, so that followers that can still reach it
-        // and each other can elect a new leader.
+        // A leader that lost its quorum pauses its heartbeats and replication periodically, so that followers that can
+        // still reach it and each other can elect a new leader.
         quorum_loss_probe_interval: Some(2 * ms(election_max)),
         // Lets the leader refill a member whose log has lost entries. openraft advises against it because that member
         // could elect a leader without them. Here it does not vote until it is refilled (see `node::refill`), and a

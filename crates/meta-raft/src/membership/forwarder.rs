@@ -5,6 +5,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::FutureExt;
 use retry_policy::Policy;
 use tokio::sync::watch;
 use tokio::time::{Instant, timeout_at};
@@ -82,7 +83,8 @@ impl ChangeForwarder {
         let status = self.status.borrow().clone();
         match self.peers.route(status.leader, &status) {
             None => MembershipResponse::NotLeader(NotLeader { leader: None }),
-            Some(Route::Local) => self.handler.handle(request).await,
+            // openraft's futures are nested so deeply that, unboxed, a calling crate exceeds rustc's recursion limit.
+            Some(Route::Local) => self.handler.handle(request).boxed().await,
             Some(Route::Remote(links)) => {
                 match links.control.call(Request::Members(request.clone()), vec![], timeout).await {
                     Ok(Reply::Members(changed)) => changed,

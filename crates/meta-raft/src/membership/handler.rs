@@ -215,6 +215,9 @@ fn outcome<T>(
                 ChangeMembershipError::EmptyMembership(_)
                 | ChangeMembershipError::LearnerNotFound(_)
                 | ChangeMembershipError::UnsupportedMembershipTransition(_)
+                | ChangeMembershipError::UnprovenReadWriteIntersection(_)
+                | ChangeMembershipError::WriteVoterWithoutReceiveLogs(_)
+                | ChangeMembershipError::UserDefined(_)
                 | ChangeMembershipError::NodeMetadataChanged(_) => {
                     tracing::error!(%error, "openraft rejected a planned membership change as invalid");
                 }

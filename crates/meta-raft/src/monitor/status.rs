@@ -9,6 +9,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use openraft::ServerState;
 use openraft::async_runtime::WatchReceiver;
 use openraft::metrics::{RaftMetrics, RaftServerMetrics};
 use openraft::type_config::alias::WatchReceiverOf;
@@ -23,13 +24,12 @@ use crate::retry;
 use crate::state::State;
 use crate::transport::peers::Peers;
 use crate::types::status::{MemberStatus, RaftStatus};
-use crate::types::{LogId, TypeConfig};
+use crate::types::{LogId, TypeConfig, Vote};
 
 /// Timeout of one attempt to confirm a read index at startup.
 const CONFIRM_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// Maximum staleness of the published log positions. It is shorter than openraft's tick, which changes a leader's
-/// metrics anyway, so an idle replica sets no timer for it.
+/// Maximum staleness of the published log positions.
 const POSITION_INTERVAL: Duration = Duration::from_millis(15);
 
 /// Clears `serving` when dropped, however the task ends.
@@ -41,21 +41,47 @@ impl Drop for Closing {
     }
 }
 
+/// The part of openraft's server metrics that is published at once. They also have the time of the leader's last message,
+/// which changes with every append.
+#[derive(PartialEq)]
+struct Leadership {
+    vote: Vote,
+    leader: Option<u64>,
+    state: ServerState,
+    memberships: [Option<LogId>; 2],
+}
+
+impl Leadership {
+    fn of(metrics: &RaftServerMetrics<TypeConfig>) -> Self {
+        let memberships =
+            [*metrics.membership_config.log_id(), *metrics.committed_membership_config.log_id()];
+        Self { vote: metrics.vote, leader: metrics.current_leader, state: metrics.state, memberships }
+    }
+
+    /// Waits for a change and records it. Also returns if openraft has stopped.
+    async fn changed(&mut self, metrics: &mut WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>) {
+        while metrics.changed().await.is_ok() {
+            let current = Self::of(&metrics.borrow_watched());
+            if current != *self {
+                *self = current;
+                return;
+            }
+        }
+    }
+}
+
 /// Waits until the status should be published again. Returns false if openraft has stopped.
 async fn changed(
     metrics: &mut WatchReceiverOf<TypeConfig, RaftMetrics<TypeConfig>>,
-    leadership: &mut WatchReceiverOf<TypeConfig, RaftServerMetrics<TypeConfig>>,
+    leadership_changed: impl Future<Output = ()>,
     published_at: Instant,
 ) -> bool {
     // The full metrics include the server metrics, and are sent after them.
     if metrics.changed().await.is_err() {
         return false;
     }
-    tokio::select! {
-        // An error also means that openraft has stopped. The final metrics contain the reason.
-        _ = leadership.changed() => {}
-        () = tokio::time::sleep_until(published_at + POSITION_INTERVAL) => {}
-    }
+    // If openraft stops meanwhile, the final metrics contain the reason.
+    let _ = tokio::time::timeout_at(published_at + POSITION_INTERVAL, leadership_changed).await;
     true
 }
 
@@ -75,7 +101,8 @@ impl StatusPublisher {
     /// Runs until the replica stops.
     pub(crate) async fn run(self) {
         let _closing = Closing(self.to.clone());
-        let (mut metrics, mut leadership) = (self.raft.metrics(), self.raft.server_metrics());
+        let (mut metrics, mut server) = (self.raft.metrics(), self.raft.server_metrics());
+        let mut leadership = Leadership::of(&server.borrow_watched());
         let mut serving = false;
         let mut confirmed = std::pin::pin!(self.confirm());
         let mut failure = std::pin::pin!(self.state.failure());
@@ -91,7 +118,7 @@ impl StatusPublisher {
                 break;
             }
             tokio::select! {
-                running = changed(&mut metrics, &mut leadership, published_at) => if !running { break },
+                running = changed(&mut metrics, leadership.changed(&mut server), published_at) => if !running { break },
                 () = &mut confirmed, if !serving => serving = true,
                 reason = &mut failure => verdict = Some(reason),
             }

@@ -85,7 +85,7 @@ async fn a_member_sends_no_request_in_another_name() {
         let vote = Vote::new_committed(0, sender);
         let append = AppendEntriesRequest { vote, prev_log_id: None, entries: vec![], leader_commit: None };
         let campaign =
-            || VoteRequest { vote: Vote::new(0, sender), last_log_id: None, leadership_transfer: false };
+            || VoteRequest { vote: Vote::new(0, sender), last_log_id: None, leadership_transfer_from: None };
         let member = |name: &str| MemberV1 {
             name: name.into(),
             peer_addr: rig.addr.clone(),

@@ -4,7 +4,7 @@ use std::io;
 use std::sync::Arc;
 use std::time::Duration;
 
-use openraft::raft::{AppendEntriesRequest, AppendEntriesResponse};
+use openraft::raft::{AppendEntriesRequest, AppendError};
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::sync::{Mutex, watch};
 
@@ -115,9 +115,9 @@ impl Installer {
         let probe = AppendEntriesRequest { vote, prev_log_id, entries: Vec::new(), leader_commit: None };
         Ok(match self.raft.append_entries(probe).await.map_err(io::Error::other)? {
             // The leader counts the position as replicated, so it must be durable.
-            AppendEntriesResponse::Success => self.log.sync().await.map(|()| Some(vote))?,
-            AppendEntriesResponse::HigherVote(higher) => Some(higher),
-            _ => None,
+            Ok(_) => self.log.sync().await.map(|()| Some(vote))?,
+            Err(AppendError::HigherVote(higher)) => Some(higher),
+            Err(AppendError::Conflict { .. }) => None,
         })
     }
 

@@ -1,15 +1,18 @@
 //! Responds to election requests, as far as the [`VoteGate`] allows, and detects a leader that lacks committed entries.
 
 use meta_store::Wal;
+use openraft::async_runtime::WatchReceiver;
 use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteRequest, VoteResponse};
 
 use crate::adapter::Raft;
 use crate::adapter::log_store::log_id_at;
 use crate::state::vote_gate::VoteGate;
 use crate::transport::message::Reply;
+use crate::transport::wire::WireVoteRequest;
 use crate::types::{TypeConfig, term_of};
 
-pub(super) async fn vote(raft: &Raft, gate: &VoteGate, rpc: VoteRequest<TypeConfig>) -> Reply {
+pub(super) async fn vote(raft: &Raft, gate: &VoteGate, rpc: WireVoteRequest) -> Reply {
+    let rpc = rpc.for_voter(raft.metrics().borrow_watched().vote);
     if !gate.admits(rpc.last_log_id) {
         return pre_vote(raft, gate, rpc).await;
     }

@@ -205,6 +205,7 @@ impl RaftHandle {
     }
 
     /// Starts a leadership transfer to member `to`, if this replica is the leader. Watch the status for the outcome.
+    /// If `to` does not take over within an election timeout, this replica campaigns again.
     pub async fn transfer_leader(&self, to: u64) {
         // Fails only if the replica has stopped.
         let _ = self.inner.raft.trigger().transfer_leader(to).await;

@@ -71,6 +71,7 @@ async fn a_skipped_checkpoint_is_acknowledged_only_after_the_log_sync() {
     let state = Arc::new(State::new(Core::new(), StoredMembership::default()));
     let checkpoints = Arc::new(Checkpoints::new(Arc::new(Threads), storage, state.clone(), None, None));
     let machine = StateMachine {
+        log: log.clone(),
         checkpoints: checkpoints.clone(),
         state: state.clone(),
         hook: Arc::new(NoHook),
@@ -94,7 +95,7 @@ async fn a_skipped_checkpoint_is_acknowledged_only_after_the_log_sync() {
         entries: vec![Entry { log_id: log_id(1, index), payload: EntryPayload::Blank }],
         leader_commit: Some(log_id(1, index)),
     };
-    raft.append_entries(append(0)).await.unwrap();
+    raft.append_entries(append(0)).await.unwrap().unwrap();
     // Entry 1 is committed by the other members and applied here, but not synced.
     stall.send_replace(true);
     let follower = raft.clone();

@@ -81,8 +81,9 @@ impl Parts {
         }
     }
 
-    pub(crate) fn state_machine(&self, hook: Arc<dyn ApplyHook>) -> StateMachine {
+    pub(crate) fn state_machine(&self, log: LogStore, hook: Arc<dyn ApplyHook>) -> StateMachine {
         StateMachine {
+            log,
             state: self.state.clone(),
             checkpoints: self.checkpoints.clone(),
             hook,

@@ -200,7 +200,7 @@ async fn launch(
         checkpoints: launch.parts.checkpoints.clone(),
         state: launch.parts.state.clone(),
     };
-    let machine = launch.parts.state_machine(hook);
+    let machine = launch.parts.state_machine(log.clone(), hook);
     let raft = Raft::new(launch.disk.identity.member_id, config, transport, log.clone(), machine).await;
     let failure = || launch.parts.state.failure().now_or_never().map(StartError::Recovery);
     let raft = raft.map_err(|e| failure().unwrap_or_else(|| StartError::Raft(e.to_string())))?;

@@ -40,7 +40,7 @@ use crate::transport::message::{
     PROTOCOL_OF_FORMATION, PROTOCOL_OF_REPAIR, PROTOCOL_OF_RESUME, Purpose, Reply, Request,
 };
 use crate::transport::peer_error::{OTHER_CLUSTER, UNKNOWN_PROTOCOL};
-use crate::types::{LogId, TypeConfig};
+use crate::types::TypeConfig;
 
 /// A connection that is idle for this long is closed. A live peer reconnects.
 const IDLE: Duration = Duration::from_secs(300);
@@ -290,10 +290,8 @@ async fn start_append(running: &Running, rpc: AppendEntriesRequest<TypeConfig>) 
     }
     let raft = running.raft.clone();
     let mut pending: AppendResponse = Box::pin(async move {
-        let prev = rpc.prev_log_id;
-        let last: Option<LogId> = rpc.entries.last().map(|entry| entry.log_id).or(prev);
         match raft.append_entries(rpc).await {
-            Ok(response) => Reply::Append(response.into_stream_result(prev, last).into()),
+            Ok(response) => Reply::Append(response.into()),
             Err(_) => Reply::Stopped,
         }
     });
@@ -334,7 +332,7 @@ async fn handle(running: &Running, from: u64, request: Request, frame: Frame) ->
     let gate = &members.handler.state.votes;
     match request {
         Request::Append(_) => unreachable!("serve_calls handles appends itself, in order"),
-        Request::Vote(rpc) => elections::vote(raft, gate, rpc.into()).await,
+        Request::Vote(rpc) => elections::vote(raft, gate, rpc).await,
         Request::PreVote(rpc) => elections::pre_vote(raft, gate, rpc.into()).await,
         Request::TransferLeader(rpc) => elections::transfer(raft, gate, rpc.into()).await,
         Request::Forward if !is_member() => Reply::Forward(Forwarded::NotAppended(not_leader())),

@@ -221,7 +221,7 @@ impl Append {
             payloads.push(bytes);
         }
         let prev = rpc.prev_log_id.map(Into::into);
-        let commit = valid_commit(&rpc.vote, rpc.leader_commit).map(Into::into);
+        let commit = rpc.leader_commit.map(Into::into);
         Ok((Self { vote: rpc.vote.into(), prev, commit, entries }, payloads))
     }
 
@@ -248,9 +248,8 @@ impl Append {
 
 /// Drops a commit position from a later term than the sender's vote.
 ///
-/// In openraft 0.10.0-alpha.37, a replication task that outlives its term can pair its old vote with the commit
-/// position of a later term. The follower would then apply entries that the later leader has overwritten. Both ends
-/// check, so that a cluster with replicas of an earlier release is protected too.
+/// In a replica of an earlier release, a replication task that outlives its term can pair its old vote with the commit
+/// position of a later term. The follower would then apply entries that the later leader has overwritten.
 fn valid_commit(vote: &Vote, commit: Option<LogId>) -> Option<LogId> {
     commit.filter(|commit| crate::types::term_of(commit) <= vote.leader_id.term)
 }

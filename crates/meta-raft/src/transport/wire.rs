@@ -3,7 +3,7 @@
 //! These layouts are frozen (`testdata/peer-protocol-v1.hex`). openraft's types never reach the wire, so upgrading
 //! openraft changes only the conversions below.
 
-use openraft::raft::{StreamAppendError, TransferLeaderRequest, VoteRequest, VoteResponse};
+use openraft::raft::{AppendError, TransferLeaderRequest, VoteRequest, VoteResponse};
 use serde::{Deserialize, Serialize};
 
 use crate::types::{LogId, TypeConfig, Vote, log_id, term_of};
@@ -70,15 +70,30 @@ pub(crate) struct WireVoteRequest {
     leadership_transfer: bool,
 }
 
+impl WireVoteRequest {
+    /// Converts the request for a voter whose vote is `current`.
+    ///
+    /// openraft needs the vote of the leader that asked for a transfer, where the wire format has a flag. The target of a
+    /// transfer campaigns in the term after that leader's, and a term has one leader. So the request overrides only the
+    /// lease of the preceding term's leader.
+    pub(crate) fn for_voter(self, current: Vote) -> VoteRequest<TypeConfig> {
+        let is_next_term = self.vote.term.checked_sub(1) == Some(current.leader_id.term);
+        let is_authorized = self.leadership_transfer && current.committed && is_next_term;
+        VoteRequest { leadership_transfer_from: is_authorized.then_some(current), ..self.into() }
+    }
+}
+
 impl From<VoteRequest<TypeConfig>> for WireVoteRequest {
-    fn from(VoteRequest { vote, last_log_id, leadership_transfer }: VoteRequest<TypeConfig>) -> Self {
+    fn from(VoteRequest { vote, last_log_id, leadership_transfer_from }: VoteRequest<TypeConfig>) -> Self {
+        let leadership_transfer = leadership_transfer_from.is_some();
         Self { vote: vote.into(), last_log: last_log_id.map(Into::into), leadership_transfer }
     }
 }
 
+/// For a pre-vote, which is never part of a transfer. A vote needs [`WireVoteRequest::for_voter`].
 impl From<WireVoteRequest> for VoteRequest<TypeConfig> {
-    fn from(WireVoteRequest { vote, last_log, leadership_transfer }: WireVoteRequest) -> Self {
-        Self { vote: vote.into(), last_log_id: last_log.map(Into::into), leadership_transfer }
+    fn from(request: WireVoteRequest) -> Self {
+        Self::new(request.vote.into(), request.last_log.map(Into::into))
     }
 }
 
@@ -132,20 +147,20 @@ pub(crate) struct WireAppendResult(Result<Option<WireLogId>, Rejection>);
 
 #[derive(Debug, Serialize, Deserialize)]
 enum Rejection {
-    /// The follower's log does not contain this entry.
+    /// The follower's log does not contain this entry. The format has no field for openraft's conflict hint.
     Conflict(WireLogId),
     /// The follower has seen this higher vote.
     HigherVote(WireVote),
 }
 
-type AppendResult = Result<Option<LogId>, StreamAppendError<TypeConfig>>;
+type AppendResult = Result<Option<LogId>, AppendError<TypeConfig>>;
 
 impl From<AppendResult> for WireAppendResult {
     fn from(result: AppendResult) -> Self {
         Self(match result {
             Ok(matched) => Ok(matched.map(Into::into)),
-            Err(StreamAppendError::Conflict(id)) => Err(Rejection::Conflict(id.into())),
-            Err(StreamAppendError::HigherVote(vote)) => Err(Rejection::HigherVote(vote.into())),
+            Err(AppendError::Conflict { log_id, hint: _ }) => Err(Rejection::Conflict(log_id.into())),
+            Err(AppendError::HigherVote(vote)) => Err(Rejection::HigherVote(vote.into())),
         })
     }
 }
@@ -154,8 +169,8 @@ impl From<WireAppendResult> for AppendResult {
     fn from(result: WireAppendResult) -> Self {
         match result.0 {
             Ok(matched) => Ok(matched.map(Into::into)),
-            Err(Rejection::Conflict(id)) => Err(StreamAppendError::Conflict(id.into())),
-            Err(Rejection::HigherVote(vote)) => Err(StreamAppendError::HigherVote(vote.into())),
+            Err(Rejection::Conflict(id)) => Err(AppendError::Conflict { log_id: id.into(), hint: None }),
+            Err(Rejection::HigherVote(vote)) => Err(AppendError::HigherVote(vote.into())),
         }
     }
 }

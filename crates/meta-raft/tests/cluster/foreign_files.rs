@@ -90,5 +90,10 @@ async fn a_sole_voter_rejects_a_log_from_before_its_checkpoints_term() {
     let last = cluster.at(0).status().borrow().last_log;
     write_until_purged(&cluster, 0, last + 5).await;
     cluster.stop().await;
+    // If a checkpoint covered the whole log, the older copy would lose nothing, and the replica would start.
+    cluster.nodes[0].options.checkpoints.min_log_bytes = 1 << 30;
+    cluster.nodes[0].start().await;
+    write(cluster.at(0), "only in the log", "v").await;
+    cluster.stop().await;
     rejects(&mut cluster.nodes[0], "log", Some(&backup), "an older copy").await;
 }

@@ -43,13 +43,13 @@ fn append(term: u64, commit: LogId) -> AppendEntriesRequest<TypeConfig> {
 #[test]
 fn raft_messages_keep_their_released_bytes() {
     let (candidate, leader, last) = (Vote::new(7, 2), Vote::new_committed(7, 2), log_id(3, 4));
-    let request = |last_log_id, leadership_transfer| VoteRequest::<TypeConfig> {
+    let transfer = VoteRequest::<TypeConfig> {
         vote: candidate,
-        last_log_id,
-        leadership_transfer,
+        last_log_id: Some(last),
+        leadership_transfer_from: Some(Vote::new_committed(6, 1)),
     };
-    check("vote", request(Some(last), true), Request::Vote);
-    check("pre-vote", request(None, false), Request::PreVote);
+    assert_eq!(encode_body(&Request::Vote(transfer.into())).unwrap(), golden("vote"));
+    check("pre-vote", VoteRequest::<TypeConfig>::new(candidate, None), Request::PreVote);
     check(
         "transfer",
         TransferLeaderRequest::<TypeConfig>::new(leader, 9, Some(last)),
@@ -57,11 +57,30 @@ fn raft_messages_keep_their_released_bytes() {
     );
     check("granted", VoteResponse::<TypeConfig>::new(candidate, Some(last), true), Reply::Vote);
     check::<AppendResult, _, _>("matched", Ok(Some(last)), Reply::Append);
-    check::<AppendResult, _, _>("conflict", Err(StreamAppendError::Conflict(last)), Reply::Append);
-    check::<AppendResult, _, _>("higher-vote", Err(StreamAppendError::HigherVote(leader)), Reply::Append);
+    check::<AppendResult, _, _>(
+        "conflict",
+        Err(AppendError::Conflict { log_id: last, hint: None }),
+        Reply::Append,
+    );
+    check::<AppendResult, _, _>("higher-vote", Err(AppendError::HigherVote(leader)), Reply::Append);
 
     let (head, _) = Append::split(append(7, log_id(3, 1))).unwrap();
     assert_eq!(encode_body(&Request::Append(head)).unwrap(), golden("append"));
+}
+
+#[test]
+fn a_transfer_overrides_only_the_lease_of_the_preceding_leader() {
+    let received = |current| {
+        let Request::Vote(request) = decode_body(&golden("vote")).unwrap() else { panic!() };
+        request.for_voter(current)
+    };
+    let ordinary = VoteRequest::<TypeConfig>::new(Vote::new(7, 2), Some(log_id(3, 4)));
+    let leader = Vote::new_committed(6, 1);
+    assert_eq!(received(leader), VoteRequest { leadership_transfer_from: Some(leader), ..ordinary });
+    for other in [Vote::new(6, 3), Vote::new_committed(5, 1), Vote::new_committed(7, 3)] {
+        assert_eq!(received(other), ordinary);
+    }
+    assert_eq!(WireVoteRequest::from(ordinary.clone()).for_voter(leader), ordinary);
 }
 
 #[test]
