@@ -238,7 +238,6 @@ def failures(scene):
         ("throws", jar("ThrowJob"), [], [], "boom"),
         ("no-job", jar("NoJob"), [], [], "execute()"),
         ("no-class", jar("NoJob"), [], ["--class", "Absent"], "Absent"),
-        ("no-savepoint", jar("FinishJob"), [], ["--savepoint", "/absent"], "Cannot find checkpoint or savepoint"),
         ("throws-late", jar("LateThrow"), ["15"], [], "late boom"),
         ("main-exits", jar("FatalJob"), ["main", "exit"], [], "exited"),
         ("main-out-of-memory", jar("FatalJob"), ["main", "memory"], [], "OutOfMemoryError"),
@@ -249,6 +248,8 @@ def failures(scene):
         state, found = scene.ended(scene.submit(name, program, *args, flags=flags))
         text = (found["lastFailure"] or {}).get("text", "")
         check(f"{name} fails with its cause", state == "FAILED" and cause in text, (state, text))
+    code, output = scene.tally.ctl("run", "submit", "--mode", "application", "--savepoint", "/absent", jar("FinishJob"))
+    check("a savepoint that does not exist is rejected", code != 0 and "/absent does not exist" in output, output)
     check("they disturb no other application", len(scene.tally.starts()) == starts)
 
 
