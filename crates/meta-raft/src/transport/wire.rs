@@ -90,7 +90,7 @@ impl From<VoteRequest<TypeConfig>> for WireVoteRequest {
     }
 }
 
-/// For a pre-vote, which is never part of a transfer. A vote needs [`WireVoteRequest::for_voter`].
+/// For a pre-vote, which is never part of a transfer. A vote needs `WireVoteRequest::for_voter`.
 impl From<WireVoteRequest> for VoteRequest<TypeConfig> {
     fn from(request: WireVoteRequest) -> Self {
         Self::new(request.vote.into(), request.last_log.map(Into::into))

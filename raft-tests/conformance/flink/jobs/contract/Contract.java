@@ -43,7 +43,8 @@ public final class Contract {
         @SuppressWarnings("unchecked") // Only later lines of Flink give the limiter a type parameter.
         public SourceReader<Long, NumberSequenceSplit> createReader(SourceReaderContext context) {
             context.metricGroup().setPendingRecordsGauge(() -> 7L);
-            return new RateLimitedSourceReader<>(super.createReader(context), RateLimiterStrategy.perSecond(100).createRateLimiter(1));
+            var limiter = RateLimiterStrategy.perSecond(100).createRateLimiter(1);
+            return new RateLimitedSourceReader<>(super.createReader(context), limiter);
         }
     }
 
