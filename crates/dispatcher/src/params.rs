@@ -181,7 +181,7 @@ pub fn freshness_of(request: &Request) -> Result<Freshness, RestError> {
     Ok(Freshness::of(&query_of(request)?))
 }
 
-/// Parses [`Stale`] in a query that has other parameters too.
+/// Parses the parameter `stale` in a query that has other parameters too.
 pub fn stale_of(query: &Query) -> Result<Freshness, RestError> {
     Ok(Stale::among(query)?.freshness())
 }
