@@ -182,7 +182,7 @@ mod tests {
         assert_eq!(comparison(&b, &[&a, &a], 3), HashComparison::Outvoted(128));
         assert_eq!(comparison(&a, &[&b, &c], 3), HashComparison::Undecided(128));
         assert_eq!(comparison(&a, &[&b], 3), HashComparison::Undecided(128), "one of three is away");
-        assert_eq!(comparison(&a, &[], 3), HashComparison::Consistent, "nobody to compare with");
+        assert_eq!(comparison(&a, &[], 3), HashComparison::Consistent, "no peer to compare with");
         assert_eq!(comparison(&a, &[], 1), HashComparison::Consistent);
         // One that lags is compared where it was last.
         assert_eq!(comparison(&b, &[&vec![(64, 1)], &vec![(64, 1)]], 3), HashComparison::Consistent);
