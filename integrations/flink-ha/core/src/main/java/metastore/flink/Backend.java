@@ -12,6 +12,7 @@ import java.util.concurrent.Executor;
 import java.util.function.BiFunction;
 import java.util.function.BooleanSupplier;
 import java.util.function.Function;
+import java.util.function.Supplier;
 import org.apache.flink.api.common.JobID;
 import org.apache.flink.api.common.JobStatus;
 import org.apache.flink.configuration.ConfigOption;
@@ -55,6 +56,7 @@ final class Backend {
     final Election election;
     /** Present if this process has started before its deployment's previous job has ended. */
     final Optional<Hold> hold;
+    final GraphReport report;
     private final Path directory;
     private final Optional<DeploymentState> deployment;
 
@@ -64,12 +66,14 @@ final class Backend {
         store = Store.connect(settings);
         keys = store.keys;
         election = new Election(store);
-        hold = configuration.get(Settings.HELD) ? Optional.of(new Hold(store, election)) : Optional.empty();
+        report = new GraphReport(configuration, directory);
+        hold = configuration.get(Settings.HELD) ? Optional.of(new Hold(store, election, report)) : Optional.empty();
         deployment = DeploymentState.of(store, configuration, hold);
     }
 
     /** Stores the plan of a job that is being submitted. That of a held job is stored when its state is known. */
-    void storePlan(JobID job, RunnableWithException put) throws Exception {
+    void storePlan(JobID job, Supplier<Graph> graph, RunnableWithException put) throws Exception {
+        report.submitted(graph, hold.isPresent() && !hold.get().isReleased());
         if (hold.isPresent()) {
             hold.get().store(job, put);
         } else {

@@ -26,14 +26,16 @@ final class Hold implements AutoCloseable {
     private static final Logger LOG = LoggerFactory.getLogger(Hold.class);
 
     private final Election election;
+    private final GraphReport report;
     /** Completes with the path of the job's state. */
     private final CompletableFuture<Optional<String>> released = new CompletableFuture<>();
     /** What stores the plan of each job that was submitted before the release. */
     private final Map<JobID, RunnableWithException> unstored = new ConcurrentHashMap<>();
     private final Watch watch;
 
-    Hold(Store store, Election election) {
+    Hold(Store store, Election election, GraphReport report) {
         this.election = election;
+        this.report = report;
         watch = new Watch(store, store.keys.start(), snapshot -> snapshot.entries.values().forEach(this::observe));
         released.thenRunAsync(watch::close);
     }
@@ -47,6 +49,10 @@ final class Hold implements AutoCloseable {
         return released.join().orElse(null);
     }
 
+    boolean isReleased() {
+        return released.isDone();
+    }
+
     /** Stores the plan of a job, now or just before the job is elected. */
     void store(JobID job, RunnableWithException put) throws Exception {
         if (released.isDone()) {
@@ -58,7 +64,10 @@ final class Hold implements AutoCloseable {
     }
 
     /** Blocks until the release. The node learns from the leader key that nothing more can be done before it. */
-    void await() throws IOException {
+    void await(String reason) throws IOException {
+        if (!isReleased()) {
+            report.unplanned(reason);
+        }
         await(new CompletableFuture<>());
     }
 
@@ -70,6 +79,12 @@ final class Hold implements AutoCloseable {
     @Override
     public void close() {
         watch.close();
+    }
+
+    static void startThread(Runnable task) {
+        Thread thread = new Thread(task, "metastore-hold");
+        thread.setDaemon(true);
+        thread.start();
     }
 
     private void observe(Entry start) {
@@ -87,8 +102,9 @@ final class Hold implements AutoCloseable {
             return;
         }
         LOG.info("Waiting for the deployment's previous job to end.");
-        election.term().announceWait();
         try {
+            CompletableFuture.anyOf(released, revoked, report.written()).get();
+            election.term().announceWait();
             CompletableFuture.anyOf(released, revoked).get();
         } catch (InterruptedException e) {
             Thread.currentThread().interrupt();
@@ -149,11 +165,7 @@ final class Hold implements AutoCloseable {
         }
 
         private void enqueue(Runnable call) {
-            calls = calls.thenRunAsync(call, task -> {
-                Thread thread = new Thread(task, "metastore-hold");
-                thread.setDaemon(true);
-                thread.start();
-            });
+            calls = calls.thenRunAsync(call, Hold::startThread);
         }
     }
 }

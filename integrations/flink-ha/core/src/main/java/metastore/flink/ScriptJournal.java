@@ -42,11 +42,14 @@ final class ScriptJournal implements Journal {
     }
 
     @Override
-    public void record(int started, int finished) throws IOException {
-        // A statement with a lasting effect, such as TRUNCATE, must not run beside the previous job.
+    public void awaitPermission(int line) throws IOException {
         if (backend.hold.isPresent()) {
-            backend.hold.get().await();
+            backend.hold.get().await("the statement in line " + line + " has a lasting effect, and must run first");
         }
+    }
+
+    @Override
+    public void record(int started, int finished) throws IOException {
         this.started = started;
         this.finished = finished;
         write();

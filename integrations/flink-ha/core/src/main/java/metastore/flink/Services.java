@@ -85,6 +85,7 @@ final class Services extends Adapter {
         if (!backend.isDeployment()) {
             backend.election.term().write(Json.delete(backend.keys.root()));
         }
+        backend.report.delete();
     }
 
     @Override

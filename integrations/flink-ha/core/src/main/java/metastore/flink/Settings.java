@@ -42,8 +42,15 @@ final class Settings {
     static final ConfigOption<Boolean> HELD = ConfigOptions.key(PREFIX + "deployment.held").booleanType().defaultValue(false);
     static final ConfigOption<Map<String, String>> PARALLELISM =
             ConfigOptions.key(PREFIX + "deployment.parallelism").mapType().defaultValue(Map.of());
-    // And this for the JobManager of a SQL script: see SqlScript.
+    // And these for the JobManager of a SQL script: see SqlScript.
     static final ConfigOption<String> SCRIPT_STATUS_FILE = text("script.status-file");
+    static final ConfigOption<String> SCRIPT_FAILURE_FILE = text("script.failure-file");
+    // And these for every JobManager: see GraphReport.
+    static final ConfigOption<String> GRAPH_REPORT_FILE = text("graph.report-file");
+    static final ConfigOption<String> CHECK_STATE = text("graph.state");
+    static final ConfigOption<Boolean> CHECK_FINAL =
+            ConfigOptions.key(PREFIX + "graph.state-is-final").booleanType().defaultValue(false);
+    static final ConfigOption<String> CHECK_WRITER_DIR = text("graph.writer-dir");
 
     private static final int DEFAULT_PORT = 2379;
     private static final Duration MIN_LEASE = Duration.ofSeconds(2);

@@ -1,12 +1,7 @@
 package metastore.flink;
 
-import java.io.IOException;
 import java.io.InputStream;
-import java.io.UncheckedIOException;
 import java.nio.charset.StandardCharsets;
-import java.nio.file.Files;
-import java.nio.file.Path;
-import java.nio.file.StandardCopyOption;
 import javax.annotation.Nullable;
 import metastore.flink.sql.Journal;
 import metastore.flink.sql.Runner;
@@ -17,7 +12,9 @@ import org.apache.flink.util.ExceptionUtils;
 public final class SqlScript {
     /** Set in the JobManager of an application, which runs main() again after each failover. */
     @Nullable private static volatile Backend application;
-    @Nullable private static volatile Path statusFile;
+    /** No route of Flink knows whether a main() that does not run has yet to. */
+    private static volatile NodeFile status = new NodeFile("");
+    private static volatile NodeFile failure = new NodeFile("");
 
     private SqlScript() {
     }
@@ -27,16 +24,17 @@ public final class SqlScript {
         if (args.length > 0) {
             throw new IllegalArgumentException("a SQL script takes no arguments");
         }
-        report("running");
+        status.write("running");
         try (InputStream content = Thread.currentThread().getContextClassLoader().getResourceAsStream("job.sql")) {
             Journal journal = application == null ? new Journal() {} : new ScriptJournal(application);
             Runner.run(new String(content.readAllBytes(), StandardCharsets.UTF_8), journal);
-            report("finished");
+            status.write("finished");
         } catch (Exception | Error e) {
             boolean isFailover = Thread.currentThread().isInterrupted() || ExceptionUtils.findThrowable(e,
                     cause -> cause instanceof StoreException || cause instanceof InterruptedException).isPresent();
             if (!isFailover) {
-                report("failed");
+                failure.write(ExceptionUtils.stringifyException(e));
+                status.write("failed");
             }
             throw e;
         }
@@ -44,23 +42,9 @@ public final class SqlScript {
 
     /** Called before Flink lists any job, so that the node never takes an unfinished script for a finished one. */
     static void prepare(Backend backend, Configuration configuration) {
-        String file = configuration.get(Settings.SCRIPT_STATUS_FILE);
         application = configuration.get(Settings.RETAIN_RESULTS) ? backend : null;
-        statusFile = file.isEmpty() ? null : Path.of(file);
-        report("running");
-    }
-
-    /** Tells the node. No route of Flink knows whether a main() that does not run has yet to. */
-    private static void report(String status) {
-        Path file = statusFile;
-        if (file == null) {
-            return;
-        }
-        try {
-            Path next = Files.writeString(file.resolveSibling(file.getFileName() + ".new"), status);
-            Files.move(next, file, StandardCopyOption.ATOMIC_MOVE);
-        } catch (IOException e) {
-            throw new UncheckedIOException(e);
-        }
+        status = new NodeFile(configuration.get(Settings.SCRIPT_STATUS_FILE));
+        failure = new NodeFile(configuration.get(Settings.SCRIPT_FAILURE_FILE));
+        status.write("running");
     }
 }

@@ -12,6 +12,7 @@ import java.util.concurrent.LinkedBlockingQueue;
 import org.apache.flink.api.common.JobID;
 import org.apache.flink.configuration.Configuration;
 import org.apache.flink.configuration.HighAvailabilityOptions;
+import org.apache.flink.runtime.jobgraph.JobType;
 import org.apache.flink.runtime.jobgraph.SavepointRestoreSettings;
 import org.apache.flink.runtime.leaderelection.LeaderContender;
 import org.apache.flink.shaded.jackson2.com.fasterxml.jackson.databind.JsonNode;
@@ -78,7 +79,7 @@ class HoldTest implements LeaderContender {
         configuration.set(Settings.HELD, true);
         SavepointRestoreSettings.toConfiguration(PLACEHOLDER, configuration);
         backend = leader.elect(configuration).backend;
-        backend.storePlan(job, () -> calls.add("stored"));
+        backend.storePlan(job, () -> new Graph(JobType.STREAMING, false), () -> calls.add("stored"));
         LeaderContender delayed = backend.hold.orElseThrow().delay(job, this);
         delayed.grantLeadership(UUID.randomUUID());
         return delayed;

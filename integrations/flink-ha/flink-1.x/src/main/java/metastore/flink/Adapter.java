@@ -46,7 +46,7 @@ abstract class Adapter extends AbstractHaServices {
                 backend.plans(this::submitting, Adapter::result), NoOpJobGraphStoreWatcher.INSTANCE, names) {
             @Override
             public void putJobGraph(JobGraph plan) throws Exception {
-                backend.storePlan(plan.getJobID(), () -> super.putJobGraph(plan));
+                backend.storePlan(plan.getJobID(), () -> Graph.of(plan), () -> super.putJobGraph(plan));
             }
         };
     }

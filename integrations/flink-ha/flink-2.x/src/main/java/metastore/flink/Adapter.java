@@ -42,7 +42,7 @@ abstract class Adapter extends BaseAdapter {
         return new DefaultExecutionPlanStore<>(plans, NoOpExecutionPlanStoreWatcher.INSTANCE, names) {
             @Override
             public void putExecutionPlan(ExecutionPlan plan) throws Exception {
-                backend.storePlan(plan.getJobID(), () -> super.putExecutionPlan(plan));
+                backend.storePlan(plan.getJobID(), () -> PlanGraph.of(plan), () -> super.putExecutionPlan(plan));
             }
         };
     }

@@ -7,6 +7,8 @@ import org.apache.flink.table.catalog.ObjectIdentifier;
 import org.apache.flink.table.operations.CreateTableASOperation;
 import org.apache.flink.table.operations.Operation;
 import org.apache.flink.table.operations.ReplaceTableAsOperation;
+import org.apache.flink.table.operations.ddl.CreateDatabaseOperation;
+import org.apache.flink.table.operations.ddl.CreateTableOperation;
 
 /** Tells the definitions that a new JobManager must repeat from those that it must not. */
 final class Definitions {
@@ -20,6 +22,20 @@ final class Definitions {
             return ((ReplaceTableAsOperation) operation).getCreateTableOperation();
         }
         return operation;
+    }
+
+    /** True for a CREATE IF NOT EXISTS of a table or a database that exists, which therefore has no effect. */
+    static boolean existsAlready(Operation operation, CatalogManager catalogs) {
+        if (operation instanceof CreateTableOperation && ((CreateTableOperation) operation).isIgnoreIfExists()) {
+            ObjectIdentifier table = ((CreateTableOperation) operation).getTableIdentifier();
+            return catalogs.getCatalog(table.getCatalogName()).filter(found -> found.tableExists(table.toObjectPath()))
+                    .isPresent();
+        } else if (operation instanceof CreateDatabaseOperation && ((CreateDatabaseOperation) operation).isIgnoreIfExists()) {
+            CreateDatabaseOperation create = (CreateDatabaseOperation) operation;
+            return catalogs.getCatalog(create.getCatalogName()).filter(found -> found.databaseExists(create.getDatabaseName()))
+                    .isPresent();
+        }
+        return false;
     }
 
     /** True if the operation changes only a catalog in memory. Flink's operations have no common type that names theirs. */

@@ -16,6 +16,9 @@ public interface Journal {
         return 0;
     }
 
+    /** Returns when the statement in this line may have a lasting effect: not beside the previous job, and never in a check. */
+    default void awaitPermission(int line) throws IOException {}
+
     /** Records both numbers. Fails if another execution has taken over. */
     default void record(int started, int finished) throws IOException {}
 

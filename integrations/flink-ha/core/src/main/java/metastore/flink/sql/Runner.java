@@ -116,25 +116,41 @@ public final class Runner {
         }
         List<ModifyOperation> inserts = List.copyOf(held);
         held.clear();
-        TableResult result =
-                step.kind == Kind.JOB ? tables.executeInternal(parse(tables, step.first())) : tables.executeInternal(inserts);
-        return result.getJobClient().orElseThrow();
+        if (step.kind != Kind.JOB) {
+            return tables.executeInternal(inserts).getJobClient().orElseThrow();
+        }
+        Operation operation = parse(tables, step.first());
+        awaitPermission(tables, step.first(), operation);
+        return tables.executeInternal(operation).getJobClient().orElseThrow();
+    }
+
+    /** Flink creates or replaces the table of a job, and writes a compiled plan, before it submits that job. */
+    private void awaitPermission(TableEnvironmentImpl tables, Statement statement, Operation job) throws Exception {
+        Operation definition = Definitions.withoutJob(job);
+        if (statement.startsWith("COMPILE") || definition != job && !isOfSession(tables, statement, definition)) {
+            journal.awaitPermission(statement.line);
+        }
     }
 
     /** Creates the table of a CREATE TABLE AS at once, so that later statements of the same job can read it. */
     private List<ModifyOperation> inserts(TableEnvironmentImpl tables, Statement statement) throws Exception {
         Operation operation = parse(tables, statement);
         if (operation instanceof StatementSetOperation) {
-            return ((StatementSetOperation) operation).getOperations();
+            List<ModifyOperation> set = ((StatementSetOperation) operation).getOperations();
+            for (ModifyOperation member : set) {
+                awaitPermission(tables, statement, member);
+            }
+            return set;
         }
         boolean isAtomic = tables.getConfig().get(TableConfigOptions.TABLE_RTAS_CTAS_ATOMICITY_ENABLED);
         if (!(operation instanceof CreateTableASOperation) || isAtomic) {
+            awaitPermission(tables, statement, operation);
             return List.of((ModifyOperation) operation);
         }
         CreateTableOperation create = ((CreateTableASOperation) operation).getCreateTableOperation();
         if (isOfSession(tables, statement, create)) {
             tables.executeInternal(create);
-        } else if (statement.number > journal.finished()) {
+        } else if (statement.number > journal.finished() && !Definitions.existsAlready(create, tables.getCatalogManager())) {
             journaled(statement, () -> tables.executeInternal(create));
         }
         return List.of(((CreateTableASOperation) operation).toSinkModifyOperation(tables.getCatalogManager()));
@@ -153,8 +169,11 @@ public final class Runner {
             if (step.kind == Kind.REPORT) {
                 tables.executeInternal(operation).print();
             } else if (step.kind == Kind.SESSION || isOfSession(tables, statement, operation)) {
+                if (statement.startsWith("(CREATE|ALTER|DROP) CATALOG") && session.storesCatalogs) {
+                    journal.awaitPermission(statement.line);
+                }
                 tables.executeInternal(operation);
-            } else {
+            } else if (!Definitions.existsAlready(operation, tables.getCatalogManager())) {
                 journaled(statement, () -> tables.executeInternal(operation));
             }
         }
@@ -206,6 +225,7 @@ public final class Runner {
     }
 
     private void journaled(Statement statement, Callable<?> effect) throws Exception {
+        journal.awaitPermission(statement.line);
         journal.record(statement.number, journal.finished());
         effect.call();
         journal.record(statement.number, statement.number);

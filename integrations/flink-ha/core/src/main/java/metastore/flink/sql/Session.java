@@ -27,7 +27,10 @@ final class Session {
     static final String JOB_ID = "$internal.pipeline.job-id";
     /** The field with which Flink 2.3 chooses a job's id by the job's name. */
     private static final String ID_MANAGER = "jobIdManager";
+    private static final String IN_MEMORY = "generic_in_memory";
 
+    /** True if the definitions of catalogs outlast the session. */
+    final boolean storesCatalogs;
     private final Map<String, String> run;
     private final TableConfig config;
     private final CatalogManager catalogs;
@@ -45,6 +48,7 @@ final class Session {
         initial.keySet().removeIf(key -> !key.startsWith("table."));
         initial.putAll(settings);
         initial.remove(JOB_ID);
+        storesCatalogs = !initial.getOrDefault("table.catalog-store.kind", IN_MEMORY).equals(IN_MEMORY);
         TableEnvironmentImpl first = TableEnvironmentImpl.create(Configuration.fromMap(initial));
         config = first.getConfig();
         config.setRootConfiguration(executor(new Configuration()).getConfiguration());

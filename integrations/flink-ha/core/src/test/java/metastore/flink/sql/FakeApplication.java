@@ -42,6 +42,8 @@ final class FakeApplication implements Journal {
     /** The jobs that the last main() has submitted, including those that Flink already had. */
     final List<Integer> submitted = new ArrayList<>();
     boolean isCatalogDown;
+    /** True to end main() at the first statement that asks for permission, as a check does. */
+    boolean isHeld;
     /** True to choose job ids as Flink 2.3 does. */
     boolean derivesJobIds;
     RuntimeException lookupFailure;
@@ -116,6 +118,13 @@ final class FakeApplication implements Journal {
     @Override
     public int finished() {
         return finished;
+    }
+
+    @Override
+    public void awaitPermission(int line) {
+        if (isHeld) {
+            event("wait at " + line);
+        }
     }
 
     @Override

@@ -39,10 +39,10 @@ class RunnerTest {
         FakeApplication crashLoop = new FakeApplication(script);
         for (String event : undisturbed.events) {
             List<String> expected = new ArrayList<>(effects);
-            if (event.matches("(create|truncate|delete) .*")) {
+            if (event.matches("(truncate|delete) .*")) {
                 // The journal does not have this effect yet, so its statement is unfinished and runs again.
                 expected.add(expected.indexOf(event), event);
-            } else {
+            } else if (!event.startsWith("create ")) {
                 crashLoop.crashAfter(event);
             }
             FakeApplication application = new FakeApplication(script);
@@ -55,6 +55,27 @@ class RunnerTest {
         }
         crashLoop.run();
         assertThat(crashLoop.effects).as("effects of a crash loop").isEqualTo(effects);
+    }
+
+    @Test
+    void aHeldScriptHasNoLastingEffect() throws Exception {
+        String query = WITH + " AS SELECT 1 AS n";
+        for (String statement : List.of(create("IF NOT EXISTS w.db.b"), "TRUNCATE TABLE a", "CREATE TABLE w.db.b" + query,
+                "CREATE OR REPLACE TABLE w.db.b" + query, "COMPILE AND EXECUTE PLAN '/absent/plan.json' FOR " + insert("a"))) {
+            FakeApplication application = new FakeApplication(CATALOG, create("a"), statement);
+            application.isHeld = true;
+            application.crashAfter("wait at 3");
+            assertThat(application.effects).as(statement).isEmpty();
+        }
+    }
+
+    @Test
+    void aHeldScriptPassesTheTablesThatExist() throws Exception {
+        FakeApplication application = new FakeApplication(CATALOG, create("IF NOT EXISTS w.db.a"), insert("w.db.a"));
+        application.crashAfter("create a");
+        application.isHeld = true;
+        application.run();
+        assertThat(application.events).containsExactly("statement 2 started", "create a", "start 0: a");
     }
 
     @Test

@@ -1,0 +1,47 @@
+package metastore.flink;
+
+import java.util.HashMap;
+import java.util.List;
+import java.util.Map;
+import org.apache.flink.runtime.jobgraph.JobGraph;
+import org.apache.flink.runtime.jobgraph.OperatorID;
+import org.apache.flink.streaming.api.graph.ExecutionPlan;
+import org.apache.flink.streaming.api.graph.StreamEdge;
+import org.apache.flink.streaming.api.graph.StreamGraph;
+import org.apache.flink.streaming.api.graph.StreamGraphHasherV2;
+import org.apache.flink.streaming.api.graph.StreamNode;
+import org.apache.flink.streaming.api.graph.StreamingJobGraphGenerator;
+import org.apache.flink.util.StringUtils;
+
+/** Finds the chains in a plan of Flink 2. Building its {@code JobGraph} would change the plan that Flink is about to run. */
+final class PlanGraph {
+    private PlanGraph() {}
+
+    static Graph of(ExecutionPlan plan) {
+        if (plan instanceof JobGraph) {
+            return Graph.of((JobGraph) plan);
+        }
+        StreamGraph nodes = (StreamGraph) plan;
+        Graph graph = new Graph(plan.getJobType(), plan.getSavepointRestoreSettings().allowNonRestoredState());
+        Map<Integer, byte[]> hashes = new StreamGraphHasherV2().traverseStreamGraphAndGenerateHashes(nodes);
+        Map<StreamNode, Graph.Chain> chains = new HashMap<>();
+        for (StreamNode node : nodes.getStreamNodes()) {
+            Graph.Chain chain = chains.computeIfAbsent(headOf(node, nodes),
+                    head -> graph.addChain(head.getSlotSharingGroup(), head.getParallelism(), head.getMaxParallelism()));
+            String uidHash = node.getUserHash();
+            chain.add(node.getOperatorName(), new OperatorID(hashes.get(node.getId())),
+                    uidHash == null ? null : new OperatorID(StringUtils.hexStringToByte(uidHash)));
+        }
+        return graph;
+    }
+
+    /** Returns the operator from which a chain takes its settings. */
+    private static StreamNode headOf(StreamNode node, StreamGraph nodes) {
+        if (StreamingJobGraphGenerator.isChainableSource(node, nodes)) {
+            return nodes.getTargetVertex(node.getOutEdges().get(0));
+        }
+        List<StreamEdge> inputs = node.getInEdges();
+        boolean isChained = inputs.size() == 1 && StreamingJobGraphGenerator.isChainable(inputs.get(0), nodes);
+        return isChained ? headOf(nodes.getSourceVertex(inputs.get(0)), nodes) : node;
+    }
+}
