@@ -86,6 +86,7 @@ pub const BODY_FIELDS: &[&str] = &[
     "classPaths",
     "cpus",
     "entryClass",
+    "files",
     "flinkConfiguration",
     "flinkVersion",
     "jarId",

@@ -22,6 +22,8 @@ pub const CONFLICT: u8 = 4;
 pub const NOT_FOUND: u8 = 5;
 /// `cluster status --check`: the cluster serves requests, but needs attention.
 pub const DEGRADED: u8 = 6;
+/// `apply --exit-code`: the files differ from the cluster.
+pub const DIFFERS: u8 = 7;
 /// `run submit --wait`: the job failed.
 pub const JOB_FAILED: u8 = 10;
 /// `run submit --wait`: the job was cancelled.

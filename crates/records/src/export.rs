@@ -171,7 +171,8 @@ fn redacted(key: &str, bytes: &[u8]) -> Value {
         if record.get("v").and_then(Value::as_u64).is_none_or(|version| version > known.into()) {
             record.retain(|name, _| name == "v");
         }
-        // It names the savepoint.
+        // They name the savepoint.
+        record.remove("state_check");
         record.remove("readable_state");
         if let Some(stated) = record.get_mut("stated") {
             *stated = if stated.is_object() { json!({}) } else { Value::Null };

@@ -93,6 +93,7 @@ function runRequest(form) {
     triggerId: text("triggerId") ?? "",
     programArgsList: edited("arguments", original.programArgsList, splitArguments),
     packages: text("packages")?.split(/[\s,]+/).filter(Boolean),
+    files: text("files")?.split(/[\s,]+/).filter(Boolean),
     labels: edited("labels", original.labels, (lines) => parsePairs("Labels", lines)),
     mode: text("mode"),
     flinkVersion: text("flinkVersion"),

@@ -52,6 +52,9 @@ impl Fields {
         options.mode = body.options.mode.or(options.mode);
         options.flink_version = body.options.flink_version.or(options.flink_version);
         options.standby = body.options.standby.or(options.standby);
+        if !body.options.files.is_empty() {
+            options.files = body.options.files;
+        }
         let options = options.validated().map_err(invalid)?;
         Ok(Self { request: RunRequest::merge(self.request, body.request)?, options })
     }
@@ -92,6 +95,12 @@ fn read_options(options: &mut RunOptions, value_of: impl Fn(&str) -> Option<Valu
     if value_of("flinkVersion").is_some_and(|value| value.is_number()) {
         return Err(bad_request("flinkVersion: expected text such as \"1.20\", found a number"));
     }
+    let files = match value_of("files").unwrap_or_default() {
+        Value::String(text) if text.starts_with('[') => serde_json::from_str(&text).unwrap_or(text.into()),
+        Value::String(text) => text.split(',').map(str::trim).collect(),
+        other => other,
+    };
+    options.files = coerce::strings(&files).map_err(|it| mismatch("files", it))?.unwrap_or_default();
     options.flink_version = text("flinkVersion")?;
     (options.require, options.secret_env, options.secret_files) =
         (map("require")?, map("secretEnv")?, map("secretFiles")?);

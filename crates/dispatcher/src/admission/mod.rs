@@ -3,12 +3,15 @@
 //! Admission looks up the run first, so a retry returns the earlier result. It then resolves the packages, stores an
 //! attached JAR as a private package, and creates the run, the job and the pins in one transaction.
 
+pub(crate) mod dry_run;
 pub(crate) mod fields;
+mod foreign_keys;
 mod placeholders;
 mod program;
 mod repeats;
 pub(crate) mod scheduled;
-mod script;
+pub(crate) mod script;
+mod script_settings;
 pub(crate) mod settings;
 pub(crate) mod sharing;
 pub(crate) mod start_state;
@@ -37,7 +40,7 @@ use crate::admission::submission::{AdmissionRequest, Submission};
 #[doc(hidden)]
 #[allow(deprecated)]
 pub use crate::compat::adapters::admit_run;
-use crate::error::{ApiError, not_owner, of_failure, unavailable};
+use crate::error::{ApiError, bad_request, not_owner, of_failure, unavailable};
 use crate::flink_proxy::owners::check_stated_id;
 use crate::limits::{MAX_STATED_BYTES, WRITE_DEADLINE};
 use crate::state::AppState;
@@ -113,7 +116,7 @@ async fn admit_or_find(
     {
         return Ok(Accepted { trigger, admitted });
     }
-    let class_path = resolve_packages(app, stated.packages.as_deref().unwrap_or_default(), actor).await?;
+    let class_path = resolve_packages(app, &origin.options.packages_with(&stated), actor).await?;
     let program = match &jar {
         Some(file) => private_program(app, &stated, file, actor).await?,
         None => uploaded_program(&stated, preflight.jar.as_ref())?,
@@ -155,7 +158,7 @@ pub(crate) async fn preview(
         return Ok(());
     };
     validate(app, &stated, jar.as_ref(), &preflight, &origin).await?;
-    template::class_path(app, stated.packages.as_deref().unwrap_or_default(), to_upload, &actor).await?;
+    template::class_path(app, &origin.options.packages_with(&stated), to_upload, &actor).await?;
     match &jar {
         Some(file) => attached_program(&stated, file, None).await?,
         None => uploaded_program(&stated, preflight.jar.as_ref())?,
@@ -316,6 +319,9 @@ async fn resolve_packages(
 ) -> Result<Vec<PackageRef>, ApiError> {
     if stated.is_empty() {
         return Ok(Vec::new());
+    }
+    if stated.len() > runs::MAX_PACKAGES {
+        return Err(bad_request(format!("a job can have at most {} packages", runs::MAX_PACKAGES)).into());
     }
     let mut scope = Scope::default();
     for text in stated {

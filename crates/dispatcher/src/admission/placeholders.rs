@@ -32,7 +32,7 @@ pub(super) fn settings_of(script: Script, text: &str) -> Result<BTreeMap<String,
 }
 
 /// Keeps the line breaks. In SQL, it must agree with `Token` of the plugin.
-fn without_comments(script: Script, mut text: &str) -> String {
+pub(super) fn without_comments(script: Script, mut text: &str) -> String {
     if script != Script::Sql {
         return text
             .lines()

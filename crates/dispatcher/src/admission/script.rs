@@ -9,6 +9,7 @@ use http::StatusCode;
 use process_kit::{Part, text};
 
 use super::placeholders;
+use super::script_settings::SetStatements;
 use crate::error::bad_request;
 
 /// Stores the file part `name`, which is a JAR or a script.
@@ -42,10 +43,20 @@ pub(super) async fn settings_of(file: Option<&SpooledFile>) -> Result<BTreeMap<S
     let Some((file, script)) = file.and_then(|file| Some((file, Script::of_file(&file.name)?))) else {
         return Ok(BTreeMap::new());
     };
+    placeholders::settings_of(script, &read(file, script).await?)
+        .map_err(|reason| bad_request(format!("{}: {reason}", file.name)))
+}
+
+/// Returns what the spooled file sets, if it is a SQL script.
+pub(crate) async fn set_statements(file: Option<&SpooledFile>) -> Result<SetStatements, RestError> {
+    match file.filter(|file| Script::of_file(&file.name) == Some(Script::Sql)) {
+        Some(file) => Ok(SetStatements::of(&file.name, &read(file, Script::Sql).await?)),
+        None => Ok(SetStatements::default()),
+    }
+}
+
+async fn read(file: &SpooledFile, script: Script) -> Result<String, RestError> {
     let jar = file.open();
     let text = tokio::task::spawn_blocking(move || script.read(jar?)).await;
-    let text = text
-        .unwrap_or_else(|error| Err(error.into()))
-        .map_err(|error| RestError::internal(error.to_string()))?;
-    placeholders::settings_of(script, &text).map_err(|reason| bad_request(format!("{}: {reason}", file.name)))
+    text.unwrap_or_else(|error| Err(error.into())).map_err(|error| RestError::internal(error.to_string()))
 }

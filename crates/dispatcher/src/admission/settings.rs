@@ -78,6 +78,9 @@ impl Settings {
         }
         LaunchSettings::of(configuration, engine).map_err(|rejection| invalid(&rejection.text))?;
         let application = check_application(stated, configuration, options, parallelism)?;
+        if !options.files.is_empty() {
+            check_dispatchers(app, Capability::FILES, "files").await?;
+        }
         if options.standby.is_some_and(|count| count > 0) {
             check_dispatchers(app, Capability::STANDBY, "standby").await?;
         }
@@ -97,6 +100,9 @@ impl Settings {
             // Flink restarts its own jobs, and they keep running when their JobMaster fails.
             Engine::Flink => (RestartStrategy::default(), OnLostStore::default()),
         };
+        if options.is_application() {
+            script::set_statements(file).await?.check_application(configuration).map_err(bad_request)?;
+        }
         let mut all = script::settings_of(file).await?;
         all.extend(configuration.clone());
         Ok(Self { engine, parallelism, application, configuration: all, is_script, restart, on_lost_store })

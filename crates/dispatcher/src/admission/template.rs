@@ -2,7 +2,6 @@
 
 use axum::extract::Request;
 use cluster_member::body::{SpooledFile, is_multipart};
-use flink_rest::query::Query;
 use flink_rest::{RestError, Route};
 use records::keys::JarKey;
 use records::ownership::Actor;
@@ -20,7 +19,6 @@ use super::sharing::{Submitter, user_of};
 use super::submission::{Parts, check_one_jar, stated_of};
 use crate::body::{json_body, typed_fields};
 use crate::error::{ApiError, bad_request};
-use crate::params::flag_of;
 use crate::state::AppState;
 
 /// Returns the template, and true if the caller has yet to store the attached `jar` and to name its package there.
@@ -43,8 +41,7 @@ pub(crate) async fn run_template(
         (Settings::of(app, &stated, &options, jar).await?, Submitter::new(&view, actor));
     submitter.check_resources(&options, &settings)?;
     submitter.check_secrets(app, &stated, &options, &settings).await?;
-    let class_path =
-        class_path(app, stated.packages.as_deref().unwrap_or_default(), to_upload, actor).await?;
+    let class_path = class_path(app, &options.packages_with(&stated), to_upload, actor).await?;
 
     let uploaded = key.map(|key| view.get(&key)).transpose()?.flatten().map(|jar| jar.value);
     let uploaded = uploaded.filter(|jar| actor.audience().shows(jar));
@@ -77,15 +74,6 @@ pub(crate) async fn run_template(
     let (is_new, jar_name) = (program.private, program.file_name.clone());
     let spec = job_spec(&stated, program, class_path, settings);
     Ok((RunTemplate::new(stated, options, spec, requires, jar_name), is_new))
-}
-
-/// Parses the parameter `to-upload` of a dry run.
-pub(crate) fn packages_to_upload(query: &Query) -> Result<Vec<UnitId>, RestError> {
-    let Some(list) = query.non_empty("to-upload") else { return Ok(Vec::new()) };
-    if !flag_of(query, "dry-run")? {
-        return Err(bad_request("to-upload requires dry-run: create the packages first"));
-    }
-    parse_to_upload(list)
 }
 
 /// Parses a list of packages that do not exist yet.

@@ -12,6 +12,7 @@ use process_kit::Config;
 use records::jobs::LaunchSettings;
 use records::record::{Engine, RunOptions, StatedRequest};
 
+use super::foreign_keys::foreign_key_warnings;
 use crate::config::{JobDefaults, engine};
 use crate::services::warning::add_warning;
 
@@ -22,7 +23,7 @@ const RUN_KEYS: [&str; 5] =
 const CLOSED: [&str; 2] = ["engine.", "restart-strategy."];
 /// Flink's keys in those namespaces.
 const FLINK_ONLY: &str = "restart-strategy.failure-rate.";
-/// The maximum number of warnings in one response. nginx rejects a response whose headers exceed 4 KiB.
+/// The maximum number of `Warning` headers. nginx rejects a response whose headers exceed 4 KiB.
 const MAX_WARNINGS: usize = 8;
 /// Characters of a key that are compared and shown.
 const MAX_KEY_CHARS: usize = 100;
@@ -36,7 +37,8 @@ pub fn warnings_of(stated: &StatedRequest, options: &RunOptions) -> Vec<String> 
     let node_keys: Vec<_> = HostConfig::rows().iter().map(|row| row.key).collect();
     let unknown = configuration.keys().filter(|key| !known.contains(&key.as_str()));
     let misspelt = unknown.filter_map(|key| warning(key, &known, &node_keys));
-    launch_warnings(configuration, options).into_iter().chain(misspelt).take(MAX_WARNINGS).collect()
+    let mistakes = launch_warnings(configuration, options).into_iter().chain(misspelt).take(MAX_WARNINGS);
+    mistakes.chain(foreign_key_warnings(configuration.keys().map(String::as_str))).collect()
 }
 
 /// Returns the warnings about JVM settings without effect. Admission reports an invalid engine or invalid settings.
@@ -83,9 +85,9 @@ fn misspelling_of<'a>(key: &str, known: &[&'a str]) -> Option<&'a str> {
     candidates.min().map(|(_, candidate)| candidate)
 }
 
-/// Adds a `Warning` header for each of `warnings`.
+/// Adds a `Warning` header for each of the first `warnings`.
 pub fn with_warnings(mut response: Response, warnings: &[String]) -> Response {
-    warnings.iter().for_each(|text| add_warning(&mut response, text));
+    warnings.iter().take(MAX_WARNINGS).for_each(|text| add_warning(&mut response, text));
     response
 }
 

@@ -1,13 +1,14 @@
 //! Takes the steps of Flink applications that no job's owner takes: see [`records::applications`].
 
-use std::time::Duration;
+use std::collections::BTreeMap;
+use std::time::{Duration, Instant};
 
 use cluster_member::now_ms;
 use cluster_member::reconciler::Reconciler;
 use process_kit::RoundReport;
 use records::applications::{
-    Credential, Due, Preparation, Tracker, clean_up, clean_up_scope, prepare, prepare_scope, release, resize,
-    resize_scope,
+    Credential, Due, Preparation, Tracker, clean_up, clean_up_scope, grant_graph_slots, prepare,
+    prepare_scope, release, resize, resize_scope,
 };
 use records::jobs::{Cancel, request_cancel};
 use records::keys::JobKey;
@@ -27,11 +28,13 @@ pub(crate) struct ApplicationReconciler {
     /// True if applications get credentials.
     is_secured: bool,
     tracker: Tracker,
+    /// When the capacity was last checked for each job that lacks slots. Each check reads all live jobs.
+    checked_at: BTreeMap<JobId, Instant>,
 }
 
 impl ApplicationReconciler {
     pub fn new(app: AppState, is_secured: bool) -> Self {
-        Self { app, is_secured, tracker: Tracker::default() }
+        Self { app, is_secured, tracker: Tracker::default(), checked_at: BTreeMap::new() }
     }
 
     fn credential(&self, id: &JobId) -> Result<Credential, Rejection> {
@@ -87,6 +90,15 @@ impl Reconciler for ApplicationReconciler {
         }
         for (id, due) in self.tracker.due(view)? {
             note(report, &id, self.step(&id, &due).await)?;
+        }
+        self.checked_at.retain(|_, at| at.elapsed() < RECONCILE_EVERY);
+        for id in self.tracker.lacking_slots() {
+            if !self.checked_at.contains_key(id) {
+                let scope = Scope::default().and_key(&JobKey::new(id));
+                let done = self.app.carry(&scope, |read| grant_graph_slots(read, id, view, now_ms())).await;
+                note(report, id, done.map(|done| done.wrote))?;
+                self.checked_at.insert(id.clone(), Instant::now());
+            }
         }
         Ok(())
     }

@@ -121,6 +121,8 @@ fn record(options: &DispatcherOptions, advertised: &str) -> Node {
         Capability::TEAMS,
         Capability::START_STATE,
         Capability::IDENTITIES,
+        Capability::FILES,
+        Capability::GRAPHS,
     ] {
         node.advertise(capability);
     }

@@ -15,6 +15,8 @@ use std::io::{Read, Seek};
 pub use archive::{Archive, MAX_NESTED_JARS, NestedJar, class_file};
 pub use manifest::Manifest;
 pub use script::Script;
+#[doc(hidden)]
+pub use write::write_resources;
 pub use write::{with_libraries, write_manifest_only};
 
 #[doc(hidden)]

@@ -1,5 +1,6 @@
-//! Writes JARs: a copy with libraries added, and a JAR that has only a manifest.
+//! Writes JARs: a copy with libraries added, a JAR of resources, and a JAR that has only a manifest.
 
+use std::collections::BTreeSet;
 use std::fs::File;
 use std::io::{self, Read, Seek, SeekFrom, Write};
 use std::path::{Path, PathBuf};
@@ -43,6 +44,23 @@ pub fn with_libraries(jar: &Path, libraries: &[PathBuf], to: &Path) -> zip::resu
     whole.write_all(&added_entries)?;
     write_end(&mut whole, count, added.start, original.bytes + added.bytes)?;
     Ok(whole.sync_all()?)
+}
+
+/// Writes a JAR with these files, under their paths below `root`.
+pub fn write_resources(root: &Path, files: &[PathBuf], to: &Path) -> io::Result<()> {
+    let names = || files.iter().filter_map(|file| file.strip_prefix(root).ok());
+    let mut writer = ZipWriter::new(File::create(to)?);
+    // A class loader finds a directory only if that has an entry.
+    let directories = BTreeSet::from_iter(names().flat_map(|name| name.ancestors().skip(1)));
+    for directory in directories.into_iter().filter(|directory| *directory != Path::new("")) {
+        writer.add_directory(directory.to_string_lossy(), stored())?;
+    }
+    for name in names() {
+        writer.start_file(name.to_string_lossy(), stored().large_file(true))?;
+        io::copy(&mut File::open(root.join(name))?, &mut writer)?;
+    }
+    writer.finish()?;
+    Ok(())
 }
 
 /// Writes a JAR whose only entry is a manifest with these main attributes. Values must not contain line breaks.

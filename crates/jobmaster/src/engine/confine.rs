@@ -8,7 +8,8 @@ use std::path::{Path, PathBuf};
 use job_guard::spec::Spec;
 
 use super::failure;
-use super::flink::submission::{MERGED_JAR, PRIVATE_CONFIGURATION, configuration};
+use super::flink::program::MERGED_JAR;
+use super::flink::submission::{PRIVATE_CONFIGURATION, configuration};
 use super::launch::OPTIONS_FILE;
 use super::process::{LaunchError, Start, find_program};
 use crate::config::HostConfig;
@@ -67,7 +68,7 @@ fn share(dir: &Path, level: &Level, config: &mut HostConfig) -> std::io::Result<
 }
 
 impl Start<'_> {
-    /// Writes the attempt's secret files and its sandbox. Every other file that the program reads must exist by now.
+    /// Writes the attempt's files and its sandbox. Every other file that the program reads must exist by now.
     pub(super) fn confine(&self, spec: &mut Spec) -> Result<(), LaunchError> {
         self.confine_with(spec, &Grants::default())
     }
@@ -80,7 +81,8 @@ impl Start<'_> {
         }
         self.write_secret_files()?;
         self.write_sandbox(spec, grants)?;
-        self.link_secret_files()
+        self.link_secret_files()?;
+        self.link_files()
     }
 
     fn write_sandbox(&self, spec: &mut Spec, grants: &Grants) -> Result<(), LaunchError> {
@@ -104,7 +106,7 @@ impl Start<'_> {
         let packages = self.job.packages().map(|package| self.package_dir(package));
         let mut packages = packages.collect::<Result<Vec<_>, _>>()?;
         // A package that was registered in place keeps its modes.
-        let jar = (!packages.is_empty()).then(|| self.jar()).transpose()?;
+        let jar = (!self.job.is_task_manager()).then(|| self.jar()).transpose()?;
         if let Some(path) = packages.iter().chain(&jar).find(|path| !sandbox.may_read(path)) {
             return Err(failed(format!("user {} may not read {}", level.account.name, path.display())));
         }

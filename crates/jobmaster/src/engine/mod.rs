@@ -1,6 +1,7 @@
 //! Turns a job into a program for the job guard to start, according to the job's engine.
 
 pub(crate) mod confine;
+mod files;
 pub mod flink;
 mod heap;
 mod java;

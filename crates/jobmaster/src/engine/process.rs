@@ -52,7 +52,7 @@ pub enum LaunchError {
     Java(Exit),
     /// This node cannot run Flink's CLI.
     Flink(Exit),
-    /// This node cannot write the job's secret files, or did not get the values.
+    /// This node cannot write the job's files, or did not get the values of its secrets.
     Secrets(Exit),
     /// This node's copy of a package is damaged.
     Package(Box<PackageRef>, Exit),
@@ -152,8 +152,8 @@ impl Start<'_> {
     fn java_arguments(&self, options: Vec<String>) -> Result<Vec<String>, LaunchError> {
         let (spec, jar) = (&self.job.spec, self.jar()?);
         let mut packages = Vec::new();
-        for package in &spec.class_path {
-            packages.extend(self.jars_of(package)?);
+        for package in self.job.libraries() {
+            packages.extend(self.files_of(package)?.into_iter().filter(|file| is_jar(file)));
             packages.push(self.package_dir(package)?);
         }
         let class = spec.entry_class.as_deref();
@@ -170,15 +170,14 @@ impl Start<'_> {
         })
     }
 
-    pub(super) fn jars_of(&self, package: &PackageRef) -> Result<Vec<PathBuf>, LaunchError> {
+    pub(super) fn files_of(&self, package: &PackageRef) -> Result<Vec<PathBuf>, LaunchError> {
         let (name, version) = (&package.unit.name, &package.unit.version);
         let files = self.store.class_path(name, version, &package.op);
-        let mut files = files.map_err(|e| self.damaged(package, &e.to_string()))?;
+        let files = files.map_err(|e| self.damaged(package, &e.to_string()))?;
         if let Some(gone) = files.iter().find(|file| !file.exists()) {
             let file = gone.file_name().unwrap_or_default().to_string_lossy().into_owned();
             return Err(self.damaged(package, &format!("{file} is missing")));
         }
-        files.retain(|path| path.extension().is_some_and(|e| e.eq_ignore_ascii_case("jar")));
         Ok(files)
     }
 
@@ -201,6 +200,10 @@ impl Start<'_> {
         ];
         all.into_iter().filter_map(|(name, value)| Some((name.to_owned(), value?))).collect()
     }
+}
+
+pub(super) fn is_jar(path: &Path) -> bool {
+    path.extension().is_some_and(|extension| extension.eq_ignore_ascii_case("jar"))
 }
 
 /// Finds an executable: a path as given, `java` in JAVA_HOME if that is set, and any other name on PATH.
@@ -295,7 +298,7 @@ fn cause_text(dir: &AttemptDir) -> String {
         ["NoClassDefFoundError: org/apache/flink", "ClassNotFoundException: org.apache.flink"];
     if flink_is_missing.iter().any(|sign| lines.contains(sign)) {
         return format!(
-            "this JAR needs a Flink cluster: Flink's classes are missing; submit it with engine=flink\n{lines}"
+            "this JAR needs a Flink cluster: Flink's classes are missing; submit it with mode application, or with engine=flink for a session cluster\n{lines}"
         );
     }
     let class_is_missing =

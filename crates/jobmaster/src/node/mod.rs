@@ -235,6 +235,7 @@ fn capabilities(node: &NodeRecord, applications: Option<&Installations>) -> Capa
         Capability::DEPLOYMENTS,
         Capability::ENVIRONMENT,
         Capability::FILE_MODES,
+        Capability::FILES,
         Capability::INDEXES,
         Capability::JAR_LAUNCH,
         Capability::JVM_OPTIONS,
@@ -246,9 +247,10 @@ fn capabilities(node: &NodeRecord, applications: Option<&Installations>) -> Capa
         Capability::START_STATE,
     ];
     let flink_client = node.flink_home.is_some().then_some(Capability::FLINK_CLIENT);
-    let dispatching = [Capability::PLACEMENT, Capability::SCHEDULES, Capability::IDENTITIES]
-        .into_iter()
-        .filter(|_| node.is_dispatcher());
+    let dispatching =
+        [Capability::PLACEMENT, Capability::SCHEDULES, Capability::IDENTITIES, Capability::GRAPHS]
+            .into_iter()
+            .filter(|_| node.is_dispatcher());
     let scripts = node
         .flink_home
         .as_ref()
@@ -257,6 +259,9 @@ fn capabilities(node: &NodeRecord, applications: Option<&Installations>) -> Capa
     let mut all: Capabilities =
         always.into_iter().chain(flink_client).chain(dispatching).chain(scripts).collect();
     applications.iter().flat_map(|it| it.homes.keys()).for_each(|line| all.insert_flink(line));
+    if applications.is_some_and(Installations::can_check_jobs) {
+        all.insert(Capability::CHECKS);
+    }
     if applications.is_some_and(Installations::can_hold_jobs) {
         all.insert(Capability::HELD_JOBS);
     }

@@ -109,7 +109,9 @@ impl Client<'_> {
     async fn dispatchers_for(self, request: &RunRequest) -> Result<Dispatchers, Failure> {
         let (options, configuration) =
             (&request.options, request.flink_configuration.clone().unwrap_or_default());
-        if options.mode.is_some() {
+        if !options.files.is_empty() {
+            self.upgraded_dispatchers(Capability::FILES, "files").await
+        } else if options.mode.is_some() {
             self.upgraded_dispatchers(Capability::DEPLOYMENTS, "Flink applications").await
         } else if !options.secret_names(&configuration).is_empty() {
             self.upgraded_dispatchers(Capability::SECRETS, "secrets").await

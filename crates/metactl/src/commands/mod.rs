@@ -100,6 +100,7 @@ fn works_without_store(command: &Command) -> bool {
             | Command::Icp(_)
             | Command::Deployment(_)
             | Command::Schedule(_)
+            | Command::Apply(_)
             | Command::Secret(_)
             | Command::Quota(_)
             | Command::Whoami(_)
@@ -141,6 +142,7 @@ async fn execute(command: Command, globals: &Globals) -> CommandResult {
         Command::Run(command) => Box::pin(command.run(globals)).await,
         Command::Deployment(command) => Box::pin(command.run(globals)).await,
         Command::Schedule(command) => Box::pin(command.run(globals)).await,
+        Command::Apply(command) => Box::pin(command.run(globals)).await,
         Command::Job(command) => command.run(globals).await,
         Command::Jar(command) => command.run(globals).await,
         Command::Node(command) => command.run(globals).await,

@@ -5,7 +5,7 @@ use std::ffi::OsString;
 use clap::{CommandFactory as _, FromArgMatches as _, Parser, Subcommand};
 
 use super::access::{auth, login, quota, role, secret, sso, team, token, user, whoami};
-use super::jobs::{deployment, job, run, schedule};
+use super::jobs::{apply, deployment, job, run, schedule};
 use super::kv::{del, get, lease, mirror, put, txn, watch};
 use super::maintenance::{alarm, compact, defrag, endpoint, member, move_leader, snapshot};
 use super::packages::{icp, jar};
@@ -17,6 +17,7 @@ const EXIT_CODES: &str = "\
 Exit codes:
   0 success   1 failure   2 usage error   3 unavailable or timed out   4 conflict   5 not found   141 stdout closed
   run wait, run submit --wait: 0 job finished, 10 job failed, 11 job cancelled
+  apply --dry-run: 4 a job could not start, 10 its --plan has failed, 7 with --exit-code something differs
   cluster status --check: 0 healthy, 6 degraded, 3 no quorum or unavailable
   icp create, icp import: 130 interrupted by SIGINT, 143 by SIGTERM
 
@@ -111,6 +112,7 @@ pub enum Command {
     Deployment(deployment::Deployment),
     #[command(subcommand)]
     Schedule(schedule::Schedule),
+    Apply(apply::Apply),
     #[command(subcommand)]
     Jar(jar::Jar),
     #[command(subcommand)]

@@ -1,6 +1,7 @@
 //! Tests `metactl` as a process: its output, its exit codes and its effects.
 
 mod alarms;
+mod apply;
 mod backup_encryption;
 mod backup_files;
 mod backup_s3;

@@ -5,12 +5,14 @@
 //! | [`prepare`] | a dispatcher | the application's record and its credentials |
 //! | first placement | the scheduler | the placed jobs of the first 30 TaskManagers, in one transaction with the JobManager's |
 //! | [`release`] | a dispatcher | lets a job that was held back start, once no process of the previous one is left |
+//! | [`grant_graph_slots`] | a dispatcher | the slots that the job's graph needs beyond the run's parallelism |
 //! | [`resize`] | a dispatcher | the further TaskManagers, and new ones for a rescale or in place of ended ones |
 //! | [`report`] | the job's owner | the parallelism that was reached, and the outcome |
 //! | [`clean_up`] | a dispatcher | once all jobs have ended, deletes the record, the credentials and Flink's keys |
 //!
 //! [`Tracker`] finds the steps that are due, so any dispatcher continues after a crash.
 
+mod graph_slots;
 mod ports;
 mod size;
 mod start_failure;
@@ -19,12 +21,16 @@ mod steps;
 mod task_managers;
 mod tracker;
 
+pub use crate::jobs::task_manager::MAX_TASK_MANAGERS;
 #[doc(hidden)]
 pub use crate::jobs::task_manager::TASK_MANAGERS_PER_TRANSACTION;
+pub(crate) use graph_slots::FEWER_SLOTS;
 #[doc(hidden)]
-pub use ports::fixed_port;
+pub use graph_slots::grant_graph_slots;
+#[doc(hidden)]
+pub use ports::{fixed_port, jvm_port};
+pub use size::size;
 pub(crate) use size::{JOB_MANAGER_RESTARTS, check_count};
-pub use size::{MAX_TASK_MANAGERS, size};
 #[doc(hidden)]
 pub use start_failure::{NO_TASK_MANAGER, start_failure};
 pub use status::TaskManagerRow;

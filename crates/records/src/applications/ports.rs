@@ -21,9 +21,18 @@ pub fn fixed_port(settings: &BTreeMap<String, String>) -> Option<&str> {
             (value.contains(".PrometheusReporterFactory") && ports.is_none_or(|ports| is_narrow(ports)))
                 || (value.contains(".JMXReporterFactory") && ports.is_some_and(|ports| is_narrow(ports)))
         }
-        _ => key.starts_with("env.java.") && JVM_OPTIONS.iter().any(|part| value.contains(part)),
+        _ => is_jvm_port(key, value),
     };
     settings.iter().find(|(key, value)| is_fixed(key, value)).map(|(key, _)| key.as_str())
+}
+
+/// Returns the key that opens a port without which a JVM does not start at all.
+pub fn jvm_port(settings: &BTreeMap<String, String>) -> Option<&str> {
+    settings.iter().find(|(key, value)| is_jvm_port(key, value)).map(|(key, _)| key.as_str())
+}
+
+fn is_jvm_port(key: &str, value: &str) -> bool {
+    key.starts_with("env.java.") && JVM_OPTIONS.iter().any(|part| value.contains(part))
 }
 
 #[cfg(test)]

@@ -2,12 +2,9 @@
 
 use std::collections::BTreeMap;
 
-use crate::jobs::task_manager::BACKOFF;
+use crate::jobs::task_manager::{BACKOFF, MAX_TASK_MANAGERS};
 use crate::record::{Application, Backoff, Cpus, Memory, Resources, RestartStrategy, RunOptions};
 use crate::refusal::Rejection;
-
-/// The most TaskManagers of an application.
-pub const MAX_TASK_MANAGERS: usize = 200;
 
 const SLOTS: &str = "taskmanager.numberOfTaskSlots";
 const SCHEDULER_MODE: &str = "scheduler-mode";

@@ -3,7 +3,7 @@
 use meta_client::{Stored, TypedKey as _};
 use meta_types::Revision;
 
-use crate::jobs::task_manager::{TASK_MANAGERS_PER_TRANSACTION, new_task_manager};
+use crate::jobs::task_manager::{create_task_manager, new_task_manager, task_managers_per_transaction};
 use crate::jobs::{store_cancel_request, update};
 use crate::keys::{
     FlinkApplicationKey, FlinkLeaderKey, FlinkTokenKey, JobKey, JobStartKey, SecretGrantKey, SecretKey,
@@ -49,7 +49,7 @@ impl Preparation {
     }
 }
 
-fn live(view: &View, id: &JobId) -> Result<Option<(Stored<Job>, Application)>, Rejection> {
+pub(super) fn live(view: &View, id: &JobId) -> Result<Option<(Stored<Job>, Application)>, Rejection> {
     let job = view.get(&JobKey::new(id))?.filter(|job| !job.state.is_terminal());
     Ok(job.and_then(|job| job.application().map(|application| (job, application))))
 }
@@ -134,11 +134,11 @@ pub fn resize(view: &View, id: &JobId, now_ms: u64) -> Result<Plan<()>, Rejectio
     if application.slots == 0 {
         kept.truncate(wanted);
     }
-    for _ in (kept.len()..wanted).take(TASK_MANAGERS_PER_TRANSACTION) {
+    for _ in (kept.len()..wanted).take(task_managers_per_transaction(&found)) {
         application.last_number += 1;
         kept.push(application.last_number);
         let (new_id, job) = new_task_manager((id, &found), &application, application.last_number, now_ms)?;
-        steps = steps.absent(&JobKey::new(&new_id)).put_job(&new_id, None, &job);
+        steps = steps.and(create_task_manager(&new_id, &job));
     }
     if kept == application.task_managers {
         return Ok(Plan::already(()));

@@ -31,6 +31,7 @@ pub struct Tracker {
     applications: BTreeMap<JobId, (Application, usize)>,
     /// The application and the number of each.
     task_managers: BTreeMap<JobId, (JobId, u32)>,
+    lacking_slots: BTreeSet<JobId>,
     /// Such a job may belong to any application.
     unreadable: BTreeSet<JobId>,
 }
@@ -101,11 +102,18 @@ impl Tracker {
         Ok(due)
     }
 
+    /// Returns the jobs for which [`super::grant_graph_slots`] is due, as of the last call of [`Self::due`].
+    #[doc(hidden)]
+    pub fn lacking_slots(&self) -> &BTreeSet<JobId> {
+        &self.lacking_slots
+    }
+
     fn update(&mut self, view: &View) {
         for (JobKey { job: id }, record) in self.jobs.since(view) {
             self.applications.remove(&id);
             self.task_managers.remove(&id);
             self.unreadable.remove(&id);
+            self.lacking_slots.remove(&id);
             let Ok(record) = record else {
                 self.unreadable.insert(id);
                 continue;
@@ -113,6 +121,9 @@ impl Tracker {
             let Some(job) = record.filter(|job| !job.state.is_terminal()) else { continue };
             if let Some(application) = job.application() {
                 let wanted = application.task_managers_for(job.spec.parallelism);
+                if job.lacks_graph_slots() {
+                    self.lacking_slots.insert(id.clone());
+                }
                 self.applications.insert(id, (application, wanted));
             } else if let Some(own) = job.task_manager() {
                 self.task_managers.insert(id, (own.application, own.number));

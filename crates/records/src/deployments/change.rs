@@ -1,16 +1,18 @@
 //! Plans a user's request to a deployment. It changes only what is desired, and pins the packages of each generation.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeMap, BTreeSet};
 
 use meta_client::Stored;
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
 use super::difference::policy_fields;
+use super::failed::APPLY;
 use super::grants::NextState;
 use super::validate::{check_name, check_run, lacks_checkpoints, not_adoptable};
 use crate::jobs::{check_path, check_request_id};
 use crate::keys::{DeploymentKey, JobKey, PinKey};
+use crate::names::TriggerId;
 use crate::ownership::{Actor, Owned as _};
 use crate::plan::{Plan, Steps};
 use crate::record::{
@@ -73,6 +75,12 @@ pub struct ChangeRequest {
     /// True if the directory of the deployment's name has files before its first application. Defaults to false.
     #[doc(hidden)]
     pub is_directory_taken: bool,
+    /// True to apply a run even if it equals a generation that has failed. Defaults to true.
+    #[doc(hidden)]
+    pub retries: bool,
+    /// True if the run's script is known to enable checkpoints. Defaults to false.
+    #[doc(hidden)]
+    pub script_has_checkpoints: bool,
 }
 
 impl ChangeRequest {
@@ -88,6 +96,8 @@ impl ChangeRequest {
             now_ms,
             grant: None,
             is_directory_taken: false,
+            retries: true,
+            script_has_checkpoints: false,
         }
     }
 }
@@ -107,6 +117,15 @@ pub struct Changed {
     pub starts_from: String,
     /// Parts of the request that have no effect, or are probably mistakes.
     pub warnings: Vec<String>,
+    /// In a dry run, what would keep the job from starting on this cluster. Absent if there is nothing.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub obstacles: Vec<String>,
+    /// With `plan`, the trigger id of the run that checks the job. It finishes or fails with the result.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub check: Option<TriggerId>,
+    /// Why `generation` has failed, if the request equals it and was therefore not applied. `retry` applies it.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub earlier_failure: Option<String>,
 }
 
 /// Selects the input of [`change`], given the deployment's record as it was just read.
@@ -227,7 +246,7 @@ fn new_record(request: &ChangeRequest) -> Deployment {
 }
 
 /// Returns the record after the request.
-fn decide(view: &View, request: &ChangeRequest) -> Result<(Deployment, Changed), Rejection> {
+pub(super) fn decide(view: &View, request: &ChangeRequest) -> Result<(Deployment, Changed), Rejection> {
     let (name, key) = (&request.name, DeploymentKey::new(&request.name));
     check_name(name)?;
     request.id.iter().try_for_each(|id| check_request_id(id))?;
@@ -254,12 +273,22 @@ fn decide(view: &View, request: &ChangeRequest) -> Result<(Deployment, Changed),
                 return Err(Rejection::wrong_state(advice));
             }
             (record.goal, record.retry_at_ms) = (Goal::Run, 0);
+            record.forget_failure();
         }
         Change::Resume | Change::Restart | Change::Rollback(_) => repeat(view, &mut record, request)?,
         Change::ResetScaling => {
             repeat(view, &mut record, request)?;
             record.scaling.reset_by = record.desired;
         }
+    }
+    if !request.retries
+        && let Some((number, reason)) = before.failure_repeated_by(&record)
+    {
+        changed.generation = number;
+        changed.earlier_failure = Some(reason);
+        changed.starts_from = before.describe_start();
+        changed.differences = between(&fields(&before), &fields(&record));
+        return Ok((before, changed));
     }
     if record != before {
         if request.is_directory_taken && !before.has_application() {
@@ -271,15 +300,17 @@ fn decide(view: &View, request: &ChangeRequest) -> Result<(Deployment, Changed),
         record.failure = None;
         record.note(request.now_ms, false, &describe(request, &before, &record));
     }
-    let fields = |record: &Deployment| {
-        let run = record.generation(record.desired).map(|it| run_fields(&it.run));
-        run.map(|run| run.into_iter().chain(policy_fields(&record.policy)).collect()).unwrap_or_default()
-    };
     changed.generation = own.map_or(record.desired, |own| own.number);
     changed.is_new = own.is_some() || record.desired != before.desired;
     changed.differences = between(&fields(&before), &fields(&record));
     changed.starts_from = record.describe_start();
     Ok((record, changed))
+}
+
+/// Returns the settings and the run of the desired generation, by their names in a file.
+fn fields(record: &Deployment) -> BTreeMap<String, String> {
+    let run = record.generation(record.desired).map(|desired| run_fields(&desired.run));
+    run.map(|run| run.into_iter().chain(policy_fields(&record.policy)).collect()).unwrap_or_default()
 }
 
 /// Describes a request that has changed the record.
@@ -335,12 +366,14 @@ fn apply(
         is_same = run_fields(&desired.run) == run_fields(&run)
             && desired.run.unpinned(view, &record.pin_holder())?.is_none();
     }
-    warnings.extend(lacks_checkpoints(view, record, &run, policy));
+    if !request.script_has_checkpoints {
+        warnings.extend(lacks_checkpoints(view, record, &run, policy));
+    }
     let policy = DeploymentPolicy { extra: record.policy.extra.clone(), ..policy.clone() };
     let before = std::mem::replace(&mut record.policy, policy);
     if !is_same || start.is_some() || resets_scaling {
         let user = (request.actor.name().map(Into::into), request.actor.is_restricted());
-        add(view, record, request, (run, user), "apply".into(), start)?;
+        add(view, record, request, (run, user), APPLY.into(), start)?;
         if resets_scaling {
             record.scaling.reset_by = record.desired;
         }
@@ -350,6 +383,7 @@ fn apply(
     } else {
         // These settings are for the generation that the deployment is returning to.
         record.replaced_policy.take_if(|(number, _)| *number > record.desired);
+        warnings.extend(record.ongoing_failure());
     }
     Ok(warnings)
 }

@@ -7,7 +7,7 @@ use meta_client::Stored;
 use crate::jobs::Unplaceable;
 use crate::names::{JobId, UnitId};
 use crate::record::{Job, SavedState, TimeLimit, display_wait_reason};
-use crate::runs::Admission;
+use crate::runs::{Admission, graph_too_large, missing_secret};
 
 /// What a deployment does about its live job.
 pub(super) enum JobDecision {
@@ -23,6 +23,8 @@ pub(super) enum JobDecision {
     Obstructed(Obstruction),
     /// Admits the next job, which is held back.
     StartEarly(Box<Admission>),
+    /// Admits a check of the next job, which cannot start early for this reason.
+    Check(Box<Admission>, LateStart),
     /// A user's run has one of the next job's ids. The next step tries the following ones.
     SkipIds,
     CancelNext(NextJobEnd),
@@ -144,6 +146,12 @@ pub(super) struct Obstruction {
 pub(super) enum Obstacle {
     PackageRemoved(UnitId),
     NoSecret(String),
+    /// The job's graph needs more slots than its run states, and they are not there.
+    GraphSlots {
+        cause: Unplaceable,
+        slots: u32,
+        parallelism: u32,
+    },
     Placement {
         cause: Unplaceable,
         /// The job's slots, if it was scaled to more than its run states.
@@ -159,7 +167,10 @@ impl Obstacle {
             Self::PackageRemoved(unit) => {
                 format!("package {unit} was removed by force: apply the deployment again")
             }
-            Self::NoSecret(name) => format!("secret {name} does not exist: run metactl secret put {name}"),
+            Self::NoSecret(name) => missing_secret(name),
+            Self::GraphSlots { cause, slots, parallelism } => {
+                graph_too_large(*slots, *parallelism, &display_wait_reason(&cause.text))
+            }
             Self::Placement { cause, scaled_slots, former_default } => {
                 let mut text = display_wait_reason(&cause.text);
                 if let Some(slots) = scaled_slots {
@@ -201,6 +212,7 @@ impl fmt::Display for KillReason {
 #[derive(Clone, Copy)]
 pub(super) enum NextJobEnd {
     NotPlaced,
+    NoSlots,
     Unwanted,
 }
 
@@ -208,6 +220,7 @@ impl fmt::Display for NextJobEnd {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         f.write_str(match self {
             Self::NotPlaced => "the nodes cannot run it beside the current job",
+            Self::NoSlots => "its graph needs more slots than are free beside the current job",
             Self::Unwanted => "it is no longer to start",
         })
     }

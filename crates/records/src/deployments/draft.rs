@@ -78,7 +78,8 @@ impl Draft<'_> {
         let (stable, newest) = (record.stable, record.desired.max(running));
         record.replaced_policy.take_if(|(number, _)| Some(*number) <= stable);
         if let Some((number, policy)) = record.replaced_policy.take_if(|(number, _)| newest < *number) {
-            record.policy = policy;
+            let withdrawn = std::mem::replace(&mut record.policy, policy);
+            record.set_withdrawn_policy(record.generations.last().map(|last| (last.number, withdrawn)));
             self.info(&format!("restored the settings from before generation {number}"));
         }
     }

@@ -29,7 +29,9 @@ mod decide;
 mod decision;
 mod difference;
 mod draft;
+mod failed;
 mod grants;
+mod held;
 mod ids;
 mod observe;
 mod reconcile;
@@ -45,6 +47,8 @@ pub use change::{admin_use_after, state_to_check};
 pub use difference::policy_fields;
 #[doc(hidden)]
 pub use grants::NextState;
+#[doc(hidden)]
+pub use held::trial;
 pub use reconcile::{Stepped, reconcile_scope, step};
 pub use restore::mark_restored;
 pub use status::{DeploymentHealth, Status};

@@ -83,7 +83,7 @@ pub fn step(
         steps = start(&mut draft)?;
     }
     // The view does not have a next job that this step has admitted.
-    if draft.record.next == stored.next
+    if draft.record.next_job() == stored.next_job()
         && let Some(reason) = draft.situation().why_cancel_next()?
     {
         steps = steps.and(draft.cancel_next(reason)?);

@@ -1,15 +1,24 @@
 //! Derives the job of a TaskManager from the job of its Flink application.
 
+use std::collections::BTreeSet;
+
+use crate::keys::{JobKey, PinKey};
 use crate::names::JobId;
 use crate::ownership::inherit;
+use crate::plan::Steps;
 use crate::record::{
-    Application, Backoff, Cpus, Engine, Job, JobSpec, Memory, Resources, RestartStrategy, RunOptions,
+    Application, Backoff, Cpus, Engine, Job, JobSpec, Memory, Pin, Resources, RestartStrategy, RunOptions,
     TaskManager,
 };
 use crate::refusal::Rejection;
 
-/// The most TaskManagers that one transaction creates, with up to four operations for each.
+/// The most TaskManagers of an application.
+pub const MAX_TASK_MANAGERS: usize = 200;
+
+/// The most TaskManagers that one transaction creates, if they have no files.
 pub const TASK_MANAGERS_PER_TRANSACTION: usize = 30;
+/// The operations that create one TaskManager, besides its pins.
+const OPERATIONS: usize = 4;
 
 /// The delays between the restarts of an application's process.
 pub(crate) const BACKOFF: Backoff = Backoff {
@@ -31,7 +40,7 @@ pub(crate) fn new_task_manager(
     let spec = JobSpec {
         engine: Engine::Process,
         name: format!("TaskManager {number} of {}", job.trigger),
-        class_path: Vec::new(),
+        class_path: job.file_packages().to_vec(),
         entry_class: None,
         args: Vec::new(),
         parallelism: u32::try_from(application.task_manager.slots).unwrap_or(1),
@@ -40,9 +49,9 @@ pub(crate) fn new_task_manager(
         ..job.spec.clone()
     };
     let mut record = Job::new(spec, format!("taskmanager-{number}-{id}").parse()?, now_ms);
-    let RunOptions { require, priority, secret_env, secret_files, .. } = job.options();
+    let RunOptions { require, priority, secret_env, secret_files, files, .. } = job.options();
     let options =
-        RunOptions { require, priority, secret_env, secret_files, ..limits(application.task_manager) };
+        RunOptions { require, priority, secret_env, secret_files, files, ..limits(application.task_manager) };
     record.extra = inherit(job, options.stated());
     // Otherwise its first failure would end it, and its replacement would start without a delay.
     record.created_at_ms = Some(now_ms);
@@ -58,6 +67,20 @@ pub(crate) fn new_task_manager(
         extra: Default::default(),
     }));
     Ok((TaskManager::job_id(id, number), record))
+}
+
+/// Returns how many TaskManagers of this application one transaction creates.
+pub(crate) fn task_managers_per_transaction(application: &Job) -> usize {
+    TASK_MANAGERS_PER_TRANSACTION * OPERATIONS / (OPERATIONS + application.file_packages().len())
+}
+
+/// Returns the writes that create a TaskManager. Its packages need no check, because its application pins them too.
+pub(crate) fn create_task_manager(id: &JobId, job: &Job) -> Steps {
+    let steps = Steps::new().absent(&JobKey::new(id)).put_job(id, None, job);
+    BTreeSet::from_iter(job.packages()).into_iter().fold(steps, |steps, package| {
+        let pin = Pin { op: package.op.clone(), trigger: job.trigger.clone(), extra: Default::default() };
+        steps.put(&PinKey::new(&package.unit, id), &pin)
+    })
 }
 
 /// Returns the options that limit a process to `demand`.

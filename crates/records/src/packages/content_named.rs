@@ -1,9 +1,11 @@
-//! Names the packages that `metactl run submit -C FILE` creates: `cp-FILE`, with a version that hashes the file.
+//! Names the packages that `metactl` creates of a run's local files: `cp-FILE`, with a version that hashes the content.
 //!
 //! Users share these names, so they have no owner. A submitter cannot put other content under such a version.
 
+use std::collections::BTreeSet;
+
 use crate::names::UnitId;
-use crate::record::Manifest;
+use crate::record::{Manifest, ManifestFile};
 use crate::refusal::Rejection;
 
 const NAME_PREFIX: &str = "cp-";
@@ -16,17 +18,34 @@ pub fn content_version(path: &str, hash: &str) -> String {
     digest.finalize().to_hex()[..VERSION_DIGITS].to_owned()
 }
 
-/// True for the package of a class path file.
+/// Returns the version for any content. For one file that is not executable, that is its [`content_version`].
+#[doc(hidden)]
+pub fn tree_version(files: &[ManifestFile], empty_directories: &[String]) -> String {
+    if let ([file @ ManifestFile { executable: false, .. }], []) = (files, empty_directories) {
+        return content_version(&file.path, &file.hash);
+    }
+    let files = files.iter().map(|file| format!("{}\0{}{}\0", file.path, file.hash, file.executable));
+    let entries =
+        BTreeSet::from_iter(files.chain(empty_directories.iter().map(|path| format!("{path}\0\0"))));
+    content_version("", &String::from_iter(entries))
+}
+
+/// True for the package of a run's local file or directory.
 pub fn is_content_named(unit: &UnitId) -> bool {
     unit.name.starts_with(NAME_PREFIX)
         && unit.version.len() == VERSION_DIGITS
         && unit.version.bytes().all(|byte| byte.is_ascii_hexdigit())
 }
 
-/// Fails unless the manifest is the one file that the version hashes.
+/// Fails unless the manifest has the content that the version hashes.
 pub(super) fn check_content(unit: &UnitId, manifest: Option<&Manifest>) -> Result<(), Rejection> {
     match manifest.map(|manifest| manifest.files.as_slice()) {
         Some([file]) if content_version(&file.path, &file.hash) == unit.version => Ok(()),
+        Some(files)
+            if manifest.is_some_and(|all| tree_version(files, &all.directories()) == unit.version) =>
+        {
+            Ok(())
+        }
         _ => Err(Rejection::bad_request(format!(
             "{unit} is reserved for the file that its version hashes: choose a name that does not start with {NAME_PREFIX}"
         ))),

@@ -35,7 +35,7 @@ mod uses;
 
 pub use content_named::content_version;
 #[doc(hidden)]
-pub use content_named::is_content_named;
+pub use content_named::{is_content_named, tree_version};
 pub use copies::{CopyReport, corrupt, disk_full, draining, drains, dropped, failed, fetching, present};
 pub use finish::finish;
 pub use jars::{AddJar, add_jar, delete_jar, jars};

@@ -32,7 +32,7 @@ pub use deployment::scaling::{Autoscale, AutoscaleMode, ScalingAdvice, ScalingDe
 #[doc(hidden)]
 pub use deployment::scaling::{Baseline, JobScaling, RescaleRequest};
 pub use deployment::{Deployment, DeploymentSavepoint, Generation, GenerationVerdict, Membership, StartFrom};
-pub use flink::application::{Application, FlinkApplication, Hold, Mode, TaskManager};
+pub use flink::application::{Application, FlinkApplication, Hold, Mode, StateCheck, TaskManager};
 pub use flink::cluster::{FlinkJob, FlinkLeader, FlinkOperation};
 pub(crate) use flink::snapshots::keep_last;
 pub use flink::snapshots::{SnapshotAction, SnapshotRequest, Snapshots, StateSnapshot};
@@ -62,6 +62,8 @@ pub use runs::labels::Labels;
 pub use runs::launch_key::ENV_PREFIX;
 pub(crate) use runs::launch_key::LaunchKey;
 pub use runs::options::RunOptions;
+#[doc(hidden)]
+pub use runs::quantity::approximate_size;
 pub use runs::quantity::{Cpus, Memory, TimeLimit, Utilization};
 pub use runs::run::{
     FailureCause, PackageRef, Phase, RestoreMode, Run, RunOwner, RunResult, RunToken, StatedRequest, TokenEnd,

@@ -18,7 +18,7 @@ use crate::packages::guard_ready;
 use crate::plan::{Plan, Steps};
 use crate::record::{
     Application, Capabilities, Hold, Job, JobScaling, JobSpec, Membership, NodeRef, PackageRef, Phase, Pin,
-    Run, RunOptions, RunOwner, StatePolicy, StatedRequest, TokenEnd,
+    Run, RunOptions, RunOwner, StateCheck, StatePolicy, StatedRequest, TokenEnd,
 };
 use crate::refusal::{Class, Rejection};
 use crate::time::rfc3339;
@@ -67,6 +67,12 @@ pub struct Admission {
     pub(crate) pin_holder: Option<JobId>,
     /// True for an application whose processes start while its deployment's previous job runs.
     pub(crate) is_held: bool,
+    /// True if that application is only checked.
+    pub(crate) is_check: bool,
+    /// The value of [`Job::state_check`].
+    pub(crate) state_check: Option<StateCheck>,
+    /// The slots of the job's graph, if an earlier main() has shown them, or 0.
+    pub(crate) graph_slots: u32,
     /// The parallelism that its deployment has scaled its operators to.
     pub(crate) scaling: JobScaling,
 }
@@ -100,6 +106,9 @@ impl Admission {
             state_policy: StatePolicy::default(),
             pin_holder: None,
             is_held: false,
+            is_check: false,
+            state_check: None,
+            graph_slots: 0,
             scaling: JobScaling::default(),
         }
     }
@@ -263,10 +272,15 @@ pub(crate) fn new_job(view: &View, request: &Admission) -> Result<Job, Rejection
     job.set_flinks_parallelism(leaves_parallelism_to_flink(request));
     if options.is_application() {
         let size = applications::size(&request.spec.configuration, request.spec.parallelism, &options)?;
+        // The adaptive scheduler starts with the slots that there are.
+        let needs_more =
+            request.graph_slots > request.spec.parallelism && !request.spec.has_adaptive_scheduler();
+        let graph_slots = if needs_more { request.graph_slots } else { 0 };
         // A changed program may need the run's slots to start at all. Its owner releases those that stay empty.
         let scaled = Some(request.scaling.status.slots).filter(|slots| *slots > 0);
-        let slots = scaled.map_or(0, |slots| slots.max(request.spec.parallelism));
-        job.set_application(Some(Application { slots, ..size }));
+        let slots = scaled.map_or(graph_slots, |slots| slots.max(request.spec.parallelism));
+        job.set_application(Some(Application { slots, graph_slots, is_check: request.is_check, ..size }));
+        job.set_state_check(request.state_check.clone());
         job.set_hold(request.is_held.then_some(Hold::Starting));
         job.set_readable_state(request.readable_state.clone());
         job.set_state_name(request.state_name.clone());

@@ -19,7 +19,10 @@ mod list;
 mod request;
 mod state;
 pub(crate) mod template;
+mod trial;
 
+#[doc(hidden)]
+pub use admit::MAX_PACKAGES;
 pub(crate) use admit::new_job;
 pub use admit::{Admission, Admitted, Lookup, admit_run, find_admitted};
 pub use adopt::{adopt, mine, orphans};
@@ -30,6 +33,9 @@ pub use list::{RunView, run, runs};
 pub use request::differing_fields;
 pub use state::{RunState, job_of};
 pub(crate) use template::check_template_name;
+#[doc(hidden)]
+pub use trial::Trial;
+pub(crate) use trial::{graph_too_large, missing_secret};
 
 #[doc(hidden)]
 pub use crate::compat::runs::*;

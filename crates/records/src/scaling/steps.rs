@@ -138,7 +138,8 @@ pub fn release(
         else {
             return;
         };
-        application.slots = slots.min(application.slots_for(job.spec.parallelism));
+        let least = if job.scaling().status.parallelism.is_empty() { application.graph_slots } else { 0 };
+        application.slots = slots.max(least).min(application.slots_for(job.spec.parallelism));
         let wanted = application.task_managers_for(job.spec.parallelism);
         let surplus = application.task_managers.len().saturating_sub(wanted);
         let leaving = application.task_managers.iter().rev().filter(|number| empty.contains(number));

@@ -91,6 +91,12 @@ pub struct ScheduleChanged {
     pub due_times: Option<u64>,
     /// Parts of the request that have no effect, or are probably mistakes.
     pub warnings: Vec<String>,
+    /// In a dry run, what would keep the job from starting on this cluster. Absent if there is nothing.
+    #[serde(default, skip_serializing_if = "Vec::is_empty")]
+    pub obstacles: Vec<String>,
+    /// With `plan`, the trigger id of the run that checks the job. It finishes or fails with the result.
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub check: Option<TriggerId>,
 }
 
 /// Validates a schedule's name.

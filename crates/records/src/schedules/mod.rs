@@ -19,6 +19,8 @@ pub use change::{
     mark_all_restored, preview,
 };
 pub(crate) use run::pin_holder;
+#[doc(hidden)]
+pub use run::trial;
 pub use run::{PLACEHOLDERS, pinned_runs};
 pub use status::{ScheduleStatus, policy_fields, preferred_dispatcher};
 pub use timetable::{MAX_PREVIEW, Timetable};

@@ -2,9 +2,11 @@
 
 use super::timetable::Timetable;
 use crate::names::{JobId, TriggerId};
-use crate::record::{ENV_PREFIX, RunTemplate, SCHEDULE_VARIABLES, Schedule};
+use crate::ownership::Actor;
+use crate::record::{ENV_PREFIX, RunTemplate, SCHEDULE_VARIABLES, Schedule, SchedulePolicy};
 use crate::refusal::Rejection;
-use crate::runs::PinnedRuns;
+use crate::runs::template::Tick;
+use crate::runs::{PinnedRuns, Trial};
 use crate::time::rfc3339;
 
 /// The names that stand for a due time in `${NAME}`.
@@ -71,6 +73,20 @@ pub(super) fn at(
         run.spec.configuration.insert(key, value);
     }
     Ok(run)
+}
+
+/// Returns the run that a schedule with these settings would start now.
+pub fn trial(
+    name: &str,
+    (policy, run): (&SchedulePolicy, &RunTemplate),
+    actor: &Actor,
+    tick: &Tick,
+) -> Result<Trial, Rejection> {
+    let run = at(name, run, &Timetable::parse(&policy.cron, &policy.time_zone)?, tick.now_ms)?;
+    let holder = pin_holder(name);
+    let mut request = run.admission(trigger_id(name, tick.now_ms, None)?, holder.clone(), holder, tick);
+    request.actor = actor.clone();
+    Ok(Trial::new(request))
 }
 
 fn expand(mut text: &str, values: &[(&str, String)]) -> Result<String, Rejection> {

@@ -57,6 +57,8 @@ class AsyncDeployments:
         without_state: bool = False,
         adopt: str | None = None,
         dry_run: bool = False,
+        plan: bool = False,
+        retry: bool = False,
     ) -> DeploymentChange:
         """Creates a deployment, or changes it. A setting that is not given returns to its default."""
         policy = {
@@ -76,6 +78,7 @@ class AsyncDeployments:
         }
         body = {key: value for key, value in policy.items() if value is not None} | {"run": spec.body()}
         query = _query(from_savepoint, without_state) | {"adopt": adopt, "dry-run": dry_run}
+        query |= {"plan": plan or None, "retry": retry or None}
         response = await self._session.request(
             "PUT", "/deployments/{name}", name, query=query, body=body, jar=spec.attachment()
         )

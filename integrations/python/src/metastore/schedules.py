@@ -39,6 +39,7 @@ class AsyncSchedules:
         catch_up_runs: int | None = None,
         catch_up_after_restore: bool | None = None,
         dry_run: bool = False,
+        plan: bool = False,
     ) -> ScheduleChange:
         """Creates a schedule, or changes it. A setting that is not given returns to its default."""
         policy = {
@@ -51,7 +52,7 @@ class AsyncSchedules:
         }
         body = {key: value for key, value in policy.items() if value is not None} | {"run": spec.body()}
         response = await self._session.request(
-            "PUT", "/schedules/{name}", name, query={"dry-run": dry_run}, body=body, jar=spec.attachment()
+            "PUT", "/schedules/{name}", name, query={"dry-run": dry_run, "plan": plan or None}, body=body, jar=spec.attachment()
         )
         return parse(ScheduleChange, response)
 

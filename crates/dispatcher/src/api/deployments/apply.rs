@@ -4,15 +4,17 @@ use axum::extract::{Path, Request, State};
 use axum::response::Response;
 use flink_rest::RestError;
 use records::Rejection;
-use records::deployments::{Change, Changed, MAX_DEPLOYMENTS, change_scope, preview};
+use records::deployments::{Change, Changed, MAX_DEPLOYMENTS, change_scope, preview, trial};
 use records::keys::DeploymentKey;
-use records::record::{Capability, Deployment, DeploymentPolicy};
+use records::record::{Capability, Deployment, DeploymentPolicy, StartFrom, UpgradeMode};
 use rest_model::{DeploymentRequest, ErrorResponse};
 use utoipa::ToSchema;
 
 use super::request::{StartParameters, change_request, check_state, commit, respond_with};
+use crate::admission::dry_run::{DryRun, DryRunParameters};
+use crate::admission::script::set_statements;
 use crate::admission::settings::check_dispatchers;
-use crate::admission::template::{packages_to_upload, read_body, run_template};
+use crate::admission::template::{read_body, run_template};
 use crate::admission::warnings::warnings_of;
 use crate::error::ApiError;
 use crate::params::{QueryParameters as _, actor_of, flag_of, parameters_of};
@@ -36,8 +38,8 @@ struct DeploymentForm {
 /// response comes once the change is stored, before the upgrade.
 #[utoipa::path(put, path = "/deployments/{name}", tag = "deployments", operation_id = "deployment_apply",
     params(("name" = String, Path, description = "1 to 40 letters, digits, dots, dashes and underscores"),
-        ("dry-run" = Option<bool>, Query, description = "Validate the request and return what it would change"),
-        ("to-upload" = Option<String>, Query, description = "With `dry-run`: packages of the run that do not exist yet, as `NAME:VERSION` with commas between them"),
+        ("retry" = Option<bool>, Query, description = "Apply the request even if it equals a generation that has failed"),
+        DryRunParameters,
         StartParameters),
     request_body(content((DeploymentRequest = "application/json"), (DeploymentForm = "multipart/form-data"))),
     responses((status = 200, description = "What has changed", body = Changed),
@@ -51,7 +53,7 @@ pub(crate) async fn apply(
     app.check_submit_enabled()?;
     let _permit = app.room_for_a_run()?;
     let (query, actor) = (
-        parameters_of(&request, &[StartParameters::NAMES, &["dry-run", "to-upload"]].concat())?,
+        parameters_of(&request, &[StartParameters::NAMES, DryRunParameters::NAMES, &["retry"]].concat())?,
         actor_of(&request),
     );
     let (policy, run, jar): (DeploymentPolicy, _, _) =
@@ -59,7 +61,12 @@ pub(crate) async fn apply(
     if policy.autoscale.is_some() {
         check_dispatchers(&app, Capability::AUTOSCALING, "autoscale").await?;
     }
-    let (known, warnings) = (deployments::read(&app, &name).await?, warnings_of(&run.0, &run.1));
+    let (known, mut warnings) = (deployments::read(&app, &name).await?, warnings_of(&run.0, &run.1));
+    let script = set_statements(jar.as_ref()).await?;
+    warnings.extend(script.warnings(run.1.is_application()));
+    if policy.upgrade_mode != UpgradeMode::Stateless {
+        warnings.extend(script.own_savepoint());
+    }
     if known.is_none()
         && app.mirror.views().borrow().keys::<DeploymentKey>().is_ok_and(|all| all.len() >= MAX_DEPLOYMENTS)
     {
@@ -68,22 +75,38 @@ pub(crate) async fn apply(
         ))
         .into());
     }
-    let (pinned, to_upload) = (known.as_ref().map(Deployment::pinned_runs), packages_to_upload(&query)?);
-    let (template, is_new_jar) = run_template(&app, run, jar.as_ref(), pinned, &to_upload, &actor).await?;
+    let (pinned, dry_run) = (known.as_ref().map(Deployment::pinned_runs), DryRun::of(&query)?);
+    let to_upload = dry_run.as_ref().map_or(&[][..], |dry_run| &dry_run.to_upload);
+    let (template, is_new_jar) = run_template(&app, run, jar.as_ref(), pinned, to_upload, &actor).await?;
     let mut request =
         change_request(&app, name, Change::Apply(policy, Box::new(template)), &query, actor).await?;
-    let mut changed = preview(&app.fresh(change_scope(&request, known.as_ref())).await?, &request)?;
+    request.retries = flag_of(&query, "retry")?;
+    request.script_has_checkpoints = script.enables_checkpoints();
+    let view = app.fresh(change_scope(&request, known.as_ref())).await?;
+    let mut changed = preview(&view, &request)?;
     check_state(&app, &mut request, known.as_ref()).await?;
-    if !flag_of(&query, "dry-run")? {
-        // If the change then fails, the package reconciler removes the package, because nothing pins it.
-        if let (Change::Apply(_, run), Some(file), true) = (&mut request.change, &jar, is_new_jar) {
-            run.spec.program = jar_deploy::deploy_jar(&app, "private", file, &request.actor).await?.package;
-        }
-        changed = commit(&app, &request, known.as_ref()).await?;
-    } else if let Change::Apply(_, run) = &request.change {
+    // If the change then fails, the package reconciler removes the package, because nothing pins it.
+    if is_new_jar
+        && dry_run.as_ref().is_none_or(|dry_run| dry_run.plans)
+        && let (Change::Apply(_, run), Some(file)) = (&mut request.change, &jar)
+    {
+        run.spec.program = jar_deploy::deploy_jar(&app, "private", file, &request.actor).await?.package;
+    }
+    if let (Some(dry_run), Change::Apply(_, run)) = (&dry_run, &request.change) {
         let old = known.as_ref().and_then(|record| record.generation(record.desired));
         let (old, new) = (old.map(|desired| &desired.run.spec), (&run.spec, jar.as_ref()));
         changed.warnings.extend(scripts::add_diff(&app, &mut changed.differences, old, new).await);
+        // An adopted job is running already.
+        if !matches!(request.start, Some(StartFrom::Adopt(_))) {
+            let trial = trial(&view, &request, &DryRun::tick(&app).await?)?;
+            let ids = (request.name.as_str(), request.id.as_deref().unwrap_or_default());
+            let findings = Box::pin(dry_run.examine(&app, ids, trial, changed.is_new)).await?;
+            changed.warnings.extend(findings.warnings);
+            changed.obstacles = findings.obstacles;
+            changed.check = findings.check;
+        }
+    } else {
+        changed = commit(&app, &request, known.as_ref()).await?;
     }
     changed.warnings.extend(warnings);
     Ok(respond_with(changed))

@@ -6,6 +6,7 @@ use flink_rest::{RestError, respond};
 use http::{HeaderName, HeaderValue, StatusCode, Uri};
 use rest_model::{ErrorResponse, RunRequest, Triggered};
 
+use crate::admission::script::set_statements;
 use crate::admission::submission::AdmissionRequest;
 use crate::admission::template::parse_to_upload;
 use crate::admission::warnings::{warnings_of, with_warnings};
@@ -30,7 +31,7 @@ pub const IDEMPOTENCY_REPLAYED: HeaderName = HeaderName::from_static(Triggered::
     request_body(content((RunRequest = "application/json"), (RunForm = "multipart/form-data"))),
     responses((status = 200, description = "The run is stored and survives a failure of this dispatcher", body = Triggered, headers(
             ("idempotency-replayed" = String, description = "`true` if an equal request was admitted before"),
-            ("warning" = String, description = "One for each item of `warnings`"))),
+            ("warning" = String, description = "One for each of the first eight items of `warnings`"))),
         (status = 403, description = "Submissions are disabled, the role is too low, or the trigger id or job id belongs to another user", body = ErrorResponse),
         (status = 404, description = "The JAR or a package does not exist", body = ErrorResponse),
         (status = 409, description = "DIFFERENT, DELETED, JOB_ID_IN_USE or UNIT_NOT_READY", body = ErrorResponse),
@@ -43,7 +44,9 @@ pub async fn submit(State(app): State<AppState>, request: Request) -> Result<Res
     let permit = app.room_for_a_run()?;
     let request =
         AdmissionRequest::of_run_async(&app.spool, request).await.map_err(RestError::in_own_words)?;
-    let warnings = warnings_of(&request.submission.stated, &request.options);
+    let mut warnings = warnings_of(&request.submission.stated, &request.options);
+    let script = set_statements(request.submission.jar.as_ref()).await?;
+    warnings.extend(script.warnings(request.options.is_application()));
     let accepted = admit_detached(&app, request, permit).await?;
     let body = Triggered::new(accepted.trigger.clone(), warnings);
     let mut response = with_warnings(respond::ok(&body), &body.warnings);

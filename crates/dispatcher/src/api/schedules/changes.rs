@@ -18,13 +18,15 @@ use records::{Rejection, Scope};
 use rest_model::{ErrorResponse, ScheduleRequest};
 use utoipa::ToSchema;
 
+use crate::admission::dry_run::{DryRun, DryRunParameters};
 use crate::admission::scheduled::{Capacity, step};
+use crate::admission::script::set_statements;
 use crate::admission::sharing::check_former_admin;
 use crate::admission::start_state::{Directories, StateReader, start_path};
-use crate::admission::template::{packages_to_upload, read_body, run_template};
+use crate::admission::template::{read_body, run_template};
 use crate::admission::warnings::warnings_of;
 use crate::error::{ApiError, bad_request};
-use crate::params::{actor_of, flag_of, parameters_of};
+use crate::params::{QueryParameters as _, actor_of, parameters_of};
 use crate::services::deployments::mask_all;
 use crate::services::schedules::{no_schedule, read};
 use crate::services::{jar_deploy, scripts};
@@ -46,8 +48,7 @@ struct ScheduleForm {
 /// An equal request changes nothing. Runs that are active keep their JAR and settings.
 #[utoipa::path(put, path = "/schedules/{name}", tag = "schedules", operation_id = "schedule_apply",
     params(("name" = String, Path, description = "1 to 40 letters, digits, dots, dashes and underscores"),
-        ("dry-run" = Option<bool>, Query, description = "Validate the request and return what it would change"),
-        ("to-upload" = Option<String>, Query, description = "With `dry-run`: packages of the run that do not exist yet, as `NAME:VERSION` with commas between them")),
+        DryRunParameters),
     request_body(content((ScheduleRequest = "application/json"), (ScheduleForm = "multipart/form-data"))),
     responses((status = 200, description = "What has changed", body = ScheduleChanged),
         (status = 404, description = "The JAR or a package does not exist", body = ErrorResponse),
@@ -59,9 +60,10 @@ pub(crate) async fn apply(
 ) -> Result<Response, ApiError> {
     app.check_submit_enabled()?;
     let _permit = app.room_for_a_run()?;
-    let (query, actor) = (parameters_of(&request, &["dry-run", "to-upload"])?, actor_of(&request));
+    let (query, actor) = (parameters_of(&request, DryRunParameters::NAMES)?, actor_of(&request));
     let (policy, run, jar) = read_body(&app, request, "schedule").await.map_err(RestError::in_own_words)?;
-    let (known, warnings) = (read(&app, &name).await?, warnings_of(&run.0, &run.1));
+    let (known, mut warnings) = (read(&app, &name).await?, warnings_of(&run.0, &run.1));
+    warnings.extend(set_statements(jar.as_ref()).await?.warnings(run.1.is_application()));
     if known.is_none() {
         app.queue.quota.check(&*app.kv).await?;
         let (_, count) = app.view_and_count(Scope::default(), KeyRange::prefix(ScheduleKey::PREFIX)).await?;
@@ -71,25 +73,41 @@ pub(crate) async fn apply(
         }
     }
     let pinned = known.as_ref().map(|record| pinned_runs(&name, record));
-    let (template, is_new_jar) =
-        run_template(&app, run, jar.as_ref(), pinned, &packages_to_upload(&query)?, &actor).await?;
+    let dry_run = DryRun::of(&query)?;
+    let to_upload = dry_run.as_ref().map_or(&[][..], |dry_run| &dry_run.to_upload);
+    let (template, is_new_jar) = run_template(&app, run, jar.as_ref(), pinned, to_upload, &actor).await?;
     let mut request = request_of(name, ScheduleChange::Apply(policy, Box::new(template)), &query, actor);
     let mut changed = preview(&app.fresh(change_scope(&request, known.as_ref())).await?, &request)?;
     request.readable_state = readable_state(&app, &request, known.as_ref(), &changed).await?;
-    if !flag_of(&query, "dry-run")? {
-        // If the change then fails, the package reconciler removes the package, because nothing pins it.
-        if let (ScheduleChange::Apply(_, run), Some(file), true) = (&mut request.change, &jar, is_new_jar) {
-            run.spec.program = jar_deploy::deploy_jar(&app, "private", file, &request.actor).await?.package;
-        }
-        request.now_ms = now_ms();
-        changed = commit(&app, &request, known.as_ref()).await?;
-    } else if let ScheduleChange::Apply(_, run) = &request.change {
+    // If the change then fails, the package reconciler removes the package, because nothing pins it.
+    if is_new_jar
+        && dry_run.as_ref().is_none_or(|dry_run| dry_run.plans)
+        && let (ScheduleChange::Apply(_, run), Some(file)) = (&mut request.change, &jar)
+    {
+        run.spec.program = jar_deploy::deploy_jar(&app, "private", file, &request.actor).await?.package;
+    }
+    if let (Some(dry_run), ScheduleChange::Apply(policy, run)) = (&dry_run, &request.change) {
         let (old, new) = (known.as_ref().map(|record| &record.run.spec), (&run.spec, jar.as_ref()));
         changed.warnings.extend(scripts::add_diff(&app, &mut changed.differences, old, new).await);
+        let trial =
+            schedules::trial(&request.name, (policy, run), &request.actor, &DryRun::tick(&app).await?)?;
+        let findings =
+            Box::pin(dry_run.examine(&app, (&request.name, &request.id), trial, has_other_run(&changed)))
+                .await?;
+        changed.warnings.extend(findings.warnings);
+        changed.obstacles = findings.obstacles;
+        changed.check = findings.check;
+    } else {
+        request.now_ms = now_ms();
+        changed = commit(&app, &request, known.as_ref()).await?;
     }
     changed.warnings.extend(warnings);
     mask_all(&mut changed.differences);
     Ok(respond::ok(&changed))
+}
+
+fn has_other_run(changed: &ScheduleChanged) -> bool {
+    changed.differences.iter().any(|difference| difference.field.starts_with("run."))
 }
 
 /// Checks the state that the run of an apply starts from. Returns `None` if the schedule keeps its run and its right.
@@ -100,8 +118,7 @@ async fn readable_state(
     changed: &ScheduleChanged,
 ) -> Result<Option<Directories>, ApiError> {
     let ScheduleChange::Apply(_, run) = &request.change else { return Ok(None) };
-    let has_other_run = changed.differences.iter().any(|difference| difference.field.starts_with("run."));
-    if !has_other_run && known.is_some_and(|known| !known.readable_state().is_empty()) {
+    if !has_other_run(changed) && known.is_some_and(|known| !known.readable_state().is_empty()) {
         return Ok(None);
     }
     let Some(path) = start_path(run.spec.savepoint_path.as_deref(), &run.spec.configuration) else {

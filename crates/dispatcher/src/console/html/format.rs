@@ -1,6 +1,7 @@
 //! Formats times, sizes and raw bytes for display. Times are in UTC, as in logs.
 
 use maud::{Markup, html};
+pub(in crate::console) use records::record::approximate_size as bytes;
 use records::time::rfc3339;
 
 /// Formats a duration with at most two units.
@@ -29,17 +30,6 @@ pub(in crate::console) fn ago(at_ms: u64, now_ms: u64) -> Markup {
 
 pub(in crate::console) fn utc(at_ms: u64) -> String {
     rfc3339(at_ms).replace('T', " ").replace('Z', " UTC")
-}
-
-pub(in crate::console) fn bytes(count: u64) -> String {
-    let unit = (count.max(1).ilog2() / 10).min(4);
-    match unit {
-        0 => format!("{count} B"),
-        _ => {
-            let name = ["KiB", "MiB", "GiB", "TiB"][unit as usize - 1];
-            format!("{:.1} {name}", count as f64 / 1024_f64.powi(unit.cast_signed()))
-        }
-    }
 }
 
 /// Formats a count with thousands separators.

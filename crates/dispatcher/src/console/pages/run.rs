@@ -258,7 +258,9 @@ fn request(context: &Context, id: &JobId, job: &Job) -> Markup {
                 @if !map.is_empty() { (fact(name, pairs(map))) }
             }
             @if spec.engine.is_process() { (fact("Restart strategy", spec.restart.as_str())) }
-            @if !spec.class_path.is_empty() { (fact("Packages", html! { @for it in &spec.class_path { (package(&it.unit)) } })) }
+            @for (name, packages) in [("Packages", job.libraries()), ("Files", job.file_packages())] {
+                @if !packages.is_empty() { (fact(name, html! { @for it in packages { (package(&it.unit)) } })) }
+            }
             @if !job.labels().is_empty() { (fact("Labels", labels(context, &job.labels()))) }
             @if let Some(path) = spec.savepoint_path.as_ref().filter(|_| shows_secrets) { (fact("Savepoint", path)) }
             (settings("Environment", spec, |key| key.strip_prefix(ENV_PREFIX)))

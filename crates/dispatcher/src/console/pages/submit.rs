@@ -88,7 +88,7 @@ async fn draft(context: &Context) -> Result<Draft, ApiError> {
         restore_mode: spec.restore_mode,
         allow_non_restored_state: Some(spec.allow_non_restored_state),
         flink_configuration: Some(spec.configuration),
-        packages: Some(spec.class_path.iter().map(|package| package.unit.to_string()).collect()),
+        packages: Some(job.libraries().iter().map(|package| package.unit.to_string()).collect()),
         ..StatedRequest::default()
     });
     Ok(Draft { stated, options: job.options(), source: Some(job) })
@@ -161,6 +161,7 @@ fn resources(options: &RunOptions) -> Markup {
                 input name="priority" type="number" min="1" max="100" value=[options.priority];
             }))
             (field("Required of the node", "One KEY=VALUE of its node.labels on each line.", pairs("require", &options.require)))
+            (field("Files", "Packages whose files are in the job's working directory, as NAME:VERSION.", input("files", Some(options.files.join(" ")))))
             (field("Secret variables", "One VARIABLE=SECRET on each line, with the secret's name.", pairs("secretEnv", &options.secret_env)))
             (field("Secret files", "One FILE=SECRET on each line. The file is in the job's working directory.", pairs("secretFiles", &options.secret_files)))
         }

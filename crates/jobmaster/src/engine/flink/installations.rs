@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
 use process_kit::ConfigError;
-use records::applications::fixed_port;
+use records::applications::{fixed_port, jvm_port};
 
 use super::conf;
 use super::submission::configuration;
@@ -14,6 +14,8 @@ const STATE_KEY: &str = "engine.flink.state-dir";
 const PLUGIN: &str = "metastore-flink-ha-";
 /// The class of the plugin that holds back a job.
 pub(super) const HOLD_CLASS: &str = "metastore.flink.Hold";
+/// The class that reports on the graph of a job.
+const GRAPH_CLASS: &str = "metastore.flink.GraphReport";
 
 /// The validated settings of a node that runs Flink applications.
 #[derive(Debug)]
@@ -58,6 +60,14 @@ impl Installations {
         self.homes.values().all(|home| {
             let settings = conf::read(&configuration(&home.join("bin/flink"))).unwrap_or_default();
             plugin_has_class(home, HOLD_CLASS) && fixed_port(&settings).is_none()
+        })
+    }
+
+    /// True if every installation has a plugin that can check a job, and a JobManager that starts beside another.
+    pub fn can_check_jobs(&self) -> bool {
+        self.homes.values().all(|home| {
+            let settings = conf::read(&configuration(&home.join("bin/flink"))).unwrap_or_default();
+            plugin_has_class(home, GRAPH_CLASS) && jvm_port(&settings).is_none()
         })
     }
 

@@ -11,6 +11,8 @@ mod derived;
 pub(crate) mod installations;
 pub(crate) mod main_end;
 mod probe;
+pub(super) mod program;
+mod report_file;
 mod restore;
 pub(crate) mod script;
 pub(crate) mod submission;

@@ -1,7 +1,6 @@
 //! Passes to the plugin's `SqlScript` what only the node knows, and reads how far that has run.
 
-use std::fs;
-use std::path::{Path, PathBuf};
+use std::path::Path;
 
 use flink_rest::jar::Script;
 use job_guard::spec::AttemptDir;
@@ -9,12 +8,16 @@ use records::record::{Exit, Job};
 
 use super::conf::Setting;
 use super::installations::plugin_has_class;
+use super::report_file::ReportFile;
 use crate::engine::failure;
 
 /// The end of the name of a script's first job, if further steps wait for that job.
 pub(crate) const FIRST_OF_SEVERAL: &str = " (step 1)";
 /// Only a plugin with this class replaces a script's placeholders.
 const PLACEHOLDERS_CLASS: &str = "metastore.flink.sql.Placeholders";
+
+const STATUS: ReportFile = ReportFile { key: "script.status-file", name: "script-status" };
+const FAILURE: ReportFile = ReportFile { key: "script.failure-file", name: "script-failure" };
 
 /// How far the script of an application has run. A plugin of an earlier release reports nothing.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -35,17 +38,22 @@ pub(super) fn deployment_setting(job: &Job) -> Option<Setting> {
         .then(|| (format!("{}deployment", Script::SETTINGS_PREFIX), "true".to_owned()))
 }
 
-/// Returns the setting that makes an application's script report its [`Status`].
-pub(super) fn status_setting(job: &Job, dir: &AttemptDir) -> Option<Setting> {
-    let key = "high-availability.metastore.script.status-file";
-    (is_sql(job) && job.is_application()).then(|| (key.to_owned(), status_file(dir).display().to_string()))
+/// Returns the settings that make an application's script report its [`Status`] and its failure.
+pub(super) fn report_settings(job: &Job, dir: &AttemptDir) -> Vec<Setting> {
+    if is_sql(job) && job.is_application() {
+        vec![STATUS.setting(dir), FAILURE.setting(dir)]
+    } else {
+        Vec::new()
+    }
+}
+
+/// Returns the stack trace of a script that has failed. Its secrets are not masked.
+pub(crate) fn failure_trace(dir: &AttemptDir) -> Option<String> {
+    FAILURE.read(dir)
 }
 
 pub(crate) fn status(dir: &AttemptDir) -> Option<Status> {
-    let path = status_file(dir);
-    // The job can write to its directory, so the file may be anything.
-    fs::symlink_metadata(&path).ok().filter(|found| found.is_file() && found.len() < 100)?;
-    match fs::read_to_string(path).ok()?.as_str() {
+    match STATUS.read(dir)?.as_str() {
         "running" => Some(Status::Running),
         "finished" => Some(Status::Finished),
         "failed" => Some(Status::Failed),
@@ -55,11 +63,10 @@ pub(crate) fn status(dir: &AttemptDir) -> Option<Status> {
 
 /// Returns the failure of a script whose cause is not known.
 pub(crate) fn incomplete() -> Exit {
-    failure("MAIN_FAILED", "the script has not run to its end: see the JobManager's log")
-}
-
-fn status_file(dir: &AttemptDir) -> PathBuf {
-    dir.current_dir().join("script-status")
+    failure(
+        "MAIN_FAILED",
+        "the script has not run to its end, and Flink has reported no cause: see the JobManager's log",
+    )
 }
 
 /// Fails if the plugin in `home` would pass a reference to a secret, or a due time, to Flink as text.

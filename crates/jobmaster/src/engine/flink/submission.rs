@@ -7,7 +7,6 @@ use std::path::{Path, PathBuf};
 use std::time::Duration;
 
 use flink_rest::cluster::{Cluster, ClusterError, is_failed_submission, summarize_trace};
-use flink_rest::jar::{Script, with_libraries};
 use flink_rest::startable::check_class_name;
 use job_guard::logs;
 use job_guard::spec::{AttemptDir, ExitRecord, Spec};
@@ -35,8 +34,6 @@ const SEARCHED_LINES: usize = 2000;
 pub(super) const CONFIGURATION: &str = "FLINK_CONF_DIR";
 /// The attempt's copy of that configuration. It holds secrets, so it is among the files that are deleted at the end.
 pub(in crate::engine) const PRIVATE_CONFIGURATION: &str = "launch/conf";
-/// The attempt's JAR with the JARs of its packages inside.
-pub(in crate::engine) const MERGED_JAR: &str = "job.jar";
 /// Known failures, by a substring of their cause, and the remedy for each.
 const ADVICE: [(&str, &str); 7] = [
     (
@@ -144,41 +141,11 @@ impl Start<'_> {
         Ok((jar, request))
     }
 
-    fn no_flink(&self, reason: &str) -> String {
+    pub(super) fn no_flink(&self, reason: &str) -> String {
         let node = &self.options.name;
         format!(
             "node {node} cannot submit to Flink: {reason}; set engine.flink.home to an installation with bin/flink"
         )
-    }
-
-    /// Returns the job's JAR with the JARs of its packages under `lib/`, which Flink ships to wherever the job runs.
-    /// A Python program also gets the Java side of PyFlink from the installation `home`.
-    pub(super) fn merged_jar(&self, home: Option<&Path>) -> Result<PathBuf, LaunchError> {
-        home.map_or(Ok(()), |home| script::check_plugin(self.job, home)).map_err(LaunchError::Flink)?;
-        let jar = self.jar()?;
-        let program = &self.job.spec.program;
-        let mut libraries = Vec::new();
-        for package in self.job.spec.class_path.iter().filter(|package| *package != program) {
-            libraries.extend(self.jars_of(package)?);
-        }
-        if self.job.spec.entry_class.as_deref().and_then(Script::of_class) == Some(Script::Python) {
-            let mut optional =
-                home.and_then(|home| home.join("opt").read_dir().ok()).into_iter().flatten().flatten();
-            let found =
-                optional.find(|entry| entry.file_name().to_string_lossy().starts_with("flink-python"));
-            let missing =
-                || LaunchError::Flink(failure("NO_FLINK", self.no_flink("opt/ has no flink-python JAR")));
-            libraries.push(found.ok_or_else(missing)?.path());
-        }
-        if libraries.is_empty() {
-            return Ok(jar);
-        }
-        let whole = self.dir.path().join(MERGED_JAR);
-        let made = self.dir.create().map_err(Into::into);
-        made.and_then(|()| with_libraries(&jar, &libraries, &whole)).map_err(|error| {
-            failure("PACKAGE_ERROR", format!("failed to add the job's packages to its JAR: {error}"))
-        })?;
-        Ok(whole)
     }
 
     /// Returns the settings for Flink that do not refer to a secret.
@@ -214,6 +181,7 @@ impl Start<'_> {
             settings.extend(MODE_KEYS.map(|key| (key.to_owned(), mode.clone())));
         }
         settings.extend(script::deployment_setting(self.job));
+        self.add_python_modules(&mut settings);
         settings
     }
 }

@@ -9,6 +9,7 @@
 use std::time::Duration;
 
 use cluster_member::{flink_leader, now_ms};
+use flink_rest::cluster::summarize_trace;
 use flink_rest::responses::JobStatus;
 use job_guard::control::Order;
 use job_guard::spec::{AttemptDir, ExitRecord, Spec};
@@ -18,7 +19,8 @@ use records::record::{Exit, Job, JobState, SnapshotAction};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
-use super::held::report_when_ready;
+use super::graph::request_graph_slots;
+use super::held::supervise_hold;
 use super::monitor::{AWAITS_MAIN, Monitor, failure_cause};
 use super::rescale::sample_and_rescale;
 use super::snapshots::SnapshotTracker;
@@ -28,6 +30,7 @@ use crate::blocking::blocking;
 use crate::engine::failure;
 use crate::engine::flink::application::{client, log, store_ca};
 use crate::engine::flink::script::{self, Status};
+use crate::engine::flink::submission::refused;
 use crate::engine::flink::{Flink, PERIOD};
 use crate::job::launch::{blocked, launch, not_started};
 use crate::job::outcome::{Outcome, Stage};
@@ -237,7 +240,7 @@ impl<'a> JobManager<'a> {
         let (owner, flink) = (self.owner, self.flink);
         let listed = tokio::select! {
             listed = self.until_listed() => listed,
-            never = Box::pin(report_when_ready(owner, flink, self.job)) => match never {},
+            halt = Box::pin(supervise_hold(owner, flink, self.job, &self.dir)) => Err(halt),
         };
         let state = match listed {
             Ok(state) => state,
@@ -272,6 +275,7 @@ impl<'a> JobManager<'a> {
         tokio::select! {
             halt = self.until_ended() => halt,
             never = Box::pin(sample_and_rescale(owner, flink, Some(&dir))) => match never {},
+            never = Box::pin(request_graph_slots(owner, &dir)) => match never {},
             never = Box::pin(tracker.track()) => match never {},
         }
     }
@@ -309,6 +313,8 @@ impl<'a> JobManager<'a> {
             // Flink 2.3 cancels the jobs of a main() that fails.
             StopReason::Over { state: JobState::Canceled, .. } => return self.unless_main_failed(halt).await,
             StopReason::Over { state, mut exit, created } if exit.text.contains(NO_SLOTS) => {
+                let shortage = self.owner.cached().and_then(|job| job.slot_shortage());
+                exit.text.extend(shortage.map(|shortage| format!("\n{shortage}")));
                 exit.text =
                     self.monitor.observer.with_task_manager_failure(Some(exit.text)).unwrap_or_default();
                 return StopReason::Over { state, exit, created };
@@ -361,7 +367,11 @@ impl<'a> JobManager<'a> {
     /// The log may lack the failure of a script, for example because of its level.
     async fn main_failure(&self) -> Option<Exit> {
         let (dir, has_failed) = (self.dir.clone(), self.script_status().await == Some(Status::Failed));
-        blocking(move || log::main_failure(&dir)).await.or_else(|| has_failed.then(script::incomplete))
+        match blocking(move || (log::main_failure(&dir), script::failure_trace(&dir))).await {
+            (Some(logged), _) => Some(logged),
+            (None, Some(trace)) => Some(refused(summarize_trace(&self.owner.masked(&trace).await))),
+            (None, None) => has_failed.then(script::incomplete),
+        }
     }
 
     /// Decides what follows a JobManager that has exited by itself, after it ran its job for `ran`.

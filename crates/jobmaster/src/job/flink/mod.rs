@@ -14,6 +14,7 @@
 pub(super) mod application;
 mod condition;
 mod disk;
+mod graph;
 mod held;
 mod local_state;
 mod main_method;

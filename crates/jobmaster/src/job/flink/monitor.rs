@@ -67,6 +67,7 @@ impl<'a> Monitor<'a> {
             let further =
                 further.map(|(id, state)| format!("job {id}, which main() also submitted, is {state}"));
             if has_finished && (main.is_some() || further.is_some()) {
+                let further = self.owner.cached().and_then(|job| job.slot_shortage()).or(further);
                 self.observer.report_health(false, Some(further.as_deref().unwrap_or(AWAITS_MAIN))).await;
                 continue;
             }
@@ -83,7 +84,17 @@ impl<'a> Monitor<'a> {
                 history.forget_restarts();
             }
             let condition = history.observe(&seen, self.observer.last_outage, Instant::now());
+            let shortage = self.owner.cached().and_then(|job| job.slot_shortage());
             let waiting = match condition {
+                // It works with the slots that it has, and its deployment reports the shortage.
+                Condition::Running if job.membership().is_some() && job.spec.has_adaptive_scheduler() => {
+                    further
+                }
+                Condition::Running | Condition::Unscheduled | Condition::Transitional
+                    if shortage.is_some() =>
+                {
+                    shortage
+                }
                 Condition::Running => further,
                 Condition::Restarting => Some(self.restart_reason(&history, &mut restart).await),
                 Condition::Unscheduled => Some("waiting for free task slots on the Flink cluster".into()),

@@ -4,14 +4,16 @@ use std::fs;
 use std::sync::Arc;
 use std::time::Duration;
 
-use records::JobId;
 use records::deployments::Status;
 use records::jobs::UNRESPONSIVE;
-use records::record::{JobState, Mode, RestartStrategy, TaskManager};
+use records::keys::{PinKey, UnitKey};
+use records::record::{JobState, Mode, PackageRef, RestartStrategy, TaskManager};
+use records::{JobId, Scope};
+use serde_json::json;
 
 use super::deployment::{Orders, until_is};
 use super::fake::processes::Processes;
-use crate::common::Cluster;
+use crate::common::{Cluster, unit};
 
 async fn start() -> (Orders, Arc<Processes>) {
     start_with_watchdog(Duration::from_secs(180)).await
@@ -159,4 +161,89 @@ async fn a_drain_moves_an_application_after_a_checkpoint() {
     assert!(!processes.cluster(&job).await.0.memory().operations.is_empty());
     orders.end().await;
     other.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn state_that_does_not_fit_fails_the_upgrade_while_the_job_runs() {
+    // With five of the node's eight slots, only a check fits beside the job.
+    for parallelism in [1, 5] {
+        let (mut orders, processes) = start().await;
+        orders.run.spec.parallelism = parallelism;
+        let first = orders.apply("v1").await;
+        let graph = |kind| json!({"state": {"mismatches": [{"kind": kind, "id": "ab", "name": "sum", "bytes": 7, "max_parallelism": 128}]}});
+        *processes.graph.lock() = graph("no-operator");
+        orders.request(orders.change_to("v2"), None).await;
+        let failure = orders.until("the failure", |record| record.failure.is_some()).await.failure.unwrap();
+        assert!(failure.contains("No operator takes the state of \"sum\" (7 B, id ab)"), "{failure}");
+        assert!(orders.cluster.job(&first).await.snapshots().requests.is_empty());
+
+        *processes.graph.lock() = graph("dropped");
+        assert_ne!(orders.apply("v3").await, first);
+        let events = orders.record().await.events;
+        let count = |text| events.iter().filter(|event| event.text.contains(text)).count();
+        assert_eq!(
+            (count("drops the state of"), count("the check has found no")),
+            (1, usize::from(parallelism == 5)),
+            "{events:#?}"
+        );
+        orders.end().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_job_gets_the_slots_of_its_graph_or_leaves_its_predecessor_running() {
+    let (mut orders, processes) = start().await;
+    orders.run.spec.configuration.remove("jobmanager.scheduler");
+    *processes.graph.lock() = json!({"slots": 3});
+    let first = orders.apply("v1").await;
+    until_processes(&processes, &first, &["jobmanager", "taskmanager-1", "taskmanager-2", "taskmanager-3"])
+        .await;
+
+    *processes.graph.lock() = json!({"slots": 9});
+    orders.request(orders.change_to("v2"), None).await;
+    let numbers = "needs 9 slots, and its run has a parallelism of 2";
+    orders
+        .until("the obstacle", |record| record.waits_for("").is_some_and(|text| text.contains(numbers)))
+        .await;
+    assert!(processes.cluster(&first).await.0.is_running(&first));
+
+    // These fit only in place of the first job's.
+    *processes.graph.lock() = json!({"slots": 6});
+    let third = orders.apply("v3").await;
+    assert_eq!(orders.cluster.job(&third).await.application().unwrap().task_managers.len(), 6);
+    orders.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn every_process_has_the_files_of_the_run_and_pins_them() {
+    let (mut orders, _processes) = start().await;
+    let unit = unit("settings");
+    assert_eq!(orders.node.put(&unit, "", &[("conf/app.yaml", b"topic")]).await.0, 200);
+    let op =
+        orders.cluster.view(Scope::package(&unit)).await.get(&UnitKey::new(&unit)).unwrap().unwrap().value.op;
+    orders.run.options.files = vec![unit.to_string()];
+    orders.run.spec.class_path = vec![PackageRef { unit: unit.clone(), op }];
+    let job = orders.apply("v1").await;
+    for id in [TaskManager::job_id(&job, 2), job] {
+        let file = orders.path(&format!("a/jobs/{id}/1/cwd/conf/app.yaml"));
+        until_is("the file", async || fs::read(&file).unwrap_or_default(), |bytes| bytes == b"topic").await;
+        assert!(
+            orders.cluster.view(Scope::package(&unit)).await.get(&PinKey::new(&unit, &id)).unwrap().is_some()
+        );
+    }
+    orders.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_job_that_never_ran_blocks_nothing() {
+    let (mut orders, _processes) = start().await;
+    let class = orders.run.spec.entry_class.replace("-not a class".into());
+    orders.request(orders.change_to("v1"), None).await;
+    assert_eq!(
+        orders.until("the failure", |record| record.failure.is_some()).await.status(),
+        Status::Restarting
+    );
+    orders.run.spec.entry_class = class;
+    orders.apply("v2").await;
+    orders.end().await;
 }

@@ -264,6 +264,7 @@ async fn dispatch(kv: Arc<MemKv>, me: NodeRef, lease: i64) {
     let advertise = |view: &View| {
         let mut record = view.get(&NodeKey::new(&me.node))?.unwrap().value;
         record.advertise(Capability::STANDBY);
+        record.advertise(Capability::GRAPHS);
         record.advertise(Capability::AUTOSCALING);
         nodes::update(view, &me, &record)
     };
@@ -280,6 +281,10 @@ async fn dispatch(kv: Arc<MemKv>, me: NodeRef, lease: i64) {
         let round = Round::new(&me.node, began.elapsed().as_millis() as u64, now_ms(), &NoSecrets);
         for planned in scheduler.plan(&view, round).unwrap().steps {
             kv.apply_txn(planned.step.writes.answer(()).txn()).unwrap();
+        }
+        for id in tracker.lacking_slots() {
+            let _ =
+                carry_out(kv, all, |read| applications::grant_graph_slots(read, id, &view, now_ms())).await;
         }
         for id in tracker.releasable(&view).unwrap() {
             let _ = carry_out(kv, all, |view| applications::release(view, &id)).await;

@@ -113,9 +113,13 @@ fn collect(paths: &[PathBuf]) -> Result<(BTreeMap<String, PathBuf>, Vec<String>)
 /// Adds the files and the empty directories at or below `path`.
 fn walk(path: &Path, found: &mut Vec<PathBuf>) -> Result<(), Failure> {
     let failed = |error: std::io::Error| Failure::usage(format!("{}: {error}", path.display()));
-    if !std::fs::metadata(path).map_err(failed)?.is_dir() {
+    let metadata = std::fs::metadata(path).map_err(failed)?;
+    if metadata.is_file() {
         found.push(path.to_owned());
         return Ok(());
+    } else if !metadata.is_dir() {
+        // Reading a pipe or a device might never end.
+        return Err(Failure::usage(format!("{} is neither a file nor a directory", path.display())));
     }
     let mut entries: Vec<_> =
         std::fs::read_dir(path).map_err(failed)?.collect::<Result<_, _>>().map_err(failed)?;

@@ -1,10 +1,11 @@
-//! Deploys a local file as a package, for `metactl run submit -C FILE.jar`.
+//! Deploys each local file or directory of a run's `classpath` and `files` as a package.
 //!
 //! The package's name and version are derived from the file's name and content. Repeating the command therefore submits
 //! an identical run, and does not upload the file again. Other users may be able to read the package, so a dispatcher checks
 //! the request that needs it first.
 
 use std::{
+    collections::BTreeSet,
     path::{Path, PathBuf},
     time::Duration,
 };
@@ -12,9 +13,10 @@ use std::{
 use records::{
     Scope, UnitId,
     nodes::dispatcher_without,
-    packages::{content_version, ready_package},
-    record::Capability,
+    packages::{ready_package, tree_version},
+    record::{Capability, ManifestFile},
 };
+use rest_model::RunRequest;
 
 use super::{
     deploy::Deployment,
@@ -28,10 +30,38 @@ const MAX_NAME_PART: usize = 100;
 /// Timeout for deploying one file.
 const TIMEOUT: Duration = Duration::from_secs(300);
 
-/// A class path whose local files are not deployed yet.
+/// An entry of `classpath` or `files`.
+#[derive(Debug, Clone, PartialEq, Eq)]
+pub struct Input {
+    /// As the user has written it.
+    pub text: String,
+    /// The local file or directory, unless the text names a package.
+    pub path: Option<PathBuf>,
+}
+
+impl Input {
+    /// Reads an entry of `files`, which is relative to `base`.
+    pub fn of_files(text: &str, base: &Path) -> Result<Self, String> {
+        let path = base.join(text);
+        if Path::new(text).file_name().is_none() {
+            return Err(format!("{text:?} has no name: list the files or directories in it"));
+        } else if !path.exists() && (text.contains('/') || !text.contains(':')) {
+            return Err(format!("there is no file {}", path.display()));
+        }
+        Ok(Self { text: text.to_owned(), path: path.exists().then_some(path) })
+    }
+
+    /// Returns its path in the working directory: the one that was written, or its name if that path leads elsewhere.
+    fn place(&self) -> String {
+        let parts = Vec::from_iter(self.text.split('/').filter(|part| !["", "."].contains(part)));
+        let is_inside = !self.text.starts_with('/') && !parts.contains(&"..");
+        if is_inside { parts.join("/") } else { parts.last().copied().unwrap_or_default().to_owned() }
+    }
+}
+
+/// The packages of a run's local files, which are not deployed yet.
 #[derive(Default)]
-pub struct ClassPath {
-    packages: Vec<String>,
+pub struct RunPackages {
     files: Vec<LocalFile>,
 }
 
@@ -41,34 +71,64 @@ struct LocalFile {
     is_ready: bool,
 }
 
-impl ClassPath {
-    /// Reads the entries, each of which has a local file or names a package. It changes nothing.
-    pub async fn read(client: Client<'_>, entries: Vec<(String, Option<PathBuf>)>) -> Result<Self, Failure> {
-        let mut class_path = Self::default();
-        for (text, path) in entries {
-            let Some(path) = path else {
-                class_path.packages.push(text);
-                continue;
+impl RunPackages {
+    /// Names the packages of all entries in `request`. It changes nothing in the cluster.
+    pub async fn read(
+        client: Client<'_>,
+        request: &mut RunRequest,
+        class_path: &[Input],
+        files: &[Input],
+    ) -> Result<Self, Failure> {
+        let mut packages = Self::default();
+        for Input { text, path } in class_path {
+            let package = match path {
+                Some(path) => {
+                    // The JVM only reads the file, and its mode must not change the package.
+                    let content = files::read(std::slice::from_ref(path)).await?.without_modes();
+                    packages.add(client, path, content).await?
+                }
+                None => text.clone(),
             };
-            let (unit, content) = read(&path, client.globals.team.as_deref()).await?;
-            let is_ready = ready_package(&client.load(Scope::package(&unit)).await?, &unit).is_ok();
-            class_path.packages.push(unit.to_string());
-            let deployment = Deployment {
-                unit,
-                content,
-                nodes: "all".to_owned(),
-                timeout: TIMEOUT,
-                waits: true,
-                is_private: true,
-            };
-            class_path.files.push(LocalFile { path, deployment, is_ready });
+            request.packages.get_or_insert_default().push(package);
         }
-        Ok(class_path)
+        let mut taken = BTreeSet::from_iter(request.options.secret_files.keys().cloned());
+        for input in files {
+            let package = match &input.path {
+                Some(path) => {
+                    let content = read_into(path, &input.place()).await?;
+                    if let Some(file) = content.files.iter().find(|file| !taken.insert(file.path.clone())) {
+                        return Err(Failure::usage(format!(
+                            "files: two files would be {} in the working directory",
+                            file.path
+                        )));
+                    }
+                    packages.add(client, path, content).await?
+                }
+                None => input.text.clone(),
+            };
+            request.options.files.push(package);
+        }
+        Ok(packages)
     }
 
-    /// Returns the field `packages` of a run.
-    pub fn packages(&self) -> Option<Vec<String>> {
-        Some(self.packages.clone()).filter(|packages| !packages.is_empty())
+    async fn add(&mut self, client: Client<'_>, path: &Path, content: Content) -> Result<String, Failure> {
+        for file in &content.files {
+            icp_store::check_path(&file.path).map_err(|error| Failure::usage(error.to_string()))?;
+        }
+        let name = path.file_name().unwrap_or_default().to_string_lossy();
+        let unit = unit_of(&name, &content, client.globals.team.as_deref())?;
+        let is_ready = ready_package(&client.load(Scope::package(&unit)).await?, &unit).is_ok();
+        let package = unit.to_string();
+        let deployment = Deployment {
+            unit,
+            content,
+            nodes: "all".to_owned(),
+            timeout: TIMEOUT,
+            waits: true,
+            is_private: true,
+        };
+        self.files.push(LocalFile { path: path.to_owned(), deployment, is_ready });
+        Ok(package)
     }
 
     fn missing(&self) -> impl Iterator<Item = &LocalFile> {
@@ -76,18 +136,17 @@ impl ClassPath {
     }
 
     /// Returns the parameter `to-upload` of a dry run: the packages that do not exist yet.
-    fn to_upload(&self) -> Option<String> {
+    pub fn to_upload(&self) -> Option<String> {
         self.missing()
             .map(|file| file.deployment.unit.to_string())
             .reduce(|list, next| format!("{list},{next}"))
     }
 
-    /// Says what a dry run would deploy, and returns its parameter `to-upload`.
-    pub fn announce(&self) -> Option<String> {
+    /// Says what a dry run would deploy.
+    pub fn announce(&self) {
         for LocalFile { path, deployment, .. } in self.missing() {
             eprintln!("{} would be deployed as package {}", path.display(), deployment.unit);
         }
-        self.to_upload()
     }
 
     /// Deploys the files if `check` succeeds, which gets the parameter `to-upload`. The check is left out while a
@@ -103,6 +162,11 @@ impl ClassPath {
         {
             Box::pin(check(self.to_upload())).await?;
         }
+        self.upload(client).await
+    }
+
+    /// Deploys the files of a request that a dispatcher has checked.
+    pub async fn upload(&self, client: Client<'_>) -> Result<(), Failure> {
         for LocalFile { path, deployment, .. } in &self.files {
             deployment.deploy(client).await?;
             eprintln!(
@@ -115,20 +179,31 @@ impl ClassPath {
     }
 }
 
-async fn read(file: &Path, team: Option<&str>) -> Result<(UnitId, Content), Failure> {
-    // The JVM only reads the file, and its mode must not change the package.
-    let content = files::read(&[file.to_owned()]).await?.without_modes();
-    icp_store::check_path(&content.files[0].path).map_err(|error| Failure::usage(error.to_string()))?;
-    Ok((unit_of(&content.files[0], team)?, content))
+/// Lists a file or a directory as it is to appear at `place`.
+async fn read_into(path: &Path, place: &str) -> Result<Content, Failure> {
+    let mut content = files::read(&[path.to_owned()]).await?;
+    if content.files.is_empty() {
+        return Err(Failure::usage(format!("files: {} has no file", path.display())));
+    }
+    for name in content.files.iter_mut().map(|file| &mut file.path).chain(&mut content.directories) {
+        *name = if path.is_dir() { format!("{place}/{name}") } else { place.to_owned() };
+    }
+    Ok(content)
 }
 
-fn unit_of(file: &ListedFile, team: Option<&str>) -> Result<UnitId, Failure> {
+fn unit_of(name: &str, content: &Content, team: Option<&str>) -> Result<UnitId, Failure> {
     let plain =
         |c: char| if c.is_ascii_alphanumeric() || "._-".contains(c) { c.to_ascii_lowercase() } else { '_' };
     // Teams do not share these packages, because one may be private.
-    let path = team.map_or_else(|| file.path.clone(), |team| format!("{team}-{}", file.path));
+    let path = team.map_or_else(|| name.to_owned(), |team| format!("{team}-{name}"));
     let name: String = path.chars().take(MAX_NAME_PART).map(plain).collect();
-    let version = &content_version(&file.path, &file.blake3);
+    let listed = |file: &ListedFile| ManifestFile {
+        path: file.path.clone(),
+        size: file.size,
+        hash: file.blake3.clone(),
+        executable: file.executable == Some(true),
+    };
+    let version = &tree_version(&Vec::from_iter(content.files.iter().map(listed)), &content.directories);
     // The prefix avoids collisions with user-chosen names, and makes reserved names such as `con.jar` valid.
     Ok(UnitId::new(&format!("cp-{name}"), version)?)
 }
@@ -145,7 +220,19 @@ mod tests {
             executable: None,
             at: path.into(),
         };
-        unit_of(&file, None).unwrap()
+        unit_of(path, &Content { files: vec![file], directories: Vec::new() }, None).unwrap()
+    }
+
+    #[test]
+    fn a_file_keeps_its_path_unless_that_leads_elsewhere() {
+        for (text, place) in [
+            ("./conf//a.yaml", "conf/a.yaml"),
+            ("conf/", "conf"),
+            ("../conf/a", "a"),
+            ("/etc/krb5.conf", "krb5.conf"),
+        ] {
+            assert_eq!(Input { text: text.into(), path: None }.place(), place);
+        }
     }
 
     #[test]

@@ -1,11 +1,11 @@
 //! Creates, reads, checks and removes packages.
 
 mod abort;
-mod class_path;
 mod copies;
 mod deploy;
 mod failover;
 mod files;
+mod local;
 mod modes;
 mod progress;
 mod read;
@@ -25,7 +25,7 @@ use records::{
 use reqwest::{Method, StatusCode};
 use rest_model::{Checked, NodePackages, Pulled, Removal};
 
-pub use self::class_path::ClassPath;
+pub use self::local::{Input, RunPackages};
 pub use self::{
     copies::Copies,
     deploy::Deployment,

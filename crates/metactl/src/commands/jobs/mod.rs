@@ -1,5 +1,6 @@
 //! Implements the commands of runs, jobs, deployments and schedules.
 
+pub mod apply;
 pub mod deployment;
 pub mod job;
 mod job_file;

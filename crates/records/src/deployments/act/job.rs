@@ -29,6 +29,10 @@ impl Draft<'_> {
             JobDecision::Rescale => writes = self.rescale(current, job)?,
             JobDecision::Obstructed(obstruction) => self.note_obstruction(&obstruction, fallback),
             JobDecision::StartEarly(request) => writes = self.start_early(&request)?,
+            JobDecision::Check(request, reason) => {
+                self.info(&format!("generation {} cannot start early: {reason}", self.record.desired));
+                writes = self.start_early(&request)?;
+            }
             JobDecision::SkipIds => self.record.sequence += 1,
             JobDecision::CancelNext(reason) => writes = self.cancel_next(reason)?,
             JobDecision::FailUpgrade(failure) => {
@@ -104,9 +108,15 @@ impl Draft<'_> {
         let (job, generation) = (request.job.clone(), self.record.desired);
         self.record.sequence += 1;
         self.update_generation(generation, |generation| generation.job = Some(job.clone()));
-        self.info(&format!("generation {generation}: starting the processes of job {job}"));
-        self.record.next =
-            Some(NextJob { job, generation, admitted_at_ms: self.tick.now_ms, extra: Default::default() });
+        let action = if request.is_check { "checking its program in" } else { "starting the processes of" };
+        self.info(&format!("generation {generation}: {action} job {job}"));
+        self.record.next = Some(NextJob {
+            job,
+            generation,
+            admitted_at_ms: self.tick.now_ms,
+            has_warned: false,
+            extra: Default::default(),
+        });
         self.record.last_early_start = generation;
         Ok(admit_run(self.view, request)?.into_steps())
     }

@@ -23,7 +23,7 @@ impl Draft<'_> {
             }
             Preparation::DeclineEarlyStart(reason) => {
                 self.record.last_early_start = desired;
-                self.info(&format!("generation {desired} cannot start early: {reason}"));
+                self.info(&format!("generation {desired} cannot start early: {reason}; it is not checked before the current job stops"));
             }
             Preparation::WarnOfUnrestartable(job) => {
                 self.warn(&format!(

@@ -5,25 +5,23 @@
 //! ```
 //! The current job is stopped only once the next one is ready. A dispatcher releases a job that is due when no process
 //! of an earlier job is left (`applications::release`), so P9 holds as without an early start.
+//!
+//! A held job fails if its graph does not fit the current job's state. If its TaskManagers cannot run beside the current
+//! job, a *check* takes its place: only a JobManager, which ends after that comparison.
 
-use crate::applications::fixed_port;
+use crate::applications::{fixed_port, jvm_port};
 use crate::deployments::decision::{
     GenerationFailure, JobDecision, LateStart, NextJobEnd, Preparation, Wait,
 };
-use crate::deployments::grants::run_directory;
-use crate::deployments::ids;
 use crate::deployments::situation::Situation;
 use crate::jobs::why_unplaceable;
 use crate::keys::{FlinkApplicationKey, JobKey};
 use crate::nodes;
 use crate::record::{Capability, CurrentJob, Goal, Hold, Job, NextJob};
 use crate::refusal::Rejection;
-use crate::runs::new_job;
+use crate::runs::template::run_fields;
+use crate::runs::{Admission, new_job};
 use crate::view::View;
-
-/// The savepoint of a held job until its state is known. No such file exists, so a process that knows nothing of the
-/// hold fails instead of starting the job.
-const HELD_BACK: &str = "/metastore/held-back";
 
 /// A job that is not placed by then has lost the free capacity to another one.
 const PLACE_WITHIN_MS: u64 = 10_000;
@@ -53,7 +51,9 @@ impl Situation<'_> {
     /// Returns why the job that was started early must end, if there is one and it must.
     pub fn why_cancel_next(&self) -> Result<Option<NextJobEnd>, Rejection> {
         let Some((next, held)) = self.next_job()? else { return Ok(None) };
-        let is_unwanted = !self.wants(&next, &held) || self.record.missing_state(self.name).is_some();
+        let protects_nothing = held.is_check() && self.record.current.is_none();
+        let is_unwanted =
+            !self.wants(&next, &held) || protects_nothing || self.record.missing_state(self.name).is_some();
         Ok(is_unwanted.then_some(NextJobEnd::Unwanted))
     }
 
@@ -61,13 +61,15 @@ impl Situation<'_> {
         let application = held.application().unwrap_or_default();
         let timeout = self.record.policy.health_timeout;
         let ready_by_ms = next.admitted_at_ms.saturating_add(timeout.millis());
-        let is_placed = application.last_number > 0;
+        let is_placed = application.last_number > 0 || held.placed.is_some() || held.attempt > 0;
         let placed_by_ms = if is_placed { u64::MAX } else { next.admitted_at_ms + PLACE_WITHIN_MS };
         EarlyStart::First(if !self.wants(next, held) {
             // This step cancels it, and the following one decides again.
             JobDecision::Wait(Wait::NextJobEnd { until_ms: None })
         } else if application.hold == Some(Hold::Ready) {
             return EarlyStart::StopCurrentJob;
+        } else if held.slot_shortage().is_some() {
+            JobDecision::CancelNext(NextJobEnd::NoSlots)
         } else if self.is_past(placed_by_ms) {
             JobDecision::CancelNext(NextJobEnd::NotPlaced)
         } else if self.is_past(ready_by_ms) {
@@ -91,33 +93,53 @@ impl Situation<'_> {
     }
 
     fn admit_next(&self, live: &View, current: &CurrentJob, running: &Job) -> Result<JobDecision, Rejection> {
-        let decline = |reason| JobDecision::Prepare(Preparation::DeclineEarlyStart(reason));
-        if self.record.policy.start_early.is_none()
-            && let Some(key) = fixed_port(&self.desired()?.run.spec.configuration)
-        {
-            return Ok(decline(LateStart::FixedPort { key: key.to_owned() }));
-        }
-        let (trigger, id) = ids::next(self.name, self.record)?;
-        let mut request = self.admission()?;
-        request.is_held = true;
-        request.spec.savepoint_path = Some(HELD_BACK.to_owned());
-        request.stated.savepoint_path = None;
-        // The sandbox is built before the running job has written the state that this one starts from.
-        if running.is_application() && running.state_deployment().is_none() && self.record.is_stateful() {
-            request.readable_state.insert(run_directory(&current.job));
-        }
-        let job = new_job(self.view, &request)?;
-        // A job that replaces itself releases no capacity.
-        Ok(match why_unplaceable(live, (&id, &job), Some(&id), self.tick.now_ms)? {
-            Some(_) if self.has_ending_next(live, current)? => {
+        let mut request = self.held_admission(Some((&current.job, running)))?;
+        let port =
+            fixed_port(&request.spec.configuration).filter(|_| self.record.policy.start_early.is_none());
+        let obstacle = match port {
+            Some(key) => Some(LateStart::FixedPort { key: key.to_owned() }),
+            None => self.why_not_beside(live, &request)?,
+        };
+        request.is_check = obstacle.is_some();
+        Ok(match obstacle {
+            Some(LateStart::Placement(_)) if self.has_ending_next(live, current)? => {
                 JobDecision::Wait(Wait::NextJobEnd { until_ms: Some(self.tick.now_ms + RECHECK_MS) })
             }
-            Some(cause) => decline(LateStart::Placement(cause)),
-            None if self.is_taken(&trigger)? || self.view.created_at(&JobKey::new(&id))?.is_some() => {
+            Some(reason) if !self.is_worth_a_check(live, current, &request)? => {
+                JobDecision::Prepare(Preparation::DeclineEarlyStart(reason))
+            }
+            _ if self.is_taken(&request.trigger)?
+                || self.view.created_at(&JobKey::new(&request.job))?.is_some() =>
+            {
                 JobDecision::SkipIds
             }
+            Some(reason) => JobDecision::Check(Box::new(request), reason),
             None => JobDecision::StartEarly(Box::new(request)),
         })
+    }
+
+    fn why_not_beside(&self, live: &View, request: &Admission) -> Result<Option<LateStart>, Rejection> {
+        let (id, job) = (&request.job, new_job(self.view, request)?);
+        // A job that replaces itself releases no capacity.
+        Ok(why_unplaceable(live, (id, &job), Some(id), self.tick.now_ms)?.map(LateStart::Placement))
+    }
+
+    /// True if the check can run now, and the program or its state differs from the current job's.
+    fn is_worth_a_check(
+        &self,
+        live: &View,
+        current: &CurrentJob,
+        check: &Admission,
+    ) -> Result<bool, Rejection> {
+        let program = |number| {
+            self.record.generation(number).map(|generation| (run_fields(&generation.run), generation.flink()))
+        };
+        let is_restart =
+            program(current.generation) == program(self.record.desired) && self.record.start.is_none();
+        Ok(!is_restart
+            && jvm_port(&check.spec.configuration).is_none()
+            && nodes::dispatcher_without(self.view, Capability::GRAPHS)?.is_none()
+            && self.why_not_beside(live, check)?.is_none())
     }
 
     /// True while a next job that was given up may still hold capacity.

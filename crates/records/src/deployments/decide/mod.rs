@@ -86,7 +86,10 @@ impl Situation<'_> {
 
     /// True if Flink's adaptive scheduler can give the running application the desired generation's parallelism.
     fn can_rescale(&self, current: &CurrentJob, job: &Job) -> bool {
-        let is_possible = job.application().is_some_and(|application| !application.rescales_by_upgrade);
+        // Only main() can tell how many slots a graph needs that does not just follow the run.
+        let is_possible = job
+            .application()
+            .is_some_and(|application| !application.rescales_by_upgrade && application.graph_slots == 0);
         let has_run = current.phase.is_healthy() || job.snapshots().latest().is_some();
         // Flink rescales by a restart from the last checkpoint. A job without one is upgraded through a savepoint.
         let keeps_state = job.forbids(Restart::Move).is_none();

@@ -61,7 +61,11 @@ impl Situation<'_> {
                 return Ok(Readiness::Ready(Box::new(request)));
             };
             let slots = job.application().map_or(0, |application| application.slots);
-            let is_scaled = slots > job.spec.parallelism;
+            let parallelism = job.spec.parallelism;
+            if slots > parallelism && request.scaling.status.slots == 0 {
+                return self.obstructed(Obstacle::GraphSlots { cause, slots, parallelism });
+            }
+            let is_scaled = slots > parallelism;
             if is_scaled && replaced.is_none() {
                 request.scaling.status.slots = slots - slots.div_ceil(8);
                 continue;

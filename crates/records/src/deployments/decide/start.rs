@@ -24,7 +24,7 @@ impl Situation<'_> {
         }
         Ok(match (self.next_job()?, record.next_state()) {
             (Some((next, held)), from @ (SavedState::At(_) | SavedState::Empty))
-                if self.wants(&next, &held) =>
+                if self.wants(&next, &held) && !held.is_check() =>
             {
                 StartDecision::Promote(next.job, Box::new(held), from)
             }

@@ -2,7 +2,7 @@
 
 use crate::deployments::draft::Draft;
 use crate::jobs::{Continuation, MissingSnapshot, NEWEST_STATE, Restart, continuation};
-use crate::keys::{JobKey, NewestStateKey};
+use crate::keys::NewestStateKey;
 use crate::record::{CurrentJob, Exit, Job, JobState, SavedState, SnapshotAction, keep_last};
 use crate::refusal::Rejection;
 
@@ -14,26 +14,6 @@ const FIRST_BACKOFF_MS: u64 = 1_000;
 const MAX_BACKOFF_MS: u64 = 300_000;
 
 impl Draft<'_> {
-    /// Forgets a next job that has ended. That fails its generation, unless the current job is already lost.
-    pub fn observe_next(&mut self) -> Result<(), Rejection> {
-        let Some(next) = self.record.next.clone() else { return Ok(()) };
-        let job = self.view.get(&JobKey::new(&next.job))?;
-        if job.as_ref().is_some_and(|job| !job.state.is_terminal()) {
-            return Ok(());
-        }
-        let running = self.record.current.as_ref().filter(|current| !current.phase.is_stopping());
-        match (job, running.map(|current| current.generation)) {
-            (Some(job), Some(running)) if self.situation().wants(&next, &job) => {
-                let cause = job.exit.as_ref().map_or("", |exit| &exit.text);
-                let reason = format!("job {} is {}: {cause}", next.job, job.state.as_str());
-                self.fail(next.generation, reason.trim_end().trim_end_matches(':'), Some(running));
-            }
-            _ => self.info(&format!("job {} has ended before it started", next.job)),
-        }
-        self.record.next = None;
-        Ok(())
-    }
-
     /// Forgets a job that has ended, or whose record is gone.
     pub fn conclude(&mut self, mut current: CurrentJob, job: Option<Job>) -> Result<(), Rejection> {
         let Some(mut job) = job else {
@@ -102,7 +82,9 @@ impl Draft<'_> {
                 let tracking = job.tracking();
                 let is_known =
                     job.snapshots().confirmed || tracking.is_searched || tracking.rejection.is_some();
-                let may_have_run = current.phase.is_healthy() || (job.attempt > 0 && !is_known);
+                // The plugin records an application's state before its job runs, which would have made that known.
+                let was_started = job.is_created() || (!job.is_application() && job.main_starts() > 0);
+                let may_have_run = current.phase.is_healthy() || (was_started && !is_known);
                 if self.record.state == SavedState::Empty && may_have_run {
                     let cause =
                         tracking.rejection.map(|reason| format!(" {reason}, and")).unwrap_or_default();

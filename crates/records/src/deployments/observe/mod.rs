@@ -3,6 +3,7 @@
 mod ended_job;
 mod interruptions;
 mod live_job;
+mod next_job;
 mod problems;
 mod rescales;
 mod results;

@@ -62,7 +62,9 @@ pub(super) fn has_same_words(one: &str, other: &str) -> bool {
 }
 
 fn no_capable_node(required: &Capabilities) -> String {
-    let advice = if required.contains(Capability::HELD_JOBS) {
+    let advice = if required.contains(Capability::CHECKS) {
+        "a check needs an upgraded node whose every Flink has the current plugin"
+    } else if required.contains(Capability::HELD_JOBS) {
         "every Flink of a node needs the current plugin, and no fixed port in its configuration"
     } else if required.contains(Capability::STANDBY) {
         "standby needs an upgraded node with engine.flink.home and engine.flink.state-dir"

@@ -5,8 +5,8 @@ use meta_client::Stored;
 use super::fleet::Fleet;
 use super::server::{Server, Shape};
 use crate::jobs::drive::{Step, place_step};
-use crate::jobs::task_manager::{TASK_MANAGERS_PER_TRANSACTION, new_task_manager};
-use crate::keys::{JobKey, NodeKey};
+use crate::jobs::task_manager::{create_task_manager, new_task_manager, task_managers_per_transaction};
+use crate::keys::NodeKey;
 use crate::names::JobId;
 use crate::plan::Steps;
 use crate::record::{Job, NodeRef, Placed, Resources};
@@ -53,6 +53,9 @@ impl Gang {
     }
 
     pub fn describe(&self, job_manager: &Shape) -> String {
+        if self.count == 0 {
+            return format!("a JobManager with {}", job_manager.demand);
+        }
         let plural = if self.count == 1 { "" } else { "s" };
         format!(
             "a JobManager with {} and {} TaskManager{plural} with {} each",
@@ -75,15 +78,16 @@ impl Members {
         let mut application = found.application().unwrap_or_default();
         application.version = Some(self.version.clone());
         let mut writes = Steps::new();
-        for node in self.nodes.iter().take(TASK_MANAGERS_PER_TRANSACTION).map(|node| &fleet[*node].id) {
+        for node in self.nodes.iter().take(task_managers_per_transaction(found)).map(|node| &fleet[*node].id)
+        {
             application.last_number += 1;
             application.task_managers.push(application.last_number);
             let (member, mut job) =
                 new_task_manager((id, found), &application, application.last_number, now_ms)?;
             job.placed =
                 Some(Placed { node: node.node.clone(), incarnation: node.incarnation, at_ms: now_ms });
-            writes = writes.absent(&JobKey::new(&member)).stands(&NodeKey::new(&node.node), node.incarnation);
-            writes = writes.put_job(&member, None, &job).and(seal(&member, &job, node)?);
+            writes = writes.stands(&NodeKey::new(&node.node), node.incarnation);
+            writes = writes.and(create_task_manager(&member, &job)).and(seal(&member, &job, node)?);
         }
         let mut changed = found.clone();
         changed.value.set_application(Some(application));

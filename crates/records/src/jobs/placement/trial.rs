@@ -8,7 +8,7 @@ use super::gang::Gang;
 use super::pass::{Accounts, Pass};
 use super::queue::LineKey;
 use super::server::Shape;
-use crate::jobs::task_manager::new_task_manager;
+use crate::jobs::task_manager::{MAX_TASK_MANAGERS, new_task_manager};
 use crate::keys::{JobKey, QuotaKey};
 use crate::names::JobId;
 use crate::quotas;
@@ -33,6 +33,13 @@ pub(crate) fn why_unplaceable(
     replaced: Option<&JobId>,
     now_ms: u64,
 ) -> Result<Option<Unplaceable>, Rejection> {
+    let count =
+        job.application().map_or(0, |application| application.task_managers_for(job.spec.parallelism));
+    if count > MAX_TASK_MANAGERS {
+        let text =
+            format!("the application needs {count} TaskManagers, and the limit is {MAX_TASK_MANAGERS}");
+        return Ok(Some(Unplaceable { text, involves_capabilities: false }));
+    }
     let mut others = if replaced.is_some() { placed_jobs(view)? } else { Vec::new() };
     others.retain(|(key, other)| {
         let whole = other.task_manager().map_or_else(|| key.job.clone(), |member| member.application);

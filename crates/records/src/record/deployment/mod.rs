@@ -177,6 +177,10 @@ fields!(Deployment with Creator {
     "state_grants": BTreeMap<String, BTreeSet<String>> => pub(crate) state_grants, pub(crate) set_state_grants;
     /// True if a deleted deployment of the same name has left files, so that this one has another directory.
     "has_separate_state": bool => pub(crate) has_separate_state, pub(crate) set_separate_state;
+    /// The settings that were withdrawn when this generation failed.
+    "withdrawn_policy": Option<(u32, DeploymentPolicy)> => pub(crate) withdrawn_policy, pub(crate) set_withdrawn_policy;
+    /// A generation, and the slots that its graph needed while its job was held back.
+    "graph_slots": Option<(u32, u32)> => pub(crate) graph_slots, pub(crate) set_graph_slots;
 });
 
 impl Deployment {

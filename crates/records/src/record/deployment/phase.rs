@@ -110,6 +110,9 @@ pub(crate) struct NextJob {
     pub job: JobId,
     pub generation: u32,
     pub admitted_at_ms: u64,
+    /// True once the deployment's events have the job's warnings.
+    #[serde(default, skip_serializing_if = "std::ops::Not::not")]
+    pub has_warned: bool,
     /// Fields added by newer releases, preserved on rewrite.
     #[serde(flatten)]
     pub extra: Extra,

@@ -95,6 +95,20 @@ pub struct Application {
     #[doc(hidden)]
     #[serde(skip_serializing_if = "is_default")]
     pub hold: Option<Hold>,
+    /// True if it has no TaskManager, and ends as soon as its JobManager has reported on the job that it holds back.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) is_check: bool,
+    /// The slots that the job's graph needs, if they are more than the run's parallelism, or 0.
+    #[doc(hidden)]
+    #[serde(skip_serializing_if = "is_default")]
+    pub graph_slots: u32,
+    /// Why it cannot have those.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) shortage: Option<String>,
+    /// What a user should know of a held job that may start, such as the state that it drops.
+    #[doc(hidden)]
+    #[serde(skip_serializing_if = "is_default")]
+    pub warnings: Vec<String>,
     /// How the job has ended. It is written before Flink deletes its HA data, so that no JobManager starts again.
     pub outcome: Option<(JobState, Exit)>,
     /// Fields added by newer releases, preserved on rewrite.
@@ -113,6 +127,9 @@ impl Application {
 
     /// Returns how many TaskManagers it has at a parallelism, with its standbys.
     pub fn task_managers_for(&self, parallelism: u32) -> usize {
+        if self.is_check {
+            return 0;
+        }
         let needed = u64::from(self.slots_for(parallelism)).div_ceil(self.task_manager.slots.max(1));
         usize::try_from(needed + u64::from(self.standby)).unwrap_or(usize::MAX)
     }
@@ -122,6 +139,20 @@ impl Application {
     pub fn needed_task_managers(&self) -> usize {
         self.task_managers.len().saturating_sub(self.standby as usize)
     }
+}
+
+/// The state with which a JobManager compares the job that it holds back.
+#[doc(hidden)]
+#[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
+#[serde(default)]
+#[non_exhaustive]
+pub struct StateCheck {
+    /// A checkpoint or savepoint, or `None` if the state has none yet.
+    pub path: Option<String>,
+    /// True if the job starts from exactly that one, and not from a later one of a running job.
+    pub is_final: bool,
+    /// Where that running job keeps the names of its operators, relative to the state directory.
+    pub writer_dir: Option<String>,
 }
 
 /// Makes a job one TaskManager of an application.
@@ -212,6 +243,12 @@ impl Job {
     #[doc(hidden)]
     pub fn hold(&self) -> Option<Hold> {
         self.application()?.hold
+    }
+
+    /// True for an application that only runs main(), and never starts its job.
+    #[doc(hidden)]
+    pub fn is_check(&self) -> bool {
+        self.application().is_some_and(|application| application.is_check)
     }
 
     pub(crate) fn set_hold(&mut self, hold: Option<Hold>) {

@@ -72,6 +72,12 @@ pub struct FlinkLeader {
 impl Record for FlinkLeader {}
 
 impl FlinkLeader {
+    /// Returns the epoch in which its node has started the JobManager of an application.
+    #[doc(hidden)]
+    pub fn epoch(&self) -> Option<i64> {
+        self.extra.get("epoch")?.as_i64()
+    }
+
     /// True once the JobManager of an application has done all that it may do while its job is held back.
     #[doc(hidden)]
     pub fn awaits_release(&self) -> bool {

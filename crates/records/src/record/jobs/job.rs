@@ -14,7 +14,7 @@ use crate::names::TriggerId;
 use crate::record::fields::{fields, is_default};
 use crate::record::{
     Application, Capabilities, JobScaling, Membership, NodeRef, PackageRef, Problem, RestoreMode, Snapshots,
-    StatePolicy, TaskManager, Tracking,
+    StateCheck, StatePolicy, TaskManager, Tracking,
 };
 
 /// A job's state, with Flink's names.
@@ -93,7 +93,7 @@ pub struct JobSpec {
     pub program: PackageRef,
     /// The JAR's path in that package.
     pub jar_file: String,
-    /// Packages on the class path.
+    /// The packages on the class path, and then those of the option `files`, so that every release pins both.
     #[serde(default)]
     pub class_path: Vec<PackageRef>,
     /// The class whose main() is run. `None` selects the one in the JAR's manifest.
@@ -294,6 +294,9 @@ fields!(Job with Creator, Options {
     /// The name of its deployment's directory in the state directory, if that is not the deployment's own name.
     #[doc(hidden)]
     "state_name": Option<String> => pub state_name, pub(crate) set_state_name;
+    /// Returns the state with which the graph of a held application is compared.
+    #[doc(hidden)]
+    "state_check": Option<StateCheck> => pub state_check, pub(crate) set_state_check;
     /// Returns which TaskManager of an application the job is.
     "task_manager": Option<TaskManager> => pub task_manager, pub(crate) set_task_manager;
 });
@@ -348,11 +351,24 @@ impl Job {
     pub fn ended_cleanly(&self) -> bool {
         self.attempts.last().is_none_or(|last| self.released_epoch == Some(last.epoch))
     }
-    /// Iterates over the job's packages, starting with the one that holds the JAR. A TaskManager has none: it gets its
-    /// code from its JobManager.
+    /// Iterates over the job's packages, starting with the one that holds the JAR. A TaskManager has only those with
+    /// files: it gets its code from its JobManager.
     pub fn packages(&self) -> impl Iterator<Item = &PackageRef> {
-        let count = if self.is_task_manager() { 0 } else { usize::MAX };
-        std::iter::once(&self.spec.program).chain(&self.spec.class_path).take(count)
+        let program = (!self.is_task_manager()).then_some(&self.spec.program);
+        program.into_iter().chain(&self.spec.class_path)
+    }
+
+    /// Returns the packages on the class path.
+    #[doc(hidden)]
+    pub fn libraries(&self) -> &[PackageRef] {
+        let all = &self.spec.class_path;
+        &all[..all.len().saturating_sub(self.options().files.len())]
+    }
+
+    /// Returns the packages whose files are in the working directory.
+    #[doc(hidden)]
+    pub fn file_packages(&self) -> &[PackageRef] {
+        &self.spec.class_path[self.libraries().len()..]
     }
 }
 

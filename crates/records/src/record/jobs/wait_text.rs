@@ -10,8 +10,21 @@ const REWORDINGS: [(&str, &str); 3] = [
     ("every server node is being drained,", "every server node is draining,"),
 ];
 
+/// Parts of the reasons of a job on Flink that is no application, on nodes without a session cluster.
+const NO_SESSION_CLUSTER: [&str; 3] =
+    ["no server node knows a Flink cluster", "a script needs a node with", "under engine flink, JVM options"];
+const NAME_THE_MODE: &str =
+    "without mode: application, the job needs a session cluster (engine.flink.rest); ";
+
 /// Returns the text to show for the `waiting` field of a job or a run.
 pub fn display_wait_reason(stored: &str) -> String {
+    if NO_SESSION_CLUSTER.iter().any(|sign| stored.contains(sign)) && !stored.starts_with(NAME_THE_MODE) {
+        return format!("{NAME_THE_MODE}{}", reworded(stored));
+    }
+    reworded(stored)
+}
+
+fn reworded(stored: &str) -> String {
     let slots =
         stored.strip_prefix("needs ").and_then(|rest| rest.split_once(" free slots, the freest node has "));
     if let Some((needed, rest)) = slots {

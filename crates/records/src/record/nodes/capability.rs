@@ -65,6 +65,15 @@ impl Capability {
     /// Of a dispatcher: ties people to their accounts, derives the rights of sessions, and checks a run before its uploads.
     #[doc(hidden)]
     pub const IDENTITIES: Self = Self("identities");
+    /// Puts the files of a run into its working directory. A dispatcher with it passes them on to TaskManagers.
+    #[doc(hidden)]
+    pub const FILES: Self = Self("files");
+    /// Checks an application without starting its job: each installation of Flink has a plugin for that.
+    #[doc(hidden)]
+    pub const CHECKS: Self = Self("checks");
+    /// Of a dispatcher: admits such checks, and gives an application the slots of its graph.
+    #[doc(hidden)]
+    pub const GRAPHS: Self = Self("graphs");
 
     /// Returns the name that records and listings use.
     pub fn as_str(self) -> &'static str {
@@ -170,6 +179,9 @@ impl Job {
         if scaling.policy.is_some() || scaling.is_active() {
             required.insert(Capability::AUTOSCALING);
         }
+        if !options.files.is_empty() {
+            required.insert(Capability::FILES);
+        }
         if self.is_application() || self.is_task_manager() {
             // A node that has these has every earlier capability.
             required.merge([Capability::RESOURCES, Capability::FLINK_APPLICATIONS].into_iter().collect());
@@ -177,7 +189,9 @@ impl Job {
             if application.as_ref().is_some_and(|it| it.standby > 0) {
                 required.insert(Capability::STANDBY);
             }
-            if application.as_ref().is_some_and(|it| it.hold.is_some()) {
+            if self.is_check() {
+                required.insert(Capability::CHECKS);
+            } else if application.as_ref().is_some_and(|it| it.hold.is_some()) {
                 required.insert(Capability::HELD_JOBS);
             }
             if !self.readable_state().is_empty() || self.state_name().is_some() {
@@ -197,7 +211,8 @@ impl Job {
         if !options.secret_names(&self.spec.configuration).is_empty() {
             required.insert(Capability::SECRETS);
         }
-        if engine == Engine::Flink && !(options.secret_env.is_empty() && options.secret_files.is_empty()) {
+        let has_files = !options.secret_files.is_empty() || !options.files.is_empty();
+        if engine == Engine::Flink && (has_files || !options.secret_env.is_empty()) {
             required.insert(Capability::FLINK_CLIENT);
         }
         for (key, value) in &self.spec.configuration {

@@ -11,8 +11,8 @@ use serde_json::Value;
 
 use super::labels::Labels;
 use super::quantity::{Cpus, Memory, TimeLimit};
-use crate::record::Mode;
 use crate::record::fields::unreadable;
+use crate::record::{Mode, StatedRequest};
 use crate::refusal::Rejection;
 
 /// What a submitter states about a run beyond Flink's request. A retry must state the same.
@@ -48,6 +48,10 @@ pub struct RunOptions {
     /// The spare TaskManagers of an application, which take over the tasks of one that fails. The default is 0.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub standby: Option<u32>,
+    /// Packages whose files are put into the working directory of each of the job's processes, each as `NAME:VERSION`, or
+    /// as `NAME` for the latest version.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub files: Vec<String>,
 }
 
 /// The priority of a run that states none.
@@ -101,6 +105,12 @@ impl RunOptions {
         self.mode == Some(Mode::Application)
     }
 
+    /// Returns all packages that a run names, in the order of [`crate::record::JobSpec::class_path`].
+    #[doc(hidden)]
+    pub fn packages_with(&self, stated: &StatedRequest) -> Vec<String> {
+        stated.packages.iter().flatten().chain(&self.files).cloned().collect()
+    }
+
     /// Returns the priority, with the default applied.
     pub fn effective_priority(&self) -> u32 {
         self.priority.unwrap_or(DEFAULT_PRIORITY)
@@ -116,6 +126,7 @@ impl RunOptions {
         match serde_json::json!(self) {
             Value::Object(mut fields) => {
                 fields.entry("standby").or_insert(Value::Null);
+                fields.entry("files").or_insert(Value::Array(Vec::new()));
                 fields
             }
             _ => unreachable!("a struct serializes to an object"),

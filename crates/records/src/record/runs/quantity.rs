@@ -169,6 +169,18 @@ json_form! {
     TimeLimit => |it| it.to_string();
 }
 
+/// Formats a size for people, such as `1.5 GiB`.
+pub fn approximate_size(count: u64) -> String {
+    let unit = (count.max(1).ilog2() / 10).min(4);
+    match unit {
+        0 => format!("{count} B"),
+        _ => {
+            let name = ["KiB", "MiB", "GiB", "TiB"][unit as usize - 1];
+            format!("{:.1} {name}", count as f64 / 1024_f64.powi(unit.cast_signed()))
+        }
+    }
+}
+
 #[cfg(test)]
 mod tests {
     use serde_json::{from_value, json};

@@ -94,9 +94,11 @@ pub fn run_fields(run: &RunTemplate) -> BTreeMap<String, String> {
     if let Some(digest) = fields.get_mut("run.jar") {
         *digest = digest.chars().take(DIGEST_DIGITS).collect();
     }
-    for (text, package) in run.stated.packages.iter().flatten().zip(&run.spec.class_path) {
+    let libraries = run.stated.packages.iter().flatten().map(|text| ("classpath", text));
+    let files = run.options.files.iter().map(|text| ("files", text));
+    for ((key, text), package) in libraries.chain(files).zip(&run.spec.class_path) {
         if let Some(name) = unversioned_name(text) {
-            fields.insert(format!("run.classpath.{name}"), package.unit.version.clone());
+            fields.insert(format!("run.{key}.{name}"), package.unit.version.clone());
         }
     }
     let variables = format!("run.config.{ENV_PREFIX}");

@@ -16,7 +16,8 @@ pub(super) fn unversioned_name(text: &str) -> Option<&str> {
 impl RunTemplate {
     /// Adds the input of [`Self::resolved_again`], and of [`Self::pin`] for the run that it returns.
     pub(crate) fn add_versions(&self, scope: Scope, holder: &JobId) -> Scope {
-        let names = self.stated.packages.iter().flatten().filter_map(|text| unversioned_name(text));
+        let stated = self.options.packages_with(&self.stated);
+        let names = stated.iter().filter_map(|text| unversioned_name(text));
         names.take(MAX_PACKAGES).fold(self.add_packages(scope, holder), Scope::and_versions)
     }
 
@@ -25,7 +26,7 @@ impl RunTemplate {
     // `requires` stays, because it is the JAR's. Admission adds what the packages require.
     pub(crate) fn resolved_again(&self, view: &View) -> Result<Self, Rejection> {
         let mut run = self.clone();
-        for (text, package) in self.stated.packages.iter().flatten().zip(&mut run.spec.class_path) {
+        for (text, package) in self.options.packages_with(&self.stated).iter().zip(&mut run.spec.class_path) {
             let Some(name) = unversioned_name(text) else { continue };
             match resolve(view, name) {
                 Ok(newest) => *package = newest,

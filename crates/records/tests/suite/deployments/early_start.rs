@@ -58,7 +58,7 @@ fn without_capacity_or_consent_the_job_stops_first() {
         }
         model.apply("v2");
         model.until(|model| {
-            assert!(live_jobs(model) <= 1);
+            assert!(next(model).is_none_or(|job| job.is_check() && lacks_capacity));
             model.record().status() == Status::Running
         });
         assert_eq!(model.last_start().0, "v2");

@@ -1,5 +1,6 @@
 //! Tests deployments against a model of Flink.
 
+mod checks;
 mod continuity;
 mod crashes;
 mod early_start;

@@ -70,6 +70,7 @@ pub struct Model {
     pub flink: Flink,
     pub policy: DeploymentPolicy,
     pub parallelism: u32,
+    pub retries: bool,
     pub program: PackageRef,
     /// The node's lines of Flink, with its default first.
     pub lines: Vec<&'static str>,
@@ -107,6 +108,7 @@ fn flink_node(world: &World, lines: &[&str], config: Config) -> Proc {
     lines.iter().for_each(|line| capabilities.insert_flink(line));
     if config.holds_jobs {
         capabilities.insert(Capability::HELD_JOBS);
+        capabilities.insert(Capability::CHECKS);
     }
     (record.flink, offer.memory_bytes) = (Some("flink:8081".into()), 8 << 30);
     record.advertise(capabilities);
@@ -120,6 +122,7 @@ fn dispatcher(world: &World) -> Proc {
     let dispatcher = world.dispatcher("d");
     let mut record = node(&[Role::Dispatcher], 0, &format!("d-{}", dispatcher.lease));
     record.advertise(Capability::STANDBY);
+    record.advertise(Capability::GRAPHS);
     record.advertise(Capability::AUTOSCALING);
     world.must(|view| nodes::update(view, &dispatcher.me, &record));
     dispatcher
@@ -143,6 +146,7 @@ impl Model {
             flink,
             policy,
             parallelism: 1,
+            retries: true,
             program,
             lines,
             crashing,
@@ -187,6 +191,7 @@ impl Model {
     pub fn request(&mut self, change: Change, start: Option<StartFrom>) -> Result<Changed, Rejection> {
         let mut request = ChangeRequest::new(key().name, change, Actor::ANONYMOUS, 0xabc, self.flink.now_ms);
         request.start = start;
+        request.retries = self.retries;
         let scope = deployments::change_scope(&request, self.world.view().get(&key())?.as_deref());
         let plan = deployments::change(&View::guess(&scope, &[&self.world.view()]), &request)?;
         Ok(self.world.commit(plan).unwrap())

@@ -43,6 +43,17 @@ impl Model {
                 _ if is_cancelled => end(JobState::Canceled),
                 _ if !has_attempt => self.begin_attempt(owned),
                 "throws" => end(JobState::Failed),
+                version if version != "hangs" && owned.job.is_check() => {
+                    let slots = if version == "wide" { 9 } else { 0 };
+                    self.on_node().must(|view| {
+                        applications::report(view, &owned.id, epoch, |it| it.graph_slots = slots)
+                    });
+                    let ending = jobs::Ending {
+                        created: true,
+                        ..self.ending(owned, JobState::Finished, Exit::default())
+                    };
+                    self.on_node().must(|view| jobs::ended(view, &owned.id, epoch, &ending));
+                }
                 version if version != "hangs" && hold == Hold::Starting => {
                     self.on_node().must(|view| {
                         applications::report(view, &owned.id, epoch, |it| it.hold = Some(Hold::Ready))

@@ -242,6 +242,12 @@ class DeploymentChange(Model):
     starts_from: str
     differences: list[Difference]
     warnings: list[str]
+    obstacles: list[str] = []
+    """In a dry run, what would keep the job from starting."""
+    check: str | None = None
+    """With `plan`, the trigger id of the run that checks the job."""
+    earlier_failure: str | None = None
+    """Why `generation` has failed, if the request equals it and was not applied. Pass `retry` to apply it."""
 
 
 class StateRow(Model):

@@ -82,6 +82,10 @@ class ScheduleChange(Model):
     trigger_id: str | None = None
     due_times: int | None = None
     warnings: list[str]
+    obstacles: list[str] = []
+    """In a dry run, what would keep the job from starting."""
+    check: str | None = None
+    """With `plan`, the trigger id of the run that checks the job."""
 
 
 class SchedulePreview(Model):

@@ -78,6 +78,8 @@ class RunSpec(BaseModel):
     entry_class: str | None = None
     packages: Sequence[_Name] = ()
     """The packages on the class path, as NAME:VERSION, or as NAME for the latest version."""
+    files: Sequence[_Name] = ()
+    """The packages whose files are in the working directory of each process, named like `packages`."""
     parallelism: int | None = None
     engine: Literal["process", "flink"] | None = None
     mode: Literal["session", "application"] | None = None

@@ -42,6 +42,10 @@ const JVM_WARNING: &str = "WARNING: ";
 /// `DeploymentState.STOP_SETTLED` of the plugin.
 const STOP_SETTLED: &str = "the JobManager has recorded the result of an interrupted stop";
 
+const DUPLICATE_JOB: &str = "DuplicateJobSubmissionException";
+const ONE_ENVIRONMENT: &str = "main() has submitted a job from a second environment, to which Flink gives the id of the \
+                               first job: use one StreamExecutionEnvironment or TableEnvironment for all jobs";
+
 /// What differs between the explanations of the two kinds of process.
 struct Process {
     name: &'static str,
@@ -56,7 +60,8 @@ const TASK_MANAGER: Process = Process { name: "TaskManager", memory: "the run's 
 
 /// Returns the failure of main(), if the JobManager has logged one.
 pub(crate) fn main_failure(dir: &AttemptDir) -> Option<Exit> {
-    cause_after(&MAIN_FAILED, &logs::last_lines(dir.path(), "stdout", SEARCHED_LINES)).map(refused)
+    let cause = cause_after(&MAIN_FAILED, &logs::last_lines(dir.path(), "stdout", SEARCHED_LINES))?;
+    Some(refused(if cause.contains(DUPLICATE_JOB) { format!("{cause}\n{ONE_ENVIRONMENT}") } else { cause }))
 }
 
 /// Returns why the last checkpoint has failed, unless one has completed since.

@@ -4,6 +4,7 @@
 //! with the command that Flink's scripts would use ([`direct`]), or else by those scripts.
 
 pub(crate) mod direct;
+pub(crate) mod graph;
 mod local_dirs;
 pub(crate) mod local_state;
 pub(crate) mod log;
@@ -161,7 +162,10 @@ impl Start<'_> {
         let (logs, logs_on_host) = self.log_dir();
         spec.env.extend(script_variables(&private, &logs, self.dir));
         let state_dir = node.installations.local_state_dir();
-        grants.writable.extend(state_dir.map(|root| root.join(&member.directory)));
+        let is_dry_run = self.job.is_check() && self.job.membership().is_none();
+        if !is_dry_run {
+            grants.writable.extend(state_dir.map(|root| root.join(&member.directory)));
+        }
         grants.start_state = self.start_state(state_dir)?;
         grants.readable = direct.as_ref().and_then(|direct| direct.archive.clone());
         start.confine_with(&mut spec, &grants)?;
@@ -272,7 +276,12 @@ impl Start<'_> {
             .map_err(|reason| failure("BAD_CONFIGURATION", reason))?;
         let has_reporter = !reporter.is_empty();
         all.extend(reporter);
-        all.extend(script::status_setting(self.job, self.dir));
+        all.extend(script::report_settings(self.job, self.dir));
+        all.extend(graph::settings(self.job, self.dir, &node.installations.state_dir));
+        if self.job.is_check() {
+            // Nothing is recovered from it, and the attempt's end deletes it.
+            all.insert("high-availability.storageDir".into(), format!("file://{}/ha", tmp.display()));
+        }
         all.insert("high-availability.metastore.epoch".into(), self.epoch.to_string());
         let outage_ms = self.options.host.outage_timeout.as_millis();
         all.insert("high-availability.metastore.outage-timeout".into(), format!("{outage_ms} ms"));

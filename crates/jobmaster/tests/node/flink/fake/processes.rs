@@ -30,6 +30,8 @@ pub struct Processes {
     clusters: tokio::sync::Mutex<BTreeMap<JobId, (Arc<FakeFlink>, String)>>,
     /// By the application and the name: `jobmanager` or `taskmanager-N`. The token kills the process.
     live: Mutex<BTreeMap<(JobId, String), CancellationToken>>,
+    /// What the next JobManagers report of their job's graph.
+    pub graph: Mutex<Value>,
     /// While a test holds this, no `taskmanager-2` registers.
     pub second_task_manager: tokio::sync::Mutex<()>,
 }
@@ -48,7 +50,10 @@ impl Processes {
             ("bin/taskmanager.sh", &script),
             ("conf/config.yaml", ""),
             ("lib/flink-dist-2.3.0.jar", ""),
-            ("lib/metastore-flink-ha-2.3.jar", "metastore/flink/Hold.class"),
+            (
+                "lib/metastore-flink-ha-2.3.jar",
+                "metastore/flink/Hold.class metastore/flink/GraphReport.class",
+            ),
         ] {
             let path = home.join(name);
             fs::create_dir_all(path.parent().unwrap()).unwrap();
@@ -59,6 +64,7 @@ impl Processes {
             kv,
             clusters: Default::default(),
             live: Default::default(),
+            graph: json!({}).into(),
             second_task_manager: Default::default(),
         });
         let shared = processes.clone();
@@ -142,6 +148,11 @@ impl Processes {
         let is_recovered =
             flink.memory().executions.get_mut(id).map(|execution| execution.restart()).is_some();
         let is_held = submission.savepoint.as_deref() == Some(HELD_BACK);
+        fs::write(
+            &submission.settings["high-availability.metastore.graph.report-file"],
+            self.graph.lock().to_string(),
+        )
+        .unwrap();
         let leader = json!({
             "v": 1, "session": lease.to_string(), "flink": "2.3.0", "since_ms": 1,
             "rest": format!("http://{address}"), "awaits_release": is_held,

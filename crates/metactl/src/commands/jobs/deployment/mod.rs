@@ -10,17 +10,16 @@ mod wait;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
-use records::{JobId, deployments::check_name, record::Capability};
-use rest_model::DeploymentRequest;
+use records::{JobId, deployments::check_name};
 
-pub use self::report::differences;
-use self::wait::Wait;
+pub use self::report::{differences, print_change};
+pub use self::wait::Wait;
+use super::apply::{Checks, Item, Query, Response, flag};
 use super::job_file::JobFile;
 use super::logs::{self, LogOptions};
 use crate::{
     cli::Globals,
-    client::packages::ClassPath,
-    exit::{CommandResult, Failure},
+    exit::{CommandResult, Failure, OK},
     show,
 };
 
@@ -44,13 +43,16 @@ prices.yaml:
 #[command(after_help = EXAMPLES)]
 pub enum Deployment {
     /// Create or upgrade a deployment from a YAML file. An equal file changes nothing.
+    #[command(mut_arg("dry_run", |flag| flag.conflicts_with("wait")))]
     Apply {
         /// The deployment's file, or - for stdin.
         #[arg(short, long, value_name = "FILE")]
         file: PathBuf,
-        /// Show the differences and the state that the job would start from, and change nothing.
-        #[arg(long, conflicts_with = "wait")]
-        dry_run: bool,
+        #[command(flatten)]
+        checks: Checks,
+        /// Apply the file even if its generation has failed.
+        #[arg(long)]
+        retry: bool,
         #[command(flatten)]
         start: Start,
     },
@@ -144,48 +146,37 @@ pub fn request_id() -> String {
 
 impl Start {
     /// Returns the query, with one more parameter.
-    fn query(&self, own: (&'static str, Option<String>)) -> [(&'static str, Option<String>); 5] {
-        [
-            ("request-id", Some(request_id())),
+    fn query(&self, own: (&'static str, Option<String>)) -> Query {
+        vec![
             ("from-savepoint", self.from_savepoint.clone()),
-            ("without-state", self.without_state.then(|| "true".to_owned())),
+            flag("without-state", self.without_state),
             ("adopt", self.adopt.as_ref().map(JobId::to_string)),
             own,
         ]
     }
 
     async fn act(&self, globals: &Globals, name: &str, action: &str, to: Option<u32>) -> CommandResult {
-        let query = self.query(("to", to.map(|to| to.to_string())));
+        let mut query = self.query(("to", to.map(|to| to.to_string())));
+        query.push(("request-id", Some(request_id())));
         let changed =
             globals.client().act_on_deployment(name, action, &query).await.map_err(with_check(name))?;
-        report::changed(globals, name, &changed, false)?;
+        print_change(globals, name, &changed, false)?;
         self.wait.until_healthy(globals, name, changed.generation).await
     }
 
-    async fn apply(&self, globals: &Globals, path: &Path, dry_run: bool) -> CommandResult {
-        let mut file = JobFile::read(path)?;
-        let globals = &globals.with_team_of_file(file.team.take())?;
-        let (client, mut request) = (globals.client(), DeploymentRequest::default());
-        let JobFile { name, settings, run, jar, class_path, .. } = file;
-        let class_path = ClassPath::read(client, class_path).await?;
-        (request.policy, request.run) = (settings, run);
-        request.run.packages = class_path.packages();
-        let preview = async |to_upload| {
-            let query =
-                [&self.query(("dry-run", Some("true".to_owned())))[..], &[("to-upload", to_upload)]].concat();
-            client.apply_deployment(&name, &request, jar.as_deref(), &query).await
-        };
-        let changed = if dry_run {
-            preview(class_path.announce()).await?
-        } else {
-            class_path.deploy(client, Capability::TEAMS, preview).await?;
-            let applied = client
-                .apply_deployment(&name, &request, jar.as_deref(), &self.query(("dry-run", None)))
-                .await;
-            applied.map_err(with_check(&name))?
-        };
-        report::changed(globals, &name, &changed, dry_run)?;
-        self.wait.until_healthy(globals, &name, changed.generation).await
+    async fn apply(&self, globals: &Globals, path: &Path, checks: &Checks, retry: bool) -> CommandResult {
+        let item = Item::deployment(globals, JobFile::read(path)?, self.query(flag("retry", retry))).await?;
+        if checks.dry_run {
+            return checks.run(&item).await;
+        }
+        let response = item.apply().await?;
+        item.print(&response, false)?;
+        match (response.earlier_failure(), response) {
+            (None, Response::Deployment(changed)) => {
+                self.wait.until_healthy(&item.globals, &item.name, changed.generation).await
+            }
+            (failure, _) => failure.map_or(Ok(OK), Err),
+        }
     }
 }
 
@@ -197,7 +188,9 @@ impl Deployment {
     pub async fn run(self, globals: &Globals) -> CommandResult {
         let client = globals.client();
         match self {
-            Self::Apply { file, dry_run, start } => Box::pin(start.apply(globals, &file, dry_run)).await,
+            Self::Apply { file, checks, retry, start } => {
+                Box::pin(start.apply(globals, &file, &checks, retry)).await
+            }
             Self::List => report::list(globals, &client.deployments().await?),
             Self::Describe(Name { name }) => report::describe(globals, &client.deployment(&name).await?),
             Self::Top(top) => top.run(globals).await,

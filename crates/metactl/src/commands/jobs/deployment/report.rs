@@ -23,7 +23,7 @@ fn shortened(note: &str) -> String {
     }
 }
 
-pub fn changed(globals: &Globals, name: &str, changed: &Changed, dry_run: bool) -> io::Result<()> {
+pub fn print_change(globals: &Globals, name: &str, changed: &Changed, dry_run: bool) -> io::Result<()> {
     changed.warnings.iter().for_each(|warning| eprintln!("warning: {}", show::plain(warning)));
     if globals.json() {
         return show::json_line(changed);
@@ -34,6 +34,9 @@ pub fn changed(globals: &Globals, name: &str, changed: &Changed, dry_run: bool) 
         true => show::line(format_args!(
             "deployment {name}: generation {generation} {starts} from {}",
             changed.starts_from
+        )),
+        false if changed.earlier_failure.is_some() => show::line(format_args!(
+            "deployment {name} stays as it is, because its file equals the failed generation {generation}"
         )),
         false => show::line(format_args!("deployment {name} stays at generation {generation}")),
     }

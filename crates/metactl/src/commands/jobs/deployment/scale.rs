@@ -32,7 +32,7 @@ impl Scale {
             let query = [("request-id", Some(request_id()))];
             let changed =
                 client.act_on_deployment(name, "reset-scale", &query).await.map_err(with_check(name))?;
-            report::changed(globals, name, &changed, false)?;
+            report::print_change(globals, name, &changed, false)?;
             return self.wait.until_healthy(globals, name, changed.generation).await;
         };
         let before = client.deployment(name).await?;

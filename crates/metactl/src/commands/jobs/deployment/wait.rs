@@ -5,6 +5,7 @@ use std::time::{Duration, Instant};
 use clap::Args;
 use records::deployments::Status;
 use rest_model::{DeploymentDetails, GenerationOutcome, GenerationResult};
+use tokio::sync::Semaphore;
 
 use crate::{
     cli::{Globals, duration},
@@ -13,8 +14,13 @@ use crate::{
 };
 
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
+/// Several waits poll less often, by up to this factor.
+const MAX_SLOWDOWN: usize = 20;
 /// How long a wait continues while no dispatcher responds.
 const OUTAGE_LIMIT: Duration = Duration::from_secs(60);
+
+/// Keeps many waits within the descriptors of this process.
+static REQUESTS: Semaphore = Semaphore::const_new(8);
 
 /// The flags that make a command wait.
 #[derive(Debug, Args)]
@@ -35,6 +41,31 @@ impl Wait {
         self.until(globals, name, |details| health(details, generation)).await
     }
 
+    /// Waits beside others, `count` in all, until a generation has a verdict. What its job does later is no result of
+    /// applying it, and neither is a suspension.
+    pub async fn until_decided(
+        &self,
+        globals: &Globals,
+        name: &str,
+        number: u32,
+        count: usize,
+    ) -> CommandResult {
+        let check = |details: &DeploymentDetails| {
+            if details
+                .generations
+                .iter()
+                .any(|generation| generation.number == number && generation.verdict == "healthy")
+            {
+                return Some(Ok(format!("generation {number} is healthy")));
+            }
+            match health(details, number)? {
+                Err(suspended) if suspended.code == CONFLICT => Some(Ok(suspended.to_string())),
+                result => Some(result),
+            }
+        };
+        self.poll(globals, name, count, check).await
+    }
+
     pub async fn until_suspended(&self, globals: &Globals, name: &str) -> CommandResult {
         let check = |details: &DeploymentDetails| match details.row.status {
             Status::Suspending => None,
@@ -50,18 +81,32 @@ impl Wait {
         name: &str,
         check: impl Fn(&DeploymentDetails) -> Outcome,
     ) -> CommandResult {
+        self.poll(globals, name, 1, check).await
+    }
+
+    async fn poll(
+        &self,
+        globals: &Globals,
+        name: &str,
+        waits: usize,
+        check: impl Fn(&DeploymentDetails) -> Outcome,
+    ) -> CommandResult {
         if !self.is_on {
             return Ok(OK);
         }
         let (started, mut responded, mut shown) = (Instant::now(), Instant::now(), String::new());
         let mut known_event = None;
+        let prefix = if waits > 1 { format!("{name}: ") } else { String::new() };
         while self.timeout.is_none_or(|timeout| started.elapsed() < timeout) {
-            match globals.client().deployment(name).await {
+            let permit = REQUESTS.acquire().await;
+            let response = globals.client().deployment(name).await;
+            drop(permit);
+            match response {
                 Err(failure) if failure.code == UNAVAILABLE && responded.elapsed() < OUTAGE_LIMIT => {}
                 Err(failure) => return Err(failure),
                 Ok(details) => {
                     responded = Instant::now();
-                    print_events(&details, &mut known_event);
+                    print_events(&details, &mut known_event, &prefix);
                     let reason =
                         details.row.waiting.as_ref().map(|reason| format!(": {reason}")).unwrap_or_default();
                     let progress = format!("deployment {name} is {}", details.row.status.as_str());
@@ -79,7 +124,7 @@ impl Wait {
                     }
                 }
             }
-            tokio::time::sleep(POLL_INTERVAL).await;
+            tokio::time::sleep(POLL_INTERVAL * waits.clamp(1, MAX_SLOWDOWN) as u32).await;
         }
         Err(Failure::unavailable(format!("timed out waiting for deployment {name}, which goes on")))
     }
@@ -112,11 +157,15 @@ pub fn failed(text: String) -> Failure {
 }
 
 /// Prints the events after the one with the number `known`, which is `None` at the first call.
-fn print_events(details: &DeploymentDetails, known: &mut Option<u64>) {
+fn print_events(details: &DeploymentDetails, known: &mut Option<u64>, prefix: &str) {
     let last = details.events.last().map_or(0, |last| last.number);
     let known = known.replace(last).unwrap_or(last);
     for event in details.events.iter().filter(|event| event.number > known) {
-        eprintln!("{}{}", if event.is_warning { "warning: " } else { "" }, show::one_line(&event.text));
+        eprintln!(
+            "{}{prefix}{}",
+            if event.is_warning { "warning: " } else { "" },
+            show::one_line(&event.text)
+        );
     }
 }
 

@@ -143,9 +143,14 @@ impl<'a> Entry<'a> {
         Err(self.error(format_args!("at most {MAX_ENTRIES} entries are allowed")))
     }
 
+    /// Returns the directory that the paths in the YAML file are relative to.
+    pub fn directory(&self) -> &Path {
+        self.file.parent().unwrap_or(Path::new(""))
+    }
+
     /// Returns the file that `text` names, relative to the YAML file. Without one, `text` must be an id.
     pub fn local_file(&self, text: &str, is_id: bool) -> Result<Option<PathBuf>, Failure> {
-        let path = self.file.parent().unwrap_or(Path::new("")).join(text);
+        let path = self.directory().join(text);
         match (path.is_file(), is_id) {
             (true, _) => Ok(Some(path)),
             (false, true) => Ok(None),

@@ -2,22 +2,21 @@
 
 mod entry;
 mod flink_list;
+mod text;
 
-use std::fmt::Display;
-use std::io::Read as _;
 use std::path::{Path, PathBuf};
 
-use process_kit::yaml::{Documents, ScanError};
+use process_kit::yaml::Pair;
 use records::Rejection;
 use records::record::ENV_PREFIX;
 use rest_model::RunRequest;
 
 pub use self::entry::Entry;
+pub use self::text::{documents, read_text};
+use crate::client::packages::Input;
 use crate::exit::Failure;
 
-const MAX_BYTES: usize = 64 << 10;
-
-const RUN_KEYS: [&str; 21] = [
+const RUN_KEYS: [&str; 22] = [
     "engine",
     "mode",
     "flink-version",
@@ -27,6 +26,7 @@ const RUN_KEYS: [&str; 21] = [
     "args",
     "parallelism",
     "classpath",
+    "files",
     "savepoint",
     "allow-non-restored-state",
     "config",
@@ -62,53 +62,38 @@ pub struct JobFile<S> {
     pub name: String,
     pub team: Option<String>,
     pub settings: S,
-    /// The run without its class path, which has to be deployed first.
+    /// The run without its packages, which have to be deployed first.
     pub run: RunRequest,
     /// The local JAR, unless the request names an uploaded one.
     pub jar: Option<PathBuf>,
-    /// Each entry of the class path, with its local file unless it names a package.
-    pub class_path: Vec<(String, Option<PathBuf>)>,
+    pub class_path: Vec<Input>,
+    pub files: Vec<Input>,
 }
 
 impl<S: Settings> JobFile<S> {
     /// Reads the file, or stdin for `-`.
     pub fn read(path: &Path) -> Result<Self, Failure> {
-        let mut bytes = Vec::new();
-        let limit = MAX_BYTES as u64 + 1;
-        let read = match path.to_str() {
-            Some("-") => std::io::stdin().take(limit).read_to_end(&mut bytes),
-            _ => std::fs::File::open(path).and_then(|file| file.take(limit).read_to_end(&mut bytes)),
-        };
-        let invalid = |reason: &dyn Display| Failure::usage(format!("{}: {reason}", path.display()));
-        if read.map_err(|error| invalid(&error))? > MAX_BYTES {
-            return Err(invalid(&format_args!("a {}'s file has at most {MAX_BYTES} bytes", S::KIND)));
-        }
-        Self::parse(path, &process_kit::text::decode(&bytes).map_err(|error| invalid(&error))?)
+        Self::parse(path, &read_text(path, S::KIND)?)
     }
 
     pub fn parse(path: &Path, text: &str) -> Result<Self, Failure> {
-        let syntax = |error: ScanError| {
-            let line = error.marker().line();
-            // Text that is copied from a web page has them.
-            let is_pasted = text.lines().take(line).any(|line| line.contains('\u{a0}'));
-            // YAML gives these characters a meaning, and cron expressions, placeholders and passwords have them.
-            let needs_quotes = |line: &str| {
-                [": *", ": @", " ${", "[${", "=${", " !", "[!"].iter().any(|start| line.contains(start))
-            };
-            let hint = match text.lines().nth(line.saturating_sub(1)) {
-                _ if is_pasted => "; replace the no-break spaces with spaces",
-                Some(line) if needs_quotes(line) => "; put the value in quotes",
-                _ => "",
-            };
-            Failure::usage(format!("{}:{line}: {}{hint}", path.display(), error.info()))
-        };
-        let (mut documents, mut pairs) = (Documents::strict(text), Vec::new());
-        while let Some(next) = documents.next_mapping().map_err(syntax)? {
-            if let Some(pair) = next.first().filter(|_| !pairs.is_empty()) {
-                return Err(Entry { file: path, pair }
-                    .error(format_args!("a file has one {}, but a second document starts here", S::KIND)));
-            }
-            pairs.extend(next);
+        let documents = documents(path, text)?;
+        if let Some(second) = documents.get(1) {
+            return Err(Entry { file: path, pair: &second[0] }.error(format_args!(
+                "a file has one {}, but a second document starts here; metactl apply takes several",
+                S::KIND
+            )));
+        }
+        Self::of(path, documents.first().map_or(&[], Vec::as_slice))
+    }
+
+    /// Reads one document of a file.
+    pub fn of(path: &Path, pairs: &[Pair]) -> Result<Self, Failure> {
+        if let Some(pair) = pairs.iter().find(|pair| ["apiVersion", "spec"].contains(&pair.key.as_str())) {
+            return Err(Entry { file: path, pair }.at_line(
+                "this is a resource of Kubernetes, such as a FlinkDeployment: write name, and below run mode: application, \
+                 jar and config; the manual's page \"Move a job here\" has the other keys",
+            ));
         }
         let mut parsed = Self::default();
         pairs.iter().try_for_each(|pair| parsed.set(&Entry { file: path, pair }))?;
@@ -158,7 +143,13 @@ impl<S: Settings> JobFile<S> {
             "classpath" => {
                 for text in entry.list()? {
                     let is_package = !text.contains('/') && (text.contains(':') || !text.ends_with(".jar"));
-                    self.class_path.push((text.clone(), entry.local_file(&text, is_package)?));
+                    self.class_path.push(Input { path: entry.local_file(&text, is_package)?, text });
+                }
+            }
+            "files" => {
+                for text in entry.list()? {
+                    self.files
+                        .push(Input::of_files(&text, entry.directory()).map_err(|error| entry.error(error))?);
                 }
             }
             "savepoint" => run.savepoint_path = Some(entry.text()?),
@@ -190,6 +181,18 @@ impl<S: Settings> JobFile<S> {
         run.options = run.options.clone().validated().map_err(|error| entry.at_line(error))?;
         Ok(())
     }
+}
+
+/// Returns the paths that a document names in `files` and `classpath`, even if it has an error elsewhere.
+pub fn local_inputs(path: &Path, pairs: &[Pair]) -> Vec<PathBuf> {
+    let runs = pairs.iter().filter(|pair| pair.key == "run").map(|pair| Entry { file: path, pair });
+    let mut inputs = Vec::new();
+    for entry in runs.flat_map(|run| run.entries().unwrap_or_default()) {
+        if ["files", "classpath"].contains(&entry.key()) {
+            inputs.extend(entry.list().unwrap_or_default().iter().map(|text| entry.directory().join(text)));
+        }
+    }
+    inputs
 }
 
 /// True for `<uuid>_<file name>`, also in the form of an upload's `filename`.

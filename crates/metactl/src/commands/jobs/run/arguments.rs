@@ -11,7 +11,7 @@ use crate::commands::{Cli, Command};
 const CLUSTER_FLAGS: [&str; 3] = ["--context", "--dispatcher", "--endpoints"];
 
 /// The long flags of `run submit` that the first release did not have.
-const LATER_FLAGS: [&str; 13] = [
+const LATER_FLAGS: [&str; 14] = [
     "--env",
     "--label",
     "--follow",
@@ -25,6 +25,7 @@ const LATER_FLAGS: [&str; 13] = [
     "--mode",
     "--flink-version",
     "--standby",
+    "--file",
 ];
 
 /// Inserts `--` before a `-D` or one of [`LATER_FLAGS`] that follows the JAR of `run submit`. They are common arguments

@@ -1,4 +1,4 @@
-//! Implements `metactl run submit`: deploys local class path files and sends `POST /run-async`.
+//! Implements `metactl run submit`: deploys local files and sends `POST /run-async`.
 
 use std::path::{Path, PathBuf};
 
@@ -15,7 +15,7 @@ use super::{
 };
 use crate::{
     cli::Globals,
-    client::packages::ClassPath,
+    client::packages::{Input, RunPackages},
     exit::{CommandResult, Failure},
     show,
 };
@@ -36,6 +36,10 @@ pub struct Submit {
     /// first deployed as a package, which is removed when no job needs it. May be repeated.
     #[arg(short = 'C', long = "classpath", value_name = "NAME:VERSION|FILE.jar")]
     class_path: Vec<String>,
+    /// Put a local file or directory, or the files of a package, into the working directory of each of the job's processes.
+    /// May be repeated. Must come before the JAR.
+    #[arg(long = "file", value_name = "PATH|NAME:VERSION", value_parser = |text: &str| Input::of_files(text, Path::new("")))]
+    files: Vec<Input>,
     /// Parallelism of the job, which is also the number of slots that it occupies. On Flink, the default is Flink's.
     #[arg(short, long)]
     parallelism: Option<u32>,
@@ -70,12 +74,13 @@ impl Submit {
         let trigger = self.trigger_id.clone().unwrap_or_else(|| TriggerId::from_random(rand::random()));
         let file = file_of(&self.jar)?;
         let mut request = self.request(&trigger, file.is_none())?;
-        let entries = self.class_path.iter().map(|text| Ok((text.clone(), file_of(text)?)));
-        let class_path = ClassPath::read(globals.client(), entries.collect::<Result<_, Failure>>()?).await?;
-        request.packages = class_path.packages();
+        let inputs =
+            self.class_path.iter().map(|text| Ok(Input { text: text.clone(), path: file_of(text)? }));
+        let class_path = inputs.collect::<Result<Vec<_>, Failure>>()?;
+        let packages = RunPackages::read(globals.client(), &mut request, &class_path, &self.files).await?;
         let preview =
             async |to_upload| globals.client().preview_run(&request, file.as_deref(), to_upload).await;
-        class_path.deploy(globals.client(), Capability::IDENTITIES, preview).await?;
+        packages.deploy(globals.client(), Capability::IDENTITIES, preview).await?;
         let sent = globals.client().submit(&request, file.as_deref()).await;
         let (response, is_replay) =
             sent.map_err(|failure| failure.with_check_command(&format!("run status {trigger}")))?;

@@ -3,21 +3,21 @@
 mod file;
 mod report;
 
+use std::io;
 use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
-use records::record::Capability;
 use records::schedules::{ScheduleChanged, check_name};
-use rest_model::{SchedulePreview, ScheduleRequest};
+use rest_model::SchedulePreview;
 
 use super::{
+    apply::{Checks, Item},
     deployment::{differences, request_id},
     job_file::JobFile,
 };
 use crate::{
     cli::Globals,
-    client::packages::ClassPath,
-    exit::{CommandResult, Failure},
+    exit::{CommandResult, Failure, OK},
     show,
 };
 
@@ -42,9 +42,8 @@ pub enum Schedule {
         /// The schedule's file, or - for stdin.
         #[arg(short, long, value_name = "FILE")]
         file: PathBuf,
-        /// Show the differences and the next due time, and change nothing.
-        #[arg(long)]
-        dry_run: bool,
+        #[command(flatten)]
+        checks: Checks,
     },
     /// List the schedules.
     List,
@@ -102,7 +101,7 @@ pub struct Name {
 impl Schedule {
     pub async fn run(self, globals: &Globals) -> CommandResult {
         match self {
-            Self::Apply { file, dry_run } => Box::pin(apply(globals, &file, dry_run)).await,
+            Self::Apply { file, checks } => Box::pin(apply(globals, &file, &checks)).await,
             Self::List => report::list(globals, &globals.client().schedules().await?),
             Self::Describe(Name { name }) => {
                 report::describe(globals, &globals.client().schedule(&name).await?)
@@ -173,32 +172,30 @@ async fn act(
     globals.client().act_on_schedule(name, action, &query).await.map_err(with_check(name))
 }
 
-async fn apply(globals: &Globals, path: &Path, dry_run: bool) -> CommandResult {
-    let mut file = JobFile::read(path)?;
-    let globals = &globals.with_team_of_file(file.team.take())?;
-    let (client, mut request) = (globals.client(), ScheduleRequest::default());
-    let JobFile { name, settings, run, jar, class_path, .. } = file;
-    let class_path = ClassPath::read(client, class_path).await?;
-    (request.policy, request.run) = (settings, run);
-    request.run.packages = class_path.packages();
-    let preview = async |to_upload| {
-        let query = [("dry-run", Some("true".to_owned())), ("to-upload", to_upload)];
-        client.apply_schedule(&name, &request, jar.as_deref(), &query).await
-    };
-    let changed = if dry_run {
-        preview(class_path.announce()).await?
-    } else {
-        class_path.deploy(client, Capability::TEAMS, preview).await?;
-        client.apply_schedule(&name, &request, jar.as_deref(), &[]).await.map_err(with_check(&name))?
-    };
-    changed.warnings.iter().for_each(|warning| eprintln!("warning: {}", show::plain(warning)));
-    if !globals.json() {
-        differences(&changed.differences)?;
+async fn apply(globals: &Globals, path: &Path, checks: &Checks) -> CommandResult {
+    let item = Item::schedule(globals, JobFile::read(path)?).await?;
+    if checks.dry_run {
+        return checks.run(&item).await;
     }
+    item.print(&item.apply().await?, false)?;
+    Ok(OK)
+}
+
+pub fn print_change(
+    globals: &Globals,
+    name: &str,
+    changed: &ScheduleChanged,
+    dry_run: bool,
+) -> io::Result<()> {
+    changed.warnings.iter().for_each(|warning| eprintln!("warning: {}", show::plain(warning)));
+    if globals.json() {
+        return show::json_line(changed);
+    }
+    differences(&changed.differences)?;
     let verdict = match (changed.differences.is_empty(), dry_run) {
         (true, _) => "is unchanged",
         (false, true) => "would be applied",
         (false, false) => "is applied",
     };
-    show::result(globals, &changed, format_args!("schedule {name} {verdict}; {}", next_due(&changed)))
+    show::line(format_args!("schedule {name} {verdict}; {}", next_due(changed)))
 }

@@ -1,0 +1,44 @@
+//! Asks the dispatchers for the slots that the graph of an application's job needs.
+
+use std::convert::Infallible;
+
+use job_guard::spec::AttemptDir;
+use records::applications::report;
+use records::nodes::dispatcher_without;
+use records::record::Capability;
+use tokio::time::sleep;
+
+use crate::blocking::blocking;
+use crate::engine::flink::PERIOD;
+use crate::engine::flink::application::graph::GraphReport;
+use crate::job::owner::Owner;
+
+/// Reads the JobManager's report, without slots that a dispatcher of an earlier release would not grant.
+pub(super) async fn read_report(owner: &Owner, dir: &AttemptDir) -> GraphReport {
+    let dir = dir.clone();
+    let mut graph = blocking(move || GraphReport::read(&dir)).await;
+    if graph.slots > 0
+        && dispatcher_without(&owner.host.views.borrow(), Capability::GRAPHS).is_ok_and(|name| name.is_some())
+    {
+        graph.slots = 0;
+    }
+    graph
+}
+
+/// Keeps reading, because main() may submit its streaming job after batch jobs.
+pub(super) async fn request_graph_slots(owner: &Owner, dir: &AttemptDir) -> Infallible {
+    let mut requested = 0;
+    loop {
+        let slots = read_report(owner, dir).await.slots;
+        if slots > requested {
+            tracing::info!(slots, "the job's graph needs more slots than its run's parallelism");
+            owner
+                .note(|view| {
+                    report(view, &owner.id, owner.epoch, |application| application.graph_slots = slots)
+                })
+                .await;
+            requested = slots;
+        }
+        sleep(PERIOD).await;
+    }
+}

@@ -1,0 +1,173 @@
+//! Sends one deployment or schedule to a dispatcher, and prints the response.
+
+use std::path::PathBuf;
+use std::{fmt, io};
+
+use records::TriggerId;
+use records::deployments::Changed;
+use records::record::{Capability, DeploymentPolicy, SchedulePolicy};
+use records::schedules::ScheduleChanged;
+use rest_model::{DeploymentRequest, RunRequest, ScheduleRequest};
+use serde::Serialize;
+
+use crate::cli::Globals;
+use crate::client::packages::RunPackages;
+use crate::commands::jobs::job_file::{JobFile, Settings};
+use crate::commands::jobs::{deployment, schedule};
+use crate::exit::{Failure, JOB_FAILED};
+
+/// Query parameters. Those without a value are not sent.
+pub type Query = Vec<(&'static str, Option<String>)>;
+
+/// Returns the parameter of a flag. One that is off is not sent, because an earlier release may not know it.
+pub fn flag(name: &'static str, is_on: bool) -> (&'static str, Option<String>) {
+    (name, is_on.then(|| "true".to_owned()))
+}
+
+/// A deployment or a schedule that is ready to be sent.
+pub struct Item {
+    pub kind: &'static str,
+    pub name: String,
+    /// With the team of its file.
+    pub globals: Globals,
+    pub packages: RunPackages,
+    jar: Option<PathBuf>,
+    request: Request,
+}
+
+enum Request {
+    Deployment(Box<DeploymentRequest>, Query),
+    Schedule(Box<ScheduleRequest>),
+}
+
+/// What a request has changed, or would change.
+#[derive(Serialize)]
+#[serde(untagged)]
+pub enum Response {
+    Deployment(Changed),
+    Schedule(ScheduleChanged),
+}
+
+impl Item {
+    /// `query` is sent with every request.
+    pub async fn deployment(
+        globals: &Globals,
+        file: JobFile<DeploymentPolicy>,
+        query: Query,
+    ) -> Result<Self, Failure> {
+        Self::new(globals, file, |policy, run| {
+            let mut request = DeploymentRequest::default();
+            (request.policy, request.run) = (policy, run);
+            Request::Deployment(Box::new(request), query)
+        })
+        .await
+    }
+
+    pub async fn schedule(globals: &Globals, file: JobFile<SchedulePolicy>) -> Result<Self, Failure> {
+        Self::new(globals, file, |policy, run| {
+            let mut request = ScheduleRequest::default();
+            (request.policy, request.run) = (policy, run);
+            Request::Schedule(Box::new(request))
+        })
+        .await
+    }
+
+    async fn new<S: Settings>(
+        globals: &Globals,
+        file: JobFile<S>,
+        request: impl FnOnce(S, RunRequest) -> Request,
+    ) -> Result<Self, Failure> {
+        let JobFile { name, team, settings, mut run, jar, class_path, files } = file;
+        let globals = globals.with_team_of_file(team)?;
+        let packages = Box::pin(RunPackages::read(globals.client(), &mut run, &class_path, &files)).await?;
+        Ok(Self { kind: S::KIND, name, globals, packages, jar, request: request(settings, run) })
+    }
+
+    /// Makes a dry run with further parameters.
+    pub async fn preview_with(&self, mut query: Query) -> Result<Response, Failure> {
+        query.push(flag("dry-run", true));
+        self.send(query).await
+    }
+
+    /// Makes a dry run that needs none of the local files.
+    pub async fn preview(&self) -> Result<Response, Failure> {
+        self.preview_with(vec![("to-upload", self.packages.to_upload())]).await
+    }
+
+    /// Deploys the local files, and stores the request.
+    pub async fn apply(&self) -> Result<Response, Failure> {
+        Box::pin(
+            self.packages.deploy(self.globals.client(), Capability::TEAMS, async |_| self.preview().await),
+        )
+        .await?;
+        let command = format!("{} describe {}", self.kind, self.name);
+        self.send(Vec::new()).await.map_err(|failure| failure.with_check_command(&command))
+    }
+
+    async fn send(&self, mut query: Query) -> Result<Response, Failure> {
+        let (client, name, jar) = (self.globals.client(), &self.name, self.jar.as_deref());
+        match &self.request {
+            Request::Deployment(request, own) => {
+                query.extend(own.iter().cloned().chain([("request-id", Some(deployment::request_id()))]));
+                Box::pin(client.apply_deployment(name, request, jar, &query)).await.map(Response::Deployment)
+            }
+            Request::Schedule(request) => {
+                Box::pin(client.apply_schedule(name, request, jar, &query)).await.map(Response::Schedule)
+            }
+        }
+    }
+
+    pub fn print(&self, response: &Response, is_dry_run: bool) -> io::Result<()> {
+        match response {
+            Response::Deployment(changed) => {
+                deployment::print_change(&self.globals, &self.name, changed, is_dry_run)
+            }
+            Response::Schedule(changed) => {
+                schedule::print_change(&self.globals, &self.name, changed, is_dry_run)
+            }
+        }
+    }
+}
+
+impl fmt::Display for Item {
+    fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
+        write!(f, "{} {}", self.kind, self.name)
+    }
+}
+
+impl Response {
+    pub fn differs(&self) -> bool {
+        match self {
+            Self::Deployment(changed) => changed.is_new || !changed.differences.is_empty(),
+            Self::Schedule(changed) => !changed.differences.is_empty(),
+        }
+    }
+
+    pub fn warnings(&mut self) -> &mut Vec<String> {
+        let (Self::Deployment(Changed { warnings, .. }) | Self::Schedule(ScheduleChanged { warnings, .. })) =
+            self;
+        warnings
+    }
+
+    pub fn obstacles(&mut self) -> &mut Vec<String> {
+        let (Self::Deployment(Changed { obstacles, .. }) | Self::Schedule(ScheduleChanged { obstacles, .. })) =
+            self;
+        obstacles
+    }
+
+    pub fn check(&mut self) -> &mut Option<TriggerId> {
+        let (Self::Deployment(Changed { check, .. }) | Self::Schedule(ScheduleChanged { check, .. })) = self;
+        check
+    }
+
+    /// Returns the failure of the generation that the request equals, because of which it was not applied.
+    pub fn earlier_failure(&self) -> Option<Failure> {
+        let Self::Deployment(Changed { earlier_failure: Some(reason), generation, .. }) = self else {
+            return None;
+        };
+        Some(Failure::new(
+            JOB_FAILED,
+            format!("generation {generation} has failed; pass --retry to try the same file again: {reason}"),
+        ))
+    }
+}

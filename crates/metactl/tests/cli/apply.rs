@@ -1,0 +1,107 @@
+//! Tests `metactl apply`, and the files that a job brings.
+
+use std::fs;
+
+use serde_json::json;
+
+use crate::runs::Site;
+
+const JAR: &str = concat!(env!("CARGO_MANIFEST_DIR"), "/../../examples/hello.jar");
+
+fn write(site: &Site, name: &str, text: &str) {
+    let path = site.path("jobs").join(name);
+    fs::create_dir_all(path.parent().unwrap()).unwrap();
+    fs::write(path, text).unwrap();
+}
+
+/// Returns the file of a deployment whose job keeps running.
+fn service(name: &str, run: &str) -> String {
+    format!("name: {name}\nhealthy-after: 1s\nrun: {{jar: {JAR}, args: [until, never], {run}}}\n")
+}
+
+fn apply(site: &Site, flags: &str, code: i32, says: &str) {
+    site.ends(format!("apply -f {} {flags}", site.path("jobs").display()).trim_end(), code, says);
+}
+
+#[test]
+fn one_bad_file_changes_nothing() {
+    let site = Site::start();
+    write(&site, "a.yaml", &service("a", ""));
+    for (text, code, says) in [
+        (
+            service("b", "secret-env: {A: absent}"),
+            4,
+            "deployment b: the job would not start: secret absent does not exist",
+        ),
+        (service("b", "memory: 4000GiB"), 4, "it needs 4000GiB of memory"),
+        (service("b", "require: {disk: ssd}"), 4, "has the labels disk=ssd"),
+        (service("b", "mode: application, flink-version: '1.2'"), 4, "no node has Flink 1.2"),
+        (service("b", "engine: flink"), 4, "without mode: application"),
+        (
+            format!("name: b\ncron: '@yearly'\nrun: {{jar: {JAR}, parallelism: 9999}}"),
+            4,
+            "schedule b: the job would not start",
+        ),
+        (service("b", "files: [absent.txt]"), 2, "b.yml:3: files: there is no file"),
+        (service("b", "files: [b.yml], secret-files: {b.yml: s}"), 2, "two files would be b.yml"),
+        (service("a", ""), 2, "b.yml:1: deployment a is also defined in"),
+        ("kind: FlinkDeployment\nspec: {}".into(), 2, "a resource of Kubernetes"),
+    ] {
+        write(&site, "b.yml", &text);
+        apply(&site, "", code, says);
+    }
+    assert_eq!(site.ctl.json(&["deployment", "list"]), json!([]));
+}
+
+#[test]
+fn a_directory_is_applied_compared_and_never_pruned() {
+    let site = Site::start();
+    write(
+        &site,
+        "all.yaml",
+        &format!(
+            "{}---\nname: a\ncron: '@yearly'\nrun: {{jar: {JAR}}}\n---\n",
+            service("a", "files: [conf]")
+        ),
+    );
+    write(&site, "conf/app.yaml", "not: a deployment");
+    write(&site, ".github/ci.yml", "on: push");
+    write(&site, "more/b.yaml", &service("b", ""));
+    apply(&site, "--dry-run --exit-code", 7, "would be deployed");
+    apply(&site, "--wait", 0, "deployment b is running");
+    apply(&site, "--dry-run --exit-code", 0, "");
+
+    write(&site, "more/b.yaml", &service("b", "class: Absent"));
+    apply(&site, "--wait", 10, "deployment b: generation 2 failed");
+    write(&site, "conf/app.yaml", "changed: true");
+    apply(&site, "--wait", 10, "deployment b: generation 2 has failed; pass --retry");
+    assert_eq!(
+        site.ctl.json(&["deployment", "describe", "a"])["generations"][1]["changed"],
+        json!(["run.files"])
+    );
+    apply(&site, "--wait --retry", 10, "deployment b: generation 3 failed");
+
+    fs::remove_dir_all(site.path("jobs/more")).unwrap();
+    let result = site.ctl.json(&["apply", "-f", site.path("jobs").to_str().unwrap()]);
+    assert_eq!(result["without-file"], json!([{"kind": "deployment", "name": "b"}]));
+    site.ctl.ok(&["deployment", "describe", "b"]);
+}
+
+#[test]
+fn a_process_finds_its_file_in_its_working_directory() {
+    let site = Site::start();
+    write(&site, "conf/ready", "");
+    let conf = site.path("jobs/conf");
+    site.ctl.ok(&[
+        "run",
+        "submit",
+        "--wait",
+        "--time-limit",
+        "60s",
+        "--file",
+        conf.to_str().unwrap(),
+        JAR,
+        "until",
+        "conf/ready",
+    ]);
+}

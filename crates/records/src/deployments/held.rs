@@ -1,0 +1,86 @@
+//! Builds the run whose job is held back, for an upgrade or a dry run, and names the state to compare that job with.
+
+use super::Tick;
+use super::change::{ChangeRequest, decide};
+use super::grants::run_directory;
+use super::situation::Situation;
+use crate::jobs::NEWEST_STATE;
+use crate::keys::JobKey;
+use crate::names::JobId;
+use crate::record::{Job, SavedState, StateCheck};
+use crate::refusal::Rejection;
+use crate::runs::{Admission, Trial};
+use crate::view::View;
+
+/// The savepoint of a held job until its state is known. No such file exists, so a process that knows nothing of the
+/// hold fails instead of starting the job.
+const HELD_BACK: &str = "/metastore/held-back";
+
+/// Returns the run that the deployment would start after the request. Scope: [`super::change_scope`].
+pub fn trial(view: &View, request: &ChangeRequest, tick: &Tick) -> Result<Trial, Rejection> {
+    let (record, _) = decide(view, &ChangeRequest { retries: true, ..request.clone() })?;
+    let situation = Situation { view, live: None, name: &request.name, tick, record: &record };
+    let job = record.job().map(JobKey::new).filter(|key| view.knows(key));
+    let job = job.map(|key| view.readable(&key)).transpose()?.flatten();
+    let mut held = situation.held_admission(record.job().zip(job.as_deref()))?;
+    // The check is no job of the deployment, and only reads its directory.
+    if held.state_check.is_some() {
+        held.readable_state.insert(situation.directory());
+    }
+    Ok(Trial {
+        request: situation.admission()?,
+        replaced: record.job().cloned(),
+        held,
+        timeout: record.policy.health_timeout,
+    })
+}
+
+impl Situation<'_> {
+    /// Returns the next run of the desired generation, with its job held back.
+    pub(super) fn held_admission(&self, running: Option<(&JobId, &Job)>) -> Result<Admission, Rejection> {
+        let mut request = self.admission()?;
+        request.is_held = true;
+        request.spec.savepoint_path = Some(HELD_BACK.to_owned());
+        request.stated.savepoint_path = None;
+        // The sandbox is built before the running job has written the state that this one starts from.
+        if let Some((id, job)) = running
+            && is_adopted_application(job)
+            && self.record.is_stateful()
+        {
+            request.readable_state.insert(run_directory(id));
+        }
+        request.state_check = self.state_check(running);
+        Ok(request)
+    }
+
+    /// The state that a running job has started from says nothing, because that job may have dropped a part of it.
+    fn state_check(&self, running: Option<(&JobId, &Job)>) -> Option<StateCheck> {
+        match (running, self.record.next_state()) {
+            (Some((id, job)), _) if self.record.start.is_none() && self.record.is_stateful() => {
+                let mut snapshots = job.snapshots();
+                let checkpoint = snapshots.checkpoint.and_then(|checkpoint| checkpoint.path);
+                let directory =
+                    if is_adopted_application(job) { run_directory(id) } else { self.directory() };
+                Some(StateCheck {
+                    path: checkpoint.or_else(|| snapshots.savepoints.pop()?.path),
+                    is_final: false,
+                    writer_dir: Some(format!("{directory}/ha/{id}")),
+                })
+            }
+            (_, SavedState::At(path)) => Some(StateCheck {
+                path: (path != NEWEST_STATE).then_some(path),
+                is_final: true,
+                writer_dir: None,
+            }),
+            (_, SavedState::Empty | SavedState::Missing(_)) => None,
+        }
+    }
+
+    fn directory(&self) -> String {
+        format!("deployments/{}", self.record.state_name(self.name))
+    }
+}
+
+fn is_adopted_application(job: &Job) -> bool {
+    job.is_application() && job.state_deployment().is_none()
+}

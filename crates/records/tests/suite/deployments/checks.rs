@@ -1,0 +1,103 @@
+//! Tests what keeps a bad generation from stopping a healthy job, the first time and every later time.
+
+use meta_client::record::{from_bytes, to_bytes};
+use records::deployments::{Change, Status};
+use records::keys::JobKey;
+use records::quotas;
+use records::record::{Caps, Deployment, GenerationVerdict, Job, JobState};
+
+use super::model::{Config, Model};
+
+/// Only a JobManager fits beside the running job.
+fn on_a_full_cluster() -> Model {
+    let mut model = Model::running_with(Config::starting_early());
+    let caps: Caps = serde_json::from_value(serde_json::json!({ "memory": "4GiB" })).unwrap();
+    model.world.must(|view| quotas::set(view, quotas::DEFAULT, caps));
+    model.policy.health_timeout = "30s".parse().unwrap();
+    model
+}
+
+fn until_check(model: &mut Model) -> Job {
+    model.until(|model| model.record().next_job().is_some());
+    model.world.view().get(&JobKey::new(model.record().next_job().unwrap())).unwrap().unwrap().value
+}
+
+#[test]
+fn a_check_fails_a_generation_before_the_job_stops() {
+    let mut model = on_a_full_cluster();
+    for (version, cause) in [
+        ("wide", "needs 9 slots, and its run has a parallelism of 1"),
+        ("throws", "boom"),
+        ("hangs", "was not ready"),
+    ] {
+        model.apply(version);
+        let check = until_check(&mut model);
+        assert!(
+            check.is_check()
+                && check.state_check().is_some_and(|state| state.path.is_some() && !state.is_final)
+        );
+        model.settle(Status::Running);
+        let failure = model.record().failure.unwrap();
+        assert!(failure.contains(cause), "{failure}");
+    }
+    assert_eq!(model.flink.starts.len(), 1);
+}
+
+#[test]
+fn a_check_never_becomes_the_job() {
+    let mut model = on_a_full_cluster();
+    model.apply("hangs");
+    until_check(&mut model);
+    let (first, _) = model.job().unwrap();
+    model.flink.end(&first, JobState::Failed);
+    model.until(|model| model.job().is_some_and(|(id, _)| id != first));
+    assert!(!model.job().unwrap().1.is_check());
+}
+
+#[test]
+fn a_file_whose_generation_has_failed_is_tried_again_only_on_request() {
+    let mut model = on_a_full_cluster();
+    model.retries = false;
+    model.apply("throws");
+    model.settle(Status::Running);
+    model.request(Change::Restart, None).unwrap();
+    model.settle(Status::Running);
+    let before = model.record();
+    let again = model.apply("throws");
+    assert!(again.earlier_failure.unwrap().ends_with("boom") && !again.is_new && again.generation == 2);
+    assert_eq!(model.record(), before);
+
+    model.policy.health_timeout = "31s".parse().unwrap();
+    assert!(model.apply("throws").is_new, "another setting is another file");
+    model.settle(Status::Running);
+    assert!(!model.apply("throws").is_new);
+    model.retries = true;
+    assert!(model.apply("throws").is_new);
+}
+
+#[test]
+fn a_resumed_generation_gets_a_new_verdict() {
+    let mut model = Model::of(Config::application());
+    model.apply("huge");
+    model.until(|model| matches!(model.record().generations[0].verdict, GenerationVerdict::Failed(_)));
+    assert!(
+        model.apply("huge").warnings.iter().any(|warning| warning.starts_with("generation 1 has failed"))
+    );
+    model.request(Change::Suspend, None).unwrap();
+    model.step();
+    model.request(Change::Resume, None).unwrap();
+    model.run_for(10);
+    assert_eq!(model.record().generations[0].verdict, GenerationVerdict::Pending);
+}
+
+#[test]
+fn the_stored_forms_of_a_check_are_pinned() {
+    let stored = [
+        include_str!("../../../testdata/deployment-with-check.json"),
+        include_str!("../../../testdata/job-with-check.json"),
+    ];
+    let record: Deployment = from_bytes(stored[0].as_bytes()).unwrap();
+    let job: Job = from_bytes(stored[1].as_bytes()).unwrap();
+    assert_eq!([to_bytes(&record), to_bytes(&job)], stored.map(str::trim_end));
+    assert!(job.is_check() && job.state_check().unwrap().writer_dir.is_some());
+}
