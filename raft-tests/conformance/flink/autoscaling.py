@@ -41,6 +41,8 @@ def application(site: Site) -> None:
     site.testbed.kill("jobmanager", job.deployment)
 
     job.set_rate(5)
+    # It first works off the lag of its two restarts.
+    until("the job shrinks", lambda: job.parallelism()[1] < 4, 2 * WITHIN)
     settles(job, 1)
     until("the empty TaskManagers are gone", lambda: job.task_managers() == 1)
     check("no step removes more than half", all(2 * after >= before for before, after in job.steps()), job.steps())

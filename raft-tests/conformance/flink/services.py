@@ -47,24 +47,28 @@ def fetch_jar(artifact: str) -> Path:
     return jar
 
 
-def fetch_kafka() -> Path:
-    """Returns a directory with the broker and its dependencies, which it downloads once."""
+def fetch_libraries(name: str, artifacts: list[str]) -> Path:
+    """Returns a directory with the artifacts and their dependencies, which it downloads once."""
     def coordinates(artifact: str) -> str:
         group, name, version = artifact.split(":")
         return f"<groupId>{group}</groupId><artifactId>{name}</artifactId><version>{version}</version>"
 
-    libraries = DOWNLOADS / f"kafka-{KAFKA[0].split(':')[2]}"
+    libraries = DOWNLOADS / f"{name}-{artifacts[0].split(':')[2]}"
     if not libraries.exists():
-        partial = DOWNLOADS / "kafka-partial"
+        partial = DOWNLOADS / f"{name}-partial"
         shutil.rmtree(partial, ignore_errors=True)
         partial.mkdir(parents=True)
-        dependencies = "".join(f"<dependency>{coordinates(artifact)}</dependency>" for artifact in KAFKA)
+        dependencies = "".join(f"<dependency>{coordinates(artifact)}</dependency>" for artifact in artifacts)
         (partial / "pom.xml").write_text(
-            f"<project><modelVersion>4.0.0</modelVersion>{coordinates('metastore:broker:0')}"
+            f"<project><modelVersion>4.0.0</modelVersion>{coordinates('metastore:libraries:0')}"
             f"<dependencies>{dependencies}</dependencies></project>")
         maven("--file", str(partial), "dependency:copy-dependencies", f"-DoutputDirectory={partial}")
         partial.rename(libraries)
     return libraries
+
+
+def fetch_kafka() -> Path:
+    return fetch_libraries("kafka", KAFKA)
 
 
 def launch(stack: ExitStack, command: list[str], log: Path, variables: dict[str, str] | None = None) -> subprocess.Popen[bytes]:

@@ -117,6 +117,19 @@ pub(super) fn sql(is_short: bool) -> anyhow::Result<Ended> {
     on_versions(is_short, &binaries()?, if is_short { &runs[..2] } else { &runs })
 }
 
+/// Checks what a job from elsewhere needs, on each version. The short form runs two parts of it on the newest.
+pub(super) fn moving(is_short: bool) -> anyhow::Result<Ended> {
+    if let Some(lacks) = lacking(if is_short { &[] } else { &["mvn", "krb5kdc", "kadmin.local"] }) {
+        return Ok(lacks);
+    }
+    let all: [(&str, &[&str]); 3] = [("pairs.py", &[]), ("moving.py", &[]), ("kerberos.py", &[])];
+    on_versions(
+        is_short,
+        &binaries()?,
+        if is_short { &[("moving.py", &["files", "upgrades"])] } else { &all },
+    )
+}
+
 /// Runs the autoscaler on each version. Its short form is the part `scale` of [`applications`].
 pub(super) fn autoscaling() -> anyhow::Result<Ended> {
     if let Some(lacks) = lacking(&["mvn"]) {

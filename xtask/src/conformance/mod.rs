@@ -67,7 +67,8 @@ pub struct Conformance {
     rounds: u32,
     /// Only the tour, on the newest version (flink, flink-applications); only one failover (flink-ha); only the default
     /// installation (chart); only two installations, without an older release (operations); only one fixed round, on the
-    /// newest version (flink-recovery); only the newest version (flink-contract); only a dry run (flink-manual).
+    /// newest version (flink-recovery); only the newest version (flink-contract); only a dry run (flink-manual); only
+    /// files and a rejected upgrade (flink-moving).
     #[arg(long)]
     short: bool,
     /// Only the Kafka pipeline, on the newest version (flink-recovery).
@@ -136,6 +137,8 @@ enum Part {
     FlinkAutoscaling,
     /// SQL scripts against Flink's SQL client, a search for an application's secrets, and an outsider's view of a private team.
     FlinkSql,
+    /// Files, slots and the check of upgrades: against real restores, on a secured cluster, and with HDFS under Kerberos.
+    FlinkMoving,
     /// The manual's pages on Flink jobs, and its Kafka pipeline with Prometheus and Alertmanager through outages. Needs root.
     FlinkManual,
     /// A short check of every supported line of Flink, as a session cluster and as an application. Needs root.
@@ -191,6 +194,7 @@ pub fn run(args: &Conformance) -> anyhow::Result<ExitCode> {
             Part::FlinkRecovery => flink::recovery(args),
             Part::FlinkAutoscaling => flink::autoscaling(),
             Part::FlinkSql => flink::sql(args.short),
+            Part::FlinkMoving => flink::moving(args.short),
             Part::FlinkManual => flink::manual(args.short),
             Part::FlinkVersions => flink::versions(args.flink.as_deref()),
             Part::FlinkContract => flink::contract(args.short, args.flink.as_deref()),

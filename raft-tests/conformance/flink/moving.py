@@ -1,0 +1,159 @@
+#!/usr/bin/env python3
+"""Brings jobs with files and a parallelism of their own to a secured cluster, and checks upgrades before they stop a job.
+
+moving.py FLINK_HOME METASTORED DIR [PART]...
+"""
+import json
+import shutil
+import sys
+from collections.abc import Iterator
+from contextlib import ExitStack, contextmanager
+from pathlib import Path
+
+import examples
+from hosts import jvms
+from scene import check, check_quietly, compile_jobs, until
+from script_site import APPLICATION
+from tally import Deployment, Tally
+from testbed import Testbed
+
+SIZE = {"jobmanager.memory.process.size": "900m"}
+RUN: dict[str, object] = {"mode": "application", "memory": "1GiB", "config": SIZE}
+TABLES = """SET 'execution.checkpointing.interval' = '1 s';
+CREATE TABLE ticks (n INT) WITH ('connector' = 'datagen', 'rows-per-second' = '5');
+CREATE TABLE nowhere (k INT, n BIGINT) WITH ('connector' = 'blackhole');
+"""
+COUNT = TABLES + "INSERT INTO nowhere SELECT MOD(n, 3), COUNT(*) FROM ticks GROUP BY MOD(n, 3)"
+PYTHON = """from pyflink.datastream import StreamExecutionEnvironment
+from rules.prices import gross
+env = StreamExecutionEnvironment.get_execution_environment()
+env.from_collection([100]).map(gross).print()
+env.execute()
+"""
+
+
+class Campaign:
+    def __init__(self, stack: ExitStack, parts: list[str]) -> None:
+        original, program, place = (Path(argument).resolve() for argument in sys.argv[1:4])
+        self.pyflink = examples.fetch(original) if "python" in parts else None
+        visible = {"job.sandbox.read-paths": f"{self.pyflink},{sys.base_prefix}"} if self.pyflink else {}
+        self.bed = Testbed(stack, original, program, place, "application", "file", more_node=visible)
+        self.jars, self.data = compile_jobs(self.bed.home, place), self.bed.ours.shared
+        self.tally = Tally(self.bed.metactl, None, Path(shutil.copy(self.jars["Tally"], self.data)), "tally", self.bed.context)
+        self.script = Deployment(self.bed.metactl, None, self.data / "count.sql", "count", self.bed.context)
+        self.tally.timeout = self.script.timeout = 400
+
+    def write(self, name: str, text: str) -> Path:
+        path = self.data / name
+        path.parent.mkdir(exist_ok=True)
+        path.write_text(text)
+        return path
+
+    def expect(self, what: str, command: list[str | Path], code: int, *parts: str) -> None:
+        found, output = self.tally.ctl("-o", "json", *command)
+        check(what, found == code and all(part in output.replace('\\"', '"') for part in parts), (found, output))
+
+    @contextmanager
+    def undisturbed(self, deployment: Deployment) -> Iterator[None]:
+        processes = [jvms(job) for job in self.bed.jobs(deployment)]
+        job = deployment.describe()["job"]
+        yield
+        last = deployment.describe()["checkpoint"]["id"]
+        until("the job completes a checkpoint", lambda: deployment.describe()["checkpoint"]["id"] > last)
+        log = deployment.ok("job", "logs", job)
+        is_same = processes == [jvms(job) for job in self.bed.jobs(deployment)]
+        is_steady = not any(sign in log for sign in ("RESTARTING", "Triggering stop", "Failed to trigger or complete"))
+        check("the running job has kept its processes, and has missed no checkpoint", is_same and is_steady, processes)
+
+    def task_output(self, run: str, count: int = 1) -> str:
+        return "".join(self.tally.ok("run", "logs", run, "--process", f"taskmanager-{number + 1}") for number in range(count))
+
+    def files(self) -> None:
+        inputs = ["--file", self.write("conf/app.yaml", "a file").parent, "-C", self.write("app.properties", "a resource")]
+        submit = ["run", "submit", *APPLICATION, *inputs, "--trigger-id"]
+        self.tally.ok(*submit, "files", "--wait", self.jars["Moved"], "1")
+        check("main() has its file and its resource", "main: a file, a resource" in self.tally.ok("run", "logs", "files"))
+        check("so do the tasks, in two slot sharing groups", "task: a file, a resource" in self.task_output("files", 2))
+        self.tally.ok(*submit, "wide", self.jars["Moved"], "20")
+        status = until("the status names the slots", lambda: "21 slots" in (text := self.tally.ctl("run", "status", "wide")[1]) and text)
+        check("a graph that does not fit has both numbers and the remedy", "it has 1" in status and "add capacity" in status, status)
+        self.tally.ok("run", "cancel", "wide")
+
+    def batches(self) -> None:
+        submit: list[str | Path] = ["run", "submit", *APPLICATION, "--wait"]
+        if not any(self.bed.home.glob("lib/*-ha-2.3.jar")):
+            self.expect("a second job fails with its cause", [*submit, self.jars["Moved"], "one"], 10, "more than one execute()")
+            return
+        self.tally.ok(*submit, "--trigger-id", "batches", self.jars["Moved"], "one")
+        check("one environment runs two batch jobs", "second job" in self.task_output("batches"))
+        self.expect("a second environment is named as the cause", [*submit, self.jars["Moved"], "two"], 10, "second environment")
+
+    def python(self) -> None:
+        flags = [f"-D{key}={self.pyflink}/bin/python" for key in ("python.executable", "python.client.executable")]
+        module = self.write("rules/prices.py", "def gross(net):\n    return f'gross {net + 19}'\n")
+        self.tally.ok("run", "submit", "--mode", "application", *flags, "--trigger-id", "python", "--wait", "--file", module.parent,
+                      self.write("job.py", PYTHON))
+        check("a Python program imports a module from its files", "gross 119" in self.task_output("python"))
+
+    def upgrades(self) -> None:
+        tally, lost = self.tally, ('No operator takes the state of "Filter"', " B, id ", "allow-non-restored-state")
+        tally.ok(*tally.write("v1", RUN), "--wait")
+        with self.undisturbed(tally):
+            self.expect("a plan finds state without an operator", [*tally.write("alien", RUN), "--dry-run", "--plan"], 10, *lost)
+            self.expect("so does the upgrade", [*tally.write("alien", RUN), "--wait"], 10, *lost)
+            self.expect("the same file is not tried again", tally.write("alien", RUN), 10, "generation 2 has failed", "--retry")
+
+    def full_cluster(self) -> None:
+        """With one slot for the user, only a JobManager fits beside the running job."""
+        tally = self.tally
+        tally.ok(*tally.write("v1", RUN), "--wait")
+        tally.ok("quota", "set", "--default", "--slots", "1")
+        with self.undisturbed(tally):
+            changed = tally.write("v2", RUN | {"config": SIZE | {"pipeline.max-parallelism": "720"}})
+            self.expect("a check finds another maximum parallelism", [*changed, "--wait"], 10, "checking its program", "from 128 to 720")
+        tally.ok(*tally.write("v2", RUN), "--wait")
+        tally.check_exact()
+        tally.ok("quota", "delete", "--default")
+        tally.ok(*tally.write("alien", RUN | {"allow-non-restored-state": True}), "--wait")
+        events = [event["text"] for event in tally.describe()["events"]]
+        check("allow-non-restored-state lists what it drops", any('drops the state of "Filter"' in text for text in events), events)
+        tally.ok("deployment", "delete", "--force", tally.name)
+
+    def sql(self) -> None:
+        script = self.script
+
+        def apply(text: str, *flags: str) -> list[str | Path]:
+            script.jar.write_text(text)
+            return [*script.write_file(RUN), *flags]
+
+        plan = ("--dry-run", "--plan")
+        self.expect("a plan finds a syntax error", apply(TABLES + "SELEKT nonsense", *plan), 10, "line 4")
+        compiled = self.data / "plan.json"
+        lasting = f"{TABLES}COMPILE AND EXECUTE PLAN '{compiled}' FOR INSERT INTO nowhere SELECT n, 1 FROM ticks"
+        self.expect("a plan ends before a lasting effect", apply(lasting, *plan), 0, "line 4 has a lasting effect")
+        check_quietly("the plan is not written", not compiled.exists(), compiled)
+        own = "SET 'execution.state-recovery.path' = '/absent';\n"
+        self.expect("a script's own savepoint is the cause of its failure", apply(own + COUNT, "--wait"), 10, "a deployment chooses")
+        self.expect("a job that never ran blocks nothing", apply(COUNT, "--wait"), 0, '"warnings":[]')
+        with self.undisturbed(script):
+            plain = TABLES + "INSERT INTO nowhere SELECT n, 1 FROM ticks"
+            self.expect("a changed query fails first", apply(plain, "--wait"), 10, "GroupAggregate")
+            wide = "SET 'parallelism.default' = '20';\n" + COUNT
+            self.expect("a plan finds too few slots", apply(wide, *plan), 10, "needs 20 slots", "parallelism of 1")
+        script.ok(*apply("SET 'parallelism.default' = '2';\n" + COUNT, "--wait"))
+        check("an upgrade gets the slots that its script sets", len(self.bed.jobs(script)) == 3, json.dumps(script.describe()))
+        script.ok("deployment", "delete", "--force", script.name)
+
+
+def main() -> None:
+    parts = sys.argv[4:] or ["files", "upgrades", "full_cluster", "sql", "batches", "python"]
+    with ExitStack() as stack:
+        campaign = Campaign(stack, parts)
+        for part in parts:
+            getattr(campaign, part)()
+        campaign.tally.ctl("deployment", "delete", "--force", campaign.tally.name)
+        campaign.tally.ok("doctor")
+
+
+if __name__ == "__main__":
+    main()
