@@ -174,6 +174,7 @@ fn every_field_may_stand_in_the_query_and_in_the_body_under_each_of_its_names() 
         "mode",
         "flinkVersion",
         "standby",
+        "files",
     ];
     for name in options {
         let pairs = Query::of_pairs([(name.to_owned(), "{}".to_owned())]).unwrap();

@@ -53,6 +53,9 @@ def start_hdfs(stack: ExitStack, place: Path, libraries: Path) -> str:
     properties = "".join(f"<property><name>{key}</name><value>{value}</value></property>\n" for key, value in settings.items())
     conf, log = place / "hadoop", place / "hdfs.log"
     conf.mkdir()
+    # The servers need these directories of their web pages, which Maven's JARs lack.
+    for name in ("hdfs", "datanode", "static"):
+        (place / "webapps" / name).mkdir(parents=True)
     for name in ("core-site.xml", "hdfs-site.xml"):
         (conf / name).write_text(f"<configuration>\n{properties}</configuration>\n")
     (place / "log4j.properties").write_text(

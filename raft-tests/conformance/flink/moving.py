@@ -103,11 +103,21 @@ class Campaign:
             self.expect("so does the upgrade", [*tally.write("alien", RUN), "--wait"], 10, *lost)
             self.expect("the same file is not tried again", tally.write("alien", RUN), 10, "generation 2 has failed", "--retry")
 
+    def storage(self) -> None:
+        tally, plan = self.tally, ("--dry-run", "--plan")
+        damaged = self.data / "damaged/_metadata"
+        damaged.parent.mkdir()
+        damaged.write_bytes(bytes.fromhex("4960672d00000004"))
+        for path, cause in [(str(damaged.parent), "EOFException"), ("absent://bucket/savepoint", "UnsupportedFileSystemScheme")]:
+            self.expect(f"a plan rejects a savepoint with {cause}", [*tally.write("v3", RUN), "--from-savepoint", path, *plan], 10, cause)
+        elsewhere = RUN | {"config": SIZE | {"state.checkpoints.dir": "file:///flink-data/checkpoints"}}
+        self.expect("and a checkpoint directory that is not there", [*tally.write("v3", elsewhere), *plan], 10, "is read-only")
+
     def full_cluster(self) -> None:
-        """With one slot for the user, only a JobManager fits beside the running job."""
+        """Within the quota, only a JobManager fits beside the running job."""
         tally = self.tally
         tally.ok(*tally.write("v1", RUN), "--wait")
-        tally.ok("quota", "set", "--default", "--slots", "1")
+        tally.ok("quota", "set", "--default", "--memory", "3GiB")
         with self.undisturbed(tally):
             changed = tally.write("v2", RUN | {"config": SIZE | {"pipeline.max-parallelism": "720"}})
             self.expect("a check finds another maximum parallelism", [*changed, "--wait"], 10, "checking its program", "from 128 to 720")
@@ -146,7 +156,7 @@ class Campaign:
 
 
 def main() -> None:
-    parts = sys.argv[4:] or ["files", "upgrades", "full_cluster", "sql", "batches", "python"]
+    parts = sys.argv[4:] or ["files", "upgrades", "storage", "full_cluster", "sql", "batches", "python"]
     with ExitStack() as stack:
         campaign = Campaign(stack, parts)
         for part in parts:

@@ -34,7 +34,7 @@ query_parameters! {
 pub(crate) struct DryRun {
     pub to_upload: Vec<UnitId>,
     pub plans: bool,
-    slots: u32,
+    slots: Option<u32>,
 }
 
 /// What a dry run adds to its response.
@@ -62,7 +62,7 @@ impl DryRun {
             return Err(bad_request("plan needs the packages of the run: create them first"));
         }
         let to_upload = to_upload.as_deref().map(parse_to_upload).transpose()?.unwrap_or_default();
-        Ok(Some(Self { to_upload, plans, slots: above_zero(query, "slots")?.unwrap_or(0) }))
+        Ok(Some(Self { to_upload, plans, slots: above_zero(query, "slots")? }))
     }
 
     /// Returns the dispatcher and the time for a [`Trial`].
@@ -71,7 +71,7 @@ impl DryRun {
         Ok(Tick::new(session.me, session.lease, now_ms()))
     }
 
-    /// Examines the next run of `name`. Unless the request changes that run, what it finds is only a warning.
+    /// Examines the next run of `name`. For an unchanged run that has worked, what it finds is only a warning.
     pub async fn examine(
         &self,
         app: &AppState,
@@ -79,15 +79,17 @@ impl DryRun {
         mut trial: Trial,
         is_changed: bool,
     ) -> Result<Findings, ApiError> {
-        trial.set_graph_slots(self.slots);
+        if let Some(slots) = self.slots {
+            trial.set_graph_slots(slots);
+        }
         let (view, mut findings) = (app.fresh(trial.scope()).await?, Findings::default());
         let obstacles = trial.obstacles(&view)?;
-        if !is_changed {
+        if !is_changed && !trial.is_unproven {
             findings
                 .warnings
                 .extend(obstacles.iter().map(|cause| format!("its next job could not start: {cause}")));
             return Ok(findings);
-        } else if !obstacles.is_empty() {
+        } else if !is_changed || !obstacles.is_empty() {
             return Ok(Findings { obstacles, ..findings });
         }
         let cache = app.mirror.views().borrow().clone();

@@ -4,6 +4,7 @@
 const REPLACEMENTS: &[(&str, &str)] = &[
     ("job.autoscaler.vertex.max-parallelism", "autoscale.max-parallelism"),
     ("job.autoscaler.vertex.min-parallelism", "autoscale.min-parallelism"),
+    ("job.autoscaler.target.utilization.boundary", "autoscale"),
     ("job.autoscaler.target.utilization", "autoscale.target-utilization"),
     ("job.autoscaler.utilization.target", "autoscale.target-utilization"),
     ("job.autoscaler.catch-up.duration", "autoscale.catch-up"),
@@ -43,7 +44,7 @@ const REPLACEMENTS: &[(&str, &str)] = &[
     ("slotmanager.redundant-taskmanager-num", "run.standby"),
 ];
 /// The starts of those that nothing replaces.
-const NAMESPACES: [&str; 2] = ["kubernetes.", "yarn."];
+const NAMESPACES: [&str; 3] = ["kubernetes.", "yarn.", "env.yarn."];
 const MAX_KEY_CHARS: usize = 100;
 
 /// Returns one warning for the keys of each replacement.

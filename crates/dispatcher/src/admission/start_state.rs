@@ -320,7 +320,7 @@ impl<'a> StateReader<'a> {
         if nodes.is_empty() && self.owner.is_some() {
             return Err(unchecked(
                 path,
-                "no node that could run the application is alive; see metactl node list",
+                "no node that could run the application is alive; compare its flink-version and require with metactl node list",
             ));
         }
         let query = serde_json::json!(StartQuery { path: path.to_owned() });

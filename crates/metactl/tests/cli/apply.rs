@@ -73,6 +73,7 @@ fn a_directory_is_applied_compared_and_never_pruned() {
 
     write(&site, "more/b.yaml", &service("b", "class: Absent"));
     apply(&site, "--wait", 10, "deployment b: generation 2 failed");
+    apply(&site, "--dry-run", 10, "generation 2 has failed");
     write(&site, "conf/app.yaml", "changed: true");
     apply(&site, "--wait", 10, "deployment b: generation 2 has failed; pass --retry");
     assert_eq!(
@@ -104,4 +105,16 @@ fn a_process_finds_its_file_in_its_working_directory() {
         "until",
         "conf/ready",
     ]);
+}
+
+#[test]
+fn runs_that_bring_the_same_file_at_once_share_its_upload() {
+    let site = Site::start();
+    write(&site, "model", &"weights".repeat(1 << 20));
+    let model = site.path("jobs/model");
+    std::thread::scope(|scope| {
+        for _ in 0..4 {
+            scope.spawn(|| site.ctl.ok(&["run", "submit", "--file", model.to_str().unwrap(), JAR]));
+        }
+    });
 }

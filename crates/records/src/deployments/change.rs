@@ -16,8 +16,8 @@ use crate::names::TriggerId;
 use crate::ownership::{Actor, Owned as _};
 use crate::plan::{Plan, Steps};
 use crate::record::{
-    Deployment, DeploymentPolicy, Generation, GenerationVerdict, Goal, Pin, RunTemplate, SavedState,
-    StartFrom,
+    Deployment, DeploymentPolicy, Generation, GenerationVerdict, Goal, JobPhase, Pin, RunTemplate,
+    SavedState, StartFrom,
 };
 use crate::refusal::Rejection;
 use crate::runs::template::{Difference, between, run_fields};
@@ -75,9 +75,10 @@ pub struct ChangeRequest {
     /// True if the directory of the deployment's name has files before its first application. Defaults to false.
     #[doc(hidden)]
     pub is_directory_taken: bool,
-    /// True to apply a run even if it equals a generation that has failed. Defaults to true.
+    /// Whether a run that equals a failed generation is tried again. Defaults to `None`: as a new generation, but not
+    /// before the backoff of one that is being retried.
     #[doc(hidden)]
-    pub retries: bool,
+    pub retries: Option<bool>,
     /// True if the run's script is known to enable checkpoints. Defaults to false.
     #[doc(hidden)]
     pub script_has_checkpoints: bool,
@@ -96,7 +97,7 @@ impl ChangeRequest {
             now_ms,
             grant: None,
             is_directory_taken: false,
-            retries: true,
+            retries: None,
             script_has_checkpoints: false,
         }
     }
@@ -281,7 +282,7 @@ pub(super) fn decide(view: &View, request: &ChangeRequest) -> Result<(Deployment
             record.scaling.reset_by = record.desired;
         }
     }
-    if !request.retries
+    if request.retries == Some(false)
         && let Some((number, reason)) = before.failure_repeated_by(&record)
     {
         changed.generation = number;
@@ -301,7 +302,7 @@ pub(super) fn decide(view: &View, request: &ChangeRequest) -> Result<(Deployment
         record.note(request.now_ms, false, &describe(request, &before, &record));
     }
     changed.generation = own.map_or(record.desired, |own| own.number);
-    changed.is_new = own.is_some() || record.desired != before.desired;
+    changed.is_new = own.is_some() || record.desired > before.desired;
     changed.differences = between(&fields(&before), &fields(&record));
     changed.starts_from = record.describe_start();
     Ok((record, changed))
@@ -315,11 +316,12 @@ fn fields(record: &Deployment) -> BTreeMap<String, String> {
 
 /// Describes a request that has changed the record.
 fn describe(request: &ChangeRequest, before: &Deployment, after: &Deployment) -> String {
-    let created = after.generation(after.desired).filter(|_| after.desired != before.desired);
+    let created = after.generation(after.desired).filter(|_| after.desired > before.desired);
     let text = match (created, &request.change) {
         (Some(generation), _) => {
             format!("generation {} was created by {}", generation.number, generation.cause)
         }
+        (None, _) if after.desired < before.desired => format!("generation {} was withdrawn", before.desired),
         (None, Change::Suspend) => "suspending".to_owned(),
         (None, Change::Resume) => "resuming".to_owned(),
         (None, Change::Delete | Change::ForceDelete) => "deleting".to_owned(),
@@ -366,6 +368,9 @@ fn apply(
         is_same = run_fields(&desired.run) == run_fields(&run)
             && desired.run.unpinned(view, &record.pin_holder())?.is_none();
     }
+    if !is_same && start.is_none() && !resets_scaling {
+        is_same = withdraw_upgrade(view, record, &run)?;
+    }
     if !request.script_has_checkpoints {
         warnings.extend(lacks_checkpoints(view, record, &run, policy));
     }
@@ -383,9 +388,26 @@ fn apply(
     } else {
         // These settings are for the generation that the deployment is returning to.
         record.replaced_policy.take_if(|(number, _)| *number > record.desired);
+        if request.retries == Some(true) {
+            record.forget_failure();
+        }
         warnings.extend(record.ongoing_failure());
     }
     Ok(warnings)
+}
+
+/// Makes the running generation the desired one again, if it has this run and its job has not been asked to stop.
+fn withdraw_upgrade(view: &View, record: &mut Deployment, run: &RunTemplate) -> Result<bool, Rejection> {
+    let current = record.current.as_ref().filter(|current| current.phase == JobPhase::Running);
+    let running = current.and_then(|current| record.generation(current.generation));
+    let Some(running) = running.filter(|running| running.number < record.desired) else { return Ok(false) };
+    let is_same = run_fields(&running.run) == run_fields(run) && running.run.packages() == run.packages();
+    // A state that the user has chosen is for the next job, whichever that is.
+    if !is_same || record.start.is_some() || run.unpinned(view, &record.pin_holder())?.is_some() {
+        return Ok(false);
+    }
+    record.desired = running.number;
+    Ok(true)
 }
 
 /// Adds a generation with the run of an earlier one.

@@ -213,6 +213,7 @@ impl fmt::Display for KillReason {
 pub(super) enum NextJobEnd {
     NotPlaced,
     NoSlots,
+    CheckNotPlaced,
     Unwanted,
 }
 
@@ -221,6 +222,7 @@ impl fmt::Display for NextJobEnd {
         f.write_str(match self {
             Self::NotPlaced => "the nodes cannot run it beside the current job",
             Self::NoSlots => "its graph needs more slots than are free beside the current job",
+            Self::CheckNotPlaced => "no node has had the capacity for it; its generation is not checked",
             Self::Unwanted => "it is no longer to start",
         })
     }
@@ -228,14 +230,19 @@ impl fmt::Display for NextJobEnd {
 
 /// Why the next job cannot run beside the current one.
 pub(super) enum LateStart {
-    FixedPort { key: String },
+    FixedPort {
+        key: String,
+    },
     Placement(Unplaceable),
+    /// Its first try was not placed.
+    LostCapacity,
 }
 
 impl fmt::Display for LateStart {
     fn fmt(&self, f: &mut fmt::Formatter<'_>) -> fmt::Result {
         match self {
             Self::FixedPort { key } => write!(f, "{key} opens a fixed port"),
+            Self::LostCapacity => f.write_str("other jobs have taken the free capacity"),
             Self::Placement(cause) => f.write_str(&display_wait_reason(&cause.text)),
         }
     }

@@ -11,7 +11,7 @@ impl Deployment {
     /// Returns the number and the failure of the last applied generation, if `after` would only try that again. Each try
     /// may stop the healthy job that the deployment has returned to.
     pub(super) fn failure_repeated_by(&self, after: &Self) -> Option<(u32, String)> {
-        let added = after.generation(after.desired).filter(|_| after.desired != self.desired)?;
+        let added = after.generation(after.desired).filter(|_| after.desired > self.desired)?;
         let last = self.generations.iter().rfind(|generation| generation.cause == APPLY)?;
         let GenerationVerdict::Failed(reason) = &last.verdict else { return None };
         let withdrawn = self.withdrawn_policy().filter(|(number, _)| *number >= last.number);
@@ -36,6 +36,7 @@ impl Deployment {
             {
                 generation.verdict = GenerationVerdict::Pending;
                 self.failures = 0;
+                self.retry_at_ms = 0;
             }
         }
     }

@@ -5,9 +5,9 @@ use super::change::{ChangeRequest, decide};
 use super::grants::run_directory;
 use super::situation::Situation;
 use crate::jobs::NEWEST_STATE;
-use crate::keys::JobKey;
+use crate::keys::{DeploymentKey, JobKey};
 use crate::names::JobId;
-use crate::record::{Job, SavedState, StateCheck};
+use crate::record::{Goal, Job, SavedState, StateCheck};
 use crate::refusal::Rejection;
 use crate::runs::{Admission, Trial};
 use crate::view::View;
@@ -18,19 +18,23 @@ const HELD_BACK: &str = "/metastore/held-back";
 
 /// Returns the run that the deployment would start after the request. Scope: [`super::change_scope`].
 pub fn trial(view: &View, request: &ChangeRequest, tick: &Tick) -> Result<Trial, Rejection> {
-    let (record, _) = decide(view, &ChangeRequest { retries: true, ..request.clone() })?;
+    let (record, _) = decide(view, &ChangeRequest { retries: None, ..request.clone() })?;
     let situation = Situation { view, live: None, name: &request.name, tick, record: &record };
     let job = record.job().map(JobKey::new).filter(|key| view.knows(key));
     let job = job.map(|key| view.readable(&key)).transpose()?.flatten();
     let mut held = situation.held_admission(record.job().zip(job.as_deref()))?;
-    // The check is no job of the deployment, and only reads its directory.
-    if held.state_check.is_some() {
+    // The check is no job of the deployment, and only reads its directory. One that is not in use yet could go to
+    // another owner meanwhile.
+    let has_directory =
+        view.get(&DeploymentKey::new(&request.name))?.is_some_and(|stored| stored.has_application());
+    if has_directory && held.state_check.is_some() {
         held.readable_state.insert(situation.directory());
     }
     Ok(Trial {
         request: situation.admission()?,
         replaced: record.job().cloned(),
         held,
+        is_unproven: record.stable != Some(record.desired) && record.goal == Goal::Run,
         timeout: record.policy.health_timeout,
     })
 }

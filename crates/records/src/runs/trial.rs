@@ -22,13 +22,21 @@ pub struct Trial {
     pub(crate) replaced: Option<JobId>,
     /// The same run with its job held back, and with the state to compare that job with.
     pub(crate) held: Admission,
+    /// True for a generation that is to run and has not been healthy.
+    pub is_unproven: bool,
     /// How long main() may take to submit its job.
     pub(crate) timeout: TimeLimit,
 }
 
 impl Trial {
     pub(crate) fn new(request: Admission) -> Self {
-        Self { held: request.clone(), request, replaced: None, timeout: Duration::from_secs(300).into() }
+        Self {
+            held: request.clone(),
+            request,
+            replaced: None,
+            is_unproven: false,
+            timeout: Duration::from_secs(300).into(),
+        }
     }
 
     /// Assumes that the job's graph needs this many slots.
@@ -76,7 +84,7 @@ impl Trial {
         if self.request.options.is_application() {
             port.map(|key| format!("{key} opens a fixed port, which the running job may have"))
         } else {
-            Some("only a job with mode: application can be held back".to_owned())
+            Some("that needs mode: application".to_owned())
         }
     }
 

@@ -58,7 +58,7 @@ fn a_run_has_the_field_names_of_a_file() {
 #[test]
 fn every_option_makes_another_run() {
     let run = due_times::model::Model::new(Overlap::Skip).run;
-    let values = serde_json::json!([{ "a": "b" }, 2, "1GiB", "1m", "session"]);
+    let values = serde_json::json!([{ "a": "b" }, 2, "1GiB", "1m", "session", ["a:1"]]);
     for name in RunOptions::default().fields().keys() {
         let parse = |value| serde_json::from_value(serde_json::json!({ name: value })).ok();
         let mut other = run.clone();

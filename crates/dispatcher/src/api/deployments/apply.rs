@@ -80,7 +80,7 @@ pub(crate) async fn apply(
     let (template, is_new_jar) = run_template(&app, run, jar.as_ref(), pinned, to_upload, &actor).await?;
     let mut request =
         change_request(&app, name, Change::Apply(policy, Box::new(template)), &query, actor).await?;
-    request.retries = flag_of(&query, "retry")?;
+    request.retries = Some(flag_of(&query, "retry")?);
     request.script_has_checkpoints = script.enables_checkpoints();
     let view = app.fresh(change_scope(&request, known.as_ref())).await?;
     let mut changed = preview(&view, &request)?;

@@ -15,7 +15,7 @@ const SEARCHED_BYTES: usize = 1 << 20;
 /// Signs that Flink rejected a job because the run's job id is taken.
 const DUPLICATE: [&str; 2] = ["DuplicateJobSubmission", "DuplicateApplicationSubmission"];
 /// Sign that Flink limits the jobs of one main(): "Cannot have more than 1 streaming jobs in a single environment."
-const JOB_LIMIT: &str = "in a single environment";
+pub(crate) const JOB_LIMIT: &str = "in a single environment";
 /// Signs that a request of Flink's client failed: the cluster is unreachable, or its new leader lacks the job.
 const CLIENT_ERRORS: [&str; 2] = ["FutureUtils$RetryException", "rest.util.RestClientException"];
 

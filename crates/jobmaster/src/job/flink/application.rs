@@ -29,6 +29,7 @@ use super::watchdog::Watchdog;
 use crate::blocking::blocking;
 use crate::engine::failure;
 use crate::engine::flink::application::{client, log, store_ca};
+use crate::engine::flink::main_end::JOB_LIMIT;
 use crate::engine::flink::script::{self, Status};
 use crate::engine::flink::submission::refused;
 use crate::engine::flink::{Flink, PERIOD};
@@ -394,7 +395,9 @@ impl<'a> JobManager<'a> {
         // Flink exits after a failure of main(), which would only repeat.
         let status = self.script_status().await;
         let would_repeat = status.map_or(self.has_finished, |status| status == Status::Failed);
-        if let Some(exit) = self.main_failure().await.filter(|_| would_repeat) {
+        if let Some(exit) =
+            self.main_failure().await.filter(|exit| would_repeat || exit.text.contains(JOB_LIMIT))
+        {
             return StopReason::failed(exit, self.is_created);
         }
         let dir = self.dir.clone();

@@ -44,7 +44,7 @@ async fn check(owner: &Owner, job: &Job, dir: &AttemptDir) -> Result<(), Exit> {
     let mut warnings = match graph.verdict(job.state_check().as_ref(), script::is_sql(job)) {
         Ok(warnings) => warnings,
         Err(reason) => {
-            return Err(failure("STATE_MISMATCH", shown(owner, &reason, MAX_REJECTION_CHARS).await));
+            return Err(failure("CHECK_FAILED", shown(owner, &reason, MAX_REJECTION_CHARS).await));
         }
     };
     for warning in &mut warnings {

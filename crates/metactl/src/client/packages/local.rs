@@ -7,11 +7,11 @@
 use std::{
     collections::BTreeSet,
     path::{Path, PathBuf},
-    time::Duration,
+    time::{Duration, Instant},
 };
 
 use records::{
-    Scope, UnitId,
+    Class, Scope, UnitId,
     nodes::dispatcher_without,
     packages::{ready_package, tree_version},
     record::{Capability, ManifestFile},
@@ -22,13 +22,14 @@ use super::{
     deploy::Deployment,
     files::{self, Content, ListedFile},
 };
-use crate::{client::Client, exit::Failure};
+use crate::{client::Client, exit::Failure, show};
 
 /// Maximum number of characters of the file name that the package name includes.
 const MAX_NAME_PART: usize = 100;
 
 /// Timeout for deploying one file.
 const TIMEOUT: Duration = Duration::from_secs(300);
+const BUSY_POLL: Duration = Duration::from_millis(500);
 
 /// An entry of `classpath` or `files`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -46,7 +47,9 @@ impl Input {
         if Path::new(text).file_name().is_none() {
             return Err(format!("{text:?} has no name: list the files or directories in it"));
         } else if !path.exists() && (text.contains('/') || !text.contains(':')) {
-            return Err(format!("there is no file {}", path.display()));
+            let hint =
+                if text.contains(['*', '?', ':']) { "; patterns and URLs are not supported" } else { "" };
+            return Err(format!("there is no file {}{hint}", path.display()));
         }
         Ok(Self { text: text.to_owned(), path: path.exists().then_some(path) })
     }
@@ -168,7 +171,14 @@ impl RunPackages {
     /// Deploys the files of a request that a dispatcher has checked.
     pub async fn upload(&self, client: Client<'_>) -> Result<(), Failure> {
         for LocalFile { path, deployment, .. } in &self.files {
-            deployment.deploy(client).await?;
+            let deadline = Instant::now() + TIMEOUT;
+            while let Err(failure) = deployment.deploy(client).await {
+                // Another run with the same file is uploading it.
+                if !failure.has_code(Class::InProgress.code()) || Instant::now() > deadline {
+                    return Err(failure);
+                }
+                tokio::time::sleep(BUSY_POLL).await;
+            }
             eprintln!(
                 "{} is deployed as package {}, which is removed when no job needs it",
                 path.display(),
@@ -184,6 +194,14 @@ async fn read_into(path: &Path, place: &str) -> Result<Content, Failure> {
     let mut content = files::read(&[path.to_owned()]).await?;
     if content.files.is_empty() {
         return Err(Failure::usage(format!("files: {} has no file", path.display())));
+    }
+    let is_hidden =
+        |file: &&ListedFile| path.is_dir() && file.path.split('/').any(|part| part.starts_with('.'));
+    if let Some(file) = content.files.iter().find(is_hidden) {
+        eprintln!(
+            "warning: files: hidden files such as {} are uploaded too",
+            show::one_line(&file.at.display().to_string())
+        );
     }
     for name in content.files.iter_mut().map(|file| &mut file.path).chain(&mut content.directories) {
         *name = if path.is_dir() { format!("{place}/{name}") } else { place.to_owned() };

@@ -38,6 +38,10 @@ impl Draft<'_> {
     pub fn cancel_next(&mut self, reason: NextJobEnd) -> Result<Steps, Rejection> {
         let Some((next, job)) = self.situation().next_job()? else { return Ok(Steps::new()) };
         self.record.next = None;
+        if matches!(reason, NextJobEnd::NotPlaced) {
+            // A check may still fit.
+            self.record.last_early_start = 0;
+        }
         self.info(&format!("ending job {}, because {reason}", next.job));
         store_cancel_request(self.view, &next.job, &job, reason.to_string(), self.tick.now_ms)
     }

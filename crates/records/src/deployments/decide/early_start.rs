@@ -25,6 +25,8 @@ use crate::view::View;
 
 /// A job that is not placed by then has lost the free capacity to another one.
 const PLACE_WITHIN_MS: u64 = 10_000;
+/// A check waits longer, because the other upgrades of one `metactl apply` soon release their capacity.
+const PLACE_CHECK_WITHIN_MS: u64 = 120_000;
 /// How long an upgrade waits for the capacity of a next job that is being cancelled, and how often it checks.
 const END_WITHIN_MS: u64 = 30_000;
 const RECHECK_MS: u64 = 250;
@@ -62,7 +64,12 @@ impl Situation<'_> {
         let timeout = self.record.policy.health_timeout;
         let ready_by_ms = next.admitted_at_ms.saturating_add(timeout.millis());
         let is_placed = application.last_number > 0 || held.placed.is_some() || held.attempt > 0;
-        let placed_by_ms = if is_placed { u64::MAX } else { next.admitted_at_ms + PLACE_WITHIN_MS };
+        let (within_ms, not_placed) = if held.is_check() {
+            (PLACE_CHECK_WITHIN_MS.min(timeout.millis() / 2), NextJobEnd::CheckNotPlaced)
+        } else {
+            (PLACE_WITHIN_MS, NextJobEnd::NotPlaced)
+        };
+        let placed_by_ms = if is_placed { u64::MAX } else { next.admitted_at_ms + within_ms };
         EarlyStart::First(if !self.wants(next, held) {
             // This step cancels it, and the following one decides again.
             JobDecision::Wait(Wait::NextJobEnd { until_ms: None })
@@ -71,7 +78,7 @@ impl Situation<'_> {
         } else if held.slot_shortage().is_some() {
             JobDecision::CancelNext(NextJobEnd::NoSlots)
         } else if self.is_past(placed_by_ms) {
-            JobDecision::CancelNext(NextJobEnd::NotPlaced)
+            JobDecision::CancelNext(not_placed)
         } else if self.is_past(ready_by_ms) {
             let cause = held.wait_or_failure().map(str::to_owned);
             JobDecision::FailUpgrade(GenerationFailure::NotReady { job: next.job.clone(), timeout, cause })
@@ -98,6 +105,7 @@ impl Situation<'_> {
             fixed_port(&request.spec.configuration).filter(|_| self.record.policy.start_early.is_none());
         let obstacle = match port {
             Some(key) => Some(LateStart::FixedPort { key: key.to_owned() }),
+            None if self.desired()?.job.is_some() => Some(LateStart::LostCapacity),
             None => self.why_not_beside(live, &request)?,
         };
         request.is_check = obstacle.is_some();
@@ -124,7 +132,7 @@ impl Situation<'_> {
         Ok(why_unplaceable(live, (id, &job), Some(id), self.tick.now_ms)?.map(LateStart::Placement))
     }
 
-    /// True if the check can run now, and the program or its state differs from the current job's.
+    /// True if the check can run soon, and the program or its state differs from the current job's.
     fn is_worth_a_check(
         &self,
         live: &View,
@@ -139,7 +147,20 @@ impl Situation<'_> {
         Ok(!is_restart
             && jvm_port(&check.spec.configuration).is_none()
             && nodes::dispatcher_without(self.view, Capability::GRAPHS)?.is_none()
-            && self.why_not_beside(live, check)?.is_none())
+            && self.fits_soon(live, check)?)
+    }
+
+    /// A job that is held back either ends or takes the place of another.
+    fn fits_soon(&self, live: &View, check: &Admission) -> Result<bool, Rejection> {
+        if self.why_not_beside(live, check)?.is_none() {
+            return Ok(true);
+        }
+        let job = new_job(self.view, check)?;
+        let fits_idle_nodes = why_unplaceable(live, (&check.job, &job), None, self.tick.now_ms)?.is_none();
+        Ok(fits_idle_nodes
+            && live.all::<JobKey>()?.iter().any(|(_, other)| {
+                other.hold().is_some() && other.placed.is_some() && !other.state.is_terminal()
+            }))
     }
 
     /// True while a next job that was given up may still hold capacity.

@@ -144,7 +144,7 @@ pub struct Deployment {
     pub(crate) sequence: u32,
     pub(crate) current: Option<CurrentJob>,
     pub(crate) next: Option<NextJob>,
-    /// The last generation that had a next job, or 0. No generation gets two.
+    /// The last generation that had a next job, or 0. Only one that was never placed is followed by a check.
     pub(crate) last_early_start: u32,
     /// The last jobs whose end Flink has not confirmed.
     pub(crate) unconfirmed: Vec<JobId>,

@@ -44,6 +44,36 @@ fn a_check_fails_a_generation_before_the_job_stops() {
 }
 
 #[test]
+fn an_early_start_that_loses_its_capacity_is_followed_by_a_check() {
+    let mut model = Model::running_with(Config::starting_early());
+    model.apply("throws");
+    // Only the deployment takes steps, so nothing is placed.
+    for _ in 0..2 {
+        model.world.commit(model.plan()).unwrap();
+        model.flink.now_ms += 11_000;
+    }
+    assert!(until_check(&mut model).is_check());
+    model.settle(Status::Running);
+    assert_eq!(model.flink.starts.len(), 1);
+}
+
+#[test]
+fn the_file_of_the_running_job_withdraws_an_upgrade_that_waits() {
+    let mut model = on_a_full_cluster();
+    for version in ["huge", "hangs"] {
+        model.apply(version);
+        model.run_for(5);
+        let changed = model.apply("v1");
+        assert_eq!((changed.generation, changed.is_new), (1, false));
+        model.run_for(60);
+        assert_eq!(
+            (model.record().status(), model.record().next_job(), model.flink.starts.len()),
+            (Status::Running, None, 1)
+        );
+    }
+}
+
+#[test]
 fn a_check_never_becomes_the_job() {
     let mut model = on_a_full_cluster();
     model.apply("hangs");
@@ -57,7 +87,7 @@ fn a_check_never_becomes_the_job() {
 #[test]
 fn a_file_whose_generation_has_failed_is_tried_again_only_on_request() {
     let mut model = on_a_full_cluster();
-    model.retries = false;
+    model.retries = Some(false);
     model.apply("throws");
     model.settle(Status::Running);
     model.request(Change::Restart, None).unwrap();
@@ -71,12 +101,12 @@ fn a_file_whose_generation_has_failed_is_tried_again_only_on_request() {
     assert!(model.apply("throws").is_new, "another setting is another file");
     model.settle(Status::Running);
     assert!(!model.apply("throws").is_new);
-    model.retries = true;
+    model.retries = Some(true);
     assert!(model.apply("throws").is_new);
 }
 
 #[test]
-fn a_resumed_generation_gets_a_new_verdict() {
+fn a_resumed_or_retried_generation_gets_a_new_verdict() {
     let mut model = Model::of(Config::application());
     model.apply("huge");
     model.until(|model| matches!(model.record().generations[0].verdict, GenerationVerdict::Failed(_)));
@@ -87,6 +117,11 @@ fn a_resumed_generation_gets_a_new_verdict() {
     model.step();
     model.request(Change::Resume, None).unwrap();
     model.run_for(10);
+    assert_eq!(model.record().generations[0].verdict, GenerationVerdict::Pending);
+
+    model.until(|model| matches!(model.record().generations[0].verdict, GenerationVerdict::Failed(_)));
+    model.retries = Some(true);
+    model.apply("huge");
     assert_eq!(model.record().generations[0].verdict, GenerationVerdict::Pending);
 }
 

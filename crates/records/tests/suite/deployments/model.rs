@@ -70,7 +70,7 @@ pub struct Model {
     pub flink: Flink,
     pub policy: DeploymentPolicy,
     pub parallelism: u32,
-    pub retries: bool,
+    pub retries: Option<bool>,
     pub program: PackageRef,
     /// The node's lines of Flink, with its default first.
     pub lines: Vec<&'static str>,
@@ -146,7 +146,7 @@ impl Model {
             flink,
             policy,
             parallelism: 1,
-            retries: true,
+            retries: None,
             program,
             lines,
             crashing,

@@ -5,13 +5,11 @@ import java.util.List;
 import java.util.Map;
 import org.apache.flink.api.common.typeinfo.Types;
 import org.apache.flink.configuration.Configuration;
-import org.apache.flink.runtime.jobgraph.OperatorID;
 import org.apache.flink.streaming.api.datastream.DataStream;
 import org.apache.flink.streaming.api.datastream.SingleOutputStreamOperator;
 import org.apache.flink.streaming.api.environment.StreamExecutionEnvironment;
 import org.apache.flink.streaming.api.functions.sink.v2.DiscardingSink;
 import org.apache.flink.streaming.api.graph.StreamGraph;
-import org.apache.flink.streaming.api.graph.StreamGraphHasherV2;
 import org.apache.flink.table.api.bridge.java.StreamStatementSet;
 import org.apache.flink.table.api.bridge.java.StreamTableEnvironment;
 
@@ -55,7 +53,7 @@ final class Programs {
             switch (word.contains("=") ? "source" : word.split(":")[0]) {
                 case "source" -> { }
                 case "uid" -> last.uid(value);
-                case "hash" -> last.setUidHash(new OperatorID(StreamGraphHasherV2.generateUserSpecifiedHash(value)).toString());
+                case "hash" -> last.setUidHash(value);
                 case "parallelism" -> last.setParallelism(Integer.parseInt(value));
                 case "max" -> last.setMaxParallelism(Integer.parseInt(value));
                 case "group" -> last.slotSharingGroup(value);

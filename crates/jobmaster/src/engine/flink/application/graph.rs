@@ -20,6 +20,10 @@ pub(crate) struct GraphReport {
     pub slots: u32,
     /// Why there is no graph.
     unplanned: Option<String>,
+    /// Why the job could not take checkpoints.
+    unusable: Option<String>,
+    /// True if its script has further statements.
+    is_partial: bool,
     state: Option<Comparison>,
 }
 
@@ -27,9 +31,9 @@ pub(crate) struct GraphReport {
 #[serde(rename_all = "kebab-case")]
 enum Comparison {
     Mismatches(Vec<Mismatch>),
-    /// The savepoint does not exist, in Flink's words.
-    Missing(String),
-    /// Its metadata could not be read, for this reason.
+    /// No job could read it, for this reason.
+    Unreadable(String),
+    /// This read of its metadata has failed, for this reason.
     Unchecked(String),
 }
 
@@ -65,6 +69,7 @@ pub(super) fn settings(job: &Job, dir: &AttemptDir, state_dir: &str) -> Vec<Sett
     let check = job.state_check().unwrap_or_default();
     let own = [
         ("state", check.path.unwrap_or_default()),
+        ("state-dir", state_dir.to_owned()),
         ("state-is-final", check.is_final.to_string()),
         ("writer-dir", check.writer_dir.map(|path| format!("{state_dir}/{path}")).unwrap_or_default()),
     ];
@@ -84,14 +89,24 @@ impl GraphReport {
     pub fn verdict(&self, check: Option<&StateCheck>, is_sql: bool) -> Result<Vec<String>, String> {
         if let Some(reason) = &self.unplanned {
             return Ok(vec![format!("the job's graph is not checked: {reason}")]);
+        } else if let Some(reason) = &self.unusable {
+            return Err(reason.clone());
         }
+        let mut warnings = self.verdict_on_state(check, is_sql)?;
+        warnings.extend(self.is_partial.then(|| {
+            "of the statements after the script's first job, only the syntax is checked".to_owned()
+        }));
+        Ok(warnings)
+    }
+
+    fn verdict_on_state(&self, check: Option<&StateCheck>, is_sql: bool) -> Result<Vec<String>, String> {
         match &self.state {
             None if check.is_some_and(|check| check.path.is_none()) => {
                 Ok(vec![format!("{NOT_CHECKED}: no retained checkpoint or savepoint is known yet")])
             }
             None => Ok(Vec::new()),
             Some(Comparison::Unchecked(cause)) => Ok(vec![format!("{NOT_CHECKED}: {cause}")]),
-            Some(Comparison::Missing(cause)) => Err(cause.clone()),
+            Some(Comparison::Unreadable(cause)) => Err(cause.clone()),
             Some(Comparison::Mismatches(all))
                 if all.iter().all(|mismatch| mismatch.kind == Kind::Dropped) =>
             {
@@ -131,7 +146,7 @@ fn rejection(all: &[Mismatch], is_sql: bool) -> String {
             text += &format!(" {problem} {}. {remedy}.", operators.join(", "));
         }
     }
-    text + " To start empty, pass --without-state"
+    text + " To start empty, use metactl deployment apply --without-state"
 }
 
 fn named(all: &[Mismatch], kind: Kind) -> Vec<String> {
@@ -184,7 +199,7 @@ mod tests {
             "the job cannot restore the state. No operator takes the state of \"a\\nb\" (1.5 KiB, id ab), an operator \
              (1.5 KiB, id ab). Give each operator its former uid, or its id with setUidHash, or set \
              allow-non-restored-state to drop that state. The maximum parallelism changes for \"sum\" (1.5 KiB, from \
-             128 to 200). Set the former value, or none. To start empty, pass --without-state"
+             128 to 200). Set the former value, or none. To start empty, use metactl deployment apply --without-state"
         );
     }
 
@@ -202,6 +217,6 @@ mod tests {
     #[test]
     fn state_that_cannot_be_read_rejects_nothing() {
         assert_eq!(verdict(&json!({"unchecked": "timeout"})).unwrap(), ["the state is not checked: timeout"]);
-        assert_eq!(verdict(&json!({"missing": "no such file"})).unwrap_err(), "no such file");
+        assert_eq!(verdict(&json!({"unreadable": "no such file"})).unwrap_err(), "no such file");
     }
 }

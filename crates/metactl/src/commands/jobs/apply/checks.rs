@@ -58,10 +58,17 @@ impl Checks {
 
     pub async fn check(&self, item: &Item) -> Result<Checked, Failure> {
         let (mut response, mut code) = (item.preview().await?, CONFLICT);
-        if let Some(failure) = response.earlier_failure().filter(|_| self.dry_run) {
-            response.warnings().push(failure.to_string());
-        } else if self.plan && response.differs() && response.obstacles().is_empty() {
+        let is_planned = self.plan && response.differs() && response.obstacles().is_empty();
+        if !self.dry_run && (!response.differs() || response.earlier_failure().is_some()) {
+            // It is not going to change, so it must not keep the other files from being applied.
+            let obstacles = std::mem::take(response.obstacles());
+            response.warnings().extend(obstacles);
+        } else if let failure @ Some(_) = response.earlier_failure() {
+            return Ok(Checked { response, failure });
+        } else if is_planned && item.is_application {
             (response, code) = (Box::pin(plan(item)).await?, JOB_FAILED);
+        } else if is_planned {
+            response.warnings().push("the job is not planned: that needs mode: application".to_owned());
         } else if self.dry_run {
             item.packages.announce();
         }

@@ -31,6 +31,7 @@ pub struct Item {
     /// With the team of its file.
     pub globals: Globals,
     pub packages: RunPackages,
+    pub is_application: bool,
     jar: Option<PathBuf>,
     request: Request,
 }
@@ -80,7 +81,15 @@ impl Item {
         let JobFile { name, team, settings, mut run, jar, class_path, files } = file;
         let globals = globals.with_team_of_file(team)?;
         let packages = Box::pin(RunPackages::read(globals.client(), &mut run, &class_path, &files)).await?;
-        Ok(Self { kind: S::KIND, name, globals, packages, jar, request: request(settings, run) })
+        Ok(Self {
+            kind: S::KIND,
+            name,
+            globals,
+            packages,
+            is_application: run.options.is_application(),
+            jar,
+            request: request(settings, run),
+        })
     }
 
     /// Makes a dry run with further parameters.

@@ -74,7 +74,7 @@ impl Apply {
             return summary.end(self.checks.exit_code(differs), "nothing was changed");
         }
         self.change(checked, &mut summary).await?;
-        summary.end(OK, "the other files are applied")
+        summary.end(OK, "everything else is applied")
     }
 
     async fn check(
@@ -99,7 +99,7 @@ impl Apply {
     async fn change(&self, checked: Vec<(Item, Response)>, summary: &mut Summary<'_>) -> Result<(), Failure> {
         let mut awaited = Vec::new();
         for (item, preview) in checked {
-            let is_due = preview.differs() && preview.earlier_failure().is_none();
+            let is_due = (preview.differs() || self.retry) && preview.earlier_failure().is_none();
             let mut response = match if is_due { item.apply().await } else { Ok(preview) } {
                 Ok(response) => response,
                 Err(failure) => {

@@ -73,7 +73,7 @@ pub fn read(paths: &[PathBuf]) -> Result<Vec<Result<Definition, Failure>>, Failu
     }
     if all.is_empty() {
         return Err(Failure::usage(
-            "found no deployment or schedule: the files in a directory must end with .yaml or .yml",
+            "found no deployment or schedule: the files are empty, or none in the directory ends with .yaml or .yml",
         ));
     }
     Ok(all)

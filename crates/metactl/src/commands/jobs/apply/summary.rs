@@ -1,7 +1,9 @@
 //! Prints the results of `metactl apply` as they arrive, or as one JSON object at the end.
 
+use std::collections::BTreeSet;
 use std::io;
 
+use records::ownership::team_owner;
 use records::record::{DeploymentPolicy, SchedulePolicy};
 use serde::Serialize;
 use serde_json::Value;
@@ -44,7 +46,12 @@ impl<'a> Summary<'a> {
             .warnings()
             .drain(..)
             .for_each(|warning| eprintln!("warning: {item}: {}", show::plain(&warning)));
-        if self.globals.json() { Ok(()) } else { item.print(response, is_dry_run) }
+        if self.globals.json() {
+            return Ok(());
+        } else if response.differs() {
+            show::line(format_args!("# {item}"))?;
+        }
+        item.print(response, is_dry_run)
     }
 
     /// Reports the failure of an item, if it has one.
@@ -64,7 +71,7 @@ impl<'a> Summary<'a> {
         self.code.is_some()
     }
 
-    /// Finds the other deployments and schedules of the items' teams.
+    /// Finds the other deployments and schedules of the items' owners.
     pub async fn list_without_file(&mut self, items: &[&Item]) -> Result<(), Failure> {
         let client = self.globals.client();
         let deployments = client
@@ -72,21 +79,19 @@ impl<'a> Summary<'a> {
             .await?
             .deployments
             .into_iter()
-            .map(|row| (DeploymentPolicy::KIND, row.name, row.team));
+            .map(|row| (DeploymentPolicy::KIND, row.name.clone(), row.owner()));
         let schedules = client
             .schedules()
             .await?
             .schedules
             .into_iter()
-            .map(|row| (SchedulePolicy::KIND, row.name, row.team));
+            .map(|row| (SchedulePolicy::KIND, row.name.clone(), row.owner()));
         let (with_file, others): (Vec<_>, Vec<_>) = deployments
             .chain(schedules)
             .partition(|(kind, name, _)| items.iter().any(|item| item.kind == *kind && item.name == *name));
-        // A dispatcher chooses the team of a file that names none.
-        let teams = Vec::from_iter(
-            with_file.iter().map(|(.., team)| team).chain(items.iter().map(|item| &item.globals.team)),
-        );
-        let others = others.into_iter().filter(|(.., team)| teams.contains(&team));
+        let mut owners = BTreeSet::from_iter(with_file.into_iter().map(|(.., owner)| owner));
+        owners.extend(items.iter().map(|item| item.globals.team.as_deref().map(team_owner)));
+        let others = others.into_iter().filter(|(.., owner)| owners.contains(owner));
         self.without_file = others.map(|(kind, name, _)| Row { kind, name, change: None }).collect();
         Ok(())
     }

@@ -31,6 +31,9 @@ pub fn print_change(globals: &Globals, name: &str, changed: &Changed, dry_run: b
     differences(&changed.differences)?;
     let (generation, starts) = (changed.generation, if dry_run { "would start" } else { "starts" });
     match changed.is_new {
+        true if !changed.obstacles.is_empty() => {
+            show::line(format_args!("deployment {name} would get generation {generation}"))
+        }
         true => show::line(format_args!(
             "deployment {name}: generation {generation} {starts} from {}",
             changed.starts_from

@@ -35,6 +35,7 @@ final class GraphReport {
     private final NodeFile file;
     /** Flink submits a job in its dispatcher's main thread, so the storage is used by other threads, in order. */
     private CompletableFuture<Void> work = CompletableFuture.completedFuture(null);
+    private volatile boolean isPartial;
 
     GraphReport(Configuration cluster, Path directory) {
         this.cluster = cluster;
@@ -54,6 +55,11 @@ final class GraphReport {
             LOG.warn("Failed to read the job's graph.", e);
             unplanned("failed to read the job's graph: " + e);
         }
+    }
+
+    /** Notes that a script has further work after the job that it submits next. */
+    void expectMore() {
+        isPartial = true;
     }
 
     /** Reports why there is no graph. */
@@ -81,7 +87,10 @@ final class GraphReport {
         // 0 leaves them to the run, whose parallelism may change in place. The reactive mode takes the slots that there are.
         boolean needsMore = graph.slots() > cluster.get(CoreOptions.DEFAULT_PARALLELISM);
         int slots = needsMore && !cluster.contains(JobManagerOptions.SCHEDULER_MODE) ? graph.slots() : 0;
-        ObjectNode report = Json.object().put("slots", slots);
+        ObjectNode report = Json.object().put("slots", slots).put("is_partial", isPartial);
+        if (isHeld && graph.isStreaming && graph.checkpointing != null) {
+            report.put("unusable", StorageCheck.problem(graph.checkpointing, cluster).orElse(null));
+        }
         String state = cluster.get(Settings.CHECK_STATE);
         if (isHeld && graph.isStreaming && !state.isEmpty()) {
             String writer = cluster.get(Settings.CHECK_WRITER_DIR);

@@ -58,6 +58,7 @@ final class ScriptJournal implements Journal {
     @Override
     public void expectMore() throws IOException {
         expectsMore = true;
+        backend.report.expectMore();
         write();
     }
 

@@ -47,6 +47,7 @@ final class Settings {
     static final ConfigOption<String> SCRIPT_FAILURE_FILE = text("script.failure-file");
     // And these for every JobManager: see GraphReport.
     static final ConfigOption<String> GRAPH_REPORT_FILE = text("graph.report-file");
+    static final ConfigOption<String> STATE_DIR = text("graph.state-dir");
     static final ConfigOption<String> CHECK_STATE = text("graph.state");
     static final ConfigOption<Boolean> CHECK_FINAL =
             ConfigOptions.key(PREFIX + "graph.state-is-final").booleanType().defaultValue(false);

@@ -12,7 +12,7 @@ import org.apache.flink.util.ExceptionUtils;
 public final class SqlScript {
     /** Set in the JobManager of an application, which runs main() again after each failover. */
     @Nullable private static volatile Backend application;
-    /** No route of Flink knows whether a main() that does not run has yet to. */
+    /** Flink's REST API cannot tell a main() that has ended from one that has not started yet. */
     private static volatile NodeFile status = new NodeFile("");
     private static volatile NodeFile failure = new NodeFile("");
 

@@ -2,6 +2,7 @@ package metastore.flink;
 
 import java.io.BufferedInputStream;
 import java.io.DataInputStream;
+import java.io.EOFException;
 import java.io.FileNotFoundException;
 import java.io.IOException;
 import java.util.ArrayList;
@@ -19,6 +20,7 @@ import org.apache.flink.configuration.Configuration;
 import org.apache.flink.configuration.JobManagerOptions;
 import org.apache.flink.core.fs.FileStatus;
 import org.apache.flink.core.fs.Path;
+import org.apache.flink.core.fs.UnsupportedFileSystemSchemeException;
 import org.apache.flink.runtime.checkpoint.Checkpoints;
 import org.apache.flink.runtime.checkpoint.OperatorState;
 import org.apache.flink.runtime.checkpoint.OperatorSubtaskState;
@@ -29,6 +31,7 @@ import org.apache.flink.runtime.state.filesystem.AbstractFsCheckpointStorageAcce
 import org.apache.flink.shaded.jackson2.com.fasterxml.jackson.databind.JsonNode;
 import org.apache.flink.shaded.jackson2.com.fasterxml.jackson.databind.node.ArrayNode;
 import org.apache.flink.shaded.jackson2.com.fasterxml.jackson.databind.node.ObjectNode;
+import org.apache.flink.util.ExceptionUtils;
 
 /**
  * Compares a job's graph with the metadata of a checkpoint or savepoint, by the rules with which a JobManager restores
@@ -59,9 +62,18 @@ final class StateCheck {
         try {
             return compare(isFinal ? read(path) : readNewest(path));
         } catch (IOException | RuntimeException | LinkageError e) {
-            boolean isMissing = isFinal && e instanceof FileNotFoundException;
-            return Json.object().put(isMissing ? "missing" : "unchecked", isMissing ? e.getMessage() : e.toString());
+            Optional<Throwable> certain = ExceptionUtils.findThrowable(e, this::failsEveryRestore);
+            return certain.isPresent() ? Json.object().put("unreadable", "cannot start from " + path + ": " + certain.get())
+                    : Json.object().put("unchecked", "failed to read " + path + ": " + e);
         }
+    }
+
+    /** Any other failure may be transient, or need a class of the job. A newer Flink writes every snapshot in its format. */
+    private boolean failsEveryRestore(Throwable cause) {
+        String message = String.valueOf(cause.getMessage());
+        boolean isOfSnapshot = cause instanceof FileNotFoundException || cause instanceof EOFException
+                || cause instanceof UnsupportedFileSystemSchemeException || message.startsWith("Unexpected magic number");
+        return isFinal && isOfSnapshot || message.startsWith("Unrecognized checkpoint version");
     }
 
     private JsonNode compare(Collection<OperatorState> states) {

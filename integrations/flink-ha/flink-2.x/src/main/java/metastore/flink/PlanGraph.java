@@ -3,6 +3,7 @@ package metastore.flink;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
+import org.apache.flink.configuration.Configuration;
 import org.apache.flink.runtime.jobgraph.JobGraph;
 import org.apache.flink.runtime.jobgraph.OperatorID;
 import org.apache.flink.streaming.api.graph.ExecutionPlan;
@@ -23,6 +24,7 @@ final class PlanGraph {
         }
         StreamGraph nodes = (StreamGraph) plan;
         Graph graph = new Graph(plan.getJobType(), plan.getSavepointRestoreSettings().allowNonRestoredState());
+        graph.checkpointing = plan.isCheckpointingEnabled() ? new Configuration(plan.getJobConfiguration()) : null;
         Map<Integer, byte[]> hashes = new StreamGraphHasherV2().traverseStreamGraphAndGenerateHashes(nodes);
         Map<StreamNode, Graph.Chain> chains = new HashMap<>();
         for (StreamNode node : nodes.getStreamNodes()) {
