@@ -81,12 +81,8 @@ class Campaign:
 
     def batches(self) -> None:
         submit: list[str | Path] = ["run", "submit", *APPLICATION, "--wait"]
-        if not any(self.bed.home.glob("lib/*-ha-2.3.jar")):
-            self.expect("a second job fails with its cause", [*submit, self.jars["Moved"], "one"], 10, "more than one execute()")
-            return
-        self.tally.ok(*submit, "--trigger-id", "batches", self.jars["Moved"], "one")
-        check("one environment runs two batch jobs", "second job" in self.task_output("batches"))
-        self.expect("a second environment is named as the cause", [*submit, self.jars["Moved"], "two"], 10, "second environment")
+        for count in ("one", "two"):
+            self.expect(f"a second job fails with its cause ({count})", [*submit, self.jars["Moved"], count], 10, "only one job")
 
     def python(self) -> None:
         flags = [f"-D{key}={self.pyflink}/bin/python" for key in ("python.executable", "python.client.executable")]

@@ -25,7 +25,7 @@ pub(super) async fn read_report(owner: &Owner, dir: &AttemptDir) -> GraphReport 
     graph
 }
 
-/// Keeps reading, because main() may submit its streaming job after batch jobs.
+/// Keeps reading, because a script may submit its streaming job after batch jobs.
 pub(super) async fn request_graph_slots(owner: &Owner, dir: &AttemptDir) -> Infallible {
     let mut requested = 0;
     loop {

@@ -19,6 +19,7 @@ import org.apache.flink.runtime.minicluster.MiniClusterConfiguration;
 import org.apache.flink.runtime.util.EnvironmentInformation;
 import org.apache.flink.shaded.jackson2.com.fasterxml.jackson.databind.JsonNode;
 import org.apache.flink.streaming.api.graph.StreamGraph;
+import org.apache.flink.util.InstantiationUtil;
 
 /**
  * Compares the plugin's check of an upgrade with a real restore, for each line of pairs.txt. The check gets a checkpoint
@@ -91,12 +92,17 @@ public final class Pairs {
     }
 
     /** Takes the plan that a JobManager of this version gets. */
-    private static Graph graphOf(StreamGraph plan) throws ReflectiveOperationException {
-        if (EnvironmentInformation.getVersion().startsWith("1.")) {
-            return Graph.of(plan.getJobGraph());
+    private static Graph graphOf(StreamGraph program) throws Exception {
+        Object plan = EnvironmentInformation.getVersion().startsWith("1.") ? program.getJobGraph() : program;
+        // The bytes themselves include the capacity of each map.
+        int size = InstantiationUtil.serializeObject(plan).length;
+        Graph graph = plan instanceof JobGraph job ? Graph.of(job)
+                : (Graph) Arrays.stream(Class.forName("metastore.flink.PlanGraph").getDeclaredMethods())
+                        .filter(method -> method.getName().equals("of")).findFirst().orElseThrow().invoke(null, plan);
+        if (InstantiationUtil.serializeObject(plan).length != size) {
+            throw new AssertionError("reading the graph has changed the plan that Flink stores");
         }
-        return (Graph) Arrays.stream(Class.forName("metastore.flink.PlanGraph").getDeclaredMethods())
-                .filter(method -> method.getName().equals("of")).findFirst().orElseThrow().invoke(null, plan);
+        return graph;
     }
 
     private boolean restores(String program, String savepoint) throws Exception {

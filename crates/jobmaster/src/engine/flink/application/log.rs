@@ -7,6 +7,7 @@ use records::jobs::KILLED;
 use records::record::Exit;
 use rustix::process::Signal;
 
+use crate::engine::flink::main_end::JOB_LIMIT;
 use crate::engine::flink::submission::refused;
 
 /// How many of the last lines of output are searched.
@@ -43,8 +44,8 @@ const JVM_WARNING: &str = "WARNING: ";
 const STOP_SETTLED: &str = "the JobManager has recorded the result of an interrupted stop";
 
 const DUPLICATE_JOB: &str = "DuplicateJobSubmissionException";
-const ONE_ENVIRONMENT: &str = "main() has submitted a job from a second environment, to which Flink gives the id of the \
-                               first job: use one StreamExecutionEnvironment or TableEnvironment for all jobs";
+const ONE_JOB: &str = "an application's main() can submit only one job: submit a run for each job, or use a SQL \
+                       script, whose statements run in order";
 
 /// What differs between the explanations of the two kinds of process.
 struct Process {
@@ -61,7 +62,8 @@ const TASK_MANAGER: Process = Process { name: "TaskManager", memory: "the run's 
 /// Returns the failure of main(), if the JobManager has logged one.
 pub(crate) fn main_failure(dir: &AttemptDir) -> Option<Exit> {
     let cause = cause_after(&MAIN_FAILED, &logs::last_lines(dir.path(), "stdout", SEARCHED_LINES))?;
-    Some(refused(if cause.contains(DUPLICATE_JOB) { format!("{cause}\n{ONE_ENVIRONMENT}") } else { cause }))
+    let is_second_job = cause.contains(DUPLICATE_JOB) || cause.contains(JOB_LIMIT);
+    Some(refused(if is_second_job { format!("{cause}\n{ONE_JOB}") } else { cause }))
 }
 
 /// Returns why the last checkpoint has failed, unless one has completed since.

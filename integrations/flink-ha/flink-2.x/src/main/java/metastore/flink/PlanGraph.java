@@ -1,5 +1,6 @@
 package metastore.flink;
 
+import java.lang.reflect.Field;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
@@ -22,9 +23,31 @@ final class PlanGraph {
         if (plan instanceof JobGraph) {
             return Graph.of((JobGraph) plan);
         }
-        StreamGraph nodes = (StreamGraph) plan;
-        Graph graph = new Graph(plan.getJobType(), plan.getSavepointRestoreSettings().allowNonRestoredState());
-        graph.checkpointing = plan.isCheckpointingEnabled() ? new Configuration(plan.getJobConfiguration()) : null;
+        Map<?, ?> cache = chainingCache((StreamGraph) plan);
+        try {
+            return read((StreamGraph) plan);
+        } finally {
+            cache.clear();
+        }
+    }
+
+    /**
+     * Flink fills this with the program's objects when it is asked for chains, and stores it with the plan. The next
+     * JobManager reads the plan without the program's classes, and would fail.
+     */
+    private static Map<?, ?> chainingCache(StreamGraph plan) {
+        try {
+            Field cache = StreamGraph.class.getDeclaredField("nodeToHeadOperatorCache");
+            cache.setAccessible(true);
+            return (Map<?, ?>) cache.get(plan);
+        } catch (ReflectiveOperationException e) {
+            throw new IllegalStateException(e);
+        }
+    }
+
+    private static Graph read(StreamGraph nodes) {
+        Graph graph = new Graph(nodes.getJobType(), nodes.getSavepointRestoreSettings().allowNonRestoredState());
+        graph.checkpointing = nodes.isCheckpointingEnabled() ? new Configuration(nodes.getJobConfiguration()) : null;
         Map<Integer, byte[]> hashes = new StreamGraphHasherV2().traverseStreamGraphAndGenerateHashes(nodes);
         Map<StreamNode, Graph.Chain> chains = new HashMap<>();
         for (StreamNode node : nodes.getStreamNodes()) {
