@@ -94,6 +94,8 @@ public final class Pairs {
     /** Takes the plan that a JobManager of this version gets. */
     private static Graph graphOf(StreamGraph program) throws Exception {
         Object plan = EnvironmentInformation.getVersion().startsWith("1.") ? program.getJobGraph() : program;
+        // Flink 2 creates these at their first use.
+        plan.getClass().getMethod("getCheckpointingSettings").invoke(plan);
         // The bytes themselves include the capacity of each map.
         int size = InstantiationUtil.serializeObject(plan).length;
         Graph graph = plan instanceof JobGraph job ? Graph.of(job)
