@@ -105,7 +105,8 @@ def test_a_spec_can_set_every_field_of_a_run_request():
     text = dict.fromkeys(("jar_id", "entry_class", "flink_version", "memory", "time_limit", "savepoint_path", "job_id"), "1")
     maps = {name: {"a": "b"} for name in ("config", "env", "labels", "require", "secret_env", "secret_files")}
     choices = {"engine": "flink", "mode": "application", "restore_mode": "CLAIM", "allow_non_restored_state": False}
-    spec = RunSpec(args=["a"], packages=["p"], parallelism=1, cpus=0.5, priority=1, standby=1, **text, **maps, **choices)
+    lists = {"args": ["a"], "packages": ["p"], "files": ["f"]}
+    spec = RunSpec(parallelism=1, cpus=0.5, priority=1, standby=1, **lists, **text, **maps, **choices)
     assert spec.model_fields_set == RunSpec.model_fields.keys() - {"jar"}
     contract.check_body(spec.body(), SCHEMAS["RunRequest"])
     aliases = {"claimMode", "classPaths", "programArgs"}

@@ -10,12 +10,13 @@ from collections.abc import Iterator
 from contextlib import ExitStack, contextmanager
 from pathlib import Path
 
-import examples
 from hosts import jvms
 from scene import check, check_quietly, compile_jobs, until
 from script_site import APPLICATION
 from tally import Deployment, Tally
 from testbed import Testbed
+
+import examples
 
 SIZE = {"jobmanager.memory.process.size": "900m"}
 RUN: dict[str, object] = {"mode": "application", "memory": "1GiB", "config": SIZE}

@@ -51,8 +51,9 @@ class AsyncSchedules:
             "catch-up-after-restore": catch_up_after_restore,
         }
         body = {key: value for key, value in policy.items() if value is not None} | {"run": spec.body()}
+        query = {"dry-run": dry_run, "plan": plan or None}
         response = await self._session.request(
-            "PUT", "/schedules/{name}", name, query={"dry-run": dry_run, "plan": plan or None}, body=body, jar=spec.attachment()
+            "PUT", "/schedules/{name}", name, query=query, body=body, jar=spec.attachment()
         )
         return parse(ScheduleChange, response)
 
