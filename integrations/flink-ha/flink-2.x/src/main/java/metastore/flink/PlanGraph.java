@@ -4,6 +4,7 @@ import java.lang.reflect.Field;
 import java.util.HashMap;
 import java.util.List;
 import java.util.Map;
+import java.util.function.Function;
 import org.apache.flink.configuration.Configuration;
 import org.apache.flink.runtime.jobgraph.JobGraph;
 import org.apache.flink.runtime.jobgraph.OperatorID;
@@ -23,18 +24,22 @@ final class PlanGraph {
         if (plan instanceof JobGraph) {
             return Graph.of((JobGraph) plan);
         }
-        Map<?, ?> cache = chainingCache((StreamGraph) plan);
+        return askForChains((StreamGraph) plan, PlanGraph::read);
+    }
+
+    /**
+     * When Flink is asked for chains or hashes, it caches the program's objects in the plan. The next JobManager reads the
+     * stored plan without the program's classes, and would fail, so this empties the cache.
+     */
+    static <T> T askForChains(StreamGraph plan, Function<StreamGraph, T> question) {
+        Map<?, ?> cache = chainingCache(plan);
         try {
-            return read((StreamGraph) plan);
+            return question.apply(plan);
         } finally {
             cache.clear();
         }
     }
 
-    /**
-     * Flink fills this with the program's objects when it is asked for chains, and stores it with the plan. The next
-     * JobManager reads the plan without the program's classes, and would fail.
-     */
     private static Map<?, ?> chainingCache(StreamGraph plan) {
         try {
             Field cache = StreamGraph.class.getDeclaredField("nodeToHeadOperatorCache");
