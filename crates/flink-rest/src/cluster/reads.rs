@@ -63,7 +63,8 @@ impl Cluster {
         Ok(listed.into_iter().map(|task_manager| task_manager.id).collect())
     }
 
-    /// Returns the highest value of a metric among the TaskManagers with these ids, or among all.
+    /// Returns the highest value of a metric among the TaskManagers with these ids, or among all. For several metrics,
+    /// separated by commas, it returns the sum of those that exist.
     pub async fn task_manager_maximum(
         &self,
         metric: &str,
@@ -72,7 +73,7 @@ impl Cluster {
         let named = among.map(|ids| format!("&taskmanagers={}", list(ids))).unwrap_or_default();
         let found: Vec<Metric> =
             self.read(&format!("/taskmanagers/metrics?agg=max&get={metric}{named}")).await?;
-        Ok(found.first().and_then(|metric| metric.max))
+        Ok(found.iter().filter_map(|metric| metric.max).reduce(|one, other| one + other))
     }
 
     /// Returns the state of each job by its id. The list omits a job whose scheduler does not respond.

@@ -12,6 +12,9 @@ use crate::runs::template::run_fields;
 
 /// Flink's limit on the parallelism.
 const MAX_PARALLELISM: u32 = 32_768;
+/// We do not raise the parallelism ourselves, because other chains give other ids to the operators that have no uid.
+const CHAINED_AT_ONE: &str = "with a parallelism of 1, Flink may chain the job to an operator that cannot grow, such as \
+                              the end of a file sink: set the run's parallelism to 2";
 
 impl Autoscale {
     /// Checks the limits of the settings.
@@ -53,6 +56,8 @@ impl Autoscale {
             return invalid("needs engine flink");
         } else if run.options.is_application() {
             configuration.entry(JobSpec::SCHEDULER.into()).or_insert_with(|| "adaptive".into());
+            warning = (run.spec.parallelism == 1 && record.policy.autoscale.as_ref() != Some(self))
+                .then(|| CHAINED_AT_ONE.to_owned());
         } else if run.spec.parallelism == 1 {
             (prepared.spec.parallelism, prepared.stated.parallelism) = (2, Some(2));
             warning = Some(

@@ -12,7 +12,7 @@ const LAG_WINDOW_MS: u64 = 180_000;
 /// A growing lag is a problem from this many seconds of work, until it is below half of that or shrinks.
 const LAG_SECONDS: f64 = 60.0;
 /// A job that reads nothing is blocked, and not idle, from this share of busy or backpressured time.
-const BLOCKED: f64 = 0.9;
+pub(crate) const BLOCKED: f64 = 0.9;
 
 /// What earlier samples have shown of one job. Its times are those of a monotonic clock.
 #[derive(Debug, Default)]

@@ -101,7 +101,8 @@ impl Rates {
             written: rate(|vertex| vertex.records_written),
             source: rate(|vertex| vertex.source_records),
             sink: rate(|vertex| vertex.sink_records),
-            busy: share(|vertex| vertex.busy_ms),
+            busy: share(|vertex| vertex.busy_ms)
+                .map(|busy| if after.only_waits_since(before) { 0.0 } else { busy }),
             backpressured: share(|vertex| vertex.backpressured_ms),
         };
         let is_valid = |rate: &f64| rate.is_finite() && *rate >= 0.0;

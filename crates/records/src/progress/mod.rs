@@ -12,6 +12,7 @@ mod meter;
 mod reading;
 mod sample;
 
+pub(crate) use judge::BLOCKED;
 #[doc(hidden)]
 pub use judge::Judge;
 #[doc(hidden)]

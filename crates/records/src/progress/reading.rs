@@ -39,6 +39,8 @@ pub struct VertexReading {
     pub partitions: Option<u32>,
     pub state: String,
     pub running_subtasks: u32,
+    /// True if the watermarks say that its input has ended. It then waits for a checkpoint, which Flink counts as busy time.
+    pub has_read_all: bool,
     /// Records from and to other vertices.
     pub records_read: Option<f64>,
     pub records_written: Option<f64>,
@@ -53,6 +55,18 @@ pub struct VertexReading {
     pub subtask_times: Vec<(f64, f64)>,
     pub lag_records: Option<u64>,
     pub watermark_ms: Option<u64>,
+}
+
+impl VertexReading {
+    pub(crate) fn has_records_since(&self, before: &Self) -> bool {
+        let counters = |it: &Self| [it.records_read, it.records_written, it.source_records, it.sink_records];
+        counters(self) != counters(before)
+    }
+
+    /// The records count too, because some sources emit the last watermark first, so that they hold up no other.
+    pub(crate) fn only_waits_since(&self, before: &Self) -> bool {
+        self.has_read_all && !self.has_records_since(before)
+    }
 }
 
 /// A job's checkpoint settings and statistics.

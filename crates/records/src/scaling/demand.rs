@@ -16,6 +16,8 @@ const MAX_SPEEDUP: f64 = 10.0;
 /// The assumed demand of a source that reports no lag, while a subtask is busy all the time.
 const GUESSED_SPEEDUP: f64 = 1.5;
 const ALWAYS_BUSY: f64 = 0.95;
+/// From this share of the time, backpressure explains the lag of a source.
+const BACKPRESSURED: f64 = 0.1;
 
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Demand {
@@ -46,7 +48,7 @@ impl Demand {
         let (arrived, lag) = match source.lag {
             None if busiest >= ALWAYS_BUSY => return Self::uniform(GUESSED_SPEEDUP),
             Some(lag) if busiest >= SATURATED => (source.arrived, lag),
-            // More subtasks do nothing against the lag of a source that is throttled.
+            // Nothing shows that more subtasks would help against this lag.
             _ => ([0, 1].map(|part| source.arrived[part].min(source.read[part])), 0.0),
         };
         let (certain, likely) = (arrived[0].min(arrived[1]), arrived[0].max(arrived[1]));
@@ -60,6 +62,23 @@ impl Demand {
 impl From<[f64; 4]> for Demand {
     fn from([certain, likely, in_time, with_margin]: [f64; 4]) -> Self {
         Self { certain, likely, in_time, with_margin }
+    }
+}
+
+/// Takes a source that lags, although nothing in the job holds it up, for always busy. Sources such as Kafka's fetch in
+/// another thread, and Flink reports the wait for that as idle time.
+pub(super) fn mark_slow_fetches(loads: &mut [Load], policy: &Autoscale) {
+    if loads.iter().any(|load| load.busiest >= Some(SATURATED)) {
+        return;
+    }
+    let catch_up = policy.catch_up.millis() as f64 / 1000.0;
+    let lags = |source: SourceLoad| {
+        source.read[1] > 0.0 && (source.falls_behind() || source.lag > Some(source.read[0] * catch_up))
+    };
+    for load in loads {
+        if load.source.is_some_and(lags) && load.busiest.is_some() && load.backpressured < BACKPRESSURED {
+            (load.has_slow_fetches, load.busiest, load.mean_busy) = (true, Some(1.0), 1.0);
+        }
     }
 }
 

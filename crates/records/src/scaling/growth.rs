@@ -47,6 +47,12 @@ impl Baseline {
         if self.has_helped == Some(true) {
             return is_current.then_some(self);
         }
+        if self.has_helped == Some(false) && vertex.parallelism == self.parallelism {
+            // The growth was undone. The verdict holds until the source is faster, or is limited by something else.
+            let has_changed = load.rate >= LEAST_EXPECTED * self.expected_rate(vertex, self.parallelism)
+                || (is_overloaded && !load.has_slow_fetches);
+            return (is_current && !has_changed).then_some(self);
+        }
         let has_hot_key = self.has_helped == Some(false) && is_skewed(vertex, load);
         if vertex.parallelism <= self.parallelism || !(is_current || has_hot_key) {
             return None;

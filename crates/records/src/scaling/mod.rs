@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! readings -Window-> loads -Autoscaler-> Proposal -+-> request_slots -> a dispatcher grants TaskManagers
-//!                 a user's request ---> Proposal -+-> decide (P9) -> Flink restarts the tasks -> release empty ones
+//!                 a user's request ---> Proposal -+-> decide (P9) -> Flink restarts the tasks -> release spare ones
 //! ```
 //! The job's owner takes these steps, and stores each in the job's record ([`crate::record::JobScaling`]), so the next owner
 //! continues. The deployment copies the result, and passes it to its next job. This module does no I/O and reads no clock.

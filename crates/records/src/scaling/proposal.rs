@@ -25,6 +25,8 @@ pub struct Proposal {
     pub(super) throughput: BTreeMap<String, u64>,
     /// The vertex that the cause names.
     pub(super) subject: Option<usize>,
+    /// True if it takes back a growth that has not helped.
+    pub(super) is_undo: bool,
 }
 
 /// Returns the name of a vertex as reasons have it.
@@ -67,7 +69,15 @@ impl Proposal {
         }
         let limit = limit.or((!is_found).then(|| "the job has no such operator that can be rescaled".into()));
         let cause = format!("requested by {}", request.user.as_deref().unwrap_or("a user"));
-        Self { vertices, parallelism, cause, limit, throughput: BTreeMap::new(), subject: None }
+        Self {
+            vertices,
+            parallelism,
+            cause,
+            limit,
+            throughput: BTreeMap::new(),
+            subject: None,
+            is_undo: false,
+        }
     }
 
     /// Returns the parallelism before the change.
@@ -104,6 +114,11 @@ impl Proposal {
 
     /// Records the throughput of the vertices that grow. A baseline that has no verdict yet stays.
     pub fn note_baselines(&self, baselines: &mut BTreeMap<String, Baseline>, at_ms: u64) {
+        // A growth that was kept may have helped a little, so it must be possible again after an ordinary shrink.
+        for (vertex, to) in self.changes().filter(|_| !self.is_undo) {
+            baselines
+                .retain(|id, it| *id != vertex.id || it.has_helped != Some(false) || to > it.parallelism);
+        }
         for (vertex, _) in self.changes().filter(|(vertex, to)| *to > vertex.parallelism) {
             let is_judged = baselines.get(&vertex.id).is_none_or(|known| known.has_helped.is_some());
             if let Some(&records_per_hour) = self.throughput.get(&vertex.id).filter(|_| is_judged) {

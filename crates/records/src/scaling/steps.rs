@@ -122,14 +122,14 @@ pub fn decide(view: &View, id: &JobId, epoch: Revision, decision: &Decision) -> 
     })
 }
 
-/// Lowers an application to this many slots. Of its surplus TaskManagers, only those in `empty` leave its list, after
+/// Lowers an application to this many slots. Of its surplus TaskManagers, only those in `spare` leave its list, after
 /// which a dispatcher cancels them.
 pub fn release(
     view: &View,
     id: &JobId,
     epoch: Revision,
     slots: u32,
-    empty: &[u32],
+    spare: &[u32],
 ) -> Result<Plan<()>, Rejection> {
     update(view, id, epoch, 0, |job| {
         // A generation with another parallelism may have been applied since the owner looked.
@@ -142,7 +142,7 @@ pub fn release(
         application.slots = slots.max(least).min(application.slots_for(job.spec.parallelism));
         let wanted = application.task_managers_for(job.spec.parallelism);
         let surplus = application.task_managers.len().saturating_sub(wanted);
-        let leaving = application.task_managers.iter().rev().filter(|number| empty.contains(number));
+        let leaving = application.task_managers.iter().rev().filter(|number| spare.contains(number));
         let leaving: Vec<u32> = leaving.take(surplus).copied().collect();
         application.task_managers.retain(|number| !leaving.contains(number));
         job.set_application(Some(application));

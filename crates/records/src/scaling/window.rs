@@ -4,7 +4,7 @@
 
 use std::collections::VecDeque;
 
-use crate::progress::{Reading, VertexReading};
+use crate::progress::{BLOCKED, Reading, VertexReading};
 
 /// Readings are kept a part of the window apart, which bounds their number.
 const KEPT_PER_WINDOW: u64 = 9;
@@ -12,6 +12,11 @@ const KEPT_PER_WINDOW: u64 = 9;
 const RECENT_PART: u64 = 3;
 /// How far a subtask's own time may be from the JobManager's, whose copy of the counters is up to 10 seconds old.
 const MAX_DRIFT_MS: f64 = 15_000.0;
+/// Flink adds to the idle time only every 5 seconds, so in a shorter time an idle subtask can look busy.
+const LEAST_STALL_SECONDS: f64 = 8.0;
+/// A lag of fewer seconds of input, or one that changes by less than this part of the input, is noise.
+const LEAST_LAG_SECONDS: f64 = 5.0;
+const LEAST_LAG_CHANGE: f64 = 0.02;
 
 /// What one vertex has done. Rates are records per second, and shares are of the time.
 #[derive(Debug, Clone, Default)]
@@ -22,7 +27,14 @@ pub(super) struct Load {
     /// `None` for a legacy source.
     pub busiest: Option<f64>,
     pub mean_busy: f64,
+    pub backpressured: f64,
     pub source: Option<SourceLoad>,
+    /// True if it has been busy without a record since the previous reading.
+    pub is_stalled: bool,
+    /// True if that has lasted for half of the window.
+    pub is_blocked: bool,
+    /// True if its fetches limit it. It then counts as always busy ([`super::demand::mark_slow_fetches`]).
+    pub has_slow_fetches: bool,
 }
 
 /// What the source of a vertex has done. Each pair is of the whole window, and of its latest part.
@@ -32,6 +44,20 @@ pub(super) struct SourceLoad {
     /// What was read, and what the lag has grown by.
     pub arrived: [f64; 2],
     pub lag: Option<f64>,
+    /// True if the lag has grown in both parts of the window, unlike that of a single burst.
+    has_lag_risen: bool,
+}
+
+impl SourceLoad {
+    /// True if its lag grows, or is being worked off.
+    pub fn is_behind(&self) -> bool {
+        let (read, arrived) = (self.read[0], self.arrived[0]);
+        self.lag > Some(LEAST_LAG_SECONDS * read) && (arrived - read).abs() > LEAST_LAG_CHANGE * read
+    }
+
+    pub fn falls_behind(&self) -> bool {
+        self.has_lag_risen && self.is_behind()
+    }
 }
 
 /// The readings since the last disturbance, as far as the window needs them.
@@ -55,10 +81,11 @@ impl Window {
             self.kept.pop_front();
         }
         let older_than = |ms: u64| self.kept.iter().rfind(|earlier| age_ms(earlier) >= ms);
-        let loads =
-            older_than(length_ms).zip(older_than(length_ms / RECENT_PART)).and_then(|(first, recent)| {
-                (0..reading.vertices.len()).map(|at| load([first, recent], reading, at)).collect()
-            });
+        let loads = older_than(length_ms).and_then(|first| {
+            let [half, recent, previous] = [length_ms / 2, length_ms / RECENT_PART, 0].map(older_than);
+            let earlier = [first, half?, recent?, previous?];
+            (0..reading.vertices.len()).map(|at| load(earlier, reading, at)).collect()
+        });
         if self.kept.back().is_none_or(|last| age_ms(last) >= length_ms / KEPT_PER_WINDOW) {
             self.kept.push_back(reading.clone());
         }
@@ -133,6 +160,19 @@ impl<'a> Span<'a> {
         self.growth(counter).map(|records| records / self.seconds)
     }
 
+    fn busy_shares(&self) -> impl Iterator<Item = f64> {
+        let subtasks = self.before.subtask_times.iter().zip(&self.after.subtask_times);
+        subtasks.map(|(before, after)| ((after.0 - before.0) / (after.1 - before.1)).clamp(0.0, 1.0))
+    }
+
+    fn is_busy_without_records(&self) -> bool {
+        let counts_records = !self.after.inputs.is_empty() || self.after.source_records.is_some();
+        counts_records
+            && self.seconds >= LEAST_STALL_SECONDS
+            && !self.after.has_records_since(self.before)
+            && self.busy_shares().any(|share| share >= BLOCKED)
+    }
+
     /// Returns the rates at which its source has read records, and at which they have arrived.
     fn source(&self) -> Option<(f64, f64)> {
         let read =
@@ -143,32 +183,35 @@ impl<'a> Span<'a> {
 }
 
 /// Returns `None` if the vertex's counters cover less than half of the window.
-fn load([first, recent]: [&Reading; 2], last: &Reading, at: usize) -> Option<Load> {
-    if last.vertices[at].running_subtasks == 0 {
+fn load([first, half, recent, previous]: [&Reading; 4], last: &Reading, at: usize) -> Option<Load> {
+    if last.vertices[at].running_subtasks == 0 || last.vertices[at].only_waits_since(&previous.vertices[at]) {
         return Some(Load { busiest: Some(0.0), ..Load::default() });
     }
     let (whole, recent) = (Span::new(first, last, at), Span::new(recent, last, at));
     let least_ms = (last.now_ms - first.now_ms) as f64 / 2.0;
-    let subtasks = whole.before.subtask_times.iter().zip(&whole.after.subtask_times);
     if whole.seconds * 1000.0 < least_ms {
         return None;
     }
     let running = f64::from(whole.after.running_subtasks);
     let mean = whole.rate(|it| it.busy_ms).map(|ms| (ms / 1000.0 / running).clamp(0.0, 1.0));
-    let shares =
-        subtasks.map(|(before, after)| ((after.0 - before.0) / (after.1 - before.1)).clamp(0.0, 1.0));
     let source = whole.source().map(|(read, arrived)| {
         // Flink may have served the same counters twice.
         let latest = recent.source().filter(|_| recent.seconds >= 1.0).unwrap_or((read, arrived));
         let lag = whole.after.lag_records.map(|lag| lag as f64);
-        SourceLoad { read: [read, latest.0], arrived: [arrived, latest.1], lag }
+        let lags = [whole.before, recent.before, whole.after].map(|it| it.lag_records);
+        let has_lag_risen = lags[0] < lags[1] && lags[1] < lags[2];
+        SourceLoad { read: [read, latest.0], arrived: [arrived, latest.1], lag, has_lag_risen }
     });
     let from_inputs = whole.rate(|it| it.records_read.filter(|_| !it.inputs.is_empty()));
     Some(Load {
         rate: from_inputs.unwrap_or(0.0) + source.map_or(0.0, |source| source.read[0]),
         written: whole.rate(|it| it.records_written).unwrap_or(0.0),
-        busiest: mean.map(|mean| shares.fold(mean, f64::max)),
+        busiest: mean.map(|mean| whole.busy_shares().fold(mean, f64::max)),
         mean_busy: mean.unwrap_or(0.0),
+        backpressured: whole.rate(|it| it.backpressured_ms).map_or(0.0, |ms| ms / 1000.0 / running),
         source,
+        is_stalled: Span::new(previous, last, at).is_busy_without_records(),
+        is_blocked: Span::new(half, last, at).is_busy_without_records(),
+        has_slow_fetches: false,
     })
 }

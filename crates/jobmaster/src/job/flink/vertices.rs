@@ -92,6 +92,7 @@ impl VertexReader {
                 self.add_operator_metrics(cluster, owner.id.as_str(), vertex).await?;
             }
         }
+        mark_drained(&mut vertices);
         Ok(vertices)
     }
 
@@ -157,8 +158,23 @@ impl VertexReader {
         let watermarks = all(Meaning::Watermark)
             .filter_map(|metric| metric.min)
             .filter(|ms| *ms > 0.0 && *ms < i64::MAX as f64);
+        let lowest = all(Meaning::Watermark).filter_map(|metric| metric.min).reduce(f64::min);
+        vertex.has_read_all = vertex.inputs.is_empty() && lowest >= Some(i64::MAX as f64);
         vertex.watermark_ms = watermarks.reduce(f64::min).map(|ms| ms as u64);
         Ok(())
+    }
+}
+
+/// Marks the vertices that have no source, and have read what their ended inputs have written.
+fn mark_drained(vertices: &mut [VertexReading]) {
+    for at in 0..vertices.len() {
+        let vertex = &vertices[at];
+        let inputs = || vertices.iter().filter(|input| vertex.inputs.contains(&input.id));
+        let is_drained = !vertex.inputs.is_empty()
+            && vertex.source_records.is_none()
+            && inputs().all(|input| input.has_read_all || input.state == "FINISHED")
+            && vertex.records_read >= inputs().map(|input| input.records_written).sum();
+        vertices[at].has_read_all |= is_drained;
     }
 }
 

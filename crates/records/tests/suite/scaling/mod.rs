@@ -2,6 +2,7 @@
 
 mod failures;
 mod model;
+mod outcomes;
 mod settling;
 
 use self::model::{Operator, Stream};
@@ -84,14 +85,6 @@ fn operators_with_a_forward_connection_keep_one_parallelism() {
     stream.operators[2].is_forward = true;
     stream.run(1800);
     assert_eq!(stream.parallelism(), [1, 4, 4]);
-}
-
-#[test]
-fn the_lag_of_a_throttled_source_is_no_reason_to_grow() {
-    let mut stream = Stream::pipeline(4, 100.0);
-    (stream.throttle, stream.lag) = (50.0, 1e6);
-    stream.run(3600);
-    assert_eq!(stream.rescales, []);
 }
 
 #[test]

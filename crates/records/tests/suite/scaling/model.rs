@@ -9,6 +9,16 @@ use records::scaling::{Autoscaler, Conditions, Outcome};
 const STEP_SECONDS: f64 = 10.0;
 const PAUSE_SECONDS: f64 = 20.0;
 
+/// Where an operator works, which decides what Flink reports as its busy time.
+#[derive(Debug, Clone, Copy, PartialEq)]
+pub enum Work {
+    InTask,
+    /// In the fetcher of a source, whose task always looks idle.
+    Fetches,
+    /// In asynchronous requests. The task looks idle until their queue is full.
+    Requests,
+}
+
 #[derive(Debug, Clone)]
 pub struct Operator {
     pub id: String,
@@ -27,6 +37,7 @@ pub struct Operator {
     pub shared_limit: f64,
     /// How many times slower a subtask is when it is always busy than when it is idle.
     pub contention: f64,
+    pub work: Work,
 }
 
 impl Operator {
@@ -43,6 +54,7 @@ impl Operator {
             hot_share: 0.0,
             shared_limit: f64::INFINITY,
             contention: 1.0,
+            work: Work::InTask,
         }
     }
 
@@ -58,8 +70,12 @@ impl Operator {
 
     /// Returns the busy time of each subtask. The first is the busiest.
     fn busy(&self, rate: f64) -> Vec<f64> {
-        let load = rate / self.throughput();
-        let busiest = load * (1.0 + (self.contention - 1.0) * load) / self.contention;
+        let load = if self.throughput() > 0.0 { rate / self.throughput() } else { 1.0 };
+        let busiest = match self.work {
+            Work::InTask => load * (1.0 + (self.contention - 1.0) * load) / self.contention,
+            Work::Requests if load > 0.999 => 1.0,
+            Work::Fetches | Work::Requests => 0.01,
+        };
         let others = (1.0 / self.busiest_share() - 1.0) / f64::from(self.parallelism - 1);
         (0..self.parallelism).map(|subtask| if subtask == 0 { busiest } else { busiest * others }).collect()
     }

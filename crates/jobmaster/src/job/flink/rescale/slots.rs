@@ -1,10 +1,10 @@
-//! Finds the slots for a rescale, and gives back the TaskManagers that have become empty.
+//! Finds the slots for a rescale, and gives back the TaskManagers that the job no longer needs.
 
-use std::collections::BTreeSet;
+use std::collections::BTreeMap;
 
 use flink_rest::cluster::ClusterError;
 use records::record::{Application, Job};
-use records::scaling::{release, request_slots};
+use records::scaling::{obstacle, release, request_slots};
 use tokio::time::Instant;
 
 use super::{Layout, Rescaler};
@@ -35,11 +35,19 @@ impl Rescaler<'_> {
             owner.note(|view| request_slots(view, &owner.id, owner.epoch, requested)).await;
             return Ok(None);
         }
-        let has_surplus =
-            application.task_managers.len() > application.task_managers_for(job.spec.parallelism);
-        if (wanted < granted || has_surplus) && layout.is_reached && !scaling.status.is_rescaling {
-            let empty = self.empty_task_managers(&application, layout).await?;
-            owner.note(|view| release(view, &owner.id, owner.epoch, wanted, &empty)).await;
+        let surplus = application
+            .task_managers
+            .len()
+            .saturating_sub(application.task_managers_for(job.spec.parallelism));
+        if (wanted < granted || surplus > 0) && layout.is_reached && !scaling.status.is_rescaling {
+            let tasks = self.tasks_of_task_managers(&application, layout).await?;
+            let mut count = tasks.iter().filter(|(tasks, _)| *tasks == 0).count();
+            // With local recovery, Flink keeps each task beside its state, and may leave no TaskManager empty.
+            if count == 0 && wanted == granted && owner.read().await.is_ok_and(|job| may_move_tasks(&job)) {
+                count = surplus;
+            }
+            let spare: Vec<_> = tasks.iter().take(count).map(|(_, number)| *number).collect();
+            owner.note(|view| release(view, &owner.id, owner.epoch, wanted, &spare)).await;
         }
         let Ok(present) = cluster.task_managers().await else { return Ok(None) };
         let is_present = |number: &&u32| present.contains(&format!("taskmanager-{number}"));
@@ -63,13 +71,13 @@ impl Rescaler<'_> {
         Ok(Some(Supply { slots, limit }))
     }
 
-    /// Returns the numbers of the TaskManagers that run no task.
-    async fn empty_task_managers(
+    /// Returns the count of tasks and the number of each TaskManager, the emptiest first.
+    async fn tasks_of_task_managers(
         &self,
         application: &Application,
         layout: &Layout,
-    ) -> Result<Vec<u32>, ClusterError> {
-        let mut used = BTreeSet::new();
+    ) -> Result<Vec<(usize, u32)>, ClusterError> {
+        let mut used = BTreeMap::new();
         for vertex in &layout.vertices {
             let subtasks = self.flink.cluster.subtasks(self.owner.id.as_str(), &vertex.id).await?;
             // The job has restarted since its layout was read.
@@ -80,9 +88,19 @@ impl Rescaler<'_> {
             {
                 return Ok(Vec::new());
             }
-            used.extend(subtasks.into_iter().filter_map(|subtask| subtask.taskmanager_id));
+            for id in subtasks.into_iter().filter_map(|subtask| subtask.taskmanager_id) {
+                *used.entry(id).or_insert(0) += 1;
+            }
         }
-        let numbers = application.task_managers.iter().copied();
-        Ok(numbers.filter(|number| !used.contains(&format!("taskmanager-{number}"))).collect())
+        let count = |number: u32| used.get(&format!("taskmanager-{number}")).copied().unwrap_or(0);
+        let mut tasks: Vec<_> =
+            application.task_managers.iter().map(|number| (count(*number), *number)).collect();
+        tasks.sort_unstable();
+        Ok(tasks)
     }
+}
+
+/// Flink takes the stop of a TaskManager with tasks for a failure, and a run's own restart strategy may not allow one.
+fn may_move_tasks(job: &Job) -> bool {
+    obstacle(job).is_none() && !job.spec.configuration.keys().any(|key| key.starts_with("restart-strategy"))
 }

@@ -8,15 +8,21 @@ use records::scaling::{Autoscaler, Conditions, fixed_operators, slots};
 
 use crate::job::flink::rescale::Measurement;
 
-const GARBAGE_COLLECTION: &str = "Status.JVM.GarbageCollector.All.TimeMsPerSecond";
+/// The pauses of the concurrent collectors, whose total also has the cycles that run beside the job.
+const PAUSES: [&str; 4] = ["ZGC_Pauses", "ZGC_Minor_Pauses", "ZGC_Major_Pauses", "Shenandoah_Pauses"];
 /// Keeps the request within Flink's limit on a URL.
 const MAX_NAMED_TASK_MANAGERS: usize = 30;
 
-/// Returns the highest share of its time that a TaskManager spends in garbage collection. `among` names the job's, on a
+/// Returns the highest share of the time that garbage collection pauses a TaskManager. `among` names the job's, on a
 /// cluster that it shares.
 pub(super) async fn garbage_collection(cluster: &Cluster, among: Option<&[String]>) -> Option<f64> {
     let among = among.map(|ids| &ids[..ids.len().min(MAX_NAMED_TASK_MANAGERS)]);
-    Some(cluster.task_manager_maximum(GARBAGE_COLLECTION, among).await.ok()?? / 1000.0)
+    let metric = |collector: &str| format!("Status.JVM.GarbageCollector.{collector}.TimeMsPerSecond");
+    let paused_ms = match cluster.task_manager_maximum(&PAUSES.map(metric).join(","), among).await.ok()? {
+        Some(paused_ms) => paused_ms,
+        None => cluster.task_manager_maximum(&metric("All"), among).await.ok()??,
+    };
+    Some(paused_ms / 1000.0)
 }
 
 /// Runs the autoscaler if the job has one, and completes the sample.

@@ -31,6 +31,8 @@ const FETCH_TIME: Duration = Duration::from_secs(1);
 const ADOPTION_POLL: Duration = Duration::from_secs(5);
 /// The shortest time between two writes that only change a cause.
 const EXPLAIN_EVERY: Duration = Duration::from_secs(30);
+/// Flink lists a failure for each region that it affects, within this time.
+const SAME_FAILURE_MS: u64 = 1000;
 
 /// Flink's failure of a job whose checkpoints fail. It does not say why they do.
 const TOO_MANY_FAILED_CHECKPOINTS: &str = "Exceeded checkpoint tolerable failure threshold";
@@ -147,7 +149,7 @@ impl Sampler<'_> {
         // The failures before the first reading may be months old.
         let known_ms = self.restarts.map_or(u64::MAX, |(_, at_ms)| at_ms);
         self.restarts = Some((count, times.iter().copied().max().unwrap_or(0)));
-        Ok(times.iter().filter(|at_ms| **at_ms > known_ms).count())
+        Ok(distinct_failures(times, known_ms))
     }
 
     /// Adds the causes. A recorded problem stays as it is if only the numbers in its cause differ.
@@ -212,6 +214,14 @@ impl Sampler<'_> {
     }
 }
 
+/// Counts the failures after the one at `known_ms`.
+fn distinct_failures(mut times: Vec<u64>, known_ms: u64) -> usize {
+    times.retain(|at_ms| at_ms.saturating_sub(known_ms) >= SAME_FAILURE_MS);
+    times.sort_unstable();
+    times.dedup_by(|later, first| *later - *first < SAME_FAILURE_MS);
+    times.len()
+}
+
 fn bottleneck(sample: &Sample) -> Option<&OperatorSample> {
     sample.operators.iter().find(|operator| operator.is_bottleneck)
 }
@@ -222,7 +232,23 @@ fn lag_cause(sample: &Sample) -> String {
         _ => "the input is faster than the job",
     };
     match bottleneck(sample) {
+        Some(operator) if operator.records_in_per_second == Some(0.0) => {
+            format!("{symptom}; the bottleneck is {}, which is blocked", operator.name)
+        }
         Some(operator) => format!("{symptom}; the bottleneck is {}", operator.name),
         None => format!("{symptom}; no operator is busy, so check the source"),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_failures_of_several_regions_count_once() {
+        assert_eq!(distinct_failures(vec![9040, 9020, 9000], 0), 1);
+        assert_eq!(distinct_failures(vec![9040, 9020, 9000], 9000), 0);
+        assert_eq!(distinct_failures(vec![9000, 7000, 5000], 3000), 3);
+        assert_eq!(distinct_failures(vec![9000, 7000, 5000], u64::MAX), 0);
     }
 }

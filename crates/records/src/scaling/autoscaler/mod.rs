@@ -1,15 +1,16 @@
 //! Turns the readings of a job into a parallelism for each vertex. The job grows at once, and shrinks slowly.
 
-use std::collections::{BTreeMap, BTreeSet, VecDeque};
-use std::time::Duration;
+mod reasons;
 
-use super::demand::{Demand, demands};
+use std::collections::{BTreeMap, BTreeSet, VecDeque};
+
+use super::demand::{Demand, demands, mark_slow_fetches};
 use super::graph::{Group, share, slots, widest};
-use super::growth::{is_skewed, records_per_hour};
-use super::proposal::{Proposal, program_limit, short_name};
+use super::growth::records_per_hour;
+use super::proposal::{Proposal, short_name};
 use super::window::{Load, Window};
 use crate::progress::{Reading, VertexReading};
-use crate::record::{Autoscale, Baseline, TimeLimit};
+use crate::record::{Autoscale, Baseline};
 
 /// The part of the way from the target utilization to 1 at which a vertex grows.
 const GROW_AT: f64 = 2.0 / 3.0;
@@ -17,6 +18,8 @@ const GROW_AT: f64 = 2.0 / 3.0;
 const SHRINK_TO: f64 = 0.8;
 /// From this share of the time in garbage collection, busy time shows a lack of memory.
 const MAX_GARBAGE_COLLECTION: f64 = 0.3;
+/// The growth of a source with slow fetches is undone below this speedup.
+const LEAST_KEPT_SPEEDUP: f64 = 1.1;
 /// The needs during `scale-down-after` are kept as this many maxima.
 const PEAKS: u64 = 20;
 /// After this many windows without a measurement, `scale-down-after` begins again.
@@ -50,6 +53,19 @@ pub struct Outcome {
     pub baselines: BTreeMap<String, Baseline>,
 }
 
+impl Outcome {
+    /// While a vertex is blocked, the busy times say nothing about what the job needs.
+    fn blocked(vertices: &[VertexReading], at: usize, conditions: Conditions<'_>) -> Self {
+        let name = short_name(&vertices[at]);
+        Self {
+            needed: vertices.iter().map(|vertex| vertex.parallelism).collect(),
+            proposal: None,
+            limit: Some(format!("{name} is blocked: it is busy, but processes no records")),
+            baselines: conditions.baselines.clone(),
+        }
+    }
+}
+
 /// The recent past of one job.
 #[derive(Debug, Default)]
 pub struct Autoscaler {
@@ -57,16 +73,29 @@ pub struct Autoscaler {
     /// The highest needs of each period, with its start.
     peaks: VecDeque<(u64, Vec<u32>)>,
     measured_at_ms: u64,
+    was_blocked: bool,
 }
 
 impl Autoscaler {
     /// Returns `None` until the job has run undisturbed, and with all its metrics, for a whole window.
     pub fn observe(&mut self, reading: &Reading, conditions: Conditions<'_>) -> Option<Outcome> {
-        let loads = self.window.measure(reading, conditions.policy.window.millis())?;
+        let window_ms = conditions.policy.window.millis();
+        let mut loads = self.window.measure(reading, window_ms)?;
+        if let Some(at) = loads.iter().rposition(|load| load.is_blocked) {
+            self.was_blocked = true;
+            return Some(Outcome::blocked(&reading.vertices, at, conditions));
+        }
+        // The wait would count as work, so the window begins again.
+        if std::mem::take(&mut self.was_blocked) {
+            self.window = Window::default();
+            return None;
+        }
+        mark_slow_fetches(&mut loads, conditions.policy);
         let job = Measured::new(&reading.vertices, &loads, conditions, self.window.garbage_collection());
         let needed = job.needed();
         let peak = self.peak(&job.kept(&needed), reading.now_ms, conditions.policy);
-        let proposal = job.growth(&needed).or_else(|| job.shrinkage(&peak?));
+        let proposal = job.undo().or_else(|| job.growth(&needed)).or_else(|| job.shrinkage(&peak?));
+        let proposal = proposal.filter(|_| !loads.iter().any(|load| load.is_stalled));
         Some(Outcome { needed, proposal, limit: job.limit(), baselines: job.baselines })
     }
 
@@ -106,10 +135,6 @@ struct Measured<'a> {
     asked: Vec<Demand>,
     /// The part of that which the slowest vertex can let through, once it has grown as far as it may.
     feasible: Vec<Demand>,
-}
-
-fn percent(share: f64) -> String {
-    format!("{:.0}%", share * 100.0)
 }
 
 impl<'a> Measured<'a> {
@@ -166,6 +191,16 @@ impl<'a> Measured<'a> {
         group.members.iter().filter_map(baseline).find(|(_, baseline)| baseline.has_helped == Some(false))
     }
 
+    /// True if a group has slow fetches, and nothing says yet whether more subtasks fetch more.
+    fn is_trial(&self, group: &Group) -> bool {
+        let verdict = |at: usize| self.baselines.get(&self.vertices[at].id)?.has_helped;
+        group.members.iter().any(|at| self.loads[*at].has_slow_fetches && verdict(*at).is_none())
+    }
+
+    fn current(&self) -> Vec<u32> {
+        self.vertices.iter().map(|vertex| vertex.parallelism).collect()
+    }
+
     /// Returns the lowest and the highest parallelism that a group may get.
     fn range(&self, group: &Group) -> (u32, u32) {
         let (Conditions { policy, fixed, .. }, current) = (self.conditions, group.parallelism(self.vertices));
@@ -175,7 +210,11 @@ impl<'a> Measured<'a> {
         }
         let least = policy.min_parallelism.min(allowed);
         let may_grow = self.stuck(group).is_none() && self.garbage_collection < MAX_GARBAGE_COLLECTION;
-        let most = if may_grow { allowed } else { current.clamp(least, allowed) };
+        let most = match may_grow {
+            true if self.is_trial(group) => (2 * current).clamp(least, allowed),
+            true => allowed,
+            false => current.clamp(least, allowed),
+        };
         (least, group.aligned(self.vertices, most, least))
     }
 
@@ -206,14 +245,39 @@ impl<'a> Measured<'a> {
         kept
     }
 
+    /// Returns a rescale if a source fetches no more than before its growth.
+    fn undo(&self) -> Option<Proposal> {
+        let (mut parallelism, mut subject) = (self.current(), None);
+        for group in &self.groups {
+            let Some((at, baseline)) = self.stuck(group) else { continue };
+            let (load, before) = (&self.loads[at], baseline.parallelism.max(self.range(group).0));
+            if load.has_slow_fetches
+                && before < parallelism[at]
+                && baseline.speedup(load) < Some(LEAST_KEPT_SPEEDUP)
+            {
+                group.set(&mut parallelism, before);
+                subject = Some(at);
+            }
+        }
+        let cause =
+            format!("{} fetches no more than before its growth", short_name(&self.vertices[subject?]));
+        Some(Proposal { is_undo: true, ..self.proposal(parallelism, cause, subject) })
+    }
+
     /// Returns a rescale if a vertex is overloaded, or outside the policy's limits. Other vertices grow with it.
     fn growth(&self, needed: &[u32]) -> Option<Proposal> {
         let most = self.conditions.policy.max_parallelism;
         let wanted = |at: usize| self.vertices[at].parallelism.min(most).max(needed[at]);
-        let parallelism = (0..needed.len()).map(wanted).collect();
+        let mut parallelism: Vec<_> = (0..needed.len()).map(wanted).collect();
         let grows = |at: &usize| needed[*at] > self.vertices[*at].parallelism;
         let overloaded = (0..needed.len()).filter(grows).filter(|at| self.is_overloaded(*at, &self.feasible));
         if let Some(at) = self.busiest(overloaded) {
+            // A trial changes nothing else, so that it can be undone.
+            if self.groups.iter().any(|group| group.members.contains(&at) && self.is_trial(group)) {
+                for group in self.groups.iter().filter(|group| !self.is_trial(group)) {
+                    group.set(&mut parallelism, group.parallelism(self.vertices));
+                }
+            }
             return Some(self.proposal(parallelism, self.symptoms(at), Some(at)));
         }
         let is_outside =
@@ -224,7 +288,10 @@ impl<'a> Measured<'a> {
 
     /// Returns a rescale if that frees enough slots. A vertex loses at most half of its subtasks in one step.
     fn shrinkage(&self, peak: &[u32]) -> Option<Proposal> {
-        let current: Vec<_> = self.vertices.iter().map(|vertex| vertex.parallelism).collect();
+        if self.loads.iter().filter_map(|load| load.source).any(|source| source.is_behind()) {
+            return None;
+        }
+        let current = self.current();
         let mut lowest = current.clone();
         for group in &self.groups {
             let (before, needed) = (group.parallelism(self.vertices), peak[group.members[0]]);
@@ -248,83 +315,9 @@ impl<'a> Measured<'a> {
         Some(self.proposal(parallelism, cause, Some(at)))
     }
 
-    /// Explains the busiest vertex that stays overloaded with the highest parallelism that it may get, and has that.
-    fn limit(&self) -> Option<String> {
-        let at_limit =
-            self.groups.iter().filter(|group| group.parallelism(self.vertices) >= self.range(group).1);
-        let members = at_limit.flat_map(|group| group.members.iter().copied());
-        // Part of the busy time, such as that of checkpoints, does not grow with the rate. So a forecast is not reported.
-        let is_limiting = |at: &usize| {
-            self.is_overloaded(*at, &self.asked)
-                && self.loads[*at].busiest >= Some(self.conditions.policy.target_utilization.share())
-        };
-        let at = self.busiest(members.filter(is_limiting))?;
-        let group = self.groups.iter().find(|group| group.members.contains(&at))?;
-        let (Conditions { policy, fixed, .. }, vertex) = (self.conditions, &self.vertices[at]);
-        let most = group.most(self.vertices, fixed);
-        let why = if let Some((at, baseline)) = self.stuck(group) {
-            self.useless_growth(at, baseline)
-        } else if self.garbage_collection >= MAX_GARBAGE_COLLECTION {
-            let share = percent(self.garbage_collection);
-            format!("a TaskManager spends {share} of its time in garbage collection, and needs more memory")
-        } else if let Some(count) = vertex.partitions.filter(|count| *count <= vertex.parallelism) {
-            format!("its source has only {count} partitions")
-        } else if group.members.iter().any(|at| self.loads[*at].busiest.is_none()) {
-            "it is connected to a legacy source, whose load Flink does not report".to_owned()
-        } else if most <= policy.max_parallelism {
-            program_limit(group, self.vertices, fixed)
-        } else if is_skewed(vertex, &self.loads[at]) {
-            format!("max-parallelism is {}; {}", policy.max_parallelism, self.skew_text(at))
-        } else {
-            format!("max-parallelism is {}", policy.max_parallelism)
-        };
-        Some(format!("{}; it stays at {}, because {why}", self.symptoms(at), vertex.parallelism))
-    }
-
-    fn useless_growth(&self, at: usize, baseline: &Baseline) -> String {
-        let (vertex, load) = (&self.vertices[at], &self.loads[at]);
-        let speedup = baseline.speedup(load).unwrap_or(1.0);
-        let cause = match is_skewed(vertex, load) {
-            true => self.skew_text(at),
-            false => {
-                "its subtasks wait for something that they share, such as a slow sink or the CPUs".into()
-            }
-        };
-        format!(
-            "the growth from {} has made it only {speedup:.1} times as fast: {cause}",
-            baseline.parallelism
-        )
-    }
-
-    fn skew_text(&self, at: usize) -> String {
-        let mean = percent(self.loads[at].mean_busy);
-        format!("its load is skewed, as by a hot key, and the average subtask is {mean} busy")
-    }
-
     fn busiest(&self, among: impl Iterator<Item = usize>) -> Option<usize> {
         let busy = |at: &usize| self.loads[*at].busiest.unwrap_or(0.0);
         among.max_by(|one, other| busy(one).total_cmp(&busy(other)))
-    }
-
-    fn busy_text(&self, at: usize) -> String {
-        format!(
-            "{} is {} busy",
-            short_name(&self.vertices[at]),
-            percent(self.loads[at].busiest.unwrap_or(0.0))
-        )
-    }
-
-    /// Describes an overloaded vertex, and the longest lag as the time in which it has arrived.
-    fn symptoms(&self, at: usize) -> String {
-        let lags = self.loads.iter().filter_map(|load| load.source).filter_map(|source| {
-            let seconds = source.lag? / source.arrived[1].max(source.read[0]);
-            (seconds.is_finite() && seconds >= 1.0)
-                .then_some((seconds as u64, source.arrived[0] > source.read[0]))
-        });
-        let Some((seconds, is_growing)) = lags.max() else { return self.busy_text(at) };
-        let lag =
-            TimeLimit::from(Duration::from_secs(if seconds < 120 { seconds } else { seconds / 60 * 60 }));
-        format!("lag is {lag}{}; {}", if is_growing { " and growing" } else { "" }, self.busy_text(at))
     }
 
     fn proposal(&self, parallelism: Vec<u32>, cause: String, subject: Option<usize>) -> Proposal {
@@ -332,6 +325,6 @@ impl<'a> Measured<'a> {
         let throughput =
             measured.filter_map(|(vertex, load)| Some((vertex.id.clone(), records_per_hour(load)?)));
         let (vertices, throughput) = (self.vertices.to_vec(), throughput.collect());
-        Proposal { vertices, parallelism, cause, limit: None, throughput, subject }
+        Proposal { vertices, parallelism, cause, limit: None, throughput, subject, is_undo: false }
     }
 }
