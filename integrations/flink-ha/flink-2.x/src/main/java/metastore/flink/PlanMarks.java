@@ -61,7 +61,8 @@ final class PlanMarks {
 
     /** A vertex has the hash of its first operator as its id. Chains and hashes stay, because a chain changes as a whole. */
     private static void scale(StreamGraph graph, Set<Integer> own, ScaledParallelism scaled) {
-        Map<Integer, byte[]> hashes = PlanGraph.askForChains(graph, new StreamGraphHasherV2()::traverseStreamGraphAndGenerateHashes);
+        Map<Integer, byte[]> hashes =
+                PlanGraph.askForChains(graph, new StreamGraphHasherV2()::traverseStreamGraphAndGenerateHashes);
         IntFunction<String> id = node -> new JobVertexID(hashes.get(node)).toHexString();
         for (StreamNode node : graph.getStreamNodes()) {
             scaled.add(id.apply(node.getId()), node.getParallelism(), own.contains(node.getId()), node.getMaxParallelism(),
