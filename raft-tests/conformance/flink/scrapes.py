@@ -5,7 +5,7 @@ import subprocess
 import time
 import urllib.parse
 import zipfile
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
 from pathlib import Path
 from typing import Any
 
@@ -68,7 +68,12 @@ def check_formats(scene: Any) -> None:
 
 def reporter_seconds(job: str) -> float:
     """The CPU time of the thread in which a process runs its reporters."""
-    threads = [it for it in Path(f"/proc/{jvms(job)[0]}/task").iterdir() if (it / "comm").read_text().startswith("Flink-Metric-Re")]
+    threads = []
+    for thread in Path(f"/proc/{jvms(job)[0]}/task").iterdir():
+        # Other threads end meanwhile.
+        with suppress(OSError):
+            if (thread / "comm").read_text().startswith("Flink-Metric-Re"):
+                threads.append(thread)
     check_quietly("the reporters have a thread", threads, job)
     return sum(int((thread / "schedstat").read_text().split()[0]) for thread in threads) / 1e9
 
