@@ -48,7 +48,7 @@ impl Draft<'_> {
             return;
         }
         (current.activity, current.activity_since_ms) = (activity, self.tick.now_ms);
-        if activity == Activity::Restarting && !job.scaling().status.is_rescaling {
+        if activity == Activity::Restarting && !job.scaling().status.is_rescaling && !is_rescaling(job) {
             let cause = why_down(job).map(|cause| format!(": {cause}")).unwrap_or_default();
             self.warn(&format!("job {} is restarting{cause}", current.job));
             // The failure of an earlier upgrade would be taken for the cause.

@@ -1,7 +1,7 @@
 //! Applies a change of the parallelism in an application's run to its running job.
 
 use records::applications::report;
-use records::record::{Application, Job};
+use records::record::{Application, Job, JobState};
 
 use super::Rescaler;
 
@@ -33,6 +33,8 @@ impl Rescaler<'_> {
         // Written first, so that a rollback to the old parallelism also reaches Flink.
         self.report(|application| application.running_parallelism = 0).await;
         match cluster.rescale(self.owner.id.as_str(), wanted).await {
+            // The generation would become healthy while the record still shows the rescale's restart, which looks like a failure.
+            Ok(true) if !self.owner.read().await.is_ok_and(|job| job.state == JobState::Running) => {}
             Ok(true) => self.report(|application| application.running_parallelism = wanted).await,
             Ok(false) => {}
             Err(error) => tracing::warn!(%error, parallelism = wanted, "failed to rescale the job; retrying"),
