@@ -1,4 +1,4 @@
-"""Runs jobs/kafka/Enrich.java as a deployment with an autoscaler, sets the rate of its input, and checks its output."""
+"""Runs Enrich.java or windows.sql of jobs/kafka with an autoscaler, sets the rate of its input, and checks its output."""
 import json
 import subprocess
 import time
@@ -14,9 +14,8 @@ from testbed import Testbed
 
 SOURCES = HERE / "jobs/kafka"
 WITHIN = 300
-SLEEP_MILLIS = 50
 # The records that a subtask processes in a second.
-CAPACITY = 1000 / SLEEP_MILLIS
+CAPACITY = 20
 UTILIZATION = 0.7
 CATCH_UP_SECONDS = 240
 POLICY = {"max-parallelism": 24, "catch-up": f"{CATCH_UP_SECONDS}s", "window": "30s", "scale-down-after": "30s"}
@@ -39,39 +38,54 @@ class Site:
         self.connector = [fetch_jar(artifact) for artifact in KAFKA_CONNECTOR[line_of(home)]]
         session = {"jobmanager.scheduler": "adaptive", "taskmanager.memory.segment-size": "8kb"} if mode == "session" else {}
         node = {"node.slots": str(slots), "node.memory": f"{slots + 8}GiB"}
+        # The node then logs each reading, which explains a decision afterwards.
+        node |= {"log.level": "info,openraft=warn,jobmaster::job::flink::sampler=trace"}
         self.testbed = Testbed(stack, home, program, place, mode, "file", session, node)
         self.kafka = Kafka(stack, place)
         classes, self.jar = place / "classes", place / "Enrich.jar"
         class_path = ":".join(map(str, [home / "lib/*", *self.connector]))
         javac = ["javac", "--release", "11", "-nowarn", "-proc:none", "-cp", class_path]
-        subprocess.run([*javac, "-d", classes, SOURCES / "Enrich.java"], check=True)
+        subprocess.run([*javac, "-d", classes, SOURCES / "Enrich.java", SOURCES / "Work.java"], check=True)
         subprocess.run(["jar", "--create", "--file", self.jar, "--main-class", "Enrich", "-C", classes, "."], check=True)
 
 
 class Autoscaled:
-    """One deployment with its topics. It starts with this parallelism, and without input."""
+    """One deployment with its topics. It starts with this parallelism, and without input.
 
-    def __init__(self, site: Site, name: str, parallelism: int, slots_each: int = 1, **policy: object) -> None:
-        self.site, self.name, self.directory = site, name, site.place / name
+    `kind` is one of those of Enrich.java, or `windows` for the script. `config` is added to an application's.
+    """
+
+    def __init__(self, site: Site, name: str, parallelism: int, slots_each: int = 1, kind: str = "sleep",
+                 config: dict[str, str] | None = None, **policy: object) -> None:
+        self.site, self.name, self.kind, self.directory = site, name, kind, site.testbed.ours.shared / name
         self.directory.mkdir()
+        self.directory.chmod(0o777)
         self.set_rate(0)
         load = [*JAVA, "-cp", site.kafka.class_path, str(SOURCES / "Load.java"), site.kafka.address, name, str(self.directory)]
         self.load = launch(site.stack, load, self.directory / "load.log")
-        self.deployment = Deployment(site.testbed.metactl, None, site.jar, name, site.testbed.context)
-        self.deployment.timeout = WITHIN
-        self.run: dict[str, object] = {
-            "classpath": [str(jar) for jar in site.connector], "args": [site.kafka.address, name, str(SLEEP_MILLIS)],
-            "parallelism": parallelism, "config": {"execution.checkpointing.interval": "5 s"},
-        }
+        self.run: dict[str, object] = {"parallelism": parallelism, "config": {"execution.checkpointing.interval": "5 s"}}
+        if kind == "windows":
+            program, libraries = site.place / f"{name}.sql", [*site.connector, site.jar]
+            script = (SOURCES / "windows.sql").read_text()
+            program.write_text(script.format(broker=site.kafka.address, name=name, directory=self.directory.as_uri()))
+        else:
+            program, libraries = site.jar, site.connector
+            self.run["args"] = [site.kafka.address, name, kind, str(self.directory)]
+        self.run["classpath"] = [str(jar) for jar in libraries]
         if site.mode == "application":
-            self.run |= {"mode": "application", "memory": "1GiB", "config": CONFIG | {"taskmanager.numberOfTaskSlots": slots_each}}
+            settings = CONFIG | {"taskmanager.numberOfTaskSlots": slots_each} | (config or {})
+            self.run |= {"mode": "application", "memory": "1GiB", "config": settings}
+        self.deployment = Deployment(site.testbed.metactl, None, program, name, site.testbed.context)
+        self.deployment.timeout = WITHIN
         until("the topics exist", (self.directory / "produced").exists, WITHIN)
         self.apply(**policy)
 
     def apply(self, **policy: object) -> None:
         """Repeats the command if it meets a dispatcher that is being killed."""
         command = self.deployment.write_file(self.run, autoscale=POLICY | policy)
-        until("the file is applied", lambda: self.deployment.ctl(*command, "--wait")[0] == 0, WITHIN)
+        # A job is healthy after its first checkpoint, which would also end the tasks of its bounded inputs.
+        flags = [] if self.kind == "bounded" else ["--wait"]
+        until("the file is applied", lambda: self.deployment.ctl(*command, *flags)[0] == 0, WITHIN)
 
     def set_rate(self, rate: float, hot_share: float = 0) -> None:
         written = self.directory / "rate.new"
@@ -99,6 +113,14 @@ class Autoscaled:
         sample = until("a sample", lambda: self.get("/metrics")["sample"])
         return [operator["parallelism"] for operator in sample["operators"]]
 
+    def lag(self) -> int:
+        """Returns the records that wait in Kafka, as Flink has last reported them."""
+        def totals() -> dict[str, Any] | None:
+            sample = self.get("/metrics")["sample"]
+            return sample["totals"] if sample and sample["totals"]["lag-records"] is not None else None
+
+        return int(until("a sample with the lag", totals, WITHIN, every=2)["lag-records"])
+
     def task_managers(self) -> int:
         """Counts those that the application has, whether they run or not."""
         record = self.deployment.ok("get", "--print-value-only", f"/job/{self.get('')['job']}")
@@ -107,19 +129,42 @@ class Autoscaled:
     def backlog(self) -> int:
         """Checks the whole output, and returns the number of records that are produced but not committed."""
         check_quietly("the producer and the consumer run", self.load.poll() is None, self.directory / "load.log")
+        committed = self.totals()[0].total() if self.kind == "windows" else self.count_output()
+        return int((self.directory / "produced").read_text()) - committed
+
+    def count_output(self) -> int:
         counts: Counter[str] = Counter()
         # The last line may be incomplete.
-        for line in (self.directory / "output").read_text().split("\n")[:-1]:
-            key, sequence, count = line.split()
+        rows = [line.split() for line in (self.directory / "output").read_text().split("\n")[:-1]]
+        if self.kind == "lookups":
+            # A rescale gives the requests in flight to any subtask, so they may be overtaken.
+            is_exact = len(set(map(tuple, rows))) == len(rows) and all(sequence == count for _, sequence, count in rows)
+            check_quietly("the output and the state are exact", is_exact, self.name)
+            return len(rows)
+        for key, sequence, count in rows:
             counts[key] += 1
-            check_quietly("the output and the state are exact", int(sequence) == int(count) == counts[key], (self.name, line))
-        return int((self.directory / "produced").read_text()) - counts.total()
+            check_quietly("the output and the state are exact", int(sequence) == int(count) == counts[key], (self.name, key, sequence))
+        return len(rows)
+
+    def totals(self) -> tuple[Counter[int], Counter[int]]:
+        """Returns the count and the sum of each key's sequence numbers in the script's committed files."""
+        counts: Counter[int] = Counter()
+        sums: Counter[int] = Counter()
+        for file in self.directory.glob("totals/part-*"):
+            for line in file.read_text().splitlines():
+                key, records, total, _ = map(int, line.split(","))
+                counts[key] += records
+                sums[key] += total
+        return counts, sums
 
     def end(self) -> None:
         """Stops the input, waits until all of it is committed, and deletes the deployment."""
         self.set_rate(0)
         time.sleep(1)
         until(f"{self.name} has committed every record", lambda: self.backlog() == 0, 3 * WITHIN, every=1)
+        counts, sums = self.totals()
+        wrong = [key for key, count in counts.items() if sums[key] != count * (count + 1) // 2]
+        check_quietly("the windows have each record once", not wrong, wrong)
         for decision in self.scaling()["decisions"]:
             print(f"  {self.name}: {decision['reason']}", flush=True)
         print(f"ok: the {(self.directory / 'produced').read_text()} records of {self.name} are exact", flush=True)

@@ -1,8 +1,8 @@
 #!/usr/bin/env python3
 """Measures the autoscaler beside an ideal that is computed from the known rates, and prints a table.
 
-`autoscaling_bench.py FLINK_HOME METASTORED DIR [LOAD]...`. The loads are day, steady, hot_key and rise; the default is all. The day
-runs beside the others. The dispatcher is killed every 45 seconds, and the output of every load must be exact.
+`autoscaling_bench.py FLINK_HOME METASTORED DIR [LOAD]...`. The loads are the keys of `LOADS`; the default is all, four at a time.
+The dispatcher is killed every 45 seconds, and the output of every load must be exact.
 """
 import math
 import os
@@ -11,8 +11,10 @@ import signal
 import sys
 import threading
 import time
+from collections.abc import Callable
 from concurrent.futures import ThreadPoolExecutor
 from contextlib import ExitStack
+from functools import partial
 from pathlib import Path
 
 from autoscaled import CAPACITY, CATCH_UP_SECONDS, UTILIZATION, WITHIN, Autoscaled, Site
@@ -20,6 +22,8 @@ from hosts import jvms
 from scene import until
 
 DAY_SECONDS = 1200
+OUTAGE_SECONDS = 300
+SEVERAL_SLOTS = 3
 KILL_EVERY_SECONDS = 45
 # A job without lag has yet to commit the records of up to one checkpoint interval, and those in its buffers.
 UNCOMMITTED_SECONDS = 15
@@ -49,11 +53,15 @@ def rise(site: Site) -> str:
             f"the lag is gone after {seconds:.0f} s of a catch-up of {CATCH_UP_SECONDS} s")
 
 
-def day(site: Site) -> str:
+def day(site: Site, kind: str, slots_each: int) -> str:
     def rate_at(seconds: float) -> float:
         return 12 + 110 * math.sin(math.pi * seconds / DAY_SECONDS) ** 4
 
-    job = Autoscaled(site, "day", ideal_slots(rate_at(0)))
+    def ideal_task_managers(rate: float) -> int:
+        return math.ceil(ideal_slots(rate) / slots_each)
+
+    # At 1, Flink would chain the script's work to the end of its file sink, which cannot grow.
+    job = Autoscaled(site, f"day-{kind}", 2 if kind == "windows" else ideal_slots(rate_at(0)), slots_each, kind)
     began = last = time.monotonic()
     used = ideal = worst = 0.0
     while last - began < DAY_SECONDS:
@@ -61,11 +69,29 @@ def day(site: Site) -> str:
         time.sleep(3)
         count, worst = job.task_managers(), max(worst, job.backlog() / rate)
         elapsed, last = time.monotonic() - last, time.monotonic()
-        used, ideal = used + count * elapsed, ideal + ideal_slots(rate) * elapsed
-    rescales, fixed = job.scaling()["rescales"], ideal_slots(rate_at(DAY_SECONDS / 2)) * (last - began)
+        used, ideal = used + count * elapsed, ideal + ideal_task_managers(rate) * elapsed
+    rescales, fixed = job.scaling()["rescales"], ideal_task_managers(rate_at(DAY_SECONDS / 2)) * (last - began)
+    lag = job.lag()
     job.end()
-    return (f"a day's curve | {used / ideal:.2f} of the ideal's slot-seconds, {used / fixed:.2f} of those of a fixed size; "
-            f"{rescales} rescales; at most {worst:.0f} s of input uncommitted")
+    return (f"a day's curve, {kind} | {used / ideal:.2f} of the ideal's TaskManager-seconds, {used / fixed:.2f} of those of a fixed "
+            f"size; {rescales} rescales; at most {worst:.0f} s of input uncommitted; a lag of {lag} records at the end")
+
+
+def outage(site: Site) -> str:
+    rate = 24
+    job = Autoscaled(site, "outage", ideal_slots(rate), SEVERAL_SLOTS, "sink")
+    job.set_rate(rate)
+    time.sleep(60)
+    (job.directory / "down").touch()
+    time.sleep(OUTAGE_SECONDS)
+    during, count, reason = job.steps(), job.task_managers(), job.advice()
+    (job.directory / "down").unlink()
+    began = time.monotonic()
+    until("the lag is gone", lambda: job.backlog() < rate * CAUGHT_UP_SECONDS, 3 * WITHIN, every=1)
+    seconds, steps = time.monotonic() - began, job.steps()
+    job.end()
+    return (f"a sink is down for {OUTAGE_SECONDS} s | {len(during)} rescales and {count} TaskManagers meanwhile ({reason}); "
+            f"then {steps}, and the lag is gone after {seconds:.0f} s of a catch-up of {CATCH_UP_SECONDS} s")
 
 
 def steady(site: Site) -> str:
@@ -119,15 +145,20 @@ def kill_dispatchers(site: Site, is_done: threading.Event) -> int:
     return kills
 
 
+LOADS: dict[str, Callable[[Site], str]] = {
+    **{kind: partial(day, kind=kind, slots_each=SEVERAL_SLOTS) for kind in ("quota", "lookups", "windows")},
+    "outage": outage, "day": partial(day, kind="sleep", slots_each=1), "steady": steady, "hot_key": hot_key, "rise": rise,
+}
+
+
 def main() -> None:
-    loads = {load.__name__: load for load in (day, steady, hot_key, rise)}
-    chosen = [loads[name] for name in sys.argv[4:] or loads]
+    chosen = [LOADS[name] for name in sys.argv[4:] or LOADS]
     with ExitStack() as stack, ThreadPoolExecutor(1) as killer:
         home, program, place = (Path(argument).resolve() for argument in sys.argv[1:4])
         site, is_done = Site(stack, home, program, place, "application", slots=48), threading.Event()
         kills = killer.submit(kill_dispatchers, site, is_done)
         try:
-            with ThreadPoolExecutor(2) as lanes:
+            with ThreadPoolExecutor(4) as lanes:
                 for row in lanes.map(lambda load: load(site), chosen):
                     print(f"| {row} |", flush=True)
         finally:

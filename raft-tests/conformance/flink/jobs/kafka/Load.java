@@ -13,6 +13,8 @@ import org.apache.kafka.clients.consumer.KafkaConsumer;
 import org.apache.kafka.clients.producer.KafkaProducer;
 import org.apache.kafka.clients.producer.ProducerRecord;
 import org.apache.kafka.common.TopicPartition;
+import org.apache.kafka.common.quota.ClientQuotaAlteration;
+import org.apache.kafka.common.quota.ClientQuotaEntity;
 import org.apache.kafka.common.serialization.StringDeserializer;
 import org.apache.kafka.common.serialization.StringSerializer;
 
@@ -26,12 +28,16 @@ public final class Load {
     private static final Duration PERIOD = Duration.ofMillis(200);
     private static final int PARTITIONS = 12;
     private static final int KEYS = 6000;
-    private static final String PADDING = "x".repeat(2000);
+    /** Four records, each in a batch of its own, fill a fetch. The quota would also count a batch that is cut off. */
+    private static final String PADDING = "x".repeat(1960);
+    /** Twenty records, with their share of a fetch's headers. */
+    private static final double QUOTA_BYTES_PER_SECOND = 20 * 2070;
 
     private Load() {}
 
     public static void main(String[] args) throws Exception {
         Map<String, Object> broker = Map.of("bootstrap.servers", args[0]);
+        Map<String, Object> unbatched = Map.of("bootstrap.servers", args[0], "batch.size", 0);
         Map<String, Object> committed =
                 Map.of("bootstrap.servers", args[0], "isolation.level", "read_committed", "auto.offset.reset", "earliest");
         String input = args[1] + "-input";
@@ -41,8 +47,13 @@ public final class Load {
             // One partition keeps the output of a key in order.
             var topics = List.of(new NewTopic(input, PARTITIONS, (short) 1), new NewTopic(output, 1, (short) 1));
             admin.createTopics(topics).all().get();
+            var quota = List.of(new ClientQuotaAlteration.Op("consumer_byte_rate", QUOTA_BYTES_PER_SECOND));
+            for (int subtask = 0; subtask < PARTITIONS; subtask++) {
+                var client = new ClientQuotaEntity(Map.of(ClientQuotaEntity.CLIENT_ID, args[1] + "-quota-" + subtask));
+                admin.alterClientQuotas(List.of(new ClientQuotaAlteration(client, quota))).all().get();
+            }
         }
-        try (var producer = new KafkaProducer<>(broker, new StringSerializer(), new StringSerializer());
+        try (var producer = new KafkaProducer<>(unbatched, new StringSerializer(), new StringSerializer());
                 var consumer = new KafkaConsumer<>(committed, new StringDeserializer(), new StringDeserializer());
                 var file = new PrintStream(directory.resolve("output").toFile())) {
             consumer.assign(List.of(new TopicPartition(output, 0)));
