@@ -10,7 +10,7 @@ use serde_json::Value;
 use super::{Cluster, ClusterError, class_of, summarize_trace};
 use crate::responses::{
     Checkpoint, CheckpointConfig, CheckpointStatistics, ClusterOverview, Exceptions, ExecutionResult,
-    JobDetails, JobList, JobOverview, JobStatus, JobsOverview, Metric, Setting, Status, Subtask,
+    JobConfig, JobDetails, JobList, JobOverview, JobStatus, JobsOverview, Metric, Setting, Status, Subtask,
     TaskManagers, VertexDetails,
 };
 
@@ -64,7 +64,7 @@ impl Cluster {
     }
 
     /// Returns the highest value of a metric among the TaskManagers with these ids, or among all. For several metrics,
-    /// separated by commas, it returns the sum of those that exist.
+    /// separated by commas, it returns their sum if all exist.
     pub async fn task_manager_maximum(
         &self,
         metric: &str,
@@ -115,6 +115,22 @@ impl Cluster {
     pub async fn restarts(&self, job: &str) -> Result<Option<u64>, ClusterError> {
         let found: Vec<Metric> = self.read(&format!("/jobs/{job}/metrics?get=numRestarts")).await?;
         Ok(found.first().and_then(|metric| metric.value.as_ref()?.parse().ok()))
+    }
+
+    /// True if a job with checkpoints restarts with an exponential delay, as it does by default. Under any other
+    /// strategy, a failure uses up one of a limited number of restarts.
+    pub async fn has_exponential_restarts(&self, job: &str) -> Result<bool, ClusterError> {
+        let config: JobConfig = self.read(&format!("/jobs/{job}/config")).await?;
+        let of_program = required(config.execution_config.restart_strategy, "restart strategy")?;
+        let settings = self.settings().await?;
+        if settings.contains_key("restart-strategy.exponential-delay.attempts-before-reset-backoff") {
+            return Ok(false);
+        }
+        if !of_program.starts_with("Cluster level default") {
+            return Ok(of_program.contains("exponential delay"));
+        }
+        let of_cluster = settings.get("restart-strategy.type").or(settings.get("restart-strategy"));
+        Ok(of_cluster.is_none_or(|name| name.to_ascii_lowercase().starts_with("exponential")))
     }
 
     pub async fn subtasks(&self, job: &str, vertex: &str) -> Result<Vec<Subtask>, ClusterError> {

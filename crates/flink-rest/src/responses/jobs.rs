@@ -78,6 +78,18 @@ pub struct ListedJob {
 pub type ResourceRequirements = BTreeMap<String, VertexRequirements>;
 
 responses! {
+    /// `GET /jobs/:id/config`.
+    #[serde(rename_all = "kebab-case")]
+    struct JobConfig {
+        execution_config: ExecutionConfig,
+    }
+
+    #[serde(rename_all = "kebab-case")]
+    struct ExecutionConfig {
+        /// A description of the strategy that the program has, in words.
+        restart_strategy: Option<String>,
+    }
+
     /// `GET /jobs/:jobid/status`, and a row of `GET /applications/overview`.
     struct Status {
         status: JobStatus,

@@ -55,6 +55,7 @@ fn a_job_has_its_state_graph_and_counters() {
         assert_eq!(flink.get::<JobList>("jobs").jobs[0].status, JobStatus::Running);
         assert_eq!(flink.get::<Status>("status").status, JobStatus::Running);
         assert_known(&flink.get::<JobsOverview>("jobs-overview"));
+        assert_known(&flink.get::<JobConfig>("job-config"));
         assert_known(&flink.get::<VertexDetails>("vertex"));
         assert_known(&flink.get::<ResourceRequirements>("requirements"));
         assert_known(&flink.get::<ExecutionResult>("failed-result"));

@@ -26,6 +26,8 @@ pub struct Judge {
     is_stalled: bool,
     restarts: RecentRestarts,
     lags: VecDeque<(u64, Totals)>,
+    /// The parallelism of the vertices during those samples.
+    parallelism: Vec<u32>,
     is_lagging: bool,
 }
 
@@ -56,6 +58,12 @@ impl Judge {
     ) -> Vec<(ProblemKind, u64)> {
         (0..reading.new_failures.min(RecentRestarts::COUNT)).for_each(|_| self.restarts.push(now_ms));
         let restart_loop = self.restarts.as_loop().filter(|(_, until_ms)| now_ms < *until_ms);
+        // A rescale adds to the lag, and what the lag did before says nothing about the new size.
+        let parallelism = Vec::from_iter(reading.vertices.iter().map(|vertex| vertex.parallelism));
+        if reading.is_running && parallelism != self.parallelism {
+            self.parallelism = parallelism;
+            self.lags.clear();
+        }
         let began = [
             (ProblemKind::StalledCheckpoints, self.stalled_since(reading, stall_timeout_ms, now_ms)),
             (ProblemKind::Restarts, restart_loop.map(|(since_ms, _)| since_ms)),

@@ -1,7 +1,10 @@
 //! Defines what a JobManager reports of a job at one time, before rates are derived from it.
 
+use serde::{Deserialize, Serialize};
+
 /// One job, as its JobManager reports it.
-#[derive(Debug, Clone, Default, PartialEq)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
 pub struct Reading {
     /// The JobManager's clock, in milliseconds since the Unix epoch.
     pub now_ms: u64,
@@ -19,7 +22,8 @@ pub struct Reading {
 }
 
 /// One vertex of the job's graph. Counters are sums over its subtasks, which start at zero after a restart.
-#[derive(Debug, Clone, Default, PartialEq)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
 pub struct VertexReading {
     pub id: String,
     pub name: String,
@@ -39,7 +43,7 @@ pub struct VertexReading {
     pub partitions: Option<u32>,
     pub state: String,
     pub running_subtasks: u32,
-    /// True if the watermarks say that its input has ended. It then waits for a checkpoint, which Flink counts as busy time.
+    /// True if the watermarks say that its source has ended. It then waits for a checkpoint, which Flink counts as busy time.
     pub has_read_all: bool,
     /// Records from and to other vertices.
     pub records_read: Option<f64>,
@@ -47,19 +51,25 @@ pub struct VertexReading {
     /// Records of the sources and the sinks in the vertex.
     pub source_records: Option<f64>,
     pub sink_records: Option<f64>,
+    /// Records that the other operators of its chain have emitted, which show a window that fires into a chained sink.
+    pub emitted_records: Option<f64>,
     /// Together they are the time for which the subtasks have run. A legacy source has no busy time.
     pub busy_ms: Option<f64>,
     pub idle_ms: Option<f64>,
     pub backpressured_ms: Option<f64>,
     /// The busy time and the whole time of each running subtask. Read only for the autoscaler.
     pub subtask_times: Vec<(f64, f64)>,
+    /// The records that each of those subtasks has exchanged with other vertices.
+    pub subtask_records: Vec<f64>,
     pub lag_records: Option<u64>,
     pub watermark_ms: Option<u64>,
 }
 
 impl VertexReading {
     pub(crate) fn has_records_since(&self, before: &Self) -> bool {
-        let counters = |it: &Self| [it.records_read, it.records_written, it.source_records, it.sink_records];
+        let counters = |it: &Self| {
+            [it.records_read, it.records_written, it.source_records, it.sink_records, it.emitted_records]
+        };
         counters(self) != counters(before)
     }
 
@@ -70,7 +80,8 @@ impl VertexReading {
 }
 
 /// A job's checkpoint settings and statistics.
-#[derive(Debug, Clone, Default, PartialEq)]
+#[derive(Debug, Clone, Default, PartialEq, Serialize, Deserialize)]
+#[serde(default)]
 pub struct CheckpointReading {
     /// The interval, or 0 without checkpointing.
     pub interval_ms: u64,

@@ -3,21 +3,19 @@
 //! Every value is a multiple of the vertex's measured rate. A vertex inherits the mean of its inputs' values, weighted by
 //! their records. So nothing is divided by the rate of a vertex that gets few records.
 
-use super::window::{Load, SourceLoad};
+use super::load::{Load, SourceLoad};
 use crate::progress::VertexReading;
 use crate::record::Autoscale;
 
 /// From this busy time, a subtask may be what limits the job.
-const SATURATED: f64 = 0.8;
+pub(super) const SATURATED: f64 = 0.8;
 /// The assumed pause of a rescale, in which the lag grows.
 const PAUSE_SECONDS: f64 = 30.0;
 /// One step assumes no more than this, because a job that hardly moves says little about its capacity.
 const MAX_SPEEDUP: f64 = 10.0;
-/// The assumed demand of a source that reports no lag, while a subtask is busy all the time.
+/// The assumed demand if the lag is unknown, while a subtask is busy all the time.
 const GUESSED_SPEEDUP: f64 = 1.5;
-const ALWAYS_BUSY: f64 = 0.95;
-/// From this share of the time, backpressure explains the lag of a source.
-const BACKPRESSURED: f64 = 0.1;
+pub(super) const ALWAYS_BUSY: f64 = 0.95;
 
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Demand {
@@ -65,23 +63,6 @@ impl From<[f64; 4]> for Demand {
     }
 }
 
-/// Takes a source that lags, although nothing in the job holds it up, for always busy. Sources such as Kafka's fetch in
-/// another thread, and Flink reports the wait for that as idle time.
-pub(super) fn mark_slow_fetches(loads: &mut [Load], policy: &Autoscale) {
-    if loads.iter().any(|load| load.busiest >= Some(SATURATED)) {
-        return;
-    }
-    let catch_up = policy.catch_up.millis() as f64 / 1000.0;
-    let lags = |source: SourceLoad| {
-        source.read[1] > 0.0 && (source.falls_behind() || source.lag > Some(source.read[0] * catch_up))
-    };
-    for load in loads {
-        if load.source.is_some_and(lags) && load.busiest.is_some() && load.backpressured < BACKPRESSURED {
-            (load.has_slow_fetches, load.busiest, load.mean_busy) = (true, Some(1.0), 1.0);
-        }
-    }
-}
-
 /// Returns the demand on each vertex. `reachable` is how much faster each can become, and no source is asked for more than
 /// the vertices behind it can take.
 pub(super) fn demands(
@@ -103,6 +84,15 @@ pub(super) fn demands(
     }
     let mut demands: Vec<Demand> = Vec::new();
     for (at, load) in loads.iter().enumerate() {
+        if load.is_firing {
+            // Its sources have stood still, and their lag with them.
+            demands.push(Demand::uniform(if load.busiest >= Some(ALWAYS_BUSY) {
+                GUESSED_SPEEDUP
+            } else {
+                1.0
+            }));
+            continue;
+        }
         let own = load.source.map(|source| {
             let values = Demand::of_source(source, busiest[at], policy).values();
             (source.read[0], values.map(|value| value.min(reachable[at].max(1.0))))

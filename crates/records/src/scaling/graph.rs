@@ -37,6 +37,18 @@ pub(super) fn share(vertex: &VertexReading, parallelism: u32) -> f64 {
     })
 }
 
+/// Returns a number for each vertex, which is the same for those of one pipeline. A job can have several that share no records.
+pub(super) fn pipelines(vertices: &[VertexReading]) -> Vec<usize> {
+    let mut numbers: Vec<usize> = (0..vertices.len()).collect();
+    for (at, vertex) in vertices.iter().enumerate() {
+        for input in (0..at).filter(|input| vertex.inputs.contains(&vertices[*input].id)) {
+            let joined = numbers[input];
+            numbers.iter_mut().filter(|number| **number == joined).for_each(|number| *number = at);
+        }
+    }
+    numbers
+}
+
 /// Vertices that forward connections join. They keep one parallelism, because the program may rely on their order of records.
 #[derive(Debug)]
 pub(super) struct Group {

@@ -1,7 +1,7 @@
 //! Judges whether the last growth of a vertex has raised its throughput.
 
 use super::graph::share;
-use super::window::Load;
+use super::load::Load;
 use crate::progress::VertexReading;
 use crate::record::Baseline;
 
@@ -11,14 +11,12 @@ const LEAST_EXPECTED: f64 = 1.2;
 const LEAST_GAIN: f64 = 0.3;
 /// After this time a measurement no longer counts, and a growth that has not helped is tried again.
 const BASELINE_LIFE_MS: u64 = 86_400_000;
+/// A growth may have been due to a slow database. So after this time only a failed shrink is a reason to distrust busy time.
+const UNCONFIRMED_LIFE_MS: u64 = 3_600_000;
+/// A vertex that is this many times faster than its baseline allows has changed.
+const REFUTING_SPEEDUP: f64 = 2.0;
 /// How much busier than its key groups or partitions explain a subtask must be to have a hot key.
 const SKEW: f64 = 1.5;
-
-/// Returns the records that a vertex could process in an hour, if it was busy enough to tell.
-pub(super) fn records_per_hour(load: &Load) -> Option<u64> {
-    let busiest = load.busiest.filter(|busiest| *busiest >= 0.5)?;
-    Some((load.rate / busiest * 3600.0) as u64).filter(|records| *records > 0)
-}
 
 pub(super) fn is_skewed(vertex: &VertexReading, load: &Load) -> bool {
     let explained = load.mean_busy * share(vertex, vertex.parallelism) * f64::from(vertex.parallelism);
@@ -26,14 +24,38 @@ pub(super) fn is_skewed(vertex: &VertexReading, load: &Load) -> bool {
 }
 
 impl Baseline {
+    /// Measures a vertex, if it is busy enough to tell. The result has no time and no verdict.
+    pub(super) fn of(vertex: &VertexReading, load: &Load) -> Option<Self> {
+        let busiest = load.busiest.filter(|busiest| *busiest >= 0.5)?;
+        let per_hour = |rate: f64, busy: f64| (rate / busy * 3600.0) as u64;
+        let measured = Self {
+            parallelism: vertex.parallelism,
+            records_per_hour: if load.is_firing { 0 } else { per_hour(load.rate, busiest) },
+            emitted_per_hour: Some(per_hour(load.emitted, load.turn.unwrap_or(busiest)))
+                .filter(|count| *count > 0),
+            turn_percent: load.turn.map(|turn| (turn * 100.0).ceil() as u8).filter(|percent| *percent < 100),
+            ..Self::default()
+        };
+        (measured.records_per_hour > 0 || measured.emitted_per_hour.is_some()).then_some(measured)
+    }
+
+    /// Returns the records per second that the vertex would have processed if no other had held it up.
+    fn own_rate(&self) -> f64 {
+        self.records_per_hour as f64 / 3600.0 * 100.0 / f64::from(self.turn_percent.unwrap_or(100))
+    }
+
     /// Returns the records per second that the vertex can be expected to process with a parallelism.
     pub(super) fn expected_rate(&self, vertex: &VertexReading, parallelism: u32) -> f64 {
         self.records_per_hour as f64 / 3600.0 * share(vertex, self.parallelism) / share(vertex, parallelism)
     }
 
     /// Returns the vertex's throughput as a multiple of this one.
-    pub(super) fn speedup(&self, load: &Load) -> Option<f64> {
-        records_per_hour(load).map(|records| records as f64 / self.records_per_hour as f64)
+    pub(super) fn speedup(&self, vertex: &VertexReading, load: &Load) -> Option<f64> {
+        let now = Self::of(vertex, load)?;
+        if now.records_per_hour > 0 && self.records_per_hour > 0 {
+            return Some(now.own_rate() / self.own_rate());
+        }
+        Some(now.emitted_per_hour? as f64 / self.emitted_per_hour? as f64)
     }
 
     /// Returns the baseline with its verdict, or `None` if it no longer counts.
@@ -43,27 +65,32 @@ impl Baseline {
         is_overloaded: bool,
         now_ms: u64,
     ) -> Option<Self> {
-        let is_current = now_ms.saturating_sub(self.at_ms) < BASELINE_LIFE_MS;
+        let age_ms = now_ms.saturating_sub(self.at_ms);
+        let is_current = age_ms < BASELINE_LIFE_MS;
+        let expected = share(vertex, self.parallelism) / share(vertex, vertex.parallelism);
         if self.has_helped == Some(true) {
-            return is_current.then_some(self);
+            let is_refuted = !load.is_firing && load.rate > REFUTING_SPEEDUP * expected * self.own_rate();
+            let is_trusted = self.has_hidden_load || age_ms < UNCONFIRMED_LIFE_MS;
+            return (is_current && is_trusted && !is_refuted).then_some(self);
         }
         if self.has_helped == Some(false) && vertex.parallelism == self.parallelism {
             // The growth was undone. The verdict holds until the source is faster, or is limited by something else.
-            let has_changed = load.rate >= LEAST_EXPECTED * self.expected_rate(vertex, self.parallelism)
-                || (is_overloaded && !load.has_slow_fetches);
+            let is_slower = self.speedup(vertex, load).is_some_and(|speedup| speedup * LEAST_EXPECTED < 1.0);
+            let has_changed = load.rate >= LEAST_EXPECTED * self.own_rate()
+                || (is_overloaded && is_slower && !load.is_suspect());
             return (is_current && !has_changed).then_some(self);
         }
         let has_hot_key = self.has_helped == Some(false) && is_skewed(vertex, load);
         if vertex.parallelism <= self.parallelism || !(is_current || has_hot_key) {
             return None;
         }
-        let expected = share(vertex, self.parallelism) / share(vertex, vertex.parallelism);
-        let has_gained = self.speedup(load).map(|speedup| speedup - 1.0 >= LEAST_GAIN * (expected - 1.0));
+        let has_gained =
+            self.speedup(vertex, load).map(|speedup| speedup - 1.0 >= LEAST_GAIN * (expected - 1.0));
         let has_helped = match (has_gained, is_overloaded) {
             (Some(true), _) if expected >= LEAST_EXPECTED => Some(true),
             (Some(false), true) if expected >= LEAST_EXPECTED => Some(false),
-            (_, false) => self.has_helped.or(Some(true)),
-            (_, true) => self.has_helped,
+            (None | Some(true), false) => self.has_helped.or(Some(true)),
+            _ => self.has_helped,
         };
         Some(Self { has_helped, ..self })
     }

@@ -11,8 +11,10 @@ mod autoscaler;
 mod demand;
 mod graph;
 mod growth;
+mod load;
 mod proposal;
 mod steps;
+mod suspects;
 mod window;
 
 pub use autoscaler::{Autoscaler, Conditions, Outcome};

@@ -21,8 +21,8 @@ pub struct Proposal {
     pub cause: String,
     /// Why a user's request is not met in full.
     pub limit: Option<String>,
-    /// The records per hour that the busy vertices could process before, by their ids.
-    pub(super) throughput: BTreeMap<String, u64>,
+    /// What the busy vertices could process before, by their ids.
+    pub(super) throughput: BTreeMap<String, Baseline>,
     /// The vertex that the cause names.
     pub(super) subject: Option<usize>,
     /// True if it takes back a growth that has not helped.
@@ -121,10 +121,8 @@ impl Proposal {
         }
         for (vertex, _) in self.changes().filter(|(vertex, to)| *to > vertex.parallelism) {
             let is_judged = baselines.get(&vertex.id).is_none_or(|known| known.has_helped.is_some());
-            if let Some(&records_per_hour) = self.throughput.get(&vertex.id).filter(|_| is_judged) {
-                let baseline =
-                    Baseline { parallelism: vertex.parallelism, records_per_hour, at_ms, has_helped: None };
-                baselines.insert(vertex.id.clone(), baseline);
+            if let Some(measured) = self.throughput.get(&vertex.id).filter(|_| is_judged) {
+                baselines.insert(vertex.id.clone(), Baseline { at_ms, ..*measured });
             }
         }
     }

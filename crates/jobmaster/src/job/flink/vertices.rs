@@ -16,8 +16,8 @@ use crate::job::owner::Owner;
 
 const MAX_VERTICES: usize = 500;
 const MAX_NAME_CHARS: usize = 200;
-/// The most metrics of operators that are read of one vertex, which keeps the request within Flink's limit on a URL.
-const MAX_OPERATOR_METRICS: usize = 16;
+/// The most bytes for the names of a vertex's metrics, which keeps a request within Flink's limit of 4096 on its first line.
+const MAX_QUERY_BYTES: usize = 3000;
 /// How often the names of a vertex's metrics are listed again. Kafka's source registers its lag with its first record.
 const LIST_EVERY: Duration = Duration::from_secs(60);
 /// Read in the same request as the operators' counters, so that all are from one time.
@@ -36,6 +36,7 @@ enum Meaning {
     SinkRecords,
     Lag,
     Watermark,
+    EmittedRecords,
 }
 
 /// What does not change between two readings.
@@ -88,11 +89,11 @@ impl VertexReader {
             if is_autoscaled && vertex.inputs.is_empty() {
                 self.metrics.remove(&vertex.id);
             }
-            if is_edge && vertex.running_subtasks > 0 {
+            // Only a keyed vertex has windows.
+            if (is_edge || (is_autoscaled && vertex.is_keyed)) && vertex.running_subtasks > 0 {
                 self.add_operator_metrics(cluster, owner.id.as_str(), vertex).await?;
             }
         }
-        mark_drained(&mut vertices);
         Ok(vertices)
     }
 
@@ -120,10 +121,7 @@ impl VertexReader {
         if !self.metrics.get(&vertex.id).is_some_and(is_current) {
             let listed = cluster.vertex_metric_names(job, &vertex.id).await?;
             let all = || listed.iter().map(String::as_str);
-            let mut names: Vec<_> =
-                all().filter_map(|name| Some((meaning(name)?, name.to_owned()))).collect();
-            names.sort();
-            names.truncate(MAX_OPERATOR_METRICS);
+            let names = requested(all());
             let count =
                 all().filter(|name| name.contains(".partition.") && name.ends_with(".currentOffset")).count();
             let partitions = count.try_into().ok().filter(|count| *count > 0 && vertex.inputs.is_empty());
@@ -153,6 +151,7 @@ impl VertexReader {
         }
         vertex.source_records = sum(Meaning::SourceRecords);
         vertex.sink_records = sum(Meaning::SinkRecords);
+        vertex.emitted_records = sum(Meaning::EmittedRecords);
         vertex.lag_records = sum(Meaning::Lag).map(|lag| lag as u64);
         // The least and the greatest value of a long stand for no watermark, and for the end of the input.
         let watermarks = all(Meaning::Watermark)
@@ -161,20 +160,11 @@ impl VertexReader {
         let lowest = all(Meaning::Watermark).filter_map(|metric| metric.min).reduce(f64::min);
         vertex.has_read_all = vertex.inputs.is_empty() && lowest >= Some(i64::MAX as f64);
         vertex.watermark_ms = watermarks.reduce(f64::min).map(|ms| ms as u64);
+        // Flink returns nothing if one of the metrics is gone, as a source's lag is after a restart.
+        if values.is_empty() {
+            self.metrics.remove(&vertex.id);
+        }
         Ok(())
-    }
-}
-
-/// Marks the vertices that have no source, and have read what their ended inputs have written.
-fn mark_drained(vertices: &mut [VertexReading]) {
-    for at in 0..vertices.len() {
-        let vertex = &vertices[at];
-        let inputs = || vertices.iter().filter(|input| vertex.inputs.contains(&input.id));
-        let is_drained = !vertex.inputs.is_empty()
-            && vertex.source_records.is_none()
-            && inputs().all(|input| input.has_read_all || input.state == "FINISHED")
-            && vertex.records_read >= inputs().map(|input| input.records_written).sum();
-        vertices[at].has_read_all |= is_drained;
     }
 }
 
@@ -194,19 +184,37 @@ pub(super) async fn add_subtask_times(
                 Some((busy, busy + metrics.accumulated_idle_time? + metrics.accumulated_backpressured_time?))
             };
             vertex.subtask_times.extend(times());
+            let records = metrics.read_records.zip(metrics.write_records);
+            vertex.subtask_records.extend(records.map(|(read, written)| read + written));
             task_managers.extend(subtask.taskmanager_id);
         }
     }
     Ok(task_managers.into_iter().collect())
 }
 
+/// Returns the metrics with a meaning that fit into one request, the most important first.
+fn requested<'a>(listed: impl Iterator<Item = &'a str>) -> Vec<(Meaning, String)> {
+    let mut names: Vec<_> = listed.filter_map(|name| Some((meaning(name)?, name.to_owned()))).collect();
+    names.sort();
+    let mut length = 0;
+    names.retain(|(_, name)| {
+        length += 1 + name
+            .bytes()
+            .map(|byte| if byte.is_ascii_alphanumeric() { 1 } else { "%00".len() })
+            .sum::<usize>();
+        length <= MAX_QUERY_BYTES
+    });
+    names
+}
+
 /// Interprets a name such as `Source__orders.pendingRecords`. Flink replaces the dots, colons and spaces of an operator's name.
 fn meaning(name: &str) -> Option<Meaning> {
-    let (operator, metric) = name.split_once('.').filter(|_| name.len() <= 128)?;
+    let (operator, metric) = name.split_once('.')?;
     let is_source = operator.starts_with("Source__");
     let is_sink = operator.starts_with("Sink__") || operator.ends_with("__Writer");
     match metric {
         "numRecordsOut" if is_source => Some(Meaning::SourceRecords),
+        "numRecordsOut" if !is_sink => Some(Meaning::EmittedRecords),
         "pendingRecords" if is_source => Some(Meaning::Lag),
         "currentOutputWatermark" if is_source => Some(Meaning::Watermark),
         "numRecordsIn" if is_sink && !operator.ends_with("Committer") => Some(Meaning::SinkRecords),
@@ -243,4 +251,18 @@ fn of_details(vertex: &Vertex, plan: &JobPlan) -> Option<VertexReading> {
         backpressured_ms: metrics.accumulated_backpressured_time,
         ..VertexReading::default()
     })
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn long_names_of_operators_do_not_displace_the_lag() {
+        let name = "注".repeat(70);
+        let mut listed: Vec<_> = (0..30).map(|at| format!("{name}{at}.numRecordsOut")).collect();
+        listed.push(format!("Source__{name}.pendingRecords"));
+        let names = requested(listed.iter().map(String::as_str));
+        assert_eq!((names[0].0, names.len()), (Meaning::Lag, 4));
+    }
 }

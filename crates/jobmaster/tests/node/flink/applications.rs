@@ -148,6 +148,32 @@ async fn a_rescale_adds_task_managers_and_releases_only_the_empty_ones() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_shrink_stops_task_managers_with_tasks_if_the_job_restarts_and_that_is_no_restart_loop() {
+    let (mut orders, processes) = start().await;
+    orders.run.spec.parallelism = 8;
+    orders.run.spec.configuration.insert("taskmanager.numberOfTaskSlots".into(), "2".into());
+    let job = orders.apply("v1").await;
+    let (flink, _) = processes.cluster(&job).await;
+    flink.memory().restart_strategy = Some("Restart with fixed delay (PT1S). #3 restart attempts.");
+    orders.request_rescale(&job, 6).await;
+    orders.until_job(&job, "fewer slots", |job| job.application().unwrap().slots == 6).await;
+    // The owner looks for surplus TaskManagers after each sample.
+    let samples = || tokio::time::sleep(Duration::from_secs(5));
+    samples().await;
+    assert_eq!(flink.memory().task_managers.len(), 4);
+
+    flink.memory().restart_strategy = None;
+    for (parallelism, failures) in [(6, 1), (4, 2), (2, 3)] {
+        orders.request_rescale(&job, parallelism).await;
+        let count = async || flink.memory().executions[&job].failures.len();
+        until_is("the stop of a TaskManager", count, |count| *count == failures).await;
+    }
+    samples().await;
+    assert_eq!(orders.cluster.job(&job).await.problems(), []);
+    orders.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_drain_moves_an_application_after_a_checkpoint() {
     let (orders, processes) = start().await;
     let job = orders.apply("v1").await;

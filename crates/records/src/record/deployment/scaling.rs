@@ -164,12 +164,21 @@ pub struct RescaleRequest {
 pub struct Baseline {
     /// Its parallelism at that time.
     pub parallelism: u32,
-    /// The records that it could process in an hour.
+    /// The records that it could process in an hour, or 0 if its windows were firing.
     pub records_per_hour: u64,
+    /// The records that its operators could emit in an hour of their own time.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub emitted_per_hour: Option<u64>,
+    /// The part of the time in which it did not wait for other operators, if it took turns with them.
+    #[serde(skip_serializing_if = "Option::is_none")]
+    pub turn_percent: Option<u8>,
     /// When that was measured.
     pub at_ms: u64,
     /// Whether the growth has raised its throughput, once that is known.
     pub has_helped: Option<bool>,
+    /// True if a shrink had to be undone, which shows that the operator's busy time understates its load.
+    #[serde(skip_serializing_if = "std::ops::Not::not")]
+    pub has_hidden_load: bool,
 }
 
 /// The state of a job's rescales, which [`crate::scaling`] describes.

@@ -4,11 +4,12 @@ mod reasons;
 
 use std::collections::{BTreeMap, BTreeSet, VecDeque};
 
-use super::demand::{Demand, demands, mark_slow_fetches};
+use super::demand::{Demand, demands};
 use super::graph::{Group, share, slots, widest};
-use super::growth::records_per_hour;
+use super::load::Load;
 use super::proposal::{Proposal, short_name};
-use super::window::{Load, Window};
+use super::suspects::mark_suspects;
+use super::window::Window;
 use crate::progress::{Reading, VertexReading};
 use crate::record::{Autoscale, Baseline};
 
@@ -74,6 +75,14 @@ pub struct Autoscaler {
     peaks: VecDeque<(u64, Vec<u32>)>,
     measured_at_ms: u64,
     was_blocked: bool,
+    shrink: Option<Shrink>,
+}
+
+/// The last shrink that was proposed, until the job has caught up after it.
+#[derive(Debug)]
+struct Shrink {
+    before: Vec<u32>,
+    after: Vec<u32>,
 }
 
 impl Autoscaler {
@@ -90,12 +99,23 @@ impl Autoscaler {
             self.window = Window::default();
             return None;
         }
-        mark_slow_fetches(&mut loads, conditions.policy);
+        let current = reading.vertices.iter().map(|vertex| &vertex.parallelism);
+        self.shrink.take_if(|shrink| !current.eq(&shrink.after));
+        mark_suspects(&reading.vertices, &mut loads, conditions, self.shrink.is_some());
         let job = Measured::new(&reading.vertices, &loads, conditions, self.window.garbage_collection());
         let needed = job.needed();
         let peak = self.peak(&job.kept(&needed), reading.now_ms, conditions.policy);
-        let proposal = job.undo().or_else(|| job.growth(&needed)).or_else(|| job.shrinkage(&peak?));
-        let proposal = proposal.filter(|_| !loads.iter().any(|load| load.is_stalled));
+        let before_shrink = self.shrink.as_ref().map(|shrink| &shrink.before[..]);
+        let mut proposal = job.undo().or_else(|| job.growth(&needed, before_shrink));
+        let has_lag = loads.iter().filter_map(|load| load.source).any(|source| source.has_lag());
+        let is_on_probation = self.shrink.is_some() && has_lag;
+        if proposal.is_none() && !is_on_probation {
+            proposal = peak.and_then(|peak| job.shrinkage(&peak));
+            self.shrink = proposal
+                .as_ref()
+                .map(|shrink| Shrink { before: shrink.before(), after: shrink.parallelism.clone() });
+        }
+        let proposal = proposal.filter(|_| !loads.iter().any(|load| load.is_stalled || load.has_slowed));
         Some(Outcome { needed, proposal, limit: job.limit(), baselines: job.baselines })
     }
 
@@ -170,7 +190,10 @@ impl<'a> Measured<'a> {
         let busy =
             load.busiest.unwrap_or(0.0) * share(vertex, parallelism) / share(vertex, vertex.parallelism);
         // Subtasks that are mostly idle do not compete for CPUs, and so look faster than they are under load.
-        let under_load = self.baselines.get(&vertex.id).filter(|_| parallelism < vertex.parallelism);
+        let under_load = self
+            .baselines
+            .get(&vertex.id)
+            .filter(|baseline| parallelism < vertex.parallelism && baseline.records_per_hour > 0);
         under_load.map_or(busy, |baseline| busy.max(load.rate / baseline.expected_rate(vertex, parallelism)))
     }
 
@@ -191,10 +214,10 @@ impl<'a> Measured<'a> {
         group.members.iter().filter_map(baseline).find(|(_, baseline)| baseline.has_helped == Some(false))
     }
 
-    /// True if a group has slow fetches, and nothing says yet whether more subtasks fetch more.
+    /// True if a group has a suspect, and nothing says yet whether more subtasks make it faster.
     fn is_trial(&self, group: &Group) -> bool {
         let verdict = |at: usize| self.baselines.get(&self.vertices[at].id)?.has_helped;
-        group.members.iter().any(|at| self.loads[*at].has_slow_fetches && verdict(*at).is_none())
+        group.members.iter().any(|at| self.loads[*at].is_suspect() && verdict(*at).is_none())
     }
 
     fn current(&self) -> Vec<u32> {
@@ -251,9 +274,9 @@ impl<'a> Measured<'a> {
         for group in &self.groups {
             let Some((at, baseline)) = self.stuck(group) else { continue };
             let (load, before) = (&self.loads[at], baseline.parallelism.max(self.range(group).0));
-            if load.has_slow_fetches
+            if load.waits_for_fetches()
                 && before < parallelism[at]
-                && baseline.speedup(load) < Some(LEAST_KEPT_SPEEDUP)
+                && baseline.speedup(&self.vertices[at], load) < Some(LEAST_KEPT_SPEEDUP)
             {
                 group.set(&mut parallelism, before);
                 subject = Some(at);
@@ -265,7 +288,7 @@ impl<'a> Measured<'a> {
     }
 
     /// Returns a rescale if a vertex is overloaded, or outside the policy's limits. Other vertices grow with it.
-    fn growth(&self, needed: &[u32]) -> Option<Proposal> {
+    fn growth(&self, needed: &[u32], before_shrink: Option<&[u32]>) -> Option<Proposal> {
         let most = self.conditions.policy.max_parallelism;
         let wanted = |at: usize| self.vertices[at].parallelism.min(most).max(needed[at]);
         let mut parallelism: Vec<_> = (0..needed.len()).map(wanted).collect();
@@ -278,7 +301,16 @@ impl<'a> Measured<'a> {
                     group.set(&mut parallelism, group.parallelism(self.vertices));
                 }
             }
-            return Some(self.proposal(parallelism, self.symptoms(at), Some(at)));
+            // The first vertex that has become too small hides the others, so the whole shrink is undone.
+            for (count, before) in parallelism.iter_mut().zip(before_shrink.unwrap_or_default()) {
+                *count = (*count).max(most.min(*before));
+            }
+            let mut proposal = self.proposal(parallelism, self.symptoms(at), Some(at));
+            for (id, measured) in &mut proposal.throughput {
+                let was_hidden = self.baselines.get(id).is_some_and(|known| known.has_hidden_load);
+                measured.has_hidden_load = was_hidden || before_shrink.is_some();
+            }
+            return Some(proposal);
         }
         let is_outside =
             |group: &Group| !(self.range(group).0..=most).contains(&group.parallelism(self.vertices));
@@ -323,7 +355,7 @@ impl<'a> Measured<'a> {
     fn proposal(&self, parallelism: Vec<u32>, cause: String, subject: Option<usize>) -> Proposal {
         let measured = self.vertices.iter().zip(self.loads);
         let throughput =
-            measured.filter_map(|(vertex, load)| Some((vertex.id.clone(), records_per_hour(load)?)));
+            measured.filter_map(|(vertex, load)| Some((vertex.id.clone(), Baseline::of(vertex, load)?)));
         let (vertices, throughput) = (self.vertices.to_vec(), throughput.collect());
         Proposal { vertices, parallelism, cause, limit: None, throughput, subject, is_undo: false }
     }

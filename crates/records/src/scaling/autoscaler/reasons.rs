@@ -47,10 +47,10 @@ impl Measured<'_> {
 
     fn useless_growth(&self, at: usize, baseline: &Baseline) -> String {
         let (vertex, load) = (&self.vertices[at], &self.loads[at]);
-        if load.has_slow_fetches {
+        if load.waits_for_fetches() {
             return "more subtasks do not fetch more, as under a quota or a rate limit".into();
         }
-        let speedup = baseline.speedup(load).unwrap_or(1.0);
+        let speedup = baseline.speedup(vertex, load).unwrap_or(1.0);
         let cause = match is_skewed(vertex, load) {
             true => self.skew_text(at),
             false => {
@@ -69,8 +69,13 @@ impl Measured<'_> {
     }
 
     pub(super) fn busy_text(&self, at: usize) -> String {
-        if self.loads[at].has_slow_fetches {
-            return format!("{} waits for its fetches", short_name(&self.vertices[at]));
+        if self.loads[at].is_suspect() {
+            let symptom = if self.loads[at].waits_for_fetches() {
+                "waits for its fetches"
+            } else {
+                "holds up the job at times"
+            };
+            return format!("{} {symptom}", short_name(&self.vertices[at]));
         }
         format!(
             "{} is {} busy",

@@ -4,7 +4,7 @@ use meta_client::record::{from_bytes, to_bytes};
 use records::deployments::{Change, Status};
 use records::keys::JobOwnerKey;
 use records::progress::VertexReading;
-use records::record::{Autoscale, AutoscaleMode, Deployment, Job, RescaleRequest};
+use records::record::{Autoscale, AutoscaleMode, Baseline, Deployment, Job, RescaleRequest};
 use records::scaling::{self, Decision, Proposal};
 use records::{JobId, Plan, Rejection, View, quotas};
 
@@ -141,6 +141,14 @@ fn recommending_restarts_nothing() {
 }
 
 #[test]
+fn the_first_autoscaled_application_with_a_parallelism_of_one_gets_a_warning() {
+    let mut model = Model::of(Config { is_application: true, ..Config::default() });
+    model.policy.autoscale = autoscale(AutoscaleMode::Apply);
+    let mut warns = || model.apply("v1").warnings.iter().any(|warning| warning.contains("may chain the job"));
+    assert_eq!([warns(), warns()], [true, false]);
+}
+
+#[test]
 fn a_job_that_would_lose_state_is_not_rescaled() {
     let mut model = autoscaled(Config { has_checkpoints: false, ..Config::application() });
     scale(&mut model, 3);
@@ -190,4 +198,9 @@ fn the_stored_forms_of_scaling_are_pinned() {
     assert_eq!(record.policy.autoscale, job.scaling().policy);
     assert_eq!(record.scaling().parallelism, job.scaling().status.parallelism);
     assert_eq!(job.application().unwrap().slots, record.scaling().slots);
+    let baseline = include_str!("../../../testdata/baseline.json").trim_end();
+    assert_eq!(
+        serde_json::to_string(&serde_json::from_str::<Baseline>(baseline).unwrap()).unwrap(),
+        baseline
+    );
 }

@@ -2,7 +2,9 @@
 
 mod failures;
 mod model;
+mod never_worse;
 mod outcomes;
+mod recordings;
 mod settling;
 
 use self::model::{Operator, Stream};

@@ -1,9 +1,5 @@
 //! Tests jobs whose busy time does not show their load.
 
-use proptest::collection::vec;
-use proptest::prelude::any;
-use proptest::test_runner::{Config, RngSeed, TestRunner};
-
 use super::model::{Operator, Stream, Work};
 
 /// A source whose subtasks each fetch 12 records a second.
@@ -59,33 +55,43 @@ fn a_job_with_a_blocked_sink_keeps_its_size_and_catches_up_afterwards() {
 }
 
 #[test]
-fn a_source_that_has_read_all_is_neither_overloaded_nor_blocked() {
-    let mut stream = Stream::new(vec![Operator::new("table", &[], 0.0)], 0.0);
-    stream.run_with(600, |reading| reading.vertices[0].has_read_all = true);
-    assert_eq!((stream.slots(), stream.limit()), (vec![], String::new()));
+fn the_long_window_after_a_restart_is_no_reason_to_grow() {
+    let mut stream = Stream::pipeline(4, 52.0);
+    stream.operators[1].work = Work::Windows(10);
+    stream.policy.window = "30s".parse().unwrap();
+    for _ in 0..3 {
+        stream.restart();
+        stream.run(300);
+    }
+    assert_eq!(stream.rescales, []);
 }
 
 #[test]
-fn a_generated_pipeline_that_kept_up_comes_to_rest_without_a_lag_or_a_limit() {
-    let config =
-        Config { cases: 60, rng_seed: RngSeed::Fixed(81), failure_persistence: None, ..Config::default() };
-    let stages = vec((1..12_u32, 0.1..0.8, any::<bool>()), 1..5);
-    let outcome = TestRunner::new(config).run(&stages, |stages| {
-        let operator = |(at, (parallelism, load, looks_idle)): (usize, (u32, f64, bool))| {
-            let hidden = if at == 0 { Work::Fetches } else { Work::Requests };
-            let (inputs, capacity) =
-                (Vec::from_iter(at.checked_sub(1)), 100.0 / load / f64::from(parallelism));
-            let work = if looks_idle { hidden } else { Work::InTask };
-            Operator { parallelism, work, ..Operator::new(&at.to_string(), &inputs, capacity) }
-        };
-        let mut stream = Stream::new(stages.into_iter().enumerate().map(operator).collect(), 100.0);
-        stream.policy.scale_down_after = "5m".parse().unwrap();
-        stream.run(4 * 3600);
-        let count = stream.rescales.len();
-        stream.run(3600);
-        let is_well = stream.rescales.len() == count && stream.lag < 1.0 && stream.limit().is_empty();
-        assert!(is_well, "{} {} {:#?}", stream.lag, stream.limit(), stream.rescales);
-        Ok(())
-    });
-    outcome.unwrap();
+fn a_job_grows_as_far_as_a_slow_database_needs_and_shrinks_when_that_has_recovered() {
+    for (slow_capacity, seconds) in [(2.0, 150), (2.0, 1500), (5.0, 1500), (0.5, 1500)] {
+        let mut stream = Stream::pipeline(1, 20.0);
+        stream.policy.max_parallelism = 120;
+        stream.operators[1].capacity = 200.0;
+        stream.run(300);
+        stream.operators[1].capacity = slow_capacity;
+        stream.run(seconds);
+        assert!(
+            stream.keeps_up(20.0) && stream.limit().is_empty(),
+            "{} {:?}",
+            stream.limit(),
+            stream.rescales
+        );
+        stream.operators[1].capacity = 200.0;
+        stream.run(2 * 3600);
+        assert_eq!(stream.parallelism(), [1, 1, 1], "{:?}", stream.rescales);
+    }
+}
+
+#[test]
+fn a_busy_pipeline_does_not_hide_the_slow_fetches_of_another() {
+    let mut stream = fetching(1, 20.0);
+    stream.operators.push(Operator::new("other", &[], 12.1));
+    stream.fixed.insert("other".into());
+    stream.run(90);
+    assert_eq!(stream.parallelism(), [2, 1]);
 }

@@ -43,7 +43,7 @@ impl Rescaler<'_> {
             let tasks = self.tasks_of_task_managers(&application, layout).await?;
             let mut count = tasks.iter().filter(|(tasks, _)| *tasks == 0).count();
             // With local recovery, Flink keeps each task beside its state, and may leave no TaskManager empty.
-            if count == 0 && wanted == granted && owner.read().await.is_ok_and(|job| may_move_tasks(&job)) {
+            if count == 0 && wanted == granted && self.may_move_tasks().await? {
                 count = surplus;
             }
             let spare: Vec<_> = tasks.iter().take(count).map(|(_, number)| *number).collect();
@@ -98,9 +98,10 @@ impl Rescaler<'_> {
         tasks.sort_unstable();
         Ok(tasks)
     }
-}
 
-/// Flink takes the stop of a TaskManager with tasks for a failure, and a run's own restart strategy may not allow one.
-fn may_move_tasks(job: &Job) -> bool {
-    obstacle(job).is_none() && !job.spec.configuration.keys().any(|key| key.starts_with("restart-strategy"))
+    /// Flink takes the stop of a TaskManager with tasks for a failure, which the job's restart strategy may not allow.
+    async fn may_move_tasks(&self) -> Result<bool, ClusterError> {
+        Ok(self.flink.cluster.has_exponential_restarts(self.owner.id.as_str()).await?
+            && self.owner.read().await.is_ok_and(|job| obstacle(&job).is_none()))
+    }
 }

@@ -9,7 +9,11 @@ use records::scaling::{Autoscaler, Conditions, fixed_operators, slots};
 use crate::job::flink::rescale::Measurement;
 
 /// The pauses of the concurrent collectors, whose total also has the cycles that run beside the job.
-const PAUSES: [&str; 4] = ["ZGC_Pauses", "ZGC_Minor_Pauses", "ZGC_Major_Pauses", "Shenandoah_Pauses"];
+/// Each needs its own request, because Flink returns no metric at all if one of those requested does not exist.
+const PAUSES: [&[&str]; 3] =
+    [&["ZGC_Pauses"], &["ZGC_Minor_Pauses", "ZGC_Major_Pauses"], &["Shenandoah_Pauses"]];
+/// Below this share of the time, the total is as good as the pauses.
+const NEGLIGIBLE: f64 = 0.01;
 /// Keeps the request within Flink's limit on a URL.
 const MAX_NAMED_TASK_MANAGERS: usize = 30;
 
@@ -17,12 +21,21 @@ const MAX_NAMED_TASK_MANAGERS: usize = 30;
 /// cluster that it shares.
 pub(super) async fn garbage_collection(cluster: &Cluster, among: Option<&[String]>) -> Option<f64> {
     let among = among.map(|ids| &ids[..ids.len().min(MAX_NAMED_TASK_MANAGERS)]);
-    let metric = |collector: &str| format!("Status.JVM.GarbageCollector.{collector}.TimeMsPerSecond");
-    let paused_ms = match cluster.task_manager_maximum(&PAUSES.map(metric).join(","), among).await.ok()? {
-        Some(paused_ms) => paused_ms,
-        None => cluster.task_manager_maximum(&metric("All"), among).await.ok()??,
-    };
-    Some(paused_ms / 1000.0)
+    let total = collection_share(cluster, &["All"], among).await?;
+    if total >= NEGLIGIBLE {
+        for collectors in PAUSES {
+            if let Some(paused) = collection_share(cluster, collectors, among).await {
+                return Some(paused);
+            }
+        }
+    }
+    Some(total)
+}
+
+async fn collection_share(cluster: &Cluster, collectors: &[&str], among: Option<&[String]>) -> Option<f64> {
+    let metric = |name: &&str| format!("Status.JVM.GarbageCollector.{name}.TimeMsPerSecond");
+    let metrics = Vec::from_iter(collectors.iter().map(metric)).join(",");
+    Some(cluster.task_manager_maximum(&metrics, among).await.ok()?? / 1000.0)
 }
 
 /// Runs the autoscaler if the job has one, and completes the sample.

@@ -2,6 +2,7 @@
 
 mod autoscale;
 mod checkpoints;
+mod failures;
 
 use std::convert::Infallible;
 use std::time::Duration;
@@ -17,6 +18,7 @@ use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
 
 use self::checkpoints::CheckpointReader;
+use self::failures::FailureCounter;
 use super::rescale::Measurement;
 use super::vertices::{VertexReader, add_subtask_times};
 use crate::blocking::blocking;
@@ -31,9 +33,6 @@ const FETCH_TIME: Duration = Duration::from_secs(1);
 const ADOPTION_POLL: Duration = Duration::from_secs(5);
 /// The shortest time between two writes that only change a cause.
 const EXPLAIN_EVERY: Duration = Duration::from_secs(30);
-/// Flink lists a failure for each region that it affects, within this time.
-const SAME_FAILURE_MS: u64 = 1000;
-
 /// Flink's failure of a job whose checkpoints fail. It does not say why they do.
 const TOO_MANY_FAILED_CHECKPOINTS: &str = "Exceeded checkpoint tolerable failure threshold";
 
@@ -45,8 +44,7 @@ struct Sampler<'a> {
     dir: Option<&'a AttemptDir>,
     vertices: VertexReader,
     checkpoints: CheckpointReader,
-    /// Flink's count of restarts, and the time of its last failure, as of the last reading.
-    restarts: Option<(u64, u64)>,
+    failures: FailureCounter,
 }
 
 /// Runs while the cluster has the job.
@@ -70,7 +68,8 @@ pub(super) async fn sample(
         return std::future::pending().await;
     }
     let (vertices, checkpoints) = (VertexReader::default(), CheckpointReader::new(job.clone()));
-    let mut sampler = Sampler { owner, flink, dir, vertices, checkpoints, restarts: None };
+    let mut sampler =
+        Sampler { owner, flink, dir, vertices, checkpoints, failures: FailureCounter::default() };
     let (publisher, start) = (owner.host.samples.publisher(&owner.id), Instant::now());
     let (mut meter, mut judge, mut explained_at) = (Meter::default(), Judge::new(&job, 0), start);
     let mut autoscaler = Autoscaler::default();
@@ -91,6 +90,8 @@ pub(super) async fn sample(
                 continue;
             }
         };
+        // The autoscaler's tests replay recordings of these lines.
+        tracing::trace!(job = %owner.id, reading = %serde_json::json!(reading), "sampled the job");
         let mut sample = meter.measure(&reading, now_ms());
         measurements.send_replace(autoscale::measure(&mut autoscaler, job.as_ref(), &reading, &mut sample));
         let stall_timeout_ms = job.and_then(|job| job.state_policy().stall_timeout_ms);
@@ -134,22 +135,8 @@ impl Sampler<'_> {
             checkpoints: self.checkpoints.read(self.flink, id).await?,
             restarts,
             garbage_collection,
-            new_failures: self.new_failures(restarts).await?,
+            new_failures: self.failures.count(self.owner, cluster, restarts).await?,
         })
-    }
-
-    /// Counts the failures behind new restarts. A rescale restarts the tasks without one.
-    async fn new_failures(&mut self, restarts: Option<u64>) -> Result<usize, ClusterError> {
-        let Some(count) = restarts.filter(|count| self.restarts.is_none_or(|(known, _)| known != *count))
-        else {
-            return Ok(0);
-        };
-        let history = self.flink.cluster.exceptions(self.owner.id.as_str(), 3).await?.history;
-        let times: Vec<u64> = history.entries.iter().filter_map(|entry| entry.timestamp).collect();
-        // The failures before the first reading may be months old.
-        let known_ms = self.restarts.map_or(u64::MAX, |(_, at_ms)| at_ms);
-        self.restarts = Some((count, times.iter().copied().max().unwrap_or(0)));
-        Ok(distinct_failures(times, known_ms))
     }
 
     /// Adds the causes. A recorded problem stays as it is if only the numbers in its cause differ.
@@ -186,7 +173,7 @@ impl Sampler<'_> {
     async fn stall_cause(&self, reading: &Reading, sample: &Sample, lasted_ms: u64) -> String {
         let checkpoints = &reading.checkpoints;
         let stalled_ms = checkpoints.completed_at_ms.unwrap_or(reading.now_ms.saturating_sub(lasted_ms));
-        let has_failed = self.restarts.is_some_and(|(_, failed_ms)| failed_ms >= stalled_ms);
+        let has_failed = self.failures.last_ms >= Some(stalled_ms);
         let failure = if has_failed { self.last_failure().await } else { None };
         let is_specific =
             failure.as_ref().is_some_and(|failure| !failure.contains(TOO_MANY_FAILED_CHECKPOINTS));
@@ -214,14 +201,6 @@ impl Sampler<'_> {
     }
 }
 
-/// Counts the failures after the one at `known_ms`.
-fn distinct_failures(mut times: Vec<u64>, known_ms: u64) -> usize {
-    times.retain(|at_ms| at_ms.saturating_sub(known_ms) >= SAME_FAILURE_MS);
-    times.sort_unstable();
-    times.dedup_by(|later, first| *later - *first < SAME_FAILURE_MS);
-    times.len()
-}
-
 fn bottleneck(sample: &Sample) -> Option<&OperatorSample> {
     sample.operators.iter().find(|operator| operator.is_bottleneck)
 }
@@ -237,18 +216,5 @@ fn lag_cause(sample: &Sample) -> String {
         }
         Some(operator) => format!("{symptom}; the bottleneck is {}", operator.name),
         None => format!("{symptom}; no operator is busy, so check the source"),
-    }
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn the_failures_of_several_regions_count_once() {
-        assert_eq!(distinct_failures(vec![9040, 9020, 9000], 0), 1);
-        assert_eq!(distinct_failures(vec![9040, 9020, 9000], 9000), 0);
-        assert_eq!(distinct_failures(vec![9000, 7000, 5000], 3000), 3);
-        assert_eq!(distinct_failures(vec![9000, 7000, 5000], u64::MAX), 0);
     }
 }

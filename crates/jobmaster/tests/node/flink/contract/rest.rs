@@ -108,6 +108,7 @@ impl Tour {
             ("jobs-overview", "/jobs/overview"),
             ("status", "status"),
             ("details", ""),
+            ("job-config", "config"),
             ("job-metrics", "metrics?get=numRestarts"),
             ("requirements", "resource-requirements"),
             ("vertex", &source),
@@ -206,6 +207,8 @@ async fn a_job_passes_through_every_route() {
         Tour { flink: target.client, job: random_id(), dir: dir.path().into(), responses: BTreeMap::new() };
     tour.start_and_fail_once().await;
     tour.read_running_job().await;
+    // contract.py gives its cluster a fixed delay.
+    assert_eq!(tour.flink.has_exponential_restarts(&tour.job).await, Ok(!target.is_real));
     tour.take_snapshots_and_stop().await;
     tour.fail_to_restore().await;
     if !target.is_real {

@@ -119,11 +119,21 @@ impl Execution {
 
     pub fn advance(&mut self, task_managers: &BTreeMap<String, u32>) {
         // The newest TaskManagers come first, so that a shrink does not simply empty the last one.
-        let slots = task_managers.iter().rev().flat_map(|(id, slots)| vec![id.clone(); *slots as usize]);
-        let placement: Vec<_> = slots.take(self.upper_bound as usize).collect();
-        if placement.len() != self.placement.len()
-            || self.placement.iter().any(|id| !task_managers.contains_key(id))
-        {
+        let mut slots: Vec<_> = task_managers
+            .iter()
+            .rev()
+            .flat_map(|(id, slots)| (0..*slots).map(move |slot| (slot, id)))
+            .collect();
+        // As with local recovery, the tasks may stay on all TaskManagers.
+        slots.sort_by_key(|(slot, _)| *slot);
+        let placement: Vec<_> =
+            slots.into_iter().take(self.upper_bound as usize).map(|(_, id)| id.clone()).collect();
+        let has_lost_tasks = self.placement.iter().any(|id| !task_managers.contains_key(id));
+        if placement.len() != self.placement.len() || has_lost_tasks {
+            if has_lost_tasks {
+                self.failures
+                    .push((now_ms(), "a.FlinkExpectedException: The TaskExecutor is shutting down.".into()));
+            }
             if !self.placement.is_empty() {
                 self.restart();
             }

@@ -49,6 +49,8 @@ pub struct Memory {
     pub ignores_savepoints: bool,
     /// A field that no response about a job or the slots has.
     pub omitted_field: Option<&'static str>,
+    /// Flink's description of a restart strategy that the program sets.
+    pub restart_strategy: Option<&'static str>,
     pub is_shut_down: bool,
 }
 

@@ -98,6 +98,10 @@ impl Memory {
             ["checkpoints"] => execution.statistics(),
             ["checkpoints", "config"] => execution.checkpoint_config(),
             ["checkpoints", "details", id] => execution.checkpoint_details(id.parse().ok()?)?,
+            ["config"] => {
+                let strategy = self.restart_strategy.unwrap_or("Cluster level default restart strategy");
+                json!({ "execution-config": { "restart-strategy": strategy } })
+            }
             ["exceptions"] => execution.exceptions(query.get("maxExceptions")?.parse().ok()?),
             ["execution-result"] => {
                 let cause = json!({ "stack-trace": execution.restore_failure });

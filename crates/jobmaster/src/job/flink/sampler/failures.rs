@@ -1,0 +1,73 @@
+//! Counts the failures of a job's tasks, by which its health shows a restart loop.
+
+use std::time::Duration;
+
+use flink_rest::cluster::{Cluster, ClusterError};
+use tokio::time::Instant;
+
+use crate::job::owner::Owner;
+
+/// Flink lists a failure for each region that it affects, within this time.
+const SAME_FAILURE_MS: u64 = 1000;
+/// The time in which a surplus TaskManager is stopped, and Flink's metrics show the restart of its tasks.
+const SHRINK_TIME: Duration = Duration::from_secs(45);
+
+#[derive(Default)]
+pub(super) struct FailureCounter {
+    /// Flink's count of restarts, as of the last reading.
+    restarts: Option<u64>,
+    /// The time of the last failure, or 0 without one. `None` before the first reading.
+    pub last_ms: Option<u64>,
+    task_managers: usize,
+    /// When the application last gave back a TaskManager.
+    shrunk_at: Option<Instant>,
+}
+
+impl FailureCounter {
+    /// Counts the failures behind new restarts. Those of a rescale do not count.
+    pub async fn count(
+        &mut self,
+        owner: &Owner,
+        cluster: &Cluster,
+        restarts: Option<u64>,
+    ) -> Result<usize, ClusterError> {
+        if let Some(application) = owner.cached().and_then(|job| job.application()) {
+            if application.task_managers.len() < self.task_managers {
+                self.shrunk_at = Some(Instant::now());
+            }
+            self.task_managers = application.task_managers.len();
+        }
+        if restarts.is_none() || restarts == self.restarts {
+            return Ok(0);
+        }
+        let history = cluster.exceptions(owner.id.as_str(), 3).await?.history;
+        let times: Vec<u64> = history.entries.iter().filter_map(|entry| entry.timestamp).collect();
+        // The failures before the first reading may be months old.
+        let known_ms = self.last_ms.unwrap_or(u64::MAX);
+        self.restarts = restarts;
+        self.last_ms = Some(times.iter().copied().max().unwrap_or(0));
+        let is_shrinking = self.shrunk_at.is_some_and(|at| at.elapsed() < SHRINK_TIME);
+        Ok(if is_shrinking { 0 } else { distinct_failures(times, known_ms) })
+    }
+}
+
+/// Counts the failures after the one at `known_ms`.
+fn distinct_failures(mut times: Vec<u64>, known_ms: u64) -> usize {
+    times.retain(|at_ms| at_ms.saturating_sub(known_ms) >= SAME_FAILURE_MS);
+    times.sort_unstable();
+    times.dedup_by(|later, first| *later - *first < SAME_FAILURE_MS);
+    times.len()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_failures_of_several_regions_count_once() {
+        assert_eq!(distinct_failures(vec![9040, 9020, 9000], 0), 1);
+        assert_eq!(distinct_failures(vec![9040, 9020, 9000], 9000), 0);
+        assert_eq!(distinct_failures(vec![9000, 7000, 5000], 3000), 3);
+        assert_eq!(distinct_failures(vec![9000, 7000, 5000], u64::MAX), 0);
+    }
+}

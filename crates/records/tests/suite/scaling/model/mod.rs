@@ -1,0 +1,190 @@
+//! Models a streaming job: each source gets `rate` records a second, and the slowest operator holds up all of them.
+//! `recordings` checks that each kind of operator reports what it does on a real Flink.
+
+mod operator;
+
+use std::collections::{BTreeMap, BTreeSet};
+
+use records::progress::Reading;
+use records::record::{Autoscale, Baseline};
+use records::scaling::{Autoscaler, Conditions, Outcome};
+
+use self::operator::Step;
+pub use self::operator::{Operator, Work};
+
+const STEP_SECONDS: u32 = 10;
+const PAUSE_SECONDS: f64 = 20.0;
+
+pub struct Stream {
+    pub operators: Vec<Operator>,
+    pub rate: f64,
+    pub lag: f64,
+    /// The most records that a source reads in a second.
+    pub throttle: f64,
+    pub policy: Autoscale,
+    pub fixed: BTreeSet<String>,
+    pub slots_per_step: u32,
+    pub available_slots: u32,
+    /// The slots and the reason of each rescale.
+    pub rescales: Vec<(u32, String)>,
+    pub outcome: Option<Outcome>,
+    /// A source knows its lag as of its last fetch.
+    fetched_lag: f64,
+    baselines: BTreeMap<String, Baseline>,
+    autoscaler: Autoscaler,
+    reading: Reading,
+}
+
+impl Stream {
+    pub fn new(operators: Vec<Operator>, rate: f64) -> Self {
+        let mut policy = Autoscale::default();
+        policy.max_parallelism = 24;
+        let (fixed, rescales, baselines, autoscaler, reading) = Default::default();
+        Self {
+            operators,
+            rate,
+            lag: 0.0,
+            fetched_lag: 0.0,
+            throttle: f64::INFINITY,
+            policy,
+            fixed,
+            slots_per_step: 1,
+            available_slots: u32::MAX,
+            rescales,
+            outcome: None,
+            baselines,
+            autoscaler,
+            reading,
+        }
+    }
+
+    /// A fast source, a keyed operator of 20 records a second and this parallelism, and a fast sink.
+    pub fn pipeline(parallelism: u32, rate: f64) -> Self {
+        let enrich = Operator { parallelism, key_groups: Some(720), ..Operator::new("enrich", &[0], 20.0) };
+        Self::new(vec![Operator::new("source", &[], 1e5), enrich, Operator::new("sink", &[1], 1e5)], rate)
+    }
+
+    pub fn parallelism(&self) -> Vec<u32> {
+        self.operators.iter().map(|operator| operator.parallelism).collect()
+    }
+
+    pub fn slots(&self) -> Vec<u32> {
+        self.rescales.iter().map(|(slots, _)| *slots).collect()
+    }
+
+    pub fn limit(&self) -> String {
+        self.outcome.as_ref().and_then(|outcome| outcome.limit.clone()).unwrap_or_default()
+    }
+
+    /// Restarts the tasks, whose counters then begin at zero.
+    pub fn restart(&mut self) {
+        self.lag += self.rate * PAUSE_SECONDS;
+        self.reading.now_ms += (PAUSE_SECONDS * 1000.0) as u64;
+        self.reading.vertices.clear();
+    }
+
+    pub fn run(&mut self, seconds: u64) {
+        self.run_with(seconds, |_| {});
+    }
+
+    /// `distort` changes what Flink reports of each reading.
+    pub fn run_with(&mut self, seconds: u64, mut distort: impl FnMut(&mut Reading)) {
+        let end_ms = self.reading.now_ms + seconds * 1000;
+        while self.reading.now_ms < end_ms {
+            let mut reading = self.advance();
+            distort(&mut reading);
+            let (policy, fixed, baselines) = (&self.policy, &self.fixed, &self.baselines);
+            let (slots_per_step, now_ms) = (self.slots_per_step, reading.now_ms);
+            self.outcome = self
+                .autoscaler
+                .observe(&reading, Conditions { policy, fixed, baselines, slots_per_step, now_ms });
+            let Some(outcome) = self.outcome.clone() else { continue };
+            self.baselines = outcome.baselines;
+            let granted = outcome.proposal.map(|proposal| proposal.within(self.available_slots));
+            if let Some(granted) = granted.filter(|granted| granted.changes().next().is_some()) {
+                granted.note_baselines(&mut self.baselines, now_ms);
+                self.operators.iter_mut().zip(&granted.parallelism).for_each(|(it, to)| it.parallelism = *to);
+                self.rescales.push((granted.slots(), granted.reason()));
+                self.restart();
+            }
+        }
+    }
+
+    /// Returns the records that each operator reads for each record of a source.
+    pub fn volumes(&self) -> Vec<f64> {
+        let mut volumes: Vec<f64> = Vec::new();
+        for operator in &self.operators {
+            let inputs = operator.inputs.iter().map(|at| volumes[*at] * self.operators[*at].selectivity);
+            volumes.push(if operator.inputs.is_empty() && operator.work != Work::Ended {
+                1.0
+            } else {
+                inputs.sum()
+            });
+        }
+        volumes
+    }
+
+    /// Returns the records a second that each operator lets the sources read.
+    pub fn limits(&self) -> Vec<f64> {
+        let limit = |(operator, volume): (&Operator, f64)| {
+            if volume > 0.0 { operator.throughput() / volume } else { f64::INFINITY }
+        };
+        self.operators.iter().zip(self.volumes()).map(limit).collect()
+    }
+
+    /// True if the lag would not grow at this rate and the current parallelism.
+    pub fn keeps_up(&self, rate: f64) -> bool {
+        let mut copy = Self::new(self.operators.clone(), rate);
+        // All bursts and waves repeat after this many readings.
+        let [earlier, later] = [85; 2].map(|count| {
+            (0..count).for_each(|_| drop(copy.advance()));
+            copy.lag + copy.operators.iter().map(|operator| operator.firing).sum::<f64>()
+        });
+        later <= earlier + 2.0 * rate
+    }
+
+    /// Runs the job until its next reading, without an autoscaler.
+    pub fn advance(&mut self) -> Reading {
+        if self.reading.vertices.is_empty() {
+            self.reading.vertices =
+                self.operators.iter().map(|operator| operator.vertex(&self.operators)).collect();
+        }
+        let (volumes, mut steps) = (self.volumes(), vec![Step::default(); self.operators.len()]);
+        for _ in 0..STEP_SECONDS {
+            self.tick(&volumes, &mut steps);
+        }
+        self.reading.is_running = true;
+        for ((operator, vertex), step) in self.operators.iter().zip(&mut self.reading.vertices).zip(steps) {
+            operator.report(vertex, step, self.fetched_lag);
+        }
+        self.reading.clone()
+    }
+
+    /// Runs the job for a second.
+    fn tick(&mut self, volumes: &[f64], steps: &mut [Step]) {
+        self.reading.now_ms += 1000;
+        let second = self.reading.now_ms / 1000;
+        let (mut read, mut slowest) = (self.throttle.min(self.rate + self.lag), None);
+        for (at, operator) in self.operators.iter().enumerate().filter(|(at, _)| volumes[*at] > 0.0) {
+            let limit = operator.intake(second) / volumes[at];
+            if limit < read {
+                (read, slowest) = (limit, Some(at));
+            }
+        }
+        self.lag += self.rate - read;
+        if read > 0.0 {
+            self.fetched_lag = self.lag;
+        }
+        // All sources read in step, as if their watermarks were aligned. The wait shows as backpressure on the others.
+        let mut is_held_up: Vec<_> = (0..steps.len())
+            .map(|at| slowest.is_some_and(|slowest| slowest != at) && self.operators[at].inputs.is_empty())
+            .collect();
+        for (at, operator) in self.operators.iter_mut().enumerate().rev() {
+            let busy = operator.process(read * volumes[at], second, &mut steps[at]);
+            steps[at].backpressured += if is_held_up[at] { 1.0 - busy } else { 0.0 };
+            if is_held_up[at] || slowest == Some(at) {
+                operator.inputs.iter().for_each(|input| is_held_up[*input] = true);
+            }
+        }
+    }
+}

@@ -1,0 +1,162 @@
+//! Checks on generated graphs, with every kind of operator, that the autoscaler does not make a job worse.
+
+use std::collections::BTreeSet;
+
+use proptest::collection::vec;
+use proptest::prelude::{Strategy, any};
+use proptest::sample::{Index, select};
+use proptest::test_runner::{Config, RngSeed, TestRunner};
+use records::progress::{Judge, Meter};
+
+use super::model::{Operator, Stream, Work};
+
+const RATE: f64 = 100.0;
+const READINGS_PER_HOUR: u32 = 360;
+const SOURCES: [Work; 4] = [Work::InTask, Work::Fetches, Work::Ended, Work::OneSplit];
+const OTHERS: [Work; 6] =
+    [Work::InTask, Work::Requests, Work::Requests, Work::Timers, Work::Windows(10), Work::Windows(25)];
+
+/// Generates graphs that keep up with `RATE`. The first operator is a source that reports its lag.
+fn graphs() -> impl Strategy<Value = Vec<Operator>> {
+    let parts = select(vec![None, Some(12), Some(128)]);
+    let operator =
+        (vec(any::<Index>(), 0..3), any::<Index>(), 1..12_u32, parts, 0..2_u8, 0.2..2.0, 0.05..0.8_f64);
+    vec(operator, 1..7).prop_filter_map("its operators take turns, and are too slow together", |all| {
+        let mut stream = Stream::new(Vec::new(), RATE);
+        for (at, (inputs, kind, parallelism, parts, sharing_group, selectivity, load)) in
+            all.into_iter().enumerate()
+        {
+            let senders: Vec<_> =
+                (0..at).filter(|at| !matches!(stream.operators[*at].work, Work::Windows(_))).collect();
+            let inputs: BTreeSet<_> =
+                inputs.iter().filter(|_| at > 0).map(|input| *input.get(&senders)).collect();
+            let (kinds, partitions, key_groups) = match at {
+                0 => (&SOURCES[..2], parts, None),
+                _ if inputs.is_empty() => (&SOURCES[..], None, None),
+                _ => (&OTHERS[..], None, parts),
+            };
+            let base = Operator::new(&at.to_string(), &Vec::from_iter(inputs), 1.0);
+            let work = *kind.get(kinds);
+            let key_groups = key_groups.or(matches!(work, Work::Timers | Work::Windows(_)).then_some(720));
+            stream.operators.push(Operator {
+                work,
+                parallelism,
+                partitions,
+                key_groups,
+                sharing_group,
+                selectivity,
+                ..base
+            });
+            // The model makes this source catch up with the others, which it has no reason to.
+            let load = if work == Work::OneSplit { 0.001 } else { load };
+            stream.operators[at].capacity = (RATE / load / stream.limits()[at]).max(0.01);
+        }
+        stream.keeps_up(1.1 * RATE).then_some(stream.operators)
+    })
+}
+
+/// Runs `test` on each graph, with one of its operators that gets records and has not ended.
+fn check(test: impl Fn(Stream, usize)) {
+    let cases = testkit::campaign_size(60, 300);
+    let config = Config {
+        cases,
+        rng_seed: RngSeed::Fixed(81),
+        failure_persistence: None,
+        max_shrink_iters: 10,
+        ..Config::default()
+    };
+    let outcome =
+        TestRunner::new(config).run(&(graphs(), 1..5_u32, any::<Index>()), |(operators, slots, chosen)| {
+            let mut stream = Stream::new(operators, RATE);
+            stream.slots_per_step = slots;
+            stream.policy.scale_down_after = "5m".parse().unwrap();
+            let is_working =
+                |at: &usize| stream.volumes()[*at] > 0.0 && stream.operators[*at].work != Work::OneSplit;
+            let chosen = *chosen.get(&Vec::from_iter((0..stream.operators.len()).filter(is_working)));
+            test(stream, chosen);
+            Ok(())
+        });
+    outcome.unwrap();
+}
+
+#[test]
+fn campaign_in_which_a_job_that_kept_up_does_so_again_within_two_decisions() {
+    check(|mut stream, _| {
+        let (mut kept_up_after, mut behind_for) = (0, 0);
+        for _ in 0..3 * READINGS_PER_HOUR {
+            let count = stream.rescales.len();
+            stream.run(10);
+            if stream.rescales.len() > count && stream.keeps_up(RATE) {
+                kept_up_after = stream.rescales.len();
+            }
+            behind_for = if stream.rescales.len() == kept_up_after { 0 } else { behind_for + 10 };
+            // The rescale that made it too slow, and the first of the two decisions.
+            assert!(
+                stream.rescales.len() <= kept_up_after + 2 && behind_for <= 600,
+                "{behind_for} s: {:#?}",
+                stream.rescales
+            );
+        }
+        let count = stream.rescales.len();
+        stream.run(1800);
+        assert!(
+            stream.rescales.len() == count && stream.lag < 30.0 * RATE,
+            "it comes to rest: {:#?}",
+            stream.rescales
+        );
+    });
+}
+
+#[test]
+fn campaign_in_which_no_growth_is_repeated_that_did_not_help() {
+    check(|mut stream, limited| {
+        stream.operators[limited].shared_limit = 0.7 * RATE * stream.volumes()[limited];
+        let first = stream.operators[limited].parallelism;
+        let mut is_known = false;
+        for _ in 0..2 * READINGS_PER_HOUR {
+            let before = stream.operators[limited].parallelism;
+            stream.run(10);
+            let after = stream.operators[limited].parallelism;
+            assert!(!is_known || after <= before, "{:#?}", stream.rescales);
+            // A smaller growth is lost in the noise, and is judged together with the next.
+            is_known |= 4 * after >= 5 * first;
+        }
+        assert!(stream.rescales.len() <= 5, "{:#?}", stream.rescales);
+    });
+}
+
+#[test]
+fn campaign_in_which_a_job_keeps_its_size_while_an_operator_is_down() {
+    check(|mut stream, down| {
+        stream.policy.scale_down_after = "10m".parse().unwrap();
+        stream.run(480);
+        let count = stream.rescales.len();
+        stream.operators[down].shared_limit = 0.0;
+        stream.run(600);
+        // A source that cannot fetch looks like one without input.
+        assert!(
+            stream.rescales.len() == count || stream.operators[down].work == Work::Fetches,
+            "{:#?}",
+            stream.rescales
+        );
+        stream.operators[down].shared_limit = f64::INFINITY;
+        stream.run(3 * 3600);
+        assert!(stream.lag < 30.0 * RATE, "{} {} {:#?}", stream.lag, stream.limit(), stream.rescales);
+    });
+}
+
+#[test]
+fn campaign_in_which_a_healthy_job_gets_no_problem() {
+    check(|mut stream, _| {
+        let (mut meter, mut judge) = (Meter::default(), Judge::default());
+        for _ in 0..READINGS_PER_HOUR {
+            let rescales = stream.rescales.clone();
+            stream.run_with(10, |reading| {
+                reading.restarts = Some(rescales.len() as u64);
+                let totals = meter.measure(reading, 0).totals;
+                assert_eq!(judge.observe(reading, &totals, None, reading.now_ms), [], "{rescales:#?}");
+            });
+            assert_eq!(stream.limit(), "", "{rescales:#?}");
+        }
+    });
+}
