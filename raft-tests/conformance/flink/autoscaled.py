@@ -61,7 +61,7 @@ class Autoscaled:
         self.directory.mkdir()
         self.directory.chmod(0o777)
         self.set_rate(0)
-        load = [*JAVA, "-cp", site.kafka.class_path, str(SOURCES / "Load.java"), site.kafka.address, name, str(self.directory)]
+        load = [*JAVA, "-cp", site.kafka.class_path, str(SOURCES / "Load.java"), site.kafka.address, name, str(self.directory), kind]
         self.load = launch(site.stack, load, self.directory / "load.log")
         self.run: dict[str, object] = {"parallelism": parallelism, "config": {"execution.checkpointing.interval": "5 s"}}
         if kind == "windows":

@@ -1,8 +1,9 @@
 #!/usr/bin/env python3
 """Measures the autoscaler beside an ideal that is computed from the known rates, and prints a table.
 
-`autoscaling_bench.py FLINK_HOME METASTORED DIR [LOAD]...`. The loads are the keys of `LOADS`; the default is all, four at a time.
-The dispatcher is killed every 45 seconds, and the output of every load must be exact.
+`autoscaling_bench.py FLINK_HOME METASTORED DIR [LOAD]...`. The loads are the keys of `LOADS`; the default is all, two at a time.
+The dispatcher is killed every 45 seconds, and the output of every load must be exact. The machine must be otherwise idle, or the
+producers fall behind their rates.
 """
 import math
 import os
@@ -87,7 +88,8 @@ def outage(site: Site) -> str:
     during, count, reason = job.steps(), job.task_managers(), job.advice()
     (job.directory / "down").unlink()
     began = time.monotonic()
-    until("the lag is gone", lambda: job.backlog() < rate * CAUGHT_UP_SECONDS, 3 * WITHIN, every=1)
+    # The source's lag has stood still. It is also too low just after a restart, which the backlog then shows.
+    until("the lag is gone", lambda: job.lag() < rate and job.backlog() < rate * UNCOMMITTED_SECONDS, 3 * WITHIN, every=1)
     seconds, steps = time.monotonic() - began, job.steps()
     job.end()
     return (f"a sink is down for {OUTAGE_SECONDS} s | {len(during)} rescales and {count} TaskManagers meanwhile ({reason}); "
@@ -158,7 +160,7 @@ def main() -> None:
         site, is_done = Site(stack, home, program, place, "application", slots=48), threading.Event()
         kills = killer.submit(kill_dispatchers, site, is_done)
         try:
-            with ThreadPoolExecutor(4) as lanes:
+            with ThreadPoolExecutor(2) as lanes:
                 for row in lanes.map(lambda load: load(site), chosen):
                     print(f"| {row} |", flush=True)
         finally:

@@ -86,11 +86,9 @@ pub(super) fn demands(
     for (at, load) in loads.iter().enumerate() {
         if load.is_firing {
             // Its sources have stood still, and their lag with them.
-            demands.push(Demand::uniform(if load.busiest >= Some(ALWAYS_BUSY) {
-                GUESSED_SPEEDUP
-            } else {
-                1.0
-            }));
+            // It is idle until its next window even if it is overloaded, so the guess applies to less busy time.
+            let guess = |from: f64| if load.busiest >= Some(from) { GUESSED_SPEEDUP } else { 1.0 };
+            demands.push(Demand { likely: guess(SATURATED), ..Demand::uniform(guess(ALWAYS_BUSY)) });
             continue;
         }
         let own = load.source.map(|source| {

@@ -21,8 +21,8 @@ import org.apache.kafka.common.serialization.StringSerializer;
 /**
  * Creates the topics of {@code Enrich}, feeds it, and copies its committed output to DIR/output, until it is killed.
  *
- * <p>Arguments: {@code BROKER NAME DIR}. DIR/rate has the records per second and the share of them that has key 0. DIR/produced
- * gets the number of records so far. The records of each key are numbered from 1.
+ * <p>Arguments: {@code BROKER NAME DIR KIND}. DIR/rate has the records per second and the share of them that has key 0.
+ * DIR/produced gets the number of records so far. The records of each key are numbered from 1.
  */
 public final class Load {
     private static final Duration PERIOD = Duration.ofMillis(200);
@@ -37,7 +37,7 @@ public final class Load {
 
     public static void main(String[] args) throws Exception {
         Map<String, Object> broker = Map.of("bootstrap.servers", args[0]);
-        Map<String, Object> unbatched = Map.of("bootstrap.servers", args[0], "batch.size", 0);
+        Map<String, Object> sending = args[3].equals("quota") ? Map.of("bootstrap.servers", args[0], "batch.size", 0) : broker;
         Map<String, Object> committed =
                 Map.of("bootstrap.servers", args[0], "isolation.level", "read_committed", "auto.offset.reset", "earliest");
         String input = args[1] + "-input";
@@ -53,7 +53,7 @@ public final class Load {
                 admin.alterClientQuotas(List.of(new ClientQuotaAlteration(client, quota))).all().get();
             }
         }
-        try (var producer = new KafkaProducer<>(unbatched, new StringSerializer(), new StringSerializer());
+        try (var producer = new KafkaProducer<>(sending, new StringSerializer(), new StringSerializer());
                 var consumer = new KafkaConsumer<>(committed, new StringDeserializer(), new StringDeserializer());
                 var file = new PrintStream(directory.resolve("output").toFile())) {
             consumer.assign(List.of(new TopicPartition(output, 0)));

@@ -81,14 +81,24 @@ struct Rescaler<'a> {
     rejected_at: Option<Instant>,
     /// The slots whose TaskManagers are awaited, and since when.
     awaited: Option<(u32, Instant)>,
+    /// The autoscaler's growth for which TaskManagers are starting.
+    pending: Option<Proposal>,
 }
 
 /// Samples and rescales the job while the cluster has it.
 pub(super) async fn sample_and_rescale(owner: &Owner, flink: &Flink, dir: Option<&AttemptDir>) -> Infallible {
     let (sender, measurements) = watch::channel(None);
     let (vertices, advisor) = Default::default();
-    let rescaler =
-        Rescaler { owner, flink, measurements, vertices, advisor, rejected_at: None, awaited: None };
+    let rescaler = Rescaler {
+        owner,
+        flink,
+        measurements,
+        vertices,
+        advisor,
+        rejected_at: None,
+        awaited: None,
+        pending: None,
+    };
     tokio::select! {
         never = Box::pin(sample(owner, flink, dir, &sender)) => never,
         never = Box::pin(rescaler.run()) => never,
@@ -190,15 +200,24 @@ impl Rescaler<'_> {
         if let Some(outcome) = outcome.as_ref().filter(|outcome| outcome.baselines != scaling.baselines) {
             self.note(|scaling| scaling.baselines.clone_from(&outcome.baselines)).await;
         }
+        // A load that comes in bursts would otherwise give back the TaskManagers before they have started.
+        let pending = self.pending.take().filter(|pending| pending.before() == layout.parallelism());
         let proposal = match (&scaling.request, &scaling.fixed) {
             (Some(request), Some(fixed)) => {
                 Some(Proposal::requested(layout.vertices.clone(), fixed, request))
             }
-            _ => outcome.and_then(|outcome| outcome.proposal).filter(|_| scaling.applies()),
+            _ if scaling.applies() => pending
+                .into_iter()
+                .chain(outcome.and_then(|outcome| outcome.proposal))
+                .max_by_key(Proposal::slots),
+            _ => None,
         };
         let obstacle = obstacle(job, layout);
         let wanted = proposal.as_ref().filter(|_| obstacle.is_none()).map_or(0, Proposal::slots);
         let Some(supply) = self.supply(job, layout, wanted.max(layout.slots())).await? else {
+            if scaling.request.is_none() && wanted > layout.slots() {
+                self.pending = proposal;
+            }
             return Ok(true);
         };
         let Some(proposal) = proposal else {
