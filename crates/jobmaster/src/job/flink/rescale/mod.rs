@@ -201,7 +201,10 @@ impl Rescaler<'_> {
             self.note(|scaling| scaling.baselines.clone_from(&outcome.baselines)).await;
         }
         // A load that comes in bursts would otherwise give back the TaskManagers before they have started.
-        let pending = self.pending.take().filter(|pending| pending.before() == layout.parallelism());
+        // A limit, such as an operator that has become blocked, withdraws the growth.
+        let is_limited = outcome.as_ref().is_some_and(|outcome| outcome.limit.is_some());
+        let pending =
+            self.pending.take().filter(|pending| !is_limited && pending.before() == layout.parallelism());
         let proposal = match (&scaling.request, &scaling.fixed) {
             (Some(request), Some(fixed)) => {
                 Some(Proposal::requested(layout.vertices.clone(), fixed, request))
