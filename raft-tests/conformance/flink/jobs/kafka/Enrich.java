@@ -19,8 +19,8 @@ import org.apache.flink.util.Collector;
 /**
  * Counts the records of each key in the topic NAME-input, and writes them to NAME-output exactly once.
  *
- * <p>Arguments: {@code BROKER NAME KIND DIR}. A record {@code KEY SEQUENCE PADDING} becomes {@code KEY SEQUENCE COUNT}. KIND chooses
- * what limits a subtask to 20 records a second:
+ * <p>Arguments: {@code BROKER NAME KIND DIR}. A record {@code KEY SEQUENCE PADDING} becomes {@code KEY SEQUENCE COUNT}.
+ * KIND chooses what limits a subtask to 20 records a second:
  *
  * <ul>
  *   <li>{@code sleep}: a function of the job.
