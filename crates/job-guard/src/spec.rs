@@ -309,6 +309,12 @@ impl AttemptDir {
         self.reserve_exit()
     }
 
+    /// Replaces the spec for later readers. A running guard keeps the one that it has read.
+    #[doc(hidden)]
+    pub fn replace_spec(&self, spec: &Spec) -> io::Result<()> {
+        self.write_unsynced(SPEC, spec)
+    }
+
     /// Reserves disk space for the exit record. If a full disk lost that record, a main() that exited with 0 would run
     /// again, so no attempt starts without it.
     fn reserve_exit(&self) -> io::Result<()> {

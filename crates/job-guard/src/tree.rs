@@ -136,6 +136,13 @@ pub fn kill_of_job(mark: &str, within: Duration) -> bool {
     kill_all(&|variable| variable.starts_with(entry.as_bytes()), within)
 }
 
+/// Like [`kill_of_job`], but spares the processes whose marker is `spared`.
+#[doc(hidden)]
+pub fn kill_of_job_except(mark: &str, spared: &str, within: Duration) -> bool {
+    let (entry, spared) = (format!("{JOB_MARK}={mark}"), format!("{JOB_MARK}={spared}"));
+    kill_all(&|variable| variable.starts_with(entry.as_bytes()) && variable != spared.as_bytes(), within)
+}
+
 fn kill_all(is_marker: IsMarker<'_>, within: Duration) -> bool {
     let give_up = Instant::now() + within;
     let mut has_rescanned = false;

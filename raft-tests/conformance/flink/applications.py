@@ -53,7 +53,7 @@ class Scene:
         if "metrics" in parts:
             shutil.copytree(original / "plugins/metrics-prometheus", self.home / "plugins/metrics-prometheus")
         self.hosts = Hosts(stack, program, self.place, settings)
-        self.prometheus = scrapes.Prometheus(stack, self.hosts, self.place)
+        self.prometheus = scrapes.Prometheus.as_viewer(stack, self.hosts, self.place)
         self.tally = Tally(self.hosts.metactl, None, jar, "tally", self.hosts.context)
         self.tally.file = self.shared / "tally.txt"
         self.tally.file.touch()
@@ -187,17 +187,21 @@ def scale(scene):
 
 
 def drain(scene):
-    node, starts = scene.processes()[0][1], len(scene.tally.starts())
-    scene.tally.ok("node", "drain", node)
-    scene.recovers(starts)
-    until("a drain moves the processes", lambda: node not in [it for _, it in scene.processes()])
-    scene.tally.ok("node", "drain", node, "--cancel")
-    scene.tally.check_recoveries()
-    print("ok: a drain moves the processes", flush=True)
+    for at, name in enumerate(["JobManager", "TaskManager"]):
+        before, starts = scene.processes(), len(scene.tally.starts())
+        job, node = before[at]
+        scene.tally.ok("node", "drain", node)
+        scene.recovers(starts)
+        until("a drain moves the processes", lambda node=node: node not in [it for _, it in scene.processes()])
+        scene.tally.ok("node", "drain", node, "--cancel")
+        scene.tally.check_recoveries()
+        log = (scene.place / f"{node}.log").read_text().splitlines()
+        has_waited = any(job in line and "replacements of the moving processes are ready" in line for line in log)
+        check(f"a drain starts the next {name} first", has_waited and len(scene.processes()) == len(before), scene.processes())
 
 
 def faults(scene):
-    """Half of the faults hit an application with a standby. Both have local state."""
+    """Half of the faults hit an application with a standby of each kind. Both have local state."""
     seed = int(os.environ.get("SEED") or random.randrange(1 << 32))
     print(f"seed {seed}", flush=True)
     chance = random.Random(seed)
@@ -211,6 +215,8 @@ def inject_faults(scene, chance, count):
     for _ in range(count):
         kind = chance.choice(["jobmanager", "taskmanager", "node", "node restart", "partition", "short partition", "replica", "dispatcher"])
         counts[kind] += 1
+        if scene.run["standby"] and chance.random() < 0.7:
+            pauses.ready_standby(scene)
         processes, starts = scene.processes()[:1] + pauses.busy_task_managers(scene), len(scene.tally.starts())
         node = chance.choice(processes)[1]
         time.sleep(chance.random())

@@ -1,9 +1,10 @@
 #!/usr/bin/env python3
 """Applications on our nodes beside ones that are started by hand.
 
-`applications_bench.py FLINK_HOME METASTORED DIR ROUNDS [PART]...`, with the parts starts, kills, upgrades and large_state.
-Both sides run Tally with the installation's own configuration, and alternate. For the kills, the cluster that is started by
-hand has ZooKeeper, a standby JobManager and a spare TaskManager.
+`applications_bench.py FLINK_HOME METASTORED DIR ROUNDS [PART]...`, with the parts starts, kills, upgrades, drains, power_cuts,
+large_state and those of efficiency.py. Our cluster is secured, and Prometheus scrapes it. The sides run the same job with the
+installation's own configuration, and alternate. For the kills, the cluster that is started by hand has ZooKeeper, a standby
+JobManager and a spare TaskManager. It runs with Flink's timeouts, and also with ours.
 """
 import json
 import os
@@ -14,20 +15,41 @@ import subprocess
 import sys
 import time
 from collections import defaultdict
-from contextlib import ExitStack
+from contextlib import ExitStack, suppress
+from pathlib import Path
 
+import efficiency
 from ha_cluster import Ensemble, prepare
 from hosts import jvms
 from scene import ELECTED, Ours, ask, free_port, until
+from scrapes import Prometheus
 from services import Minio
 from tally import Tally
 
-THROUGHPUT_SECONDS = 10
+NODES = 3
 LARGE_STATE_MIB = 2048
 JOB = "1" * 32
 SIDES = ("ours", "hand")
 # Flink's default, and ours.
-HEARTBEAT_SECONDS = {"hand": 10, "ours": 1}
+HEARTBEAT_SECONDS = {"hand": 10, "tuned": 1, "ours": 1}
+# The timeouts are the lease of our nodes.
+TUNED = {
+    "heartbeat.interval": 1000, "heartbeat.timeout": 15000, "high-availability.zookeeper.client.session-timeout": 15000,
+    "restart-strategy.type": "exponential-delay", "restart-strategy.exponential-delay.initial-backoff": "100ms",
+}
+
+
+def ancestors(process):
+    """The processes from the parent of a JVM up to its node."""
+    parent = int(Path(f"/proc/{process}/stat").read_text().rsplit(")", 1)[1].split()[1])
+    is_node = Path(f"/proc/{parent}/cmdline").read_text().split("\0")[1] == "jobmaster"
+    return [parent] if is_node else [parent, *ancestors(parent)]
+
+
+def send(number, processes):
+    for process in processes:
+        with suppress(ProcessLookupError):
+            os.kill(process, number)
 
 
 class ByHand:
@@ -52,14 +74,16 @@ class ByHand:
         return log
 
     def victim(self, kind):
-        """Starts a standby, and returns a function that kills the process which it is to replace."""
+        """Starts a standby, and returns the process which it is to replace."""
         log = self.start(kind)
         is_ready = b"Starting resource manager service" if kind == "jobmanager" else b"Successful registration"
         until("a standby", lambda: is_ready in log.read_bytes())
         is_active = ELECTED if kind == "jobmanager" else b"to RUNNING"
-        active = next(it for it in self.processes[kind] if is_active in it[1].read_bytes())
-        self.processes[kind].remove(active)
-        return lambda: self.end(active[0])
+        active = next(it for it in self.processes[kind] if is_active in it[1].read_bytes() and it[0].poll() is None)
+        return active[0].pid
+
+    def process_ids(self):
+        return {kind: [process.pid for process, _ in processes] for kind, processes in self.processes.items()}
 
     def stop(self):
         """Stops the job through the REST API, and returns its savepoint as soon as that is complete."""
@@ -73,24 +97,32 @@ class ByHand:
 
     @staticmethod
     def end(process):
-        os.killpg(process.pid, signal.SIGKILL)
+        if process.poll() is None:
+            os.killpg(process.pid, signal.SIGKILL)
         process.wait()
 
 
 class OnNodes:
     def __init__(self, stack, ours, tally, args, settings=None, **run):
-        self.ours, self.tally = ours, tally
+        self.ours, self.tally, self.has_standby = ours, tally, "standby" in run
         config = {"execution.checkpointing.dir": tally.checkpoints} | (settings or {})
         tally.ok(*tally.write_file({"mode": "application", "args": [str(tally.file), *args], "config": config, **run}))
         stack.callback(self.end)
 
+    def describe(self):
+        return json.loads(self.tally.ok("-o", "json", "job", "describe", self.tally.describe()["job"]))
+
     def jobs(self):
-        job = self.tally.describe()["job"]
-        task_managers = json.loads(self.tally.ok("-o", "json", "job", "describe", job))["taskManagers"]
-        return {"jobmanager": job} | {it["name"]: it["job"] for it in task_managers}
+        found = self.describe()
+        return {"jobmanager": found["job"]} | {it["name"]: it["job"] for it in found["taskManagers"]}
+
+    def process_ids(self):
+        """The nodes count in full, with their job guards."""
+        job_manager, task_manager = (jvms(job)[0] for job in self.jobs().values())
+        return {"jobmanager": [job_manager], "taskmanager": [task_manager], "nodes": list({*ancestors(job_manager), *ancestors(task_manager)})}
 
     def victim(self, kind):
-        """Waits for all TaskManagers, and returns a function that kills the JobManager or the busy TaskManager."""
+        """Waits for all processes, and returns the JobManager or the busy TaskManager."""
         jobs = self.jobs()
 
         def registered():
@@ -99,8 +131,9 @@ class OnNodes:
             return found if is_settled else None
 
         busy = next(it["id"] for it in until("the TaskManagers are registered", registered, within=120) if it["freeSlots"] == 0)
-        process = jvms(jobs[kind if kind == "jobmanager" else busy])[0]
-        return lambda: os.kill(process, signal.SIGKILL)
+        if self.has_standby:
+            until("the standby JobManager is ready", lambda: (self.describe()["standbyJobManager"] or {}).get("state") == "RUNNING")
+        return jvms(jobs[kind if kind == "jobmanager" else busy])[0]
 
     def end(self):
         jobs = self.jobs().values()
@@ -112,61 +145,117 @@ class Bench:
     def __init__(self, stack, arguments):
         self.home, program, self.place, _, self.jar = prepare(arguments[:3])
         self.rounds, self.figures = range(int(arguments[3])), defaultdict(lambda: defaultdict(list))
-        flags = [f"--set=engine.flink.home={self.home}", f"--set=engine.flink.state-dir={self.place}", "--set=node.slots=4"]
-        self.ours = Ours(program, None, self.place, flags, size=(3, 1, 2), unsecured="it is compared with a Flink without TLS")
+        state = self.place / "state"
+        state.mkdir()
+        flags = [f"--set=engine.flink.home={self.home}", f"--set=engine.flink.state-dir={state}", "--set=node.slots=4"]
+        self.ours = Ours(program, None, self.place, flags, size=(3, 1, NODES))
         stack.callback(self.ours.stop)
-        until("the nodes have their class data archives", lambda: len(list(self.ours.dir.glob("*/work/flink-cache/*/*/*.jsa"))) == 2, within=300)
+        self.prometheus = Prometheus(stack, self.place, Path(self.ours.context).parent, self.ours.any(), 15)
+        until("the nodes have their class data archives", lambda: len(list(self.ours.dir.rglob("classes.jsa"))) == NODES, within=600)
 
-    def tally(self, name):
-        return Tally(self.ours.bin / "metactl", self.ours.endpoints, self.jar, name)
+    def tally(self, name, program="Tally"):
+        jar = self.ours.shared / f"{program}.jar"
+        if not jar.exists():
+            os.link(self.jar.with_stem(program), jar)
+        tally = Tally(self.ours.bin / "metactl", None, jar, name, self.ours.context)
+        # The sides run as different users.
+        tally.checkpoints += f"-{name}"
+        return tally
+
+    def start(self, stack, side, tally, args, settings=None):
+        return OnNodes(stack, self.ours, tally, args, settings) if side == "ours" else ByHand(stack, self.home, tally, args, settings)
 
     def with_zookeeper(self, stack, name):
         return Ensemble(stack, self.place / f"zookeeper-{name}").settings(name, self.place / "ha") | {"jobmanager.rpc.port": 0}
 
     def kill(self, title, side, cluster, kind, starts=None):
-        """Measures the time from a kill until `starts` lists another start of a task, in milliseconds since the epoch."""
-        starts = starts or (lambda: [line.millis for line in cluster.tally.starts()])
-        kill = cluster.victim(kind)
-        time.sleep(2 + random.random() * HEARTBEAT_SECONDS[side])
-        known, killed = len(starts()), time.time()
-        kill()
-        self.figures[title][side].append(until("the job runs again", lambda: next(iter(starts()[known:]), None), 300) / 1000 - killed)
-        cluster.tally.checkpoints_again(within=300)
+        process = cluster.victim(kind)
+        self.figures[title][side].append(recovery(side, cluster, lambda: os.kill(process, signal.SIGKILL), starts))
 
     def report(self):
-        print("| figure | ours | by hand | ratio | rounds |", "|---" * 5 + "|", sep="\n")
+        print("| figure | ours | by hand | ratio | tuned | ratio | rounds |", "|---" * 7 + "|", sep="\n")
         for title, rounds in self.figures.items():
-            own, other = (statistics.median(rounds[side]) for side in SIDES)
-            every = [[round(it, 1) for it in rounds[side]] for side in SIDES]
-            print(f"| {title} | {own:.1f} | {other:.1f} | {own / other:.2f} | {every} |", flush=True)
+            own, *others = (statistics.median(rounds.get(side) or [0]) for side in (*SIDES, "tuned"))
+            cells = " | ".join(f"{other:.1f} | {own / other:.3f}" if other else " | " for other in others)
+            every = {side: [round(it, 2) for it in times] for side, times in rounds.items()}
+            print(f"| {title} | {own:.1f} | {cells} | {every} |", flush=True)
+
+
+def recovery(side, cluster, fault, starts=None):
+    """Returns the seconds from a fault until `starts` lists another start of a task, in milliseconds since the epoch."""
+    starts = starts or (lambda: [line.millis for line in cluster.tally.starts()])
+    time.sleep(2 + random.random() * HEARTBEAT_SECONDS[side])
+    known, began = len(starts()), time.time()
+    fault()
+    seconds = until("the job runs again", lambda: next(iter(starts()[known:]), None), 300) / 1000 - began
+    cluster.tally.checkpoints_again(within=300)
+    return seconds
 
 
 def starts(bench, _stack):
     for number, side in ((number, side) for number in bench.rounds for side in SIDES):
         tally, began = bench.tally(f"{side}-{number}"), time.time()
         with ExitStack() as running:
-            OnNodes(running, bench.ours, tally, ["wide-fast"]) if side == "ours" else ByHand(running, bench.home, tally, ["wide-fast"])
+            bench.start(running, side, tally, ["wide-fast"])
             first = until("a checkpoint", lambda tally=tally: next((it for it in tally.lines() if it.event == "complete"), None))
             bench.figures["first checkpoint, s"][side].append(first.millis / 1000 - began)
-            time.sleep(THROUGHPUT_SECONDS * 1.5)
-            snapshots = [it for it in tally.lines() if it.event == "snapshot"]
-            first, last = snapshots[-THROUGHPUT_SECONDS], snapshots[-1]
-            bench.figures["million records a second"][side].append((last.count - first.count) / (last.millis - first.millis) / 1000)
 
 
 def kills(bench, stack):
-    hand = ByHand(stack, bench.home, bench.tally("hand"), ["v1"], bench.with_zookeeper(stack, "kills"))
-    alone = OnNodes(stack, bench.ours, bench.tally("ours"), ["v1"])
+    elected = bench.with_zookeeper(stack, "kills")
+    settings = {"ours": {}, "hand": elected, "tuned": elected | TUNED | {"high-availability.cluster-id": "tuned"}}
+    clusters = {side: bench.start(stack, side, bench.tally(side), ["v1"], own) for side, own in settings.items()}
     with_standby = OnNodes(stack, bench.ours, bench.tally("standby"), ["v1"], standby=1)
-    for cluster in (hand, alone, with_standby):
+    for cluster in (*clusters.values(), with_standby):
         cluster.tally.checkpoints_again(within=180)
-    for _ in bench.rounds:
-        for title, kind in [("JobManager killed, s", "jobmanager"), ("TaskManager killed, s", "taskmanager")]:
-            bench.kill(title, "ours", alone, kind)
-            bench.kill(title, "hand", hand, kind)
-        bench.kill("the same with a standby, s", "ours", with_standby, "taskmanager")
+    with_standby.victim("taskmanager")
+    for name in ["JobManager", "TaskManager"] * len(bench.rounds):
+        alone, spared = f"{name} killed, s", f"{name} killed, with a standby, s"
+        for side, cluster in clusters.items():
+            bench.kill(alone, side, cluster, name.lower())
+        bench.kill(spared, "ours", with_standby, name.lower())
+        bench.figures[spared] |= {side: bench.figures[alone][side] for side in ("hand", "tuned")}
         with_standby.victim("taskmanager")
-    bench.figures["the same with a standby, s"]["hand"] = bench.figures["TaskManager killed, s"]["hand"]
+
+
+def drains(bench, _stack):
+    """By hand, the TaskManager gets SIGTERM, and its replacement starts at the same time."""
+    for number, side in ((number, side) for number in bench.rounds for side in SIDES):
+        with ExitStack() as running:
+            tally = bench.tally(f"drained-{side}-{number}")
+            cluster = bench.start(running, side, tally, ["v1"])
+            tally.checkpoints_again()
+            if side == "ours":
+                node = cluster.describe()["taskManagers"][0]["node"]
+                running.callback(tally.ok, "node", "drain", node, "--cancel")
+                tally.ok("node", "drain", node)
+            else:
+                send(signal.SIGTERM, cluster.process_ids()["taskmanager"])
+                cluster.start("taskmanager")
+            until("the job runs again", lambda tally=tally: len(tally.starts()) > 1)
+            tally.checkpoints_again()
+            tally.check_recoveries()
+            pauses = [(after.millis - before.millis) / 1000 for before, after in tally.handovers()]
+            bench.figures["pause of a drain, s"][side].append(sum(pauses))
+
+
+def power_cuts(bench, _stack):
+    """All processes of the busy TaskManager's host get SIGSTOP. As without power, they send nothing and close no connection."""
+    for number, side in ((number, side) for number in bench.rounds for side in (*SIDES, "tuned")):
+        with ExitStack() as running:
+            tally = bench.tally(f"cut-{side}-{number}")
+            if side == "ours":
+                cluster = OnNodes(running, bench.ours, tally, ["v1"], {"jobmanager.standby": "false"}, standby=1)
+                cluster.has_standby = False
+            else:
+                cluster = ByHand(running, bench.home, tally, ["v1"], TUNED if side == "tuned" else {})
+            tally.checkpoints_again()
+            process = cluster.victim("taskmanager")
+            host = [process, *(ancestors(process) if side == "ours" else [])]
+            running.callback(send, signal.SIGCONT, host)
+            running.callback(send, signal.SIGKILL, [process])
+            seconds = recovery(side, cluster, lambda host=host: send(signal.SIGSTOP, host))
+            bench.figures["the host of a TaskManager loses power, with a standby, s"][side].append(seconds)
 
 
 def upgrades(bench, stack):
@@ -198,6 +287,7 @@ def large_state(bench, stack):
             tally.checkpoints = f"s3://{minio.BUCKET}/{side}"
             restores = tally.file.with_suffix(".txt.ballast")
             restores.touch()
+            restores.chmod(0o666)
             if side == "ours":
                 cluster = OnNodes(running, bench.ours, tally, args, settings)
             else:
@@ -211,7 +301,7 @@ def large_state(bench, stack):
 
 
 def main():
-    parts = {part.__name__: part for part in (starts, kills, upgrades, large_state)}
+    parts = {part.__name__: part for part in (starts, kills, upgrades, drains, power_cuts, large_state)} | efficiency.PARTS
     with ExitStack() as stack:
         bench = Bench(stack, sys.argv[1:5])
         stack.callback(bench.report)

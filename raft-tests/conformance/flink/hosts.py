@@ -32,14 +32,14 @@ def leave_the_host_network():
 
 
 def jvms(job):
-    """The JVMs of a job's attempts."""
+    """The JVMs of a job's attempts, in their order. So a standby JobManager is the last."""
     found = []
     for process in Path("/proc").glob("[0-9]*"):
         with suppress(OSError):
-            is_ours = f"\0JOB_ID={job}\0".encode() in b"\0" + (process / "environ").read_bytes()
+            is_ours = f"\0JOB_ID={job}\0".encode() in (variables := b"\0" + (process / "environ").read_bytes())
             if is_ours and b"org.apache.flink." in (line := (process / "cmdline").read_bytes()) and b"BashJavaUtils" not in line:
-                found.append(int(process.name))
-    return found
+                found.append((int(variables.split(b"\0JOB_ATTEMPT=")[1].split(b"\0")[0]), int(process.name)))
+    return [process for _, process in sorted(found)]
 
 
 class Hosts:

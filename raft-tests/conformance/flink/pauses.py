@@ -47,6 +47,17 @@ def busy_task_managers(scene):
     return until("all TaskManagers are registered", find, within=180)
 
 
+def ready_standby(scene):
+    """The node and the JVM of the standby JobManager, once it can take over."""
+    job = scene.tally.describe()["job"]
+
+    def find():
+        standby, processes = scene.describe(job)["standbyJobManager"], jvms(job)
+        return (standby["node"], processes[1]) if standby and standby["state"] == "RUNNING" and len(processes) == 2 else None
+
+    return until("the standby JobManager is ready", find, within=180)
+
+
 @contextmanager
 def with_keyed_state(scene, name, **run):
     """Replaces the scene's deployment for a while with one that has state in RocksDB."""
@@ -73,7 +84,7 @@ def with_keyed_state(scene, name, **run):
 
 
 def early_start(scene):
-    """One upgrade, to processes that Flink's scripts start and to a standby, which then takes over."""
+    """One upgrade, to processes that Flink's scripts start and to standbys, which then take over."""
     tally, before = scene.tally, scene.processes()
     direct = [command_of(job) for job, _ in before[:2]]
     check_quietly("no script has run", all(" as a console application " not in log_of(scene, job) for job, _ in before), before)
@@ -97,6 +108,10 @@ def early_start(scene):
     check("Flink is told of a dead TaskManager", "whose process has ended" in log)
     check("and restarts the job after 100 ms", "initialBackoffMS=100," in log, re.findall(".*restart back ?off.*", log))
     check("the standby takes over", busy not in dict(busy_task_managers(scene)), busy)
+    node, process = ready_standby(scene)
+    scene.kill(after[0][0])
+    is_promoted = scene.processes()[0][1] == node != after[0][1] and jvms(after[0][0])[0] == process
+    check("the standby JobManager takes over, on another node", is_promoted, scene.processes())
     tally.check_recoveries()
     scene.run = run
 

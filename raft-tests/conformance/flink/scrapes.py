@@ -27,18 +27,22 @@ Labels = dict[str, str]
 
 
 class Prometheus:
-    def __init__(self, stack: ExitStack, hosts: Hosts, place: Path) -> None:
-        run(hosts.metactl, "cluster", "cert", "issue", "prometheus", "--role", "viewer", "--dir", hosts.dir)
-        (place / "metastore").symlink_to(hosts.dir / "users/prometheus")
+    def __init__(self, stack: ExitStack, place: Path, certificates: Path, url: str, seconds: int) -> None:
+        (place / "metastore").symlink_to(certificates)
         jobs = EXAMPLE.read_text().split("scrape_configs:")[1].split("\n\n")[0]
-        jobs = jobs.replace("https://10.0.0.1:8081", REST).replace("15s", "2s")
-        (place / "prometheus.yml").write_text(f"global: {{scrape_interval: 3s}}\nscrape_configs:{jobs}\n")
+        jobs = jobs.replace("https://10.0.0.1:8081", url).replace("15s", f"{seconds}s")
+        (place / "prometheus.yml").write_text(f"global: {{scrape_interval: {seconds}s}}\nscrape_configs:{jobs}\n")
         self.address = f"127.0.0.1:{free_port()}"
         command = ["prometheus", "--config.file=prometheus.yml", "--storage.tsdb.path=tsdb", "--web.listen-address", self.address]
         with open(place / "prometheus.log", "wb") as log:
             process = subprocess.Popen(command, cwd=place, stderr=log)
         stack.callback(process.wait)
         stack.callback(process.kill)
+
+    @classmethod
+    def as_viewer(cls, stack: ExitStack, hosts: Hosts, place: Path) -> "Prometheus":
+        run(hosts.metactl, "cluster", "cert", "issue", "prometheus", "--role", "viewer", "--dir", hosts.dir)
+        return cls(stack, place, hosts.dir / "users/prometheus", REST, 3)
 
     def series(self, query: str) -> list[Labels]:
         status, response = ask(f"http://{self.address}/api/v1/query?query={urllib.parse.quote(query)}")

@@ -1,12 +1,12 @@
 #!/usr/bin/env python3
-"""What it costs to watch deployments: `watching_bench.py FLINK_HOME METASTORED DIR ROUNDS [throughput|scrape]`.
+"""What it costs to watch deployments: `watching_bench.py FLINK_HOME METASTORED DIR ROUNDS`.
 
-`throughput` runs Tally at full speed in two clusters at once, of which one is watched and scraped. Each cluster has one core for
-all of its processes, and the cores alternate. `scrape` compares two clusters whose deployments adopt the jobs of a simulated Flink.
+It compares two clusters whose deployments adopt the jobs of a simulated Flink. efficiency.py measures the cost to a job.
 """
+import base64
 import http.client
 import json
-import os
+import shutil
 import statistics
 import sys
 import threading
@@ -16,49 +16,12 @@ from http.server import BaseHTTPRequestHandler, ThreadingHTTPServer
 from pathlib import Path
 from urllib.parse import parse_qs, urlsplit
 
-from ha_cluster import prepare
 from scene import HERE, Ours, ask, check_quietly, until, upload
-from tally import Tally
 
-WARM_UP_SECONDS, THROUGHPUT_SECONDS = 30, 60
 SIZES, JOBS_PER_NODE = (10, 1000), 100
 # Longer than the dispatcher shares one read of the store between scrapes.
 SCRAPE_PAUSE_SECONDS = 0.6
 UNSECURED = "the figures are the cost of sampling and scraping alone, without that of TLS"
-
-
-def throughput(home: Path, program: Path, place: Path, jar: Path, number: int) -> float:
-    """Returns the watched job's records per second, as a share of the other's."""
-    cores, tallies = sorted(os.sched_getaffinity(0)), {}
-    with ExitStack() as stack:
-        for at, side in enumerate(("plain", "watched")):
-            directory = place / f"{side}-{number}"
-            directory.mkdir()
-            settings = {"engine.flink.home": str(home), "engine.flink.state-dir": str(directory)}
-            settings |= {"engine.flink.sample-interval": "0s"} if side == "plain" else {}
-            os.sched_setaffinity(0, [cores[(at + number) % 2]])
-            flags = [f"--set={key}={value}" for key, value in settings.items()]
-            ours = Ours(program, None, directory, flags, size=(1, 1, 1), unsecured=UNSECURED)
-            os.sched_setaffinity(0, cores)
-            stack.callback(ours.stop)
-            tally = tallies[side] = Tally(ours.bin / "metactl", ours.endpoints, jar, directory.name)
-            config = {"metrics.reporter.metastore.enabled": "false"} if side == "plain" else {}
-            tally.ok(*tally.write("wide-fast", {"mode": "application", "config": config}))
-        for tally in tallies.values():
-            tally.checkpoints_again(within=300)
-        began = time.time() + WARM_UP_SECONDS
-        while time.time() < began + THROUGHPUT_SECONDS:
-            ask(f"{ours.any()}/metrics")
-            for target in ask(f"{ours.any()}/metrics/targets?cluster=bench")[1]:
-                if target["labels"]["metastore_role"] == "flink":
-                    ask(ours.any() + target["labels"]["__metrics_path__"])
-            time.sleep(15)
-        check_quietly("only one job is sampled", [bool(it.describe()["totals"]) for it in tallies.values()] == [False, True], "")
-    rates = []
-    for tally in tallies.values():
-        lines = [it for it in tally.lines() if it.event == "snapshot" and 0 <= it.millis / 1000 - began <= THROUGHPUT_SECONDS]
-        rates.append((lines[-1].count - lines[0].count) / (lines[-1].millis - lines[0].millis))
-    return rates[1] / rates[0]
 
 
 class SimulatedFlink(BaseHTTPRequestHandler):
@@ -132,8 +95,11 @@ def simulated_cluster(stack: ExitStack, program: Path, place: Path, size: int) -
     return ours
 
 
-def revision(ours: Ours) -> int:
-    return int(ask(f"http://{ours.endpoints[0].removeprefix('http://')}/v3/kv/range", "POST", b'{"key":"AA=="}')[1]["header"]["revision"])
+def revisions(ours: Ours) -> tuple[int, set[tuple[str, str]]]:
+    """The store's revision, and each key with its own."""
+    url = f"http://{ours.endpoints[0].removeprefix('http://')}/v3/kv/range"
+    response = ask(url, "POST", b'{"key":"AA==","range_end":"AA==","keys_only":true}')[1]
+    return int(response["header"]["revision"]), {(base64.b64decode(kv["key"]).decode(), kv["mod_revision"]) for kv in response["kvs"]}
 
 
 def scrapes(program: Path, place: Path, rounds: int) -> None:
@@ -141,7 +107,7 @@ def scrapes(program: Path, place: Path, rounds: int) -> None:
         clusters = [simulated_cluster(stack, program, place / f"simulated-{size}", size) for size in SIZES]
         connections = [http.client.HTTPConnection(urlsplit(ours.any()).netloc) for ours in clusters]
         times: list[list[float]] = [[], []]
-        sizes, before, began = [0, 0], revision(clusters[1]), time.time()
+        sizes, before, began = [0, 0], revisions(clusters[1]), time.time()
         for _ in range(rounds * 20):
             for at, connection in enumerate(connections):
                 time.sleep(SCRAPE_PAUSE_SECONDS / 2)
@@ -151,18 +117,17 @@ def scrapes(program: Path, place: Path, rounds: int) -> None:
                 times[at].append(time.perf_counter() - start)
         few, many = (statistics.median(each) * 1000 for each in times)
         print(f"| scrape with {SIZES[1]} deployments and with {SIZES[0]} | {many / few:.1f} | {many:.2f} and {few:.2f} ms, for {sizes[1]} and {sizes[0]} bytes |")
-        print(f"| writes to the store with {SIZES[1]} | {revision(clusters[1]) - before} | in {time.time() - began:.0f} s |")
+        after = revisions(clusters[1])
+        keys = sorted({key for key, _ in before[1] ^ after[1]})
+        print(f"| writes to the store with {SIZES[1]} | {after[0] - before[0]} | in {time.time() - began:.0f} s, to {keys[:10]} |")
 
 
 def main() -> None:
-    home, program, place, _, jar = prepare(sys.argv[1:4])
-    rounds, parts = int(sys.argv[4]), sys.argv[5:] or ["throughput", "scrape"]
+    program, place = (Path(argument).resolve() for argument in sys.argv[2:4])
+    shutil.rmtree(place, ignore_errors=True)
+    place.mkdir(parents=True)
     print("| figure | result | details |", "|---|---|---|", sep="\n", flush=True)
-    if "throughput" in parts:
-        ratios = [throughput(home, program, place, jar, number) for number in range(rounds)]
-        print(f"| throughput, watched and not | {statistics.median(ratios):.3f} | {[round(it, 3) for it in ratios]} |", flush=True)
-    if "scrape" in parts:
-        scrapes(program, place, rounds)
+    scrapes(program, place, int(sys.argv[4]))
 
 
 main()

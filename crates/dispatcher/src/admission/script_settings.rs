@@ -9,12 +9,13 @@ use super::foreign_keys::foreign_key_warnings;
 use super::placeholders::without_comments;
 
 /// The starts of the keys that a JobManager or a TaskManager reads before any script runs.
-const OF_PROCESSES: [&str; 7] = [
+const OF_PROCESSES: [&str; 8] = [
     "taskmanager.numberOfTaskSlots",
     "taskmanager.memory.",
     "taskmanager.cpu.",
     "jobmanager.memory.",
     "jobmanager.cpus",
+    "jobmanager.standby",
     "env.java.",
     "containerized.",
 ];

@@ -8,7 +8,7 @@ use cluster_member::reconciler::Reconciler;
 use process_kit::RoundReport;
 use records::applications::{
     Credential, Due, Preparation, Tracker, clean_up, clean_up_scope, grant_graph_slots, prepare,
-    prepare_scope, release, resize, resize_scope,
+    prepare_scope, release, replace, resize, resize_scope,
 };
 use records::jobs::{Cancel, request_cancel};
 use records::keys::JobKey;
@@ -90,6 +90,11 @@ impl Reconciler for ApplicationReconciler {
         }
         for (id, due) in self.tracker.due(view)? {
             note(report, &id, self.step(&id, &due).await)?;
+        }
+        for (id, due) in self.tracker.replacements(view)? {
+            let scope = Scope::default().and_key(&JobKey::new(&id));
+            let done = self.app.carry(&scope, |view| replace(view, &id, &due, now_ms())).await;
+            note(report, &id, done.map(|done| done.wrote))?;
         }
         self.checked_at.retain(|_, at| at.elapsed() < RECONCILE_EVERY);
         for id in self.tracker.lacking_slots() {

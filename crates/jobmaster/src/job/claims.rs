@@ -196,6 +196,7 @@ impl<'a> Claims<'a> {
             let scope = Scope::claim_on(&job, &me.node);
             self.local.unconfirmed.remove(&job);
             let used = self.local.used(self.running.values().map(|(job, _)| job));
+            let used = used.minus(self.host.standbys.demand(&job));
             let claim = |view: &View| claim_within(view, &job, me, lease, used);
             let guess = View::guess(&scope, &[view]);
             let claimed = carry_out_from(&*self.host.kv, Some(&guess), &scope, claim).await;

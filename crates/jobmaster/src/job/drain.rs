@@ -1,7 +1,9 @@
 //! Decides when a started job leaves a cordoned or draining node.
 //!
 //! A Flink application restarts when any of its processes moves. So those on cordoned nodes leave together with one on a
-//! draining node, and all of them after a checkpoint. If moving would lose state, they stay until the job has stopped with
+//! draining node, and all of them after the start of their replacements and a checkpoint.
+//!
+//! If moving would lose state, they stay until the job has stopped with
 //! a savepoint, and its deployment starts the next job on other nodes.
 
 use std::time::Duration;
@@ -15,7 +17,7 @@ use records::record::{Job, JobState};
 use records::{JobId, Scope, View};
 use tokio::time::sleep;
 
-use crate::job::flink::checkpoint_before_move;
+use crate::job::flink::prepare_move;
 use crate::job::owner::Owner;
 
 /// The interval at which a job on a cordoned or draining node checks whether it must leave.
@@ -87,7 +89,7 @@ async fn leaves_with_application(owner: &Owner, view: &View, id: &JobId, own: &J
     }
     // The processes on cordoned nodes must see this one before it is gone.
     let notice = sleep(if cordoned > 0 { RECHECK * 2 } else { Duration::ZERO });
-    tokio::join!(notice, Box::pin(checkpoint_before_move(owner, id, &application, own)));
+    tokio::join!(notice, Box::pin(prepare_move(owner, id, &application, own)));
     // The drain may have been cancelled meanwhile.
     read_drain(owner).await.is_some_and(|view| is_draining(&view, node) != Ok(false))
 }

@@ -13,6 +13,7 @@ use crate::blocking::blocking;
 use crate::config::limits::MAX_FALSE_STARTS;
 use crate::engine::failure;
 use crate::engine::flink::application::direct;
+use crate::engine::flink::application::standby::Role;
 use crate::engine::process::{LaunchError, Start};
 use crate::job::owner::Owner;
 use crate::job::running::right_to_run;
@@ -28,8 +29,18 @@ const MOUNT_POLL: Duration = Duration::from_millis(500);
 
 /// Starts the job guard, which starts main(). After an error, nothing is running.
 pub(super) async fn launch(owner: &Owner, job: &Job, number: u32) -> Result<(Attempt, Spec), StopReason> {
+    launch_as(owner, job, number, Role::Active).await
+}
+
+/// Like [`launch`], also for a standby JobManager.
+pub(super) async fn launch_as(
+    owner: &Owner,
+    job: &Job,
+    number: u32,
+    role: Role,
+) -> Result<(Attempt, Spec), StopReason> {
     until_mounted(owner).await?;
-    let (spec, extras) = match spec(owner, job, number).await {
+    let (spec, extras) = match spec(owner, job, number, role).await {
         Ok(prepared) => prepared,
         Err(launch_error) => return Err(blocked(owner, job, launch_error).await),
     };
@@ -54,7 +65,7 @@ pub(super) async fn launch(owner: &Owner, job: &Job, number: u32) -> Result<(Att
         let text = format!("node {} failed to start the job guard: {error}", owner.host.options.name);
         not_started(job, failure("CANNOT_START", text))
     })?;
-    if is_killable {
+    if is_killable && role == Role::Active {
         attempt.list(&owner.id, job, number);
     }
     tracing::info!(attempt = number, program = spec.program, "started an attempt");
@@ -107,7 +118,7 @@ fn others_have_java(owner: &Owner) -> bool {
     servers.iter().any(|(node, record)| node.node != owner.host.options.name && record.java.is_some())
 }
 
-async fn spec(owner: &Owner, job: &Job, attempt: u32) -> Result<(Spec, Extras), LaunchError> {
+async fn spec(owner: &Owner, job: &Job, attempt: u32, role: Role) -> Result<(Spec, Extras), LaunchError> {
     let flink = owner.host.flink.clone().filter(|_| job.spec.engine == Engine::Flink);
     let applications = owner.host.applications.clone();
     let direct = match applications.as_ref().filter(|_| job.is_application() || job.is_task_manager()) {
@@ -116,7 +127,7 @@ async fn spec(owner: &Owner, job: &Job, attempt: u32) -> Result<(Spec, Extras), 
     };
     make_ready(owner, job, attempt, move |start| {
         if start.job.is_application() || start.job.is_task_manager() {
-            return start.application_process(applications.as_deref(), direct);
+            return start.application_process(applications.as_deref(), direct, role);
         }
         let extras = start.extras()?;
         Ok((flink.map_or_else(|| start.spec(), |flink| start.submission(&flink))?, extras))
@@ -152,7 +163,7 @@ pub(super) async fn make_ready<T: Send + 'static>(
     .await
 }
 
-fn attempt_dir(owner: &Owner, attempt: u32) -> AttemptDir {
+pub(super) fn attempt_dir(owner: &Owner, attempt: u32) -> AttemptDir {
     AttemptDir::at(owner.host.jobs_dir.join(owner.id.as_str()).join(attempt.to_string()))
 }
 

@@ -11,7 +11,7 @@
 //! |---|---|---|
 //! | [`Owner`] | the epoch and the secrets; all other parts share it | fenced reads and writes |
 //! | [`Starter`] | the package uses, and the records after the claim | a counted attempt |
-//! | `process`, `flink::session` or `flink::application` | the running attempt | an [`Outcome`] |
+//! | `process`, `flink::session`, `flink::application` or `flink::standby` | the running attempt | an [`Outcome`] |
 //! | [`Finisher`] | that outcome | the final record |
 
 use std::collections::BTreeSet;
@@ -24,7 +24,7 @@ use tracing::Instrument;
 use tracing::field::Empty;
 
 use crate::job::finish::Finisher;
-use crate::job::flink::{application, session};
+use crate::job::flink::{application, session, standby};
 use crate::job::outcome::{Outcome, Stage};
 use crate::job::owner::Owner;
 use crate::job::process;
@@ -82,6 +82,8 @@ impl JobMaster {
         let holds: Vec<UsageGuard> = ops.into_iter().map(|op| owner.host.gates.hold(op)).collect();
         if job.is_application() {
             Box::pin(application::start(owner, starter, job, holds)).await
+        } else if let Some(application) = job.standby_of() {
+            Box::pin(standby::supervise(owner, starter, &job, &application)).await
         } else if job.spec.engine == Engine::Flink {
             starter.forget_records();
             Box::pin(session::supervise(owner, &mut starter.uses, job)).await

@@ -3,6 +3,7 @@
 use std::time::Duration;
 
 use cluster_member::now_ms;
+use job_guard::control::Order;
 use job_guard::spec::{Cause, ExitRecord, Spec};
 use records::jobs::created;
 use records::record::{Job, JobState};
@@ -12,7 +13,7 @@ use crate::config::limits::{ALIVE_AFTER, RELEASE_PAUSE};
 use crate::engine::failure;
 use crate::engine::flink::application::{log, store_ca};
 use crate::engine::process::{is_present, judge, poll_interval, was_created};
-use crate::job::flink::{Watchdog, report_local_state};
+use crate::job::flink::{Watchdog, has_closed_its_tasks, report_local_state};
 use crate::job::launch::{launch, not_started};
 use crate::job::outcome::{Outcome, Stage};
 use crate::job::owner::Owner;
@@ -121,6 +122,9 @@ pub(super) async fn leave(
     let Some(mut running) = hand_over(owner, running, &halt) else {
         return (Outcome::new(halt, Stage::HandedOver), None);
     };
+    if matches!(halt, StopReason::Cancelled(_)) && has_closed_its_tasks(owner, &running.job).await {
+        running.attempt.tell(Order::Kill);
+    }
     let (halt, end) = match stop_attempt(owner, &mut running.attempt, &halt).await {
         // It exited before it was signalled, so record that outcome instead of running it again.
         Some(exit) if exit.cause == Cause::Exited && matches!(halt, StopReason::Released(_)) => {

@@ -153,13 +153,13 @@ async fn report_end(
             Ok(end) => (JobState::Finished, end),
             Err(end) => (JobState::Failed, end),
         }
-    } else if let Some(end) = kills::exit_of(reporter.jobs_dir, job, exit.epoch).await {
+    } else if let Some(end) = kills::exit_of(reporter.jobs_dir, job, spec.epoch).await {
         (JobState::Canceled, end)
     } else {
         return false;
     };
     let usage = dir.read_end().ok().flatten().map(|(_, usage)| to_record(usage)).unwrap_or_default();
-    let (created, epoch) = (created || state == JobState::Finished, exit.epoch);
+    let (created, epoch) = (created || state == JobState::Finished, spec.epoch);
     let scope = Scope::default().and_job(job);
     let mut backoff = Policy::UNAVAILABLE.start();
     loop {

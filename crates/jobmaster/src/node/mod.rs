@@ -150,6 +150,7 @@ impl Node {
             jobs_dir: work_dir.jobs(),
             work_dir_id: work_dir.id.clone(),
             kept: KeptAttempts::default(),
+            standbys: Default::default(),
             samples: Default::default(),
             metrics: NodeMetrics::register(&metrics),
             rounds: Rounds::default(),
@@ -241,6 +242,7 @@ fn capabilities(node: &NodeRecord, applications: Option<&Installations>) -> Capa
         Capability::JVM_OPTIONS,
         Capability::PRUNING,
         Capability::SAMPLES,
+        Capability::REPLACEMENTS,
         Capability::RESOURCES,
         Capability::SECRETS,
         Capability::STANDBY,
@@ -264,6 +266,9 @@ fn capabilities(node: &NodeRecord, applications: Option<&Installations>) -> Capa
     }
     if applications.is_some_and(Installations::can_hold_jobs) {
         all.insert(Capability::HELD_JOBS);
+    }
+    if applications.is_some_and(Installations::can_run_standbys) {
+        all.insert(Capability::STANDBY_JOB_MANAGERS);
     }
     all
 }

@@ -5,6 +5,7 @@ pub(crate) mod kept;
 pub(crate) mod locks;
 pub(crate) mod metrics;
 pub(crate) mod samples;
+pub(crate) mod standbys;
 pub(crate) mod usage;
 pub(crate) mod witnesses;
 
@@ -31,6 +32,7 @@ use crate::state::kept::KeptAttempts;
 use crate::state::locks::OperationLocks;
 use crate::state::metrics::NodeMetrics;
 use crate::state::samples::Samples;
+use crate::state::standbys::Standbys;
 use crate::state::usage::UsageCounts;
 use crate::state::witnesses::Witnesses;
 use crate::supervisor::pipes::GuardPipes;
@@ -86,6 +88,7 @@ pub struct Host {
     pub work_dir_id: String,
     /// Attempts that keep running while the node is not registered.
     pub kept: KeptAttempts,
+    pub(crate) standbys: Standbys,
     /// The node's counters and gauges.
     pub metrics: NodeMetrics,
     /// The latest samples of its deployments' jobs.

@@ -7,6 +7,7 @@
 //! | [`release`] | a dispatcher | lets a job that was held back start, once no process of the previous one is left |
 //! | [`grant_graph_slots`] | a dispatcher | the slots that the job's graph needs beyond the run's parallelism |
 //! | [`resize`] | a dispatcher | the further TaskManagers, and new ones for a rescale or in place of ended ones |
+//! | [`replace`] | a dispatcher | the standby JobManager, and the TaskManagers that replace those of a draining node |
 //! | [`report`] | the job's owner | the parallelism that was reached, and the outcome |
 //! | [`clean_up`] | a dispatcher | once all jobs have ended, deletes the record, the credentials and Flink's keys |
 //!
@@ -14,6 +15,7 @@
 
 mod graph_slots;
 mod ports;
+mod replacements;
 mod size;
 mod start_failure;
 mod status;
@@ -29,6 +31,8 @@ pub(crate) use graph_slots::FEWER_SLOTS;
 pub use graph_slots::grant_graph_slots;
 #[doc(hidden)]
 pub use ports::{fixed_port, jvm_port};
+#[doc(hidden)]
+pub use replacements::{Readiness, Replacement, has_replacements, replace};
 pub use size::size;
 pub(crate) use size::{JOB_MANAGER_RESTARTS, check_count};
 #[doc(hidden)]

@@ -2,6 +2,7 @@
 
 use std::collections::BTreeMap;
 
+use super::ports::fixed_port;
 use crate::jobs::task_manager::{BACKOFF, MAX_TASK_MANAGERS};
 use crate::record::{Application, Backoff, Cpus, Memory, Resources, RestartStrategy, RunOptions};
 use crate::refusal::Rejection;
@@ -11,6 +12,7 @@ const SCHEDULER_MODE: &str = "scheduler-mode";
 const TASK_MANAGER_MEMORY: &str = "taskmanager.memory.process.size";
 const JOB_MANAGER_MEMORY: &str = "jobmanager.memory.process.size";
 const JOB_MANAGER_CPUS: &str = "jobmanager.cpus";
+const JOB_MANAGER_STANDBY: &str = "jobmanager.standby";
 /// The sizes in the configuration that Flink ships.
 const DEFAULT_TASK_MANAGER_BYTES: u64 = 1728 << 20;
 const DEFAULT_JOB_MANAGER_BYTES: u64 = 1600 << 20;
@@ -50,11 +52,11 @@ pub fn size(
         version: options.flink_version.clone(),
         running_parallelism: parallelism,
         standby: options.standby.unwrap_or(0),
+        keeps_standby_job_manager: keeps_standby_job_manager(configuration, options)
+            .map_err(|reason| invalid(JOB_MANAGER_STANDBY, reason))?,
         ..Application::default()
     };
-    if application.standby > 0
-        && setting(SCHEDULER_MODE).is_some_and(|mode| mode.eq_ignore_ascii_case("reactive"))
-    {
+    if application.standby > 0 && is_reactive(configuration) {
         let reason = "the reactive mode uses every TaskManager, so none is a standby; remove one of the two";
         return Err(invalid(SCHEDULER_MODE, reason.into()));
     }
@@ -62,9 +64,29 @@ pub fn size(
     Ok(application)
 }
 
+pub(super) fn is_reactive(configuration: &BTreeMap<String, String>) -> bool {
+    configuration.get(SCHEDULER_MODE).is_some_and(|mode| mode.trim().eq_ignore_ascii_case("reactive"))
+}
+
+/// A standby could take a fixed port from a TaskManager on its node, so such a run must ask for it by name.
+fn keeps_standby_job_manager(
+    configuration: &BTreeMap<String, String>,
+    options: &RunOptions,
+) -> Result<bool, String> {
+    match configuration.get(JOB_MANAGER_STANDBY) {
+        Some(text) => text
+            .trim()
+            .to_ascii_lowercase()
+            .parse()
+            .map_err(|_| format!("expected true or false, found {text:?}")),
+        None => Ok(options.standby.is_some_and(|count| count > 0) && fixed_port(configuration).is_none()),
+    }
+}
+
 /// Rejects a parallelism for which an application would need too many TaskManagers.
 pub(crate) fn check_count(application: &Application, parallelism: u32) -> Result<(), Rejection> {
-    let count = Application { slots: 0, ..application.clone() }.task_managers_for(parallelism);
+    let count =
+        Application { slots: 0, leaving: Vec::new(), ..application.clone() }.task_managers_for(parallelism);
     if count > MAX_TASK_MANAGERS {
         let standby = if application.standby > 0 { " with the standbys" } else { "" };
         return Err(Rejection::bad_request(format!(

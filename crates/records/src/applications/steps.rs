@@ -130,21 +130,23 @@ pub fn resize(view: &View, id: &JobId, now_ms: u64) -> Result<Plan<()>, Rejectio
             _ => {}
         }
     }
-    let wanted = application.task_managers_for(found.spec.parallelism);
+    application.retain_task_managers(|number| kept.contains(&number));
     if application.slots == 0 {
-        kept.truncate(wanted);
+        kept.truncate(application.task_managers_for(found.spec.parallelism));
+        application.retain_task_managers(|number| kept.contains(&number));
     }
+    let wanted = application.task_managers_for(found.spec.parallelism);
     for _ in (kept.len()..wanted).take(task_managers_per_transaction(&found)) {
         application.last_number += 1;
-        kept.push(application.last_number);
+        application.task_managers.push(application.last_number);
         let (new_id, job) = new_task_manager((id, &found), &application, application.last_number, now_ms)?;
         steps = steps.and(create_task_manager(&new_id, &job));
     }
-    if kept == application.task_managers {
+    if found.application().as_ref() == Some(&application) {
         return Ok(Plan::already(()));
     }
     let mut job = found.value.clone();
-    job.set_application(Some(Application { task_managers: kept, ..application }));
+    job.set_application(Some(application));
     Ok(steps.put_job(id, Some(&found.value), &job).answer(()))
 }
 

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use super::replacements::{ClosedNodes, Location, Processes, Replace, Replacement, has_replacements};
 use crate::jobs::sibling::{Sibling, sibling};
 use crate::keys::{DeploymentKey, FlinkApplicationKey, JobCancelKey, JobKey};
 use crate::names::JobId;
@@ -31,6 +32,9 @@ pub struct Tracker {
     applications: BTreeMap<JobId, (Application, usize)>,
     /// The application and the number of each.
     task_managers: BTreeMap<JobId, (JobId, u32)>,
+    /// Of the jobs in both maps.
+    locations: BTreeMap<JobId, Location>,
+    replaced_first: BTreeSet<JobId>,
     lacking_slots: BTreeSet<JobId>,
     /// Such a job may belong to any application.
     unreadable: BTreeSet<JobId>,
@@ -46,7 +50,9 @@ impl Tracker {
             live.entry(application).or_default().insert(*number);
             // They end while their JobManager shuts down, because a deployment's next job waits for all of them.
             let owner = self.applications.get(application).filter(|(it, _)| it.outcome.is_none());
-            let is_needed = owner.is_some_and(|(it, _)| it.task_managers.contains(number));
+            let is_needed = owner.is_some_and(|(it, _)| {
+                it.task_managers.contains(number) || it.standby_job_manager == Some(*number)
+            });
             if !is_needed
                 && !self.unreadable.contains(application)
                 && mod_revision(view, &JobCancelKey::new(id)) == 0
@@ -102,6 +108,32 @@ impl Tracker {
         Ok(due)
     }
 
+    /// Returns the jobs for which [`super::replace`] is due, in a view like that of [`Self::due`] with the nodes.
+    #[doc(hidden)]
+    pub fn replacements(&mut self, view: &View) -> Result<Vec<(JobId, Replacement)>, Rejection> {
+        self.update(view);
+        let mut members: BTreeMap<&JobId, BTreeMap<u32, &Location>> = BTreeMap::new();
+        for (id, (application, number)) in &self.task_managers {
+            members.entry(application).or_default().insert(*number, &self.locations[id]);
+        }
+        let (closed, mut due) = (ClosedNodes::of(view)?, Vec::new());
+        for (id, (application, _)) in self.applications.iter().filter(|(_, (it, _))| it.outcome.is_none()) {
+            let processes = Processes {
+                application,
+                is_replaced_first: self.replaced_first.contains(id),
+                job_manager: &self.locations[id],
+                members: &members.remove(id).unwrap_or_default(),
+            };
+            if let Some(change) = processes.decide(&closed) {
+                due.push((id.clone(), Replacement { before: application.clone(), change }));
+            }
+        }
+        if !due.is_empty() && !has_replacements(view)? {
+            due.retain(|(_, step)| matches!(step.change, Replace::RemoveStandby | Replace::Settle(_)));
+        }
+        Ok(due)
+    }
+
     /// Returns the jobs for which [`super::grant_graph_slots`] is due, as of the last call of [`Self::due`].
     #[doc(hidden)]
     pub fn lacking_slots(&self) -> &BTreeSet<JobId> {
@@ -112,6 +144,8 @@ impl Tracker {
         for (JobKey { job: id }, record) in self.jobs.since(view) {
             self.applications.remove(&id);
             self.task_managers.remove(&id);
+            self.locations.remove(&id);
+            self.replaced_first.remove(&id);
             self.unreadable.remove(&id);
             self.lacking_slots.remove(&id);
             let Ok(record) = record else {
@@ -124,8 +158,13 @@ impl Tracker {
                 if job.lacks_graph_slots() {
                     self.lacking_slots.insert(id.clone());
                 }
+                if job.is_replaced_first() {
+                    self.replaced_first.insert(id.clone());
+                }
+                self.locations.insert(id.clone(), Location::of(&job));
                 self.applications.insert(id, (application, wanted));
             } else if let Some(own) = job.task_manager() {
+                self.locations.insert(id.clone(), Location::of(&job));
                 self.task_managers.insert(id, (own.application, own.number));
             }
         }

@@ -97,6 +97,13 @@ pub(super) fn slots(view: &View, found: &mut Findings) -> Result<(), Rejection> 
         // A job of an earlier incarnation counts only once the current one has resumed it.
         let counts = nodes::is_alive(view, &node_ref)?;
         if let Some(job) = or_skip!(view.get(&JobKey::new(&key.job))).filter(|_| counts) {
+            // A JobManager takes over the capacity of its standby, which then leaves the node.
+            if let Some(application) = job.standby_of()
+                && or_skip!(view.get(&JobOwnerKey::new(&application)))
+                    .is_some_and(|leader| leader.node == owner.node)
+            {
+                continue;
+            }
             let taken = owned.entry(owner.node.clone()).or_default();
             *taken = taken.plus(job.demand());
         }

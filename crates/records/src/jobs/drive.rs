@@ -177,7 +177,7 @@ fn rewrite(id: &JobId, found: &Stored<Job>, mut record: Job, now_ms: u64) -> Ste
     history::record(&found.value, &mut record, now_ms);
     let mut steps = Steps::new().absent(&JobOwnerKey::new(id)).absent(&JobCancelKey::new(id));
     // A job without an owner has no process (P5), so its JobManager need not wait for missed heartbeats.
-    if let Some(own) = found.task_manager().filter(|_| found.attempt > 0) {
+    if let Some(own) = found.task_manager().filter(|own| found.attempt > 0 && !own.is_job_manager) {
         let key = DeadTaskManagerKey { application: own.application, number: own.number };
         steps = steps.put(&key, &IndexEntry::default());
     }

@@ -96,6 +96,7 @@ pub fn main_failed_using(
 fn waiting(job: &Job, exit: &Exit, pause_ms: u64) -> String {
     let process = match (job.is_application(), job.is_task_manager()) {
         (true, _) => "the JobManager",
+        (false, true) if job.standby_of().is_some() => "the standby JobManager",
         (false, true) => "the TaskManager",
         (false, false) => "main()",
     };

@@ -1,4 +1,4 @@
-//! Derives the job of a TaskManager from the job of its Flink application.
+//! Derives the job of a TaskManager or a standby JobManager from the job of its Flink application.
 
 use std::collections::BTreeSet;
 
@@ -64,9 +64,27 @@ pub(crate) fn new_task_manager(
         credential: application.credential.clone(),
         deployment: job.state_deployment(),
         local_state_bytes: 0,
+        is_job_manager: false,
+        replaces_epoch: 0,
         extra: Default::default(),
     }));
     Ok((TaskManager::job_id(id, number), record))
+}
+
+/// Like [`new_task_manager`], with the size and the packages of the JobManager.
+pub(crate) fn new_standby_job_manager(
+    (id, job): (&JobId, &Job),
+    application: &Application,
+    number: u32,
+    now_ms: u64,
+) -> Result<(JobId, Job), Rejection> {
+    let sized = Application { task_manager: application.job_manager, ..application.clone() };
+    let (standby, mut record) = new_task_manager((id, job), &sized, number, now_ms)?;
+    record.trigger = format!("standby-{number}-{id}").parse()?;
+    record.spec.name = format!("Standby JobManager of {}", job.trigger);
+    record.spec.class_path.clone_from(&job.spec.class_path);
+    record.set_task_manager(record.task_manager().map(|own| TaskManager { is_job_manager: true, ..own }));
+    Ok((standby, record))
 }
 
 /// Returns how many TaskManagers of this application one transaction creates.

@@ -105,7 +105,7 @@ pub fn leaves_at(view: &View, node: &str, job: &Job) -> Result<Option<u64>, Reje
 }
 
 /// True for a job that is expected to end by itself. One on a session cluster is not disturbed when its owner moves.
-fn is_batch(job: &Job) -> bool {
+pub(crate) fn is_batch(job: &Job) -> bool {
     match job.is_application() {
         true => job.membership().is_none() && job.tracking().backend.is_some_and(|backend| backend.is_batch),
         false => job.spec.engine.is_process() && job.membership().is_none() && !job.is_task_manager(),

@@ -17,6 +17,7 @@ use crate::view::View;
 pub use departures::{
     DEPARTED_RETENTION, MAX_DEPARTED, departed, departures_scope, forget, mark_stopped, settle_departures,
 };
+pub(crate) use drain::is_batch;
 pub use drain::{cancel_drain, cordon, drain, drain_until, is_cordoned, is_draining, leaves_at, only_cordon};
 pub use register::{Register, end_registration, register, say_stopping, update};
 

@@ -32,6 +32,7 @@ pub use deployment::scaling::{Autoscale, AutoscaleMode, ScalingAdvice, ScalingDe
 #[doc(hidden)]
 pub use deployment::scaling::{Baseline, JobScaling, RescaleRequest};
 pub use deployment::{Deployment, DeploymentSavepoint, Generation, GenerationVerdict, Membership, StartFrom};
+pub(crate) use flink::application::Leaving;
 pub use flink::application::{Application, FlinkApplication, Hold, Mode, StateCheck, TaskManager};
 pub use flink::cluster::{FlinkJob, FlinkLeader, FlinkOperation};
 pub(crate) use flink::snapshots::keep_last;

@@ -144,7 +144,7 @@ pub fn release(
         let surplus = application.task_managers.len().saturating_sub(wanted);
         let leaving = application.task_managers.iter().rev().filter(|number| spare.contains(number));
         let leaving: Vec<u32> = leaving.take(surplus).copied().collect();
-        application.task_managers.retain(|number| !leaving.contains(number));
+        application.retain_task_managers(|number| !leaving.contains(&number));
         job.set_application(Some(application));
     })
 }

@@ -34,3 +34,13 @@ pub(super) async fn task_managers(
     }
     Ok(TaskManagerRow::all(&app.fresh(TaskManagerRow::scope(id, job)).await?, id, job))
 }
+
+pub(super) async fn standby_job_manager(
+    app: &AppState,
+    id: &JobId,
+    job: &Job,
+) -> Result<Option<TaskManagerRow>, ApiError> {
+    let Some(standby) = job.standby_job(id) else { return Ok(None) };
+    let view = app.fresh(Scope::default().and_key(&JobKey::new(&standby))).await?;
+    Ok(TaskManagerRow::standby_job_manager(&view, id, job))
+}

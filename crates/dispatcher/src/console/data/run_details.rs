@@ -24,6 +24,7 @@ pub(in crate::console) struct RunDetails {
     pub stated: Option<StatedRequest>,
     pub is_deleted: bool,
     pub task_managers: Vec<TaskManagerRow>,
+    pub standby_job_manager: Option<TaskManagerRow>,
 }
 
 /// Returns the job of a trigger id.
@@ -44,6 +45,7 @@ pub(in crate::console) async fn read(
     let state = RunState::read(&view, id, Some(trigger), now_ms)?;
     let (is_deleted, job) = (state.is_deleted(), state.job.ok_or_else(missing)?);
     Ok(RunDetails {
+        standby_job_manager: processes::standby_job_manager(app, id, &job.job).await?,
         task_managers: processes::task_managers(app, id, &job.job).await?,
         waiting: state.waiting.filter(|_| !job.state().is_terminal()),
         is_deleted,

@@ -59,6 +59,7 @@ async fn show(context: &Context, id: &JobId) -> PageResult {
             (card("attempts", "Attempts", html! {}, attempts::render(context, &run.timeline.attempts, job.admitted_at_ms, end_ms)))
         }
         (task_managers(context, &run))
+        (standby_job_manager(context, &run))
         (snapshots(context, job))
         (output(context, &run))
         div #details .columns {
@@ -150,6 +151,18 @@ fn task_managers(context: &Context, run: &RunDetails) -> Markup {
     html! { @if !run.task_managers.is_empty() {
         (card("task-managers", "TaskManagers", html! {}, table("TaskManagers", &["Process", "State", "Node", "Attempt", "Local state", "Last failure"], rows)))
     } }
+}
+
+fn standby_job_manager(context: &Context, run: &RunDetails) -> Markup {
+    let Some(standby) = &run.standby_job_manager else { return html! {} };
+    let row = html! { tr {
+        td { a href=(context.url(&format!("/ui/jobs/{}", standby.job))) { (standby.name) } }
+        td { (badge(standby.state.as_str())) }
+        td { (standby.waiting.as_deref().or(standby.node.as_deref()).unwrap_or_default()) }
+        td { (standby.failure.as_deref().unwrap_or_default()) }
+    } };
+    let title = "Standby JobManager";
+    card("standby", title, html! {}, table(title, &["Process", "State", "Node", "Last failure"], row))
 }
 
 fn snapshots(context: &Context, job: &Job) -> Markup {

@@ -153,7 +153,7 @@ fn resources(options: &RunOptions) -> Markup {
                 }
             }))
             (field("Flink version", "For an application, such as 1.20.", input("flinkVersion", options.flink_version.clone())))
-            (field("Standby", "For an application: the number of spare TaskManagers.", input("standby", options.standby.map(|it| it.to_string()))))
+            (field("Standby", "For an application: the number of spare TaskManagers. With any, it also gets a standby JobManager.", input("standby", options.standby.map(|it| it.to_string()))))
             (field("Memory", "Reserved for the job, and its limit, such as 2GiB.", input("memory", options.memory.map(|it| it.to_string()))))
             (field("CPUs", "Reserved for the job, and its limit, such as 1.5.", input("cpus", options.cpus.map(|it| it.to_string()))))
             (field("Time limit", "The job fails if it runs for longer, such as 2h.", input("timeLimit", options.time_limit.map(|it| it.to_string()))))

@@ -14,6 +14,8 @@ const STATE_KEY: &str = "engine.flink.state-dir";
 const PLUGIN: &str = "metastore-flink-ha-";
 /// The class of the plugin that holds back a job.
 pub(super) const HOLD_CLASS: &str = "metastore.flink.Hold";
+/// The class that keeps a standby JobManager from leading.
+pub(super) const STANDBY_CLASS: &str = "metastore.flink.Standby";
 /// The class that reports on the graph of a job.
 const GRAPH_CLASS: &str = "metastore.flink.GraphReport";
 
@@ -61,6 +63,11 @@ impl Installations {
             let settings = conf::read(&configuration(&home.join("bin/flink"))).unwrap_or_default();
             plugin_has_class(home, HOLD_CLASS) && fixed_port(&settings).is_none()
         })
+    }
+
+    /// True if every installation also has a plugin that lets a JobManager wait as a standby.
+    pub fn can_run_standbys(&self) -> bool {
+        self.can_hold_jobs() && self.homes.values().all(|home| plugin_has_class(home, STANDBY_CLASS))
     }
 
     /// True if every installation has a plugin that can check a job, and a JobManager that starts beside another.

@@ -23,7 +23,9 @@ use super::graph::request_graph_slots;
 use super::held::supervise_hold;
 use super::monitor::{AWAITS_MAIN, Monitor, failure_cause};
 use super::rescale::sample_and_rescale;
+use super::shutdown::until_cleaned_up;
 use super::snapshots::SnapshotTracker;
+use super::standby::take_over;
 use super::task_managers::until_no_task_manager_starts;
 use super::watchdog::Watchdog;
 use crate::blocking::blocking;
@@ -140,7 +142,11 @@ async fn launch_job_manager(
     };
     let cluster = client(&owner.id, job, &secrets);
     let cluster = cluster.map_err(|reason| not_started(job, failure("CANNOT_START", reason)))?;
-    Ok((Flink::observing(cluster), launch(owner, job, number).await?))
+    let started = match take_over(owner, job, number).await {
+        Some(standby) => standby,
+        None => launch(owner, job, number).await?,
+    };
+    Ok((Flink::observing(cluster), started))
 }
 
 async fn supervise(
@@ -184,6 +190,10 @@ async fn supervise(
     let Some(mut running) = hand_over(owner, running, &halt) else {
         return Outcome::new(halt, Stage::HandedOver);
     };
+    // Flink's orderly shutdown saves nothing, and would be most of the pause before the standby takes over.
+    if owner.cached().is_some_and(|job| job.standby_job(&owner.id).is_some()) {
+        running.attempt.tell(Order::Kill);
+    }
     stop_attempt(owner, &mut running.attempt, &halt).await;
     Outcome::started(halt, running.attempt.usage)
 }
@@ -445,7 +455,10 @@ impl<'a> JobManager<'a> {
         if outcome.is_some() && owner.commit(&owner.scope(), record).await.is_ok() {
             // The JobManager may close the connection first.
             let _ = flink.cluster.shut_down().await;
-            let _ = timeout(owner.host.options.host.cancel_grace, attempt.exited()).await;
+            tokio::select! {
+                _ = timeout(owner.host.options.host.cancel_grace, attempt.exited()) => {}
+                () = until_cleaned_up(owner) => {}
+            }
         }
         attempt.tell(Order::Kill);
         attempt.exited().await;

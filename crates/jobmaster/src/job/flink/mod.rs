@@ -26,13 +26,16 @@ mod report;
 mod rescale;
 mod sampler;
 pub(super) mod session;
+mod shutdown;
 mod siblings;
 mod snapshots;
+pub(super) mod standby;
 mod submit;
 mod task_managers;
 mod vertices;
 mod watchdog;
 
 pub(super) use self::local_state::report_local_state;
-pub(super) use self::moving::checkpoint_before_move;
+pub(super) use self::moving::prepare_move;
+pub(super) use self::shutdown::has_closed_its_tasks;
 pub(super) use self::watchdog::Watchdog;

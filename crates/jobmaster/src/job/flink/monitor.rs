@@ -72,6 +72,10 @@ impl<'a> Monitor<'a> {
                 continue;
             }
             if state.is_terminal() {
+                // Reading the cause and the last checkpoint takes seconds, which must not count towards its health.
+                if !has_finished && job.membership().is_some() {
+                    self.observer.report(Some(&format!("the job is {state} on the Flink cluster"))).await;
+                }
                 // Lets main() handle the exception and write its output before it is stopped.
                 if main.is_some()
                     && let Ok(submitted) = timeout(options.flink_main_grace, end_of(main)).await

@@ -1,11 +1,14 @@
-//! Takes a checkpoint of an application just before one of its processes moves, so that it repeats little work.
+//! Prepares the move of an application's process: waits for the replacements, so that the pause is short, and then takes a
+//! checkpoint, so that the job repeats little work.
 
 use std::time::Duration;
 
 use cluster_member::flink_leader;
-use records::JobId;
+use records::applications::{Readiness, has_replacements};
+use records::keys::JobKey;
 use records::record::{Job, JobState};
-use tokio::time::{sleep, timeout};
+use records::{JobId, Scope, View};
+use tokio::time::{Instant, sleep, timeout};
 
 use super::operations;
 use crate::engine::flink::application::client;
@@ -16,34 +19,72 @@ use crate::job::owner::Owner;
 const CHECKPOINT_TIMEOUT: Duration = Duration::from_secs(60);
 /// How long finding the JobManager may take.
 const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
+/// How long a drain waits for the replacements to get their nodes, and to start.
+const PLACEMENT_TIMEOUT: Duration = Duration::from_secs(5);
+const START_TIMEOUT: Duration = Duration::from_secs(60);
 
 /// `own` is this JobMaster's job, a process of the application `id`.
-pub(crate) async fn checkpoint_before_move(owner: &Owner, id: &JobId, application: &Job, own: &Job) {
-    if application.state != JobState::Running || application.snapshots().interval_ms == Some(0) {
+pub(crate) async fn prepare_move(owner: &Owner, id: &JobId, application: &Job, own: &Job) {
+    if application.state != JobState::Running {
         return;
     }
     let Ok(Ok(cluster)) = owner.secrets(own).await.map(|secrets| client(id, own, &secrets)) else {
         return;
     };
     let flink = Flink::observing(cluster);
-    let checkpoint = async {
+    let prepare = async {
         let found = async {
             while flink.cluster.current_address().is_err() {
                 sleep(PERIOD / 50).await;
             }
         };
-        timeout(LEADER_TIMEOUT, found).await.is_ok()
-            && operations::checkpoint(&flink, id.as_str()).await.is_ok()
-    };
-    let is_taken = tokio::select! {
-        taken = timeout(CHECKPOINT_TIMEOUT, checkpoint) => taken == Ok(true),
-        () = flink_leader::follow(&*owner.host.kv, &flink.cluster) => false,
-    };
-    // Flink's cause may quote a secret.
-    match is_taken {
-        true => tracing::info!("took a checkpoint before the process moves"),
-        false => {
-            tracing::info!("the process moves without a new checkpoint; the JobManager's log has the cause")
+        let has_leader = timeout(LEADER_TIMEOUT, found).await.is_ok();
+        let is_supported = has_replacements(&owner.host.views.borrow()) == Ok(true);
+        if has_leader && is_supported && application.is_replaced_first() {
+            match timeout(START_TIMEOUT, until_replaced(owner, &flink, id, application)).await {
+                Ok(true) => tracing::info!("the replacements of the moving processes are ready"),
+                Ok(false) | Err(_) => tracing::info!("the process moves before all replacements are ready"),
+            }
         }
+        if application.snapshots().interval_ms != Some(0) {
+            // Flink's cause may quote a secret.
+            match timeout(CHECKPOINT_TIMEOUT, operations::checkpoint(&flink, id.as_str())).await {
+                Ok(Ok(())) => tracing::info!("took a checkpoint before the process moves"),
+                Ok(Err(_)) | Err(_) => {
+                    tracing::info!(
+                        "the process moves without a new checkpoint; the JobManager's log has the cause"
+                    );
+                }
+            }
+        }
+    };
+    tokio::select! {
+        () = prepare => {}
+        () = flink_leader::follow(&*owner.host.kv, &flink.cluster) => {}
     }
+}
+
+/// Returns false if waiting is of no use. Every moving process waits for all replacements, so that they leave together.
+async fn until_replaced(owner: &Owner, flink: &Flink, id: &JobId, before: &Job) -> bool {
+    let began = Instant::now();
+    loop {
+        match readiness(owner, flink, id, before).await {
+            Some(Readiness::Ready) => return true,
+            Some(Readiness::Starting) => {}
+            Some(Readiness::Unplaced) if began.elapsed() < PLACEMENT_TIMEOUT => {}
+            Some(Readiness::Unplaced) | None => return false,
+        }
+        sleep(PERIOD / 5).await;
+    }
+}
+
+/// Returns `None` if the job is already interrupted, or the store or the JobManager does not respond.
+async fn readiness(owner: &Owner, flink: &Flink, id: &JobId, before: &Job) -> Option<Readiness> {
+    let (kv, key) = (&*owner.host.kv, JobKey::new(id));
+    let job = View::load(kv, Scope::default().and_key(&key)).await.ok()?.readable(&key).ok()??;
+    if job.state != JobState::Running || job.attempt != before.attempt {
+        return None;
+    }
+    let view = View::load(kv, Readiness::scope(id, &job)).await.ok()?;
+    Readiness::of(&view, (id, &job), &flink.cluster.task_managers().await.ok()?).ok()
 }

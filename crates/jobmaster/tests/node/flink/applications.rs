@@ -15,7 +15,7 @@ use super::deployment::{Orders, until_is};
 use super::fake::processes::Processes;
 use crate::common::{Cluster, unit};
 
-async fn start() -> (Orders, Arc<Processes>) {
+pub async fn start() -> (Orders, Arc<Processes>) {
     start_with_watchdog(Duration::from_secs(180)).await
 }
 
@@ -46,7 +46,7 @@ async fn start_with_watchdog(limit: Duration) -> (Orders, Arc<Processes>) {
     (orders, processes)
 }
 
-async fn until_processes(processes: &Processes, job: &JobId, names: &[&str]) {
+pub async fn until_processes(processes: &Processes, job: &JobId, names: &[&str]) {
     until_is("the processes", async || processes.of(job), |live| live == names).await;
 }
 
@@ -55,7 +55,7 @@ async fn an_upgrade_stops_the_job_only_when_the_next_one_has_its_task_managers()
     let (orders, processes) = start().await;
     let first = orders.apply("v1").await;
     let (flink, _) = processes.cluster(&first).await;
-    let slow_start = processes.second_task_manager.lock().await;
+    let slow_start = processes.later_task_managers.lock().await;
     orders.request(orders.change_to("v2"), None).await;
     let next =
         orders.until("the next job", |record| record.next_job().is_some()).await.next_job().unwrap().clone();
@@ -82,6 +82,16 @@ async fn the_outcome_of_a_job_is_recorded_and_its_job_manager_is_shut_down() {
     assert_eq!(outcome.map(|(state, _)| state), Some(JobState::Finished));
     assert!(flink.memory().is_shut_down);
     until_processes(&processes, &job, &[]).await;
+    orders.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_failed_job_stops_counting_as_running_before_its_end_is_recorded() {
+    let (orders, processes) = start().await;
+    let job = orders.apply("v1").await;
+    processes.cluster(&job).await.0.set(&job, "FAILED");
+    let history = json!(orders.cluster.until_over(&job).await.2).to_string();
+    assert!(history.contains("the job is FAILED on the Flink cluster"), "{history}");
     orders.end().await;
 }
 

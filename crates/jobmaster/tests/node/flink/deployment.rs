@@ -265,6 +265,7 @@ async fn dispatch(kv: Arc<MemKv>, me: NodeRef, lease: i64) {
         let mut record = view.get(&NodeKey::new(&me.node))?.unwrap().value;
         record.advertise(Capability::STANDBY);
         record.advertise(Capability::GRAPHS);
+        record.advertise(Capability::REPLACEMENTS);
         record.advertise(Capability::AUTOSCALING);
         nodes::update(view, &me, &record)
     };
@@ -285,6 +286,9 @@ async fn dispatch(kv: Arc<MemKv>, me: NodeRef, lease: i64) {
         for id in tracker.lacking_slots() {
             let _ =
                 carry_out(kv, all, |read| applications::grant_graph_slots(read, id, &view, now_ms())).await;
+        }
+        for (id, due) in tracker.replacements(&view).unwrap() {
+            let _ = carry_out(kv, all, |view| applications::replace(view, &id, &due, now_ms())).await;
         }
         for id in tracker.releasable(&view).unwrap() {
             let _ = carry_out(kv, all, |view| applications::release(view, &id)).await;

@@ -9,6 +9,7 @@ pub mod fake;
 mod faults;
 mod parameters;
 mod release;
+mod replacements;
 mod tls;
 
 use std::fs;

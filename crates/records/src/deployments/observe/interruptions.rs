@@ -79,6 +79,19 @@ impl Draft<'_> {
         }
         let mut earlier = std::mem::take(&mut self.record.health.interrupted_epochs);
         let mut by_cause: BTreeMap<_, Vec<String>> = BTreeMap::new();
+        let mut replaced: BTreeMap<String, Vec<String>> = BTreeMap::new();
+        // Such a TaskManager leaves the application's list as soon as it has stopped, which a step may not see.
+        for leaving in job.application().unwrap_or_default().leaving {
+            let process = format!("taskmanager-{}", leaving.replacement);
+            if !earlier.contains_key(&process) {
+                earlier.insert(process, leaving.epoch);
+                replaced.entry(leaving.node).or_default().push(format!("taskmanager-{}", leaving.number));
+            }
+        }
+        for (node, processes) in replaced {
+            let (node, processes) = (self.describe_node(&node), enumerate(&processes));
+            self.info(&format!("replacing {processes} of {node}, because a node is being drained"));
+        }
         for (process, interruption) in processes {
             // Epochs only grow, so a watch cache that is behind repeats no event.
             let mut noted = earlier.remove(&process);

@@ -35,6 +35,9 @@ pub(super) fn describe(fleet: &Fleet, line: &LineKey, cause: Cause) -> String {
             }
             _ => fleet.explain(&line.shape),
         },
+        Cause::Reserved if line.is_optional() => {
+            format!("no node other than that of the JobManager has {} free", line.shape.demand)
+        }
         Cause::Reserved => {
             "the nodes are busy: their free capacity is reserved for a job that is ahead in the queue".into()
         }
@@ -64,7 +67,8 @@ pub(super) fn has_same_words(one: &str, other: &str) -> bool {
 fn no_capable_node(required: &Capabilities) -> String {
     let advice = if required.contains(Capability::CHECKS) {
         "a check needs an upgraded node whose every Flink has the current plugin"
-    } else if required.contains(Capability::HELD_JOBS) {
+    } else if required.contains(Capability::HELD_JOBS) || required.contains(Capability::STANDBY_JOB_MANAGERS)
+    {
         "every Flink of a node needs the current plugin, and no fixed port in its configuration"
     } else if required.contains(Capability::STANDBY) {
         "standby needs an upgraded node with engine.flink.home and engine.flink.state-dir"

@@ -118,6 +118,11 @@ impl Fleet {
         })
     }
 
+    /// Returns the node of which a job holds capacity. It searches all nodes.
+    pub fn holder_of(&self, id: &JobId) -> Option<usize> {
+        self.servers.iter().position(|server| server.jobs.contains_key(id))
+    }
+
     /// Returns the node that a job is placed on, if that node can still claim it.
     pub fn placed_on(&self, job: &Job, shape: &Shape) -> Option<&Server> {
         let placed = job.placed.as_ref()?;
@@ -200,7 +205,8 @@ impl Fleet {
     }
 
     /// Chooses, for a job whose node is under maintenance, a node that has restarted since the job's last attempt began.
-    /// In a rolling reboot, any other node would soon have to release the job again.
+    /// In a rolling reboot, any other node would soon have to release the job again. A replacement is placed like the
+    /// process that it replaces.
     pub fn choose_restarted(
         &mut self,
         (id, job): (&JobId, &Job),
@@ -208,12 +214,18 @@ impl Fleet {
         now_ms: u64,
         is_allowed: impl Fn(usize) -> bool,
     ) -> Option<usize> {
-        let last = job.attempts.last().filter(|_| job.ended_cleanly() && job.unfit.is_empty())?;
-        if self.find(&last.owner.node, None).is_some_and(|node| !self[node].is_closed) {
+        if !job.ended_cleanly() || !job.unfit.is_empty() {
             return None;
         }
+        let epoch = match job.attempts.last() {
+            Some(last) if self.find(&last.owner.node, None).is_some_and(|node| !self[node].is_closed) => {
+                return None;
+            }
+            Some(last) => last.epoch,
+            None => job.task_manager().map(|own| own.replaces_epoch).filter(|epoch| *epoch > 0)?,
+        };
         let has_restarted = |server: &Server| {
-            server.id.incarnation > last.epoch && now_ms.saturating_sub(server.started_at_ms) < MAINTENANCE_MS
+            server.id.incarnation > epoch && now_ms.saturating_sub(server.started_at_ms) < MAINTENANCE_MS
         };
         let restarted: Vec<bool> = self.servers.iter().map(has_restarted).collect();
         self.choose(shape, id, &[], |node| restarted[node] && is_allowed(node))

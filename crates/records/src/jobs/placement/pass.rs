@@ -6,7 +6,7 @@ use std::sync::Arc;
 
 use super::fleet::Fleet;
 use super::gang::{Gang, Members};
-use super::queue::{Cause, LineKey, Queue};
+use super::queue::{Cause, LineKey, Partner, Queue};
 use super::reservation::{Reservation, long_running_before};
 use super::server::{Holding, Shape};
 use crate::names::JobId;
@@ -92,6 +92,13 @@ impl<'a> Pass<'a> {
         if key.obstacle.is_some() {
             return Err(Cause::Obstacle);
         }
+        if let Some(Partner::Standby(standby)) = &key.partner
+            && let Some((node, job)) = self.fleet.holder_of(standby).zip(record())
+            && self.fleet[node].suits(&key.shape)
+            && !job.unfit.contains(&self.fleet[node].id)
+        {
+            return Ok((node, None));
+        }
         let (is_satisfiable, has_capacity) = self.fleet.availability(&key.shape);
         if !is_satisfiable || key.gang.as_ref().is_some_and(|gang| !gang.fits(self.fleet, &key.shape)) {
             return Err(Cause::Unsatisfiable);
@@ -105,8 +112,14 @@ impl<'a> Pass<'a> {
         let until_ms = key.time_limit_ms.map(|limit| self.now_ms.saturating_add(limit));
         let application = record().and_then(Holding::application_of);
         let holding = Holding { demand: key.shape.demand, since_ms: self.now_ms, until_ms, application };
-        let is_allowed =
-            |node| self.reservations.get(&node).is_none_or(|reservation| reservation.admits(holding));
+        let avoided = match &key.partner {
+            Some(Partner::Leader(leader)) => self.fleet.holder_of(leader),
+            Some(Partner::Standby(_)) | None => None,
+        };
+        let is_allowed = |node| {
+            Some(node) != avoided
+                && self.reservations.get(&node).is_none_or(|reservation| reservation.admits(holding))
+        };
         let unfit = record().map_or(&[][..], |job| &job.unfit);
         let preferred = record().and_then(|job| {
             let restarted = self.fleet.choose_restarted((id, job), &key.shape, self.now_ms, is_allowed);
@@ -179,7 +192,7 @@ impl<'a> Pass<'a> {
             return Ok(());
         }
         // A job that exceeds the whole quota must not hold back the others.
-        if charge.fits_in(caps.running()) {
+        if charge.fits_in(caps.running()) && !key.is_optional() {
             self.capped.insert(user);
         }
         Err(Cause::Quota(caps))
@@ -193,7 +206,7 @@ impl<'a> Pass<'a> {
     /// Gives a job a reservation if it is the first blocked one with its labels. The reservation includes its share of
     /// the quota, or its user's later jobs could take that.
     fn block(&mut self, key: &'a LineKey, record: &dyn Fn() -> Option<&'a Job>) {
-        if self.pools.insert(&key.shape.labels) {
+        if !key.is_optional() && self.pools.insert(&key.shape.labels) {
             let since_ms = record().map_or(self.now_ms, |job| job.admitted_at_ms);
             let members = key.gang.iter().flat_map(|gang| std::iter::repeat_n(&gang.shape, gang.count));
             self.undecided.extend(members.chain([&key.shape]).map(|shape| (shape, since_ms)));

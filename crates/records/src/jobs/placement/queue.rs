@@ -10,7 +10,7 @@ use meta_types::Revision;
 use super::gang::Gang;
 use super::server::Shape;
 use crate::names::JobId;
-use crate::record::Caps;
+use crate::record::{Caps, Job};
 
 /// A job's position in the queue: its priority, its create revision and its id.
 pub(super) type Position = (Reverse<u32>, Revision, JobId);
@@ -30,6 +30,29 @@ pub(super) struct LineKey {
     pub obstacle: Option<String>,
     /// The TaskManagers that are placed together with each job.
     pub gang: Option<Gang>,
+    pub partner: Option<Partner>,
+}
+
+/// The other job of a JobManager and its standby.
+#[derive(Debug, PartialEq, Eq, Hash)]
+pub(super) enum Partner {
+    /// The application goes to the node of this standby, whose capacity and share of the quota it takes over.
+    Standby(JobId),
+    /// The standby avoids the node of this application.
+    Leader(JobId),
+}
+
+impl Partner {
+    pub fn of(id: &JobId, job: &Job) -> Option<Self> {
+        job.standby_job(id).map(Self::Standby).or_else(|| job.standby_of().map(Self::Leader))
+    }
+}
+
+impl LineKey {
+    /// True for a standby JobManager. Its application runs without it, so it holds back no other job.
+    pub fn is_optional(&self) -> bool {
+        matches!(self.partner, Some(Partner::Leader(_)))
+    }
 }
 
 /// Why the first job of a line was not placed.

@@ -16,7 +16,7 @@ use super::explain::{describe, has_same_words};
 use super::fleet::Fleet;
 use super::gang::Gang;
 use super::pass::{Accounts, Pass, release_members};
-use super::queue::{Cause, LineKey, Position, Queue};
+use super::queue::{Cause, LineKey, Partner, Position, Queue};
 use super::server::{Holding, Shape};
 use crate::jobs::drive::{Drive, Driven, Step, drive_on, is_out_of_time, place_step, wait_step};
 use crate::jobs::lost_package::lost_package;
@@ -357,9 +357,17 @@ impl Scheduler {
         let (user, time_limit_ms) =
             (quotas::user_of(&record).to_owned(), options.time_limit.map(TimeLimit::millis));
         let position = (Reverse(options.effective_priority()), record.create_revision, id.clone());
-        let line = self
-            .queue
-            .add(LineKey { shape, user, time_limit_ms, obstacle, gang: Gang::of(&record) }, position.clone());
+        let line = self.queue.add(
+            LineKey {
+                shape,
+                user,
+                time_limit_ms,
+                obstacle,
+                gang: Gang::of(&record),
+                partner: Partner::of(id, &record),
+            },
+            position.clone(),
+        );
         // A reason that another dispatcher has written stays, or two that disagree would keep rewriting the record.
         let is_explained = before.is_some_and(|(known, is_unexplained)| {
             let is_rewritten = known.record.mod_revision != record.mod_revision;

@@ -46,7 +46,7 @@ impl Holding {
     }
 
     pub fn application_of(job: &Job) -> Option<u64> {
-        job.task_manager().map(|own| rank(own.application.as_str(), ""))
+        job.task_manager().filter(|own| !own.is_job_manager).map(|own| rank(own.application.as_str(), ""))
     }
 }
 

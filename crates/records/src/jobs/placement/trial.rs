@@ -100,8 +100,14 @@ fn beside(
     for (_, other) in others.iter().filter(|(_, other)| quotas::user_of(other) == user) {
         *charged = charged.plus(Caps::charge(other.demand()));
     }
-    let line =
-        LineKey { shape: Shape::of(job), user, time_limit_ms: None, obstacle: None, gang: Gang::of(job) };
+    let line = LineKey {
+        shape: Shape::of(job),
+        user,
+        time_limit_ms: None,
+        obstacle: None,
+        gang: Gang::of(job),
+        partner: None,
+    };
     Ok((fleet, accounts, line))
 }
 

@@ -5,6 +5,7 @@
 use std::str::FromStr;
 
 use meta_client::{Extra, Record};
+use meta_types::Revision;
 use serde::{Deserialize, Serialize};
 
 use crate::names::JobId;
@@ -88,6 +89,15 @@ pub struct Application {
     /// The TaskManagers that it keeps beyond those that its parallelism needs.
     #[serde(skip_serializing_if = "is_default")]
     pub standby: u32,
+    /// True if it always has a standby JobManager, and not only during a drain.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) keeps_standby_job_manager: bool,
+    /// The number of its standby JobManager, from the same sequence as those of its TaskManagers.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) standby_job_manager: Option<u32>,
+    /// The TaskManagers that wait for their replacements. Both are in `task_managers`.
+    #[serde(skip_serializing_if = "is_default")]
+    pub(crate) leaving: Vec<Leaving>,
     /// The slots that it has in place of its parallelism, or 0. If it is set, only the job's owner removes TaskManagers.
     #[serde(skip_serializing_if = "is_default")]
     pub slots: u32,
@@ -118,6 +128,23 @@ pub struct Application {
 
 keep_unknown!(Application);
 
+/// A TaskManager that leaves a draining or cordoned node once its replacement has started.
+#[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub(crate) struct Leaving {
+    pub number: u32,
+    pub node: String,
+    /// That of its attempt on the node.
+    pub epoch: Revision,
+    pub replacement: u32,
+}
+
+impl Leaving {
+    /// True for the number of the TaskManager, and for that of its replacement.
+    pub fn has(&self, number: u32) -> bool {
+        [self.number, self.replacement].contains(&number)
+    }
+}
+
 impl Application {
     /// Returns the slots that it has at a parallelism, without those of its standbys.
     #[doc(hidden)]
@@ -125,19 +152,25 @@ impl Application {
         if self.slots > 0 { self.slots } else { parallelism }
     }
 
-    /// Returns how many TaskManagers it has at a parallelism, with its standbys.
+    /// Returns how many TaskManagers it has at a parallelism, with its standbys and the replacements for a drain.
     pub fn task_managers_for(&self, parallelism: u32) -> usize {
         if self.is_check {
             return 0;
         }
         let needed = u64::from(self.slots_for(parallelism)).div_ceil(self.task_manager.slots.max(1));
-        usize::try_from(needed + u64::from(self.standby)).unwrap_or(usize::MAX)
+        usize::try_from(needed + u64::from(self.standby) + self.leaving.len() as u64).unwrap_or(usize::MAX)
     }
 
     /// Returns how many of its TaskManagers must be registered for its job to run.
     #[doc(hidden)]
     pub fn needed_task_managers(&self) -> usize {
-        self.task_managers.len().saturating_sub(self.standby as usize)
+        self.task_managers.len().saturating_sub(self.standby as usize + self.leaving.len())
+    }
+
+    /// Removes the other TaskManagers. If one of a leaving TaskManager and its replacement goes, the other is needed.
+    pub(crate) fn retain_task_managers(&mut self, is_kept: impl Fn(u32) -> bool) {
+        self.task_managers.retain(|number| is_kept(*number));
+        self.leaving.retain(|pair| is_kept(pair.number) && is_kept(pair.replacement));
     }
 }
 
@@ -155,7 +188,7 @@ pub struct StateCheck {
     pub writer_dir: Option<String>,
 }
 
-/// Makes a job one TaskManager of an application.
+/// Makes a job one TaskManager of an application, or its standby JobManager.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 #[non_exhaustive]
 pub struct TaskManager {
@@ -172,6 +205,12 @@ pub struct TaskManager {
     /// The approximate size of the state on its node's disk, or 0 if there is little.
     #[serde(default, skip_serializing_if = "is_default")]
     pub local_state_bytes: u64,
+    /// True for the standby JobManager.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) is_job_manager: bool,
+    /// The epoch of the attempt that it was created to replace, or 0.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) replaces_epoch: Revision,
     /// Fields added by newer releases, preserved on rewrite.
     #[serde(flatten)]
     pub(crate) extra: Extra,
@@ -261,7 +300,19 @@ impl Job {
         self.membership().filter(|member| !member.adopted).map(|member| member.deployment)
     }
 
-    /// True if the job runs one of its TaskManagers.
+    /// Returns the application whose standby JobManager this job runs.
+    #[doc(hidden)]
+    pub fn standby_of(&self) -> Option<JobId> {
+        self.task_manager().filter(|own| own.is_job_manager).map(|own| own.application)
+    }
+
+    /// Returns the job of an application's standby JobManager. `id` is this job's.
+    #[doc(hidden)]
+    pub fn standby_job(&self, id: &JobId) -> Option<JobId> {
+        Some(TaskManager::job_id(id, self.application()?.standby_job_manager?))
+    }
+
+    /// True if the job runs a TaskManager of an application, or its standby JobManager. Neither has a run.
     pub fn is_task_manager(&self) -> bool {
         self.extra.contains_key("task_manager")
     }

@@ -354,7 +354,7 @@ impl Job {
     /// Iterates over the job's packages, starting with the one that holds the JAR. A TaskManager has only those with
     /// files: it gets its code from its JobManager.
     pub fn packages(&self) -> impl Iterator<Item = &PackageRef> {
-        let program = (!self.is_task_manager()).then_some(&self.spec.program);
+        let program = (!self.is_task_manager() || self.standby_of().is_some()).then_some(&self.spec.program);
         program.into_iter().chain(&self.spec.class_path)
     }
 

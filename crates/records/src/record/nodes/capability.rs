@@ -74,6 +74,12 @@ impl Capability {
     /// Of a dispatcher: admits such checks, and gives an application the slots of its graph.
     #[doc(hidden)]
     pub const GRAPHS: Self = Self("graphs");
+    /// Knows the processes of an application that are started before those which they replace.
+    #[doc(hidden)]
+    pub const REPLACEMENTS: Self = Self("replacements");
+    /// Runs standby JobManagers: each installation of Flink has a plugin for that, and no fixed port.
+    #[doc(hidden)]
+    pub const STANDBY_JOB_MANAGERS: Self = Self("standby-jobmanagers");
 
     /// Returns the name that records and listings use.
     pub fn as_str(self) -> &'static str {
@@ -189,7 +195,9 @@ impl Job {
             if application.as_ref().is_some_and(|it| it.standby > 0) {
                 required.insert(Capability::STANDBY);
             }
-            if self.is_check() {
+            if self.standby_of().is_some() {
+                required.insert(Capability::STANDBY_JOB_MANAGERS);
+            } else if self.is_check() {
                 required.insert(Capability::CHECKS);
             } else if application.as_ref().is_some_and(|it| it.hold.is_some()) {
                 required.insert(Capability::HELD_JOBS);

@@ -14,7 +14,7 @@ use super::read;
 use super::site::{GIB, Site};
 
 /// Nodes with 4 GiB, each with this line of Flink.
-fn with_nodes(lines: &[&str]) -> Site {
+pub fn with_nodes(lines: &[&str]) -> Site {
     let mut site = Site::new(2);
     for (number, line) in lines.iter().enumerate() {
         site.start(&format!("n{number}"), Resources::new(4, 4 * GIB, 4000), line);
@@ -30,7 +30,7 @@ fn submit(site: &mut Site, parallelism: u32) -> JobId {
 }
 
 /// Takes the steps that are due, as a dispatcher of a secured cluster does, and returns them.
-fn reconcile(site: &Site) -> Vec<Due> {
+pub fn reconcile(site: &Site) -> Vec<Due> {
     let (due, now_ms) = (Tracker::default().due(&site.world.view()).unwrap(), site.now_ms);
     for (id, step) in &due {
         let inputs = Preparation::new(
@@ -51,7 +51,7 @@ fn reconcile(site: &Site) -> Vec<Due> {
     due.into_iter().map(|(_, step)| step).collect()
 }
 
-fn task_managers(site: &Site, id: &JobId) -> Vec<JobId> {
+pub fn task_managers(site: &Site, id: &JobId) -> Vec<JobId> {
     site.record(id).task_manager_jobs(id).into_iter().map(|(_, job)| job).collect()
 }
 
@@ -152,7 +152,7 @@ fn an_ended_task_manager_is_replaced_and_nothing_outlives_the_application() {
 }
 
 /// Reports that the JobManager was killed without having run its job.
-fn kill_job_manager(site: &Site, id: &JobId, class: &str, created: bool) -> AfterFailure {
+pub fn kill_job_manager(site: &Site, id: &JobId, class: &str, created: bool) -> AfterFailure {
     let epoch = site.world.view().get(&JobOwnerKey::new(id)).unwrap().unwrap().create_revision;
     let exit = Exit { signal: Some(9), class: Some(class.into()), ..Exit::default() };
     let ending = Ending { state: JobState::Failed, exit, created, retention: 0, now_ms: site.now_ms };

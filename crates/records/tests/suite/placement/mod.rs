@@ -2,6 +2,7 @@
 
 mod applications;
 mod property;
+mod replacements;
 mod site;
 
 use meta_client::TypedKey;

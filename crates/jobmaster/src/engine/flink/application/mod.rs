@@ -11,6 +11,7 @@ pub(crate) mod log;
 mod log4j;
 pub(crate) mod metrics;
 mod settings;
+pub(crate) mod standby;
 pub(crate) mod store_ca;
 
 use std::fs;
@@ -31,7 +32,8 @@ use tls_kit::ApplicationCredential;
 use self::direct::{DirectStart, Launcher};
 use self::local_dirs::{Kept, LocalDirs, Process};
 use self::local_state::LocalState;
-use super::installations::{HOLD_CLASS, Installations, plugin_has_class};
+use self::standby::Role;
+use super::installations::{HOLD_CLASS, Installations, STANDBY_CLASS, plugin_has_class};
 use super::restore::Restore;
 use super::submission::{CONFIGURATION, PRIVATE_CONFIGURATION, configuration};
 use super::{conf, script};
@@ -139,12 +141,15 @@ impl Start<'_> {
         &self,
         node: Option<&ApplicationHost>,
         direct: Option<DirectStart>,
+        role: Role,
     ) -> Result<(Spec, Extras), LaunchError> {
         let member = Member::of(self.id, self.job);
         let found = node.and_then(|node| Some((node, node.installations.homes.get(&member.version)?)));
         let (node, home) =
             found.ok_or_else(|| self.cannot_start(format_args!("it has no Flink {}", member.version)))?;
-        if self.job.hold().is_some() && !plugin_has_class(home, HOLD_CLASS) {
+        if (self.job.hold().is_some() && !plugin_has_class(home, HOLD_CLASS))
+            || (role == Role::Standby && !plugin_has_class(home, STANDBY_CLASS))
+        {
             return Err(
                 self.cannot_start(format_args!("the plugin in {} is of an earlier release", home.display()))
             );
@@ -154,11 +159,14 @@ impl Start<'_> {
         let program =
             find_program(&kind.script(home).to_string_lossy()).map_err(|reason| self.cannot_start(reason))?;
         let (private, mut grants) =
-            self.write_configuration(node, &member, home, &configuration(&program))?;
+            self.write_configuration(node, &member, home, &configuration(&program), role)?;
         let (process, args) = (kind.process(self.job), [vec![FOREGROUND.to_owned()], args].concat());
         let start = Start { job: &process, ..*self };
         let mut spec = Spec { submits: true, limits: start.limits(), ..start.program(&program, args) };
         start.configure_flink_process(&mut spec)?;
+        if role == Role::Standby {
+            standby::extend_marker(&mut spec);
+        }
         let (logs, logs_on_host) = self.log_dir();
         spec.env.extend(script_variables(&private, &logs, self.dir));
         let state_dir = node.installations.local_state_dir();
@@ -246,6 +254,7 @@ impl Start<'_> {
         member: &Member,
         home: &Path,
         original: &Path,
+        role: Role,
     ) -> Result<(PathBuf, Grants), LaunchError> {
         let private = self.dir.path().join(PRIVATE_CONFIGURATION);
         let stated = [self.settings(), self.secret_settings()?].concat();
@@ -276,6 +285,7 @@ impl Start<'_> {
             .map_err(|reason| failure("BAD_CONFIGURATION", reason))?;
         let has_reporter = !reporter.is_empty();
         all.extend(reporter);
+        all.extend(standby::settings(role, self.dir));
         all.extend(script::report_settings(self.job, self.dir));
         all.extend(graph::settings(self.job, self.dir, &node.installations.state_dir));
         if self.job.is_check() {

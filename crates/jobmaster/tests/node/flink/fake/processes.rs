@@ -28,12 +28,14 @@ const HELD_BACK: &str = "/metastore/held-back";
 pub struct Processes {
     kv: Arc<MemKv>,
     clusters: tokio::sync::Mutex<BTreeMap<JobId, (Arc<FakeFlink>, String)>>,
-    /// By the application and the name: `jobmanager` or `taskmanager-N`. The token kills the process.
+    /// By the application and the name: `jobmanager`, `standby` or `taskmanager-N`. The token kills the process.
     live: Mutex<BTreeMap<(JobId, String), CancellationToken>>,
     /// What the next JobManagers report of their job's graph.
     pub graph: Mutex<Value>,
-    /// While a test holds this, no `taskmanager-2` registers.
-    pub second_task_manager: tokio::sync::Mutex<()>,
+    /// How many standbys have taken over.
+    pub promotions: Mutex<u32>,
+    /// While a test holds this, only `taskmanager-1` registers.
+    pub later_task_managers: tokio::sync::Mutex<()>,
 }
 
 impl Processes {
@@ -52,7 +54,7 @@ impl Processes {
             ("lib/flink-dist-2.3.0.jar", ""),
             (
                 "lib/metastore-flink-ha-2.3.jar",
-                "metastore/flink/Hold.class metastore/flink/GraphReport.class",
+                "metastore/flink/Hold.class metastore/flink/GraphReport.class metastore/flink/Standby.class",
             ),
         ] {
             let path = home.join(name);
@@ -65,7 +67,8 @@ impl Processes {
             clusters: Default::default(),
             live: Default::default(),
             graph: json!({}).into(),
-            second_task_manager: Default::default(),
+            promotions: 0.into(),
+            later_task_managers: Default::default(),
         });
         let shared = processes.clone();
         tokio::spawn(async move {
@@ -100,11 +103,24 @@ impl Processes {
         let words: Vec<_> = line.split(' ').collect();
         let settings = read_settings(Path::new(words[0]));
         let id: JobId = settings["high-availability.cluster-id"].parse().unwrap();
-        let name = settings.get("taskmanager.resource-id").map_or("jobmanager", String::as_str).to_owned();
+        let promotion = settings["high-availability.metastore.standby.promotion-file"].clone();
+        let role = if promotion.is_empty() { "jobmanager" } else { "standby" };
+        let mut name = settings.get("taskmanager.resource-id").map_or(role, String::as_str).to_owned();
         let (flink, address) = self.cluster(&id).await;
         let (killed, lease) = (CancellationToken::new(), self.kv.grant(Duration::from_secs(3600)).id);
         self.live.lock().insert((id.clone(), name.clone()), killed.clone());
         let work = async {
+            if name == "standby" {
+                fs::write(&settings["high-availability.metastore.standby.ready-file"], "").unwrap();
+                while !Path::new(&promotion).exists() {
+                    sleep(POLL).await;
+                }
+                let mut live = self.live.lock();
+                live.remove(&(id.clone(), std::mem::replace(&mut name, "jobmanager".into())));
+                let predecessor = live.insert((id.clone(), name.clone()), killed.clone());
+                assert!(predecessor.is_none(), "two JobManagers lead");
+                *self.promotions.lock() += 1;
+            }
             if name == "jobmanager" {
                 let after =
                     |flag| words.iter().skip_while(|word| **word != flag).nth(1).map(|word| word.to_string());
@@ -116,8 +132,8 @@ impl Processes {
                     settings,
                 };
                 return self.lead(&id, (&flink, &address), lease, submission).await;
-            } else if name == "taskmanager-2" {
-                drop(self.second_task_manager.lock().await);
+            } else if name != "taskmanager-1" {
+                drop(self.later_task_managers.lock().await);
             }
             flink
                 .memory()

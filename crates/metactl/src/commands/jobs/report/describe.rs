@@ -34,14 +34,19 @@ pub async fn describe(globals: &Globals, id: &JobId, name: &TriggerId) -> Comman
     let submission = Submission::of(&report, globals.reads_through_dispatchers);
     let failed = LastFailure::of(&report);
     let snapshots = report.job.as_ref().map(|job| job.job.snapshots()).filter(|it| it.latest().is_some());
-    let task_managers = match report.job.as_ref().map(|job| &job.job).filter(|job| job.is_application()) {
-        // A dispatcher rejects the empty scope of an application that has not been placed yet.
-        Some(job) if job.task_manager_jobs(id).is_empty() => Some(Vec::new()),
-        Some(job) => {
-            Some(TaskManagerRow::all(&globals.client().load(TaskManagerRow::scope(id, job)).await?, id, job))
-        }
-        None => None,
-    };
+    let (task_managers, standby) =
+        match report.job.as_ref().map(|job| &job.job).filter(|job| job.is_application()) {
+            // A dispatcher rejects the empty scope of an application that has not been placed yet.
+            Some(job) if job.task_manager_jobs(id).is_empty() => (Some(Vec::new()), None),
+            Some(job) => {
+                let view = globals.client().load(TaskManagerRow::scope(id, job)).await?;
+                (
+                    Some(TaskManagerRow::all(&view, id, job)),
+                    TaskManagerRow::standby_job_manager(&view, id, job),
+                )
+            }
+            None => (None, None),
+        };
     let script = match report.job.as_ref().filter(|job| !job.job.is_task_manager()) {
         Some(job) => globals.client().script(&job.job.spec).await,
         None => None,
@@ -60,7 +65,8 @@ pub async fn describe(globals: &Globals, id: &JobId, name: &TriggerId) -> Comman
         show::json_line(&json!({
             "trigger": trigger, "job": id, "verdict": report.verdict(), "submission": submission,
             "script": script, "scriptError": script_error, "history": report.timeline,
-            "snapshots": snapshots, "taskManagers": task_managers, "lastFailure": failure,
+            "snapshots": snapshots, "taskManagers": task_managers, "standbyJobManager": standby,
+            "lastFailure": failure,
         }))?;
         return Ok(OK);
     }
@@ -74,7 +80,8 @@ pub async fn describe(globals: &Globals, id: &JobId, name: &TriggerId) -> Comman
         submission.print(&trigger, &report)?;
         print_script(script.as_deref(), script_error.as_deref())?;
         snapshots.iter().try_for_each(print_snapshots)?;
-        task_managers.iter().flatten().enumerate().try_for_each(print_task_manager)?;
+        print_processes("TaskManagers", task_managers.as_deref().unwrap_or_default())?;
+        print_processes("Standby JobManager", standby.as_slice())?;
         if let Some(timeline) = &report.timeline {
             print_attempts(&timeline.attempts)?;
             print_events(timeline)?;
@@ -99,13 +106,20 @@ fn print_snapshots(snapshots: &Snapshots) -> io::Result<()> {
     Ok(())
 }
 
-fn print_task_manager((index, row): (usize, &TaskManagerRow)) -> io::Result<()> {
-    if index == 0 {
-        heading("TaskManagers", "")?;
+fn print_processes(title: &str, rows: &[TaskManagerRow]) -> io::Result<()> {
+    if !rows.is_empty() {
+        heading(title, "")?;
     }
+    rows.iter().try_for_each(print_process)
+}
+
+fn print_process(row: &TaskManagerRow) -> io::Result<()> {
     let node =
         row.node.as_ref().map(|node| format!("  attempt {} on {node}", row.attempt)).unwrap_or_default();
     show::line(format_args!("{:14}  {:12}  job {}{node}", row.name, row.state.as_str(), row.job))?;
+    if let Some(reason) = &row.waiting {
+        show::line(format_args!("  waiting: {}", show::one_line(reason)))?;
+    }
     if row.local_state_bytes > 0 {
         show::line(format_args!("  local state: about {}", show::size(row.local_state_bytes)))?;
     }

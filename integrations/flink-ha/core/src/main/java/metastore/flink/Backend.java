@@ -65,7 +65,7 @@ final class Backend {
         directory = HighAvailabilityServicesUtils.getClusterHighAvailableStoragePath(configuration);
         store = Store.connect(settings);
         keys = store.keys;
-        election = new Election(store);
+        election = new Election(store, Standby.of(configuration));
         report = new GraphReport(configuration, directory);
         hold = configuration.get(Settings.HELD) ? Optional.of(new Hold(store, election, report)) : Optional.empty();
         deployment = DeploymentState.of(store, configuration, hold);

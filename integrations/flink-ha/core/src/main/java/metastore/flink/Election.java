@@ -3,6 +3,7 @@ package metastore.flink;
 import static java.util.concurrent.TimeUnit.NANOSECONDS;
 
 import java.time.Duration;
+import java.util.Optional;
 import java.util.UUID;
 import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
@@ -24,13 +25,15 @@ final class Election implements LeaderElectionDriverFactory, AutoCloseable {
     private static final Logger LOG = LoggerFactory.getLogger(Election.class);
 
     private final Store store;
+    private final Optional<Standby> standby;
     /** The current term, or the last one. */
     private volatile Term term;
     /** A lease that may hold the leader key; 0 if there is none. */
     private volatile long heldLease;
 
-    Election(Store store) {
+    Election(Store store, Optional<Standby> standby) {
         this.store = store;
+        this.standby = standby;
         term = new Term(store, 0);
     }
 
@@ -152,6 +155,9 @@ final class Election implements LeaderElectionDriverFactory, AutoCloseable {
 
         private void run() {
             try {
+                if (standby.isPresent()) {
+                    standby.get().awaitPromotion();
+                }
                 while (true) {
                     try {
                         release();

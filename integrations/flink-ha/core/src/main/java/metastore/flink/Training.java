@@ -10,12 +10,9 @@ import java.net.http.HttpResponse.BodyHandlers;
 import java.nio.file.Path;
 import java.time.Duration;
 import java.util.Arrays;
-import java.util.Collections;
 import java.util.List;
 import java.util.Map;
 import java.util.concurrent.ExecutionException;
-import java.util.jar.JarEntry;
-import java.util.jar.JarFile;
 import org.apache.flink.api.common.JobID;
 import org.apache.flink.api.common.typeinfo.Types;
 import org.apache.flink.configuration.Configuration;
@@ -61,7 +58,7 @@ public final class Training {
             cluster.start();
             runJob(cluster, runJob(cluster, null));
             callRestApi(cluster.getRestAddress().get());
-            loadFurtherClasses();
+            Classes.below(FURTHER_CLASSES).forEach(Classes::load);
             // Before the cluster closes its class loaders, whose classes the archive would then lack.
             System.exit(0);
         } catch (Exception e) {
@@ -122,25 +119,6 @@ public final class Training {
             } catch (IOException e) {
                 System.out.println(e);
             }
-        }
-    }
-
-    private static void loadFurtherClasses() throws IOException {
-        for (String path : System.getProperty("java.class.path").split(":")) {
-            try (JarFile jar = new JarFile(path)) {
-                Collections.list(jar.entries()).stream().map(JarEntry::getName)
-                        .filter(name -> name.endsWith(".class") && FURTHER_CLASSES.stream().anyMatch(name::startsWith))
-                        .forEach(Training::load);
-            }
-        }
-    }
-
-    private static void load(String file) {
-        try {
-            Class.forName(file.substring(0, file.lastIndexOf('.')).replace('/', '.'), false, Training.class.getClassLoader());
-        } catch (ClassNotFoundException | LinkageError e) {
-            // It needs an optional library, such as Hadoop.
-            System.out.println(e);
         }
     }
 }

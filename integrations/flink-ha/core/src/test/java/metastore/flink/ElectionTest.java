@@ -4,6 +4,8 @@ import static java.util.concurrent.TimeUnit.SECONDS;
 import static org.assertj.core.api.Assertions.assertThat;
 import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
+import java.nio.file.Files;
+import java.nio.file.Path;
 import java.util.List;
 import java.util.UUID;
 import java.util.concurrent.BlockingQueue;
@@ -17,6 +19,7 @@ import org.apache.flink.runtime.leaderretrieval.LeaderRetrievalListener;
 import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.extension.RegisterExtension;
+import org.junit.jupiter.api.io.TempDir;
 
 class ElectionTest {
     @RegisterExtension final Leader cluster = new Leader();
@@ -55,6 +58,25 @@ class ElectionTest {
         second.lead("http://second");
         assertThat(first.events.poll(1, SECONDS)).isNull();
         assertThat(second.events).isEmpty();
+    }
+
+    @Test
+    void aStandbyLeadsOnlyAfterItsPromotion(@TempDir Path files) throws Exception {
+        configuration.setString(Settings.LEASE.key(), "1 h");
+        Path ready = files.resolve("ready");
+        JobManager standby = cluster.start(configuration.clone().set(Settings.EPOCH, 2L)
+                .set(Settings.STANDBY_READY_FILE, ready.toString())
+                .set(Settings.STANDBY_PROMOTION_FILE, files.resolve("promoted").toString()));
+        for (int seconds = 0; seconds < 120 && !Files.exists(ready); seconds++) {
+            assertThat(standby.events.poll(1, SECONDS)).isNull();
+        }
+        assertThat(ready).exists();
+        JobManager first = cluster.start(configuration.clone().set(Settings.EPOCH, 1L));
+        first.granted();
+        assertThat(standby.events.poll(1, SECONDS)).isNull();
+        Files.createFile(files.resolve("promoted"));
+        first.revoked();
+        standby.granted();
     }
 
     @Test

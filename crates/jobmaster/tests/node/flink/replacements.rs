@@ -1,0 +1,106 @@
+//! Tests standby JobManagers, and the processes that start before a drain moves an application.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use job_guard::spec::AttemptDir;
+use records::JobId;
+use records::record::{Job, JobState};
+
+use super::applications::{start, until_processes};
+use super::deployment::{Orders, until_is};
+use super::fake::processes::Processes;
+use crate::common::TestNode;
+
+const WITH_STANDBY: [&str; 4] = ["jobmanager", "standby", "taskmanager-1", "taskmanager-2"];
+
+/// Runs a job on node `a`, and its standby on `b`. Returns that node and the jobs of both.
+async fn with_standby() -> (Orders, Arc<Processes>, TestNode, [JobId; 2]) {
+    let (mut orders, processes) = start().await;
+    orders.run.spec.configuration.insert("jobmanager.standby".into(), "true".into());
+    let job = orders.apply("v1").await;
+    let record =
+        orders.until_job(&job, "the standby's job", |record| record.standby_job(&job).is_some()).await;
+    let (standby, second) = (record.standby_job(&job).unwrap(), orders.second_node().await);
+    until_runs(&orders, &standby, 1).await;
+    (orders, processes, second, [job, standby])
+}
+
+async fn until_runs(orders: &Orders, job: &JobId, attempt: u32) -> Job {
+    orders.until_job(job, "an attempt", |job| job.attempt >= attempt && job.state == JobState::Running).await
+}
+
+fn node_of(job: &Job) -> &str {
+    &job.attempts.last().unwrap().owner.node
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_standby_becomes_the_next_attempt_and_is_replaced_on_another_node() {
+    let (orders, processes, second, [job, standby]) = with_standby().await;
+    for (attempt, leader, other) in [(2, "b", "a"), (3, "a", "b")] {
+        assert_eq!(processes.of(&job), WITH_STANDBY);
+        processes.kill(&job, "jobmanager");
+        let record = until_runs(&orders, &job, attempt).await;
+        assert_eq!((node_of(&record), *processes.promotions.lock()), (leader, attempt - 1));
+        // The node's next process would kill an attempt of another epoch.
+        let spec =
+            AttemptDir::at(orders.path(&format!("{leader}/jobs/{job}/{attempt}"))).read_spec().unwrap();
+        assert_eq!(spec.epoch, record.attempts.last().unwrap().epoch);
+        assert_eq!(node_of(&until_runs(&orders, &standby, attempt).await), other);
+    }
+    orders.apply("v2").await;
+    assert_eq!(processes.of(&job), [""; 0]);
+    orders.end().await;
+    second.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_standby_that_dies_is_replaced_and_the_job_is_not_disturbed() {
+    let (orders, processes, second, [job, standby]) = with_standby().await;
+    processes.kill(&job, "standby");
+    let record = until_runs(&orders, &standby, 2).await;
+    assert_eq!(record.last_failure.unwrap().code, Some(137));
+    assert_eq!(second.get(&format!("/jobs/{standby}/attempts/1/stdout")).await.0, 200);
+    assert_eq!((orders.cluster.job(&job).await.attempt, *processes.promotions.lock()), (1, 0));
+    orders.end().await;
+    second.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_standby_does_not_recover_a_job_whose_stop_was_interrupted() {
+    let (orders, processes, second, [job, _]) = with_standby().await;
+    processes.cluster(&job).await.0.memory().is_hung = true;
+    orders.request(records::deployments::Change::Suspend, None).await;
+    orders.until_job(&job, "the stop", Job::has_unsettled_stop).await;
+    processes.kill(&job, "jobmanager");
+    orders.cluster.until_over(&job).await;
+    assert_eq!((orders.cluster.job(&job).await.attempt, *processes.promotions.lock()), (2, 0));
+    orders.end().await;
+    second.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_drain_moves_an_application_only_when_all_replacements_have_started() {
+    let (mut orders, processes) = start().await;
+    orders.run.spec.parallelism = 1;
+    let job = orders.apply("v1").await;
+    let (second, slow_start) = (orders.second_node().await, processes.later_task_managers.lock().await);
+    orders.cluster.drain("a").await;
+    let both = ["jobmanager", "standby", "taskmanager-1", "taskmanager-3"];
+    until_processes(&processes, &job, &both).await;
+    // Longer than a process waits for a replacement that has no node.
+    tokio::time::sleep(Duration::from_secs(7)).await;
+    assert_eq!(processes.of(&job), both);
+    drop(slow_start);
+    assert_eq!((node_of(&until_runs(&orders, &job, 2).await), *processes.promotions.lock()), ("b", 1));
+    until_processes(&processes, &job, &["jobmanager", "taskmanager-3"]).await;
+    until_is("the standby's end", async || orders.cluster.job(&job).await.standby_job(&job), Option::is_none)
+        .await;
+    let events = orders.record().await.events;
+    assert_eq!(
+        events.iter().filter(|event| event.text.starts_with("replacing taskmanager-1 of node a")).count(),
+        1
+    );
+    orders.end().await;
+    second.stop().await;
+}

@@ -1,0 +1,178 @@
+//! Tests the placement of standby JobManagers, and of the replacements for a drain.
+
+use records::applications::{self, Readiness, Tracker};
+use records::jobs::{self, KILLED, Release};
+use records::keys::JobOwnerKey;
+use records::record::{Capability, Job};
+use records::{JobId, nodes};
+use serde_json::{Value, json};
+
+use super::applications::{kill_job_manager, reconcile, task_managers, with_nodes};
+use super::read;
+use super::site::Site;
+
+fn upgraded(count: usize) -> Site {
+    let site = with_nodes(&vec!["2.3"; count]);
+    for (id, mut node) in nodes::live(&site.world.view()).unwrap() {
+        node.value.advertise(Capability::REPLACEMENTS);
+        node.value.advertise(Capability::STANDBY_JOB_MANAGERS);
+        site.world.must(|view| nodes::update(view, &id, &node));
+    }
+    site
+}
+
+fn epoch(site: &Site, id: &JobId) -> i64 {
+    site.world.view().created_at(&JobOwnerKey::new(id)).unwrap().unwrap()
+}
+
+/// Lets the dispatchers take their steps, and every job run that gets a node.
+fn settle(site: &mut Site) {
+    for _ in 0..5 {
+        for (id, due) in Tracker::default().replacements(&site.world.view()).unwrap() {
+            site.world.must(|view| applications::replace(view, &id, &due, site.now_ms));
+        }
+        reconcile(site);
+        for id in site.tick() {
+            let epoch = epoch(site, &id);
+            site.world.must(|view| jobs::created(view, &id, epoch, site.now_ms));
+        }
+    }
+}
+
+/// Its JobManager takes 1600 MiB.
+fn run(site: &mut Site, standby: u32) -> JobId {
+    let id = site.submit("u", 1, json!({ "mode": "application", "memory": "1GiB", "standby": standby }));
+    settle(site);
+    id
+}
+
+/// Drains the node of the application's TaskManager, and returns that TaskManager.
+fn drain(site: &mut Site, id: &JobId) -> JobId {
+    let old = task_managers(site, id).remove(0);
+    let node = site.owner(&old).unwrap();
+    site.world.must(|view| nodes::drain(view, &node, 0));
+    settle(site);
+    old
+}
+
+fn release(site: &mut Site, id: &JobId) {
+    let epoch = epoch(site, id);
+    site.world.must(|view| jobs::release_job(view, Release::new(id, epoch, "drained", site.now_ms)));
+    settle(site);
+}
+
+fn readiness(site: &Site, id: &JobId, registered: &str) -> Readiness {
+    Readiness::of(&site.world.view(), (id, &site.record(id)), &[registered.to_owned()]).unwrap()
+}
+
+#[test]
+fn a_job_manager_moves_to_its_standby_even_if_the_quota_is_used_up() {
+    let mut site = upgraded(5);
+    let id = run(&mut site, 1);
+    let node = site.owner(&site.record(&id).standby_job(&id).unwrap()).unwrap();
+    assert_ne!(site.owner(&id).unwrap(), node);
+    site.set_quota("u", json!({ "memory": "4GiB" }));
+    kill_job_manager(&site, &id, KILLED, true);
+    settle(&mut site);
+    assert_eq!(site.record(&id).placed.unwrap().node, node);
+}
+
+#[test]
+fn a_standby_without_capacity_or_quota_holds_back_no_other_job() {
+    for (nodes, quota, reason) in [(1, "100GiB", "the nodes are busy"), (3, "4GiB", "quota")] {
+        let mut site = upgraded(nodes);
+        site.set_quota("u", json!({ "memory": quota }));
+        let id = run(&mut site, 1);
+        site.assert_waits(&site.record(&id).standby_job(&id).unwrap(), reason);
+        let other = site.submit("u", 1, json!({ "memory": "256MiB" }));
+        assert_eq!(site.tick(), [other]);
+    }
+}
+
+#[test]
+fn a_standby_never_shares_the_node_of_its_job_manager() {
+    let mut site = upgraded(1);
+    let id = site.submit("u", 1, json!({ "mode": "application", "memory": "256MiB", "standby": 1 }));
+    settle(&mut site);
+    site.assert_waits(
+        &site.record(&id).standby_job(&id).unwrap(),
+        "no node other than that of the JobManager",
+    );
+}
+
+#[test]
+fn nothing_is_replaced_first_beside_a_process_of_an_earlier_release() {
+    let mut site = upgraded(4);
+    site.world.dispatcher("earlier");
+    let id = run(&mut site, 1);
+    drain(&mut site, &id);
+    assert_eq!((site.record(&id).standby_job(&id), task_managers(&site, &id).len()), (None, 2));
+}
+
+#[test]
+fn a_replacement_takes_the_place_of_a_drained_task_manager() {
+    let mut site = upgraded(3);
+    let id = run(&mut site, 0);
+    let old = drain(&mut site, &id);
+    assert_eq!(readiness(&site, &id, "taskmanager-1"), Readiness::Starting);
+    assert_eq!(readiness(&site, &id, "taskmanager-2"), Readiness::Ready);
+    release(&mut site, &old);
+    assert_eq!(site.record(&id).application().unwrap().task_managers, [2]);
+    assert!(site.record(&old).state.is_terminal());
+}
+
+#[test]
+fn a_cancelled_drain_removes_the_replacement() {
+    let mut site = upgraded(3);
+    let id = run(&mut site, 0);
+    let old = drain(&mut site, &id);
+    let node = site.owner(&old).unwrap();
+    site.world.must(|view| nodes::cancel_drain(view, &node));
+    settle(&mut site);
+    assert_eq!(task_managers(&site, &id), [old]);
+}
+
+#[test]
+fn a_task_manager_without_quota_for_a_replacement_keeps_its_place_in_the_queue() {
+    let mut site = upgraded(3);
+    site.set_quota("u", json!({ "memory": "3GiB" }));
+    let id = run(&mut site, 0);
+    let later = site.submit("u", 1, json!({ "memory": "1GiB" }));
+    let old = drain(&mut site, &id);
+    assert_eq!(readiness(&site, &id, "taskmanager-1"), Readiness::Unplaced);
+    release(&mut site, &old);
+    assert_eq!((site.owner(&old).is_some(), site.owner(&later)), (true, None));
+    assert_eq!(task_managers(&site, &id), [old]);
+}
+
+#[test]
+fn a_setting_chooses_a_standby_job_manager() {
+    let port = ("env.java.opts.all", "-Dcom.sun.management.jmxremote.port=9999");
+    for (standby, (key, value), expected) in [
+        (1, ("other", ""), Some(true)),
+        (0, ("other", ""), Some(false)),
+        (1, port, Some(false)),
+        (1, ("jobmanager.standby", "false"), Some(false)),
+        (0, ("jobmanager.standby", " True "), Some(true)),
+        (0, ("jobmanager.standby", "2"), None),
+    ] {
+        let options = serde_json::from_value(json!({ "standby": standby })).unwrap();
+        let size = applications::size(&[(key.to_owned(), value.to_owned())].into(), 1, &options);
+        assert_eq!(
+            size.ok().map(|size| json!(size)["keeps_standby_job_manager"] == true),
+            expected,
+            "{key}: {value}"
+        );
+    }
+}
+
+#[test]
+fn the_stored_forms_are_read() {
+    let stored: Value =
+        serde_json::from_str(include_str!("../../../testdata/flink-replacements.json")).unwrap();
+    let (job, standby) = (read::<Job>(&stored["job"]), read::<Job>(&stored["standby"]));
+    assert!(job.standby_job(&standby.standby_of().unwrap()).is_some());
+    let application = job.application().unwrap();
+    assert_eq!((application.needed_task_managers(), application.task_managers_for(1)), (1, 2));
+    assert_eq!(json!(application)["keeps_standby_job_manager"], true);
+}
