@@ -157,6 +157,7 @@ final class Election implements LeaderElectionDriverFactory, AutoCloseable {
             try {
                 if (standby.isPresent()) {
                     standby.get().awaitPromotion();
+                    leaderChanged.drainPermits();
                 }
                 while (true) {
                     try {
