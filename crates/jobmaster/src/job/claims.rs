@@ -122,7 +122,7 @@ impl<'a> Claims<'a> {
                 tokio::select! {
                     () = end.cancelled() => return,
                     () = self.session.lost.cancelled() => return,
-                    () = pruner.prune_if_due(&*self.host.kv, |job| self.is_running(job)) => {}
+                    () = pruner.prune_if_due(&*self.host.kv, |job| self.has_process(job)) => {}
                 }
                 tokio::select! {
                     () = end.cancelled() => return,
@@ -156,6 +156,11 @@ impl<'a> Claims<'a> {
                 () = sleep(pause) => self.local.rejected.clear(),
             }
         }
+    }
+
+    /// A standby JobManager runs in the directory of its application.
+    fn has_process(&self, job: &JobId) -> bool {
+        self.is_running(job) || self.host.standbys.has(job)
     }
 
     fn is_running(&self, job: &JobId) -> bool {

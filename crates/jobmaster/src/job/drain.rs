@@ -84,14 +84,23 @@ async fn leaves_with_application(owner: &Owner, view: &View, id: &JobId, own: &J
     };
     let is_leaving = is_due(view, node, &application)
         || nodes_of(owner, id, &application).await.iter().any(|node| is_due(view, node, &application));
-    if !is_leaving || (application.membership().is_some() && needs_savepoint(&application)) {
+    let must_stop_first = |job: &Job| job.membership().is_some() && needs_savepoint(job);
+    if !is_leaving || must_stop_first(&application) {
         return false;
     }
     // The processes on cordoned nodes must see this one before it is gone.
     let notice = sleep(if cordoned > 0 { RECHECK * 2 } else { Duration::ZERO });
     tokio::join!(notice, Box::pin(prepare_move(owner, id, &application, own)));
-    // The drain may have been cancelled meanwhile.
-    read_drain(owner).await.is_some_and(|view| is_draining(&view, node) != Ok(false))
+    // The drain may have been cancelled meanwhile, and the job may have taken a savepoint.
+    let Ok(view) =
+        View::load(&*owner.host.kv, Scope::default().and_key(&key).and_all::<NodeDrainKey>()).await
+    else {
+        return false;
+    };
+    let closed = view.keys::<NodeDrainKey>().unwrap_or_default();
+    is_draining(&view, node) != Ok(false)
+        && closed.iter().any(|key| is_cordoned(&view, &key.node) != Ok(true))
+        && !view.readable(&key).ok().flatten().is_some_and(|current| must_stop_first(&current))
 }
 
 /// Returns the nodes that run the processes of an application, as far as the store can tell.

@@ -33,6 +33,9 @@ pub(super) struct Location {
     /// That of its last attempt.
     epoch: Revision,
     is_running: bool,
+    /// True once the scheduler has found no node or no quota for it.
+    is_blocked: bool,
+    series_number: Option<u32>,
 }
 
 impl Location {
@@ -41,6 +44,11 @@ impl Location {
             node: job.placed.as_ref().map(|placed| placed.node.clone()),
             epoch: job.attempts.last().map_or(0, |last| last.epoch),
             is_running: job.state == JobState::Running && job.placed.is_some(),
+            is_blocked: job.state != JobState::Running
+                && job.placed.is_none()
+                && job.pause_ms.is_none()
+                && job.waiting.is_some(),
+            series_number: job.task_manager().map(|own| own.series_number()),
         }
     }
 
@@ -49,7 +57,7 @@ impl Location {
     }
 }
 
-/// The nodes that take no new jobs.
+/// The nodes that take no new jobs. It is empty while none of them is being drained.
 #[derive(Default)]
 pub(super) struct ClosedNodes {
     all: BTreeSet<String>,
@@ -66,7 +74,7 @@ impl ClosedNodes {
             }
             closed.all.insert(node);
         }
-        Ok(closed)
+        Ok(if closed.draining.is_empty() { Self::default() } else { closed })
     }
 }
 
@@ -93,10 +101,10 @@ pub fn has_replacements(view: &View) -> Result<bool, Rejection> {
 pub(super) enum Replace {
     /// Gives it a standby JobManager.
     AddStandby,
-    /// Removes its standby JobManager, which has ended or was only for a drain.
+    /// Removes its standby JobManager, which has ended, was only for a drain, or must yield its capacity.
     RemoveStandby,
-    /// Starts a replacement for each of these TaskManagers.
-    Begin(Vec<Leaving>),
+    /// Starts a replacement for each of these TaskManagers, which inherits the number of its series.
+    Begin(Vec<(Leaving, Option<u32>)>),
     /// Removes these TaskManagers, each of which is a leaving one or its replacement.
     Settle(Vec<u32>),
 }
@@ -125,12 +133,17 @@ impl Processes<'_> {
                 || self.task_managers().any(|(_, location)| location.is_on(&closed.draining)));
         let is_closed = job_manager.is_on(&closed.all);
         let is_kept = application.keeps_standby_job_manager;
+        // A TaskManager needs the capacity more than a standby does.
+        let own = || {
+            self.task_managers()
+                .filter(|(number, _)| !application.leaving.iter().any(|pair| pair.replacement == *number))
+        };
+        let lacks_capacity = job_manager.node.is_some() && own().any(|(_, location)| location.is_blocked);
+        let is_complete = job_manager.is_running && own().all(|(_, location)| location.node.is_some());
         match application.standby_job_manager {
-            Some(number) if !members.contains_key(&number) => Some(Replace::RemoveStandby),
+            Some(number) if lacks_capacity || !members.contains_key(&number) => Some(Replace::RemoveStandby),
             Some(_) if job_manager.is_running && !is_kept && !is_closed => Some(Replace::RemoveStandby),
-            None if job_manager.is_running && (is_kept || (is_moving && is_closed)) => {
-                Some(Replace::AddStandby)
-            }
+            None if is_complete && (is_kept || (is_moving && is_closed)) => Some(Replace::AddStandby),
             _ if is_moving => self.begin(closed),
             _ => None,
         }
@@ -149,7 +162,9 @@ impl Processes<'_> {
         });
         let numbers = (last_number + 1..).take(MAX_TASK_MANAGERS.saturating_sub(task_managers.len()));
         let pair = |((number, location), replacement): ((u32, &Location), u32)| {
-            Some(Leaving { number, node: location.node.clone()?, epoch: location.epoch, replacement })
+            let leaving =
+                Leaving { number, node: location.node.clone()?, epoch: location.epoch, replacement };
+            Some((leaving, location.series_number))
         };
         let pairs: Vec<_> = unreplaced.zip(numbers).filter_map(pair).collect();
         (!pairs.is_empty()).then_some(Replace::Begin(pairs))
@@ -180,10 +195,15 @@ pub fn replace(view: &View, id: &JobId, due: &Replacement, now_ms: u64) -> Resul
     let Some((found, mut application)) = live(view, id)?.filter(|(_, current)| *current == due.before) else {
         return Ok(Plan::already(()));
     };
-    let create = |(member, mut job): (JobId, Job), replaces_epoch: Revision| {
-        job.set_task_manager(job.task_manager().map(|own| TaskManager { replaces_epoch, ..own }));
-        create_task_manager(&member, &job)
-    };
+    let create =
+        |(member, mut job): (JobId, Job), replaces_epoch: Revision, inherited_number: Option<u32>| {
+            job.set_task_manager(job.task_manager().map(|own| TaskManager {
+                replaces_epoch,
+                inherited_number,
+                ..own
+            }));
+            create_task_manager(&member, &job)
+        };
     let mut steps = Steps::new().unchanged(&JobKey::new(id), &found);
     match &due.change {
         Replace::AddStandby => {
@@ -191,16 +211,16 @@ pub fn replace(view: &View, id: &JobId, due: &Replacement, now_ms: u64) -> Resul
             application.standby_job_manager = Some(application.last_number);
             let standby =
                 new_standby_job_manager((id, &found), &application, application.last_number, now_ms)?;
-            steps = steps.and(create(standby, Location::of(&found).epoch));
+            steps = steps.and(create(standby, Location::of(&found).epoch, None));
         }
         Replace::RemoveStandby => application.standby_job_manager = None,
         Replace::Begin(pairs) => {
-            for leaving in pairs.iter().take(task_managers_per_transaction(&found)) {
+            for (leaving, series_number) in pairs.iter().take(task_managers_per_transaction(&found)) {
                 application.last_number = leaving.replacement;
                 application.task_managers.push(leaving.replacement);
                 application.leaving.push(leaving.clone());
                 let new = new_task_manager((id, &found), &application, leaving.replacement, now_ms)?;
-                steps = steps.and(create(new, leaving.epoch));
+                steps = steps.and(create(new, leaving.epoch, *series_number));
             }
         }
         Replace::Settle(surplus) => application.retain_task_managers(|number| !surplus.contains(&number)),

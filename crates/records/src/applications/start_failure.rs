@@ -48,6 +48,7 @@ mod tests {
             failure: Some("small".into()),
             exit: Some(Exit { class: Some(class.into()), text: "small\n  raise".into(), ..Exit::default() }),
             started_at_ms: 0,
+            waiting: None,
             local_state_bytes: 0,
         }
     }

@@ -66,6 +66,7 @@ pub(crate) fn new_task_manager(
         local_state_bytes: 0,
         is_job_manager: false,
         replaces_epoch: 0,
+        inherited_number: None,
         extra: Default::default(),
     }));
     Ok((TaskManager::job_id(id, number), record))

@@ -64,6 +64,11 @@ pub(crate) async fn scrape(
             converted.ok_or_else(|| bad_gateway(format!("the metrics report of job {id} is malformed")))?
         }
     };
+    let label = |number: u32| format!("tm_id=\"taskmanager-{number}\"");
+    let text = match job.task_manager().filter(|own| own.series_number() != own.number) {
+        Some(own) => text.replace(&label(own.number), &label(own.series_number())),
+        None => text,
+    };
     let headers = [
         (header::CONTENT_TYPE, "text/plain; version=0.0.4; charset=utf-8"),
         (header::X_CONTENT_TYPE_OPTIONS, "nosniff"),

@@ -146,11 +146,15 @@ impl Targets<'_> {
                 (None, None) => (&*run, vec![("run", &*run)]),
             };
             labels.extend(job.team().map(|team| ("team", team)));
-            let task_managers = job.task_manager_jobs(id).into_iter();
-            let processes: Vec<_> = std::iter::once(("jobmanager".to_owned(), id.clone()))
-                .chain(task_managers.map(|(number, id)| (format!("taskmanager-{number}"), id)))
-                .filter(|(_, id)| started.contains_key(id))
-                .collect();
+            let mut processes = vec![("jobmanager".to_owned(), id.clone())];
+            for (_, member) in job.task_manager_jobs(id) {
+                let Some(own) = started.get(&member).and_then(|job| job.task_manager()) else { continue };
+                let process = format!("taskmanager-{}", own.series_number());
+                // A replacement takes over the series when the TaskManager before it has left the list.
+                if processes.iter().all(|(name, _)| *name != process) {
+                    processes.push((process, member));
+                }
+            }
             for (process, id) in &processes {
                 labels.push(("process", process));
                 let url = format!("{}/metrics/jobs/{id}", public.absolute());

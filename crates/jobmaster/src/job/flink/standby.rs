@@ -56,6 +56,10 @@ pub(in crate::job) async fn supervise(
     };
     let number = match prepared {
         Ok(number) => number,
+        // As in `as_failure`, but there is no attempt that could fail.
+        Err(Outcome { reason: StopReason::Over { exit, .. }, .. }) => {
+            return Outcome::new(StopReason::Released(exit.text), Stage::CannotStart);
+        }
         Err(outcome) => return outcome,
     };
     starter.forget_records();

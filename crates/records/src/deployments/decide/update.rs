@@ -23,7 +23,10 @@ impl Situation<'_> {
         let may_scale = self.intent(current) == Intent::Keep && self.record.is_on_flink();
         scaling.policy = if may_scale { self.record.policy.autoscale.clone() } else { None };
         if let Some((mut application, live)) = self.lacking_slots(current, job).zip(self.live) {
-            let (each, standby) = (application.task_manager.slots.max(1), u64::from(application.standby));
+            let (each, standby) = (
+                application.task_manager.slots.max(1),
+                u64::from(application.standby) + application.leaving.len() as u64,
+            );
             let wanted = u64::from(scaling.requested_slots).div_ceil(each) + standby;
             let allowed = wanted.min(MAX_TASK_MANAGERS as u64);
             let (count, reason) =

@@ -1,6 +1,7 @@
 //! Reports the processes of a deployment's job that have ended because of their node: a failure, a shutdown or a drain.
 
 use std::collections::BTreeMap;
+use std::collections::btree_map::Entry;
 
 use meta_types::Revision;
 
@@ -83,8 +84,8 @@ impl Draft<'_> {
         // Such a TaskManager leaves the application's list as soon as it has stopped, which a step may not see.
         for leaving in job.application().unwrap_or_default().leaving {
             let process = format!("taskmanager-{}", leaving.replacement);
-            if !earlier.contains_key(&process) {
-                earlier.insert(process, leaving.epoch);
+            if let Entry::Vacant(noted) = earlier.entry(process) {
+                noted.insert(leaving.epoch);
                 replaced.entry(leaving.node).or_default().push(format!("taskmanager-{}", leaving.number));
             }
         }

@@ -211,6 +211,9 @@ pub struct TaskManager {
     /// The epoch of the attempt that it was created to replace, or 0.
     #[serde(default, skip_serializing_if = "is_default")]
     pub(crate) replaces_epoch: Revision,
+    /// The [`Self::series_number`] of the TaskManager that it was created to replace.
+    #[serde(default, skip_serializing_if = "is_default")]
+    pub(crate) inherited_number: Option<u32>,
     /// Fields added by newer releases, preserved on rewrite.
     #[serde(flatten)]
     pub(crate) extra: Extra,
@@ -220,6 +223,12 @@ impl TaskManager {
     /// After more failures in a row, its node or its local state may be the cause, so it starts without either.
     #[doc(hidden)]
     pub const MAX_FAILURES_IN_PLACE: u32 = 3;
+
+    /// Returns its number in the labels of its metrics, whose series continue after a drain.
+    #[doc(hidden)]
+    pub fn series_number(&self) -> u32 {
+        self.inherited_number.unwrap_or(self.number)
+    }
 
     /// Returns the job of an application's TaskManager.
     pub fn job_id(application: &JobId, number: u32) -> JobId {

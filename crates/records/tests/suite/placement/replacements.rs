@@ -90,6 +90,22 @@ fn a_standby_without_capacity_or_quota_holds_back_no_other_job() {
 }
 
 #[test]
+fn a_standby_yields_its_quota_to_a_task_manager() {
+    let mut site = upgraded(3);
+    let id = run(&mut site, 1);
+    let (standby, task_manager) =
+        (site.record(&id).standby_job(&id).unwrap(), task_managers(&site, &id).remove(0));
+    site.set_quota("u", json!({ "memory": "5GiB" }));
+    kill_job_manager(&site, &task_manager, KILLED, true);
+    settle(&mut site);
+    assert_eq!(site.record(&id).standby_job(&id), None);
+    site.finish(&standby);
+    settle(&mut site);
+    assert!(site.owner(&task_manager).is_some());
+    site.assert_waits(&site.record(&id).standby_job(&id).unwrap(), "quota");
+}
+
+#[test]
 fn a_standby_never_shares_the_node_of_its_job_manager() {
     let mut site = upgraded(1);
     let id = site.submit("u", 1, json!({ "mode": "application", "memory": "256MiB", "standby": 1 }));
@@ -119,15 +135,16 @@ fn a_replacement_takes_the_place_of_a_drained_task_manager() {
     release(&mut site, &old);
     assert_eq!(site.record(&id).application().unwrap().task_managers, [2]);
     assert!(site.record(&old).state.is_terminal());
+    assert_eq!(site.record(&task_managers(&site, &id)[0]).task_manager().unwrap().series_number(), 1);
 }
 
 #[test]
-fn a_cancelled_drain_removes_the_replacement() {
+fn a_drain_that_becomes_a_cordon_removes_the_replacement() {
     let mut site = upgraded(3);
     let id = run(&mut site, 0);
     let old = drain(&mut site, &id);
     let node = site.owner(&old).unwrap();
-    site.world.must(|view| nodes::cancel_drain(view, &node));
+    site.world.must(|view| nodes::only_cordon(view, &node, 0));
     settle(&mut site);
     assert_eq!(task_managers(&site, &id), [old]);
 }
@@ -175,4 +192,5 @@ fn the_stored_forms_are_read() {
     let application = job.application().unwrap();
     assert_eq!((application.needed_task_managers(), application.task_managers_for(1)), (1, 2));
     assert_eq!(json!(application)["keeps_standby_job_manager"], true);
+    assert_eq!(read::<Job>(&stored["replacement"]).task_manager().unwrap().series_number(), 1);
 }
