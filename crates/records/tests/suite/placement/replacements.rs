@@ -14,6 +14,7 @@ use super::site::Site;
 fn upgraded(count: usize) -> Site {
     let site = with_nodes(&vec!["2.3"; count]);
     for (id, mut node) in nodes::live(&site.world.view()).unwrap() {
+        node.value.advertise(Capability::CORDON);
         node.value.advertise(Capability::REPLACEMENTS);
         node.value.advertise(Capability::STANDBY_JOB_MANAGERS);
         site.world.must(|view| nodes::update(view, &id, &node));
