@@ -151,7 +151,7 @@ class Bench:
         self.ours = Ours(program, None, self.place, flags, size=(3, 1, NODES))
         stack.callback(self.ours.stop)
         self.prometheus = Prometheus(stack, self.place, Path(self.ours.context).parent, self.ours.any(), 15)
-        until("the nodes have their class data archives", lambda: len(list(self.ours.dir.rglob("classes.jsa"))) == NODES, within=600)
+        until("the nodes have their class data archives", lambda: len(list(self.ours.dir.glob("*/work/flink-cache/*/*/*.jsa"))) == NODES, within=600)
 
     def tally(self, name, program="Tally"):
         jar = self.ours.shared / f"{program}.jar"
