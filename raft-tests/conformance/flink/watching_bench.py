@@ -62,7 +62,8 @@ class SimulatedFlink(BaseHTTPRequestHandler):
             case ["jobs", _, "metrics"]:
                 return [{"id": "numRestarts", "value": "0"}]
             case ["jobs", _, "checkpoints", "config"]:
-                return {"interval": 3_600_000, "timeout": 600_000, "externalization": {"enabled": True, "delete_on_cancellation": False}}
+                return {"interval": 3_600_000, "min_pause": 0, "timeout": 600_000,
+                        "externalization": {"enabled": True, "delete_on_cancellation": False}}
             case ["jobs", job, "checkpoints"]:
                 checkpoint = {"id": 1, "status": "COMPLETED", "latest_ack_timestamp": started_ms, "state_size": 1 << 30,
                               "end_to_end_duration": 1234, "external_path": f"file:/state/{job}/chk-1"}
