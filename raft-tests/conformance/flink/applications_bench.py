@@ -264,6 +264,8 @@ def upgrades(bench, stack):
     hand = ByHand(stack, bench.home, tallies["hand"], ["v1"], {"rest.bind-port": free_port()})
     for tally in tallies.values():
         tally.checkpoints_again()
+    # Only a healthy job is upgraded with an early start.
+    tallies["ours"].ok("deployment", "apply", "-f", tallies["ours"].yaml, "--wait")
     for _ in bench.rounds:
         tallies["ours"].ok("deployment", "restart", tallies["ours"].name, "--wait")
         settings = {"execution.savepoint.path": hand.stop(), "rest.bind-port": free_port()}
