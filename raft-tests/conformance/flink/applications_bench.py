@@ -30,8 +30,8 @@ NODES = 3
 LARGE_STATE_MIB = 2048
 JOB = "1" * 32
 SIDES = ("ours", "hand")
-# Flink's default, and ours.
-HEARTBEAT_SECONDS = {"hand": 10, "tuned": 1, "ours": 1}
+# A fault comes at a random time within this interval.
+HEARTBEAT_SECONDS = {"hand": 10, "tuned": 1, "ours": 5}
 # The timeouts are the lease of our nodes.
 TUNED = {
     "heartbeat.interval": 1000, "heartbeat.timeout": 15000, "high-availability.zookeeper.client.session-timeout": 15000,

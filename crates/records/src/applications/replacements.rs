@@ -18,11 +18,11 @@ use crate::jobs::task_manager::{
     MAX_TASK_MANAGERS, create_task_manager, new_standby_job_manager, new_task_manager,
     task_managers_per_transaction,
 };
-use crate::keys::{JobKey, NodeDrainKey};
+use crate::keys::{DeadTaskManagerKey, JobKey, NodeDrainKey};
 use crate::names::JobId;
 use crate::nodes;
 use crate::plan::{Plan, Steps};
-use crate::record::{Application, Capability, Job, JobState, Leaving, TaskManager};
+use crate::record::{Application, Capability, IndexEntry, Job, JobState, Leaving, TaskManager};
 use crate::refusal::Rejection;
 use crate::view::{Scope, View};
 
@@ -223,7 +223,19 @@ pub fn replace(view: &View, id: &JobId, due: &Replacement, now_ms: u64) -> Resul
                 steps = steps.and(create(new, leaving.epoch, *series_number));
             }
         }
-        Replace::Settle(surplus) => application.retain_task_managers(|number| !surplus.contains(&number)),
+        Replace::Settle(surplus) => {
+            // One that has crashed is not placed again, which is when a death is otherwise reported.
+            for left in application
+                .leaving
+                .iter()
+                .filter(|pair| surplus.contains(&pair.number))
+                .take(task_managers_per_transaction(&found))
+            {
+                let key = DeadTaskManagerKey { application: id.clone(), number: left.number };
+                steps = steps.put(&key, &IndexEntry::default());
+            }
+            application.retain_task_managers(|number| !surplus.contains(&number));
+        }
     }
     let mut job = found.value.clone();
     job.set_application(Some(application));

@@ -10,6 +10,7 @@ mod conf;
 mod derived;
 pub(crate) mod installations;
 pub(crate) mod main_end;
+mod pace;
 mod probe;
 pub(super) mod program;
 mod report_file;
@@ -32,6 +33,7 @@ use tokio::time::{Instant, sleep, timeout};
 
 use self::cancelled::CancelledJobs;
 use self::derived::DerivedIds;
+use self::pace::Pace;
 use crate::config::HostConfig;
 use crate::config::flink::FlinkSettings;
 
@@ -56,7 +58,7 @@ pub struct JobsPoll {
 }
 
 /// The data that the cluster's `/jobs/overview` has on a running job.
-#[derive(Debug, Clone, Copy, Default)]
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 pub(crate) struct Activity {
     /// When the state of one of its tasks last changed, by the JobManager's clock.
     pub modified_ms: u64,
@@ -131,7 +133,7 @@ impl Flink {
         Some(home.display().to_string())
     }
 
-    /// Subscribes to the polls. The cluster is polled once per `PERIOD` while there is a subscriber.
+    /// Subscribes to the polls. The cluster is polled while there is a subscriber.
     pub(crate) fn polls(&self) -> watch::Receiver<Option<JobsPoll>> {
         let polls = self.polls.subscribe();
         self.wanted.notify_one();
@@ -158,9 +160,11 @@ impl Flink {
         match self.poll_jobs(Some(cancelled)).await {}
     }
 
-    /// Like [`Self::poll`]. Without `cancelled`, it cancels no job.
+    /// Like [`Self::poll`]. Without `cancelled`, the cluster is an application's own: no job is cancelled, and the polls
+    /// slow down while nothing changes.
     pub(crate) async fn poll_jobs(&self, mut cancelled: Option<CancelledJobs>) -> Infallible {
         let mut last_wanted: Option<Instant> = None;
+        let mut pace = Pace::default();
         loop {
             let began = Instant::now();
             let jobs = self.cluster.job_states().await.map(Arc::new);
@@ -175,12 +179,16 @@ impl Flink {
                     self.cancel_late_jobs(cancelled, jobs).await;
                 }
             }
-            self.polls.send_replace(Some(JobsPoll { began, jobs, activity, derived }));
+            let poll = JobsPoll { began, jobs, activity, derived };
+            let period = if cancelled.is_some() { PERIOD } else { pace.observe(&poll) };
+            self.polls.send_replace(Some(poll));
             if self.polls.receiver_count() > 0 {
                 last_wanted = Some(Instant::now());
             }
             if last_wanted.is_some_and(|at| at.elapsed() < IDLE_AFTER) {
-                let _ = timeout(PERIOD, self.hurried.notified()).await;
+                if timeout(period, self.hurried.notified()).await.is_ok() {
+                    pace = Pace::default();
+                }
                 continue;
             }
             tokio::select! {

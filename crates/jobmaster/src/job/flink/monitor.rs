@@ -189,6 +189,7 @@ impl<'a> Monitor<'a> {
             return halt;
         }
         self.owner.write_cancelling().await;
+        self.observer.is_urgent = true;
         let gone = async {
             loop {
                 let Observation { state, further, .. } = self.observer.confirmed().await;

@@ -19,8 +19,10 @@ pub(super) async fn until_no_task_manager_starts(
     flink: &Flink,
     cause: &watch::Sender<Option<String>>,
 ) -> Exit {
+    let mut polls = flink.polls();
     loop {
-        sleep(PERIOD).await;
+        // Follows the pace of the polls, except for hurried ones.
+        let _ = tokio::join!(sleep(PERIOD), polls.changed());
         let Ok(present) = flink.cluster.task_managers().await else { continue };
         let job = owner.cached();
         let Some((mut application, job)) = job.and_then(|job| Some((job.application()?, job))) else {

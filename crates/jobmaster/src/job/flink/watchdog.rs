@@ -21,6 +21,8 @@ use crate::job::owner::Owner;
 use crate::job::stop_reason::StopReason;
 
 const PROBE_INTERVAL: Duration = Duration::from_secs(3);
+/// A working process is left alone for 1/N of its deadline, because a probe takes the JobManager's CPU time.
+const REST_DIVISOR: u32 = 8;
 /// How long the store may take to grant a lease. The plugin waits longer, so a slower store may be the cause.
 const STORE_TIMEOUT: Duration = Duration::from_secs(5);
 /// The interval and the timeouts of one round add up to less. A longer round means that this node was paused.
@@ -168,7 +170,12 @@ async fn probe_round(
         Probe::Failed(_) if !store_grants_leases(owner).await => Probe::Inconclusive,
         probe => probe,
     };
-    deadline.observe(probe, began.elapsed())
+    let is_working = matches!(probe, Probe::Working);
+    let verdict = deadline.observe(probe, began.elapsed());
+    if is_working {
+        sleep((deadline.unresponsive_after / REST_DIVISOR).min(MAX_ROUND)).await;
+    }
+    verdict
 }
 
 /// A read would not do: a store that is out of space serves reads, but elects no JobManager.

@@ -46,6 +46,7 @@ pub struct RunOptions {
     /// The line of Flink that an application runs on, such as `1.20`. The default is that of `engine.flink.home`.
     pub flink_version: Option<String>,
     /// The spare TaskManagers of an application, which take over the tasks of one that fails. The default is 0.
+    /// With any, the application also has a standby JobManager.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub standby: Option<u32>,
     /// Packages whose files are put into the working directory of each of the job's processes, each as `NAME:VERSION`, or

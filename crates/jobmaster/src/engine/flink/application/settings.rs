@@ -14,9 +14,7 @@ const PLUGIN: &str = "high-availability.metastore.";
 const SAVEPOINT_DIR: &str = "execution.checkpointing.savepoint-dir";
 
 /// Flink 1.19 reads several of its durations only as a number of milliseconds.
-const DEFAULTS: [(&str, &str); 5] = [
-    // Two heartbeats that cannot be delivered mark a dead process. The timeout, which covers pauses, stays.
-    ("heartbeat.interval", "1000"),
+const DEFAULTS: [(&str, &str); 4] = [
     // How soon main() learns that its job has ended.
     ("client.retry-period", "500 ms"),
     // A successor does not wait for this lease, and node.outage-timeout is added to it.
@@ -93,8 +91,11 @@ pub(super) fn merged(
             all.insert(deprecated.into(), value);
         }
     }
+    // Dispatchers report a dead TaskManager, so heartbeats are only the fallback. Flink rejects an interval above the timeout.
+    let has_own_timeout = [&all, installation].iter().any(|source| source.contains_key("heartbeat.timeout"));
+    let heartbeat = ("heartbeat.interval", if has_own_timeout { "1000" } else { "5000" });
     let weak = WEAK_DEFAULTS.into_iter().filter(|(key, _)| !installation.contains_key(*key));
-    for (key, value) in DEFAULTS.into_iter().chain(weak) {
+    for (key, value) in DEFAULTS.into_iter().chain(weak).chain([heartbeat]) {
         all.entry(key.into()).or_insert_with(|| value.into());
     }
     let mut set = |key: &str, value: &dyn ToString| all.insert(key.to_owned(), value.to_string());

@@ -127,6 +127,10 @@ impl Rescaler<'_> {
                     });
                     idle_until = Instant::now() + if is_busy { Duration::ZERO } else { IDLE_PERIOD };
                 }
+                // A restart that the monitor saw only after the rescale would count as a failure.
+                if job.is_application() && (idle_until <= Instant::now() || is_in_progress(self.owner)) {
+                    self.flink.hurry();
+                }
             }
             sleep(PERIOD).await;
         }

@@ -20,7 +20,8 @@ pub struct Options {
     /// The Flink version of an application, such as 1.20. Must come before the JAR [default: that of engine.flink.home]
     #[arg(long, value_name = "VERSION")]
     flink_version: Option<String>,
-    /// Spare TaskManagers of an application, which take over when one fails. Must come before the JAR [default: 0]
+    /// Spare TaskManagers of an application, which take over when one fails. Any also adds a standby JobManager.
+    /// Must come before the JAR [default: 0]
     #[arg(long, value_name = "N")]
     standby: Option<u32>,
     /// Memory to reserve for the job, such as 2GiB. The job is killed if it uses more. Must come before the JAR.
