@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Runs an end-to-end demo: starts three replicas, two dispatchers and two JobMaster processes on free loopback ports,
+# Runs an end-to-end demo: starts three replicas, two dispatchers and two nodes on free loopback ports,
 # submits a Java job twice under one triggerId, kills the leader in between, and checks that exactly one job finishes.
 #
 #   demo.sh [--flink] [--keep] [--no-install] [--release]
@@ -86,7 +86,7 @@ if [ -n "$flink" ]; then
   endpoints=$(sed -n 's/^endpoints=//p' "$dir/up") dispatchers=("$(sed -n 's/^dispatchers=//p' "$dir/up")")
   exit
 fi
-step "Building, and starting three replicas, two dispatchers and two JobMaster processes (data in $dir)"
+step "Building, and starting three replicas, two dispatchers and two nodes (data in $dir)"
 local_cluster start --replicas 3 --dispatchers 2 --jobmasters 2 "${release[@]}" \
   --set "engine.process.java=$java" > "$dir/up" || exit 1
 bin=$(sed -n 's/^bin=//p' "$dir/cluster")

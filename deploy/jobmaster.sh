@@ -1,9 +1,9 @@
 #!/usr/bin/env bash
-# Starts and stops individual JobMaster processes.
+# Starts and stops individual nodes.
 #
 #   jobmaster.sh start [HOST[:PORT]]               start the processes that conf/JOB_MASTERS lists for HOST
 #   jobmaster.sh stop [HOST[:PORT]]                stop them
-#   jobmaster.sh stop-all [HOST]                   stop every JobMaster process of HOST, listed or not
+#   jobmaster.sh stop-all [HOST]                   stop every node of HOST, listed or not
 #   jobmaster.sh start-foreground [HOST[:PORT]]    run the first one that is not running, in the foreground
 #
 # HOST defaults to this machine. An unlisted HOST gets a process named jobmaster-HOST. The store's addresses come from

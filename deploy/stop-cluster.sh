@@ -1,5 +1,5 @@
 #!/usr/bin/env bash
-# Stops the processes that start-cluster.sh started, on all hosts. JobMaster processes and dispatchers stop first, so that
+# Stops the processes that start-cluster.sh started, on all hosts. Nodes and dispatchers stop first, so that
 # they can release their jobs and runs; the replicas stop last.
 #
 #   stop-cluster.sh

@@ -22,7 +22,7 @@ dir=$(mktemp -d "${TMPDIR:-/tmp}/metastore-flink.XXXXXX")
 trap 'local_cluster stop > /dev/null 2>&1 || true; rm -rf "$dir"' EXIT
 trap 'exit 130' INT TERM
 
-step "Starting three replicas, two dispatchers and two JobMaster processes with engine = flink"
+step "Starting three replicas, two dispatchers and two nodes with engine = flink"
 # The same three keys in dispatcher.toml and jobmaster.toml do it for good.
 local_cluster start --set engine=flink --set "engine.flink.rest=$rest" --set "engine.flink.home=$flink" > "$dir/up"
 bin=$(sed -n 's/^bin=//p' "$dir/cluster")

@@ -194,7 +194,7 @@ groups:
         for: 5m
         labels: { severity: critical }
         annotations:
-          summary: "{{ $labels.metastore_cluster }}: no server node is registered, so no job can run"
+          summary: "{{ $labels.metastore_cluster }}: no node is registered, so no job can run"
           runbook: docs/operate/alerts.md#metastorenoservernode
 
       - alert: MetastoreNodeLost
@@ -204,7 +204,7 @@ groups:
         for: 10m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.metastore_cluster }}: {{ $value }} of the dispatchers and server nodes left without a clean stop"
+          summary: "{{ $labels.metastore_cluster }}: {{ $value }} of the dispatchers and nodes left without a clean stop"
           runbook: docs/operate/alerts.md#metastorenodelost
 
       - alert: MetastoreJobsWillBeKilled

@@ -104,7 +104,7 @@ pub async fn job_of(rest: &Rest, trigger: &str) -> String {
     .await
 }
 
-/// Waits until a JobMaster process owns the run's job; its name.
+/// Waits until a node owns the run's job; its name.
 pub async fn owner_of(rest: &Rest, trigger: &str) -> String {
     let path = format!("/run-async/{trigger}");
     eventually_async(RECOVERY, "the job has an owner", || async {

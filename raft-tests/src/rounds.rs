@@ -89,7 +89,7 @@ pub struct Rounds {
 }
 
 impl Rounds {
-    /// Three replicas, two dispatchers, two JobMaster processes.
+    /// Three replicas, two dispatchers, two nodes.
     pub async fn start(seed: u64) -> Self {
         let world = JobCluster::start(3, 2, 2, short_leases);
         Self {

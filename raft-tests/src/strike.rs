@@ -1,4 +1,4 @@
-//! Blows to processes: SIGKILL, or SIGSTOP for a while; to a dispatcher, a JobMaster process, a guard or the leader of
+//! Blows to processes: SIGKILL, or SIGSTOP for a while; to a dispatcher, a node, a guard or the leader of
 //! the store.
 
 use std::time::{Duration, Instant};
@@ -14,7 +14,7 @@ use crate::RECOVERY;
 pub enum Victim {
     /// Any dispatcher.
     Dispatcher,
-    /// Any JobMaster process.
+    /// Any node.
     JobMaster,
     /// The guard of a running job.
     Guard,
@@ -78,7 +78,7 @@ impl Victim {
 /// A blow that was struck and is not made good yet.
 #[derive(Debug)]
 pub struct Struck {
-    /// The process's name in the cluster; of a guard that of its JobMaster process.
+    /// The process's name in the cluster; of a guard that of its node.
     pub name: String,
     /// Who it was.
     pub victim: Victim,
@@ -169,7 +169,7 @@ pub fn leader(cluster: &Cluster) -> Option<String> {
     Some(format!("replica-{number}"))
 }
 
-/// Processes that this one started and that live: of a JobMaster process the guards of its jobs.
+/// Processes that this one started and that live: of a node the guards of its jobs.
 pub fn children(pid: u32) -> Vec<u32> {
     let tasks = std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
     let lists = tasks.filter_map(|task| std::fs::read_to_string(task.path().join("children")).ok());

@@ -1,4 +1,4 @@
-//! Parses the job settings that a dispatcher validates at admission and a server node applies at start.
+//! Parses the job settings that a dispatcher validates at admission and a node applies at start.
 
 use std::str::FromStr;
 

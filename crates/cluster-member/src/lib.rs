@@ -1,4 +1,4 @@
-//! Provides what every member of a cluster needs, whether it is a dispatcher or a server node.
+//! Provides what every member of a cluster needs, whether it is a dispatcher or a node.
 //!
 //! | module | what it does |
 //! |---|---|
@@ -6,7 +6,7 @@
 //! | [`watch_cache`] | keeps a local copy of the records up to date, and waits for changes |
 //! | [`reconciler`] | runs a reconciler in a loop, and records its rounds |
 //! | [`retention`] | shares the leases that expire finished records |
-//! | [`node_api`] | defines the types of the server nodes' HTTP API, and a client for it |
+//! | [`node_api`] | defines the types of the nodes' HTTP API, and a client for it |
 //! | [`flink_leader`] | follows the leading JobManager of a Flink cluster |
 //! | [`port`] | loads the TLS settings and the browser guard of an HTTP port |
 //! | [`body`] | receives multipart request bodies |

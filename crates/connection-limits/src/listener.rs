@@ -14,7 +14,7 @@ pub enum ListenerKind {
     Peer,
     /// A dispatcher's REST API.
     Rest,
-    /// A server node's node API.
+    /// A node's node API.
     Node,
 }
 

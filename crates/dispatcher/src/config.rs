@@ -15,7 +15,7 @@ use crate::public_url::PublicUrl;
 process_kit::config! {
     /// Defaults for the settings that a job's own configuration omits. They are applied when the run is admitted.
     pub struct JobDefaults {
-        /// Default engine: "process" runs a job as a JVM on a server node; "flink" submits it to the Flink cluster in
+        /// Default engine: "process" runs a job as a JVM on a node; "flink" submits it to the Flink cluster in
         /// engine.flink.rest.
         "engine" => engine: String = "process".to_owned(),
         /// Default restart strategy of engine "process". With "none", main() starts at most once, so the job also fails
@@ -91,7 +91,7 @@ process_kit::config! {
         /// the lease expires, so that it can move to another node. "keep" lets it run through the outage, but it can
         /// then move only after its node is back and confirms that the job has stopped.
         "on-lost-store" => on_lost_store: String = "kill".to_owned(),
-        /// Name of this dispatcher, unique among dispatchers and JobMaster processes.
+        /// Name of this dispatcher, unique among dispatchers and nodes.
         "node.name" => node_name: String = "dispatcher-1".to_owned(),
         /// Address and port on which the REST API listens. An address other than loopback requires security.enable or
         /// security.insecure.
@@ -103,7 +103,7 @@ process_kit::config! {
         /// URL under which REST clients reach the dispatchers, such as that of a load balancer or a TLS proxy. Links in
         /// responses use it. Empty = advertise.rest, adjusted by the X-Forwarded-Proto, -Host and -Prefix headers.
         "web.public-url" => public_url: String = String::new(),
-        /// true: jobs run in separate JobMaster processes, and this process only places them. false: this process also
+        /// true: jobs run in separate nodes, and this process only places them. false: this process also
         /// runs jobs and stores packages. Use the same value on all dispatchers.
         "jobmanager.jobmaster.single.enable" => single_enable: bool = false,
         /// Number of slots that this process offers while jobmanager.jobmaster.single.enable is false. A job takes as

@@ -120,11 +120,9 @@ pub fn retry_later(error: RestError) -> RestError {
     error.with_header(header::RETRY_AFTER, HeaderValue::from_static("1"))
 }
 
-/// Returns the 503 for an upload while no server node is alive.
+/// Returns the 503 for an upload while no node is alive.
 pub fn no_server_node() -> RestError {
-    unavailable(
-        "no server node is alive; start a JobMaster process, or set jobmanager.jobmaster.single.enable = false",
-    )
+    unavailable("no node is alive; start a node, or set jobmanager.jobmaster.single.enable = false")
 }
 
 /// Converts the failure of a planned transaction. `status_route` is the request that reveals an unknown outcome.

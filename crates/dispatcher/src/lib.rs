@@ -2,7 +2,7 @@
 //!
 //! A dispatcher is stateless. It reads every response from the store and writes through guarded transactions. The runs
 //! that it drives are attached to its lease, so another dispatcher adopts them when it fails. With
-//! `single.enable = false` it also hosts JobMasters and is a server node like any other.
+//! `single.enable = false` it also hosts JobMasters and is a node like any other.
 //!
 //! Start one with [`Dispatcher::start`]. Each module imports only from the rows below its own:
 //!

@@ -1,4 +1,4 @@
-//! Defines the commands that a JobMaster process sends to a job guard: one short line each, on the guard's stdin.
+//! Defines the commands that a node sends to a job guard: one short line each, on the guard's stdin.
 
 use std::time::{Duration, UNIX_EPOCH};
 

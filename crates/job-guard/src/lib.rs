@@ -1,8 +1,8 @@
-//! Implements the job guard: a small process between a JobMaster process and one attempt of a job. It ensures that no
+//! Implements the job guard: a small process between a node and one attempt of a job. It ensures that no
 //! process of the attempt outlives the node's lease.
 //!
 //! ```text
-//! JobMaster process --stdin pipe--> guard --clone--> init --fork+exec--> the program --> whatever it starts
+//! node --stdin pipe--> guard --clone--> init --fork+exec--> the program --> whatever it starts
 //!                                   (records)        (PID 1 of a namespace, or a subreaper)
 //! ```
 //!
@@ -17,7 +17,7 @@
 //!   no child left.
 //! * If the guard itself is killed, init dies by its parent-death signal and takes the namespace with it. Without a
 //!   namespace, the program dies by its own parent-death signal. Its descendants are found by a marker in their
-//!   environment: at once by the JobMaster process, or else when the node starts again.
+//!   environment: at once by the node, or else when the node starts again.
 //! * Before a later attempt starts, the processes that earlier attempts left on this host are found by the job's marker
 //!   and killed.
 //! * The guard holds a lock (flock) on the attempt's directory, and durably records how the attempt ended before it
@@ -90,9 +90,7 @@ pub fn main(args: impl IntoIterator<Item = OsString>, new_mask: NewMask) -> Exit
     let args: Vec<_> = args.into_iter().collect();
     let deadline = args.get(1).and_then(|ns| ns.to_str()?.parse().ok()).map(Boottime::from_ns);
     let (2, Some(deadline)) = (args.len(), deadline) else {
-        eprintln!(
-            "usage: guard ATTEMPT_DIR DEADLINE_NS (internal command: a JobMaster process starts the guard)"
-        );
+        eprintln!("usage: guard ATTEMPT_DIR DEADLINE_NS (internal command: a node starts the guard)");
         return ExitCode::from(2);
     };
     match guard(PathBuf::from(&args[0]), deadline, new_mask) {

@@ -68,7 +68,7 @@ pub const SOFT_OPEN_FILES_ENV: &str = "JOB_GUARD_SOFT_OPEN_FILES";
 #[doc(hidden)]
 pub const ISOLATION_ENV: &str = "JOB_GUARD_ISOLATION";
 
-/// Resource limits of an attempt. `None` keeps the limit that the JobMaster process was started with.
+/// Resource limits of an attempt. `None` keeps the limit that the node was started with.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default, Serialize, Deserialize)]
 pub struct Limits {
     /// Memory of all processes together.
@@ -137,7 +137,7 @@ pub enum Cause {
     Cancelled,
     /// The lease deadline passed.
     Deadline,
-    /// The JobMaster process died or closed the pipe.
+    /// The node died or closed the pipe.
     ParentGone,
 }
 

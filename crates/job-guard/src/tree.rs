@@ -19,7 +19,7 @@ use super::sys::with_file_ids;
 
 /// The environment variable that marks every process of an attempt.
 pub const MARK: &str = "METASTORE_ATTEMPT";
-/// The environment variable that marks every process of a job, whichever JobMaster process of the host started it.
+/// The environment variable that marks every process of a job, whichever node of the host started it.
 pub const JOB_MARK: &str = "METASTORE_JOB";
 
 /// The group ids of attempts that run as another user without a mount namespace. Distributions and systemd assign none

@@ -1,4 +1,4 @@
-//! Runs a server node: it stores packages and runs jobs, with one JobMaster for each job. Start one with
+//! Runs a node: it stores packages and runs jobs, with one JobMaster for each job. Start one with
 //! [`Node::start`].
 //!
 //! Each module imports only from the modules listed below it:

@@ -1,4 +1,4 @@
-//! Describes why a server node failed to start.
+//! Describes why a node failed to start.
 
 use std::io;
 use std::path::PathBuf;
@@ -6,7 +6,7 @@ use std::path::PathBuf;
 use process_kit::{BindError, ConfigError};
 use thiserror::Error;
 
-/// Why a server node failed to start.
+/// Why a node failed to start.
 #[derive(Debug, Error)]
 pub enum NodeError {
     /// The configuration is invalid.

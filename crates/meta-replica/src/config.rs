@@ -108,7 +108,7 @@ process_kit::config! {
         "auto-compaction.revisions" => compact_revisions: u64 = 0,
         /// Maximum size of a write request or transaction, up to 10MiB. Large requests delay the writes behind them.
         "limits.request-bytes" => request_bytes: ByteSize = ByteSize(MAX_REQUEST_BYTES as u64),
-        /// Maximum number of compares, or of operations in one branch, of a transaction. Dispatchers and server nodes
+        /// Maximum number of compares, or of operations in one branch, of a transaction. Dispatchers and nodes
         /// need at least 128.
         "limits.txn-ops" => txn_ops: usize = MAX_TXN_OPS,
         /// Memory budget for large responses (1 MiB or more) that clients are still reading. A request that gets no

@@ -122,7 +122,7 @@ impl Credentials {
 
     /// The connector for replicas and dispatchers.
     pub fn connector(&self) -> Connector {
-        // A server node can write an address into its own record, and must not receive a user's secrets that way.
+        // A node can write an address into its own record, and must not receive a user's secrets that way.
         self.tls.as_ref().map_or_else(Connector::system, Tls::connector).with_rule(|server| match server.role {
             Some(role @ (Role::Node | Role::Submitter | Role::Viewer | Role::Flink)) => Err(format!(
                 "the certificate of {:?} has the role {role}; check that this is the address of a replica or \

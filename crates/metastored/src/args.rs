@@ -31,9 +31,9 @@ pub enum Role {
     Replica(BootArgs),
     /// Run a dispatcher, which serves the REST API, admits runs and places jobs
     Dispatcher(BootArgs),
-    /// Run a server node, which stores packages and runs jobs
+    /// Run a node, which stores packages and runs jobs
     Jobmaster(BootArgs),
-    /// Run a replica, a dispatcher and a server node in one process, for evaluation and development
+    /// Run a replica, a dispatcher and a node in one process, for evaluation and development
     Standalone {
         /// The flags every role has.
         #[command(flatten)]
@@ -49,7 +49,7 @@ pub enum Role {
         #[arg(trailing_var_arg = true, allow_hyphen_values = true, value_name = "FLAG")]
         flags: Vec<String>,
     },
-    /// Release the lease of a dead dispatcher or server node on this host, so that its work moves at once
+    /// Release the lease of a dead dispatcher or node on this host, so that its work moves at once
     #[command(subcommand)]
     Release(Leased),
     /// Create a replica's data directory from a snapshot, or from the data directory of a stopped etcd
@@ -72,7 +72,7 @@ pub enum Role {
 pub enum Leased {
     /// Release the lease of the dead dispatcher that had this config
     Dispatcher(BootArgs),
-    /// Confirm that the jobs of the dead server node that had this config are dead, and release its lease
+    /// Confirm that the jobs of the dead node that had this config are dead, and release its lease
     Jobmaster(BootArgs),
 }
 

@@ -57,7 +57,7 @@ override this file: METASTORED_ followed by the key in upper case, with _ in pla
 
 fn jobmaster() -> ConfFile {
     ConfFile {
-        head: "Configures a server node (JobMaster process): metastored jobmaster --config jobmaster.toml
+        head: "Configures a node: metastored jobmaster --config jobmaster.toml
 
 Run any number of nodes, each with its own node.name and work-dir.
 

@@ -48,7 +48,7 @@ crate::config! {
         /// Roles of certificates whose subject has no OU=metastore:ROLE, as COMMON_NAME=ROLE. The roles are replica,
         /// dispatcher, node, admin, submitter and viewer. Use the same list in every process.
         "security.roles" => roles: Vec<String> = vec![],
-        /// With security.enable, a server node may write only its own records and those of the jobs that are placed on
+        /// With security.enable, a node may write only its own records and those of the jobs that are placed on
         /// it. Each node then needs its own certificate, whose common name is its node.name. Use the same value in every
         /// process.
         "security.node-identity" => node_identity: bool = false,

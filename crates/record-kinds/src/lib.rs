@@ -60,9 +60,9 @@ impl Kind {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub enum Process {
-    /// A dispatcher. It can host a server node, so it has at least a node's permissions.
+    /// A dispatcher. It can host a node, so it has at least a node's permissions.
     Dispatcher,
-    /// A server node.
+    /// A node.
     Node,
 }
 

@@ -1,4 +1,4 @@
-//! Confines a server node's writes to its own records (`security.node-identity`). Its name is its certificate's common
+//! Confines a node's writes to its own records (`security.node-identity`). Its name is its certificate's common
 //! name.
 //!
 //! | records | a node may write |

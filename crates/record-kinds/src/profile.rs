@@ -1,4 +1,4 @@
-//! Derives from the table the keys that the certificates of dispatchers and server nodes may access in a secured cluster.
+//! Derives from the table the keys that the certificates of dispatchers and nodes may access in a secured cluster.
 
 use std::sync::LazyLock;
 
@@ -15,7 +15,7 @@ pub struct Profile {
 
 /// What a dispatcher may access.
 pub static DISPATCHER: LazyLock<Profile> = LazyLock::new(|| Profile::of(Process::Dispatcher));
-/// What a server node may access.
+/// What a node may access.
 pub static NODE: LazyLock<Profile> = LazyLock::new(|| Profile::of(Process::Node));
 
 impl Profile {

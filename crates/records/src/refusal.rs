@@ -39,7 +39,7 @@ pub enum Class {
     /// A temporary condition blocks the request, such as a package in use or too few slots. Retry when the view
     /// changes.
     NotYet,
-    /// No live server node.
+    /// No live node.
     NoServerNode,
     /// The store was restored from a snapshot, and no operator has unfrozen the cluster yet.
     Frozen,

@@ -1,4 +1,4 @@
-//! Gives tests on the store in memory the permissions that dispatchers and server nodes have in a secured cluster.
+//! Gives tests on the store in memory the permissions that dispatchers and nodes have in a secured cluster.
 
 use std::sync::{Arc, Mutex, PoisonError};
 use std::time::Duration;
@@ -23,7 +23,7 @@ pub enum Caller {
     /// Any dispatcher.
     #[default]
     Dispatcher,
-    /// The server node with this name, under `security.node-identity`.
+    /// The node with this name, under `security.node-identity`.
     Node(String),
 }
 

@@ -13,7 +13,7 @@ use crate::FileRow;
 pub struct ErrorResponse {
     /// The error messages. Show the first one to the user.
     pub errors: Vec<String>,
-    /// A stable error code, such as `EXISTS` or `NOT_EQUAL`, in errors from a server node.
+    /// A stable error code, such as `EXISTS` or `NOT_EQUAL`, in errors from a node.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub reason: Option<String>,
     /// For a failed register, the findings for each node and file.
@@ -25,7 +25,7 @@ pub struct ErrorResponse {
 }
 
 impl ErrorResponse {
-    /// Creates the error of a server node.
+    /// Creates the error of a node.
     pub fn new(code: &str, text: String) -> Self {
         Self { errors: vec![text], reason: Some(code.to_owned()), ..Self::default() }
     }

@@ -1,6 +1,6 @@
 //! Defines the bodies of Metastore's own REST routes. Flink's are in `flink-rest`.
 //!
-//! Dispatchers and server nodes send these types, `metactl` parses them, and the OpenAPI document is generated from
+//! Dispatchers and nodes send these types, `metactl` parses them, and the OpenAPI document is generated from
 //! them. A type's name and doc comments are those of its schema. A body that only shows what `records` derives, such as a
 //! timeline or the references to a package, is that crate's type.
 

@@ -9,7 +9,7 @@ use records::record::{Capabilities, Enforcement, Node, NodeRef, Resources, Role}
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
-/// A list of dispatchers and JobMaster processes.
+/// A list of dispatchers and nodes.
 #[derive(Debug, Clone, Serialize, ToSchema)]
 #[non_exhaustive]
 pub struct Nodes {
@@ -23,7 +23,7 @@ impl From<Vec<NodeRow>> for Nodes {
     }
 }
 
-/// A live dispatcher or JobMaster process.
+/// A live dispatcher or node.
 #[derive(Debug, Clone, Serialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
 #[non_exhaustive]
@@ -45,7 +45,7 @@ pub struct NodeRow {
     pub rest_address: Option<String>,
     /// The base URL of a dispatcher's REST API, with the scheme.
     pub rest_url: Option<String>,
-    /// The `HOST:PORT` of a server node's node API.
+    /// The `HOST:PORT` of a node's node API.
     pub node_address: Option<String>,
     /// The node's number of slots.
     pub slots: u64,
@@ -133,12 +133,12 @@ impl Reconcilers {
         Self { reconcilers: rows.collect(), unreachable: None }
     }
 
-    /// Returns why server nodes cannot reach their Flink cluster, by node name.
+    /// Returns why nodes cannot reach their Flink cluster, by node name.
     pub fn flink_errors(&self) -> BTreeMap<String, String> {
         self.errors_of(FLINK_PROBE)
     }
 
-    /// Returns why server nodes would get no promises during an outage of the store, by node name.
+    /// Returns why nodes would get no promises during an outage of the store, by node name.
     pub fn witness_errors(&self) -> BTreeMap<String, String> {
         self.errors_of(WITNESS_PROBE)
     }

@@ -18,7 +18,7 @@ pub const STALE_HEADER: &str = "x-metastore-stale-ms";
 pub struct OutageReport {
     /// For how long the dispatcher has not read the store, in milliseconds. Null while the store is available.
     pub stale_ms: Option<u64>,
-    /// The server nodes that were last registered.
+    /// The nodes that were last registered.
     pub nodes: Vec<NodeJobs>,
 }
 
@@ -62,7 +62,7 @@ impl OutageReport {
     }
 }
 
-/// The running processes of one server node.
+/// The running processes of one node.
 #[derive(Debug, Clone, Default, Serialize, Deserialize, ToSchema)]
 #[serde(rename_all = "kebab-case")]
 #[non_exhaustive]

@@ -23,7 +23,7 @@ pub struct ClusterOptions {
     pub replicas: usize,
     /// Number of dispatchers.
     pub dispatchers: usize,
-    /// Number of JobMaster processes; 0 = the dispatchers host the JobMasters.
+    /// Number of nodes; 0 = the dispatchers host the JobMasters.
     pub jobmasters: usize,
     /// Configuration, `key` and `value`, given to every process.
     pub set: Vec<(String, String)>,

@@ -25,7 +25,7 @@ pub enum Role {
     Replica,
     /// A dispatcher.
     Dispatcher,
-    /// A server node.
+    /// A node.
     Node,
     /// A user who may do everything.
     Admin,

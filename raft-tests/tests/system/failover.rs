@@ -168,7 +168,7 @@ fn a_clean_stop_dismisses_the_supervisor() {
     assert!(!log.contains("supervisor") && !log.contains("dead process"), "{log}");
 }
 
-/// A server node that is PID 1 of a namespace, as in a container. It is killed when dropped.
+/// A node that is PID 1 of a namespace, as in a container. It is killed when dropped.
 struct Container(Child);
 
 impl Container {

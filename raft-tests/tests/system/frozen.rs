@@ -13,7 +13,7 @@ use records::{Class, Failure, JobId, Plan, Scope, View, carry_out};
 use rustix::process::Signal;
 use testkit::{Rest, eventually_async};
 
-/// A job that runs until it is cancelled, on a cluster with two JobMaster processes.
+/// A job that runs until it is cancelled, on a cluster with two nodes.
 struct Scene {
     world: JobCluster,
     rest: Rest,
@@ -44,7 +44,7 @@ impl Scene {
         self.started(1).await;
     }
 
-    /// The JobMaster process that owns the job.
+    /// The node that owns the job.
     async fn owner(&self) -> String {
         owner_of(&self.rest, &self.trigger).await
     }

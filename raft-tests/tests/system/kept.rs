@@ -29,7 +29,7 @@ struct Job {
     main: u32,
 }
 
-/// Three replicas, a dispatcher and two JobMaster processes, of which the first runs all jobs of the scene.
+/// Three replicas, a dispatcher and two nodes, of which the first runs all jobs of the scene.
 struct Scene {
     world: JobCluster,
     rest: Rest,

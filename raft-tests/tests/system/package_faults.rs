@@ -66,7 +66,7 @@ async fn a_coordinator_killed_in_the_middle_of_a_create_leaves_nothing_and_the_n
     ctl.ok(&["doctor"]);
 }
 
-/// The JobMaster process of a job is killed and back within a moment; meanwhile the package that the job runs on is
+/// The node of a job is killed and back within a moment; meanwhile the package that the job runs on is
 /// removed. The job goes on with it; the package goes when the job is over.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_package_is_removed_while_the_jobmaster_process_of_its_job_dies_and_comes_back() {

@@ -26,7 +26,7 @@ pub struct Target {
 }
 
 impl Target {
-    /// Starts two JobMaster processes with two slots each.
+    /// Starts two nodes with two slots each.
     pub async fn start(bin: &Path) -> Result<Self> {
         let options = ClusterOptions::new(3, 2, 2)
             .unsecured("the figures are compared with those of unsecured peers")

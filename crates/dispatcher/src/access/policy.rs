@@ -21,7 +21,7 @@ pub(super) enum Access {
     AnyRole,
     /// A viewer. Other dispatchers may ask for this dispatcher's own results.
     ViewerOrDispatcher,
-    /// An admin, a dispatcher or a server node.
+    /// An admin, a dispatcher or a node.
     Member,
     /// A user with at least this role.
     Role(UserRole),

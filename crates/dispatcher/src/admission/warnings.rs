@@ -61,7 +61,7 @@ fn warning(key: &str, known: &[&str], node_keys: &[&str]) -> Option<String> {
     let is_closed = CLOSED.iter().any(|namespace| key.starts_with(namespace)) && !key.starts_with(FLINK_ONLY);
     if is_closed && node_keys.contains(&key.as_str()) {
         return Some(format!(
-            "flinkConfiguration: key \"{key}\" has no effect in a run; set it on the server nodes"
+            "flinkConfiguration: key \"{key}\" has no effect in a run; set it on the nodes"
         ));
     }
     let trimmed = key.trim();
@@ -115,7 +115,7 @@ mod tests {
             ("restart_strategy.type", "\"restart-strategy.type\"?"),
             ("restart-strategy.fixed-delay.attempt-count", "\"restart-strategy.fixed-delay.attempts\"?"),
             ("engine.process.create", "\"engine.process.created\"?"),
-            ("engine.process.limits.memory", "set it on the server nodes"),
+            ("engine.process.limits.memory", "set it on the nodes"),
             ("env.java.opts.taskmanager", "TaskManagers in the Flink cluster"),
             ("pipeline.name ", "\"pipeline.name\"?"),
         ] {

@@ -26,7 +26,7 @@ use crate::services::cancel::cancel_job;
 use crate::state::AppState;
 use crate::state::secret_keys::SecretKeys;
 
-/// Places jobs without an owner on server nodes.
+/// Places jobs without an owner on nodes.
 #[doc(alias("JobMasterPrimaryDispatcher", "ResourceManager"))]
 pub struct PlacementReconciler {
     app: AppState,

@@ -1,4 +1,4 @@
-//! Collects the samples of deployments' jobs from the server nodes. Every dispatcher does, so that each can export them.
+//! Collects the samples of deployments' jobs from the nodes. Every dispatcher does, so that each can export them.
 
 use std::collections::HashMap;
 use std::time::Duration;

@@ -1,7 +1,7 @@
 //! Registers the process in the mode that `jobmanager.jobmaster.single.enable` selects.
 //!
-//! * `false`: it hosts JobMasters with `dispatcher.slots` slots, and registers as both a dispatcher and a server node.
-//! * `true`: it is only a dispatcher, and separate JobMaster processes run the jobs.
+//! * `false`: it hosts JobMasters with `dispatcher.slots` slots, and registers as both a dispatcher and a node.
+//! * `true`: it is only a dispatcher, and separate nodes run the jobs.
 //!
 //! Placement is the same in both modes and runs in every dispatcher.
 
@@ -20,7 +20,7 @@ use tokio_util::sync::CancellationToken;
 use crate::config::DispatcherOptions;
 use crate::server::registrar::Registrar;
 
-/// The dispatcher's registration, and its server node if it hosts JobMasters.
+/// The dispatcher's registration, and its node if it hosts JobMasters.
 pub struct Hosting {
     /// The current session, or `None` while the process is not registered.
     pub session: watch::Receiver<Option<Session>>,
@@ -28,7 +28,7 @@ pub struct Hosting {
     pub node: Option<jobmaster::Node>,
 }
 
-/// What a registration can use beyond the configuration. A hosted server node brings its own.
+/// What a registration can use beyond the configuration. A hosted node brings its own.
 #[derive(Default)]
 pub(crate) struct Identity {
     /// The TLS settings, whose state is kept in the node record.
@@ -49,7 +49,7 @@ pub(crate) async fn start(
     Identity { security, directory }: Identity,
 ) -> Result<(Hosting, String), jobmaster::NodeError> {
     if options.single_enable {
-        tracing::info!("jobs run in separate JobMaster processes (jobmanager.jobmaster.single.enable)");
+        tracing::info!("jobs run in separate nodes (jobmanager.jobmaster.single.enable)");
         let (sender, session) = watch::channel(None);
         let mut node = record(options, advertised);
         if let Some(directory) = &directory {
@@ -74,7 +74,7 @@ pub(crate) async fn start(
     Ok((Hosting { session: node.session(), node: Some(node) }, witness_id))
 }
 
-/// Returns the options of the server node that a dispatcher embeds when it hosts JobMasters.
+/// Returns the options of the node that a dispatcher embeds when it hosts JobMasters.
 pub fn node_options(options: &DispatcherOptions, host: HostConfig) -> NodeOptions {
     NodeOptions {
         name: options.node_name.clone(),

@@ -74,7 +74,7 @@ pub enum StartError {
     /// The HTTP client for the node API could not be created.
     #[error("failed to create the HTTP client: {0}")]
     Client(#[from] reqwest::Error),
-    /// The embedded server node failed to start.
+    /// The embedded node failed to start.
     #[error(transparent)]
     Host(#[from] jobmaster::NodeError),
 }
@@ -106,7 +106,7 @@ impl Dispatcher {
     }
 
     /// Binds the REST port, registers the process, and starts the server and the reconcilers, which run until
-    /// `shutdown`. `host` provides the security and Flink settings, and configures the embedded server node if
+    /// `shutdown`. `host` provides the security and Flink settings, and configures the embedded node if
     /// `single.enable = false`.
     pub async fn start(
         kv: Arc<dyn Kv>,

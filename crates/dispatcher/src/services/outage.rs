@@ -1,4 +1,4 @@
-//! Asks the server nodes which jobs they run, and makes them kill one, without the store.
+//! Asks the nodes which jobs they run, and makes them kill one, without the store.
 
 use std::collections::HashSet;
 use std::time::Duration;

@@ -33,9 +33,9 @@ const REUSE_FOR: Duration = Duration::from_millis(500);
 type Gauge = (&'static str, &'static str);
 
 const FROZEN: Gauge = ("metastore_cluster_frozen", "1 from a restore until the cluster is unfrozen");
-const NODES: Gauge = ("metastore_cluster_nodes", "Dispatchers and server nodes, by state");
+const NODES: Gauge = ("metastore_cluster_nodes", "Dispatchers and nodes, by state");
 const SERVER_NODES: Gauge = ("metastore_cluster_server_nodes", "Registered processes that run jobs");
-const SLOTS: Gauge = ("metastore_cluster_slots", "Slots of the registered server nodes, by state");
+const SLOTS: Gauge = ("metastore_cluster_slots", "Slots of the registered nodes, by state");
 const JOBS: Gauge = ("metastore_cluster_jobs", "Jobs that have not ended, by state");
 const RUNS_WAITING: Gauge = ("metastore_cluster_runs_waiting", "Runs whose job is not created yet");
 const LONGEST_WAIT: Gauge = ("metastore_cluster_longest_run_wait_seconds", "Age of the oldest waiting run");

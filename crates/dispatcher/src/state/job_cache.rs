@@ -42,7 +42,7 @@ impl JobSnapshot {
         self.waiting_by_user.get(user).copied().unwrap_or(0)
     }
 
-    /// Counts the capacity and the load of every live server node.
+    /// Counts the capacity and the load of every live node.
     pub(crate) fn load(&self) -> Result<BTreeMap<NodeRef, NodeLoad>, Rejection> {
         count_load(&self.view, self.iter().map(|(id, job)| (id, &job.value)))
     }
@@ -62,7 +62,7 @@ impl JobSnapshot {
         jobs_among(&self.view, self.iter().map(|(id, job)| (id.clone(), job.clone())))
     }
 
-    /// Counts the slots of every live server node.
+    /// Counts the slots of every live node.
     pub fn slots(&self) -> Result<BTreeMap<NodeRef, NodeSlots>, Rejection> {
         count_slots(&self.view, self.iter().map(|(id, job)| (id, &job.value)))
     }

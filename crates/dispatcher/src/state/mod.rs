@@ -205,7 +205,7 @@ impl AppState {
         Ok(done)
     }
 
-    /// Returns the live server nodes in random order. Drained nodes come later, then those without support for file
+    /// Returns the live nodes in random order. Drained nodes come later, then those without support for file
     /// modes, and those with a full disk last.
     pub async fn live_servers(&self) -> Result<Vec<(String, Stored<Node>)>, ApiError> {
         let view = self.fresh(Scope::registration()).await?;

@@ -116,7 +116,7 @@ async fn http_proxy_is_ignored() {
     if !testkit::in_own_process("flink_client::http_proxy_is_ignored", &environment) {
         return;
     }
-    // This uses the clients of both Flink and a server node.
+    // This uses the clients of both Flink and a node.
     let (cluster, _) = start("2.3.0").await;
     let run = cluster.post(0, &format!("/jars/{}/run-application", cluster.upload().await), "").await;
     assert_eq!(run.status, 202, "{}", run.text);

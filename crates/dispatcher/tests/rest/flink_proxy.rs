@@ -107,7 +107,7 @@ async fn answer(
     Json(answer).into_response()
 }
 
-/// A dispatcher whose jobs run on Flink by default, with a server node that could run processes.
+/// A dispatcher whose jobs run on Flink by default, with a node that could run processes.
 async fn scene() -> (Cluster, FakeFlink) {
     let flink = FakeFlink::default();
     let listener = tokio::net::TcpListener::bind(testkit::own_port()).await.unwrap();

@@ -1,4 +1,4 @@
-//! `single.enable = false`: the dispatcher is a server node too. Packages are real here, only Java is missing.
+//! `single.enable = false`: the dispatcher is a node too. Packages are real here, only Java is missing.
 
 use serde_json::json;
 

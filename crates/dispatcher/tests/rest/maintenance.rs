@@ -91,7 +91,7 @@ async fn check(cluster: &Cluster, dispatcher: usize, query: &str) -> Value {
     answer.json
 }
 
-/// A server node that is registered, says that it has the package, and answers at this address.
+/// A node that is registered, says that it has the package, and answers at this address.
 async fn pretender(cluster: &Cluster, address: String) {
     let lease = cluster.kv.grant(Duration::from_secs(600)).id;
     let node = NodeRecord {
@@ -210,10 +210,10 @@ async fn a_pull_brings_a_package_to_a_node() {
         assert_eq!(answer.status, status, "{}", answer.text);
         assert!(answer.error().contains(text), "{text}: {}", answer.text);
     };
-    is(&asked("/icp/lib/1.0.0/pull?node=n3").await, 404, "no live node n3; live server nodes: n1, n2");
-    is(&asked("/icp/lib/1.0.0/pull?node=d1").await, 400, "d1 is not a server node");
+    is(&asked("/icp/lib/1.0.0/pull?node=n3").await, 404, "no live node n3; live nodes: n1, n2");
+    is(&asked("/icp/lib/1.0.0/pull?node=d1").await, 400, "d1 is not a node");
     is(&asked("/icp/lib/1.0.0/pull").await, 400, "node is required");
-    is(&asked("/icp/lib/1.0.0/pull?node=").await, 400, "live server nodes: n1, n2");
+    is(&asked("/icp/lib/1.0.0/pull?node=").await, 400, "live nodes: n1, n2");
     is(&asked("/icp/lib/1.0.0/pull?node=a%2Fb").await, 400, "a node name");
     is(&asked("/icp/lib/1.0.0/pull?nodes=n2").await, 400, "did you mean \"node\"?");
     is(&asked("/icp/lib/1.0.0/pull?node=n2&timeout_ms=0").await, 400, "timeout_ms");
@@ -320,7 +320,7 @@ async fn a_nodes_truth_is_its_records_beside_its_disk() {
     assert_eq!(found["packages"].as_array().unwrap().len(), 1, "its records only: {found}");
     let unknown = cluster.get(0, "/nodes/n9/icp").await;
     assert_eq!(unknown.status, 404);
-    assert_eq!(unknown.error(), "there is no node n9; no server node is alive");
+    assert_eq!(unknown.error(), "there is no node n9; no node is alive");
     assert_eq!(cluster.get(0, "/nodes/d1/icp").await.status, 400, "a dispatcher has no packages");
     assert_eq!(cluster.get(0, "/nodes/a%20b/icp").await.status, 400);
     let misspelt = cluster.get(0, "/nodes/n1/icp?stael=true").await;

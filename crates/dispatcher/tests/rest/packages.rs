@@ -56,7 +56,7 @@ async fn an_icp_create_needs_a_form_and_known_parameters() {
     let (content_type, body) = multipart(&[Part::file("file", "a.txt", b"one")]);
     let headers = [("content-type", content_type.as_str())];
     let put = |path: &'static str| cluster.send(0, "PUT", path, &headers, body.clone());
-    assert_eq!(put("/icp/lib/1.0.0").await.status, 503, "no server node");
+    assert_eq!(put("/icp/lib/1.0.0").await.status, 503, "no node");
     cluster.node("n1", 1).await;
     assert_eq!(put("/icp/lib/latest").await.status, 400);
     assert_eq!(put("/icp/con/1.0.0").await.status, 400);

@@ -36,7 +36,7 @@ async fn who_waits_in_a_frozen_cluster_grants_nothing_and_registers_at_once_when
     let (kv, shutdown, dir) = (frozen().await, Shutdown::new(), tempfile::tempdir().unwrap());
     let before = kv.grant(PATIENCE).id;
     let mut dispatchers = Vec::new();
-    // The one registers as a dispatcher only, the other as a JobMaster process does.
+    // The one registers as a dispatcher only, the other as a node does.
     for (name, single_enable) in [("d1", true), ("d2", false)] {
         let options = DispatcherOptions {
             node_name: name.to_owned(),

@@ -1,4 +1,4 @@
-//! Calls the package and blob routes of another server node's HTTP API.
+//! Calls the package and blob routes of another node's HTTP API.
 
 use std::time::Duration;
 

@@ -229,7 +229,7 @@ pub fn enforcement() -> (String, String) {
 }
 
 /// Removes the groups that killed guards left behind. The kernel rejects the removal of a group that has processes. A
-/// young group is skipped: the guard of another JobMaster process on this host may be about to use it.
+/// young group is skipped: the guard of another node on this host may be about to use it.
 pub fn sweep() {
     let is_young = |entry: &fs::DirEntry| {
         let made = entry.metadata().and_then(|data| data.modified());

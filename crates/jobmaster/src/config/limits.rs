@@ -1,4 +1,4 @@
-//! Defines a server node's limits, deadlines and intervals.
+//! Defines a node's limits, deadlines and intervals.
 
 use std::time::Duration;
 

@@ -1,4 +1,4 @@
-//! Defines and validates a server node's configuration.
+//! Defines and validates a node's configuration.
 
 pub(crate) mod flink;
 pub(crate) mod limits;
@@ -28,7 +28,7 @@ use crate::config::sandbox::{SandboxConfig, SandboxState};
 const AUTO_ISOLATION: &str = "auto";
 
 process_kit::config! {
-    /// Configuration that JobMaster processes share with dispatchers that host JobMasters.
+    /// Configuration that nodes share with dispatchers that host JobMasters.
     pub struct HostConfig {
         include { security: process_kit::security::SecurityOptions, sandbox: SandboxConfig, resources: ResourceConfig, flink_tls: FlinkTlsOptions }
         /// Directory for this node's packages, job attempts and job output. Each process needs its own. The path must
@@ -150,10 +150,10 @@ impl HostConfig {
 }
 
 process_kit::config! {
-    /// Configuration of a JobMaster process.
+    /// Configuration of a node.
     pub struct JobmasterConfig {
         include { host: HostConfig }
-        /// Name of this node, unique among dispatchers and JobMaster processes.
+        /// Name of this node, unique among dispatchers and nodes.
         "node.name" => node_name: String = "jobmaster-1".to_owned(),
         /// Total parallelism of the jobs that this node runs at once. 0 = the number of CPU cores.
         "node.slots" => slots: u32 = 0,
@@ -183,7 +183,7 @@ impl JobmasterConfig {
     }
 }
 
-/// The options of a server node: its configuration, plus what the hosting process decides.
+/// The options of a node: its configuration, plus what the hosting process decides.
 #[derive(Debug, Clone)]
 pub struct NodeOptions {
     /// The node's name, unique in the cluster.
@@ -209,7 +209,7 @@ pub struct NodeOptions {
     /// The strongest isolation to try.
     pub isolation: Isolation,
     /// Cancelled once a stopping process has finished its requests in flight. Until then, for a bounded time, the node
-    /// keeps its registration. The default is already cancelled, because a JobMaster process has no such requests.
+    /// keeps its registration. The default is already cancelled, because a node has no such requests.
     pub drained: CancellationToken,
     /// Filled in by [`Node::start`](crate::Node::start); leave it at its default.
     pub sandbox: SandboxState,

@@ -6,8 +6,7 @@ use process_kit::ConfigError;
 use rustix::process::{PidfdFlags, Signal, child_subreaper, getpid, pidfd_open, pidfd_send_signal};
 use rustix::time::{TimerfdClockId, TimerfdFlags, timerfd_create};
 
-const SYSTEM_CALL: &str =
-    "a server node needs Linux 5.3 or newer, and a seccomp profile that allows this call";
+const SYSTEM_CALL: &str = "a node needs Linux 5.3 or newer, and a seccomp profile that allows this call";
 
 pub(super) fn check() -> Result<(), ConfigError> {
     let denied =

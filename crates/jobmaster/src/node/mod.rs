@@ -1,4 +1,4 @@
-//! Starts and stops a server node. It reattaches to or kills the processes of an earlier run, registers under a
+//! Starts and stops a node. It reattaches to or kills the processes of an earlier run, registers under a
 //! lease, and runs the package agent and the JobMasters for as long as the session lasts.
 
 mod capacity;
@@ -77,7 +77,7 @@ use crate::transfer::upload::Uploads;
 /// in a restart loop does not hold its jobs.
 const PROTECT_AFTER: Duration = Duration::from_secs(1);
 
-/// A running server node. It lives until the shutdown it was started with.
+/// A running node. It lives until the shutdown it was started with.
 #[derive(Clone)]
 #[doc(alias("JobMasterContainerRunner", "JobMaster"))]
 pub struct Node {

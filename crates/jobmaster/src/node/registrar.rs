@@ -1,4 +1,4 @@
-//! Registers a server node, and ties the deadline of its job guards to the lease.
+//! Registers a node, and ties the deadline of its job guards to the lease.
 //!
 //! A dedicated OS thread renews the lease, so that a busy runtime cannot delay it. Each acknowledged renewal moves the
 //! deadline of every guard to **send time + TTL - margin**, on CLOCK_BOOTTIME. The store counts from receipt, which is
@@ -18,7 +18,7 @@ use tokio_util::sync::CancellationToken;
 
 use crate::supervisor::pipes::GuardPipes;
 
-/// The timing of a server node's lease.
+/// The timing of a node's lease.
 #[derive(Debug, Clone, Copy)]
 pub struct LeaseTiming {
     /// The TTL to request.
@@ -29,7 +29,7 @@ pub struct LeaseTiming {
     pub margin: Duration,
 }
 
-/// Opens the sessions of a server node.
+/// Opens the sessions of a node.
 pub struct Registrar {
     /// The client of the store.
     pub kv: Arc<dyn Kv>,

@@ -1,4 +1,4 @@
-//! Defines a server node's metrics.
+//! Defines a node's metrics.
 
 use process_kit::Metrics;
 use prometheus_client::collector::Collector;
@@ -17,7 +17,7 @@ pub struct End {
     pub end: &'static str,
 }
 
-/// The metrics of a server node.
+/// The metrics of a node.
 #[derive(Debug, Clone, Default)]
 pub struct NodeMetrics {
     /// Attempts that are running.

@@ -1,4 +1,4 @@
-//! Holds the state that a server node's API handlers, JobMasters and package agent share.
+//! Holds the state that a node's API handlers, JobMasters and package agent share.
 
 pub(crate) mod inspections;
 pub(crate) mod kept;
@@ -39,7 +39,7 @@ use crate::supervisor::pipes::GuardPipes;
 use crate::transfer::fan_out::FanOut;
 use crate::transfer::upload::Uploads;
 
-/// The state that the subsystems of one server node share.
+/// The state that the subsystems of one node share.
 pub struct Host {
     /// The node's options.
     pub options: NodeOptions,

@@ -347,7 +347,7 @@ fn prepare(at: &Path, lock: &Lock, attempt: u32) -> AttemptDir {
     dir
 }
 
-/// A process that holds the only pipe to a guard, as a JobMaster process does, and the guard: both at once.
+/// A process that holds the only pipe to a guard, as a node does, and the guard: both at once.
 #[test]
 fn a_guard_and_its_process_that_are_killed_together() {
     let scene = |guard: Guard| {

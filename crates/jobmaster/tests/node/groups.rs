@@ -175,7 +175,7 @@ async fn every_process_of_an_attempt_is_in_its_group_and_the_group_goes_with_it(
     }
 }
 
-/// Another JobMaster process of the host has made it this moment, and starts a program in it the next.
+/// Another node of the host has made it this moment, and starts a program in it the next.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_node_that_starts_leaves_the_groups_of_others_alone() {
     let Some(at) = usable("pids").or_else(|| usable("")) else {

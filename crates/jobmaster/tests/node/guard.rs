@@ -123,7 +123,7 @@ fn the_end_of_the_pipe_kills_the_whole_tree_at_once() {
 fn sigkill_of_the_guards_parent_kills_the_whole_tree() {
     for isolation in isolations() {
         let attempt = attempt(TREE, isolation);
-        // A parent that holds the pipe's only writing end, as a JobMaster process does.
+        // A parent that holds the pipe's only writing end, as a node does.
         let script = format!(
             "sleep 1000 | '{}' '{}' {}",
             env!("CARGO_BIN_EXE_jobmaster-guard"),
@@ -442,7 +442,7 @@ impl Drop for Stray {
     }
 }
 
-/// A process that another JobMaster process of this host left: its guard was killed together with it.
+/// A process that another node of this host left: its guard was killed together with it.
 #[test]
 fn what_an_earlier_attempt_left_on_this_host_is_dead_before_the_next_one_starts() {
     let stray = |mark: &str| {

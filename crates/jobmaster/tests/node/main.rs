@@ -1,4 +1,4 @@
-//! Tests server nodes with real job processes, over an in-memory store.
+//! Tests nodes with real job processes, over an in-memory store.
 
 mod adoption;
 mod cases;

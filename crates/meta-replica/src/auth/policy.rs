@@ -97,7 +97,7 @@ impl Policy {
         certificate_user(auth, holder).map(Principal::User).ok_or_else(|| auth_error(AuthRejection::Denied))
     }
 
-    /// Returns the name of the server node that the caller is confined to. That holds even if it also sends a token.
+    /// Returns the name of the node that the caller is confined to. That holds even if it also sends a token.
     pub(crate) fn confined_node<'a>(&self, caller: &'a Caller) -> Option<&'a str> {
         let holder = caller.certificate.as_deref().filter(|_| self.secured && self.confines_nodes)?;
         (holder.role == Some(Role::Node)).then_some(&holder.common_name)

@@ -1,5 +1,5 @@
 //! Decides which keys a Flink cluster may access in a secured cluster, and finds the requests that concern tokens.
-//! [`record_kinds::profile`] has the permissions of dispatchers and server nodes.
+//! [`record_kinds::profile`] has the permissions of dispatchers and nodes.
 
 use meta_core::Core;
 use meta_types::{KeyRange, RangeRequest};

@@ -28,7 +28,7 @@ process_kit::config! {
         /// Time that a client has to acknowledge a ping before its connection is closed. 0 disables the pings.
         "grpc.keepalive-timeout" => keepalive_timeout: Duration = Duration::from_secs(20),
         /// Minimum interval between a client's pings. The third early ping since the last response closes the
-        /// connection. Dispatchers and server nodes ping after 2s of silence, so a higher value can disconnect them.
+        /// connection. Dispatchers and nodes ping after 2s of silence, so a higher value can disconnect them.
         /// 0 = no limit.
         "grpc.keepalive-min-time" => keepalive_min_time: Duration = Duration::ZERO,
     }

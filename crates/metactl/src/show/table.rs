@@ -183,7 +183,7 @@ mod tests {
     use super::*;
 
     const ID: &str = "0123456789abcdef0123456789abcdef";
-    const REASON: &str = "waiting for 4 free slots on one server node that can run this job";
+    const REASON: &str = "waiting for 4 free slots on one node that can run this job";
 
     fn jobs() -> Table {
         let rows = [[ID, "FAILED", "日本語の名前", REASON], ["b", "RUNNING", "FAILED", ""]];

@@ -123,7 +123,7 @@ fn init_writes_private_files_and_a_certificate_with_a_role_for_each_process() {
     home.fails("cert revoke bob", 5, "metactl token revoke bob");
 }
 
-/// The hosts of the replicas, the dispatchers and the JobMaster processes.
+/// The hosts of the replicas, the dispatchers and the nodes.
 fn placement(home: &Home) -> [String; 3] {
     let inventory = home.read("PROCESSES");
     let rows: Vec<Vec<_>> = inventory.lines().skip(1).map(|line| line.split(' ').collect()).collect();

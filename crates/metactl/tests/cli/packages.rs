@@ -1,4 +1,4 @@
-//! The operator's commands for packages against a real replica, a dispatcher and server nodes: what they print, where,
+//! The operator's commands for packages against a real replica, a dispatcher and nodes: what they print, where,
 //! and their exit codes.
 
 use serde_json::json;
@@ -32,9 +32,9 @@ async fn a_package_is_pulled_and_waited_for() {
     assert_eq!(site.ok("icp wait lib:1.0 --nodes n3").await, "lib:1.0 READY on n3\n");
     let waited = site.json("icp wait lib:1.0 --nodes majority").await;
     assert_eq!((&waited["status"], &waited["nodes"]), (&json!("READY"), &json!(["n1", "n2"])));
-    site.fails("icp wait lib:1.0 --nodes n1,n9", 5, "no server node n9; live server nodes: n1, n2, n3").await;
-    site.fails("icp pull lib:1.0 --node n9", 5, "live server nodes: n1, n2, n3").await;
-    site.fails("icp pull lib:1.0 --node d1", 2, "not a server node").await;
+    site.fails("icp wait lib:1.0 --nodes n1,n9", 5, "no node n9; live nodes: n1, n2, n3").await;
+    site.fails("icp pull lib:1.0 --node n9", 5, "live nodes: n1, n2, n3").await;
+    site.fails("icp pull lib:1.0 --node d1", 2, "not a node").await;
     site.fails("icp pull lib:9.0 --node n3", 5, "there is no package lib:9.0").await;
 
     site.stuck().await;

@@ -20,7 +20,7 @@ async fn until(site: &Site, node: &str, name: &str, is: impl Fn(&Value) -> bool)
     .await
 }
 
-/// A server node that is registered and never answers.
+/// A node that is registered and never answers.
 async fn silent_node(site: &Site) -> std::net::TcpListener {
     let silent = std::net::TcpListener::bind(testkit::own_port()).unwrap();
     let lease = site.kv.lease_grant(0, Duration::from_secs(600)).await.unwrap().id;

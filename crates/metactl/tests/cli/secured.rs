@@ -246,7 +246,7 @@ impl Secured {
         self.admin("quota delete pay", "");
         let status = self.user.expect("--context operator.toml cluster status", 0, "security: secured");
         assert!(
-            status.contains("r1") && status.contains("leader") && status.contains("server nodes: 1"),
+            status.contains("r1") && status.contains("leader") && status.contains("nodes: 1"),
             "{status}"
         );
         for command in ["doctor", "cluster status"] {

@@ -46,7 +46,7 @@ async fn a_lost_node_degrades_the_cluster_until_it_is_forgotten() {
     come_and_go(&site, "n3", false).await;
 
     let page = site.fails("cluster status --check", 6, "").await;
-    assert!(page.starts_with("verdict: degraded\nreason: server node n3 left "), "{page}");
+    assert!(page.starts_with("verdict: degraded\nreason: node n3 left "), "{page}");
     assert_eq!(page.matches("reason: ").count(), 1, "a clean stop is no reason: {page}");
     let page: Value = serde_json::from_str(&site.ok("cluster status -o json").await).unwrap();
     assert_eq!((&page["verdict"], &page["health"]), (&json!("degraded"), &json!("healthy")));

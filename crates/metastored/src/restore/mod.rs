@@ -74,9 +74,7 @@ pub fn run(args: &RestoreArgs) -> anyhow::Result<()> {
     }
     decisions.iter().for_each(|decision| eprintln!("to decide: {decision}"));
     if frozen {
-        eprintln!(
-            "the cluster is frozen: no dispatcher or JobMaster process can register until metactl cluster unfreeze"
-        );
+        eprintln!("the cluster is frozen: no dispatcher or node can register until metactl cluster unfreeze");
     }
     Ok(())
 }

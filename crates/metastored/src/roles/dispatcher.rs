@@ -13,7 +13,7 @@ use super::{
 use crate::supervisor::sibling::Supervisor;
 
 process_kit::config! {
-    /// A dispatcher's config. The `host` keys for jobs and packages apply only while it also acts as a server node.
+    /// A dispatcher's config. The `host` keys for jobs and packages apply only while it also acts as a node.
     pub struct DispatcherRole {
         include { log: LogConfig, store: StoreConfig, dispatcher: DispatcherOptions, host: HostConfig }
     }

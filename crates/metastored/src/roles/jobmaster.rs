@@ -13,7 +13,7 @@ use super::{
 use crate::supervisor::sibling::Supervisor;
 
 process_kit::config! {
-    /// The config of a JobMaster process.
+    /// The config of a node.
     pub struct JobmasterRole {
         include { log: LogConfig, store: StoreConfig, jobmaster: JobmasterConfig }
     }
@@ -24,7 +24,7 @@ fn check(config: &JobmasterRole) -> anyhow::Result<()> {
     Ok(Node::check(&config.jobmaster.node_options())?)
 }
 
-/// Runs a server node until it receives SIGTERM, SIGINT or SIGUSR2.
+/// Runs a node until it receives SIGTERM, SIGINT or SIGUSR2.
 pub async fn run(args: &BootArgs) -> anyhow::Result<()> {
     let Some(config) = super::boot_with_jobs(args, check, |config| &mut config.jobmaster.host)? else {
         return Ok(());

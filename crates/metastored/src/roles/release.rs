@@ -1,4 +1,4 @@
-//! Runs `metastored release`, which releases the lease of a dead dispatcher or server node.
+//! Runs `metastored release`, which releases the lease of a dead dispatcher or node.
 
 use std::path::PathBuf;
 use std::time::Duration;

@@ -1,4 +1,4 @@
-//! Runs `metastored standalone`: a replica, a dispatcher and a server node in one process.
+//! Runs `metastored standalone`: a replica, a dispatcher and a node in one process.
 
 use std::{net::SocketAddr, path::PathBuf};
 

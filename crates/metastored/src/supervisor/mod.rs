@@ -1,4 +1,4 @@
-//! Supervises a dispatcher or a server node: waits for its death, and then runs `metastored release` for it.
+//! Supervises a dispatcher or a node: waits for its death, and then runs `metastored release` for it.
 //!
 //! The supervisor must outlive the server. It is a [`sibling`] process, so that the started process remains the server
 //! for signals, exit codes and `/proc`. Only as PID 1, whose death kills the whole container, is it the [`parent`].

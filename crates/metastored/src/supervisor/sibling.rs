@@ -121,7 +121,7 @@ pub fn run(args: impl Iterator<Item = OsString>, release: Release) -> anyhow::Re
                 release(arguments);
             }
         }
-        _ => bail!("{COMMAND} is an internal command: a dispatcher or a server node starts it"),
+        _ => bail!("{COMMAND} is an internal command: a dispatcher or a node starts it"),
     }
     Ok(ExitCode::SUCCESS)
 }

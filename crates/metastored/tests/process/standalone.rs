@@ -26,7 +26,7 @@ fn documented() -> Vec<(String, bool)> {
     .collect()
 }
 
-/// Where the process's server node listens, as the store knows it.
+/// Where the process's node listens, as the store knows it.
 fn node_address(client: &str) -> String {
     let body = wait_until_ok(client, "/kv//node/?prefix=1");
     let address = body.split("node_address").nth(1).unwrap();

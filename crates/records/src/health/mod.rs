@@ -66,21 +66,21 @@ pub enum ReasonKind {
     Alarm,
     /// The cluster was restored from a snapshot, and is not unfrozen yet.
     Frozen,
-    /// A dispatcher or a server node left without a clean stop.
+    /// A dispatcher or a node left without a clean stop.
     NodeLost,
-    /// Dispatchers are registered, but no server node is.
+    /// Dispatchers are registered, but no node is.
     NoServerNode,
     /// No live node has an intact copy of a package.
     PackageLost,
-    /// Server nodes cannot reach their Flink cluster.
+    /// Nodes cannot reach their Flink cluster.
     FlinkUnreachable,
     /// A member of the store responds, but cannot serve or catch up.
     ReplicaNotServing,
     /// A replica has damaged keys or values on disk, and has not repaired them.
     DiskDamage,
-    /// A server node's work directory can take no more files.
+    /// A node's work directory can take no more files.
     NodeDiskFull,
-    /// A reconciler of a dispatcher or a server node keeps failing.
+    /// A reconciler of a dispatcher or a node keeps failing.
     ReconcilerFailing,
 }
 

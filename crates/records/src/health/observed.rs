@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 
-/// The row of `GET /reconcilers` in which a server node reports whether its Flink cluster responds.
+/// The row of `GET /reconcilers` in which a node reports whether its Flink cluster responds.
 pub const FLINK_PROBE: &str = "flink-probe";
-/// The row in which a server node reports whether the dispatchers respond to its requests for promises.
+/// The row in which a node reports whether the dispatchers respond to its requests for promises.
 pub const WITNESS_PROBE: &str = "witness-probe";
 /// The row in which a dispatcher reports the jobs of lost nodes that it cannot evict.
 pub const EVICTIONS: &str = "evictions";
 
-/// What the replicas and the server nodes report.
+/// What the replicas and the nodes report.
 #[derive(Debug, Clone, Default)]
 #[non_exhaustive]
 pub struct Observed {
@@ -17,7 +17,7 @@ pub struct Observed {
     pub replicas: Vec<Replica>,
     /// The active alarms, each with the name of the replica that raised it.
     pub alarms: Vec<(Alarm, String)>,
-    /// Why a server node cannot reach its Flink cluster, by node name.
+    /// Why a node cannot reach its Flink cluster, by node name.
     pub flink_errors: BTreeMap<String, String>,
     /// The last error of each reconciler, by the names of its process and of the reconciler.
     pub reconciler_errors: BTreeMap<(String, String), String>,

@@ -46,7 +46,7 @@ pub(super) fn of_nodes(view: &View) -> Result<Vec<Reason>, Rejection> {
         return Ok(vec![general(ReasonKind::Frozen, frozen.text)]);
     }
     let lost = nodes::departed(view)?.into_iter().filter(|(_, seen)| !seen.stopped).map(|(node, seen)| {
-        let role = if seen.roles.contains(&Role::Dispatcher) { "dispatcher" } else { "server node" };
+        let role = if seen.roles.contains(&Role::Dispatcher) { "dispatcher" } else { "node" };
         let time = seen.left_at_ms.map(|at| format!(" at {}", rfc3339(at))).unwrap_or_default();
         let text = format!(
             "{role} {node} left{time} without a clean stop: start it, or run metactl node forget {node}"
@@ -57,13 +57,12 @@ pub(super) fn of_nodes(view: &View) -> Result<Vec<Reason>, Rejection> {
         bounded(ReasonKind::NodeLost, lost, "nodes are lost: see metactl node list --state lost");
     let live = view.all::<NodeKey>()?;
     let full = live.iter().filter_map(|(key, node)| {
-        let text =
-            format!("server node {} cannot store packages or output: {}", key.node, node.disk_problem()?);
+        let text = format!("node {} cannot store packages or output: {}", key.node, node.disk_problem()?);
         Some((key.node.clone(), text))
     });
-    reasons.extend(bounded(ReasonKind::NodeDiskFull, full, "server nodes have a full disk"));
+    reasons.extend(bounded(ReasonKind::NodeDiskFull, full, "nodes have a full disk"));
     if !live.is_empty() && !live.iter().any(|(_, node)| node.is_server()) {
-        let text = "no server node is alive: start a jobmaster or set single.enable=false";
+        let text = "no node is alive: start a jobmaster or set single.enable=false";
         reasons.push(general(ReasonKind::NoServerNode, text.to_owned()));
     }
     Ok(reasons)

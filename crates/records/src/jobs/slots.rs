@@ -9,7 +9,7 @@ use crate::record::{Job, NodeRef, Resources};
 use crate::refusal::Rejection;
 use crate::view::View;
 
-/// A live server node's slots.
+/// A live node's slots.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct NodeSlots {
     /// The node's total slots.
@@ -23,7 +23,7 @@ pub struct NodeSlots {
     pub has_flink: bool,
 }
 
-/// Returns the slots of every live server node, without counting the job `except`. Scope: [`crate::Scope::jobs`].
+/// Returns the slots of every live node, without counting the job `except`. Scope: [`crate::Scope::jobs`].
 pub fn free_slots(view: &View, except: Option<&JobId>) -> Result<BTreeMap<NodeRef, NodeSlots>, Rejection> {
     let jobs = view.all::<JobKey>()?;
     let counted = jobs.iter().filter(|(key, _)| Some(&key.job) != except);
@@ -44,7 +44,7 @@ pub fn count_slots<'a>(
     Ok(Fleet::of(view, jobs)?.into_servers().map(slots).collect())
 }
 
-/// A live server node's capacity, and what its jobs take of it.
+/// A live node's capacity, and what its jobs take of it.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct NodeLoad {

@@ -41,7 +41,7 @@ pub struct LiveWork {
 }
 
 impl LiveWork {
-    /// Selects the live jobs. A server node may not read runs.
+    /// Selects the live jobs. A node may not read runs.
     pub fn jobs() -> Self {
         Self { with_runs: false, job_of: HashMap::new(), runs_of: BTreeSet::new() }
     }

@@ -80,7 +80,7 @@ impl FailingReconcilers {
 }
 
 /// Records for each named reconciler of a process since when it has been failing, or that it works. Others stay as they
-/// are, because a dispatcher shares its registration with the server node that it hosts. Scope: the node.
+/// are, because a dispatcher shares its registration with the node that it hosts. Scope: the node.
 pub fn report(
     view: &View,
     me: &NodeRef,

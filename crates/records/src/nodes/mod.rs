@@ -56,7 +56,7 @@ pub fn live(view: &View) -> Result<Vec<(NodeRef, Stored<Node>)>, Rejection> {
     Ok(all.into_iter().map(named).collect())
 }
 
-/// Returns every registered server node.
+/// Returns every registered node.
 pub fn live_servers(view: &View) -> Result<Vec<(NodeRef, Stored<Node>)>, Rejection> {
     let mut nodes = live(view)?;
     nodes.retain(|(_, node)| node.is_server());
@@ -77,17 +77,17 @@ pub(crate) fn has_capable_owner(view: &View, job: &Job, capability: Capability) 
     Ok(node.is_some_and(|node| node.capabilities().contains(capability)))
 }
 
-/// True if a server node with this name is registered.
+/// True if a node with this name is registered.
 pub fn is_server(view: &View, node: &str) -> Result<bool, Rejection> {
     Ok(view.get(&NodeKey { node: node.into() })?.is_some_and(|node| node.is_server()))
 }
 
-/// Lists the live server nodes in one line, for an error about an unknown node.
+/// Lists the live nodes in one line, for an error about an unknown node.
 pub fn servers_line(view: &View) -> Result<String, Rejection> {
     let names: Vec<String> = live_servers(view)?.into_iter().map(|(of, _)| of.node).collect();
     Ok(match names.as_slice() {
-        [] => "no server node is alive".to_owned(),
-        names => format!("live server nodes: {}", names.join(", ")),
+        [] => "no node is alive".to_owned(),
+        names => format!("live nodes: {}", names.join(", ")),
     })
 }
 

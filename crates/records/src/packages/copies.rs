@@ -25,7 +25,7 @@ pub struct CopyReport {
     pub for_job: Option<JobId>,
 }
 
-/// N1: records that the node is fetching its copy. Allowed for targets while CREATING, for every server node while
+/// N1: records that the node is fetching its copy. Allowed for targets while CREATING, for every node while
 /// READY, and for a pinned job while REMOVING. Scope: [`crate::Scope::package`].
 pub fn fetching(view: &View, report: &CopyReport, bytes_done: u64) -> Result<Plan<()>, Rejection> {
     write(view, report, CopyUpdate { bytes_done, ..CopyUpdate::new(CopyState::Fetching) })

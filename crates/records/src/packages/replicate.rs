@@ -51,7 +51,7 @@ pub fn stand_in(view: &View, unit: &UnitId, op: &str, epoch: u64) -> Result<Plan
     Ok(Steps::new().unchanged(&key, &found).put(&key, &record).answer(true))
 }
 
-/// Returns the live server nodes in an order that depends on the operation id, so that packages spread out. Those with a
+/// Returns the live nodes in an order that depends on the operation id, so that packages spread out. Those with a
 /// full disk come last.
 pub(super) fn ranked_nodes(view: &View, op: &str) -> Result<Vec<String>, Rejection> {
     let mut servers = nodes::live_servers(view)?;

@@ -22,9 +22,9 @@ use crate::view::View;
 /// Selects the nodes that should hold a package.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Targets {
-    /// Every server node that is alive now.
+    /// Every node that is alive now.
     Live,
-    /// This number of live server nodes, starting with the coordinator.
+    /// This number of live nodes, starting with the coordinator.
     Some(u32),
     /// The nodes with these names.
     Named(Vec<String>),
@@ -39,7 +39,7 @@ pub struct Reserve {
     pub op: String,
     /// How the package is created.
     pub origin: UnitOrigin,
-    /// The live server node that coordinates the operation.
+    /// The live node that coordinates the operation.
     pub coordinator: NodeRef,
     /// The digest and the file list, if they are already known.
     pub manifest: Option<(String, Manifest)>,
@@ -319,7 +319,7 @@ fn choose_targets(view: &View, request: &Reserve) -> Result<Vec<String>, Rejecti
                 return Err(Rejection::bad_request("the list of target nodes is empty"));
             }
             if let Some(missing) = names.iter().find(|name| !live.contains(name)) {
-                return Err(Rejection::bad_request(format!("{missing} is not a live server node")));
+                return Err(Rejection::bad_request(format!("{missing} is not a live node")));
             }
             let mut names = sorted(names.clone());
             names.dedup();
@@ -338,10 +338,10 @@ fn sorted(mut names: Vec<String>) -> Vec<String> {
     names
 }
 
-/// Returns the error for a cluster without a live server node.
+/// Returns the error for a cluster without a live node.
 fn no_server_node() -> Rejection {
     Rejection::new(
         Class::NoServerNode,
-        "no server node is alive: start a JobMaster process, or set jobmanager.jobmaster.single.enable=false",
+        "no node is alive: start a node, or set jobmanager.jobmaster.single.enable=false",
     )
 }

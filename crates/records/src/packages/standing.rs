@@ -98,7 +98,7 @@ pub fn standing(view: &View, unit: &UnitId, wanted: &NodeSelector) -> Result<Ava
     Ok(Availability::Waiting { op: found.op.clone(), state: found.state, present: on.len(), needed, missing })
 }
 
-/// Returns the wanted names that are neither a live server node, nor a target, nor the node of a copy record.
+/// Returns the wanted names that are neither a live node, nor a target, nor the node of a copy record.
 /// Scope: [`crate::Scope::package`].
 pub fn unknown_nodes(view: &View, unit: &UnitId, wanted: &NodeSelector) -> Result<Vec<String>, Rejection> {
     let NodeSelector::Named(names) = wanted else { return Ok(Vec::new()) };

@@ -1,6 +1,6 @@
 //! Keeps a completed run and its token from expiring while the job lives (P3).
 //!
-//! Such records are *held*: they have no lease, and a mark in `extra`. A run is held when it completes. A server node
+//! Such records are *held*: they have no lease, and a mark in `extra`. A run is held when it completes. A node
 //! may not write runs, so a dispatcher calls [`release`] after the job's end, which starts the retention. [`hold`] covers
 //! the records that were written with a lease, as earlier releases do.
 

@@ -11,7 +11,7 @@ use serde_json::Value;
 
 use crate::world::{Proc, World, admit_wish, drive_wish, job, node};
 
-/// A cluster with one server node that has no capabilities, and a request for job 1.
+/// A cluster with one node that has no capabilities, and a request for job 1.
 fn before_the_upgrade() -> (World, Proc, Admission) {
     let world = World::default();
     let (old, dispatcher) = (world.start("old", &[Role::Jobmaster], 8), world.dispatcher("d"));

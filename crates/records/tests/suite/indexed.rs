@@ -14,7 +14,7 @@ use crate::world::{Proc, World, admit_wish, drive_wish, job, node, trigger};
 
 pub struct Indexed {
     pub world: World,
-    /// A dispatcher that is also a server node.
+    /// A dispatcher that is also a node.
     pub host: Proc,
     pub package: PackageRef,
     /// The retention lease of jobs and runs.

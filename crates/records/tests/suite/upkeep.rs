@@ -237,5 +237,5 @@ fn waiting_is_over_when_the_package_goes() {
     assert_eq!(ask("q:1", "all"), Vec::<String>::new());
     assert!(view.get(&CopyKey::new(&package.unit, &"a".into())).unwrap().is_some());
     assert!(view.get(&UnitKey::new(&package.unit)).unwrap().is_some());
-    assert_eq!(nodes::servers_line(&view).unwrap(), "live server nodes: a");
+    assert_eq!(nodes::servers_line(&view).unwrap(), "live nodes: a");
 }

@@ -93,7 +93,7 @@ impl World {
         self.kv.snapshot().into()
     }
 
-    /// Returns the same store with the permissions of a server node, or of the dispatcher that hosts it.
+    /// Returns the same store with the permissions of a node, or of the dispatcher that hosts it.
     pub fn on(&self, node: &Proc) -> Self {
         let registration = self.view().readable(&NodeKey::new(&node.me.node)).unwrap();
         if registration.is_some_and(|record| record.is_dispatcher()) {

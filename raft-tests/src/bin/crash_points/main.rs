@@ -1,10 +1,10 @@
 //! A crash at every numbered step of every operation on packages, once each, by a real SIGKILL.
 //!
 //!     crash_points             all points of the table; CRASH_POINT=TEXT: those that are printed with this text
-//!     crash_points node ...    one server node, told what to do on stdin; what the first form starts
+//!     crash_points node ...    one node, told what to do on stdin; what the first form starts
 //!
 //! The table is that of the crashes in process (`crates/jobmaster/tests/node/crashes`), and so is the judgement. Here a
-//! store of three replicas, a dispatcher and two server nodes are processes. A node that comes to the step stands still
+//! store of three replicas, a dispatcher and two nodes are processes. A node that comes to the step stands still
 //! there; the coordinator, the target or the store's leader is killed; the node goes on if it was not that one. Then:
 //! READY everywhere or undone everywhere, no record, file or temporary directory left, `metactl doctor` clean.
 //! Run with `cargo run -p raft-tests --features tools --bin crash_points`; exit code 1 if a point fails or is not run.

@@ -1,4 +1,4 @@
-//! One server node in a process of its own. It says on stdout what happens to it, a line each, and is told on stdin what
+//! One node in a process of its own. It says on stdout what happens to it, a line each, and is told on stdin what
 //! to do:
 //!
 //!     registered ADDRESS       once, at the start

@@ -1,4 +1,4 @@
-//! A server node as the process that it is.
+//! A node as the process that it is.
 
 use std::path::PathBuf;
 use std::process::Stdio;

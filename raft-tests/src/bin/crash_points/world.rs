@@ -1,4 +1,4 @@
-//! A secured cluster: a store of three replicas, a dispatcher, two server nodes: all processes.
+//! A secured cluster: a store of three replicas, a dispatcher, two nodes: all processes.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};

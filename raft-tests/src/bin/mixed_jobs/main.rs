@@ -1,4 +1,4 @@
-//! Upgrades the dispatchers and JobMaster processes of a released cluster one by one, rolls them back, and upgrades them
+//! Upgrades the dispatchers and nodes of a released cluster one by one, rolls them back, and upgrades them
 //! again, while jobs run.
 //!
 //! ```text

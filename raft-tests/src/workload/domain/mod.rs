@@ -1,4 +1,4 @@
-//! The domain through the real planners of `records`: simulated server nodes, dispatchers and users.
+//! The domain through the real planners of `records`: simulated nodes, dispatchers and users.
 //!
 //! There is no disk, no HTTP and no process here: a node's disk is a map, a request is a call, a process is a future
 //! that the seed's plan drops. What is real are the planners, their guards, and the store they meet in.
@@ -33,7 +33,7 @@ use super::env::Env;
 /// How large the domain is.
 #[derive(Debug, Clone, Copy)]
 pub struct DomainOptions {
-    /// Server nodes.
+    /// Nodes.
     pub nodes: usize,
     /// Dispatchers.
     pub dispatchers: usize,

@@ -1,4 +1,4 @@
-//! A server node: follows packages, claims jobs that are placed on it, owns them, and carries creates.
+//! A node: follows packages, claims jobs that are placed on it, owns them, and carries creates.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -30,7 +30,7 @@ const TEND: Duration = Duration::from_millis(200);
 /// How often it looks for jobs.
 const CLAIM: Duration = Duration::from_millis(120);
 
-/// One boot of a server node.
+/// One boot of a node.
 #[derive(Clone)]
 pub struct Node {
     /// Its session.

@@ -17,7 +17,7 @@ use crate::error::ApiError;
 use crate::params::parameters_of;
 use crate::state::{AppState, with_deadline};
 
-/// Declares a server node dead, and moves its jobs.
+/// Declares a node dead, and moves its jobs.
 ///
 /// This ends the wait for `node.outage-timeout`, and that of jobs with `on-lost-store: keep`. If the node's host is only
 /// cut off, each job then runs twice. A process with the same name on another work directory keeps its own jobs.

@@ -1,4 +1,4 @@
-//! Handles `/nodes/:node/drain` and `/nodes/:node/cordon`, which close a server node to new jobs and open it again.
+//! Handles `/nodes/:node/drain` and `/nodes/:node/cordon`, which close a node to new jobs and open it again.
 
 use axum::extract::{Path, Request, State};
 use axum::response::Response;
@@ -14,7 +14,7 @@ use crate::error::{ApiError, bad_request};
 use crate::params::parameters_of;
 use crate::state::AppState;
 
-/// Drains a server node.
+/// Drains a node.
 ///
 /// The node takes no new jobs, and releases those that may move. The request does not wait for that. The drain stays in
 /// effect until it is cancelled.
@@ -22,8 +22,8 @@ use crate::state::AppState;
     params(("node" = String, Path, description = "The node's name"),
         ("deadline" = Option<String>, Query, description = "How long batch jobs may stay in order to finish, such as 30m")),
     responses((status = 200, description = "The drain is requested", body = Object),
-        (status = 404, description = "No known server node has this name", body = ErrorResponse),
-        (status = 409, description = "The process is not a server node, or is too old for a deadline", body = ErrorResponse)))]
+        (status = 404, description = "No known node has this name", body = ErrorResponse),
+        (status = 409, description = "The process is not a node, or is too old for a deadline", body = ErrorResponse)))]
 pub(crate) async fn drain(
     State(app): State<AppState>,
     Path(node): Path<String>,
@@ -39,14 +39,14 @@ pub(crate) async fn drain(
     .await
 }
 
-/// Cordons a server node.
+/// Cordons a node.
 ///
 /// The node takes no new jobs, and keeps those that it has. `DELETE /nodes/{node}/drain` ends a cordon too.
 #[utoipa::path(put, path = "/nodes/{node}/cordon", tag = "nodes", operation_id = "node_cordon",
     params(("node" = String, Path, description = "The node's name")),
     responses((status = 200, description = "The node is cordoned, or is being drained", body = Object),
-        (status = 404, description = "No known server node has this name", body = ErrorResponse),
-        (status = 409, description = "The process is not a server node, or is too old", body = ErrorResponse)))]
+        (status = 404, description = "No known node has this name", body = ErrorResponse),
+        (status = 409, description = "The process is not a node, or is too old", body = ErrorResponse)))]
 pub(crate) async fn cordon(
     State(app): State<AppState>,
     Path(node): Path<String>,
@@ -57,7 +57,7 @@ pub(crate) async fn cordon(
     commit(&app, &node, |view| nodes::cordon(view, &node, now)).await
 }
 
-/// Cancels the drain or the cordon of a server node.
+/// Cancels the drain or the cordon of a node.
 #[utoipa::path(delete, path = "/nodes/{node}/drain", tag = "nodes", operation_id = "node_drain_cancel",
     params(("node" = String, Path, description = "The node's name")),
     responses((status = 200, description = "The node is not being drained", body = Object)))]

@@ -12,7 +12,7 @@ use crate::state::AppState;
 
 /// Lists the jobs that are running, and for how long they can run without the store.
 ///
-/// The dispatcher asks each server node, and waits 2 seconds for it. It needs no quorum.
+/// The dispatcher asks each node, and waits 2 seconds for it. It needs no quorum.
 #[utoipa::path(get, path = "/outage", tag = "nodes", operation_id = "outage",
     responses((status = 200, description = "The report of each node", body = OutageReport)))]
 pub(crate) async fn report(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {

@@ -66,7 +66,7 @@ pub async fn config(State(app): State<AppState>) -> Response {
     })
 }
 
-/// Handles `GET /taskmanagers`, which lists the server nodes.
+/// Handles `GET /taskmanagers`, which lists the nodes.
 pub async fn task_managers(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
     let known = app.live_jobs(freshness_of(&request)?).await?;
     let servers = NodeFacts::all(&known)?.into_iter().filter(|node| node.node.is_server());
@@ -74,7 +74,7 @@ pub async fn task_managers(State(app): State<AppState>, request: Request) -> Res
     Ok(respond::ok(&json!({ "taskmanagers": servers })))
 }
 
-/// Lists the live dispatchers and server nodes.
+/// Lists the live dispatchers and nodes.
 #[utoipa::path(get, path = "/nodes", tag = "nodes", operation_id = "nodes", params(Stale),
     responses((status = 200, description = "The live processes", body = Nodes)))]
 pub async fn nodes(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {

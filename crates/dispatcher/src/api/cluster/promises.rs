@@ -14,7 +14,7 @@ use crate::state::AppState;
 
 const MAX_BODY_BYTES: usize = 4096;
 
-/// Promises a server node not to move its jobs.
+/// Promises a node not to move its jobs.
 ///
 /// Nodes send this while they cannot renew their lease. A promise lasts for the lease's TTL. Besides admins, the
 /// certificates of nodes and dispatchers may use this route.

@@ -1,4 +1,4 @@
-//! Handles `/taskmanagers/:taskmanagerid`, which describes one server node and the jobs that it runs.
+//! Handles `/taskmanagers/:taskmanagerid`, which describes one node and the jobs that it runs.
 
 use axum::extract::{Path, Request, State};
 use axum::response::Response;

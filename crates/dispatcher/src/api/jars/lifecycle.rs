@@ -1,6 +1,6 @@
 //! Uploads, lists, plans and deletes JARs.
 //!
-//! A JAR is stored as a package on server nodes. Its id is a record that every dispatcher can read.
+//! A JAR is stored as a package on nodes. Its id is a record that every dispatcher can read.
 
 use axum::extract::{Path, Request, State};
 use axum::response::Response;

@@ -1,4 +1,4 @@
-//! Chooses and calls the server node that coordinates the creation of a package.
+//! Chooses and calls the node that coordinates the creation of a package.
 
 use axum::extract::Request;
 use axum::response::Response;
@@ -17,7 +17,7 @@ use crate::error::ApiError;
 use crate::services::holders::warn_if_under_replicated;
 use crate::state::AppState;
 
-/// Returns the address of a server node that responds to a probe. The probe is needed because a streamed body cannot be
+/// Returns the address of a node that responds to a probe. The probe is needed because a streamed body cannot be
 /// retried.
 pub async fn reachable_server(app: &AppState) -> Result<String, ApiError> {
     first_reachable(app, None).await

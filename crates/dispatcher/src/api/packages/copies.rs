@@ -43,7 +43,7 @@ pub async fn refs(
 ///
 /// The request returns when the node has fetched and verified all files.
 #[utoipa::path(post, path = "/icp/{name}/{version}/pull", tag = "packages", operation_id = "icp_pull",
-    params(UnitPath, ("node" = String, Query, description = "The server node that fetches the package"),
+    params(UnitPath, ("node" = String, Query, description = "The node that fetches the package"),
         ("timeout_ms" = Option<u64>, Query, description = "The timeout in milliseconds. Defaults to 5 minutes")),
     responses((status = 200, description = "The node holds the package", body = Pulled),
         (status = 404, description = "The package or the node does not exist", body = ErrorResponse),
@@ -89,7 +89,7 @@ fn check_supports_modes(view: &View, unit: &UnitId, node: &str) -> Result<(), Re
     Ok(())
 }
 
-/// Returns the address of a live server node.
+/// Returns the address of a live node.
 fn server_address(view: &View, name: &str) -> Result<String, ApiError> {
     check_node(name)?;
     let Some(node) = view.get(&NodeKey { node: name.to_owned() })? else {
@@ -99,7 +99,7 @@ fn server_address(view: &View, name: &str) -> Result<String, ApiError> {
     match node.value.node_address.clone() {
         Some(address) if node.is_server() => Ok(address),
         _ => {
-            let text = format!("{name} is not a server node and holds no packages; {}", servers_line(view)?);
+            let text = format!("{name} is not a node and holds no packages; {}", servers_line(view)?);
             Err(bad_request(text).into())
         }
     }

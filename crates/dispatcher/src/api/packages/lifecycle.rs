@@ -43,7 +43,7 @@ const CREATE_PARAMETERS: &[&str] = &["nodes", "timeout_ms", "request", "private"
         (status = 202, description = "The file list was accepted; upload the files in `missing`", body = Begun),
         (status = 400, description = "An invalid name, version or path, an exceeded limit, or a malformed body", body = ErrorResponse),
         (status = 409, description = "EXISTS (with different content), IN_PROGRESS, REMOVING or NAME_CASE. UNIT_NOT_READY: the package exists but has no intact copy; send the files as a form", body = ErrorResponse),
-        (status = 503, description = "No server node is available, or the outcome is unknown", body = ErrorResponse),
+        (status = 503, description = "No node is available, or the outcome is unknown", body = ErrorResponse),
         (status = 507, description = "ENOSPC: a node's disk is full, and the create was rolled back on every node", body = ErrorResponse)))]
 pub async fn create(
     State(app): State<AppState>,

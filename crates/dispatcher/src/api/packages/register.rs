@@ -38,7 +38,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(100);
 /// Each node hashes its files. The package becomes READY only if they are identical on all of the nodes.
 #[utoipa::path(post, path = "/icp/{name}/{version}/register", tag = "packages", operation_id = "icp_register",
     params(UnitPath,
-        ("nodes" = Option<String>, Query, description = "The nodes that have the files: `all` live server nodes (default), or comma-separated names"),
+        ("nodes" = Option<String>, Query, description = "The nodes that have the files: `all` live nodes (default), or comma-separated names"),
         ("from" = Option<String>, Query, description = "A directory under `icp.register-from` to copy the files from. Defaults to using the files in `<work-dir>/icp/NAME/VERSION` in place"),
         ("expect" = Option<String>, Query, description = "The manifest digest that the files must have"),
         ("timeout_ms" = Option<u64>, Query, description = "The timeout in milliseconds. Defaults to 5 minutes")),

@@ -37,7 +37,7 @@ pub const IDEMPOTENCY_REPLAYED: HeaderName = HeaderName::from_static(Triggered::
         (status = 409, description = "DIFFERENT, DELETED, JOB_ID_IN_USE or UNIT_NOT_READY", body = ErrorResponse),
         (status = 413, description = "The request or the attached JAR is too large", body = ErrorResponse),
         (status = 429, description = "Too many runs in progress (`run.queue.max`); retry after `Retry-After`", body = ErrorResponse),
-        (status = 503, description = "No server node is available, this dispatcher is overloaded, or the store did not respond; retry with the same trigger id", body = ErrorResponse),
+        (status = 503, description = "No node is available, this dispatcher is overloaded, or the store did not respond; retry with the same trigger id", body = ErrorResponse),
         (status = 507, description = "The store's quota is nearly used up, or no node has disk space for the JAR", body = ErrorResponse)))]
 pub async fn submit(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
     app.check_submit_enabled()?;

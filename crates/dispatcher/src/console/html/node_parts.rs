@@ -13,7 +13,7 @@ use crate::console::data::nodes::LiveNode;
 pub(in crate::console) fn roles(roles: &[Role]) -> String {
     let name = |role: &Role| match role {
         Role::Dispatcher => "dispatcher",
-        Role::Jobmaster => "server node",
+        Role::Jobmaster => "node",
     };
     roles.iter().map(name).collect::<Vec<_>>().join(", ")
 }

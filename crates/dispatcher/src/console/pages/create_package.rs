@@ -18,7 +18,7 @@ pub(in crate::console) async fn show(context: Context) -> PageResult {
             }))
             (field("Folder", "Its files keep their paths below the folder.", html! { input name="folder" type="file" webkitdirectory; }))
             (field("Ready when it is on", "", html! {
-                select name="nodes" { option value="all" { "all server nodes" } option value="majority" { "a majority of the server nodes" } }
+                select name="nodes" { option value="all" { "all nodes" } option value="majority" { "a majority of the nodes" } }
             }))
             (team_field(&context, None))
             (upload_footer("Create", &context.url("/ui/packages")))

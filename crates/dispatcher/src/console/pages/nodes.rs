@@ -1,4 +1,4 @@
-//! Renders the live dispatchers and server nodes, and those that have left.
+//! Renders the live dispatchers and nodes, and those that have left.
 
 use std::cmp::Reverse;
 
@@ -54,7 +54,7 @@ pub(in crate::console) async fn show(context: Context) -> PageResult {
                 (live_page.links)
             }
             @if search.is_empty() && !live.iter().any(|node| node.record.is_server()) {
-                (empty("No server node is alive, so no job can run. Start one:", "metastored jobmaster --config conf/jobmaster.toml"))
+                (empty("No node is alive, so no job can run. Start one:", "metastored jobmaster --config conf/jobmaster.toml"))
             }
         }))
         @if !left.is_empty() {

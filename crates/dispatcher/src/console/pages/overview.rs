@@ -96,7 +96,7 @@ async fn work(context: &Context) -> Result<Markup, ApiError> {
             }))
             (tile("Free slots", context.url("/ui/nodes"), load.free_slots,
                 meter("Slots in use", used, load.slots, &format!("{} of {} used", number(used), number(load.slots)))))
-            (tile("Server nodes", context.url("/ui/nodes"), load.servers as u64,
+            (tile("Nodes", context.url("/ui/nodes"), load.servers as u64,
                 html! { "and " (count(load.dispatchers, "dispatcher")) }))
         }
         div #problems .columns {

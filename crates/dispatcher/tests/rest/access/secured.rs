@@ -1,4 +1,4 @@
-//! A secured dispatcher that hosts a server node, a mock of Flink, and users with tokens.
+//! A secured dispatcher that hosts a node, a mock of Flink, and users with tokens.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -76,7 +76,7 @@ impl Secured {
         site
     }
 
-    /// Adds a dispatcher, by default without a server node.
+    /// Adds a dispatcher, by default without a node.
     pub async fn add(&mut self, kv: Arc<dyn Kv>, change: impl FnOnce(&mut DispatcherOptions)) {
         let name = format!("d{}", self.dispatchers.len() + 1);
         let directory = self.directory.path().join(&name);

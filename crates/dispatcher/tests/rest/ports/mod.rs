@@ -24,7 +24,7 @@ use tokio::sync::watch;
 
 use crate::support::PATIENCE;
 
-/// A store and a CA, for dispatchers and real server nodes.
+/// A store and a CA, for dispatchers and real nodes.
 struct Site {
     pki: TestPki,
     kv: MemKv,

@@ -1,4 +1,4 @@
-//! Tests runs with JVM options and environment variables on a cluster whose server node has no capabilities.
+//! Tests runs with JVM options and environment variables on a cluster whose node has no capabilities.
 
 use serde_json::{Value, json};
 

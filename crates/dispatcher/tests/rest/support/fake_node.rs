@@ -1,4 +1,4 @@
-//! A server node that takes packages and claims jobs through the planners, as a real one does, and pretends to run
+//! A node that takes packages and claims jobs through the planners, as a real one does, and pretends to run
 //! them. What a job does is said by its entry class.
 
 use std::collections::BTreeMap;

@@ -1,4 +1,4 @@
-//! Dispatchers over the store in memory, and server nodes that only pretend to run jobs.
+//! Dispatchers over the store in memory, and nodes that only pretend to run jobs.
 
 pub mod fake_node;
 pub mod http;
@@ -163,12 +163,12 @@ impl Cluster {
         self.spool.path().join(format!("d{}", dispatcher + 1))
     }
 
-    /// Starts a server node.
+    /// Starts a node.
     pub async fn node(&self, name: &str, slots: u32) -> FakeNode {
         FakeNode::start(self.kv.clone(), name, slots, self.shutdown.clone()).await
     }
 
-    /// Starts a server node that never claims a job.
+    /// Starts a node that never claims a job.
     pub async fn deaf_node(&self, name: &str, slots: u32) -> FakeNode {
         FakeNode::deaf(self.kv.clone(), name, slots, self.shutdown.clone()).await
     }

@@ -1,4 +1,4 @@
-//! Keeps a local copy of the records that concern a server node, so that neither its memory nor its traffic depends on
+//! Keeps a local copy of the records that concern a node, so that neither its memory nor its traffic depends on
 //! the jobs of other nodes.
 //!
 //! | records | in a view | updated |

@@ -1,4 +1,4 @@
-//! A little cluster in one process: a store in memory, server nodes, and the part of a dispatcher that places jobs.
+//! A little cluster in one process: a store in memory, nodes, and the part of a dispatcher that places jobs.
 
 pub mod flaky;
 pub mod wishes;

@@ -38,7 +38,7 @@ pub async fn register_as(
     register_record(kv, name, node, lease).await
 }
 
-/// The record of a server node that has no process and no slots.
+/// The record of a node that has no process and no slots.
 pub fn server_record(boot: &str, node_address: Option<String>) -> Node {
     Node {
         roles: vec![Role::Jobmaster],

@@ -36,10 +36,7 @@ impl Client<'_> {
         };
         let unknown = unknown_nodes(&first, unit, nodes)?.join(", ");
         if !unknown.is_empty() {
-            return Err(Failure::not_found(format!(
-                "there is no server node {unknown}; {}",
-                servers_line(&first)?
-            )));
+            return Err(Failure::not_found(format!("there is no node {unknown}; {}", servers_line(&first)?)));
         }
         let mut read = Ok(first);
         loop {

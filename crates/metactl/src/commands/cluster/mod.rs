@@ -48,7 +48,7 @@ pub enum Cluster {
     Unfreeze(Unfreeze),
     /// Replace a host or a process of a running cluster, whether it is dead or alive.
     Replace(Replace),
-    /// Add replicas, dispatchers or JobMaster processes to a running cluster.
+    /// Add replicas, dispatchers or nodes to a running cluster.
     Grow(Grow),
     /// Drain and remove hosts or processes of a running cluster.
     Shrink(Shrink),

@@ -22,7 +22,7 @@ struct Process {
     role: &'static str,
     name: String,
     status: SecurityStatus,
-    /// Why a server node cannot isolate its jobs.
+    /// Why a node cannot isolate its jobs.
     isolation_warning: Option<String>,
 }
 

@@ -245,7 +245,8 @@ impl Page {
             show::table(&["flink-cluster", "leader", "version"], &rows)?;
         }
         for (name, count) in self.counts.as_object().into_iter().flatten() {
-            show::line(format_args!("{name}: {count}"))?;
+            // The JSON field keeps its released name.
+            show::line(format_args!("{}: {count}", name.trim_start_matches("server ")))?;
         }
         for (version, names) in &self.versions {
             let who =
@@ -257,7 +258,10 @@ impl Page {
     }
 }
 
-fn versions(census: &Census, view: &View) -> Result<BTreeMap<String, Vec<String>>, Failure> {
+pub(in crate::commands) fn versions(
+    census: &Census,
+    view: &View,
+) -> Result<BTreeMap<String, Vec<String>>, Failure> {
     let replicas = census.members.iter().filter_map(|(member, status)| {
         Some((status.as_ref().ok()?.program_version.clone(), member.name.clone()))
     });

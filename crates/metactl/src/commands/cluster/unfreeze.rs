@@ -108,12 +108,7 @@ impl Unfreeze {
         marked.map_err(|failure| Failure::of_plan(failure, "cluster status"))?;
         let written = carry_out(&kv, &Scope::default().and_all::<FrozenKey>(), frozen::unfreeze).await;
         written.map_err(|failure| Failure::of_plan(failure, "cluster status"))?;
-        done(
-            globals,
-            &found,
-            &rights,
-            "the cluster is unfrozen: dispatchers and JobMaster processes can register",
-        )
+        done(globals, &found, &rights, "the cluster is unfrozen: dispatchers and nodes can register")
     }
 
     async fn fail(&self, kv: &meta_client::EtcdKv, view: &View, reason: &str) -> Result<(), Failure> {

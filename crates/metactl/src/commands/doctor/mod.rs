@@ -64,7 +64,7 @@ impl Doctor {
         };
         warnings.extend(unchecked);
         let full = live_servers(&view)?.into_iter().filter_map(|(of, node)| {
-            Some(format!("server node {} cannot store packages or output: {}", of.node, node.disk_problem()?))
+            Some(format!("node {} cannot store packages or output: {}", of.node, node.disk_problem()?))
         });
         warnings.extend(full);
         warnings.extend(check_reconcilers(globals, &view).await);

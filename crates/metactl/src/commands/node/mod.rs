@@ -15,21 +15,21 @@ use crate::{
     show,
 };
 
-/// List dispatchers and server nodes, and cordon or drain nodes.
+/// List dispatchers and nodes, and cordon or drain nodes.
 #[derive(Debug, Subcommand)]
 #[command(after_help = EXAMPLES)]
 pub enum Node {
-    /// List the live dispatchers and server nodes.
+    /// List the live dispatchers and nodes.
     List(List),
     /// Stop placing jobs on nodes. Their running jobs stay.
     Cordon {
-        /// Names of server nodes.
+        /// Names of nodes.
         #[arg(value_name = "NODE", required = true)]
         nodes: Vec<String>,
     },
     /// Let cordoned or drained nodes accept jobs again.
     Uncordon {
-        /// Names of server nodes.
+        /// Names of nodes.
         #[arg(value_name = "NODE", required = true)]
         nodes: Vec<String>,
     },
@@ -37,7 +37,7 @@ pub enum Node {
     Drain(Drain),
     /// Move all jobs that wait for a lost node. If its host is only cut off, they run twice.
     DeclareDead {
-        /// Name of a server node whose processes are certainly gone.
+        /// Name of a node whose processes are certainly gone.
         node: String,
     },
     /// Forget nodes that have left for good, so that `cluster status` no longer reports them.
@@ -63,7 +63,7 @@ A drain stays in effect until it is cancelled, even after this command exits. Th
 /// The flags of `node drain`.
 #[derive(Debug, Args)]
 pub struct Drain {
-    /// Name of the server node.
+    /// Name of the node.
     node: String,
     /// Let batch jobs finish for up to this time before they are moved. Deployments and streaming jobs move at once.
     #[arg(long, value_name = "TIME", value_parser = duration, conflicts_with = "cancel")]

@@ -1,4 +1,4 @@
-//! A secured cluster in one process: a replica, a dispatcher and server nodes. `metactl` runs as a process, with the
+//! A secured cluster in one process: a replica, a dispatcher and nodes. `metactl` runs as a process, with the
 //! administrator's certificate. No job starts here: [`crate::runs`] has real processes for that.
 
 mod log;

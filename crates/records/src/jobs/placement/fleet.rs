@@ -1,4 +1,4 @@
-//! Holds the live server nodes with their load, and finds the node for a job.
+//! Holds the live nodes with their load, and finds the node for a job.
 
 use std::collections::HashMap;
 use std::ops::{Bound, Index};
@@ -31,7 +31,7 @@ struct ShapeIndex {
     outlooks: (Ranking<Outlook>, u64),
 }
 
-/// The live server nodes, numbered from 0. It is built again when a registration or a drain changes.
+/// The live nodes, numbered from 0. It is built again when a registration or a drain changes.
 #[derive(Debug, Default)]
 pub(crate) struct Fleet {
     servers: Vec<Server>,

@@ -1,4 +1,4 @@
-//! Describes a server node with its load, and what a job needs of one.
+//! Describes a node with its load, and what a job needs of one.
 
 use std::collections::BTreeMap;
 
@@ -50,7 +50,7 @@ impl Holding {
     }
 }
 
-/// A live server node.
+/// A live node.
 #[derive(Debug, Default)]
 pub(crate) struct Server {
     pub id: NodeRef,

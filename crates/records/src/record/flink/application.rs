@@ -1,4 +1,4 @@
-//! Defines the records of a Flink application: a job whose JobManager and TaskManagers run on the server nodes.
+//! Defines the records of a Flink application: a job whose JobManager and TaskManagers run on the nodes.
 //!
 //! The application's job runs the JobManager. Each TaskManager is a job of engine `process` that has no run.
 

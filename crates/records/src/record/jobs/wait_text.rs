@@ -4,10 +4,11 @@
 //! during an upgrade two releases would keep rewriting the record.
 
 /// The starts of stored texts, and what users see instead.
-const REWORDINGS: [(&str, &str); 3] = [
-    ("no server node knows a Flink cluster", "no server node is configured for a Flink cluster"),
-    ("no server node lives", "no server node is registered"),
-    ("every server node is being drained,", "every server node is draining,"),
+const REWORDINGS: [(&str, &str); 4] = [
+    ("waiting for a server node", "waiting for a node"),
+    ("no server node knows a Flink cluster", "no node is configured for a Flink cluster"),
+    ("no server node lives", "no node is registered"),
+    ("every server node is being drained,", "every node is draining,"),
 ];
 
 /// Parts of the reasons of a job on Flink that is no application, on nodes without a session cluster.

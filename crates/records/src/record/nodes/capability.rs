@@ -1,4 +1,4 @@
-//! Describes what a server node can do, and what a package, a JAR or a job requires of its node.
+//! Describes what a node can do, and what a package, a JAR or a job requires of its node.
 //!
 //! Both are lists of names in a record's `extra`, which earlier releases preserve when they rewrite the record. A node
 //! of such a release advertises none.

@@ -17,7 +17,7 @@ use crate::record::fields::fields;
 pub enum Role {
     /// Serves the REST API.
     Dispatcher,
-    /// A server node, which stores packages and hosts JobMasters.
+    /// A node, which stores packages and hosts JobMasters.
     Jobmaster,
 }
 
@@ -38,7 +38,7 @@ pub struct Node {
     /// For a dispatcher, the `HOST:PORT` of its REST API.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rest_address: Option<String>,
-    /// For a server node, the `HOST:PORT` of its node API.
+    /// For a node, the `HOST:PORT` of its node API.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node_address: Option<String>,
     /// The number of slots, which limits the total parallelism of the node's jobs.
@@ -62,7 +62,7 @@ pub struct Node {
     /// The boot id, which is random for each process start. It distinguishes a process's own key from its
     /// predecessor's.
     pub boot: String,
-    /// For a server node, the random id of its work directory. It distinguishes a returning node from another node with
+    /// For a node, the random id of its work directory. It distinguishes a returning node from another node with
     /// the same name.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub work_dir: Option<String>,
@@ -111,7 +111,7 @@ impl Node {
         format!("{name}/{instance}")
     }
 
-    /// True for a server node, which stores packages and runs jobs.
+    /// True for a node, which stores packages and runs jobs.
     pub fn is_server(&self) -> bool {
         self.roles.contains(&Role::Jobmaster)
     }

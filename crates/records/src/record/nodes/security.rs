@@ -2,7 +2,7 @@
 
 use serde::{Deserialize, Serialize};
 
-/// How a process protects its ports. Dispatchers and server nodes keep it in their record; a replica sends it with its
+/// How a process protects its ports. Dispatchers and nodes keep it in their record; a replica sends it with its
 /// status. The default describes a process without TLS.
 #[derive(Debug, Clone, Default, PartialEq, Eq, Serialize, Deserialize)]
 #[serde(default)]

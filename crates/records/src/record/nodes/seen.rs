@@ -16,7 +16,7 @@ pub struct NodeSeen {
     /// For a dispatcher, the `HOST:PORT` of its REST API.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub rest_address: Option<String>,
-    /// For a server node, the `HOST:PORT` of its node API.
+    /// For a node, the `HOST:PORT` of its node API.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub node_address: Option<String>,
     /// The program's version.

@@ -102,7 +102,7 @@ fn the_cause_of_an_outage_ends_with_the_wait_for_a_node() {
     drive(&model, &id);
     reconcile(&mut model, 1);
     reconcile(&mut model, 60);
-    assert!(cause(&model, ProblemKind::NotRunning).starts_with("no server node is registered"));
+    assert!(cause(&model, ProblemKind::NotRunning).starts_with("no node is registered"));
 
     // `kill_node` starts a node with Flink, and needs a live one to replace.
     model.node = model.world.server("n");

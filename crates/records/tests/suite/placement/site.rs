@@ -50,7 +50,7 @@ impl Site {
         Self { world, now_ms: 1 << 40, servers: BTreeMap::new(), dispatchers, program, admitted: 0 }
     }
 
-    /// Starts a server node. One of the same name dies first.
+    /// Starts a node. One of the same name dies first.
     pub fn start(&mut self, name: &str, capacity: Resources, zone: &str) {
         self.servers.remove(name).inspect(|old| self.world.kill(old));
         let slots = u32::try_from(capacity.slots).unwrap();

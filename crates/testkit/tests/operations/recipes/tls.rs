@@ -11,7 +11,7 @@ const WRITES_PER_RUN: usize = 8;
 /// the default one applies only to the addresses that it lists.
 const WITH_DISPATCHERS: &str = "METACTL_CONTEXT=$(ls ~/.config/metastore/context.toml 2> /dev/null || true) \
     metactl --dispatcher 10.0.0.1:8081,10.0.0.2:8081";
-/// The machine, role and name of each server node.
+/// The machine, role and name of each node.
 const NODES: [(&str, &str, &str); 3] =
     [("r1", "dispatcher", "d1"), ("r2", "dispatcher", "d2"), ("r3", "jobmaster", "j1")];
 

@@ -95,7 +95,7 @@ fn a_process_that_does_not_have_its_port_has_not_started() {
     assert!(did.err.contains(&says) && did.err.contains("its log: /dev/null"), "{did:?}");
 }
 
-/// Dispatchers that host JobMasters and JobMaster processes that were started by hand, all on one host: a port for
+/// Dispatchers that host JobMasters and nodes that were started by hand, all on one host: a port for
 /// each, the same after every start.
 #[test]
 fn each_process_of_a_host_has_a_port_of_its_own() {

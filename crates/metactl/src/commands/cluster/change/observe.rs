@@ -33,7 +33,7 @@ pub struct Member {
     pub problem: Option<String>,
 }
 
-/// A dispatcher or a JobMaster process that is registered, or has left recently.
+/// A dispatcher or a node that is registered, or has left recently.
 #[derive(Debug, Clone)]
 pub struct Node {
     /// `None` if it advertises no address.

@@ -86,7 +86,7 @@ impl Layout {
         self.entries.iter().map(|entry| entry.process.host.as_str())
     }
 
-    /// Whether jobs run in JobMaster processes, and not in the dispatchers.
+    /// Whether jobs run in nodes, and not in the dispatchers.
     pub fn has_separate_jobmasters(&self, home: &Home) -> Result<bool, Failure> {
         if self.is_secured {
             return Ok(self.of_kind(Kind::Dispatcher).all(|entry| entry.process.second_port.is_none()));

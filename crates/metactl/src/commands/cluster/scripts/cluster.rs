@@ -44,7 +44,7 @@ pub fn start(script: &mut Script, arguments: &[&str]) -> Result<(), Failure> {
     };
     script.each(layout.of_kind(Kind::Replica), |home, entry| start_entry(home, entry, peers, Route::Ready));
     if script.failed.len() >= replicas.len() {
-        return Err(Failure::failed("no replica is ready; not starting dispatchers or JobMaster processes"));
+        return Err(Failure::failed("no replica is ready; not starting dispatchers or nodes"));
     }
     // No process can register in a frozen cluster, so none becomes ready.
     let route = if restored.is_frozen { Route::Live } else { Route::Ready };
@@ -117,14 +117,14 @@ fn warn(layout: &Layout, survey: &Survey) {
 
 pub fn stop(script: &mut Script) -> Result<(), Failure> {
     let mut listed = read_layout(&script.home)?;
-    // A secured cluster lists only the JobMaster processes that it uses.
+    // A secured cluster lists only the nodes that it uses.
     let uses_jobmasters = listed.is_secured || listed.has_separate_jobmasters(&script.home)?;
     listed.entries.retain(|entry| uses_jobmasters || entry.process.kind != Kind::Jobmaster);
     let (layout, survey) = locate(&script.home, &listed);
     for kind in Kind::ALL.into_iter().rev() {
         if kind == Kind::Jobmaster && !uses_jobmasters {
             print(
-                "conf/JOB_MASTERS is not used; jobmaster.sh stop-all stops JobMaster processes that were started manually",
+                "conf/JOB_MASTERS is not used; jobmaster.sh stop-all stops nodes that were started manually",
             );
             continue;
         }

@@ -1,4 +1,4 @@
-//! Implements `jobmaster.sh`: starts and stops individual JobMaster processes.
+//! Implements `jobmaster.sh`: starts and stops individual nodes.
 
 use std::net::{TcpStream, ToSocketAddrs as _};
 use std::os::unix::process::CommandExt as _;
@@ -53,7 +53,7 @@ pub fn run(script: &mut Script, verb: &str, target: Option<&str>) -> Result<(), 
 fn stop_all(home: &Home, target: Target) -> Result<(), Failure> {
     let (host, None) = target.unwrap_or(("localhost", None)) else {
         return Err(Failure::usage(
-            "stop-all takes a HOST without a port, because it stops every JobMaster process on the host",
+            "stop-all takes a HOST without a port, because it stops every node on the host",
         ));
     };
     let output = home.run(host, &home.process_sh(&["stop-all", "jobmaster"]), None);

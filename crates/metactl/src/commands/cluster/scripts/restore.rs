@@ -1,6 +1,6 @@
 //! Implements `start-cluster.sh --restore`: restores a backup into a stopped cluster.
 //!
-//! The first server node gets the packages, and the first replica the store. The other processes fetch both after
+//! The first node gets the packages, and the first replica the store. The other processes fetch both after
 //! they start.
 
 use std::io::{self, Write};
@@ -106,7 +106,7 @@ fn verify(home: &Home, path: PathBuf, has_server: bool) -> Result<PathBuf, Failu
         return Ok(path);
     };
     if !has_server && !content.contains(" 0 packages, ") {
-        say("warning: no server node is listed; not restoring the packages");
+        say("warning: no node is listed; not restoring the packages");
     }
     Ok(backup.into())
 }

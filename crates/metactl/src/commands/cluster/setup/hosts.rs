@@ -14,23 +14,23 @@ use crate::exit::Failure;
 pub const HOSTING_PORT: u16 = 8093;
 /// The distance between the default ports of a host's processes of one kind.
 pub const PORT_STEP: usize = 10;
-/// The config key that is true if jobs run in JobMaster processes.
+/// The config key that is true if jobs run in nodes.
 pub const SEPARATE_JOBMASTERS: &str = "jobmanager.jobmaster.single.enable";
 
 /// The processes to add. Each list is separated by commas.
 #[derive(Debug, Default, Args)]
 pub struct Hosts {
-    /// Comma-separated hosts that each run a replica, a dispatcher and a JobMaster process. Of more than three, `init`
+    /// Comma-separated hosts that each run a replica, a dispatcher and a node. Of more than three, `init`
     /// puts the replicas on the first hosts, and the dispatchers on the last ones.
     #[arg(long = "hosts", value_name = "HOST", value_delimiter = ',')]
     complete: Vec<String>,
     /// Comma-separated replicas. The default client port is 2379; the peer port is the client port + 1.
     #[arg(long, value_name = "[NAME=]HOST[:PORT]", value_delimiter = ',')]
     replicas: Vec<String>,
-    /// Comma-separated dispatchers. The default port is 8081. They run the jobs if there is no JobMaster process.
+    /// Comma-separated dispatchers. The default port is 8081. They run the jobs if there is no node.
     #[arg(long, value_name = "[NAME=]HOST[:PORT]", value_delimiter = ',')]
     dispatchers: Vec<String>,
-    /// Comma-separated JobMaster processes. The default port is 8092.
+    /// Comma-separated nodes. The default port is 8092.
     #[arg(long, value_name = "[NAME=]HOST[:PORT]", value_delimiter = ',')]
     jobmasters: Vec<String>,
 }

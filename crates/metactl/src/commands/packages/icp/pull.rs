@@ -24,7 +24,7 @@ pub struct Pull {
     /// Package to fetch.
     #[arg(value_name = "NAME:VERSION")]
     unit: UnitId,
-    /// Server node that fetches the package.
+    /// Node that fetches the package.
     #[arg(long, value_parser = node_name)]
     node: String,
     /// Timeout for the fetch.
