@@ -1,13 +1,18 @@
-//! Reads a procedure of the manual as steps. A procedure is one `##` section, with these conventions:
+//! Reads a procedure of the manual as steps. A procedure is the text between two headings, with these conventions:
 //!
-//! - Each `sh` block is a step. An indented block is not run.
-//! - If the paragraph before it ends with "on r1 and r2:", the step runs on those machines, one after the other.
+//! - Each `$` command of a `console` block is a step. The lines after it are its whole output, in which `...` matches anything.
+//! - Each `sh` block is one step. Its output is checked only if a `text` block follows, after "You see:" or "Soon you see:".
+//! - An indented block is not run.
+//! - If the paragraph before a block ends with "on 10.0.0.1 and 10.0.0.2:" or "on all three hosts:", its steps run on those
+//!   hosts, one host after the other.
 //! - If that paragraph starts with "Or ", the step is an alternative to the previous one.
-//! - A `text` block after "You see:" is the step's whole output, in which `...` matches anything. After "Soon you see:", the
-//!   step is repeated until it matches.
+//! - If that paragraph contains "Wait until ", and after "Soon you see:", the step is repeated until its output matches.
 //! - A step must succeed, unless its output shows an error of `metactl`.
 
+use std::net::Ipv4Addr;
 use std::path::PathBuf;
+
+use super::site::HOSTS;
 
 /// Commands that are given together.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -33,6 +38,14 @@ pub struct Shown {
 
 /// The folders of the manual that have procedures.
 const FOLDERS: [&str; 2] = ["jobs", "operate"];
+/// The pages on which every `console` block belongs to a procedure.
+const FULLY_TESTED: [&str; 5] = [
+    "operate/archive.md",
+    "operate/disks.md",
+    "operate/from-etcd.md",
+    "operate/secure-cluster.md",
+    "operate/tls.md",
+];
 /// The paragraphs that introduce a step's output.
 const SEE: &str = "You see:";
 const SEE_SOON: &str = "Soon you see:";
@@ -41,9 +54,10 @@ fn manual() -> PathBuf {
     testkit::binaries::root().join("docs")
 }
 
-/// Returns the link and the text of each `##` section of a page.
+/// Returns the link and the text of each section and subsection of a page.
 fn sections(page: &str) -> Vec<(String, String)> {
     let text = std::fs::read_to_string(manual().join(page)).unwrap_or_else(|error| panic!("{page}: {error}"));
+    let text = text.replace("\n### ", "\n## ");
     let sections = text.split("\n## ").skip(1).filter_map(|section| section.split_once('\n'));
     let link = |heading: &str| format!("{page}#{}", heading.to_lowercase().replace(' ', "-"));
     sections.map(|(heading, text)| (link(heading), text.to_owned())).collect()
@@ -62,12 +76,16 @@ pub fn procedures() -> Vec<String> {
         let entries = std::fs::read_dir(manual().join(folder)).unwrap();
         entries.map(move |entry| format!("{folder}/{}", entry.unwrap().file_name().to_string_lossy()))
     });
-    let is_marked = |block: &Block| match block.kind.as_str() {
-        "sh" => !machines(&block.lead).is_empty(),
+    let is_marked = |link: &str, block: &Block| match block.kind.as_str() {
+        "console" if FULLY_TESTED.iter().any(|page| link.starts_with(page)) => true,
+        "sh" | "console" => !machines(&block.lead).is_empty(),
         _ => [SEE, SEE_SOON].contains(&block.lead.as_str()),
     };
     let sections = pages.flat_map(|page| sections(&page));
-    sections.filter(|(_, text)| blocks(text).iter().any(is_marked)).map(|(link, _)| link).collect()
+    sections
+        .filter(|(link, text)| blocks(text).iter().any(|block| is_marked(link, block)))
+        .map(|(link, _)| link)
+        .collect()
 }
 
 /// The first block of a kind.
@@ -80,23 +98,35 @@ pub fn block(page: &str, kind: &str) -> String {
 pub fn steps(page: &str) -> Vec<Step> {
     let mut steps: Vec<Step> = Vec::new();
     for Block { lead, kind, text } in blocks(page) {
+        let step =
+            |commands, shows| Step { on: machines(&lead), commands, shows, instead: lead.starts_with("Or ") };
         match kind.as_str() {
-            "sh" => steps.push(Step {
-                on: machines(&lead),
-                commands: text,
-                shows: None,
-                instead: lead.starts_with("Or "),
-            }),
+            "sh" => steps.push(step(text, None)),
+            "console" => {
+                let soon = lead.contains("Wait until ");
+                for (command, text) in commands_with_output(&text) {
+                    steps.push(step(command, Some(Shown { text, soon })));
+                }
+            }
             "text" => {
                 let soon = lead == SEE_SOON;
                 assert!(soon || lead == SEE, "what is shown after {lead:?}?");
                 let step = steps.last_mut().filter(|step| step.shows.is_none());
                 step.expect("commands come before what they print").shows = Some(Shown { text, soon });
             }
-            other => panic!("a block of {other:?} is neither commands (sh) nor what they print (text)"),
+            other => {
+                panic!("a block of {other:?} is neither commands (sh, console) nor what they print (text)")
+            }
         }
     }
     steps
+}
+
+/// Splits a `console` block. A backslash continues a command on the next line.
+fn commands_with_output(block: &str) -> Vec<(String, String)> {
+    let block = block.strip_prefix("$ ").expect("a console block starts with a command").replace("\\\n", "");
+    let parts = block.split("\n$ ").map(|part| part.split_once('\n').unwrap_or((part, "")));
+    parts.map(|(command, output)| (command.to_owned(), output.to_owned())).collect()
 }
 
 /// Text between fences, and the paragraph before it.
@@ -123,10 +153,11 @@ fn blocks(page: &str) -> Vec<Block> {
     blocks
 }
 
-/// `r2` and `r3` of a paragraph that ends with "on r2 and r3:".
+/// Returns the addresses of the hosts that the end of a paragraph names.
 fn machines(lead: &str) -> Vec<String> {
     let Some(lead) = lead.strip_suffix(':') else { return Vec::new() };
-    let is_machine = |word: &str| word.len() == 2 && word.starts_with('r');
+    let lead = lead.replace("all three hosts", &HOSTS.join(", "));
+    let is_machine = |word: &str| word.parse::<Ipv4Addr>().is_ok();
     let mut words = lead.rsplit([' ', ',']).filter(|word| !["", "and"].contains(word)).peekable();
     let mut machines: Vec<_> = std::iter::from_fn(|| words.next_if(|word| is_machine(word))).collect();
     machines.reverse();
@@ -138,13 +169,25 @@ fn machines(lead: &str) -> Vec<String> {
 
 #[test]
 fn a_page_is_read_as_a_person_reads_it() {
-    let page = "Words.\n\nMore\nwords, on r1, r2 and r3:\n\n```sh\na\nb\n```\n\nYou see:\n\n```text\nc\n```\n\nOr d:\n\n```sh\nd\n```\n";
+    let page = "Words.\n\nMore\nwords, on all three hosts:\n\n```sh\na\nb\n```\n\nYou see:\n\n```text\nc\n```\n\nOr d:\n\n```sh\nd\n```\n";
     let first = Step {
-        on: ["r1", "r2", "r3"].map(str::to_owned).to_vec(),
+        on: HOSTS.map(str::to_owned).to_vec(),
         commands: "a\nb".into(),
         shows: Some(Shown { text: "c".into(), soon: false }),
         instead: false,
     };
     let second = Step { on: vec![], commands: "d".into(), shows: None, instead: true };
     assert_eq!(steps(page), [first, second]);
+}
+
+#[test]
+fn each_command_of_a_console_block_is_a_step() {
+    let page = "Wait until it works, on 10.0.0.2 and 10.0.0.3:\n\n```console\n$ a \\\nb\n$ c\nd\ne\n```\n";
+    let step = |commands: &str, text: &str| Step {
+        on: vec!["10.0.0.2".into(), "10.0.0.3".into()],
+        commands: commands.into(),
+        shows: Some(Shown { text: text.into(), soon: true }),
+        instead: false,
+    };
+    assert_eq!(steps(page), [step("a b", ""), step("c", "d\ne")]);
 }

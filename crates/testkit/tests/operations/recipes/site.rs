@@ -1,9 +1,7 @@
-//! The machines that the recipes speak of, at their addresses, with the archive in `/opt/metastore` and its units.
+//! Builds the manual's cluster with `metactl cluster init` and `cluster install`, and runs commands on its machines.
 //!
-//! A step that names a machine runs there as root. The others run on an administration machine, as a user with sudo.
-//!
-//! The cluster starts unsecured, because the subject is the manual's example cluster, whose config the tests read from
-//! its page. `tls` secures it as the manual says.
+//! A step that names a host runs there as root. The others run on an administration machine, as a user with sudo.
+//! The machines mount the binaries at the package's paths, which is faster than building and installing a package.
 
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::path::Path;
@@ -20,18 +18,44 @@ use super::page::{self, Step};
 const SOON: Duration = Duration::from_secs(60);
 /// Longest run of a step's commands, in seconds.
 const STEP_S: &str = "300";
-/// Where commands are given that belong on no machine of the store.
-const ANYWHERE: &str = "admin";
-const SET_UP: &str =
+/// The hosts of the cluster.
+pub const HOSTS: [&str; 3] = ["10.0.0.1", "10.0.0.2", "10.0.0.3"];
+/// The administration machine.
+pub const ADMIN: &str = "10.0.0.100";
+/// Where `cluster init` writes the cluster directory.
+pub const CLUSTER_DIRECTORY: &str = "~/.local/share/metastore/cluster";
+/// A program that every machine has.
+pub const JAR: &str = "/usr/share/metastore/examples/hello.jar";
+/// Starts the line with which a command names the default context's cluster. The manual omits that line.
+const CLUSTER_NOTICE: &str = "using the cluster at ";
+
+const SET_UP_PACKAGE: &str = "cp /srv/systemd/metastore-* /usr/lib/systemd/system
+    sed -i s,/opt/metastore/bin,/usr/bin, /usr/lib/systemd/system/metastore-*
+    sh /srv/systemd/prepare-host.sh";
+const SET_UP_ARCHIVE: &str =
     "sh /opt/metastore/systemd/prepare-host.sh; cp /opt/metastore/systemd/metastore-* /etc/systemd/system";
+/// Writes a stand-in for Java. A job runs forever, unless its last argument is `finish`.
+const SET_UP_JAVA: &str = r#"cat > /opt/java <<'END'
+#!/bin/sh
+case "$*" in
+  -version) echo 'openjdk version "17.0.0"' >&2 ;;
+  *' finish') ;;
+  *) exec sleep 86400 ;;
+esac
+END
+chmod 755 /opt/java"#;
+/// The line of a node's config that selects the stand-in.
+pub const JAVA_SETTING: &str = r#"engine.process.java = "/opt/java""#;
 
 /// The machines.
 pub struct Site {
     hosts: Hosts,
     /// Texts of the pages, and what they are here.
     replacements: Vec<(String, String)>,
-    /// What `METACTL_ENDPOINTS` says.
-    endpoints: String,
+    /// The script that gives a new machine its software.
+    set_up: String,
+    /// The script that precedes all commands.
+    profile: &'static str,
 }
 
 /// What commands did.
@@ -41,41 +65,49 @@ struct Did {
 }
 
 impl Site {
-    /// Replicas of these names, as in the manual's example cluster. Returns when they serve, or `None` after a skip.
-    pub fn start(replicas: &[&str]) -> Option<Self> {
-        Self::start_with(replicas, &[])
+    /// Installs the cluster. Returns when it serves, or `None` after a skip.
+    pub fn install() -> Option<Self> {
+        Self::install_with(&[])
     }
 
-    /// Like [`Self::start`]. Every machine has each path of `mounts` at the second path.
-    pub fn start_with(replicas: &[&str], mounts: &[(&Path, &Path)]) -> Option<Self> {
-        let [units, examples] = ["deploy/systemd", "examples"].map(|path| binaries::root().join(path));
-        let archive = [
-            (binaries::directory(), Path::new("/opt/metastore/bin")),
-            (&units, Path::new("/opt/metastore/systemd")),
-            (&examples, Path::new("/opt/metastore/examples")),
+    /// Like [`Self::install`]. Every machine has each path of `mounts` at the second path.
+    pub fn install_with(mounts: &[(&Path, &Path)]) -> Option<Self> {
+        let [metactl, metastored] = ["metactl", "metastored"].map(binaries::path);
+        let units = binaries::root().join("deploy/systemd");
+        let package = [
+            (metactl.as_path(), Path::new("/usr/bin/metactl")),
+            (&metastored, Path::new("/usr/bin/metastored")),
+            (&units, Path::new("/srv/systemd")),
         ];
-        let endpoints: Vec<_> = replicas.iter().map(|name| format!("{}:2379", address(name))).collect();
-        let hosts = Hosts::start(&[&archive[..], mounts].concat())?;
-        // The procedures stop and replace replicas.
-        hosts.faults.injects_outage();
-        let site = Self { hosts, replacements: Vec::new(), endpoints: endpoints.join(",") };
-        for name in replicas {
-            site.configure(name);
-            site.ok_on(name, "systemctl start metastore-replica");
-        }
-        site.soon("metactl endpoint health --cluster");
+        let site = Self::start(&[&package[..], mounts].concat(), SET_UP_PACKAGE, "")?;
+        site.ok(&format!("metactl cluster init --hosts {}", HOSTS.join(",")));
+        site.ok(&format!(
+            "echo '{JAVA_SETTING}' | tee -a {CLUSTER_DIRECTORY}/processes/jobmaster-*/config.toml"
+        ));
+        site.ok("metactl cluster install");
         Some(site)
     }
 
-    /// Writes a replica's configuration: that of the example cluster, with its own name and address.
-    pub fn configure(&self, name: &str) {
-        let example = page::block(&page::section("operate/install.md#the-example-cluster"), "toml");
-        let own = |line: &str| match line.starts_with("cluster.initial") {
-            true => format!("{line}\n"),
-            false => format!("{}\n", line.replace("r1", name).replace("10.0.0.1", &address(name))),
-        };
-        let config = example.lines().map(own).collect::<String>();
-        self.write(name, "/etc/metastore/replica.toml", &config);
+    /// Boots hosts that have the archive and its units, but no configs. Returns `None` after a skip.
+    pub fn with_archive() -> Option<Self> {
+        let units = binaries::root().join("deploy/systemd");
+        let archive = [
+            (binaries::directory(), Path::new("/opt/metastore/bin")),
+            (&units, Path::new("/opt/metastore/systemd")),
+        ];
+        let profile = "export PATH=/opt/metastore/bin:$PATH METACTL_ENDPOINTS=10.0.0.1:2379,10.0.0.2:2379,10.0.0.3:2379";
+        Self::start(&archive, SET_UP_ARCHIVE, profile)
+    }
+
+    fn start(mounts: &[(&Path, &Path)], set_up: &str, profile: &'static str) -> Option<Self> {
+        let jar = binaries::root().join("examples/hello.jar");
+        let hosts = Hosts::start(&[mounts, &[(&jar, Path::new(JAR))]].concat())?;
+        // The procedures stop and replace replicas.
+        hosts.faults.injects_outage();
+        let site =
+            Self { hosts, replacements: Vec::new(), set_up: format!("{set_up}\n{SET_UP_JAVA}"), profile };
+        HOSTS.into_iter().for_each(|host| site.boot(host));
+        Some(site)
     }
 
     /// Where the test declares the faults that it injects.
@@ -89,8 +121,8 @@ impl Site {
     }
 
     /// Writes a file of a machine.
-    pub fn write(&self, name: &str, path: &str, text: &str) {
-        self.ok_on(name, &format!("cat > {path} <<'END OF FILE'\n{}\nEND OF FILE", text.trim_end()));
+    pub fn write(&self, machine: &str, path: &str, text: &str) {
+        self.ok_on(machine, &format!("cat > {path} <<'END OF FILE'\n{}\nEND OF FILE", text.trim_end()));
     }
 
     /// Runs the procedure in a section of the manual, given as `PAGE#ANCHOR`.
@@ -115,7 +147,7 @@ impl Site {
         assert!(!steps.is_empty(), "{link} has no commands");
         for step in steps {
             if step.on.is_empty() {
-                self.take(link, ANYWHERE, &step);
+                self.take(link, ADMIN, &step);
             }
             step.on.iter().for_each(|machine| self.take(link, machine, &step));
         }
@@ -145,7 +177,7 @@ impl Site {
 
     /// Commands that must succeed, given anywhere: what they print.
     pub fn ok(&self, commands: &str) -> String {
-        self.ok_on(ANYWHERE, commands)
+        self.ok_on(ADMIN, commands)
     }
 
     /// Commands that must succeed on a machine: what they print.
@@ -173,7 +205,7 @@ impl Site {
             let writer = scope.spawn(|| {
                 let mut writes = 0;
                 while !done.load(Ordering::Relaxed) {
-                    let did = self.run(ANYWHERE, &write(writes));
+                    let did = self.run(ADMIN, &write(writes));
                     let again = did.printed.contains(harmless);
                     assert!(did.well || again, "write {writes}: {}", did.printed);
                     writes += usize::from(did.well);
@@ -190,35 +222,40 @@ impl Site {
     /// Waits until commands succeed.
     pub fn soon(&self, commands: &str) -> String {
         eventually(SOON, commands, || {
-            let did = self.run(ANYWHERE, commands);
+            let did = self.run(ADMIN, commands);
             if did.well { Ok(did.printed) } else { Err(did.printed) }
         })
     }
 
-    /// A machine is gone at once, with all it has.
-    pub fn dies(&self, name: &str) {
-        self.hosts.wipe(name);
+    /// Destroys a host with its disk, and boots one at its address that has only the software.
+    pub fn replace_with_empty(&self, host: &str) {
+        self.hosts.wipe(&host_name(host));
+        self.boot(host);
+    }
+
+    fn boot(&self, machine: &str) {
+        self.hosts.boot(&host_name(machine), machine, &self.set_up);
     }
 
     /// Boots the machine at its first use.
-    fn run(&self, name: &str, commands: &str) -> Did {
-        self.hosts.boot(name, &address(name), SET_UP);
+    fn run(&self, machine: &str, commands: &str) -> Did {
+        self.boot(machine);
         let commands =
             self.replacements.iter().fold(commands.to_owned(), |text, (page, here)| text.replace(page, here));
-        let script = format!(
-            "exec 2>&1; export PATH=/opt/metastore/bin:$PATH METACTL_ENDPOINTS={}\n{commands}",
-            self.endpoints
-        );
-        let user = if name == ANYWHERE { "admin" } else { "root" };
+        let script = format!("exec 2>&1; {}\n{commands}", self.profile);
+        let name = host_name(machine);
+        let user = if machine == ADMIN { "admin" } else { "root" };
         let output =
-            self.hosts.run(&[user, name, "timeout", STEP_S, "bash", "-euo", "pipefail", "-c", &script]);
+            self.hosts.run(&[user, &name, "timeout", STEP_S, "bash", "-euo", "pipefail", "-c", &script]);
         let printed = String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned();
+        let printed: String =
+            printed.split_inclusive('\n').filter(|line| !line.starts_with(CLUSTER_NOTICE)).collect();
         let printed = self.replacements.iter().fold(printed, |text, (page, here)| text.replace(here, page));
         Did { well: output.status.success(), printed }
     }
 }
 
-/// The address of `r2` in the pages: 10.0.0.2.
-fn address(name: &str) -> String {
-    format!("10.0.0.{}", name.strip_prefix('r').unwrap_or("100"))
+/// Returns the name that `hosts.sh` has for an address, such as `r2` for 10.0.0.2.
+fn host_name(address: &str) -> String {
+    address.replace("10.0.0.", "r")
 }

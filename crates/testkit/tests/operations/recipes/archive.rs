@@ -1,0 +1,69 @@
+//! Runs the procedures for a cluster that `cluster install` has not built: its configs are written by hand, and it is not secured.
+
+use super::site::{HOSTS, JAR, JAVA_SETTING, Site};
+use super::start_a_job;
+
+/// Starts three replicas, and a dispatcher that also runs jobs. Returns `None` after a skip.
+pub fn unsecured_cluster() -> Option<Site> {
+    let site = Site::with_archive()?;
+    let members = r#"cluster.initial = ["replica-1=10.0.0.1:2380", "replica-2=10.0.0.2:2380", "replica-3=10.0.0.3:2380"]"#;
+    for (number, host) in (1..).zip(HOSTS) {
+        start_replica(&site, host, &format!("replica-{number}"), members);
+    }
+    site.soon("metactl endpoint health --cluster");
+    start_node(&site, "10.0.0.1", "dispatcher", "dispatcher-1");
+    Some(site)
+}
+
+/// Starts a replica without TLS. `settings` are further lines of its config.
+pub fn start_replica(site: &Site, host: &str, name: &str, settings: &str) {
+    let config = format!(
+        r#"node.name = "{name}"
+data-dir = "/var/lib/metastore/{name}"
+listen.client = "{host}:2379"
+listen.peer = "{host}:2380"
+security.insecure = true
+{settings}"#
+    );
+    site.write(host, "/etc/metastore/replica.toml", &config);
+    site.ok_on(host, "systemctl start metastore-replica");
+}
+
+/// Starts a process that runs jobs, and waits until it has registered.
+pub fn start_node(site: &Site, host: &str, role: &str, name: &str) {
+    let rest = if role == "dispatcher" { format!("listen.rest = \"{host}:8081\"") } else { String::new() };
+    let config = format!(
+        r#"node.name = "{name}"
+store.endpoints = ["10.0.0.1:2379", "10.0.0.2:2379", "10.0.0.3:2379"]
+listen.node = "{host}:8092"
+work-dir = "/var/lib/metastore/{name}/work"
+security.insecure = true
+{JAVA_SETTING}
+{rest}"#
+    );
+    site.write(host, &format!("/etc/metastore/{role}.toml"), &config);
+    site.ok_on(host, &format!("systemctl start metastore-{role}"));
+    site.soon(&format!("metactl node list | grep {name}"));
+}
+
+/// The restored job keeps running when authentication is enabled, and a new one starts.
+#[test]
+fn restore_by_hand_and_store_authentication() {
+    let Some(site) = unsecured_cluster() else { return };
+    start_a_job(&site);
+    site.follow("operate/archive.md#restore-by-hand");
+    site.soon("metactl job list | grep RUNNING");
+    let owners = "cd /var/lib/metastore; stat -c %U replica-1 replica-1/*/ dispatcher-1 dispatcher-1/work/{,lock,icp/*/*/*}";
+    assert!(
+        site.ok_on("10.0.0.1", owners).lines().all(|user| user == "metastore"),
+        "root has restored for itself"
+    );
+
+    // A process has no token while authentication is disabled, and logs in after its first denial.
+    site.faults().injects("user name is empty");
+    site.follow("operate/archive.md#store-authentication-without-tls");
+    let root = "export METACTL_USER='root:correct horse';";
+    site.soon(&format!("{root} metactl job list | grep RUNNING"));
+    site.ok(&format!("{root} metactl run submit --trigger-id after {JAR}"));
+    site.soon(&format!("{root} metactl job list | grep -c RUNNING | grep 2"));
+}
