@@ -104,6 +104,7 @@ final class Hold implements AutoCloseable {
         LOG.info("Waiting for the deployment's previous job to end.");
         try {
             CompletableFuture.anyOf(released, revoked, report.written()).get();
+            Classes.loadForLeader(() -> released.isDone() || revoked.isDone());
             election.term().announceWait();
             CompletableFuture.anyOf(released, revoked).get();
         } catch (InterruptedException e) {

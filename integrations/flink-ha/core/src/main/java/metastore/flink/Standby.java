@@ -1,13 +1,9 @@
 package metastore.flink;
 
-import java.io.IOException;
 import java.io.UncheckedIOException;
 import java.nio.file.Files;
 import java.nio.file.Path;
-import java.util.List;
 import java.util.Optional;
-import java.util.stream.Collectors;
-import java.util.stream.Stream;
 import org.apache.flink.configuration.Configuration;
 import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
@@ -19,14 +15,6 @@ import org.slf4j.LoggerFactory;
 final class Standby {
     private static final Logger LOG = LoggerFactory.getLogger(Standby.class);
     private static final long POLL_MILLIS = 40;
-    /** The packages that Flink first uses after an election. */
-    private static final List<String> LEADER_CLASSES = Stream.of(
-            "api/common/typeinfo", "api/java/typeutils", "client/deployment", "client/program", "runtime/checkpoint",
-            "runtime/deployment", "runtime/dispatcher", "runtime/executiongraph", "runtime/heartbeat", "runtime/jobgraph",
-            "runtime/jobmaster", "runtime/operators/coordination", "runtime/resourcemanager", "runtime/scheduler",
-            "runtime/shuffle", "runtime/source", "runtime/state/filesystem", "streaming/api/datastream",
-            "streaming/api/environment", "streaming/api/graph", "streaming/api/transformations",
-            "streaming/runtime/translators").map(name -> "org/apache/flink/" + name + "/").collect(Collectors.toList());
 
     private final Path promotion;
     private final NodeFile ready;
@@ -44,12 +32,8 @@ final class Standby {
     }
 
     void awaitPromotion() throws InterruptedException {
-        try {
-            long loaded = Classes.below(LEADER_CLASSES).stream().takeWhile(name -> !isPromoted()).filter(Classes::load).count();
-            LOG.info("Waiting as a standby, with {} classes loaded in advance.", loaded);
-        } catch (IOException e) {
-            LOG.warn("Failed to load the classes of a leader in advance: {}", e.toString());
-        }
+        Classes.loadForLeader(this::isPromoted);
+        LOG.info("Waiting as a standby.");
         try {
             ready.write("");
         } catch (UncheckedIOException e) {
