@@ -2,6 +2,7 @@
 
 pub(crate) mod flink;
 pub(crate) mod limits;
+pub(crate) mod port_range;
 pub(crate) mod resources;
 pub(crate) mod sandbox;
 
@@ -74,6 +75,9 @@ process_kit::config! {
         "engine.flink.state-dir" => flink_state_dir: String = String::new(),
         /// Installations of further Flink versions, which an application can choose with flinkVersion.
         "engine.flink.other-homes" => flink_other_homes: Vec<String> = Vec::new(),
+        /// Range of ports for the processes of Flink applications, such as "20000-20999", for a firewall. Each process takes
+        /// four. Keep it outside net.ipv4.ip_local_port_range, and apart from other nodes on this host. Empty = any free port.
+        "engine.flink.ports" => flink_ports: String = String::new(),
         /// Starts the JVMs of Flink applications without Flink's scripts, and with a class data archive, which takes about
         /// 100 MiB of work-dir for each installation. If false, a process takes more than twice as long to start.
         "engine.flink.direct-start" => flink_direct_start: bool = true,
@@ -303,6 +307,7 @@ impl NodeOptions {
         self.host.sandbox.check()?;
         self.host.resources.labels()?;
         FlinkSettings::of(&self.host)?;
+        port_range::parse(&self.host.flink_ports)?;
         let sample_interval = self.host.flink_sample_interval;
         if !sample_interval.is_zero() && !(1000..=30_000).contains(&sample_interval.as_millis()) {
             let reason = format!("expected 1s to 30s, or 0s to turn sampling off, found {sample_interval:?}");

@@ -14,8 +14,9 @@ use tls_kit::secrets::Recipient;
 use super::port::NodePort;
 use super::{capacity, sandbox};
 use crate::blocking::blocking;
-use crate::config::NodeOptions;
+use crate::config::{NodeOptions, port_range};
 use crate::engine::flink::application::ApplicationHost;
+use crate::engine::flink::application::ports::PortRange;
 use crate::engine::flink::installations::Installations;
 use crate::mounts::Mounts;
 use crate::node_error::NodeError;
@@ -75,7 +76,8 @@ fn application_host(
     let ca_file = tls.map(|tls| &tls.options().ca).filter(|ca| ca.is_set()).map(|ca| ca.path.clone());
     let (host, bind, endpoints) = (host_of(&options.advertised(address)), address.ip(), kv.endpoints());
     let (work_dir, launcher) = (work_dir.to_owned(), Default::default());
+    let ports = port_range::parse(&options.host.flink_ports)?.map(PortRange::new);
     Ok(Installations::of(&options.host)?.map(|installations| {
-        Arc::new(ApplicationHost { installations, host, bind, endpoints, ca_file, work_dir, launcher })
+        Arc::new(ApplicationHost { installations, host, bind, ports, endpoints, ca_file, work_dir, launcher })
     }))
 }

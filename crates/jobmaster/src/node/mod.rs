@@ -436,6 +436,9 @@ impl Runner {
         node.set_security(&security_status(&self.security));
         let applications = self.host.applications.as_ref().map(|it| &it.installations);
         node.advertise(capabilities(&node, applications));
+        if self.host.applications.as_ref().is_some_and(|applications| applications.ports.is_some()) {
+            node.advertise(Capability::PORT_RANGE);
+        }
         if !options.host.reattach_timeout.is_zero() {
             node.advertise(Capability::REATTACH);
         }

@@ -10,6 +10,7 @@ pub(crate) mod local_state;
 pub(crate) mod log;
 mod log4j;
 pub(crate) mod metrics;
+pub(crate) mod ports;
 mod settings;
 pub(crate) mod standby;
 pub(crate) mod store_ca;
@@ -54,6 +55,7 @@ pub(crate) struct ApplicationHost {
     /// The name or address under which other nodes reach this one.
     pub host: String,
     pub bind: IpAddr,
+    pub ports: Option<ports::PortRange>,
     /// The store's addresses, and its CAs if it uses TLS.
     pub endpoints: Vec<String>,
     pub ca_file: Option<PathBuf>,
@@ -260,6 +262,9 @@ impl Start<'_> {
         let stated = [self.settings(), self.secret_settings()?].concat();
         let installation = conf::read(original).map_err(|reason| self.cannot_start(reason))?;
         let mut all = settings::merged(node, member, self.job, stated, &installation);
+        if let Some(ports) = &node.ports {
+            all.extend(ports.assign(node.bind).map_err(|reason| self.cannot_start(reason))?);
+        }
         // Nothing deletes a killed process's files from the host's /tmp.
         let tmp = self.tmp_dir();
         all.entry("web.tmpdir".into()).or_insert_with(|| tmp.display().to_string());

@@ -7,7 +7,7 @@ use std::path::{Path, PathBuf};
 use records::record::Job;
 use tls_kit::{ApplicationCredential, JAVA_STORE_PASSWORD};
 
-use super::{ApplicationHost, Member, store_ca};
+use super::{ApplicationHost, Member, ports, store_ca};
 use crate::engine::flink::conf::Setting;
 
 const PLUGIN: &str = "high-availability.metastore.";
@@ -56,19 +56,6 @@ const FIXED: [(&str, &str); 13] = [
     ("web.rescale.enable", "false"),
 ];
 
-const PORTS: [&str; 10] = [
-    "blob.server.port",
-    "high-availability.jobmanager.port",
-    "jobmanager.rpc.bind-port",
-    "jobmanager.rpc.port",
-    "metrics.internal.query-service.port",
-    "rest.bind-port",
-    "taskmanager.data.bind-port",
-    "taskmanager.data.port",
-    "taskmanager.rpc.bind-port",
-    "taskmanager.rpc.port",
-];
-
 /// Returns the settings besides those of [`security`].
 pub(super) fn merged(
     node: &ApplicationHost,
@@ -99,7 +86,7 @@ pub(super) fn merged(
         all.entry(key.into()).or_insert_with(|| value.into());
     }
     let mut set = |key: &str, value: &dyn ToString| all.insert(key.to_owned(), value.to_string());
-    for (key, value) in FIXED.into_iter().chain(PORTS.map(|key| (key, "0"))) {
+    for (key, value) in FIXED.into_iter().chain(ports::SETTINGS.map(|(key, _)| (key, "0"))) {
         set(key, &value);
     }
     for (address, bind) in [
