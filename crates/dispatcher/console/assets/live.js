@@ -69,7 +69,7 @@ function patch(shown, fresh) {
     return;
   }
   for (const { name } of [...shown.attributes]) {
-    if (!fresh.hasAttribute(name) && name !== "aria-busy") shown.removeAttribute(name);
+    if (!fresh.hasAttribute(name) && name !== "aria-busy" && name !== "open") shown.removeAttribute(name);
   }
   for (const { name, value } of fresh.attributes) {
     if (shown.getAttribute(name) !== value) shown.setAttribute(name, value);

@@ -41,6 +41,9 @@ pub struct Filter {
     /// What the caller may read. It is no parameter: a dispatcher sets it.
     #[doc(hidden)]
     pub audience: Audience,
+    /// Whether to leave out the TaskManagers and the standby JobManagers of applications. It is no parameter either.
+    #[doc(hidden)]
+    pub omits_processes: bool,
 }
 
 impl Filter {

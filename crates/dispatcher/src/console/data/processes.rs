@@ -2,6 +2,7 @@
 
 use records::applications::TaskManagerRow;
 use records::keys::JobKey;
+use records::listing::Row;
 use records::record::Job;
 use records::{JobId, Scope};
 
@@ -22,6 +23,23 @@ pub(in crate::console) async fn read(app: &AppState, id: &JobId) -> Result<Optio
     let Some(job) = app.fresh(Scope::default().and_key(&key)).await?.readable(&key)? else { return Ok(None) };
     let task_managers = task_managers(app, id, &job).await?;
     Ok(Some(Processes { id: id.clone(), job: job.value, task_managers }))
+}
+
+/// Returns the processes besides the JobManager of each row. An ended application lists them only on its own page.
+pub(in crate::console) async fn of_rows(
+    app: &AppState,
+    rows: &[Row],
+) -> Result<Vec<Vec<TaskManagerRow>>, ApiError> {
+    let mut all = Vec::new();
+    for row in rows {
+        let mut processes = Vec::new();
+        if let Some(job) = row.job.as_ref().filter(|job| !job.state().is_terminal()) {
+            processes.extend(standby_job_manager(app, &row.job_id, &job.job).await?);
+            processes.extend(task_managers(app, &row.job_id, &job.job).await?);
+        }
+        all.push(processes);
+    }
+    Ok(all)
 }
 
 pub(super) async fn task_managers(

@@ -21,8 +21,8 @@ pub(in crate::console) async fn show(context: Context) -> PageResult {
     let mut left = departed(&app.fresh(departures_scope()).await?)?;
     let search = context.params.text("q").unwrap_or_default();
     let matches = |name: &str| name.to_lowercase().contains(&search.to_lowercase());
-    live.retain(|node| matches(&node.name));
-    live.sort_by_cached_key(|node| Tone::of(node.state()) == Tone::Good);
+    live.retain(|node| matches(&node.name) || matches(address(node)));
+    live.sort_by_cached_key(|node| (!node.record.is_server(), Tone::of(node.state()) == Tone::Good));
     left.retain(|(name, _)| matches(name));
     left.sort_by_key(|(_, seen)| (seen.stopped, Reverse(seen.left_at_ms)));
     let (live_page, left_page) = (Paging::of(&context, "page", &live), Paging::of(&context, "left", &left));
@@ -42,19 +42,21 @@ pub(in crate::console) async fn show(context: Context) -> PageResult {
     columns.extend(context.has_role(UserRole::Admin).then_some("~Actions"));
     let mut left_columns = vec!["Node", "State", "Left", "~Version"];
     left_columns.extend(context.has_role(UserRole::Admin).then_some("~Actions"));
+    let nodes = live.iter().filter(|node| node.record.is_server()).count();
+    let dispatchers = live.iter().filter(|node| node.record.is_dispatcher()).count();
     let content = html! {
         header.page-head { h1 { "Nodes" } }
         form #filters .filters role="search" data-keep data-filters {
-            (field("Search", "", html! { input type="search" name="q" value=(search) placeholder="Node name"; }))
+            (field("Search", "", html! { input type="search" name="q" value=(search) placeholder="Name or address"; }))
             div.actions { button { "Filter" } }
         }
-        (card("live", "Live nodes", html! { span.muted { (count(live.len(), "node")) } }, html! {
+        (card("live", "Nodes and dispatchers", html! { span.muted { (count(nodes, "node")) ", " (count(dispatchers, "dispatcher")) } }, html! {
             @if live.is_empty() { (empty("No live node matches.", "")) } @else {
-                (table("Live nodes", &columns, rows))
+                (table("Nodes and dispatchers", &columns, rows))
                 (live_page.links)
             }
-            @if search.is_empty() && !live.iter().any(|node| node.record.is_server()) {
-                (empty("No node is alive, so no job can run. Start one:", "metastored jobmaster --config conf/jobmaster.toml"))
+            @if search.is_empty() && nodes == 0 {
+                (empty("No node is alive, so no job can run. Start one:", "systemctl start metastore-jobmaster"))
             }
         }))
         @if !left.is_empty() {
@@ -69,6 +71,10 @@ pub(in crate::console) async fn show(context: Context) -> PageResult {
     Ok(Page::new(Section::Nodes, "Nodes", content).render(&context))
 }
 
+fn address(node: &LiveNode) -> &str {
+    node.record.rest_address.as_deref().or(node.record.node_address.as_deref()).unwrap_or_default()
+}
+
 /// Counts the packages and JARs of which a node has a copy.
 fn packages_on(view: &View, units: &[UnitKey], node: &String) -> usize {
     units.iter().filter(|key| matches!(view.created_at(&CopyKey::new(&key.unit, node)), Ok(Some(_)))).count()
@@ -78,14 +84,14 @@ fn row(context: &Context, node: &LiveNode, packages: usize) -> Markup {
     let (is_server, capacity) = (node.record.is_server(), node.record.capacity());
     html! {
         tr id={ "node-" (node.name) } {
-            td.name { a href=(context.node_url(&node.name)) { (node.name) } small { (node_parts::roles(&node.record.roles)) } }
+            td.name.nowrap { a href=(context.node_url(&node.name)) { (node.name) } small { (node_parts::roles(&node.record.roles)) } small { (address(node)) } }
             td { (badge(node.state())) }
             td { @if is_server { (node_parts::slots(node)) } }
             td.wide { @if capacity.memory_bytes > 0 { (node_parts::memory(node.used.memory_bytes, capacity.memory_bytes)) } }
             td.wide { @if capacity.cpu_millis > 0 { (node_parts::cpus(node.used.cpu_millis, capacity.cpu_millis)) } }
             td.wide { @if is_server { (node.jobs.len()) } }
             td.wide { @if is_server { (packages) } }
-            td.wide { (node.record.version) }
+            td.wide.nowrap { (node.record.version) }
             td.wide.nowrap { (ago(node.record.started_at_ms, context.now_ms)) }
             @if context.has_role(UserRole::Admin) { td.wide { (node_parts::drain_button(context, node)) } }
         }
@@ -95,7 +101,7 @@ fn row(context: &Context, node: &LiveNode, packages: usize) -> Markup {
 fn departed_row(context: &Context, name: &str, seen: &NodeSeen) -> Markup {
     html! {
         tr {
-            td.name { a href=(context.node_url(name)) { (name) } small { (node_parts::roles(&seen.roles)) } }
+            td.name.nowrap { a href=(context.node_url(name)) { (name) } small { (node_parts::roles(&seen.roles)) } }
             td { (badge(if seen.stopped { "stopped" } else { "lost" })) }
             td.nowrap { @if let Some(at) = seen.left_at_ms { (ago(at, context.now_ms)) } }
             td.wide { (seen.version) }

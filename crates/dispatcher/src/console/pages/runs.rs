@@ -1,14 +1,15 @@
 //! Renders the list of runs, newest first. Its filters, search and page are in the URL.
 
 use maud::{Markup, html};
-use records::View;
+use records::applications::TaskManagerRow;
 use records::listing::{Kind, Order, Query, Row};
 use records::ownership::Owned as _;
+use records::{JobId, View};
 
 use super::PageResult;
 use crate::console::context::Context;
 use crate::console::data::run_counts::PERIODS;
-use crate::console::data::search;
+use crate::console::data::{processes, search};
 use crate::console::html::format::{ago, duration};
 use crate::console::html::{PAGE_ROWS, Page, Section, badge, cursor_links, empty, field, labels, table};
 use crate::error::ApiError;
@@ -49,6 +50,9 @@ fn query(context: &Context) -> Result<Query, ApiError> {
         }
     }
     context.params.all("label").try_for_each(|label| query.set("label", &label))?;
+    // A process has its own row only if it is asked for, by its node or its id.
+    let is_job_id = context.params.text("q").is_some_and(|text| text.parse::<JobId>().is_ok());
+    query.filter.omits_processes = query.filter.node.is_none() && !is_job_id;
     Ok(query)
 }
 
@@ -59,7 +63,8 @@ async fn list(context: &Context) -> Result<Markup, ApiError> {
         None => (search::page(&context.app, &query).await?, false),
     };
     let next = page.next.as_ref().map(ToString::to_string);
-    let rows = html! { @for row in &page.rows { (self::row(context, row, &page.view)) } };
+    let processes = processes::of_rows(&context.app, &page.rows).await?;
+    let rows = html! { @for (row, processes) in page.rows.iter().zip(&processes) { (self::row(context, row, processes, &page.view)) } };
     Ok(html! {
         @if !page.rows.is_empty() {
             (table("Runs", &["Run", "State", "~Details", "~Node", "Submitted", "~Duration"], rows))
@@ -76,7 +81,7 @@ async fn list(context: &Context) -> Result<Markup, ApiError> {
     })
 }
 
-fn row(context: &Context, row: &Row, view: &View) -> Markup {
+fn row(context: &Context, row: &Row, processes: &[TaskManagerRow], view: &View) -> Markup {
     let job = row.job.as_ref().map(|job| &job.job.value);
     let end_ms = job.and_then(|job| job.ended_at_ms).unwrap_or(context.now_ms);
     let reason = row.reason(view, context.now_ms);
@@ -88,12 +93,31 @@ fn row(context: &Context, row: &Row, view: &View) -> Markup {
                     small { bdi { (job.spec.name) } @if let Some(user) = job.created_by() { " by " (user) } @if let Some(team) = job.team() { " for team " (team) } }
                 }
                 @if let Some(reason) = &reason { small.narrow { (reason) } }
+                @if !processes.is_empty() { (self::processes(context, row, processes)) }
             }
             td { (badge(row.state().unwrap_or("expired"))) }
             td.wide.text { @if let Some(reason) = &reason { p { (reason) } } (labels(context, &row.labels())) }
             td.wide.nowrap { @if let Some(node) = row.node() { a.quiet href=(context.node_url(node)) { (node) } } }
             td.nowrap { (ago(row.admitted_at_ms(), context.now_ms)) }
             td.wide.nowrap { (duration(end_ms.saturating_sub(row.admitted_at_ms()))) }
+        }
+    }
+}
+
+/// Renders the JobManager of an application, and its `others`.
+fn processes(context: &Context, row: &Row, others: &[TaskManagerRow]) -> Markup {
+    let process = |name: &str, job: &JobId, state: &str, node: Option<&str>| {
+        html! {
+            li { a href=(context.job_url(job)) { (name) } (badge(state)) span.muted { (node.unwrap_or_default()) } }
+        }
+    };
+    html! {
+        details.processes id={ "processes-" (row.job_id) } {
+            summary { (others.len() + 1) " processes" }
+            ul {
+                (process("jobmanager", &row.job_id, row.state().unwrap_or_default(), row.node()))
+                @for other in others { (process(&other.name, &other.job, other.state.as_str(), other.node.as_deref())) }
+            }
         }
     }
 }

@@ -66,6 +66,41 @@ async fn a_script_is_shown_as_text_to_those_who_see_the_arguments() {
     site.stop().await;
 }
 
+#[tokio::test]
+async fn the_console_lists_an_application_in_one_row_with_its_processes() {
+    let site = Secured::start().await;
+    assert_response(
+        &site.send_file("alice", "POST /run-async?triggerId=a&mode=application", "a.sql", b"x;").await,
+        200,
+        "",
+    );
+    for route in ["GET /ui/runs", "GET /ui/runs?q=a"] {
+        let page = site.call("alice", route).await;
+        assert_response(&page, 200, ">taskmanager-1</a>");
+        assert_eq!(page.text.matches("<tr id=\"job-").count(), 1, "{route}");
+    }
+    site.stop().await;
+}
+
+#[tokio::test]
+async fn the_console_filters_deployments() {
+    let site = Secured::start().await;
+    for name in ["orders", "prices"] {
+        let (content_type, form) =
+            multipart(&[Part::text("request", r#"{"run":{}}"#), Part::file("jarfile", "a.sql", b"x;")]);
+        let request =
+            site.request("alice", &format!("PUT /deployments/{name}")).header("content-type", content_type);
+        assert_response(&site.send(request, form).await, 200, "");
+    }
+    for (query, rows) in
+        [("", 2), ("q=+RIC", 1), ("health=pending", 2), ("health=healthy", 0), ("team=ads", 0)]
+    {
+        let page = site.call("alice", &format!("GET /ui/deployments?{query}")).await;
+        assert_eq!(page.text.matches("<tr id=\"deployment-").count(), rows, "{query}");
+    }
+    site.stop().await;
+}
+
 /// Starts an application whose JobManager sets a cookie, and responds with the request that it got.
 async fn with_hostile_job_manager() -> Secured {
     let site = Secured::start().await;

@@ -140,6 +140,16 @@ fn a_replacement_takes_the_place_of_a_drained_task_manager() {
 }
 
 #[test]
+fn a_leaving_task_manager_that_crashes_is_reported() {
+    let mut site = upgraded(3);
+    let id = run(&mut site, 0);
+    let old = drain(&mut site, &id);
+    kill_job_manager(&site, &old, KILLED, true);
+    settle(&mut site);
+    assert_eq!(site.world.view().snapshot().scan(format!("/flink-ha/{id}/dead/").as_bytes()).count(), 1);
+}
+
+#[test]
 fn a_drain_that_becomes_a_cordon_removes_the_replacement() {
     let mut site = upgraded(3);
     let id = run(&mut site, 0);
