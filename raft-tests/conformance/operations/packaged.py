@@ -142,6 +142,20 @@ def backup_timer(ctl):
         sudo systemctl start metastore-backup""")
     verified = ctl.machines.on(ADMIN, "sudo metactl backup verify /var/lib/metastore-backup/backups")
     check("the timer's unit saves a backup", "is intact" in verified, verified)
+    report = ctl.attempt("doctor", "--production").stdout
+    items = ("ok      layout", "ok      security", "ok      certificates", "ok      versions", "FAILED  ports")
+    check("doctor checks the list for production", all(item in report for item in items), report)
+
+
+def local_cluster(machines, is_short):
+    """Follows docs/jobs/writing-a-job.md. The short form starts no JVM."""
+    flags, wait = ("-- --set engine.flink.direct-start=false", "--dry-run") if is_short else ("", "--wait")
+    nodes = machines.on(ADMIN, f"""metactl cluster local --flink /srv/flink {flags} >&2 &
+        trap "kill $!; wait" EXIT
+        export METACTL_CONTEXT=
+        for _ in $(seq 300); do metactl node list 2>&1 | grep -q standalone && break; sleep 0.3; done
+        metactl deployment apply -f /usr/share/metastore/examples/count.yaml {wait} && metactl -o json node list""")
+    check("the package alone gives a local cluster with Flink", "flink-applications" in nodes, nodes)
 
 
 def host_of_job(ctl, pattern):
@@ -230,6 +244,7 @@ def campaign(machines, is_short):
     units(ctl)
     certificates(ctl)
     backup_timer(ctl)
+    local_cluster(machines, is_short)
     if not is_short:
         until("the application counts", lambda: len(counts(ctl)) > 100, pause=2)
     pattern = "86400" if is_short else "TaskManagerRunner"

@@ -103,10 +103,17 @@ pub fn lay_out(root: &Path, built: &Path, plugin_jars: &[PathBuf], tree: &Path) 
     for file in ["LICENSE", "README.md", "ARCHITECTURE.md", "CONTRIBUTING.md"] {
         copy(&root.join(file), &tree.join(file))?;
     }
+    // The source of version 0.2.0, which tests lay out too, lacks this file.
+    if root.join("SECURITY.md").exists() {
+        copy(&root.join("SECURITY.md"), &tree.join("SECURITY.md"))?;
+    }
     let plugin = tree.join(flink_plugin::DIRECTORY);
     fs::create_dir_all(&plugin)?;
     for file in plugin_jars.iter().chain([&root.join(flink_plugin::DIRECTORY).join("install.sh")]) {
         copy(file, &plugin.join(file.file_name().context("a file has a name")?))?;
+    }
+    for part in ["integrations/python/src", "integrations/python/pyproject.toml"] {
+        copy_tree(&root.join(part), &tree.join(part))?;
     }
     for dir in ["helm", "monitoring"] {
         copy_tree(&root.join("deploy").join(dir), &tree.join(dir))?;
@@ -121,7 +128,9 @@ fn copy_tree(from: &Path, to: &Path) -> anyhow::Result<()> {
     fs::create_dir_all(to)?;
     for entry in fs::read_dir(from)? {
         let name = entry?.file_name();
-        copy_tree(&from.join(&name), &to.join(&name))?;
+        if name != "__pycache__" {
+            copy_tree(&from.join(&name), &to.join(&name))?;
+        }
     }
     Ok(())
 }

@@ -110,8 +110,10 @@ fn lay_out(archive: &Path, tree: &Path) -> anyhow::Result<()> {
     for part in ["conf", "examples", "integrations", "monitoring"] {
         copy_tree(&archive.join(part), &share.join("metastore").join(part))?;
     }
-    ["docs", "README.md"]
+    copy(&archive.join("bin/get-flink.sh"), &share.join("metastore/get-flink.sh"))?;
+    ["docs", "README.md", "SECURITY.md"]
         .iter()
+        .filter(|part| archive.join(part).exists())
         .try_for_each(|part| copy_tree(&archive.join(part), &share.join("doc/metastore").join(part)))
 }
 

@@ -140,3 +140,14 @@ async fn a_change_that_the_target_rejects_is_an_error_of_the_target() {
     old.shutdown().await;
     new.shutdown().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_records_of_a_running_cluster_are_not_overwritten() {
+    let ((_from_dir, old), (_to_dir, new)) = (lone::replica().await, lone::replica().await);
+    let stores = Stores { from: old.client_addr().to_string(), to: new.client_addr().to_string() };
+    put(&EtcdKv::connect([&stores.to], Default::default()).unwrap(), "/node/n1", "{}", 0).await;
+    for (prefix, expected) in [("", 4), ("/", 4), ("/app/", 0)] {
+        let (code, said) = stores.run(&["--once", "--overwrite", "--prefix", prefix]).await;
+        assert_eq!(code, expected, "{said}");
+    }
+}

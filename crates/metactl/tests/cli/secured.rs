@@ -100,6 +100,7 @@ async fn a_secured_cluster() {
     assert!(!matches!(error, KvError::Rejected { .. }), "a client must try its other endpoints: {error}");
 
     cluster.addresses_from_the_store_use_tls();
+    cluster.the_production_checklist_names_what_is_missing();
     cluster.a_token_is_enough_for_its_role();
     cluster.a_team_owns_what_its_member_creates();
     cluster.a_rejected_request_uploads_nothing();
@@ -130,6 +131,19 @@ impl Secured {
         self.admin("snapshot save s.snap", "");
         self.admin(&format!("icp create base:1 {JAR}"), "READY");
         self.admin("doctor", "0 violations");
+    }
+
+    fn the_production_checklist_names_what_is_missing(&self) {
+        let check = |flags, text| {
+            self.user.expect(&format!("--context admin.toml doctor --production {flags}"), 1, text)
+        };
+        let report = check("", "FAILED  backups: not checked");
+        for line in ["FAILED  layout", "FAILED  capacity", "ok      versions", "ok      ports"] {
+            assert!(report.contains(line), "{report}");
+        }
+        check("--backups .", "has no complete backup of this cluster");
+        self.admin("backup save saved", "saved");
+        check("--backups saved", "ok      backups");
     }
 
     fn a_written_context_works_in_another_home(&self) {

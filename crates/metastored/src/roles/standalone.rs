@@ -161,6 +161,8 @@ fn print_banner(client: &str, rest: SocketAddr, security: &Security) {
         Some(tls) => (format!("https://{client}"), format!(" --cacert {}", tls.options().ca.path.display())),
         None => (client.to_owned(), String::new()),
     };
+    let is_packaged = std::env::current_exe().is_ok_and(|program| program.starts_with("/usr/bin"));
+    let examples = if is_packaged { "/usr/share/metastore/examples" } else { "examples" };
     announce_ready("standalone", &format!("client={endpoint} rest={rest}"));
     println!(
         "
@@ -170,7 +172,7 @@ Web console:       {rest}/ui/
 
 Try:
   metactl --endpoints {endpoint}{ca} cluster status
-  metactl --endpoints {endpoint}{ca} run submit --trigger-id first --wait examples/hello.jar
+  metactl --endpoints {endpoint}{ca} run submit --trigger-id first --wait {examples}/hello.jar
   curl{ca} {rest}/run-async/first
 "
     );

@@ -55,7 +55,7 @@ impl Inventory {
 }
 
 /// True if a job can still start on the package. A restored cluster rolls back or deletes every other package.
-fn is_needed(view: &View, unit: &UnitId, found: &Unit) -> Result<bool, Failure> {
+pub fn is_needed(view: &View, unit: &UnitId, found: &Unit) -> Result<bool, Failure> {
     let is_pinned = view.count(&below(PinKey::PREFIX, unit))? > 0;
     Ok(match found.state {
         UnitState::Ready => is_pinned || found.origin != UnitOrigin::Private,

@@ -34,6 +34,7 @@ use clap::{Args, Subcommand};
 use process_kit::Shutdown;
 use tokio_util::sync::CancellationToken;
 
+pub(super) use self::inventory::is_needed;
 pub use self::reader::Reader;
 use self::{
     catalog::Entry,
@@ -168,6 +169,17 @@ impl Backup {
             Self::Copy(copy) => copy.run(globals).await,
         }
     }
+}
+
+/// Returns when the newest backup of a cluster was saved that lacks no package, in Unix milliseconds.
+pub(super) fn newest_of_cluster(directory: &Path, cluster_id: u64) -> Result<Option<u64>, Failure> {
+    let directory = Location::parse(directory, CancellationToken::new())?;
+    let mut newest_first = catalog::entries(&directory)?.rev().filter_map(|entry| entry.index.ok());
+    let found = newest_first.find(|index| {
+        let missing = index.encrypted.as_ref().map_or(index.missing.len(), |encrypted| encrypted.missing);
+        missing == 0 && u64::from_str_radix(&index.store.cluster_id, 16) == Ok(cluster_id)
+    });
+    Ok(found.map(|index| index.created_ms))
 }
 
 fn list(globals: &Globals, directory: &Location) -> CommandResult {

@@ -3,6 +3,7 @@
 mod change;
 mod install;
 mod installation;
+mod local;
 mod probe;
 mod push;
 mod reconcilers;
@@ -18,11 +19,14 @@ use clap::Subcommand;
 
 use self::change::{Grow, Replace, Restart, Shrink, Upgrade};
 use self::install::Install;
+use self::local::Local;
 use self::probe::Probe;
 use self::push::Push;
 use self::restore::Restore;
+pub(super) use self::security::Summary as SecuritySummary;
 use self::setup::{AddHost, Cert, Init, RemoveHost, RotateCa};
 use self::status::Status;
+pub(super) use self::status::versions;
 use self::unfreeze::Unfreeze;
 use crate::{cli::Globals, exit::CommandResult};
 
@@ -56,6 +60,8 @@ pub enum Cluster {
     Restart(Restart),
     /// Install a release on the hosts, and restart the processes one at a time.
     Upgrade(Upgrade),
+    /// Run a cluster with Flink on this machine until Ctrl-C, to develop jobs.
+    Local(Local),
     /// Generate a CA, a certificate and a config for each process, and an administrator's context file.
     Init(Init),
     /// Install, configure, enable and start the processes of the cluster directory under systemd, over ssh.
@@ -82,6 +88,7 @@ impl Cluster {
         !matches!(
             self,
             Self::Init(_)
+                | Self::Local(_)
                 | Self::Install(_)
                 | Self::Restore(_)
                 | Self::Push(_)
@@ -103,6 +110,7 @@ impl Cluster {
             Self::Shrink(shrink) => Box::pin(shrink.run(globals)).await,
             Self::Restart(restart) => Box::pin(restart.run(globals)).await,
             Self::Upgrade(upgrade) => Box::pin(upgrade.run(globals)).await,
+            Self::Local(local) => local.run(),
             Self::Init(init) => init.run(globals),
             Self::Install(install) => Box::pin(install.run(globals)).await,
             Self::Push(push) => Box::pin(push.run(globals)).await,

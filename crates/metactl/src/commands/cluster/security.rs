@@ -77,7 +77,12 @@ impl Summary {
         })
     }
 
-    fn is_secured(&self) -> bool {
+    /// Replicas enforce it.
+    pub fn has_node_identity(&self) -> bool {
+        self.processes.iter().all(|process| process.role != REPLICA || process.status.node_identity)
+    }
+
+    pub fn is_secured(&self) -> bool {
         !self.processes.is_empty() && self.processes.iter().all(|process| process.status.secured)
     }
 
@@ -140,7 +145,7 @@ impl Summary {
         ports.into_iter().filter_map(warning).collect()
     }
 
-    fn expiries(&self, now: i64) -> Vec<String> {
+    pub fn expiries(&self, now: i64) -> Vec<String> {
         let is_near = |end: &i64| end.saturating_sub(now) <= WARN_DAYS * DAY_SECONDS;
         let (mut warnings, mut cas) = (Vec::new(), BTreeMap::<i64, Vec<&str>>::new());
         for Process { role, name, status, .. } in &self.processes {

@@ -3,7 +3,10 @@
 mod access;
 mod layout;
 mod paged;
+mod production;
 mod reads;
+
+use std::path::PathBuf;
 
 use clap::Args;
 use meta_client::TypedKey as _;
@@ -11,7 +14,7 @@ use meta_types::{KeyRange, RangeRequest};
 use records::health::EVICTIONS;
 use records::keys::FlinkApplicationKey;
 use records::{
-    View, Violation,
+    Scope, UnitId, View, Violation,
     deployments::Status,
     health::Replica,
     invariants,
@@ -33,8 +36,9 @@ use crate::{
 
 use super::jobs::report::unhealthy_deployment;
 
-const EXAMPLES: &str = "Example:
+const EXAMPLES: &str = "Examples:
   metactl doctor
+  metactl doctor --production --backups s3://backups/metastore
 
 Exits 1 if there is a violation: records that contradict each other or cannot be read, or a package that is LOST.
 A package that lacks only some copies, or whose nodes are down, is a warning. So are a reconciler that keeps
@@ -50,17 +54,27 @@ Without endpoints, the command reads through a dispatcher, which requires the ro
 /// Check that all records are consistent, and that every package has an intact copy.
 #[derive(Debug, Args)]
 #[command(after_help = EXAMPLES)]
-pub struct Doctor {}
+pub struct Doctor {
+    /// Check the list for going to production instead of the records. Exits 1 if an item fails.
+    #[arg(long)]
+    production: bool,
+    /// The directory or S3 URL that must have a backup of the last 26 hours.
+    #[arg(long, value_name = "LOCATION", requires = "production")]
+    backups: Option<PathBuf>,
+}
 
 impl Doctor {
     pub async fn run(self, globals: &Globals) -> CommandResult {
         let store = &globals.client().raw_store().await?;
+        if self.production {
+            return Box::pin(production::run(globals, store, self.backups.as_deref())).await;
+        }
         let (mut violations, view) = Box::pin(paged::check(store)).await?;
         let (unreadable, unchecked) = check_details(store).await?;
         violations.extend(unreadable);
         let (lost, mut warnings) = match globals.client().freeze_advice().await {
             Some(advice) => (Vec::new(), vec![format!("the packages were not checked, because {advice}")]),
-            None => check_packages(globals, &view).await?,
+            None => check_packages(globals, store, &view).await?,
         };
         warnings.extend(unchecked);
         let full = live_servers(&view)?.into_iter().filter_map(|(of, node)| {
@@ -164,10 +178,17 @@ async fn check_witnesses(globals: &Globals, view: &View) -> Result<Vec<String>, 
 }
 
 /// Returns the packages that are lost, and warnings about those that lack copies.
-async fn check_packages(globals: &Globals, view: &View) -> Result<(Vec<Violation>, Vec<String>), Failure> {
+async fn check_packages(
+    globals: &Globals,
+    store: &RawStore,
+    view: &View,
+) -> Result<(Vec<Violation>, Vec<String>), Failure> {
     let has_servers = !live_servers(view)?.is_empty();
     let (mut lost, mut warnings) = (Vec::new(), Vec::new());
     for (unit, Copies { status, intact, offline, problems }) in globals.client().copies(view).await? {
+        if status == "LOST" && is_unused(store, &unit).await? {
+            continue;
+        }
         let details: String = problems.iter().map(|problem| format!("; {problem}")).collect();
         if status == "LOST" && offline == 0 && has_servers {
             let text = format!(
@@ -179,6 +200,15 @@ async fn check_packages(globals: &Globals, view: &View) -> Result<(Vec<Violation
         }
     }
     Ok((lost, warnings))
+}
+
+/// True for a package that only waits for its removal, such as the JAR of an ended run. A backup omits its files.
+async fn is_unused(store: &RawStore, unit: &UnitId) -> Result<bool, Failure> {
+    let view = load_from(store, Scope::package(unit)).await?;
+    match view.readable(&UnitKey::new(unit))? {
+        Some(found) => Ok(!super::backup::is_needed(&view, unit, &found)?),
+        None => Ok(true),
+    }
 }
 
 /// Returns warnings about processes that lack the current certificates or revocations.

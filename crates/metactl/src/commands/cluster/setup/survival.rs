@@ -116,6 +116,11 @@ impl Placement {
 }
 
 impl Survival {
+    /// True if jobs still start and move after the failure of any one host.
+    pub fn survives_any_host(&self) -> bool {
+        self.failover_stops_without.len() > 1
+    }
+
     /// Returns the lines for people, from the mildest failure to the worst.
     pub fn lines(&self) -> Vec<String> {
         let sentences = match self.hosts {

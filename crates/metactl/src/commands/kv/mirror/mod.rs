@@ -11,8 +11,9 @@ use std::time::Duration;
 use bytes::Bytes;
 use clap::Args;
 use futures_util::StreamExt as _;
-use meta_client::{EtcdKv, Kv as _, KvError, WatchRequest, Watcher};
+use meta_client::{EtcdKv, Kv as _, KvError, TypedKey as _, WatchRequest, Watcher};
 use meta_types::{EventKind, KeyRange, Revision};
+use records::keys::NodeKey;
 use serde_json::json;
 use tokio::time::{Instant, interval, timeout};
 
@@ -77,6 +78,10 @@ impl Mirror {
         };
         let target = globals.client().kv()?;
         let held = pages::count(&target, &range).await.map_err(Fault::Target)?;
+        if NodeKey::PREFIX.starts_with(&self.prefix) && would_erase_cluster(&source, &target).await? {
+            let message = "the target has registered dispatchers or nodes, whose records a mirror of these keys would delete: pass --prefix, or stop them";
+            return Err(Failure::new(CONFLICT, message));
+        }
         if held > 0 && !self.overwrite {
             let message =
                 format!("the target already has {held} keys in the range: pass --overwrite to replace them");
@@ -106,6 +111,13 @@ impl Mirror {
         }
         copy.compare(globals, seen).await
     }
+}
+
+/// True if the target runs jobs. A source that does too has its registrations mirrored there.
+async fn would_erase_cluster(source: &EtcdKv, target: &EtcdKv) -> Result<bool, Fault> {
+    let nodes = KeyRange::prefix(NodeKey::PREFIX);
+    Ok(pages::count(target, &nodes).await.map_err(Fault::Target)? > 0
+        && pages::count(source, &nodes).await.map_err(Fault::Source)? == 0)
 }
 
 impl Copy {

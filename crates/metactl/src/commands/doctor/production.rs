@@ -1,0 +1,190 @@
+//! Implements `metactl doctor --production`: checks the items of docs/operate/production.md that a program can.
+
+use std::path::Path;
+
+use records::keys::{JobOwnerKey, NodeDrainKey};
+use records::nodes::{is_draining, live_servers};
+use records::record::{Capability, Node, Resources};
+use records::{Scope, View};
+use serde::Serialize;
+use serde_json::json;
+
+use super::layout;
+use crate::cli::Globals;
+use crate::client::{RawStore, load_from};
+use crate::commands::backup::newest_of_cluster;
+use crate::commands::cluster::{SecuritySummary, versions};
+use crate::commands::maintenance::quorum::Census;
+use crate::exit::{CommandResult, FAILED, Failure, OK};
+use crate::show;
+
+/// A daily backup, and the time that it may take.
+const MAX_BACKUP_AGE_MS: u64 = 26 * 3_600_000;
+/// The most nodes that a problem names.
+const MAX_NAMES: usize = 5;
+
+/// One item of the checklist.
+#[derive(Serialize)]
+struct Item {
+    item: &'static str,
+    /// What is wrong, and the remedy.
+    problem: Option<String>,
+}
+
+pub(super) async fn run(globals: &Globals, store: &RawStore, backups: Option<&Path>) -> CommandResult {
+    let view = load_from(store, Scope::nodes().and_all::<NodeDrainKey>().and_all::<JobOwnerKey>()).await?;
+    let census = Census::take(globals).await?;
+    let summary = SecuritySummary::collect(globals, store, &census, &view).await?;
+    let items = [
+        ("layout", layout(&census, &view)?),
+        ("capacity", capacity(&view)?),
+        ("security", security(&summary)),
+        ("certificates", summary.expiries((show::now_ms() / 1000).cast_signed()).into_iter().next()),
+        (
+            "isolation",
+            on_nodes(
+                &view,
+                lacks_isolation,
+                "jobs are not fully isolated",
+                "metactl cluster status says why",
+            )?,
+        ),
+        (
+            "limits",
+            on_nodes(
+                &view,
+                lacks_limits,
+                "no control group limits the jobs",
+                "run the node under the shipped unit, on cgroup v2",
+            )?,
+        ),
+        ("ports", on_nodes(&view, lacks_port_range, "Flink listens on any port", "set engine.flink.ports")?),
+        ("versions", mixed_versions(&census, &view)?),
+        ("backups", backup(&census, backups)),
+    ];
+    let items = items.map(|(item, problem)| Item { item, problem });
+    if globals.json() {
+        show::json_line(&json!({ "checklist": items }))?;
+    } else {
+        for Item { item, problem } in &items {
+            match problem {
+                Some(problem) => show::line(format_args!("FAILED  {item}: {}", show::one_line(problem)))?,
+                None => show::line(format_args!("ok      {item}"))?,
+            }
+        }
+    }
+    Ok(if items.iter().all(|item| item.problem.is_none()) { OK } else { FAILED })
+}
+
+fn layout(census: &Census, view: &View) -> Result<Option<String>, Failure> {
+    let survives = layout::survival(census, view)?.is_some_and(|survival| survival.survives_any_host());
+    let problem = "the failure of one host can stop the cluster: run three replicas, two dispatchers and two nodes, each role on separate hosts";
+    Ok((!survives).then(|| problem.to_owned()))
+}
+
+/// Compares sums, so it does not see that the free capacity may be spread too thinly for one large job.
+fn capacity(view: &View) -> Result<Option<String>, Failure> {
+    let owners = view.all::<JobOwnerKey>()?;
+    let used = owners.iter().map(|(_, owner)| owner.demand()).fold(Resources::default(), Resources::plus);
+    let mut open = Vec::new();
+    for (id, node) in live_servers(view)? {
+        if !is_draining(view, &id.node)? {
+            open.push((id.node, node.capacity()));
+        }
+    }
+    Ok(shortage(used, &open))
+}
+
+fn shortage(used: Resources, nodes: &[(String, Resources)]) -> Option<String> {
+    if nodes.len() < 2 {
+        return Some("fewer than two nodes take jobs: add or uncordon a node".to_owned());
+    }
+    let total = nodes.iter().map(|(_, capacity)| *capacity).fold(Resources::default(), Resources::plus);
+    let mut without_one = nodes.iter().map(|(name, capacity)| (name, total.minus(*capacity)));
+    let (name, rest) = without_one.find(|(_, rest)| !used.fits_in(*rest))?;
+    Some(format!("the running jobs take {used}, and the nodes besides {name} have {rest}: add a node"))
+}
+
+fn security(summary: &SecuritySummary) -> Option<String> {
+    if !summary.is_secured() {
+        return Some(format!("the cluster is {}: set security.enable on every process", summary.verdict()));
+    }
+    let problem = "one node's certificate can obtain the secrets of all jobs: set security.node-identity on every process";
+    (!summary.has_node_identity()).then(|| problem.to_owned())
+}
+
+fn on_nodes(
+    view: &View,
+    fails: fn(&Node) -> bool,
+    problem: &str,
+    remedy: &str,
+) -> Result<Option<String>, Failure> {
+    let failing = live_servers(view)?.into_iter().filter(|(_, node)| fails(node));
+    let mut names: Vec<String> = failing.map(|(id, _)| id.node).collect();
+    if names.len() > MAX_NAMES {
+        let others = names.split_off(MAX_NAMES).len();
+        names.push(format!("and {others} more"));
+    }
+    Ok((!names.is_empty()).then(|| format!("{problem} on {}: {remedy}", names.join(", "))))
+}
+
+fn lacks_isolation(node: &Node) -> bool {
+    !node.security().secured || node.isolation_warning().is_some()
+}
+
+fn lacks_limits(node: &Node) -> bool {
+    let enforcement = node.offer().enforcement;
+    !(enforcement.memory.starts_with("cgroup") && enforcement.cpu.starts_with("cgroup"))
+}
+
+fn lacks_port_range(node: &Node) -> bool {
+    let capabilities = node.capabilities();
+    capabilities.contains(Capability::FLINK_APPLICATIONS) && !capabilities.contains(Capability::PORT_RANGE)
+}
+
+fn mixed_versions(census: &Census, view: &View) -> Result<Option<String>, Failure> {
+    let all: Vec<String> = versions(census, view)?.into_keys().collect();
+    Ok((all.len() > 1).then(|| format!("the processes run {}: complete the upgrade", all.join(" and "))))
+}
+
+fn backup(census: &Census, location: Option<&Path>) -> Option<String> {
+    let Some(location) = location else {
+        return Some("not checked: name their location with --backups".to_owned());
+    };
+    let ids = census
+        .members
+        .iter()
+        .filter_map(|(_, status)| Some(status.as_ref().ok()?.header.as_ref()?.cluster_id));
+    let Some(id) = ids.max().filter(|id| *id != 0) else {
+        return Some(
+            "not checked: only a replica reports the cluster's id; use the administrator's context"
+                .to_owned(),
+        );
+    };
+    match newest_of_cluster(location, id) {
+        Ok(Some(at_ms)) if show::now_ms().saturating_sub(at_ms) <= MAX_BACKUP_AGE_MS => None,
+        Ok(Some(at_ms)) => Some(format!(
+            "the newest complete backup is of {}: check metastore-backup.timer",
+            show::time(at_ms)
+        )),
+        Ok(None) => Some(format!(
+            "{} has no complete backup of this cluster: enable metastore-backup.timer",
+            location.display()
+        )),
+        Err(failure) => Some(failure.to_string()),
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn the_jobs_must_fit_without_the_largest_node() {
+        let nodes = [("small", 4), ("large", 16), ("medium", 8)]
+            .map(|(name, gib)| (name.to_owned(), Resources::new(8, gib << 30, 8000)));
+        assert_eq!(shortage(Resources::new(16, 12 << 30, 0), &nodes), None);
+        assert!(shortage(Resources::new(1, 13 << 30, 0), &nodes).unwrap().contains("besides large"));
+        assert!(shortage(Resources::default(), &nodes[..1]).is_some());
+    }
+}
