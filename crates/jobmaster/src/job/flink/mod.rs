@@ -13,6 +13,7 @@
 
 pub(super) mod application;
 mod condition;
+mod departures;
 mod disk;
 mod graph;
 mod held;

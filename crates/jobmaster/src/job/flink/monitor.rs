@@ -10,6 +10,7 @@ use records::record::{Exit, Job, JobState, root_cause};
 use tokio::time::{Instant, sleep, timeout};
 
 use super::condition::{Condition, PollHistory};
+use super::departures::Departures;
 use super::main_method::{Main, end_of, record_main_end};
 use super::observer::{ClusterObserver, Observation};
 use super::report::CACHE_MARGIN;
@@ -21,6 +22,9 @@ use crate::job::stop_reason::StopReason;
 
 /// Longest cause of a restart in a wait reason, which lists show in one line.
 const RESTART_CAUSE_CHARS: usize = 300;
+
+/// The time in which the polls show the restart after a TaskManager has left.
+const DEPARTURE_TIME: Duration = Duration::from_secs(10);
 
 /// The longest time by which the end of a failed job waits for its cause.
 const MAX_CACHE_WAIT: Duration = Duration::from_secs(10);
@@ -42,6 +46,7 @@ impl<'a> Monitor<'a> {
         let options = &self.owner.host.options.host;
         let mut history = PollHistory::new(Instant::now());
         let mut restart = RestartCause::default();
+        let mut departures = Departures::default();
         let (mut has_finished, mut had_live_further, mut has_further_failure) = (false, false, false);
         loop {
             let (mut seen, submitted) = tokio::select! {
@@ -84,7 +89,8 @@ impl<'a> Monitor<'a> {
                 }
                 return self.ended_on_cluster(state).await;
             }
-            if rescale::is_in_progress(self.owner) {
+            departures.observe(self.owner.cached().and_then(|job| job.application()));
+            if rescale::is_in_progress(self.owner) || departures.any_within(DEPARTURE_TIME) {
                 history.forget_restarts();
             }
             let condition = history.observe(&seen, self.observer.last_outage, Instant::now());

@@ -52,7 +52,7 @@ pub(crate) async fn prepare_move(owner: &Owner, id: &JobId, application: &Job, o
                 Ok(Ok(())) => tracing::info!("took a checkpoint before the process moves"),
                 Ok(Err(_)) | Err(_) => {
                     tracing::info!(
-                        "the process moves without a new checkpoint; the JobManager's log has the cause"
+                        "the request for a checkpoint failed, unless another moving process made it first; see the JobManager's log"
                     );
                 }
             }

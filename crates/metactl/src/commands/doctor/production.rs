@@ -78,7 +78,7 @@ pub(super) async fn run(globals: &Globals, store: &RawStore, backups: Option<&Pa
 
 fn layout(census: &Census, view: &View) -> Result<Option<String>, Failure> {
     let survives = layout::survival(census, view)?.is_some_and(|survival| survival.survives_any_host());
-    let problem = "the failure of one host can stop the cluster: run three replicas, two dispatchers and two nodes, each role on separate hosts";
+    let problem = "the failure of one host can stop the cluster: run replicas on three hosts, dispatchers on two, and nodes on two";
     Ok((!survives).then(|| problem.to_owned()))
 }
 

@@ -50,6 +50,11 @@ impl Interruption {
         if has_process { Self::before(job, u32::MAX) } else { None }
     }
 
+    /// The history keeps only the text of a release.
+    pub fn is_drain(&self) -> bool {
+        self.release.as_ref().is_some_and(|reason| *reason == format!("node {} is being drained", self.node))
+    }
+
     /// Describes it as the cause of a restart.
     pub fn cause(&self) -> String {
         match self.release.as_deref() {

@@ -65,13 +65,19 @@ impl Draft<'_> {
             let counted = counted.map_or(0, |(_, number)| *number);
             let restarts = job.attempts.iter().filter(|attempt| !attempt.not_started).skip(1);
             for attempt in restarts.filter(|attempt| attempt.number > counted) {
-                let interruption = Interruption::before(job, attempt.number).map(|it| it.cause());
+                self.record.health.counted_attempt = Some((id.clone(), attempt.number));
+                let interruption = Interruption::before(job, attempt.number);
+                if interruption.as_ref().is_some_and(Interruption::is_drain) {
+                    // It is a restart, but no sign of a fault.
+                    self.record.health.restarts += 1;
+                    continue;
+                }
+                let interruption = interruption.map(|it| it.cause());
                 let failure = job.last_failure.as_ref().map(|exit| exit.text.as_str());
                 let cause = interruption.as_deref().or(failure).filter(|text| !text.is_empty());
                 let cause =
                     cause.unwrap_or("its process has exited, or its node was lost, restarted or drained");
                 self.note_restart(attempt.started_at_ms.min(self.tick.now_ms), cause);
-                self.record.health.counted_attempt = Some((id.clone(), attempt.number));
             }
         }
         let (since_ms, until_ms) = self.record.health.recent.as_loop()?;

@@ -167,6 +167,12 @@ impl Application {
         self.task_managers.len().saturating_sub(self.standby as usize + self.leaving.len())
     }
 
+    /// True while a drain replaces one of its TaskManagers.
+    #[doc(hidden)]
+    pub fn has_leaving_task_manager(&self) -> bool {
+        !self.leaving.is_empty()
+    }
+
     /// Removes the other TaskManagers. If one of a leaving TaskManager and its replacement goes, the other is needed.
     pub(crate) fn retain_task_managers(&mut self, is_kept: impl Fn(u32) -> bool) {
         self.task_managers.retain(|number| is_kept(*number));

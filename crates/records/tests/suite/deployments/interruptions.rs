@@ -71,6 +71,22 @@ fn a_shutdown_is_named_with_its_reason() {
 }
 
 #[test]
+fn drains_are_no_restart_loop() {
+    for (reason, is_loop) in [("node n is being drained", false), ("node n is stopping", true)] {
+        let mut model = Model::running_with(Config::application());
+        let (id, _) = model.job().unwrap();
+        for restarts in 1..=3 {
+            let release = || Release::new(&id, epoch(&model, &id), reason, model.flink.now_ms);
+            model.world.must(|view| jobs::release_job(view, release()));
+            model.kill_job_manager();
+            model.until(|model| model.record().restarts() == restarts);
+            model.settle(Status::Running);
+        }
+        assert_eq!(!model.record().problems().is_empty(), is_loop, "{reason}");
+    }
+}
+
+#[test]
 fn the_owner_of_a_job_on_a_session_cluster_interrupts_nothing() {
     let mut model = Model::running();
     model.kill_node();

@@ -3,8 +3,8 @@
 use std::time::Duration;
 
 use flink_rest::cluster::{Cluster, ClusterError};
-use tokio::time::Instant;
 
+use crate::job::flink::departures::Departures;
 use crate::job::owner::Owner;
 
 /// Flink lists a failure for each region that it affects, within this time.
@@ -18,25 +18,18 @@ pub(super) struct FailureCounter {
     restarts: Option<u64>,
     /// The time of the last failure, or 0 without one. `None` before the first reading.
     pub last_ms: Option<u64>,
-    task_managers: usize,
-    /// When the application last gave back a TaskManager.
-    shrunk_at: Option<Instant>,
+    departures: Departures,
 }
 
 impl FailureCounter {
-    /// Counts the failures behind new restarts. Those of a rescale do not count.
+    /// Counts the failures behind new restarts. Those of a rescale or a drain do not count.
     pub async fn count(
         &mut self,
         owner: &Owner,
         cluster: &Cluster,
         restarts: Option<u64>,
     ) -> Result<usize, ClusterError> {
-        if let Some(application) = owner.cached().and_then(|job| job.application()) {
-            if application.task_managers.len() < self.task_managers {
-                self.shrunk_at = Some(Instant::now());
-            }
-            self.task_managers = application.task_managers.len();
-        }
+        self.departures.observe(owner.cached().and_then(|job| job.application()));
         if restarts.is_none() || restarts == self.restarts {
             return Ok(0);
         }
@@ -46,8 +39,7 @@ impl FailureCounter {
         let known_ms = self.last_ms.unwrap_or(u64::MAX);
         self.restarts = restarts;
         self.last_ms = Some(times.iter().copied().max().unwrap_or(0));
-        let is_shrinking = self.shrunk_at.is_some_and(|at| at.elapsed() < SHRINK_TIME);
-        Ok(if is_shrinking { 0 } else { distinct_failures(times, known_ms) })
+        Ok(if self.departures.any_within(SHRINK_TIME) { 0 } else { distinct_failures(times, known_ms) })
     }
 }
 
