@@ -1,4 +1,4 @@
-# The image of every role. docs/operate/containers.md describes how to build and run it.
+# The image of every role. docs/operate/kubernetes.md describes how to build and run it.
 
 # The same Debian release as below, because the binaries need a glibc at least as new as the one they were built with.
 FROM docker.io/library/rust:1-bookworm AS build

@@ -1,4 +1,4 @@
-# A secured cluster on one host: three replicas, a dispatcher and two nodes. See docs/operate/containers.md.
+# A secured cluster on one host: three replicas, a dispatcher and two nodes. See docs/operate/kubernetes.md.
 #
 #   docker compose up --detach --wait
 #   docker compose run --rm metactl run submit --wait /opt/metastore/examples/hello.jar
