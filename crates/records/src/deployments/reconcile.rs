@@ -7,6 +7,7 @@ use super::draft::Draft;
 use super::{Tick, ids};
 use crate::jobs::Orphan;
 use crate::keys::{DeploymentKey, JobKey, NewestStateKey, NodeSeenKey, PinKey, SecretKey};
+use crate::nodes;
 use crate::plan::{Plan, Steps};
 use crate::record::{CurrentJob, Deployment, DeploymentEvent, Generation, Job};
 use crate::refusal::Rejection;
@@ -94,6 +95,9 @@ pub fn step(
         Some(obstacle) => draft.warn(&format!("generation {} cannot start: {obstacle}", stored.desired)),
     }
     draft.assess(live_job.as_ref());
+    if draft.record != stored.value && has_mixed_dispatchers(view) {
+        keep_wording(&mut draft.record, &stored);
+    }
     let known = stored.events.last().map_or(0, |last| last.number);
     let events = draft.record.events.iter().filter(|event| event.number > known).cloned().collect();
     let steps =
@@ -103,6 +107,27 @@ pub fn step(
         events,
         waits_for: draft.waits_for,
     }))
+}
+
+fn has_mixed_dispatchers(view: &View) -> bool {
+    let live = nodes::live(view).unwrap_or_default();
+    let mut versions = live.iter().filter(|(_, node)| node.is_dispatcher()).map(|(_, node)| &node.version);
+    versions.next().is_some_and(|first| versions.any(|other| other != first))
+}
+
+/// Versions word the same reason differently, and their dispatchers would keep overwriting each other's text.
+fn keep_wording(record: &mut Deployment, stored: &Deployment) {
+    if record.desired != stored.desired {
+        return;
+    }
+    if record.obstacle.is_some() && stored.obstacle.is_some() {
+        record.obstacle.clone_from(&stored.obstacle);
+    }
+    for problem in &mut record.health.problems {
+        if let Some(known) = stored.problems().iter().find(|known| known.kind == problem.kind) {
+            problem.cause.clone_from(&known.cause);
+        }
+    }
 }
 
 /// Returns the writes for a deployment that has a live job.

@@ -193,6 +193,7 @@ impl Deployment {
         let last = self
             .savepoints
             .last()
+            .filter(|last| !reason.contains(&last.path))
             .map(|last| format!(" (the last one is {})", last.path))
             .unwrap_or_default();
         (self.current.is_none() && self.start.is_none()).then(|| format!(
@@ -248,7 +249,7 @@ impl SavedState {
             Self::Empty => "empty state".to_owned(),
             Self::At(path) if path == NEWEST_STATE => "the newest state in its state directory".to_owned(),
             Self::At(path) => path.clone(),
-            Self::Missing(reason) => format!("nothing, because {reason}"),
+            Self::Missing(reason) => format!("a state that you must name, because {reason}"),
         }
     }
 }

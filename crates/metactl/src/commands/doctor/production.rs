@@ -55,7 +55,7 @@ pub(super) async fn run(globals: &Globals, store: &RawStore, backups: Option<&Pa
                 &view,
                 lacks_limits,
                 "no control group limits the jobs",
-                "run the node under the shipped unit, on cgroup v2",
+                "use the shipped unit, on a host whose /sys/fs/cgroup/cgroup.controllers has cpu and memory",
             )?,
         ),
         ("ports", on_nodes(&view, lacks_port_range, "Flink listens on any port", "set engine.flink.ports")?),
@@ -168,7 +168,7 @@ fn backup(census: &Census, location: Option<&Path>) -> Option<String> {
             show::time(at_ms)
         )),
         Ok(None) => Some(format!(
-            "{} has no complete backup of this cluster: enable metastore-backup.timer",
+            "{} has no complete backup of this cluster, whose id is {id:x}: save one",
             location.display()
         )),
         Err(failure) => Some(failure.to_string()),

@@ -131,3 +131,25 @@ fn the_cause_of_an_outage_ends_with_the_wait_for_a_node() {
         "it is starting again after an interruption: node n was lost"
     );
 }
+
+#[test]
+fn dispatchers_of_two_versions_leave_a_cause_as_it_is_worded() {
+    let mut model = Model::running_with(Config::application());
+    let (id, _) = model.job().unwrap();
+    model.world.kill(&model.node);
+    drive(&model, &id);
+    reconcile(&mut model, 1);
+    reconcile(&mut model, 60);
+    for version in ["0.2.0", "0.3.0"] {
+        let me = model.world.dispatcher(version).me;
+        let mut node = model.world.view().get(&NodeKey::new(&me.node)).unwrap().unwrap().value;
+        node.version = version.into();
+        model.world.must(|view| nodes::update(view, &me, &node));
+    }
+    // As in the test above, this changes the text.
+    model.node = model.world.server("n");
+    model.kill_node();
+    drive(&model, &id);
+    reconcile(&mut model, 1);
+    assert!(cause(&model, ProblemKind::NotRunning).starts_with("no node is registered"));
+}

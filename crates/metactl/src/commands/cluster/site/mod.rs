@@ -144,8 +144,8 @@ impl Site {
     pub fn cluster_directory(&self) -> Result<&Path, Failure> {
         self.directory.as_deref().ok_or_else(|| {
             Failure::usage(
-                "this needs the directory that 'metactl cluster init' writes: run that, or name the directory with \
-                 --dir or METASTORE_SECURE_DIR",
+                "this needs the cluster directory: run the command as the user who has it, or name it with --dir or \
+                 METASTORE_SECURE_DIR; for a new cluster, 'metactl cluster init' writes one",
             )
         })
     }
