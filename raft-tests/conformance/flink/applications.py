@@ -43,7 +43,7 @@ class Scene:
         self.shared.chmod(0o777)
         settings = {
             "engine.flink.home": self.home, "engine.flink.state-dir": self.state, "node.slots": 4,
-            "job.sandbox.write-paths": self.shared, "job.sandbox.pass-env": "JVM_ARGS", "engine.flink.ports": "20000-20099",
+            "job.sandbox.write-paths": self.shared, "job.sandbox.pass-env": "JVM_ARGS", "engine.flink.listen-range": "20000-20099",
         }
         if "examples" in parts:
             self.examples = examples.fetch(original)
@@ -148,7 +148,7 @@ def access(scene):
     for process in (jvms(own)[0] for own, _ in scene.processes()):
         sockets = subprocess.check_output(["nsenter", "--net", "--target", str(process), "ss", "-Hltnp"], text=True).splitlines()
         ports = [int(line.split()[3].rsplit(":", 1)[1]) for line in sockets if f"pid={process}," in line]
-        check("a process listens only within engine.flink.ports", ports and all(20000 <= port <= 20099 for port in ports), ports)
+        check("a process listens only within engine.flink.listen-range", ports and all(20000 <= port <= 20099 for port in ports), ports)
     leader = hosts.ask("/flink-clusters")[1]["clusters"][0]["leader"]
     host, port = leader.removeprefix("https://").split(":")
     tls = ssl.SSLContext(ssl.PROTOCOL_TLS_CLIENT)

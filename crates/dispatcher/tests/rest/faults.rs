@@ -276,7 +276,7 @@ async fn the_job_of_the_only_node_waits_for_another_and_says_so() {
         Some(record["waiting"].as_str()?.to_owned())
     };
     let why = cluster.until(waits).await;
-    assert!(why.contains("no node"), "{why}");
+    assert!(why.contains("no server node"), "{why}");
     for dispatcher in [0, 1] {
         let status = cluster.get(dispatcher, &format!("/jobs/{job}/status")).await;
         assert_eq!(status.json["status"], "RESTARTING");

@@ -77,7 +77,7 @@ process_kit::config! {
         "engine.flink.other-homes" => flink_other_homes: Vec<String> = Vec::new(),
         /// Range of ports for the processes of Flink applications, such as "20000-20999", for a firewall. Each process takes
         /// four. Keep it outside net.ipv4.ip_local_port_range, and apart from other nodes on this host. Empty = any free port.
-        "engine.flink.ports" => flink_ports: String = String::new(),
+        "engine.flink.listen-range" => flink_ports: String = String::new(),
         /// Starts the JVMs of Flink applications without Flink's scripts, and with a class data archive, which takes about
         /// 100 MiB of work-dir for each installation. If false, a process takes more than twice as long to start.
         "engine.flink.direct-start" => flink_direct_start: bool = true,

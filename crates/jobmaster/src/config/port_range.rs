@@ -1,4 +1,4 @@
-//! Parses `engine.flink.ports`.
+//! Parses `engine.flink.listen-range`.
 
 use std::ops::RangeInclusive;
 
@@ -18,7 +18,7 @@ pub(crate) fn parse(text: &str) -> Result<Option<RangeInclusive<u16>>, ConfigErr
     match text.split_once('-').and_then(|(first, last)| Some(port(first)?..=port(last)?)) {
         Some(range) if *range.start() >= LOWEST_PORT && range.len() >= MIN_PORTS => Ok(Some(range)),
         _ => Err(ConfigError::invalid(
-            "engine.flink.ports",
+            "engine.flink.listen-range",
             format!(
                 "expected a range of at least {MIN_PORTS} ports from {LOWEST_PORT} up, such as 20000-20999, found {text:?}"
             ),

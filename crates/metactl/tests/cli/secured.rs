@@ -137,7 +137,7 @@ impl Secured {
         let check = |flags, text| {
             self.user.expect(&format!("--context admin.toml doctor --production {flags}"), 1, text)
         };
-        let report = check("", "FAILED  backups: not checked");
+        let report = check("-o table", "FAILED  backups: not checked");
         for line in ["FAILED  layout", "FAILED  capacity", "ok      versions", "ok      ports"] {
             assert!(report.contains(line), "{report}");
         }

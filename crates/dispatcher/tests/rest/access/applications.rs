@@ -67,22 +67,6 @@ async fn a_script_is_shown_as_text_to_those_who_see_the_arguments() {
 }
 
 #[tokio::test]
-async fn the_console_lists_an_application_in_one_row_with_its_processes() {
-    let site = Secured::start().await;
-    assert_response(
-        &site.send_file("alice", "POST /run-async?triggerId=a&mode=application", "a.sql", b"x;").await,
-        200,
-        "",
-    );
-    for route in ["GET /ui/runs", "GET /ui/runs?q=a"] {
-        let page = site.call("alice", route).await;
-        assert_response(&page, 200, ">taskmanager-1</a>");
-        assert_eq!(page.text.matches("<tr id=\"job-").count(), 1, "{route}");
-    }
-    site.stop().await;
-}
-
-#[tokio::test]
 async fn the_console_filters_deployments() {
     let site = Secured::start().await;
     for name in ["orders", "prices"] {

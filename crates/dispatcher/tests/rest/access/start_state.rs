@@ -303,3 +303,19 @@ async fn a_new_deployment_gets_nothing_of_a_deleted_one_of_its_name() {
         site.secured.stop().await;
     }
 }
+
+/// It is in this file for the node with Flink, without which an application has no TaskManager.
+#[tokio::test]
+async fn the_console_lists_an_application_in_one_row_with_its_processes() {
+    let site = Site::start().await;
+    assert_response(&site.submit("bob", json!({ "triggerId": "shown" })).await, 200, "");
+    for route in ["GET /ui/runs?submitter=bob", "GET /ui/runs?q=shown"] {
+        let listed = || async {
+            Some(site.secured.call("bob", route).await.text)
+                .filter(|page| page.contains(">taskmanager-1</a>"))
+        };
+        let page = testkit::eventually_async(Duration::from_secs(60), "a TaskManager", listed).await;
+        assert_eq!(page.matches("<tr id=\"job-").count(), 1, "{route}");
+    }
+    site.secured.stop().await;
+}

@@ -58,7 +58,10 @@ pub(super) async fn run(globals: &Globals, store: &RawStore, backups: Option<&Pa
                 "use the shipped unit, on a host whose /sys/fs/cgroup/cgroup.controllers has cpu and memory",
             )?,
         ),
-        ("ports", on_nodes(&view, lacks_port_range, "Flink listens on any port", "set engine.flink.ports")?),
+        (
+            "ports",
+            on_nodes(&view, lacks_port_range, "Flink listens on any port", "set engine.flink.listen-range")?,
+        ),
         ("versions", mixed_versions(&census, &view)?),
         ("backups", backup(&census, backups)),
     ];

@@ -80,7 +80,7 @@ impl Capability {
     /// Runs standby JobManagers: each installation of Flink has a plugin for that, and no fixed port.
     #[doc(hidden)]
     pub const STANDBY_JOB_MANAGERS: Self = Self("standby-jobmanagers");
-    /// Keeps the ports of Flink applications within `engine.flink.ports`. No job requires it.
+    /// Keeps the ports of Flink applications within `engine.flink.listen-range`. No job requires it.
     #[doc(hidden)]
     pub const PORT_RANGE: Self = Self("port-range");
 

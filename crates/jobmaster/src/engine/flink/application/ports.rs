@@ -1,4 +1,4 @@
-//! Chooses the ports of an application's process within `engine.flink.ports`.
+//! Chooses the ports of an application's process within `engine.flink.listen-range`.
 //!
 //! Flink takes no range for a JobManager's RPC port, so the node gives each process a block of consecutive ports. It
 //! takes the blocks in turn, because a process binds its ports only seconds after it has got them.
@@ -25,7 +25,7 @@ pub(super) const SETTINGS: [(&str, u16); 10] = [
     ("rest.bind-port", 3),
 ];
 
-/// The value of `engine.flink.ports`.
+/// The value of `engine.flink.listen-range`.
 #[derive(Debug)]
 pub(crate) struct PortRange {
     first: u16,
@@ -48,7 +48,7 @@ impl PortRange {
             .map(|start| SETTINGS.map(|(key, offset)| (key.to_owned(), (start + offset).to_string())))
             .ok_or_else(|| {
                 format!(
-                    "all ports of engine.flink.ports are in use; widen that range, of which each process takes {BLOCK}"
+                    "all ports of engine.flink.listen-range are in use; widen that range, of which each process takes {BLOCK}"
                 )
             })
     }
