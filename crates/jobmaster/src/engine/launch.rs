@@ -25,7 +25,7 @@ const JVM_OPTION_VARIABLES: [&str; 2] = ["JAVA_TOOL_OPTIONS", "JDK_JAVA_OPTIONS"
 pub(super) const ANY_PEER_NAME: &str =
     "-Dorg.apache.flink.shaded.netty4.io.netty.handler.ssl.defaultEndpointVerificationAlgorithm=NONE";
 /// Ten times HotSpot's thresholds for its optimizing compiler, which would spend a third of a start's CPU time on code
-/// that only the start runs. Code that processes records reaches them within moments.
+/// that only the start runs. Only a JobManager gets them: they cost a TaskManager several percent of its throughput.
 const LATE_OPTIMIZER: [&str; 4] = [
     "-XX:Tier4InvocationThreshold=50000",
     "-XX:Tier4MinInvocationThreshold=6000",
@@ -71,7 +71,11 @@ impl Start<'_> {
         let collector = "-XX:+AlwaysActAsServerClassMachine".to_owned();
         let uses_tls = self.job.is_task_manager() && self.job.application_credential().is_some();
         let options = [self.processor_count(), Some(collector), uses_tls.then(|| ANY_PEER_NAME.to_owned())];
-        self.configure_flink_script(spec, options.into_iter().flatten().chain(LATE_OPTIMIZER.map(Into::into)))
+        let mut options: Vec<String> = options.into_iter().flatten().collect();
+        if !self.job.is_task_manager() {
+            options.extend(LATE_OPTIMIZER.map(Into::into));
+        }
+        self.configure_flink_script(spec, options)
     }
 
     /// Without a control group, the JVM would size its thread pools by the host's CPUs.

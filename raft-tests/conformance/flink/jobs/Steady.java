@@ -15,7 +15,8 @@ import org.apache.flink.table.api.bridge.java.StreamTableEnvironment;
  * a second, as {@code COUNT MILLIS}.
  */
 public final class Steady {
-    private static final int KEYS = 10_000;
+    /** With state beyond the CPU's cache, its chance layout in the heap makes two equal JVMs differ by 10%. */
+    private static final int KEYS = 100;
 
     private Steady() {}
 

@@ -313,6 +313,7 @@ async fn the_console_lists_an_application_in_one_row_with_its_processes() {
         let listed = || async {
             Some(site.secured.call("bob", route).await.text)
                 .filter(|page| page.contains(">taskmanager-1</a>"))
+                .ok_or_else(|| route.to_owned())
         };
         let page = testkit::eventually_async(Duration::from_secs(60), "a TaskManager", listed).await;
         assert_eq!(page.matches("<tr id=\"job-").count(), 1, "{route}");
