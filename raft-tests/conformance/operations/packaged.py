@@ -142,7 +142,7 @@ def backup_timer(ctl):
         sudo systemctl start metastore-backup""")
     verified = ctl.machines.on(ADMIN, "sudo metactl backup verify /var/lib/metastore-backup/backups")
     check("the timer's unit saves a backup", "is intact" in verified, verified)
-    ctl.machines.on(ADMIN, 'sudo cp -a /var/lib/metastore-backup/backups hourly && sudo chown -R "$(id -un)" hourly')
+    ctl.machines.on(ADMIN, 'sudo cp -aT /var/lib/metastore-backup/backups hourly && sudo chown -R "$(id -un)" hourly')
     ctl.run("cluster", "restore", "hourly", "--force", "--dry-run")
     report = ctl.attempt("doctor", "--production", "--backups", "hourly").stdout
     items = ("ok      layout", "ok      security", "ok      certificates", "ok      versions", "ok      backups", "FAILED  ports")
