@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
 
-use super::{Conformance, Ended, has, place, scripts};
+use super::{Conformance, Ended, has, place, remove, scripts};
 use crate::{flink_plugin, shipped, tools};
 
 /// The releases on which all campaigns run: the newest of each major version.
@@ -213,14 +213,15 @@ pub fn fetch(version: &str) -> anyhow::Result<PathBuf> {
     Ok(home.trim().into())
 }
 
-/// Runs one of the scripts with that installation.
+/// Runs one of the scripts with that installation. Its logs and data stay only after a failure.
 pub fn script(name: &str, home: &Path, binaries: &Path, more: &[&str]) -> anyhow::Result<()> {
     // Each script has its own directory, so that several can run at once.
     let flink = home.file_name().unwrap_or_default().display();
     let scratch = place().join(format!("{}-on-{flink}", name.trim_end_matches(".py")));
     let mut program = tools::program("python3", &[]);
     program.arg(scripts().join("flink").join(name)).arg(home).arg(binaries.join("metastored"));
-    tools::run(program.arg(scratch).args(more))
+    tools::run(program.arg(&scratch).args(more))?;
+    remove(&scratch)
 }
 
 #[cfg(test)]

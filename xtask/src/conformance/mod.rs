@@ -22,7 +22,7 @@ mod sso;
 
 use std::{
     num::NonZeroUsize,
-    path::PathBuf,
+    path::{Path, PathBuf},
     process::{Command, ExitCode},
 };
 
@@ -224,6 +224,16 @@ fn scripts() -> PathBuf {
 /// Where everything that is built, fetched or written goes.
 fn place() -> PathBuf {
     tools::root().join("target/conformance")
+}
+
+/// Deletes the directory of a part, in which each replica takes 128 MiB.
+fn remove(dir: &Path) -> anyhow::Result<()> {
+    if dir.exists() {
+        // Packages are read-only.
+        tools::run(tools::program("chmod", &["-R", "u+w"]).arg(dir))?;
+        std::fs::remove_dir_all(dir)?;
+    }
+    Ok(())
 }
 
 /// So that a case which waits for a watch's progress need not wait long.

@@ -128,7 +128,8 @@ impl Cluster {
                 timing: quick(),
                 checkpoints: CheckpointOptions::default(),
                 proposer: Default::default(),
-                wal: WalOptions::default(),
+                // A replica allocates two segments, and about 40 replicas run at once.
+                wal: WalOptions { segment_bytes: 8 << 20, ..WalOptions::default() },
             };
             adjust(&mut options);
             Node { options, join: JoinOptions::default(), seams: seams(), handle: None, port: Some(port) }

@@ -19,7 +19,7 @@ use anyhow::{Context as _, ensure};
 use self::cluster::Cluster;
 use self::files::items;
 use self::prometheus::Prometheus;
-use super::{Ended, has, place};
+use super::{Ended, has, place, remove};
 use crate::{shipped, tools};
 
 /// The value of `metastore_cluster` in `prometheus-secured.yml`.
@@ -64,15 +64,6 @@ fn binaries() -> anyhow::Result<PathBuf> {
         Some(directory) => Ok(std::path::absolute(directory)?),
         None => shipped::build_debug(),
     }
-}
-
-fn remove(dir: &Path) -> anyhow::Result<()> {
-    if dir.exists() {
-        // Packages are read-only.
-        tools::run(tools::program("chmod", &["-R", "u+w"]).arg(dir))?;
-        fs::remove_dir_all(dir)?;
-    }
-    Ok(())
 }
 
 fn check_offline() -> anyhow::Result<()> {
