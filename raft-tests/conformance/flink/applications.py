@@ -17,6 +17,7 @@ import sys
 import time
 from collections import Counter
 from contextlib import ExitStack, suppress
+from itertools import cycle, islice
 from pathlib import Path
 
 import pauses
@@ -30,6 +31,7 @@ from tally import Tally
 import examples
 
 FAULTS = 30
+FAULT_KINDS = ("jobmanager", "taskmanager", "node", "node restart", "partition", "short partition", "replica", "dispatcher")
 SMALL = {"jobmanager.memory.process.size": "900m"}
 
 
@@ -216,10 +218,11 @@ def faults(scene):
 
 
 def inject_faults(scene, chance, count):
-    counts, hosts, first = Counter(), scene.hosts, scene.tally.describe()["job"]
-    for _ in range(count):
-        kind = chance.choice(["jobmanager", "taskmanager", "node", "node restart", "partition", "short partition", "replica", "dispatcher"])
-        counts[kind] += 1
+    hosts, first = scene.hosts, scene.tally.describe()["job"]
+    # Every kind occurs, whatever the seed.
+    kinds = list(islice(cycle(FAULT_KINDS), count))
+    chance.shuffle(kinds)
+    for kind in kinds:
         if scene.run["standby"] and chance.random() < 0.7:
             pauses.ready_standby(scene)
         processes, starts = scene.processes()[:1] + pauses.busy_task_managers(scene), len(scene.tally.starts())
@@ -240,7 +243,7 @@ def inject_faults(scene, chance, count):
         scene.tally.checkpoints_again(within=180)
         until("the cluster is whole", lambda: all(name in str(hosts.ask("/nodes")) for name in NODES))
     scene.tally.check_recoveries()
-    check(f"state is exact after {dict(counts)}", scene.tally.describe()["job"] == first)
+    check(f"state is exact after {dict(Counter(kinds))}", scene.tally.describe()["job"] == first)
 
 
 def failures(scene):
