@@ -3,7 +3,7 @@
 
 `applications_bench.py FLINK_HOME METASTORED DIR ROUNDS [PART]...`, with the parts starts, kills, upgrades, drains, power_cuts,
 large_state and those of efficiency.py. Our cluster is secured, and Prometheus scrapes it. The sides run the same job with the
-installation's own configuration, and alternate. For the kills, the cluster that is started by hand has ZooKeeper, a standby
+installation's own configuration, in turn. For the kills, the cluster that is started by hand has ZooKeeper, a standby
 JobManager and a spare TaskManager. It runs with Flink's timeouts, and also with ours.
 """
 import json
@@ -201,21 +201,22 @@ def starts(bench, _stack):
             bench.figures["first checkpoint, s"][side].append(first.millis / 1000 - began)
 
 
-def kills(bench, stack):
-    elected = bench.with_zookeeper(stack, "kills")
-    settings = {"ours": {}, "hand": elected, "tuned": elected | TUNED | {"high-availability.cluster-id": "tuned"}}
-    clusters = {side: bench.start(stack, side, bench.tally(side), ["v1"], own) for side, own in settings.items()}
-    with_standby = OnNodes(stack, bench.ours, bench.tally("standby"), ["v1"], standby=1)
-    for cluster in (*clusters.values(), with_standby):
-        cluster.tally.checkpoints_again(within=180)
-    with_standby.victim("taskmanager")
-    for name in ["JobManager", "TaskManager"] * len(bench.rounds):
-        alone, spared = f"{name} killed, s", f"{name} killed, with a standby, s"
-        for side, cluster in clusters.items():
-            bench.kill(alone, side, cluster, name.lower())
-        bench.kill(spared, "ours", with_standby, name.lower())
-        bench.figures[spared] |= {side: bench.figures[alone][side] for side in ("hand", "tuned")}
-        with_standby.victim("taskmanager")
+def kills(bench, _stack):
+    """One cluster runs at a time, because the checkpoints of four would leave no CPU for a recovery."""
+    for side, has_standby in (("ours", True), ("hand", True), ("ours", False), ("tuned", True)):
+        with ExitStack() as running:
+            tally = bench.tally(side if has_standby else "alone")
+            if side == "ours":
+                cluster = OnNodes(running, bench.ours, tally, ["v1"], **({"standby": 1} if has_standby else {}))
+            else:
+                settings = bench.with_zookeeper(running, side) | (TUNED if side == "tuned" else {})
+                cluster = ByHand(running, bench.home, tally, ["v1"], settings)
+            tally.checkpoints_again(within=180)
+            for name in ["JobManager", "TaskManager"] * len(bench.rounds):
+                alone, spared = f"{name} killed, s", f"{name} killed, with a standby, s"
+                bench.kill(spared if has_standby else alone, side, cluster, name.lower())
+                if side != "ours":
+                    bench.figures[alone][side] = bench.figures[spared][side]
 
 
 def drains(bench, _stack):

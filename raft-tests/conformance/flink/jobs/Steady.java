@@ -15,7 +15,7 @@ import org.apache.flink.table.api.bridge.java.StreamTableEnvironment;
  * a second, as {@code COUNT MILLIS}.
  */
 public final class Steady {
-    /** With state beyond the CPU's cache, its chance layout in the heap makes two equal JVMs differ by 10%. */
+    /** The state fits the CPU's cache, so that its layout in the heap does not affect the result. */
     private static final int KEYS = 100;
 
     private Steady() {}
