@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
 
-use super::{Conformance, Ended, has, place, remove, scripts};
+use super::{Conformance, Ended, clean_up, has, place, scripts};
 use crate::{flink_plugin, shipped, tools};
 
 /// The releases on which all campaigns run: the newest of each major version.
@@ -221,7 +221,8 @@ pub fn script(name: &str, home: &Path, binaries: &Path, more: &[&str]) -> anyhow
     let mut program = tools::program("python3", &[]);
     program.arg(scripts().join("flink").join(name)).arg(home).arg(binaries.join("metastored"));
     tools::run(program.arg(&scratch).args(more))?;
-    remove(&scratch)
+    clean_up(&scratch);
+    Ok(())
 }
 
 #[cfg(test)]

@@ -236,6 +236,13 @@ fn remove(dir: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
+/// Like [`remove`], after a part has passed. A job guard that is still ending may write there, which is no failure.
+fn clean_up(dir: &Path) {
+    if let Err(error) = remove(dir) {
+        eprintln!("warning: failed to delete {}: {error:#}", dir.display());
+    }
+}
+
 /// So that a case which waits for a watch's progress need not wait long.
 const PROGRESS: [&str; 2] = ["--watch-progress-notify-interval", "100ms"];
 

@@ -8,7 +8,7 @@ use anyhow::ensure;
 
 use super::earlier::{Earlier, EarlierFlags};
 use super::flink::{VERSIONS, binaries, fetch};
-use super::{Ended, has, place, remove, scripts};
+use super::{Ended, clean_up, has, place, scripts};
 use crate::dist::{self, packages};
 use crate::releases::{self, Release};
 use crate::{flink_plugin, tools};
@@ -30,7 +30,7 @@ pub(super) fn run(is_short: bool, flags: &EarlierFlags) -> anyhow::Result<Ended>
         };
     }
     tools::run(&mut script)?;
-    remove(&campaign.scratch)?;
+    clean_up(&campaign.scratch);
     Ok(Ended::Passed)
 }
 
@@ -60,7 +60,7 @@ pub(super) fn upgrade(is_short: bool, flags: &EarlierFlags) -> anyhow::Result<En
     }
     let mut script = campaign.script("upgrade.py", &release);
     tools::run(script.arg("--old").arg(old).arg("--old-features").args(from.features()))?;
-    remove(&campaign.scratch)?;
+    clean_up(&campaign.scratch);
     Ok(Ended::Passed)
 }
 
