@@ -93,19 +93,28 @@ async fn a_replica_stops_if_the_cluster_has_lost_what_it_committed() {
     let older = files.map(|path| (std::fs::read(&path).unwrap(), path));
     cluster.nodes[0].start().await;
     cluster.nodes[1].start().await;
-    write_marked(&cluster).await;
+    // The older copy has also lost its votes, so the other history can use the same terms. The logs differ visibly
+    // only if it reaches a later term at an index of the lost entries.
+    for _ in 0..50 {
+        write(cluster.at(0), "lost", "v").await;
+    }
+    let status = cluster.at(0).status();
     cluster.stop().await;
+    let lost_term = status.borrow().term;
     older.iter().for_each(|(bytes, path)| std::fs::write(path, bytes).unwrap());
-    // Two elections, so that the term is beyond that of the lost entries.
-    for _ in 0..2 {
+    for _ in 0..=lost_term {
         cluster.stop().await;
         cluster.nodes[1].start().await;
         cluster.nodes[2].start().await;
         write(cluster.at(2), "other history", "v").await;
+        if cluster.at(2).core().read().applied().unwrap().term > lost_term {
+            break;
+        }
     }
     cluster.nodes[0].start().await;
     let stopped = wait_for(cluster.at(0), |status| status.failed.is_some()).await;
-    assert!(stopped.failed.unwrap().contains("lost acknowledged writes"));
+    let reason = stopped.failed.unwrap();
+    assert!(reason.contains("lost acknowledged writes"), "{reason}");
     cluster.stop().await;
 }
 
