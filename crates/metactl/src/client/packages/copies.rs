@@ -8,15 +8,12 @@ use std::{
 use futures_util::future::join_all;
 use records::{
     UnitId, View,
-    packages::{PackageStatus, packages},
+    packages::{NodePackage, PackageStatus, packages},
 };
 use reqwest::Method;
 use rest_model::NodePackages;
 
 use crate::{client::Client, client::rest::parse, exit::Failure};
-
-/// How long a node may take to report its disk. After that, its records are used instead.
-const DISK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// The copies of one package.
 pub struct Copies {
@@ -35,15 +32,16 @@ type Drift = BTreeMap<[String; 3], String>;
 
 impl Client<'_> {
     /// Returns the copies of every readable package. Scope: [`records::Scope::packages`].
-    pub async fn copies(self, view: &View) -> Result<BTreeMap<UnitId, Copies>, Failure> {
+    pub async fn copies(self, view: &View, timeout: Duration) -> Result<BTreeMap<UnitId, Copies>, Failure> {
         let mut packages = packages(view)?;
-        self.check_disks(&mut packages).await;
+        self.check_disks(&mut packages, timeout).await;
         packages.iter().map(|it| Ok((UnitId::new(&it.name, &it.version)?, count(it)))).collect()
     }
 
     /// Marks the copies as CORRUPT that are missing or damaged on disk, which the records show only after a delay.
-    pub(super) async fn check_disks(self, packages: &mut [PackageStatus]) {
-        let mut drift = drift(self, packages).await;
+    /// The records of a node that does not report its disk within `timeout` are used as they are.
+    pub(super) async fn check_disks(self, packages: &mut [PackageStatus], timeout: Duration) {
+        let mut drift = drift(self, packages, timeout).await;
         for package in packages {
             let mut has_drifted = false;
             for copy in package.nodes.iter_mut().filter(|copy| copy.status == "PRESENT") {
@@ -80,19 +78,58 @@ fn count(package: &PackageStatus) -> Copies {
 }
 
 /// Asks the live holders through a dispatcher. Without one, nothing is known beyond the records.
-async fn drift(client: Client<'_>, packages: &[PackageStatus]) -> Drift {
+async fn drift(client: Client<'_>, packages: &[PackageStatus], timeout: Duration) -> Drift {
     let copies = packages.iter().flat_map(|package| &package.nodes);
     let nodes: BTreeSet<&String> = copies.filter(|copy| copy.alive).map(|copy| &copy.node).collect();
     let mut drift = Drift::new();
     let Ok(dispatchers) = client.dispatchers().await else { return drift };
     let ask = async |node: &String| {
-        parse::<NodePackages>(dispatchers.simple(Method::GET, &super::node_path(node), DISK_TIMEOUT).await?)
-            .await
+        parse::<NodePackages>(dispatchers.simple(Method::GET, &super::node_path(node), timeout).await?).await
     };
     for disk in join_all(nodes.into_iter().map(ask)).await.into_iter().flatten() {
-        for row in disk.packages.into_iter().filter(|row| row.drift && row.status == Some("PRESENT")) {
-            drift.insert([disk.node.clone(), row.name, row.version], row.why.unwrap_or_default());
+        for row in disk.packages {
+            if let Some(reason) = damage(&row) {
+                drift.insert([disk.node.clone(), row.name, row.version], reason);
+            }
         }
     }
     drift
+}
+
+/// Returns why a copy that was recorded as PRESENT is not intact.
+fn damage(row: &NodePackage) -> Option<String> {
+    match row.status? {
+        "PRESENT" if row.drift => Some(row.why.clone().unwrap_or_default()),
+        // The node has recorded the damage, or begun to repair it, since the records were read.
+        status @ ("CORRUPT" | "FETCHING" | "FAILED") => {
+            Some(row.error.as_deref().unwrap_or(status).to_owned())
+        }
+        _ => None,
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use serde_json::json;
+
+    use super::*;
+
+    #[test]
+    fn damage_counts_whether_or_not_the_node_has_recorded_it() {
+        for (status, why, error, expected) in [
+            ("PRESENT", None, None, None),
+            ("DRAINING", None, None, None),
+            ("PRESENT", Some("a.jar MISSING"), None, Some("a.jar MISSING")),
+            ("CORRUPT", None, Some("a.jar MISSING"), Some("a.jar MISSING")),
+            ("FAILED", None, Some("no source"), Some("no source")),
+            ("FETCHING", None, None, Some("FETCHING")),
+        ] {
+            let row = json!({
+                "name": "lib", "version": "1.0", "status": status, "error": error, "drift": why.is_some(), "why": why,
+                "usageCount": 0, "holders": [], "bytes": 0, "alive": true,
+                "disk": { "state": "PRESENT", "bytes": 0, "files": 0 },
+            });
+            assert_eq!(damage(&serde_json::from_value(row).unwrap()).as_deref(), expected, "{status}");
+        }
+    }
 }

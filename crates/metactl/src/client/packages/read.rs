@@ -1,5 +1,7 @@
 //! Reads packages from the records: their status, references and manifests.
 
+use std::time::Duration;
+
 use meta_client::TypedKey as _;
 use records::{
     Class, Scope, UnitId,
@@ -15,6 +17,9 @@ use rest_model::Package;
 use serde::Serialize;
 
 use crate::{client::Client, exit::Failure};
+
+/// How long a listing waits for a node to report its disk.
+const DISK_TIMEOUT: Duration = Duration::from_secs(2);
 
 /// A row of the list of packages. Only intact copies on live nodes count.
 #[derive(Serialize)]
@@ -44,7 +49,7 @@ impl Client<'_> {
         {
             eprintln!("note: packages show as LOST until a node registers; {advice}");
         }
-        let (found, mut rows) = (self.copies(&view).await?, Vec::new());
+        let (found, mut rows) = (self.copies(&view, DISK_TIMEOUT).await?, Vec::new());
         for (UnitKey { unit: id }, unit) in view.all::<UnitKey>()? {
             let Some(copies) = found.get(&id) else { continue };
             rows.push(PackageSummary {
@@ -67,7 +72,7 @@ impl Client<'_> {
     /// Returns the status of every version of a name, according to the records and the nodes' disks.
     pub async fn versions(self, name: &str) -> Result<Vec<PackageStatus>, Failure> {
         let mut found = versions_status(&self.load_to_list(Scope::packages()).await?, name)?;
-        self.check_disks(&mut found).await;
+        self.check_disks(&mut found, DISK_TIMEOUT).await;
         Ok(found)
     }
 
@@ -75,7 +80,7 @@ impl Client<'_> {
     pub async fn package(self, unit: &UnitId) -> Result<Package, Failure> {
         let view = self.load(Scope::package(unit)).await?;
         let mut status = package_status(&view, unit)?;
-        self.check_disks(std::slice::from_mut(&mut status)).await;
+        self.check_disks(std::slice::from_mut(&mut status), DISK_TIMEOUT).await;
         Ok(Package::of(status, view.get(&UnitKey::new(unit))?.as_deref()))
     }
 

@@ -6,7 +6,7 @@ mod paged;
 mod production;
 mod reads;
 
-use std::path::PathBuf;
+use std::{path::PathBuf, time::Duration};
 
 use clap::Args;
 use meta_client::TypedKey as _;
@@ -35,6 +35,9 @@ use crate::{
 };
 
 use super::jobs::report::unhealthy_deployment;
+
+/// Timeout of a request for a node's disk. The exit code depends on it, so it outlasts the dispatcher's wait for the node.
+const DISK_TIMEOUT: Duration = Duration::from_secs(10);
 
 const EXAMPLES: &str = "Examples:
   metactl doctor
@@ -185,7 +188,9 @@ async fn check_packages(
 ) -> Result<(Vec<Violation>, Vec<String>), Failure> {
     let has_servers = !live_servers(view)?.is_empty();
     let (mut lost, mut warnings) = (Vec::new(), Vec::new());
-    for (unit, Copies { status, intact, offline, problems }) in globals.client().copies(view).await? {
+    for (unit, Copies { status, intact, offline, problems }) in
+        globals.client().copies(view, DISK_TIMEOUT).await?
+    {
         if status == "LOST" && is_unused(store, &unit).await? {
             continue;
         }
