@@ -9,6 +9,8 @@ say() { printf '%s\n' "$*" >&2; }
 die() { say "$(basename "$0"): $*"; exit 1; }
 die_usage() { say "$(basename "$0"): $*"; exit 2; }
 
+[[ $OSTYPE = linux* ]] || die_usage "Metastore needs Linux, but this system is $OSTYPE: run it in a virtual machine"
+
 # absolute_path PATH: resolves links, and a leading ~ that no shell expanded, unless that literal path exists.
 absolute_path() {
   local path=$1
@@ -53,6 +55,11 @@ bin_dir() {
   [[ $target = /* ]] || target=$PWD/$target
   # There are no examples. Selecting them resolves the features as `cargo test` does, so that both share one build.
   [ "$1" != debug ] || selection=(--bin metastored --bin metactl --examples)
+  if [ ! -x "$target/$1/metastored" ]; then
+    local duration='about 15 minutes'
+    [ "$1" = debug ] || duration='more than half an hour'
+    say "The first $1 build takes $duration on two cores at 2 GHz."
+  fi
   # Cargo finds its config only from the working directory, and that sets the allocator's page size.
   cargo build --manifest-path "$root_dir/Cargo.toml" --config "$root_dir/.cargo/config.toml" \
     --target-dir "$target" "${selection[@]}" >&2 || die "the build failed"

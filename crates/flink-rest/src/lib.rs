@@ -4,6 +4,9 @@
 //! This crate does not depend on the store or its records. The dispatcher converts between the two. Hidden items
 //! are for our own crates, and are not offered to other programs.
 
+#[cfg(not(target_os = "linux"))]
+compile_error!("Metastore needs Linux: on macOS or Windows, build and run it in a virtual machine");
+
 pub mod answers;
 pub mod args;
 pub mod checkpoints;

@@ -28,6 +28,9 @@
 //!
 //! Items that are hidden in this documentation serve the crate `jobmaster`, and are not offered to other programs.
 
+#[cfg(not(target_os = "linux"))]
+compile_error!("Metastore needs Linux: on macOS or Windows, build and run it in a virtual machine");
+
 pub mod cgroup;
 pub mod control;
 mod deadline;

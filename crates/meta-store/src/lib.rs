@@ -5,6 +5,9 @@
 //! either itself or in [`table`]s that it shares with other generations. All I/O
 //! except sled's goes through the [`disk::Disk`] trait.
 
+#[cfg(not(target_os = "linux"))]
+compile_error!("Metastore needs Linux: on macOS or Windows, build and run it in a virtual machine");
+
 pub mod disk;
 pub mod generation;
 pub mod identity;

@@ -3,6 +3,7 @@
 mod arrows;
 pub mod controls;
 mod cycles;
+mod doctests;
 mod imports;
 pub mod links;
 mod manual;
@@ -25,6 +26,7 @@ pub fn run() -> anyhow::Result<()> {
     broken.extend(links::check(&tools::root(), &files, &links::MARKDOWN)?);
     broken.extend(manual::check(&files)?);
     broken.extend(cycles::check(&files)?);
+    broken.extend(doctests::check(&files)?);
     for line in &broken {
         eprintln!("tidy: {line}");
     }

@@ -26,9 +26,20 @@ fn a_checkout_builds_the_shipped_packages() {
             manifest.display(),
             config.display()
         );
-        assert_eq!(String::from_utf8_lossy(&output.stderr), format!("{build} {flags}\n"));
+        let stderr = String::from_utf8_lossy(&output.stderr);
+        let (notice, command) = stderr.split_once('\n').unwrap();
+        assert!(notice.starts_with(&format!("The first {profile} build takes")), "{notice}");
+        assert_eq!(command, format!("{build} {flags}\n"));
         assert_eq!(String::from_utf8_lossy(&output.stdout), format!("/built/{profile}\n"));
     }
+}
+
+#[test]
+fn another_system_is_rejected_before_the_build() {
+    let mut demo = Command::new(binaries::root().join("deploy/demo.sh"));
+    let output = demo.env("OSTYPE", "darwin24").env("METASTORE_BIN", "/nowhere").output().unwrap();
+    assert_eq!(output.status.code(), Some(2));
+    assert!(String::from_utf8_lossy(&output.stderr).contains("needs Linux, but this system is darwin24"));
 }
 
 #[test]
