@@ -102,8 +102,7 @@ fn obtain(given: Option<Flink>, dir: &Path, home: &Path) -> Result<(), Failure> 
         tar::Archive::new(archive).unpack(&staged).map_err(failed)?;
     } else {
         eprintln!("downloading Flink {DOWNLOADED_VERSION} with pip");
-        let problem =
-            "failed to download Flink; install python3-pip, or pass Flink's binary archive with --flink";
+        let problem = "failed to download Flink (--flink takes Flink's binary archive instead)";
         run_script(
             Command::new("bash").arg(shipped(GET_FLINK)?).arg(scratch.path()).arg(DOWNLOADED_VERSION),
             problem,
