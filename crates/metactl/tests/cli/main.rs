@@ -12,6 +12,7 @@ mod cluster_init;
 mod contexts;
 mod coordinator_loss;
 mod describe;
+mod discovery;
 mod doctor;
 mod exit_codes;
 mod flink_leaders;

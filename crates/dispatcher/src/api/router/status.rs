@@ -19,8 +19,10 @@ use crate::api::flink_routes;
 use crate::params;
 use crate::state::{AppState, Freshness};
 
-/// The first path segments that a replica leaves to this service.
-const ROOTS: [&str; 4] = ["icp", "jobs", "nodes", "run-async"];
+/// The first path segments that a replica leaves to this service. Some have no route in [`SERVED`]: the replica would
+/// respond to those that the path does not exist, or that a valid token is no credential.
+const ROOTS: [&str; 10] =
+    ["deployments", "icp", "jars", "jobs", "nodes", "quotas", "run-async", "schedules", "secrets", "teams"];
 
 /// The `GET` routes whose handlers read only the store.
 const SERVED: &[&str] = &[

@@ -23,6 +23,8 @@ use crate::{
 /// Timeout for connecting to a dispatcher. It is doubled for TLS.
 const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 
+const NO_DISPATCHER: &str = "no dispatcher is alive: start one with systemctl start metastore-dispatcher, or with metastored dispatcher";
+
 impl Client<'_> {
     /// Returns the configured dispatchers, or else the live ones.
     pub async fn dispatchers(self) -> Result<Dispatchers, Failure> {
@@ -32,7 +34,7 @@ impl Client<'_> {
         }
         let (upgraded, others) = live(globals, Capability::PLACEMENT).await?;
         if upgraded.is_empty() && others.is_empty() {
-            return Err(Failure::unavailable("no dispatcher is alive: start one with metastored dispatcher"));
+            return Err(Failure::unavailable(NO_DISPATCHER));
         }
         // Upgraded dispatchers come first: only they record what a job or a package requires of its node.
         Dispatchers::new(globals, [upgraded, others].concat())
@@ -64,24 +66,31 @@ impl Client<'_> {
         what: &str,
     ) -> Result<Dispatchers, Failure> {
         let globals = self.globals;
-        let (mut upgraded, others) = live(globals, capability).await?;
-        if !globals.dispatchers.is_empty() {
-            let configured = Dispatchers::configured(globals)?;
-            if others.is_empty() {
-                return Ok(configured);
-            }
-            // Any other URL may be a load balancer in front of an older dispatcher.
-            let is_upgraded =
-                |url: &String| upgraded.iter().any(|it| without_scheme(it) == without_scheme(url));
-            upgraded = configured.urls.into_iter().filter(is_upgraded).collect();
+        let (upgraded, others) = live(globals, capability).await?;
+        let is_configured = !globals.dispatchers.is_empty();
+        if is_configured && others.is_empty() {
+            return Dispatchers::configured(globals);
         }
-        if upgraded.is_empty() {
+        if upgraded.is_empty() && others.is_empty() {
+            return Err(Failure::unavailable(NO_DISPATCHER));
+        }
+        let need = format!("{what} need a dispatcher with the capability {}", capability.as_str());
+        let Some(example) = upgraded.first() else {
+            return Err(Failure::unavailable(format!("{need}: upgrade one (see metactl node list)")));
+        };
+        if !is_configured {
+            return Dispatchers::new(globals, upgraded);
+        }
+        // Any other URL may be a load balancer in front of an older dispatcher.
+        let mut urls = Dispatchers::configured(globals)?.urls;
+        urls.retain(|url| upgraded.iter().any(|upgraded| without_scheme(upgraded) == without_scheme(url)));
+        if urls.is_empty() {
             return Err(Failure::unavailable(format!(
-                "{what} need a dispatcher with the capability {}: upgrade one (see metactl node list)",
-                capability.as_str()
+                "{need}, and the configured address may lead to one without it: pass --dispatcher {example}, or upgrade \
+                 all dispatchers"
             )));
         }
-        Dispatchers::new(globals, upgraded)
+        Dispatchers::new(globals, urls)
     }
 }
 

@@ -213,12 +213,15 @@ async fn other_requests_name_a_dispatcher(cluster: &Cluster, dispatcher: &Server
         (Method::GET, format!("/jobs/{WAITING_JOB}/yarn-cancel"), 501),
         (Method::GET, format!("/jobs/{FAILED_JOB}/attempts/1/stdout"), 501),
         (Method::GET, "/nodes/d1/icp".to_owned(), 501),
+        (Method::GET, "/deployments".to_owned(), 501),
+        (Method::GET, "/schedules/nightly".to_owned(), 501),
+        (Method::POST, "/jars/upload".to_owned(), 405),
     ] {
         let response = send(cluster.http.request(method, cluster.replicas[0].at(&path)).body("{}")).await;
         assert_error(response, status, &format!("to a dispatcher: {}", dispatcher.url));
     }
     assert_eq!(cluster.get("/run-async/big").await.1["status"]["id"], "IN_PROGRESS");
-    assert_eq!(cluster.get("/jars").await, (404, json!("404 page not found\n")));
+    assert_eq!(cluster.get("/unknown").await, (404, json!("404 page not found\n")));
 }
 
 async fn long_polls_are_limited_and_woken(cluster: &Cluster, dispatcher: &Server) {

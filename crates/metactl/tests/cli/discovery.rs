@@ -1,0 +1,39 @@
+//! A command that finds no suitable dispatcher names the real cause.
+
+use serde_json::json;
+
+use crate::lone;
+use crate::user::{User, closed_port};
+
+fn register(store: &str, name: &str, capabilities: &[&str]) {
+    let node = json!({
+        "v": 1, "roles": ["dispatcher"], "rest_address": format!("{name}.invalid:8081"), "slots": 0, "version": "",
+        "boot": name, "started_at_ms": 0, "capabilities": capabilities,
+    });
+    let user = User::new();
+    let mut put = user.command(&format!("{store} put /node/{name}"));
+    assert!(put.arg(node.to_string()).output().unwrap().status.success());
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_an_old_dispatcher_is_to_be_upgraded() {
+    let (_dir, replica) = lone::replica().await;
+    let store = format!("--endpoints {}", replica.client_addr());
+    tokio::task::block_in_place(|| {
+        let user = User::new();
+        for command in
+            ["deployment list", "schedule describe nightly", "secret list", "quota list", "team list"]
+        {
+            let error = user.expect(&format!("{store} {command}"), 3, "no dispatcher is alive");
+            assert!(!error.contains("upgrade"), "{error}");
+        }
+
+        register(&store, "old", &[]);
+        user.expect(&format!("{store} deployment list"), 3, "upgrade one");
+
+        register(&store, "new", &["deployments"]);
+        let through_proxy = format!("{store} --dispatcher http://{} deployment list", closed_port());
+        user.expect(&through_proxy, 3, "pass --dispatcher http://new.invalid:8081");
+    });
+    replica.shutdown().await;
+}
