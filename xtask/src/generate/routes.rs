@@ -6,9 +6,10 @@ use super::table;
 
 const HEAD: &str = "# REST routes
 
-These are the dispatcher's own routes. The [OpenAPI document](../openapi.json), which every dispatcher serves at
+These are the dispatcher's own routes, and Flink's for uploading a JAR and cancelling a job.
+The [OpenAPI document](../openapi.json), which every dispatcher serves at
 `/openapi.json`, has their parameters, bodies and responses. [REST API](rest.md) has examples, and
-[Flink compatibility](flink-compat.md) lists Flink's routes. Every path is also served under `/v1`.
+[Flink compatibility](flink-compat.md) lists all of Flink's routes. Every path is also served under `/v1`.
 
 A secured cluster requires at least the listed [role](rest.md#roles). `owner` means an admin, the submitter who
 created the object, or a submitter of the [team](../operate/teams.md) that owns it. For the members of a team, it means an admin of that team.

@@ -7,6 +7,7 @@ use axum::extract::{RawPathParams, Request, State};
 use axum::routing::{MethodFilter, delete, get, on, post};
 use flink_rest::RestError;
 use http::StatusCode;
+use utoipa_axum::router::OpenApiRouter;
 
 use crate::api::{cluster, jars, jobs};
 use crate::error::needs_flink;
@@ -82,14 +83,20 @@ const VERTEX_ROUTES: [&str; 14] = [
 
 /// Returns a router with all of Flink's routes.
 pub fn routes() -> Router<AppState> {
-    let served = cluster_routes().merge(job_routes());
+    let served = cluster_routes().merge(job_routes()).merge(described_routes());
     NEEDS_FLINK.iter().fold(served, |router, (method, path)| router.route(path, on(*method, not_implemented)))
+}
+
+/// Returns the routes that are also in the OpenAPI document, because a client of `/run-async` needs them.
+pub(crate) fn described_routes() -> OpenApiRouter<AppState> {
+    OpenApiRouter::new()
+        .routes(utoipa_axum::routes!(jars::lifecycle::upload))
+        .routes(utoipa_axum::routes!(jobs::lifecycle::cancel))
 }
 
 fn cluster_routes() -> Router<AppState> {
     Router::new()
         .route("/jars", get(jars::lifecycle::list))
-        .route("/jars/upload", post(jars::lifecycle::upload))
         .route("/jars/{jarid}", delete(jars::lifecycle::delete))
         .route("/jars/{jarid}/run", post(jars::run::run))
         .route("/jars/{jarid}/run-application", post(jars::application::run_application))
@@ -116,7 +123,7 @@ fn job_routes() -> Router<AppState> {
         .route(vertex, get(jobs::details::no_vertex))
         .route("/jobs", get(jobs::list::list))
         .route("/jobs/overview", get(jobs::list::overview))
-        .route("/jobs/{jobid}", get(jobs::lifecycle::details).patch(jobs::lifecycle::cancel))
+        .route("/jobs/{jobid}", get(jobs::lifecycle::details))
         .route("/jobs/{jobid}/status", get(jobs::lifecycle::status))
         .route("/jobs/{jobid}/execution-result", get(jobs::lifecycle::execution_result))
         .route("/jobs/{jobid}/yarn-cancel", get(jobs::lifecycle::cancel))

@@ -10,6 +10,7 @@ use records::secrets::{self, Cipher as _, MAX_VALUE_BYTES, PutSecret};
 use records::{Rejection, Scope};
 use rest_model::{ErrorCode, ErrorResponse, Reencrypted, Secrets};
 
+use crate::api::openapi::inputs::Binary;
 use crate::body::binary_body;
 use crate::error::{ApiError, bad_request, with_code};
 use crate::params::{actor_of, parameters_of};
@@ -32,7 +33,7 @@ pub(crate) async fn list(State(app): State<AppState>, request: Request) -> Resul
 #[utoipa::path(put, path = "/secrets/{name}", tag = "secrets", operation_id = "secret_put",
     params(("name" = String, Path, description = "1 to 128 letters, digits, dots, dashes and underscores"),
         ("allow" = Option<String>, Query, description = "The users and the teams (`team:NAME`) who may use it besides its owner, separated by commas. Without it, the list stays")),
-    request_body(content = String, content_type = "application/octet-stream", description = "The value: 1 byte to 64 KiB"),
+    request_body(content = inline(Binary), content_type = "application/octet-stream", description = "The value: 1 byte to 64 KiB"),
     responses((status = 200, description = "The secret is stored", body = Object),
         (status = 409, description = "The dispatcher has no key, or the secrets are too large together", body = ErrorResponse)))]
 pub(crate) async fn put(

@@ -12,8 +12,8 @@ SCHEMAS = DOCUMENT["components"]["schemas"]
 OPERATIONS = {
     (method.upper(), route): operation for route, item in DOCUMENT["paths"].items() for method, operation in item.items()
 }
-# The document does not describe Flink's API.
-FLINK_ROUTES = {("PATCH", "/jobs/{jobid}"), ("POST", "/jars/upload"), ("DELETE", "/jars/{jarid}")}
+# The document leaves out most of Flink's API.
+FLINK_ROUTES = {("DELETE", "/jars/{jarid}")}
 
 
 def resolved(schema):

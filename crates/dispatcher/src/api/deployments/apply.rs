@@ -26,7 +26,7 @@ use crate::state::AppState;
 #[expect(dead_code, reason = "the form is parsed as a stream")]
 struct DeploymentForm {
     /// The JAR to run.
-    #[schema(value_type = String, content_media_type = "application/java-archive")]
+    #[schema(value_type = String, format = Binary, content_media_type = "application/java-archive")]
     jarfile: Vec<u8>,
     /// The deployment, as JSON.
     request: DeploymentRequest,

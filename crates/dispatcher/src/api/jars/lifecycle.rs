@@ -14,7 +14,8 @@ use records::keys::JarKey;
 use records::packages::{AddJar, add_jar, delete_jar, jars};
 use records::record::Jar;
 use records::{Failure, Scope, View, damaged};
-use rest_model::ErrorCode;
+use rest_model::{ErrorCode, ErrorResponse};
+use utoipa::ToSchema;
 
 use crate::api::jars::errors::missing_jar;
 use crate::body::json_body;
@@ -29,8 +30,33 @@ use crate::services::jar_deploy;
 use crate::services::jar_deploy::{JarPackage, inspect};
 use crate::state::AppState;
 
-/// Handles `POST /jars/upload`. It responds once two live nodes have synced the JAR, or with a `Warning` header if
-/// there is only one node.
+/// A JAR as a multipart form.
+#[derive(ToSchema)]
+#[expect(dead_code, reason = "the form is parsed as a stream")]
+struct JarForm {
+    /// The JAR. The part's file name must end with `.jar`.
+    #[schema(value_type = String, format = Binary, content_media_type = "application/java-archive")]
+    jarfile: Vec<u8>,
+}
+
+/// A JAR that was uploaded.
+#[derive(ToSchema)]
+#[expect(dead_code, reason = "describes `JarUploaded`, whose crate has no schemas")]
+struct UploadedJar {
+    /// A path whose last segment is the JAR's id. A run accepts either as its `jarId`.
+    filename: String,
+    /// Always `success`.
+    status: String,
+}
+
+/// Uploads a JAR, which any number of runs can then use.
+///
+/// The response comes once two live nodes have synced the JAR, or with a `Warning` header if there is only one node.
+#[utoipa::path(post, path = "/jars/upload", tag = "runs", operation_id = "jar_upload",
+    request_body(content = JarForm, content_type = "multipart/form-data"),
+    responses((status = 200, description = "The JAR is stored", body = UploadedJar),
+        (status = 400, description = "The form does not consist of exactly one file whose name ends with `.jar`", body = ErrorResponse),
+        (status = 413, description = "The JAR is too large", body = ErrorResponse)))]
 pub async fn upload(State(app): State<AppState>, request: Request) -> Result<Response, ApiError> {
     app.check_submit_enabled()?;
     let actor = actor_of(&request);

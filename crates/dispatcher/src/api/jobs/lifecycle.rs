@@ -6,6 +6,7 @@ use cluster_member::now_ms;
 use flink_rest::{RestError, respond};
 use http::StatusCode;
 use records::record::{Engine, JobState};
+use rest_model::ErrorResponse;
 use serde_json::json;
 
 use crate::api::jobs::lookup::{cause_of, facts, job_in_path, one_job};
@@ -71,10 +72,16 @@ pub async fn execution_result(
     Ok(respond::ok(&json!({ "status": { "id": "COMPLETED" }, "job-execution-result": result })))
 }
 
-/// Handles `PATCH /jobs/:jobid?mode=cancel`, and `GET /jobs/:jobid/yarn-cancel` for clients that can only send GET.
+/// Cancels a job.
 ///
-/// It responds with 202 once the request is stored, and the job's owner then kills the job. With `force=true`, a job
-/// that waits for an unreachable host ends immediately.
+/// The response comes once the request is stored, and the job's node then stops the job.
+#[utoipa::path(patch, path = "/jobs/{jobid}", tag = "runs", operation_id = "job_cancel",
+    params(("jobid" = String, Path, description = "The job id: 32 hexadecimal digits"),
+        ("mode" = Option<String>, Query, description = "`cancel`, which is the default"),
+        ("force" = Option<bool>, Query, description = "End a job that waits for an unreachable host immediately")),
+    responses((status = 202, description = "The job is being cancelled", body = Object),
+        (status = 404, description = "The job does not exist", body = ErrorResponse),
+        (status = 409, description = "The job has already finished or failed", body = ErrorResponse)))]
 pub async fn cancel(
     State(app): State<AppState>,
     Path(id): Path<String>,

@@ -15,11 +15,18 @@ pub struct UnitPath {
     pub version: String,
 }
 
+/// The content of a file.
+// Generators take `Vec<u8>` for a list of numbers, and a string without this format for text.
+#[derive(ToSchema)]
+#[schema(value_type = String, format = Binary)]
+#[expect(dead_code, reason = "files are streamed")]
+pub(crate) struct Binary(Vec<u8>);
+
 /// The files of a package as a multipart form. Each part's file name is its path in the package.
 #[derive(Debug, ToSchema)]
 pub struct FilesForm {
     /// One part for each file, with any field name.
-    #[schema(value_type = Vec<String>, content_media_type = "application/octet-stream")]
+    #[schema(value_type = Vec<Binary>, inline)]
     pub file: Vec<Vec<u8>>,
 }
 
@@ -29,7 +36,7 @@ pub struct FilesForm {
 #[expect(dead_code, reason = "the form is parsed as a stream")]
 pub(crate) struct RunForm {
     /// The JAR to run.
-    #[schema(value_type = String, content_media_type = "application/java-archive", required = false)]
+    #[schema(value_type = String, format = Binary, content_media_type = "application/java-archive", required = false)]
     pub jarfile: Vec<u8>,
     /// The fields of the run request.
     #[schema(required = false)]

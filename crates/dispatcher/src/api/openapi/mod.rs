@@ -3,48 +3,60 @@
 //! The annotation on a handler produces both its route and its description. docs/openapi.json is a generated copy.
 
 pub(crate) mod inputs;
+mod patterns;
 
 use rest_model::ErrorResponse;
 use utoipa::ToSchema as _;
 use utoipa::openapi::path::{Operation, PathItem};
 use utoipa::openapi::security::{HttpAuthScheme, HttpBuilder, SecurityRequirement, SecurityScheme};
-use utoipa::openapi::{ContentBuilder, InfoBuilder, OpenApi, RefOr, Response};
+use utoipa::openapi::{ContentBuilder, InfoBuilder, LicenseBuilder, OpenApi, RefOr, Response, Schema};
 
 const DESCRIPTION: &str = "The API for packages, runs, deployments, schedules, nodes, quotas, secrets, teams and logins. Every path is also served under \
-                           `/v1`. A dispatcher also serves Flink's REST API, `/metrics`, `/livez` and `/readyz`, which \
-                           this document does not describe.";
+                           `/v1`. Of Flink's REST API, which a dispatcher also serves, this document describes only the upload \
+                           of a JAR and the cancellation of a job. It leaves out `/metrics`, `/livez` and `/readyz`.";
+const LICENSE: &str = env!("CARGO_PKG_LICENSE");
 
-/// Adds the metadata, the default response and the security schemes to the document that the router collected.
+/// Adds the metadata, the patterns, the default response and the security scheme to the document that the router collected.
 pub fn finish(mut api: OpenApi) -> OpenApi {
     api.info = InfoBuilder::new()
         .title("Metastore dispatcher")
         .version(env!("CARGO_PKG_VERSION"))
         .description(Some(DESCRIPTION))
-        .license(Some(utoipa::openapi::License::new(env!("CARGO_PKG_LICENSE"))))
+        .license(Some(LicenseBuilder::new().name(LICENSE).identifier(Some(LICENSE)).build()))
         .build();
     add_security(&mut api);
-    for operation in api.paths.paths.values_mut().flat_map(operations) {
-        operation.responses.responses.insert("default".to_owned(), RefOr::T(error_response()));
+    let components = api.components.get_or_insert_default();
+    patterns::add_to_schemas(components);
+    components.schemas.values_mut().for_each(remove_object_defaults);
+    for (route, item) in &mut api.paths.paths {
+        for operation in operations(item) {
+            patterns::add_to_parameters(route, operation);
+            operation.responses.responses.insert("default".to_owned(), RefOr::T(error_response()));
+        }
     }
     api
 }
 
-/// The empty requirement stands for a dispatcher without `security.enable`.
+/// OpenAPI Generator turns a default that is a whole object into Go that does not compile. The object's fields have their own.
+fn remove_object_defaults(schema: &mut RefOr<Schema>) {
+    match schema {
+        RefOr::Ref(reference) => drop(reference.default.take_if(|default| default.is_object())),
+        RefOr::T(Schema::Object(object)) => object.properties.values_mut().for_each(remove_object_defaults),
+        RefOr::T(Schema::AllOf(parts)) => parts.items.iter_mut().for_each(remove_object_defaults),
+        RefOr::T(_) => {}
+    }
+}
+
+/// The empty requirement stands for a dispatcher without `security.enable`, and for a client certificate. The scheme
+/// `mutualTLS` would make OpenAPI Generator report an error for every operation.
 fn add_security(api: &mut OpenApi) {
     let token = HttpBuilder::new().scheme(HttpAuthScheme::Bearer).description(Some(
         "A token from `metactl token create` or from a login. With `security.enable`, a request without a valid credential gets 401, \
-         and one whose role is too low gets 403.",
+         and one whose role is too low gets 403. A client certificate with the role viewer, submitter or admin can replace the token.",
     ));
-    let certificate = SecurityScheme::MutualTls {
-        description: Some("A client certificate with the role viewer, submitter or admin.".to_owned()),
-        deprecated: None,
-        extensions: None,
-    };
     let components = api.components.get_or_insert_default();
     components.add_security_scheme("token", SecurityScheme::Http(token.build()));
-    components.add_security_scheme("certificate", certificate);
-    let schemes = ["token", "certificate"].map(|name| SecurityRequirement::new(name, [""; 0]));
-    api.security = Some(schemes.into_iter().chain([SecurityRequirement::default()]).collect());
+    api.security = Some(vec![SecurityRequirement::new("token", [""; 0]), SecurityRequirement::default()]);
 }
 
 /// Returns the default response of every route: an error in the common format.

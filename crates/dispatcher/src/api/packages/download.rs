@@ -6,7 +6,7 @@ use http::header;
 use records::UnitId;
 use rest_model::ErrorResponse;
 
-use crate::api::openapi::inputs::UnitPath;
+use crate::api::openapi::inputs::{Binary, UnitPath};
 use crate::error::ApiError;
 use crate::params::parameters_of;
 use crate::services::download::file_of;
@@ -14,13 +14,14 @@ use crate::state::AppState;
 
 /// Downloads one file of a package.
 ///
+/// `GET /records?select=/icp/manifest/DIGEST`, with the `digest` of the package, lists its files and their hashes.
 /// Send `Range: bytes=N-` to resume an interrupted download.
 #[utoipa::path(get, path = "/icp/{name}/{version}/files/{digest}", tag = "packages", operation_id = "icp_file",
     params(UnitPath, ("digest" = String, Path, description = "The file's BLAKE3 hash from the manifest"),
         ("op" = Option<String>, Query, description = "The package's operation id. With it, a REMOVING package is served too"),
         ("range" = Option<String>, Header, description = "`bytes=N-` starts the download at offset N")),
-    responses((status = 200, description = "The file's content", content_type = "application/octet-stream", body = Vec<u8>),
-        (status = 206, description = "The file's content from the requested offset", content_type = "application/octet-stream", body = Vec<u8>),
+    responses((status = 200, description = "The file's content", content_type = "application/octet-stream", body = inline(Binary)),
+        (status = 206, description = "The file's content from the requested offset", content_type = "application/octet-stream", body = inline(Binary)),
         (status = 404, description = "The package does not exist or does not contain the file", body = ErrorResponse),
         (status = 409, description = "UNIT_NOT_READY", body = ErrorResponse),
         (status = 416, description = "RANGE: the offset is beyond the end of the file", body = ErrorResponse),

@@ -11,7 +11,7 @@ use records::record::{Unit, UnitState};
 use records::{Scope, UnitId, nodes};
 use rest_model::{ErrorResponse, Missing, Received};
 
-use crate::api::openapi::inputs::UnitPath;
+use crate::api::openapi::inputs::{Binary, UnitPath};
 use crate::api::packages::coordinator::path_of;
 use crate::error::{ApiError, bad_request, unavailable};
 use crate::params::{number_of, parameters_of};
@@ -43,7 +43,7 @@ pub async fn missing(
     params(UnitPath, ("digest" = String, Path, description = "The file's BLAKE3 hash from the file list"),
         ("op" = String, Query, description = "The operation id from the create's response"),
         ("offset" = Option<u64>, Query, description = "The offset of the body's first byte. It must equal `received`, and defaults to 0")),
-    request_body(content = Vec<u8>, content_type = "application/octet-stream"),
+    request_body(content = inline(Binary), content_type = "application/octet-stream"),
     responses((status = 200, description = "The bytes were stored", body = Received),
         (status = 400, description = "The body exceeds the listed size, or was interrupted (BROKEN); resume at `received`", body = ErrorResponse),
         (status = 404, description = "The operation is unknown, or the hash is not in its file list", body = ErrorResponse),

@@ -136,9 +136,10 @@ fn own_routes() -> OpenApiRouter<AppState> {
         .routes(routes!(sso::login::exchange))
 }
 
-/// Returns the OpenAPI document of Metastore's own routes.
+/// Returns the OpenAPI document of Metastore's own routes, and of those of Flink's that complete them.
 pub fn openapi() -> OpenApi {
-    crate::access::document::with_roles(openapi::finish(own_routes().into_openapi()))
+    let described = own_routes().merge(flink_routes::described_routes());
+    crate::access::document::with_roles(openapi::finish(described.into_openapi()))
 }
 
 /// Returns the OpenAPI document as it is stored in `docs/openapi.json`.

@@ -37,7 +37,7 @@ use crate::state::AppState;
 #[expect(dead_code, reason = "the form is parsed as a stream")]
 struct ScheduleForm {
     /// The JAR to run.
-    #[schema(value_type = String, content_media_type = "application/java-archive")]
+    #[schema(value_type = String, format = Binary, content_media_type = "application/java-archive")]
     jarfile: Vec<u8>,
     /// The schedule, as JSON.
     request: ScheduleRequest,

@@ -191,6 +191,15 @@ async fn runs(asking: &Asking) {
     asking.ask("job_records", "/records/jobs?limit=1", 200).await;
     asking.ask("run_delete", "/run-async/T1", 200).await;
     asking.ask("run_status", "/run-async/T1", 404).await;
+
+    let (form, body) = multipart(&[Part::file("jarfile", "hello.jar", &jar)]);
+    let uploaded = asking.ask_with("jar_upload", "/jars/upload", 200, &[("content-type", &form)], body).await;
+    let job = "c".repeat(32);
+    asking.ask("job_cancel", &format!("/jobs/{job}"), 404).await;
+    // No node has that many slots, so the job waits until it is cancelled.
+    let request = json!({ "jarId": uploaded.json["filename"], "jobId": job, "parallelism": 500 });
+    asking.ask_with("run_submit", "/run-async", 200, &[], request.to_string().into_bytes()).await;
+    asking.ask("job_cancel", &format!("/jobs/{job}"), 202).await;
 }
 
 async fn sharing(asking: &Asking) {

@@ -2,6 +2,7 @@
 //! true of what is answered.
 
 mod answers;
+mod generators;
 mod parameters;
 mod schema;
 mod teams;
@@ -134,7 +135,7 @@ fn no_route_of_ours_is_without_a_description() {
         [include_str!("../../../src/api/router/mod.rs"), include_str!("../../../src/api/flink_routes.rs")];
     let quoted = sources.iter().flat_map(|source| source.split('"').skip(1).step_by(2));
     let literal: Vec<&str> = quoted.filter(|text| text.starts_with('/')).collect();
-    for path in ["/jars/upload", "/savepoint-disposal"] {
+    for path in ["/jars", "/savepoint-disposal"] {
         assert!(literal.contains(&path), "the text is read as it is meant to be");
     }
     let flinks = [
@@ -180,7 +181,10 @@ async fn what_is_described_is_a_route_and_nothing_else_is() {
             let no_route =
                 [format!("Unable to load requested file {filled}."), format!("Not found: {filled}")];
             let is_route = answer.status != 404 || !no_route.iter().any(|text| answer.error() == text);
-            assert_eq!(is_route, described.contains(&(path, method)), "{method} {path}: {}", answer.text);
+            // Flink's details of a job share the path of its cancellation.
+            let is_expected =
+                described.contains(&(path, method)) || (path, method) == ("/jobs/{jobid}", "get");
+            assert_eq!(is_route, is_expected, "{method} {path}: {}", answer.text);
         }
     }
     cluster.stop().await;
