@@ -126,7 +126,7 @@ process_kit::config! {
         "node.outage-timeout" => outage_timeout: Duration = Duration::from_secs(30 * 60),
         /// Disk space to keep free in work-dir. A package is rejected if storing it would leave less.
         "icp.min-free" => min_free: ByteSize = ByteSize(256 << 20),
-        /// Absolute directories below which `metactl icp register --from DIR` may copy files. Empty = --from is
+        /// Absolute directories below which `metactl icp register --from` may copy files. Empty = --from is
         /// rejected. Files that are already in the package's own directory need no entry.
         "icp.register-from" => register_from: Vec<String> = Vec::new(),
     }

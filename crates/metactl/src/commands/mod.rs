@@ -5,6 +5,8 @@ pub mod backup;
 pub mod cluster;
 pub mod completion;
 pub mod doctor;
+#[cfg(test)]
+mod documented;
 pub mod jobs;
 pub mod kv;
 pub mod maintenance;

@@ -42,7 +42,7 @@ use crate::show;
 const EXAMPLES: &str = "Examples:
   metactl cluster restore /var/backups/metastore --dry-run
   metactl cluster restore s3://backups/metastore --identity backup.key --force
-  metactl cluster restore s3://backups/metastore --identity backup.key --release metastore_0.2.0_amd64.deb \\
+  metactl cluster restore s3://backups/metastore --identity backup.key --release metastore.deb \\
     --flink flink-2.3.0-bin.tgz --flink-state-dir /mnt/shared/flink          onto empty hosts
 
 Every write after the backup is lost. The replaced data stays on the hosts, and the cluster is frozen until metactl cluster
