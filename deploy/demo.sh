@@ -58,6 +58,16 @@ job_ended() { [[ $(job_state) =~ ^(FINISHED|FAILED|CANCELED|CANCELLED)$ ]]; }
 job_id() { sed -n 's/.*"jobid" *: *"\([0-9a-f]*\)".*/\1/p'; }
 run_completed() { grep -q '"jobid"\|"failure-cause"' <<< "$(http GET "${dispatchers[1]}/run-async/$trigger")"; }
 
+# show_run ROLE URL: prints the run's status and its job as that process reports them, and checks both.
+show_run() {
+  local run seen
+  run=$(http GET "$2/run-async/$trigger") || die "the $1 at $2 did not report the run"
+  seen="run $(field phase <<< "$run"), job $(job_id <<< "$run") $(field job-state <<< "$run")"
+  tell "$(printf '%-10s' "$1") ${2#http://}: $seen"
+  [[ $seen = "run COMPLETED, job $job "* ]] || die "the $1 at $2 reports another result: $run"
+}
+field() { sed -n "s/.*\"$1\" *: *\"\([^\"]*\)\".*/\1/p"; }
+
 clean_up() {
   local status=$?
   [ -e "$dir/cluster" ] || { rm -rf "$dir"; return; }
@@ -123,22 +133,15 @@ job=$(job_id <<< "$status")
 tell "job $job"
 
 for i in "${!replicas[@]}"; do
-  [ "${replicas[i]}" != "$killed" ] || { step "Restarting the killed replica"; local_cluster start "replica-$((i + 1))"; }
+  [ "${replicas[i]}" != "$killed" ] || { step "Restarting the killed replica"; local_cluster start "replica-$((i + 1))" > /dev/null; }
 done
 
 step "Waiting for the job to end"
 wait_for 60 job_ended || die "the job did not end within 60 s: $(job_state)"
 
 step "The run as each replica and each dispatcher sees it"
-for at in "${replicas[@]}"; do
-  tell "replica $at:"
-  ctl "$at" run status "$trigger" | sed 's/^/     /'
-done
-for at in "${dispatchers[@]}"; do
-  tell "dispatcher $at:"
-  http GET "$at/run-async/$trigger" | sed 's/^/     /'
-  printf '\n'
-done
+for at in "${replicas[@]}"; do show_run replica "http://$at"; done
+for at in "${dispatchers[@]}"; do show_run dispatcher "$at"; done
 
 step "Checking that the two POSTs created one job"
 http GET "${dispatchers[0]}/jobs" > "$dir/jobs"

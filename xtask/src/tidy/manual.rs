@@ -8,7 +8,7 @@ use crate::tools;
 const SUMMARY: &str = "docs/SUMMARY.md";
 
 /// The most Markdown files under docs/.
-const MAX_PAGES: usize = 60;
+const MAX_PAGES: usize = 61;
 
 /// Returns one line for each broken rule.
 pub fn check(files: &[String]) -> anyhow::Result<Vec<String>> {

@@ -1,27 +1,27 @@
-//! Runs the `sh` blocks of the README and the getting-started guide in one shell, as a user pastes them.
+//! Runs the `sh` blocks of the README and the first guides in one shell, as a user pastes them.
 //!
-//! Two things differ from a user's shell: `cargo` links the binaries under test instead of building, and the standalone
-//! server gets a loopback address of its own. Each line of a `text` block must appear in the output; `...` matches anything.
+//! Two things differ from a user's shell: `target/debug` links to the binaries under test, as if the demo had built them, and
+//! servers get free addresses. Each line of a `text` block must appear in the output; `...` matches anything.
 //! The subject is the loopback default, so nothing is secured.
 //!
 //! The user also has another cluster, in the default context and in variables. No command may connect to it.
 
 use std::fs;
+use std::ops::Range;
 use std::os::unix::fs::symlink;
 use std::process::Command;
 
 use testkit::binaries;
+use testkit::loopback::PortBlock;
+
+/// The ports of the README's cluster.
+const README_PORTS: Range<u16> = 12_000..12_012;
 
 const PRELUDE: &str = r#"
 set -e
 exec 2>&1
-cargo() {
-  case "$*" in
-    test) ;;
-    "build --release -p metastored -p metactl") mkdir -p target && ln -s "$METASTORE_BIN" target/release ;;
-    *) echo "unexpected: cargo $*"; return 1 ;;
-  esac
-}
+mkdir target && ln -s "$METASTORE_BIN" target/debug
+cargo() { [ "$*" = test ] || { echo "a second build: cargo $*"; return 1; }; }
 # Stands for the default endpoint, which applies only if nothing else selects a cluster.
 metactl() {
   if [ -z "${METACTL_CONTEXT-default}${METACTL_ENDPOINTS-}${METACTL_DISPATCHER-}" ]; then set -- --endpoints "$STANDALONE" "$@"; fi
@@ -29,8 +29,11 @@ metactl() {
 }
 clean_up() {
   kill $(jobs -p) 2> /dev/null || true
+  kill -CONT $(jobs -p) 2> /dev/null || true
   wait
-  [ ! -d target/cluster ] || deploy/local-cluster.sh stop --dir target/cluster || true
+  for cluster in target/cluster target/first; do
+    [ ! -d $cluster ] || deploy/local-cluster.sh stop --dir $cluster || true
+  done
 }
 trap clean_up EXIT
 "#;
@@ -43,7 +46,11 @@ fn paste(file: &str, needs: &[&str]) -> Option<String> {
     if needs.iter().copied().any(testkit::lacks_program) {
         return None;
     }
-    let page = fs::read_to_string(binaries::root().join(file)).unwrap();
+    let mut page = fs::read_to_string(binaries::root().join(file)).unwrap();
+    let ports = PortBlock::reserve(README_PORTS.len());
+    for (documented, free) in README_PORTS.zip(ports.first..) {
+        page = page.replace(&documented.to_string(), &free.to_string());
+    }
     let clone = tempfile::tempdir().unwrap();
     for folder in ["deploy", "examples", "conf"] {
         symlink(binaries::root().join(folder), clone.path().join(folder)).unwrap();
@@ -61,8 +68,10 @@ fn paste(file: &str, needs: &[&str]) -> Option<String> {
          --set listen.rest={rest} --set listen.node={node}"
     );
     let script: String = blocks(&page, "sh").collect();
-    let script =
-        script.replace("metastored standalone", &standalone).replace("127.0.0.1:8081", &rest.to_string());
+    let script = script
+        .replace("metastored standalone", &standalone)
+        .replace("127.0.0.1:8081", &rest.to_string())
+        .replace("127.0.0.1:2379", &client.to_string());
 
     let mut shell = Command::new("timeout");
     shell.args(["300", "bash", "-c", &format!("{PRELUDE}{script}")]).current_dir(clone.path()).env_clear();
@@ -88,12 +97,18 @@ fn paste(file: &str, needs: &[&str]) -> Option<String> {
 #[test]
 fn the_readme_works_as_pasted() {
     if let Some(output) = paste("README.md", &["java", "curl"]) {
-        // One from the demo, and one from the first job.
-        assert_eq!(output.matches("Hello from job").count(), 2, "{output}");
+        let jobs: serde_json::Value = serde_json::from_str(output.lines().last().unwrap()).unwrap();
+        assert_eq!(jobs["jobs"].as_array().unwrap().len(), 1, "{output}");
+        assert!(output.lines().all(|line| line.len() <= 200), "a line is too long to read:\n{output}");
     }
 }
 
 #[test]
 fn getting_started_works_as_pasted() {
     paste("docs/learn/getting-started.md", &["java", "curl"]);
+}
+
+#[test]
+fn records_and_protocols_works_as_pasted() {
+    paste("docs/learn/records.md", &["java", "curl", "python3"]);
 }
