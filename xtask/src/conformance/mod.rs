@@ -2,6 +2,7 @@
 //! jobs on real Flink clusters. It may need Go, Python, Node, a JDK and the network; what a machine lacks is said, and that part left out. No part
 //! of `cargo xtask check`.
 
+mod arm64;
 mod cgroup;
 mod clients;
 mod common;
@@ -15,6 +16,7 @@ mod gateway;
 mod golden;
 mod mixed;
 mod monitoring;
+mod openapi;
 mod operations;
 mod robustness;
 mod round_trip;
@@ -151,6 +153,10 @@ enum Part {
     Sso,
     /// The limits of jobs on cgroup v2 under systemd, with Debian's kernel in QEMU.
     Cgroup,
+    /// Clients that OpenAPI Generator and openapi-python-client generate, against a secured cluster.
+    Openapi,
+    /// A build for arm64, whose demo and sandbox run on Debian's kernel in QEMU.
+    Arm64,
 }
 
 /// How a part ended that did not fail.
@@ -189,6 +195,8 @@ pub fn run(args: &Conformance) -> anyhow::Result<ExitCode> {
             Part::Console => console::run(),
             Part::Sso => sso::run(),
             Part::Cgroup => cgroup::run(),
+            Part::Openapi => openapi::run(),
+            Part::Arm64 => arm64::run(),
             Part::Flink => flink::run(args.short),
             Part::FlinkApplications => flink::applications(args.short),
             Part::FlinkRecovery => flink::recovery(args),

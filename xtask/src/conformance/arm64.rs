@@ -1,0 +1,23 @@
+//! Cross-builds for arm64, and runs the demo and a sandboxed job in a virtual machine (`raft-tests/conformance/arm64`).
+
+use std::process::Stdio;
+
+use anyhow::Context as _;
+
+use super::{Ended, has, place, scripts};
+use crate::tools;
+
+pub(super) fn run() -> anyhow::Result<Ended> {
+    let programs = ["aarch64-linux-gnu-gcc", "qemu-system-aarch64", "mmdebstrap", "mke2fs", "cpio"];
+    if let Some(program) = programs.iter().find(|name| !has(name)) {
+        return Ok(Ended::Lacks(format!("no {program}")));
+    }
+    let directory = place().join("arm64");
+    let mut build = tools::program("bash", &[]);
+    build.arg(scripts().join("arm64/build.sh")).arg(&directory).stderr(Stdio::inherit());
+    let binaries = tools::output(&mut build).context("failed to build for arm64")?;
+
+    let mut boot = tools::program("bash", &[]);
+    tools::run(boot.arg(scripts().join("arm64/boot.sh")).arg(binaries.trim()).arg(directory))?;
+    Ok(Ended::Passed)
+}
