@@ -21,12 +21,17 @@ from typing import Any
 LEADER_KEY = "shop/leader"
 PLAN_KEY = "shop/plan"
 LEASE_SECONDS = 5
-REQUEST_TIMEOUT_SECONDS = 2
+# Short enough to pass over two frozen replicas before the lease expires.
+REQUEST_TIMEOUT_SECONDS = 1
 RETRY_SECONDS = 30
 
 
 def encode(text: str) -> str:
     return base64.b64encode(text.encode()).decode()
+
+
+class LeaseExpiredError(Exception):
+    """A request named a lease that no longer exists."""
 
 
 class Store:
@@ -50,6 +55,8 @@ class Store:
                 failure = str(response["error"])
             except urllib.error.HTTPError as error:
                 failure = error.read().decode()
+                if "lease not found" in failure:
+                    raise LeaseExpiredError from error
                 if error.code < 500:
                     sys.exit(f"{url}: {failure}")
             except (OSError, http.client.HTTPException) as error:
@@ -71,7 +78,10 @@ def campaign(store: Store, name: str) -> tuple[str, int]:
     while True:
         lease = store.call("lease/grant", {"TTL": LEASE_SECONDS})["ID"]
         create = {"request_put": {"key": encode(LEADER_KEY), "value": encode(name), "lease": lease}}
-        response = store.call("kv/txn", {"compare": [leader_was_created_at(0)], "success": [create, read], "failure": [read]})
+        try:
+            response = store.call("kv/txn", {"compare": [leader_was_created_at(0)], "success": [create, read], "failure": [read]})
+        except LeaseExpiredError:
+            continue
         leader = response["responses"][-1]["response_range"]["kvs"][0]
         # The lease also shows that an earlier try has won, whose response was lost.
         if leader.get("lease") == lease:

@@ -236,13 +236,15 @@ impl Failure {
 
     /// The store at `endpoint` rejected a request with a gRPC code.
     fn rejected(endpoint: &str, code: i32, message: String) -> Self {
+        const TOKEN_HINT: &str = "metactl sends a token only to dispatchers";
         if message == AuthRejection::NoUser.to_string() {
-            let text =
-                format!("{endpoint} requires authentication: pass --user, --cert and --key, or --context");
+            let text = format!(
+                "{endpoint} requires authentication: pass --user, --cert and --key, or --context; {TOKEN_HINT}"
+            );
             return Self::new(of_grpc(code), text).of_kind(Kind::Denied);
         }
         if message == NO_CREDENTIAL {
-            let text = format!("{message} with --cert and --key, or --context");
+            let text = format!("{message} with --cert and --key, or --context; {TOKEN_HINT}");
             return Self::new(of_grpc(code), text).of_kind(Kind::Denied);
         }
         let is_denied = matches!(Code::from(code), Code::PermissionDenied | Code::Unauthenticated);

@@ -50,6 +50,12 @@ generate go --additional-properties enumClassPrefix=true --global-property apiTe
 cp "$here/_go/tour_test.go" go/
 (cd go && go mod tidy && go vet . && go test .)
 
+# These two are only compiled. In Java, a node's field `java` would hide the package of that name.
+generate java --global-property skipFormModel=false --name-mappings java=javaVersion
+mvn --quiet --batch-mode --file java/pom.xml compile
+generate typescript-fetch --global-property skipFormModel=false
+npx --yes --package typescript@5 tsc --noEmit --target es2020 --module commonjs typescript-fetch/index.ts
+
 # Each tour has submitted twice, and the first has also attached a JAR.
 jobs=$(metactl job list | tail -n +2 | wc -l)
 [ "$jobs" = 4 ] || { metactl job list && echo "expected 4 jobs" && exit 1; }

@@ -5,7 +5,7 @@ use super::{Ended, clean_up, has, place, scripts};
 use crate::tools;
 
 pub(super) fn run() -> anyhow::Result<Ended> {
-    if let Some(program) = ["java", "mvn", "python3", "go", "curl"].iter().find(|name| !has(name)) {
+    if let Some(program) = ["java", "mvn", "python3", "go", "npx", "curl"].iter().find(|name| !has(name)) {
         return Ok(Ended::Lacks(format!("no {program}")));
     }
     let directory = place().join("openapi");

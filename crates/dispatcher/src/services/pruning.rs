@@ -103,10 +103,15 @@ async fn read_records(app: &AppState) -> Result<View, ApiError> {
 
 /// Asks the first node that can be reached.
 async fn list(app: &AppState) -> Result<(Node, StateListing), ApiError> {
-    let mut failure = ApiError::from(Rejection::wrong_state(
-        "no live node can list the state directory: that needs a node of this release with engine.flink.state-dir",
-    ));
-    for (name, record) in app.live_servers().await? {
+    let servers = app.live_servers().await?;
+    let cause = if servers.is_empty() {
+        "no node is alive; start one"
+    } else {
+        "that needs a node of this release with engine.flink.state-dir"
+    };
+    let mut failure =
+        ApiError::from(Rejection::wrong_state(format!("no live node can list the state directory: {cause}")));
+    for (name, record) in servers {
         let is_able = [Capability::FLINK_APPLICATIONS, Capability::PRUNING]
             .map(|it| record.capabilities().contains(it));
         let Some(address) = record.node_address.clone().filter(|_| is_able == [true; 2]) else { continue };

@@ -27,7 +27,7 @@ pub fn finish(mut api: OpenApi) -> OpenApi {
     add_security(&mut api);
     let components = api.components.get_or_insert_default();
     patterns::add_to_schemas(components);
-    components.schemas.values_mut().for_each(remove_object_defaults);
+    components.schemas.values_mut().for_each(simplify_references);
     for (route, item) in &mut api.paths.paths {
         for operation in operations(item) {
             patterns::add_to_parameters(route, operation);
@@ -37,12 +37,25 @@ pub fn finish(mut api: OpenApi) -> OpenApi {
     api
 }
 
-/// OpenAPI Generator turns a default that is a whole object into Go that does not compile. The object's fields have their own.
-fn remove_object_defaults(schema: &mut RefOr<Schema>) {
+/// Removes the keywords beside a `$ref` from which OpenAPI Generator makes code that does not compile: a default, in Java
+/// and Go, and the description of an alternative, in TypeScript.
+fn simplify_references(schema: &mut RefOr<Schema>) {
     match schema {
-        RefOr::Ref(reference) => drop(reference.default.take_if(|default| default.is_object())),
-        RefOr::T(Schema::Object(object)) => object.properties.values_mut().for_each(remove_object_defaults),
-        RefOr::T(Schema::AllOf(parts)) => parts.items.iter_mut().for_each(remove_object_defaults),
+        RefOr::Ref(reference) => {
+            // The fields of an object state their own defaults.
+            if let Some(default) = reference.default.take().filter(|default| !default.is_object()) {
+                reference.description += &format!(" Default: `{default}`.");
+            }
+        }
+        RefOr::T(Schema::Object(object)) => object.properties.values_mut().for_each(simplify_references),
+        RefOr::T(Schema::AllOf(parts)) => parts.items.iter_mut().for_each(simplify_references),
+        RefOr::T(Schema::OneOf(choice)) if choice.items.iter().all(|item| matches!(item, RefOr::Ref(_))) => {
+            for item in &mut choice.items {
+                if let RefOr::Ref(reference) = item {
+                    reference.description.clear();
+                }
+            }
+        }
         RefOr::T(_) => {}
     }
 }

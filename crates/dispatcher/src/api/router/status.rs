@@ -21,8 +21,19 @@ use crate::state::{AppState, Freshness};
 
 /// The first path segments that a replica leaves to this service. Some have no route in [`SERVED`]: the replica would
 /// respond to those that the path does not exist, or that a valid token is no credential.
-const ROOTS: [&str; 10] =
-    ["deployments", "icp", "jars", "jobs", "nodes", "quotas", "run-async", "schedules", "secrets", "teams"];
+const ROOTS: [&str; 11] = [
+    "deployments",
+    "icp",
+    "jars",
+    "jobs",
+    "nodes",
+    "quotas",
+    "records",
+    "run-async",
+    "schedules",
+    "secrets",
+    "teams",
+];
 
 /// The `GET` routes whose handlers read only the store.
 const SERVED: &[&str] = &[

@@ -115,11 +115,14 @@ fn the_license_has_an_identifier() {
 }
 
 #[test]
-fn no_default_is_a_whole_object() {
+fn references_have_no_keyword_that_breaks_generated_code() {
     let document = document();
     for (name, schema) in document["components"]["schemas"].as_object().unwrap() {
         for (field, schema) in schema::members(&document, schema).0 {
-            assert!(schema["default"].as_object().is_none_or(|fields| fields.is_empty()), "{name}.{field}");
+            assert!(schema["$ref"].is_null() || schema["default"].is_null(), "{name}.{field}");
+        }
+        for alternative in schema["oneOf"].as_array().into_iter().flatten() {
+            assert!(alternative["$ref"].is_null() || alternative["description"].is_null(), "{name}");
         }
     }
 }

@@ -213,6 +213,7 @@ async fn other_requests_name_a_dispatcher(cluster: &Cluster, dispatcher: &Server
         (Method::GET, format!("/jobs/{WAITING_JOB}/yarn-cancel"), 501),
         (Method::GET, format!("/jobs/{FAILED_JOB}/attempts/1/stdout"), 501),
         (Method::GET, "/nodes/d1/icp".to_owned(), 501),
+        (Method::GET, "/records?select=/node/".to_owned(), 501),
         (Method::GET, "/deployments".to_owned(), 501),
         (Method::GET, "/schedules/nightly".to_owned(), 501),
         (Method::POST, "/jars/upload".to_owned(), 405),
