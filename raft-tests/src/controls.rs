@@ -61,7 +61,7 @@ pub const JUDGED: [Judged; Control::ALL.len()] = [
     judged(Control::TriggerOutsideTxn, 40, &["records", "one-job", "one-request", "lost-run"]),
     judged(Control::VoteNotDurable, 20, &["election-safety", "monotonic"]),
     judged(Control::WatchSkipsAtJump, 100, &["reliable", "resumable", "bookmarkable", "watch-complete"]),
-    judged(Control::LeaseTimeWithoutLeader, 40, &["lease-shortened", "lease-bounds"]),
+    judged(Control::LeaseTimeWithoutLeader, 40, &["lease-shortened", "lease-outage", "lease-bounds"]),
     judged(Control::PurgeBeforeVerified, 15, &["log-order"]),
     judged(Control::SnapshotOfTwoMoments, 15, &["snapshot"]),
     judged(Control::HashKvOfNewest, 15, &["hash-kv"]),

@@ -3,6 +3,7 @@
 //! | name | broken when |
 //! |---|---|
 //! | lease-shortened | a lease ran out, or has less left, before (call of an answered renewal) + TTL |
+//! | lease-outage | a lease ran out before its holder had a whole TTL in which the store could commit a renewal |
 //! | lease-lost | a lease is answered to be gone, and the log has it standing |
 //! | lease-ghost | a lease is answered to stand, and the log had it gone before the call |
 //! | lease-overdue | a lease stood longer than TTL + outage + 1 s after its last renewal (1 s more for each new leader) |
@@ -25,6 +26,8 @@ use crate::history::{History, Input, Operation, Outcome, Reply};
 const COMMITS_EVERY: Duration = Duration::from_millis(600);
 /// What a lease may be lengthened by beside the outage.
 const LENGTHENED: Duration = Duration::from_secs(1);
+/// The part of an outage that may count against a lease, because a leader cannot notice an outage at once.
+const OUTAGE_COUNTS: Duration = Duration::from_secs(1);
 /// Answers are in whole seconds.
 const ROUNDING: Duration = Duration::from_secs(1);
 /// A clock may be wrong by one part in so many.
@@ -72,6 +75,7 @@ pub fn leases(replay: &Replay, log: &[LogEntry], history: &History, rules: &Leas
     let outages = Outages::of(log, rules.end);
     for (id, life) in lives.iter().flat_map(|(id, lives)| lives.iter().map(move |life| (id, life))) {
         overdue(*id, life, &outages, rules, &mut findings);
+        lost_to_outage(*id, life, &renewals, &outages, &mut findings);
     }
     findings.into_vec()
 }
@@ -262,6 +266,13 @@ impl Outages {
         Self { commits: log.iter().filter_map(|entry| Some((entry.at?, entry.term))).collect(), end }
     }
 
+    /// Returns the time between `from` and `to` that may count against a lease.
+    fn available(&self, from: Duration, to: Duration) -> Duration {
+        let commits = self.commits.iter().map(|(at, _)| *at).filter(|at| (from..to).contains(at));
+        let times: Vec<_> = [from].into_iter().chain(commits).chain([to]).collect();
+        times.windows(2).map(|pair| pair[1].saturating_sub(pair[0]).min(OUTAGE_COUNTS)).sum()
+    }
+
     /// What a lease that is renewed at `from` may be lengthened by if it stands until `to`.
     fn lengthened(&self, from: Duration, to: Duration) -> Duration {
         let mut last = (from, None);
@@ -278,6 +289,28 @@ impl Outages {
             last = (at, term.or(last.1));
         }
         more
+    }
+}
+
+/// A holder that keeps trying renews its lease as soon as the store commits again, so only such time may count.
+fn lost_to_outage(
+    id: LeaseId,
+    life: &Life,
+    renewals: &BTreeMap<LeaseId, Vec<Renewal>>,
+    outages: &Outages,
+    findings: &mut Findings,
+) {
+    let Some(End { at: Some(end), ran_out: true }) = life.ended else { return };
+    let answered = renewals.get(&id).into_iter().flatten().filter(|(_, returned, _)| *returned < end);
+    let Some((renewed, ..)) = answered.max() else { return };
+    let available = outages.available(*renewed, end);
+    let had_outage = available < end - *renewed;
+    if had_outage && available < life.ttl - life.ttl / DRIFT {
+        let text = format!(
+            "lease {id} of {:?} was renewed at {renewed:?} and ran out at {end:?}, but the store was available for only {available:?}",
+            life.ttl
+        );
+        findings.add_as("lease-outage", Some(end), text);
     }
 }
 

@@ -152,3 +152,11 @@ fn a_lease_taken_by_a_deposed_leader() {
     let found = leases(&replay, &story.log, &story.history, &rules);
     assert!(found.iter().any(|finding| finding.name == "lease-deposed"), "{found:#?}");
 }
+
+#[test]
+fn a_lease_that_an_outage_uses_up() {
+    let mut story = granted();
+    story.pass(10_000);
+    story.live(500);
+    story.is_found(&["lease-outage"]);
+}
