@@ -63,6 +63,16 @@ pub(crate) struct FlushTimes {
     pub(crate) by_time: [AtomicU64; SYNC_TIMES],
 }
 
+impl FlushTimes {
+    /// Returns for how long the current disk operation has run; zero while the flusher is idle.
+    pub(crate) fn pending_for(&self, clock: &dyn Clock) -> Duration {
+        match self.since_us.load(Ordering::Relaxed) {
+            0 => Duration::ZERO,
+            since => clock.now().saturating_sub(Duration::from_micros(since)),
+        }
+    }
+}
+
 /// Upper bound of the first bucket of [`FlushTimes::by_time`].
 pub(crate) const SHORTEST_SYNC: Duration = Duration::from_millis(1);
 /// Number of histogram buckets. The largest finite bound is 8192 ms.

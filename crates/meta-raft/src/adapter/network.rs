@@ -123,10 +123,10 @@ impl PeerClient {
         reply.map_err(rpc_error).inspect_err(|_| links.mark_failed())
     }
 
-    /// Requests a vote or a pre-vote. A candidate votes for itself, so it needs a whole log like any voter.
+    /// Requests a vote or a pre-vote.
     async fn campaign(&self, request: Request, option: &RPCOption) -> RpcResult<VoteResponse<TypeConfig>> {
-        if !self.state.votes.is_open() {
-            return Err(Unreachable::from_string("this member's log is being refilled").into());
+        if let Some(reason) = self.state.why_not_leader() {
+            return Err(Unreachable::from_string(reason).into());
         }
         match self.control(request, option).await? {
             Reply::Vote(response) => Ok(response.into()),

@@ -153,6 +153,13 @@ impl StateMachine {
         }
         self.state.announce(last.index);
         for (origin, outcomes, deferred) in outcomes {
+            if self.proposer.is_retired_by(origin, &outcomes) {
+                self.state.mark_failed(
+                    "another process has registered as this member, so the cluster rejects this replica's writes. If a copy \
+                     of its data directory was started, as in a cloned virtual machine, stop that copy. Then restart this replica"
+                        .into(),
+                );
+            }
             let completions = deferred.into_iter().map(|(seq, deferred)| (seq, self.completion(deferred)));
             self.proposer.settle(origin, outcomes.into_iter(), completions);
         }

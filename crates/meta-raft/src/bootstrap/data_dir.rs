@@ -1,7 +1,7 @@
 //! Opens a replica's data directory and loads the initial state from it.
 //!
 //! ```text
-//!  lock  identity  watermark  log/  checkpoints/  tables/  formation (see `acceptor`)  forced (see `force_new_cluster`)
+//!  lock  identity  watermark  log/  checkpoints/  tables/  formation (see `acceptor`)  forced, diverged (see `marker`)
 //! ```
 //!
 //! The log may be in another directory, see `wal_dir`.
@@ -21,8 +21,9 @@ use meta_store::{
 use super::candidacy::Candidacy;
 use super::discovery::Candidate;
 use super::fetch;
-use super::force_new_cluster::{self, SurvivingState};
+use super::force_new_cluster::SurvivingState;
 use super::log_recovery;
+use super::marker::Marker;
 use super::ownership::Files;
 use super::recover::{self, OnDisk, Start};
 use super::restore::random_id;
@@ -53,6 +54,8 @@ pub(crate) struct DataDir {
     pub(crate) log_disk: Option<PathBuf>,
     /// The latencies of the commits to `storage`.
     pub(crate) commit_times: Arc<Latencies>,
+    /// True if the directory had [`Marker::DIVERGED`] when it was opened.
+    pub(crate) has_diverged: bool,
     dir: String,
 }
 
@@ -70,6 +73,16 @@ impl DataDir {
     /// Returns true if the log has neither an entry nor a vote.
     pub(crate) fn log_is_empty(&self) -> bool {
         self.wal.last().is_none() && self.wal.vote().is_none()
+    }
+
+    /// Returns the address of every peer that the configuration or this directory knows.
+    pub(crate) async fn peer_addresses(
+        &self,
+        options: &RaftOptions,
+        seams: &Seams,
+    ) -> Result<Vec<String>, StartError> {
+        let (options, wal, storage) = (options.clone(), self.wal.clone(), self.storage.clone());
+        blocking(&*seams.workers, move || Ok(fetch::addresses(&options, &wal, &storage))).await
     }
 
     /// Persists the id of the cluster that this replica belongs to.
@@ -93,7 +106,7 @@ impl DataDir {
             ));
         }
         let (disk, dir) = (seams.disk.clone(), self.dir.clone());
-        let is_done = move || force_new_cluster::is_done(&*disk, Path::new(&dir)).map_err(disk_error(&dir));
+        let is_done = move || Marker::FORCED.exists(&*disk, Path::new(&dir)).map_err(disk_error(&dir));
         if blocking(&*seams.workers, is_done).await? {
             tracing::warn!(
                 "ignoring force-new-cluster because it was already applied; remove it from the configuration"
@@ -109,10 +122,16 @@ impl DataDir {
             blocking(&*seams.workers, move || surviving.force_new_cluster(&identity, me, &wal, &storage))
                 .await?;
         }
+        if std::mem::take(&mut self.has_diverged) {
+            tracing::warn!(
+                "forcing a new cluster on a replica whose state has differed from that of the former majority"
+            );
+        }
         let (disk, wal, dir) = (seams.disk.clone(), self.wal.clone(), self.dir.clone());
         let done = move || {
+            Marker::DIVERGED.remove(&*disk, Path::new(&dir)).map_err(disk_error(&dir))?;
             wal.end_refill().map_err(disk_error(&dir))?;
-            force_new_cluster::set_done(&*disk, Path::new(&dir), true).map_err(disk_error(&dir))
+            Marker::FORCED.create(&*disk, Path::new(&dir)).map_err(disk_error(&dir))
         };
         blocking(&*seams.workers, done).await
     }
@@ -196,7 +215,7 @@ fn open(options: &RaftOptions, wal_dir: Option<&Path>, seams: &Seams) -> Result<
     let mut lock = DirectoryLock::acquire(disk, dir).map_err(from_identity)?;
     let known = load_identity(disk, options)?;
     if !options.force_new_cluster {
-        force_new_cluster::set_done(disk, dir, false).map_err(|e| failed(&e))?;
+        Marker::FORCED.remove(disk, dir).map_err(|e| failed(&e))?;
     }
     let is_member = known.as_ref().is_some_and(|identity| identity.cluster_id != 0);
     let separate = match wal_dir.map(|wal| Dirs { disk, data: dir, wal }) {
@@ -222,7 +241,9 @@ fn open(options: &RaftOptions, wal_dir: Option<&Path>, seams: &Seams) -> Result<
         lock.hold(dirs.record_start(locked, &*seams.rng)?);
         log_disk = dirs.separate_disk()?;
     }
+    let has_diverged = Marker::DIVERGED.exists(disk, dir).map_err(|e| failed(&e))?;
     Ok(DataDir {
+        has_diverged,
         lock: Arc::new(lock),
         identity,
         candidacy,

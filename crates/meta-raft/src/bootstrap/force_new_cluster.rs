@@ -9,12 +9,9 @@
 
 use std::collections::BTreeMap;
 use std::fmt::Display;
-use std::io;
-use std::path::Path;
 
 use meta_core::{Core, EntryPosition, Loaded, Needs};
-use meta_store::disk::OpenMode;
-use meta_store::{Disk, Identity, Position, Vote, Wal};
+use meta_store::{Identity, Position, Vote, Wal};
 
 use super::recover::{OnDisk, from_disk};
 use super::restore::{cluster_info, single_voter};
@@ -28,28 +25,6 @@ use crate::types::payload::{decode_batch, decode_entry};
 
 /// Entries read from the log at a time.
 const STEP_ENTRIES: u64 = 1024;
-
-/// Marker file that exists from when the option takes effect until the next start without it.
-const DONE_FILE: &str = "forced";
-
-/// Returns true if the option has taken effect since it was set.
-pub(crate) fn is_done(disk: &dyn Disk, dir: &Path) -> io::Result<bool> {
-    Ok(disk.list(dir)?.iter().any(|name| name == DONE_FILE))
-}
-
-/// Durably creates or removes the marker file.
-pub(crate) fn set_done(disk: &dyn Disk, dir: &Path, done: bool) -> io::Result<()> {
-    if is_done(disk, dir)? == done {
-        return Ok(());
-    }
-    let file = dir.join(DONE_FILE);
-    if done {
-        disk.open(&file, OpenMode::CreateNew).map(drop)?
-    } else {
-        disk.remove_file(&file)?
-    }
-    disk.sync_dir(dir)
-}
 
 /// The state of the surviving member, with its whole log applied.
 pub(crate) struct SurvivingState {

@@ -9,6 +9,7 @@ pub(crate) mod fetch;
 mod force_new_cluster;
 pub(crate) mod formation;
 mod log_recovery;
+pub(crate) mod marker;
 mod ownership;
 pub(crate) mod paxos;
 pub(crate) mod recover;

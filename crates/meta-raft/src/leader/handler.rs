@@ -84,7 +84,9 @@ pub(crate) fn successor(raft: &Raft) -> Option<u64> {
     let matched = metrics.replication?;
     let voters: Vec<u64> = metrics.membership_config.voter_ids().collect();
     let others = matched.into_iter().filter(|(id, _)| *id != metrics.id && voters.contains(id));
-    others.max_by_key(|(_, matched)| *matched).map(|(id, _)| id)
+    // In an idle cluster, a dead member's log is as long as any.
+    let last_response = |id: &u64| metrics.heartbeat.as_ref()?.get(id)?.map(|at| *at);
+    others.max_by_key(|(id, matched)| (*matched, last_response(id))).map(|(id, _)| id)
 }
 
 /// This replica has stopped.

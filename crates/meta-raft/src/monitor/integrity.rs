@@ -5,7 +5,8 @@
 //! Busy replicas have one of those in common, and idle ones the hash of their current state.
 //!
 //! * If a majority of voters agrees on a different hash, this replica stops serving and deletes its checkpoints.
-//!   At its next start it fetches the state from a peer or rebuilds it from the log.
+//!   At its next start it fetches the state from a peer or rebuilds it from the log. Its log may be the cause, so that start
+//!   completes only once the replica has caught up, and a majority has the same hash.
 //! * If no majority agrees, the CORRUPT alarm makes all replicas reject requests until an operator clears it.
 //!
 //! The hash is incremental and misses a value that changes in memory later. The next checkpoint detects that.
@@ -14,14 +15,21 @@
 //! padded to the next recorded entry after a write.
 
 use std::collections::BTreeMap;
+use std::io;
+use std::path::{Path, PathBuf};
 use std::sync::Arc;
 use std::time::Duration;
 
+use meta_store::Disk;
 use meta_types::{Alarm, AlarmKind, Command};
 use tokio::sync::watch;
 
+use crate::bootstrap::marker::Marker;
 use crate::checkpoint::store::Checkpoints;
+use crate::config::Seams;
+use crate::leader::read_index::ReadQueue;
 use crate::propose::proposer::Proposer;
+use crate::seams::workers::blocking;
 use crate::state::State;
 use crate::state::hashes::{STRIDE, StateHash};
 use crate::transport::message::{Reply, Request};
@@ -43,8 +51,10 @@ const REPORTS_CURRENT_HASH: u32 = 7;
 /// How the state hash of this replica relates to those of the voters.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum HashComparison {
-    /// This replica agrees with the majority, or too few voters could be compared.
-    Consistent,
+    /// Too few voters could be compared.
+    Unknown,
+    /// This replica has the state of the majority after this entry.
+    Agreed(u64),
     /// A majority of voters has a different state after this entry.
     Outvoted(u64),
     /// The states differ after this entry, and no majority agrees.
@@ -66,16 +76,19 @@ fn compare(mine: &[StateHash], others: &[Vec<StateHash>], voters: usize, is_vote
             continue;
         }
         return match votes.iter().find(|(_, count)| **count >= majority) {
-            Some((agreed, _)) if agreed == hash => HashComparison::Consistent,
+            Some((agreed, _)) if agreed == hash => HashComparison::Agreed(*index),
             Some(_) => HashComparison::Outvoted(*index),
             None => HashComparison::Undecided(*index),
         };
     }
-    HashComparison::Consistent
+    HashComparison::Unknown
 }
 
 /// The task that compares state hashes with the voters.
 pub(crate) struct IntegrityMonitor {
+    pub(crate) data_dir: PathBuf,
+    pub(crate) seams: Seams,
+    pub(crate) reads: Arc<ReadQueue>,
     pub(crate) state: Arc<State>,
     pub(crate) checkpoints: Arc<Checkpoints>,
     pub(crate) proposer: Arc<Proposer>,
@@ -87,6 +100,7 @@ impl IntegrityMonitor {
     /// Runs until the replica stops or is found to have diverged.
     pub(crate) async fn run(self) {
         let mut padded_revision = None;
+        let mut to_prove = self.entry_to_prove().await;
         loop {
             let before = *self.state.applied().borrow();
             tokio::time::sleep(COMPARE_EVERY).await;
@@ -99,26 +113,67 @@ impl IntegrityMonitor {
                 (*self.state.applied().borrow(), Some(self.state.core.read().revision()));
             let needs_padding = is_anyone_blank || revision != padded_revision;
             match comparison {
-                HashComparison::Consistent
-                    if level < REPORTS_CURRENT_HASH && applied == before && needs_padding =>
-                {
-                    padded_revision = revision;
-                    self.pad(applied.unwrap_or(0)).await;
+                HashComparison::Agreed(index) if to_prove.is_some_and(|first| index >= first) => {
+                    to_prove = None;
+                    self.update_marker(Marker::remove).await;
+                    tracing::info!(index, "the rebuilt state equals the majority's");
+                    self.state.is_trusted.send_replace(true);
                 }
-                HashComparison::Consistent => {}
+                HashComparison::Agreed(_) | HashComparison::Unknown => {
+                    if level < REPORTS_CURRENT_HASH && applied == before && needs_padding {
+                        padded_revision = revision;
+                        self.pad(applied.unwrap_or(0)).await;
+                    }
+                }
+                // An alarm would stop the whole cluster for a replica that is probably the wrong one.
+                HashComparison::Undecided(_) if to_prove.is_some() => {}
+                HashComparison::Outvoted(index) if to_prove.is_some() => {
+                    let advice = "A restart has not repaired it, so its log differs too. Keep a copy of its data directory, \
+                                  which may have writes that the others lack, and replace this member";
+                    return self.stop(index, advice).await;
+                }
                 HashComparison::Undecided(index) => self.alarm(index).await,
                 HashComparison::Outvoted(index) => {
-                    let reason = format!(
-                        "the state of this replica differs from the majority's after entry {index}: it has stopped \
-                         serving; restart it to rebuild its state from the log or a peer"
-                    );
-                    if let Err(error) = self.checkpoints.discard_all().await {
-                        tracing::error!(%error, "failed to remove the checkpoints of a diverged state");
-                    }
-                    self.state.mark_failed(reason);
-                    return;
+                    return self.stop(index, "Restart it to rebuild its state from the log or a peer").await;
                 }
             }
+        }
+    }
+
+    /// If this replica has diverged before, waits until it has caught up, and returns the applied index. An equal hash at
+    /// an earlier entry proves nothing, because the difference may come later.
+    async fn entry_to_prove(&self) -> Option<u64> {
+        if *self.state.is_trusted.borrow() {
+            return None;
+        }
+        tracing::warn!(
+            "the state of this replica has differed from the majority's; serving nothing until it is proven equal"
+        );
+        while self.reads.read(self.state.applied(), COMPARE_EVERY).await.is_err() {
+            tokio::time::sleep(RESPONSE_TIMEOUT).await;
+        }
+        *self.state.applied().borrow()
+    }
+
+    /// Takes this replica out of service. The failure is reported last, because the process then exits.
+    async fn stop(&self, index: u64, advice: &str) {
+        self.state.is_trusted.send_replace(false);
+        self.reads.close();
+        self.proposer.close();
+        self.update_marker(Marker::create).await;
+        if let Err(error) = self.checkpoints.discard_all().await {
+            tracing::error!(%error, "failed to remove the checkpoints of a diverged state");
+        }
+        self.state.mark_failed(format!(
+            "the state of this replica differs from the majority's after entry {index}, so it has stopped serving. {advice}"
+        ));
+    }
+
+    async fn update_marker(&self, update: fn(Marker, &dyn Disk, &Path) -> io::Result<()>) {
+        let (disk, dir) = (self.seams.disk.clone(), self.data_dir.clone());
+        let updated = blocking(&*self.seams.workers, move || update(Marker::DIVERGED, &*disk, &dir)).await;
+        if let Err(error) = updated.flatten() {
+            tracing::error!(%error, "failed to record in the data directory whether this replica has diverged");
         }
     }
 
@@ -178,14 +233,14 @@ mod tests {
         let comparison = |mine: &Vec<StateHash>, others: &[&Vec<StateHash>], voters| {
             compare(mine, &others.iter().map(|hashes| (*hashes).clone()).collect::<Vec<_>>(), voters, true)
         };
-        assert_eq!(comparison(&a, &[&a, &b], 3), HashComparison::Consistent);
+        assert_eq!(comparison(&a, &[&a, &b], 3), HashComparison::Agreed(128));
         assert_eq!(comparison(&b, &[&a, &a], 3), HashComparison::Outvoted(128));
         assert_eq!(comparison(&a, &[&b, &c], 3), HashComparison::Undecided(128));
         assert_eq!(comparison(&a, &[&b], 3), HashComparison::Undecided(128), "one of three is away");
-        assert_eq!(comparison(&a, &[], 3), HashComparison::Consistent, "no peer to compare with");
-        assert_eq!(comparison(&a, &[], 1), HashComparison::Consistent);
+        assert_eq!(comparison(&a, &[], 3), HashComparison::Unknown, "no peer to compare with");
+        assert_eq!(comparison(&a, &[], 1), HashComparison::Agreed(128));
         // One that lags is compared where it was last.
-        assert_eq!(comparison(&b, &[&vec![(64, 1)], &vec![(64, 1)]], 3), HashComparison::Consistent);
+        assert_eq!(comparison(&b, &[&vec![(64, 1)], &vec![(64, 1)]], 3), HashComparison::Agreed(64));
         // A learner has no say, but learns the result.
         assert_eq!(compare(&b, &[a.clone(), a.clone(), a], 3, false), HashComparison::Outvoted(128));
     }

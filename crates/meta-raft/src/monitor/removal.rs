@@ -12,6 +12,7 @@ use futures_util::future::join_all;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
+use crate::bootstrap::data_dir::DataDir;
 use crate::bootstrap::discovery::{Candidate, Client, DiscoveryResponse, PeerView};
 use crate::bootstrap::paxos::quorum;
 use crate::config::{RaftOptions, Seams};
@@ -92,10 +93,8 @@ impl RemovalMonitor {
 enum ProbeResult {
     /// It lists the replica.
     Member,
-    /// It lists no member of this name.
+    /// It lists no member of this name, or one with another id.
     Unknown,
-    /// It lists this name under another id.
-    Replaced,
     /// It belongs to another cluster.
     Foreign { cluster_id: u64, lists_name: bool },
     /// It did not respond, or has no membership.
@@ -113,16 +112,14 @@ async fn probe(client: Client<'_>, addr: &str, own_cluster: u64) -> ProbeResult 
             ProbeResult::Foreign { cluster_id, lists_name: response == DiscoveryResponse::OtherId }
         }
         DiscoveryResponse::Member { .. } => ProbeResult::Member,
-        DiscoveryResponse::Unknown => ProbeResult::Unknown,
-        DiscoveryResponse::OtherId => ProbeResult::Replaced,
+        DiscoveryResponse::Unknown | DiscoveryResponse::OtherId => ProbeResult::Unknown,
     }
 }
 
-/// True if the peers have removed this replica. One lagging peer may not know a new member yet.
+/// True if the peers have removed this replica. A minority may lag, and not know a new member or still list its predecessor.
 fn is_removed(peers: &[ProbeResult]) -> bool {
-    let denying = peers.iter().filter(|peer| matches!(peer, ProbeResult::Unknown | ProbeResult::Replaced));
+    let denying = peers.iter().filter(|peer| **peer == ProbeResult::Unknown);
     denying.count() >= quorum(peers.len())
-        || (peers.contains(&ProbeResult::Replaced) && !peers.contains(&ProbeResult::Member))
 }
 
 /// A voter that belongs to another cluster, with that cluster's id, if the remaining voters are no quorum. Vacant
@@ -145,16 +142,20 @@ fn superseded_by<'a>(members: &[(&'a MemberStatus, ProbeResult)]) -> Option<(&'a
 /// directory that was mixed up, it would take over a member of the directory's cluster.
 pub(crate) async fn check_directory(
     client: Client<'_>,
-    cluster_id: u64,
+    disk: &DataDir,
     announces: bool,
 ) -> Result<(), StartError> {
     let Client { options, me, .. } = client;
     let peers: Vec<_> = options.initial.iter().filter(|peer| peer.name != me.member.name).collect();
-    let probes = peers.iter().map(|peer| timeout(PROBE_TIMEOUT, probe(client, &peer.peer_addr, cluster_id)));
-    let results: Vec<_> =
-        join_all(probes).await.into_iter().map(|it| it.unwrap_or(ProbeResult::Silent)).collect();
+    let cluster_id = disk.identity.cluster_id;
+    let results =
+        probe_all(client, peers.iter().map(|peer| peer.peer_addr.clone()).collect(), cluster_id).await;
     if is_removed(&results) {
-        return Err(StartError::Refused(removed(options)));
+        // The list may have only a few members, which all lag. The data directory knows the others.
+        let known = disk.peer_addresses(options, client.seams).await?;
+        if is_removed(&probe_all(client, known, cluster_id).await) {
+            return Err(StartError::Refused(removed(options)));
+        }
     }
     let namesake =
         results.iter().position(|peer| matches!(peer, ProbeResult::Foreign { lists_name: true, .. }));
@@ -172,6 +173,11 @@ pub(crate) async fn check_directory(
     }
 }
 
+async fn probe_all(client: Client<'_>, addresses: Vec<String>, cluster_id: u64) -> Vec<ProbeResult> {
+    let probes = addresses.iter().map(|address| timeout(PROBE_TIMEOUT, probe(client, address, cluster_id)));
+    join_all(probes).await.into_iter().map(|result| result.unwrap_or(ProbeResult::Silent)).collect()
+}
+
 /// Returns the error message for a removed member.
 fn removed(options: &RaftOptions) -> String {
     format!(
@@ -184,15 +190,15 @@ fn removed(options: &RaftOptions) -> String {
 
 #[cfg(test)]
 mod tests {
-    use super::ProbeResult::{Member, Replaced, Silent, Unknown};
+    use super::ProbeResult::{Member, Silent, Unknown};
     use super::*;
 
     const FOREIGN: ProbeResult = ProbeResult::Foreign { cluster_id: 9, lists_name: true };
 
     #[test]
     fn one_lagging_or_foreign_peer_does_not_remove_a_member() {
-        assert!(is_removed(&[Unknown, Unknown]) && is_removed(&[Replaced, Silent]));
-        for peers in [&[Unknown, Silent][..], &[Replaced, Member], &[FOREIGN, FOREIGN], &[]] {
+        assert!(is_removed(&[Unknown, Unknown]) && is_removed(&[Unknown, Unknown, Unknown, Silent]));
+        for peers in [&[Unknown, Silent][..], &[Unknown, Unknown, Silent, Silent], &[FOREIGN, FOREIGN], &[]] {
             assert!(!is_removed(peers), "{peers:?}");
         }
     }

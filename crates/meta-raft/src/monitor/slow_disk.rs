@@ -3,7 +3,6 @@
 //! Heartbeats need no disk, so such a leader would keep its lease and delay writes that the others could commit.
 
 use std::sync::Arc;
-use std::sync::atomic::Ordering;
 use std::time::Duration;
 
 use meta_types::seams::Clock;
@@ -29,7 +28,7 @@ impl SlowDiskMonitor {
     pub(crate) async fn run(mut self) {
         while self.status.wait_for(RaftStatus::is_leader).await.is_ok() {
             tokio::time::sleep(self.limit / 2).await;
-            if !self.is_stalled() {
+            if self.times.pending_for(&*self.clock) <= self.limit {
                 continue;
             }
             let Some(to) = successor(&self.raft) else { continue };
@@ -40,10 +39,5 @@ impl SlowDiskMonitor {
             // Let the election finish before trying another transfer.
             tokio::time::sleep(4 * self.limit).await;
         }
-    }
-
-    fn is_stalled(&self) -> bool {
-        let since = self.times.since_us.load(Ordering::Relaxed);
-        since != 0 && self.clock.now().saturating_sub(Duration::from_micros(since)) > self.limit
     }
 }

@@ -6,6 +6,7 @@ use openraft::raft::{AppendEntriesRequest, TransferLeaderRequest, VoteRequest, V
 
 use crate::adapter::Raft;
 use crate::adapter::log_store::log_id_at;
+use crate::state::State;
 use crate::state::vote_gate::VoteGate;
 use crate::transport::message::Reply;
 use crate::transport::wire::WireVoteRequest;
@@ -25,9 +26,9 @@ pub(super) async fn pre_vote(raft: &Raft, gate: &VoteGate, rpc: VoteRequest<Type
     Reply::Vote(VoteResponse { vote_granted: response.vote_granted && is_admitted, ..response }.into())
 }
 
-pub(super) async fn transfer(raft: &Raft, gate: &VoteGate, rpc: TransferLeaderRequest<TypeConfig>) -> Reply {
-    if !gate.is_open() {
-        return Reply::TransferLeader(Some("this member's log is being refilled".into()));
+pub(super) async fn transfer(raft: &Raft, state: &State, rpc: TransferLeaderRequest<TypeConfig>) -> Reply {
+    if let Some(reason) = state.why_not_leader() {
+        return Reply::TransferLeader(Some(reason.into()));
     }
     match raft.handle_transfer_leader(rpc).await {
         Ok(done) => Reply::TransferLeader(done.err().map(|e| e.to_string())),

@@ -6,6 +6,7 @@ use std::time::Duration;
 
 use meta_core::Core;
 use meta_store::Wal;
+use meta_types::seams::Clock;
 use meta_types::{Command, Outcome};
 use parking_lot::RwLock;
 use tokio::sync::{mpsc, oneshot, watch};
@@ -43,6 +44,7 @@ pub(crate) struct Inner {
     pub(crate) status: watch::Receiver<RaftStatus>,
     pub(crate) lease_clock: Arc<LeaseClock>,
     pub(crate) flush_times: Arc<FlushTimes>,
+    pub(crate) clock: Arc<dyn Clock>,
     pub(crate) commit_times: Arc<Latencies>,
     pub(crate) wal: Arc<Wal>,
     pub(crate) checkpoints: Arc<Checkpoints>,
@@ -141,6 +143,12 @@ impl RaftHandle {
             max: Duration::from_micros(times.max_us.load(Ordering::Relaxed)),
             by_time: std::array::from_fn(|bucket| times.by_time[bucket].load(Ordering::Relaxed)),
         }
+    }
+
+    /// Returns for how long the current write or sync of the log has run; zero if there is none.
+    #[doc(hidden)]
+    pub fn sync_pending_for(&self) -> Duration {
+        self.inner.flush_times.pending_for(&*self.inner.clock)
     }
 
     /// Returns the latencies of checkpoint commits: the durable renames that publish finished checkpoints. It has no

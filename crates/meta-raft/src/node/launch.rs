@@ -64,6 +64,7 @@ pub(crate) struct Parts {
 impl Parts {
     pub(crate) fn new(options: &RaftOptions, seams: &Seams, disk: &DataDir, start: Start) -> Self {
         let state = Arc::new(State::new(start.core, start.membership));
+        state.is_trusted.send_replace(!disk.has_diverged);
         let origin = Origin { member: disk.identity.member_id, boot: seams.rng.next_u64().max(1) };
         Self {
             checkpoints: Arc::new(Checkpoints::new(
@@ -159,7 +160,7 @@ impl Launch {
         tasks.spawn(self.integrity_monitor(&status).run());
         tasks.spawn(self.round_trip_monitor(&status).run());
         tasks.spawn(TableMonitor { checkpoints: self.parts.checkpoints.clone() }.run());
-        let Self { disk, peers, parts, .. } = self;
+        let Self { disk, peers, parts, seams, .. } = self;
         let Parts { state, checkpoints, proposer, reads, lease_clock, flush_times } = parts;
         let lock = disk.lock;
         let tasks = Tasks { tasks, flusher, checkpoints: checkpoints.clone(), identity, peers, _lock: lock };
@@ -171,6 +172,7 @@ impl Launch {
             status,
             lease_clock,
             flush_times,
+            clock: seams.clock,
             commit_times: disk.commit_times,
             wal,
             checkpoints,
@@ -325,6 +327,9 @@ impl Launch {
 
     fn integrity_monitor(&self, status: &watch::Receiver<RaftStatus>) -> IntegrityMonitor {
         IntegrityMonitor {
+            data_dir: self.options.data_dir.clone(),
+            seams: self.seams.clone(),
+            reads: self.parts.reads.clone(),
             state: self.parts.state.clone(),
             checkpoints: self.parts.checkpoints.clone(),
             proposer: self.parts.proposer.clone(),

@@ -130,14 +130,30 @@ fn boxed_start(startup: Startup) -> BoxFuture<'static, Result<RaftHandle, StartE
 
 async fn launch_and_run(startup: Startup) -> Result<RaftHandle, StartError> {
     let mut tasks = JoinSet::new();
+    let on_waiting = startup.on_waiting;
     match Box::pin(launch(startup, &mut tasks)).await {
-        Ok((launch, raft, flusher, log)) => Ok(launch.run(raft, tasks, flusher, log)),
+        Ok((launch, raft, flusher, log)) => {
+            report_wait(once_trusted(launch.run(raft, tasks, flusher, log)), on_waiting).await
+        }
         Err(error) => {
             // Close the peer port, so that the caller can retry.
             tasks.shutdown().await;
             Err(error)
         }
     }
+}
+
+/// Withholds the handle of a replica that has diverged until its state is proven equal, so that no client can reach the state.
+async fn once_trusted(handle: RaftHandle) -> Result<RaftHandle, StartError> {
+    let mut is_trusted = handle.inner.state.is_trusted.subscribe();
+    let mut status = handle.status();
+    let failure = tokio::select! {
+        biased;
+        _ = is_trusted.wait_for(|is_trusted| *is_trusted) => return Ok(handle),
+        stopped = status.wait_for(|status| status.failed.is_some()) => stopped.ok().and_then(|status| status.failed.clone()),
+    };
+    handle.shutdown().await;
+    Err(StartError::Recovery(failure.unwrap_or_else(|| "consensus has stopped".into())))
 }
 
 async fn launch(
@@ -256,7 +272,7 @@ async fn become_member(
         discovery.record_levels(&formation);
     }
     let client = Client { options, seams, me: &discovery.me };
-    check_directory(client, disk.identity.cluster_id, !join.keep_peer_addr).await?;
+    check_directory(client, disk, !join.keep_peer_addr).await?;
     Ok(None)
 }
 

@@ -155,6 +155,11 @@ impl PeerServer {
             (Purpose::Discovery, _) => {
                 discovery::respond(&mut stream, &self.discovery, hello.protocol, certificate).await
             }
+            (Purpose::FetchCheckpoint, Some(running))
+                if !*running.members.handler.state.is_trusted.borrow() =>
+            {
+                Ok(())
+            }
             (Purpose::FetchCheckpoint, running) if hello.protocol == PROTOCOL_OF_REPAIR => {
                 let Some(records) = self.records.get() else { return Ok(()) };
                 if let (None, Some(certificate)) = (&running, certificate) {
@@ -329,12 +334,13 @@ async fn handle(running: &Running, from: u64, request: Request, frame: Frame) ->
     // Reject a removed member's writes and reads, so that it detects its removal.
     let not_leader = || NotLeader { leader: None };
     let is_member = || members.status.borrow().member(from).is_some();
-    let gate = &members.handler.state.votes;
+    let state = &members.handler.state;
+    let gate = &state.votes;
     match request {
         Request::Append(_) => unreachable!("serve_calls handles appends itself, in order"),
         Request::Vote(rpc) => elections::vote(raft, gate, rpc).await,
         Request::PreVote(rpc) => elections::pre_vote(raft, gate, rpc.into()).await,
-        Request::TransferLeader(rpc) => elections::transfer(raft, gate, rpc.into()).await,
+        Request::TransferLeader(rpc) => elections::transfer(raft, state, rpc.into()).await,
         Request::Forward if !is_member() => Reply::Forward(Forwarded::NotAppended(not_leader())),
         Request::ReadIndex if !is_member() => Reply::ReadIndex(Err(not_leader())),
         Request::Forward => match handler.propose_forwarded(BytesMut::from(frame.tail)).await {
@@ -352,7 +358,9 @@ async fn handle(running: &Running, from: u64, request: Request, frame: Frame) ->
                 other => Some(format!("{other:?}")),
             })
         }
-        Request::StateHashes => Reply::StateHashes(members.handler.state.recent_hashes()),
+        // A peer that reaches no third member would see a tie, and raise the CORRUPT alarm.
+        Request::StateHashes if !*state.is_trusted.borrow() => Reply::StateHashes(Vec::new()),
+        Request::StateHashes => Reply::StateHashes(state.recent_hashes()),
         Request::Suspects { term } => Reply::Suspects(running.suspicion.holds(term)),
         Request::Members(request) => Reply::Members(members.handler.handle(&request).await),
     }

@@ -194,6 +194,11 @@ impl InFlight {
         }
     }
 
+    /// Returns true once the registration of this boot has been applied.
+    pub(crate) fn is_registered(&self) -> bool {
+        self.registration.is_none()
+    }
+
     /// Keeps the completion of a command that is about to be settled, if its caller still waits.
     pub(crate) fn defer(&mut self, seq: u64, completion: Completion) {
         if self.pending.contains_key(&seq) {

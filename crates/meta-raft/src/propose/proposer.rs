@@ -22,7 +22,7 @@ use std::time::Duration;
 
 use bytes::{Bytes, BytesMut};
 use meta_types::codec::encode_body;
-use meta_types::{Command, Origin, Outcome};
+use meta_types::{Command, Origin, Outcome, Rejection};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
@@ -112,6 +112,22 @@ impl Proposer {
         outcomes.for_each(|(seq, outcome)| in_flight.settle(seq, outcome));
         drop(in_flight);
         self.wake.notify_one();
+    }
+
+    /// Returns true if a batch has registered another boot of this member after this one. The state then rejects every
+    /// command of this boot. Call it for each applied batch, in order and before [`Self::settle`].
+    pub(crate) fn is_retired_by(&self, origin: Origin, outcomes: &[(u64, Outcome)]) -> bool {
+        if origin.member != self.origin.member {
+            return false;
+        }
+        let is_retired =
+            |(_, outcome): &(u64, Outcome)| matches!(outcome.result, Err(Rejection::OriginRetired));
+        if origin == self.origin {
+            // The other registration was in a checkpoint.
+            return outcomes.iter().any(is_retired);
+        }
+        // Only the current boot's commands are accepted. Before the own registration, that is an earlier boot.
+        !outcomes.iter().all(is_retired) && self.in_flight.lock().is_registered()
     }
 
     /// Reports an unknown outcome for the commands already sent, after a checkpoint replaced the state.

@@ -24,6 +24,9 @@ pub(crate) struct State {
     pub(crate) hashes: HashHistory,
     /// Closed while the log is refilled.
     pub(crate) votes: VoteGate,
+    /// False once the state has diverged, also after a restart, until it is proven equal to the majority's. Meanwhile this
+    /// replica does not lead, and gives its peers neither hashes nor checkpoints.
+    pub(crate) is_trusted: watch::Sender<bool>,
     /// The reason why this replica must stop serving, once there is one.
     failure: watch::Sender<Option<String>>,
     applied: watch::Sender<Option<u64>>,
@@ -40,6 +43,7 @@ impl State {
             membership: Mutex::new(membership),
             hashes: HashHistory::default(),
             votes: VoteGate::default(),
+            is_trusted: watch::Sender::new(true),
             failure: watch::Sender::new(None),
             applied,
             #[cfg(feature = "positive-controls")]
@@ -68,6 +72,15 @@ impl State {
             core.applied().filter(|at| Some(at.index) > sampled).map(|at| (at.index, core.state_hash())),
         );
         hashes
+    }
+
+    /// Returns why this replica must not become the leader, if it must not.
+    pub(crate) fn why_not_leader(&self) -> Option<&'static str> {
+        if !self.votes.is_open() {
+            // A candidate votes for itself, so it needs a whole log like any voter.
+            return Some("this member's log is being refilled");
+        }
+        (!*self.is_trusted.borrow()).then_some("this member's state has diverged")
     }
 
     /// Takes this replica out of service. Only the first reason is reported.

@@ -212,3 +212,29 @@ async fn a_leader_whose_process_is_gone_is_replaced_before_its_lease_ends() {
     assert!(asked.elapsed() < lease, "a write waited {:?}", asked.elapsed());
     cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn an_idle_leader_does_not_hand_over_to_a_dead_follower() {
+    // No election may come between the steps.
+    let mut cluster = Cluster::start(3, |options| {
+        options.timing.election_min = Duration::from_secs(2);
+        options.timing.election_max = Duration::from_secs(4);
+    })
+    .await;
+    for i in 0..3 {
+        described(cluster.at(i)).await;
+        write(cluster.at(i), "k", "v").await;
+    }
+    same_state(&cluster).await;
+    let leader = cluster.leader().await;
+    // Both followers have the whole log, and this one would win a tie.
+    let followers = (0..3).filter(|i| *i != leader);
+    let dead = followers.max_by_key(|i| cluster.at(*i).status().borrow().member_id).unwrap();
+    tokio::time::sleep(4 * quick().heartbeat).await;
+    cluster.nodes[dead].stop().await;
+    tokio::time::sleep(4 * quick().heartbeat).await;
+    let leader = cluster.leader().await;
+    cluster.at(leader).read_index(SOON).await.unwrap();
+    assert!(cluster.at(leader).hand_over(SOON).await);
+    cluster.stop().await;
+}

@@ -151,3 +151,30 @@ async fn a_dead_member_is_replaced_and_the_last_majority_is_not_given_away() {
     assert_eq!(read(cluster.at(3), "k").await.as_deref(), Some("v"));
     cluster.stop().await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 4)]
+async fn a_lagging_peer_does_not_evict_a_new_member() {
+    let mut cluster = Cluster::start(5, |_| {}).await;
+    let (replaced, lagging, new) = (3, 4, 5);
+    let id = cluster.at(replaced).status().borrow().member_id;
+    cluster.nodes[replaced].stop().await;
+    cluster.nodes[lagging].stop().await;
+    write(cluster.at(0), "k", "v").await;
+    cluster.at(0).change_members(MemberChange::Remove { id }, SOON).await.unwrap();
+    let options = &mut cluster.newcomer("r4").await.options;
+    options.data_dir.set_extension("new");
+    options.initial.remove(replaced);
+    add(&cluster, 0, new, false).await;
+    cluster.nodes[new].start().await;
+    voters(&cluster, new, 5).await;
+    cluster.stop().await;
+
+    cluster.nodes[lagging].start().await;
+    voters(&cluster, lagging, 5).await;
+    cluster.nodes[new].start().await;
+    // The same holds if the lagging peer is the only one in its configuration.
+    cluster.nodes[new].stop().await;
+    cluster.nodes[new].options.initial.drain(..3);
+    cluster.nodes[new].start().await;
+    cluster.stop().await;
+}
