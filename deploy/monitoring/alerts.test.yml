@@ -124,6 +124,19 @@ tests:
       - { eval_time: 6m, exp_samples: *bad, expr: *MetastoreReplicaUnavailable }
       - { eval_time: 11m, exp_samples: [], expr: *MetastoreReplicaUnavailable }
 
+  # A replica with a stalled disk still reaches the leader.
+  - name: MetastoreReplicaUnavailable with a stalled disk
+    interval: 1m
+    input_series:
+      - { series: 'metastore_raft_has_leader{metastore_cluster="bad", instance="r1"}', values: '1x20' }
+      - { series: 'metastore_raft_has_leader{metastore_cluster="bad", instance="r2"}', values: '1x20' }
+      - { series: 'metastore_raft_has_leader{metastore_cluster="bad", instance="r3"}', values: '1x20' }
+      - { series: 'metastore_healthy{metastore_cluster="bad", instance="r3"}', values: '0x9 1x5' }
+      - { series: 'metastore_raft_members{metastore_cluster="bad", instance="r1"}', values: '3x20' }
+    promql_expr_test:
+      - { eval_time: 6m, exp_samples: *bad, expr: *MetastoreReplicaUnavailable }
+      - { eval_time: 11m, exp_samples: [], expr: *MetastoreReplicaUnavailable }
+
   # Two replicas of "good" see the same five changes. A real etcd is not our concern.
   - name: MetastoreFrequentLeaderChanges
     interval: 1m

@@ -69,7 +69,7 @@ groups:
       # The available voters are a bare majority, and at least one voter is missing.
       - alert: MetastoreQuorumAtRisk
         expr: |
-          count by (metastore_cluster) (metastore_raft_has_leader == 1 unless etcd_server_is_learner == 1)
+          count by (metastore_cluster) (metastore_raft_has_leader == 1 unless metastore_healthy == 0 unless etcd_server_is_learner == 1)
           <= floor(max by (metastore_cluster) (metastore_raft_voters and metastore_raft_has_leader == 1) / 2) + 1
           < max by (metastore_cluster) (metastore_raft_voters and metastore_raft_has_leader == 1)
         for: 15m
@@ -82,12 +82,12 @@ groups:
       - alert: MetastoreReplicaUnavailable
         expr: |
           max by (metastore_cluster) (metastore_raft_members and metastore_raft_has_leader == 1)
-          - count by (metastore_cluster) (metastore_raft_has_leader == 1)
+          - count by (metastore_cluster) (metastore_raft_has_leader == 1 unless metastore_healthy == 0)
           > 0
         for: 5m
         labels: { severity: warning }
         annotations:
-          summary: "{{ $labels.metastore_cluster }}: {{ $value }} of the replicas are down or cannot reach the leader"
+          summary: "{{ $labels.metastore_cluster }}: {{ $value }} of the replicas are down, cannot reach the leader or have a stalled disk"
           runbook: docs/operate/alerts.md#metastorereplicaunavailable
 
       - alert: MetastoreFrequentLeaderChanges

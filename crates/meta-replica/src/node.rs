@@ -42,7 +42,7 @@ use crate::tasks::{compaction, disk_alarm, leader_probe, lease_expiry, open_peer
 use crate::watch::{Dispatcher, Feed, FeedItem, Headers, Hub};
 use crate::{discovery, gateway, grpc, http, server};
 
-/// Time that a stopping leader waits for each candidate to take over.
+/// Time that a stopping leader waits for its successor to take over.
 const TRANSFER_TIMEOUT: Duration = Duration::from_millis(750);
 
 /// A running replica.
@@ -295,25 +295,15 @@ impl Replica {
         self.raft.shutdown().await;
     }
 
-    /// Tries to transfer leadership to each other voter in turn, until a transfer succeeds.
     async fn transfer_leadership(&self) {
-        let mut status = self.context.status.clone();
-        let now = status.borrow_and_update().clone();
-        let others = now
-            .members
-            .iter()
-            .filter(|member| member.voter && member.id != now.member_id && !member.member.is_vacant());
-        for successor in others {
-            if !status.borrow().is_leader() {
-                return;
-            }
-            self.raft.transfer_leader(successor.id).await;
-            let led_by_other = |status: &RaftStatus| status.leader.is_some() && !status.is_leader();
-            if tokio::time::timeout(TRANSFER_TIMEOUT, status.wait_for(led_by_other)).await.is_ok() {
-                tracing::info!(successor = successor.member.name, "transferred leadership");
-                return;
-            }
-            tracing::warn!(successor = successor.member.name, "leadership transfer timed out");
+        let status = self.context.status.borrow().clone();
+        if !status.is_leader() || status.members.iter().filter(|member| member.voter).count() == 1 {
+            return;
+        }
+        if self.raft.hand_over(TRANSFER_TIMEOUT).await {
+            tracing::info!("transferred leadership");
+        } else {
+            tracing::warn!("leadership transfer timed out");
         }
     }
 }

@@ -27,6 +27,11 @@ const TLS_CONNECT_TIMEOUT: Duration = Duration::from_secs(4);
 /// Size limit of a response. A range response can be far larger than any request.
 const MAX_RESPONSE_BYTES: usize = 1 << 31;
 
+/// Up to 0.3.0, a replica that is cut off reports its last leader, so only its errors show that it does not work.
+fn works(status: &pb::StatusResponse) -> bool {
+    status.leader != 0 && meta_api::status::member_problem(&status.errors, true).is_none()
+}
+
 /// A connection to one replica.
 #[derive(Debug, Clone)]
 pub struct Store {
@@ -36,17 +41,17 @@ pub struct Store {
 }
 
 impl Store {
-    /// Connects to the first endpoint that knows a leader, or else to the first that responds. A replica that has just
-    /// started accepts connections before it can serve requests, so another one is preferred.
+    /// Connects to the first endpoint that works, or else to the first that responds. A replica also accepts connections
+    /// while it starts, is cut off from its peers, or waits for its disk.
     pub async fn connect(globals: &Globals) -> Result<Self, Failure> {
-        let (mut failures, mut leaderless) = (Vec::new(), None);
+        let (mut failures, mut unhealthy) = (Vec::new(), None);
         for endpoint in &globals.endpoints {
             let failure = match Self::connect_to(endpoint, globals).await {
                 Ok(store) if globals.endpoints.len() == 1 => return Ok(store),
                 Ok(store) => match store.maintenance().status(pb::StatusRequest {}).await {
-                    Ok(status) if status.get_ref().leader != 0 => return Ok(store),
+                    Ok(status) if works(status.get_ref()) => return Ok(store),
                     Ok(_) => {
-                        leaderless = leaderless.or(Some(store));
+                        unhealthy = unhealthy.or(Some(store));
                         continue;
                     }
                     // An older replica reports its status only to root, but serves this user's other requests.
@@ -63,7 +68,7 @@ impl Store {
             }
             failures.push(failure);
         }
-        leaderless.ok_or_else(|| Failure::of_all("", &failures))
+        unhealthy.ok_or_else(|| Failure::of_all("", &failures))
     }
 
     /// Connects to one endpoint, over TLS if its scheme is `https` or `unixs`, and logs in if there is a user.

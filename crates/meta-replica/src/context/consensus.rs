@@ -43,6 +43,11 @@ pub trait Consensus: Send + Sync + 'static {
     fn status(&self) -> watch::Receiver<RaftStatus>;
     /// Returns the latency histogram of the log's syncs.
     fn flush_report(&self) -> FlushReport;
+    /// Returns for how long the current write or sync of the log has run; zero if there is none.
+    #[doc(hidden)]
+    fn sync_pending_for(&self) -> Duration {
+        Duration::ZERO
+    }
     /// Returns the latency histogram of the commits to checkpoint storage.
     fn commit_report(&self) -> LatencyReport {
         LatencyReport::default()
@@ -100,6 +105,10 @@ impl Consensus for RaftHandle {
 
     fn transfer_leader(&self, to: u64) -> BoxFuture<'_, ()> {
         Box::pin(Self::transfer_leader(self, to))
+    }
+
+    fn sync_pending_for(&self) -> Duration {
+        Self::sync_pending_for(self)
     }
 
     fn log_bytes(&self) -> u64 {

@@ -3,6 +3,7 @@
 mod access;
 pub(crate) mod consensus;
 pub(crate) mod gate;
+mod health;
 mod login;
 pub(crate) mod quota;
 pub(crate) mod space;

@@ -9,7 +9,7 @@ use meta_api::pb::etcdserverpb as pb;
 use meta_api::pb::etcdserverpb::alarm_request::AlarmAction;
 use meta_api::pb::etcdserverpb::downgrade_request::DowngradeAction;
 use meta_api::pb::etcdserverpb::maintenance_server::Maintenance;
-use meta_api::status::{DAMAGED, NO_LEADER, NOT_SERVING, SERVER_STOPPED, refusal_to_status};
+use meta_api::status::{DAMAGED, SERVER_STOPPED, refusal_to_status};
 use meta_raft::{DefragmentError, RaftStatus, blocking};
 use meta_types::controls::{Control, active};
 use meta_types::{Alarm, AlarmKind, Command};
@@ -24,8 +24,6 @@ use crate::rpc::deadline::{Deadline, requires_leader};
 
 /// Time that `MoveLeader` waits for the target to become the leader.
 const MOVE_LEADER_TIMEOUT: Duration = Duration::from_secs(5);
-/// Time that `Status` waits for a read index, if the last probe got none.
-const RECHECK_TIMEOUT: Duration = Duration::from_millis(300);
 
 /// Handles `etcdserverpb.Maintenance`.
 #[derive(Clone)]
@@ -87,23 +85,6 @@ impl MaintenanceService {
         let caller = self.0.admit_admin(request, action)?;
         self.0.audit(&caller, action, String::new()).admitted();
         Ok(())
-    }
-
-    /// Returns why this replica serves no linearizable reads, if it does not.
-    async fn why_not_serving(&self) -> Option<String> {
-        let (context, status) = (&self.0, self.0.status.borrow().clone());
-        if let Some(error) = context.consensus.catch_up_error() {
-            return Some(format!(
-                "metastore: cannot catch up: failed to store the leader's checkpoint: {error}"
-            ));
-        }
-        if status.leader.is_none() {
-            return Some(NO_LEADER.to_owned());
-        }
-        // The probe lags behind a start or an election.
-        let has_leader = *context.has_leader.borrow();
-        let serves = has_leader || context.consensus.read_index(RECHECK_TIMEOUT).await.is_ok();
-        (!serves).then(|| if status.serving { NO_LEADER } else { NOT_SERVING }.to_owned())
     }
 
     fn state_hash(&self) -> u32 {
@@ -197,8 +178,8 @@ impl Maintenance for MaintenanceService {
         let call = async {
             context.admit_local(&request)?;
             context.admit_user(&request, "Status")?;
-            let (not_serving, reclaimable) =
-                (self.why_not_serving().await, context.consensus.reclaimable_bytes());
+            let health = context.current_health().await;
+            let reclaimable = context.consensus.reclaimable_bytes();
             // Read under one lock, so that the values are consistent and no older than any earlier response.
             let (revision, applied, live, history, feature_level) = {
                 let core = context.core.read();
@@ -213,13 +194,15 @@ impl Maintenance for MaintenanceService {
                 version: ETCD_VERSION.to_owned(),
                 // Never 0, even in an empty store: `etcdctl endpoint status` divides by it.
                 db_size: (live + history + reclaimable as i64).max(1),
-                leader: status.leader.unwrap_or(0),
+                leader: health.leader.unwrap_or(0),
                 // The commit index comes from the Raft status, which can lag behind the state.
                 raft_index: status.committed.max(applied),
                 raft_term: status.term,
                 raft_applied_index: applied,
-                errors: not_serving
-                    .into_iter()
+                errors: health
+                    .problem
+                    .iter()
+                    .map(ToString::to_string)
                     .chain(alarms.iter().map(format_alarm))
                     .chain(status.failed.clone())
                     .chain(context.consensus.damage_report().description.map(|it| format!("{DAMAGED}{it}")))

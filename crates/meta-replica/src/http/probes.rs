@@ -33,7 +33,7 @@ enum Check {
     Intact,
     /// This replica has caught up since its start and may serve reads.
     Serving,
-    /// A leader with a quorum confirms a read index.
+    /// A leader with a quorum confirms a read index, and the disk lets this replica be part of that quorum.
     Quorum,
     /// This replica is not a learner.
     Voter,
@@ -73,8 +73,11 @@ impl Check {
                 context.check_alarms().map(drop).map_err(|_| "alarm activated: CORRUPT".to_owned())
             }
             Self::Serving => context.serving(&PROBE).await.map_err(message),
-            Self::Quorum if !*context.has_leader.borrow() => Err(REQUEST_TIMED_OUT.to_owned()),
-            Self::Quorum => context.read_index(&PROBE).await.map_err(message),
+            Self::Quorum => match context.disk_problem() {
+                Some(problem) => Err(problem.to_string()),
+                None if !*context.has_leader.borrow() => Err(REQUEST_TIMED_OUT.to_owned()),
+                None => context.read_index(&PROBE).await.map_err(message),
+            },
             Self::Voter if context.is_learner() => Err("not supported for learner".to_owned()),
             Self::Voter => Ok(()),
         }
@@ -123,7 +126,7 @@ async fn unhealthy_reason(context: &Context, params: &[(String, String)]) -> Opt
     }
     // Liveness probes use `serializable=true`, so it must not depend on a quorum.
     let check = if has_param("serializable", "true") { Check::Running } else { Check::Quorum };
-    if matches!(check, Check::Quorum) && !*context.has_leader.borrow() {
+    if matches!(check, Check::Quorum) && !*context.has_leader.borrow() && context.disk_problem().is_none() {
         return Some("RAFT NO LEADER".to_owned());
     }
     let mut result = check.run(context).await;

@@ -25,6 +25,7 @@ mod protocol;
 mod quota;
 mod request_fields;
 mod rig;
+mod sick;
 mod snapshots;
 mod sockets;
 mod status;

@@ -41,7 +41,7 @@ fn gauges(context: &Context) -> Vec<Metric> {
     let pending = context.counters.pending.load(Ordering::Relaxed);
     vec![
         ("etcd_server_has_leader", "1 if a leader with a quorum is reachable", has_leader(context)),
-        ("etcd_server_is_leader", "1 if this member is the leader", status.is_leader().into()),
+        ("etcd_server_is_leader", "1 if this member is the leader", context.leads_a_quorum().into()),
         ("etcd_server_is_learner", "1 if this member is a learner", status.is_learner().into()),
         ("etcd_server_proposals_committed_total", "Index of the last committed log entry", status.committed),
         ("etcd_server_proposals_applied_total", "Index of the last applied log entry", status.applied),

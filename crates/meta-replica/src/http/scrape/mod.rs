@@ -166,7 +166,16 @@ fn gauges(context: &Context) -> Vec<Metric<i64>> {
         ),
         ("metastore_raft_applied_index", "Index of the last applied log entry", status.applied as i64),
         ("metastore_raft_log_index", "Index of the last entry in the log", status.last_log as i64),
-        ("metastore_raft_is_leader", "1 if this replica is the leader", flag(status.is_leader())),
+        (
+            "metastore_raft_is_leader",
+            "1 if this replica is the leader and has a quorum",
+            flag(context.leads_a_quorum()),
+        ),
+        (
+            "metastore_healthy",
+            "1 if this replica reaches a leader with a quorum, and its disk accepts the log",
+            flag(context.health().problem.is_none()),
+        ),
         (
             "metastore_raft_has_leader",
             "1 if a leader with a quorum is reachable",

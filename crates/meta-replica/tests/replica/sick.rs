@@ -1,0 +1,146 @@
+//! Replicas that are alive and cannot work.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use futures_util::future::BoxFuture;
+use meta_api::pb::etcdserverpb as pb;
+use meta_api::pb::etcdserverpb::kv_client::KvClient;
+use meta_api::pb::etcdserverpb::lease_client::LeaseClient;
+use meta_api::pb::etcdserverpb::maintenance_client::MaintenanceClient;
+use meta_raft::{Net as _, Priority, Seams, TcpNet, Threads, Workers};
+use meta_replica::{Ports, Replica, ReplicaOptions};
+use process_kit::{Shutdown, SystemClock, SystemRng};
+use tokio::sync::RwLock;
+use tokio::time::{Instant, sleep};
+
+use crate::http::http;
+use crate::rig::{Three, channel, put, within};
+
+async fn status_when(replica: &Replica, holds: impl Fn(&pb::StatusResponse) -> bool) -> pb::StatusResponse {
+    let mut client = MaintenanceClient::new(channel(replica.client_addr()).await);
+    let polling = async {
+        loop {
+            let status = client.status(pb::StatusRequest {}).await.unwrap().into_inner();
+            if holds(&status) {
+                return status;
+            }
+            sleep(Duration::from_millis(100)).await;
+        }
+    };
+    within("the status", polling).await
+}
+
+async fn assert_metrics(replica: &Replica, samples: &[&str]) {
+    let (_, metrics) = http(replica.client_addr(), "/metrics").await;
+    for sample in samples {
+        assert!(metrics.lines().any(|line| line == *sample), "{sample}");
+    }
+}
+
+async fn kill_followers(three: &mut Three, leader: usize) -> [usize; 2] {
+    let followers = [(leader + 1) % 3, (leader + 2) % 3];
+    for follower in followers {
+        three.replicas[follower].take().unwrap().abandon().await;
+    }
+    followers
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_without_a_quorum_reports_no_leader() {
+    let mut three = Three::start().await;
+    let leader = three.leader();
+    kill_followers(&mut three, leader).await;
+    let status = status_when(three.alive(leader), |status| !status.errors.is_empty()).await;
+    assert_eq!((status.leader, status.errors), (0, vec!["etcdserver: no leader".to_owned()]));
+    assert_metrics(
+        three.alive(leader),
+        &["etcd_server_is_leader 0", "metastore_raft_is_leader 0", "metastore_healthy 0"],
+    )
+    .await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_outage_that_the_leader_survives_does_not_use_up_a_lease() {
+    const TTL: i64 = 600;
+    const OUTAGE: Duration = Duration::from_secs(6);
+    let mut three = Three::start().await;
+    let leader = three.leader();
+    let mut leases = LeaseClient::new(channel(three.alive(leader).client_addr()).await);
+    let granted = Instant::now();
+    leases.lease_grant(pb::LeaseGrantRequest { id: 1, ttl: TTL }).await.unwrap();
+    let followers = kill_followers(&mut three, leader).await;
+    sleep(OUTAGE).await;
+    three.open_again(&followers).await;
+    put(&mut three.kv(leader).await, "k", "v").await;
+
+    let request = pb::LeaseTimeToLiveRequest { id: 1, keys: false };
+    let used = TTL - leases.lease_time_to_live(request).await.unwrap().into_inner().ttl;
+    // The outage's first moment counts, and both numbers are rounded.
+    let limit = (granted.elapsed() - OUTAGE).as_secs() as i64 + 3;
+    assert!(used <= limit, "the lease has lost {used} s, and the limit is {limit} s");
+}
+
+/// Delays every write of the log while the lock is held.
+struct HangingDisk(Arc<RwLock<()>>);
+
+impl Workers for HangingDisk {
+    fn dedicated(&self, name: &str, priority: Priority, work: BoxFuture<'static, ()>) -> std::io::Result<()> {
+        Threads.dedicated(name, priority, work)
+    }
+
+    fn blocking(&self, work: Box<dyn FnOnce() + Send>) {
+        Threads.blocking(work);
+    }
+
+    fn disk_time(&self) -> Option<BoxFuture<'static, ()>> {
+        let lock = self.0.clone();
+        Some(Box::pin(async move { drop(lock.read().await) }))
+    }
+}
+
+async fn start_on(disk: HangingDisk, options: ReplicaOptions) -> Replica {
+    let ports = Ports {
+        client: TcpNet.bind(&options.listen_client.to_string()).await.unwrap(),
+        peer: TcpNet.bind(&options.listen_peer.to_string()).await.unwrap(),
+        metrics: None,
+    };
+    let raft = options.raft(options.listen_client, options.listen_peer).unwrap();
+    let seams = Seams {
+        clock: Arc::new(SystemClock::new()),
+        rng: Arc::new(SystemRng),
+        disk: Arc::new(meta_store::RealDisk),
+        net: Arc::new(TcpNet),
+        workers: Arc::new(disk),
+    };
+    let replica = Replica::start_with(options, raft, seams, ports, &Shutdown::new(), |_| ()).await.unwrap();
+    within("a leader", replica.ready()).await;
+    replica
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_follower_whose_disk_hangs_is_not_healthy() {
+    let mut three = Three::start().await;
+    let leader = three.leader();
+    let index = (leader + 1) % 3;
+    three.replicas[index].take().unwrap().shutdown().await;
+    let disk = Arc::new(RwLock::new(()));
+    let follower = start_on(HangingDisk(disk.clone()), three.options[index].clone()).await;
+
+    let hang = disk.write().await;
+    put(&mut three.kv(leader).await, "k", "v").await;
+    status_when(&follower, |status| status.errors.iter().any(|error| error.contains("disk is stalled")))
+        .await;
+    for probe in ["/readyz", "/health"] {
+        let (status, body) = http(follower.client_addr(), probe).await;
+        assert!(status == 503 && body.contains("disk is stalled"), "{probe}: {status} {body}");
+    }
+    assert_eq!(http(follower.client_addr(), "/livez").await.0, 200, "a restart would not help");
+    assert_metrics(&follower, &["metastore_healthy 0"]).await;
+
+    drop(hang);
+    put(&mut KvClient::new(channel(follower.client_addr()).await), "k", "w").await;
+    status_when(&follower, |status| status.errors.is_empty()).await;
+    within("a quorum", follower.ready()).await;
+    assert_metrics(&follower, &["metastore_healthy 1"]).await;
+}
