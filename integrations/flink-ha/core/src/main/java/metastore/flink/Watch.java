@@ -1,5 +1,6 @@
 package metastore.flink;
 
+import java.time.Duration;
 import java.util.function.Consumer;
 import org.apache.flink.shaded.jackson2.com.fasterxml.jackson.databind.JsonNode;
 import org.slf4j.Logger;
@@ -11,6 +12,9 @@ import org.slf4j.LoggerFactory;
  */
 final class Watch implements AutoCloseable {
     private static final Logger LOG = LoggerFactory.getLogger(Watch.class);
+    // A TaskManager runs its old tasks until its watch reports the new leader. So these two add up to less than 5 s.
+    private static final Duration PROBE_INTERVAL = Duration.ofSeconds(3);
+    private static final Duration PROBE_TIMEOUT = Duration.ofMillis(1500);
 
     private final Store store;
     private final String key;
@@ -53,10 +57,9 @@ final class Watch implements AutoCloseable {
         listener.accept(known);
         try (WatchStream stream = store.watch(key, known.revision)) {
             while (true) {
-                String line = stream.next(store.settings.lease.dividedBy(2));
+                String line = stream.next(PROBE_INTERVAL);
                 if (line == null) {
-                    // A frozen or unreachable replica is as silent as an idle one.
-                    if (!store.read(key).entries.equals(known.entries) || !store.endpoint().equals(stream.endpoint)) {
+                    if (!isCurrent(stream, known)) {
                         return;
                     }
                     continue;
@@ -70,6 +73,17 @@ final class Watch implements AutoCloseable {
                     listener.accept(known);
                 }
             }
+        }
+    }
+
+    /** Probes the replica of a silent stream, because a frozen or unreachable one is as silent as an idle one. */
+    private boolean isCurrent(WatchStream stream, Snapshot known) {
+        try {
+            return store.endpoint().equals(stream.endpoint)
+                    && new Snapshot(store.call("kv/range", Json.range(key), PROBE_TIMEOUT)).entries.equals(known.entries);
+        } catch (StoreException e) {
+            LOG.debug("Failed to probe the watch of {}; watching again: {}", key, e.getMessage());
+            return false;
         }
     }
 }

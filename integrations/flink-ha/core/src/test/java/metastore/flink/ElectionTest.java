@@ -169,6 +169,29 @@ class ElectionTest {
     }
 
     @Test
+    void aSilentReplicaIsNoticedWhateverTheLease() throws Exception {
+        JobManager leader = cluster.start(configuration);
+        UUID session = leader.lead("http://first");
+        try (Proxy proxy = new Proxy(Replica.shared().endpoint)) {
+            // The replica freezes when the watch starts, and also leaves the next request without a response.
+            proxy.rule = route -> {
+                if (!route.equals("watch")) {
+                    return Fault.NONE;
+                }
+                proxy.once("kv/range", Fault.STAY_SILENT);
+                return Fault.STAY_SILENT;
+            };
+            Configuration behindProxy = through(proxy);
+            behindProxy.setString(Settings.LEASE.key(), "10 min");
+            try (Client client = new Client(behindProxy)) {
+                client.isTold("http://first " + session);
+                leader.close();
+                client.isTold("null null");
+            }
+        }
+    }
+
+    @Test
     void cleanupRemovesEveryKeyUnlessAnotherJobManagerLeads() throws Exception {
         JobManager first = cluster.start(configuration);
         first.lead("http://first");
