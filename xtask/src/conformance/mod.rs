@@ -10,6 +10,7 @@ mod console;
 mod deployment;
 mod differential;
 mod earlier;
+mod faults;
 mod fencing;
 pub mod flink;
 mod gateway;
@@ -46,10 +47,11 @@ pub struct Conformance {
     /// How many calls are made (differential).
     #[arg(long, default_value_t = 100_000)]
     operations: u64,
-    /// Only the tests whose top-level name, or whose name as an exclusion, contains this text (common).
+    /// Only the tests whose top-level name, or whose name as an exclusion, contains this text (common); only the
+    /// scenarios whose name matches this regular expression (faults).
     #[arg(long)]
     filter: Option<String>,
-    /// How many tests run at a time (common).
+    /// How many tests (common) or clusters (faults) run at a time.
     #[arg(long, default_value = "6")]
     jobs: NonZeroUsize,
     /// MiB of live values in the largest case (round-trip).
@@ -113,6 +115,8 @@ enum Part {
     Common,
     /// etcd's own traffic and validators under faults.
     Robustness,
+    /// The same faults in etcd and in our replicas, as clients and monitoring see them. Needs root.
+    Faults,
     /// A real etcd's data moves here and back through snapshots.
     RoundTrip,
     /// Replicas of an older version are replaced one by one while a client writes.
@@ -185,6 +189,7 @@ pub fn run(args: &Conformance) -> anyhow::Result<ExitCode> {
             Part::Clients => clients::run(),
             Part::Common => common::run(args),
             Part::Robustness => robustness::run(args),
+            Part::Faults => faults::run(args),
             Part::RoundTrip => round_trip::run(args.mib),
             Part::Mixed => mixed::run(&args.earlier),
             Part::Operations => operations::run(args.short, &args.earlier),

@@ -1,0 +1,29 @@
+//! Injects the same faults into etcd and into our replicas, and compares what clients and monitoring see
+//! (`raft-tests/conformance/faults`).
+
+use super::flink::binaries;
+use super::{Conformance, Ended, has, place, scripts};
+use crate::tools;
+
+pub(super) fn run(args: &Conformance) -> anyhow::Result<Ended> {
+    let programs = ["python3", "ip", "nft", "unshare", "nsenter", "pgrep", "mkfs.ext4", "fsfreeze"];
+    if let Some(program) = programs.iter().find(|name| !has(name)) {
+        return Ok(Ended::Lacks(format!("no {program}")));
+    }
+    if tools::output(&mut tools::program("unshare", &["--net", "--mount", "losetup", "--find"])).is_err() {
+        return Ok(Ended::Lacks("no root with namespaces and loop devices".into()));
+    }
+    let etcd = match tools::etcd(tools::ETCD) {
+        Ok(directory) => directory,
+        Err(lacking) => return Ok(Ended::Lacks(lacking)),
+    };
+    let helpers = std::env::join_paths([scripts().join("fencing"), scripts().join("flink")])?;
+    let mut script = tools::program("python3", &["-B"]);
+    script.arg(scripts().join("faults/compare_stores.py")).env("PYTHONPATH", helpers);
+    script.arg(etcd).arg(binaries()?).arg(place().join("faults")).arg(format!("--jobs={}", args.jobs));
+    if let Some(filter) = &args.filter {
+        script.arg(format!("--filter={filter}"));
+    }
+    tools::run(&mut script)?;
+    Ok(Ended::Passed)
+}
