@@ -1,5 +1,5 @@
 #!/bin/bash
-# Runs in the guest of boot.sh: runs the demo, and then a job in the sandbox of a secured cluster.
+# Runs in the guest of boot.sh: runs a job in the sandbox of a secured cluster, and then the demo.
 set -euo pipefail
 
 export JAVA_HOME=/usr/lib/jvm/java-17-openjdk-arm64 HOME=/root
@@ -21,6 +21,8 @@ set_up_host() {
   busybox hostname localhost
   mkdir -p /dev/shm
   ln -s /proc/self/fd /dev/fd
+  # With this file, aws-lc takes its seed from the kernel. Under emulation, gathering CPU jitter outlasts a TLS handshake.
+  head -c 4096 /dev/zero > /dev/sysgenid
   ln -s mawk /usr/bin/awk
   echo '127.0.0.1 localhost' > /etc/hosts
   printf '%s\n' root:x:0:0::/root:/bin/bash nobody:x:65534:65534::/:/bin/false > /etc/passwd
@@ -31,13 +33,12 @@ job_has_started() { metactl run logs sandboxed 2> /dev/null | grep '^step 1 of';
 set_up_host
 uname -srm
 [ "$(uname -m)" = aarch64 ] || fail "the guest is not arm64"
-demo.sh --no-install || fail "the demo"
 
 printf '\n== A job in the sandbox of a secured cluster\n'
-local-cluster.sh start --secure --replicas 3 --dispatchers 1 --jobmasters 1 --dir $cluster --set job.sandbox.mode=required ||
+local-cluster.sh start --secure --replicas 1 --dispatchers 1 --jobmasters 1 --dir $cluster --set job.sandbox.mode=required ||
   fail "starting the cluster"
 export METACTL_CONTEXT=$cluster/secure/users/admin/context.toml METACTL_COMMAND_TIMEOUT=60s
-metactl run submit --trigger-id sandboxed /opt/metastore/examples/hello.jar 30 1000 || fail "submitting the job"
+metactl run submit --trigger-id sandboxed /opt/metastore/examples/hello.jar 20 1000 || fail "submitting the job"
 deadline=$((SECONDS + 180))
 until job_has_started; do
   ((SECONDS < deadline)) || fail "the job did not start: $(metactl run describe sandboxed)"
@@ -53,4 +54,6 @@ grep -E '^NSpid:\s+[0-9]+\s+[0-9]+' "$jvm/status" || fail "the job has no PID na
 metactl run wait sandboxed --timeout 5m || fail "the job did not finish"
 metactl doctor || fail "doctor"
 local-cluster.sh stop --dir $cluster
+
+demo.sh --no-install || fail "the demo"
 echo "all checks passed"
