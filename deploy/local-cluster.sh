@@ -193,8 +193,8 @@ start_one() {
 kill_one() {
   local name=$1 pid endpoint
   if [ "$name" = leader ]; then
-    wait_for 15 leader_name || die "no replica became the leader within 15 s"
-    name=$(leader_name) || die "the leader has just changed: try again"
+    find_leader() { name=$(leader_name); }
+    wait_for 15 find_leader || die "no replica became the leader within 15 s"
     endpoint=$(cat "$dir/$name.url")
   fi
   is_alive "$name" || die "$name is not running"
