@@ -23,7 +23,8 @@ PLAN_KEY = "shop/plan"
 LEASE_SECONDS = 5
 # Short enough to pass over two frozen replicas before the lease expires.
 REQUEST_TIMEOUT_SECONDS = 1
-RETRY_SECONDS = 30
+# Not a deadline, which a pause of this process would use up.
+MAX_ATTEMPTS = 100
 
 
 def encode(text: str) -> str:
@@ -43,8 +44,7 @@ class Store:
         self.opener = urllib.request.build_opener(urllib.request.ProxyHandler({}), urllib.request.HTTPSHandler(context=tls))
 
     def call(self, route: str, request: dict[str, Any]) -> dict[str, Any]:
-        deadline = time.monotonic() + RETRY_SECONDS
-        while True:
+        for _ in range(MAX_ATTEMPTS):
             url = f"{self.urls[0]}/v3/{route}"
             try:
                 with self.opener.open(url, json.dumps(request).encode(), REQUEST_TIMEOUT_SECONDS) as body:
@@ -61,10 +61,9 @@ class Store:
                     sys.exit(f"{url}: {failure}")
             except (OSError, http.client.HTTPException) as error:
                 failure = str(error)
-            if time.monotonic() > deadline:
-                sys.exit(f"{url}: {failure}")
             self.urls.append(self.urls.pop(0))
-            time.sleep(0.1)
+            time.sleep(0.2)
+        sys.exit(f"{url}: {failure}")
 
 
 def leader_was_created_at(revision: int) -> dict[str, Any]:
