@@ -102,7 +102,8 @@ def test_a_model_has_the_fields_and_types_of_its_schema(name):
 
 
 def test_a_spec_can_set_every_field_of_a_run_request():
-    text = dict.fromkeys(("jar_id", "entry_class", "flink_version", "memory", "time_limit", "savepoint_path", "job_id"), "1")
+    text = dict.fromkeys(("jar_id", "entry_class", "flink_version", "memory", "time_limit", "savepoint_path"), "1")
+    text["job_id"] = "1" * 32
     maps = {name: {"a": "b"} for name in ("config", "env", "labels", "require", "secret_env", "secret_files")}
     choices = {"engine": "flink", "mode": "application", "restore_mode": "CLAIM", "allow_non_restored_state": False}
     lists = {"args": ["a"], "packages": ["p"], "files": ["f"]}

@@ -101,11 +101,14 @@ def test_a_list_filters_and_follows_pages(client, monkeypatch):
     assert len(list(client.runs.list(labels=labels, state="CANCELED"))) == 5
 
 
-def test_bad_input_gets_a_clear_error(client):
+def test_bad_input_gets_a_clear_error(client, monkeypatch):
     with pytest.raises(metastore.InvalidRequestError, match="priority"):
         client.runs.submit(hello(priority=101))
-    with pytest.raises(metastore.InvalidRequestError, match="triggerId"):
-        client.runs.submit(hello(), trigger_id="has a space")
+    with monkeypatch.context() as patch:
+        # This request breaks the document's pattern on purpose.
+        patch.setattr("support.contract.check_body", lambda *_: None)
+        with pytest.raises(metastore.InvalidRequestError, match="triggerId"):
+            client.runs.submit(hello(), trigger_id="has a space")
     with pytest.raises(metastore.NotFoundError, match="nothing"):
         client.runs.submit(hello(packages=["nothing:1.0.0"]))
     with pytest.raises(FileNotFoundError):
