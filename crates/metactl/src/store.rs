@@ -147,6 +147,9 @@ async fn open(address: &str, globals: &Globals) -> Result<Channel, Failure> {
     let authority = if socket.is_some() { SocketDialer::AUTHORITY } else { without_scheme(address) };
     let built = Endpoint::from_shared(format!("http://{authority}")).map_err(invalid)?;
     let built = built.timeout(globals.command_timeout).tcp_nodelay(true);
+    if is_tls(address) {
+        crate::tls::seed_random(&globals.tls.connector());
+    }
     let connected = if let Some(socket) = socket {
         let dialer = SocketDialer::new(socket, globals.tls.connector());
         timeout(TLS_CONNECT_TIMEOUT.min(globals.command_timeout), built.connect_with_connector(dialer)).await

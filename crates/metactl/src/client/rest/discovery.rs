@@ -131,6 +131,9 @@ impl Dispatchers {
 
     fn connect(globals: &Globals, urls: &[String]) -> Result<Connections, Failure> {
         let uses_tls = urls.iter().any(|url| url.starts_with("https://"));
+        if uses_tls {
+            crate::tls::seed_random(&globals.tls.connector());
+        }
         let http = reqwest::Client::builder()
             .connect_timeout(if uses_tls { 2 * CONNECT_TIMEOUT } else { CONNECT_TIMEOUT })
             .no_proxy()

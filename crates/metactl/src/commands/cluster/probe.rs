@@ -39,6 +39,9 @@ impl Probe {
         options.ca = Setting::new("the CA file", self.trust.clone().unwrap_or_default());
         let tls = (!self.url.starts_with("http://")).then(|| Tls::load(options)).transpose();
         let tls = tls.map_err(|error| Failure::usage(error.to_string()))?;
+        if let Some(tls) = &tls {
+            crate::tls::seed_random(&tls.connector());
+        }
         let reason = match tokio::time::timeout(timeout, self.get(tls)).await {
             Ok(Ok(response)) => {
                 let status = response.split(' ').nth(1).unwrap_or_default();
