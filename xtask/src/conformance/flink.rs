@@ -4,7 +4,7 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
 
-use super::{Conformance, Ended, clean_up, has, place, scripts};
+use super::{Conformance, Ended, clean_up, has, place, python_module, scripts};
 use crate::{flink_plugin, shipped, tools};
 
 /// The releases on which all campaigns run: the newest of each major version.
@@ -130,6 +130,16 @@ pub(super) fn moving(is_short: bool) -> anyhow::Result<Ended> {
     )
 }
 
+/// Runs the jobs of other projects on each version, or only those that match `filter`.
+pub(super) fn third_party(filter: Option<&str>) -> anyhow::Result<Ended> {
+    if let Some(lacks) = lacking(&["mvn", "minio", "curl"]) {
+        return Ok(lacks);
+    }
+    let filter = filter.map(|filter| format!("--filter={filter}"));
+    let flags: Vec<&str> = filter.as_deref().into_iter().collect();
+    on_versions(false, &binaries()?, &[("campaigns.third_party", flags.as_slice())])
+}
+
 /// Runs the autoscaler on each version. Its short form is the part `scale` of [`applications`].
 pub(super) fn autoscaling() -> anyhow::Result<Ended> {
     if let Some(lacks) = lacking(&["mvn"]) {
@@ -213,13 +223,19 @@ pub fn fetch(version: &str) -> anyhow::Result<PathBuf> {
     Ok(home.trim().into())
 }
 
-/// Runs one of the scripts with that installation. Its logs and data stay only after a failure.
+/// Runs a module of `systest`, or a `.py` file of `flink/`, with that installation. Its logs and data stay only after a failure.
 pub fn script(name: &str, home: &Path, binaries: &Path, more: &[&str]) -> anyhow::Result<()> {
     // Each script has its own directory, so that several can run at once.
     let flink = home.file_name().unwrap_or_default().display();
-    let scratch = place().join(format!("{}-on-{flink}", name.trim_end_matches(".py")));
-    let mut program = tools::program("python3", &[]);
-    program.arg(scripts().join("flink").join(name)).arg(home).arg(binaries.join("metastored"));
+    let short_name = name.trim_end_matches(".py").rsplit('.').next().unwrap_or(name);
+    let scratch = place().join(format!("{short_name}-on-{flink}"));
+    let file = scripts().join("flink").join(name);
+    let mut program = if file.is_file() {
+        tools::program("python3", &[&*file.to_string_lossy()])
+    } else {
+        python_module(name)
+    };
+    program.arg(home).arg(binaries.join("metastored"));
     tools::run(program.arg(&scratch).args(more))?;
     clean_up(&scratch);
     Ok(())

@@ -48,7 +48,7 @@ pub struct Conformance {
     #[arg(long, default_value_t = 100_000)]
     operations: u64,
     /// Only the tests whose top-level name, or whose name as an exclusion, contains this text (common); only the
-    /// scenarios whose name matches this regular expression (faults).
+    /// scenarios whose name matches this regular expression (faults); only the matching jobs (flink-third-party).
     #[arg(long)]
     filter: Option<String>,
     /// How many tests (common) or clusters (faults) run at a time.
@@ -145,6 +145,8 @@ enum Part {
     FlinkSql,
     /// Files, slots and the check of upgrades: against real restores, on a secured cluster, and with HDFS under Kerberos.
     FlinkMoving,
+    /// Jobs of other projects, which are downloaded, and then planned, deployed, killed and upgraded on a secured cluster.
+    FlinkThirdParty,
     /// The manual's pages on Flink jobs, and its Kafka pipeline with Prometheus and Alertmanager through outages. Needs root.
     FlinkManual,
     /// A short check of every supported line of Flink, as a session cluster and as an application. Needs root.
@@ -208,6 +210,7 @@ pub fn run(args: &Conformance) -> anyhow::Result<ExitCode> {
             Part::FlinkAutoscaling => flink::autoscaling(),
             Part::FlinkSql => flink::sql(args.short),
             Part::FlinkMoving => flink::moving(args.short),
+            Part::FlinkThirdParty => flink::third_party(args.filter.as_deref()),
             Part::FlinkManual => flink::manual(args.short),
             Part::FlinkVersions => flink::versions(args.flink.as_deref()),
             Part::FlinkContract => flink::contract(args.short, args.flink.as_deref()),
@@ -232,6 +235,13 @@ pub fn run(args: &Conformance) -> anyhow::Result<ExitCode> {
 /// Where the scripts are.
 fn scripts() -> PathBuf {
     tools::root().join("raft-tests/conformance")
+}
+
+/// Runs a module of the Python package `systest`, such as `campaigns.sso`.
+fn python_module(name: &str) -> Command {
+    let mut command = tools::program("python3", &["-m"]);
+    command.arg(format!("systest.{name}")).env("PYTHONPATH", scripts());
+    command
 }
 
 /// Where everything that is built, fetched or written goes.

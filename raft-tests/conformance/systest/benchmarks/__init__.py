@@ -1,0 +1,1 @@
+"""Measures performance, and prints tables for the manual."""

@@ -1,0 +1,1 @@
+"""Starts and drives what the campaigns and the benchmarks share. It imports neither."""

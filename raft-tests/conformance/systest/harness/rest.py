@@ -1,0 +1,40 @@
+"""Sends HTTP requests, and never through a proxy of the environment."""
+import json
+import ssl
+from pathlib import Path
+from typing import Any
+from urllib.error import HTTPError
+from urllib.request import HTTPSHandler, OpenerDirector, ProxyHandler, Request, build_opener
+
+Json = dict[str, Any]
+TIMEOUT_SECONDS = 20
+PLAIN = build_opener(ProxyHandler({}))
+
+
+def tls_opener(ca: Path, identity: Path | None = None) -> OpenerDirector:
+    """`identity` is a directory with a client's tls.crt and tls.key."""
+    tls = ssl.create_default_context(cafile=ca)
+    if identity:
+        tls.load_cert_chain(identity / "tls.crt", identity / "tls.key")
+    return build_opener(ProxyHandler({}), HTTPSHandler(context=tls))
+
+
+def decode_body(body: bytes) -> Any:
+    """Returns the parsed JSON, or else the text."""
+    try:
+        return json.loads(body or b"{}")
+    except ValueError:
+        return body.decode(errors="replace")
+
+
+def http_request(url: str, method: str = "GET", body: bytes | None = None, content_type: str = "application/json",
+                 opener: OpenerDirector = PLAIN) -> tuple[int | None, Any]:
+    """Returns the status and the decoded body. Both are None if the server does not respond."""
+    request = Request(url, data=body, method=method, headers={"Content-Type": content_type})
+    try:
+        with opener.open(request, timeout=TIMEOUT_SECONDS) as response:
+            return response.status, decode_body(response.read())
+    except HTTPError as error:
+        return error.code, decode_body(error.read())
+    except OSError:
+        return None, None
