@@ -1,4 +1,4 @@
-//! Runs the benchmarks on real Flink clusters, which are scripts in `raft-tests/conformance/flink`.
+//! Runs the benchmarks on real Flink clusters, which are modules in `raft-tests/conformance/systest/benchmarks`.
 
 use clap::ValueEnum;
 
@@ -20,10 +20,10 @@ pub enum Subject {
 /// Prints one table for each Flink version.
 pub fn run(subject: Subject, rounds: usize) -> anyhow::Result<()> {
     let name = match subject {
-        Subject::FlinkApplications => "applications_bench.py",
-        Subject::Watching => "watching_bench.py",
-        Subject::Autoscaling => "autoscaling_bench.py",
-        Subject::FlinkHa => "ha_bench.py",
+        Subject::FlinkApplications => "benchmarks.applications",
+        Subject::Watching => "benchmarks.watching",
+        Subject::Autoscaling => "benchmarks.autoscaling",
+        Subject::FlinkHa => "benchmarks.ha",
     };
     let rounds = rounds.to_string();
     let arguments = if matches!(subject, Subject::Autoscaling) { &[][..] } else { &[&*rounds] };

@@ -1,8 +1,8 @@
 //! Injects the same faults into etcd and into our replicas, and compares what clients and monitoring see
-//! (`raft-tests/conformance/faults`).
+//! (`raft-tests/conformance/systest/campaigns/faults`).
 
 use super::flink::binaries;
-use super::{Conformance, Ended, has, place, scripts};
+use super::{Conformance, Ended, has, place, python_module};
 use crate::tools;
 
 pub(super) fn run(args: &Conformance) -> anyhow::Result<Ended> {
@@ -17,9 +17,7 @@ pub(super) fn run(args: &Conformance) -> anyhow::Result<Ended> {
         Ok(directory) => directory,
         Err(lacking) => return Ok(Ended::Lacks(lacking)),
     };
-    let helpers = std::env::join_paths([scripts().join("fencing"), scripts().join("flink")])?;
-    let mut script = tools::program("python3", &["-B"]);
-    script.arg(scripts().join("faults/compare_stores.py")).env("PYTHONPATH", helpers);
+    let mut script = python_module("campaigns.faults");
     script.arg(etcd).arg(binaries()?).arg(place().join("faults")).arg(format!("--jobs={}", args.jobs));
     if let Some(filter) = &args.filter {
         script.arg(format!("--filter={filter}"));

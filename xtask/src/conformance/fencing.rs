@@ -1,8 +1,8 @@
-//! Runs a job on sick, copied and reconfigured hosts (`raft-tests/conformance/fencing`).
+//! Runs a job on sick, copied and reconfigured hosts (`raft-tests/conformance/systest/campaigns/fencing`).
 
 use super::earlier::EarlierFlags;
 use super::flink::binaries;
-use super::{Ended, has, scripts};
+use super::{Ended, has, python_module};
 use crate::tools;
 
 /// With an earlier release, it passes only if the checker finds that release's overlaps.
@@ -15,8 +15,7 @@ pub(super) fn run(is_short: bool, flags: &EarlierFlags) -> anyhow::Result<Ended>
     if tools::output(&mut tools::program("unshare", &["--net", "--mount", "losetup", "--find"])).is_err() {
         return Ok(Ended::Lacks("no root with namespaces and loop devices".into()));
     }
-    let mut script = tools::program("python3", &["-B"]);
-    script.arg(scripts().join("fencing/campaign.py")).env("PYTHONPATH", scripts().join("flink"));
+    let mut script = python_module("campaigns.fencing");
     if flags.is_set() {
         match flags.provide()? {
             Ok(earlier) => script.arg(earlier.binaries).arg("--expect-overlaps"),

@@ -1,4 +1,4 @@
-//! Jobs of engine `flink` on real Flink clusters (`raft-tests/conformance/flink`).
+//! Jobs of engine `flink` on real Flink clusters (`raft-tests/conformance/systest/campaigns/flink`).
 
 use std::path::{Path, PathBuf};
 
@@ -20,22 +20,22 @@ const RECOVERY_ROUNDS: &str = "8";
 const PRUNES: &str = "20";
 
 /// Checks in a few seconds that the commands and files of the manual are still accepted.
-const MANUAL_DRY_RUN: (&str, &[&str]) = ("manual.py", &["dry-run"]);
+const MANUAL_DRY_RUN: (&str, &[&str]) = ("campaigns.flink.manual", &["dry-run"]);
 
 /// What is run on each version.
 const RUNS: [(&str, &[&str]); 10] = [
     ("tour.py", &[]),
     // Every feature of a deployment; then upgrades during which a process is killed.
-    ("deployments.py", &["3"]),
+    ("campaigns.flink.deployments", &["3"]),
     // The samples of a job with known rates, and each problem of a deployment.
-    ("health.py", &["application"]),
-    ("health.py", &["session"]),
+    ("campaigns.flink.health", &["application"]),
+    ("campaigns.flink.health", &["session"]),
     // Parameters, failures of main() and wait reasons, through both drivers.
-    ("outcomes.py", &[]),
+    ("campaigns.flink.outcomes", &[]),
     // Flink's own clients.
     ("front.py", &[]),
     // Flink's command line through a secured cluster.
-    ("secured.py", &[]),
+    ("campaigns.flink.secured", &[]),
     // What it answered once.
     ("answers.py", &[]),
     // One of ours dies; then the JobManager that leads.
@@ -48,7 +48,7 @@ pub(super) fn run(is_short: bool) -> anyhow::Result<Ended> {
     if let Some(lacks) = lacking(&[]) {
         return Ok(lacks);
     }
-    let short: [(&str, &[&str]); 2] = [RUNS[0], ("deployments.py", &["3", "--short"])];
+    let short: [(&str, &[&str]); 2] = [RUNS[0], ("campaigns.flink.deployments", &["3", "--short"])];
     on_versions(is_short, &binaries()?, if is_short { &short } else { &RUNS })
 }
 
@@ -61,7 +61,7 @@ pub(super) fn contract(is_short: bool, only: Option<&str>) -> anyhow::Result<End
     for version in only.map_or(supported_releases(), |version| vec![version]) {
         eprintln!("Flink {version}");
         // The tests have their node in process, and need no binaries.
-        script("contract.py", &fetch(version)?, Path::new(""), &[])?;
+        script("campaigns.flink.contract", &fetch(version)?, Path::new(""), &[])?;
     }
     Ok(Ended::Passed)
 }
@@ -80,7 +80,7 @@ pub(super) fn high_availability(is_short: bool) -> anyhow::Result<Ended> {
     // These two modules have nearly all sources, and each further one downloads another Flink.
     let modules: &[&str] = if is_short { &["--projects", ".,flink-1.20,flink-2.3"] } else { &[] };
     tools::run(flink_plugin::maven(&["verify"]).args(modules).env("METASTORE_BIN", &binaries))?;
-    on_versions(is_short, &binaries, &[("ha.py", if is_short { &["tour"] } else { &[] })])
+    on_versions(is_short, &binaries, &[("campaigns.flink.ha", if is_short { &["tour"] } else { &[] })])
 }
 
 /// Runs the life of one application and the manual's dry run on the newest version, or every part on each.
@@ -93,8 +93,12 @@ pub(super) fn applications(is_short: bool) -> anyhow::Result<Ended> {
         VERSIONS.iter().try_for_each(|version| fetch(version).map(drop))?;
     }
     let short: [(&str, &[&str]); 2] =
-        [("applications.py", &["tour", "briefly", "scale", "early_start"]), MANUAL_DRY_RUN];
-    on_versions(is_short, &binaries()?, if is_short { &short } else { &[("applications.py", &[])] })
+        [("campaigns.flink.applications", &["tour", "briefly", "scale", "early_start"]), MANUAL_DRY_RUN];
+    on_versions(
+        is_short,
+        &binaries()?,
+        if is_short { &short } else { &[("campaigns.flink.applications", &[])] },
+    )
 }
 
 /// Follows the manual's pages on the newest version, which they name. The short form starts no JVM.
@@ -104,7 +108,11 @@ pub(super) fn manual(is_short: bool) -> anyhow::Result<Ended> {
     if let Some(lacks) = lacking(&needs) {
         return Ok(lacks);
     }
-    on_versions(true, &binaries()?, &[if is_short { MANUAL_DRY_RUN } else { ("manual.py", &[]) }])
+    on_versions(
+        true,
+        &binaries()?,
+        &[if is_short { MANUAL_DRY_RUN } else { ("campaigns.flink.manual", &[]) }],
+    )
 }
 
 /// Searches for secrets, reads a private team's application as an outsider, and compares SQL scripts with Flink's client, on
@@ -113,7 +121,11 @@ pub(super) fn sql(is_short: bool) -> anyhow::Result<Ended> {
     if let Some(lacks) = lacking(&["mvn"]) {
         return Ok(lacks);
     }
-    let runs: [(&str, &[&str]); 3] = [("leaks.py", &[]), ("private_team.py", &[]), ("scripts.py", &[])];
+    let runs: [(&str, &[&str]); 3] = [
+        ("campaigns.flink.leaks", &[]),
+        ("campaigns.flink.private_team", &[]),
+        ("campaigns.flink.scripts", &[]),
+    ];
     on_versions(is_short, &binaries()?, if is_short { &runs[..2] } else { &runs })
 }
 
@@ -122,11 +134,12 @@ pub(super) fn moving(is_short: bool) -> anyhow::Result<Ended> {
     if let Some(lacks) = lacking(if is_short { &[] } else { &["mvn", "krb5kdc", "kadmin.local"] }) {
         return Ok(lacks);
     }
-    let all: [(&str, &[&str]); 3] = [("pairs.py", &[]), ("moving.py", &[]), ("kerberos.py", &[])];
+    let all: [(&str, &[&str]); 3] =
+        [("campaigns.flink.pairs", &[]), ("campaigns.flink.moving", &[]), ("campaigns.flink.kerberos", &[])];
     on_versions(
         is_short,
         &binaries()?,
-        if is_short { &[("moving.py", &["files", "upgrades"])] } else { &all },
+        if is_short { &[("campaigns.flink.moving", &["files", "upgrades"])] } else { &all },
     )
 }
 
@@ -145,7 +158,7 @@ pub(super) fn autoscaling() -> anyhow::Result<Ended> {
     if let Some(lacks) = lacking(&["mvn"]) {
         return Ok(lacks);
     }
-    on_versions(false, &binaries()?, &[("autoscaling.py", &[])])
+    on_versions(false, &binaries()?, &[("campaigns.flink.autoscaling", &[])])
 }
 
 /// Runs a short check on one release of each line, or on `only`.
@@ -157,9 +170,9 @@ pub(super) fn versions(only: Option<&str>) -> anyhow::Result<Ended> {
     for version in only.map_or(flink_plugin::RELEASES.to_vec(), |version| vec![version]) {
         let home = fetch(version)?;
         eprintln!("Flink {version}");
-        script("ha.py", &home, &binaries, &["tour"])?;
+        script("campaigns.flink.ha", &home, &binaries, &["tour"])?;
         script(
-            "applications.py",
+            "campaigns.flink.applications",
             &home,
             &binaries,
             &["tour", "early_start", "upgrades", "local_recovery", "class_data", "sql", "scale"],
@@ -175,12 +188,12 @@ pub(super) fn recovery(args: &Conformance) -> anyhow::Result<Ended> {
     }
     let binaries = binaries()?;
     if args.short {
-        return on_versions(true, &binaries, &[("recovery.py", &["--short"])]);
+        return on_versions(true, &binaries, &[("campaigns.flink.recovery", &["--short"])]);
     }
     if args.pipeline {
-        return on_versions(true, &binaries, &[("pipeline.py", &[])]);
+        return on_versions(true, &binaries, &[("campaigns.flink.pipeline", &[])]);
     }
-    let prunes: (&str, &[&str]) = ("recovery.py", &["--prunes", PRUNES]);
+    let prunes: (&str, &[&str]) = ("campaigns.flink.recovery", &["--prunes", PRUNES]);
     if args.prunes {
         return on_versions(true, &binaries, &[prunes]);
     }
@@ -189,9 +202,14 @@ pub(super) fn recovery(args: &Conformance) -> anyhow::Result<Ended> {
     on_versions(
         false,
         &binaries,
-        &[("recovery.py", &["--fixed"]), ("recovery.py", &rounds), prunes, ("pipeline.py", &[])],
+        &[
+            ("campaigns.flink.recovery", &["--fixed"]),
+            ("campaigns.flink.recovery", &rounds),
+            prunes,
+            ("campaigns.flink.pipeline", &[]),
+        ],
     )?;
-    on_versions(true, &binaries, &[("recovery.py", &["--large", &args.state_mib.to_string()])])
+    on_versions(true, &binaries, &[("campaigns.flink.recovery", &["--large", &args.state_mib.to_string()])])
 }
 
 fn lacking(more: &[&str]) -> Option<Ended> {
@@ -227,7 +245,8 @@ pub fn fetch(version: &str) -> anyhow::Result<PathBuf> {
 pub fn script(name: &str, home: &Path, binaries: &Path, more: &[&str]) -> anyhow::Result<()> {
     // Each script has its own directory, so that several can run at once.
     let flink = home.file_name().unwrap_or_default().display();
-    let short_name = name.trim_end_matches(".py").rsplit('.').next().unwrap_or(name);
+    let short_name =
+        name.trim_end_matches(".py").trim_start_matches("campaigns.").trim_start_matches("flink.");
     let scratch = place().join(format!("{short_name}-on-{flink}"));
     let file = scripts().join("flink").join(name);
     let mut program = if file.is_file() {

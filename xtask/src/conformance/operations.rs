@@ -1,4 +1,5 @@
-//! Installs, changes and upgrades clusters with `metactl cluster`, on hosts with systemd (`raft-tests/conformance/operations`).
+//! Installs, changes and upgrades clusters with `metactl cluster`, on hosts with systemd
+//! (`raft-tests/conformance/systest/campaigns/operations`).
 
 use std::fs;
 use std::path::{Path, PathBuf};
@@ -8,7 +9,7 @@ use anyhow::ensure;
 
 use super::earlier::{Earlier, EarlierFlags};
 use super::flink::{VERSIONS, binaries, fetch};
-use super::{Ended, clean_up, has, place, scripts};
+use super::{Ended, clean_up, has, place, python_module};
 use crate::dist::{self, packages};
 use crate::releases::{self, Release};
 use crate::{flink_plugin, tools};
@@ -22,7 +23,7 @@ pub(super) fn run(is_short: bool, flags: &EarlierFlags) -> anyhow::Result<Ended>
     let campaign = Campaign::new("operations")?;
     let release = campaign.write_archive("release", &tools::root(), &binaries()?)?;
     packages::write(&release.join(ARCHIVE), &release, packages::Compression::Fast)?;
-    let mut script = campaign.script("campaign.py", &release);
+    let mut script = campaign.script("campaigns.operations", &release);
     if !is_short {
         match flags.provide()? {
             Ok(old) => script.arg("--old").arg(campaign.write_archive("old", &old.source, &old.binaries)?),
@@ -58,7 +59,7 @@ pub(super) fn upgrade(is_short: bool, flags: &EarlierFlags) -> anyhow::Result<En
         let source = packages::Source { root: source, version: from.version };
         packages::write_unchecked_deb(&source, &old.join(ARCHIVE), &old)?;
     }
-    let mut script = campaign.script("upgrade.py", &release);
+    let mut script = campaign.script("campaigns.operations.upgrade", &release);
     tools::run(script.arg("--old").arg(old).arg("--old-features").args(from.features()))?;
     clean_up(&campaign.scratch);
     Ok(Ended::Passed)
@@ -110,11 +111,9 @@ impl Campaign {
     }
 
     fn script(&self, name: &str, release: &Path) -> Command {
-        let mut script = tools::program("python3", &["-B"]);
-        script.arg(scripts().join("operations").join(name)).arg(&self.scratch);
+        let mut script = python_module(name);
+        script.arg(&self.scratch);
         script.arg("--release").arg(release).arg("--flink").arg(&self.flink);
-        // The campaigns share modules with those of Flink.
-        script.env("PYTHONPATH", scripts().join("flink"));
         script
     }
 }

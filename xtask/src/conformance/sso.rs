@@ -1,11 +1,11 @@
-//! Signs people in to a secured cluster through a real Dex (`raft-tests/conformance/sso`).
+//! Signs people in to a secured cluster through a real Dex (`raft-tests/conformance/systest/campaigns/sso`).
 
 use std::path::Path;
 
 use anyhow::Context as _;
 
 use super::flink::binaries;
-use super::{Ended, has, place, scripts};
+use super::{Ended, has, place, python_module, scripts};
 use crate::tools;
 
 /// Builds Dex on the first run. A build that fails is a failure of the part.
@@ -17,8 +17,7 @@ pub(super) fn run() -> anyhow::Result<Ended> {
     get.arg(scripts().join("get-dex.sh")).arg(place());
     let directory = tools::output(&mut get).context("failed to build Dex")?;
 
-    let mut script = tools::program("python3", &["-B"]);
-    script.arg(scripts().join("sso/sign_on.py")).env("PYTHONPATH", scripts().join("flink"));
+    let mut script = python_module("campaigns.sso");
     script.arg(Path::new(directory.trim()).join("dex")).arg(binaries()?.join("metastored"));
     tools::run(script.arg(place().join("sso")))?;
     Ok(Ended::Passed)

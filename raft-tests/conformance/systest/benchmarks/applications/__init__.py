@@ -1,0 +1,1 @@
+"""Compares applications on our nodes with ones that are started by hand."""

@@ -1,0 +1,1 @@
+"""Compares etcd and Metastore under the same faults."""

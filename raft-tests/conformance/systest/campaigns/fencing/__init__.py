@@ -1,0 +1,1 @@
+"""Checks that two attempts of a job never run at once."""

@@ -1,0 +1,1 @@
+"""Runs jobs on a real Flink. Each module and subpackage is one campaign."""

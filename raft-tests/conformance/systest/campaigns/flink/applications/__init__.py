@@ -1,0 +1,1 @@
+"""Runs Flink applications on nodes in network namespaces, under faults."""

@@ -1,0 +1,1 @@
+"""Installs, changes, upgrades and restores clusters on hosts with systemd."""

@@ -1,0 +1,1 @@
+"""Checks single sign-on through a real Dex."""
