@@ -1,4 +1,4 @@
-//! Parses YAML into a tree that keeps the line of each key. Anchors, merge keys and repeated keys resolve as in etcd.
+//! Parses YAML into a tree that keeps the line of each key, either as etcd reads it or strictly.
 
 use std::collections::{HashMap, HashSet};
 use std::rc::Rc;
@@ -10,6 +10,11 @@ use yaml_rust2::scanner::{Marker, Scanner, TScalarStyle, Token, TokenType};
 
 /// Maximum nesting of mappings and lists. etcd's keys have four levels.
 const MAX_DEPTH: usize = 32;
+/// The size to which the aliases of a strictly read file may expand it. This bounds all later work on its values.
+const MAX_EXPANDED_BYTES: usize = 4 << 20;
+/// What each value adds to that size, besides its text.
+const NODE_BYTES: usize = 16;
+const MERGE_KEY: &str = "<<";
 /// What `!!` stands for in a tag.
 const STANDARD_PREFIX: &str = "tag:yaml.org,2002:";
 /// The standard tags that leave the text of a value as it is, which `!!binary` does not.
@@ -41,23 +46,25 @@ pub struct Pair {
 /// Yields the top-level mapping of each document. It must not be used after an error.
 pub struct Documents<'a> {
     parser: Parser<Chars<'a>>,
-    anchors: HashMap<usize, Rc<Node>>,
-    rejects_repeats: bool,
+    /// Each value with its expanded size.
+    anchors: HashMap<usize, (Rc<Node>, usize)>,
+    expanded_bytes: usize,
+    is_strict: bool,
     /// Where the first tag is that a strict reader rejects.
     unknown_tag: Option<Marker>,
 }
 
 impl<'a> Documents<'a> {
-    /// Starts at the first document of `text`.
+    /// Starts at the first document of `text`. Merge keys and repeated keys resolve as in etcd.
     pub fn new(text: &'a str) -> Self {
         let parser = Parser::new_from_str(text);
-        Self { parser, anchors: HashMap::new(), rejects_repeats: false, unknown_tag: None }
+        Self { parser, anchors: HashMap::new(), expanded_bytes: 0, is_strict: false, unknown_tag: None }
     }
 
     /// Like [`Self::new`], but a key that a mapping has twice is an error, and so is a tag such as `!abc`, which would
-    /// otherwise be dropped from the start of a value.
+    /// otherwise be dropped from the start of a value. A stated key wins over a merged one, as YAML defines.
     pub fn strict(text: &'a str) -> Self {
-        Self { rejects_repeats: true, unknown_tag: unknown_tag(text), ..Self::new(text) }
+        Self { is_strict: true, unknown_tag: unknown_tag(text), ..Self::new(text) }
     }
 
     /// Returns the next document's entries, or `None` after the last.
@@ -85,13 +92,18 @@ impl<'a> Documents<'a> {
 
     /// Reads the value that starts with `event`.
     fn node(&mut self, event: Event, mark: Marker, depth: usize) -> Result<Rc<Node>, ScanError> {
+        let bytes_before = self.expanded_bytes;
         let (node, anchor) = match event {
             _ if depth > MAX_DEPTH => return Err(ScanError::new(mark, "the value is nested too deeply")),
             Event::Alias(anchor) => {
-                let node = self.anchors.get(&anchor).cloned();
-                return node.ok_or_else(|| ScanError::new(mark, "an anchor contains its own alias"));
+                let found = self.anchors.get(&anchor).cloned();
+                let (node, bytes) =
+                    found.ok_or_else(|| ScanError::new(mark, "an anchor contains its own alias"))?;
+                self.count(bytes, mark)?;
+                return Ok(node);
             }
             Event::Scalar(text, style, anchor, tag) => {
+                self.count(text.len(), mark)?;
                 let is_text = style != TScalarStyle::Plain
                     || tag
                         .is_some_and(|tag| standard_name(&tag.handle, &tag.suffix).as_deref() == Some("str"));
@@ -103,8 +115,18 @@ impl<'a> Documents<'a> {
             _ => return Err(ScanError::new(mark, "expected a value")),
         };
         let node = Rc::new(node);
-        self.anchors.insert(anchor, node.clone());
+        self.count(NODE_BYTES, mark)?;
+        self.anchors.insert(anchor, (node.clone(), self.expanded_bytes - bytes_before));
         Ok(node)
+    }
+
+    fn count(&mut self, bytes: usize, mark: Marker) -> Result<(), ScanError> {
+        self.expanded_bytes = self.expanded_bytes.saturating_add(bytes);
+        if self.is_strict && self.expanded_bytes > MAX_EXPANDED_BYTES {
+            let text = format!("aliases may expand a file to at most {} MiB", MAX_EXPANDED_BYTES >> 20);
+            return Err(ScanError::new(mark, &text));
+        }
+        Ok(())
     }
 
     fn list(&mut self, depth: usize) -> Result<Vec<Rc<Node>>, ScanError> {
@@ -117,41 +139,64 @@ impl<'a> Documents<'a> {
         }
     }
 
-    /// A later entry replaces an earlier one, even if it comes from a merge key. Of merged mappings, the first wins.
+    /// A later entry replaces an earlier one. In etcd, even a merged entry does. Of merged mappings, the first wins.
     fn mapping(&mut self, depth: usize) -> Result<Vec<Pair>, ScanError> {
-        let (mut pairs, mut stated): (Vec<Pair>, _) = (Vec::new(), HashSet::new());
-        let mut set = |pair: Pair| {
-            pairs.retain(|earlier| earlier.key != pair.key);
-            pairs.push(pair);
-        };
+        let mut stated = HashSet::new();
+        let mut entries = Entries::default();
         loop {
             let (event, mark) = self.parser.next_token()?;
             if event == Event::MappingEnd {
                 break;
             }
+            let is_quoted =
+                matches!(&event, Event::Scalar(_, style, _, None) if *style != TScalarStyle::Plain);
             let Node::Scalar(key) = &*self.node(event, mark, depth)? else {
                 return Err(ScanError::new(mark, "a key must be a scalar"));
             };
             let key = crate::text::trim(key).to_owned();
-            if self.rejects_repeats && !stated.insert(key.clone()) {
+            if self.is_strict && !stated.insert(key.clone()) {
                 return Err(ScanError::new(mark, &format!("the key {key} is repeated")));
             }
             let (event, value_mark) = self.parser.next_token()?;
             let value = self.node(event, value_mark, depth)?;
-            if key != "<<" {
-                set(Pair { key, line: mark.line(), value });
+            if key != MERGE_KEY || (self.is_strict && is_quoted) {
+                entries.set(Pair { key, line: mark.line(), value });
                 continue;
             }
             let merged =
                 if let Node::List(items) = &*value { &items[..] } else { std::slice::from_ref(&value) };
             for mapping in merged.iter().rev() {
-                let Node::Map(entries) = &**mapping else {
+                let Node::Map(pairs) = &**mapping else {
                     return Err(ScanError::new(mark, "<< needs a mapping or a list of mappings"));
                 };
-                entries.iter().cloned().for_each(&mut set);
+                for pair in pairs {
+                    if !(self.is_strict && stated.contains(&pair.key)) {
+                        entries.set(pair.clone());
+                    }
+                }
             }
         }
-        Ok(pairs)
+        Ok(entries.into_pairs())
+    }
+}
+
+/// The entries of a mapping, in the order in which they were last set.
+#[derive(Default)]
+struct Entries {
+    by_key: HashMap<String, (usize, Pair)>,
+    count: usize,
+}
+
+impl Entries {
+    fn set(&mut self, pair: Pair) {
+        self.count += 1;
+        self.by_key.insert(pair.key.clone(), (self.count, pair));
+    }
+
+    fn into_pairs(self) -> Vec<Pair> {
+        let mut numbered = Vec::from_iter(self.by_key.into_values());
+        numbered.sort_by_key(|(number, _)| *number);
+        numbered.into_iter().map(|(_, pair)| pair).collect()
     }
 }
 
@@ -167,4 +212,37 @@ fn unknown_tag(text: &str) -> Option<Marker> {
 fn standard_name(handle: &str, suffix: &str) -> Option<String> {
     let prefix = if handle == "!!" { STANDARD_PREFIX } else { handle };
     format!("{prefix}{suffix}").strip_prefix(STANDARD_PREFIX).map(str::to_owned)
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn value_of_a(mut documents: Documents<'_>) -> Option<String> {
+        let pair = documents.next_mapping().unwrap().unwrap().into_iter().find(|pair| pair.key == "a")?;
+        let Node::Scalar(text) = &*pair.value else { panic!("a is no scalar") };
+        Some(text.clone())
+    }
+
+    #[test]
+    fn a_stated_key_wins_over_a_merged_one_except_in_etcd() {
+        for (text, strict, in_etcd) in [
+            ("<<: {a: merged}\na: own", Some("own"), "own"),
+            ("a: own\n<<: {a: merged}", Some("own"), "merged"),
+            ("<<: [{a: first}, {a: second}]", Some("first"), "first"),
+            ("'<<': {a: merged}", None, "merged"),
+        ] {
+            assert_eq!(value_of_a(Documents::strict(text)).as_deref(), strict, "{text}");
+            assert_eq!(value_of_a(Documents::new(text)).unwrap(), in_etcd, "{text}");
+        }
+    }
+
+    #[test]
+    fn what_aliases_expand_to_is_limited() {
+        for alias in ["*a,", "{<<: *a},"] {
+            let text = format!("a: &a {{b: {}}}\nc: [{}]", "x".repeat(20_000), alias.repeat(300));
+            let error = Documents::strict(&text).next_mapping().err().unwrap();
+            assert!(error.info().contains("at most 4 MiB"), "{error}");
+        }
+    }
 }
