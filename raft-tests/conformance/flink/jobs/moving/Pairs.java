@@ -87,7 +87,9 @@ public final class Pairs {
         if (graph.slots() != Graph.of(build(program).getJobGraph()).slots()) {
             return "other slots";
         }
-        JsonNode result = new StateCheck(settings, graph, Json.object()).run(snapshot);
+        var report = Json.object();
+        new StateCheck(settings, graph, Json.object()).addTo(report, snapshot);
+        JsonNode result = report.get("state");
         return result.has("mismatches") ? result.at("/mismatches/0/kind").asText("fits") : result.toString();
     }
 

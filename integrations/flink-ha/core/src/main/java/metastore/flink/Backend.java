@@ -73,7 +73,10 @@ final class Backend {
 
     /** Stores the plan of a job that is being submitted. That of a held job is stored when its state is known. */
     void storePlan(JobID job, Supplier<Graph> graph, RunnableWithException put) throws Exception {
-        report.submitted(graph, hold.isPresent() && !hold.get().isReleased());
+        Optional<String> rejection = report.submitted(graph, hold.isPresent() && !hold.get().isReleased());
+        if (rejection.isPresent()) {
+            throw new IOException(rejection.get());
+        }
         if (hold.isPresent()) {
             hold.get().store(job, put);
         } else {

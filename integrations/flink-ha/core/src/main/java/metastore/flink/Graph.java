@@ -8,13 +8,14 @@ import java.util.Map;
 import javax.annotation.Nullable;
 import org.apache.flink.configuration.CheckpointingOptions;
 import org.apache.flink.configuration.Configuration;
+import org.apache.flink.configuration.StateBackendOptions;
 import org.apache.flink.runtime.OperatorIDPair;
 import org.apache.flink.runtime.jobgraph.JobGraph;
 import org.apache.flink.runtime.jobgraph.JobType;
 import org.apache.flink.runtime.jobgraph.JobVertex;
 import org.apache.flink.runtime.jobgraph.OperatorID;
+import org.apache.flink.runtime.jobgraph.tasks.JobCheckpointingSettings;
 import org.apache.flink.runtime.state.CheckpointStorage;
-import org.apache.flink.runtime.state.storage.FileSystemCheckpointStorage;
 import org.apache.flink.streaming.api.graph.StreamConfig;
 import org.apache.flink.util.SerializedValue;
 
@@ -23,8 +24,9 @@ final class Graph {
     final List<Chain> chains = new ArrayList<>();
     final boolean isStreaming;
     final boolean allowsNonRestoredState;
-    /** The job's configuration, if it takes checkpoints and that configuration says how. */
+    /** The job's configuration, if it takes checkpoints and that configuration says where. */
     @Nullable Configuration checkpointing;
+    boolean hasAsyncState;
 
     Graph(JobType type, boolean allowsNonRestoredState) {
         isStreaming = type == JobType.STREAMING;
@@ -62,23 +64,50 @@ final class Graph {
     /** In Flink 1, objects override the configuration, and Flink makes one of the configured directory. */
     @Nullable
     private static Configuration checkpointingOf(JobGraph job) {
-        if (job.getCheckpointingSettings().getDefaultStateBackend() != null) {
-            return null;
-        }
+        JobCheckpointingSettings settings = job.getCheckpointingSettings();
         Configuration configuration = new Configuration(job.getJobConfiguration());
-        SerializedValue<CheckpointStorage> serialized = job.getCheckpointingSettings().getDefaultCheckpointStorage();
-        if (serialized == null) {
-            return configuration;
+        Object storage = null;
+        if (settings.getDefaultStateBackend() != null) {
+            // Flink ignores the configured name, so any valid one will do.
+            configuration.set(StateBackendOptions.STATE_BACKEND, "hashmap");
+            storage = deserialize(settings.getDefaultStateBackend());
+        }
+        // A legacy backend, such as FsStateBackend, is its own storage.
+        if (!(storage instanceof CheckpointStorage)) {
+            if (settings.getDefaultCheckpointStorage() == null) {
+                return configuration;
+            }
+            storage = deserialize(settings.getDefaultCheckpointStorage());
         }
         try {
-            CheckpointStorage storage = serialized.deserializeValue(Graph.class.getClassLoader());
-            if (!(storage instanceof FileSystemCheckpointStorage)) {
+            if (storage == null) {
                 return null;
             }
-            String directory = ((FileSystemCheckpointStorage) storage).getCheckpointPath().toString();
-            return configuration.set(CheckpointingOptions.CHECKPOINTS_DIRECTORY, directory);
+            Object directory = directoryOf(storage);
+            return directory == null ? configuration
+                    : configuration.set(CheckpointingOptions.CHECKPOINTS_DIRECTORY, directory.toString());
+        } catch (ReflectiveOperationException e) {
+            // The storage is none of Flink's.
+            return null;
+        }
+    }
+
+    /** Flink's storages have these methods, but no common interface, and Flink 2 lacks some of the classes. */
+    @Nullable
+    private static Object directoryOf(Object storage) throws ReflectiveOperationException {
+        try {
+            return storage.getClass().getMethod("getCheckpointPath").invoke(storage);
+        } catch (NoSuchMethodException e) {
+            return directoryOf(storage.getClass().getMethod("getCheckpointBackend").invoke(storage));
+        }
+    }
+
+    /** Returns null for an object that needs a class of the program. */
+    @Nullable
+    private static Object deserialize(SerializedValue<?> value) {
+        try {
+            return value.deserializeValue(Graph.class.getClassLoader());
         } catch (IOException | ClassNotFoundException e) {
-            // The storage is a class of the program.
             return null;
         }
     }

@@ -5,6 +5,7 @@ import static java.nio.charset.StandardCharsets.UTF_8;
 import java.io.IOException;
 import java.io.InputStream;
 import java.io.OutputStream;
+import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
 import java.util.function.Supplier;
 import org.apache.flink.configuration.Configuration;
@@ -22,11 +23,12 @@ import org.slf4j.LoggerFactory;
  * Tells the node of an application how many slots its job needs, and the result of the {@link StateCheck} of a held job.
  *
  * <p>It also keeps the slots and the operators' names beside the job's plan. A JobManager that recovers the job reads the
- * slots there, and the deployment's next job reads the names. No failure of this class fails a job.
+ * slots there, and the deployment's next job reads the names. An error in this class never fails a job.
  */
 final class GraphReport {
     private static final Logger LOG = LoggerFactory.getLogger(GraphReport.class);
     private static final String SUMMARY = "graph.json";
+    private static final String ASYNC_STATE = "has_async_state";
     private static final int MAX_SUMMARY_BYTES = 4 << 20;
     private static final int MAX_NAME_CHARS = 80;
 
@@ -41,20 +43,28 @@ final class GraphReport {
         this.cluster = cluster;
         summary = new Path(directory, SUMMARY);
         file = new NodeFile(cluster.get(Settings.GRAPH_REPORT_FILE));
-        enqueue(() -> file.write(Json.object().put("slots", read(summary).path("slots").asInt()).toString()));
+        enqueue(() -> {
+            JsonNode kept = read(summary);
+            file.write(Json.object().put("slots", kept.path("slots").asInt())
+                    .put(ASYNC_STATE, kept.path(ASYNC_STATE).asBoolean()).toString());
+        });
     }
 
-    /** Reports on a job that is being submitted. */
-    void submitted(Supplier<Graph> plan, boolean isHeld) {
+    /** Reports on a job that is being submitted. Returns why it must not start, unless it is held and the node decides that. */
+    Optional<String> submitted(Supplier<Graph> plan, boolean isHeld) {
         try {
             if (file.isWanted()) {
                 Graph graph = plan.get();
                 enqueue(() -> report(graph, isHeld));
+                if (!isHeld && graph.isStreaming && graph.checkpointing != null) {
+                    return StorageCheck.loss(graph.checkpointing, cluster);
+                }
             }
         } catch (RuntimeException | LinkageError e) {
             LOG.warn("Failed to read the job's graph.", e);
             unplanned("failed to read the job's graph: " + e);
         }
+        return Optional.empty();
     }
 
     /** Notes that a script has further work after the job that it submits next. */
@@ -87,7 +97,7 @@ final class GraphReport {
         // 0 leaves them to the run, whose parallelism may change in place. The reactive mode takes the slots that there are.
         boolean needsMore = graph.slots() > cluster.get(CoreOptions.DEFAULT_PARALLELISM);
         int slots = needsMore && !cluster.contains(JobManagerOptions.SCHEDULER_MODE) ? graph.slots() : 0;
-        ObjectNode report = Json.object().put("slots", slots).put("is_partial", isPartial);
+        ObjectNode report = Json.object().put("slots", slots).put("is_partial", isPartial).put(ASYNC_STATE, graph.hasAsyncState);
         if (isHeld && graph.isStreaming && graph.checkpointing != null) {
             report.put("unusable", StorageCheck.problem(graph.checkpointing, cluster).orElse(null));
         }
@@ -95,11 +105,11 @@ final class GraphReport {
         if (isHeld && graph.isStreaming && !state.isEmpty()) {
             String writer = cluster.get(Settings.CHECK_WRITER_DIR);
             JsonNode names = writer.isEmpty() ? Json.object() : read(new Path(writer, SUMMARY)).path("operators");
-            report.set("state", new StateCheck(cluster, graph, names).run(state));
+            new StateCheck(cluster, graph, names).addTo(report, state);
         }
         file.write(report.toString());
         if (graph.isStreaming) {
-            ObjectNode kept = Json.record().put("slots", slots);
+            ObjectNode kept = Json.record().put("slots", slots).put(ASYNC_STATE, graph.hasAsyncState);
             ObjectNode names = kept.putObject("operators");
             graph.chains.forEach(chain -> chain.operators.forEach((id, name) -> names.put(id.toHexString(), shortened(name))));
             try (OutputStream out = summary.getFileSystem().create(summary, FileSystem.WriteMode.OVERWRITE)) {

@@ -51,6 +51,8 @@ final class Settings {
     // And these for every JobManager: see GraphReport.
     static final ConfigOption<String> GRAPH_REPORT_FILE = text("graph.report-file");
     static final ConfigOption<String> STATE_DIR = text("graph.state-dir");
+    static final ConfigOption<String> PRIVATE_DIRS = text("graph.private-dirs");
+    static final ConfigOption<String> SHARED_DIRS = text("graph.shared-dirs");
     static final ConfigOption<String> CHECK_STATE = text("graph.state");
     static final ConfigOption<Boolean> CHECK_FINAL =
             ConfigOptions.key(PREFIX + "graph.state-is-final").booleanType().defaultValue(false);

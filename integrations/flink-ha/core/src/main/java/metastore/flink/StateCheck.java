@@ -57,14 +57,19 @@ final class StateCheck {
         isFinal = cluster.get(Settings.CHECK_FINAL);
     }
 
-    /** Returns the field {@code state} of the {@link GraphReport}. */
-    JsonNode run(String path) {
+    /** Adds the result for the snapshot at this path to the {@link GraphReport}. */
+    void addTo(ObjectNode report, String path) {
         try {
-            return compare(isFinal ? read(path) : readNewest(path));
+            report.set("state", compare(isFinal ? read(path) : readNewest(path)));
         } catch (IOException | RuntimeException | LinkageError e) {
             Optional<Throwable> certain = ExceptionUtils.findThrowable(e, this::failsEveryRestore);
-            return certain.isPresent() ? Json.object().put("unreadable", "cannot start from " + path + ": " + certain.get())
-                    : Json.object().put("unchecked", "failed to read " + path + ": " + e);
+            if (certain.isPresent()) {
+                report.putObject("state").put("unreadable", "cannot start from " + path + ": " + certain.get());
+                return;
+            }
+            report.putObject("state").put("unchecked", "failed to read " + path + ": " + e);
+            // Only the restore has the job's classes. After any other failure, it may not find the next checkpoint either.
+            report.put("needs_savepoint", !isFinal && ExceptionUtils.findThrowable(e, ClassNotFoundException.class).isEmpty());
         }
     }
 
@@ -130,9 +135,12 @@ final class StateCheck {
         return state.getStates().stream().anyMatch(task -> isFinal ? task.hasState() : hasStateInSavepoint(task));
     }
 
-    /** Only a checkpoint has records in flight, and the empty handles that file merging gives every operator. */
+    /**
+     * Only a checkpoint has records in flight, the empty handles that file merging gives every operator, and the raw keyed
+     * state that RocksDB with timers on the heap writes for every keyed operator.
+     */
     private static boolean hasStateInSavepoint(OperatorSubtaskState task) {
-        return task.getManagedKeyedState().hasState() || task.getRawKeyedState().hasState()
+        return task.getManagedKeyedState().hasState()
                 || Stream.concat(task.getManagedOperatorState().stream(), task.getRawOperatorState().stream())
                         .anyMatch(handle -> handle != null && !handle.getStateNameToPartitionOffsets().isEmpty());
     }

@@ -27,6 +27,14 @@ class PlanGraphTest {
         assertReadableWithoutTheProgram();
     }
 
+    @Test
+    void asynchronousStateIsRecognized() {
+        StreamExecutionEnvironment program = new StreamExecutionEnvironment();
+        program.fromSequence(1, 9).keyBy(number -> number % 2, Types.LONG).enableAsyncState().reduce(Long::sum).print();
+        assertThat(PlanGraph.of(program.getStreamGraph()).hasAsyncState).isTrue();
+        assertThat(PlanGraph.of(plan).hasAsyncState).isFalse();
+    }
+
     private void assertReadableWithoutTheProgram() throws Exception {
         ClassLoader withoutProgram = new ClassLoader(getClass().getClassLoader()) {
             @Override

@@ -6,6 +6,7 @@ import java.util.List;
 import java.util.Map;
 import java.util.function.Function;
 import org.apache.flink.configuration.Configuration;
+import org.apache.flink.runtime.asyncprocessing.operators.AbstractAsyncStateStreamOperator;
 import org.apache.flink.runtime.jobgraph.JobGraph;
 import org.apache.flink.runtime.jobgraph.OperatorID;
 import org.apache.flink.streaming.api.graph.ExecutionPlan;
@@ -14,6 +15,7 @@ import org.apache.flink.streaming.api.graph.StreamGraph;
 import org.apache.flink.streaming.api.graph.StreamGraphHasherV2;
 import org.apache.flink.streaming.api.graph.StreamNode;
 import org.apache.flink.streaming.api.graph.StreamingJobGraphGenerator;
+import org.apache.flink.streaming.api.operators.SimpleOperatorFactory;
 import org.apache.flink.util.StringUtils;
 
 /** Finds the chains in a plan of Flink 2. Building its {@code JobGraph} would change the plan that Flink is about to run. */
@@ -58,11 +60,17 @@ final class PlanGraph {
         for (StreamNode node : nodes.getStreamNodes()) {
             Graph.Chain chain = chains.computeIfAbsent(headOf(node, nodes),
                     head -> graph.addChain(head.getSlotSharingGroup(), head.getParallelism(), head.getMaxParallelism()));
+            graph.hasAsyncState |= hasAsyncState(node);
             String uidHash = node.getUserHash();
             chain.add(node.getOperatorName(), new OperatorID(hashes.get(node.getId())),
                     uidHash == null ? null : new OperatorID(StringUtils.hexStringToByte(uidHash)));
         }
         return graph;
+    }
+
+    private static boolean hasAsyncState(StreamNode node) {
+        return node.getStateKeySerializer() != null && node.getOperatorFactory() instanceof SimpleOperatorFactory
+                && node.getOperator() instanceof AbstractAsyncStateStreamOperator;
     }
 
     /** Returns the operator from which a chain takes its settings. */
