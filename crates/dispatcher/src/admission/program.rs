@@ -53,6 +53,12 @@ pub(super) async fn attached_program(
     })
 }
 
+/// Returns the digest of an attached JAR's entries.
+pub(super) async fn content_digest(file: &SpooledFile) -> Option<String> {
+    let opened = file.open().ok()?;
+    tokio::task::spawn_blocking(move || flink_rest::jar::content_digest(opened)).await.ok()?
+}
+
 pub(super) fn uploaded_program(stated: &StatedRequest, jar: Option<&Jar>) -> Result<Program, RestError> {
     let Some(jar) = jar else {
         let id = stated.jar_id.as_deref().unwrap_or_default();

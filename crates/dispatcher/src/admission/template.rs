@@ -2,31 +2,49 @@
 
 use axum::extract::Request;
 use cluster_member::body::{SpooledFile, is_multipart};
+use flink_rest::jar::Script;
 use flink_rest::{RestError, Route};
 use records::keys::JarKey;
 use records::ownership::Actor;
 use records::record::{PackageRef, RunOptions, RunTemplate, StatedRequest};
 use records::runs::PinnedRuns;
-use records::{Scope, UnitId, quotas};
+use records::{Rejection, Scope, UnitId, quotas};
 use serde::de::DeserializeOwned;
 use serde_json::{Map, Value};
 
 use super::fields::Fields;
-use super::program::{Program, attached_program, uploaded_program};
+use super::program::{Program, attached_program, content_digest, uploaded_program};
 use super::resolve_packages;
 use super::settings::{Settings, job_spec};
 use super::sharing::{Submitter, user_of};
 use super::submission::{Parts, check_one_jar, stated_of};
 use crate::body::{json_body, typed_fields};
 use crate::error::{ApiError, bad_request};
+use crate::params::query_parameters;
 use crate::state::AppState;
+
+query_parameters! {
+    /// The query parameter with which a client avoids an upload.
+    struct JarParameters {
+        /// In place of a JAR: the BLAKE3 digest of one that this deployment or schedule already has, or several
+        /// candidates with commas between them. If it has none of them, the response is 404
+        "jar-digest" => digests: String,
+    }
+}
+
+/// The JAR of a request that has no `jarId`.
+#[derive(Clone, Copy)]
+pub(crate) struct SentJar<'a> {
+    pub attached: Option<&'a SpooledFile>,
+    pub digests: Option<&'a str>,
+}
 
 /// Returns the template, and true if the caller has yet to store the attached `jar` and to name its package there.
 /// The packages in `to_upload` need not exist, so a template that has one is only good for a preview.
 pub(crate) async fn run_template(
     app: &AppState,
     (mut stated, options): (StatedRequest, RunOptions),
-    jar: Option<&SpooledFile>,
+    SentJar { attached: jar, digests }: SentJar<'_>,
     known: Option<PinnedRuns<'_>>,
     to_upload: &[UnitId],
     actor: &Actor,
@@ -46,16 +64,25 @@ pub(crate) async fn run_template(
     let uploaded = key.map(|key| view.get(&key)).transpose()?.flatten().map(|jar| jar.value);
     let uploaded = uploaded.filter(|jar| actor.audience().shows(jar));
     let earlier = known.map(|runs| runs.intact(&view)).unwrap_or_default();
-    let named = earlier.iter().rfind(|run| stated.jar_id.is_some() && run.stated.jar_id == stated.jar_id);
+    let named = match digests {
+        Some(digests) => Some(with_digest(&earlier, digests, &stated)?),
+        // The JAR's id may have been deleted while its package is still pinned.
+        None => {
+            earlier.iter().copied().rfind(|run| stated.jar_id.is_some() && run.stated.jar_id == stated.jar_id)
+        }
+    };
+    let mut content = named.and_then(|run| run.jar_content.clone());
     let (program, digest) = match (jar, &uploaded, named) {
         (Some(file), ..) => {
-            let stored = earlier.iter().rfind(|run| run.stated.jar_digest.as_ref() == Some(&file.digest));
+            content = content_digest(file).await;
+            let digests = Vec::from_iter(content.as_deref().into_iter().chain([file.digest.as_str()]));
+            // Another build of a stored JAR takes on that JAR's digest, and so is no change.
+            let stored = find_jar(&earlier, &digests);
             (
                 attached_program(&stated, file, stored.map(|run| run.spec.program.clone())).await?,
-                Some(file.digest.clone()),
+                stored.map_or_else(|| Some(file.digest.clone()), |run| run.stated.jar_digest.clone()),
             )
         }
-        // The JAR's id was deleted, and its package is still pinned.
         (None, None, Some(run)) => {
             let (package, file_name, requires) =
                 (run.spec.program.clone(), run.jar_name.clone(), run.requires.clone());
@@ -73,7 +100,30 @@ pub(crate) async fn run_template(
     let requires = settings.requirements(&program);
     let (is_new, jar_name) = (program.private, program.file_name.clone());
     let spec = job_spec(&stated, program, class_path, settings);
-    Ok((RunTemplate::new(stated, options, spec, requires, jar_name), is_new))
+    let mut template = RunTemplate::new(stated, options, spec, requires, jar_name);
+    template.jar_content = content;
+    Ok((template, is_new))
+}
+
+/// Returns the latest run whose JAR has one of these digests, of its bytes or of its entries.
+fn find_jar<'a>(runs: &[&'a RunTemplate], digests: &[&str]) -> Option<&'a RunTemplate> {
+    runs.iter().copied().rfind(|run| {
+        run.stated.jar_digest.iter().chain(&run.jar_content).any(|digest| digests.contains(&digest.as_str()))
+    })
+}
+
+/// Returns the run whose JAR the parameter `jar-digest` names, if the request can be validated without that JAR.
+fn with_digest<'a>(
+    runs: &[&'a RunTemplate],
+    digests: &str,
+    stated: &StatedRequest,
+) -> Result<&'a RunTemplate, Rejection> {
+    let is_sufficient = |run: &&RunTemplate| {
+        let needs_manifest = stated.entry_class.is_none() && run.stated.entry_class.is_some();
+        !needs_manifest && Script::of_file(&run.jar_name).is_none()
+    };
+    let found = find_jar(runs, &Vec::from_iter(digests.split(',').map(str::trim))).filter(is_sufficient);
+    found.ok_or_else(|| Rejection::not_found("jar-digest: no such JAR can be reused; attach the JAR"))
 }
 
 /// Parses a list of packages that do not exist yet.
@@ -105,6 +155,7 @@ pub(crate) async fn read_body<P: utoipa::PartialSchema + DeserializeOwned>(
     app: &AppState,
     request: Request,
     kind: &str,
+    jar_digests: Option<&str>,
 ) -> Result<Body<P>, RestError> {
     let (json, jar) = if is_multipart(&request) {
         let parts = Parts::read(&app.spool, request).await?;
@@ -128,7 +179,11 @@ pub(crate) async fn read_body<P: utoipa::PartialSchema + DeserializeOwned>(
         .ok_or_else(|| bad_request("run: expected the fields of a run"))?;
     let (run, options) =
         Fields::of_body(Route::RunAsync, run.to_string().as_bytes())?.checked(Route::RunAsync)?;
-    check_one_jar(jar.as_ref(), &run)?;
+    if jar_digests.is_none() {
+        check_one_jar(jar.as_ref(), &run)?;
+    } else if jar.is_some() || run.jar_id.is_some() {
+        return Err(bad_request("the request has both jar-digest and a JAR; send one of them"));
+    }
     if run.trigger_id.is_some() {
         return Err(bad_request(format!("triggerId: a {kind} chooses the trigger ids of its runs")));
     }

@@ -105,7 +105,8 @@ impl<R: Read + Seek> Archive<R> {
     }
 
     /// Opens the content of an entry. The caller must limit how much it reads.
-    pub(super) fn read(&mut self, path: &str) -> io::Result<impl Read + use<'_, R>> {
+    #[doc(hidden)]
+    pub fn read(&mut self, path: &str) -> io::Result<impl Read + use<'_, R>> {
         let mut found = None;
         self.directory.scan(&mut self.file, |name, entry| {
             if name == path.as_bytes() {
@@ -127,7 +128,7 @@ pub fn class_file(class: &str) -> String {
 }
 
 /// Flink's rule: any depth under `lib/`, and case-sensitive.
-fn is_nested_jar(name: &[u8]) -> bool {
+pub(super) fn is_nested_jar(name: &[u8]) -> bool {
     name.strip_prefix(b"lib/")
         .and_then(|rest| rest.strip_suffix(b".jar"))
         .is_some_and(|stem| !stem.is_empty())

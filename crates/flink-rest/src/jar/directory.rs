@@ -43,7 +43,7 @@ pub(super) struct Directory {
 #[derive(Debug, Clone, Copy)]
 pub(super) struct Entry {
     header_offset: u64,
-    method: u64,
+    pub method: u64,
     pub compressed_bytes: u64,
     /// As declared; the content may be longer.
     pub bytes: u64,
@@ -129,12 +129,17 @@ impl Directory {
 }
 
 impl Entry {
-    /// Opens the content. Like the JVM, this trusts the directory over the local header and verifies no checksum.
-    pub fn open<'a>(self, file: &'a mut (impl Read + Seek)) -> io::Result<Box<dyn Read + 'a>> {
+    /// Opens the content as it is stored. Like the JVM, this trusts the directory over the local header.
+    pub fn open_compressed<R: Read + Seek>(self, file: &mut R) -> io::Result<io::Take<&mut R>> {
         let header = record_at::<LOCAL_BYTES>(file, self.header_offset, LOCAL)
             .ok_or_else(|| invalid("its local header is corrupt"))?;
         file.seek(SeekFrom::Current((number(&header[26..28]) + number(&header[28..30])) as i64))?;
-        let content = file.take(self.compressed_bytes);
+        Ok(file.take(self.compressed_bytes))
+    }
+
+    /// Opens the content. Like the JVM, this verifies no checksum.
+    pub fn open<'a>(self, file: &'a mut (impl Read + Seek)) -> io::Result<Box<dyn Read + 'a>> {
+        let content = self.open_compressed(file)?;
         match self.method {
             STORED => Ok(Box::new(content)),
             DEFLATED => Ok(Box::new(DeflateDecoder::new(content))),

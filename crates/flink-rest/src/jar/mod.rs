@@ -2,6 +2,7 @@
 //! ambiguities, such as duplicate entries, in the same way.
 
 mod archive;
+mod content;
 mod directory;
 mod manifest;
 mod script;
@@ -13,6 +14,8 @@ mod write;
 use std::io::{Read, Seek};
 
 pub use archive::{Archive, MAX_NESTED_JARS, NestedJar, class_file};
+#[doc(hidden)]
+pub use content::content_digest;
 pub use manifest::Manifest;
 pub use script::Script;
 #[doc(hidden)]

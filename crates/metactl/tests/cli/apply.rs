@@ -44,6 +44,8 @@ fn one_bad_file_changes_nothing() {
         ),
         (service("b", "files: [absent.txt]"), 2, "b.yml:3: files: there is no file"),
         (service("b", "files: [b.yml], secret-files: {b.yml: s}"), 2, "two files would be b.yml"),
+        (service("b", "classpath: ['s3://jars/a.jar']"), 2, "found a URL"),
+        (service("b", "flink-version: v1_20"), 2, "flink-version: expected two numbers"),
         (service("a", ""), 2, "b.yml:1: deployment a is also defined in"),
         ("kind: FlinkDeployment\nspec: {}".into(), 2, "a resource of Kubernetes"),
     ] {
@@ -86,6 +88,40 @@ fn a_directory_is_applied_compared_and_never_pruned() {
     let result = site.ctl.json(&["apply", "-f", site.path("jobs").to_str().unwrap()]);
     assert_eq!(result["without-file"], json!([{"kind": "deployment", "name": "b"}]));
     site.ctl.ok(&["deployment", "describe", "b"]);
+}
+
+#[test]
+fn a_rebuild_and_a_test_run_change_nothing() {
+    let site = Site::start();
+    let run = "{jar: job.jar, files: [rules], classpath: [./lib]}";
+    write(&site, "a.yaml", &format!("x-run: &run {run}\nname: a\ncron: '@yearly'\nrun: *run"));
+    write(&site, "rules/prices.py", "");
+    write(&site, "lib/a.properties", "");
+    let mut jar = fs::read(JAR).unwrap();
+    fs::write(site.path("jobs/job.jar"), &jar).unwrap();
+    apply(&site, "", 0, "cp-lib");
+
+    // The time of the first entry.
+    jar[10] ^= 1;
+    fs::write(site.path("jobs/job.jar"), &jar).unwrap();
+    write(&site, "rules/__pycache__/prices.pyc", "");
+    write(&site, "rules/deleted/__pycache__/old.pyc", "");
+    apply(&site, "--dry-run --exit-code", 0, "");
+
+    std::os::unix::fs::symlink("../lib", site.path("jobs/rules/shortcut")).unwrap();
+    apply(&site, "--dry-run --exit-code", 7, "shortcut is a symbolic link that leaves");
+}
+
+#[test]
+fn neither_a_loop_nor_a_pipe_hangs_the_search() {
+    let site = Site::start();
+    write(&site, "a.yaml", &service("a", ""));
+    for name in ["jobs/x", "jobs/y", "jobs/z"] {
+        std::os::unix::fs::symlink(".", site.path(name)).unwrap();
+    }
+    apply(&site, "--dry-run", 0, "");
+    assert!(std::process::Command::new("mkfifo").arg(site.path("jobs/b.yaml")).status().unwrap().success());
+    apply(&site, "--dry-run", 2, "b.yaml is not a regular file");
 }
 
 #[test]

@@ -99,7 +99,6 @@ impl Trial {
             is_check: true,
             membership: None,
             state_name: None,
-            state_policy: Default::default(),
             pin_holder: None,
             ..self.held
         };

@@ -14,7 +14,7 @@ use super::request::{StartParameters, change_request, check_state, commit, respo
 use crate::admission::dry_run::{DryRun, DryRunParameters};
 use crate::admission::script::set_statements;
 use crate::admission::settings::check_dispatchers;
-use crate::admission::template::{read_body, run_template};
+use crate::admission::template::{JarParameters, SentJar, read_body, run_template};
 use crate::admission::warnings::warnings_of;
 use crate::error::ApiError;
 use crate::params::{QueryParameters as _, actor_of, flag_of, parameters_of};
@@ -39,6 +39,7 @@ struct DeploymentForm {
 #[utoipa::path(put, path = "/deployments/{name}", tag = "deployments", operation_id = "deployment_apply",
     params(("name" = String, Path, description = "1 to 40 letters, digits, dots, dashes and underscores"),
         ("retry" = Option<bool>, Query, description = "Apply the request even if it equals a generation that has failed"),
+        JarParameters,
         DryRunParameters,
         StartParameters),
     request_body(content((DeploymentRequest = "application/json"), (DeploymentForm = "multipart/form-data"))),
@@ -53,11 +54,15 @@ pub(crate) async fn apply(
     app.check_submit_enabled()?;
     let _permit = app.room_for_a_run()?;
     let (query, actor) = (
-        parameters_of(&request, &[StartParameters::NAMES, DryRunParameters::NAMES, &["retry"]].concat())?,
+        parameters_of(
+            &request,
+            &[StartParameters::NAMES, DryRunParameters::NAMES, JarParameters::NAMES, &["retry"]].concat(),
+        )?,
         actor_of(&request),
     );
+    let JarParameters { digests } = JarParameters::among(&query)?;
     let (policy, run, jar): (DeploymentPolicy, _, _) =
-        read_body(&app, request, "deployment").await.map_err(RestError::in_own_words)?;
+        read_body(&app, request, "deployment", digests.as_deref()).await.map_err(RestError::in_own_words)?;
     if policy.autoscale.is_some() {
         check_dispatchers(&app, Capability::AUTOSCALING, "autoscale").await?;
     }
@@ -75,9 +80,11 @@ pub(crate) async fn apply(
         ))
         .into());
     }
-    let (pinned, dry_run) = (known.as_ref().map(Deployment::pinned_runs), DryRun::of(&query)?);
+    let visible = known.as_ref().filter(|record| actor.audience().shows(*record));
+    let (pinned, dry_run) = (visible.map(Deployment::pinned_runs), DryRun::of(&query)?);
     let to_upload = dry_run.as_ref().map_or(&[][..], |dry_run| &dry_run.to_upload);
-    let (template, is_new_jar) = run_template(&app, run, jar.as_ref(), pinned, to_upload, &actor).await?;
+    let sent = SentJar { attached: jar.as_ref(), digests: digests.as_deref() };
+    let (template, is_new_jar) = run_template(&app, run, sent, pinned, to_upload, &actor).await?;
     let mut request =
         change_request(&app, name, Change::Apply(policy, Box::new(template)), &query, actor).await?;
     request.retries = Some(flag_of(&query, "retry")?);

@@ -23,7 +23,7 @@ use crate::admission::scheduled::{Capacity, step};
 use crate::admission::script::set_statements;
 use crate::admission::sharing::check_former_admin;
 use crate::admission::start_state::{Directories, StateReader, start_path};
-use crate::admission::template::{read_body, run_template};
+use crate::admission::template::{JarParameters, SentJar, read_body, run_template};
 use crate::admission::warnings::warnings_of;
 use crate::error::{ApiError, bad_request};
 use crate::params::{QueryParameters as _, actor_of, parameters_of};
@@ -48,6 +48,7 @@ struct ScheduleForm {
 /// An equal request changes nothing. Runs that are active keep their JAR and settings.
 #[utoipa::path(put, path = "/schedules/{name}", tag = "schedules", operation_id = "schedule_apply",
     params(("name" = String, Path, description = "1 to 40 letters, digits, dots, dashes and underscores"),
+        JarParameters,
         DryRunParameters),
     request_body(content((ScheduleRequest = "application/json"), (ScheduleForm = "multipart/form-data"))),
     responses((status = 200, description = "What has changed", body = ScheduleChanged),
@@ -60,8 +61,13 @@ pub(crate) async fn apply(
 ) -> Result<Response, ApiError> {
     app.check_submit_enabled()?;
     let _permit = app.room_for_a_run()?;
-    let (query, actor) = (parameters_of(&request, DryRunParameters::NAMES)?, actor_of(&request));
-    let (policy, run, jar) = read_body(&app, request, "schedule").await.map_err(RestError::in_own_words)?;
+    let (query, actor) = (
+        parameters_of(&request, &[DryRunParameters::NAMES, JarParameters::NAMES].concat())?,
+        actor_of(&request),
+    );
+    let JarParameters { digests } = JarParameters::among(&query)?;
+    let (policy, run, jar) =
+        read_body(&app, request, "schedule", digests.as_deref()).await.map_err(RestError::in_own_words)?;
     let (known, mut warnings) = (read(&app, &name).await?, warnings_of(&run.0, &run.1));
     warnings.extend(set_statements(jar.as_ref()).await?.warnings(run.1.is_application()));
     if known.is_none() {
@@ -72,10 +78,12 @@ pub(crate) async fn apply(
             return Err(Rejection::wrong_state(text).into());
         }
     }
-    let pinned = known.as_ref().map(|record| pinned_runs(&name, record));
+    let visible = known.as_ref().filter(|record| actor.audience().shows(*record));
+    let pinned = visible.map(|record| pinned_runs(&name, record));
     let dry_run = DryRun::of(&query)?;
     let to_upload = dry_run.as_ref().map_or(&[][..], |dry_run| &dry_run.to_upload);
-    let (template, is_new_jar) = run_template(&app, run, jar.as_ref(), pinned, to_upload, &actor).await?;
+    let sent = SentJar { attached: jar.as_ref(), digests: digests.as_deref() };
+    let (template, is_new_jar) = run_template(&app, run, sent, pinned, to_upload, &actor).await?;
     let mut request = request_of(name, ScheduleChange::Apply(policy, Box::new(template)), &query, actor);
     let mut changed = preview(&app.fresh(change_scope(&request, known.as_ref())).await?, &request)?;
     request.readable_state = readable_state(&app, &request, known.as_ref(), &changed).await?;

@@ -9,7 +9,8 @@ use std::{
 
 use serde::{Deserialize, Serialize};
 
-use crate::exit::Failure;
+use super::walk::Walk;
+use crate::{exit::Failure, show};
 
 /// The only permission bit that a package records.
 const OWNER_EXECUTE: u32 = 0o100;
@@ -56,7 +57,12 @@ pub struct ListedFile {
 
 /// Hashes every file at or below `paths`, and lists the empty directories below them.
 pub async fn read(paths: &[PathBuf]) -> Result<Content, Failure> {
-    let (files, directories) = collect(paths)?;
+    read_without(paths, &[]).await
+}
+
+/// Like [`read`], without the entries of directories that have a `skipped` name.
+pub(super) async fn read_without(paths: &[PathBuf], skipped: &[&str]) -> Result<Content, Failure> {
+    let (files, directories) = collect(paths, skipped)?;
     let hashing = tokio::task::spawn_blocking(move || {
         files.iter().map(|(path, at)| hash(path, at, || ())).collect::<Result<Vec<_>, _>>()
     });
@@ -87,13 +93,18 @@ fn hash(path: &str, at: &Path, after: impl FnOnce()) -> Result<ListedFile, Failu
 }
 
 /// Returns the files by their path in the package, and the empty directories. A duplicate path is an error.
-fn collect(paths: &[PathBuf]) -> Result<(BTreeMap<String, PathBuf>, Vec<String>), Failure> {
+fn collect(paths: &[PathBuf], skipped: &[&str]) -> Result<(BTreeMap<String, PathBuf>, Vec<String>), Failure> {
     let (mut files, mut directories) = (BTreeMap::new(), Vec::new());
     for path in paths {
         let base = if path.is_dir() { path.as_path() } else { path.parent().unwrap_or(Path::new("")) };
-        let mut found = Vec::new();
-        walk(path, &mut found)?;
-        for file in found {
+        let walk = Walk::of(path, skipped)?;
+        for (link, target) in &walk.outside_links {
+            let [link, target, path] = [link, target, path].map(|path| path.display());
+            let text =
+                format!("{link} is a symbolic link that leaves {path}, so the package includes {target}");
+            eprintln!("warning: {}", show::one_line(&text));
+        }
+        for file in walk.found {
             let inside = file.strip_prefix(base).unwrap_or(&file);
             let name = inside
                 .to_str()
@@ -110,32 +121,13 @@ fn collect(paths: &[PathBuf]) -> Result<(BTreeMap<String, PathBuf>, Vec<String>)
     Ok((files, directories))
 }
 
-/// Adds the files and the empty directories at or below `path`.
-fn walk(path: &Path, found: &mut Vec<PathBuf>) -> Result<(), Failure> {
-    let failed = |error: std::io::Error| Failure::usage(format!("{}: {error}", path.display()));
-    let metadata = std::fs::metadata(path).map_err(failed)?;
-    if metadata.is_file() {
-        found.push(path.to_owned());
-        return Ok(());
-    } else if !metadata.is_dir() {
-        // Reading a pipe or a device might never end.
-        return Err(Failure::usage(format!("{} is neither a file nor a directory", path.display())));
-    }
-    let mut entries: Vec<_> =
-        std::fs::read_dir(path).map_err(failed)?.collect::<Result<_, _>>().map_err(failed)?;
-    if entries.is_empty() {
-        found.push(path.to_owned());
-    }
-    entries.sort_by_key(std::fs::DirEntry::path);
-    entries.iter().try_for_each(|entry| walk(&entry.path(), found))
-}
-
 #[cfg(test)]
 mod tests {
     use super::*;
 
     #[test]
     fn a_directory_keeps_its_tree_and_a_file_its_name() {
+        let collect = |paths: &[PathBuf]| collect(paths, &[]);
         let dir = tempfile::tempdir().unwrap();
         std::fs::create_dir_all(dir.path().join("a/b")).unwrap();
         std::fs::write(dir.path().join("a/b/c.jar"), "c").unwrap();

@@ -15,6 +15,7 @@ use records::{
     nodes::dispatcher_without,
     packages::{ready_package, tree_version},
     record::{Capability, ManifestFile},
+    runs::MAX_PACKAGES,
 };
 use rest_model::RunRequest;
 
@@ -26,6 +27,9 @@ use crate::{client::Client, exit::Failure, show};
 
 /// Maximum number of characters of the file name that the package name includes.
 const MAX_NAME_PART: usize = 100;
+
+/// What tests, linters and file managers leave in a directory. With these, an unchanged job would be upgraded.
+const CACHES: [&str; 5] = ["__pycache__", ".pytest_cache", ".mypy_cache", ".ruff_cache", ".DS_Store"];
 
 /// Timeout for deploying one file.
 const TIMEOUT: Duration = Duration::from_secs(300);
@@ -52,6 +56,12 @@ impl Input {
             return Err(format!("there is no file {}{hint}", path.display()));
         }
         Ok(Self { text: text.to_owned(), path: path.exists().then_some(path) })
+    }
+
+    /// Returns the directory that an entry of `classpath` names. An entry without a slash is the name of a package.
+    pub fn class_directory(text: &str, base: &Path) -> Option<PathBuf> {
+        let path = base.join(text);
+        (text.contains('/') && Path::new(text).file_name().is_some() && path.is_dir()).then_some(path)
     }
 
     /// Returns its path in the working directory: the one that was written, or its name if that path leads elsewhere.
@@ -82,12 +92,17 @@ impl RunPackages {
         class_path: &[Input],
         files: &[Input],
     ) -> Result<Self, Failure> {
+        if class_path.len() + files.len() > MAX_PACKAGES {
+            return Err(Failure::usage(format!(
+                "a job can have at most {MAX_PACKAGES} packages: list a directory in place of its files"
+            )));
+        }
         let mut packages = Self::default();
         for Input { text, path } in class_path {
             let package = match path {
                 Some(path) => {
                     // The JVM only reads the file, and its mode must not change the package.
-                    let content = files::read(std::slice::from_ref(path)).await?.without_modes();
+                    let content = read_input("classpath", path).await?.without_modes();
                     packages.add(client, path, content).await?
                 }
                 None => text.clone(),
@@ -148,7 +163,11 @@ impl RunPackages {
     /// Says what a dry run would deploy.
     pub fn announce(&self) {
         for LocalFile { path, deployment, .. } in self.missing() {
-            eprintln!("{} would be deployed as package {}", path.display(), deployment.unit);
+            eprintln!(
+                "{} would be deployed as package {}",
+                show::one_line(&path.to_string_lossy()),
+                deployment.unit
+            );
         }
     }
 
@@ -181,7 +200,7 @@ impl RunPackages {
             }
             eprintln!(
                 "{} is deployed as package {}, which is removed when no job needs it",
-                path.display(),
+                show::one_line(&path.to_string_lossy()),
                 deployment.unit
             );
         }
@@ -189,20 +208,26 @@ impl RunPackages {
     }
 }
 
-/// Lists a file or a directory as it is to appear at `place`.
-async fn read_into(path: &Path, place: &str) -> Result<Content, Failure> {
-    let mut content = files::read(&[path.to_owned()]).await?;
+/// Lists a local entry of `files` or `classpath`, whichever `key` says.
+async fn read_input(key: &str, path: &Path) -> Result<Content, Failure> {
+    let content = files::read_without(&[path.to_owned()], &CACHES).await?;
     if content.files.is_empty() {
-        return Err(Failure::usage(format!("files: {} has no file", path.display())));
+        return Err(Failure::usage(format!("{key}: {} has no file", path.display())));
     }
     let is_hidden =
         |file: &&ListedFile| path.is_dir() && file.path.split('/').any(|part| part.starts_with('.'));
     if let Some(file) = content.files.iter().find(is_hidden) {
         eprintln!(
-            "warning: files: hidden files such as {} are uploaded too",
+            "warning: {key}: hidden files such as {} are uploaded too",
             show::one_line(&file.at.display().to_string())
         );
     }
+    Ok(content)
+}
+
+/// Lists a file or a directory as it is to appear at `place`.
+async fn read_into(path: &Path, place: &str) -> Result<Content, Failure> {
+    let mut content = read_input("files", path).await?;
     for name in content.files.iter_mut().map(|file| &mut file.path).chain(&mut content.directories) {
         *name = if path.is_dir() { format!("{place}/{name}") } else { place.to_owned() };
     }

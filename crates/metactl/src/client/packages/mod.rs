@@ -15,6 +15,7 @@ mod restore;
 mod script;
 mod upload;
 mod wait;
+mod walk;
 
 use std::time::Duration;
 

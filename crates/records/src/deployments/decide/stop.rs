@@ -84,6 +84,7 @@ impl Situation<'_> {
         let is_running = current.activity == Activity::Running;
         if record.policy.upgrade_mode == UpgradeMode::LastState
             && !changes_flink
+            && record.needs_savepoint() != Some(record.desired)
             && snapshots.checkpoint.is_some()
             && !continuation(job, Restart::Move).is_lost()
         {

@@ -37,6 +37,9 @@ impl Draft<'_> {
         if application.graph_slots > 0 {
             self.record.set_graph_slots(Some((next.generation, application.graph_slots)));
         }
+        if application.needs_savepoint {
+            self.record.set_needs_savepoint(Some(next.generation));
+        }
         if !next.has_warned {
             for warning in &application.warnings {
                 self.warn(&format!("generation {}: {warning}", next.generation));

@@ -181,6 +181,8 @@ fields!(Deployment with Creator {
     "withdrawn_policy": Option<(u32, DeploymentPolicy)> => pub(crate) withdrawn_policy, pub(crate) set_withdrawn_policy;
     /// A generation, and the slots that its graph needed while its job was held back.
     "graph_slots": Option<(u32, u32)> => pub(crate) graph_slots, pub(crate) set_graph_slots;
+    /// A generation that could not read its predecessor's checkpoints while its job was held back.
+    "needs_savepoint": Option<u32> => pub(crate) needs_savepoint, pub(crate) set_needs_savepoint;
 });
 
 impl Deployment {

@@ -119,6 +119,10 @@ pub struct Application {
     #[doc(hidden)]
     #[serde(skip_serializing_if = "is_default")]
     pub warnings: Vec<String>,
+    /// True if the JobManager of a held job cannot read the checkpoints of the job that it is to replace.
+    #[doc(hidden)]
+    #[serde(skip_serializing_if = "is_default")]
+    pub needs_savepoint: bool,
     /// How the job has ended. It is written before Flink deletes its HA data, so that no JobManager starts again.
     pub outcome: Option<(JobState, Exit)>,
     /// Fields added by newer releases, preserved on rewrite.

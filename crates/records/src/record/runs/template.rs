@@ -23,6 +23,10 @@ pub struct RunTemplate {
     pub requires: Capabilities,
     /// The JAR's file name.
     pub jar_name: String,
+    /// The digest of an attached JAR's entries, by which another build of the same sources is recognized.
+    #[doc(hidden)]
+    #[serde(default, skip_serializing_if = "Option::is_none")]
+    pub jar_content: Option<String>,
     /// Fields added by newer releases, preserved on rewrite.
     #[serde(skip)]
     pub(crate) unknown: Unknown,
@@ -39,7 +43,7 @@ impl RunTemplate {
         requires: Capabilities,
         jar_name: String,
     ) -> Self {
-        Self { stated, options, spec, requires, jar_name, unknown: Unknown::default() }
+        Self { stated, options, spec, requires, jar_name, jar_content: None, unknown: Unknown::default() }
     }
 
     /// Returns the packages of the JAR and of the class path.

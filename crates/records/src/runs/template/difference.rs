@@ -21,9 +21,10 @@ use crate::view::View;
 const PARTS: [&str; 3] = ["stated", "options", "spec"];
 
 /// The fields that do not make another run, as JSON pointers into a template.
-const IGNORED: [&str; 11] = [
+const IGNORED: [&str; 12] = [
     // The JAR counts by its digest, from which the rest follows.
     "/jar_name",
+    "/jar_content",
     "/requires",
     "/stated/jarId",
     "/spec/name",

@@ -86,7 +86,7 @@ impl RunTemplate {
         }
         if self.packages().len() > MAX_PACKAGES {
             return Err(Rejection::bad_request(format!(
-                "a {kind}'s run can have at most {MAX_PACKAGES} packages"
+                "a {kind}'s run can have at most {MAX_PACKAGES} packages: list a directory in place of its files"
             )));
         }
         Ok(())

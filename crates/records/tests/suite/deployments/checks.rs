@@ -4,7 +4,7 @@ use meta_client::record::{from_bytes, to_bytes};
 use records::deployments::{Change, Status};
 use records::keys::JobKey;
 use records::quotas;
-use records::record::{Caps, Deployment, GenerationVerdict, Job, JobState};
+use records::record::{Caps, Deployment, GenerationVerdict, Job, JobState, UpgradeMode};
 
 use super::model::{Config, Model};
 
@@ -70,6 +70,22 @@ fn the_file_of_the_running_job_withdraws_an_upgrade_that_waits() {
             (model.record().status(), model.record().next_job(), model.flink.starts.len()),
             (Status::Running, None, 1)
         );
+    }
+}
+
+#[test]
+fn a_job_is_not_cancelled_for_a_checkpoint_that_its_successor_cannot_read() {
+    for mut model in [Model::running_with(Config::starting_early()), on_a_full_cluster()] {
+        model.policy.upgrade_mode = UpgradeMode::LastState;
+        for (version, savepoints) in [("v2", 0), ("elsewhere", 1), ("v3", 1)] {
+            model.apply(version);
+            model.settle(Status::Running);
+            assert_eq!(
+                (model.record().failure, model.record().savepoints.len()),
+                (None, savepoints),
+                "{version}"
+            );
+        }
     }
 }
 

@@ -46,7 +46,10 @@ impl Model {
                 version if version != "hangs" && owned.job.is_check() => {
                     let slots = if version == "wide" { 9 } else { 0 };
                     self.on_node().must(|view| {
-                        applications::report(view, &owned.id, epoch, |it| it.graph_slots = slots)
+                        applications::report(view, &owned.id, epoch, |it| {
+                            it.graph_slots = slots;
+                            it.needs_savepoint = version == "elsewhere";
+                        })
                     });
                     let ending = jobs::Ending {
                         created: true,
@@ -56,7 +59,10 @@ impl Model {
                 }
                 version if version != "hangs" && hold == Hold::Starting => {
                     self.on_node().must(|view| {
-                        applications::report(view, &owned.id, epoch, |it| it.hold = Some(Hold::Ready))
+                        applications::report(view, &owned.id, epoch, |it| {
+                            it.hold = Some(Hold::Ready);
+                            it.needs_savepoint = version == "elsewhere";
+                        })
                     });
                 }
                 _ => {}

@@ -1,6 +1,6 @@
 //! Sends one deployment or schedule to a dispatcher, and prints the response.
 
-use std::path::PathBuf;
+use std::path::Path;
 use std::{fmt, io};
 
 use records::TriggerId;
@@ -10,11 +10,12 @@ use records::schedules::ScheduleChanged;
 use rest_model::{DeploymentRequest, RunRequest, ScheduleRequest};
 use serde::Serialize;
 
+use super::jar::LocalJar;
 use crate::cli::Globals;
 use crate::client::packages::RunPackages;
 use crate::commands::jobs::job_file::{JobFile, Settings};
 use crate::commands::jobs::{deployment, schedule};
-use crate::exit::{Failure, JOB_FAILED};
+use crate::exit::{Failure, JOB_FAILED, NOT_FOUND, USAGE};
 
 /// Query parameters. Those without a value are not sent.
 pub type Query = Vec<(&'static str, Option<String>)>;
@@ -32,7 +33,7 @@ pub struct Item {
     pub globals: Globals,
     pub packages: RunPackages,
     pub is_application: bool,
-    jar: Option<PathBuf>,
+    jar: Option<LocalJar>,
     request: Request,
 }
 
@@ -81,6 +82,10 @@ impl Item {
         let JobFile { name, team, settings, mut run, jar, class_path, files } = file;
         let globals = globals.with_team_of_file(team)?;
         let packages = Box::pin(RunPackages::read(globals.client(), &mut run, &class_path, &files)).await?;
+        let jar = match jar {
+            Some(path) => Some(LocalJar::read(path).await),
+            None => None,
+        };
         Ok(Self {
             kind: S::KIND,
             name,
@@ -109,12 +114,31 @@ impl Item {
             self.packages.deploy(self.globals.client(), Capability::TEAMS, async |_| self.preview().await),
         )
         .await?;
+        self.store().await
+    }
+
+    /// Stores a request whose local files are deployed.
+    pub async fn store(&self) -> Result<Response, Failure> {
         let command = format!("{} describe {}", self.kind, self.name);
         self.send(Vec::new()).await.map_err(|failure| failure.with_check_command(&command))
     }
 
-    async fn send(&self, mut query: Query) -> Result<Response, Failure> {
-        let (client, name, jar) = (self.globals.client(), &self.name, self.jar.as_deref());
+    async fn send(&self, query: Query) -> Result<Response, Failure> {
+        let Some(jar) = &self.jar else { return self.send_with(query, None).await };
+        if let Some(digests) = jar.digests() {
+            let mut query = query.clone();
+            query.push(("jar-digest", Some(digests.to_owned())));
+            match self.send_with(query, None).await {
+                // The JAR is new, or the dispatcher's release does not know the parameter.
+                Err(failure) if [NOT_FOUND, USAGE].contains(&failure.code) => jar.require_upload(),
+                result => return result,
+            }
+        }
+        self.send_with(query, Some(&jar.path)).await
+    }
+
+    async fn send_with(&self, mut query: Query, jar: Option<&Path>) -> Result<Response, Failure> {
+        let (client, name) = (self.globals.client(), &self.name);
         match &self.request {
             Request::Deployment(request, own) => {
                 query.extend(own.iter().cloned().chain([("request-id", Some(deployment::request_id()))]));

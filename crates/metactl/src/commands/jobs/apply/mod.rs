@@ -2,6 +2,7 @@
 
 mod checks;
 mod item;
+mod jar;
 mod sources;
 mod summary;
 
@@ -95,12 +96,19 @@ impl Apply {
         Ok((item, checked))
     }
 
-    /// Stores every item that differs, and then waits for all deployments.
+    /// Stores the items, and then waits for all deployments.
     async fn change(&self, checked: Vec<(Item, Response)>, summary: &mut Summary<'_>) -> Result<(), Failure> {
         let mut awaited = Vec::new();
         for (item, preview) in checked {
-            let is_due = (preview.differs() || self.retry) && preview.earlier_failure().is_none();
-            let mut response = match if is_due { item.apply().await } else { Ok(preview) } {
+            let result = if preview.earlier_failure().is_some() {
+                Ok(preview)
+            } else if preview.differs() || self.retry {
+                item.apply().await
+            } else {
+                // An equal request restarts nothing, but may store a right that an earlier release did not record.
+                item.store().await.map(|_| preview)
+            };
+            let mut response = match result {
                 Ok(response) => response,
                 Err(failure) => {
                     summary.note(&item, Some(failure));

@@ -10,6 +10,8 @@ use crate::commands::jobs::job_file::{JobFile, Settings, documents, local_inputs
 use crate::exit::Failure;
 
 const MAX_FILES: usize = 10_000;
+/// Entries of any kind, including build outputs.
+const MAX_ENTRIES: usize = 1_000_000;
 const MAX_DEPTH: usize = 16;
 
 /// One document.
@@ -39,10 +41,11 @@ impl Definition {
 
 /// Returns each document, or what is wrong with it, in the order of the paths.
 pub fn read(paths: &[PathBuf]) -> Result<Vec<Result<Definition, Failure>>, Failure> {
-    let (mut files, mut seen) = (Vec::new(), BTreeSet::new());
+    let mut search = Search::default();
     for path in paths {
-        if path.is_dir() { find(path, 0, &mut files)? } else { files.push(path.clone()) }
+        if path.is_dir() { search.add_directory(path, 0)? } else { search.files.push(path.clone()) }
     }
+    let (mut files, mut seen) = (search.files, BTreeSet::new());
     files.retain(|file| seen.insert(real(file)));
     let parse = |path: PathBuf| (read_text(&path, "job").and_then(|text| documents(&path, &text)), path);
     let mut parsed = Vec::from_iter(files.into_iter().map(parse));
@@ -83,24 +86,47 @@ fn real(path: &Path) -> PathBuf {
     path.canonicalize().unwrap_or_else(|_| path.to_owned())
 }
 
-/// Adds the YAML files below a directory, without hidden entries such as `.git`.
-fn find(directory: &Path, depth: usize, files: &mut Vec<PathBuf>) -> Result<(), Failure> {
-    let invalid = |reason: String| Failure::usage(format!("{}: {reason}", directory.display()));
-    let entries =
-        directory.read_dir().and_then(|entries| entries.map(|entry| Ok(entry?.file_name())).collect());
-    let names: BTreeSet<_> = entries.map_err(|error| invalid(error.to_string()))?;
-    for name in names.iter().filter(|name| !name.as_encoded_bytes().starts_with(b".")) {
-        let path = directory.join(name);
-        if depth > MAX_DEPTH || files.len() > MAX_FILES {
-            return Err(invalid(format!("at most {MAX_FILES} files in {MAX_DEPTH} levels are allowed")));
-        } else if path.is_dir() {
-            find(&path, depth + 1, files)?;
-        } else if path
-            .extension()
-            .is_some_and(|end| end.eq_ignore_ascii_case("yaml") || end.eq_ignore_ascii_case("yml"))
-        {
-            files.push(path);
+/// Finds the YAML files below directories, without hidden entries such as `.git`.
+#[derive(Default)]
+struct Search {
+    files: Vec<PathBuf>,
+    /// Links can lead to one directory on any number of paths.
+    visited: BTreeSet<PathBuf>,
+    entries: usize,
+}
+
+impl Search {
+    fn add_directory(&mut self, directory: &Path, depth: usize) -> Result<(), Failure> {
+        if !self.visited.insert(real(directory)) {
+            return Ok(());
         }
+        let invalid = |reason: String| Failure::usage(format!("{}: {reason}", directory.display()));
+        let entries = directory
+            .read_dir()
+            .and_then(|entries| entries.take(MAX_ENTRIES + 1).map(|entry| Ok(entry?.file_name())).collect());
+        let names: BTreeSet<_> = entries.map_err(|error| invalid(error.to_string()))?;
+        self.entries += names.len();
+        if self.entries > MAX_ENTRIES {
+            return Err(invalid(format!("the directories may have at most {MAX_ENTRIES} entries")));
+        }
+        for name in names.iter().filter(|name| !name.as_encoded_bytes().starts_with(b".")) {
+            let path = directory.join(name);
+            if depth > MAX_DEPTH || self.files.len() > MAX_FILES {
+                return Err(invalid(format!("at most {MAX_FILES} files in {MAX_DEPTH} levels are allowed")));
+            } else if path.is_dir() {
+                self.add_directory(&path, depth + 1)?;
+            } else if is_yaml(&path) {
+                // Reading a pipe or a device might never end.
+                if path.exists() && !path.is_file() {
+                    return Err(Failure::usage(format!("{} is not a regular file", path.display())));
+                }
+                self.files.push(path);
+            }
+        }
+        Ok(())
     }
-    Ok(())
+}
+
+fn is_yaml(path: &Path) -> bool {
+    path.extension().is_some_and(|end| end.eq_ignore_ascii_case("yaml") || end.eq_ignore_ascii_case("yml"))
 }

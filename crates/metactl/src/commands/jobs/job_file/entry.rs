@@ -13,6 +13,8 @@ use crate::exit::Failure;
 
 /// The most entries of a mapping after its aliases are expanded.
 const MAX_ENTRIES: usize = 1000;
+/// The longest key of a nested mapping, which is copied into each of its entries.
+const MAX_PREFIX_BYTES: usize = 1024;
 
 /// A key and its value.
 pub struct Entry<'a> {
@@ -124,6 +126,11 @@ impl<'a> Entry<'a> {
         for _ in 0..=MAX_ENTRIES {
             let Some((key, entry)) = open.pop() else { return Ok(map) };
             let text = match &*entry.pair.value {
+                Node::Map(_) if key.len() > MAX_PREFIX_BYTES => {
+                    return Err(self.error(format_args!(
+                        "the key of a nested mapping has at most {MAX_PREFIX_BYTES} bytes"
+                    )));
+                }
                 Node::Map(_) => {
                     open.extend(
                         entry.entries()?.into_iter().map(|it| (format!("{key}.{}", it.pair.key), it)),
@@ -154,6 +161,9 @@ impl<'a> Entry<'a> {
         match (path.is_file(), is_id) {
             (true, _) => Ok(Some(path)),
             (false, true) => Ok(None),
+            (false, false) if text.contains("://") => {
+                Err(self.error("expected a local file, found a URL: download the file, and give its path"))
+            }
             (false, false) => Err(self.error(format_args!("there is no file {}", path.display()))),
         }
     }

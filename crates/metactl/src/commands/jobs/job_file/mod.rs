@@ -143,7 +143,11 @@ impl<S: Settings> JobFile<S> {
             "classpath" => {
                 for text in entry.list()? {
                     let is_package = !text.contains('/') && (text.contains(':') || !text.ends_with(".jar"));
-                    self.class_path.push(Input { path: entry.local_file(&text, is_package)?, text });
+                    let path = match Input::class_directory(&text, entry.directory()) {
+                        None => entry.local_file(&text, is_package)?,
+                        directory => directory,
+                    };
+                    self.class_path.push(Input { text, path });
                 }
             }
             "files" => {
@@ -178,7 +182,11 @@ impl<S: Settings> JobFile<S> {
             "secret-files" => run.options.secret_files = entry.map()?,
             _ => return Err(entry.unknown(&RUN_KEYS, S::KEYS, "it belongs at the top level")),
         }
-        run.options = run.options.clone().validated().map_err(|error| entry.at_line(error))?;
+        run.options = run
+            .options
+            .clone()
+            .validated()
+            .map_err(|error| entry.at_line(error.to_string().replace("flinkVersion", "flink-version")))?;
         Ok(())
     }
 }

@@ -43,7 +43,9 @@ pub fn documents(path: &Path, text: &str) -> Result<Vec<Vec<Pair>>, Failure> {
         Failure::usage(format!("{}:{line}: {}{hint}", path.display(), error.info()))
     };
     let (mut documents, mut all) = (Documents::strict(text), Vec::new());
-    while let Some(pairs) = documents.next_mapping().map_err(syntax)? {
+    while let Some(mut pairs) = documents.next_mapping().map_err(syntax)? {
+        // As in a Compose file, such a key only holds anchors.
+        pairs.retain(|pair| !pair.key.starts_with("x-"));
         all.push(pairs);
     }
     all.retain(|pairs| !pairs.is_empty());

@@ -32,8 +32,8 @@ pub struct Submit {
     /// Class whose main() to run [default: from the JAR's manifest]
     #[arg(short, long = "class", value_name = "CLASS")]
     class: Option<String>,
-    /// Add a package to the class path. `NAME` or `NAME:latest` selects its latest release at submission. A local file is
-    /// first deployed as a package, which is removed when no job needs it. May be repeated.
+    /// Add a package to the class path. `NAME` or `NAME:latest` selects its latest release at submission. A local file, or a
+    /// directory such as ./lib, is first deployed as a package, which is removed when no job needs it. May be repeated.
     #[arg(short = 'C', long = "classpath", value_name = "NAME:VERSION|FILE.jar")]
     class_path: Vec<String>,
     /// Put a local file or directory, or the files of a package, into the working directory of each of the job's processes.
@@ -74,8 +74,13 @@ impl Submit {
         let trigger = self.trigger_id.clone().unwrap_or_else(|| TriggerId::from_random(rand::random()));
         let file = file_of(&self.jar)?;
         let mut request = self.request(&trigger, file.is_none())?;
-        let inputs =
-            self.class_path.iter().map(|text| Ok(Input { text: text.clone(), path: file_of(text)? }));
+        let inputs = self.class_path.iter().map(|text| {
+            let path = match Input::class_directory(text, Path::new("")) {
+                None => file_of(text)?,
+                directory => directory,
+            };
+            Ok(Input { text: text.clone(), path })
+        });
         let class_path = inputs.collect::<Result<Vec<_>, Failure>>()?;
         let packages = RunPackages::read(globals.client(), &mut request, &class_path, &self.files).await?;
         let preview =

@@ -1,0 +1,103 @@
+//! Finds the files and the empty directories below a local path.
+
+use std::fs;
+use std::path::{Path, PathBuf};
+
+use crate::exit::Failure;
+
+/// Far more than a package can have. Links between a few directories can multiply their entries without bound.
+const MAX_ENTRIES: usize = 50_000;
+
+/// What is at or below one path.
+pub(super) struct Walk<'a> {
+    pub found: Vec<PathBuf>,
+    /// The symbolic links that lead out of the directory, with their targets.
+    pub outside_links: Vec<(PathBuf, PathBuf)>,
+    root: &'a Path,
+    skipped: &'a [&'a str],
+    entries: usize,
+}
+
+impl<'a> Walk<'a> {
+    /// Follows symbolic links, and leaves out the entries with a `skipped` name.
+    pub fn of(root: &'a Path, skipped: &'a [&'a str]) -> Result<Self, Failure> {
+        let mut walk = Self { found: Vec::new(), outside_links: Vec::new(), root, skipped, entries: 0 };
+        walk.visit(root)?;
+        Ok(walk)
+    }
+
+    fn visit(&mut self, path: &Path) -> Result<(), Failure> {
+        let failed = |error: std::io::Error| Failure::usage(format!("{}: {error}", path.display()));
+        let metadata = fs::metadata(path).map_err(failed)?;
+        if path.is_symlink() {
+            let target = path.canonicalize().map_err(failed)?;
+            let is_known = self.outside_links.iter().any(|(_, known)| *known == target);
+            if !is_known && !target.starts_with(self.root.canonicalize().map_err(failed)?) {
+                self.outside_links.push((path.to_owned(), target));
+            }
+        }
+        if metadata.is_file() {
+            self.found.push(path.to_owned());
+            return Ok(());
+        } else if !metadata.is_dir() {
+            // Reading a pipe or a device might never end.
+            return Err(Failure::usage(format!("{} is neither a file nor a directory", path.display())));
+        }
+        let entries = fs::read_dir(path).map_err(failed)?.take(MAX_ENTRIES + 1);
+        let mut names: Vec<_> =
+            entries.map(|entry| Ok(entry?.file_name())).collect::<Result<_, _>>().map_err(failed)?;
+        self.entries += names.len();
+        if self.entries > MAX_ENTRIES {
+            let root = self.root.display();
+            return Err(Failure::usage(format!(
+                "{root} has more than {MAX_ENTRIES} entries, counting those behind symbolic links"
+            )));
+        }
+        // A directory with only skipped entries is not listed, because a new checkout would not have it.
+        if names.is_empty() {
+            self.found.push(path.to_owned());
+        }
+        names.retain(|name| !self.skipped.iter().any(|skipped| name == skipped));
+        names.sort();
+        names.iter().try_for_each(|name| self.visit(&path.join(name)))
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use std::os::unix::fs::symlink;
+
+    use super::*;
+
+    #[test]
+    fn only_a_link_that_leaves_the_directory_is_reported() {
+        let dir = tempfile::tempdir().unwrap();
+        let conf = dir.path().join("conf");
+        fs::create_dir(&conf).unwrap();
+        for (link, target) in [("inside", "own"), ("outside", "../other")] {
+            fs::write(conf.join(target), "").unwrap();
+            symlink(target, conf.join(link)).unwrap();
+        }
+        let walk = Walk::of(&conf, &[]).unwrap();
+        assert_eq!(walk.found.len(), 3);
+        assert_eq!(
+            walk.outside_links,
+            [(conf.join("outside"), dir.path().join("other").canonicalize().unwrap())]
+        );
+    }
+
+    #[test]
+    fn links_cannot_multiply_the_entries_without_bound() {
+        let dir = tempfile::tempdir().unwrap();
+        for level in ["0", "1", "2"] {
+            fs::create_dir(dir.path().join(level)).unwrap();
+        }
+        for number in 0..100 {
+            symlink("../1", dir.path().join(format!("0/{number}"))).unwrap();
+            symlink("../2", dir.path().join(format!("1/{number}"))).unwrap();
+            fs::write(dir.path().join(format!("2/{number}")), "").unwrap();
+        }
+        let error = Walk::of(dir.path(), &[]).err().unwrap();
+        assert!(error.to_string().contains("more than 50000 entries"), "{error}");
+    }
+}
