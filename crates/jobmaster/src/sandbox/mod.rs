@@ -156,6 +156,10 @@ impl<'a> Sandbox<'a> {
 fn share_with_group(path: &Path, gid: u32) -> io::Result<()> {
     let Ok(metadata) = path.symlink_metadata() else { return Ok(()) };
     lchown(path, None, Some(gid))?;
+    // Setting the mode of a link would change its target.
+    if metadata.is_symlink() {
+        return Ok(());
+    }
     if metadata.is_dir() {
         fs::read_dir(path)?.try_for_each(|entry| share_with_group(&entry?.path(), gid))?;
     }

@@ -30,7 +30,7 @@ use super::task_managers::until_no_task_manager_starts;
 use super::watchdog::Watchdog;
 use crate::blocking::blocking;
 use crate::engine::failure;
-use crate::engine::flink::application::{client, log, store_ca};
+use crate::engine::flink::application::{client, log, remedy, store_ca};
 use crate::engine::flink::main_end::JOB_LIMIT;
 use crate::engine::flink::script::{self, Status};
 use crate::engine::flink::submission::refused;
@@ -198,11 +198,22 @@ async fn supervise(
     Outcome::started(halt, running.attempt.usage)
 }
 
+fn with_remedy(mut halt: StopReason) -> StopReason {
+    if let StopReason::Over { exit, .. } | StopReason::MainFailed { exit, .. } = &mut halt {
+        remedy::add(exit);
+    }
+    halt
+}
+
 impl<'a> JobManager<'a> {
+    fn tracker(&self, job: &Job) -> SnapshotTracker<'a> {
+        SnapshotTracker::of_application(self.owner, self.flink, job, self.dir.clone())
+    }
+
     /// Follows the attempt. `fence` keeps its owner key current, and returns if that is rejected.
     async fn run(&mut self, attempt: &mut Attempt, fence: impl Future<Output = StopReason>) -> JobManagerEnd {
         let (owner, flink, job) = (self.owner, self.flink, self.job);
-        let (mut watchdog, mut tracker) = (Watchdog::new(owner), SnapshotTracker::new(owner, flink, job));
+        let (mut watchdog, mut tracker) = (Watchdog::new(owner), self.tracker(job));
         let (task_manager_failure, missing) = watch::channel(None);
         self.monitor.observer.missing_task_manager = Some(missing);
         let stop = tokio::select! {
@@ -216,10 +227,10 @@ impl<'a> JobManager<'a> {
             halt = self.follow(&mut tracker) => Ok(halt),
         };
         let halt = match stop {
-            Ok(halt) => halt.with_created(self.is_created),
+            Ok(halt) => with_remedy(halt.with_created(self.is_created)),
             Err(death) => {
                 let halt = match death {
-                    Death::Exited(exit) => self.exited(exit, watchdog.uptime()).await,
+                    Death::Exited(exit) => with_remedy(self.exited(exit, watchdog.uptime()).await),
                     Death::Hung(exit) => {
                         attempt.tell(Order::Kill);
                         attempt.exited().await;
@@ -261,7 +272,7 @@ impl<'a> JobManager<'a> {
         // The job got its state only when it was released.
         if self.job.hold().is_some() {
             match owner.read().await {
-                Ok(job) => *tracker = SnapshotTracker::new(owner, flink, &job),
+                Ok(job) => *tracker = self.tracker(&job),
                 Err(halt) => return halt,
             }
         }

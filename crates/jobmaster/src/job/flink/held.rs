@@ -52,6 +52,7 @@ async fn check(owner: &Owner, job: &Job, dir: &AttemptDir) -> Result<(), Exit> {
     }
     let change = |application: &mut Application| {
         application.graph_slots = graph.slots;
+        application.needs_savepoint = graph.needs_savepoint;
         application.warnings.clone_from(&warnings);
     };
     owner.note(|view| report(view, &owner.id, owner.epoch, change)).await;

@@ -9,14 +9,18 @@ use std::time::Duration;
 use cluster_member::now_ms;
 use flink_rest::cluster::{ClusterError, Progress};
 use flink_rest::responses::JobStatus;
+use job_guard::spec::AttemptDir;
 use records::jobs::{OUTCOME_UNKNOWN, Observed, Report, observe};
 use records::keys::JobKey;
 use records::record::{Job, JobState, SnapshotAction, SnapshotRequest};
 use tokio::time::{Instant, sleep, sleep_until};
 
+use super::graph::read_report;
 use super::report::{self, CACHE_MARGIN};
 use super::{disk, operations};
 use crate::blocking::blocking;
+use crate::engine::flink::application::private_dirs::PrivateDirs;
+use crate::engine::flink::application::stated_savepoint_dir;
 use crate::engine::flink::{Flink, PERIOD};
 use crate::job::drain::must_stop_for_drain;
 use crate::job::owner::Owner;
@@ -26,6 +30,10 @@ use crate::job::stop_reason::StopReason;
 const MAX_CAUSE_CHARS: usize = 1000;
 /// The interval between reads of the statistics of a job without checkpointing, which show only savepoints.
 const IDLE_POLL: Duration = Duration::from_secs(15);
+/// How a task with asynchronous state fails when it is asked for a canonical savepoint.
+const NO_CANONICAL_FORMAT: &str = "UnsupportedOperationException: Not supported yet.";
+const USE_NATIVE_FORMAT: &str =
+    "a job with asynchronous state needs savepoint-format: native, which its next savepoint uses";
 
 /// Follows the snapshots of one job.
 pub(super) struct SnapshotTracker<'a> {
@@ -37,11 +45,32 @@ pub(super) struct SnapshotTracker<'a> {
     was_created: bool,
     /// When this owner last read the statistics.
     read_at: Option<Instant>,
+    /// The attempt of an application's JobManager.
+    dir: Option<AttemptDir>,
+    has_async_state: bool,
 }
 
 impl<'a> SnapshotTracker<'a> {
     pub fn new(owner: &'a Owner, flink: &'a Flink, job: &Job) -> Self {
-        Self { owner, flink, known: job.clone(), was_created: job.is_created(), read_at: None }
+        Self {
+            owner,
+            flink,
+            known: job.clone(),
+            was_created: job.is_created(),
+            read_at: None,
+            dir: None,
+            has_async_state: false,
+        }
+    }
+
+    pub fn of_application(owner: &'a Owner, flink: &'a Flink, job: &Job, dir: AttemptDir) -> Self {
+        Self { dir: Some(dir), ..Self::new(owner, flink, job) }
+    }
+
+    /// Returns `None` on a session cluster, whose directories the node does not know.
+    fn private_dirs(&self) -> Option<PrivateDirs> {
+        let host = &self.owner.host;
+        self.dir.as_ref().and(host.applications.as_deref()).map(|node| PrivateDirs::of(&host.options, node))
     }
 
     /// Runs while the cluster has the job.
@@ -86,7 +115,11 @@ impl<'a> SnapshotTracker<'a> {
 
     /// Reads the settings once, and then the statistics. Returns the time until the next read.
     async fn poll(&mut self) -> Result<Duration, ClusterError> {
-        if self.known.tracking().backend.is_none() {
+        if let Some(dir) = &self.dir {
+            self.has_async_state |= read_report(self.owner, dir).await.has_async_state;
+        }
+        if self.known.tracking().backend.is_none_or(|backend| self.has_async_state && !backend.is_native_only)
+        {
             let is_initializing =
                 self.flink.status(&self.owner.id).await?.is_none_or(|state| state == JobStatus::Initializing);
             if is_initializing || !self.note_settings().await? {
@@ -109,12 +142,17 @@ impl<'a> SnapshotTracker<'a> {
     /// Returns false if Flink does not know them yet.
     async fn note_settings(&mut self) -> Result<bool, ClusterError> {
         let settings = report::settings(self.flink, &self.owner.id, &self.known).await?;
-        let Some(settings) = settings else { return Ok(false) };
+        let Some(mut settings) = settings else { return Ok(false) };
+        settings.backend.is_native_only |= self.has_async_state;
         Ok(self.write(Observed::Settings(settings)).await)
     }
 
     async fn report(&mut self) -> Result<Report, ClusterError> {
-        let report = report::read(self.flink, &self.owner.id, &self.known).await?;
+        let mut report = report::read(self.flink, &self.owner.id, &self.known).await?;
+        // No other job could restore such a checkpoint, so it counts as one that is not retained.
+        if let Some((checkpoint, private)) = report.checkpoint.as_mut().zip(self.private_dirs()) {
+            checkpoint.path.take_if(|path| private.contains(path));
+        }
         self.read_at = Some(Instant::now());
         Ok(report)
     }
@@ -168,7 +206,7 @@ impl<'a> SnapshotTracker<'a> {
             SnapshotAction::Dispose => {
                 operations::dispose(flink, request.target.as_deref().unwrap_or_default()).await
             }
-            _ => operations::savepoint(flink, id, &self.known, request).await,
+            _ => self.savepoint(request).await,
         };
         let result = match result {
             Ok(path) => Ok(path),
@@ -188,7 +226,9 @@ impl<'a> SnapshotTracker<'a> {
             (SnapshotAction::Dispose, _) => Some(Observed::Completed(number, result, Report::default())),
             // Only the statistics order a savepoint among the checkpoints, and show one whose stop then failed.
             _ => match self.report_since(Instant::now(), wanted).await {
-                Ok(Some(report)) => Some(Observed::Completed(number, result, report)),
+                Ok(Some(report)) => {
+                    Some(Observed::Completed(number, self.learn_format(result).await, report))
+                }
                 Ok(None) | Err(_) => None,
             },
         };
@@ -199,6 +239,27 @@ impl<'a> SnapshotTracker<'a> {
         if !is_written {
             sleep(PERIOD).await;
         }
+    }
+
+    async fn savepoint(&self, request: &SnapshotRequest) -> Result<String, String> {
+        let directory = request.target.as_deref().or(stated_savepoint_dir(&self.known));
+        if let Some((directory, private)) = directory.zip(self.private_dirs()) {
+            private.check_savepoint_dir(directory)?;
+        }
+        operations::savepoint(self.flink, self.owner.id.as_str(), &self.known, request).await
+    }
+
+    /// On a session cluster, only the failure of a savepoint shows that the job has asynchronous state.
+    async fn learn_format(&mut self, mut result: Result<String, String>) -> Result<String, String> {
+        if let Err(cause) = &mut result
+            && !self.known.has_native_savepoints()
+            && let Ok((_, trace)) = self.flink.cluster.failure(self.owner.id.as_str()).await
+            && trace.contains(NO_CANONICAL_FORMAT)
+        {
+            self.has_async_state = true;
+            *cause += &format!("; {USE_NATIVE_FORMAT}");
+        }
+        result
     }
 
     async fn is_live(&self) -> bool {

@@ -18,6 +18,10 @@ const NOT_CHECKED: &str = "the state is not checked";
 pub(crate) struct GraphReport {
     /// The slots that the graph needs if they are more than the run's parallelism, or 0.
     pub slots: u32,
+    /// True if an operator has asynchronous state, of which Flink takes only native savepoints.
+    pub has_async_state: bool,
+    /// True if this JobManager cannot read the running job's checkpoints.
+    pub needs_savepoint: bool,
     /// Why there is no graph.
     unplanned: Option<String>,
     /// Why the job could not take checkpoints.

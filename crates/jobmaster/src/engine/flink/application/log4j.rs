@@ -5,7 +5,7 @@
 use std::path::Path;
 use std::{fs, io};
 
-const FILE: &str = "log4j-console.properties";
+pub(super) const FILE: &str = "log4j-console.properties";
 const LOG_FILE: &str = "${sys:log.file}";
 /// Flink's own log tab shows `log.file` to those who reach it without a dispatcher of this release. No logger uses this
 /// appender, so the file has only its header.

@@ -3,6 +3,7 @@
 //! Each process gets a private copy of its installation's configuration, with the [`settings`] in it. It is started
 //! with the command that Flink's scripts would use ([`direct`]), or else by those scripts.
 
+mod attached;
 pub(crate) mod direct;
 pub(crate) mod graph;
 mod local_dirs;
@@ -10,7 +11,10 @@ pub(crate) mod local_state;
 pub(crate) mod log;
 mod log4j;
 pub(crate) mod metrics;
+mod own_home;
 pub(crate) mod ports;
+pub(crate) mod private_dirs;
+pub(crate) mod remedy;
 mod settings;
 pub(crate) mod standby;
 pub(crate) mod store_ca;
@@ -33,6 +37,9 @@ use tls_kit::ApplicationCredential;
 use self::direct::{DirectStart, Launcher};
 use self::local_dirs::{Kept, LocalDirs, Process};
 use self::local_state::LocalState;
+use self::own_home::OwnHome;
+use self::private_dirs::PrivateDirs;
+pub(crate) use self::settings::stated_savepoint_dir;
 use self::standby::Role;
 use super::installations::{HOLD_CLASS, Installations, STANDBY_CLASS, plugin_has_class};
 use super::restore::Restore;
@@ -142,7 +149,7 @@ impl Start<'_> {
     pub(crate) fn application_process(
         &self,
         node: Option<&ApplicationHost>,
-        direct: Option<DirectStart>,
+        mut direct: Option<DirectStart>,
         role: Role,
     ) -> Result<(Spec, Extras), LaunchError> {
         let member = Member::of(self.id, self.job);
@@ -160,8 +167,13 @@ impl Start<'_> {
         let args = if kind == Kind::JobManager { self.job_manager_arguments(home)? } else { Vec::new() };
         let program =
             find_program(&kind.script(home).to_string_lossy()).map_err(|reason| self.cannot_start(reason))?;
+        let own_home = self.own_home()?;
+        // The recorded command has the installation's class path.
+        if own_home.libraries().next().is_some() {
+            direct = None;
+        }
         let (private, mut grants) =
-            self.write_configuration(node, &member, home, &configuration(&program), role)?;
+            self.write_configuration(node, &member, home, &configuration(&program), &own_home, role)?;
         let (process, args) = (kind.process(self.job), [vec![FOREGROUND.to_owned()], args].concat());
         let start = Start { job: &process, ..*self };
         let mut spec = Spec { submits: true, limits: start.limits(), ..start.program(&program, args) };
@@ -171,6 +183,9 @@ impl Start<'_> {
         }
         let (logs, logs_on_host) = self.log_dir();
         spec.env.extend(script_variables(&private, &logs, self.dir));
+        let own_directories = own_home.link(home, &self.dir.launch_dir(), &spec.env).map_err(|error| {
+            self.cannot_start(format_args!("failed to link the run's libraries and plugins: {error}"))
+        })?;
         let state_dir = node.installations.local_state_dir();
         let is_dry_run = self.job.is_check() && self.job.membership().is_none();
         if !is_dry_run {
@@ -183,6 +198,9 @@ impl Start<'_> {
         if let Some(direct) = direct {
             direct.replace_script(&mut spec, self.options);
         }
+        spec.env.extend(own_directories);
+        // Flink's container image sets it, and programs such as Flink CDC need it.
+        spec.env.entry("FLINK_HOME".into()).or_insert_with(|| home.display().to_string());
         // After the sandbox is prepared, which empties the parent and gives it to the job's user.
         let create = || {
             let parent = self.dir.current_dir().metadata()?;
@@ -256,6 +274,7 @@ impl Start<'_> {
         member: &Member,
         home: &Path,
         original: &Path,
+        own_home: &OwnHome,
         role: Role,
     ) -> Result<(PathBuf, Grants), LaunchError> {
         let private = self.dir.path().join(PRIVATE_CONFIGURATION);
@@ -293,6 +312,11 @@ impl Start<'_> {
         all.extend(standby::settings(role, self.dir));
         all.extend(script::report_settings(self.job, self.dir));
         all.extend(graph::settings(self.job, self.dir, &node.installations.state_dir));
+        all.extend(self.private_dir_settings(node)?);
+        let is_chosen = all.contains_key(attached::KEY) || installation.contains_key(attached::KEY);
+        if !is_chosen && !self.job.is_task_manager() && self.needs_job_result(own_home)? {
+            all.insert(attached::KEY.into(), "true".into());
+        }
         if self.job.is_check() {
             // Nothing is recovered from it, and the attempt's end deletes it.
             all.insert("high-availability.storageDir".into(), format!("file://{}/ha", tmp.display()));
@@ -316,6 +340,7 @@ impl Start<'_> {
             self.dir.create().and_then(|()| fs::create_dir_all(self.dir.tmp_dir()))?;
             self.dir.note_external_dirs(&local.all)?;
             conf::copy_with(&all, original, &private)?;
+            own_home.copy_conf(&private)?;
             log4j::log_to_stdout(&private)?;
             if self.job.secret_settings().next().is_some() {
                 conf::silence_settings(&private)?;
@@ -329,6 +354,19 @@ impl Start<'_> {
             self.cannot_start(format_args!("failed to copy {}: {error}", original.display()))
         })?;
         Ok((private, Grants { writable: local.granted, kept, ..Grants::default() }))
+    }
+
+    /// Keeps the new job of a stateful deployment from writing its state to a private directory.
+    fn private_dir_settings(&self, node: &ApplicationHost) -> Result<Vec<conf::Setting>, LaunchError> {
+        let policy = self.job.state_policy();
+        if !policy.is_stateful || self.job.is_created() {
+            return Ok(Vec::new());
+        }
+        let dirs = PrivateDirs::of(self.options, node);
+        if let Some(directory) = policy.savepoint_dir.as_deref().or(stated_savepoint_dir(self.job)) {
+            dirs.check_savepoint_dir(directory).map_err(|reason| failure("BAD_CONFIGURATION", reason))?;
+        }
+        Ok(dirs.settings().into())
     }
 
     fn cannot_start(&self, reason: impl std::fmt::Display) -> LaunchError {

@@ -12,6 +12,7 @@ use crate::engine::flink::conf::Setting;
 
 const PLUGIN: &str = "high-availability.metastore.";
 const SAVEPOINT_DIR: &str = "execution.checkpointing.savepoint-dir";
+const DEPRECATED_SAVEPOINT_DIR: &str = "state.savepoints.dir";
 
 /// Flink 1.19 reads several of its durations only as a number of milliseconds.
 const DEFAULTS: [(&str, &str); 4] = [
@@ -69,7 +70,7 @@ pub(super) fn merged(
     // The current key would hide a deprecated one that the run sets.
     for (key, deprecated, name) in [
         ("execution.checkpointing.dir", "state.checkpoints.dir", "checkpoints"),
-        (SAVEPOINT_DIR, "state.savepoints.dir", "savepoints"),
+        (SAVEPOINT_DIR, DEPRECATED_SAVEPOINT_DIR, "savepoints"),
     ] {
         let value = all.get(deprecated).cloned().unwrap_or_else(|| format!("{state}/{name}"));
         let value = all.entry(key.into()).or_insert(value).clone();
@@ -113,6 +114,13 @@ pub(super) fn merged(
     let of_deployment = deployment(member, job, &state, &all[SAVEPOINT_DIR]);
     all.extend(of_deployment.map(|(key, value)| (format!("{PLUGIN}deployment.{key}"), value)));
     all
+}
+
+/// Returns the directory for savepoints that the run's configuration names, unless a secret has that name.
+pub(crate) fn stated_savepoint_dir(job: &Job) -> Option<&str> {
+    let stated =
+        [SAVEPOINT_DIR, DEPRECATED_SAVEPOINT_DIR].iter().find_map(|key| job.spec.configuration.get(*key));
+    stated.map(String::as_str).filter(|directory| !directory.starts_with("${"))
 }
 
 /// Returns the settings that give a process the memory and the slots of its job.

@@ -151,7 +151,7 @@ fn scripts_hash(home: &Path) -> Result<String, String> {
 }
 
 /// Lists the files in a directory and below it, in a stable order. Like the scripts, it follows no link to a directory.
-fn files_below(dir: &Path) -> Vec<PathBuf> {
+pub(crate) fn files_below(dir: &Path) -> Vec<PathBuf> {
     let entries = fs::read_dir(dir).into_iter().flatten().flatten();
     let is_dir = |entry: &fs::DirEntry| entry.file_type().is_ok_and(|kind| kind.is_dir());
     let mut files: Vec<_> = entries

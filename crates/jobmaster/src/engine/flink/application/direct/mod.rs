@@ -30,6 +30,7 @@ use records::record::Job;
 
 pub(crate) use self::archive::keep_archives;
 use self::command::Command;
+pub(super) use self::inputs::files_below;
 use super::{ApplicationHost, Kind, Member};
 use crate::blocking::blocking;
 use crate::config::NodeOptions;
