@@ -17,7 +17,7 @@ pub struct Release {
 }
 
 /// The releases, oldest first. Add each new one here.
-const ALL: [Release; 4] = [
+const ALL: [Release; 5] = [
     Release { commit: "9d2e4f7bda43ecd7c965da79a520eab6f80984ad", version: "0.1.0", adds: &[] },
     Release { commit: "13e6cbc0af34af4ca339386a03a5fe604aa24f4a", version: "0.1.0", adds: &[] },
     Release { commit: "d537caa93bfb20c34f4f089cbb1dbea83d607692", version: "0.1.0", adds: &[DEPLOYMENTS] },
@@ -26,6 +26,7 @@ const ALL: [Release; 4] = [
         version: "0.2.0",
         adds: &[PACKAGE, "reattach", "autoscaling", "teams"],
     },
+    Release { commit: "d1166607ad7b92d906f080d87ead96ded9b6e6d3", version: "0.3.0", adds: &[] },
 ];
 pub const FIRST: &Release = &ALL[0];
 /// The first release that has the Helm chart.
