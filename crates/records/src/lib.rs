@@ -47,6 +47,8 @@ pub mod live;
 pub mod logins;
 pub mod names;
 pub mod nodes;
+#[doc(hidden)]
+pub mod owner_rights;
 pub mod ownership;
 pub mod packages;
 pub mod parsed;

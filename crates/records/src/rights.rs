@@ -6,13 +6,13 @@ use serde::Serialize;
 
 use crate::keys::{
     DeploymentKey, LoginRuleKey, LoginUserKey, QuotaKey, ScheduleKey, SecretKey, SessionKey, TeamKey,
-    TokenKey,
+    TokenKey, UnitKey,
 };
 use crate::logins::{self, provider_key, provider_mistake, rule_mistake};
+use crate::owner_rights::{Migrated as _, OwnerRights};
 use crate::ownership::{TEAM_PREFIX, team_owner};
-use crate::record::{GROUP_PREFIX, UserRole};
+use crate::record::GROUP_PREFIX;
 use crate::refusal::Rejection;
-use crate::secrets::AdminUse;
 use crate::teams::{Teams, member_mistake};
 use crate::view::{Scope, View};
 use crate::{secrets, tokens, users};
@@ -37,6 +37,7 @@ pub fn scope() -> Scope {
         .and_all::<DeploymentKey>()
         .and_all::<ScheduleKey>()
         .and_all::<SessionKey>()
+        .and_all::<UnitKey>()
 }
 
 /// Lists every right that an admin can withdraw, but for sessions and certificates.
@@ -84,31 +85,33 @@ pub fn list(view: &View, now_ms: u64) -> Result<Vec<Right>, Rejection> {
     for (name, owner) in allowed(view)? {
         add(&owner, format!("uses secret {name}"), "secret put --allow");
     }
-    for (kind, name, AdminUse { user, names }) in AdminUse::all(view)? {
-        let withdraw = if kind == "schedule" { "schedule delete" } else { "deployment delete" };
-        for secret in names {
-            add(&user, format!("uses secret {secret} in {kind} {name}, as an admin"), withdraw);
+    each_object(view, |object, rights| {
+        for package in rights.kept_packages() {
+            add(&object, format!("uses the private package {}", package.unit), "icp remove --force");
         }
-    }
+        Ok(())
+    })?;
     Ok(rights)
 }
 
-/// True if the store knows the user's credentials, and none has the role admin. It does not know the role of a certificate.
-fn is_no_admin(view: &View, name: &String) -> Result<bool, Rejection> {
-    let user = view.readable(&users::key(name))?.map(|stored| stored.value);
-    let tokens = view.all::<TokenKey>()?.into_iter().filter(|(_, token)| token.name == *name);
-    let mut roles: Vec<_> = tokens.map(|(_, token)| token.role).collect();
-    roles.extend(view.readable(&LoginRuleKey::new(name))?.map(|rule| rule.settings.role));
-    if let Some(person) = user.as_ref().and_then(|user| user.person.as_ref()) {
-        roles.extend(
-            view.readable(&provider_key())?.and_then(|provider| provider.settings.role_of(&person.groups)),
-        );
+/// Visits each deployment and schedule that has its owner's rights, with its kind and name.
+fn each_object(
+    view: &View,
+    mut visit: impl FnMut(String, OwnerRights<'_>) -> Result<(), Rejection>,
+) -> Result<(), Rejection> {
+    for (key, record) in view.all::<DeploymentKey>()? {
+        if record.is_migrated()
+            && let Some(rights) = OwnerRights::of_deployment(&record)
+        {
+            visit(format!("deployment {}", key.name), rights)?;
+        }
     }
-    let is_known = match user {
-        Some(user) => !user.credentials.contains(users::Credential::Certificate.as_str()),
-        None => !roles.is_empty(),
-    };
-    Ok(is_known && name != users::FIRST_ADMIN && !roles.contains(&UserRole::Admin))
+    for (key, record) in view.all::<ScheduleKey>()? {
+        if record.is_migrated() {
+            visit(format!("schedule {}", key.name), OwnerRights::of_schedule(&record))?;
+        }
+    }
+    Ok(())
 }
 
 /// Returns each secret of a user or a team with each owner that it allows.
@@ -211,16 +214,17 @@ pub fn warnings(view: &View) -> Result<Vec<String>, Rejection> {
         let missing = owner.strip_prefix(TEAM_PREFIX).filter(|team| names.teams.get(team).is_none());
         add(&place, missing.map(|team| format!("there is no team {team}")).or(names.owner_mistake(&owner)?));
     }
-    for (kind, name, AdminUse { user, names }) in AdminUse::all(view)? {
-        if let Some(secret) = names.first()
-            && is_no_admin(view, &user)?
-        {
+    each_object(view, |object, rights| {
+        add(&format!("{object} cannot start its next job"), rights.missing(view)?);
+        for package in rights.kept_packages() {
             let text = format!(
-                "it has secret {secret} only because {user} was an admin: delete it, or allow that user the secret"
+                "it uses the private package {} only because it did under 0.3.0: give it another",
+                package.unit
             );
-            add(&format!("{kind} {name}"), Some(text));
+            add(&object, Some(text));
         }
-    }
+        Ok(())
+    })?;
     // Version 0.2.0 has let a person sign in under the name of a token.
     let sessions = view.all::<SessionKey>()?.into_iter().map(|(_, session)| session.value);
     let of_people = sessions.filter(|session| {

@@ -15,8 +15,22 @@ use super::denial::Denial;
 use crate::services::created::Created;
 
 /// The query parameters that are logged. Others may hold program arguments or credentials.
-const LOGGED_PARAMETERS: [&str; 10] =
-    ["allow", "dry-run", "force", "from", "mode", "node", "private", "repair", "role", "subject"];
+const LOGGED_PARAMETERS: [&str; 14] = [
+    "adopt",
+    "allow",
+    "dry-run",
+    "force",
+    "from",
+    "from-savepoint",
+    "mode",
+    "node",
+    "plan",
+    "private",
+    "repair",
+    "role",
+    "subject",
+    "without-state",
+];
 
 /// The fields of a request that the audit log records.
 #[derive(Debug, Clone)]

@@ -49,6 +49,10 @@ async fn actor_of(app: &AppState, caller: &Caller, target: &Target) -> Result<Ac
     }
     let rights_in = |teams: &Teams| teams.rights_of(&caller.name, &caller.groups, role);
     let rights = match app.cached_teams().as_deref().map(rights_in) {
+        // During an outage the records come from a replica, which may be ahead of the watch cache.
+        Some(_) if app.online.is_some() && role != UserRole::Admin => {
+            rights_in(&Teams::of(&app.fresh(teams::scope()).await?)?)
+        }
         // Only a membership depends on the store, so other holders of certificates are served while it is unavailable.
         Some(rights)
             if rights.roles.is_empty() || role == UserRole::Admin || accepts_stale_teams(app, target) =>
@@ -68,9 +72,7 @@ async fn actor_of(app: &AppState, caller: &Caller, target: &Target) -> Result<Ac
 fn accepts_stale_teams(app: &AppState, target: &Target) -> bool {
     let is_status = !target.rule.is_change && policy::shows_only_status(Some(&target.route));
     let wants_stale_status = is_status && target.freshness() == Freshness::Stale;
-    app.online.is_some()
-        || target.route == "/metrics"
-        || (wants_stale_status && app.contact.outage_ms().is_some())
+    target.route == "/metrics" || (wants_stale_status && app.contact.outage_ms().is_some())
 }
 
 /// Fails with 403 if the path names an object of a private team that the audience lacks.
@@ -80,8 +82,8 @@ async fn check_visible(app: &AppState, audience: &Audience, target: &Target) -> 
     }
     for NamedRecord { key, scope, description } in &target.records {
         let mut view = app.mirror.views().borrow().clone();
-        // The watch cache may not have a new record yet.
-        if view.snapshot().get(key.as_bytes()).is_none() {
+        // The watch cache may not have a new record yet, or during an outage its new owner.
+        if app.online.is_some() || view.snapshot().get(key.as_bytes()).is_none() {
             view = app.fresh(scope.clone()).await?;
         }
         match view.snapshot().get(key.as_bytes()) {

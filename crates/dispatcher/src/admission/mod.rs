@@ -27,7 +27,7 @@ use meta_client::{KvError, TypedKey};
 use meta_types::KeyRange;
 use records::keys::{JarKey, NodeKey, RunOwnerKey, UnitKey};
 use records::ownership::Actor;
-use records::packages::{resolve, sweep_private};
+use records::packages::{resolve_for, sweep_private};
 use records::record::{Capabilities, Jar, JobSpec, PackageRef, RunOptions, StatedRequest};
 use records::runs::{self, Admission, Admitted, Lookup, find_admitted};
 use records::{Class, Failure, JobId, Scope, TriggerId, UnitId, View, quotas};
@@ -327,9 +327,8 @@ async fn resolve_packages(
     for text in stated {
         scope = scope.and_versions(text.split(':').next().unwrap_or(text));
     }
-    // A job can read its packages.
-    let view = actor.audience().restrict(app.fresh(scope).await?, &View::default());
-    let packages = stated.iter().map(|text| resolve(&view, text));
+    let (view, audience) = (app.fresh(scope).await?, actor.audience());
+    let packages = stated.iter().map(|text| resolve_for(&view, text, &audience));
     Ok(packages.collect::<Result<_, _>>()?)
 }
 

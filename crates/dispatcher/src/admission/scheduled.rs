@@ -5,6 +5,7 @@ use meta_client::TypedKey as _;
 use meta_types::KeyRange;
 use records::deployments::Tick;
 use records::keys::{RunOwnerKey, ScheduleKey};
+use records::owner_rights::OwnerRights;
 use records::plan::unless_stale;
 use records::record::Schedule;
 use records::schedules::{Advance, Advanced, advance, advance_scope};
@@ -61,10 +62,14 @@ pub(crate) async fn step(
     }
     let scope = advance_scope(key, record, &request)?;
     let planner = |view: &View| unless_stale(view, (key, record), || advance(view, key, &request));
-    // The watch cache has no job that has ended.
-    let done = match record.active_jobs().next() {
-        None => app.carry_from_cache(&scope, planner).await,
-        Some(_) => app.carry(&scope, planner).await,
+    // The watch cache has no job that has ended, and does not know the groups of the schedule's owner.
+    let is_cached = record.active_jobs().next().is_none()
+        && record.readable_state().is_empty()
+        && OwnerRights::of_schedule(record).missing_package(&app.mirror.views().borrow()).is_ok();
+    let done = if is_cached {
+        app.carry_from_cache(&scope, planner).await
+    } else {
+        app.carry(&scope, planner).await
     };
     match done {
         Ok(Executed { answer: Some(answer), revision, wrote }) => {

@@ -2,9 +2,10 @@
 
 use flink_rest::RestError;
 use http::StatusCode;
+use records::owner_rights::OwnerRights;
 use records::ownership::Actor;
 use records::record::{Caps, Cpus, Memory, Resources, RunOptions, StatedRequest};
-use records::{View, quotas, secrets};
+use records::{Rejection, View, quotas, secrets};
 use rest_model::ErrorCode;
 
 use super::settings::Settings;
@@ -90,17 +91,12 @@ impl<'a> Submitter<'a> {
     }
 }
 
-/// Keeps a former admin from starting a deployment or a schedule with secrets that they may no longer use.
-pub(crate) async fn check_former_admin(
-    app: &AppState,
-    actor: &Actor,
-    used: Option<secrets::AdminUse>,
-) -> Result<(), ApiError> {
-    match used {
-        Some(secrets::AdminUse { user, names }) if actor.is_restricted() && actor.name() == Some(&user) => {
-            secrets::authorize(&app.fresh(secrets::scope(&names)).await?, &names, &Actor::restricted(user))
-                .map_err(not_owner)
-        }
-        _ => Ok(()),
+/// Fails with 403 if the next job of a deployment or a schedule would need more than its owner's rights.
+pub(crate) async fn check_owner_rights(app: &AppState, rights: &OwnerRights<'_>) -> Result<(), ApiError> {
+    if rights.owner().is_some()
+        && let Some(reason) = rights.missing(&app.fresh(rights.scope()).await?)?
+    {
+        return Err(not_owner(Rejection::wrong_state(reason)));
     }
+    Ok(())
 }

@@ -130,8 +130,9 @@ impl<'a> StateReader<'a> {
 
     /// Fails if a job id that the user has chosen would give the application the state of a run that has expired.
     pub async fn check_unused(&self, id: &JobId) -> Result<(), ApiError> {
-        let needs_check = self.options.is_application() && self.actor.is_some_and(Actor::is_restricted);
-        if !needs_check || self.read_job(id).await?.is_some() {
+        let is_limited = |actor: &Actor| actor.is_restricted() || actor.team().is_some();
+        let needs_check = self.options.is_application() && self.actor.is_some_and(is_limited);
+        if !needs_check || self.read_job(id).await?.is_some_and(|job| job.is_application()) {
             return Ok(());
         }
         if self.is_occupied(format!("runs/{id}")).await? == Some(true) {
@@ -241,7 +242,12 @@ impl<'a> StateReader<'a> {
             None => Ok(None),
             Some(Writer::Run(id)) => {
                 let Ok(id) = id.parse::<JobId>() else { return Ok(None) };
-                Ok(self.read_job(&id).await?.and_then(|job| job.owned_by().map(Into::into)))
+                // Any other kind of job can take the id of an application that has expired.
+                Ok(self
+                    .read_job(&id)
+                    .await?
+                    .filter(Job::is_application)
+                    .and_then(|job| job.owned_by().map(Into::into)))
             }
             Some(Writer::Deployment(name)) => self.owner_in_deployment(name, directory).await,
         }

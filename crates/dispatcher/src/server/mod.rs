@@ -316,7 +316,7 @@ fn spawn_reconcilers(app: &AppState, is_secured: bool, metrics: &Metrics, shutdo
     );
     shutdown.spawn(
         "secret sweeper",
-        runner::run(app.clone(), SecretSweeper(app.clone()), views.clone(), shutdown.clone()),
+        runner::run(app.clone(), SecretSweeper::new(app.clone()), views.clone(), shutdown.clone()),
     );
     let packages = PackageReconciler::new(app.clone());
     shutdown.spawn("package reconciler", runner::run(app.clone(), packages, views, shutdown.clone()));

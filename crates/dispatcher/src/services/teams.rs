@@ -8,14 +8,15 @@ use records::keys::{
     SecretKey, UnitKey,
 };
 use records::ownership::{Actor, Owned, OwnedKey, TEAM_PREFIX, Transferable, job_scope, team_owner};
-use records::record::{Job, Secret, TaskManager, UnitOrigin};
+use records::packages::is_named_for;
+use records::record::{Job, RunTemplate, Secret, TaskManager, UnitOrigin};
 use records::rights::{Names, names_scope};
 use records::secrets::original_name;
 use records::teams::{self, Teams, Transfer, find};
 use records::{JobId, Plan, Rejection, Scope, View};
 use rest_model::{TeamList, TeamRow, Transferred};
 
-use crate::error::{ApiError, bad_request, not_owner, of_failure};
+use crate::error::{ApiError, bad_request, of_failure};
 use crate::state::reader::StoreReader;
 use crate::state::{AppState, Freshness};
 
@@ -106,14 +107,8 @@ pub(crate) async fn first_owned(
 }
 
 /// Hands everything that `from` owns to a team, in the steps that [`Transfer`] describes.
-pub(crate) async fn transfer(
-    app: &AppState,
-    from: &str,
-    team: &str,
-    actor: &Actor,
-) -> Result<Transferred, ApiError> {
-    let transfer =
-        &Transfer::new(&app.fresh(Transfer::scope()).await?, from, team, actor).map_err(not_owner)?;
+pub(crate) async fn transfer(app: &AppState, from: &str, team: &str) -> Result<Transferred, ApiError> {
+    let transfer = &Transfer::new(&app.fresh(Transfer::scope()).await?, from, team)?;
     let mut run = Run::new(app, transfer);
     let shared =
         find(&run.reader, |key: SecretKey, secret| transfer.shares(&key, secret).then_some(key)).await?;
@@ -170,6 +165,28 @@ pub(crate) async fn hand_over_job(app: &AppState, id: &JobId, team: &str) -> Res
         run.hand_over_keys(&[UnitKey::new(program)], |_, _| true).await?;
     }
     Ok(())
+}
+
+/// Hands the JAR and the local files that an admin has uploaded for a user's deployment or schedule to that user.
+pub(crate) async fn hand_over_files(
+    app: &AppState,
+    run: &RunTemplate,
+    object: &impl Owned,
+    actor: &Actor,
+) -> Result<(), ApiError> {
+    let Some(user) = object.owned_by() else { return Ok(()) };
+    if object.team().is_some() || actor.name() == Some(user) {
+        return Ok(());
+    }
+    let files = run.spec.class_path.iter().filter(|package| is_named_for(&package.unit, user));
+    let units = BTreeSet::from_iter(files.chain([&run.spec.program]).map(|package| &package.unit));
+    let keys = Vec::from_iter(units.into_iter().map(UnitKey::new));
+    let transfer = Transfer::to_user(user);
+    Run::new(app, &transfer)
+        .hand_over_keys(&keys, |_, unit| {
+            unit.origin == UnitOrigin::Private && unit.owned_by() == actor.name()
+        })
+        .await
 }
 
 /// Takes the ended runs from a team that is about to be deleted. Only admins then read their arguments and their state.

@@ -28,3 +28,8 @@ pub fn reserve_as(
 ) -> Result<Plan<Reserved>, Rejection> {
     reserve_package(view, Reservation::from(request).by(actor).recording_modes(records_modes))
 }
+
+#[deprecated(note = "use `resolve_for`")]
+pub fn resolve(view: &View, text: &str) -> Result<crate::record::PackageRef, Rejection> {
+    crate::packages::resolve_for(view, text, &Actor::ANONYMOUS.audience())
+}

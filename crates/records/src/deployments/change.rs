@@ -13,6 +13,7 @@ use super::validate::{check_name, check_run, lacks_checkpoints, not_adoptable};
 use crate::jobs::{check_path, check_request_id};
 use crate::keys::{DeploymentKey, JobKey, PinKey};
 use crate::names::TriggerId;
+use crate::owner_rights::{OwnerRights, add_writers};
 use crate::ownership::{Actor, Owned as _};
 use crate::plan::{Plan, Steps};
 use crate::record::{
@@ -21,7 +22,6 @@ use crate::record::{
 };
 use crate::refusal::Rejection;
 use crate::runs::template::{Difference, between, run_fields};
-use crate::secrets::AdminUse;
 use crate::view::{Scope, View};
 
 const MAX_GENERATIONS: usize = 10;
@@ -138,6 +138,9 @@ pub fn change_scope(request: &ChangeRequest, known: Option<&Deployment>) -> Scop
     let run = match &request.change {
         Change::Apply(_, run) => run,
         Change::Restart => {
+            if let Some(rights) = known.and_then(OwnerRights::of_deployment) {
+                scope = rights.add_memberships(scope);
+            }
             let desired =
                 known.and_then(|record| Some((record.generation(record.desired)?, record.pin_holder())));
             return desired
@@ -151,6 +154,7 @@ pub fn change_scope(request: &ChangeRequest, known: Option<&Deployment>) -> Scop
         .and_then(Deployment::job)
         .into_iter()
         .fold(scope, |scope, job| scope.and_key(&JobKey::new(job)));
+    scope = add_writers(scope, &known.map(Deployment::granted_directories).unwrap_or_default());
     let holder = known.map_or_else(|| new_record(request).pin_holder(), Deployment::pin_holder);
     let desired = known.and_then(|record| record.generation(record.desired)).map(|it| it.run.packages());
     for package in desired.into_iter().flatten() {
@@ -176,10 +180,10 @@ pub fn state_to_check(
     Ok(state.map(|state| (record, state)))
 }
 
-/// Returns the secrets that the deployment would have from an admin after the request. Scope: [`change_scope`].
+/// Returns the record that [`change`] would store. Scope: [`change_scope`].
 #[doc(hidden)]
-pub fn admin_use_after(view: &View, request: &ChangeRequest) -> Result<Option<AdminUse>, Rejection> {
-    Ok(AdminUse::of_deployment(&decide(view, request)?.0))
+pub fn record_after(view: &View, request: &ChangeRequest) -> Result<Deployment, Rejection> {
+    Ok(decide(view, request)?.0)
 }
 
 /// Stores a request. Scope: [`change_scope`].
@@ -214,7 +218,7 @@ pub fn change(view: &View, request: &ChangeRequest) -> Result<Plan<Changed>, Rej
 }
 
 fn new_record(request: &ChangeRequest) -> Deployment {
-    Deployment {
+    let mut record = Deployment {
         uid: format!("{:016x}", request.dice),
         policy: DeploymentPolicy::default(),
         generations: Vec::new(),
@@ -243,7 +247,11 @@ fn new_record(request: &ChangeRequest) -> Deployment {
         scaling: Default::default(),
         events: Vec::new(),
         extra: request.actor.stamp(),
+    };
+    if record.owned_by().is_some() {
+        record.set_kept_packages(Some(BTreeSet::new()));
     }
+    record
 }
 
 /// Returns the record after the request.
@@ -434,7 +442,8 @@ fn repeat(view: &View, record: &mut Deployment, request: &ChangeRequest) -> Resu
             return Err(Rejection::wrong_state(format!("deployment {name} is suspended: resume it")));
         }
         Change::Restart => {
-            source.run = source.run.resolved_again(view)?;
+            let audience = OwnerRights::of_generation(record, &source).audience(view)?;
+            source.run = source.run.resolved_again(view, &audience)?;
             "restart".to_owned()
         }
         _ => {

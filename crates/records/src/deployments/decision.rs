@@ -146,6 +146,8 @@ pub(super) struct Obstruction {
 pub(super) enum Obstacle {
     PackageRemoved(UnitId),
     NoSecret(String),
+    /// The owner may not use a secret, a package or the state, for this reason.
+    NoRight(String),
     /// The job's graph needs more slots than its run states, and they are not there.
     GraphSlots {
         cause: Unplaceable,
@@ -168,6 +170,7 @@ impl Obstacle {
                 format!("package {unit} was removed by force: apply the deployment again")
             }
             Self::NoSecret(name) => missing_secret(name),
+            Self::NoRight(reason) => reason.clone(),
             Self::GraphSlots { cause, slots, parallelism } => {
                 graph_too_large(*slots, *parallelism, &display_wait_reason(&cause.text))
             }

@@ -43,7 +43,7 @@ mod validate;
 
 pub use change::{Change, ChangeRequest, Changed, change, change_scope, preview};
 #[doc(hidden)]
-pub use change::{admin_use_after, state_to_check};
+pub use change::{record_after, state_to_check};
 pub use difference::policy_fields;
 #[doc(hidden)]
 pub use grants::NextState;

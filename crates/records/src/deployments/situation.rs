@@ -6,6 +6,7 @@ use super::validate::labelled;
 use super::{Tick, ids};
 use crate::keys::{JobKey, NodeKey, RunKey, RunTokenKey};
 use crate::names::TriggerId;
+use crate::owner_rights::OwnerRights;
 use crate::ownership::{Actor, Owned as _};
 use crate::record::{
     Capability, Deployment, Generation, Goal, Job, Membership, NextJob, Problem, ProblemKind, RestoreMode,
@@ -94,7 +95,13 @@ impl<'a> Situation<'a> {
             (spec.savepoint_path, spec.restore_mode) = (Some(path), Some(RestoreMode::NoClaim));
             stated.savepoint_path.clone_from(&spec.savepoint_path);
         }
-        request.readable_state = self.record.directories_for(&self.record.next_state());
+        let rights = OwnerRights::of_generation(self.record, generation);
+        request.rights_of = rights.owner().map(Into::into);
+        for directory in self.record.directories_for(&self.record.next_state()) {
+            if rights.missing_state(self.view, &directory)?.is_none() {
+                request.readable_state.insert(directory);
+            }
+        }
         request.state_name = self.record.has_separate_state().then(|| self.record.state_name(self.name));
         if self.record.is_stateful() {
             spec.configuration.entry(RETENTION.0.to_owned()).or_insert_with(|| RETENTION.1.to_owned());

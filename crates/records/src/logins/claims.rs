@@ -42,7 +42,10 @@ fn values(claims: &Claims, name: &str) -> Vec<String> {
     match claim(claims, name) {
         Some(Value::Array(items)) => items.iter().map(text).collect(),
         // Zitadel lists roles as the keys of an object.
-        Some(Value::Object(items)) => items.keys().cloned().collect(),
+        Some(Value::Object(items)) => {
+            let held = items.iter().filter(|(_, value)| !matches!(value, Value::Null | Value::Bool(false)));
+            held.map(|(key, _)| key.clone()).collect()
+        }
         single => single.map(text).into_iter().collect(),
     }
 }

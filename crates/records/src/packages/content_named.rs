@@ -1,15 +1,19 @@
 //! Names the packages that `metactl` creates of a run's local files: `cp-FILE`, with a version that hashes the content.
 //!
-//! Users share these names, so they have no owner. A submitter cannot put other content under such a version.
+//! In a secured cluster, the name ends with a hash of the job's owner, and no other submitter can create it. Names without that
+//! hash are shared. A submitter cannot put other content under such a version.
 
 use std::collections::BTreeSet;
 
 use crate::names::UnitId;
+use crate::ownership::Actor;
 use crate::record::{Manifest, ManifestFile};
 use crate::refusal::Rejection;
 
 const NAME_PREFIX: &str = "cp-";
 const VERSION_DIGITS: usize = 32;
+const OWNER_MARK: &str = ".of-";
+const OWNER_DIGITS: usize = 16;
 
 /// Returns the version for a file's path in the package and its BLAKE3 in hex.
 pub fn content_version(path: &str, hash: &str) -> String {
@@ -35,6 +39,43 @@ pub fn is_content_named(unit: &UnitId) -> bool {
     unit.name.starts_with(NAME_PREFIX)
         && unit.version.len() == VERSION_DIGITS
         && unit.version.bytes().all(|byte| byte.is_ascii_hexdigit())
+}
+
+/// Returns the names that an owner may use in place of a shared name. There are several, because a package keeps its name
+/// when it is handed to a team.
+pub fn owned_names(shared: &str, owner: &str) -> Vec<String> {
+    (0..10).map(|number| format!("{shared}{OWNER_MARK}{}{number}", owner_hash(owner))).collect()
+}
+
+/// True if the package has one of the [`owned_names`] of this owner.
+pub fn is_named_for(unit: &UnitId, owner: &str) -> bool {
+    hash_in(unit) == Some(owner_hash(owner))
+}
+
+fn owner_hash(owner: &str) -> String {
+    blake3::hash(owner.as_bytes()).to_hex()[..OWNER_DIGITS].to_owned()
+}
+
+/// Ignores the letter case, because a name also reserves its other spellings.
+fn hash_in(unit: &UnitId) -> Option<String> {
+    let name = unit.name.to_ascii_lowercase();
+    let (_, digits) = name.strip_prefix(NAME_PREFIX)?.rsplit_once(OWNER_MARK)?;
+    let is_hash = digits.len() == OWNER_DIGITS + 1 && digits.bytes().all(|byte| byte.is_ascii_hexdigit());
+    is_hash.then(|| digits[..OWNER_DIGITS].to_owned())
+}
+
+/// Fails if the name is that of another owner's file.
+pub(super) fn check_owner(unit: &UnitId, actor: &Actor) -> Result<(), Rejection> {
+    if actor.is_restricted()
+        && hash_in(unit).is_some()
+        && !actor.owner().is_some_and(|owner| is_named_for(unit, owner))
+    {
+        return Err(Rejection::wrong_state(format!(
+            "the name {} is reserved for a file of another user or team",
+            unit.name
+        )));
+    }
+    Ok(())
 }
 
 /// Fails unless the manifest has the content that the version hashes.

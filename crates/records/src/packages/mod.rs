@@ -35,7 +35,7 @@ mod uses;
 
 pub use content_named::content_version;
 #[doc(hidden)]
-pub use content_named::{is_content_named, tree_version};
+pub use content_named::{is_content_named, is_named_for, owned_names, tree_version};
 pub use copies::{CopyReport, corrupt, disk_full, draining, drains, dropped, failed, fetching, present};
 pub use finish::finish;
 pub use jars::{AddJar, add_jar, delete_jar, jars};
@@ -46,11 +46,13 @@ pub use orphan_manifest::{collect_manifest, manifest_scope, unreferenced_manifes
 pub use publish::{Progress, abort, announce, progress, ready};
 pub use refs::{JobHold, NodeHold, Refs, UseHold, refs};
 pub use register::{Inspections, adopted, inspected, inspections, was_ready};
+#[doc(hidden)]
+pub use remove::remove_as;
 pub use remove::{Preview, Removal, Remove, check_abortable, force_remove_as, preview, remove};
 pub use replicate::{stand_in, substitutes};
 pub use reserve::{Reservation, Reserve, Reserved, Targets, check_create, reserve_package};
 pub(crate) use resolve::guard_ready;
-pub use resolve::{ready_package, resolve};
+pub use resolve::{ready_package, resolve_for};
 pub use resume::{is_coordinated, is_repeated, resume, stalled, standby};
 pub use standing::{Availability, NodeSelector, standing, unknown_nodes};
 pub use status::{CopyStatus, PackageStatus, package_status, packages, versions_status};

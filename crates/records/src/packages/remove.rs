@@ -86,6 +86,20 @@ pub fn remove(view: &View, request: &Remove) -> Result<Plan<Removal>, Rejection>
     }
 }
 
+/// Like [`remove`], for a user. Earlier releases have shared the package of a local file between all users with that file, and
+/// its removal would keep the others from changing their jobs.
+pub fn remove_as(view: &View, request: &Remove, actor: &Actor) -> Result<Plan<Removal>, Rejection> {
+    let unit = &request.unit;
+    actor.check(view, &UnitKey::new(unit))?;
+    if actor.is_restricted() && super::is_content_named(unit) && view.count(&below(PinKey::PREFIX, unit))? > 0
+    {
+        return Err(Rejection::wrong_state(format!(
+            "package {unit} is a local file of a job, and is removed by itself when no job needs it"
+        )));
+    }
+    remove(view, request)
+}
+
 /// T6: makes the nodes delete their copies immediately, even if jobs run on them. A coordinator that is still creating
 /// the package is fenced. Scope: [`crate::Scope::package`] and the request.
 ///

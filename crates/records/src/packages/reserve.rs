@@ -5,7 +5,7 @@
 use meta_client::Stored;
 use meta_types::LeaseId;
 
-use super::content_named::{check_content, is_content_named};
+use super::content_named::{check_content, check_owner, is_content_named};
 use super::hold_manifest;
 use super::replicate::ranked_nodes;
 use crate::keys::{NameKey, NodeKey, ReqKey, UnitKey};
@@ -83,7 +83,11 @@ pub enum Reserved {
 /// Checks that the actor may create `unit`. A new version requires owning the name, because it could become the `latest`
 /// that other users' jobs run. Offering an existing package again changes nothing. Scope: [`crate::Scope::package`].
 pub fn check_create(view: &View, unit: &UnitId, actor: &Actor) -> Result<(), Rejection> {
-    if is_content_named(unit) || view.created_at(&UnitKey::new(unit))?.is_some() {
+    if view.created_at(&UnitKey::new(unit))?.is_some() {
+        return Ok(());
+    }
+    check_owner(unit, actor)?;
+    if is_content_named(unit) {
         return Ok(());
     }
     actor.check(view, &NameKey::of(&unit.name))

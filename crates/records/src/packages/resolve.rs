@@ -3,6 +3,7 @@
 use semver::Version;
 
 use super::{existing, not_ready};
+use crate::audience::Audience;
 use crate::keys::{UnitKey, versions};
 use crate::names::{LATEST, UnitId, check_name};
 use crate::plan::Steps;
@@ -11,8 +12,10 @@ use crate::refusal::{Class, Rejection};
 use crate::view::View;
 
 /// Returns the READY package that `text` names. Without a version, or with `latest`, it is the newest SemVer release
-/// that is READY. Scope: the versions of the name.
-pub fn resolve(view: &View, text: &str) -> Result<PackageRef, Rejection> {
+/// that is READY. A job can read its packages, so those that the audience cannot read do not count. Scope: the versions of
+/// the name.
+pub fn resolve_for(view: &View, text: &str, audience: &Audience) -> Result<PackageRef, Rejection> {
+    let view = &audience.restrict(view.clone(), &View::default());
     let (name, version) = text.split_once(':').unwrap_or((text, LATEST));
     check_name(name)?;
     if version != LATEST {

@@ -72,16 +72,16 @@ impl<'a> Place<'a> {
     /// The directories that Metastore uses. The state directory may have others.
     pub const ROOTS: [&'static str; 2] = ["deployments", "runs"];
 
-    /// True if the view has the deployment or the job whose directory holds the entry.
+    /// True if the view has the deployment or the application whose directory holds the entry.
     pub fn has_owner_in(&self, view: &View) -> bool {
         match self.owner {
             Owner::Deployment(directory) => {
                 let record = view.readable(&DeploymentKey { name: Deployment::name_in(directory).into() });
                 record.ok().flatten().is_some_and(|record| record.keeps_state_in(directory))
             }
-            Owner::Run(job) => {
-                job.parse().is_ok_and(|job| matches!(view.created_at(&JobKey { job }), Ok(Some(_))))
-            }
+            Owner::Run(job) => job.parse().is_ok_and(
+                |job| matches!(view.readable(&JobKey { job }), Ok(Some(job)) if job.is_application()),
+            ),
         }
     }
 

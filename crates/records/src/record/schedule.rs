@@ -224,6 +224,8 @@ fields!(Schedule with Creator {
     /// Returns the directories with the state that its runs start from.
     #[doc(hidden)]
     "readable_state": BTreeSet<String> => pub readable_state, pub(crate) set_readable_state;
+    /// The private packages that it may use beyond its owner's rights. `None` in a record of 0.3.0 that is not migrated yet.
+    "kept_packages": Option<BTreeSet<super::PackageRef>> => pub(crate) kept_packages, pub(crate) set_kept_packages;
 });
 
 impl Schedule {

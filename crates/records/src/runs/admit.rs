@@ -59,6 +59,8 @@ pub struct Admission {
     pub readable_state: BTreeSet<String>,
     /// The value of [`Job::state_name`].
     pub(crate) state_name: Option<String>,
+    /// The owner of its deployment or schedule, whose secrets it may use in place of the actor's.
+    pub(crate) rights_of: Option<String>,
     /// The job's tie to its deployment.
     pub(crate) membership: Option<Membership>,
     /// That deployment's settings for the job's owner.
@@ -102,6 +104,7 @@ impl Admission {
             now_ms: 0,
             readable_state: BTreeSet::new(),
             state_name: None,
+            rights_of: None,
             membership: None,
             state_policy: StatePolicy::default(),
             pin_holder: None,
@@ -245,7 +248,8 @@ pub fn admit_run(view: &View, request: &Admission) -> Result<Plan<Admitted>, Rej
         .stands(&NodeKey::new(&request.dispatcher.node), request.dispatcher.incarnation);
     let steps = pin_packages(view, steps, request)?;
     let secret_names = options.secret_names(&request.spec.configuration);
-    let steps = secrets::grant(steps, &request.job, secret_names, &request.actor);
+    let rights_of = request.rights_of.as_deref().or(secrets::restriction(&request.actor));
+    let steps = secrets::grant(steps, &request.job, secret_names, rights_of);
     let mut extra = request.actor.stamp();
     extra.extend(options.stated());
     let job = new_job(view, request)?;

@@ -5,6 +5,7 @@ use super::timetable::Timetable;
 use crate::jobs::store_cancel_request;
 use crate::keys::{JobCancelKey, JobKey, NodeKey, RunKey, RunOwnerKey, RunTokenKey, ScheduleKey};
 use crate::names::{JobId, TriggerId};
+use crate::owner_rights::{OwnerRights, add_writers};
 use crate::ownership::Owned as _;
 use crate::plan::{Plan, Steps};
 use crate::record::{Overlap, RunOrigin, Schedule, ScheduleEntry, ScheduleOutcome, SkipReason};
@@ -116,6 +117,7 @@ pub fn advance_scope(key: &ScheduleKey, record: &Schedule, request: &Advance) ->
         scope = scope.and_key(&JobCancelKey::new(job));
     }
     scope = scope.and_key(&JobKey::new(&request.job)).and_key(&NodeKey::new(&request.tick.dispatcher.node));
+    scope = add_writers(OwnerRights::of_schedule(record).add_memberships(scope), &record.readable_state());
     Ok(record.run.add_packages(scope, &pin_holder(&key.name)))
 }
 
@@ -206,14 +208,15 @@ impl Step<'_> {
             let note = format!("package {} was removed by force: apply the schedule again", package.unit);
             return Ok(self.skip(&wanted, SkipReason::Rejected, note));
         }
-        if self.request.obstacle.is_some() {
-            self.record.obstacle.clone_from(&self.request.obstacle);
+        self.record.obstacle = self.missing_right()?.or_else(|| self.request.obstacle.clone());
+        if self.record.obstacle.is_some() {
             return Ok(Steps::new());
         }
         let Advance { tick, job, .. } = self.request;
         let admitted = run::at(self.name, &self.record.run, &self.table, wanted.due_ms).and_then(|run| {
             let mut request = run.admission(wanted.trigger.clone(), job.clone(), holder, tick);
             request.actor = self.record.actor();
+            request.rights_of = OwnerRights::of_schedule(&self.record).owner().map(Into::into);
             request.readable_state = self.record.readable_state();
             admit_run(view, &request)
         });
@@ -229,6 +232,16 @@ impl Step<'_> {
             }
             Err(error) => Err(error),
         }
+    }
+
+    /// The due time waits, because a transfer moves a schedule before its packages. Each placement checks the secrets.
+    fn missing_right(&self) -> Result<Option<String>, Rejection> {
+        let rights = OwnerRights::of_schedule(&self.record);
+        let mut missing = rights.missing_package(self.view)?;
+        for directory in self.record.readable_state() {
+            missing = missing.or(rights.missing_state(self.view, &directory)?);
+        }
+        Ok(missing)
     }
 
     /// Returns why the trigger id cannot be used.

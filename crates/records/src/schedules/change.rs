@@ -148,6 +148,11 @@ pub fn preview(view: &View, request: &ScheduleRequest) -> Result<ScheduleChanged
     Ok(decide(view, request)?.1)
 }
 
+/// Returns the record that [`change`] would store. Scope: [`change_scope`].
+pub fn record_after(view: &View, request: &ScheduleRequest) -> Result<Schedule, Rejection> {
+    Ok(decide(view, request)?.0)
+}
+
 /// Stores a request. Scope: [`change_scope`].
 pub fn change(view: &View, request: &ScheduleRequest) -> Result<Plan<ScheduleChanged>, Rejection> {
     let (key, holder) = (ScheduleKey::new(&request.name), pin_holder(&request.name));
@@ -244,7 +249,7 @@ fn apply(
     check_run(&request.name, run, &table)?;
     let (user, restricted) = (request.actor.name().map(Into::into), request.actor.is_restricted());
     let Some(mut record) = before else {
-        let record = Schedule {
+        let mut record = Schedule {
             policy: policy.clone(),
             run: run.clone(),
             user,
@@ -262,6 +267,9 @@ fn apply(
             obstacle: None,
             extra: request.actor.stamp(),
         };
+        if record.owned_by().is_some() {
+            record.set_kept_packages(Some(Default::default()));
+        }
         let fields = run_fields(run).into_iter().chain(policy_fields(policy)).collect();
         return Ok((record, between(&Default::default(), &fields)));
     };

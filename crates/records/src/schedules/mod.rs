@@ -14,6 +14,8 @@ mod status;
 mod timetable;
 
 pub use advance::{Advance, Advanced, advance, advance_scope};
+#[doc(hidden)]
+pub use change::record_after;
 pub use change::{
     MAX_SCHEDULES, ScheduleChange, ScheduleChanged, ScheduleRequest, change, change_scope, check_name,
     mark_all_restored, preview,

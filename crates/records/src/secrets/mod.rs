@@ -8,7 +8,6 @@
 //!
 //! Flink prints its settings, so nodes and dispatchers hide the values that a job has received as settings.
 
-mod as_admin;
 mod origin;
 mod retired;
 
@@ -17,7 +16,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use meta_client::{Stored, TypedKey as _};
 use meta_types::Revision;
 
-pub use self::as_admin::AdminUse;
 pub use self::origin::{origin, origin_scope};
 pub(crate) use self::retired::retire;
 pub use self::retired::{original_name, sweep, unused_values};
@@ -151,11 +149,11 @@ pub fn check_no_reference(stated: &StatedRequest) -> Result<(), Rejection> {
 
 /// Returns the user or the team whose rights limit what the actor may use. An admin who works for a team has its rights,
 /// because its members can change and read the job.
-fn restriction(actor: &Actor) -> Option<&str> {
+pub(crate) fn restriction(actor: &Actor) -> Option<&str> {
     actor.owner().filter(|_| actor.is_restricted() || actor.team().is_some())
 }
 
-fn check_use(name: &str, secret: &Secret, user: Option<&str>) -> Result<(), String> {
+pub(crate) fn check_use(name: &str, secret: &Secret, user: Option<&str>) -> Result<(), String> {
     match user.filter(|user| secret.owned_by() != Some(user) && !secret.allowed.contains(*user)) {
         Some(user) => Err(format!(
             "{} may not use secret {name}: its owner can put it with --allow {user}",
@@ -177,9 +175,8 @@ pub fn authorize(view: &View, names: &BTreeSet<String>, actor: &Actor) -> Result
 }
 
 /// Adds the grant of a new job to its admission, if it refers to secrets.
-pub(crate) fn grant(steps: Steps, job: &JobId, names: BTreeSet<String>, actor: &Actor) -> Steps {
-    let grant =
-        SecretGrant { names, restricted_to: restriction(actor).map(Into::into), extra: Default::default() };
+pub(crate) fn grant(steps: Steps, job: &JobId, names: BTreeSet<String>, owner: Option<&str>) -> Steps {
+    let grant = SecretGrant { names, restricted_to: owner.map(Into::into), extra: Default::default() };
     steps.when(!grant.names.is_empty(), |steps| steps.put(&SecretGrantKey::new(job), &grant))
 }
 

@@ -14,11 +14,11 @@ use meta_client::{Stored, TypedKey};
 
 use crate::keys::{DeploymentKey, JobKey, LoginProviderKey, ScheduleKey, SecretGrantKey, SecretKey};
 use crate::names::UnitId;
-use crate::ownership::{Actor, DELETED_TEAM_PREFIX, Owned, TEAM_PREFIX, Transferable, team_owner};
-use crate::packages::is_content_named;
+use crate::ownership::{DELETED_TEAM_PREFIX, Owned, TEAM_PREFIX, Transferable, team_owner};
+use crate::packages::is_named_for;
 use crate::plan::{Plan, Steps, put_kept};
 use crate::reader::{Reader, scan};
-use crate::record::{Job, RunTemplate, Secret, SecretGrant};
+use crate::record::{Job, RunTemplate, Secret, SecretGrant, Unit, UnitOrigin};
 use crate::refusal::Rejection;
 use crate::secrets::{original_name, retire};
 use crate::view::{Scope, View};
@@ -49,8 +49,10 @@ pub struct Transfer {
     deployments: BTreeMap<String, bool>,
     /// The secrets that the moving deployments, schedules and jobs refer to.
     used_secrets: BTreeSet<String>,
-    /// Those of them that an admin has applied, who needs no right to a secret.
-    used_by_admin: BTreeSet<String>,
+    /// The packages of the moving deployments and schedules, each with a user who has applied it.
+    moving_packages: BTreeSet<(UnitId, Option<String>)>,
+    /// The packages of other owners' deployments and schedules.
+    staying_packages: BTreeSet<UnitId>,
     /// The secret of the identity provider's client, which no user hands to a team.
     client_secret: Option<String>,
 }
@@ -59,11 +61,11 @@ impl Transfer {
     /// Selects the input of [`Self::new`].
     pub fn scope() -> Scope {
         let named = Scope::default().and_all::<DeploymentKey>().and_all::<ScheduleKey>();
-        named.and_all::<SecretGrantKey>().and_all::<SecretKey>().and_all::<LoginProviderKey>()
+        named.and_all::<SecretGrantKey>().and_all::<LoginProviderKey>()
     }
 
-    /// Prepares the transfer of everything that `from` owns. Fails if the team would get a right that the actor cannot give.
-    pub fn new(view: &View, from: &str, team: &str, actor: &Actor) -> Result<Self, Rejection> {
+    /// Prepares the transfer of everything that `from` owns.
+    pub fn new(view: &View, from: &str, team: &str) -> Result<Self, Rejection> {
         let provider = view.all::<LoginProviderKey>()?.pop().filter(|_| !from.starts_with(TEAM_PREFIX));
         let mut transfer = Self {
             from: from.to_owned(),
@@ -73,28 +75,17 @@ impl Transfer {
         };
         for (key, record) in view.all::<DeploymentKey>()? {
             let is_moving = transfer.takes(&record.value);
-            if is_moving {
-                record.generations.iter().for_each(|it| transfer.add_use(&it.run, it.restricted));
+            for generation in &record.generations {
+                transfer.add_use(&record.value, &generation.run, generation.user.as_ref());
             }
             transfer.deployments.insert(key.name, is_moving || record.owned_by() == Some(&transfer.to));
         }
         for (_, record) in view.all::<ScheduleKey>()? {
-            if transfer.takes(&record.value) {
-                transfer.add_use(&record.run, record.restricted);
-            }
+            transfer.add_use(&record.value, &record.run, record.user.as_ref());
         }
         for (_, grant) in view.all::<SecretGrantKey>()? {
             if grant.restricted_to.as_ref() == Some(&transfer.from) {
                 transfer.used_secrets.extend(grant.value.names);
-            }
-        }
-        for (key, secret) in view.all::<SecretKey>()? {
-            let may_give = !actor.is_restricted() || transfer.takes_secret(&key, &secret);
-            if !may_give && transfer.shares(&key, &secret) && !secret.allowed.contains(from) {
-                return Err(Rejection::wrong_state(format!(
-                    "an admin has applied a job with secret {}, which team {team} may not use: ask an admin for this transfer",
-                    original_name(&key.name)
-                )));
             }
         }
         Ok(transfer)
@@ -105,18 +96,27 @@ impl Transfer {
         Self { to: team_owner(team), ..Self::default() }
     }
 
+    /// Like [`Self::to_team`], for a user.
+    pub fn to_user(user: &str) -> Self {
+        Self { to: user.to_owned(), ..Self::default() }
+    }
+
     /// Prepares to take its history from a team that is being deleted, so that no later team of its name gets it.
     pub fn from_deleted(team: &str) -> Self {
         Self { from: team_owner(team), to: format!("{DELETED_TEAM_PREFIX}{team}"), ..Self::default() }
     }
 
-    fn add_use(&mut self, run: &RunTemplate, is_restricted: bool) {
-        let names = run.options.secret_names(&run.spec.configuration);
-        // A team's job has only the team's rights, even if an admin applied it.
-        if !is_restricted && !self.from.starts_with(TEAM_PREFIX) {
-            self.used_by_admin.extend(names.iter().cloned());
+    fn add_use(&mut self, object: &impl Owned, run: &RunTemplate, applier: Option<&String>) {
+        let packages = run.packages().into_iter().map(|package| package.unit.clone());
+        if self.takes(object) {
+            self.used_secrets.extend(run.options.secret_names(&run.spec.configuration));
         }
-        self.used_secrets.extend(names);
+        // An interrupted transfer has moved the object already.
+        if self.takes(object) || object.owned_by() == Some(&self.to) {
+            self.moving_packages.extend(packages.map(|unit| (unit, applier.cloned())));
+        } else {
+            self.staying_packages.extend(packages);
+        }
     }
 
     /// True for the source's secrets, but for that of the provider's client.
@@ -137,9 +137,15 @@ impl Transfer {
         job.owned_by() != Some(&self.to) && follows.copied().unwrap_or_else(|| self.takes(job))
     }
 
-    /// Users share the packages of class path files, so those stay.
-    pub fn takes_package(&self, unit: &UnitId, record: &impl Owned) -> bool {
-        self.takes(record) && (self.from.starts_with(TEAM_PREFIX) || !is_content_named(unit))
+    /// Earlier releases gave a job's local files and its JAR to the user who first uploaded them. Such a package follows
+    /// the job, and stays while another owner's job has it too.
+    pub fn takes_package(&self, unit: &UnitId, record: &Unit) -> bool {
+        if record.origin != UnitOrigin::Private || record.team().is_some() || is_named_for(unit, &self.from) {
+            return self.takes(record);
+        }
+        let is_from_applier =
+            self.moving_packages.contains(&(unit.clone(), record.owned_by().map(Into::into)));
+        (self.takes(record) || is_from_applier) && !self.staying_packages.contains(unit)
     }
 
     /// True for a secret that the team's jobs will need and may not use yet: the source's own, and one of another owner that
@@ -148,7 +154,7 @@ impl Transfer {
         let name = original_name(&key.name);
         let is_lent = secret.allowed.contains(&self.from) && self.used_secrets.contains(name);
         let has_right = secret.allowed.contains(&self.to) || secret.owned_by() == Some(&self.to);
-        (self.takes_secret(key, secret) || is_lent || self.used_by_admin.contains(name)) && !has_right
+        (self.takes_secret(key, secret) || is_lent) && !has_right
     }
 
     /// Allows the team to use these secrets. Scope: the keys.

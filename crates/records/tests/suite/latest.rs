@@ -1,6 +1,6 @@
 //! What `NAME` and `NAME:latest` mean: the newest release that is READY, by the rules of SemVer.
 
-use records::packages::{self, resolve};
+use records::packages::{self, resolve_for};
 
 use crate::world::{World, reserve};
 
@@ -22,4 +22,8 @@ fn latest_is_the_newest_release_that_is_ready() {
     assert_eq!(resolve(&world.view(), "lib:2.0.0-rc.1").unwrap().unit.version, "2.0.0-rc.1");
     assert!(resolve(&world.view(), "lib:3.0.0").is_err(), "it is not READY");
     assert!(resolve(&world.view(), "other").is_err());
+}
+
+fn resolve(view: &records::View, text: &str) -> Result<records::record::PackageRef, records::Rejection> {
+    resolve_for(view, text, &Default::default())
 }

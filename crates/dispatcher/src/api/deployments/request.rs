@@ -5,20 +5,21 @@ use cluster_member::now_ms;
 use flink_rest::query::Query;
 use flink_rest::respond;
 use records::deployments::{
-    Change, ChangeRequest, Changed, NextState, admin_use_after, change, change_scope, state_to_check,
+    Change, ChangeRequest, Changed, NextState, change, change_scope, record_after, state_to_check,
 };
 use records::keys::JobKey;
+use records::owner_rights::OwnerRights;
 use records::ownership::{Actor, Owned as _, is_job_recorded, job_scope};
 use records::record::{Capability, Deployment, StartFrom};
 use records::{JobId, Rejection, Scope};
 
 use crate::admission::settings::check_dispatchers;
-use crate::admission::sharing::check_former_admin;
+use crate::admission::sharing::check_owner_rights;
 use crate::admission::start_state::StateReader;
 use crate::error::{ApiError, bad_request, no_session_cluster, not_owner};
 use crate::params::{QueryParameters as _, query_parameters};
 use crate::services::deployments::mask_all;
-use crate::services::teams::hand_over_job;
+use crate::services::teams::{hand_over_files, hand_over_job};
 use crate::state::{AppState, Freshness};
 
 query_parameters! {
@@ -67,7 +68,7 @@ pub(super) async fn change_request(
 }
 
 /// Rejects a change whose application could not read its state, and otherwise adds the right to read it. Also rejects one
-/// that needs the rights of a former admin.
+/// that needs more than the rights of the deployment's owner.
 pub(super) async fn check_state(
     app: &AppState,
     request: &mut ChangeRequest,
@@ -77,8 +78,10 @@ pub(super) async fn check_state(
     choose_directory(app, request, known).await?;
     let job = known.and_then(Deployment::job).map(JobKey::new);
     let view = app.fresh(job.iter().fold(change_scope(request, known), Scope::and_key)).await?;
-    if !matches!(request.change, Change::Suspend) {
-        check_former_admin(app, &request.actor, admin_use_after(&view, request)?).await?;
+    if !matches!(request.change, Change::Suspend | Change::Delete | Change::ForceDelete)
+        && let Some(rights) = OwnerRights::of_deployment(&record_after(&view, request)?)
+    {
+        check_owner_rights(app, &rights).await?;
     }
     let Some((record, state)) = state_to_check(&view, request)? else { return Ok(()) };
     let Some(run) = record.generation(record.desired).map(|desired| &desired.run) else { return Ok(()) };
@@ -159,6 +162,9 @@ pub(super) async fn commit(
     // The job moves first, so that no crash leaves a team's deployment with a job that outsiders can read.
     if let Some((job, team)) = adoption(request, known) {
         Box::pin(hand_over_job(app, job, team)).await?;
+    }
+    if let (Change::Apply(_, run), Some(known)) = (&request.change, known) {
+        Box::pin(hand_over_files(app, run, known, &request.actor)).await?;
     }
     let status_route = format!("GET /deployments/{}", request.name);
     app.commit(&change_scope(request, known), &status_route, |view| change(view, request)).await

@@ -12,8 +12,8 @@ use records::damaged::salvage_package;
 use records::keys::{UnitKey, encode_value};
 use records::names::LATEST;
 use records::packages::{
-    PackageStatus, Remove, check_abortable, force_remove_as, package_status, packages, preview,
-    remove as plan_remove, resolve, versions_status,
+    PackageStatus, Remove, check_abortable, force_remove_as, package_status, packages, preview, remove_as,
+    resolve_for, versions_status,
 };
 use records::{Rejection, Scope, UnitId, View};
 use rest_model::{Begun, ErrorResponse, FileList, Package, Packages, Removed};
@@ -119,7 +119,7 @@ pub async fn status(
     let freshness = Stale::of(&request)?.freshness();
     let unit = if version == LATEST {
         let view = app.view(Scope::default().and_versions(&name), freshness).await?;
-        resolve(&view, &name)?.unit
+        resolve_for(&view, &name, &app.audience)?.unit
     } else {
         UnitId::new(&name, &version)?
     };
@@ -195,7 +195,7 @@ pub async fn remove(
         let remove = |view: &View| check_mode(view).and_then(|()| force_remove_as(view, &intent, &actor));
         app.commit(&scope, &status_route, remove).await?
     } else {
-        let remove = |view: &View| actor.check(view, &key).and_then(|()| plan_remove(view, &intent));
+        let remove = |view: &View| remove_as(view, &intent, &actor);
         app.commit(&Scope::package(&unit), &status_route, remove).await?
     };
     tracing::info!(package = %unit, forced, "package removal started");

@@ -8,12 +8,12 @@ use flink_rest::{RestError, respond};
 use meta_client::TypedKey as _;
 use meta_types::KeyRange;
 use records::keys::ScheduleKey;
+use records::owner_rights::OwnerRights;
 use records::ownership::{Actor, Owned as _};
 use records::record::Schedule;
 use records::schedules::{
     self, MAX_SCHEDULES, ScheduleChange, ScheduleChanged, change_scope, check_name, pinned_runs, preview,
 };
-use records::secrets::AdminUse;
 use records::{Rejection, Scope};
 use rest_model::{ErrorResponse, ScheduleRequest};
 use utoipa::ToSchema;
@@ -21,7 +21,7 @@ use utoipa::ToSchema;
 use crate::admission::dry_run::{DryRun, DryRunParameters};
 use crate::admission::scheduled::{Capacity, step};
 use crate::admission::script::set_statements;
-use crate::admission::sharing::check_former_admin;
+use crate::admission::sharing::check_owner_rights;
 use crate::admission::start_state::{Directories, StateReader, start_path};
 use crate::admission::template::{JarParameters, SentJar, read_body, run_template};
 use crate::admission::warnings::warnings_of;
@@ -29,6 +29,7 @@ use crate::error::{ApiError, bad_request};
 use crate::params::{QueryParameters as _, actor_of, parameters_of};
 use crate::services::deployments::mask_all;
 use crate::services::schedules::{no_schedule, read};
+use crate::services::teams::hand_over_files;
 use crate::services::{jar_deploy, scripts};
 use crate::state::AppState;
 
@@ -85,7 +86,9 @@ pub(crate) async fn apply(
     let sent = SentJar { attached: jar.as_ref(), digests: digests.as_deref() };
     let (template, is_new_jar) = run_template(&app, run, sent, pinned, to_upload, &actor).await?;
     let mut request = request_of(name, ScheduleChange::Apply(policy, Box::new(template)), &query, actor);
-    let mut changed = preview(&app.fresh(change_scope(&request, known.as_ref())).await?, &request)?;
+    let view = app.fresh(change_scope(&request, known.as_ref())).await?;
+    let mut changed = preview(&view, &request)?;
+    check_owner_rights(&app, &OwnerRights::of_schedule(&schedules::record_after(&view, &request)?)).await?;
     request.readable_state = readable_state(&app, &request, known.as_ref(), &changed).await?;
     // If the change then fails, the package reconciler removes the package, because nothing pins it.
     if is_new_jar
@@ -238,11 +241,14 @@ async fn commit(
     request: &schedules::ScheduleRequest,
     known: Option<&Schedule>,
 ) -> Result<ScheduleChanged, ApiError> {
-    if matches!(
-        request.change,
-        ScheduleChange::Trigger(_) | ScheduleChange::Backfill(..) | ScheduleChange::Resume
-    ) {
-        check_former_admin(app, &request.actor, known.and_then(AdminUse::of_schedule)).await?;
+    match (&request.change, known) {
+        (ScheduleChange::Trigger(_) | ScheduleChange::Backfill(..) | ScheduleChange::Resume, Some(known)) => {
+            check_owner_rights(app, &OwnerRights::of_schedule(known)).await?;
+        }
+        (ScheduleChange::Apply(_, run), Some(known)) => {
+            Box::pin(hand_over_files(app, run, known, &request.actor)).await?
+        }
+        _ => {}
     }
     let status_route = format!("GET /schedules/{}", request.name);
     app.commit(&change_scope(request, known), &status_route, |view| schedules::change(view, request)).await

@@ -65,7 +65,18 @@ pub(crate) async fn put_provider(
     check_issuer((&settings).into()).await?;
     client_of(&app, settings.clone()).await?;
     let mut warnings = Vec::from_iter(logins::provider_mistake(&settings));
-    if provider(&app).await.ok().flatten().is_none_or(|before| before.issuer != settings.issuer) {
+    let before = provider(&app).await.ok().flatten();
+    if before
+        .as_ref()
+        .is_some_and(|before| before.issuer == settings.issuer && before.client_id != settings.client_id)
+    {
+        warnings.push(format!(
+            "a provider such as Entra ID gives each person another subject for another client: if people can no longer sign in, \
+             run metactl sso forget --issuer {}",
+            settings.issuer
+        ));
+    }
+    if before.is_none_or(|before| before.issuer != settings.issuer) {
         let mut issuers = people(&app).await?.people.into_iter().filter_map(|person| person.issuer);
         warnings
             .extend(issuers.find(|issuer| *issuer != settings.issuer).as_deref().map(rights::other_issuer));

@@ -6,6 +6,7 @@ mod console;
 mod credentials;
 mod deployments;
 mod model;
+mod owner_rights;
 mod ownership;
 mod people;
 pub mod provider;

@@ -135,28 +135,35 @@ async fn a_session_ends_with_the_settings_that_have_vouched_for_it() {
 }
 
 #[tokio::test]
-async fn a_former_admin_cannot_start_what_has_the_secrets_of_others() {
+async fn an_object_has_the_rights_of_its_owners_groups_but_not_of_the_role_admin() {
     let (site, provider) = (Secured::start().await, Provider::start().await);
     connect(&site, &provider, json!({ "roles": { "*": "admin" } })).await;
-    let session = session_of(&sign_in(&site, &provider, json!({ "upn": "carol" })).await);
+    site.create_team("pay", true, &["group:pay=viewer"]).await;
+    site.send_file("admin/pay", "PUT /icp/models/1.0.0", "weights", b"1").await;
     assert_response(&site.send(site.request("alice", "PUT /secrets/pw"), "x").await, 200, "");
-    let run =
-        json!({ "jarId": site.upload("admin").await, "mode": "application", "secretEnv": { "PW": "pw" } });
-    for (line, body) in [
+    let log_in = async |groups: Value| {
+        session_of(&sign_in(&site, &provider, json!({ "upn": "carol", "groups": groups })).await)
+    };
+    let session = log_in(json!({ "pay": true })).await;
+    let run = json!({ "jarId": site.upload("admin").await, "mode": "application", "packages": ["models"] });
+    for (line, mut body) in [
         ("PUT /deployments/d", json!({ "run": run })),
         ("PUT /schedules/s", json!({ "run": run, "cron": "@yearly" })),
     ] {
         assert_response(&site.send_json(&session, line, &body).await, 200, "");
+        body["run"]["secretEnv"] = json!({ "PW": "pw" });
+        assert_response(&site.send_json(&session, line, &body).await, 403, "--allow carol");
     }
+    assert_response(&site.call(&session, "POST /schedules/s/trigger").await, 200, "");
     let warnings = || {
         let all = records::rights::warnings(&site.kv.snapshot().into()).unwrap();
-        all.iter().filter(|text| text.contains("secret pw only because carol was an admin")).count()
+        all.iter().filter(|text| text.contains("cannot start its next job: user carol")).count()
     };
     assert_eq!(warnings(), 0);
 
-    connect(&site, &provider, json!({})).await;
+    let session = log_in(json!({ "pay": false })).await;
     for line in ["POST /deployments/d/restart", "POST /schedules/s/trigger", "POST /schedules/s/resume"] {
-        assert_response(&site.call(&session, line).await, 403, "may not use secret pw");
+        assert_response(&site.call(&session, line).await, 403, "may not use package models");
     }
     for line in ["POST /deployments/d/suspend", "POST /schedules/s/pause"] {
         assert_response(&site.call(&session, line).await, 200, "");

@@ -19,9 +19,9 @@ use super::secured::{Secured, assert_response};
 use super::teams::record;
 use crate::support::{Answer, PATIENCE};
 
-const SAVEPOINT: &str = "savepoints/savepoint-aaaaaa-0123456789ab";
-const EXPIRED_JOB: &str = "eeeeeeeeeeeeeeeeeeeeeeeeeeeeeeee";
-const ALICES_JOB: &str = "aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa";
+pub const SAVEPOINT: &str = "savepoints/savepoint-aaaaaa-0123456789ab";
+pub const EXPIRED_JOB: &str = "eeeeeeeeeeeeeeeeeeeeeeeeeeeeeeee";
+pub const ALICES_JOB: &str = "aaaaaaaaaaaaaaaaaaaaaaaaaaaaaaaa";
 
 /// Reports `/state` as the state directory and `/shared` as visible. A path `A+B` is `A` with a reference to `B`.
 async fn report(Json(query): Json<Value>) -> Json<Value> {
@@ -46,15 +46,15 @@ async fn list() -> Json<Value> {
     Json(json!({ "directory": "file:///state", "entries": [entry] }))
 }
 
-struct Site {
-    secured: Secured,
-    jar: String,
+pub struct Site {
+    pub secured: Secured,
+    pub jar: String,
     _node: DropGuard,
 }
 
 impl Site {
     /// Alice has a run, and her team `pay` the deployment `pay`. Bob is in the team `ads`.
-    async fn start() -> Self {
+    pub async fn start() -> Self {
         let (secured, end) = (Secured::start().await, CancellationToken::new());
         secured.create_team("pay", true, &["alice=submitter"]).await;
         secured.create_team("ads", false, &["alice=submitter", "bob=submitter"]).await;
@@ -100,16 +100,16 @@ impl Site {
         carry_out(kv as &dyn Kv, &Scope::registration(), |view| register(view, &request)).await.unwrap();
     }
 
-    fn run(&self, mut fields: Value) -> Value {
+    pub fn run(&self, mut fields: Value) -> Value {
         (fields["jarId"], fields["mode"]) = (self.jar.clone().into(), "application".into());
         fields
     }
 
-    async fn submit(&self, user: &str, fields: Value) -> Answer {
+    pub async fn submit(&self, user: &str, fields: Value) -> Answer {
         self.secured.send_json(user, "POST /run-async", &self.run(fields)).await
     }
 
-    async fn apply(&self, user: &str, name: &str, fields: Value) -> Answer {
+    pub async fn apply(&self, user: &str, name: &str, fields: Value) -> Answer {
         self.secured
             .send_json(user, &format!("PUT /deployments/{name}"), &json!({ "run": self.run(fields) }))
             .await

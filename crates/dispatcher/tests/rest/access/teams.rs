@@ -208,11 +208,17 @@ async fn an_admin_gives_a_team_no_secret_by_accident() {
     let for_team = site.send_json("admin/pay", "PUT /deployments/e", &changed).await;
     assert_response(&for_team, 403, "team pay may not use secret");
 
-    assert_response(&site.send_json("admin", "PUT /deployments/d", &changed).await, 200, "");
-    assert_response(&site.call("alice", "POST /teams/pay/transfer?from=alice").await, 403, "ask an admin");
-    assert_eq!(record(&site, "/run-deployment/d").await["owned_by"], Value::Null);
+    assert_response(
+        &site.send_json("admin", "PUT /deployments/d", &changed).await,
+        403,
+        "alice may not use secret",
+    );
     assert_response(&site.call("admin", "POST /teams/pay/transfer?from=alice").await, 200, "");
-    assert_response(&site.send_json("alice/pay", "PUT /deployments/d", &changed).await, 200, "");
+    assert_response(
+        &site.send_json("alice/pay", "PUT /deployments/d", &changed).await,
+        403,
+        "pay may not use secret",
+    );
     site.stop().await;
 }
 

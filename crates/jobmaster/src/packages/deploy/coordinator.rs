@@ -104,7 +104,9 @@ impl Coordinator {
     ) -> Result<(), CreateError> {
         let host = &self.operation.host;
         let node = &host.options.name;
-        let upload = Arc::new(Upload::open(&host.store, node, &self.operation.op, manifest.clone()).await?);
+        let reusable = super::reuse::reusable(&self.operation, &manifest, &self.actor).await?;
+        let upload =
+            Arc::new(Upload::open(&host.store, node, &self.operation.op, manifest.clone(), reusable).await?);
         host.uploads.add(&self.operation.op, &upload);
         let view = host.views.borrow().clone();
         let peers = host.fetcher.peers();

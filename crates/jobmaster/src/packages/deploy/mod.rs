@@ -12,6 +12,7 @@
 //! it back after `icp.grace`.
 
 mod coordinator;
+mod reuse;
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -59,6 +59,8 @@ pub(crate) type Holders = BTreeMap<Digest, Vec<String>>;
 pub struct Upload {
     op: String,
     manifest: Manifest,
+    /// The hashes that the client need not send if a node has them.
+    reusable: BTreeSet<Digest>,
     parts: HashMap<Digest, PathBuf>,
     staging: AsyncMutex<Option<Staging>>,
     state: Mutex<State>,
@@ -80,16 +82,17 @@ struct State {
 }
 
 impl Upload {
-    /// Stages the files that this node already has. Fails if the disk has no space for the rest.
+    /// Stages the `reusable` files that this node already has. Fails if the disk has no space for the rest.
     pub(crate) async fn open(
         store: &PackageStore,
         node: &str,
         op: &str,
         manifest: Manifest,
+        reusable: BTreeSet<Digest>,
     ) -> Result<Self, CreateError> {
         let (id, files) = (op.to_owned(), manifest.files().to_vec());
-        let store = store.clone();
-        let staged = blocking(move || stage(&store, &id, &files)).await;
+        let (store, known) = (store.clone(), reusable.clone());
+        let staged = blocking(move || stage(&store, &id, &files, known)).await;
         let (staging, wanted, parts) = staged.map_err(|error| CreateError::of_disk(node, &error))?;
         let state = State {
             wanted,
@@ -101,6 +104,7 @@ impl Upload {
         Ok(Self {
             op: op.to_owned(),
             manifest,
+            reusable,
             parts,
             staging: AsyncMutex::new(Some(staging)),
             state: Mutex::new(state),
@@ -141,7 +145,14 @@ impl Upload {
 
     /// Asks the other live nodes for the missing files, so that the client sends only what no node has.
     pub(crate) async fn find_holders(&self, peers: &Peers, view: &View, me: &str) -> Holders {
-        let wanted: Vec<Digest> = self.state.lock().wanted.keys().copied().collect();
+        let wanted: Vec<Digest> = self
+            .state
+            .lock()
+            .wanted
+            .keys()
+            .copied()
+            .filter(|digest| self.reusable.contains(digest))
+            .collect();
         let mut holders = Holders::new();
         if wanted.is_empty() {
             return holders;
@@ -294,12 +305,17 @@ fn take_complete_part(staging: &mut Staging, file: &FileEntry) -> Result<bool, S
 type Staged = (Staging, BTreeMap<Digest, u64>, HashMap<Digest, PathBuf>);
 
 /// Stages the files that exist as blobs, creates the empty ones, and checks the free space for the rest.
-fn stage(store: &PackageStore, op: &str, files: &[FileEntry]) -> Result<Staged, StoreError> {
+fn stage(
+    store: &PackageStore,
+    op: &str,
+    files: &[FileEntry],
+    mut reusable: BTreeSet<Digest>,
+) -> Result<Staged, StoreError> {
     let mut staging = store.stage(op)?;
     let mut wanted = BTreeMap::new();
     let mut parts = HashMap::new();
     for file in files {
-        if wanted.contains_key(&file.blake3) || staging.reuse(file)? {
+        if wanted.contains_key(&file.blake3) || (reusable.contains(&file.blake3) && staging.reuse(file)?) {
             continue;
         }
         if file.size == 0 && file.blake3 == Digest::of(b"") {
@@ -308,6 +324,7 @@ fn stage(store: &PackageStore, op: &str, files: &[FileEntry]) -> Result<Staged, 
             continue;
         }
         if take_complete_part(&mut staging, file)? {
+            reusable.insert(file.blake3);
             continue;
         }
         wanted.insert(file.blake3, file.size);

@@ -24,6 +24,7 @@ fn upload(dir: &std::path::Path) -> (Arc<Upload>, Digest) {
         failed: None,
     };
     let upload = Upload {
+        reusable: Default::default(),
         op: "op".into(),
         manifest,
         parts: HashMap::from([(digest, dir.join("part"))]),

@@ -1,6 +1,6 @@
 //! Deploys each local file or directory of a run's `classpath` and `files` as a package.
 //!
-//! The package's name and version are derived from the file's name and content. Repeating the command therefore submits
+//! The package's name and version are derived from the file's name, its content and its owner. Repeating the command therefore submits
 //! an identical run, and does not upload the file again. Other users may be able to read the package, so a dispatcher checks
 //! the request that needs it first.
 
@@ -13,13 +13,14 @@ use std::{
 use records::{
     Class, Scope, UnitId,
     nodes::dispatcher_without,
-    packages::{ready_package, tree_version},
+    packages::tree_version,
     record::{Capability, ManifestFile},
     runs::MAX_PACKAGES,
 };
 use rest_model::RunRequest;
 
 use super::{
+    FileOwner,
     deploy::Deployment,
     files::{self, Content, ListedFile},
 };
@@ -76,6 +77,7 @@ impl Input {
 #[derive(Default)]
 pub struct RunPackages {
     files: Vec<LocalFile>,
+    owner: FileOwner,
 }
 
 struct LocalFile {
@@ -85,12 +87,13 @@ struct LocalFile {
 }
 
 impl RunPackages {
-    /// Names the packages of all entries in `request`. It changes nothing in the cluster.
+    /// Names the packages of all entries in `request`. It changes nothing in the cluster. `owner` defaults to the caller.
     pub async fn read(
         client: Client<'_>,
         request: &mut RunRequest,
         class_path: &[Input],
         files: &[Input],
+        owner: Option<FileOwner>,
     ) -> Result<Self, Failure> {
         if class_path.len() + files.len() > MAX_PACKAGES {
             return Err(Failure::usage(format!(
@@ -98,6 +101,11 @@ impl RunPackages {
             )));
         }
         let mut packages = Self::default();
+        if let Some(owner) = owner {
+            packages.owner = owner;
+        } else if class_path.iter().chain(files).any(|input| input.path.is_some()) {
+            packages.owner = Box::pin(FileOwner::of_caller(client)).await?;
+        }
         for Input { text, path } in class_path {
             let package = match path {
                 Some(path) => {
@@ -134,8 +142,8 @@ impl RunPackages {
             icp_store::check_path(&file.path).map_err(|error| Failure::usage(error.to_string()))?;
         }
         let name = path.file_name().unwrap_or_default().to_string_lossy();
-        let unit = unit_of(&name, &content, client.globals.team.as_deref())?;
-        let is_ready = ready_package(&client.load(Scope::package(&unit)).await?, &unit).is_ok();
+        let shared = unit_of(&name, &content, self.owner.team.as_deref())?;
+        let (unit, is_ready) = Box::pin(self.owner.package_for(client, shared)).await?;
         let package = unit.to_string();
         let deployment = Deployment {
             unit,
@@ -189,6 +197,9 @@ impl RunPackages {
 
     /// Deploys the files of a request that a dispatcher has checked.
     pub async fn upload(&self, client: Client<'_>) -> Result<(), Failure> {
+        let mut globals = client.globals.clone();
+        globals.team.clone_from(&self.owner.team);
+        let client = globals.client();
         for LocalFile { path, deployment, .. } in &self.files {
             let deadline = Instant::now() + TIMEOUT;
             while let Err(failure) = deployment.deploy(client).await {
@@ -237,7 +248,6 @@ async fn read_into(path: &Path, place: &str) -> Result<Content, Failure> {
 fn unit_of(name: &str, content: &Content, team: Option<&str>) -> Result<UnitId, Failure> {
     let plain =
         |c: char| if c.is_ascii_alphanumeric() || "._-".contains(c) { c.to_ascii_lowercase() } else { '_' };
-    // Teams do not share these packages, because one may be private.
     let path = team.map_or_else(|| name.to_owned(), |team| format!("{team}-{name}"));
     let name: String = path.chars().take(MAX_NAME_PART).map(plain).collect();
     let listed = |file: &ListedFile| ManifestFile {

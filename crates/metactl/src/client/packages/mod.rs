@@ -7,6 +7,7 @@ mod failover;
 mod files;
 mod local;
 mod modes;
+mod owner;
 mod progress;
 mod read;
 mod register;
@@ -31,6 +32,7 @@ pub use self::{
     copies::Copies,
     deploy::Deployment,
     files::{Content, ListedFile, read as read_files},
+    owner::FileOwner,
     read::PackageSummary,
     register::Registration,
 };

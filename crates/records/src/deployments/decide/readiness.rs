@@ -4,6 +4,7 @@ use crate::deployments::decision::{Obstacle, Obstruction, Preparation};
 use crate::deployments::situation::Situation;
 use crate::jobs::{default_flink_lines, why_unplaceable};
 use crate::keys::SecretKey;
+use crate::owner_rights::OwnerRights;
 use crate::record::CurrentJob;
 use crate::refusal::Rejection;
 use crate::runs::{Admission, new_job};
@@ -32,10 +33,25 @@ impl Situation<'_> {
                 return self.obstructed(Obstacle::NoSecret(name));
             }
         }
+        if let Some(reason) = self.missing_right(replaced)? {
+            return self.obstructed(Obstacle::NoRight(reason));
+        }
         match self.line_to_resolve(replaced)? {
             Some(line) => Ok(Readiness::After(Preparation::ResolveFlink(line))),
             None => self.try_placement(replaced),
         }
+    }
+
+    fn missing_right(&self, replaced: Option<&CurrentJob>) -> Result<Option<String>, Rejection> {
+        let rights = OwnerRights::of_generation(self.record, self.desired()?);
+        let mut missing = rights.missing(self.view)?;
+        // Otherwise the job starts from the state that the replaced job leaves.
+        if replaced.is_none() || self.record.start.is_some() {
+            for directory in self.record.directories_for(&self.record.next_state()) {
+                missing = missing.or(rights.missing_state(self.view, &directory)?);
+            }
+        }
+        Ok(missing)
     }
 
     fn obstructed(&self, obstacle: Obstacle) -> Result<Readiness, Rejection> {

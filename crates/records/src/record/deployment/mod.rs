@@ -183,6 +183,8 @@ fields!(Deployment with Creator {
     "graph_slots": Option<(u32, u32)> => pub(crate) graph_slots, pub(crate) set_graph_slots;
     /// A generation that could not read its predecessor's checkpoints while its job was held back.
     "needs_savepoint": Option<u32> => pub(crate) needs_savepoint, pub(crate) set_needs_savepoint;
+    /// The private packages that it may use beyond its owner's rights. `None` in a record of 0.3.0 that is not migrated yet.
+    "kept_packages": Option<BTreeSet<super::PackageRef>> => pub(crate) kept_packages, pub(crate) set_kept_packages;
 });
 
 impl Deployment {

@@ -1,8 +1,9 @@
 //! Resolves the packages that a template names without a version again, to their newest releases.
 
 use super::MAX_PACKAGES;
+use crate::audience::Audience;
 use crate::names::{JobId, LATEST};
-use crate::packages::resolve;
+use crate::packages::resolve_for;
 use crate::record::RunTemplate;
 use crate::refusal::{Class, Rejection};
 use crate::view::{Scope, View};
@@ -24,11 +25,11 @@ impl RunTemplate {
     /// Returns the run with the newest READY release of each package that it names without a version. A package that has
     /// no such release keeps its version. Scope: [`Self::add_versions`].
     // `requires` stays, because it is the JAR's. Admission adds what the packages require.
-    pub(crate) fn resolved_again(&self, view: &View) -> Result<Self, Rejection> {
+    pub(crate) fn resolved_again(&self, view: &View, audience: &Audience) -> Result<Self, Rejection> {
         let mut run = self.clone();
         for (text, package) in self.options.packages_with(&self.stated).iter().zip(&mut run.spec.class_path) {
             let Some(name) = unversioned_name(text) else { continue };
-            match resolve(view, name) {
+            match resolve_for(view, name, audience) {
                 Ok(newest) => *package = newest,
                 Err(rejection) if rejection.class == Class::NotFound => {}
                 Err(rejection) => return Err(rejection),

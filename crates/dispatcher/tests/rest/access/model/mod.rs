@@ -1,6 +1,7 @@
 //! Mixes grants, withdrawals, logins, transfers, adoptions, deletions and restores at random. After every step, it
 //! compares what each credential may do through the REST API with the model in `rules`.
 
+mod jobs;
 mod rules;
 
 use std::collections::{BTreeMap, BTreeSet};

@@ -12,7 +12,7 @@ use serde::Serialize;
 
 use super::jar::LocalJar;
 use crate::cli::Globals;
-use crate::client::packages::RunPackages;
+use crate::client::packages::{FileOwner, RunPackages};
 use crate::commands::jobs::job_file::{JobFile, Settings};
 use crate::commands::jobs::{deployment, schedule};
 use crate::exit::{Failure, JOB_FAILED, NOT_FOUND, USAGE};
@@ -81,7 +81,11 @@ impl Item {
     ) -> Result<Self, Failure> {
         let JobFile { name, team, settings, mut run, jar, class_path, files } = file;
         let globals = globals.with_team_of_file(team)?;
-        let packages = Box::pin(RunPackages::read(globals.client(), &mut run, &class_path, &files)).await?;
+        let has_local_files = class_path.iter().chain(&files).any(|input| input.path.is_some());
+        let owner =
+            if has_local_files { Box::pin(existing_owner(&globals, S::KIND, &name)).await? } else { None };
+        let packages =
+            Box::pin(RunPackages::read(globals.client(), &mut run, &class_path, &files, owner)).await?;
         let jar = match jar {
             Some(path) => Some(LocalJar::read(path).await),
             None => None,
@@ -159,6 +163,26 @@ impl Item {
                 schedule::print_change(&self.globals, &self.name, changed, is_dry_run)
             }
         }
+    }
+}
+
+/// Returns the owner of a deployment or a schedule, if it exists.
+async fn existing_owner(globals: &Globals, kind: &str, name: &str) -> Result<Option<FileOwner>, Failure> {
+    let client = globals.client();
+    let owner = if kind == SchedulePolicy::KIND {
+        client
+            .schedule(name)
+            .await
+            .map(|found| FileOwner::of_object(found.row.team, found.row.created_by, &found.run))
+    } else {
+        client
+            .deployment(name)
+            .await
+            .map(|found| FileOwner::of_object(found.row.team, found.row.created_by, &found.run))
+    };
+    match owner {
+        Err(failure) if failure.code == NOT_FOUND => Ok(None),
+        owner => owner.map(Some),
     }
 }
 

@@ -82,7 +82,8 @@ impl Submit {
             Ok(Input { text: text.clone(), path })
         });
         let class_path = inputs.collect::<Result<Vec<_>, Failure>>()?;
-        let packages = RunPackages::read(globals.client(), &mut request, &class_path, &self.files).await?;
+        let packages =
+            RunPackages::read(globals.client(), &mut request, &class_path, &self.files, None).await?;
         let preview =
             async |to_upload| globals.client().preview_run(&request, file.as_deref(), to_upload).await;
         packages.deploy(globals.client(), Capability::IDENTITIES, preview).await?;

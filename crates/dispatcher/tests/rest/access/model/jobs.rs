@@ -1,0 +1,286 @@
+//! Mixes applies, restarts, rollbacks, due times, transfers, withdrawals, expiry and reused job ids at random. After every
+//! step, no new job has a secret, a package or a state that its owner could not ask for.
+//!
+//! The parent module checks what a user can ask for, so this model asks a dispatcher. It keeps the owners itself.
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use meta_client::{Kv as _, TypedKey as _};
+use meta_types::{DeleteRangeRequest, KeyRange, Revision};
+use rand::prelude::*;
+use records::View;
+use records::keys::{JobKey, SealedSecretsKey};
+use records::ownership::Owned as _;
+use records::record::Job;
+use serde_json::{Value, json};
+
+use crate::access::start_state::{ALICES_JOB, EXPIRED_JOB, SAVEPOINT, Site};
+
+const STEPS: usize = 120;
+const USERS: [&str; 2] = ["alice", "bob"];
+const TEAMS: [&str; 2] = ["pay", "ads"];
+const STATES: [&str; 2] = [ALICES_JOB, EXPIRED_JOB];
+/// Both belong to the private team `pay`.
+const SECRET: &str = "db";
+const PACKAGE: &str = "models";
+
+/// Who owns what, and who can ask for what.
+#[derive(Clone, Default)]
+struct Model {
+    /// By the path of a deployment or a schedule, or by the id of an application with state.
+    owners: BTreeMap<String, String>,
+    rights: BTreeSet<(String, &'static str)>,
+}
+
+struct World {
+    site: Site,
+    random: StdRng,
+    /// For each owner, a caller who has only that owner's rights.
+    callers: BTreeMap<String, String>,
+    model: Model,
+    versions: u32,
+    checked_at: Revision,
+    /// Whether each kind of thing that a job has received was allowed.
+    received: BTreeSet<(&'static str, bool)>,
+}
+
+#[tokio::test]
+async fn campaign_no_job_gets_what_its_owner_could_not_ask_for() {
+    let mut received = BTreeSet::new();
+    for seed in 0..testkit::campaign_size(3, 6) {
+        let mut world = Box::pin(World::start(seed)).await;
+        for number in 0..STEPS {
+            println!("seed {seed}, step {number}");
+            let before = world.model.clone();
+            Box::pin(world.step()).await;
+            let view = world.settle().await;
+            world.check(&view, &before);
+        }
+        received.append(&mut world.received);
+        world.site.secured.stop().await;
+    }
+    assert_eq!(received, ["package", "secret", "state"].map(|kind| (kind, true)).into());
+}
+
+impl World {
+    async fn start(seed: u64) -> Self {
+        let site = Site::start().await;
+        let mut callers = BTreeMap::from(USERS.map(|user| (user.to_owned(), user.to_owned())));
+        for team in TEAMS {
+            let token =
+                site.secured.create_token(&format!("of-{team}"), "viewer".parse().unwrap(), None).await;
+            site.secured.call("admin", &format!("PUT /teams/{team}/members/of-{team}?role=submitter")).await;
+            callers.insert(format!("team:{team}"), format!("{token}/{team}"));
+        }
+        let owners =
+            [(ALICES_JOB, "alice"), (EXPIRED_JOB, "a user who has left"), ("deployments/pay", "team:pay")];
+        let model = Model {
+            owners: owners.map(|(name, owner)| (name.into(), owner.into())).into(),
+            ..Model::default()
+        };
+        let random = StdRng::seed_from_u64(seed);
+        let mut world =
+            Self { site, random, callers, model, versions: 0, checked_at: 0, received: BTreeSet::new() };
+        world.publish().await;
+        world.change_rights("admin/pay", &format!("PUT /secrets/{SECRET}?allow=alice,bob")).await;
+        world
+    }
+
+    fn any<T: Clone>(&mut self, items: &[T]) -> T {
+        items.choose(&mut self.random).unwrap().clone()
+    }
+
+    async fn send(&self, caller: &str, line: &str, body: &Value) -> bool {
+        let response = self.site.secured.send_json(caller, line, body).await;
+        println!("  {caller}: {line} {body}: {}", response.status);
+        assert!(response.status < 500, "{}", response.text);
+        response.status < 300
+    }
+
+    async fn step(&mut self) {
+        let (user, team, state) = (self.any(&USERS), self.any(&TEAMS), self.any(&STATES));
+        let caller = self.any(&[user, "admin"]);
+        let [deployment, schedule] = ["deployments", "schedules"].map(|kind| format!("{kind}/of-{user}"));
+        match self.random.random_range(0..60) {
+            0..10 => self.apply(user, caller, &deployment).await,
+            10..16 => self.apply(user, caller, &schedule).await,
+            16..27 => {
+                let action = self.any(&[
+                    "restart",
+                    "restart",
+                    "restart",
+                    "rollback?to=1",
+                    "suspend",
+                    "resume",
+                    "resume",
+                ]);
+                self.send(caller, &format!("POST /{deployment}/{action}"), &json!({})).await;
+            }
+            27..30 => _ = self.send(caller, &format!("POST /{schedule}/trigger"), &json!({})).await,
+            30..35 => self.make_due(&format!("/run-schedule/of-{user}")).await,
+            35..38 => self.fail_job(&deployment).await,
+            38..42 => {
+                let allowed = self.any(&["", "alice", "bob", "alice,bob,team:ads"]);
+                self.change_rights("admin/pay", &format!("PUT /secrets/{SECRET}?allow={allowed}")).await;
+            }
+            42..45 => self.change_rights("admin", &format!("DELETE /teams/pay/members/{user}")).await,
+            45..48 => {
+                self.change_rights("admin", &format!("PUT /teams/pay/members/{user}?role=submitter")).await
+            }
+            48..50 => self.publish().await,
+            50 => self.transfer(user, team).await,
+            51 => self.expire(state).await,
+            52..55 => {
+                let trigger = self.random.random::<u64>().to_string();
+                self.site.secured.submit(user, &trigger, &self.site.jar, json!({ "jobId": state })).await;
+            }
+            _ => {
+                let run = self.site.run(json!({ "savepointPath": savepoint_of(state) }));
+                self.send(user, "POST /run-async", &run).await;
+            }
+        }
+    }
+
+    /// `user` creates the object, and `caller` changes it.
+    async fn apply(&mut self, user: &str, caller: &str, object: &str) {
+        let mut run = self.any(&[with(SECRET), with(PACKAGE), with(PACKAGE), json!({})]);
+        run["programArgsList"] = json!([self.random.random::<u32>().to_string()]);
+        let owner = self.model.owners.get(object).cloned();
+        let caller = match owner.as_deref().map(|owner| owner.strip_prefix("team:")) {
+            None => user.to_owned(),
+            Some(None) => caller.to_owned(),
+            Some(Some(team)) => format!("{caller}/{team}"),
+        };
+        let mut body = json!({ "run": self.site.run(run) });
+        if object.starts_with("schedules") {
+            body["cron"] = "@yearly".into();
+            body["overlap"] = "replace".into();
+            // A user who names state for another owner gives it to that owner.
+            if caller == user && self.random.random_bool(0.3) {
+                body["run"]["savepointPath"] = savepoint_of(self.any(&STATES)).into();
+            }
+        }
+        if self.send(&caller, &format!("PUT /{object}"), &body).await && owner.is_none() {
+            self.model.owners.insert(object.to_owned(), user.to_owned());
+        }
+    }
+
+    async fn make_due(&mut self, key: &str) {
+        let Some(stored) = self.site.secured.kv.snapshot().get(key.as_bytes()).cloned() else { return };
+        let mut record: Value = serde_json::from_slice(&stored.value).unwrap();
+        record["next_ms"] =
+            ((cluster_member::now_ms() / 1000 - self.random.random_range(0..50)) * 1000).into();
+        self.site.secured.put(key, &record).await;
+    }
+
+    /// The deployment then starts another job without a request.
+    async fn fail_job(&self, deployment: &str) {
+        let found = self.site.secured.call("admin", &format!("GET /{deployment}")).await;
+        if let Some(job) = found.json["job"].as_str() {
+            self.site.secured.call("admin", &format!("PATCH /jobs/{job}?mode=cancel")).await;
+        }
+    }
+
+    async fn publish(&mut self) {
+        self.versions += 1;
+        let line = format!("PUT /icp/{PACKAGE}/{}.0.0?nodes=d1", self.versions);
+        let response = self.site.secured.send_file("admin/pay", &line, "weights", b"1").await;
+        assert!(response.status < 300, "{}", response.text);
+    }
+
+    async fn transfer(&mut self, user: &str, team: &str) {
+        self.change_rights("admin", &format!("POST /teams/{team}/transfer?from={user}")).await;
+        for owner in self.model.owners.values_mut().filter(|owner| *owner == user) {
+            *owner = format!("team:{team}");
+        }
+    }
+
+    async fn expire(&self, id: &str) {
+        self.site.secured.call("admin", &format!("PATCH /jobs/{id}?mode=cancel")).await;
+        let key = JobKey { job: id.parse().unwrap() };
+        if self.settle().await.get(&key).unwrap().is_some_and(|job| job.state.is_terminal()) {
+            let request = DeleteRangeRequest { range: KeyRange::prefix(key.encode()), ..Default::default() };
+            self.site.secured.kv.delete_range(request).await.unwrap();
+        }
+    }
+
+    async fn change_rights(&mut self, caller: &str, line: &str) {
+        self.send(caller, line, &json!("sesame")).await;
+        self.settle().await;
+        self.model.rights.clear();
+        for (owner, caller) in &self.callers {
+            for name in [SECRET, PACKAGE] {
+                let run = self.site.run(with(name));
+                if self.site.secured.send_json(caller, "POST /run-preview", &run).await.status == 200 {
+                    self.model.rights.insert((owner.clone(), name));
+                }
+            }
+        }
+    }
+
+    /// Waits until the reconcilers pause.
+    async fn settle(&self) -> View {
+        let kv = &self.site.secured.kv;
+        for _ in 0..200 {
+            let revision = kv.snapshot().revision();
+            tokio::time::sleep(Duration::from_millis(20)).await;
+            if revision == kv.snapshot().revision() {
+                break;
+            }
+        }
+        kv.snapshot().into()
+    }
+
+    /// A job may have started just before the step, so the model `before` it counts too.
+    fn check(&mut self, view: &View, before: &Model) {
+        for (JobKey { job: id }, job) in view.all::<JobKey>().unwrap() {
+            if !job.is_application() {
+                continue;
+            }
+            let mut things = Vec::new();
+            let sealed = view.get(&SealedSecretsKey::new(&id)).unwrap();
+            if sealed.is_some_and(|sealed| {
+                sealed.mod_revision > self.checked_at && sealed.values.contains_key(SECRET)
+            }) {
+                things.push(("secret", SECRET));
+            }
+            if job.create_revision > self.checked_at {
+                things.extend(job.spec.class_path.iter().map(|_| ("package", PACKAGE)));
+                let is_readable = |id: &&str| job.readable_state().iter().any(|path| path.contains(id));
+                things.extend(STATES.into_iter().filter(is_readable).map(|id| ("state", id)));
+            }
+            for (kind, name) in things {
+                let is_allowed = before.allows(&job, name) || self.model.allows(&job, name);
+                println!("  run {} gets {kind} {name}; allowed: {is_allowed}", job.trigger);
+                self.received.insert((kind, is_allowed));
+            }
+        }
+        self.checked_at = view.revision();
+    }
+}
+
+impl Model {
+    fn allows(&self, job: &Job, name: &'static str) -> bool {
+        let labels = job.labels();
+        let object = ["deployment", "schedule"]
+            .iter()
+            .find_map(|kind| Some(format!("{kind}s/{}", labels.get(*kind)?)));
+        let owner = match object {
+            Some(object) => self.owners.get(&object).cloned(),
+            None => job.owned_by().map(str::to_owned),
+        };
+        owner.is_some_and(|owner| {
+            self.owners.get(name) == Some(&owner) || self.rights.contains(&(owner, name))
+        })
+    }
+}
+
+/// Returns the fields of a run that uses the secret or the package.
+fn with(name: &str) -> Value {
+    if name == SECRET { json!({ "secretEnv": { "DB": name } }) } else { json!({ "packages": [name] }) }
+}
+
+fn savepoint_of(id: &str) -> String {
+    format!("/state/runs/{id}/{SAVEPOINT}")
+}

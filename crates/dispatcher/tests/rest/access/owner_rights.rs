@@ -1,0 +1,142 @@
+//! Tests the migration to the owners' rights, and who owns a job's JAR and files.
+
+use std::time::Duration;
+
+use records::packages::{content_version, owned_names};
+use serde_json::{Value, json};
+
+use super::secured::{Secured, assert_response};
+use super::teams::record;
+use crate::support::http::Part;
+use crate::support::{Answer, PATIENCE, hello_jar, multipart};
+
+const SCHEDULE: &str = "/run-schedule/s";
+
+async fn until(site: &Secured, key: &str, field: &str, expected: Value) {
+    let found = async {
+        while record(site, key).await[field] != expected {
+            tokio::time::sleep(Duration::from_millis(10)).await;
+        }
+    };
+    assert!(tokio::time::timeout(PATIENCE, found).await.is_ok(), "{}", record(site, key).await);
+}
+
+fn schedule(mut run: Value) -> Value {
+    run["mode"] = "application".into();
+    json!({ "cron": "@yearly", "overlap": "allow", "run": run })
+}
+
+async fn apply_with_jar(site: &Secured, user: &str, name: &str, run: Value, jar: &[u8]) -> Answer {
+    let request = schedule(run).to_string();
+    let (content_type, body) =
+        multipart(&[Part::text("request", &request), Part::file("jarfile", "a.jar", jar)]);
+    site.send(
+        site.request(user, &format!("PUT /schedules/{name}")).header("content-type", content_type),
+        body,
+    )
+    .await
+}
+
+fn hash(bytes: &[u8]) -> String {
+    icp_store::Digest::of(bytes).to_string()
+}
+
+/// Uploads a local file under this name, and returns its package.
+async fn upload(site: &Secured, user: &str, name: &str) -> (Answer, String) {
+    let version = content_version("conf", &hash(b"1"));
+    let response =
+        site.send_file(user, &format!("PUT /icp/{name}/{version}?private=true"), "conf", b"1").await;
+    (response, format!("{name}:{version}"))
+}
+
+#[tokio::test]
+async fn what_an_admin_has_applied_under_0_3_0_becomes_a_right_that_can_be_withdrawn() {
+    let site = Secured::start().await;
+    site.create_team("pay", true, &[]).await;
+    site.send_file("admin/pay", "PUT /icp/models/1.0.0", "weights", b"1").await;
+    let withdraw = async || site.send(site.request("admin/pay", "PUT /secrets/db?allow="), "x").await;
+    assert_response(&withdraw().await, 200, "");
+    let run = json!({ "secretEnv": { "DB": "db" }, "packages": ["models"] });
+    assert_response(&apply_with_jar(&site, "admin", "s", run, &hello_jar()).await, 200, "");
+    assert_response(&site.call("admin", "POST /schedules/s/trigger").await, 200, "");
+    let mut old = record(&site, SCHEDULE).await;
+    let grant = format!("/job-secrets/grant/{}", old["history"][0]["job"].as_str().unwrap());
+    old["created_by"] = "bob".into();
+    assert_eq!(old.as_object_mut().unwrap().remove("kept_packages"), Some(json!([])));
+    site.put(SCHEDULE, &old).await;
+
+    until(&site, &grant, "restricted_to", json!("bob")).await;
+    assert_eq!(record(&site, "/run-secret/db").await["allowed"], json!(["bob"]));
+    assert_eq!(record(&site, SCHEDULE).await["kept_packages"], old["run"]["spec"]["class_path"]);
+    assert_response(&site.call("bob", "POST /schedules/s/trigger").await, 200, "");
+
+    assert_response(&withdraw().await, 200, "");
+    assert_response(&site.call("bob", "POST /schedules/s/pause").await, 200, "");
+    assert_response(&site.call("admin", "POST /schedules/s/resume").await, 403, "bob may not use secret db");
+    site.stop().await;
+}
+
+#[tokio::test]
+async fn a_jobs_files_belong_to_its_owner_and_move_unless_another_job_has_them() {
+    let site = Secured::start().await;
+    site.create_team("pay", true, &[]).await;
+    let (_, shared) = upload(&site, "alice", "cp-conf").await;
+    for user in ["alice", "bob"] {
+        assert_response(
+            &apply_with_jar(&site, user, user, json!({ "packages": [shared] }), &hello_jar()).await,
+            200,
+            "",
+        );
+    }
+    let path = |package: &str| format!("/icp/{}", package.replace(':', "/"));
+    assert_response(
+        &site.call("alice", &format!("DELETE {}", path(&shared))).await,
+        409,
+        "local file of a job",
+    );
+
+    let name = owned_names("cp-conf", "alice").remove(0);
+    assert!(upload(&site, "bob", &name).await.0.text.contains("reserved for a file of another"));
+    let (_, own) = upload(&site, "admin", &name).await;
+    let run = json!({ "packages": [shared, own] });
+    assert_response(&apply_with_jar(&site, "admin", "alice", run, &hello_jar()).await, 200, "");
+    assert_eq!(record(&site, &format!("/icp/unit/{}", own.replace(':', "/"))).await["owned_by"], "alice");
+
+    assert_response(&site.call("admin", "POST /teams/pay/transfer?from=alice").await, 200, "");
+    assert_response(&site.call("bob", &format!("GET {}", path(&own))).await, 403, "private team");
+    assert_response(&site.call("bob", "POST /schedules/bob/trigger").await, 200, "");
+    site.stop().await;
+}
+
+#[tokio::test]
+async fn a_checksum_stands_only_for_a_file_of_the_same_package() {
+    let site = Secured::start().await;
+    site.send_file("alice", "PUT /icp/models/1.0.0", "weights", b"sesame").await;
+    let list = json!({ "files": [{ "path": "copy", "size": 6, "blake3": hash(b"sesame") }] });
+    for (user, package, missing) in [("bob", "copy/1.0.0", 1), ("alice", "models/2.0.0", 0)] {
+        let response = site.send_json(user, &format!("PUT /icp/{package}?request={user}"), &list).await;
+        assert_eq!(response.json["missing"].as_array().map(Vec::len), Some(missing), "{}", response.text);
+    }
+    site.stop().await;
+}
+
+#[tokio::test]
+async fn a_digest_stands_only_for_a_jar_of_the_same_object() {
+    let (site, mut jar) = (Secured::start().await, hello_jar());
+    let digest = hash(&jar);
+    let by_digest = async |name: &str| {
+        site.send_json(
+            "alice",
+            &format!("PUT /schedules/{name}?jar-digest=00,{digest}"),
+            &schedule(json!({})),
+        )
+        .await
+    };
+    assert_response(&apply_with_jar(&site, "alice", "s", json!({}), &jar).await, 200, "");
+    assert_response(&by_digest("s").await, 200, r#""differences":[]"#);
+    assert_response(&by_digest("other").await, 404, "attach the JAR");
+    // The time of the first entry.
+    jar[10] ^= 1;
+    assert_response(&apply_with_jar(&site, "alice", "s", json!({}), &jar).await, 200, r#""differences":[]"#);
+    site.stop().await;
+}
