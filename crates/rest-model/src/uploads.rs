@@ -57,7 +57,7 @@ pub struct Begun {
     pub digest: Digest,
     /// The node that coordinates the create.
     pub coordinator: String,
-    /// The operation, and the files that no node has.
+    /// The operation, and the files that the client must send.
     #[serde(flatten)]
     pub upload: Missing,
 }

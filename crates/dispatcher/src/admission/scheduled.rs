@@ -64,7 +64,6 @@ pub(crate) async fn step(
     let planner = |view: &View| unless_stale(view, (key, record), || advance(view, key, &request));
     // The watch cache has no job that has ended, and does not know the groups of the schedule's owner.
     let is_cached = record.active_jobs().next().is_none()
-        && record.readable_state().is_empty()
         && OwnerRights::of_schedule(record).missing_package(&app.mirror.views().borrow()).is_ok();
     let done = if is_cached {
         app.carry_from_cache(&scope, planner).await

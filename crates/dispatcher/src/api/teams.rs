@@ -190,6 +190,6 @@ pub(crate) async fn transfer(
     }
     service::check_exist(&app, [&team_owner(&name), &from]).await?;
     // Stopping halfway would leave the records split between both owners.
-    let done = detached(async move { Box::pin(service::transfer(&app, &from, &name)).await }).await?;
+    let done = detached(async move { Box::pin(service::transfer(&app, &from, &name, &actor)).await }).await?;
     Ok(respond::ok(&done))
 }

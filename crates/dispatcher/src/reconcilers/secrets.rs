@@ -10,6 +10,7 @@ use meta_client::TypedKey;
 use process_kit::RoundReport;
 use records::keys::{DeploymentKey, ScheduleKey};
 use records::owner_rights::{Migrated, migrate, migration_scope};
+use records::ownership::Owned as _;
 use records::plan::unless_stale;
 use records::{Changes, Scope, View, secrets};
 
@@ -76,6 +77,15 @@ impl<K: TypedKey<Value: Migrated + PartialEq + Send + Sync> + Clone + Eq + Hash 
             let Some(record) = view.readable(key)? else { continue };
             let planner = |read: &View| unless_stale(read, (key, &record.value), || migrate(read, key));
             match app.commit(&migration_scope(key, &record.value), "GET /secrets", planner).await {
+                Ok(Some(Some(secret))) => {
+                    let (object, owner) = (key.encode(), record.owned_by());
+                    tracing::warn!(
+                        object,
+                        owner,
+                        secret,
+                        "allowed the owner a secret that an admin has applied"
+                    );
+                }
                 Ok(_) => report.add("migration_steps", 1),
                 Err(error) => skip_record(report, key, error)?,
             }

@@ -7,6 +7,7 @@ use records::keys::{
     DeploymentKey, FlinkJobKey, JarKey, JobKey, NameKey, RunKey, RunTokenKey, ScheduleKey, SecretGrantKey,
     SecretKey, UnitKey,
 };
+use records::owner_rights::state::{self, ReadsState};
 use records::ownership::{Actor, Owned, OwnedKey, TEAM_PREFIX, Transferable, job_scope, team_owner};
 use records::packages::is_named_for;
 use records::record::{Job, RunTemplate, Secret, TaskManager, UnitOrigin};
@@ -107,8 +108,13 @@ pub(crate) async fn first_owned(
 }
 
 /// Hands everything that `from` owns to a team, in the steps that [`Transfer`] describes.
-pub(crate) async fn transfer(app: &AppState, from: &str, team: &str) -> Result<Transferred, ApiError> {
-    let transfer = &Transfer::new(&app.fresh(Transfer::scope()).await?, from, team)?;
+pub(crate) async fn transfer(
+    app: &AppState,
+    from: &str,
+    team: &str,
+    actor: &Actor,
+) -> Result<Transferred, ApiError> {
+    let transfer = &Transfer::new(&app.fresh(Transfer::scope()).await?, from, team, actor)?;
     let mut run = Run::new(app, transfer);
     let shared =
         find(&run.reader, |key: SecretKey, secret| transfer.shares(&key, secret).then_some(key)).await?;
@@ -136,6 +142,7 @@ pub(crate) async fn transfer(app: &AppState, from: &str, team: &str) -> Result<T
     let own = find(&run.reader, |key, secret| is_own(&key, secret).then_some(key)).await?;
     run.commit(&own, Scope::and_key, |view, keys| transfer.hand_over_secrets(view, keys)).await?;
     run.count("secrets", own.len());
+    Box::pin(run.withdraw_state(team)).await?;
     Ok(run.done)
 }
 
@@ -154,6 +161,7 @@ pub(crate) async fn hand_over_job(app: &AppState, id: &JobId, team: &str) -> Res
     run.hand_over_keys(&task_managers, |_, _| true).await?;
     run.hand_over_keys(&[RunKey::new(&job.trigger)], |_, run| run.job == *id).await?;
     run.hand_over_keys(&[RunTokenKey::new(&job.trigger)], |_, token| token.job == *id).await?;
+    Box::pin(run.withdraw_state(team)).await?;
     // The runs of a schedule share their JAR.
     let (program, is_scheduled) = (&job.spec.program.unit, job.labels().contains_key("schedule"));
     let package = app
@@ -223,6 +231,27 @@ impl<'a> Run<'a> {
             reader: StoreReader::new(app, Freshness::Linearizable),
             done: Transferred::default(),
         }
+    }
+
+    /// Ends the rights of other owners to the state that the team now has.
+    async fn withdraw_state(&self, team: &str) -> Result<(), ApiError> {
+        self.withdraw_state_of::<DeploymentKey>(team).await?;
+        self.withdraw_state_of::<ScheduleKey>(team).await
+    }
+
+    async fn withdraw_state_of<K: TypedKey<Value: ReadsState> + Send + Sync>(
+        &self,
+        team: &str,
+    ) -> Result<(), ApiError> {
+        for (key, directories) in
+            find(&self.reader, |key: K, record| Some((key, record.directories()))).await?
+        {
+            for directory in &directories {
+                let planner = |view: &View| state::withdraw(view, &key, directory, team);
+                self.app.commit(&state::scope(&key, directory), "GET /teams", planner).await?;
+            }
+        }
+        Ok(())
     }
 
     /// A kind without a name only accompanies another.

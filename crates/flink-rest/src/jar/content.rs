@@ -100,7 +100,7 @@ mod tests {
     fn a_rebuild_has_the_same_digest() {
         let first = digest(2020, &[("A.class", "a"), ("B.class", "b"), (POM, "#Monday\nversion=1\n")]);
         assert_eq!(first, digest(2021, &[(POM, "#Friday\nversion=1\n"), ("B.class", "b"), ("A.class", "a")]));
-        assert_eq!(first, "PINNED");
+        assert_eq!(first, "265fa7e8697cb268dd15193b5141ff775169c49634af009e1e775a4e609a77f8");
     }
 
     #[test]

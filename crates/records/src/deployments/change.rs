@@ -13,7 +13,7 @@ use super::validate::{check_name, check_run, lacks_checkpoints, not_adoptable};
 use crate::jobs::{check_path, check_request_id};
 use crate::keys::{DeploymentKey, JobKey, PinKey};
 use crate::names::TriggerId;
-use crate::owner_rights::{OwnerRights, add_writers};
+use crate::owner_rights::OwnerRights;
 use crate::ownership::{Actor, Owned as _};
 use crate::plan::{Plan, Steps};
 use crate::record::{
@@ -154,7 +154,6 @@ pub fn change_scope(request: &ChangeRequest, known: Option<&Deployment>) -> Scop
         .and_then(Deployment::job)
         .into_iter()
         .fold(scope, |scope, job| scope.and_key(&JobKey::new(job)));
-    scope = add_writers(scope, &known.map(Deployment::granted_directories).unwrap_or_default());
     let holder = known.map_or_else(|| new_record(request).pin_holder(), Deployment::pin_holder);
     let desired = known.and_then(|record| record.generation(record.desired)).map(|it| it.run.packages());
     for package in desired.into_iter().flatten() {

@@ -146,7 +146,7 @@ pub(super) struct Obstruction {
 pub(super) enum Obstacle {
     PackageRemoved(UnitId),
     NoSecret(String),
-    /// The owner may not use a secret, a package or the state, for this reason.
+    /// The owner may not use a secret or a package, for this reason.
     NoRight(String),
     /// The job's graph needs more slots than its run states, and they are not there.
     GraphSlots {

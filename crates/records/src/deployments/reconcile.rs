@@ -8,7 +8,7 @@ use super::{Tick, ids};
 use crate::jobs::Orphan;
 use crate::keys::{DeploymentKey, JobKey, NewestStateKey, NodeSeenKey, PinKey, SecretKey};
 use crate::nodes;
-use crate::owner_rights::{OwnerRights, add_writers};
+use crate::owner_rights::OwnerRights;
 use crate::plan::{Plan, Steps};
 use crate::record::{CurrentJob, Deployment, DeploymentEvent, Generation, Job};
 use crate::refusal::Rejection;
@@ -40,7 +40,6 @@ pub fn reconcile_scope(key: &DeploymentKey, record: &Deployment) -> Result<Scope
     scope = record.next_job().iter().fold(scope, |scope, job| scope.and_job(job));
     let Some(desired @ Generation { run, .. }) = record.generation(record.desired) else { return Ok(scope) };
     scope = OwnerRights::of_generation(record, desired).add_memberships(scope);
-    scope = add_writers(scope, &record.granted_directories());
     scope = run.add_packages(scope, &record.pin_holder());
     let secrets = run.options.secret_names(&run.spec.configuration);
     Ok(secrets.iter().fold(scope, |scope, name| scope.and_key(&SecretKey::new(name))))

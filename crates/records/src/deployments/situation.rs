@@ -95,13 +95,8 @@ impl<'a> Situation<'a> {
             (spec.savepoint_path, spec.restore_mode) = (Some(path), Some(RestoreMode::NoClaim));
             stated.savepoint_path.clone_from(&spec.savepoint_path);
         }
-        let rights = OwnerRights::of_generation(self.record, generation);
-        request.rights_of = rights.owner().map(Into::into);
-        for directory in self.record.directories_for(&self.record.next_state()) {
-            if rights.missing_state(self.view, &directory)?.is_none() {
-                request.readable_state.insert(directory);
-            }
-        }
+        request.rights_of = OwnerRights::of_generation(self.record, generation).owner().map(Into::into);
+        request.readable_state = self.record.directories_for(&self.record.next_state());
         request.state_name = self.record.has_separate_state().then(|| self.record.state_name(self.name));
         if self.record.is_stateful() {
             spec.configuration.entry(RETENTION.0.to_owned()).or_insert_with(|| RETENTION.1.to_owned());

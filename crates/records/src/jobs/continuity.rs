@@ -75,6 +75,11 @@ pub fn continuation(job: &Job, restart: Restart) -> Continuation {
         (Restart::Recovery | Restart::Move, Some(Newest::Savepoint(_))) => {
             lost("has no checkpoint since its last savepoint, which Flink's recovery would ignore")
         }
+        (Restart::Move, Some(Newest::Checkpoint(checkpoint)))
+            if job.is_application() && checkpoint.path.is_none() =>
+        {
+            lost("has no checkpoint that another process could read")
+        }
         (Restart::Recovery | Restart::Move, Some(Newest::Checkpoint(checkpoint))) => {
             Continuation::Snapshot(checkpoint.path.clone())
         }

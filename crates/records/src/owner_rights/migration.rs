@@ -20,7 +20,7 @@ use crate::ownership::Owned;
 use crate::plan::{Plan, Steps, put_kept};
 use crate::record::{Deployment, FlinkApplication, PackageRef, Schedule};
 use crate::refusal::Rejection;
-use crate::secrets::{check_use, original_name};
+use crate::secrets::{check_use, original_name, retired_key};
 use crate::view::{Scope, View};
 
 /// A deployment or a schedule.
@@ -94,20 +94,25 @@ pub fn migration_scope<K: TypedKey<Value: Migrated>>(key: &K, record: &K::Value)
     scope.and_all::<SecretKey>().and_all::<SecretGrantKey>()
 }
 
-/// Plans the next write for one deployment or schedule. The plan is empty when none is left. Scope: [`migration_scope`].
-pub fn migrate<K: TypedKey<Value: Migrated>>(view: &View, key: &K) -> Result<Plan<()>, Rejection> {
+/// Plans the next write for one deployment or schedule. The plan is empty when none is left. Its result is the secret
+/// that it allows the owner, if any. Scope: [`migration_scope`].
+pub fn migrate<K: TypedKey<Value: Migrated>>(
+    view: &View,
+    key: &K,
+) -> Result<Plan<Option<String>>, Rejection> {
     let Some(stored) = view.readable(key)?.filter(|stored| stored.owned_by().is_some()) else {
-        return Ok(Plan::already(()));
+        return Ok(Plan::already(None));
     };
     let record = &stored.value;
     let owner = record.runs().iter().find_map(|(rights, _)| rights.owner);
-    let steps = match owner {
-        Some(owner) if record.is_migrated() => limit_a_grant(view, record, owner)?,
-        Some(owner) => allow(view, secrets_from_admin(view, record)?, owner)?,
-        None => Steps::new(),
-    };
-    if record.is_migrated() || !steps.is_empty() {
-        return Ok(steps.unchanged(key, &stored).answer(()));
+    if record.is_migrated() {
+        let Some(owner) = owner else { return Ok(Plan::already(None)) };
+        return Ok(limit_a_grant(view, record, owner)?.unchanged(key, &stored).answer(None));
+    }
+    if let Some(owner) = owner
+        && let Some((steps, name)) = allow(view, secrets_from_admin(view, record)?, owner)?
+    {
+        return Ok(steps.unchanged(key, &stored).answer(Some(name)));
     }
     let mut kept = BTreeSet::new();
     for (rights, is_from_admin) in record.runs() {
@@ -117,7 +122,7 @@ pub fn migrate<K: TypedKey<Value: Migrated>>(view: &View, key: &K) -> Result<Pla
     }
     let mut migrated = record.clone();
     migrated.keep(kept);
-    Ok(Steps::new().unchanged(key, &stored).put(key, &migrated).answer(()))
+    Ok(Steps::new().unchanged(key, &stored).put(key, &migrated).answer(None))
 }
 
 fn secrets_from_admin(view: &View, record: &impl Migrated) -> Result<BTreeSet<String>, Rejection> {
@@ -148,9 +153,18 @@ fn limit_a_grant(view: &View, record: &impl Migrated, owner: &str) -> Result<Ste
                 names.insert(name);
             }
         }
-        let steps = allow(view, names, owner)?;
-        if !steps.is_empty() {
+        if let Some((steps, _)) = allow(view, names, owner)? {
             return Ok(steps);
+        }
+        // The job may already have a value that its owner may not use. As a retired value, that stays masked.
+        for name in &stored.names {
+            let retired = retired_key(name, stored.create_revision);
+            if let Some(secret) = view.readable(&SecretKey::new(name))?
+                && check_use(name, &secret, Some(owner)).is_err()
+                && view.created_at(&retired)?.is_none()
+            {
+                return Ok(Steps::new().absent(&retired).put(&retired, &secret.value));
+            }
         }
         let mut grant = stored.value.clone();
         grant.restricted_to = Some(owner.to_owned());
@@ -159,8 +173,8 @@ fn limit_a_grant(view: &View, record: &impl Migrated, owner: &str) -> Result<Ste
     Ok(Steps::new())
 }
 
-/// Allows the owner the first of these secrets that it may not use.
-fn allow(view: &View, names: BTreeSet<String>, owner: &str) -> Result<Steps, Rejection> {
+/// Allows the owner the first of these secrets that it may not use, and also returns its name.
+fn allow(view: &View, names: BTreeSet<String>, owner: &str) -> Result<Option<(Steps, String)>, Rejection> {
     for name in names {
         let key = SecretKey { name };
         if let Some(stored) = view.readable(&key)?
@@ -168,8 +182,11 @@ fn allow(view: &View, names: BTreeSet<String>, owner: &str) -> Result<Steps, Rej
         {
             let mut secret = stored.value.clone();
             secret.allowed.insert(owner.to_owned());
-            return Ok(put_kept(Steps::new().unchanged(&key, &stored), &key, &stored, &secret));
+            return Ok(Some((
+                put_kept(Steps::new().unchanged(&key, &stored), &key, &stored, &secret),
+                key.name,
+            )));
         }
     }
-    Ok(Steps::new())
+    Ok(None)
 }

@@ -4,12 +4,13 @@
 //! is not recorded, and a person's groups are those of their last login. Only the reserved user `admin` never loses it.
 
 mod migration;
+pub mod state;
 
 use std::collections::BTreeSet;
 
 pub use self::migration::{Migrated, migrate, migration_scope};
 use crate::audience::Audience;
-use crate::keys::{DeploymentKey, JobKey, SecretKey, TeamKey, UnitKey};
+use crate::keys::{SecretKey, TeamKey, UnitKey};
 use crate::logins::provider_key;
 use crate::ownership::{Owned, TEAM_PREFIX, describe_owner};
 use crate::record::{Deployment, Generation, PackageRef, RunTemplate, Schedule, UserRole};
@@ -107,26 +108,6 @@ impl<'a> OwnerRights<'a> {
         })
     }
 
-    /// Returns why the run may no longer read this directory. The right was checked when a user named the state,
-    /// and ends when the job that has written it joins another team. Scope: [`add_writers`].
-    pub(crate) fn missing_state(&self, view: &View, directory: &str) -> Result<Option<String>, Rejection> {
-        let Some(owner) = self.owner else { return Ok(None) };
-        let writer = match Writer::of(directory) {
-            Some(Writer::Run(key)) if view.knows(&key) => view
-                .readable(&key)?
-                .filter(|job| job.is_application())
-                .and_then(|job| job.owned_by().map(str::to_owned)),
-            Some(Writer::Deployment(key, name)) if view.knows(&key) => {
-                let record = view.readable(&key)?.filter(|record| record.keeps_state_in(name));
-                record.and_then(|record| record.owned_by().map(str::to_owned))
-            }
-            _ => None,
-        };
-        let is_foreign = writer.is_some_and(|writer| writer.starts_with(TEAM_PREFIX) && writer != owner);
-        Ok(is_foreign
-            .then(|| format!("the state in {directory} now belongs to another team: name another savepoint")))
-    }
-
     fn secret_names(&self) -> BTreeSet<String> {
         self.run.options.secret_names(&self.run.spec.configuration)
     }
@@ -163,35 +144,4 @@ fn groups_of(view: &View, user: &str) -> Result<Vec<String>, Rejection> {
         (Some(person), Some(provider)) if person.issuer == provider.settings.issuer => person.groups,
         _ => Vec::new(),
     })
-}
-
-/// The record that owns a directory below the state directory.
-enum Writer<'a> {
-    Run(JobKey),
-    /// With the name of its directory.
-    Deployment(DeploymentKey, &'a str),
-}
-
-impl<'a> Writer<'a> {
-    fn of(directory: &'a str) -> Option<Self> {
-        let mut parts = directory.split('/');
-        match (parts.next()?, parts.next()?) {
-            ("runs", id) => Some(Self::Run(JobKey { job: id.parse().ok()? })),
-            ("deployments", name) => {
-                Some(Self::Deployment(DeploymentKey { name: Deployment::name_in(name).into() }, name))
-            }
-            _ => None,
-        }
-    }
-}
-
-/// Adds the records that own these directories.
-pub(crate) fn add_writers(mut scope: Scope, directories: &BTreeSet<String>) -> Scope {
-    for writer in directories.iter().filter_map(|directory| Writer::of(directory)) {
-        scope = match writer {
-            Writer::Run(key) => scope.and_key(&key),
-            Writer::Deployment(key, _) => scope.and_key(&key),
-        };
-    }
-    scope
 }

@@ -83,11 +83,7 @@ pub enum Reserved {
 /// Checks that the actor may create `unit`. A new version requires owning the name, because it could become the `latest`
 /// that other users' jobs run. Offering an existing package again changes nothing. Scope: [`crate::Scope::package`].
 pub fn check_create(view: &View, unit: &UnitId, actor: &Actor) -> Result<(), Rejection> {
-    if view.created_at(&UnitKey::new(unit))?.is_some() {
-        return Ok(());
-    }
-    check_owner(unit, actor)?;
-    if is_content_named(unit) {
+    if is_content_named(unit) || view.created_at(&UnitKey::new(unit))?.is_some() {
         return Ok(());
     }
     actor.check(view, &NameKey::of(&unit.name))
@@ -140,6 +136,7 @@ pub fn reserve_package<'a>(
         return occupied(view, request, found).map(Plan::already);
     }
     check_create(view, &request.unit, actor)?;
+    check_owner(&request.unit, actor)?;
     if actor.is_restricted() && is_content_named(&request.unit) {
         check_content(&request.unit, request.manifest.as_ref().map(|(_, manifest)| manifest))?;
     }

@@ -5,7 +5,7 @@ use super::timetable::Timetable;
 use crate::jobs::store_cancel_request;
 use crate::keys::{JobCancelKey, JobKey, NodeKey, RunKey, RunOwnerKey, RunTokenKey, ScheduleKey};
 use crate::names::{JobId, TriggerId};
-use crate::owner_rights::{OwnerRights, add_writers};
+use crate::owner_rights::OwnerRights;
 use crate::ownership::Owned as _;
 use crate::plan::{Plan, Steps};
 use crate::record::{Overlap, RunOrigin, Schedule, ScheduleEntry, ScheduleOutcome, SkipReason};
@@ -117,7 +117,7 @@ pub fn advance_scope(key: &ScheduleKey, record: &Schedule, request: &Advance) ->
         scope = scope.and_key(&JobCancelKey::new(job));
     }
     scope = scope.and_key(&JobKey::new(&request.job)).and_key(&NodeKey::new(&request.tick.dispatcher.node));
-    scope = add_writers(OwnerRights::of_schedule(record).add_memberships(scope), &record.readable_state());
+    scope = OwnerRights::of_schedule(record).add_memberships(scope);
     Ok(record.run.add_packages(scope, &pin_holder(&key.name)))
 }
 
@@ -208,7 +208,9 @@ impl Step<'_> {
             let note = format!("package {} was removed by force: apply the schedule again", package.unit);
             return Ok(self.skip(&wanted, SkipReason::Rejected, note));
         }
-        self.record.obstacle = self.missing_right()?.or_else(|| self.request.obstacle.clone());
+        // The due time waits, because a transfer moves a schedule before its packages. Each placement checks the secrets.
+        let missing = OwnerRights::of_schedule(&self.record).missing_package(view)?;
+        self.record.obstacle = missing.or_else(|| self.request.obstacle.clone());
         if self.record.obstacle.is_some() {
             return Ok(Steps::new());
         }
@@ -232,16 +234,6 @@ impl Step<'_> {
             }
             Err(error) => Err(error),
         }
-    }
-
-    /// The due time waits, because a transfer moves a schedule before its packages. Each placement checks the secrets.
-    fn missing_right(&self) -> Result<Option<String>, Rejection> {
-        let rights = OwnerRights::of_schedule(&self.record);
-        let mut missing = rights.missing_package(self.view)?;
-        for directory in self.record.readable_state() {
-            missing = missing.or(rights.missing_state(self.view, &directory)?);
-        }
-        Ok(missing)
     }
 
     /// Returns why the trigger id cannot be used.

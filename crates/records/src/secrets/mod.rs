@@ -17,8 +17,8 @@ use meta_client::{Stored, TypedKey as _};
 use meta_types::Revision;
 
 pub use self::origin::{origin, origin_scope};
-pub(crate) use self::retired::retire;
 pub use self::retired::{original_name, sweep, unused_values};
+pub(crate) use self::retired::{retire, retired_key};
 use crate::keys::{NodeKey, SealedSecretsKey, SecretGrantKey, SecretKey};
 use crate::launch::LaunchSettings;
 use crate::names::JobId;
@@ -341,7 +341,9 @@ impl PutSecret {
 pub fn put(view: &View, request: &PutSecret) -> Result<Plan<()>, Rejection> {
     check_name(&request.name)?;
     request.allowed.iter().flatten().try_for_each(|user| check_owner_name(user))?;
-    if request.allowed.iter().flatten().count() > MAX_LISTED {
+    // A transfer or an upgrade may have made the list longer, and its owner must be able to shorten it.
+    let listed = view.readable(&SecretKey::new(&request.name))?.map_or(0, |secret| secret.allowed.len());
+    if request.allowed.iter().flatten().count() > MAX_LISTED.max(listed) {
         return Err(Rejection::bad_request(format!(
             "a secret can allow at most {MAX_LISTED} users and teams"
         )));

@@ -28,8 +28,12 @@ pub fn original_name(name: &str) -> &str {
 /// Adds to the transaction that replaces or deletes a secret.
 pub(crate) fn retire(steps: Steps, view: &View, key: &SecretKey) -> Result<Steps, Rejection> {
     let Some(old) = view.readable(key)? else { return Ok(steps) };
-    // The digits make the order of the keys that of the revisions.
-    Ok(steps.put(&SecretKey { name: format!("{PREFIX}{}:{:019}", key.name, old.mod_revision) }, &old.value))
+    Ok(steps.put(&retired_key(&key.name, old.mod_revision), &old.value))
+}
+
+/// The digits make the order of the keys that of the revisions.
+pub(crate) fn retired_key(name: &str, revision: meta_types::Revision) -> SecretKey {
+    SecretKey { name: format!("{PREFIX}{name}:{revision:019}") }
 }
 
 /// Returns the earlier values of a secret that a job with this grant may have received, oldest first.

@@ -12,15 +12,20 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use meta_client::{Stored, TypedKey};
 
-use crate::keys::{DeploymentKey, JobKey, LoginProviderKey, ScheduleKey, SecretGrantKey, SecretKey};
+use crate::keys::{
+    DeploymentKey, JobKey, LoginProviderKey, ScheduleKey, SecretGrantKey, SecretKey, TeamKey, UnitKey,
+};
 use crate::names::UnitId;
-use crate::ownership::{DELETED_TEAM_PREFIX, Owned, TEAM_PREFIX, Transferable, team_owner};
+use crate::ownership::{
+    Actor, DELETED_TEAM_PREFIX, Owned, OwnedKey as _, TEAM_PREFIX, Transferable, team_owner,
+};
 use crate::packages::is_named_for;
 use crate::plan::{Plan, Steps, put_kept};
 use crate::reader::{Reader, scan};
-use crate::record::{Job, RunTemplate, Secret, SecretGrant, Unit, UnitOrigin};
+use crate::record::{Job, PackageRef, RunTemplate, Secret, SecretGrant, Unit, UnitOrigin};
 use crate::refusal::Rejection;
 use crate::secrets::{original_name, retire};
+use crate::users::FIRST_ADMIN;
 use crate::view::{Scope, View};
 
 /// Scans one kind, and returns what `select` makes of its readable records.
@@ -49,6 +54,8 @@ pub struct Transfer {
     deployments: BTreeMap<String, bool>,
     /// The secrets that the moving deployments, schedules and jobs refer to.
     used_secrets: BTreeSet<String>,
+    /// Those of them that the user `admin` has without being allowed them.
+    used_as_admin: BTreeSet<String>,
     /// The packages of the moving deployments and schedules, each with a user who has applied it.
     moving_packages: BTreeSet<(UnitId, Option<String>)>,
     /// The packages of other owners' deployments and schedules.
@@ -61,11 +68,15 @@ impl Transfer {
     /// Selects the input of [`Self::new`].
     pub fn scope() -> Scope {
         let named = Scope::default().and_all::<DeploymentKey>().and_all::<ScheduleKey>();
-        named.and_all::<SecretGrantKey>().and_all::<LoginProviderKey>()
+        named
+            .and_all::<SecretGrantKey>()
+            .and_all::<LoginProviderKey>()
+            .and_all::<UnitKey>()
+            .and_all::<TeamKey>()
     }
 
-    /// Prepares the transfer of everything that `from` owns.
-    pub fn new(view: &View, from: &str, team: &str) -> Result<Self, Rejection> {
+    /// Prepares the transfer of everything that `from` owns. Fails if a job would lose a secret or a package.
+    pub fn new(view: &View, from: &str, team: &str, actor: &Actor) -> Result<Self, Rejection> {
         let provider = view.all::<LoginProviderKey>()?.pop().filter(|_| !from.starts_with(TEAM_PREFIX));
         let mut transfer = Self {
             from: from.to_owned(),
@@ -77,18 +88,71 @@ impl Transfer {
             let is_moving = transfer.takes(&record.value);
             for generation in &record.generations {
                 transfer.add_use(&record.value, &generation.run, generation.user.as_ref());
+                if is_moving && !generation.restricted {
+                    transfer.add_use_as_admin(&generation.run);
+                }
+                if is_moving && generation.number == record.desired {
+                    transfer.check_packages(
+                        view,
+                        &key.describe(),
+                        &generation.run,
+                        record.kept_packages(),
+                    )?;
+                }
             }
             transfer.deployments.insert(key.name, is_moving || record.owned_by() == Some(&transfer.to));
         }
-        for (_, record) in view.all::<ScheduleKey>()? {
+        for (key, record) in view.all::<ScheduleKey>()? {
             transfer.add_use(&record.value, &record.run, record.user.as_ref());
+            if transfer.takes(&record.value) {
+                transfer.check_packages(view, &key.describe(), &record.run, record.kept_packages())?;
+                if !record.restricted {
+                    transfer.add_use_as_admin(&record.run);
+                }
+            }
         }
         for (_, grant) in view.all::<SecretGrantKey>()? {
             if grant.restricted_to.as_ref() == Some(&transfer.from) {
                 transfer.used_secrets.extend(grant.value.names);
             }
         }
+        if actor.is_restricted() && !transfer.used_as_admin.is_empty() {
+            return Err(Rejection::wrong_state(
+                "jobs use secrets with an admin's rights: ask an admin for this transfer",
+            ));
+        }
         Ok(transfer)
+    }
+
+    fn add_use_as_admin(&mut self, run: &RunTemplate) {
+        if self.from == FIRST_ADMIN {
+            self.used_as_admin.extend(run.options.secret_names(&run.spec.configuration));
+        }
+    }
+
+    /// No transfer moves an object back to a user, so one that could start no job afterwards is not moved.
+    fn check_packages(
+        &self,
+        view: &View,
+        object: &str,
+        run: &RunTemplate,
+        kept: Option<BTreeSet<PackageRef>>,
+    ) -> Result<(), Rejection> {
+        let kept = kept.unwrap_or_default();
+        for package in run.packages().into_iter().filter(|package| !kept.contains(package)) {
+            if let Some(unit) = view.readable(&UnitKey::new(&package.unit))?
+                && !self.takes(&unit.value)
+                && unit.owned_by() != Some(&self.to)
+                && let Some(team) = unit.team()
+                && view.readable(&TeamKey { name: team.into() })?.is_some_and(|team| team.private)
+            {
+                return Err(Rejection::wrong_state(format!(
+                    "{object} uses package {} of the private team {team}, which another team may not use: give it another package first",
+                    package.unit
+                )));
+            }
+        }
+        Ok(())
     }
 
     /// Prepares the transfer of single records to a team, such as those of an adopted job.
@@ -140,8 +204,10 @@ impl Transfer {
     /// Earlier releases gave a job's local files and its JAR to the user who first uploaded them. Such a package follows
     /// the job, and stays while another owner's job has it too.
     pub fn takes_package(&self, unit: &UnitId, record: &Unit) -> bool {
-        if record.origin != UnitOrigin::Private || record.team().is_some() || is_named_for(unit, &self.from) {
+        if record.origin != UnitOrigin::Private || record.team().is_some() {
             return self.takes(record);
+        } else if is_named_for(unit, &self.from) {
+            return true;
         }
         let is_from_applier =
             self.moving_packages.contains(&(unit.clone(), record.owned_by().map(Into::into)));
@@ -154,7 +220,7 @@ impl Transfer {
         let name = original_name(&key.name);
         let is_lent = secret.allowed.contains(&self.from) && self.used_secrets.contains(name);
         let has_right = secret.allowed.contains(&self.to) || secret.owned_by() == Some(&self.to);
-        (self.takes_secret(key, secret) || is_lent) && !has_right
+        (self.takes_secret(key, secret) || is_lent || self.used_as_admin.contains(name)) && !has_right
     }
 
     /// Allows the team to use these secrets. Scope: the keys.

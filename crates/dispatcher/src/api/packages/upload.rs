@@ -1,6 +1,6 @@
 //! Receives the files of a package whose file list was sent first.
 //!
-//! The client uploads each file that no node has. Any dispatcher forwards it to the coordinator of the create.
+//! The client uploads each missing file. Any dispatcher forwards it to the coordinator of the create.
 
 use axum::extract::{Path, Request, State};
 use axum::response::Response;

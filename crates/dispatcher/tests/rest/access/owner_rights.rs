@@ -6,6 +6,7 @@ use records::packages::{content_version, owned_names};
 use serde_json::{Value, json};
 
 use super::secured::{Secured, assert_response};
+use super::start_state::{ALICES_JOB, SAVEPOINT, Site};
 use super::teams::record;
 use crate::support::http::Part;
 use crate::support::{Answer, PATIENCE, hello_jar, multipart};
@@ -139,4 +140,60 @@ async fn a_digest_stands_only_for_a_jar_of_the_same_object() {
     jar[10] ^= 1;
     assert_response(&apply_with_jar(&site, "alice", "s", json!({}), &jar).await, 200, r#""differences":[]"#);
     site.stop().await;
+}
+
+#[tokio::test]
+async fn a_member_uploads_the_file_of_a_team() {
+    let site = Secured::start().await;
+    site.create_team("pay", true, &["alice=submitter"]).await;
+    let (response, _) = upload(&site, "alice/pay", &owned_names("cp-conf", "team:pay")[0]).await;
+    assert!(response.status < 300, "{}", response.text);
+    site.stop().await;
+}
+
+#[tokio::test]
+async fn a_transfer_takes_no_secret_and_no_package_from_a_job() {
+    let site = Secured::start().await;
+    site.create_team("pay", true, &[]).await;
+    site.create_team("ads", false, &[]).await;
+    site.send_file("admin/pay", "PUT /icp/models/1.0.0", "weights", b"1").await;
+    assert_response(&site.send(site.request("bob", "PUT /secrets/db"), "x").await, 200, "");
+    let run = json!({ "secretEnv": { "DB": "db" }, "packages": ["models"] });
+    assert_response(&apply_with_jar(&site, "admin", "s", run, &hello_jar()).await, 200, "");
+    assert_response(
+        &site.call("admin", "POST /teams/ads/transfer?from=admin").await,
+        409,
+        "uses package models",
+    );
+    assert_response(&site.call("admin", "POST /teams/pay/transfer?from=admin").await, 200, "");
+    assert_response(&site.call("admin", "POST /schedules/s/trigger").await, 200, "");
+    site.stop().await;
+}
+
+#[tokio::test]
+async fn the_right_to_a_state_ends_when_its_job_joins_another_team() {
+    let site = Site::start().await;
+    let (secured, directory) = (&site.secured, format!("runs/{ALICES_JOB}/{SAVEPOINT}"));
+    let run = site.run(json!({ "savepointPath": format!("/state/{directory}") }));
+    assert_response(
+        &secured.send_json("alice/ads", "PUT /schedules/s", &schedule(run.clone())).await,
+        200,
+        "",
+    );
+    assert_response(&site.apply("alice/ads", "d", run).await, 200, "");
+    for (from, has_right) in [("bob", true), ("alice", false)] {
+        assert_response(
+            &secured.call("admin", &format!("POST /teams/pay/transfer?from={from}")).await,
+            200,
+            "",
+        );
+        for (key, field) in [(SCHEDULE, "readable_state"), ("/run-deployment/d", "state_grants")] {
+            assert_eq!(
+                record(secured, key).await[field].to_string().contains(&directory),
+                has_right,
+                "{key}"
+            );
+        }
+    }
+    site.secured.stop().await;
 }

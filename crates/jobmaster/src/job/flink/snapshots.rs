@@ -20,7 +20,6 @@ use super::report::{self, CACHE_MARGIN};
 use super::{disk, operations};
 use crate::blocking::blocking;
 use crate::engine::flink::application::private_dirs::PrivateDirs;
-use crate::engine::flink::application::stated_savepoint_dir;
 use crate::engine::flink::{Flink, PERIOD};
 use crate::job::drain::must_stop_for_drain;
 use crate::job::owner::Owner;
@@ -242,11 +241,15 @@ impl<'a> SnapshotTracker<'a> {
     }
 
     async fn savepoint(&self, request: &SnapshotRequest) -> Result<String, String> {
-        let directory = request.target.as_deref().or(stated_savepoint_dir(&self.known));
-        if let Some((directory, private)) = directory.zip(self.private_dirs()) {
-            private.check_savepoint_dir(directory)?;
+        let mut request = request.clone();
+        match (self.private_dirs(), &request.target) {
+            (Some(private), Some(directory)) => private.check_savepoint_dir(directory)?,
+            (Some(private), None) => {
+                request.target = private.other_savepoint_dir(&self.owner.id, &self.known)
+            }
+            (None, _) => {}
         }
-        operations::savepoint(self.flink, self.owner.id.as_str(), &self.known, request).await
+        operations::savepoint(self.flink, self.owner.id.as_str(), &self.known, &request).await
     }
 
     /// On a session cluster, only the failure of a savepoint shows that the job has asynchronous state.

@@ -2,7 +2,7 @@
 //!
 //! ```text
 //! from a body  reserve -> receive and hash the files -> publish here -> announce the manifest
-//! from a list  reserve with the manifest -> the client sends what no node has -> publish here -> announce
+//! from a list  reserve with the manifest -> the client sends what is missing -> publish here -> announce
 //! then         PRESENT here -> targets fetch, verify, publish, report PRESENT -> enough are PRESENT: READY
 //!                                                            a live target failed, or timeout: roll back
 //! ```
@@ -79,7 +79,7 @@ pub enum Listed {
     Begun {
         /// The operation id, which identifies the upload.
         op: String,
-        /// The files that no node has.
+        /// The files that the client must send.
         missing: Vec<MissingFile>,
     },
 }

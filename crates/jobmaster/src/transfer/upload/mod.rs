@@ -1,4 +1,4 @@
-//! Receives the files of a package whose manifest is known. The client sends only files that no node has, by hash, and
+//! Receives the files of a package whose manifest is known. The client sends only the missing files, by hash, and
 //! can resume an interrupted transfer.
 
 mod file;

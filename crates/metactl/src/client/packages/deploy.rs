@@ -1,6 +1,6 @@
 //! Deploys local files as a package.
 //!
-//! The file list reserves the package. Only the files that no node has are then uploaded, and the records are polled
+//! The file list reserves the package. Only the missing files are then uploaded, and the records are polled
 //! until the request has an outcome. A failed upload and a signal roll the create back.
 
 use std::time::Duration;

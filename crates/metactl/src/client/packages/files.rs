@@ -99,9 +99,10 @@ fn collect(paths: &[PathBuf], skipped: &[&str]) -> Result<(BTreeMap<String, Path
         let base = if path.is_dir() { path.as_path() } else { path.parent().unwrap_or(Path::new("")) };
         let walk = Walk::of(path, skipped)?;
         for (link, target) in &walk.outside_links {
-            let [link, target, path] = [link, target, path].map(|path| path.display());
-            let text =
-                format!("{link} is a symbolic link that leaves {path}, so the package includes {target}");
+            let [link, target] = [link, target].map(|path| path.display());
+            let text = format!(
+                "{link} is a symbolic link that leaves its directory, so the package includes {target}"
+            );
             eprintln!("warning: {}", show::one_line(&text));
         }
         for file in walk.found {

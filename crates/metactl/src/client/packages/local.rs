@@ -69,7 +69,12 @@ impl Input {
     fn place(&self) -> String {
         let parts = Vec::from_iter(self.text.split('/').filter(|part| !["", "."].contains(part)));
         let is_inside = !self.text.starts_with('/') && !parts.contains(&"..");
-        if is_inside { parts.join("/") } else { parts.last().copied().unwrap_or_default().to_owned() }
+        match parts.iter().rposition(|part| ["flink-home", ".."].contains(part)) {
+            _ if is_inside => parts.join("/"),
+            // Nodes look for this directory, which several jobs may share.
+            Some(start) if parts[start] != ".." => parts[start..].join("/"),
+            _ => parts.last().copied().unwrap_or_default().to_owned(),
+        }
     }
 }
 
@@ -282,6 +287,7 @@ mod tests {
             ("./conf//a.yaml", "conf/a.yaml"),
             ("conf/", "conf"),
             ("../conf/a", "a"),
+            ("../shared/flink-home/lib", "flink-home/lib"),
             ("/etc/krb5.conf", "krb5.conf"),
         ] {
             assert_eq!(Input { text: text.into(), path: None }.place(), place);

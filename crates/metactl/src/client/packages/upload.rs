@@ -1,4 +1,4 @@
-//! Uploads the files that no node has, several at a time, each from the offset that the coordinator reports.
+//! Uploads the missing files, several at a time, each from the offset that the coordinator reports.
 
 use std::{collections::HashMap, time::Duration};
 

@@ -22,7 +22,8 @@ impl<'a> Walk<'a> {
     /// Follows symbolic links, and leaves out the entries with a `skipped` name.
     pub fn of(root: &'a Path, skipped: &'a [&'a str]) -> Result<Self, Failure> {
         let mut walk = Self { found: Vec::new(), outside_links: Vec::new(), root, skipped, entries: 0 };
-        walk.visit(root)?;
+        // With a trailing slash, a link would count as its target.
+        walk.visit(root.components().as_path())?;
         Ok(walk)
     }
 
@@ -32,7 +33,8 @@ impl<'a> Walk<'a> {
         if path.is_symlink() {
             let target = path.canonicalize().map_err(failed)?;
             let is_known = self.outside_links.iter().any(|(_, known)| *known == target);
-            if !is_known && !target.starts_with(self.root.canonicalize().map_err(failed)?) {
+            let directory = if path == self.root { path.with_file_name(".") } else { self.root.to_owned() };
+            if !is_known && !target.starts_with(directory.canonicalize().map_err(failed)?) {
                 self.outside_links.push((path.to_owned(), target));
             }
         }
@@ -80,6 +82,8 @@ mod tests {
         }
         let walk = Walk::of(&conf, &[]).unwrap();
         assert_eq!(walk.found.len(), 3);
+        assert_eq!(Walk::of(&conf.join("outside"), &[]).unwrap().outside_links, walk.outside_links);
+        assert_eq!(Walk::of(&conf.join("inside"), &[]).unwrap().outside_links, []);
         assert_eq!(
             walk.outside_links,
             [(conf.join("outside"), dir.path().join("other").canonicalize().unwrap())]

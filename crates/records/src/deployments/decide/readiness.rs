@@ -33,25 +33,13 @@ impl Situation<'_> {
                 return self.obstructed(Obstacle::NoSecret(name));
             }
         }
-        if let Some(reason) = self.missing_right(replaced)? {
+        if let Some(reason) = OwnerRights::of_generation(self.record, self.desired()?).missing(self.view)? {
             return self.obstructed(Obstacle::NoRight(reason));
         }
         match self.line_to_resolve(replaced)? {
             Some(line) => Ok(Readiness::After(Preparation::ResolveFlink(line))),
             None => self.try_placement(replaced),
         }
-    }
-
-    fn missing_right(&self, replaced: Option<&CurrentJob>) -> Result<Option<String>, Rejection> {
-        let rights = OwnerRights::of_generation(self.record, self.desired()?);
-        let mut missing = rights.missing(self.view)?;
-        // Otherwise the job starts from the state that the replaced job leaves.
-        if replaced.is_none() || self.record.start.is_some() {
-            for directory in self.record.directories_for(&self.record.next_state()) {
-                missing = missing.or(rights.missing_state(self.view, &directory)?);
-            }
-        }
-        Ok(missing)
     }
 
     fn obstructed(&self, obstacle: Obstacle) -> Result<Readiness, Rejection> {

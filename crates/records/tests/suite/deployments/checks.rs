@@ -152,3 +152,15 @@ fn the_stored_forms_of_a_check_are_pinned() {
     assert_eq!([to_bytes(&record), to_bytes(&job)], stored.map(str::trim_end));
     assert!(job.is_check() && job.state_check().unwrap().writer_dir.is_some());
 }
+
+#[test]
+fn the_stored_form_of_a_migrated_deployment_is_pinned() {
+    let stored = include_bytes!("../../../testdata/deployment-with-owner-rights.json");
+    let record: Deployment = from_bytes(stored).unwrap();
+    let json = |bytes: &[u8]| serde_json::from_slice::<serde_json::Value>(bytes).unwrap();
+    assert_eq!(json(&to_bytes(&record)), json(stored));
+    assert!(
+        records::owner_rights::Migrated::is_migrated(&record)
+            && record.generations[0].run.jar_content.is_some()
+    );
+}

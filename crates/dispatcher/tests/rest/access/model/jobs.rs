@@ -190,7 +190,10 @@ impl World {
     }
 
     async fn transfer(&mut self, user: &str, team: &str) {
-        self.change_rights("admin", &format!("POST /teams/{team}/transfer?from={user}")).await;
+        if !self.send("admin", &format!("POST /teams/{team}/transfer?from={user}"), &json!({})).await {
+            return;
+        }
+        self.ask_for_rights().await;
         for owner in self.model.owners.values_mut().filter(|owner| *owner == user) {
             *owner = format!("team:{team}");
         }
@@ -207,6 +210,10 @@ impl World {
 
     async fn change_rights(&mut self, caller: &str, line: &str) {
         self.send(caller, line, &json!("sesame")).await;
+        self.ask_for_rights().await;
+    }
+
+    async fn ask_for_rights(&mut self) {
         self.settle().await;
         self.model.rights.clear();
         for (owner, caller) in &self.callers {

@@ -6,6 +6,7 @@ use job_guard::spec::{AttemptDir, ExitRecord};
 use records::jobs::KILLED;
 use records::record::Exit;
 use rustix::process::Signal;
+use serde_json::Value;
 
 use crate::engine::flink::main_end::JOB_LIMIT;
 use crate::engine::flink::submission::refused;
@@ -153,15 +154,40 @@ fn with_indented_details(cause: String) -> Exit {
 
 /// Summarizes the stack trace that follows the last of the messages.
 fn cause_after(messages: &[&str], output: &str) -> Option<String> {
-    summary(&trace_after(messages, output)?)
+    summary(&trace_after(messages, &without_json(output))?)
 }
 
 /// Summarizes the last fatal error. The exception that names a bad setting says more than its own causes.
 fn fatal_cause(output: &str) -> Option<String> {
-    let mut trace = trace_after(&FATAL, output)?;
+    let output = without_json(output);
+    let mut trace = trace_after(&FATAL, &output)?;
     let setting = trace.iter().rposition(|line| BAD_SETTING.iter().any(|sign| line.contains(sign)));
     trace.truncate(setting.map_or(usize::MAX, |at| at + 1));
     summary(&trace)
+}
+
+/// Rewrites each line of a JSON layout as Flink's default layout has it: a line that starts with a digit, and then the stack trace.
+fn without_json(output: &str) -> String {
+    let mut plain = String::new();
+    for line in output.lines() {
+        match serde_json::from_str(line) {
+            Ok(event @ Value::Object(_)) => {
+                let (traces, fields): (Vec<_>, Vec<_>) =
+                    texts_in(&event).into_iter().partition(|text| text.contains("\n\tat "));
+                plain += &format!("0 {}\n{}", fields.join(" ").replace(['\n', '"'], " "), traces.concat());
+            }
+            _ => plain += line,
+        }
+        plain.push('\n');
+    }
+    plain
+}
+
+fn texts_in(value: &Value) -> Vec<&str> {
+    match value {
+        Value::Object(fields) => fields.values().flat_map(texts_in).collect(),
+        other => Vec::from_iter(other.as_str()),
+    }
 }
 
 fn trace_after<'a>(messages: &[&str], output: &'a str) -> Option<Vec<&'a str>> {
@@ -234,5 +260,12 @@ mod tests {
             let text = explain_output(&JOB_MANAGER, &stdout, stderr).text;
             assert_eq!(text, format!("the JVM of the JobManager failed to start: {cause}"));
         }
+    }
+
+    #[test]
+    fn the_cause_is_found_in_a_json_layout() {
+        let failure = r#"{"message":"Application FAILED","error":{"stack":"java.io.IOException: boom\n\tat a.B.c(B.java:1)"}}"#;
+        let output = format!("{failure}\n{{\"message\":\"Shutting down\"}}");
+        assert_eq!(cause_after(&MAIN_FAILED, &output).unwrap().trim(), "java.io.IOException: boom");
     }
 }

@@ -39,7 +39,7 @@ use self::local_dirs::{Kept, LocalDirs, Process};
 use self::local_state::LocalState;
 use self::own_home::OwnHome;
 use self::private_dirs::PrivateDirs;
-pub(crate) use self::settings::stated_savepoint_dir;
+use self::settings::stated_savepoint_dir;
 use self::standby::Role;
 use super::installations::{HOLD_CLASS, Installations, STANDBY_CLASS, plugin_has_class};
 use super::restore::Restore;
@@ -278,7 +278,10 @@ impl Start<'_> {
         role: Role,
     ) -> Result<(PathBuf, Grants), LaunchError> {
         let private = self.dir.path().join(PRIVATE_CONFIGURATION);
-        let stated = [self.settings(), self.secret_settings()?].concat();
+        let mut stated = [self.settings(), self.secret_settings()?].concat();
+        if let Some(directory) = PrivateDirs::of(self.options, node).other_savepoint_dir(self.id, self.job) {
+            stated.push((settings::SAVEPOINT_DIR.into(), directory));
+        }
         let installation = conf::read(original).map_err(|reason| self.cannot_start(reason))?;
         let mut all = settings::merged(node, member, self.job, stated, &installation);
         if let Some(ports) = &node.ports {
@@ -363,7 +366,11 @@ impl Start<'_> {
             return Ok(Vec::new());
         }
         let dirs = PrivateDirs::of(self.options, node);
-        if let Some(directory) = policy.savepoint_dir.as_deref().or(stated_savepoint_dir(self.job)) {
+        // A job that continues after a failure must start in any case. Each of its savepoints is checked too.
+        let may_reject = self.job.hold().is_some() || self.job.spec.savepoint_path.is_none();
+        if may_reject
+            && let Some(directory) = policy.savepoint_dir.as_deref().or(stated_savepoint_dir(self.job))
+        {
             dirs.check_savepoint_dir(directory).map_err(|reason| failure("BAD_CONFIGURATION", reason))?;
         }
         Ok(dirs.settings().into())

@@ -4,7 +4,10 @@
 
 use std::path::{Component, Path, PathBuf};
 
-use super::ApplicationHost;
+use records::JobId;
+use records::record::Job;
+
+use super::{ApplicationHost, Member, stated_savepoint_dir};
 use crate::config::NodeOptions;
 use crate::engine::flink::conf::Setting;
 
@@ -15,6 +18,7 @@ const OF_SANDBOX: [&str; 3] = ["/tmp", "/var/tmp", "/dev/shm"];
 pub(crate) struct PrivateDirs {
     private: Vec<PathBuf>,
     shared: Vec<PathBuf>,
+    state_dir: String,
 }
 
 impl PrivateDirs {
@@ -25,7 +29,7 @@ impl PrivateDirs {
         }
         let mut shared = Vec::from_iter(options.host.sandbox.write_paths.iter().map(PathBuf::from));
         shared.extend(node.installations.local_state_dir().map(PathBuf::from));
-        Self { private, shared }
+        Self { private, shared, state_dir: node.installations.state_dir.clone() }
     }
 
     /// True if Flink would write to a private directory at this path or URL.
@@ -53,6 +57,13 @@ impl PrivateDirs {
             "savepoints in {directory} would be lost, because that directory is deleted with each process: set the \
              deployment's savepoint-dir to shared storage, or name no directory to use the state directory"
         ))
+    }
+
+    /// Returns the default directory for savepoints, if the job's configuration names a private one. An earlier release has
+    /// accepted such a job, and it needs a savepoint to reach a corrected generation.
+    pub fn other_savepoint_dir(&self, id: &JobId, job: &Job) -> Option<String> {
+        let is_private = self.contains(stated_savepoint_dir(job)?);
+        is_private.then(|| format!("{}/{}/savepoints", self.state_dir, Member::of(id, job).directory))
     }
 
     pub(super) fn settings(&self) -> [Setting; 2] {
@@ -84,6 +95,7 @@ mod tests {
         let dirs = PrivateDirs {
             private: vec!["/tmp".into(), "/data/work".into()],
             shared: vec!["/tmp/state".into(), "/data".into()],
+            state_dir: String::new(),
         };
         for lost in
             ["file:///tmp/a", "file:/tmp", "/tmp/state/../a", "/data/work/1", "savepoints", "/tmp/a:b"]

@@ -11,7 +11,7 @@ use super::{ApplicationHost, Member, ports, store_ca};
 use crate::engine::flink::conf::Setting;
 
 const PLUGIN: &str = "high-availability.metastore.";
-const SAVEPOINT_DIR: &str = "execution.checkpointing.savepoint-dir";
+pub(super) const SAVEPOINT_DIR: &str = "execution.checkpointing.savepoint-dir";
 const DEPRECATED_SAVEPOINT_DIR: &str = "state.savepoints.dir";
 
 /// Flink 1.19 reads several of its durations only as a number of milliseconds.
@@ -117,7 +117,7 @@ pub(super) fn merged(
 }
 
 /// Returns the directory for savepoints that the run's configuration names, unless a secret has that name.
-pub(crate) fn stated_savepoint_dir(job: &Job) -> Option<&str> {
+pub(super) fn stated_savepoint_dir(job: &Job) -> Option<&str> {
     let stated =
         [SAVEPOINT_DIR, DEPRECATED_SAVEPOINT_DIR].iter().find_map(|key| job.spec.configuration.get(*key));
     stated.map(String::as_str).filter(|directory| !directory.starts_with("${"))

@@ -37,6 +37,7 @@ pub fn documents(path: &Path, text: &str) -> Result<Vec<Vec<Pair>>, Failure> {
         };
         let hint = match text.lines().nth(line.saturating_sub(1)) {
             _ if is_pasted => "; replace the no-break spaces with spaces",
+            _ if error.info().starts_with("the key << ") => "; merge several mappings with <<: [*a, *b]",
             Some(line) if needs_quotes(line) => "; put the value in quotes",
             _ => "",
         };
