@@ -58,11 +58,13 @@ final class Backend {
     final Optional<Hold> hold;
     final GraphReport report;
     private final Path directory;
+    private final boolean isScript;
     private final Optional<DeploymentState> deployment;
 
     Backend(Configuration configuration) {
         Settings settings = new Settings(configuration);
         directory = HighAvailabilityServicesUtils.getClusterHighAvailableStoragePath(configuration);
+        isScript = !configuration.get(Settings.SCRIPT_STATUS_FILE).isEmpty();
         store = Store.connect(settings);
         keys = store.keys;
         election = new Election(store, Standby.of(configuration));
@@ -73,6 +75,11 @@ final class Backend {
 
     /** Stores the plan of a job that is being submitted. That of a held job is stored when its state is known. */
     void storePlan(JobID job, Supplier<Graph> graph, RunnableWithException put) throws Exception {
+        // Flink 2.3 recovers a job by its name. Under another name, the job gets another id and would start without its state.
+        if (report.isWanted() && !isScript && !job.toString().equals(keys.cluster)) {
+            throw new IOException("Flink cannot recover the job, because main() has now given it another name: use a name "
+                    + "without a time or a random part, in Beam with --jobName");
+        }
         Optional<String> rejection = report.submitted(graph, hold.isPresent() && !hold.get().isReleased());
         if (rejection.isPresent()) {
             throw new IOException(rejection.get());

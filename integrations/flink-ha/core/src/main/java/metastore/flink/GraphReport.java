@@ -67,6 +67,11 @@ final class GraphReport {
         return Optional.empty();
     }
 
+    /** False on a session cluster, and under a node of an earlier release. */
+    boolean isWanted() {
+        return file.isWanted();
+    }
+
     /** Notes that a script has further work after the job that it submits next. */
     void expectMore() {
         isPartial = true;
