@@ -30,7 +30,7 @@ async fn a_dry_run_stores_nothing_and_reports_what_apply_does() {
         assert_eq!(site.ok(keys).await, before);
         site.fails(&format!("{kind} describe a"), 5, "there is no").await;
 
-        assert!(preview.to_string().contains("cp-dep.jar:"), "{preview}");
+        assert!(preview.to_string().contains("cp-dep.jar.of-"), "{preview}");
         assert_eq!(site.json(&line).await["differences"], preview["differences"]);
         assert_eq!(site.json(&format!("{line} --dry-run")).await["differences"], serde_json::json!([]));
     }

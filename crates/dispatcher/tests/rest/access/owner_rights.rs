@@ -45,8 +45,19 @@ fn hash(bytes: &[u8]) -> String {
 /// Uploads a local file under this name, and returns its package.
 async fn upload(site: &Secured, user: &str, name: &str) -> (Answer, String) {
     let version = content_version("conf", &hash(b"1"));
-    let response =
-        site.send_file(user, &format!("PUT /icp/{name}/{version}?private=true"), "conf", b"1").await;
+    let (path, list) = (
+        format!("/icp/{name}/{version}"),
+        json!({ "files": [{ "path": "conf", "size": 1, "blake3": hash(b"1") }] }),
+    );
+    let response = site.send_json(user, &format!("PUT {path}?private=true"), &list).await;
+    if let Some(op) = response.json["op"].as_str() {
+        if response.json["missing"] != json!([]) {
+            let sent =
+                site.send(site.request(user, &format!("PUT {path}/files/{}?op={op}", hash(b"1"))), "1").await;
+            assert!(sent.status < 300, "{}", sent.text);
+        }
+        until(site, &format!("/icp/unit/{name}/{version}"), "state", json!("READY")).await;
+    }
     (response, format!("{name}:{version}"))
 }
 

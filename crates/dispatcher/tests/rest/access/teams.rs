@@ -18,7 +18,18 @@ fn deployment(jar: &str) -> Value {
     json!({ "run": run })
 }
 
-/// Lets the deployment admit its jobs. They then wait, because they may not use an admin's secret.
+/// Lets the deployment admit its jobs. They then wait, because no dispatcher has the key of these secrets.
+async fn put_undecryptable(site: &Secured, secrets: &[&str], allowed: &str) {
+    let value = json!({ "key_id": "lost", "ciphertext": "" });
+    for name in secrets {
+        site.put(
+            &format!("/run-secret/{name}"),
+            &json!({ "v": 1, "value": value, "allowed": [allowed], "updated_at_ms": 1 }),
+        )
+        .await;
+    }
+}
+
 async fn put_as_admin(site: &Secured, secrets: &[&str]) {
     for name in secrets {
         assert_response(
@@ -64,7 +75,7 @@ async fn members_share_a_deployment_by_their_roles_in_the_team() {
     site.create_team("pay", false, &["alice=submitter", "viewer=submitter", "bob=viewer"]).await;
     let jar = site.upload("alice/pay").await;
     assert_response(&site.send_json("alice/pay", "PUT /deployments/d", &deployment(&jar)).await, 200, "");
-    put_as_admin(&site, &["own", "lent", "late"]).await;
+    put_undecryptable(&site, &["own", "lent", "late"], "team:pay").await;
     let job = next_job(&site, "").await;
     assert_response(
         &site.call("bob", &format!("GET /jobs/{job}/creator")).await,
@@ -159,7 +170,7 @@ async fn a_transfer_keeps_the_job_and_its_secrets_after_the_user_has_left() {
     let mut schedule = deployment(&jar);
     schedule["cron"] = json!("@yearly");
     assert_response(&site.send_json("alice", "PUT /schedules/s", &schedule).await, 200, "");
-    put_as_admin(&site, &["late"]).await;
+    put_undecryptable(&site, &["late"], "alice").await;
     let job = next_job(&site, "").await;
     assert_response(&site.call("admin", "DELETE /secrets/late").await, 200, "");
 

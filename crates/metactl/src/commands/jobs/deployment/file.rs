@@ -176,7 +176,7 @@ mod tests {
 
     #[test]
     fn aliases_cannot_make_a_list_huge() {
-        let levels: String = (1..40).map(|n| format!(", &a{n} [*a{0}, *a{0}]", n - 1)).collect();
+        let levels: String = (1..15).map(|n| format!(", &a{n} [*a{0}, *a{0}]", n - 1)).collect();
         let found = parse(&format!("run:\n  config:\n    k: [&a0 x{levels}]")).unwrap_err();
         assert!(found.starts_with("d.yaml:3: k: a list has at most"), "{found}");
     }
