@@ -260,7 +260,7 @@ fn a_file_for_the_class_path_is_deployed_first(site: &Site) {
     std::fs::write(&dep, "a JAR").unwrap();
     let dep = dep.display().to_string();
     let words = site.submit("dep", "class_path", &["-C", &dep, "--wait"], &[]);
-    ends("dep", &site.run(&words), 0, "Dep 1.jar is deployed as package cp-dep_1.jar:");
+    ends("dep", &site.run(&words), 0, "Dep 1.jar is deployed as package cp-dep_1.jar.of-");
     let packages = site.status("dep")["packages"].clone();
     let unit = packages[0].as_str().unwrap();
     let class_path = site.ctl.ok(&["run", "logs", "dep"]);
