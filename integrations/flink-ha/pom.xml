@@ -174,6 +174,7 @@
             <directory>${project.basedir}</directory>
             <directory>${project.basedir}/../../crates</directory>
             <directory>${project.basedir}/../../raft-tests/conformance/flink</directory>
+            <directory>${project.basedir}/../../raft-tests/conformance/systest</directory>
           </sourceDirectories>
           <includeResources>false</includeResources>
           <includeTestResources>false</includeTestResources>
