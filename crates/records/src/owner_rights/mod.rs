@@ -1,4 +1,4 @@
-//! Decides what the next job of a deployment or a schedule may use: what its owner may use now, whoever has applied it (P7).
+//! Limits the next job of a deployment or a schedule to the current rights of its owner, regardless of who applied it (P7).
 //!
 //! The role admin gives an object nothing, because the store cannot tell when an owner loses that role: a certificate's role
 //! is not recorded, and a person's groups are those of their last login. Only the reserved user `admin` never loses it.
