@@ -9,7 +9,7 @@ use crate::jobs::{self, Cancel, CancelResponse, Ending, terminate};
 use crate::keys::{FrozenKey, JobKey, JobOwnerKey};
 pub use crate::nodes::freeze::refuse_if_frozen;
 use crate::plan::{Plan, Steps};
-use crate::record::{Frozen, Job, JobState};
+use crate::record::{ExitClass, Frozen, Job, JobState};
 use crate::refusal::Rejection;
 use crate::view::View;
 
@@ -63,6 +63,6 @@ pub fn give_up(view: &View, request: &Cancel) -> Result<Plan<JobState>, Rejectio
         };
         return Ok(jobs::cancel_by_force(view, request)?.map(canceled));
     }
-    let end = Ending::failed("RESTORED", request.reason.clone(), request.retention, request.now_ms);
+    let end = Ending::failed(ExitClass::Restored, request.reason.clone(), request.retention, request.now_ms);
     Ok(terminate(Steps::new().absent(&owner), &request.job, &found, end).answer(JobState::Failed))
 }

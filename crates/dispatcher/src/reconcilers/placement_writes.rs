@@ -9,6 +9,7 @@ use process_kit::RoundReport;
 use records::jobs::{Driven, Planned};
 use records::keys::{JobKey, QuotaKey};
 use records::quotas::Fences;
+use records::record::JobRole;
 use records::{Steps, View};
 
 use crate::error::ApiError;
@@ -102,6 +103,10 @@ fn log(app: &AppState, Planned { id, job, step, .. }: &Planned, report: &mut Rou
         Driven::Waiting(reason) => {
             tracing::info!(%trigger, job = %id, dispatcher = me, reason, "job is waiting for placement");
             "told-to-wait"
+        }
+        Driven::Settled if matches!(job.role(), JobRole::Standby(_)) => {
+            tracing::info!(%trigger, job = %id, "cancelling a standby JobManager whose capacity is needed");
+            "standby-cancelled"
         }
         Driven::Settled | Driven::Pausing => "settled",
     };

@@ -6,6 +6,7 @@ use std::os::unix::fs::MetadataExt as _;
 use std::path::{Path, PathBuf};
 
 use job_guard::spec::Spec;
+use records::record::ExitClass;
 
 use super::failure;
 use super::flink::program::MERGED_JAR;
@@ -77,7 +78,7 @@ impl Start<'_> {
     pub(super) fn confine_with(&self, spec: &mut Spec, grants: &Grants) -> Result<(), LaunchError> {
         if let Some(problem) = Mounts::of_paths(&grants.writable).problem() {
             let text = format!("on node {}, {problem}", self.options.name);
-            return Err(LaunchError::Flink(failure("CANNOT_START", text)));
+            return Err(LaunchError::Flink(failure(ExitClass::CannotStart, text)));
         }
         self.write_secret_files()?;
         self.write_sandbox(spec, grants)?;
@@ -90,7 +91,7 @@ impl Start<'_> {
         let is_client = spec.submits;
         let failed = |reason: String| {
             let text = format!("node {} failed to prepare the job's sandbox: {reason}", self.options.name);
-            let exit = failure("CANNOT_START", text);
+            let exit = failure(ExitClass::CannotStart, text);
             if is_client { LaunchError::Flink(exit) } else { LaunchError::Java(exit) }
         };
         let program = PathBuf::from(&spec.program);

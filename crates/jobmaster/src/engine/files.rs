@@ -7,6 +7,8 @@ use std::os::unix::fs::{MetadataExt as _, lchown, symlink};
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
+use records::record::ExitClass;
+
 use super::failure;
 use super::process::{LaunchError, Start};
 
@@ -20,7 +22,7 @@ impl Start<'_> {
             let linked = self.dir.create().and_then(|()| link_tree(&root, &self.dir.current_dir()));
             let taken = linked.map_err(|error| {
                 let text = format!("node {} failed to link the job's files: {error}", self.options.name);
-                LaunchError::Secrets(failure("CANNOT_START", text))
+                LaunchError::Secrets(failure(ExitClass::CannotStart, text))
             })?;
             if let Some(path) = taken {
                 let name = path.strip_prefix(&root).unwrap_or(&path).display();
@@ -28,7 +30,7 @@ impl Start<'_> {
                     "files: {name} of package {} has the path of another file of the run",
                     package.unit
                 );
-                return Err(failure("BAD_CONFIGURATION", text).into());
+                return Err(failure(ExitClass::BadConfiguration, text).into());
             }
         }
         Ok(())

@@ -6,7 +6,7 @@ use std::fs;
 use flink_rest::sensitive::contains_secret;
 use job_guard::spec::Spec;
 use records::jobs::LaunchSettings;
-use records::record::Exit;
+use records::record::{Exit, ExitClass};
 
 use super::heap::max_heap_option;
 use super::process::{LaunchError, Start, find_program};
@@ -116,13 +116,13 @@ impl Start<'_> {
         let node = &self.options.name;
         let text =
             format!("node {node} cannot pass non-ASCII arguments, paths or variables to the JVM: {reason}");
-        Err(failure("NO_UTF8_LOCALE", text).into())
+        Err(failure(ExitClass::NoUtf8Locale, text).into())
     }
 
     /// Fails only for a run that a dispatcher of an earlier release admitted without validating it.
     fn launch_settings(&self) -> Result<LaunchSettings, Exit> {
         LaunchSettings::of(&self.job.spec.configuration, self.job.spec.engine)
-            .map_err(|rejection| failure("BAD_CONFIGURATION", rejection.text))
+            .map_err(|rejection| failure(ExitClass::BadConfiguration, rejection.text))
     }
 
     /// Returns the run's options as arguments of `java`. An option goes into an argument file if it `needs_file`, or if
@@ -133,7 +133,7 @@ impl Start<'_> {
             if options.iter().any(|option| needs_file(option)) {
                 let text =
                     "bin/flink cannot pass a JVM option that contains white space, *, ? or [ to Java 8";
-                return Err(failure("BAD_CONFIGURATION", text).into());
+                return Err(failure(ExitClass::BadConfiguration, text).into());
             }
             return Ok(options);
         }
@@ -150,7 +150,7 @@ impl Start<'_> {
         let lines: String = in_file.iter().map(|option| quoted(option) + "\n").collect();
         self.dir.create().and_then(|()| fs::write(&path, lines)).map_err(|error| {
             let text = format!("node {} failed to write {}: {error}", self.options.name, path.display());
-            LaunchError::Java(failure("CANNOT_START", text))
+            LaunchError::Java(failure(ExitClass::CannotStart, text))
         })?;
         // Relative to the working directory, so that it is one word whatever the work directory is called.
         arguments.push(format!("@../{OPTIONS_FILE}"));

@@ -10,11 +10,11 @@ mod locale;
 pub mod process;
 pub(crate) mod secrets;
 
-use records::record::{Exit, RestoreMode};
+use records::record::{Exit, ExitClass, RestoreMode};
 
 /// Builds the `Exit` that a job's record stores for a failure without an exit code.
-pub fn failure(class: &str, text: impl Into<String>) -> Exit {
-    Exit { code: None, signal: None, class: Some(class.into()), text: text.into() }
+pub fn failure(class: ExitClass, text: impl Into<String>) -> Exit {
+    Exit { code: None, signal: None, class: Some(class.to_string()), text: text.into() }
 }
 
 /// Returns Flink's name of a restore mode.

@@ -13,7 +13,7 @@ use job_guard::spec::{ATTEMPT_VERSION, AttemptDir, Cause, ExitRecord, Limits, Sp
 use job_guard::tree::{JOB_MARK, MARK};
 use process_kit::ByteSize;
 use records::JobId;
-use records::record::{Exit, Job, Memory, PackageRef};
+use records::record::{Exit, ExitClass, Job, Memory, PackageRef};
 
 use super::java::{CommandError, JavaCommand, missing_entries_hint};
 use super::{failure, restore_mode_name};
@@ -68,7 +68,7 @@ impl Start<'_> {
     /// Returns the job guard's spec for the job's JVM. Reads and writes the disk.
     pub fn spec(&self) -> Result<Spec, LaunchError> {
         let program = find_program(&self.options.host.java)
-            .map_err(|reason| LaunchError::Java(failure("NO_JAVA", self.no_java(&reason))))?;
+            .map_err(|reason| LaunchError::Java(failure(ExitClass::NoJava, self.no_java(&reason))))?;
         let created_file = match self.created_by()? {
             CreatedBy::Signal => Some(self.created_file()),
             CreatedBy::Started => None,
@@ -119,7 +119,7 @@ impl Start<'_> {
 
     fn created_by(&self) -> Result<CreatedBy, Exit> {
         let text = self.job.spec.configuration.get(CREATED_KEY).unwrap_or(&self.options.host.created);
-        text.parse().map_err(|reason: String| failure("BAD_CONFIGURATION", reason))
+        text.parse().map_err(|reason: String| failure(ExitClass::BadConfiguration, reason))
     }
 
     fn created_file(&self) -> PathBuf {
@@ -136,7 +136,7 @@ impl Start<'_> {
 
     fn damaged(&self, package: &PackageRef, what: &str) -> LaunchError {
         let text = format!("package {} on node {}: {what}", package.unit, self.options.name);
-        LaunchError::Package(Box::new(package.clone()), failure("PACKAGE_ERROR", text))
+        LaunchError::Package(Box::new(package.clone()), failure(ExitClass::PackageError, text))
     }
 
     pub(super) fn jar(&self) -> Result<PathBuf, LaunchError> {
@@ -165,7 +165,7 @@ impl Start<'_> {
             }
             CommandError::Disk(error) => {
                 let text = format!("node {} cannot write the job's launch files: {error}", self.options.name);
-                LaunchError::Java(failure("CANNOT_START", text))
+                LaunchError::Java(failure(ExitClass::CannotStart, text))
             }
         })
     }
@@ -254,17 +254,17 @@ pub fn was_created(spec: &Spec, exit: &ExitRecord) -> bool {
 pub fn judge(dir: &AttemptDir, spec: &Spec, exit: &ExitRecord, created: bool) -> Result<Exit, Exit> {
     let mut end = Exit { code: exit.code, signal: exit.signal, class: None, text: String::new() };
     if let Some(error) = &exit.error {
-        return Err(failure("MAIN_FAILED", error.clone()));
+        return Err(failure(ExitClass::MainFailed, error.clone()));
     }
     if exit.is_success() {
         if created || spec.created_file.is_none() {
             return Ok(end);
         }
-        end.class = Some("NO_JOB".into());
+        end.class = Some(ExitClass::NoJob.to_string());
         end.text = "No jobs included in application.".into();
         return Err(end);
     }
-    end.class = Some("MAIN_FAILED".into());
+    end.class = Some(ExitClass::MainFailed.to_string());
     end.text = cause_text(dir);
     if let Some(hint) = memory_hint(dir, spec, &end.text) {
         end.text = format!("{hint}\n{}", end.text).trim_end().to_owned();

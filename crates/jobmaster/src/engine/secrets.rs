@@ -10,7 +10,7 @@ use std::path::PathBuf;
 use job_guard::extras::{Extras, Secrets};
 use process_kit::text;
 use records::jobs::LaunchSettings;
-use records::record::{Cpus, Exit, Job, secret_reference};
+use records::record::{Cpus, Exit, ExitClass, Job, secret_reference};
 
 use super::failure;
 use super::process::{LaunchError, Start};
@@ -40,14 +40,17 @@ impl Start<'_> {
 
     fn secret(&self, name: &str) -> Result<&[u8], Exit> {
         let value = self.secrets.get(name).map(Vec::as_slice);
-        value.ok_or_else(|| failure("BAD_SECRET", format!("the run was not admitted with secret {name}")))
+        value.ok_or_else(|| {
+            failure(ExitClass::BadSecret, format!("the run was not admitted with secret {name}"))
+        })
     }
 
     /// Returns a value as text, without the byte order mark and the last line break that editors and `echo` add.
     pub(super) fn secret_text(&self, name: &str) -> Result<String, Exit> {
         let decoded = text::decode(self.secret(name)?).ok().filter(|text| !text.contains('\0'));
-        let text = decoded
-            .ok_or_else(|| failure("BAD_SECRET", format!("secret {name} is not text: pass it as a file")))?;
+        let text = decoded.ok_or_else(|| {
+            failure(ExitClass::BadSecret, format!("secret {name} is not text: pass it as a file"))
+        })?;
         Ok(text.strip_suffix("\r\n").or_else(|| text.strip_suffix('\n')).unwrap_or(&text).to_owned())
     }
 
@@ -87,6 +90,6 @@ impl Start<'_> {
 
     fn cannot_write(&self, error: &io::Error) -> LaunchError {
         let text = format!("node {} failed to write the job's secret files: {error}", self.options.name);
-        LaunchError::Secrets(failure("CANNOT_START", text))
+        LaunchError::Secrets(failure(ExitClass::CannotStart, text))
     }
 }

@@ -144,7 +144,9 @@ impl<'a> Claims<'a> {
                     match done {
                         Ok((id, is_over)) => {
                             let ended = self.running.remove(&id);
-                            self.local.done.extend(ended.filter(|_| is_over));
+                            if is_over {
+                                self.local.done.extend(ended);
+                            }
                         }
                         Err(error) => {
                             tracing::error!(%error, "a JobMaster panicked");
@@ -201,6 +203,7 @@ impl<'a> Claims<'a> {
             let scope = Scope::claim_on(&job, &me.node);
             self.local.unconfirmed.remove(&job);
             let used = self.local.used(self.running.values().map(|(job, _)| job));
+            // An application takes over the process of its standby, so it needs no capacity beside that.
             let used = used.minus(self.host.standbys.demand(&job));
             let claim = |view: &View| claim_within(view, &job, me, lease, used);
             let guess = View::guess(&scope, &[view]);

@@ -9,11 +9,11 @@
 use std::time::Duration;
 
 use cluster_member::now_ms;
-use records::applications::TaskManagerRow;
+use records::applications::{move_scope, must_move};
 use records::jobs::Restart;
-use records::keys::{JobKey, JobOwnerKey, NodeDrainKey};
+use records::keys::{JobKey, NodeDrainKey};
 use records::nodes::{is_cordoned, is_draining, leaves_at};
-use records::record::{Job, JobState};
+use records::record::{Job, JobRole, JobState};
 use records::{JobId, Scope, View};
 use tokio::time::sleep;
 
@@ -31,10 +31,12 @@ fn needs_savepoint(application: &Job) -> bool {
 
 /// Returns once the started job must leave this node.
 pub(crate) async fn until_drained(owner: &Owner, job: &Job) {
-    let (mut views, node) = (owner.host.views.clone(), &owner.host.options.name);
-    let application = match job.task_manager() {
-        Some(own) => Some(own.application),
-        None => job.is_application().then(|| owner.id.clone()),
+    let mut views = owner.host.views.clone();
+    let node = &owner.host.options.name;
+    let application = match job.role() {
+        JobRole::JobManager | JobRole::HeldJob | JobRole::Check => Some(owner.id.clone()),
+        JobRole::TaskManager | JobRole::Standby(_) => job.task_manager().map(|own| own.application),
+        JobRole::Process | JobRole::SessionJob => None,
     };
     loop {
         // A view that predates the claim may show a drain that is over.
@@ -79,16 +81,16 @@ async fn leaves_with_application(owner: &Owner, view: &View, id: &JobId, own: &J
         return false;
     };
     let node = &owner.host.options.name;
-    let Some(application) = records.readable(&key).ok().flatten().map(|it| it.value) else {
+    let Some(application) = records.readable(&key).ok().flatten().map(|found| found.value) else {
         return is_due(view, node, own);
     };
-    let is_leaving = is_due(view, node, &application)
-        || nodes_of(owner, id, &application).await.iter().any(|node| is_due(view, node, &application));
+    let is_leaving = is_due(view, node, &application) || has_leaving_process(owner, id, &application).await;
     let must_stop_first = |job: &Job| job.membership().is_some() && needs_savepoint(job);
     if !is_leaving || must_stop_first(&application) {
         return false;
     }
-    // The processes on cordoned nodes must see this one before it is gone.
+    // Each process decides for itself, once per `RECHECK`. If this one left at once, those on cordoned nodes would
+    // never see it on the draining node, and would stay for a second restart.
     let notice = sleep(if cordoned > 0 { RECHECK * 2 } else { Duration::ZERO });
     tokio::join!(notice, Box::pin(prepare_move(owner, id, &application, own)));
     // The drain may have been cancelled meanwhile, and the job may have taken a savepoint.
@@ -103,13 +105,10 @@ async fn leaves_with_application(owner: &Owner, view: &View, id: &JobId, own: &J
         && !view.readable(&key).ok().flatten().is_some_and(|current| must_stop_first(&current))
 }
 
-/// Returns the nodes that run the processes of an application, as far as the store can tell.
-async fn nodes_of(owner: &Owner, id: &JobId, application: &Job) -> Vec<String> {
-    let owner_key = JobOwnerKey::new(id);
-    let scope = TaskManagerRow::scope(id, application).and_key(&owner_key);
-    let Ok(view) = View::load(&*owner.host.kv, scope).await else { return Vec::new() };
-    let task_managers = TaskManagerRow::all(&view, id, application).into_iter().filter_map(|row| row.node);
-    task_managers.chain(view.readable(&owner_key).ok().flatten().map(|found| found.value.node)).collect()
+/// Reads from the store, because the watch cache has only this node's jobs. False during an outage.
+async fn has_leaving_process(owner: &Owner, id: &JobId, application: &Job) -> bool {
+    let view = View::load(&*owner.host.kv, move_scope(id, application)).await;
+    view.is_ok_and(|view| must_move(&view, (id, application), now_ms()))
 }
 
 /// True if one of the processes of this JobMaster's application waits on a draining node.
@@ -121,8 +120,7 @@ pub(crate) async fn must_stop_for_drain(owner: &Owner, job: &Job) -> bool {
         return false;
     }
     let Ok(job) = owner.read().await else { return false };
-    needs_savepoint(&job)
-        && nodes_of(owner, &owner.id, &job).await.iter().any(|node| is_due(&view, node, &job))
+    needs_savepoint(&job) && has_leaving_process(owner, &owner.id, &job).await
 }
 
 fn is_due(view: &View, node: &str, job: &Job) -> bool {

@@ -9,7 +9,7 @@ use meta_client::KvError;
 use meta_types::LeaseId;
 use records::history::with_output;
 use records::jobs::{AfterFailure, Ending, MainFailed, Release, ended_using, main_failed_using, release_job};
-use records::record::{Exit, JobState, Usage};
+use records::record::{Exit, ExitClass, JobState, Usage};
 use records::{Class, Executed, Failure, Plan, Rejection, View, carry_out_from};
 use retry_policy::Policy;
 use tokio::time::sleep;
@@ -88,7 +88,7 @@ impl Finisher<'_> {
                 .await
             }
             StopReason::Cancelled(reason) => {
-                self.end(JobState::Canceled, failure("CANCELED", reason), false).await
+                self.end(JobState::Canceled, failure(ExitClass::Canceled, reason), false).await
             }
             StopReason::Over { state, exit, created } => self.end(state, exit, created).await,
             StopReason::MainFailed { exit, created, ran } => self.main_failed(exit, created, ran).await,
@@ -143,8 +143,10 @@ impl Finisher<'_> {
         &self,
         planner: impl Fn(&View, LeaseId) -> Result<Plan<T>, Rejection> + Send + Sync,
     ) -> Result<T, Rejection> {
-        let (mut guess, mut is_logged) = (self.known, false);
-        let (mut unreadable, mut unavailable) = (Policy::BACKGROUND.start(), Policy::UNAVAILABLE.start());
+        let mut guess = self.known;
+        let mut is_logged = false;
+        let mut unreadable = Policy::BACKGROUND.start();
+        let mut unavailable = Policy::UNAVAILABLE.start();
         loop {
             let delay = match self.try_write(guess.take(), &planner).await {
                 Ok(done) => {

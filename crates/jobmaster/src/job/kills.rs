@@ -8,7 +8,7 @@ use std::path::Path;
 use job_guard::spec::AttemptDir;
 use meta_types::Revision;
 use records::JobId;
-use records::record::Exit;
+use records::record::{Exit, ExitClass};
 
 use crate::blocking::blocking;
 use crate::engine::failure;
@@ -26,5 +26,7 @@ pub(crate) fn note(attempt: &AttemptDir) -> io::Result<()> {
 /// Returns the job's exit, if its attempt of this epoch has a note.
 pub(super) async fn exit_of(jobs_dir: &Path, job: &JobId, epoch: Revision) -> Option<Exit> {
     let path = jobs_dir.join(job.as_str()).join(file_name(epoch));
-    blocking(move || path.exists()).await.then(|| failure("CANCELED", records::jobs::KILLED_BY_ADMIN))
+    blocking(move || path.exists())
+        .await
+        .then(|| failure(ExitClass::Canceled, records::jobs::KILLED_BY_ADMIN))
 }

@@ -6,7 +6,7 @@ use cluster_member::now_ms;
 use job_guard::extras::{Extras, Secrets};
 use job_guard::spec::{AttemptDir, Spec};
 use records::nodes::live_servers;
-use records::record::{Engine, Exit, Job};
+use records::record::{Exit, ExitClass, Job, JobRole};
 use tokio::time::{Instant, sleep};
 
 use crate::blocking::blocking;
@@ -63,7 +63,7 @@ pub(super) async fn launch_as(
     .await;
     let attempt = started.map_err(|error| {
         let text = format!("node {} failed to start the job guard: {error}", owner.host.options.name);
-        not_started(job, failure("CANNOT_START", text))
+        not_started(job, failure(ExitClass::CannotStart, text))
     })?;
     if is_killable && role == Role::Active {
         attempt.list(&owner.id, job, number);
@@ -86,14 +86,13 @@ async fn until_mounted(owner: &Owner) -> Result<(), StopReason> {
 
 /// Returns what a later JobMaster needs of the attempt. A main() that submits to a session cluster cannot be resumed.
 fn handover(owner: &Owner, job: &Job, number: u32) -> Option<Handover> {
-    let is_flink_process = job.is_application() || job.is_task_manager();
-    if job.spec.engine == Engine::Flink && !is_flink_process {
+    if job.role() == JobRole::SessionJob {
         return None;
     }
     let mut job = job.clone();
     job.start_time_limit(now_ms());
     job.attempts = vec![records::record::Attempt { number, started_at_ms: now_ms(), ..Default::default() }];
-    let secrets = if is_flink_process { owner.known_secrets() } else { Secrets::new() };
+    let secrets = if job.role().is_flink_process() { owner.known_secrets() } else { Secrets::new() };
     Some(Handover::new(&owner.host.options.name, job, secrets))
 }
 
@@ -119,14 +118,16 @@ fn others_have_java(owner: &Owner) -> bool {
 }
 
 async fn spec(owner: &Owner, job: &Job, attempt: u32, role: Role) -> Result<(Spec, Extras), LaunchError> {
-    let flink = owner.host.flink.clone().filter(|_| job.spec.engine == Engine::Flink);
+    let flink = if job.role() == JobRole::SessionJob { owner.host.flink.clone() } else { None };
     let applications = owner.host.applications.clone();
-    let direct = match applications.as_ref().filter(|_| job.is_application() || job.is_task_manager()) {
-        Some(node) => Box::pin(direct::prepare(&owner.host.options, node, &owner.id, job)).await,
-        None => None,
+    let direct = match &applications {
+        Some(node) if job.role().is_flink_process() => {
+            Box::pin(direct::prepare(&owner.host.options, node, &owner.id, job)).await
+        }
+        Some(_) | None => None,
     };
     make_ready(owner, job, attempt, move |start| {
-        if start.job.is_application() || start.job.is_task_manager() {
+        if start.job.role().is_flink_process() {
             return start.application_process(applications.as_deref(), direct, role);
         }
         let extras = start.extras()?;

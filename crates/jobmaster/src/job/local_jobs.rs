@@ -251,7 +251,8 @@ mod tests {
         let mut snapshot = many_waiting();
         let mut local = LocalJobs::default();
         local.update(&snapshot.clone().into(), &me(), "w");
-        let (rounds, mut spent) = (100, std::time::Duration::ZERO);
+        let rounds = 100;
+        let mut spent = std::time::Duration::ZERO;
         for n in 0..rounds {
             let revision = (WAITING + n + 1) as i64;
             let event = put(&JobKey::new(&id(WAITING + n)), job(false), revision);

@@ -54,7 +54,7 @@ impl LocalStateSweeper {
             && let Ok(view) = View::load(kv, scope).await
         {
             idle.retain(|job| {
-                view.get(&JobKey::new(job)).is_ok_and(|it| it.is_none_or(|job| !may_return(&job, node)))
+                view.get(&JobKey::new(job)).is_ok_and(|found| found.is_none_or(|job| !may_return(&job, node)))
             });
             let work_dir = self.work_dir.clone();
             blocking(move || idle.iter().for_each(|job| local_state::discard(&work_dir, job))).await;

@@ -19,7 +19,7 @@ use std::sync::Arc;
 
 use cluster_member::retention::Retention;
 use records::View;
-use records::record::Engine;
+use records::record::JobRole;
 use tracing::Instrument;
 use tracing::field::Empty;
 
@@ -80,15 +80,20 @@ impl JobMaster {
         // The local usage counts are taken before the store records the uses, and held until no process is left.
         let ops: BTreeSet<&str> = job.packages().map(|package| package.op.as_str()).collect();
         let holds: Vec<UsageGuard> = ops.into_iter().map(|op| owner.host.gates.hold(op)).collect();
-        if job.is_application() {
-            Box::pin(application::start(owner, starter, job, holds)).await
-        } else if let Some(application) = job.standby_of() {
-            Box::pin(standby::supervise(owner, starter, &job, &application)).await
-        } else if job.spec.engine == Engine::Flink {
-            starter.forget_records();
-            Box::pin(session::supervise(owner, &mut starter.uses, job)).await
-        } else {
-            Box::pin(process::start(owner, starter, job, holds)).await
+        match job.role() {
+            JobRole::JobManager | JobRole::HeldJob | JobRole::Check => {
+                Box::pin(application::start(owner, starter, job, holds)).await
+            }
+            JobRole::Standby(application) => {
+                Box::pin(standby::supervise(owner, starter, &job, &application)).await
+            }
+            JobRole::SessionJob => {
+                starter.forget_records();
+                Box::pin(session::supervise(owner, &mut starter.uses, job)).await
+            }
+            JobRole::Process | JobRole::TaskManager => {
+                Box::pin(process::start(owner, starter, job, holds)).await
+            }
         }
     }
 

@@ -7,7 +7,7 @@ use flink_rest::mask::Mask;
 use job_guard::extras::Secrets;
 use meta_types::Revision;
 use records::keys::{JobCancelKey, JobKey, JobOwnerKey, SealedSecretsKey};
-use records::record::Job;
+use records::record::{ExitClass, Job};
 use records::secrets::sealing_context;
 use records::{Class, JobId, Plan, Rejection, Scope, View};
 use retry_policy::Policy;
@@ -146,7 +146,7 @@ impl Owner {
         }
         let failed = |reason: String| {
             let text = format!("node {} failed to read the job's secrets: {reason}", self.host.options.name);
-            LaunchError::Secrets(failure("CANNOT_START", text))
+            LaunchError::Secrets(failure(ExitClass::CannotStart, text))
         };
         let key = SealedSecretsKey::new(&self.id);
         let view = load(&self.host, &self.session, Scope::default().and_key(&key)).await;

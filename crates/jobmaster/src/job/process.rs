@@ -6,7 +6,7 @@ use cluster_member::now_ms;
 use job_guard::control::Order;
 use job_guard::spec::{Cause, ExitRecord, Spec};
 use records::jobs::created;
-use records::record::{Job, JobState};
+use records::record::{ExitClass, Job, JobRole, JobState};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::config::limits::{ALIVE_AFTER, RELEASE_PAUSE};
@@ -75,7 +75,8 @@ async fn watch(
 ) -> (Outcome, Option<&'static str>) {
     let RunningAttempt { job, attempt, spec, is_created, is_left, .. } = &mut running;
     let store_ca = store_ca::keep_current(owner.host.applications.as_deref(), attempt.dir().clone());
-    let (is_task_manager, mut watchdog) = (job.is_task_manager(), Watchdog::new(owner));
+    let is_task_manager = job.role() == JobRole::TaskManager;
+    let mut watchdog = Watchdog::new(owner);
     let permit = (spec.attempt, attempt.permit());
     let stop = tokio::select! {
         exit = attempt.exited() => Ok(exit),
@@ -94,7 +95,7 @@ async fn watch(
         Ok(Some(ExitRecord { error: Some(error), .. })) => {
             let reason = not_started(
                 job,
-                failure("CANNOT_START", format!("node {}: {error}", owner.host.options.name)),
+                failure(ExitClass::CannotStart, format!("node {}: {error}", owner.host.options.name)),
             );
             (Outcome { reason, stage: Stage::CannotStart, usage }, None)
         }
@@ -150,10 +151,11 @@ fn ended_by_itself(
     let is_created = *is_created
         || spec.created_file.as_ref().is_some_and(|file| is_present(file))
         || (*is_left && was_created(spec, &exit));
-    let outcome = match job.is_task_manager() {
+    let outcome = if job.role() == JobRole::TaskManager {
         // Even after exit code 0, because the replacement of a finished TaskManager would start without a delay.
-        true => Err(log::judge_task_manager(attempt.dir(), &exit)),
-        false => judge(attempt.dir(), spec, &exit, is_created),
+        Err(log::judge_task_manager(attempt.dir(), &exit))
+    } else {
+        judge(attempt.dir(), spec, &exit, is_created)
     };
     match outcome {
         Ok(exit) => (StopReason::Over { state: JobState::Finished, exit, created: true }, "finished"),

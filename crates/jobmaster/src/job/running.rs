@@ -65,7 +65,8 @@ pub(super) async fn maintain_owner(
 }
 
 fn fence(owner: &Owner, witnesses: Vec<Witness>) -> Fence {
-    let (mut fence, outage) = (owner.host.pipes.leased_fence(), owner.host.options.host.outage_timeout);
+    let mut fence = owner.host.pipes.leased_fence();
+    let outage = owner.host.options.host.outage_timeout;
     if !witnesses.is_empty() && !outage.is_zero() && fence.ttl_ms <= MAX_TTL_MS {
         (fence.witnesses, fence.outage_ms) = (witnesses, outage.as_millis() as u64);
     }

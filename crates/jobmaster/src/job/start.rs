@@ -46,9 +46,10 @@ impl<'a> Starter<'a> {
     pub fn claimed_job(&self) -> Option<Job> {
         let claimed = self.known.as_ref()?;
         let epoch = claimed.created_at(&JobOwnerKey::new(&self.owner.id)).ok()?;
-        let job =
-            claimed.get(&JobKey::new(&self.owner.id)).ok()?.filter(|_| epoch == Some(self.owner.epoch))?;
-        Some(job.value)
+        if epoch != Some(self.owner.epoch) {
+            return None;
+        }
+        Some(claimed.get(&JobKey::new(&self.owner.id)).ok()??.value)
     }
 
     /// Fetches the job's packages and records the attempt, unless the job must stop first. Returns the attempt's number.
@@ -71,8 +72,11 @@ impl<'a> Starter<'a> {
     /// Records the package uses and the attempt, and returns the attempt's number. After `None`, the transaction may
     /// still have committed; the planners of the separate steps recognize that.
     async fn quick_start(&mut self, job: &Job) -> Option<u32> {
+        let claimed = self.known.take()?;
         // A successor must pause first, and its packages are checked as late as possible.
-        let claimed = self.known.take().filter(|_| job.ended_cleanly())?;
+        if !job.ended_cleanly() {
+            return None;
+        }
         let packages = Vec::from_iter(job.packages().cloned().collect::<BTreeSet<_>>());
         let scope = Scope::start_with_uses(&self.owner.id, &packages, &self.owner.session.me.node);
         // Taken before the disk is checked, so that the preconditions detect any repair in between.
@@ -124,7 +128,7 @@ pub(super) async fn count_attempt(
 /// Waits until no earlier attempt can still be running, and this node's lease allows a start.
 pub(super) async fn until_may_start(owner: &Owner, job: &Job) {
     if !job.ended_cleanly() {
-        // The previous owner measured its deadline on another clock.
+        // The previous owner kills its attempt by its own clock. If that runs slow, the attempt outlives the lease a little.
         sleep(SUCCESSOR_PAUSE).await;
     }
     // A guard acts shortly before its deadline. From then until the next renewal, it would kill a new attempt at once.

@@ -6,7 +6,7 @@ use meta_types::Revision;
 use records::jobs::time_limit_exit;
 use records::keys::{JobCancelKey, JobOwnerKey, UnitKey};
 use records::nodes::leaves_at;
-use records::record::{Exit, Job, JobState, PackageRef, UnitState};
+use records::record::{Exit, ExitClass, Job, JobState, PackageRef, UnitState};
 use records::{Class, JobId, Rejection, View};
 
 use crate::engine::failure;
@@ -81,7 +81,7 @@ impl From<Rejection> for StopReason {
     fn from(rejection: Rejection) -> Self {
         match rejection.class {
             Class::Fenced | Class::NotFound => Self::Fenced(rejection.text),
-            Class::UnitNotReady => Self::failed(failure("UNIT_NOT_READY", rejection.text), false),
+            Class::UnitNotReady => Self::failed(failure(ExitClass::UnitNotReady, rejection.text), false),
             // A pending cancellation (see `or_cancelled`), a second start that the restart strategy forbids, or a
             // record of a newer version. Release the job, so that a dispatcher decides.
             _ => Self::Released(rejection.text),
@@ -111,7 +111,7 @@ fn reason_in(view: &View, id: &JobId, epoch: Revision, job: &Job, main_started: 
     };
     if let Some(package) = job.packages().find(forced) {
         let text = format!("package {} was removed by force", package.unit);
-        return Some(StopReason::failed(failure("PACKAGE_REMOVED", text), false));
+        return Some(StopReason::failed(failure(ExitClass::PackageRemoved, text), false));
     }
     let is_drained = !main_started && leaves_at(view, &owner.node, job).is_ok_and(|at_ms| at_ms.is_some());
     is_drained.then(|| drained(&owner.node))

@@ -23,7 +23,7 @@ use meta_client::{Kv, KvError, Stored};
 use records::fencing::evict;
 use records::jobs::is_kept;
 use records::keys::{JobKey, JobOwnerKey, NodeKey};
-use records::record::{Engine, Job, JobOwner};
+use records::record::{Job, JobOwner, JobRole};
 use records::{Failure, JobId, Rejection, Scope, View, carry_out};
 use retry_policy::Policy;
 use thiserror::Error;
@@ -258,5 +258,5 @@ async fn try_release(
 }
 
 fn is_submitting(job: &Job) -> bool {
-    job.spec.engine == Engine::Flink && !job.is_application() && job.main_starts() > 0 && !job.is_created()
+    job.role() == JobRole::SessionJob && job.main_starts() > 0 && !job.is_created()
 }

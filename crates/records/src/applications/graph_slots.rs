@@ -9,7 +9,7 @@ use crate::jobs::task_manager_capacity;
 use crate::keys::JobKey;
 use crate::names::JobId;
 use crate::plan::{Plan, Steps};
-use crate::record::{Application, Job, display_wait_reason};
+use crate::record::{Application, Job, JobRole, display_wait_reason};
 use crate::refusal::Rejection;
 use crate::view::View;
 
@@ -19,14 +19,17 @@ impl Job {
     pub fn lacks_graph_slots(&self) -> bool {
         self.application().is_some_and(|application| {
             application.graph_slots > application.slots_for(self.spec.parallelism)
-                && !application.is_check
+                && self.role() != JobRole::Check
                 && self.scaling().status.parallelism.is_empty()
         })
     }
 
     /// Returns both numbers of slots and the remedy, once a dispatcher has found no capacity for the difference.
     pub fn slot_shortage(&self) -> Option<String> {
-        let application = self.application().filter(|_| self.lacks_graph_slots())?;
+        if !self.lacks_graph_slots() {
+            return None;
+        }
+        let application = self.application()?;
         let (needed, granted) = (application.graph_slots, application.slots_for(self.spec.parallelism));
         Some(format!(
             "the job's graph needs {needed} slots, and it has {granted}: {}; {FEWER_SLOTS}",
@@ -50,10 +53,8 @@ pub fn grant_graph_slots(view: &View, id: &JobId, cache: &View, now_ms: u64) -> 
     let shortage = if wanted > MAX_TASK_MANAGERS {
         Some(format!("an application has at most {MAX_TASK_MANAGERS} TaskManagers"))
     } else {
-        task_manager_capacity(cache, (id, &found), wanted as u64, now_ms)?
-            .1
-            .as_deref()
-            .map(display_wait_reason)
+        let (_, obstacle) = task_manager_capacity(cache, (id, &found), wanted as u64, now_ms)?;
+        obstacle.as_deref().map(display_wait_reason)
     };
     let application = match shortage {
         None => granted,

@@ -14,6 +14,7 @@
 //! [`Tracker`] finds the steps that are due, so any dispatcher continues after a crash.
 
 mod graph_slots;
+mod location;
 mod ports;
 mod replacements;
 mod size;
@@ -30,13 +31,15 @@ pub(crate) use graph_slots::FEWER_SLOTS;
 #[doc(hidden)]
 pub use graph_slots::grant_graph_slots;
 #[doc(hidden)]
+pub use location::{move_scope, must_move};
+#[doc(hidden)]
 pub use ports::{fixed_port, jvm_port};
 #[doc(hidden)]
 pub use replacements::{Readiness, Replacement, has_replacements, replace};
 pub use size::size;
 pub(crate) use size::{JOB_MANAGER_RESTARTS, check_count};
 #[doc(hidden)]
-pub use start_failure::{NO_TASK_MANAGER, start_failure};
+pub use start_failure::start_failure;
 pub use status::TaskManagerRow;
 pub use steps::{Credential, Preparation, clean_up, prepare, prepare_scope, report, resize, resize_scope};
 #[doc(hidden)]

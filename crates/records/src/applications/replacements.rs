@@ -4,12 +4,20 @@
 //! attempt, which waits. Once the application has no owner, and so no process (P5), the scheduler places it on the
 //! standby's node. The new owner takes over the process, and the standby's job starts again on another node.
 //!
-//! A replacement is optional. A process whose replacement finds no capacity leaves its node without it.
+//! A replacement is optional. A process whose replacement finds no capacity leaves its node without it. This module
+//! decides only which jobs exist; the scheduler decides whether a standby gets or keeps capacity.
+//!
+//! A drain replaces a TaskManager in three steps:
+//!
+//! 1. A dispatcher creates the new TaskManager, and records the two as a pair ([`Replace::Begin`]).
+//! 2. The old one's node waits until all replacements are ready ([`Readiness`]), takes a checkpoint and releases its job.
+//! 3. A dispatcher removes one of the pair from the application ([`Replace::Settle`]), and the tracker cancels that one.
 
-use std::collections::{BTreeMap, BTreeSet};
+use std::collections::BTreeMap;
 
 use meta_types::Revision;
 
+use super::location::{ClosedNodes, Location};
 use super::ports::fixed_port;
 use super::size::is_reactive;
 use super::steps::live;
@@ -18,65 +26,13 @@ use crate::jobs::task_manager::{
     MAX_TASK_MANAGERS, create_task_manager, new_standby_job_manager, new_task_manager,
     task_managers_per_transaction,
 };
-use crate::keys::{DeadTaskManagerKey, JobKey, NodeDrainKey};
+use crate::keys::{DeadTaskManagerKey, JobKey};
 use crate::names::JobId;
 use crate::nodes;
 use crate::plan::{Plan, Steps};
 use crate::record::{Application, Capability, IndexEntry, Job, JobState, Leaving, TaskManager};
 use crate::refusal::Rejection;
-use crate::view::{Scope, View};
-
-/// Where the job of a process is.
-#[derive(Debug, Clone)]
-pub(super) struct Location {
-    node: Option<String>,
-    /// That of its last attempt.
-    epoch: Revision,
-    is_running: bool,
-    /// True once the scheduler has found no node or no quota for it.
-    is_blocked: bool,
-    series_number: Option<u32>,
-}
-
-impl Location {
-    pub fn of(job: &Job) -> Self {
-        Self {
-            node: job.placed.as_ref().map(|placed| placed.node.clone()),
-            epoch: job.attempts.last().map_or(0, |last| last.epoch),
-            is_running: job.state == JobState::Running && job.placed.is_some(),
-            is_blocked: job.state != JobState::Running
-                && job.placed.is_none()
-                && job.pause_ms.is_none()
-                && job.waiting.is_some(),
-            series_number: job.task_manager().map(|own| own.series_number()),
-        }
-    }
-
-    fn is_on(&self, nodes: &BTreeSet<String>) -> bool {
-        self.node.as_ref().is_some_and(|node| nodes.contains(node))
-    }
-}
-
-/// The nodes that take no new jobs. It is empty while none of them is being drained.
-#[derive(Default)]
-pub(super) struct ClosedNodes {
-    all: BTreeSet<String>,
-    /// Without those that are only cordoned.
-    draining: BTreeSet<String>,
-}
-
-impl ClosedNodes {
-    pub fn of(view: &View) -> Result<Self, Rejection> {
-        let mut closed = Self::default();
-        for NodeDrainKey { node } in view.keys()? {
-            if !nodes::is_cordoned(view, &node)? {
-                closed.draining.insert(node.clone());
-            }
-            closed.all.insert(node);
-        }
-        Ok(if closed.draining.is_empty() { Self::default() } else { closed })
-    }
-}
+use crate::view::View;
 
 #[doc(hidden)]
 impl Job {
@@ -101,7 +57,7 @@ pub fn has_replacements(view: &View) -> Result<bool, Rejection> {
 pub(super) enum Replace {
     /// Gives it a standby JobManager.
     AddStandby,
-    /// Removes its standby JobManager, which has ended, was only for a drain, or must yield its capacity.
+    /// Removes its standby JobManager, which has ended or was only for a drain.
     RemoveStandby,
     /// Starts a replacement for each of these TaskManagers, which inherits the number of its series.
     Begin(Vec<(Leaving, Option<u32>)>),
@@ -127,23 +83,23 @@ impl Processes<'_> {
         if !surplus.is_empty() {
             return Some(Replace::Settle(surplus));
         }
-        // The processes on cordoned nodes leave together with one on a draining node.
+        // Any move restarts the job, so the processes on cordoned nodes use the restart that a drain causes anyway.
         let is_moving = self.is_replaced_first
             && (job_manager.is_on(&closed.draining)
                 || self.task_managers().any(|(_, location)| location.is_on(&closed.draining)));
-        let is_closed = job_manager.is_on(&closed.all);
-        let is_kept = application.keeps_standby_job_manager;
-        // A TaskManager needs the capacity more than a standby does.
-        let own = || {
-            self.task_managers()
-                .filter(|(number, _)| !application.leaving.iter().any(|pair| pair.replacement == *number))
-        };
-        let lacks_capacity = job_manager.node.is_some() && own().any(|(_, location)| location.is_blocked);
-        let is_complete = job_manager.is_running && own().all(|(_, location)| location.node.is_some());
+        let is_on_closed_node = job_manager.is_on(&closed.all);
+        let always_has_standby = application.keeps_standby_job_manager;
         match application.standby_job_manager {
-            Some(number) if lacks_capacity || !members.contains_key(&number) => Some(Replace::RemoveStandby),
-            Some(_) if job_manager.is_running && !is_kept && !is_closed => Some(Replace::RemoveStandby),
-            None if is_complete && (is_kept || (is_moving && is_closed)) => Some(Replace::AddStandby),
+            // Its job has ended, for example because the scheduler needed its capacity. The next step may add another.
+            Some(number) if !members.contains_key(&number) => Some(Replace::RemoveStandby),
+            // The move is complete, or the drain was cancelled. A JobManager that has been released is on no closed node
+            // either, but is about to need its standby, so it must be running.
+            Some(_) if job_manager.is_running && !always_has_standby && !is_on_closed_node => {
+                Some(Replace::RemoveStandby)
+            }
+            None if job_manager.is_running && (always_has_standby || (is_moving && is_on_closed_node)) => {
+                Some(Replace::AddStandby)
+            }
             _ if is_moving => self.begin(closed),
             _ => None,
         }
@@ -153,31 +109,42 @@ impl Processes<'_> {
         self.application.task_managers.iter().filter_map(|number| Some((*number, *self.members.get(number)?)))
     }
 
+    /// Pairs each running TaskManager on a closed node with the number of a new one, up to the limit of TaskManagers.
     fn begin(&self, closed: &ClosedNodes) -> Option<Replace> {
         let Application { leaving, task_managers, last_number, .. } = self.application;
-        let unreplaced = self.task_managers().filter(|(number, location)| {
-            location.is_running
-                && location.is_on(&closed.all)
-                && !leaving.iter().any(|pair| pair.has(*number))
-        });
-        let numbers = (last_number + 1..).take(MAX_TASK_MANAGERS.saturating_sub(task_managers.len()));
-        let pair = |((number, location), replacement): ((u32, &Location), u32)| {
-            let leaving =
-                Leaving { number, node: location.node.clone()?, epoch: location.epoch, replacement };
-            Some((leaving, location.series_number))
-        };
-        let pairs: Vec<_> = unreplaced.zip(numbers).filter_map(pair).collect();
-        (!pairs.is_empty()).then_some(Replace::Begin(pairs))
+        let mut free_numbers =
+            (last_number + 1..).take(MAX_TASK_MANAGERS.saturating_sub(task_managers.len()));
+        let mut pairs = Vec::new();
+        for (number, location) in self.task_managers() {
+            let is_paired = leaving.iter().any(|pair| pair.has(number));
+            if is_paired || !location.is_running || !location.is_on(&closed.all) {
+                continue;
+            }
+            if let Some(node) = location.node.clone()
+                && let Some(replacement) = free_numbers.next()
+            {
+                pairs.push((
+                    Leaving { number, node, epoch: location.epoch, replacement },
+                    location.series_number,
+                ));
+            }
+        }
+        if pairs.is_empty() { None } else { Some(Replace::Begin(pairs)) }
     }
 
     /// Returns the one of a TaskManager and its replacement that is no longer needed.
     fn surplus_of(&self, leaving: &Leaving, closed: &ClosedNodes) -> Option<u32> {
         let Some(old) = self.members.get(&leaving.number) else { return Some(leaving.number) };
         let Some(new) = self.members.get(&leaving.replacement) else { return Some(leaving.replacement) };
-        if old.is_running && old.epoch == leaving.epoch {
-            return (!old.is_on(&closed.all)).then_some(leaving.replacement);
+        // The epoch tells the attempt that was to leave from a later one: the scheduler may have started the old job
+        // again on another node before this step.
+        let has_left = !old.is_running || old.epoch != leaving.epoch;
+        if !has_left {
+            let is_drain_cancelled = !old.is_on(&closed.all);
+            return if is_drain_cancelled { Some(leaving.replacement) } else { None };
         }
-        // If both wait for capacity, the older job is ahead in the queue.
+        // If the replacement has no node, the old job stays. It is ahead in the queue, so it gets the capacity that it
+        // has just freed. The replacement could lose that to a job that was submitted in between.
         Some(if new.node.is_some() { leaving.number } else { leaving.replacement })
     }
 }
@@ -192,9 +159,11 @@ pub struct Replacement {
 /// Writes a change, unless the application has changed since. A process that leaves its record is then cancelled.
 /// Scope: the job's key.
 pub fn replace(view: &View, id: &JobId, due: &Replacement, now_ms: u64) -> Result<Plan<()>, Rejection> {
-    let Some((found, mut application)) = live(view, id)?.filter(|(_, current)| *current == due.before) else {
+    let Some((found, mut application)) = live(view, id)? else { return Ok(Plan::already(())) };
+    // Every dispatcher decides from its own cache. Applying the same change twice would create two replacements.
+    if application != due.before {
         return Ok(Plan::already(()));
-    };
+    }
     let create =
         |(member, mut job): (JobId, Job), replaces_epoch: Revision, inherited_number: Option<u32>| {
             job.set_task_manager(job.task_manager().map(|own| TaskManager {
@@ -224,7 +193,8 @@ pub fn replace(view: &View, id: &JobId, due: &Replacement, now_ms: u64) -> Resul
             }
         }
         Replace::Settle(surplus) => {
-            // One that has crashed is not placed again, which is when a death is otherwise reported.
+            // The scheduler tells the JobManager of a dead TaskManager when it places that job again. An old TaskManager
+            // that is removed first is never placed again, and Flink would wait for its heartbeats to time out.
             for left in application
                 .leaving
                 .iter()
@@ -242,7 +212,8 @@ pub fn replace(view: &View, id: &JobId, due: &Replacement, now_ms: u64) -> Resul
     Ok(steps.put_job(id, Some(&found.value), &job).answer(()))
 }
 
-/// How far the replacements for a drain have come. The greatest of their values is that of all.
+/// How far the replacements for a drain have come. The greatest of their values is that of all, so a node keeps
+/// waiting for one that is starting, even if another finds no node.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Readiness {
     /// They can take over.
@@ -254,18 +225,10 @@ pub enum Readiness {
 }
 
 impl Readiness {
-    /// Selects the records that [`Self::of`] reads.
-    pub fn scope(id: &JobId, job: &Job) -> Scope {
-        super::TaskManagerRow::scope(id, job).and_all::<NodeDrainKey>()
-    }
-
-    /// `registered` has the names of the TaskManagers that the JobManager knows.
+    /// `registered` has the names of the TaskManagers that the JobManager knows. Scope: [`super::move_scope`].
     pub fn of(view: &View, (id, job): (&JobId, &Job), registered: &[String]) -> Result<Self, Rejection> {
         let (application, closed) = (job.application().unwrap_or_default(), ClosedNodes::of(view)?.all);
-        let locate = |number: u32| {
-            let member = view.readable(&JobKey { job: TaskManager::job_id(id, number) }).ok()??;
-            Some(Location::of(&member))
-        };
+        let locate = |number| Location::of_member(view, id, number);
         let progress = |replacement: Option<u32>| {
             let Some((number, location)) = replacement.zip(replacement.and_then(locate)) else {
                 return Self::Unplaced;

@@ -30,8 +30,9 @@ pub fn size(
 ) -> Result<Application, Rejection> {
     let invalid = |key: &str, reason: String| Rejection::bad_request(format!("{key}: {reason}"));
     let setting = |key: &str| configuration.get(key).map(|value| value.trim());
-    let memory =
-        |key: &str| setting(key).map(|text| flink_memory(text).map_err(|it| invalid(key, it))).transpose();
+    let memory = |key: &str| {
+        setting(key).map(|text| flink_memory(text).map_err(|reason| invalid(key, reason))).transpose()
+    };
     let slots = setting(SLOTS).map_or(Some(1), |text| text.parse::<u16>().ok().filter(|slots| *slots > 0));
     let slots = slots.ok_or_else(|| invalid(SLOTS, "expected a whole number from 1 to 65535".into()))?;
     let task_manager_bytes = match (options.memory.map(Memory::bytes), memory(TASK_MANAGER_MEMORY)?) {

@@ -1,11 +1,8 @@
 //! Decides that the TaskManagers of an application can never start.
 
 use super::TaskManagerRow;
-use crate::jobs::KILLED;
-use crate::record::{Application, Exit};
+use crate::record::{Application, Exit, ExitClass};
 
-/// The class of the failure of an application none of whose TaskManagers could start.
-pub const NO_TASK_MANAGER: &str = "NO_TASK_MANAGER";
 /// How often each TaskManager must have failed in a row. The delays between these attempts add up to 2 s.
 const FAILED_STARTS: u32 = 5;
 
@@ -14,7 +11,7 @@ const FAILED_STARTS: u32 = 5;
 pub fn start_failure(application: &Application, rows: &[TaskManagerRow]) -> Option<Exit> {
     let keeps_exiting = |row: &TaskManagerRow| {
         row.failures >= FAILED_STARTS
-            && row.exit.as_ref().is_some_and(|exit| exit.class.as_deref() != Some(KILLED))
+            && row.exit.as_ref().is_some_and(|exit| exit.known_class() != Some(ExitClass::Killed))
     };
     if application.has_had_task_manager
         || rows.len() < application.task_managers.len()
@@ -28,7 +25,7 @@ pub fn start_failure(application: &Application, rows: &[TaskManagerRow]) -> Opti
     let headline = format!("{} failed to start {FAILED_STARTS} times in a row: {cause}", first.name);
     let details = first.exit.as_ref()?.text.lines().filter(|line| line.starts_with(' '));
     let text = details.fold(headline, |text, line| format!("{text}\n{line}"));
-    Some(Exit { class: Some(NO_TASK_MANAGER.into()), text, ..Exit::default() })
+    Some(Exit { class: Some(ExitClass::NoTaskManager.to_string()), text, ..Exit::default() })
 }
 
 #[cfg(test)]
@@ -65,7 +62,7 @@ mod tests {
 
     #[test]
     fn an_application_continues_while_one_task_manager_may_still_start() {
-        for other in [Some(row(4, "MAIN_FAILED")), Some(row(9, KILLED)), None] {
+        for other in [Some(row(4, "MAIN_FAILED")), Some(row(9, "KILLED")), None] {
             let rows = Vec::from_iter([row(9, "MAIN_FAILED")].into_iter().chain(other));
             assert_eq!(start_failure(&of_two(), &rows), None, "{rows:?}");
         }

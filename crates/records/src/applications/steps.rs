@@ -61,7 +61,8 @@ pub fn prepare_scope(id: &JobId) -> Scope {
 
 /// Writes the application's record and credentials, and lets its job be placed.
 pub fn prepare(view: &View, id: &JobId, inputs: &Preparation) -> Result<Plan<()>, Rejection> {
-    let Some((found, mut application)) = live(view, id)?.filter(|(_, it)| !it.prepared) else {
+    let Some((found, mut application)) = live(view, id)?.filter(|(_, application)| !application.prepared)
+    else {
         return Ok(Plan::already(()));
     };
     let (key, record) = (
@@ -92,7 +93,8 @@ pub fn prepare(view: &View, id: &JobId, inputs: &Preparation) -> Result<Plan<()>
 
 /// Lets a JobManager start the job that it holds back. Scope: the job's key.
 pub fn release(view: &View, id: &JobId) -> Result<Plan<()>, Rejection> {
-    let Some((found, _)) = live(view, id)?.filter(|(_, it)| it.hold == Some(Hold::Due)) else {
+    let Some((found, _)) = live(view, id)?.filter(|(_, application)| application.hold == Some(Hold::Due))
+    else {
         return Ok(Plan::already(()));
     };
     let mut job = found.value.clone();
@@ -111,8 +113,8 @@ pub fn resize_scope(id: &JobId, numbers: &[u32]) -> Scope {
 /// Gives a placed application as many TaskManagers as its parallelism needs. Unless its owner removes the surplus
 /// ones ([`Application::slots`]), they leave its list and are then cancelled. A TaskManager that has failed for good cancels the application.
 pub fn resize(view: &View, id: &JobId, now_ms: u64) -> Result<Plan<()>, Rejection> {
-    let Some((found, mut application)) =
-        live(view, id)?.filter(|(_, it)| it.last_number > 0 && it.outcome.is_none())
+    let Some((found, mut application)) = live(view, id)?
+        .filter(|(_, application)| application.last_number > 0 && application.outcome.is_none())
     else {
         return Ok(Plan::already(()));
     };

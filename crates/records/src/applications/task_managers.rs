@@ -20,7 +20,8 @@ pub fn job_manager_process(job: &Job) -> Job {
 
 /// Like [`job_manager_process`], for a TaskManager's job. It gets the run's variables too, unless it has its own value.
 pub fn task_manager_process(job: &Job) -> Job {
-    let (mut process, all) = (job.clone(), &job.spec.configuration);
+    let mut process = job.clone();
+    let all = &job.spec.configuration;
     let is_overridden = |key: &str| {
         key.strip_prefix(ENV_PREFIX)
             .is_some_and(|name| all.contains_key(&format!("{TASK_MANAGER_ENV_PREFIX}{name}")))

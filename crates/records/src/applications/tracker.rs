@@ -2,7 +2,8 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use super::replacements::{ClosedNodes, Location, Processes, Replace, Replacement, has_replacements};
+use super::location::{ClosedNodes, Location};
+use super::replacements::{Processes, Replace, Replacement, has_replacements};
 use crate::jobs::sibling::{Sibling, sibling};
 use crate::keys::{DeploymentKey, FlinkApplicationKey, JobCancelKey, JobKey};
 use crate::names::JobId;
@@ -24,17 +25,49 @@ pub enum Due {
     CleanUp,
 }
 
+struct LiveApplication {
+    application: Application,
+    /// The number of TaskManagers that it needs.
+    wanted: usize,
+    is_replaced_first: bool,
+}
+
+impl LiveApplication {
+    /// True if it needs the process with this number. Once the job has an outcome, its processes end while the JobManager
+    /// shuts down, because a deployment's next job waits for all of them.
+    fn needs(&self, number: u32) -> bool {
+        let Application { outcome, task_managers, standby_job_manager, .. } = &self.application;
+        outcome.is_none() && (task_managers.contains(&number) || *standby_job_manager == Some(number))
+    }
+
+    /// `live` has the numbers of its processes whose jobs have not ended.
+    fn needs_resize(&self, live: Option<&BTreeSet<u32>>) -> bool {
+        let Application { outcome, task_managers, last_number, slots, .. } = &self.application;
+        // The scheduler creates the first TaskManagers, so that all are placed together with the JobManager.
+        if *last_number == 0 || outcome.is_some() {
+            return false;
+        }
+        // With slots of its own, the job's owner removes the surplus, because only it knows which have no tasks.
+        let has_surplus = task_managers.len() > self.wanted && *slots == 0;
+        let are_all_live = task_managers.iter().all(|number| live.is_some_and(|live| live.contains(number)));
+        task_managers.len() < self.wanted || has_surplus || !are_all_live
+    }
+}
+
+/// True for the record of an earlier job of the deployment of `id`. It exists for as long as that job may have a process.
+fn is_earlier(id: &JobId, key: &FlinkApplicationKey) -> bool {
+    sibling(id, key.job.as_str()) == Some(Sibling::Earlier)
+}
+
 /// Follows the live jobs of all applications. Its cost depends on those alone, and on the changes of other jobs.
 #[derive(Default)]
 pub struct Tracker {
     jobs: Changes<JobKey>,
-    /// With the number of TaskManagers that each needs.
-    applications: BTreeMap<JobId, (Application, usize)>,
-    /// The application and the number of each.
+    applications: BTreeMap<JobId, LiveApplication>,
+    /// The application and the number of each TaskManager and standby JobManager.
     task_managers: BTreeMap<JobId, (JobId, u32)>,
     /// Of the jobs in both maps.
     locations: BTreeMap<JobId, Location>,
-    replaced_first: BTreeSet<JobId>,
     lacking_slots: BTreeSet<JobId>,
     /// Such a job may belong to any application.
     unreadable: BTreeSet<JobId>,
@@ -44,15 +77,12 @@ impl Tracker {
     /// Returns the steps that are due in a view with all live jobs, cancel requests, application records and deployments.
     pub fn due(&mut self, view: &View) -> Result<Vec<(JobId, Due)>, Rejection> {
         self.update(view);
-        let (recorded, mut due) = (view.keys::<FlinkApplicationKey>()?, Vec::new());
+        let recorded = view.keys::<FlinkApplicationKey>()?;
+        let mut due = Vec::new();
         let mut live: BTreeMap<&JobId, BTreeSet<u32>> = BTreeMap::new();
         for (id, (application, number)) in &self.task_managers {
             live.entry(application).or_default().insert(*number);
-            // They end while their JobManager shuts down, because a deployment's next job waits for all of them.
-            let owner = self.applications.get(application).filter(|(it, _)| it.outcome.is_none());
-            let is_needed = owner.is_some_and(|(it, _)| {
-                it.task_managers.contains(number) || it.standby_job_manager == Some(*number)
-            });
+            let is_needed = self.applications.get(application).is_some_and(|owner| owner.needs(*number));
             if !is_needed
                 && !self.unreadable.contains(application)
                 && mod_revision(view, &JobCancelKey::new(id)) == 0
@@ -60,24 +90,18 @@ impl Tracker {
                 due.push((id.clone(), Due::Cancel));
             }
         }
-        for (id, (application, wanted)) in &self.applications {
-            let numbers = &application.task_managers;
-            let is_complete = || {
-                (numbers.len() == *wanted || (numbers.len() > *wanted && application.slots > 0))
-                    && numbers.iter().all(|it| live.get(id).is_some_and(|all| all.contains(it)))
-            };
-            // P9: no process of a deployment's earlier job is left when the next job starts.
-            let earlier =
-                || recorded.iter().filter(|key| sibling(id, key.job.as_str()) == Some(Sibling::Earlier));
-            let has_ended = |key: &FlinkApplicationKey| {
-                // A held job that is being cancelled is not the deployment's any more.
-                self.applications.get(&key.job).is_none_or(|(it, _)| it.hold.is_some())
-            };
+        for (id, found) in &self.applications {
+            let application = &found.application;
             if !application.prepared {
-                let may_start = application.hold.is_some() || !earlier().any(has_ended);
-                due.extend(may_start.then(|| (id.clone(), Due::Prepare)));
-            } else if application.last_number > 0 && application.outcome.is_none() && !is_complete() {
-                due.push((id.clone(), Due::Resize(numbers.clone())));
+                // P9: the TaskManagers of an earlier job can outlive its record's end, and would process beside the new job.
+                // A held job processes nothing, and waits for them at its release instead.
+                let must_wait = application.hold.is_none()
+                    && recorded.iter().any(|key| is_earlier(id, key) && self.is_ending(&key.job));
+                if !must_wait {
+                    due.push((id.clone(), Due::Prepare));
+                }
+            } else if found.needs_resize(live.get(id)) {
+                due.push((id.clone(), Due::Resize(application.task_managers.clone())));
             }
         }
         let is_over = |id: &JobId| {
@@ -95,15 +119,22 @@ impl Tracker {
         Ok(due)
     }
 
+    /// True if an earlier job of a deployment has ended, or is a held one, which the deployment has then cancelled.
+    fn is_ending(&self, id: &JobId) -> bool {
+        self.applications.get(id).is_none_or(|found| found.application.hold.is_some())
+    }
+
     /// Returns the jobs for which [`super::release`] is due (P9), in a view like that of [`Self::due`].
     #[doc(hidden)]
     pub fn releasable(&mut self, view: &View) -> Result<Vec<JobId>, Rejection> {
         self.update(view);
         let mut due = Vec::new();
-        for (id, _) in self.applications.iter().filter(|(_, (it, _))| it.hold == Some(Hold::Due)) {
-            let is_earlier =
-                |key: &FlinkApplicationKey| sibling(id, key.job.as_str()) == Some(Sibling::Earlier);
-            due.extend((!view.keys::<FlinkApplicationKey>()?.iter().any(is_earlier)).then(|| id.clone()));
+        for (id, found) in &self.applications {
+            if found.application.hold == Some(Hold::Due)
+                && !view.keys::<FlinkApplicationKey>()?.iter().any(|key| is_earlier(id, key))
+            {
+                due.push(id.clone());
+            }
         }
         Ok(due)
     }
@@ -116,11 +147,15 @@ impl Tracker {
         for (id, (application, number)) in &self.task_managers {
             members.entry(application).or_default().insert(*number, &self.locations[id]);
         }
-        let (closed, mut due) = (ClosedNodes::of(view)?, Vec::new());
-        for (id, (application, _)) in self.applications.iter().filter(|(_, (it, _))| it.outcome.is_none()) {
+        let closed = ClosedNodes::of(view)?;
+        let mut due = Vec::new();
+        for (id, LiveApplication { application, is_replaced_first, .. }) in &self.applications {
+            if application.outcome.is_some() {
+                continue;
+            }
             let processes = Processes {
                 application,
-                is_replaced_first: self.replaced_first.contains(id),
+                is_replaced_first: *is_replaced_first,
                 job_manager: &self.locations[id],
                 members: &members.remove(id).unwrap_or_default(),
             };
@@ -145,7 +180,6 @@ impl Tracker {
             self.applications.remove(&id);
             self.task_managers.remove(&id);
             self.locations.remove(&id);
-            self.replaced_first.remove(&id);
             self.unreadable.remove(&id);
             self.lacking_slots.remove(&id);
             let Ok(record) = record else {
@@ -158,11 +192,11 @@ impl Tracker {
                 if job.lacks_graph_slots() {
                     self.lacking_slots.insert(id.clone());
                 }
-                if job.is_replaced_first() {
-                    self.replaced_first.insert(id.clone());
-                }
                 self.locations.insert(id.clone(), Location::of(&job));
-                self.applications.insert(id, (application, wanted));
+                self.applications.insert(
+                    id,
+                    LiveApplication { application, wanted, is_replaced_first: job.is_replaced_first() },
+                );
             } else if let Some(own) = job.task_manager() {
                 self.locations.insert(id.clone(), Location::of(&job));
                 self.task_managers.insert(id, (own.application, own.number));

@@ -258,7 +258,9 @@ impl Job {
     /// Returns what the job waits for. While its next attempt starts, that is the failure of the last one.
     #[doc(hidden)]
     pub fn wait_or_failure(&self) -> Option<&str> {
-        let failure = self.last_failure.as_ref().filter(|_| self.state != JobState::Running);
-        self.waiting.as_deref().or(failure.map(|exit| exit.text.as_str()).filter(|text| !text.is_empty()))
+        if self.waiting.is_some() || self.state == JobState::Running || self.was_interrupted() {
+            return self.waiting.as_deref();
+        }
+        self.last_failure.as_ref().map(|exit| exit.text.as_str()).filter(|text| !text.is_empty())
     }
 }

@@ -2,7 +2,7 @@
 
 use super::AttemptOutcome;
 use crate::record::jobs::log::AttemptEnd;
-use crate::record::{Attempt, Engine, Exit, Job, JobState, Placed, error_line};
+use crate::record::{Attempt, Exit, ExitClass, Job, JobRole, JobState, Placed, error_line};
 
 /// The maximum length of a stored reason or cause, in bytes.
 const MAX_TEXT_BYTES: usize = 300;
@@ -29,7 +29,7 @@ impl AttemptEnd {
         let has_moved = attempt.number < job.attempt
             || job.placed.as_ref().map_or(job.waiting.is_some(), |placed| !led_to(job, placed, attempt));
         let exit = job.exit.as_ref();
-        if has_moved || exit.is_some_and(|exit| exit.class.as_deref() == Some("OWNER_LOST")) {
+        if has_moved || exit.is_some_and(|exit| exit.known_class() == Some(ExitClass::OwnerLost)) {
             return Some(Self::bare(AttemptOutcome::Lost));
         }
         let outcome = match job.state {
@@ -47,7 +47,7 @@ impl AttemptEnd {
     fn of_release(job: &Job, attempt: &Attempt) -> Self {
         let is_latest_write = attempt.number == job.attempt && job.placed.is_none();
         let has_failed = job.failures == attempt.number || (is_latest_write && job.pause_ms.is_some());
-        let ran_main = (job.spec.engine == Engine::Process || job.is_application()) && !attempt.not_started;
+        let ran_main = job.role() != JobRole::SessionJob && !attempt.not_started;
         match (&job.last_failure, &job.waiting) {
             (Some(exit), _) if has_failed && ran_main => Self::of_exit(AttemptOutcome::Failed, exit),
             (_, Some(reason)) if is_latest_write => {

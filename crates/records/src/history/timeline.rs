@@ -6,7 +6,7 @@ use crate::keys::{JobCancelKey, JobKey, JobOwnerKey, JobRepeatKey, RunKey, RunTo
 use crate::names::JobId;
 use crate::ownership::Owned as _;
 use crate::record::jobs::log::{AttemptEnd, Entry, Log};
-use crate::record::{Attempt, Engine, Exit, Job, JobState, Repeats, display_wait_reason};
+use crate::record::{Attempt, Engine, Exit, ExitClass, Job, JobState, Repeats, display_wait_reason};
 use crate::refusal::Rejection;
 use crate::view::{Scope, View};
 
@@ -191,7 +191,7 @@ fn summarize(job: &Job, log: &Log, attempt: &Attempt, epoch: Option<i64>) -> Att
 
 fn failure(job: &Job) -> Option<JobFailure> {
     let exit = job.exit.as_ref().filter(|_| job.state == JobState::Failed).or_else(|| job.main_failure())?;
-    let class = exit.class.clone().unwrap_or_else(|| "MAIN_FAILED".to_owned());
+    let class = exit.class.clone().unwrap_or_else(|| ExitClass::MainFailed.to_string());
     let summary = Some(exit_summary(exit)).filter(|text| !text.is_empty()).unwrap_or_else(|| class.clone());
     Some(JobFailure { class, exit_code: exit.code, signal: exit.signal, summary, text: exit.text.clone() })
 }

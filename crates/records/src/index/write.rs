@@ -12,7 +12,7 @@ use crate::keys::{
 use crate::names::{JobId, TriggerId};
 use crate::ownership::Owned as _;
 use crate::plan::Steps;
-use crate::record::{IndexEntry, Job, Phase, Run};
+use crate::record::{IndexEntry, Job, JobRole, Phase, Run};
 
 /// Returns the facets under which a job is listed.
 pub fn facets(job: &Job) -> BTreeSet<Facet> {
@@ -25,9 +25,7 @@ pub fn facets(job: &Job) -> BTreeSet<Facet> {
     facets.extend(job.labels().into_iter().map(|(name, value)| Facet::Label(name, value)));
     facets.extend(job.created_by().map(|user| Facet::Submitter(user.to_owned())));
     facets.extend(nodes);
-    facets.extend(
-        (!job.spec.engine.is_process() && !job.is_application()).then(|| Facet::ended_on_flink(job.state)),
-    );
+    facets.extend((job.role() == JobRole::SessionJob).then(|| Facet::ended_on_flink(job.state)));
     facets
 }
 

@@ -16,7 +16,8 @@ pub(super) fn jobs(view: &View, found: &mut Findings) -> Result<(), Rejection> {
         }
     }
     for (key, job) in view.all::<JobKey>()? {
-        let Some(member) = job.membership().filter(|_| !job.state.is_terminal() && job.hold().is_none())
+        let Some(member) =
+            job.membership().filter(|_| !job.state.is_terminal() && !job.role().holds_job_back())
         else {
             continue;
         };

@@ -6,7 +6,7 @@ use super::Findings;
 use crate::jobs::is_kept;
 use crate::keys::{JobCancelKey, JobKey, JobOwnerKey, NodeKey, PinKey, UnitKey, UseKey};
 use crate::nodes;
-use crate::record::{Attempt, NodeRef, OnLostStore, PackageRef, Resources, UnitState};
+use crate::record::{Attempt, JobRole, NodeRef, OnLostStore, PackageRef, Resources, UnitState};
 use crate::refusal::Rejection;
 use crate::view::View;
 
@@ -98,7 +98,7 @@ pub(super) fn slots(view: &View, found: &mut Findings) -> Result<(), Rejection> 
         let counts = nodes::is_alive(view, &node_ref)?;
         if let Some(job) = or_skip!(view.get(&JobKey::new(&key.job))).filter(|_| counts) {
             // A JobManager takes over the capacity of its standby, which then leaves the node.
-            if let Some(application) = job.standby_of()
+            if let JobRole::Standby(application) = job.role()
                 && or_skip!(view.get(&JobOwnerKey::new(&application)))
                     .is_some_and(|leader| leader.node == owner.node)
             {

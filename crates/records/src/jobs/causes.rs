@@ -3,8 +3,7 @@
 //! A job's record has only their text, which nodes and dispatchers of every release write and read. So these texts are
 //! part of the stored format, and only this module knows them.
 
-use super::RECOVERY_REFUSED;
-use crate::record::{Exit, Job};
+use crate::record::{Exit, ExitClass, Job};
 
 const RESTORE: &str = "the job's tasks are initializing and restoring their state";
 const FLINK_RESTART: &str = "Flink is restarting the job";
@@ -13,11 +12,6 @@ const FLINK_OUTAGE: &str = "waiting for the Flink cluster; the job's state there
 /// Flink's messages for a snapshot that does not exist. The plugin uses the first too, with a colon and its cause.
 const NO_SNAPSHOT: &str = "Cannot find checkpoint or savepoint";
 const NO_METADATA: &str = "Cannot find meta data file";
-
-/// The class of the exit of a job whose submission may have reached Flink.
-pub const OUTCOME_UNKNOWN: &str = "OUTCOME_UNKNOWN";
-/// The class of the exit of a job that Flink has lost.
-pub const ENGINE_FORGOT: &str = "ENGINE_FORGOT";
 
 /// What a job waits for.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -74,7 +68,15 @@ pub(crate) enum MissingSnapshot<'a> {
 impl Exit {
     /// True if Flink or the store has lost the job, which says little about its program.
     pub(crate) fn is_loss_of_job(&self) -> bool {
-        matches!(self.class.as_deref(), Some(OUTCOME_UNKNOWN | ENGINE_FORGOT | "RESTORED" | RECOVERY_REFUSED))
+        matches!(
+            self.known_class(),
+            Some(
+                ExitClass::OutcomeUnknown
+                    | ExitClass::EngineForgot
+                    | ExitClass::Restored
+                    | ExitClass::RecoveryRefused
+            )
+        )
     }
 
     pub(crate) fn missing_snapshot(&self) -> Option<MissingSnapshot<'_>> {

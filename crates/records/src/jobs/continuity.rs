@@ -1,14 +1,11 @@
 //! Decides which state a Flink job would continue from if it were restarted (P9). Every path that restarts a job asks
 //! [`continuation`] first, and takes a savepoint, replaces the job or blocks if the result is [`Continuation::Lost`].
 
-use crate::record::{Exit, Job, JobState, SnapshotAction, Snapshots, StateSnapshot, Tracking};
+use crate::record::{Exit, ExitClass, Job, JobState, SnapshotAction, Snapshots, StateSnapshot, Tracking};
 
 /// In place of a savepoint's path, it makes Flink's plugin take the newest state from its index in the state directory.
 /// An earlier plugin finds no such file, so the job never starts empty.
 pub const NEWEST_STATE: &str = "/metastore/newest-state";
-
-/// The class of the failure of a job that was ended because Flink's own recovery would have lost state.
-pub const RECOVERY_REFUSED: &str = "RECOVERY_REFUSED";
 
 /// A way in which a job is restarted.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -169,7 +166,10 @@ impl Job {
         let reason =
             self.forbids(Restart::Recovery).filter(|_| self.is_created() && !self.has_unsettled_stop())?;
         let text = format!("it has lost its JobManager, and {reason}");
-        Some((JobState::Failed, Exit { class: Some(RECOVERY_REFUSED.into()), text, ..Exit::default() }))
+        Some((
+            JobState::Failed,
+            Exit { class: Some(ExitClass::RecoveryRefused.to_string()), text, ..Exit::default() },
+        ))
     }
 
     /// Returns why Flink must not restart this job in place, if it keeps state.

@@ -13,7 +13,7 @@ use crate::history;
 use crate::keys::{DeadTaskManagerKey, JobCancelKey, JobKey, JobOwnerKey, NodeKey};
 use crate::names::JobId;
 use crate::plan::{Plan, Steps};
-use crate::record::{Engine, IndexEntry, Job, JobState, NodeRef, Placed};
+use crate::record::{ExitClass, IndexEntry, Job, JobRole, JobState, NodeRef, Placed};
 use crate::refusal::Rejection;
 use crate::view::View;
 
@@ -125,8 +125,7 @@ pub(crate) fn drive_on(view: &View, fleet: &mut Fleet, request: &Drive) -> Resul
 /// True if a dispatcher is to end a job without an owner for its time limit. A job that a Flink cluster may have gets
 /// an owner, which cancels it there.
 pub(super) fn is_out_of_time(job: &Job, now_ms: u64) -> bool {
-    (job.spec.engine == Engine::Process || job.is_application())
-        && job.deadline_ms().is_some_and(|deadline| deadline <= now_ms)
+    job.role() != JobRole::SessionJob && job.deadline_ms().is_some_and(|deadline| deadline <= now_ms)
 }
 
 /// Fails a job that lost its owner after main() had started, and that may not start again.
@@ -141,7 +140,7 @@ fn owner_lost(found: &Job, request: &Drive) -> Ending {
              outcome is unknown"
         ),
     };
-    Ending::failed("OWNER_LOST", text, request.retention, request.now_ms)
+    Ending::failed(ExitClass::OwnerLost, text, request.retention, request.now_ms)
 }
 
 /// Places a job on `node`.
@@ -177,7 +176,10 @@ fn rewrite(id: &JobId, found: &Stored<Job>, mut record: Job, now_ms: u64) -> Ste
     history::record(&found.value, &mut record, now_ms);
     let mut steps = Steps::new().absent(&JobOwnerKey::new(id)).absent(&JobCancelKey::new(id));
     // A job without an owner has no process (P5), so its JobManager need not wait for missed heartbeats.
-    if let Some(own) = found.task_manager().filter(|own| found.attempt > 0 && !own.is_job_manager) {
+    if found.role() == JobRole::TaskManager
+        && found.attempt > 0
+        && let Some(own) = found.task_manager()
+    {
         let key = DeadTaskManagerKey { application: own.application, number: own.number };
         steps = steps.put(&key, &IndexEntry::default());
     }

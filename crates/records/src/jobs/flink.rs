@@ -7,7 +7,7 @@ use meta_types::Revision;
 use super::owner::update;
 use crate::names::JobId;
 use crate::plan::Plan;
-use crate::record::{Engine, Exit, Job, JobState, Problem};
+use crate::record::{Exit, Job, JobRole, JobState, Problem};
 use crate::refusal::Rejection;
 use crate::view::View;
 
@@ -20,7 +20,7 @@ impl Job {
     /// The failure of a main() that had already submitted its job to a Flink cluster. The job is not cancelled, but its
     /// run has failed.
     pub fn main_failure(&self) -> Option<&Exit> {
-        self.last_failure.as_ref().filter(|_| self.spec.engine == Engine::Flink && !self.is_application())
+        self.last_failure.as_ref().filter(|_| self.role() == JobRole::SessionJob)
     }
 }
 

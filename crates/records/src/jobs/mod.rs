@@ -47,10 +47,10 @@ pub use cancel::{Cancel, CancelResponse, KILLED_BY_ADMIN, request_cancel};
 pub(crate) use cancel::{cancel_live, store_cancel_request};
 pub(crate) use causes::MissingSnapshot;
 #[doc(hidden)]
-pub use causes::{ENGINE_FORGOT, OUTCOME_UNKNOWN, WaitCause};
+pub use causes::WaitCause;
 pub use claim::{claim, claim_within, claimable, is_claimable, taken};
 #[doc(hidden)]
-pub use continuity::{Continuation, NEWEST_STATE, RECOVERY_REFUSED, Restart, continuation};
+pub use continuity::{Continuation, NEWEST_STATE, Restart, continuation};
 pub use drive::{Drive, Driven, Step, drive, ownerless};
 #[doc(hidden)]
 pub use flink::report_problems;
@@ -58,7 +58,7 @@ pub use flink::{main_ended, report_health_at};
 pub use id_prefix::JobIdPrefix;
 pub use keep::{ON_LOST_STORE, cancel_by_force, is_kept, lost_host, on_lost_store, resume};
 #[doc(hidden)]
-pub use killed::{KILLED, UNRESPONSIVE, may_restart_unstarted};
+pub use killed::may_restart_unstarted;
 pub use list::{JobView, job, jobs, jobs_among, readable_job};
 pub use orphan::Orphan;
 pub use owner::{

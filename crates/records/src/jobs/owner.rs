@@ -11,7 +11,7 @@ use crate::history;
 use crate::keys::{JobCancelKey, JobKey, JobOwnerKey, UseKey};
 use crate::names::JobId;
 use crate::plan::{Plan, Steps};
-use crate::record::{Attempt, Engine, Job, JobOwner, JobState, NodeRef, OnLostStore, Usage};
+use crate::record::{Attempt, Job, JobOwner, JobRole, JobState, NodeRef, OnLostStore, Usage};
 use crate::refusal::{Class, Rejection};
 use crate::view::View;
 
@@ -75,7 +75,7 @@ fn begin(
     let owner = NodeRef { node: owned.owner.node.clone(), incarnation: owned.owner.incarnation };
     let mut attempt = Attempt { number: record.attempt, owner, epoch, ..Attempt::default() };
     describe(&mut attempt);
-    if record.spec.engine == Engine::Flink && !attempt.not_started && !record.is_application() {
+    if record.role() == JobRole::SessionJob && !attempt.not_started {
         record.set_main_pending(true);
     }
     let steps = if attempt.not_started { owned.steps() } else { owned.packages_in_use(view, job)? };

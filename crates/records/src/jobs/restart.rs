@@ -7,12 +7,12 @@
 use meta_types::Revision;
 
 use super::Ending;
-use super::killed::{UNRESPONSIVE, may_restart_unstarted};
+use super::killed::may_restart_unstarted;
 use super::owner::{ended_using, owned};
 use crate::keys::{JobCancelKey, JobKey};
 use crate::names::JobId;
 use crate::plan::Plan;
-use crate::record::{Exit, Job, JobState, RestartStrategy, Usage};
+use crate::record::{Exit, ExitClass, Job, JobState, RestartStrategy, Usage};
 use crate::refusal::Rejection;
 use crate::view::View;
 
@@ -94,16 +94,13 @@ pub fn main_failed_using(
 }
 
 fn waiting(job: &Job, exit: &Exit, pause_ms: u64) -> String {
-    let process = match (job.is_application(), job.is_task_manager()) {
-        (true, _) => "the JobManager",
-        (false, true) if job.standby_of().is_some() => "the standby JobManager",
-        (false, true) => "the TaskManager",
-        (false, false) => "main()",
-    };
+    let process = job.role().process_name();
     let cause = match (exit.code, exit.signal) {
         (Some(code), _) => format!("{process} ended with exit code {code}"),
         (None, Some(signal)) => format!("{process} was killed by signal {signal}"),
-        (None, None) if exit.class.as_deref() == Some(UNRESPONSIVE) => format!("{process} was unresponsive"),
+        (None, None) if exit.known_class() == Some(ExitClass::Unresponsive) => {
+            format!("{process} was unresponsive")
+        }
         (None, None) => format!("{process} failed"),
     };
     let budget = job.spec.restart.budget().map_or_else(String::new, |budget| format!(" of {budget}"));

@@ -68,7 +68,13 @@ pub fn count_load<'a>(
     view: &View,
     jobs: impl Iterator<Item = (&'a JobId, &'a Job)>,
 ) -> Result<BTreeMap<NodeRef, NodeLoad>, Rejection> {
-    let load =
-        |Server { id, capacity, used, is_closed, .. }| (id, NodeLoad { capacity, used, closed: is_closed });
+    let load = |server: Server| {
+        let load = NodeLoad {
+            capacity: server.capacity,
+            used: server.used_with_standbys(),
+            closed: server.is_closed,
+        };
+        (server.id, load)
+    };
     Ok(Fleet::of(view, jobs)?.into_servers().map(load).collect())
 }

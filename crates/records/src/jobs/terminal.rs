@@ -9,7 +9,7 @@ use crate::history;
 use crate::keys::{JobCancelKey, JobKey, PinKey};
 use crate::names::JobId;
 use crate::plan::Steps;
-use crate::record::{Exit, Job, JobState};
+use crate::record::{Exit, ExitClass, Job, JobState};
 
 /// How a job ends.
 #[derive(Debug, Clone)]
@@ -29,12 +29,15 @@ pub struct Ending {
 impl Ending {
     /// Returns the end of a job that is cancelled without its owner's involvement.
     pub(crate) fn canceled(reason: &str, retention: LeaseId, now_ms: u64) -> Self {
-        Self { state: JobState::Canceled, ..Self::failed("CANCELED", reason.into(), retention, now_ms) }
+        Self {
+            state: JobState::Canceled,
+            ..Self::failed(ExitClass::Canceled, reason.into(), retention, now_ms)
+        }
     }
 
     /// Returns the end of a job that fails without its owner's involvement.
-    pub(crate) fn failed(class: &str, text: String, retention: LeaseId, now_ms: u64) -> Self {
-        let exit = Exit { class: Some(class.into()), text, code: None, signal: None };
+    pub(crate) fn failed(class: ExitClass, text: String, retention: LeaseId, now_ms: u64) -> Self {
+        let exit = Exit { class: Some(class.to_string()), text, code: None, signal: None };
         Self { state: JobState::Failed, exit, created: false, retention, now_ms }
     }
 }
@@ -81,7 +84,7 @@ pub const TIME_LIMIT: &str = "TIME_LIMIT";
 pub fn time_limit_exit(job: &Job) -> Exit {
     let limit = job.options().time_limit.map(|limit| format!(" of {limit}")).unwrap_or_default();
     Exit {
-        class: Some(TIME_LIMIT.into()),
+        class: Some(ExitClass::TimeLimit.to_string()),
         text: format!("the job exceeded its time limit{limit}"),
         ..Exit::default()
     }

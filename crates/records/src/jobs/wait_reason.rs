@@ -1,7 +1,7 @@
 //! Explains what a job waits for. The routine steps of a start are derived from the records, so they cost no writes.
 
 use super::JobView;
-use crate::record::{Engine, JobState, display_wait_reason};
+use crate::record::{JobRole, JobState, display_wait_reason};
 
 /// A dispatcher normally places a new job at once. After this time the delay is worth reporting.
 const PLACEMENT_DUE_MS: u64 = 5000;
@@ -27,16 +27,19 @@ impl JobView {
             return Some(format!("waiting for node {node} to stop the job"));
         }
         let is_started = job.attempts.last().is_some_and(|last| Some(last.epoch) == self.epoch);
-        match job.spec.engine {
+        match job.role() {
             _ if job.state == JobState::Running => None,
             _ if !is_started => {
                 Some(format!("waiting for node {node} to fetch the packages and start the job"))
             }
-            _ if job.is_application() => {
+            JobRole::JobManager | JobRole::HeldJob | JobRole::Check => {
                 Some(format!("waiting for the JobManager on node {node} to start the job"))
             }
-            Engine::Process => Some(format!("waiting for main() on node {node} to create the job")),
-            Engine::Flink => Some("waiting for main() to submit the job".into()),
+            role @ (JobRole::TaskManager | JobRole::Standby(_)) => {
+                Some(format!("waiting for {} on node {node} to start", role.process_name()))
+            }
+            JobRole::Process => Some(format!("waiting for main() on node {node} to create the job")),
+            JobRole::SessionJob => Some("waiting for main() to submit the job".into()),
         }
     }
 }

@@ -16,7 +16,7 @@ use crate::jobs::{JobView, readable_job};
 use crate::keys::{JobCancelKey, JobKey, JobOwnerKey, RunKey};
 use crate::names::{JobId, TriggerId};
 use crate::ownership::Owned as _;
-use crate::record::{Exit, JobState, Run, RunResult, display_wait_reason, error_line};
+use crate::record::{Exit, ExitClass, JobState, Run, RunResult, display_wait_reason, error_line};
 use crate::runs::RunState;
 use crate::view::View;
 
@@ -73,8 +73,7 @@ impl Row {
         self.run.as_ref().is_none_or(|run| !run.hidden && filter.allows_phase(run.phase))
             && !teams.iter().any(|team| filter.audience.hides_team(*team))
             && (filter.team.is_none() || teams.contains(&filter.team.as_deref()))
-            && !(filter.omits_processes
-                && self.job.as_ref().is_some_and(|job| job.job.task_manager().is_some()))
+            && !(filter.omits_processes && self.job.as_ref().is_some_and(|job| job.job.is_task_manager()))
             && filter.allows_time(self.admitted_at_ms())
             && filter.allows_job(self.job.as_ref())
     }
@@ -125,7 +124,7 @@ impl Row {
 
 fn describe(exit: &Exit) -> String {
     let cause = exit_status(exit.code, exit.signal).or_else(|| exit.class.clone());
-    summary(cause.unwrap_or_else(|| "MAIN_FAILED".to_owned()), &exit.text)
+    summary(cause.unwrap_or_else(|| ExitClass::MainFailed.to_string()), &exit.text)
 }
 
 /// Appends the error message of `text`.

@@ -3,7 +3,7 @@
 use super::servers_line;
 use crate::keys::{NodeDrainKey, NodeKey, NodeSeenKey};
 use crate::plan::{Plan, Steps};
-use crate::record::{Capability, Job, NodeDrain, Role};
+use crate::record::{Capability, Job, JobRole, NodeDrain, Role};
 use crate::refusal::Rejection;
 use crate::view::View;
 
@@ -106,8 +106,14 @@ pub fn leaves_at(view: &View, node: &str, job: &Job) -> Result<Option<u64>, Reje
 
 /// True for a job that is expected to end by itself. One on a session cluster is not disturbed when its owner moves.
 pub(crate) fn is_batch(job: &Job) -> bool {
-    match job.is_application() {
-        true => job.membership().is_none() && job.tracking().backend.is_some_and(|backend| backend.is_batch),
-        false => job.spec.engine.is_process() && job.membership().is_none() && !job.is_task_manager(),
+    if job.membership().is_some() {
+        return false;
+    }
+    match job.role() {
+        JobRole::Process => true,
+        JobRole::JobManager | JobRole::HeldJob | JobRole::Check => {
+            job.tracking().backend.is_some_and(|backend| backend.is_batch)
+        }
+        JobRole::SessionJob | JobRole::TaskManager | JobRole::Standby(_) => false,
     }
 }

@@ -40,12 +40,16 @@ pub use flink::snapshots::{SnapshotAction, SnapshotRequest, Snapshots, StateSnap
 pub(crate) use flink::tracking::JobStart;
 pub use flink::tracking::{Backend, NewestState, SavepointFormat, StatePolicy, Tracking};
 #[doc(hidden)]
+pub use jobs::exit_class::ExitClass;
+#[doc(hidden)]
 pub use jobs::fence::{Fence, Witness};
 pub use jobs::history::{OutputTail, Repeat, Repeats, StreamTail};
 pub use jobs::index::{IndexEntry, IndexStatus};
 pub use jobs::job::{Attempt, CancelIntent, Engine, Exit, Job, JobOwner, JobSpec, JobState, Placed};
 pub use jobs::resources::{Enforcement, Offer, Resources, Usage};
 pub use jobs::restart::{Backoff, OnLostStore, Restart, RestartStrategy};
+#[doc(hidden)]
+pub use jobs::role::JobRole;
 pub(crate) use jobs::root_cause::error_line;
 #[doc(hidden)]
 pub use jobs::root_cause::root_cause;

@@ -7,7 +7,9 @@ use crate::keys::{JobKey, RunKey, RunOwnerKey, RunTokenKey};
 use crate::names::TriggerId;
 use crate::ownership::inherit;
 use crate::plan::{Plan, Steps};
-use crate::record::{Exit, FailureCause, Job, JobState, Phase, Run, RunResult, RunToken, TokenEnd};
+use crate::record::{
+    Exit, ExitClass, FailureCause, Job, JobState, Phase, Run, RunResult, RunToken, TokenEnd,
+};
 use crate::refusal::Rejection;
 use crate::view::View;
 
@@ -88,7 +90,7 @@ pub fn shown_phase(run: &Run, job: Option<&Job>) -> Phase {
 fn result(job: Option<&Stored<Job>>, run: &Run) -> Option<RunResult> {
     let Some(job) = job else {
         return Some(RunResult::FailureCause(FailureCause {
-            class: "JOB_RECORD_LOST".into(),
+            class: ExitClass::JobRecordLost.to_string(),
             stack_trace: format!("the record of job {} is missing", run.job),
         }));
     };
@@ -107,7 +109,11 @@ pub fn main_failure(job: &Job) -> Option<FailureCause> {
 
 fn cause(job: &Job, exit: Option<&Exit>) -> FailureCause {
     let class = exit.and_then(|exit| exit.class.clone()).unwrap_or_else(|| {
-        if job.state == JobState::Canceled { "CANCELED".into() } else { "MAIN_FAILED".into() }
+        if job.state == JobState::Canceled {
+            ExitClass::Canceled.to_string()
+        } else {
+            ExitClass::MainFailed.to_string()
+        }
     });
     let mut lines = Vec::new();
     if let Some(code) = exit.and_then(|exit| exit.code) {

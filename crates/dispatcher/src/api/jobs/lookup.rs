@@ -3,7 +3,7 @@
 use flink_rest::RestError;
 use flink_rest::answers::JobFacts;
 use records::jobs::{JobView, job as job_view};
-use records::record::{Exit, Job};
+use records::record::{Exit, ExitClass, Job};
 use records::{JobId, Scope};
 
 use crate::error::ApiError;
@@ -56,5 +56,5 @@ pub(crate) fn cause_of(exit: &Exit) -> (String, String) {
     let signal = exit.signal.map(|signal| format!("killed by signal {signal}"));
     let detail = Some(exit.text.clone()).filter(|text| !text.is_empty());
     let lines: Vec<String> = [code, signal, detail].into_iter().flatten().collect();
-    (exit.class.clone().unwrap_or_else(|| "MAIN_FAILED".to_owned()), lines.join("\n"))
+    (exit.class.clone().unwrap_or_else(|| ExitClass::MainFailed.to_string()), lines.join("\n"))
 }

@@ -46,7 +46,7 @@ pub(crate) async fn scrape(
     let id = job_id_in_path(&id).map_err(RestError::in_own_words)?;
     let view = app.mirror.views().borrow().clone();
     let job = view.readable(&JobKey::new(&id)).ok().flatten();
-    let job = job.filter(|job| job.is_application() || job.is_task_manager()).ok_or_else(|| {
+    let job = job.filter(|job| job.role().is_flink_process()).ok_or_else(|| {
         let text = format!("job {id} is not a JobManager or TaskManager of a running application");
         RestError::new(StatusCode::NOT_FOUND, text)
     })?;

@@ -132,7 +132,7 @@ impl Targets<'_> {
         // A process that waits for its first node is not down. A held job would have the labels of the one that it follows.
         let started: HashMap<&JobId, &Job> = jobs
             .iter()
-            .filter(|(_, job)| job.attempt > 0 && !job.state.is_terminal() && job.hold().is_none())
+            .filter(|(_, job)| job.attempt > 0 && !job.state.is_terminal() && !job.role().holds_job_back())
             .filter(|(_, job)| audience.shows(&job.value))
             .map(|(id, job)| (id, &job.value))
             .collect();

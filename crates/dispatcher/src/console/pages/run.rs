@@ -6,7 +6,7 @@ use maud::{Markup, html};
 use records::history::JobFailure;
 use records::keys::encode_segment;
 use records::ownership::Owned as _;
-use records::record::{ENV_PREFIX, Engine, Job, JobSpec};
+use records::record::{ENV_PREFIX, Job, JobRole, JobSpec};
 use records::schedules::check_name;
 use records::{JobId, TriggerId};
 
@@ -197,7 +197,7 @@ fn output(context: &Context, run: &RunDetails) -> Markup {
     let (id, number) = (&run.job.id, attempt.number);
     let streams =
         ["stdout", "stderr"].map(|it| (it, context.here_with("stream", it) + "#output-card", it == stream));
-    let missing = (run.job.job.spec.engine == Engine::Flink && !run.job.job.is_application()).then_some(
+    let missing = (run.job.job.role() == JobRole::SessionJob).then_some(
         "The node has no output. If main() ran on the JobManager, its output is in Flink's web UI.",
     );
     let source = [("attempt", &*number.to_string()), ("stream", stream)];

@@ -5,7 +5,7 @@ use std::fs;
 use std::path::{Path, PathBuf};
 
 use flink_rest::jar::{Script, with_libraries, write_resources};
-use records::record::{Exit, PackageRef};
+use records::record::{Exit, ExitClass, PackageRef};
 
 use super::conf::Setting;
 use super::script;
@@ -80,11 +80,11 @@ impl Start<'_> {
             home.and_then(|home| home.join("opt").read_dir().ok()).into_iter().flatten().flatten();
         let found = optional.find(|entry| entry.file_name().to_string_lossy().starts_with("flink-python"));
         let missing =
-            || LaunchError::Flink(failure("NO_FLINK", self.no_flink("opt/ has no flink-python JAR")));
+            || LaunchError::Flink(failure(ExitClass::NoFlink, self.no_flink("opt/ has no flink-python JAR")));
         Ok(found.ok_or_else(missing)?.path())
     }
 }
 
 fn not_merged(error: impl Display) -> Exit {
-    failure("PACKAGE_ERROR", format!("failed to add the job's packages to its JAR: {error}"))
+    failure(ExitClass::PackageError, format!("failed to add the job's packages to its JAR: {error}"))
 }

@@ -4,7 +4,7 @@ use std::path::Path;
 
 use flink_rest::jar::Script;
 use job_guard::spec::AttemptDir;
-use records::record::{Exit, Job};
+use records::record::{Exit, ExitClass, Job};
 
 use super::conf::Setting;
 use super::installations::plugin_has_class;
@@ -64,7 +64,7 @@ pub(crate) fn status(dir: &AttemptDir) -> Option<Status> {
 /// Returns the failure of a script whose cause is not known.
 pub(crate) fn incomplete() -> Exit {
     failure(
-        "MAIN_FAILED",
+        ExitClass::MainFailed,
         "the script has not run to its end, and Flink has reported no cause: see the JobManager's log",
     )
 }
@@ -81,5 +81,5 @@ pub(super) fn check_plugin(job: &Job, home: &Path) -> Result<(), Exit> {
     let text = format!(
         "the plugin in {home} is too old for the script's placeholders: run integrations/flink-ha/install.sh {home}"
     );
-    Err(failure("NO_FLINK", text))
+    Err(failure(ExitClass::NoFlink, text))
 }

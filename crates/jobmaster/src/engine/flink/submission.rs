@@ -11,7 +11,7 @@ use flink_rest::startable::check_class_name;
 use job_guard::logs;
 use job_guard::spec::{AttemptDir, ExitRecord, Spec};
 use records::jobs::LaunchSettings;
-use records::record::{Exit, secret_reference};
+use records::record::{Exit, ExitClass, secret_reference};
 use serde_json::{Map, Value, json};
 
 use super::super::failure;
@@ -66,7 +66,7 @@ impl Start<'_> {
     pub fn submission(&self, flink: &Flink) -> Result<Spec, LaunchError> {
         let program = flink.program.as_deref().unwrap_or(Path::new("bin/flink")).to_string_lossy();
         let program = find_program(&program)
-            .map_err(|reason| LaunchError::Flink(failure("NO_FLINK", self.no_flink(&reason))))?;
+            .map_err(|reason| LaunchError::Flink(failure(ExitClass::NoFlink, self.no_flink(&reason))))?;
         let jar = self.merged_jar(program.ancestors().nth(2))?;
         let mut args = vec!["run".to_owned(), "-d".into(), "-m".into(), cli_address(&flink.cluster)?];
         args.push(format!("-D{JOB_ID}={}", self.id));
@@ -81,7 +81,7 @@ impl Start<'_> {
             if !conf::fits(&setting, &conf) {
                 let text =
                     format!("{}: flink-conf.yaml cannot hold a secret with # or a line break", setting.0);
-                return Err(failure("BAD_SECRET", text).into());
+                return Err(failure(ExitClass::BadSecret, text).into());
             }
             secret.push(setting);
         }
@@ -90,10 +90,10 @@ impl Start<'_> {
         let tls = client_tls::options(&flink.cluster, &self.dir.launch_dir());
         args.extend(tls.map_err(|error| {
             let reason = format!("node {} failed to write Flink's key stores: {error}", self.options.name);
-            LaunchError::Flink(failure("CANNOT_START", reason))
+            LaunchError::Flink(failure(ExitClass::CannotStart, reason))
         })?);
         if let Some(class) = &self.job.spec.entry_class {
-            check_class_name(class).map_err(|reason| failure("NO_ENTRY_CLASS", reason))?;
+            check_class_name(class).map_err(|reason| failure(ExitClass::NoEntryClass, reason))?;
             args.extend(["-c".into(), class.clone()]);
         }
         args.extend(self.job.parallelism().into_iter().flat_map(|it| ["-p".into(), it.to_string()]));
@@ -109,7 +109,7 @@ impl Start<'_> {
             let copied = copied.and_then(|()| conf::silence_settings(&private));
             copied.map_err(|error| {
                 let reason = self.no_flink(&format!("{}: {error}", conf.display()));
-                LaunchError::Flink(failure("NO_FLINK", reason))
+                LaunchError::Flink(failure(ExitClass::NoFlink, reason))
             })?;
             spec.env.insert(CONFIGURATION.to_owned(), private.to_string_lossy().into_owned());
         }
@@ -196,7 +196,8 @@ pub(in crate::engine) fn configuration(program: &Path) -> PathBuf {
 
 /// The value of `-m`. The CLI takes a path prefix only as part of a URL.
 fn cli_address(cluster: &Cluster) -> Result<String, LaunchError> {
-    let no_leader = |error: ClusterError| LaunchError::Flink(failure("CANNOT_START", error.to_string()));
+    let no_leader =
+        |error: ClusterError| LaunchError::Flink(failure(ExitClass::CannotStart, error.to_string()));
     let (address, prefix) = (cluster.current_address().map_err(no_leader)?, cluster.path_prefix());
     let scheme = if cluster.is_https() { "https" } else { "http" };
     Ok(if prefix.is_empty() { address } else { format!("{scheme}://{address}{prefix}") })
@@ -207,13 +208,13 @@ pub fn judge(dir: &AttemptDir, exit: &ExitRecord) -> Exit {
     let outputs = ["stderr", "stdout"].map(|stream| logs::last_lines(dir.path(), stream, SEARCHED_LINES));
     let mut text = cause(&outputs[0]).or_else(|| cause(&outputs[1])).unwrap_or_else(|| last_line(&outputs));
     finish(&mut text);
-    Exit { code: exit.code, signal: exit.signal, class: Some("MAIN_FAILED".into()), text }
+    Exit { code: exit.code, signal: exit.signal, class: Some(ExitClass::MainFailed.to_string()), text }
 }
 
 /// Converts a JobManager's rejection of a submission to a failure.
 pub fn refused(mut text: String) -> Exit {
     finish(&mut text);
-    failure("MAIN_FAILED", text)
+    failure(ExitClass::MainFailed, text)
 }
 
 /// Truncates a long cause, and appends the remedy if one is known.

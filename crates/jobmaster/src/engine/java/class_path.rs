@@ -8,7 +8,7 @@ use std::path::{Component, Path, PathBuf};
 
 use flink_rest::jar::{Archive, Manifest, class_file};
 use percent_encoding::percent_decode_str;
-use records::record::Exit;
+use records::record::{Exit, ExitClass};
 
 use crate::engine::failure;
 
@@ -71,7 +71,7 @@ pub(super) fn find_class(class: &str, path: &[PathBuf], hint: Option<&str>) -> R
         "class {class} is not on the class path ({searched}); pass its fully qualified name as entryClass (-c), or \
          add its library to the run (-C){hint}"
     );
-    Err(failure("NO_ENTRY_CLASS", text))
+    Err(failure(ExitClass::NoEntryClass, text))
 }
 
 /// Follows `Class-Path` attributes as the JVM does. True in case of doubt, which leaves the decision to the JVM.

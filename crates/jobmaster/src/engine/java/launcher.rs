@@ -6,6 +6,7 @@ use std::path::{Path, PathBuf};
 
 use flink_rest::jar::{Manifest, write_manifest_only};
 use percent_encoding::{AsciiSet, NON_ALPHANUMERIC, percent_encode};
+use records::record::ExitClass;
 
 use super::CommandError;
 use crate::engine::failure;
@@ -35,7 +36,7 @@ pub(super) fn write(
             class_path.len(),
             urls.len()
         );
-        return Err(failure("BAD_CONFIGURATION", text).into());
+        return Err(failure(ExitClass::BadConfiguration, text).into());
     }
     let boot_path = manifest.get("Boot-Class-Path").map(|entries| absolute(entries, &class_path[0]));
 

@@ -22,7 +22,7 @@ use std::path::{Path, PathBuf};
 use flink_rest::jar::{Archive, Manifest};
 use flink_rest::startable::{MAX_ARGUMENT_BYTES, check_class_name};
 use job_guard::spec::AttemptDir;
-use records::record::Exit;
+use records::record::{Exit, ExitClass};
 
 use super::failure;
 use crate::config::HostConfig;
@@ -115,13 +115,13 @@ impl JavaCommand<'_> {
     fn entry_class(&self, manifest: &Manifest) -> Result<String, Exit> {
         match self.class.map(str::to_owned).or_else(|| manifest.entry_classes().into_iter().next()) {
             Some(class) if !class.contains(char::is_control) => Ok(class),
-            Some(_) => Err(failure("NO_ENTRY_CLASS", "entryClass contains a control character")),
+            Some(_) => Err(failure(ExitClass::NoEntryClass, "entryClass contains a control character")),
             None => {
                 let name = self.jar.file_name().unwrap_or_default().to_string_lossy();
                 let text = format!(
                     "{name} names no class to start: its manifest has no Main-Class, so give an entryClass"
                 );
-                Err(failure("NO_ENTRY_CLASS", text))
+                Err(failure(ExitClass::NoEntryClass, text))
             }
         }
     }

@@ -5,6 +5,7 @@ use std::io::{self, Read, Write};
 use std::path::{Path, PathBuf};
 
 use flink_rest::jar::{Archive, NestedJar};
+use records::record::ExitClass;
 
 use super::CommandError;
 use crate::config::HostConfig;
@@ -74,5 +75,6 @@ fn check_free_space(dir: &Path, needed: u64, reserve: u64) -> io::Result<()> {
 }
 
 fn invalid(reason: &str) -> CommandError {
-    failure("PACKAGE_ERROR", format!("cannot extract the JARs under lib/ of the job's JAR: {reason}")).into()
+    failure(ExitClass::PackageError, format!("cannot extract the JARs under lib/ of the job's JAR: {reason}"))
+        .into()
 }

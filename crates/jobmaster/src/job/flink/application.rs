@@ -14,14 +14,15 @@ use flink_rest::responses::JobStatus;
 use job_guard::control::Order;
 use job_guard::spec::{AttemptDir, ExitRecord, Spec};
 use records::applications::report;
-use records::jobs::{KILLED, RECOVERY_REFUSED, created, may_restart_unstarted};
-use records::record::{Exit, Job, JobState, SnapshotAction};
+use records::jobs::{created, may_restart_unstarted};
+use records::record::{Exit, ExitClass, Job, JobState, SnapshotAction};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep, timeout};
 
+use super::follower::AWAITS_MAIN;
 use super::graph::request_graph_slots;
 use super::held::supervise_hold;
-use super::monitor::{AWAITS_MAIN, Monitor, failure_cause};
+use super::monitor::{Monitor, failure_cause};
 use super::rescale::sample_and_rescale;
 use super::shutdown::until_cleaned_up;
 use super::snapshots::SnapshotTracker;
@@ -94,7 +95,7 @@ pub(in crate::job) async fn start(
     holds: Vec<UsageGuard>,
 ) -> Outcome {
     if let Some((state, exit)) =
-        job.application().and_then(|it| it.outcome).or_else(|| job.instead_of_recovery())
+        job.application().and_then(|application| application.outcome).or_else(|| job.instead_of_recovery())
     {
         return Outcome::new(StopReason::Over { state, exit, created: job.is_created() }, Stage::NotStarted);
     }
@@ -120,7 +121,7 @@ pub(in crate::job) async fn resume(
 ) -> Outcome {
     let job = &running.job;
     let cluster = client(&owner.id, job, &owner.known_secrets());
-    let halt = match (job.application().and_then(|it| it.outcome), cluster) {
+    let halt = match (job.application().and_then(|application| application.outcome), cluster) {
         (Some((state, exit)), _) => StopReason::Over { state, exit, created: job.is_created() },
         (None, Ok(cluster)) => {
             return Box::pin(supervise(owner, starter, &Flink::observing(cluster), running)).await;
@@ -141,7 +142,7 @@ async fn launch_job_manager(
         Err(error) => return Err(blocked(owner, job, error).await),
     };
     let cluster = client(&owner.id, job, &secrets);
-    let cluster = cluster.map_err(|reason| not_started(job, failure("CANNOT_START", reason)))?;
+    let cluster = cluster.map_err(|reason| not_started(job, failure(ExitClass::CannotStart, reason)))?;
     let started = match take_over(owner, job, number).await {
         Some(standby) => standby,
         None => launch(owner, job, number).await?,
@@ -213,7 +214,8 @@ impl<'a> JobManager<'a> {
     /// Follows the attempt. `fence` keeps its owner key current, and returns if that is rejected.
     async fn run(&mut self, attempt: &mut Attempt, fence: impl Future<Output = StopReason>) -> JobManagerEnd {
         let (owner, flink, job) = (self.owner, self.flink, self.job);
-        let (mut watchdog, mut tracker) = (Watchdog::new(owner), self.tracker(job));
+        let mut watchdog = Watchdog::new(owner);
+        let mut tracker = self.tracker(job);
         let (task_manager_failure, missing) = watch::channel(None);
         self.monitor.observer.missing_task_manager = Some(missing);
         let stop = tokio::select! {
@@ -270,7 +272,7 @@ impl<'a> JobManager<'a> {
         };
         self.is_listed = true;
         // The job got its state only when it was released.
-        if self.job.hold().is_some() {
+        if self.job.role().holds_job_back() {
             match owner.read().await {
                 Ok(job) => *tracker = self.tracker(&job),
                 Err(halt) => return halt,
@@ -304,7 +306,8 @@ impl<'a> JobManager<'a> {
 
     /// Returns the job's first state after its initialization. Flink 2.3 keeps running after a main() without a job.
     async fn until_listed(&self) -> Result<JobStatus, StopReason> {
-        let (cluster, mut ended_at) = (&self.flink.cluster, None);
+        let cluster = &self.flink.cluster;
+        let mut ended_at = None;
         loop {
             sleep(PERIOD / 5).await;
             // Flink would log an error for the status of a job that it does not have yet.
@@ -318,10 +321,9 @@ impl<'a> JobManager<'a> {
             let grace =
                 if self.is_created { self.owner.host.options.host.flink_forgotten_after } else { PERIOD * 3 };
             if ended_at.get_or_insert_with(Instant::now).elapsed() > grace {
-                let exit = self
-                    .main_failure()
-                    .await
-                    .unwrap_or_else(|| failure("NO_JOB", "The application contains no execute() calls."));
+                let exit = self.main_failure().await.unwrap_or_else(|| {
+                    failure(ExitClass::NoJob, "The application contains no execute() calls.")
+                });
                 return Err(StopReason::failed(exit, self.is_created));
             }
         }
@@ -345,7 +347,7 @@ impl<'a> JobManager<'a> {
         }
         let is_stop = |job: Job| {
             job.snapshots().stopped
-                || job.snapshots().pending().is_some_and(|it| it.action == SnapshotAction::Stop)
+                || job.snapshots().pending().is_some_and(|request| request.action == SnapshotAction::Stop)
         };
         if self.owner.read().await.is_ok_and(is_stop) {
             return halt;
@@ -404,12 +406,12 @@ impl<'a> JobManager<'a> {
         };
         if let Some(reason) = &exit.error {
             self.stage = Stage::CannotStart;
-            return not_started(self.job, failure("CANNOT_START", format!("node {node}: {reason}")));
+            return not_started(self.job, failure(ExitClass::CannotStart, format!("node {node}: {reason}")));
         }
         let dir = self.dir.clone();
         if self.job.has_unsettled_stop() && blocking(move || log::has_settled_stop(&dir)).await {
             return StopReason::failed(
-                failure(RECOVERY_REFUSED, "it has lost its JobManager while it was stopping"),
+                failure(ExitClass::RecoveryRefused, "it has lost its JobManager while it was stopping"),
                 true,
             );
         }
@@ -426,7 +428,7 @@ impl<'a> JobManager<'a> {
         let (mut exit, is_out_of_memory) =
             blocking(move || (log::judge(&dir, &exit), dir.exceeded_memory())).await;
         if !self.is_created && was_killed && !is_out_of_memory {
-            exit.class = Some(KILLED.into());
+            exit.class = Some(ExitClass::Killed.to_string());
             exit.text = format!("the JobManager on node {node} was killed before it started the job");
         }
         StopReason::MainFailed { exit, created: self.is_created, ran }
@@ -457,12 +459,13 @@ impl<'a> JobManager<'a> {
             return fallback;
         };
         let outcome = match &halt {
-            StopReason::Cancelled(reason) => Some((JobState::Canceled, failure("CANCELED", reason))),
+            StopReason::Cancelled(reason) => Some((JobState::Canceled, failure(ExitClass::Canceled, reason))),
             StopReason::Over { state, exit, .. } => Some((*state, exit.clone())),
             StopReason::Fenced(_) | StopReason::Released(_) | StopReason::MainFailed { .. } => None,
         };
-        let record =
-            |view: &records::View| report(view, &owner.id, owner.epoch, |it| it.outcome.clone_from(&outcome));
+        let record = |view: &records::View| {
+            report(view, &owner.id, owner.epoch, |application| application.outcome.clone_from(&outcome))
+        };
         if outcome.is_some() && owner.commit(&owner.scope(), record).await.is_ok() {
             // The JobManager may close the connection first.
             let _ = flink.cluster.shut_down().await;

@@ -74,7 +74,7 @@ impl PollHistory {
         };
         self.missing_since = None;
         let is_running = state == JobStatus::Running;
-        let activity = seen.activity.filter(|_| is_running);
+        let activity = if is_running { seen.activity } else { None };
         // A fast restart falls between two polls, and only moves the time of the last state change. So does a task that starts
         // or finishes.
         let has_restarted = match state {

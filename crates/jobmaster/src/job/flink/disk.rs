@@ -28,7 +28,8 @@ pub(super) fn newest_checkpoint(directory: &str) -> Option<Option<StateSnapshot>
 pub(super) fn is_undrained(savepoint: &str) -> bool {
     let tail = || {
         let path = local(savepoint)?.join("_metadata");
-        let (length, mut tail) = (path.metadata().ok().filter(|it| it.is_file())?.len(), Vec::new());
+        let length = path.metadata().ok().filter(|metadata| metadata.is_file())?.len();
+        let mut tail = Vec::new();
         let mut file = File::open(path).ok()?;
         file.seek(SeekFrom::Start(length.saturating_sub(TYPE_BYTES))).ok()?;
         file.take(TYPE_BYTES).read_to_end(&mut tail).ok().map(|_| tail)

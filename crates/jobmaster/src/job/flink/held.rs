@@ -3,7 +3,7 @@
 use job_guard::spec::AttemptDir;
 use records::applications::report;
 use records::keys::{FlinkLeaderKey, JobKey};
-use records::record::{Application, Exit, Hold, Job, JobState};
+use records::record::{Application, Exit, ExitClass, Hold, Job, JobRole, JobState};
 use records::{Scope, View};
 use tokio::time::sleep;
 
@@ -26,7 +26,7 @@ pub(super) async fn supervise_hold(owner: &Owner, flink: &Flink, job: &Job, dir:
         if let Err(exit) = check(owner, job, dir).await {
             return StopReason::failed(exit, false);
         }
-        if job.is_check() {
+        if job.role() == JobRole::Check {
             return StopReason::Over { state: JobState::Finished, exit: Exit::default(), created: true };
         }
         while has_task_managers(owner, flink).await != Some(true) {
@@ -34,7 +34,13 @@ pub(super) async fn supervise_hold(owner: &Owner, flink: &Flink, job: &Job, dir:
         }
         tracing::info!("the application is ready, and waits for the previous job to end");
         let ready = |hold| if hold == Hold::Starting { Hold::Ready } else { hold };
-        owner.note(|view| report(view, &owner.id, owner.epoch, |it| it.hold = it.hold.map(ready))).await;
+        owner
+            .note(|view| {
+                report(view, &owner.id, owner.epoch, |application| {
+                    application.hold = application.hold.map(ready)
+                })
+            })
+            .await;
     }
     std::future::pending().await
 }
@@ -44,7 +50,7 @@ async fn check(owner: &Owner, job: &Job, dir: &AttemptDir) -> Result<(), Exit> {
     let mut warnings = match graph.verdict(job.state_check().as_ref(), script::is_sql(job)) {
         Ok(warnings) => warnings,
         Err(reason) => {
-            return Err(failure("CHECK_FAILED", shown(owner, &reason, MAX_REJECTION_CHARS).await));
+            return Err(failure(ExitClass::CheckFailed, shown(owner, &reason, MAX_REJECTION_CHARS).await));
         }
     };
     for warning in &mut warnings {

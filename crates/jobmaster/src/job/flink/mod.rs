@@ -15,6 +15,7 @@ pub(super) mod application;
 mod condition;
 mod departures;
 mod disk;
+mod follower;
 mod graph;
 mod held;
 mod local_state;

@@ -4,13 +4,12 @@ use std::time::Duration;
 
 use flink_rest::cluster::ClusterError;
 use flink_rest::responses::JobStatus;
-use records::applications::NO_TASK_MANAGER;
-use records::jobs::{ENGINE_FORGOT, TIME_LIMIT, WaitCause, main_ended};
-use records::record::{Exit, Job, JobState, root_cause};
+use records::jobs::{WaitCause, main_ended};
+use records::record::{Exit, ExitClass, Job, JobRole, JobState, root_cause};
 use tokio::time::{Instant, sleep, timeout};
 
-use super::condition::{Condition, PollHistory};
 use super::departures::Departures;
+use super::follower::{Context, Decision, Follower, Next};
 use super::main_method::{Main, end_of, record_main_end};
 use super::observer::{ClusterObserver, Observation};
 use super::report::CACHE_MARGIN;
@@ -41,94 +40,74 @@ impl<'a> Monitor<'a> {
         Self { owner, flink, observer: ClusterObserver::new(owner, flink) }
     }
 
-    /// Monitors a job that the cluster has, and its main() if that is still running, until both have ended.
+    /// Monitors a job that the cluster has, and its main() if that is still running, until both have ended. Each round
+    /// observes, lets [`Follower`] decide, and acts.
     pub async fn follow(&mut self, job: &Job, main: &mut Option<Main<'_>>) -> StopReason {
-        let options = &self.owner.host.options.host;
-        let mut history = PollHistory::new(Instant::now());
+        let mut follower = Follower::new(self.owner.host.options.host.flink_forgotten_after, Instant::now());
         let mut restart = RestartCause::default();
         let mut departures = Departures::default();
-        let (mut has_finished, mut had_live_further, mut has_further_failure) = (false, false, false);
         loop {
-            let (mut seen, submitted) = tokio::select! {
-                submitted = end_of(main) => (self.observer.confirmed().await, Some(submitted)),
+            let (seen, main_end) = tokio::select! {
+                // What the end of main() means depends on the job's state after it, so this waits for a new poll.
+                main_end = end_of(main) => (self.observer.confirmed().await, Some(main_end)),
                 seen = self.observer.confirmed() => (seen, None),
             };
-            // Flink may drop a finished job while its main() or a further job is still running.
-            let has_lost_further = had_live_further && seen.further.is_empty();
-            had_live_further = has_lost_further || seen.further.iter().any(|(_, state)| !state.is_terminal());
-            seen.state = seen.state.or((has_finished && !has_lost_further).then_some(JobStatus::Finished));
-            let state = seen.state.unwrap_or(JobStatus::Unknown);
-            has_finished = state == JobStatus::Finished;
-            if let Some(submitted) = submitted {
-                record_main_end(self.owner, job, submitted, state).await;
+            let context = self.context(job, main.as_ref(), &mut departures);
+
+            let Decision { state, failed_further, next } = follower.decide(seen, context);
+
+            if let Some(main_end) = main_end {
+                record_main_end(self.owner, job, main_end, state).await;
             }
-            if !has_further_failure {
-                has_further_failure = self.record_further_failure(&seen).await;
+            if let Some((id, state)) = failed_further {
+                self.record_further_failure(&id, state).await;
             }
-            let further = seen.further.iter().find(|(_, state)| match has_finished {
-                true => !state.is_terminal(),
-                false => *state == JobStatus::Restarting,
-            });
-            let further =
-                further.map(|(id, state)| format!("job {id}, which main() also submitted, is {state}"));
-            if has_finished && (main.is_some() || further.is_some()) {
-                let further = self.owner.cached().and_then(|job| job.slot_shortage()).or(further);
-                self.observer.report_health(false, Some(further.as_deref().unwrap_or(AWAITS_MAIN))).await;
-                continue;
+            match next {
+                Next::Report(waiting) => self.observer.report_health(false, waiting.as_deref()).await,
+                Next::ReportRestart { restart_ms } => {
+                    let reason = self.restart_reason(restart_ms, &mut restart).await;
+                    let reason = self.observer.with_task_manager_failure(Some(reason));
+                    self.observer.report_health(true, reason.as_deref()).await;
+                }
+                Next::End => return self.end(job, main, state).await,
+                Next::GiveUp => return StopReason::failed(failure(ExitClass::EngineForgot, FORGOTTEN), true),
             }
-            if state.is_terminal() {
-                // Reading the cause and the last checkpoint takes seconds, which must not count towards its health.
-                if !has_finished && job.membership().is_some() {
-                    self.observer.report(Some(&format!("the job is {state} on the Flink cluster"))).await;
-                }
-                // Lets main() handle the exception and write its output before it is stopped.
-                if main.is_some()
-                    && let Ok(submitted) = timeout(options.flink_main_grace, end_of(main)).await
-                {
-                    record_main_end(self.owner, job, submitted, state).await;
-                }
-                return self.ended_on_cluster(state).await;
-            }
-            departures.observe(self.owner.cached().and_then(|job| job.application()));
-            if rescale::is_in_progress(self.owner) || departures.any_within(DEPARTURE_TIME) {
-                history.forget_restarts();
-            }
-            let condition = history.observe(&seen, self.observer.last_outage, Instant::now());
-            let shortage = self.owner.cached().and_then(|job| job.slot_shortage());
-            let waiting = match condition {
-                // It works with the slots that it has, and its deployment reports the shortage.
-                Condition::Running if job.membership().is_some() && job.spec.has_adaptive_scheduler() => {
-                    further
-                }
-                Condition::Running | Condition::Unscheduled | Condition::Transitional
-                    if shortage.is_some() =>
-                {
-                    shortage
-                }
-                Condition::Running => further,
-                Condition::Restarting => Some(self.restart_reason(&history, &mut restart).await),
-                Condition::Unscheduled => Some("waiting for free task slots on the Flink cluster".into()),
-                Condition::Initializing => Some(WaitCause::Restore.describe("")),
-                Condition::Transitional => Some(format!("the job is {state} on the Flink cluster")),
-                Condition::Missing(time) if time >= options.flink_forgotten_after => {
-                    return StopReason::failed(failure(ENGINE_FORGOT, FORGOTTEN), true);
-                }
-                Condition::Missing(_) => Some(AWAITS_RECOVERY.into()),
-            };
-            // The reason of a restore has no details: see `WaitCause::describe`.
-            let waiting = match condition {
-                Condition::Initializing => waiting,
-                _ => self.observer.with_task_manager_failure(waiting),
-            };
-            self.observer.report_health(condition == Condition::Restarting, waiting.as_deref()).await;
         }
     }
 
-    /// Fails the run if a further job of its main() failed or was cancelled. Returns whether one did.
-    async fn record_further_failure(&self, seen: &Observation) -> bool {
-        let failed =
-            seen.further.iter().find(|(_, state)| state.is_terminal() && *state != JobStatus::Finished);
-        let Some((id, state)) = failed else { return false };
+    fn context(&self, job: &Job, main: Option<&Main<'_>>, departures: &mut Departures) -> Context {
+        let record = self.owner.cached();
+        departures.observe(record.as_ref().and_then(Job::application));
+        Context {
+            now: Instant::now(),
+            last_outage: self.observer.last_outage,
+            is_main_running: main.is_some(),
+            expects_restart: rescale::is_in_progress(self.owner) || departures.any_within(DEPARTURE_TIME),
+            slot_shortage: record.and_then(|record| record.slot_shortage()),
+            tolerates_shortage: job.membership().is_some() && job.spec.has_adaptive_scheduler(),
+            missing_task_manager: self.observer.with_task_manager_failure(None),
+        }
+    }
+
+    /// Returns the end of a job whose state on the cluster is terminal.
+    async fn end(&self, job: &Job, main: &mut Option<Main<'_>>, state: JobStatus) -> StopReason {
+        // Reading the cause and the last checkpoint takes seconds. Without a wait reason, the job's deployment would count
+        // them as time for which the job has run, and could call a failed generation healthy.
+        if state != JobStatus::Finished && job.membership().is_some() {
+            self.observer.report(Some(&format!("the job is {state} on the Flink cluster"))).await;
+        }
+        // Lets main() handle the exception and write its output before it is stopped.
+        if main.is_some()
+            && let Ok(main_end) = timeout(self.owner.host.options.host.flink_main_grace, end_of(main)).await
+        {
+            record_main_end(self.owner, job, main_end, state).await;
+        }
+        self.ended_on_cluster(state).await
+    }
+
+    /// Records that a further job has failed or was cancelled, as a failure of main(). That fails the run, but does not
+    /// stop its own job.
+    async fn record_further_failure(&self, id: &str, state: JobStatus) {
         let failure_of_job = match state {
             JobStatus::Failed => read_failure(self.flink, id).await,
             _ => self.flink.cluster.failure(id).await,
@@ -136,18 +115,17 @@ impl<'a> Monitor<'a> {
         let (_, cause) = failure_of_job.unwrap_or_default();
         let text =
             format!("job {id}, which main() also submitted, is {state}\n{}", self.owner.masked(&cause).await);
-        let exit = failure("FURTHER_JOB_FAILED", text.trim_end());
+        let exit = failure(ExitClass::FurtherJobFailed, text.trim_end());
         self.owner.note(|view| main_ended(view, &self.owner.id, self.owner.epoch, Some(&exit))).await;
-        true
     }
 
     /// The wait reason of a restarting job. Flink caches its exception history, so a cause can appear late.
-    async fn restart_reason(&self, history: &PollHistory, known: &mut RestartCause) -> String {
-        if known.text.is_empty() || known.restart != history.last_restart_ms() {
+    async fn restart_reason(&self, restart_ms: Option<u64>, known: &mut RestartCause) -> String {
+        if known.text.is_empty() || known.restart != restart_ms {
             let (_, trace) = self.flink.cluster.failure(self.owner.id.as_str()).await.unwrap_or_default();
             let trace = self.owner.masked(&trace).await;
             let text = root_cause(&trace).chars().take(RESTART_CAUSE_CHARS).collect();
-            *known = RestartCause { restart: history.last_restart_ms(), text };
+            *known = RestartCause { restart: restart_ms, text };
         }
         WaitCause::FlinkRestart.describe(&known.text)
     }
@@ -156,13 +134,13 @@ impl<'a> Monitor<'a> {
         let (state, exit) = match state {
             JobStatus::Finished => match self.owner.read().await {
                 Ok(job) if self.has_lost_steps(&job).await => {
-                    (JobState::Failed, failure("MAIN_INTERRUPTED", LOST_STEPS))
+                    (JobState::Failed, failure(ExitClass::MainInterrupted, LOST_STEPS))
                 }
                 Ok(job) => finished(&job),
                 Err(halt) => return halt,
             },
             JobStatus::Canceled => {
-                (JobState::Canceled, failure("CANCELED", "cancelled on the Flink cluster"))
+                (JobState::Canceled, failure(ExitClass::Canceled, "cancelled on the Flink cluster"))
             }
             _ => (JobState::Failed, failure_cause(self.owner, self.flink).await),
         };
@@ -172,7 +150,7 @@ impl<'a> Monitor<'a> {
     /// True if the main() of a script on a session cluster was lost while further steps waited for its first job.
     async fn has_lost_steps(&self, job: &Job) -> bool {
         if !script::is_sql(job)
-            || job.is_application()
+            || job.role() != JobRole::SessionJob
             || job.membership().is_some()
             || !job.is_main_pending()
         {
@@ -182,12 +160,16 @@ impl<'a> Monitor<'a> {
         details.name.is_none_or(|name| name.ends_with(script::FIRST_OF_SEVERAL))
     }
 
-    /// If the job was cancelled, is out of time, lost a package or has no TaskManager, cancels it on the cluster before its record is marked as ended.
+    /// If the job was cancelled, is out of time, lost a package or has no TaskManager, cancels it on the cluster
+    /// before its record is marked as ended.
     pub async fn cancel_on_cluster(&mut self, halt: StopReason, mut has_stopped_work: bool) -> StopReason {
         let must_cancel = match &halt {
             StopReason::Cancelled(_) => true,
             StopReason::Over { exit, .. } => {
-                matches!(exit.class.as_deref(), Some("PACKAGE_REMOVED" | TIME_LIMIT | NO_TASK_MANAGER))
+                matches!(
+                    exit.known_class(),
+                    Some(ExitClass::PackageRemoved | ExitClass::TimeLimit | ExitClass::NoTaskManager)
+                )
             }
             StopReason::Fenced(_) | StopReason::Released(_) | StopReason::MainFailed { .. } => false,
         };
@@ -238,7 +220,7 @@ pub(super) async fn failure_cause(owner: &Owner, flink: &Flink) -> Exit {
     match read_failure(flink, owner.id.as_str()).await {
         Ok((class, text)) => Exit { class: Some(class), text: owner.masked(&text).await, ..Exit::default() },
         Err(error) => failure(
-            "FAILED",
+            ExitClass::Failed,
             format!("failed to get the cause of the failure from the Flink cluster: {error}"),
         ),
     }
@@ -274,16 +256,12 @@ struct RestartCause {
 fn finished(job: &Job) -> (JobState, Exit) {
     match job.main_failure() {
         Some(exit) => (JobState::Failed, exit.clone()),
-        None if job.is_main_pending() => (JobState::Finished, failure("MAIN_INTERRUPTED", INTERRUPTED)),
+        None if job.is_main_pending() => {
+            (JobState::Finished, failure(ExitClass::MainInterrupted, INTERRUPTED))
+        }
         None => (JobState::Finished, Exit::default()),
     }
 }
-
-pub(super) const AWAITS_MAIN: &str =
-    "the job has finished on the Flink cluster; waiting for main() to return";
-
-const AWAITS_RECOVERY: &str = "the Flink cluster does not have the job; waiting for it to recover the job \
-                               (engine.flink.forgotten-after)";
 
 const INTERRUPTED: &str = "the job finished, but main() lost its node or its connection to Flink after it submitted \
                            the job; code after the submission may not have run";

@@ -4,7 +4,7 @@
 use std::time::Duration;
 
 use cluster_member::flink_leader;
-use records::applications::{Readiness, has_replacements};
+use records::applications::{Readiness, has_replacements, move_scope};
 use records::keys::JobKey;
 use records::record::{Job, JobState};
 use records::{JobId, Scope, View};
@@ -85,6 +85,6 @@ async fn readiness(owner: &Owner, flink: &Flink, id: &JobId, before: &Job) -> Op
     if job.state != JobState::Running || job.attempt != before.attempt {
         return None;
     }
-    let view = View::load(kv, Readiness::scope(id, &job)).await.ok()?;
+    let view = View::load(kv, move_scope(id, &job)).await.ok()?;
     Readiness::of(&view, (id, &job), &flink.cluster.task_managers().await.ok()?).ok()
 }

@@ -6,7 +6,7 @@ use flink_rest::cluster::{ClusterError, Completed};
 use flink_rest::responses::JobStatus;
 use records::JobId;
 use records::jobs::{Checkpointing, Report, Restored, flink_duration_ms};
-use records::record::{Backend, Job, StateSnapshot};
+use records::record::{Backend, Job, JobRole, StateSnapshot};
 
 use crate::engine::flink::Flink;
 
@@ -28,7 +28,8 @@ pub(super) async fn settings(
     if settings.is_partial {
         return Ok(None);
     }
-    let (mut is_batch, mut checkpoints_kept) = (false, 1);
+    let mut is_batch = false;
+    let mut checkpoints_kept = 1;
     if job.membership().is_some() {
         is_batch = flink.cluster.execution(id.as_str()).await?.is_batch;
         let values = configured(flink, job, &KEPT_KEYS).await?;
@@ -61,15 +62,16 @@ pub(super) async fn read(flink: &Flink, id: &JobId, job: &Job) -> Result<Report,
         statistics = flink.cluster.statistics(id.as_str()).await?;
         // The adaptive scheduler has none between two executions, while the cached details still say RUNNING.
         let state = flink.status(id).await?;
-        running_since_ms
-            .take_if(|_| state.is_none_or(|state| state != JobStatus::Running && !state.is_terminal()));
+        if state.is_none_or(|state| state != JobStatus::Running && !state.is_terminal()) {
+            running_since_ms = None;
+        }
     }
     let snapshot =
         |completed: &Completed| StateSnapshot::new(completed.id, completed.path.clone(), completed.at_ms);
-    let restored = statistics.restored.map(|it| Restored {
-        id: it.id,
-        path: it.path.unwrap_or_default(),
-        at_ms: it.at_ms,
+    let restored = statistics.restored.map(|restored| Restored {
+        id: restored.id,
+        path: restored.path.unwrap_or_default(),
+        at_ms: restored.at_ms,
     });
     Ok(Report {
         checkpoint: statistics.checkpoint.as_ref().map(snapshot),
@@ -101,7 +103,7 @@ pub(super) async fn checkpoint_directory(flink: &Flink, id: &JobId, job: &Job) -
         return Some(recorded.path?.rsplit_once("/chk-")?.0.to_owned());
     }
     // An application's JobManager has recorded its newest state in the store, and is dead by now.
-    if job.membership().is_none() || job.is_application() {
+    if job.membership().is_none() || job.role() != JobRole::SessionJob {
         return None;
     }
     let is_renamed = flink.cluster.about().await.ok()?.has_renamed_checkpoint_keys();

@@ -10,7 +10,7 @@
 //! the run.
 
 use futures_util::future::OptionFuture;
-use records::record::Job;
+use records::record::{ExitClass, Job};
 
 use super::main_method::Main;
 use super::monitor::Monitor;
@@ -31,7 +31,7 @@ pub(in crate::job) async fn supervise(owner: &Owner, uses: &mut PackageUses<'_>,
     let Some(flink) = owner.host.flink.as_deref() else {
         let text =
             format!("node {} has no Flink cluster: engine.flink.rest is not set", owner.host.options.name);
-        return Outcome::new(not_started(&job, failure("NO_FLINK", text)), Stage::CannotStart);
+        return Outcome::new(not_started(&job, failure(ExitClass::NoFlink, text)), Stage::CannotStart);
     };
     let mut monitor = Monitor::new(owner, flink);
     let mut tracker = SnapshotTracker::new(owner, flink, &job);

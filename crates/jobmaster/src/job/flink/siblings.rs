@@ -86,7 +86,7 @@ impl<'a> Siblings<'a> {
             return Some(Sibling::Earlier);
         }
         // The id of an adopted job says nothing about its deployment.
-        sibling(&self.owner.id, other).filter(|_| !self.member.adopted)
+        if self.member.adopted { None } else { sibling(&self.owner.id, other) }
     }
 }
 

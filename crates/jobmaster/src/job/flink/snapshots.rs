@@ -10,9 +10,9 @@ use cluster_member::now_ms;
 use flink_rest::cluster::{ClusterError, Progress};
 use flink_rest::responses::JobStatus;
 use job_guard::spec::AttemptDir;
-use records::jobs::{OUTCOME_UNKNOWN, Observed, Report, observe};
+use records::jobs::{Observed, Report, observe};
 use records::keys::JobKey;
-use records::record::{Job, JobState, SnapshotAction, SnapshotRequest};
+use records::record::{ExitClass, Job, JobState, SnapshotAction, SnapshotRequest};
 use tokio::time::{Instant, sleep, sleep_until};
 
 use super::graph::read_report;
@@ -75,7 +75,8 @@ impl<'a> SnapshotTracker<'a> {
     /// Runs while the cluster has the job.
     pub async fn track(&mut self) -> Infallible {
         self.was_created = true;
-        let (mut views, mut due) = (self.owner.host.views.clone(), Instant::now());
+        let mut views = self.owner.host.views.clone();
+        let mut due = Instant::now();
         loop {
             let cached = views.borrow_and_update().readable(&JobKey::new(&self.owner.id)).ok().flatten();
             // The watch cache does not follow this owner's own writes, so it only tells when to read the record.
@@ -170,7 +171,11 @@ impl<'a> SnapshotTracker<'a> {
                 return Ok(None);
             }
             let report = report?;
-            if is_fresh || report.savepoints.iter().any(|it| wanted.is_some() && it.path.as_deref() == wanted)
+            if is_fresh
+                || report
+                    .savepoints
+                    .iter()
+                    .any(|savepoint| wanted.is_some() && savepoint.path.as_deref() == wanted)
             {
                 return Ok(Some(report));
             }
@@ -181,7 +186,8 @@ impl<'a> SnapshotTracker<'a> {
 
     /// Records an observation, unless it changes nothing. Returns false if this owner may no longer write.
     async fn write(&mut self, seen: Observed) -> bool {
-        let (owner, mut expected) = (self.owner, self.known.clone());
+        let owner = self.owner;
+        let mut expected = self.known.clone();
         expected.observe(&owner.id, &seen);
         if expected == self.known {
             return true;
@@ -214,11 +220,11 @@ impl<'a> SnapshotTracker<'a> {
             }
         };
         let must_verify = self.known.must_verify_savepoints();
-        let wanted = result.as_deref().ok().filter(|_| !must_verify);
+        let wanted = if must_verify { None } else { result.as_deref().ok() };
         let seen = match (request.action, &result) {
             (SnapshotAction::Stop, Ok(path)) => {
                 flink.hurry();
-                Some(Observed::Stopped(path.clone(), now_ms())).filter(|_| !must_verify)
+                if must_verify { None } else { Some(Observed::Stopped(path.clone(), now_ms())) }
             }
             // A new JobManager also fails a stop that its predecessor has completed. `confirm` tells the two apart.
             (SnapshotAction::Stop, Err(_)) if self.known.keeps_state() && !self.is_live().await => None,
@@ -286,7 +292,7 @@ impl<'a> SnapshotTracker<'a> {
     pub async fn finish(&mut self, halt: StopReason) -> StopReason {
         let owner = self.owner;
         let is_unknown = match &halt {
-            StopReason::Over { exit, .. } => exit.class.as_deref() == Some(OUTCOME_UNKNOWN),
+            StopReason::Over { exit, .. } => exit.known_class() == Some(ExitClass::OutcomeUnknown),
             StopReason::Cancelled(_) => false,
             StopReason::Fenced(_) | StopReason::Released(_) | StopReason::MainFailed { .. } => return halt,
         };
@@ -315,9 +321,9 @@ impl<'a> SnapshotTracker<'a> {
 
     async fn confirm(&mut self, is_member: bool) -> Result<(), ClusterError> {
         let (id, ended_at, snapshots) = (&self.owner.id, Instant::now(), self.known.snapshots());
-        if let Some(stop) = snapshots
-            .pending()
-            .filter(|_| self.known.has_unsettled_stop() && !self.known.must_verify_savepoints())
+        if let Some(stop) = snapshots.pending()
+            && self.known.has_unsettled_stop()
+            && !self.known.must_verify_savepoints()
             && let Progress::Ended(Ok(path)) =
                 self.flink.cluster.savepoint_progress(id.as_str(), &stop.flink_trigger()).await?
         {
@@ -349,8 +355,11 @@ impl<'a> SnapshotTracker<'a> {
         if snapshots.interval_ms.is_none() && report.has_triggered {
             self.note_settings().await?;
         }
-        let stop =
-            report.savepoints.last().filter(|_| report.ends_with_stop).and_then(|stop| stop.path.clone());
+        let stop = if report.ends_with_stop {
+            report.savepoints.last().and_then(|stop| stop.path.clone())
+        } else {
+            None
+        };
         let is_undrained = blocking(move || stop.is_some_and(|path| disk::is_undrained(&path))).await;
         self.write(Observed::Ended { state, report, is_undrained }).await;
         Ok(())

@@ -15,7 +15,7 @@ use meta_client::Stored;
 use records::jobs::created;
 use records::keys::JobKey;
 use records::nodes::is_draining;
-use records::record::{Job, JobState};
+use records::record::{ExitClass, Job, JobState};
 use records::{JobId, Scope, View};
 use tokio::time::{Instant, sleep};
 
@@ -56,7 +56,7 @@ pub(in crate::job) async fn supervise(
     };
     let number = match prepared {
         Ok(number) => number,
-        // As in `as_failure`, but there is no attempt that could fail.
+        // A standby that ended for good would be replaced at once, in a loop. A release has a delay.
         Err(Outcome { reason: StopReason::Over { exit, .. }, .. }) => {
             return Outcome::new(StopReason::Released(exit.text), Stage::CannotStart);
         }
@@ -130,7 +130,7 @@ fn displaced(owner: &Owner) -> StopReason {
 fn as_failure(halt: StopReason) -> StopReason {
     let exit = match halt {
         StopReason::Over { exit, .. } => exit,
-        StopReason::Released(reason) => failure("CANNOT_START", reason),
+        StopReason::Released(reason) => failure(ExitClass::CannotStart, reason),
         StopReason::Fenced(_) | StopReason::Cancelled(_) | StopReason::MainFailed { .. } => return halt,
     };
     StopReason::MainFailed { exit, created: true, ran: Duration::ZERO }
@@ -153,10 +153,13 @@ async fn until_outdated(
         if let Some(job) = view.ok().and_then(|view| view.readable(&key).ok()?)
             && let Some(node) = job.placed.as_ref().map(|placed| &placed.node)
         {
-            // With a process, the application's owner is about to take it.
+            // The application has come to this node. If there is a process, leaving now would kill it just before the
+            // application's owner takes it over, so the standby waits for that owner's signal instead.
             if node == here && inputs.is_none() {
                 return Err(displaced(owner));
             }
+            // During a restart or a stop, the next attempt's number or settings are about to change, and a process that
+            // started now would be outdated. A JobManager on a closed node waits for its standby, so that has no delay.
             let is_settled = node != here && job.state == JobState::Running && !job.has_unsettled_stop();
             let is_due = is_settled && (was_settled || is_closed(node));
             if is_due && inputs != Some(&inputs_of(owner, (id, &job), job.attempt + 1)) {
@@ -214,7 +217,7 @@ async fn until_exited(
         return StopReason::Released(format!("node {node} lost its lease, or the job guard was killed"));
     };
     let exit = match &exit.error {
-        Some(reason) => failure("CANNOT_START", reason),
+        Some(reason) => failure(ExitClass::CannotStart, reason),
         None => blocking(move || log::judge(&dir, &exit)).await,
     };
     StopReason::MainFailed { exit, created: true, ran: ready_at.map_or(Duration::ZERO, |at| at.elapsed()) }

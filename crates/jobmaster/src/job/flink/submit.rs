@@ -6,8 +6,8 @@ use flink_rest::mask::Mask;
 use flink_rest::responses::JobStatus;
 use futures_util::FutureExt as _;
 use job_guard::spec::{AttemptDir, ExitRecord};
-use records::jobs::{OUTCOME_UNKNOWN, adopt, created, submit};
-use records::record::{Exit, Job};
+use records::jobs::{adopt, created, submit};
+use records::record::{Exit, ExitClass, Job};
 use rustix::process::Signal;
 use tokio::sync::SemaphorePermit;
 use tokio::time::{sleep, timeout};
@@ -155,7 +155,7 @@ impl<'a> Submission<'a> {
         }
         if is_foreign {
             return Err(StopReason::failed(
-                failure("NO_JOB", "the Flink cluster does not have the job to adopt"),
+                failure(ExitClass::NoJob, "the Flink cluster does not have the job to adopt"),
                 false,
             ));
         }
@@ -172,14 +172,14 @@ impl<'a> Submission<'a> {
             sleep(PERIOD).await;
         };
         if let Err(reason) = about.check() {
-            return Err(StopReason::failed(failure("WRONG_FLINK", reason), false));
+            return Err(StopReason::failed(failure(ExitClass::WrongFlink, reason), false));
         }
         let before = job.attempts.iter().rev().find(|attempt| !attempt.not_started);
         if let Some(before) = before
             && !about.remembers(before.job_manager.as_deref())
             && !self.flink.resubmits
         {
-            return Err(StopReason::failed(failure(OUTCOME_UNKNOWN, UNKNOWN), false));
+            return Err(StopReason::failed(failure(ExitClass::OutcomeUnknown, UNKNOWN), false));
         }
         let permit = self.submission_permit(observer).await?;
         let job_manager = about.job_manager.as_deref();
@@ -240,10 +240,10 @@ impl<'a> Submission<'a> {
     /// savepoint does not exist. Flink's own clients do the same.
     async fn check_initialized(&self) -> Result<(), StopReason> {
         let reason = failure_cause(self.owner, self.flink).await;
-        match reason.class.as_deref().is_some_and(|class| class.ends_with(".JobInitializationException")) {
-            true => Err(StopReason::failed(reason, false)),
-            false => Ok(()),
+        if reason.class.as_deref().is_some_and(|class| class.ends_with(".JobInitializationException")) {
+            return Err(StopReason::failed(reason, false));
         }
+        Ok(())
     }
 
     /// Decides whether to retry or fail after a submission that left no job on the cluster.
@@ -253,13 +253,13 @@ impl<'a> Submission<'a> {
                 Ok(reason) => reason,
                 Err(halt) => return halt,
             },
-            Submitted::JobManager(Ok(())) => failure("NO_JOB", NO_JOB.to_owned()),
+            Submitted::JobManager(Ok(())) => failure(ExitClass::NoJob, NO_JOB.to_owned()),
             Submitted::JobManager(Err(ClusterError::Refused { text, .. })) => refused(text),
             // Limit the retries: a main() that terminates its JobManager would terminate each new one.
-            Submitted::JobManager(Err(error)) => failure(NO_ANSWER, error.to_string()),
+            Submitted::JobManager(Err(error)) => failure(ExitClass::NoAnswer, error.to_string()),
         };
         let is_interrupted = reason.signal == Some(Signal::KILL.as_raw())
-            || reason.class.as_deref() == Some(NO_ANSWER)
+            || reason.known_class() == Some(ExitClass::NoAnswer)
             || could_not_reach(&reason);
         if is_interrupted && job.main_starts() + 1 < MAX_INTERRUPTED {
             return StopReason::Released(format!("failed to submit the job: {}", reason.text));
@@ -281,20 +281,20 @@ impl<'a> Submission<'a> {
             return Err(StopReason::Released(text));
         };
         if exit.is_success() {
-            return Ok(failure("NO_JOB", NO_JOB.to_owned()));
+            return Ok(failure(ExitClass::NoJob, NO_JOB.to_owned()));
         }
         let reason = judge(dir, &exit);
         let launch_error = match exit.error {
-            Some(error) => failure("CANNOT_START", format!("node {node}: {error}")),
-            None if has_no_java(&reason) => failure("NO_JAVA", format!("node {node}: {}", reason.text)),
+            Some(error) => failure(ExitClass::CannotStart, format!("node {node}: {error}")),
+            None if has_no_java(&reason) => {
+                failure(ExitClass::NoJava, format!("node {node}: {}", reason.text))
+            }
             None => return Ok(reason),
         };
         self.stage = Stage::CannotStart;
         Err(not_started(job, launch_error))
     }
 }
-
-const NO_ANSWER: &str = "NO_ANSWER";
 
 const NO_JOB: &str = "No jobs included in application.";
 

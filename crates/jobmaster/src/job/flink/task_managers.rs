@@ -31,7 +31,11 @@ pub(super) async fn until_no_task_manager_starts(
         if !present.is_empty() && !application.has_had_task_manager {
             application.has_had_task_manager = true;
             owner
-                .note(|view| report(view, &owner.id, owner.epoch, |it| it.has_had_task_manager = true))
+                .note(|view| {
+                    report(view, &owner.id, owner.epoch, |application| {
+                        application.has_had_task_manager = true
+                    })
+                })
                 .await;
         }
         let is_complete = present.len() >= application.needed_task_managers();

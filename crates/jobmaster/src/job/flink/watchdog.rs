@@ -10,8 +10,7 @@ use cluster_member::flink_leader;
 use flink_rest::cluster::{Cluster, ClusterError};
 use flink_rest::responses::JobStatus;
 use records::JobId;
-use records::jobs::UNRESPONSIVE;
-use records::record::{Exit, Job};
+use records::record::{Exit, ExitClass, Job};
 use tokio::time::{Instant, sleep, timeout};
 
 use crate::engine::failure;
@@ -59,18 +58,22 @@ impl Deadline {
         let symptom = match probe {
             Probe::Failed(symptom) if round <= MAX_ROUND => symptom,
             Probe::Failed(_) | Probe::Starting | Probe::Working | Probe::Inconclusive => {
-                (self.failed_probes, self.failing_for) = (0, Duration::ZERO);
+                self.failed_probes = 0;
+                self.failing_for = Duration::ZERO;
                 return None;
             }
         };
         self.failed_probes += 1;
         self.failing_for += round;
-        let (limit, fault, key) = match self.has_started {
-            true => (self.unresponsive_after, "was unresponsive for", "unresponsive-after"),
-            false => (self.start_timeout, "did not start within", "start-timeout"),
+        let (limit, fault, key) = if self.has_started {
+            (self.unresponsive_after, "was unresponsive for", "unresponsive-after")
+        } else {
+            (self.start_timeout, "did not start within", "start-timeout")
         };
-        (self.failing_for >= limit && self.failed_probes >= MIN_FAILED_PROBES)
-            .then(|| format!("{fault} {} s (engine.flink.{key}) and was killed: {symptom}", limit.as_secs()))
+        if self.failing_for < limit || self.failed_probes < MIN_FAILED_PROBES {
+            return None;
+        }
+        Some(format!("{fault} {} s (engine.flink.{key}) and was killed: {symptom}", limit.as_secs()))
     }
 }
 
@@ -123,7 +126,7 @@ impl<'a> Watchdog<'a> {
             let probe = probe_job_manager(flink, &self.owner.id, self.deadline.has_started, &mut self.uptime);
             if let Some(reason) = probe_round(self.owner, &mut self.deadline, probe).await {
                 tracing::warn!(reason, "killing an unresponsive JobManager");
-                return failure(UNRESPONSIVE, format!("the JobManager {reason}"));
+                return failure(ExitClass::Unresponsive, format!("the JobManager {reason}"));
             }
         }
     }
@@ -154,7 +157,7 @@ impl<'a> Watchdog<'a> {
             () = flink_leader::follow(&*self.owner.host.kv, &cluster) => std::future::pending().await,
         };
         tracing::warn!(reason, "killing an unresponsive TaskManager");
-        let exit = failure(UNRESPONSIVE, format!("the TaskManager {reason}"));
+        let exit = failure(ExitClass::Unresponsive, format!("the TaskManager {reason}"));
         StopReason::MainFailed { exit, created: true, ran }
     }
 }
@@ -263,7 +266,8 @@ mod tests {
 
     #[test]
     fn uptime_counts_only_from_when_the_job_runs() {
-        let (mut uptime, start) = (Uptime::default(), Instant::now());
+        let mut uptime = Uptime::default();
+        let start = Instant::now();
         for (round, is_running, expected) in [(0, false, 0), (4, false, 0), (5, true, 0), (7, false, 2)] {
             uptime.note_response(is_running, start + ROUND * round);
             assert_eq!(uptime.get(), ROUND * expected);

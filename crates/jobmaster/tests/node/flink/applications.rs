@@ -5,7 +5,6 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use records::deployments::Status;
-use records::jobs::UNRESPONSIVE;
 use records::keys::{PinKey, UnitKey};
 use records::record::{JobState, Mode, PackageRef, RestartStrategy, TaskManager};
 use records::{JobId, Scope};
@@ -118,7 +117,7 @@ async fn a_job_manager_that_hangs_is_replaced_and_its_task_managers_are_not() {
     let record = orders
         .until_job(&job, "the next attempt", |job| job.attempt > 1 && job.state == JobState::Running)
         .await;
-    assert_eq!(record.last_failure.unwrap().class.as_deref(), Some(UNRESPONSIVE));
+    assert_eq!(record.last_failure.unwrap().class.as_deref(), Some("UNRESPONSIVE"));
     assert_eq!(orders.cluster.job(&TaskManager::job_id(&job, 1)).await.attempt, 1);
     orders.end().await;
 }
@@ -136,7 +135,7 @@ async fn a_task_manager_that_is_not_registered_is_replaced() {
     .await;
     let record =
         orders.until_job(&TaskManager::job_id(&job, 2), "the next attempt", |job| job.attempt > 1).await;
-    assert_eq!(record.last_failure.unwrap().class.as_deref(), Some(UNRESPONSIVE));
+    assert_eq!(record.last_failure.unwrap().class.as_deref(), Some("UNRESPONSIVE"));
     assert_eq!(orders.cluster.job(&TaskManager::job_id(&job, 1)).await.attempt, 1);
     orders.end().await;
 }

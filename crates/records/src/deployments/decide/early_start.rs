@@ -17,7 +17,7 @@ use crate::deployments::situation::Situation;
 use crate::jobs::why_unplaceable;
 use crate::keys::{FlinkApplicationKey, JobKey};
 use crate::nodes;
-use crate::record::{Capability, CurrentJob, Goal, Hold, Job, NextJob};
+use crate::record::{Capability, CurrentJob, Goal, Hold, Job, JobRole, NextJob};
 use crate::refusal::Rejection;
 use crate::runs::template::run_fields;
 use crate::runs::{Admission, new_job};
@@ -53,7 +53,7 @@ impl Situation<'_> {
     /// Returns why the job that was started early must end, if there is one and it must.
     pub fn why_cancel_next(&self) -> Result<Option<NextJobEnd>, Rejection> {
         let Some((next, held)) = self.next_job()? else { return Ok(None) };
-        let protects_nothing = held.is_check() && self.record.current.is_none();
+        let protects_nothing = held.role() == JobRole::Check && self.record.current.is_none();
         let is_unwanted =
             !self.wants(&next, &held) || protects_nothing || self.record.missing_state(self.name).is_some();
         Ok(is_unwanted.then_some(NextJobEnd::Unwanted))
@@ -64,7 +64,7 @@ impl Situation<'_> {
         let timeout = self.record.policy.health_timeout;
         let ready_by_ms = next.admitted_at_ms.saturating_add(timeout.millis());
         let is_placed = application.last_number > 0 || held.placed.is_some() || held.attempt > 0;
-        let (within_ms, not_placed) = if held.is_check() {
+        let (within_ms, not_placed) = if held.role() == JobRole::Check {
             (PLACE_CHECK_WITHIN_MS.min(timeout.millis() / 2), NextJobEnd::CheckNotPlaced)
         } else {
             (PLACE_WITHIN_MS, NextJobEnd::NotPlaced)
@@ -159,7 +159,7 @@ impl Situation<'_> {
         let fits_idle_nodes = why_unplaceable(live, (&check.job, &job), None, self.tick.now_ms)?.is_none();
         Ok(fits_idle_nodes
             && live.all::<JobKey>()?.iter().any(|(_, other)| {
-                other.hold().is_some() && other.placed.is_some() && !other.state.is_terminal()
+                other.role().holds_job_back() && other.placed.is_some() && !other.state.is_terminal()
             }))
     }
 

@@ -5,7 +5,7 @@ use crate::deployments::decision::{Adoption, GenerationFailure, StartDecision, W
 use crate::deployments::situation::Situation;
 use crate::deployments::validate::not_adoptable;
 use crate::keys::JobKey;
-use crate::record::{Goal, SavedState, StartFrom};
+use crate::record::{Goal, JobRole, SavedState, StartFrom};
 use crate::refusal::Rejection;
 use crate::runs::Admission;
 
@@ -24,7 +24,7 @@ impl Situation<'_> {
         }
         Ok(match (self.next_job()?, record.next_state()) {
             (Some((next, held)), from @ (SavedState::At(_) | SavedState::Empty))
-                if self.wants(&next, &held) && !held.is_check() =>
+                if self.wants(&next, &held) && held.role() != JobRole::Check =>
             {
                 StartDecision::Promote(next.job, Box::new(held), from)
             }

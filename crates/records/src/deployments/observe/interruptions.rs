@@ -9,7 +9,7 @@ use crate::deployments::draft::Draft;
 use crate::history::{self, AttemptOutcome};
 use crate::keys::{JobKey, NodeKey, NodeSeenKey};
 use crate::names::JobId;
-use crate::record::{Attempt, Job, JobState};
+use crate::record::{Attempt, Job, JobRole, JobState};
 
 /// An older interruption gets no event, whose time would mislead. An earlier release has left those unreported.
 const MAX_AGE_MS: u64 = 600_000;
@@ -46,8 +46,7 @@ impl Interruption {
 
     /// Like [`Self::before`], for all attempts. A job on a session cluster outlives its owners, so it has no interruption.
     fn last(job: &Job) -> Option<Self> {
-        let has_process = job.spec.engine.is_process() || job.is_application() || job.is_task_manager();
-        if has_process { Self::before(job, u32::MAX) } else { None }
+        if job.role() == JobRole::SessionJob { None } else { Self::before(job, u32::MAX) }
     }
 
     /// The history keeps only the text of a release.
@@ -65,7 +64,14 @@ impl Interruption {
     }
 }
 
-/// Like [`Job::wait_or_failure`], but an interruption replaces the failure of an attempt before it.
+impl Job {
+    /// True if its node has ended its last attempt, so that any recorded failure is that of an earlier one.
+    pub(in crate::deployments) fn was_interrupted(&self) -> bool {
+        Interruption::last(self).is_some()
+    }
+}
+
+/// Like [`Job::wait_or_failure`], but also names an interruption.
 pub(super) fn why_down(job: &Job) -> Option<String> {
     let is_starting = job.waiting.is_none() && job.state != JobState::Running;
     if is_starting && let Some(interruption) = Interruption::last(job) {
@@ -77,7 +83,7 @@ pub(super) fn why_down(job: &Job) -> Option<String> {
 impl Draft<'_> {
     /// Notes an event for each node that has interrupted processes of the job since the last step.
     pub(super) fn note_interruptions(&mut self, id: &JobId, job: &Job) {
-        let own_name = if job.is_application() { "the JobManager" } else { "main()" };
+        let own_name = job.role().process_name();
         let mut processes = vec![(own_name.to_owned(), Interruption::last(job))];
         for (number, job) in job.task_manager_jobs(id) {
             let record = self.live.and_then(|live| live.readable(&JobKey { job }).ok()?);

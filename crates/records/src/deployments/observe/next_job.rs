@@ -2,7 +2,7 @@
 
 use crate::deployments::draft::Draft;
 use crate::keys::JobKey;
-use crate::record::{Application, JobState, NextJob};
+use crate::record::{Application, JobRole, JobState, NextJob};
 use crate::refusal::Rejection;
 
 impl Draft<'_> {
@@ -19,7 +19,7 @@ impl Draft<'_> {
         }
         let running = self.record.current.as_ref().filter(|current| !current.phase.is_stopping());
         match (job, running.map(|current| current.generation)) {
-            (Some(job), _) if job.is_check() && job.state == JobState::Finished => {
+            (Some(job), _) if job.role() == JobRole::Check && job.state == JobState::Finished => {
                 self.info(&format!("generation {}: the check has found no obstacle", next.generation));
             }
             (Some(job), Some(running)) if self.situation().wants(&next, &job) => {

@@ -5,7 +5,9 @@
 
 use super::interruptions::{Interruption, why_down};
 use crate::deployments::draft::Draft;
-use crate::record::{Activity, Goal, Job, JobState, Problem, ProblemKind, display_wait_reason, root_cause};
+use crate::record::{
+    Activity, Goal, Job, JobRole, JobState, Problem, ProblemKind, display_wait_reason, root_cause,
+};
 
 /// How long a generation that has been healthy may be without a running job.
 const DOWN_GRACE_MS: u64 = 60_000;
@@ -59,7 +61,7 @@ impl Draft<'_> {
 
     fn restart_loop(&mut self, job: Option<&Job>) -> Option<Problem> {
         // A job on a session cluster keeps running through the attempts of its owners.
-        let job = job.filter(|job| job.spec.engine.is_process() || job.is_application());
+        let job = job.filter(|job| job.role() != JobRole::SessionJob);
         if let Some((job, id)) = job.zip(self.record.job().cloned()) {
             let counted = self.record.health.counted_attempt.as_ref().filter(|(counted, _)| *counted == id);
             let counted = counted.map_or(0, |(_, number)| *number);

@@ -35,7 +35,8 @@ pub(super) fn describe(fleet: &Fleet, line: &LineKey, cause: Cause) -> String {
             }
             _ => fleet.explain(&line.shape),
         },
-        Cause::Reserved if line.is_optional() => {
+        Cause::NoJobManager => "waiting for the application's JobManager to get a node".into(),
+        Cause::NoOtherNode => {
             format!("no node other than that of the JobManager has {} free", line.shape.demand)
         }
         Cause::Reserved => {

@@ -131,6 +131,10 @@ impl Fleet {
 
     pub fn hold(&mut self, node: usize, id: &JobId, holding: Holding) {
         let server = &mut self.servers[node];
+        if holding.is_standby {
+            server.standbys.insert(id.clone(), holding);
+            return;
+        }
         server.used = server.used.plus(holding.demand);
         server.jobs.insert(id.clone(), holding);
         self.versions.touch(node);
@@ -138,7 +142,7 @@ impl Fleet {
 
     pub fn release(&mut self, node: usize, id: &JobId) -> Option<Holding> {
         let server = &mut self.servers[node];
-        let holding = server.jobs.remove(id)?;
+        let Some(holding) = server.jobs.remove(id) else { return server.standbys.remove(id) };
         server.used = server.used.minus(holding.demand);
         self.versions.touch(node);
         Some(holding)
@@ -174,7 +178,8 @@ impl Fleet {
         })
     }
 
-    /// Chooses the allowed node with the most free slots. One of `last_resort` is chosen only if no other fits.
+    /// Chooses the allowed node with the most free slots. One of `last_resort` is chosen only if no other fits, and
+    /// so is one on which a standby JobManager would have to end.
     pub fn choose(
         &mut self,
         shape: &Shape,
@@ -185,7 +190,7 @@ impl Fleet {
         let hash = rank(job.as_str(), "");
         self.indexed(shape, |index, servers, versions| {
             let order = fitting(index, shape, servers, versions);
-            let best = |avoided: &[NodeRef]| {
+            let best = |is_preferred: &dyn Fn(&Server) -> bool| {
                 let mut below = Bound::Unbounded;
                 loop {
                     let ((slots, _), _) = *order.range((Bound::Unbounded, below)).next_back()?;
@@ -193,14 +198,18 @@ impl Fleet {
                         (((slots, 0), 0), ((slots, hash), 0), ((slots, u64::MAX), usize::MAX));
                     let ties =
                         order.range(middle..=last).chain(order.range(first..middle)).map(|(_, node)| *node);
-                    let ties = ties.filter(|node| is_allowed(*node) && !avoided.contains(&servers[*node].id));
+                    let ties = ties.filter(|node| is_allowed(*node) && is_preferred(&servers[*node]));
                     match ties.take(TIES).max_by_key(|node| rank(job.as_str(), &servers[*node].id.node)) {
                         Some(node) => return Some(node),
                         None => below = Bound::Excluded(first),
                     }
                 }
             };
-            best(last_resort).or_else(|| best(&[]))
+            let is_first_choice = |server: &Server| !last_resort.contains(&server.id);
+            best(&|server| is_first_choice(server) && server.fits_beside_standbys(shape))
+                .or_else(|| best(&is_first_choice))
+                .or_else(|| best(&|server| server.fits_beside_standbys(shape)))
+                .or_else(|| best(&|_| true))
         })
     }
 

@@ -4,6 +4,7 @@
 //! * The first job that finds its nodes busy reserves one of them. Later jobs go there only if they do not delay it.
 //!   Jobs that require different labels have separate reservations.
 //! * A job that its user's quota blocks reserves no node, and holds back only that user's later jobs.
+//! * A standby JobManager holds capacity and quota only while no other job needs them (`scheduler::standbys`).
 //!
 //! | module | holds |
 //! |---|---|
@@ -15,7 +16,7 @@
 //! | `server` | one node, and what a job needs of it |
 //! | `trial` | the same test for one job that is not admitted yet |
 //!
-//! A round costs time for each changed record and for each line, but not for each node or waiting job.
+//! A round costs time for each changed record, each line and each standby JobManager, but not for each node or waiting job.
 
 mod explain;
 mod fleet;

@@ -11,16 +11,28 @@ use super::reservation::{Reservation, long_running_before};
 use super::server::{Holding, Shape};
 use crate::names::JobId;
 use crate::quotas;
-use crate::record::{Caps, Job, Resources, TaskManager};
+use crate::record::{Caps, Job, JobRole, Resources, TaskManager};
 
 /// The caps of each quota, and what each user's placed and running jobs are charged.
 #[derive(Debug, Default)]
 pub(super) struct Accounts {
     pub caps: HashMap<String, Caps>,
+    /// Without the standby JobManagers.
     pub charged: HashMap<String, Resources>,
+    /// Only a further standby JobManager is measured against these.
+    pub standbys: HashMap<String, Resources>,
 }
 
 impl Accounts {
+    /// Returns the sum in which a job's charge is counted.
+    pub fn sum_for(&mut self, job: &Job) -> &mut Resources {
+        let sums = match job.role() {
+            JobRole::Standby(_) => &mut self.standbys,
+            _ => &mut self.charged,
+        };
+        sums.entry(quotas::user_of(job).to_owned()).or_default()
+    }
+
     /// Returns the caps that apply to a job of this user and demand.
     pub fn caps_for(&self, user: &str, demand: Resources) -> Option<Caps> {
         let caps = self.caps.get(user).or_else(|| self.caps.get(quotas::DEFAULT));
@@ -65,16 +77,19 @@ impl<'a> Pass<'a> {
     /// Assigns every job that may start. `record` returns the record of a queued job.
     pub fn run(mut self, queue: &'a Queue, record: impl Fn(&JobId) -> Option<&'a Job>) -> Decisions {
         let mut lines: Vec<_> = queue.lines.iter().map(|(key, line)| (key, line.jobs.iter())).collect();
-        let first =
-            lines.iter_mut().enumerate().filter_map(|(line, (_, jobs))| Some(Reverse((jobs.next()?, line))));
+        // Standby JobManagers come last, whatever their priority and age: they get what the other jobs leave over.
+        let first = lines
+            .iter_mut()
+            .enumerate()
+            .filter_map(|(line, (key, jobs))| Some(Reverse((key.is_standby(), jobs.next()?, line))));
         let (mut heads, mut decisions) = (first.collect::<BinaryHeap<_>>(), Decisions::default());
-        while let Some(Reverse(((.., id), line))) = heads.pop() {
+        while let Some(Reverse((is_standby, (.., id), line))) = heads.pop() {
             let (key, rest) = &mut lines[line];
             match self.assign(key, id, &|| record(id)) {
                 Ok((node, members)) => {
                     decisions.assigned.push((id.clone(), node));
                     decisions.members.extend(members.map(|members| (id.clone(), members)));
-                    heads.extend(rest.next().map(|next| Reverse((next, line))));
+                    heads.extend(rest.next().map(|next| Reverse((is_standby, next, line))));
                 }
                 Err(cause) => decisions.blocked.push((Arc::clone(key), cause)),
             }
@@ -92,12 +107,17 @@ impl<'a> Pass<'a> {
         if key.obstacle.is_some() {
             return Err(Cause::Obstacle);
         }
-        if let Some(Partner::Standby(standby)) = &key.partner
-            && let Some((node, job)) = self.fleet.holder_of(standby).zip(record())
-            && self.fleet[node].suits(&key.shape)
-            && !job.unfit.contains(&self.fleet[node].id)
-        {
-            return Ok((node, None));
+        match &key.partner {
+            Some(Partner::Leader(application)) => {
+                return Ok((self.assign_standby(key, id, application, record())?, None));
+            }
+            // The scheduler holds the capacity of a standby that can take over under its application's id.
+            Some(Partner::Standby(_)) => {
+                if let Some(node) = self.fleet.holder_of(id) {
+                    return Ok((node, None));
+                }
+            }
+            None => {}
         }
         let (is_satisfiable, has_capacity) = self.fleet.availability(&key.shape);
         if !is_satisfiable || key.gang.as_ref().is_some_and(|gang| !gang.fits(self.fleet, &key.shape)) {
@@ -111,15 +131,15 @@ impl<'a> Pass<'a> {
         self.decide_reservations();
         let until_ms = key.time_limit_ms.map(|limit| self.now_ms.saturating_add(limit));
         let application = record().and_then(Holding::application_of);
-        let holding = Holding { demand: key.shape.demand, since_ms: self.now_ms, until_ms, application };
-        let avoided = match &key.partner {
-            Some(Partner::Leader(leader)) => self.fleet.holder_of(leader),
-            Some(Partner::Standby(_)) | None => None,
+        let holding = Holding {
+            demand: key.shape.demand,
+            since_ms: self.now_ms,
+            until_ms,
+            application,
+            is_standby: false,
         };
-        let is_allowed = |node| {
-            Some(node) != avoided
-                && self.reservations.get(&node).is_none_or(|reservation| reservation.admits(holding))
-        };
+        let is_allowed =
+            |node| self.reservations.get(&node).is_none_or(|reservation| reservation.admits(holding));
         let unfit = record().map_or(&[][..], |job| &job.unfit);
         let preferred = record().and_then(|job| {
             let restarted = self.fleet.choose_restarted((id, job), &key.shape, self.now_ms, is_allowed);
@@ -143,6 +163,48 @@ impl<'a> Pass<'a> {
         }
         self.charge(key);
         Ok((node, members))
+    }
+
+    /// A standby delays no job. So it makes no reservation, and may use a node that another job has reserved.
+    fn assign_standby(
+        &mut self,
+        key: &'a LineKey,
+        id: &JobId,
+        application: &JobId,
+        job: Option<&Job>,
+    ) -> Result<usize, Cause> {
+        let (Some(job), Some(leader)) = (job, self.fleet.holder_of(application)) else {
+            return Err(Cause::NoJobManager);
+        };
+        let (is_satisfiable, has_capacity) = self.fleet.availability(&key.shape);
+        if !is_satisfiable {
+            return Err(Cause::Unsatisfiable);
+        }
+        let charge = charge_of(key);
+        if let Some(caps) = self.accounts.caps_for(&key.user, charge) {
+            let standbys = self.accounts.standbys.get(&key.user).copied().unwrap_or_default();
+            if !charge.fits_in(caps.running().minus(self.charged_to(&key.user).plus(standbys))) {
+                return Err(Cause::Quota(caps));
+            }
+        }
+        if !has_capacity {
+            return Err(Cause::Busy);
+        }
+        let fits: Vec<bool> =
+            self.fleet.servers().iter().map(|server| server.fits_beside_standbys(&key.shape)).collect();
+        let is_allowed = |node: usize| node != leader && fits[node];
+        let restarted = self.fleet.choose_restarted((id, job), &key.shape, self.now_ms, is_allowed);
+        let node = restarted.or_else(|| self.fleet.choose(&key.shape, id, &job.unfit, is_allowed));
+        let node = node.ok_or(Cause::NoOtherNode)?;
+        self.fleet.hold(node, id, Holding::of(job, self.now_ms));
+        self.charge(key);
+        Ok(node)
+    }
+
+    /// Returns a user's charges from before this pass, without standby JobManagers, and all those of this pass.
+    fn charged_to(&self, user: &str) -> Resources {
+        let before = self.accounts.charged.get(user).copied().unwrap_or_default();
+        before.plus(self.charged.get(user).copied().unwrap_or_default())
     }
 
     fn hold(&mut self, node: usize, id: &JobId, holding: Holding) {
@@ -183,16 +245,12 @@ impl<'a> Pass<'a> {
     fn check_quota(&mut self, key: &'a LineKey) -> Result<(), Cause> {
         let (charge, user) = (charge_of(key), &key.user);
         let Some(caps) = self.accounts.caps_for(user, charge) else { return Ok(()) };
-        let running = self.accounts.charged.get(user).copied();
-        let total = [running, self.charged.get(user.as_str()).copied()]
-            .into_iter()
-            .flatten()
-            .fold(charge, Resources::plus);
+        let total = self.charged_to(user).plus(charge);
         if total.fits_in(caps.running()) && !self.capped.contains(user.as_str()) {
             return Ok(());
         }
         // A job that exceeds the whole quota must not hold back the others.
-        if charge.fits_in(caps.running()) && !key.is_optional() {
+        if charge.fits_in(caps.running()) {
             self.capped.insert(user);
         }
         Err(Cause::Quota(caps))
@@ -206,7 +264,7 @@ impl<'a> Pass<'a> {
     /// Gives a job a reservation if it is the first blocked one with its labels. The reservation includes its share of
     /// the quota, or its user's later jobs could take that.
     fn block(&mut self, key: &'a LineKey, record: &dyn Fn() -> Option<&'a Job>) {
-        if !key.is_optional() && self.pools.insert(&key.shape.labels) {
+        if self.pools.insert(&key.shape.labels) {
             let since_ms = record().map_or(self.now_ms, |job| job.admitted_at_ms);
             let members = key.gang.iter().flat_map(|gang| std::iter::repeat_n(&gang.shape, gang.count));
             self.undecided.extend(members.chain([&key.shape]).map(|shape| (shape, since_ms)));

@@ -10,7 +10,7 @@ use meta_types::Revision;
 use super::gang::Gang;
 use super::server::Shape;
 use crate::names::JobId;
-use crate::record::{Caps, Job};
+use crate::record::{Caps, Job, JobRole};
 
 /// A job's position in the queue: its priority, its create revision and its id.
 pub(super) type Position = (Reverse<u32>, Revision, JobId);
@@ -44,13 +44,16 @@ pub(super) enum Partner {
 
 impl Partner {
     pub fn of(id: &JobId, job: &Job) -> Option<Self> {
-        job.standby_job(id).map(Self::Standby).or_else(|| job.standby_of().map(Self::Leader))
+        match job.role() {
+            JobRole::Standby(application) => Some(Self::Leader(application)),
+            _ => job.standby_job(id).map(Self::Standby),
+        }
     }
 }
 
 impl LineKey {
-    /// True for a standby JobManager. Its application runs without it, so it holds back no other job.
-    pub fn is_optional(&self) -> bool {
+    /// True for a standby JobManager.
+    pub fn is_standby(&self) -> bool {
         matches!(self.partner, Some(Partner::Leader(_)))
     }
 }
@@ -66,6 +69,10 @@ pub(super) enum Cause {
     /// It would delay a job that is ahead of it.
     Reserved,
     Quota(Caps),
+    /// It is a standby JobManager, and no node but that of its JobManager has capacity left over.
+    NoOtherNode,
+    /// It is a standby JobManager, and its JobManager has no node.
+    NoJobManager,
 }
 
 #[derive(Debug, Default)]

@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use crate::names::JobId;
 use crate::rank::rank;
-use crate::record::{Capabilities, Engine, Job, Node, NodeRef, Resources};
+use crate::record::{Capabilities, Job, JobRole, Node, NodeRef, Resources};
 
 /// Everything that decides on which nodes a job can run.
 #[derive(Debug, Clone, PartialEq, Eq, Hash)]
@@ -17,7 +17,7 @@ pub(crate) struct Shape {
 
 impl Shape {
     pub fn of(job: &Job) -> Self {
-        let needs_flink = job.spec.engine == Engine::Flink && !job.is_application();
+        let needs_flink = job.role() == JobRole::SessionJob;
         Self {
             demand: job.demand(),
             labels: job.options().require,
@@ -36,17 +36,23 @@ pub(crate) struct Holding {
     pub until_ms: Option<u64>,
     /// Of a TaskManager: a hash of its application's id.
     pub application: Option<u64>,
+    /// True for a standby JobManager, whose share every other job counts as free.
+    pub is_standby: bool,
 }
 
 impl Holding {
     pub fn of(job: &Job, since_ms: u64) -> Self {
         let planned = || job.options().time_limit.map(|limit| since_ms.saturating_add(limit.millis()));
         let (until_ms, application) = (job.deadline_ms().or_else(planned), Self::application_of(job));
-        Self { demand: job.demand(), since_ms, until_ms, application }
+        let is_standby = matches!(job.role(), JobRole::Standby(_));
+        Self { demand: job.demand(), since_ms, until_ms, application, is_standby }
     }
 
     pub fn application_of(job: &Job) -> Option<u64> {
-        job.task_manager().filter(|own| !own.is_job_manager).map(|own| rank(own.application.as_str(), ""))
+        if job.role() != JobRole::TaskManager {
+            return None;
+        }
+        job.task_manager().map(|own| rank(own.application.as_str(), ""))
     }
 }
 
@@ -67,6 +73,8 @@ pub(crate) struct Server {
     pub jobs: BTreeMap<JobId, Holding>,
     /// The sum of the demands of `jobs`.
     pub used: Resources,
+    /// The standby JobManagers, which are in neither `jobs` nor `used`.
+    pub standbys: BTreeMap<JobId, Holding>,
 }
 
 impl Server {
@@ -87,6 +95,15 @@ impl Server {
 
     pub fn free(&self) -> Resources {
         self.capacity.minus(self.used)
+    }
+
+    pub fn used_with_standbys(&self) -> Resources {
+        self.standbys.values().fold(self.used, |used, standby| used.plus(standby.demand))
+    }
+
+    /// True if no standby JobManager would have to end for a job of this shape.
+    pub fn fits_beside_standbys(&self, shape: &Shape) -> bool {
+        shape.demand.fits_in(self.capacity.minus(self.used_with_standbys()))
     }
 
     pub fn has_labels(&self, shape: &Shape) -> bool {

@@ -1,4 +1,5 @@
-//! Asks the scheduler's own test whether a job that is not admitted yet would start.
+//! Asks the scheduler's own test whether a job that is not admitted yet would start. Like the scheduler, it counts
+//! the capacity and the quota of standby JobManagers as free.
 
 use meta_client::Stored;
 
@@ -96,8 +97,8 @@ fn beside(
     if let Some((QuotaKey { user: name }, quota)) = quotas::of_user(view, &user) {
         accounts.caps.insert(name, quota.caps);
     }
-    let charged = accounts.charged.entry(user.clone()).or_default();
-    for (_, other) in others.iter().filter(|(_, other)| quotas::user_of(other) == user) {
+    for (_, other) in others {
+        let charged = accounts.sum_for(other);
         *charged = charged.plus(Caps::charge(other.demand()));
     }
     let line = LineKey {

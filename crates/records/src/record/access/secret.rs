@@ -6,7 +6,7 @@ use meta_client::{Extra, Record};
 use serde::{Deserialize, Serialize};
 
 use crate::record::fields::fields;
-use crate::record::{Engine, Job, RunOptions};
+use crate::record::{Job, JobRole, RunOptions};
 
 /// A value that is encrypted under one of the dispatchers' keys.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
@@ -101,13 +101,13 @@ impl Job {
     /// Iterates over Flink's settings that refer to a secret, as each key and the secret's name.
     pub fn secret_settings(&self) -> impl Iterator<Item = (&str, &str)> {
         // A TaskManager is a job of engine `process`.
-        let is_flink = self.spec.engine == Engine::Flink || self.is_task_manager();
+        let is_flink = self.role() != JobRole::Process;
         let of_flink = self.spec.configuration.iter().filter(move |_| is_flink);
         of_flink.filter_map(|(key, value)| Some((key.as_str(), secret_reference(value)?)))
     }
 
     /// True if a Flink cluster has the job, so that its owner only monitors it.
     pub(crate) fn is_on_flink(&self) -> bool {
-        self.spec.engine == Engine::Flink && self.is_created() && !self.is_application()
+        self.role() == JobRole::SessionJob && self.is_created()
     }
 }

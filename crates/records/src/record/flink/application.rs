@@ -292,21 +292,10 @@ impl FlinkApplication {
 }
 
 impl Job {
-    /// True if the job runs the JobManager of an application.
-    pub fn is_application(&self) -> bool {
-        self.extra.contains_key("application")
-    }
-
     /// Returns why the job of an application may not start yet, although its processes may run.
     #[doc(hidden)]
     pub fn hold(&self) -> Option<Hold> {
         self.application()?.hold
-    }
-
-    /// True for an application that only runs main(), and never starts its job.
-    #[doc(hidden)]
-    pub fn is_check(&self) -> bool {
-        self.application().is_some_and(|application| application.is_check)
     }
 
     pub(crate) fn set_hold(&mut self, hold: Option<Hold>) {
@@ -319,21 +308,10 @@ impl Job {
         self.membership().filter(|member| !member.adopted).map(|member| member.deployment)
     }
 
-    /// Returns the application whose standby JobManager this job runs.
-    #[doc(hidden)]
-    pub fn standby_of(&self) -> Option<JobId> {
-        self.task_manager().filter(|own| own.is_job_manager).map(|own| own.application)
-    }
-
     /// Returns the job of an application's standby JobManager. `id` is this job's.
     #[doc(hidden)]
     pub fn standby_job(&self, id: &JobId) -> Option<JobId> {
         Some(TaskManager::job_id(id, self.application()?.standby_job_manager?))
-    }
-
-    /// True if the job runs a TaskManager of an application, or its standby JobManager. Neither has a run.
-    pub fn is_task_manager(&self) -> bool {
-        self.extra.contains_key("task_manager")
     }
 
     /// Returns the name of the secret with the credentials of the job's application.

@@ -13,8 +13,8 @@ use super::restart::{OnLostStore, RestartStrategy};
 use crate::names::TriggerId;
 use crate::record::fields::{fields, is_default};
 use crate::record::{
-    Application, Capabilities, JobScaling, Membership, NodeRef, PackageRef, Problem, RestoreMode, Snapshots,
-    StateCheck, StatePolicy, TaskManager, Tracking,
+    Application, Capabilities, JobRole, JobScaling, Membership, NodeRef, PackageRef, Problem, RestoreMode,
+    Snapshots, StateCheck, StatePolicy, TaskManager, Tracking,
 };
 
 /// A job's state, with Flink's names.
@@ -354,7 +354,7 @@ impl Job {
     /// Iterates over the job's packages, starting with the one that holds the JAR. A TaskManager has only those with
     /// files: it gets its code from its JobManager.
     pub fn packages(&self) -> impl Iterator<Item = &PackageRef> {
-        let program = (!self.is_task_manager() || self.standby_of().is_some()).then_some(&self.spec.program);
+        let program = (self.role() != JobRole::TaskManager).then_some(&self.spec.program);
         program.into_iter().chain(&self.spec.class_path)
     }
 

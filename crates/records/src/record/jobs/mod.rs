@@ -1,5 +1,6 @@
 //! Defines the records of jobs, with their resources, restarts, history and indexes.
 
+pub(super) mod exit_class;
 pub(super) mod fence;
 pub(super) mod history;
 pub(super) mod index;
@@ -8,5 +9,6 @@ pub(crate) mod log;
 mod placement_hold;
 pub(super) mod resources;
 pub(super) mod restart;
+pub(super) mod role;
 pub(super) mod root_cause;
 pub(super) mod wait_text;

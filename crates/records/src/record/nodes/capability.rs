@@ -9,7 +9,7 @@ use std::fmt;
 use serde::{Deserialize, Serialize};
 
 use super::node::Node;
-use crate::record::{Engine, Jar, Job, LaunchKey, SCHEDULE_VARIABLES, Unit};
+use crate::record::{Engine, Jar, Job, JobRole, LaunchKey, SCHEDULE_VARIABLES, Unit};
 
 /// A feature that not every node has.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -191,19 +191,18 @@ impl Job {
         if !options.files.is_empty() {
             required.insert(Capability::FILES);
         }
-        if self.is_application() || self.is_task_manager() {
+        if self.role().is_flink_process() {
             // A node that has these has every earlier capability.
             required.merge([Capability::RESOURCES, Capability::FLINK_APPLICATIONS].into_iter().collect());
             let application = self.application();
             if application.as_ref().is_some_and(|it| it.standby > 0) {
                 required.insert(Capability::STANDBY);
             }
-            if self.standby_of().is_some() {
-                required.insert(Capability::STANDBY_JOB_MANAGERS);
-            } else if self.is_check() {
-                required.insert(Capability::CHECKS);
-            } else if application.as_ref().is_some_and(|it| it.hold.is_some()) {
-                required.insert(Capability::HELD_JOBS);
+            match self.role() {
+                JobRole::Standby(_) => required.insert(Capability::STANDBY_JOB_MANAGERS),
+                JobRole::Check => required.insert(Capability::CHECKS),
+                JobRole::HeldJob => required.insert(Capability::HELD_JOBS),
+                JobRole::Process | JobRole::SessionJob | JobRole::JobManager | JobRole::TaskManager => {}
             }
             if !self.readable_state().is_empty() || self.state_name().is_some() {
                 required.insert(Capability::START_STATE);

@@ -4,7 +4,7 @@ use meta_client::record::{from_bytes, to_bytes};
 use records::deployments::{Change, Status};
 use records::keys::JobKey;
 use records::quotas;
-use records::record::{Caps, Deployment, GenerationVerdict, Job, JobState, UpgradeMode};
+use records::record::{Caps, Deployment, GenerationVerdict, Job, JobRole, JobState, UpgradeMode};
 
 use super::model::{Config, Model};
 
@@ -33,7 +33,7 @@ fn a_check_fails_a_generation_before_the_job_stops() {
         model.apply(version);
         let check = until_check(&mut model);
         assert!(
-            check.is_check()
+            check.role() == JobRole::Check
                 && check.state_check().is_some_and(|state| state.path.is_some() && !state.is_final)
         );
         model.settle(Status::Running);
@@ -52,7 +52,7 @@ fn an_early_start_that_loses_its_capacity_is_followed_by_a_check() {
         model.world.commit(model.plan()).unwrap();
         model.flink.now_ms += 11_000;
     }
-    assert!(until_check(&mut model).is_check());
+    assert!(until_check(&mut model).role() == JobRole::Check);
     model.settle(Status::Running);
     assert_eq!(model.flink.starts.len(), 1);
 }
@@ -97,7 +97,7 @@ fn a_check_never_becomes_the_job() {
     let (first, _) = model.job().unwrap();
     model.flink.end(&first, JobState::Failed);
     model.until(|model| model.job().is_some_and(|(id, _)| id != first));
-    assert!(!model.job().unwrap().1.is_check());
+    assert!(model.job().unwrap().1.role() != JobRole::Check);
 }
 
 #[test]
@@ -150,7 +150,7 @@ fn the_stored_forms_of_a_check_are_pinned() {
     let record: Deployment = from_bytes(stored[0].as_bytes()).unwrap();
     let job: Job = from_bytes(stored[1].as_bytes()).unwrap();
     assert_eq!([to_bytes(&record), to_bytes(&job)], stored.map(str::trim_end));
-    assert!(job.is_check() && job.state_check().unwrap().writer_dir.is_some());
+    assert!(job.role() == JobRole::Check && job.state_check().unwrap().writer_dir.is_some());
 }
 
 #[test]

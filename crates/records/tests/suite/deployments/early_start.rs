@@ -3,7 +3,7 @@
 use records::deployments::{Change, Status};
 use records::keys::{FlinkApplicationKey, JobKey};
 use records::quotas;
-use records::record::{Caps, Hold, Job, JobState, UpgradeMode};
+use records::record::{Caps, Hold, Job, JobRole, JobState, UpgradeMode};
 
 use super::model::{Config, Model};
 
@@ -23,7 +23,7 @@ fn the_job_stops_when_the_next_is_ready_which_starts_when_its_processes_are_gone
         model.apply("v2");
         model.until(|model| next(model).is_some_and(|job| job.hold() == Some(Hold::Ready)));
         assert!(model.job().unwrap().1.snapshots().requests.is_empty() && model.flink.starts.len() == 1);
-        model.until(|model| model.job().is_some_and(|(id, job)| id != old && job.hold().is_none()));
+        model.until(|model| model.job().is_some_and(|(id, job)| id != old && !job.role().holds_job_back()));
         assert!(model.world.view().get(&FlinkApplicationKey::new(&old)).unwrap().is_none());
         assert_eq!(model.job().unwrap().1.spec.savepoint_path.is_none(), mode == UpgradeMode::Stateless);
         model.settle(Status::Running);
@@ -58,7 +58,7 @@ fn without_capacity_or_consent_the_job_stops_first() {
         }
         model.apply("v2");
         model.until(|model| {
-            assert!(next(model).is_none_or(|job| job.is_check() && lacks_capacity));
+            assert!(next(model).is_none_or(|job| job.role() == JobRole::Check && lacks_capacity));
             model.record().status() == Status::Running
         });
         assert_eq!(model.last_start().0, "v2");

@@ -4,7 +4,7 @@
 use records::applications;
 use records::jobs::{self, Drive, Ending, MainFailed, Observed, Release, Restart, WaitCause};
 use records::keys::{JobCancelKey, JobKey, JobOwnerKey};
-use records::record::{Exit, Hold, Job, JobState, SnapshotAction};
+use records::record::{Exit, Hold, Job, JobRole, JobState, SnapshotAction};
 use records::{JobId, deployments, packages};
 
 use super::flink::FlinkJob;
@@ -43,7 +43,7 @@ impl Model {
                 _ if is_cancelled => end(JobState::Canceled),
                 _ if !has_attempt => self.begin_attempt(owned),
                 "throws" => end(JobState::Failed),
-                version if version != "hangs" && owned.job.is_check() => {
+                version if version != "hangs" && owned.job.role() == JobRole::Check => {
                     let slots = if version == "wide" { 9 } else { 0 };
                     self.on_node().must(|view| {
                         applications::report(view, &owned.id, epoch, |it| {
@@ -87,7 +87,7 @@ impl Model {
 
     /// Takes the next step of the scheduler or of the job's owner: one transaction, or one request to Flink.
     pub fn owner_step(&mut self) {
-        let job = self.job().filter(|(_, job)| !job.state.is_terminal() && job.hold().is_none());
+        let job = self.job().filter(|(_, job)| !job.state.is_terminal() && !job.role().holds_job_back());
         let Some((id, job)) = job else { return };
         let Some(epoch) = self.place(&id, &job) else { return };
         let is_cancelled = self.world.view().get(&JobCancelKey::new(&id)).unwrap().is_some();
@@ -167,7 +167,7 @@ impl Model {
             self.job_manager_failed(owned);
         } else if job.has_unsettled_stop() {
             self.flink.settle_stop(id);
-            self.end(owned, JobState::Failed, failure(Some(jobs::RECOVERY_REFUSED), "it was stopping"));
+            self.end(owned, JobState::Failed, failure(Some("RECOVERY_REFUSED"), "it was stopping"));
         } else if self.flink.jobs.contains_key(id) {
             self.submitted = *epoch;
             self.flink.recover(id);

@@ -184,7 +184,7 @@ fn a_dead_task_manager_is_reported_and_returns_to_its_node_until_it_keeps_failin
     let first = site.owner(own);
     assert_eq!(reports(&site), 0);
     for failures in 1..=4 {
-        kill_job_manager(&site, own, records::jobs::KILLED, true);
+        kill_job_manager(&site, own, "KILLED", true);
         assert!((0..60).any(|_| site.tick().contains(own)));
         assert_eq!(
             (site.owner(own) == first, reports(&site)),
@@ -206,7 +206,7 @@ fn a_job_manager_that_never_starts_its_job_is_replaced_ten_times() {
             (record.failures, record.state, record.is_created()),
             (failures, JobState::Initializing, false)
         );
-        let class = [records::jobs::KILLED, records::jobs::UNRESPONSIVE][failures as usize % 2];
+        let class = ["KILLED", "UNRESPONSIVE"][failures as usize % 2];
         let after = kill_job_manager(&site, &id, class, false);
         assert_eq!(after == AfterFailure::Over(JobState::Failed), failures == 10);
     }

@@ -4,6 +4,7 @@ mod applications;
 mod property;
 mod replacements;
 mod site;
+mod standbys;
 
 use meta_client::TypedKey;
 use meta_client::record::{from_bytes, to_bytes};

@@ -1,9 +1,9 @@
 //! Tests the placement of standby JobManagers, and of the replacements for a drain.
 
 use records::applications::{self, Readiness, Tracker};
-use records::jobs::{self, KILLED, Release};
-use records::keys::JobOwnerKey;
-use records::record::{Capability, Job};
+use records::jobs::{self, Release};
+use records::keys::{JobCancelKey, JobOwnerKey};
+use records::record::{Capability, Job, JobRole};
 use records::{JobId, nodes};
 use serde_json::{Value, json};
 
@@ -13,16 +13,20 @@ use super::site::Site;
 
 fn upgraded(count: usize) -> Site {
     let site = with_nodes(&vec!["2.3"; count]);
+    upgrade(&site);
+    site
+}
+
+pub fn upgrade(site: &Site) {
     for (id, mut node) in nodes::live(&site.world.view()).unwrap() {
         node.value.advertise(Capability::CORDON);
         node.value.advertise(Capability::REPLACEMENTS);
         node.value.advertise(Capability::STANDBY_JOB_MANAGERS);
         site.world.must(|view| nodes::update(view, &id, &node));
     }
-    site
 }
 
-fn epoch(site: &Site, id: &JobId) -> i64 {
+pub fn epoch(site: &Site, id: &JobId) -> i64 {
     site.world.view().created_at(&JobOwnerKey::new(id)).unwrap().unwrap()
 }
 
@@ -73,7 +77,7 @@ fn a_job_manager_moves_to_its_standby_even_if_the_quota_is_used_up() {
     let node = site.owner(&site.record(&id).standby_job(&id).unwrap()).unwrap();
     assert_ne!(site.owner(&id).unwrap(), node);
     site.set_quota("u", json!({ "memory": "4GiB" }));
-    kill_job_manager(&site, &id, KILLED, true);
+    kill_job_manager(&site, &id, "KILLED", true);
     settle(&mut site);
     assert_eq!(site.record(&id).placed.unwrap().node, node);
 }
@@ -90,20 +94,63 @@ fn a_standby_without_capacity_or_quota_holds_back_no_other_job() {
     }
 }
 
+fn is_cancelled(site: &Site, id: &JobId) -> bool {
+    site.world.view().created_at(&JobCancelKey::new(id)).unwrap().is_some()
+}
+
 #[test]
-fn a_standby_yields_its_quota_to_a_task_manager() {
+fn a_standby_yields_its_quota_to_another_job_and_returns_after_it() {
     let mut site = upgraded(3);
+    site.set_quota("u", json!({ "memory": "6GiB" }));
     let id = run(&mut site, 1);
-    let (standby, task_manager) =
-        (site.record(&id).standby_job(&id).unwrap(), task_managers(&site, &id).remove(0));
-    site.set_quota("u", json!({ "memory": "5GiB" }));
-    kill_job_manager(&site, &task_manager, KILLED, true);
+    let standby = site.record(&id).standby_job(&id).unwrap();
+    let other = site.submit("u", 1, json!({ "memory": "2GiB" }));
     settle(&mut site);
-    assert_eq!(site.record(&id).standby_job(&id), None);
+    assert!(site.owner(&other).is_some() && is_cancelled(&site, &standby));
     site.finish(&standby);
     settle(&mut site);
-    assert!(site.owner(&task_manager).is_some());
-    site.assert_waits(&site.record(&id).standby_job(&id).unwrap(), "quota");
+    let next = site.record(&id).standby_job(&id).unwrap();
+    site.assert_waits(&next, "quota");
+    site.finish(&other);
+    assert_eq!(site.tick(), [next]);
+}
+
+#[test]
+fn a_job_prefers_a_node_on_which_no_standby_must_end() {
+    let mut site = upgraded(4);
+    let id = run(&mut site, 1);
+    let standby = site.record(&id).standby_job(&id).unwrap();
+    // Two of these fit beside the TaskManagers, although the standby's node has the most free slots.
+    for must_yield in [false, false, true] {
+        site.submit("u", 1, json!({ "memory": "3GiB" }));
+        settle(&mut site);
+        assert_eq!(is_cancelled(&site, &standby), must_yield);
+    }
+}
+
+#[test]
+fn a_stale_dispatcher_does_not_cancel_the_standby_of_a_dead_job_manager() {
+    let mut site = upgraded(3);
+    let id = run(&mut site, 1);
+    let standby = site.record(&id).standby_job(&id).unwrap();
+    site.set_quota("u", json!({ "memory": "4GiB" }));
+    let stale = site.world.view();
+    kill_job_manager(&site, &id, "KILLED", true);
+    site.place(0, &stale);
+    assert!(!is_cancelled(&site, &standby));
+}
+
+#[test]
+fn a_growing_application_counts_the_quota_of_its_standby_as_free() {
+    let mut site = upgraded(3);
+    site.set_quota("u", json!({ "memory": "6GiB" }));
+    let id = run(&mut site, 1);
+    let epoch = epoch(&site, &id);
+    site.world.must(|view| applications::report(view, &id, epoch, |application| application.graph_slots = 3));
+    site.world.must(|view| applications::grant_graph_slots(view, &id, &site.world.view(), site.now_ms));
+    assert_eq!(site.record(&id).slot_shortage(), None);
+    settle(&mut site);
+    assert_eq!(task_managers(&site, &id).iter().filter_map(|job| site.owner(job)).count(), 4);
 }
 
 #[test]
@@ -144,7 +191,7 @@ fn a_leaving_task_manager_that_crashes_is_reported() {
     let mut site = upgraded(3);
     let id = run(&mut site, 0);
     let old = drain(&mut site, &id);
-    kill_job_manager(&site, &old, KILLED, true);
+    kill_job_manager(&site, &old, "KILLED", true);
     settle(&mut site);
     assert_eq!(site.world.view().snapshot().scan(format!("/flink-ha/{id}/dead/").as_bytes()).count(), 1);
 }
@@ -199,7 +246,8 @@ fn the_stored_forms_are_read() {
     let stored: Value =
         serde_json::from_str(include_str!("../../../testdata/flink-replacements.json")).unwrap();
     let (job, standby) = (read::<Job>(&stored["job"]), read::<Job>(&stored["standby"]));
-    assert!(job.standby_job(&standby.standby_of().unwrap()).is_some());
+    let JobRole::Standby(id) = standby.role() else { panic!("{standby:?}") };
+    assert!(job.standby_job(&id).is_some());
     let application = job.application().unwrap();
     assert_eq!((application.needed_task_managers(), application.task_managers_for(1)), (1, 2));
     assert_eq!(json!(application)["keeps_standby_job_manager"], true);

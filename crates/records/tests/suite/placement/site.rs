@@ -33,6 +33,8 @@ impl Cipher for Plain {
 pub struct Site {
     pub world: World,
     pub now_ms: u64,
+    /// The configuration of the next runs.
+    pub configuration: BTreeMap<String, String>,
     pub servers: BTreeMap<String, Proc>,
     dispatchers: Vec<(Proc, Scheduler)>,
     /// Holds the package, and has no slots.
@@ -47,7 +49,15 @@ impl Site {
         let dispatchers =
             (0..dispatchers).map(|n| (world.dispatcher(&format!("d{n}")), Scheduler::default()));
         let dispatchers = dispatchers.collect();
-        Self { world, now_ms: 1 << 40, servers: BTreeMap::new(), dispatchers, program, admitted: 0 }
+        Self {
+            world,
+            now_ms: 1 << 40,
+            configuration: BTreeMap::new(),
+            servers: BTreeMap::new(),
+            dispatchers,
+            program,
+            admitted: 0,
+        }
     }
 
     /// Starts a node. One of the same name dies first.
@@ -93,6 +103,7 @@ impl Site {
         if request.options.is_application() {
             request.spec.engine = records::record::Engine::Flink;
         }
+        request.spec.configuration.clone_from(&self.configuration);
         self.world.admit(&request);
         job(self.admitted)
     }
@@ -119,7 +130,16 @@ impl Site {
             else {
                 continue;
             };
-            let Ok(claim) = jobs::claim(&self.world.view(), &id, &server.me, server.lease) else { continue };
+            let current = self.world.view();
+            let mut taken = jobs::taken(&current, &server.me).unwrap();
+            if found.standby_job(&id).and_then(|standby| self.owner(&standby)).as_ref()
+                == Some(&server.me.node)
+            {
+                taken = taken.minus(found.demand());
+            }
+            let Ok(claim) = jobs::claim_within(&current, &id, &server.me, server.lease, taken) else {
+                continue;
+            };
             let epoch = self.world.on(server).commit(claim).unwrap();
             self.launch(&id, server, epoch);
             started.push(id);

@@ -3,8 +3,7 @@
 use flink_rest::cluster::summarize_trace;
 use job_guard::logs;
 use job_guard::spec::{AttemptDir, ExitRecord};
-use records::jobs::KILLED;
-use records::record::Exit;
+use records::record::{Exit, ExitClass};
 use rustix::process::Signal;
 use serde_json::Value;
 
@@ -87,7 +86,11 @@ pub(crate) fn judge(dir: &AttemptDir, exit: &ExitRecord) -> Exit {
 pub(crate) fn judge_task_manager(dir: &AttemptDir, exit: &ExitRecord) -> Exit {
     let explained = explain(&TASK_MANAGER, dir, exit);
     match was_killed(exit) && !dir.exceeded_memory() {
-        true => Exit { class: Some(KILLED.into()), text: "the TaskManager was killed".into(), ..explained },
+        true => Exit {
+            class: Some(ExitClass::Killed.to_string()),
+            text: "the TaskManager was killed".into(),
+            ..explained
+        },
         false => explained,
     }
 }

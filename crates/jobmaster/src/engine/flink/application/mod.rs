@@ -31,7 +31,7 @@ use job_guard::sandbox::open_without_links;
 use job_guard::spec::{AttemptDir, Spec};
 use records::JobId;
 use records::applications::{job_manager_process, task_manager_process};
-use records::record::Job;
+use records::record::{ExitClass, Job, JobRole};
 use tls_kit::ApplicationCredential;
 
 use self::direct::{DirectStart, Launcher};
@@ -156,7 +156,7 @@ impl Start<'_> {
         let found = node.and_then(|node| Some((node, node.installations.homes.get(&member.version)?)));
         let (node, home) =
             found.ok_or_else(|| self.cannot_start(format_args!("it has no Flink {}", member.version)))?;
-        if (self.job.hold().is_some() && !plugin_has_class(home, HOLD_CLASS))
+        if (self.job.role().holds_job_back() && !plugin_has_class(home, HOLD_CLASS))
             || (role == Role::Standby && !plugin_has_class(home, STANDBY_CLASS))
         {
             return Err(
@@ -187,7 +187,7 @@ impl Start<'_> {
             self.cannot_start(format_args!("failed to link the run's libraries and plugins: {error}"))
         })?;
         let state_dir = node.installations.local_state_dir();
-        let is_dry_run = self.job.is_check() && self.job.membership().is_none();
+        let is_dry_run = self.job.role() == JobRole::Check && self.job.membership().is_none();
         if !is_dry_run {
             grants.writable.extend(state_dir.map(|root| root.join(&member.directory)));
         }
@@ -257,7 +257,7 @@ impl Start<'_> {
         let mut args =
             vec!["--job-id".into(), self.id.to_string(), "--jars".into(), format!("local://{jar}")];
         if let Some(class) = &self.job.spec.entry_class {
-            check_class_name(class).map_err(|reason| failure("NO_ENTRY_CLASS", reason))?;
+            check_class_name(class).map_err(|reason| failure(ExitClass::NoEntryClass, reason))?;
             args.push(format!("--job-classname={class}"));
         }
         args.extend(Restore { mode: None, ..Restore::of(&self.job.spec) }.flags());
@@ -309,7 +309,7 @@ impl Start<'_> {
         all.extend(local.settings);
         all.extend(settings::local_recovery(&installation, &all, local.suits_local_recovery));
         let reporter = metrics::settings(home, &installation, &all, &tmp)
-            .map_err(|reason| failure("BAD_CONFIGURATION", reason))?;
+            .map_err(|reason| failure(ExitClass::BadConfiguration, reason))?;
         let has_reporter = !reporter.is_empty();
         all.extend(reporter);
         all.extend(standby::settings(role, self.dir));
@@ -320,7 +320,7 @@ impl Start<'_> {
         if !is_chosen && !self.job.is_task_manager() && self.needs_job_result(own_home)? {
             all.insert(attached::KEY.into(), "true".into());
         }
-        if self.job.is_check() {
+        if self.job.role() == JobRole::Check {
             // Nothing is recovered from it, and the attempt's end deletes it.
             all.insert("high-availability.storageDir".into(), format!("file://{}/ha", tmp.display()));
         }
@@ -337,7 +337,7 @@ impl Start<'_> {
                 "{key}: flink-conf.yaml cannot hold # or a line break; use config.yaml in {}",
                 original.display()
             );
-            return Err(LaunchError::Job(failure("BAD_CONFIGURATION", text)));
+            return Err(LaunchError::Job(failure(ExitClass::BadConfiguration, text)));
         }
         let write = || {
             self.dir.create().and_then(|()| fs::create_dir_all(self.dir.tmp_dir()))?;
@@ -367,18 +367,19 @@ impl Start<'_> {
         }
         let dirs = PrivateDirs::of(self.options, node);
         // A job that continues after a failure must start in any case. Each of its savepoints is checked too.
-        let may_reject = self.job.hold().is_some() || self.job.spec.savepoint_path.is_none();
+        let may_reject = self.job.role().holds_job_back() || self.job.spec.savepoint_path.is_none();
         if may_reject
             && let Some(directory) = policy.savepoint_dir.as_deref().or(stated_savepoint_dir(self.job))
         {
-            dirs.check_savepoint_dir(directory).map_err(|reason| failure("BAD_CONFIGURATION", reason))?;
+            dirs.check_savepoint_dir(directory)
+                .map_err(|reason| failure(ExitClass::BadConfiguration, reason))?;
         }
         Ok(dirs.settings().into())
     }
 
     fn cannot_start(&self, reason: impl std::fmt::Display) -> LaunchError {
         LaunchError::Flink(failure(
-            "CANNOT_START",
+            ExitClass::CannotStart,
             format!("node {} failed to start Flink: {reason}", self.options.name),
         ))
     }

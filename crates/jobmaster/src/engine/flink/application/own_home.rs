@@ -8,6 +8,8 @@ use std::os::unix::fs::symlink;
 use std::path::{Path, PathBuf};
 use std::{fs, io};
 
+use records::record::ExitClass;
+
 use super::direct::files_below;
 use super::log4j;
 use crate::engine::failure;
@@ -39,7 +41,10 @@ impl Start<'_> {
             for file in self.files_of(package)? {
                 let Ok(path) = file.strip_prefix(&root) else { continue };
                 own.add(path, &file).map_err(|reason| {
-                    failure("BAD_CONFIGURATION", format!("files: {DIRECTORY}/{}: {reason}", path.display()))
+                    failure(
+                        ExitClass::BadConfiguration,
+                        format!("files: {DIRECTORY}/{}: {reason}", path.display()),
+                    )
                 })?;
             }
         }

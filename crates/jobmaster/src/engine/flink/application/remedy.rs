@@ -31,7 +31,7 @@ mod tests {
     #[test]
     fn the_cause_stays_the_summary() {
         let cause = "java.lang.ClassNotFoundException: org.apache.hadoop.conf.Configuration";
-        let mut exit = crate::engine::failure("MAIN_FAILED", cause);
+        let mut exit = crate::engine::failure(records::record::ExitClass::MainFailed, cause);
         add(&mut exit);
         assert!(exit.text.contains("flink-home/lib/"));
         assert_eq!(records::record::root_cause(&exit.text), cause);

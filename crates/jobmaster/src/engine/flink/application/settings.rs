@@ -161,7 +161,7 @@ fn deployment(member: &Member, job: &Job, state: &str, savepoint_dir: &str) -> [
     [
         ("parallelism", scaled.join(",")),
         ("state-index", index.unwrap_or_default()),
-        ("held", job.hold().is_some().to_string()),
+        ("held", job.role().holds_job_back().to_string()),
         ("stateful", job.state_policy().is_stateful.to_string()),
         ("interrupted-stop-dir", stop_dir.unwrap_or_default()),
     ]

@@ -25,11 +25,11 @@ impl Advice {
     }
 
     pub fn of(outcome: &Outcome, scaling: &JobScaling) -> Option<Self> {
-        let recommended = outcome.proposal.as_ref().filter(|_| !scaling.applies());
-        let recommended = recommended.map(|proposal| Self::new(proposal.reason(), false));
-        recommended
-            .or_else(|| Some(Self::new(outcome.limit.clone()?, true)))
-            .filter(|_| scaling.policy.is_some())
+        match (&scaling.policy, &outcome.proposal) {
+            (None, _) => None,
+            (Some(_), Some(proposal)) if !scaling.applies() => Some(Self::new(proposal.reason(), false)),
+            (Some(_), _) => Some(Self::new(outcome.limit.clone()?, true)),
+        }
     }
 
     pub fn blocked(proposal: &Proposal, obstacle: &str) -> Self {
@@ -88,7 +88,9 @@ mod tests {
 
     #[test]
     fn advice_that_is_brief_or_differs_only_in_its_measurements_is_not_written() {
-        let (start, mut advisor, mut recorded) = (Instant::now(), Advisor::default(), None);
+        let start = Instant::now();
+        let mut advisor = Advisor::default();
+        let mut recorded = None;
         for (second, text, expected) in [
             (0, Some("a is 91% busy; 1 to 2"), None),
             (10, None, None),

@@ -13,7 +13,7 @@ use flink_rest::cluster::ClusterError;
 use flink_rest::responses::JobStatus;
 use job_guard::spec::AttemptDir;
 use records::progress::VertexReading;
-use records::record::{Job, JobScaling};
+use records::record::{Job, JobRole, JobScaling};
 use records::scaling::{self, Decision, Outcome, Proposal, decide, fixed_operators, update_scaling};
 use tokio::sync::watch;
 use tokio::time::{Instant, sleep};
@@ -112,7 +112,8 @@ pub(super) fn is_in_progress(owner: &Owner) -> bool {
 
 impl Rescaler<'_> {
     async fn run(mut self) -> Infallible {
-        let (mut is_classified, mut idle_until) = (false, Instant::now());
+        let mut is_classified = false;
+        let mut idle_until = Instant::now();
         loop {
             if let Some(job) = self.owner.cached() {
                 is_classified = is_classified || self.classify(&job).await;
@@ -140,7 +141,7 @@ impl Rescaler<'_> {
     async fn step(&mut self, job: &Job) -> Result<bool, ClusterError> {
         let (scaling, measurement) = (job.scaling(), self.measurements.borrow_and_update().clone());
         // During a rescale, it is of the parallelism before.
-        let measurement = measurement.filter(|_| !scaling.status.is_rescaling);
+        let measurement = if scaling.status.is_rescaling { None } else { measurement };
         let mut advice = measurement.as_ref().and_then(|(_, outcome)| Advice::of(outcome, &scaling));
         let mut is_busy = false;
         let has_own_slots = job.application().is_some_and(|application| application.slots > 0);
@@ -165,21 +166,24 @@ impl Rescaler<'_> {
             return Ok(None);
         }
         let mut bounds = None;
-        let may_be_adaptive = !job.is_application() || job.spec.has_adaptive_scheduler();
+        let may_be_adaptive = job.role() == JobRole::SessionJob || job.spec.has_adaptive_scheduler();
         if may_be_adaptive && self.rejected_at.is_none_or(|at| at.elapsed() >= UNSUPPORTED_FOR) {
             match cluster.parallelism_bounds(id).await {
                 Ok(found) => bounds = Some(found),
-                Err(ClusterError::Refused { .. }) if !job.is_application() => {
+                Err(ClusterError::Refused { .. }) if job.role() == JobRole::SessionJob => {
                     self.rejected_at = Some(Instant::now())
                 }
                 Err(error) => return Err(error),
             }
         }
-        let (mut vertices, scaling) = (self.vertices.structure(self.owner, &details).await, job.scaling());
+        let mut vertices = self.vertices.structure(self.owner, &details).await;
+        let scaling = job.scaling();
         let actual: Vec<_> = vertices.iter().map(|vertex| vertex.parallelism).collect();
-        let (used_slots, mut is_reached) = (scaling::slots(&vertices, &actual), details.is_fully_running());
+        let used_slots = scaling::slots(&vertices, &actual);
+        let mut is_reached = details.is_fully_running();
         for vertex in &mut vertices {
-            let scaled = scaling.status.parallelism.get(&vertex.id).filter(|_| scaling.fixed.is_some());
+            let scaled =
+                if scaling.fixed.is_some() { scaling.status.parallelism.get(&vertex.id) } else { None };
             let bound = bounds.as_ref().and_then(|bounds| scaled.or(bounds.get(&vertex.id)));
             let wanted = bound.map_or(vertex.parallelism, |bound| vertex.max_parallelism.min(*bound));
             is_reached &= vertex.parallelism == wanted;
@@ -220,7 +224,7 @@ impl Rescaler<'_> {
             _ => None,
         };
         let obstacle = obstacle(job, layout);
-        let wanted = proposal.as_ref().filter(|_| obstacle.is_none()).map_or(0, Proposal::slots);
+        let wanted = if obstacle.is_some() { 0 } else { proposal.as_ref().map_or(0, Proposal::slots) };
         let Some(supply) = self.supply(job, layout, wanted.max(layout.slots())).await? else {
             if scaling.request.is_none() && wanted > layout.slots() {
                 self.pending = proposal;
@@ -230,9 +234,9 @@ impl Rescaler<'_> {
         let Some(proposal) = proposal else {
             let is_short =
                 !scaling.status.is_rescaling && layout.used_slots.max(supply.slots) < layout.slots();
-            *advice = is_short
-                .then(|| Advice::degraded(layout.used_slots, layout.slots(), &supply))
-                .or(advice.take());
+            if is_short {
+                *advice = Some(Advice::degraded(layout.used_slots, layout.slots(), &supply));
+            }
             return Ok(scaling.status.is_rescaling);
         };
         let (granted, shortage) = grant(&proposal, obstacle, &supply);
@@ -256,8 +260,9 @@ impl Rescaler<'_> {
             scaling.fixed.get_or_insert_with(|| fixed.clone());
             let status = &mut scaling.status;
             status.parallelism.retain(|id, _| scalable.contains(id));
-            let scaled =
-                |it: &VertexReading| status.parallelism.get(&it.id).copied().unwrap_or(it.parallelism);
+            let scaled = |vertex: &VertexReading| {
+                status.parallelism.get(&vertex.id).copied().unwrap_or(vertex.parallelism)
+            };
             let wanted: Vec<_> = layout.vertices.iter().map(scaled).collect();
             status.slots =
                 if status.parallelism.is_empty() { 0 } else { scaling::slots(&layout.vertices, &wanted) };

@@ -12,7 +12,7 @@ use flink_rest::cluster::ClusterError;
 use job_guard::spec::AttemptDir;
 use records::jobs::report_problems;
 use records::progress::{Judge, Meter, OperatorSample, Reading, Sample};
-use records::record::{Job, Problem, ProblemKind, root_cause};
+use records::record::{Job, JobRole, Problem, ProblemKind, root_cause};
 use records::scaling::Autoscaler;
 use tokio::sync::watch;
 use tokio::time::{Instant, MissedTickBehavior, interval, sleep};
@@ -71,7 +71,9 @@ pub(super) async fn sample(
     let mut sampler =
         Sampler { owner, flink, dir, vertices, checkpoints, failures: FailureCounter::default() };
     let (publisher, start) = (owner.host.samples.publisher(&owner.id), Instant::now());
-    let (mut meter, mut judge, mut explained_at) = (Meter::default(), Judge::new(&job, 0), start);
+    let mut meter = Meter::default();
+    let mut judge = Judge::new(&job, 0);
+    let mut explained_at = start;
     let mut autoscaler = Autoscaler::default();
     let mut ticks = interval(period + INTERVAL_MARGIN);
     ticks.set_missed_tick_behavior(MissedTickBehavior::Delay);
@@ -125,7 +127,7 @@ impl Sampler<'_> {
         let mut garbage_collection = None;
         if let Some(job) = autoscaled {
             let task_managers = add_subtask_times(cluster, id, &mut vertices).await?;
-            let among = (!job.is_application()).then_some(&task_managers[..]);
+            let among = (job.role() == JobRole::SessionJob).then_some(&task_managers[..]);
             garbage_collection = autoscale::garbage_collection(cluster, among).await;
         }
         Ok(Reading {
@@ -177,9 +179,9 @@ impl Sampler<'_> {
         let failure = if has_failed { self.last_failure().await } else { None };
         let is_specific =
             failure.as_ref().is_some_and(|failure| !failure.contains(TOO_MANY_FAILED_CHECKPOINTS));
-        let logged = match self.dir.cloned().filter(|_| !is_specific) {
-            Some(dir) => blocking(move || log::checkpoint_failure(&dir)).await,
-            None => None,
+        let logged = match self.dir.cloned() {
+            Some(dir) if !is_specific => blocking(move || log::checkpoint_failure(&dir)).await,
+            Some(_) | None => None,
         };
         if let Some(failure) = logged.or(failure) {
             return failure;

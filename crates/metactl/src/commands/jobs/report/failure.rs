@@ -2,7 +2,7 @@
 
 use std::io;
 
-use records::record::{Exit, JobState, RunResult};
+use records::record::{Exit, ExitClass, JobState, RunResult};
 
 use super::fields::print_indented;
 use crate::{client::Report, show};
@@ -41,7 +41,7 @@ impl Report {
             return exit.or_else(|| job.main_failure()).map(Cause::of);
         }
         match self.result()? {
-            RunResult::FailureCause(cause) if cause.class != "CANCELED" => {
+            RunResult::FailureCause(cause) if ExitClass::parse(&cause.class) != Some(ExitClass::Canceled) => {
                 Some(Cause { headline: cause.class.clone(), text: cause.stack_trace.clone() })
             }
             RunResult::FailureCause(_) | RunResult::Jobid(_) => None,

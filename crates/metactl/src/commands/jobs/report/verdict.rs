@@ -2,6 +2,7 @@
 
 use std::{fmt, io};
 
+use records::record::ExitClass;
 use records::{
     history::Timeline,
     jobs::JobView,
@@ -84,7 +85,11 @@ impl Report {
                 ("UNREADABLE", format!("cannot read the record of job {id}: run metactl doctor"))
             }
             Some(RunResult::FailureCause(cause)) => {
-                let state = if cause.class == "CANCELED" { JobState::Canceled } else { JobState::Failed };
+                let state = if ExitClass::parse(&cause.class) == Some(ExitClass::Canceled) {
+                    JobState::Canceled
+                } else {
+                    JobState::Failed
+                };
                 (state.as_str(), cause.stack_trace.lines().next().unwrap_or(&cause.class).to_owned())
             }
             Some(RunResult::Jobid(_)) => (

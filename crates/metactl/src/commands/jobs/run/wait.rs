@@ -2,6 +2,7 @@
 
 use std::{ops::ControlFlow, time::Duration};
 
+use records::record::ExitClass;
 use records::{
     JobId, TriggerId,
     record::{JobState, RunResult},
@@ -96,7 +97,11 @@ fn exit_code(report: &Report) -> Result<Option<u8>, Failure> {
         _ if job.is_some_and(|job| job.main_failure().is_some()) => JOB_FAILED,
         (Some(JobState::Canceled), ..) => JOB_CANCELLED,
         // A job that is cancelled before main() creates it is recorded as a failure of the run.
-        (_, Some(RunResult::FailureCause(cause)), _) if cause.class == "CANCELED" => JOB_CANCELLED,
+        (_, Some(RunResult::FailureCause(cause)), _)
+            if ExitClass::parse(&cause.class) == Some(ExitClass::Canceled) =>
+        {
+            JOB_CANCELLED
+        }
         (_, Some(RunResult::FailureCause(_)), _) | (Some(JobState::Failed), ..) => JOB_FAILED,
         (Some(JobState::Finished), ..) => OK,
         (None, ..) if report.is_deleted() => JOB_CANCELLED,

@@ -4,6 +4,8 @@
 //! owns a run writes its job's steps, and the others only after [`STEP_IN_AFTER`]. A round assumes nothing about its
 //! steps: the next view shows which have committed.
 
+mod standbys;
+
 use std::cmp::Reverse;
 use std::collections::{BTreeSet, HashMap};
 use std::sync::Arc;
@@ -26,7 +28,7 @@ use crate::keys::{
 use crate::names::JobId;
 use crate::parsed::{Changes, Parsed, mod_revision};
 use crate::plan::Steps;
-use crate::record::{Caps, Job, NodeRef, Resources, TimeLimit};
+use crate::record::{Caps, Job, JobRole, NodeRef, Resources, TimeLimit};
 use crate::refusal::Rejection;
 use crate::secrets::{self, Cipher};
 use crate::{View, quotas};
@@ -150,6 +152,8 @@ pub struct Scheduler {
     /// The queued jobs that a change of a secret, or of a package's copies, can block or unblock.
     with_secrets: BTreeSet<JobId>,
     with_failed_start: BTreeSet<JobId>,
+    /// The standby JobManagers that hold capacity, each with its application.
+    standbys: HashMap<JobId, JobId>,
     /// The jobs to classify in the next round.
     stale: BTreeSet<JobId>,
 }
@@ -169,6 +173,7 @@ impl Scheduler {
     pub fn plan(&mut self, view: &View, round: Round<'_>) -> Result<Scheduled, Rejection> {
         self.apply_changes(view, round)?;
         let (mut scheduled, mut assigned) = (Scheduled::default(), Vec::new());
+        let takeovers = self.review_standbys(view, round, &mut scheduled);
         for id in self.due.clone() {
             match self.drive(view, &id, round, &mut assigned) {
                 Ok(step) => self.push(view, &id, step, round, &mut scheduled),
@@ -202,6 +207,7 @@ impl Scheduler {
         for (id, members) in &decisions.members {
             release_members(&mut self.fleet, id, &members.nodes);
         }
+        self.release_takeovers(takeovers);
         scheduled.due_at(self.timers.first().map(|(at_ms, _)| *at_ms));
         Ok(scheduled)
     }
@@ -260,9 +266,9 @@ impl Scheduler {
         if let Some(node) = job.node {
             self.fleet.release(node, id);
         }
-        if let Some((charge, charged)) =
-            job.charge.zip(self.accounts.charged.get_mut(quotas::user_of(&job.record)))
-        {
+        self.standbys.remove(id);
+        if let Some(charge) = job.charge {
+            let charged = self.accounts.sum_for(&job.record);
             *charged = charged.minus(charge);
         }
         if let Some(at_ms) = job.timer_ms {
@@ -328,8 +334,11 @@ impl Scheduler {
         if let Some(node) = job.node {
             self.fleet.hold(node, id, holding);
         }
+        if let JobRole::Standby(application) = job.record.role() {
+            self.standbys.insert(id.clone(), application);
+        }
         let charge = *job.charge.insert(Caps::charge(holding.demand));
-        let charged = self.accounts.charged.entry(quotas::user_of(&job.record).to_owned()).or_default();
+        let charged = self.accounts.sum_for(&job.record);
         *charged = charged.plus(charge);
     }
 

@@ -1,0 +1,284 @@
+//! Runs random histories twice on nodes and a quota that are nearly full: with standby JobManagers, and without.
+//!
+//! The two runs place processes on different nodes, so a lost host may hit different applications. All processes
+//! therefore have one size, and the runs are compared whenever everything runs in the one without standbys.
+
+use std::collections::BTreeMap;
+
+use proptest::collection::vec;
+use proptest::prelude::*;
+use proptest::test_runner::{Config, RngSeed, TestRunner};
+use records::applications::{self, Tracker};
+use records::jobs::{self, Release};
+use records::keys::{JobCancelKey, JobOwnerKey};
+use records::record::{JobRole, Resources};
+use records::{JobId, nodes};
+use serde_json::json;
+
+use super::applications::{kill_job_manager, reconcile, task_managers};
+use super::replacements::{epoch, upgrade};
+use super::site::{GIB, Site};
+
+const NODES: usize = 3;
+const PROCESSES_PER_NODE: u64 = 2;
+const APPLICATIONS: usize = 2;
+/// A job that its node cannot claim is placed again after two ticks.
+const QUIET_TICKS: usize = 3;
+
+/// The number is that of an application or of a node.
+#[derive(Debug, Clone, Copy)]
+enum Event {
+    Upgrade(usize),
+    CrashJobManager(usize),
+    CrashTaskManager(usize),
+    Grow(usize),
+    Drain(usize),
+    Cordon(usize),
+    LoseHost(usize),
+    /// Brings back and uncordons every node.
+    Repair,
+}
+
+fn events() -> impl Strategy<Value = Event> {
+    prop_oneof![
+        (0..APPLICATIONS).prop_map(Event::Upgrade),
+        (0..APPLICATIONS).prop_map(Event::CrashJobManager),
+        (0..APPLICATIONS).prop_map(Event::CrashTaskManager),
+        (0..APPLICATIONS).prop_map(Event::Grow),
+        (0..NODES).prop_map(Event::Drain),
+        (0..NODES).prop_map(Event::Cordon),
+        (0..NODES).prop_map(Event::LoseHost),
+        Just(Event::Repair),
+    ]
+}
+
+struct Cluster {
+    site: Site,
+    /// The job and the wanted parallelism of each application.
+    applications: Vec<(JobId, u32)>,
+    /// The quota, in processes.
+    quota: u32,
+}
+
+impl Cluster {
+    fn new(quota: u32, standby: &str) -> Self {
+        let mut site = Site::new(1);
+        site.world.sparse = 63;
+        site.configuration.insert("jobmanager.standby".into(), standby.into());
+        site.configuration.insert("jobmanager.memory.process.size".into(), "1g".into());
+        site.set_quota("u", json!({ "memory": format!("{quota}GiB") }));
+        let mut cluster = Self { site, applications: Vec::new(), quota };
+        cluster.apply(Event::Repair);
+        for _ in 0..APPLICATIONS {
+            let id = cluster.submit(1);
+            cluster.applications.push((id, 1));
+            cluster.settle();
+        }
+        cluster
+    }
+
+    fn submit(&mut self, parallelism: u32) -> JobId {
+        self.site.submit("u", parallelism, json!({ "mode": "application", "memory": "1GiB" }))
+    }
+
+    fn apply(&mut self, event: Event) {
+        let before = self.attempts();
+        let standbys = self.standby_nodes();
+        self.inject(event);
+        let orphans: Vec<_> = standbys
+            .iter()
+            .filter(|(id, node)| {
+                self.site.owner(id).is_none()
+                    && !self.site.record(id).state.is_terminal()
+                    && self.site.servers.contains_key(node)
+            })
+            .collect();
+        self.settle();
+        for (id, node) in orphans {
+            assert_eq!(self.site.owner(id).as_ref(), Some(node), "the standby has not taken over");
+        }
+        if let Event::Cordon(_) = event {
+            assert_eq!(self.attempts(), before, "a cordon has stopped a process");
+        }
+        let processes = self.site.world.view().keys::<JobOwnerKey>().unwrap().len();
+        assert!(processes <= self.quota as usize, "the quota is exceeded");
+    }
+
+    fn inject(&mut self, event: Event) {
+        let name = |node: usize| format!("n{node}");
+        let world = self.site.world.clone();
+        match event {
+            Event::Upgrade(application) => {
+                let (job, parallelism) = self.applications[application].clone();
+                let cancel = jobs::Cancel { job, reason: String::new(), retention: 0, now_ms: 0 };
+                world.must(|view| jobs::request_cancel(view, &cancel));
+                // A waiting standby has the time to take what the old job frees.
+                self.settle();
+                self.applications[application] = (self.submit(parallelism), parallelism);
+            }
+            Event::CrashJobManager(application) => self.crash(&self.applications[application].0),
+            Event::CrashTaskManager(application) => {
+                if let Some(first) = task_managers(&self.site, &self.applications[application].0).first() {
+                    self.crash(first);
+                }
+            }
+            Event::Grow(application) => {
+                let processes: u32 = self.applications.iter().map(|(_, parallelism)| parallelism + 1).sum();
+                if processes < self.quota.min(NODES as u32 * PROCESSES_PER_NODE as u32) {
+                    self.applications[application].1 += 1;
+                }
+            }
+            Event::Drain(node) | Event::Cordon(node) if !self.site.servers.contains_key(&name(node)) => {}
+            Event::Drain(node) => world.must(|view| nodes::drain(view, &name(node), 0)),
+            Event::Cordon(node) => world.must(|view| nodes::cordon(view, &name(node), 0)),
+            Event::LoseHost(node) => {
+                if let Some(server) = self.site.servers.remove(&name(node)) {
+                    world.kill(&server);
+                }
+            }
+            Event::Repair => {
+                for node in (0..NODES).map(name) {
+                    if !self.site.servers.contains_key(&node) {
+                        self.site.start(&node, Resources::new(4, PROCESSES_PER_NODE * GIB, 4000), "2.3");
+                    }
+                    world.must(|view| nodes::cancel_drain(view, &node));
+                }
+                upgrade(&self.site);
+            }
+        }
+    }
+
+    fn crash(&self, id: &JobId) {
+        if self.site.owner(id).is_some() {
+            kill_job_manager(&self.site, id, "KILLED", true);
+        }
+    }
+
+    /// Runs the dispatcher and the nodes until neither writes any more.
+    fn settle(&mut self) {
+        let mut quiet = 0;
+        for _ in 0..100 {
+            let view = self.site.world.view();
+            if quiet == 0 {
+                self.request_growth();
+                for (id, due) in Tracker::default().replacements(&view).unwrap() {
+                    self.site.world.must(|view| applications::replace(view, &id, &due, self.site.now_ms));
+                }
+                reconcile(&self.site);
+            }
+            for id in self.site.tick() {
+                let epoch = epoch(&self.site, &id);
+                self.site.world.must(|view| jobs::created(view, &id, epoch, self.site.now_ms));
+            }
+            self.act_as_nodes();
+            quiet = if self.site.world.view().revision() == view.revision() { quiet + 1 } else { 0 };
+            if quiet == QUIET_TICKS {
+                return;
+            }
+        }
+        panic!("the cluster does not settle");
+    }
+
+    fn request_growth(&self) {
+        let world = &self.site.world;
+        for (id, parallelism) in self.applications.iter().filter(|(id, _)| self.site.owner(id).is_some()) {
+            if self.site.record(id).application().unwrap().graph_slots != *parallelism {
+                let epoch = epoch(&self.site, id);
+                world.must(|view| {
+                    applications::report(view, id, epoch, |application| {
+                        application.graph_slots = *parallelism
+                    })
+                });
+            }
+            world.must(|view| applications::grant_graph_slots(view, id, &world.view(), self.site.now_ms));
+        }
+    }
+
+    /// Ends the cancelled jobs, and releases those that must leave their nodes.
+    fn act_as_nodes(&self) {
+        let site = &self.site;
+        let view = site.world.view();
+        let mut leaving = Vec::new();
+        for (JobOwnerKey { job: id }, owner) in view.all::<JobOwnerKey>().unwrap() {
+            if view.created_at(&JobCancelKey::new(&id)).unwrap().is_some() {
+                site.finish(&id);
+                continue;
+            }
+            let job = site.record(&id);
+            let application = job.task_manager().map_or_else(|| id.clone(), |own| own.application);
+            let is_closed = nodes::is_draining(&view, &owner.node).unwrap();
+            let leaves = match job.role() {
+                JobRole::Standby(_) => is_closed || site.owner(&application).as_ref() == Some(&owner.node),
+                _ => {
+                    is_closed
+                        && applications::must_move(
+                            &view,
+                            (&application, &site.record(&application)),
+                            site.now_ms,
+                        )
+                }
+            };
+            if leaves {
+                leaving.push((id, owner.create_revision));
+            }
+        }
+        for (id, epoch) in leaving {
+            site.world.must(|view| jobs::release_job(view, Release::new(&id, epoch, "leaves", site.now_ms)));
+        }
+    }
+
+    /// Returns the epoch of each running JobManager and TaskManager.
+    fn attempts(&self) -> BTreeMap<JobId, i64> {
+        let owners = self.site.world.view().all::<JobOwnerKey>().unwrap().into_iter();
+        let needed =
+            owners.filter(|(key, _)| !matches!(self.site.record(&key.job).role(), JobRole::Standby(_)));
+        needed.map(|(key, owner)| (key.job, owner.create_revision)).collect()
+    }
+
+    /// Returns each application that has a running standby, with the node of that.
+    fn standby_nodes(&self) -> Vec<(JobId, String)> {
+        let node = |id: &JobId| self.site.owner(&self.site.record(id).standby_job(id)?);
+        self.applications.iter().filter_map(|(id, _)| Some((id.clone(), node(id)?))).collect()
+    }
+
+    fn runs_everything(&self) -> bool {
+        self.applications.iter().all(|(id, parallelism)| {
+            let running = task_managers(&self.site, id).iter().filter_map(|job| self.site.owner(job)).count();
+            self.site.owner(id).is_some() && running == *parallelism as usize
+        })
+    }
+
+    /// A cordoned node holds whatever happened to be there, so the two runs then differ in their usable capacity.
+    fn has_cordon(&self) -> bool {
+        self.site.servers.keys().any(|node| nodes::is_cordoned(&self.site.world.view(), node).unwrap())
+    }
+}
+
+#[test]
+fn whatever_runs_without_standbys_also_runs_with_them() {
+    let config = Config {
+        cases: 48,
+        rng_seed: RngSeed::Fixed(96),
+        failure_persistence: None,
+        max_shrink_iters: 64,
+        ..Config::default()
+    };
+    let result = TestRunner::new(config).run(&(5..=7_u32, vec(events(), 4..9)), |(quota, history)| {
+        let mut with = Cluster::new(quota, "true");
+        let mut without = Cluster::new(quota, "false");
+        prop_assert!(!with.standby_nodes().is_empty());
+        for event in history.into_iter().chain([Event::Repair]) {
+            with.apply(event);
+            without.apply(event);
+            if without.runs_everything() && !without.has_cordon() {
+                prop_assert!(
+                    with.runs_everything(),
+                    "a standby has cost a process its place after {event:?}"
+                );
+            }
+        }
+        prop_assert!(without.runs_everything());
+        Ok(())
+    });
+    result.unwrap();
+}
