@@ -4,11 +4,12 @@ use std::{collections::BTreeMap, fmt::Write as _};
 
 use serde_json::Value;
 
-use super::peers::ETCD;
+use super::peers::{BASELINE, ETCD};
 use super::works::{Beside, WORKS, Wanted, Work};
 
 /// What a figure is called, and what its unit is.
-const FIGURES: [(&str, &str); 5] = [
+const FIGURES: [(&str, &str); 6] = [
+    ("pause_ms", "until the next write, ms"),
     ("cpu_us", "server CPU, us"),
     ("a_second", "a second"),
     ("p50_us", "p50, us"),
@@ -31,6 +32,34 @@ pub fn table(rows: &[Value]) -> String {
         }
     }
     table
+}
+
+/// A table of the ratios to another build. Their range over the rounds shows the noise. It is empty without a baseline.
+pub fn beside_baseline(rows: &[Value]) -> String {
+    let line = |work: &Work, wanted: &Wanted| {
+        let Wanted { members, figure, .. } = *wanted;
+        let rows = Rows { rows, work: work.name(), figure };
+        let ours = rows.of("metastore", members);
+        let mut all = ratios(&ours, &rows.of(BASELINE, members));
+        all.sort_by(f64::total_cmp);
+        let range = format!("{:.2} to {:.2}", all.first()?, all.last()?);
+        let ours = median(ours.into_values().collect())?;
+        Some(format!(
+            "| {} | {members} | {figure} | {ours:.0} | {:.2} | {range} |\n",
+            rows.work,
+            median(all)?
+        ))
+    };
+    let mut lines: Vec<_> =
+        WORKS.iter().flat_map(|work| work.wanted.iter().filter_map(|wanted| line(work, wanted))).collect();
+    lines.dedup();
+    if lines.is_empty() {
+        return String::new();
+    }
+    format!(
+        "\n| work | replicas | figure | metastore | ratio to the baseline | range |\n|---|---|---|---|---|---|\n{}",
+        lines.concat()
+    )
 }
 
 /// The table's line for a work that was asked for and had no quiet round: its bounds must not go unnoticed.

@@ -2,6 +2,7 @@
 //! does next to nothing, one after the other in each round. No part of `cargo xtask check`: it wants a quiet machine.
 
 mod flink;
+mod frozen_leader;
 mod growth;
 mod judge;
 mod others;
@@ -74,6 +75,9 @@ pub struct Bench {
     /// Only these servers, with commas: metastore, etcd-3.7.3, bare, group-commit.
     #[arg(long, value_delimiter = ',')]
     server: Vec<String>,
+    /// Also measure the metastored in this directory, such as an earlier release in the same profile.
+    #[arg(long, value_name = "DIR", conflicts_with_all = ["scenes", "growth", "runs"])]
+    baseline: Option<PathBuf>,
     /// Accepted for compatibility; there is only one optimized build.
     #[arg(long, hide = true)]
     untrained: bool,
@@ -98,10 +102,14 @@ pub fn run(bench: &Bench) -> anyhow::Result<()> {
     if works.is_empty() {
         bail!("no work begins with {}; there are {names}", bench.work.join(" or "));
     }
-    let built = shipped::build_release()?;
-    let mut programs = tools::cargo(&["build", "--quiet", "--release", "--package", "bench"]);
-    tools::run(programs.args(["--bin", "load", "--bin", "floor", "--bin", "graph"]))?;
-    let peers = peers::all(&bench.server, BUILT.get_or_init(|| built))?;
+    let built = shipped::prebuilt_or_release()?;
+    // A directory that `METASTORE_BIN` names has these programs too.
+    if built == tools::target().join("release") {
+        let mut programs = tools::cargo(&["build", "--quiet", "--release", "--package", "bench"]);
+        tools::run(programs.args(["--bin", "load", "--bin", "floor", "--bin", "graph"]))?;
+    }
+    let mut peers = peers::all(&bench.server, BUILT.get_or_init(|| built))?;
+    peers.extend(bench.baseline.as_deref().map(Peer::baseline));
     let out = tools::root().join(&bench.out);
     fs::create_dir_all(&out)?;
     if bench.scenes {
@@ -116,8 +124,9 @@ pub fn run(bench: &Bench) -> anyhow::Result<()> {
     if works.iter().any(|work| work.tls) {
         issue_certificates(&certificates)?;
     }
-    let cases: Vec<_> =
+    let mut cases: Vec<_> =
         bench.members.iter().flat_map(|members| works.iter().map(|work| (*members, work))).collect();
+    cases.retain(|(members, work)| work.kind != frozen_leader::KIND || *members >= 3);
     rounds::make(&cases, bench.rounds, |&(members, work), round| {
         eprintln!("round {round} of {}: {} with {members}", bench.rounds, work.name());
         let (clients, seconds) = (work.clients.to_string(), bench.seconds.to_string());
@@ -127,7 +136,12 @@ pub fn run(bench: &Bench) -> anyhow::Result<()> {
         for peer in peers.iter().filter(|peer| peer.can_have(members) && peer.does(work)) {
             let servers =
                 peer.start_with(members, &out.join("data"), work.tls.then_some(certificates.as_path()))?;
-            let Some(row) = quiet_load(&servers, work.kind, &flags)? else { return Ok(Round::Disturbed) };
+            let row = if work.kind == frozen_leader::KIND {
+                Some(frozen_leader::measure(&servers)?)
+            } else {
+                quiet_load(&servers, work.kind, &flags)?
+            };
+            let Some(row) = row else { return Ok(Round::Disturbed) };
             rows.push((peer, row));
         }
         for (peer, row) in rows {
@@ -137,7 +151,8 @@ pub fn run(bench: &Bench) -> anyhow::Result<()> {
     })?;
     fs::remove_dir_all(out.join("data"))?;
     let missing = cases.iter().filter_map(|(members, work)| judge::missing(&results.rows, work, *members));
-    let table = judge::table(&results.rows) + &missing.collect::<String>();
+    let table =
+        judge::table(&results.rows) + &missing.collect::<String>() + &judge::beside_baseline(&results.rows);
     fs::write(out.join("table.md"), &table)?;
     println!("{table}");
     if bench.curves {

@@ -9,6 +9,8 @@ use crate::{servers::Servers, tools};
 
 /// The name in the results of the reference etcd, whose version is [`tools::ETCD`].
 pub const ETCD: &str = "etcd-3.7.3";
+/// The name in the results of the build that `--baseline` names.
+pub const BASELINE: &str = "baseline";
 
 /// One kind of server.
 pub struct Peer {
@@ -53,6 +55,14 @@ pub fn all(named: &[String], built: &Path) -> anyhow::Result<Vec<Peer>> {
 }
 
 impl Peer {
+    /// Another build of the store.
+    pub fn baseline(dir: &Path) -> Self {
+        Self {
+            name: BASELINE,
+            program: Program::Etcd(dir.join("metastored").display().to_string(), &["etcd"]),
+        }
+    }
+
     /// The floor is one process.
     pub const fn can_have(&self, members: usize) -> bool {
         matches!(self.program, Program::Etcd(..)) || members == 1

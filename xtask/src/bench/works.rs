@@ -93,6 +93,7 @@ pub const WORKS: &[Work] = &[
     ),
     work("txn", 64, &[beside_etcd(3, "cpu_us", 1.0 / 3.0), beside_etcd(3, "a_second", 2.5)]),
     work("lease", 64, &[beside_etcd(1, "cpu_us", 0.25), beside_etcd(3, "cpu_us", 0.2)]),
+    work(super::frozen_leader::KIND, 1, &[beside_etcd(3, "pause_ms", 0.6)]),
     work("range", 4, &[beside_etcd(1, "cpu_us", 1.0 / 3.0), beside_etcd(3, "cpu_us", 1.0 / 3.0)]),
     work(
         "watch",

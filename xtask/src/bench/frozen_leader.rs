@@ -1,0 +1,54 @@
+//! Measures the time from a SIGSTOP of the leader until a follower accepts a write. As after a loss of power, the leader
+//! sends nothing and closes no connection.
+
+use std::io::{Read as _, Write as _};
+use std::net::TcpStream;
+use std::thread::sleep;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, ensure};
+use serde_json::{Value, json};
+
+use crate::{servers::Servers, tools};
+
+pub const KIND: &str = "frozen-leader";
+
+/// The time after the start in which the first election settles.
+const SETTLE: Duration = Duration::from_secs(2);
+/// A put that was forwarded to the frozen leader never returns.
+const PUT_TIMEOUT: Duration = Duration::from_millis(150);
+const RETRY: Duration = Duration::from_millis(5);
+const TIMEOUT: Duration = Duration::from_secs(30);
+
+pub fn measure(servers: &Servers) -> anyhow::Result<Value> {
+    sleep(SETTLE);
+    let is_leader = |address: &String| {
+        call(address, "maintenance/status", "{}", TIMEOUT)
+            .is_ok_and(|status| status["leader"] == status["header"]["member_id"])
+    };
+    let leader = servers.addresses.iter().position(is_leader).context("no member leads")?;
+    let follower = &servers.addresses[(leader + 1) % servers.addresses.len()];
+    tools::output(&mut tools::program("kill", &["-STOP", &servers.pids()[leader]]))?;
+    let began = Instant::now();
+    while let Err(error) = call(follower, "kv/put", r#"{"key": "aw=="}"#, PUT_TIMEOUT) {
+        ensure!(began.elapsed() < TIMEOUT, "no write has succeeded within {TIMEOUT:?}: {error:#}");
+        sleep(RETRY);
+    }
+    Ok(json!({ "pause_ms": began.elapsed().as_secs_f64() * 1000.0 }))
+}
+
+/// Calls the JSON gateway.
+fn call(address: &str, method: &str, body: &str, timeout: Duration) -> anyhow::Result<Value> {
+    let mut stream = TcpStream::connect(address)?;
+    stream.set_read_timeout(Some(timeout))?;
+    let request = format!(
+        "POST /v3/{method} HTTP/1.0\r\nHost: {address}\r\nContent-Length: {}\r\n\r\n{body}",
+        body.len()
+    );
+    stream.write_all(request.as_bytes())?;
+    let mut response = String::new();
+    stream.read_to_string(&mut response)?;
+    let (head, body) = response.split_once("\r\n\r\n").context("the response is incomplete")?;
+    ensure!(head.split(' ').nth(1) == Some("200"), "{body}");
+    Ok(serde_json::from_str(body)?)
+}
