@@ -145,7 +145,7 @@ pub(super) fn moving(is_short: bool) -> anyhow::Result<Ended> {
 
 /// Runs the jobs of other projects on each version, or only those that match `filter`.
 pub(super) fn third_party(filter: Option<&str>) -> anyhow::Result<Ended> {
-    if let Some(lacks) = lacking(&["mvn", "minio", "curl"]) {
+    if let Some(lacks) = lacking(&["mvn", "minio", "curl", "kcat", "micromamba"]) {
         return Ok(lacks);
     }
     let filter = filter.map(|filter| format!("--filter={filter}"));
@@ -191,7 +191,11 @@ pub(super) fn recovery(args: &Conformance) -> anyhow::Result<Ended> {
         return on_versions(true, &binaries, &[("campaigns.flink.recovery", &["--short"])]);
     }
     if args.pipeline {
-        return on_versions(true, &binaries, &[("campaigns.flink.pipeline", &[])]);
+        return on_versions(
+            true,
+            &binaries,
+            &[("campaigns.flink.pipeline", &[]), ("campaigns.flink.takeovers", &[])],
+        );
     }
     let prunes: (&str, &[&str]) = ("campaigns.flink.recovery", &["--prunes", PRUNES]);
     if args.prunes {
@@ -207,6 +211,7 @@ pub(super) fn recovery(args: &Conformance) -> anyhow::Result<Ended> {
             ("campaigns.flink.recovery", &rounds),
             prunes,
             ("campaigns.flink.pipeline", &[]),
+            ("campaigns.flink.takeovers", &[]),
         ],
     )?;
     on_versions(true, &binaries, &[("campaigns.flink.recovery", &["--large", &args.state_mib.to_string()])])

@@ -123,6 +123,7 @@ fn record(options: &DispatcherOptions, advertised: &str) -> Node {
         Capability::IDENTITIES,
         Capability::FILES,
         Capability::GRAPHS,
+        Capability::YIELDING_STANDBYS,
         Capability::REPLACEMENTS,
     ] {
         node.advertise(capability);

@@ -9,10 +9,10 @@
 use std::time::Duration;
 
 use cluster_member::now_ms;
-use records::applications::{move_scope, must_move};
+use records::applications::move_scope;
 use records::jobs::Restart;
 use records::keys::{JobKey, NodeDrainKey};
-use records::nodes::{is_cordoned, is_draining, leaves_at};
+use records::nodes::{is_cordoned, leaves_at};
 use records::record::{Job, JobRole, JobState};
 use records::{JobId, Scope, View};
 use tokio::time::sleep;
@@ -22,6 +22,26 @@ use crate::job::owner::Owner;
 
 /// The interval at which a job on a cordoned or draining node checks whether it must leave.
 const RECHECK: Duration = Duration::from_secs(1);
+
+/// How an operator has closed a node to new jobs.
+#[derive(Clone, Copy, PartialEq, Eq)]
+enum Closure {
+    /// It keeps its jobs.
+    Cordoned,
+    Draining,
+}
+
+fn closure_of(view: &View, node: &str) -> Option<Closure> {
+    view.created_at(&NodeDrainKey { node: node.to_owned() }).ok()??;
+    Some(if is_cordoned(view, node) == Ok(true) { Closure::Cordoned } else { Closure::Draining })
+}
+
+fn has_node_that_is(view: &View, closure: Closure) -> bool {
+    view.keys::<NodeDrainKey>()
+        .unwrap_or_default()
+        .iter()
+        .any(|key| closure_of(view, &key.node) == Some(closure))
+}
 
 fn needs_savepoint(application: &Job) -> bool {
     application.is_application()
@@ -40,7 +60,7 @@ pub(crate) async fn until_drained(owner: &Owner, job: &Job) {
     };
     loop {
         // A view that predates the claim may show a drain that is over.
-        let is_closed = |view: &View| view.revision() >= owner.epoch && is_draining(view, node) == Ok(true);
+        let is_closed = |view: &View| view.revision() >= owner.epoch && closure_of(view, node).is_some();
         let Ok(view) = views.wait_for(is_closed).await.map(|view| view.clone()) else {
             return std::future::pending().await;
         };
@@ -71,9 +91,7 @@ async fn read_drain(owner: &Owner) -> Option<View> {
 
 /// Returns true, after a checkpoint, if this process of the application `id` must leave now.
 async fn leaves_with_application(owner: &Owner, view: &View, id: &JobId, own: &Job) -> bool {
-    let closed = view.keys::<NodeDrainKey>().unwrap_or_default();
-    let cordoned = closed.iter().filter(|key| is_cordoned(view, &key.node) == Ok(true)).count();
-    if cordoned == closed.len() {
+    if !has_node_that_is(view, Closure::Draining) {
         return false;
     }
     let key = JobKey::new(id);
@@ -91,7 +109,7 @@ async fn leaves_with_application(owner: &Owner, view: &View, id: &JobId, own: &J
     }
     // Each process decides for itself, once per `RECHECK`. If this one left at once, those on cordoned nodes would
     // never see it on the draining node, and would stay for a second restart.
-    let notice = sleep(if cordoned > 0 { RECHECK * 2 } else { Duration::ZERO });
+    let notice = sleep(if has_node_that_is(view, Closure::Cordoned) { RECHECK * 2 } else { Duration::ZERO });
     tokio::join!(notice, Box::pin(prepare_move(owner, id, &application, own)));
     // The drain may have been cancelled meanwhile, and the job may have taken a savepoint.
     let Ok(view) =
@@ -99,16 +117,15 @@ async fn leaves_with_application(owner: &Owner, view: &View, id: &JobId, own: &J
     else {
         return false;
     };
-    let closed = view.keys::<NodeDrainKey>().unwrap_or_default();
-    is_draining(&view, node) != Ok(false)
-        && closed.iter().any(|key| is_cordoned(&view, &key.node) != Ok(true))
+    closure_of(&view, node).is_some()
+        && has_node_that_is(&view, Closure::Draining)
         && !view.readable(&key).ok().flatten().is_some_and(|current| must_stop_first(&current))
 }
 
 /// Reads from the store, because the watch cache has only this node's jobs. False during an outage.
 async fn has_leaving_process(owner: &Owner, id: &JobId, application: &Job) -> bool {
     let view = View::load(&*owner.host.kv, move_scope(id, application)).await;
-    view.is_ok_and(|view| must_move(&view, (id, application), now_ms()))
+    view.is_ok_and(|view| application.must_move(&view, id, now_ms()))
 }
 
 /// True if one of the processes of this JobMaster's application waits on a draining node.

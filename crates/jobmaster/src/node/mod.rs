@@ -249,10 +249,15 @@ fn capabilities(node: &NodeRecord, applications: Option<&Installations>) -> Capa
         Capability::START_STATE,
     ];
     let flink_client = node.flink_home.is_some().then_some(Capability::FLINK_CLIENT);
-    let dispatching =
-        [Capability::PLACEMENT, Capability::SCHEDULES, Capability::IDENTITIES, Capability::GRAPHS]
-            .into_iter()
-            .filter(|_| node.is_dispatcher());
+    let dispatching = [
+        Capability::PLACEMENT,
+        Capability::SCHEDULES,
+        Capability::IDENTITIES,
+        Capability::GRAPHS,
+        Capability::YIELDING_STANDBYS,
+    ]
+    .into_iter()
+    .filter(|_| node.is_dispatcher());
     let scripts = node
         .flink_home
         .as_ref()

@@ -22,6 +22,8 @@ pub(super) struct Location {
     /// The epoch of its last attempt.
     pub epoch: Revision,
     pub is_running: bool,
+    /// True until the scheduler has placed it, or has recorded why it cannot.
+    pub is_undecided: bool,
     /// The number of a TaskManager in the labels of its metrics.
     pub series_number: Option<u32>,
 }
@@ -32,6 +34,7 @@ impl Location {
             node: job.placed.as_ref().map(|placed| placed.node.clone()),
             epoch: job.attempts.last().map_or(0, |last| last.epoch),
             is_running: job.state == JobState::Running && job.placed.is_some(),
+            is_undecided: job.placed.is_none() && job.waiting.is_none(),
             series_number: job.task_manager().map(|own| own.series_number()),
         }
     }
@@ -68,16 +71,19 @@ impl ClosedNodes {
     }
 }
 
-/// Selects the records that [`must_move`] and [`super::Readiness::of`] read.
+/// Selects the records that [`Job::must_move`] and [`super::Readiness::of`] read.
 pub fn move_scope(id: &JobId, job: &Job) -> Scope {
     TaskManagerRow::scope(id, job).and_all::<NodeDrainKey>()
 }
 
-/// True if the application's JobManager or one of its TaskManagers is on a node that it must leave now. The standby
-/// JobManager does not count, because it moves without a restart of the job.
-pub fn must_move(view: &View, (id, job): (&JobId, &Job), now_ms: u64) -> bool {
-    let numbers = job.application().unwrap_or_default().task_managers;
-    let task_managers = numbers.into_iter().filter_map(|number| Location::of_member(view, id, number));
-    let mut hosts = task_managers.chain([Location::of(job)]).filter_map(|location| location.node);
-    hosts.any(|node| matches!(nodes::leaves_at(view, &node, job), Ok(Some(at_ms)) if at_ms <= now_ms))
+#[doc(hidden)]
+impl Job {
+    /// True if the application's JobManager or one of its TaskManagers is on a node that it must leave now. The standby
+    /// JobManager does not count, because it moves without a restart of the job.
+    pub fn must_move(&self, view: &View, id: &JobId, now_ms: u64) -> bool {
+        let numbers = self.application().unwrap_or_default().task_managers;
+        let task_managers = numbers.into_iter().filter_map(|number| Location::of_member(view, id, number));
+        let mut hosts = task_managers.chain([Location::of(self)]).filter_map(|location| location.node);
+        hosts.any(|node| matches!(nodes::leaves_at(view, &node, self), Ok(Some(at_ms)) if at_ms <= now_ms))
+    }
 }

@@ -31,7 +31,7 @@ pub(crate) use graph_slots::FEWER_SLOTS;
 #[doc(hidden)]
 pub use graph_slots::grant_graph_slots;
 #[doc(hidden)]
-pub use location::{move_scope, must_move};
+pub use location::move_scope;
 #[doc(hidden)]
 pub use ports::{fixed_port, jvm_port};
 #[doc(hidden)]

@@ -100,6 +100,9 @@ impl Processes<'_> {
             None if job_manager.is_running && (always_has_standby || (is_moving && is_on_closed_node)) => {
                 Some(Replace::AddStandby)
             }
+            // The scheduler places standbys last. A new TaskManager, perhaps only a spare one, could otherwise take the last
+            // capacity to which the JobManager can move.
+            Some(number) if is_on_closed_node && members[&number].is_undecided => None,
             _ if is_moving => self.begin(closed),
             _ => None,
         }

@@ -7,8 +7,9 @@ use super::replacements::{Processes, Replace, Replacement, has_replacements};
 use crate::jobs::sibling::{Sibling, sibling};
 use crate::keys::{DeploymentKey, FlinkApplicationKey, JobCancelKey, JobKey};
 use crate::names::JobId;
+use crate::nodes::dispatcher_without;
 use crate::parsed::{Changes, mod_revision};
-use crate::record::{Application, Hold};
+use crate::record::{Application, Capability, Hold};
 use crate::refusal::Rejection;
 use crate::view::View;
 
@@ -65,7 +66,7 @@ pub struct Tracker {
     jobs: Changes<JobKey>,
     applications: BTreeMap<JobId, LiveApplication>,
     /// The application and the number of each TaskManager and standby JobManager.
-    task_managers: BTreeMap<JobId, (JobId, u32)>,
+    members: BTreeMap<JobId, (JobId, u32)>,
     /// Of the jobs in both maps.
     locations: BTreeMap<JobId, Location>,
     lacking_slots: BTreeSet<JobId>,
@@ -80,7 +81,7 @@ impl Tracker {
         let recorded = view.keys::<FlinkApplicationKey>()?;
         let mut due = Vec::new();
         let mut live: BTreeMap<&JobId, BTreeSet<u32>> = BTreeMap::new();
-        for (id, (application, number)) in &self.task_managers {
+        for (id, (application, number)) in &self.members {
             live.entry(application).or_default().insert(*number);
             let is_needed = self.applications.get(application).is_some_and(|owner| owner.needs(*number));
             if !is_needed
@@ -144,7 +145,7 @@ impl Tracker {
     pub fn replacements(&mut self, view: &View) -> Result<Vec<(JobId, Replacement)>, Rejection> {
         self.update(view);
         let mut members: BTreeMap<&JobId, BTreeMap<u32, &Location>> = BTreeMap::new();
-        for (id, (application, number)) in &self.task_managers {
+        for (id, (application, number)) in &self.members {
             members.entry(application).or_default().insert(*number, &self.locations[id]);
         }
         let closed = ClosedNodes::of(view)?;
@@ -159,7 +160,12 @@ impl Tracker {
                 job_manager: &self.locations[id],
                 members: &members.remove(id).unwrap_or_default(),
             };
-            if let Some(change) = processes.decide(&closed) {
+            let Some(change) = processes.decide(&closed) else { continue };
+            // A dispatcher of 0.3.0 removes the standby while a TaskManager waits, so the two would undo each other forever.
+            let would_be_removed = change == Replace::AddStandby
+                && processes.members.values().any(|member| member.node.is_none())
+                && dispatcher_without(view, Capability::YIELDING_STANDBYS)?.is_some();
+            if !would_be_removed {
                 due.push((id.clone(), Replacement { before: application.clone(), change }));
             }
         }
@@ -178,7 +184,7 @@ impl Tracker {
     fn update(&mut self, view: &View) {
         for (JobKey { job: id }, record) in self.jobs.since(view) {
             self.applications.remove(&id);
-            self.task_managers.remove(&id);
+            self.members.remove(&id);
             self.locations.remove(&id);
             self.unreadable.remove(&id);
             self.lacking_slots.remove(&id);
@@ -199,7 +205,7 @@ impl Tracker {
                 );
             } else if let Some(own) = job.task_manager() {
                 self.locations.insert(id.clone(), Location::of(&job));
-                self.task_managers.insert(id, (own.application, own.number));
+                self.members.insert(id, (own.application, own.number));
             }
         }
     }

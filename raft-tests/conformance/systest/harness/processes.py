@@ -42,3 +42,16 @@ def jvms(job: str) -> list[int]:
             if is_of_job and b"org.apache.flink." in (line := (process / "cmdline").read_bytes()) and b"BashJavaUtils" not in line:
                 found.append((int(variables.split(b"\0JOB_ATTEMPT=")[1].split(b"\0")[0]), int(process.name)))
     return [process for _, process in sorted(found)]
+
+
+def ancestors(process: int) -> list[int]:
+    """The processes from the parent of a JVM up to its node."""
+    parent = int(Path(f"/proc/{process}/stat").read_text().rsplit(")", 1)[1].split()[1])
+    is_node = Path(f"/proc/{parent}/cmdline").read_text().split("\0")[1] == "jobmaster"
+    return [parent] if is_node else [parent, *ancestors(parent)]
+
+
+def send(number: int, processes: list[int]) -> None:
+    for process in processes:
+        with suppress(ProcessLookupError):
+            os.kill(process, number)

@@ -59,6 +59,7 @@ pub(super) enum Next {
 /// The own job as of the last poll.
 #[derive(Clone, Copy, PartialEq, Eq)]
 enum OwnJob {
+    /// It is live, is missing, has failed or was cancelled.
     Unfinished,
     Finished,
 }

@@ -40,7 +40,7 @@ impl<'a> Monitor<'a> {
         Self { owner, flink, observer: ClusterObserver::new(owner, flink) }
     }
 
-    /// Monitors a job that the cluster has, and its main() if that is still running, until both have ended. Each round
+    /// Monitors a job that the cluster has, and its main() if that is still running, until the run ends. Each round
     /// observes, lets [`Follower`] decide, and acts.
     pub async fn follow(&mut self, job: &Job, main: &mut Option<Main<'_>>) -> StopReason {
         let mut follower = Follower::new(self.owner.host.options.host.flink_forgotten_after, Instant::now());
@@ -48,7 +48,7 @@ impl<'a> Monitor<'a> {
         let mut departures = Departures::default();
         loop {
             let (seen, main_end) = tokio::select! {
-                // What the end of main() means depends on the job's state after it, so this waits for a new poll.
+                // This empties `main`. What its end means depends on the job's state afterwards, which takes a new poll.
                 main_end = end_of(main) => (self.observer.confirmed().await, Some(main_end)),
                 seen = self.observer.confirmed() => (seen, None),
             };
@@ -63,11 +63,11 @@ impl<'a> Monitor<'a> {
                 self.record_further_failure(&id, state).await;
             }
             match next {
-                Next::Report(waiting) => self.observer.report_health(false, waiting.as_deref()).await,
+                Next::Report(waiting) => self.observer.report_running(waiting.as_deref()).await,
                 Next::ReportRestart { restart_ms } => {
                     let reason = self.restart_reason(restart_ms, &mut restart).await;
                     let reason = self.observer.with_task_manager_failure(Some(reason));
-                    self.observer.report_health(true, reason.as_deref()).await;
+                    self.observer.report_restarting(reason.as_deref()).await;
                 }
                 Next::End => return self.end(job, main, state).await,
                 Next::GiveUp => return StopReason::failed(failure(ExitClass::EngineForgot, FORGOTTEN), true),
@@ -85,7 +85,7 @@ impl<'a> Monitor<'a> {
             expects_restart: rescale::is_in_progress(self.owner) || departures.any_within(DEPARTURE_TIME),
             slot_shortage: record.and_then(|record| record.slot_shortage()),
             tolerates_shortage: job.membership().is_some() && job.spec.has_adaptive_scheduler(),
-            missing_task_manager: self.observer.with_task_manager_failure(None),
+            missing_task_manager: self.observer.why_task_manager_is_missing(),
         }
     }
 

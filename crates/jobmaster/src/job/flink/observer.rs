@@ -34,7 +34,7 @@ pub(super) struct ClusterObserver<'a> {
     pub last_outage: Option<Instant>,
     /// Whether the next observation hurries its poll.
     pub is_urgent: bool,
-    /// The last failure of a TaskManager that an application is missing.
+    /// Why a TaskManager that an application needs is not registered.
     pub missing_task_manager: Option<watch::Receiver<Option<String>>>,
 }
 
@@ -105,9 +105,13 @@ impl<'a> ClusterObserver<'a> {
         self.owner.note(|view| say_waiting_at(view, id, epoch, Some(&reason), now_ms())).await;
     }
 
+    pub fn why_task_manager_is_missing(&self) -> Option<String> {
+        self.missing_task_manager.as_ref().and_then(|cause| cause.borrow().clone())
+    }
+
     /// Adds the failure of a missing TaskManager to a reason, because it is probably the cause.
     pub fn with_task_manager_failure(&self, reason: Option<String>) -> Option<String> {
-        let failure = self.missing_task_manager.as_ref().and_then(|failure| failure.borrow().clone());
+        let failure = self.why_task_manager_is_missing();
         reason.into_iter().chain(failure).reduce(|reason, failure| format!("{reason}; {failure}"))
     }
 
@@ -117,8 +121,17 @@ impl<'a> ClusterObserver<'a> {
         self.report_health(is_restarting, waiting).await;
     }
 
-    /// Like [`Self::report`], and records whether Flink is restarting the job.
-    pub async fn report_health(&self, is_restarting: bool, waiting: Option<&str>) {
+    /// Like [`Self::report`], and records the job as RUNNING.
+    pub async fn report_running(&self, waiting: Option<&str>) {
+        self.report_health(false, waiting).await;
+    }
+
+    /// Like [`Self::report`], and records the job as RESTARTING.
+    pub async fn report_restarting(&self, waiting: Option<&str>) {
+        self.report_health(true, waiting).await;
+    }
+
+    async fn report_health(&self, is_restarting: bool, waiting: Option<&str>) {
         if self.recorded() == Some((is_restarting, waiting.map(Into::into))) {
             return;
         }

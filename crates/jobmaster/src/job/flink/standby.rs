@@ -54,7 +54,7 @@ pub(in crate::job) async fn supervise(
         prepared = starter.prepare(job) => prepared,
         () = standby.wanted.cancelled() => Err(Outcome::new(displaced(owner), Stage::NotStarted)),
     };
-    let number = match prepared {
+    let own_attempt = match prepared {
         Ok(number) => number,
         // A standby that ended for good would be replaced at once, in a loop. A release has a delay.
         Err(Outcome { reason: StopReason::Over { exit, .. }, .. }) => {
@@ -78,10 +78,14 @@ pub(in crate::job) async fn supervise(
             next = until_outdated(owner, application, inputs) => next,
         };
         if let Some(ended) = process.take() {
-            keep_output(ended.attempt, attempt_dir(owner, number), number).await;
+            keep_output(ended.attempt, attempt_dir(owner, own_attempt), own_attempt).await;
         }
+        let next = match next {
+            Ok(next) => next,
+            Err(halt) => break halt,
+        };
         // Not cancellable: a job guard that is starting must be waited for.
-        match async { launch(owner, application, &next?).await }.await {
+        match launch(owner, application, &next).await {
             Ok(started) => *process = Some(started),
             Err(halt) => break halt,
         }

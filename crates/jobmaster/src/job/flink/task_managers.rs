@@ -3,6 +3,7 @@
 //! Each TaskManager is a job that restarts without limit, on any node. Its record has the cause of its last failure.
 
 use cluster_member::now_ms;
+use flink_rest::cluster::Cluster;
 use records::View;
 use records::applications::{TaskManagerRow, report, start_failure};
 use records::record::{Exit, Job, JobState};
@@ -12,7 +13,10 @@ use tokio::time::sleep;
 use crate::engine::flink::{Flink, PERIOD};
 use crate::job::owner::Owner;
 
-/// Keeps `cause` up to date with the last failure of a missing TaskManager. Returns once the application must fail,
+/// A TaskManager starts and registers within this time, unless its host is very busy.
+const REGISTRATION_DUE_MS: u64 = 30_000;
+
+/// Keeps `cause` up to date with the reason why a TaskManager is missing. Returns once the application must fail,
 /// because no TaskManager can start.
 pub(super) async fn until_no_task_manager_starts(
     owner: &Owner,
@@ -20,6 +24,7 @@ pub(super) async fn until_no_task_manager_starts(
     cause: &watch::Sender<Option<String>>,
 ) -> Exit {
     let mut polls = flink.polls();
+    let mut missing_since = None;
     loop {
         // Follows the pace of the polls, except for hurried ones.
         let _ = tokio::join!(sleep(PERIOD), polls.changed());
@@ -43,7 +48,36 @@ pub(super) async fn until_no_task_manager_starts(
         if let Some(exit) = start_failure(&application, &missing) {
             return exit;
         }
-        cause.send_replace(missing.iter().find_map(|row| recent_failure(owner, row)));
+        missing_since = if missing.is_empty() { None } else { missing_since.or(Some(now_ms())) };
+        // After a failover, a TaskManager that has run for long needs time to register again.
+        let is_overdue = |row: &&TaskManagerRow| {
+            let since_ms = missing_since.unwrap_or_default().max(row.started_at_ms);
+            row.state == JobState::Running && now_ms().saturating_sub(since_ms) >= REGISTRATION_DUE_MS
+        };
+        cause.send_replace(match missing.iter().find(is_overdue) {
+            Some(row) => Some(describe_unregistered(flink, row).await),
+            None => missing.iter().find_map(|row| recent_failure(owner, row)),
+        });
+    }
+}
+
+async fn describe_unregistered(flink: &Flink, row: &TaskManagerRow) -> String {
+    format!(
+        "{} runs on node {}, but has not registered with {}: check that the nodes reach each other on the ports of \
+         engine.flink.listen-range",
+        row.name,
+        row.node.as_deref().unwrap_or_default(),
+        describe_job_manager(&flink.cluster).await
+    )
+}
+
+/// Names the JobManager with the address at which TaskManagers register. Flink puts the port that it has bound into its
+/// settings.
+pub(super) async fn describe_job_manager(cluster: &Cluster) -> String {
+    let settings = cluster.settings().await.unwrap_or_default();
+    match (settings.get("jobmanager.rpc.address"), settings.get("jobmanager.rpc.port")) {
+        (Some(host), Some(port)) => format!("its JobManager at {host}:{port}"),
+        _ => "its JobManager".to_owned(),
     }
 }
 
@@ -58,6 +92,9 @@ async fn missing(owner: &Owner, job: &Job, present: &[String]) -> Vec<TaskManage
 fn recent_failure(owner: &Owner, row: &TaskManagerRow) -> Option<String> {
     let age_ms = now_ms().saturating_sub(row.started_at_ms);
     let is_starting = u128::from(age_ms) < owner.host.options.host.flink_start_timeout.as_millis();
-    let failure = row.failure.as_ref().filter(|_| is_starting || row.state != JobState::Running)?;
+    if !is_starting && row.state == JobState::Running {
+        return None;
+    }
+    let failure = row.failure.as_ref()?;
     Some(format!("{} has failed: {failure}", row.name))
 }

@@ -13,6 +13,7 @@ use records::JobId;
 use records::record::{Exit, ExitClass, Job};
 use tokio::time::{Instant, sleep, timeout};
 
+use super::task_managers::describe_job_manager;
 use crate::engine::failure;
 use crate::engine::flink::Flink;
 use crate::engine::flink::application::client;
@@ -209,7 +210,7 @@ async fn probe_job_manager(flink: &Flink, id: &JobId, has_started: bool, uptime:
 async fn probe_task_manager(cluster: &Cluster, name: &str) -> Probe {
     match cluster.task_managers().await {
         Ok(all) if all.iter().any(|id| id == name) => Probe::Working,
-        Ok(_) => Probe::Failed("it is not registered with its JobManager".into()),
+        Ok(_) => Probe::Failed(format!("it is not registered with {}", describe_job_manager(cluster).await)),
         Err(_) => Probe::Inconclusive,
     }
 }

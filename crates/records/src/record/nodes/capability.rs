@@ -80,6 +80,9 @@ impl Capability {
     /// Runs standby JobManagers: each installation of Flink has a plugin for that, and no fixed port.
     #[doc(hidden)]
     pub const STANDBY_JOB_MANAGERS: Self = Self("standby-jobmanagers");
+    /// Of a dispatcher: leaves it to the scheduler whether a standby JobManager keeps its capacity.
+    #[doc(hidden)]
+    pub const YIELDING_STANDBYS: Self = Self("yielding-standbys");
     /// Keeps the ports of Flink applications within `engine.flink.listen-range`. No job requires it.
     #[doc(hidden)]
     pub const PORT_RANGE: Self = Self("port-range");

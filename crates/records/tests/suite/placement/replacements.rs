@@ -2,7 +2,7 @@
 
 use records::applications::{self, Readiness, Tracker};
 use records::jobs::{self, Release};
-use records::keys::{JobCancelKey, JobOwnerKey};
+use records::keys::{JobCancelKey, JobOwnerKey, NodeKey};
 use records::record::{Capability, Job, JobRole};
 use records::{JobId, nodes};
 use serde_json::{Value, json};
@@ -19,6 +19,7 @@ fn upgraded(count: usize) -> Site {
 
 pub fn upgrade(site: &Site) {
     for (id, mut node) in nodes::live(&site.world.view()).unwrap() {
+        node.value.advertise(Capability::YIELDING_STANDBYS);
         node.value.advertise(Capability::CORDON);
         node.value.advertise(Capability::REPLACEMENTS);
         node.value.advertise(Capability::STANDBY_JOB_MANAGERS);
@@ -126,6 +127,38 @@ fn a_job_prefers_a_node_on_which_no_standby_must_end() {
         settle(&mut site);
         assert_eq!(is_cancelled(&site, &standby), must_yield);
     }
+}
+
+#[test]
+fn a_standby_keeps_its_room_while_its_job_manager_is_being_drained() {
+    let mut site = upgraded(2);
+    let id = run(&mut site, 1);
+    let standby = site.record(&id).standby_job(&id).unwrap();
+    let [old, new] = [&id, &standby].map(|job| site.owner(job).unwrap());
+    site.submit("u", 1, json!({ "memory": "1GiB" }));
+    site.world.must(|view| nodes::drain(view, &old, 0));
+    settle(&mut site);
+    assert!(!is_cancelled(&site, &standby));
+    release(&mut site, &id);
+    assert_eq!(site.owner(&id), Some(new));
+}
+
+#[test]
+fn no_standby_is_added_that_an_earlier_dispatcher_would_remove() {
+    let mut site = upgraded(3);
+    let id = run(&mut site, 1);
+    let earlier = site.world.dispatcher("earlier").me;
+    let mut node = site.world.view().get(&NodeKey::new(&earlier.node)).unwrap().unwrap().value;
+    node.advertise(Capability::REPLACEMENTS);
+    site.world.must(|view| nodes::update(view, &earlier, &node));
+    site.set_quota("u", json!({ "memory": "3GiB" }));
+    kill_job_manager(&site, &task_managers(&site, &id)[0], "KILLED", true);
+    site.finish(&site.record(&id).standby_job(&id).unwrap());
+    settle(&mut site);
+    assert_eq!(site.record(&id).standby_job(&id), None);
+    upgrade(&site);
+    settle(&mut site);
+    assert!(site.record(&id).standby_job(&id).is_some());
 }
 
 #[test]

@@ -209,14 +209,7 @@ impl Cluster {
             let is_closed = nodes::is_draining(&view, &owner.node).unwrap();
             let leaves = match job.role() {
                 JobRole::Standby(_) => is_closed || site.owner(&application).as_ref() == Some(&owner.node),
-                _ => {
-                    is_closed
-                        && applications::must_move(
-                            &view,
-                            (&application, &site.record(&application)),
-                            site.now_ms,
-                        )
-                }
+                _ => is_closed && site.record(&application).must_move(&view, &application, site.now_ms),
             };
             if leaves {
                 leaving.push((id, owner.create_revision));

@@ -2,8 +2,10 @@
 
     python3 -m systest.benchmarks.applications FLINK_HOME METASTORED DIR ROUNDS [PART]...
 
-The parts are starts, kills, upgrades, drains, power_cuts, large_state and those of efficiency.py. Our cluster is secured, and
-Prometheus scrapes it. The sides run the same job with the installation's own configuration, in turn. For the kills, the cluster
+The parts are starts, kills, upgrades, drains, power_cuts, job_manager_power_cuts, large_state and those of efficiency.py. Our
+cluster is secured, and Prometheus scrapes it.
+
+The sides run the same job with the installation's own configuration, in turn. For the kills, the cluster
 that is started by hand has ZooKeeper, a standby JobManager and a spare TaskManager. It runs with Flink's timeouts, and also with
 ours.
 """
@@ -14,9 +16,9 @@ from contextlib import ExitStack
 from functools import partial
 
 from systest.benchmarks.applications import efficiency
-from systest.benchmarks.applications.sides import SIDES, Bench, ByHand, OnNodes, ancestors, recovery, send
+from systest.benchmarks.applications.sides import SIDES, Bench, ByHand, OnNodes, recovery
 from systest.harness.checks import until
-from systest.harness.processes import free_port
+from systest.harness.processes import ancestors, free_port, send
 from systest.harness.services import Minio
 
 LARGE_STATE_MIB = 2048
@@ -93,6 +95,26 @@ def power_cuts(bench: Bench, _stack: ExitStack) -> None:
             bench.figures["the host of a TaskManager loses power, with a standby, s"][side].append(seconds)
 
 
+def job_manager_power_cuts(bench: Bench, _stack: ExitStack) -> None:
+    """Like `power_cuts`, for the JobManager's host. Each side has a standby JobManager, and its TaskManager on another host."""
+    for number, side in ((number, side) for number in bench.rounds for side in (*SIDES, "tuned")):
+        with ExitStack() as running:
+            tally = bench.tally(f"leader-cut-{side}-{number}")
+            if side == "ours":
+                cluster: OnNodes | ByHand = OnNodes(running, bench.cluster, tally, ["v1"], None, standby=1)
+            else:
+                settings = bench.with_zookeeper(running, tally.name) | (TUNED if side == "tuned" else {})
+                cluster = ByHand(running, bench.home, tally, ["v1"], settings)
+            tally.checkpoints_again(within=180)
+            process = cluster.victim("jobmanager")
+            host = [process, *(ancestors(process) if side == "ours" else [])]
+            running.callback(send, signal.SIGCONT, host)
+            running.callback(send, signal.SIGKILL, [process])
+            seconds = recovery(side, cluster, partial(send, signal.SIGSTOP, host))
+            tally.check_recoveries()
+            bench.figures["the host of the JobManager loses power, with a standby, s"][side].append(seconds)
+
+
 def upgrades(bench: Bench, stack: ExitStack) -> None:
     tallies = {side: bench.tally(f"upgraded-{side}") for side in SIDES}
     OnNodes(stack, bench.cluster, tallies["ours"], ["v1"])
@@ -138,7 +160,8 @@ def large_state(bench: Bench, stack: ExitStack) -> None:
 
 
 def main() -> None:
-    parts = {part.__name__: part for part in (starts, kills, upgrades, drains, power_cuts, large_state)} | efficiency.PARTS
+    parts = {part.__name__: part for part in (starts, kills, upgrades, drains, power_cuts, job_manager_power_cuts, large_state)}
+    parts |= efficiency.PARTS
     with ExitStack() as stack:
         bench = Bench(stack, int(sys.argv[4]))
         stack.callback(bench.report)

@@ -8,7 +8,7 @@ import subprocess
 import time
 from collections import defaultdict
 from collections.abc import Callable
-from contextlib import ExitStack, suppress
+from contextlib import ExitStack
 from pathlib import Path
 from typing import Any
 
@@ -16,7 +16,7 @@ from systest.harness.checks import until
 from systest.harness.cluster import Cluster
 from systest.harness.high_availability import Ensemble, prepare
 from systest.harness.paths import path_arguments
-from systest.harness.processes import Command, Settings, free_port, jvms
+from systest.harness.processes import Command, Settings, ancestors, free_port, jvms
 from systest.harness.prometheus import Prometheus
 from systest.harness.rest import Json, http_request
 from systest.harness.session import ELECTED
@@ -27,19 +27,6 @@ JOB = "1" * 32
 SIDES = ("ours", "hand")
 # A fault comes at a random time within this interval.
 HEARTBEAT_SECONDS = {"hand": 10, "tuned": 1, "ours": 5}
-
-
-def ancestors(process: int) -> list[int]:
-    """The processes from the parent of a JVM up to its node."""
-    parent = int(Path(f"/proc/{process}/stat").read_text().rsplit(")", 1)[1].split()[1])
-    is_node = Path(f"/proc/{parent}/cmdline").read_text().split("\0")[1] == "jobmaster"
-    return [parent] if is_node else [parent, *ancestors(parent)]
-
-
-def send(number: int, processes: list[int]) -> None:
-    for process in processes:
-        with suppress(ProcessLookupError):
-            os.kill(process, number)
 
 
 class ByHand:

@@ -32,9 +32,9 @@ CONFIG = {
 
 
 class Pipeline:
-    def __init__(self, stack: ExitStack, home: Path, program: Path, scratch: Path) -> None:
+    def __init__(self, stack: ExitStack, home: Path, program: Path, scratch: Path, nodes: int = 1) -> None:
         self.connector = [fetch_jar(artifact) for artifact in KAFKA_CONNECTOR[line_of(home)]]
-        self.testbed = Testbed(stack, home, program, scratch, "application", "s3")
+        self.testbed = Testbed(stack, home, program, scratch, "application", "s3", nodes=nodes)
         self.kafka = Kafka(stack, scratch)
         self.output = scratch / "output.txt"
         traffic = [str(SOURCES / "Traffic.java"), self.kafka.address, str(KEYS), str(self.output)]

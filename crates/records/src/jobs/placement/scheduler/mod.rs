@@ -316,7 +316,10 @@ impl Scheduler {
         } else if self.fleet.placed_on(&record, &shape).is_some() {
             self.hold(view, id, &mut job);
             let overdue_ms = Some(since_ms + millis(CLAIM_WITHIN)).filter(|at_ms| round.elapsed_ms < *at_ms);
-            self.due.extend(overdue_ms.is_none().then(|| id.clone()));
+            // A standby is in no hurry, and would be moved without regard to its JobManager's node.
+            if overdue_ms.is_none() && !self.standbys.contains_key(id) {
+                self.due.insert(id.clone());
+            }
             overdue_ms
         } else {
             self.enqueue(view, id, &mut job, shape, before, round)

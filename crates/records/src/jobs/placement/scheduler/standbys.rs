@@ -4,7 +4,8 @@
 //! round cancels the newest standbys there. The node claims the new job once they have ended, so its memory is never
 //! overcommitted. The application gets another standby, which waits for capacity that is left over.
 //!
-//! While an application has no JobManager, its standby is no spare: its capacity belongs to the application.
+//! A standby is no spare while its application has no JobManager, or one that is about to leave its node. Its capacity
+//! then belongs to the application.
 
 use std::collections::HashMap;
 
@@ -14,12 +15,12 @@ use super::{Planned, Round, Scheduled, Scheduler};
 use crate::jobs::drive::{Driven, Step};
 use crate::jobs::placement::server::{Holding, Shape};
 use crate::jobs::store_cancel_request;
-use crate::keys::{JobCancelKey, JobOwnerKey, NodeKey};
+use crate::keys::{JobCancelKey, JobKey, JobOwnerKey, NodeKey};
 use crate::names::JobId;
 use crate::parsed::mod_revision;
 use crate::plan::Steps;
 use crate::record::{Caps, Resources};
-use crate::{View, quotas};
+use crate::{View, nodes, quotas};
 
 const NEEDED: &str = "another job needs its capacity or its share of the quota";
 
@@ -29,8 +30,10 @@ enum Status {
     Spare { node: usize, epoch: Revision },
     /// The application has no node, and will get that of the standby.
     Successor,
-    /// The application has no node, and cannot start on that of the standby. Keeping the standby could deny the
-    /// application its own quota for good.
+    /// The JobManager is about to leave its node for that of the standby.
+    Awaited,
+    /// The application has no owner, and will not start on the standby's node. Keeping the standby could deny the
+    /// application its own quota, or another application its node, for good.
     Unusable,
     /// The standby is ending, or a JobManager is starting, in most cases by taking over the standby's process.
     InTransition,
@@ -38,7 +41,8 @@ enum Status {
 
 /// The capacity of a standby, which one round holds for its application.
 pub(super) struct Takeover {
-    application: JobId,
+    /// The application, or the standby while the application has a node of its own.
+    holder: JobId,
     node: usize,
     charge: Resources,
 }
@@ -59,46 +63,49 @@ impl Scheduler {
         round: Round<'_>,
         scheduled: &mut Scheduled,
     ) -> Vec<Takeover> {
-        let mut oldest_first: Vec<(&JobId, &JobId)> = self.standbys.iter().collect();
-        oldest_first.sort_by_cached_key(|(id, _)| {
-            (self.tracked[*id].record.placed.as_ref().map(|placed| placed.at_ms), *id)
-        });
-        let mut kept = Kept::default();
-        let mut successors = Vec::new();
-        for (id, application) in oldest_first {
-            let standby = &self.tracked[id];
-            let Some(node) = standby.node else { continue };
-            let status = self.status(view, id, application, node);
-            match status {
-                Status::Successor => successors.push((application.clone(), node)),
+        let mut takeovers = Vec::new();
+        let mut dispensable = Vec::new();
+        for (id, application) in self.standbys.clone() {
+            let Some(node) = self.tracked[&id].node else { continue };
+            match self.status(view, (&id, node), &application, round.now_ms) {
+                Status::Successor => takeovers.push(self.hold_takeover(application, node, round)),
+                Status::Awaited => takeovers.push(self.hold_takeover(id, node, round)),
                 Status::InTransition => {}
-                Status::Spare { .. } | Status::Unusable => {
-                    if self.try_keep(id, node, &mut kept) {
-                        continue;
-                    }
-                    match store_cancel_request(view, id, &standby.record, NEEDED.into(), round.now_ms) {
-                        Ok(writes) => {
-                            let writes = writes.and(self.preconditions(application, &status));
-                            let step = Step { driven: Driven::Settled, writes };
-                            scheduled.steps.push(Planned {
-                                id: id.clone(),
-                                job: standby.record.clone(),
-                                step,
-                                quota: None,
-                            });
-                        }
-                        Err(rejection) => scheduled.skipped.push((id.clone(), rejection)),
-                    }
-                }
+                status @ (Status::Spare { .. } | Status::Unusable) => dispensable.push((id, node, status)),
             }
         }
-        successors
-            .into_iter()
-            .map(|(application, node)| self.hold_takeover(application, node, round))
-            .collect()
+        dispensable.sort_by_cached_key(|(id, ..)| {
+            (self.tracked[id].record.placed.as_ref().map(|placed| placed.at_ms), id.clone())
+        });
+        let mut kept = Kept::default();
+        for (id, node, status) in dispensable {
+            if self.try_keep(&id, node, &mut kept) {
+                continue;
+            }
+            let job = self.tracked[&id].record.clone();
+            match store_cancel_request(view, &id, &job, NEEDED.into(), round.now_ms) {
+                Ok(writes) => {
+                    let writes = writes.and(self.preconditions(&self.standbys[&id], &status));
+                    scheduled.steps.push(Planned {
+                        id,
+                        job,
+                        step: Step { driven: Driven::Settled, writes },
+                        quota: None,
+                    });
+                }
+                Err(rejection) => scheduled.skipped.push((id, rejection)),
+            }
+        }
+        takeovers
     }
 
-    fn status(&self, view: &View, id: &JobId, application: &JobId, own_node: usize) -> Status {
+    fn status(
+        &self,
+        view: &View,
+        (id, own_node): (&JobId, usize),
+        application: &JobId,
+        now_ms: u64,
+    ) -> Status {
         let Some(job_manager) = self.tracked.get(application) else { return Status::InTransition };
         if mod_revision(view, &JobCancelKey::new(id)) != 0 {
             return Status::InTransition;
@@ -112,14 +119,28 @@ impl Scheduler {
                 && !record.unfit.contains(&server.id);
             return if can_take_over { Status::Successor } else { Status::Unusable };
         };
+        if node == own_node {
+            return Status::InTransition;
+        }
+        let Ok(Some(epoch)) = view.created_at(&JobOwnerKey::new(application)) else {
+            return Status::Unusable;
+        };
         // The job's state would not do: it is also RESTARTING while the JobManager waits for a TaskManager, which may
         // need the standby's capacity.
-        let epoch = view.created_at(&JobOwnerKey::new(application)).ok().flatten();
-        match record.attempts.last() {
-            Some(last) if Some(last.epoch) == epoch && node != own_node => {
-                Status::Spare { node, epoch: last.epoch }
-            }
-            Some(_) | None => Status::InTransition,
+        if record.attempts.last().is_none_or(|last| last.epoch != epoch) {
+            return Status::InTransition;
+        }
+        let server = &self.fleet[node];
+        let is_stopping = || nodes::is_leaving(view, &server.id) == Ok(true);
+        let is_drained = || {
+            nodes::is_draining(view, &server.id.node) == Ok(true)
+                && record.is_replaced_first()
+                && record.must_move(view, application, now_ms)
+        };
+        if server.is_closed && (is_stopping() || is_drained()) {
+            Status::Awaited
+        } else {
+            Status::Spare { node, epoch }
         }
     }
 
@@ -146,7 +167,9 @@ impl Scheduler {
 
     /// The view may be stale. If the JobManager has died since, or its node was lost, the cancellation must not commit.
     fn preconditions(&self, application: &JobId, status: &Status) -> Steps {
-        let Status::Spare { node, epoch } = *status else { return Steps::new() };
+        let Status::Spare { node, epoch } = *status else {
+            return Steps::new().unchanged(&JobKey::new(application), &self.tracked[application].record);
+        };
         let node = &self.fleet[node].id;
         Steps::new()
             .stands(&JobOwnerKey::new(application), epoch)
@@ -154,22 +177,27 @@ impl Scheduler {
     }
 
     /// Without this, a job that is ahead in the queue would get the standby's capacity during the restart delay.
-    fn hold_takeover(&mut self, application: JobId, node: usize, round: Round<'_>) -> Takeover {
-        let job = &self.tracked[&application];
+    fn hold_takeover(&mut self, holder: JobId, node: usize, round: Round<'_>) -> Takeover {
+        let job = &self.tracked[&holder];
         let holding = Holding::of(&job.record, round.now_ms);
-        self.fleet.hold(node, &application, holding);
+        self.fleet.hold(node, &holder, Holding { is_standby: false, ..holding });
         // An application that still has an owner key is charged already.
-        let charge = if job.charge.is_some() { Resources::default() } else { Caps::charge(holding.demand) };
-        let charged = self.accounts.sum_for(&job.record);
+        let is_charged = job.charge.is_some() && !holding.is_standby;
+        let charge = if is_charged { Resources::default() } else { Caps::charge(holding.demand) };
+        let charged = self.charges_of_user(&holder);
         *charged = charged.plus(charge);
-        Takeover { application, node, charge }
+        Takeover { holder, node, charge }
     }
 
     pub(super) fn release_takeovers(&mut self, takeovers: Vec<Takeover>) {
-        for Takeover { application, node, charge } in takeovers {
-            self.fleet.release(node, &application);
-            let charged = self.accounts.sum_for(&self.tracked[&application].record);
+        for Takeover { holder, node, charge } in takeovers {
+            self.fleet.release(node, &holder);
+            let charged = self.charges_of_user(&holder);
             *charged = charged.minus(charge);
         }
+    }
+
+    fn charges_of_user(&mut self, job: &JobId) -> &mut Resources {
+        self.accounts.charged.entry(quotas::user_of(&self.tracked[job].record).to_owned()).or_default()
     }
 }
