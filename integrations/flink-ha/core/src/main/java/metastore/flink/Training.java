@@ -3,6 +3,8 @@ package metastore.flink;
 import static java.util.stream.Collectors.toList;
 
 import java.io.IOException;
+import java.lang.reflect.InvocationHandler;
+import java.lang.reflect.Proxy;
 import java.net.URI;
 import java.net.http.HttpClient;
 import java.net.http.HttpRequest;
@@ -21,8 +23,10 @@ import org.apache.flink.core.execution.SavepointFormatType;
 import org.apache.flink.runtime.minicluster.MiniCluster;
 import org.apache.flink.runtime.minicluster.MiniClusterConfiguration;
 import org.apache.flink.runtime.minicluster.RpcServiceSharing;
+import org.apache.flink.runtime.rpc.RpcSystem;
 import org.apache.flink.streaming.api.environment.StreamExecutionEnvironment;
 import org.apache.flink.streaming.api.functions.sink.v2.DiscardingSink;
+import org.apache.flink.util.Reference;
 
 /**
  * Loads the classes that a JobManager and a TaskManager need, for the class data archive that its JVM writes at its exit.
@@ -54,7 +58,7 @@ public final class Training {
         });
         try (MiniCluster cluster = new MiniCluster(new MiniClusterConfiguration.Builder().setConfiguration(configuration)
                 .setNumTaskManagers(2).setNumSlotsPerTaskManager(1).setRpcServiceSharing(RpcServiceSharing.DEDICATED)
-                .withRandomPorts().build())) {
+                .withRandomPorts().build(), () -> Reference.owned(onLoopback(RpcSystem.load(configuration))))) {
             cluster.start();
             runJob(cluster, runJob(cluster, null));
             callRestApi(cluster.getRestAddress().get());
@@ -68,6 +72,18 @@ public final class Training {
             // The JVM would write an archive at its exit.
             Runtime.getRuntime().halt(1);
         }
+    }
+
+    /** A cluster in one JVM has no setting for the address of its metrics service, which would listen on all. */
+    private static RpcSystem onLoopback(RpcSystem system) {
+        InvocationHandler handler = (proxy, method, arguments) -> {
+            Object result = method.invoke(system, arguments);
+            if (method.getName().equals("remoteServiceBuilder")) {
+                return ((RpcSystem.RpcServiceBuilder) result).withBindAddress("127.0.0.1");
+            }
+            return result;
+        };
+        return (RpcSystem) Proxy.newProxyInstance(RpcSystem.class.getClassLoader(), new Class<?>[] {RpcSystem.class}, handler);
     }
 
     /** Runs a job with keyed state from a savepoint, if there is one, and returns the savepoint with which it stops. */
