@@ -222,7 +222,7 @@ impl Failure {
                 Self::unavailable(format!("{endpoint}: {reason}; nothing was changed"))
             }
             ErrorClass::Unknown(reason) if check_command.is_empty() => Self::unavailable(format!(
-                "{endpoint}: {reason}; check the quorum with metactl endpoint health"
+                "{endpoint}: {reason}; check the quorum with metactl cluster status"
             )),
             ErrorClass::Unknown(reason) => Self::unavailable(format!(
                 "{endpoint}: {reason}; the outcome is unknown: check with metactl {check_command}"

@@ -39,6 +39,8 @@ pub fn run(args: &SalvageArgs) -> anyhow::Result<()> {
     let (keys, recovered, losses) = (salvage.keys(), salvage.recovered(), salvage.losses().len());
     eprintln!("keys salvaged: {keys}; damaged records recovered: {recovered}; losses: {losses}");
     if salvage.has_peers() {
+        // `metactl cluster recover` compares the members by this line.
+        eprintln!("the log ends in term {}", salvage.term());
         eprintln!(
             "warning: the cluster has other members, which may have more. If they have a quorum, remove this member and \
              add it again with an empty data directory instead"

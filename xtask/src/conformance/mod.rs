@@ -75,7 +75,7 @@ pub struct Conformance {
     /// files and a rejected upgrade (flink-moving).
     #[arg(long)]
     short: bool,
-    /// Only the Kafka pipeline, on the newest version (flink-recovery).
+    /// Only the Kafka pipelines, on the newest version (flink-recovery).
     #[arg(long, conflicts_with = "short")]
     pipeline: bool,
     /// Only the prunes of the state directory under kills, on the newest version (flink-recovery).
@@ -125,6 +125,8 @@ enum Part {
     Operations,
     /// A secured cluster of the latest release is upgraded on such hosts, while it runs Flink deployments. Needs root.
     Upgrade,
+    /// A cluster behind a firewall loses all hosts, two of three, and three of five, and its deployment comes back. Needs root.
+    Disasters,
     /// A job never runs twice on hosts with frozen and full disks, stopped guards, copied directories and changed configs. Needs root.
     Fencing,
     /// The alert rules and the dashboard, with promtool and a Prometheus that scrapes real clusters.
@@ -196,6 +198,7 @@ pub fn run(args: &Conformance) -> anyhow::Result<ExitCode> {
             Part::Mixed => mixed::run(&args.earlier),
             Part::Operations => operations::run(args.short, &args.earlier),
             Part::Upgrade => operations::upgrade(args.short, &args.earlier),
+            Part::Disasters => operations::disasters(args.short),
             Part::Fencing => fencing::run(args.short, &args.earlier),
             Part::Monitoring => monitoring::run(),
             Part::Mixin => monitoring::mixin::run(),

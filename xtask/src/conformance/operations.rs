@@ -65,6 +65,24 @@ pub(super) fn upgrade(is_short: bool, flags: &EarlierFlags) -> anyhow::Result<En
     Ok(Ended::Passed)
 }
 
+/// Restores and recovers a cluster that has lost all or most of its hosts.
+pub(super) fn disasters(is_short: bool) -> anyhow::Result<Ended> {
+    if is_short {
+        return Ok(Ended::Lacks(
+            "it has no short form; cargo test follows the same procedures without Flink".into(),
+        ));
+    }
+    if let Some(lacking) = lacking(&["nft", "jar", "dpkg-deb", "readelf", "strip"])? {
+        return Ok(Ended::Lacks(lacking));
+    }
+    let campaign = Campaign::new("disasters")?;
+    let release = campaign.write_archive("release", &tools::root(), &binaries()?)?;
+    packages::write_unchecked_deb(&packages::Source::current(), &release.join(ARCHIVE), &release)?;
+    tools::run(&mut campaign.script("campaigns.operations.disasters", &release))?;
+    clean_up(&campaign.scratch);
+    Ok(Ended::Passed)
+}
+
 fn check_is_recent(release: &Release) -> anyhow::Result<()> {
     let name = releases::short(release.commit);
     ensure!(

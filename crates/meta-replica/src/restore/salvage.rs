@@ -30,6 +30,12 @@ impl Salvage {
         self.0.core.key_count()
     }
 
+    /// The Raft term of the last log entry in the state.
+    #[doc(hidden)]
+    pub fn term(&self) -> u64 {
+        self.0.core.applied().map_or(0, |last| last.term)
+    }
+
     /// The number of damaged records that were recovered.
     pub fn recovered(&self) -> usize {
         self.0.recovered

@@ -28,7 +28,8 @@ use crate::{
 pub async fn run(Cli { flags, command, effect, in_outage }: Cli) -> CommandResult {
     if !needs_cluster(&command) {
         // A restore acts on its cluster directory, and checks that the user has not named another cluster.
-        let is_restore = matches!(command, Command::Cluster(cluster::Cluster::Restore(_)));
+        let is_restore =
+            matches!(command, Command::Cluster(cluster::Cluster::Restore(_) | cluster::Cluster::Recover(_)));
         let globals = if is_restore && flags.names_a_cluster() { flags.resolve()? } else { flags.offline() };
         return Box::pin(execute(command, &globals)).await;
     }
@@ -42,6 +43,8 @@ pub async fn run(Cli { flags, command, effect, in_outage }: Cli) -> CommandResul
              has endpoints",
         ));
     }
+    let explains_outage =
+        in_outage.is_none() && matches!(command, Command::Doctor(_) | Command::Deployment(_));
     target::announce(effect, &globals);
     globals.accepts_stale = in_outage.is_some();
     let result = match (Box::pin(execute(command, &globals)).await, in_outage) {
@@ -52,6 +55,9 @@ pub async fn run(Cli { flags, command, effect, in_outage }: Cli) -> CommandResul
                 Box::pin(execute(*command, &outage::second_try(&globals, failure).await?)).await
             })
             .await
+        }
+        (Err(failure), _) if failure.code == UNAVAILABLE && explains_outage => {
+            Err(Box::pin(outage::explained(&globals, failure)).await)
         }
         (result, _) => result,
     };
@@ -67,6 +73,15 @@ pub async fn run(Cli { flags, command, effect, in_outage }: Cli) -> CommandResul
         )),
         _ => failure,
     })
+}
+
+/// Returns the addresses of the dispatchers in the cluster directory, if this machine has that of the context's cluster.
+pub fn listed_dispatchers(globals: &Globals) -> Vec<String> {
+    let listed = cluster::site::Site::of_context(globals).into_iter().flat_map(|(_, listed)| listed);
+    listed
+        .filter(|process| process.kind == cluster::setup::Kind::Dispatcher)
+        .map(|process| process.address())
+        .collect()
 }
 
 /// True for the commands that read or write backups.

@@ -170,7 +170,7 @@ fn stored_wait_reasons_are_reworded_for_display() {
     s.world.kill(&s.a);
     s.world.kill(&s.b);
     drive(&s, 20);
-    let none = "no node is registered: start a jobmaster or set single.enable=false";
+    let none = "no node is registered: see metactl cluster status";
     assert_eq!(shown(&s.world.view()), none);
     let texts: Vec<_> = timeline(&s).events.into_iter().skip(1).map(|event| event.text).collect();
     assert_eq!(texts, [full, none]);

@@ -5,10 +5,11 @@ use std::collections::BTreeMap;
 
 use axum::Extension;
 use maud::{Markup, html};
+use records::deployments::Status;
 use records::health::ClusterVerdict;
 use records::index::is_trusted;
 use records::jobs::JobView;
-use records::keys::DeploymentKey;
+use records::keys::{DeploymentKey, FlinkApplicationKey};
 use records::listing::{Kind, Order, Query};
 use records::record::JobState;
 use records::{Scope, nodes};
@@ -34,6 +35,8 @@ struct Load {
     running: usize,
     /// The waiting jobs of each reason, oldest first.
     waits: BTreeMap<String, Vec<JobView>>,
+    /// The deployments that have no job and cannot start one, each with the reason.
+    blocked: Vec<(String, String)>,
     slots: u64,
     free_slots: u64,
     servers: usize,
@@ -80,7 +83,7 @@ async fn work(context: &Context) -> Result<Markup, ApiError> {
     let load = load(context).await?;
     let (history, failures) = tokio::try_join!(history(context, &load), failures(context))?;
     let flink = flink_clusters(context).await;
-    let waiting: usize = load.waits.values().map(Vec::len).sum();
+    let waiting = load.waits.values().map(Vec::len).sum::<usize>() + load.blocked.len();
     let used = load.slots.saturating_sub(load.free_slots);
     let tile = |name: &str, url: String, figure: u64, detail: Markup| {
         html! { a.tile href=(url) { span { (name) } b { (number(figure)) } small { (detail) } } }
@@ -92,7 +95,9 @@ async fn work(context: &Context) -> Result<Markup, ApiError> {
             (tile("Running", context.url_with("/ui/runs", &[("state", "RUNNING")]), load.running as u64,
                 html! { "of " (count(load.active.len(), "active job")) }))
             (tile("Waiting", "#waits".into(), waiting as u64, html! {
-                @if let Some(at) = oldest { "oldest from " (ago(at, context.now_ms)) } @else { "no job waits" }
+                @if let Some(at) = oldest { "oldest from " (ago(at, context.now_ms)) }
+                @else if waiting > 0 { "without a job yet" }
+                @else { "no job waits" }
             }))
             (tile("Free slots", context.url("/ui/nodes"), load.free_slots,
                 meter("Slots in use", used, load.slots, &format!("{} of {} used", number(used), number(load.slots)))))
@@ -133,9 +138,12 @@ fn unhealthy_deployments(context: &Context) -> Markup {
     html! { @if !unhealthy.is_empty() { (card("unhealthy", "Unhealthy deployments", aside, items)) } }
 }
 
-/// Returns nothing without such clusters, or if the dispatcher's store user may not read their leaders.
+/// Lists the session clusters. Returns nothing without any, or if the dispatcher's store user may not read their leaders.
 async fn flink_clusters(context: &Context) -> Option<Markup> {
-    let clusters = FlinkClusters::of(&context.app.fresh(FlinkClusters::scope()).await.ok()?).ok()?.clusters;
+    let view = context.app.fresh(FlinkClusters::scope().and_all::<FlinkApplicationKey>()).await.ok()?;
+    let applications = view.keys::<FlinkApplicationKey>().ok()?;
+    let mut clusters = FlinkClusters::of(&view).ok()?.clusters;
+    clusters.retain(|cluster| applications.iter().all(|key| key.job.as_str() != cluster.id));
     let rows = html! {
         @for cluster in &clusters {
             tr {
@@ -153,7 +161,8 @@ async fn flink_clusters(context: &Context) -> Option<Markup> {
 async fn load(context: &Context) -> Result<Load, ApiError> {
     let live = context.app.live_jobs(Freshness::Linearizable).await?;
     let mut jobs = live.joined()?;
-    jobs.retain(|job| !job.state().is_terminal());
+    // An application counts once, as the job of its JobManager.
+    jobs.retain(|job| !job.state().is_terminal() && !job.job.is_task_manager());
     let mut waits = BTreeMap::<_, Vec<_>>::new();
     for job in jobs.iter().filter(|job| context.app.audience.shows(&job.job.value)) {
         if let Some(reason) = job.waits_for(live.view(), context.now_ms) {
@@ -165,6 +174,7 @@ async fn load(context: &Context) -> Result<Load, ApiError> {
         active: jobs.iter().map(|job| job.job.admitted_at_ms).collect(),
         running: jobs.iter().filter(|job| job.state() == JobState::Running).count(),
         waits,
+        blocked: blocked_deployments(context),
         slots: slots.values().map(|node| u64::from(node.slots)).sum(),
         free_slots: slots
             .values()
@@ -176,12 +186,28 @@ async fn load(context: &Context) -> Result<Load, ApiError> {
     })
 }
 
+fn blocked_deployments(context: &Context) -> Vec<(String, String)> {
+    let cache = context.app.mirror.views().borrow().clone();
+    let mut all = cache.all::<DeploymentKey>().unwrap_or_default();
+    all.retain(|(_, record)| {
+        record.job().is_none()
+            && record.status() != Status::Suspended
+            && context.app.audience.shows(&record.value)
+    });
+    all.into_iter()
+        .filter_map(|(key, record)| record.waits_for(&key.name).map(|reason| (key.name, reason)))
+        .collect()
+}
+
 fn waits(context: &Context, load: &Load) -> Markup {
     let mut groups: Vec<_> = load.waits.iter().collect();
     groups.sort_by_key(|(_, jobs)| jobs[0].job.admitted_at_ms);
     html! {
-        @if groups.is_empty() { (empty("No job is waiting.", "")) }
+        @if groups.is_empty() && load.blocked.is_empty() { (empty("No job is waiting.", "")) }
         ul.items {
+            @for (name, reason) in load.blocked.iter().take(SHOWN) {
+                li { div { a href=(context.deployment_url(name)) { (name) } p { (reason) } } }
+            }
             @for (reason, jobs) in groups.iter().take(SHOWN) {
                 li {
                     div {

@@ -107,7 +107,9 @@ fn actions(context: &Context, run: &RunDetails) -> Markup {
     html! {
         div.actions {
             @if let Some(url) = context.flink_job_url(id, job) { a.button href=(url) { "Open in Flink" } }
-            @if context.may_submit() && !job.is_task_manager() && context.may_see_secrets(job.owned_by()) {
+            // A copy of a deployment's job would run beside the deployment, outside its control.
+            @let is_own_run = !job.is_task_manager() && job.membership().is_none();
+            @if context.may_submit() && is_own_run && context.may_see_secrets(job.owned_by()) {
                 a.button href=(context.url_with("/ui/submit", &[("from", id.as_str())])) { "Run again" }
             }
             @if context.may_change(job.owned_by()) {

@@ -1,13 +1,13 @@
 //! Chooses the dispatchers to call: those that are configured, or else the live ones that the store lists.
 
-use std::{sync::Arc, time::Duration};
+use std::{collections::BTreeSet, sync::Arc, time::Duration};
 
-use futures_util::future::select_ok;
+use futures_util::future::{join_all, select_ok};
 use meta_client::{Stored, TypedKey as _};
 use meta_types::{Op, OpReply, RangeRequest, Txn};
 use records::{
     Reader as _, Scope,
-    keys::NodeKey,
+    keys::{FrozenKey, NodeKey, NodeSeenKey},
     record::{Capability, Node},
 };
 
@@ -15,7 +15,7 @@ use super::{Dispatchers, proxy};
 use crate::{
     address::{protects_token, without_scheme},
     cli::{Connections, Globals},
-    client::Client,
+    client::{Client, RawStore, load_from},
     exit::Failure,
     store::Store,
 };
@@ -156,9 +156,40 @@ async fn live(globals: &Globals, capability: Capability) -> Result<(Vec<String>,
         && others.is_empty()
         && let Some(advice) = globals.client().freeze_advice().await
     {
-        return Err(Failure::unavailable(advice));
+        upgraded = Box::pin(of_frozen_cluster(globals)).await.unwrap_or_default();
+        if upgraded.is_empty() {
+            return Err(Failure::unavailable(advice));
+        }
     }
     Ok((upgraded, others))
+}
+
+/// Returns the dispatchers of a frozen cluster. They serve, so that rights can be withdrawn, but cannot register.
+async fn of_frozen_cluster(globals: &Globals) -> Result<Vec<String>, Failure> {
+    if !globals.dispatchers.is_empty() {
+        return Ok(globals.dispatchers.clone());
+    }
+    let marker = Scope::default().and_all::<FrozenKey>();
+    let view = globals.client().load(marker.clone().and_all::<NodeSeenKey>()).await?;
+    let mut addresses = BTreeSet::from_iter(crate::commands::listed_dispatchers(globals));
+    if addresses.is_empty() {
+        addresses
+            .extend(view.all::<NodeSeenKey>()?.into_iter().filter_map(|(_, seen)| seen.value.rest_address));
+    }
+    let scheme = if globals.store_uses_tls() { "https" } else { "http" };
+    let own_marker = view.keys::<FrozenKey>()?;
+    // An address from the backup may still belong to the old cluster. The marker's key has the id of the new one.
+    let verify = async |address: &String| {
+        let url = format!("{scheme}://{}", without_scheme(address));
+        if globals.token.is_some() && !protects_token(&url) {
+            return None;
+        }
+        let dispatchers = Dispatchers::new(globals, vec![url.clone()]).ok()?;
+        let store = RawStore::Rest { dispatchers, timeout: globals.command_timeout };
+        let its_marker = load_from(&store, marker.clone()).await.ok()?.keys::<FrozenKey>().ok()?;
+        (its_marker == own_marker).then_some(url)
+    };
+    Ok(join_all(addresses.iter().map(verify)).await.into_iter().flatten().collect())
 }
 
 fn url_of(globals: &Globals, node: &Node) -> Option<String> {

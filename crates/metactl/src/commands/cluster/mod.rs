@@ -2,7 +2,7 @@
 
 mod change;
 mod install;
-mod installation;
+pub(super) mod installation;
 mod local;
 mod probe;
 mod push;
@@ -22,7 +22,7 @@ use self::install::Install;
 use self::local::Local;
 use self::probe::Probe;
 use self::push::Push;
-use self::restore::Restore;
+use self::restore::{Recover, Restore};
 pub(super) use self::security::Summary as SecuritySummary;
 use self::setup::{AddHost, Cert, Init, RemoveHost, RotateCa};
 use self::status::Status;
@@ -36,6 +36,7 @@ const EXAMPLES: &str = "Examples:
   metactl cluster status
   metactl cluster replace b d --dry-run        list the steps that move the processes of host b to d
   metactl cluster restore s3://backups/prod    restore the newest backup there onto the hosts
+  metactl cluster recover --dry-run            list the steps that rebuild it from a surviving replica
   metactl cluster unfreeze                     after a restore: list the unfinished runs and jobs
   metactl cluster unfreeze --resume            continue them
   metactl cluster unfreeze --fail-unfinished   or fail them";
@@ -48,6 +49,8 @@ pub enum Cluster {
     Status(Status),
     /// Restore a backup onto the hosts of an installed cluster, or onto empty hosts, over ssh.
     Restore(Restore),
+    /// Rebuild the cluster from a surviving replica, after a majority of the replicas is lost for good.
+    Recover(Recover),
     /// Resume a cluster that was restored from a snapshot.
     Unfreeze(Unfreeze),
     /// Replace a host or a process of a running cluster, whether it is dead or alive.
@@ -91,6 +94,7 @@ impl Cluster {
                 | Self::Local(_)
                 | Self::Install(_)
                 | Self::Restore(_)
+                | Self::Recover(_)
                 | Self::Push(_)
                 | Self::AddHost(_)
                 | Self::RemoveHost(_)
@@ -104,6 +108,7 @@ impl Cluster {
         match self {
             Self::Status(status) => status.run(globals).await,
             Self::Restore(restore) => Box::pin(restore.run(globals)).await,
+            Self::Recover(recover) => Box::pin(recover.run(globals)).await,
             Self::Unfreeze(unfreeze) => unfreeze.run(globals).await,
             Self::Replace(replace) => Box::pin(replace.run(globals)).await,
             Self::Grow(grow) => Box::pin(grow.run(globals)).await,

@@ -17,6 +17,7 @@ pub(super) const TIMEOUT: Duration = Duration::from_secs(30);
 
 const ABOUT: &str = "\
 Run it after cert renew, cert revoke, rotate-ca and secret key. It changes no config of a unit, and restarts nothing.
+It also saves the config of each unit in the cluster directory, for a restore.
 It exits 0 only if every host has the files, and every process that runs reports that it has loaded them.";
 
 /// The flags of `cluster push`.
@@ -59,6 +60,7 @@ pub(super) async fn push(
     if !is_forced {
         site.check_newest(&survey, &all).map_err(|failure| failure.with_note("nothing was changed"))?;
     }
+    site.save_edited_configs(&survey)?;
     let (mut copied, mut failures, mut unlisted) = (Vec::new(), Vec::new(), Vec::new());
     for (process, result) in listed.iter().zip(site.push(&survey, &all, wait.is_some())) {
         match result {
@@ -87,6 +89,7 @@ pub(super) async fn push(
             None => ("copied", ""),
             Some(Outcome::Loaded) => ("loaded", "; it has loaded them"),
             Some(Outcome::Stopped) => ("stopped", "; it is stopped, and loads them when it starts"),
+            Some(Outcome::Frozen) => ("copied", "; it cannot report them while the cluster is frozen"),
             Some(Outcome::Revoked) => ("revoked", "; its own certificate is revoked"),
             Some(Outcome::Unreported) => {
                 let reason =

@@ -16,6 +16,7 @@ use records::{
 };
 use serde_json::{Value, json};
 
+use super::site::{History, Site};
 use crate::{
     cli::{Globals, duration},
     exit::{CONFLICT, CommandResult, Failure, OK},
@@ -72,7 +73,7 @@ impl Unfreeze {
             )
             .await?
             .view;
-        let Some((_, frozen)) = frozen::frozen(&view)? else {
+        let Some((marker, frozen)) = frozen::frozen(&view)? else {
             return done(globals, &[], &[], "the cluster is not frozen: nothing to do");
         };
         let found = unfinished(&view)?;
@@ -81,7 +82,7 @@ impl Unfreeze {
             return print(globals, true, &found, &rights).map(|()| OK);
         }
         let in_flight = found.iter().filter(|it| matches!(it.kind, "run" | "job")).count();
-        if found.iter().any(|it| it.kind != "package") {
+        if found.iter().any(|it| it.kind != "package") && !has_stopped_all_nodes(globals, &marker) {
             eprintln!("warning: {MISSED_NODES}");
         }
         if in_flight > 0 && !self.resume && !self.fail_unfinished {
@@ -138,6 +139,12 @@ impl Unfreeze {
         }
         Ok(())
     }
+}
+
+/// True if the restore that has made this cluster has reached every host of the old one.
+fn has_stopped_all_nodes(globals: &Globals, marker: &FrozenKey) -> bool {
+    let history = Site::of_context(globals).and_then(|(site, _)| History::read(&site.directory?).ok());
+    history.and_then(|history| history.without_old_nodes).is_some_and(|id| FrozenKey::new(&id) == *marker)
 }
 
 /// Keeps each deployment from starting a job on the restored state, which may be older than its last savepoint.

@@ -1,6 +1,7 @@
 //! Implements `metactl doctor`: checks the record invariants and the package copies of a live cluster.
 
 mod access;
+mod hosts;
 mod layout;
 mod paged;
 mod production;

@@ -2,16 +2,18 @@
 
 use std::path::Path;
 
-use records::keys::{JobOwnerKey, NodeDrainKey};
-use records::nodes::{is_draining, live_servers};
-use records::record::{Capability, Node, Resources};
-use records::{Scope, View};
+use records::View;
+use records::frozen::refuse_if_frozen;
+use records::keys::{FrozenKey, JobKey, JobOwnerKey, NodeDrainKey, NodeKey};
+use records::nodes::{departed, departures_scope, is_draining, live_servers};
+use records::record::{Capability, JobRole, Node, Resources};
 use serde::Serialize;
 use serde_json::json;
 
+use super::hosts::Hosts;
 use super::layout;
 use crate::cli::Globals;
-use crate::client::{RawStore, load_from};
+use crate::client::RawStore;
 use crate::commands::backup::newest_of_cluster;
 use crate::commands::cluster::{SecuritySummary, versions};
 use crate::commands::maintenance::quorum::Census;
@@ -32,38 +34,41 @@ struct Item {
 }
 
 pub(super) async fn run(globals: &Globals, store: &RawStore, backups: Option<&Path>) -> CommandResult {
-    let view = load_from(store, Scope::nodes().and_all::<NodeDrainKey>().and_all::<JobOwnerKey>()).await?;
+    let view = records::live::load(
+        store,
+        departures_scope().and_all::<NodeDrainKey>().and_all::<JobOwnerKey>().and_all::<FrozenKey>(),
+    )
+    .await?;
     let census = Census::take(globals).await?;
     let summary = SecuritySummary::collect(globals, store, &census, &view).await?;
+    let hosts = Hosts::visit(globals);
+    let frozen =
+        refuse_if_frozen(&view).err().map(|_| not_checked("the cluster is frozen, so no node is registered"));
+    let unseen = frozen.clone().or(unregistered(&view, hosts.as_ref().ok())?);
+    // A problem is worth naming even if some nodes could not be checked.
+    let or_unseen = |problem: Option<String>| problem.or_else(|| unseen.clone());
+    let isolation =
+        on_nodes(&view, lacks_isolation, "jobs are not fully isolated", "metactl cluster status says why")?;
+    let limits = on_nodes(
+        &view,
+        lacks_limits,
+        "no control group limits the jobs",
+        "use the shipped unit, on a host whose /sys/fs/cgroup/cgroup.controllers has cpu and memory",
+    )?;
     let items = [
-        ("layout", layout(&census, &view)?),
-        ("capacity", capacity(&view)?),
-        ("security", security(&summary)),
-        ("certificates", summary.expiries((show::now_ms() / 1000).cast_signed()).into_iter().next()),
+        ("layout", frozen.clone().or(layout(&census, &view)?)),
+        ("capacity", frozen.or(capacity(&view)?)),
+        ("security", or_unseen(security(&summary))),
         (
-            "isolation",
-            on_nodes(
-                &view,
-                lacks_isolation,
-                "jobs are not fully isolated",
-                "metactl cluster status says why",
-            )?,
+            "certificates",
+            or_unseen(summary.expiries((show::now_ms() / 1000).cast_signed()).into_iter().next()),
         ),
-        (
-            "limits",
-            on_nodes(
-                &view,
-                lacks_limits,
-                "no control group limits the jobs",
-                "use the shipped unit, on a host whose /sys/fs/cgroup/cgroup.controllers has cpu and memory",
-            )?,
-        ),
-        (
-            "ports",
-            on_nodes(&view, lacks_port_range, "Flink listens on any port", "set engine.flink.listen-range")?,
-        ),
-        ("versions", mixed_versions(&census, &view)?),
+        ("isolation", or_unseen(isolation)),
+        ("limits", or_unseen(limits)),
+        ("ports", or_unseen(ports(&view, &hosts)?)),
+        ("versions", or_unseen(mixed_versions(&census, &view)?)),
         ("backups", backup(&census, backups)),
+        ("configs", configs(&hosts).unwrap_or_else(|reason| Some(not_checked(&reason)))),
     ];
     let items = items.map(|(item, problem)| Item { item, problem });
     if globals.json() {
@@ -79,6 +84,67 @@ pub(super) async fn run(globals: &Globals, store: &RawStore, backups: Option<&Pa
     Ok(if items.iter().all(|item| item.problem.is_none()) { OK } else { FAILED })
 }
 
+fn not_checked(reason: &str) -> String {
+    format!("not checked: {reason}")
+}
+
+/// Names the dispatchers and nodes that belong to the cluster, and whose records therefore say nothing.
+fn unregistered(view: &View, hosts: Option<&Hosts>) -> Result<Option<String>, Failure> {
+    let mut missing: Vec<String> = match hosts {
+        Some(hosts) => hosts.registering(),
+        None => departed(view)?.into_iter().filter(|(_, seen)| !seen.stopped).map(|(name, _)| name).collect(),
+    };
+    let registered = view.keys::<NodeKey>()?;
+    missing.retain(|name| registered.iter().all(|key| key.node != *name));
+    if let Some(names) = enumerate(missing) {
+        return Ok(Some(not_checked(&format!("there is no registration of {names}"))));
+    }
+    Ok(live_servers(view)?.is_empty().then(|| not_checked("no node is registered")))
+}
+
+fn configs(hosts: &Result<Hosts, String>) -> Result<Option<String>, String> {
+    let unsaved = enumerate(hosts.as_ref()?.unsaved_configs()?);
+    Ok(unsaved
+        .map(|names| format!("only the host has the config of {names}: save it with metactl cluster push")))
+}
+
+/// A running process keeps the ports that it got before its node had the range.
+fn ports(view: &View, hosts: &Result<Hosts, String>) -> Result<Option<String>, Failure> {
+    let without_range =
+        on_nodes(view, lacks_port_range, "Flink listens on any port", "set engine.flink.listen-range")?;
+    let jobs = view.all::<JobKey>()?;
+    if without_range.is_some()
+        || !jobs.iter().any(|(_, job)| job.is_application() && !job.state.is_terminal())
+    {
+        return Ok(without_range);
+    }
+    let outside = match hosts.as_ref().map_err(String::clone).and_then(Hosts::jobs_outside_range) {
+        Ok(outside) => outside,
+        Err(reason) => return Ok(Some(not_checked(&reason))),
+    };
+    let find = |id: &str| jobs.iter().find(|(key, _)| key.job.as_str() == id).map(|(_, job)| job);
+    let describe = |id: String| {
+        let id = find(&id).and_then(|job| job.task_manager()).map_or(id, |own| own.application.to_string());
+        match find(&id).and_then(|job| job.membership()) {
+            Some(member) => format!("deployment {}", member.deployment),
+            None => format!("job {id}"),
+        }
+    };
+    let names = enumerate(outside.into_iter().map(describe).collect());
+    Ok(names.map(|names| format!("running processes listen outside the range: restart {names}")))
+}
+
+/// Joins the first names, and counts the others. Returns `None` for no name.
+fn enumerate(mut names: Vec<String>) -> Option<String> {
+    names.sort();
+    names.dedup();
+    if names.len() > MAX_NAMES {
+        let others = names.split_off(MAX_NAMES).len();
+        names.push(format!("and {others} more"));
+    }
+    (!names.is_empty()).then(|| names.join(", "))
+}
+
 fn layout(census: &Census, view: &View) -> Result<Option<String>, Failure> {
     let survives = layout::survival(census, view)?.is_some_and(|survival| survival.survives_any_host());
     let problem = "the failure of one host can stop the cluster: run replicas on three hosts, dispatchers on two, and nodes on two";
@@ -87,7 +153,12 @@ fn layout(census: &Census, view: &View) -> Result<Option<String>, Failure> {
 
 /// Compares sums, so it does not see that the free capacity may be spread too thinly for one large job.
 fn capacity(view: &View) -> Result<Option<String>, Failure> {
-    let owners = view.all::<JobOwnerKey>()?;
+    let mut owners = view.all::<JobOwnerKey>()?;
+    // A standby JobManager yields its capacity to the jobs of a lost node.
+    owners.retain(|(key, _)| {
+        let job = view.readable(&JobKey::new(&key.job)).ok().flatten();
+        !job.is_some_and(|job| matches!(job.role(), JobRole::Standby(_)))
+    });
     let used = owners.iter().map(|(_, owner)| owner.demand()).fold(Resources::default(), Resources::plus);
     let mut open = Vec::new();
     for (id, node) in live_servers(view)? {
@@ -123,12 +194,8 @@ fn on_nodes(
     remedy: &str,
 ) -> Result<Option<String>, Failure> {
     let failing = live_servers(view)?.into_iter().filter(|(_, node)| fails(node));
-    let mut names: Vec<String> = failing.map(|(id, _)| id.node).collect();
-    if names.len() > MAX_NAMES {
-        let others = names.split_off(MAX_NAMES).len();
-        names.push(format!("and {others} more"));
-    }
-    Ok((!names.is_empty()).then(|| format!("{problem} on {}: {remedy}", names.join(", "))))
+    let names = enumerate(failing.map(|(id, _)| id.node).collect());
+    Ok(names.map(|names| format!("{problem} on {names}: {remedy}")))
 }
 
 fn lacks_isolation(node: &Node) -> bool {

@@ -44,6 +44,14 @@ pub async fn second_try(globals: &Globals, failure: Failure) -> Result<Globals, 
     }
 }
 
+/// Names the outage as the cause of a failure, which by itself blames one replica.
+pub async fn explained(globals: &Globals, failure: Failure) -> Failure {
+    match report(globals).await {
+        Some(_) => failure.with_context("the store is unavailable (see metactl cluster status)"),
+        None => failure,
+    }
+}
+
 /// Says how to see the jobs of a cluster of which no replica responds. A single address without TLS is more likely to be wrong.
 pub fn with_hint(globals: &Globals, failure: Failure) -> Failure {
     let may_be_wrong = globals.endpoints.len() < 2 && !globals.tls.is_configured();

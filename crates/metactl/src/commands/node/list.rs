@@ -32,6 +32,9 @@ const COLUMNS: [&str; 15] = [
 ];
 const OPTIONAL: [&str; 7] = ["capabilities", "drain", "version", "rest", "enforcement", "address", "labels"];
 
+/// More are counted instead of listed. `-o json` has all.
+const MAX_COMMON_CAPABILITIES: usize = 4;
+
 /// The flags of `node list`.
 #[derive(Debug, Args)]
 pub struct List {
@@ -65,7 +68,9 @@ impl List {
         if globals.json() {
             return Ok(Frame::Json(show::json(&rows)));
         }
-        let table = Table::new(&COLUMNS, rows.into_iter().map(cells).collect()).optional(&OPTIONAL);
+        let capabilities: Vec<_> = rows.iter().map(|row| describe_capabilities(row, &rows)).collect();
+        let rows = rows.into_iter().zip(capabilities).map(|(row, capabilities)| cells(row, capabilities));
+        let table = Table::new(&COLUMNS, rows.collect()).optional(&OPTIONAL);
         Ok(Frame::Table(match omitted {
             0 => table,
             _ => table.note(format!("{omitted} more not shown: raise --limit")),
@@ -78,16 +83,30 @@ impl List {
     }
 }
 
-fn cells(row: NodeSummary) -> Vec<String> {
+/// Shortens a long list to the lines of Flink, and what another node with the same roles lacks. It counts the rest.
+fn describe_capabilities(row: &NodeSummary, all: &[NodeSummary]) -> String {
+    fn names(row: &NodeSummary) -> Option<Vec<&str>> {
+        let Presence::Registered { capabilities, .. } = &row.presence else { return None };
+        Some(capabilities.names().collect())
+    }
+    let own = names(row).unwrap_or_default();
+    let peers: Vec<_> = all.iter().filter(|other| other.roles == row.roles).filter_map(names).collect();
+    let is_flink_line = |name: &str| name.ends_with(|last: char| last.is_ascii_digit());
+    let (shown, common): (Vec<&str>, Vec<&str>) =
+        own.iter().partition(|name| is_flink_line(name) || peers.iter().any(|peer| !peer.contains(name)));
+    if common.len() <= MAX_COMMON_CAPABILITIES {
+        return own.join(",");
+    }
+    [&shown[..], &[&format!("+{}", common.len())]].concat().join(",")
+}
+
+fn cells(row: NodeSummary, capabilities: String) -> Vec<String> {
     // The age counts from the node's start or, if it has left, from then.
     let ([slots, used, capabilities], since) = match &row.presence {
-        Presence::Registered { slots, slots_used, capabilities, .. } => {
-            let names: Vec<_> = capabilities.names().collect();
-            (
-                [slots.to_string(), slots_used.to_string(), names.join(",")],
-                Some(row.started_at).filter(|at| at.0 > 0),
-            )
-        }
+        Presence::Registered { slots, slots_used, .. } => (
+            [slots.to_string(), slots_used.to_string(), capabilities],
+            Some(row.started_at).filter(|at| at.0 > 0),
+        ),
         Presence::Departed { left_at } => (Default::default(), *left_at),
     };
     let [memory, cpus, enforcement, labels] = resources(&row.presence);

@@ -94,7 +94,11 @@ impl Draft<'_> {
         let is_running_batch = job.is_some_and(|job| {
             job.state == JobState::Running && job.tracking().backend.is_some_and(|backend| backend.is_batch)
         });
-        if activity == Some(Activity::Running) || is_running_batch {
+        // Flink calls a new job RUNNING before any TaskManager has registered. That does not end an outage.
+        let is_unproven = is_reported
+            && job.and_then(Job::application).is_some_and(|application| !application.has_had_task_manager)
+            && !self.record.current.as_ref().is_some_and(|current| current.phase.is_healthy());
+        if (activity == Some(Activity::Running) && !is_unproven) || is_running_batch {
             self.record.health.down_since_ms = None;
             return None;
         }

@@ -4,9 +4,13 @@
 //! during an upgrade two releases would keep rewriting the record.
 
 /// The starts of stored texts, and what users see instead.
-const REWORDINGS: [(&str, &str); 4] = [
+const REWORDINGS: [(&str, &str); 5] = [
     ("waiting for a server node", "waiting for a node"),
     ("no server node knows a Flink cluster", "no node is configured for a Flink cluster"),
+    (
+        "no server node lives: start a jobmaster or set single.enable=false",
+        "no node is registered: see metactl cluster status",
+    ),
     ("no server node lives", "no node is registered"),
     ("every server node is being drained,", "every node is draining,"),
 ];

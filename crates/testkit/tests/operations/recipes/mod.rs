@@ -2,6 +2,7 @@
 //! page, and checks the result. `page` has the conventions for writing a procedure, and `site` has the machines.
 
 mod archive;
+mod disasters;
 mod fits;
 mod hosts;
 mod page;
@@ -12,23 +13,6 @@ use std::path::Path;
 use std::process::Command;
 
 use site::{CLUSTER_DIRECTORY, HOSTS, JAR, Site};
-
-#[test]
-fn lost_majority() {
-    let Some(site) = Site::install() else { return };
-    site.ok("metactl put k v");
-    // What is acknowledged is on a majority, perhaps without replica-1.
-    site.ok("metactl --endpoints 10.0.0.1:2379 get k");
-    site.replace_with_empty("10.0.0.2");
-    site.replace_with_empty("10.0.0.3");
-    // Earlier instructions made the config a link.
-    site.ok_on("10.0.0.1", "cd /etc/metastore; mv replica.toml config.toml; ln -s config.toml replica.toml");
-    site.follow("operate/members.md#recover-from-quorum-loss");
-    site.ok_on("10.0.0.1", "! grep force-new-cluster /etc/metastore/*.toml");
-    for endpoint in ["10.0.0.2:2379", "10.0.0.3:2379"] {
-        assert_eq!(site.ok(&format!("metactl --endpoints {endpoint} get k --print-value-only")), "v");
-    }
-}
 
 /// The second host has a small disk, which an unrelated file fills.
 #[test]
@@ -197,7 +181,12 @@ fn backup_and_restore() {
 
 #[test]
 fn every_procedure_has_a_test() {
-    let tests = concat!(include_str!("mod.rs"), include_str!("archive.rs"), include_str!("tls.rs"));
+    let tests = concat!(
+        include_str!("mod.rs"),
+        include_str!("archive.rs"),
+        include_str!("disasters.rs"),
+        include_str!("tls.rs")
+    );
     let procedures = page::procedures();
     assert!(procedures.iter().any(|link| link.starts_with("operate/members.md#")), "{procedures:?}");
     for link in procedures {

@@ -149,7 +149,7 @@ def backup_timer(ctl: Client) -> None:
     ctl.machines.on(ADMIN, 'sudo cp -aT /var/lib/metastore-backup/backups hourly && sudo chown -R "$(id -un)" hourly')
     ctl.run("cluster", "restore", "hourly", "--force", "--dry-run")
     report = ctl.attempt("doctor", "--production", "--backups", "hourly").stdout
-    items = ("ok      layout", "ok      security", "ok      certificates", "ok      versions", "ok      backups", "FAILED  ports")
+    items = ("ok      layout", "ok      security", "ok      certificates", "ok      versions", "ok      backups", "ok      ports", "ok      configs")
     check("doctor checks the list for production", all(item in report for item in items), report)
 
 

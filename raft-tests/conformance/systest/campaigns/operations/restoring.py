@@ -34,15 +34,15 @@ CREATE_BUCKET = 'curl --silent --fail --aws-sigv4 aws:amz:us-east-1:s3 --user "$
 
 
 def kill_at(ctl: Client, step: str, *words: str) -> None:
-    """Kills a restore when it announces a step."""
-    with subprocess.Popen(ctl.command("cluster", "restore", *words), stderr=subprocess.PIPE, text=True, start_new_session=True) as command:
+    """Kills a command of `metactl cluster` when it announces a step."""
+    with subprocess.Popen(ctl.command("cluster", *words), stderr=subprocess.PIPE, text=True, start_new_session=True) as command:
         printed = ""
         for line in command.stderr or []:
             printed += line
             if line.startswith(step):
                 os.killpg(command.pid, signal.SIGKILL)
                 break
-    check(f"the restore was killed at '{step}'", command.returncode == -signal.SIGKILL, printed)
+    check(f"{words[0]} was killed at '{step}'", command.returncode == -signal.SIGKILL, printed)
 
 
 def restore(ctl: Client, *words: str) -> dict[str, Any]:
@@ -63,7 +63,7 @@ def all_pids(ctl: Client) -> list[list[str]]:
 def short(ctl: Client) -> None:
     ctl.run("backup", "save", "backups")
     ctl.run("put", "marker", "later")
-    kill_at(ctl, "restore the store", "backups", "--force")
+    kill_at(ctl, "restore the store", "restore", "backups", "--force")
     result = restore(ctl, "backups", "--force")
     check("every host has kept its data", sorted(result["kept"]) == sorted(ctl.machines.servers), result)
     ctl.run("cluster", "unfreeze", "--resume")
@@ -136,14 +136,14 @@ def in_place(ctl: Client) -> dict[str, Any]:
     until_on_hosts("the store serves", lambda: ctl.attempt("put", "marker", "later").returncode == 0)
     identities = [machines.on(host, f"cksum < {DATA}/replica-?/identity") for host in machines.servers]
 
-    kill_at(ctl, "set aside", *words)
+    kill_at(ctl, "set aside", "restore", *words)
     for other in (("install",), ("restart",), ("restore", "/srv/shared/foreign", "--force")):
         fails(f"cluster {other[0]} is rejected meanwhile", ctl.attempt("cluster", *other), "is unfinished")
     enabled = machines.try_on(first, f"systemctl is-enabled {packaged.UNITS}").stdout.split()
     check("a reboot would start nothing", enabled == ["disabled"] * 3, enabled)
     # The hosts have the backup by now, so neither the key nor the bucket is needed.
-    kill_at(ctl, "restore the store", BUCKET)
-    kill_at(ctl, "start dispatcher", BUCKET)
+    kill_at(ctl, "restore the store", "restore", BUCKET)
+    kill_at(ctl, "start dispatcher", "restore", BUCKET)
     result = restore(ctl, *words)
     kept = [machines.on(host, f"cksum < {DATA}/replica-?.replaced-*/data/identity") for host in machines.servers]
     check("each host has kept its replica's data", kept == identities and machines.on(first, f"ls {DATA}/*.replaced-*/wal"), kept)
@@ -182,7 +182,7 @@ def onto_wiped_hosts(ctl: Client, backup: str) -> None:
     words += ("--release", packaged.package_file(machines))
     fails("and the Flink that the cluster had", ctl.attempt("cluster", "restore", *words), "--flink-state-dir /mnt/shared/flink")
     words += ("--flink", "/srv/flink", "--flink-state-dir", "/mnt/shared/flink")
-    kill_at(ctl, "send the backup", *words)
+    kill_at(ctl, "send the backup", "restore", *words)
     result = restore(ctl, *words)
     check("empty hosts have nothing to keep", not result["kept"] and "secrets" not in json.dumps(result["checks"]), result)
 

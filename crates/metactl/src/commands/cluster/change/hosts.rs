@@ -22,6 +22,7 @@ pub struct Hosts<'a> {
     pub site: &'a Site,
     pub intent: &'a Intent,
     pub survey: &'a Survey,
+    pub is_frozen: bool,
 }
 
 impl Hosts<'_> {
@@ -199,7 +200,7 @@ impl Hosts<'_> {
         let (separate_jobmasters, directory) =
             (self.intent.separate_jobmasters, self.site.directory.as_deref());
         // Catching up may take longer than process.sh waits, so a later step waits for that.
-        let route = if process.kind == Kind::Replica { Route::Live } else { Route::Ready };
+        let route = if process.kind == Kind::Replica || self.is_frozen { Route::Live } else { Route::Ready };
         report(self.site.home.start(
             process,
             Peers { replicas: &replicas, separate_jobmasters, directory },

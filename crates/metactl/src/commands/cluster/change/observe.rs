@@ -105,6 +105,8 @@ pub struct Cluster {
     pub id: u64,
     pub members: Vec<Member>,
     pub nodes: BTreeMap<String, Node>,
+    /// True from a restore until `cluster unfreeze`. Meanwhile no dispatcher or node can register.
+    pub is_frozen: bool,
 }
 
 impl Cluster {
@@ -121,11 +123,10 @@ impl Cluster {
         // The dispatchers are discovered again, for the same reason.
         (globals.endpoints, globals.dispatchers, globals.rest) = (endpoints, Vec::new(), Arc::default());
         let nodes = globals.client().nodes(true).await?;
-        Ok(Self {
-            id: list.header.map_or(0, |header| header.cluster_id),
-            members,
-            nodes: nodes.into_iter().map(|row| (row.node.clone(), Node::of(row))).collect(),
-        })
+        let nodes: BTreeMap<_, _> = nodes.into_iter().map(|row| (row.node.clone(), Node::of(row))).collect();
+        let is_frozen =
+            !nodes.values().any(Node::is_registered) && globals.client().freeze_advice().await.is_some();
+        Ok(Self { id: list.header.map_or(0, |header| header.cluster_id), members, nodes, is_frozen })
     }
 
     /// The member of a replica of `intent`.
@@ -134,6 +135,11 @@ impl Cluster {
             true => intent.removed_members.get(&process.name) == Some(&member.id),
             false => member.is_at(process) && intent.removed_members.values().all(|id| *id != member.id),
         })
+    }
+
+    /// True for a process that cannot serve until the cluster is unfrozen.
+    pub fn holds_back(&self, process: &Process) -> bool {
+        self.is_frozen && process.kind != Kind::Replica
     }
 
     /// Why a process of `intent` does not serve.

@@ -102,7 +102,12 @@ fn find_units(
 ) -> Result<(), Failure> {
     intent.keep = site.directory.as_deref().map(members::listed).transpose()?.unwrap_or_default();
     let replicas = cluster.members.iter().filter_map(|member| member.process());
-    for process in replicas.chain(cluster.nodes.values().filter_map(|node| node.process.clone())) {
+    let mut nodes: Vec<_> = cluster.nodes.values().filter_map(|node| node.process.clone()).collect();
+    // A frozen store has the nodes of its backup, which the cluster may have replaced since.
+    if cluster.is_frozen && site.directory.is_some() {
+        nodes.clear();
+    }
+    for process in replicas.chain(nodes) {
         if intent.keep.iter().all(|listed| listed.name != process.name) {
             // A node writes its own address, which becomes an argument of ssh.
             parse_host(&process.host)?;

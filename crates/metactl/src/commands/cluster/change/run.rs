@@ -50,6 +50,8 @@ pub async fn run(
     if options.dry_run {
         return run.print_plan();
     }
+    // The steps that change a config afterwards change its saved copy too.
+    run.site.save_edited_configs(&run.survey)?;
     let completed = run.complete().await;
     run.progress.clear();
     completed.map_err(|failure| failure.with_note("run the same command again to continue"))?;
@@ -157,7 +159,9 @@ impl Run<'_> {
             }
         }
         for process in self.intent.keep.iter().filter(|it| !self.intent.restart.contains_key(&it.name)) {
-            if let Some(problem) = self.cluster.problem(&self.intent, process) {
+            if !self.cluster.holds_back(process)
+                && let Some(problem) = self.cluster.problem(&self.intent, process)
+            {
                 warn(format!("{} does not serve, and this command leaves it alone: {problem}", process.name));
             }
         }
@@ -213,7 +217,12 @@ impl Run<'_> {
     }
 
     fn hosts(&self) -> Hosts<'_> {
-        Hosts { site: &self.site, intent: &self.intent, survey: &self.survey }
+        Hosts {
+            site: &self.site,
+            intent: &self.intent,
+            survey: &self.survey,
+            is_frozen: self.cluster.is_frozen,
+        }
     }
 
     fn remaining(&self) -> Vec<Step> {
@@ -249,6 +258,9 @@ impl Run<'_> {
         let mut parts: Vec<_> = lists.map(|(verb, names)| format!("{verb} {}", names.join(", "))).collect();
         if self.intent.add.iter().chain(&self.intent.remove).any(|process| process.kind == Kind::Replica) {
             parts.push(format!("the store's endpoints are now {}", endpoints.join(",")));
+        }
+        if self.cluster.is_frozen {
+            parts.push("dispatchers and nodes register once the cluster is no longer frozen".to_owned());
         }
         let text = if parts.is_empty() { "no process needed a change".to_owned() } else { parts.join("; ") };
         let result =

@@ -3,6 +3,8 @@
 //! Every step is skipped where its effect exists, so the same command continues after an interruption. It never replaces
 //! the software of a host that has a config, nor a setting of that config.
 
+mod configs;
+
 use std::collections::BTreeSet;
 use std::path::{Path, PathBuf};
 use std::time::{Duration, Instant};
@@ -12,7 +14,7 @@ use process_kit::config::expand_path;
 use serde_json::json;
 
 use super::installation::survey::Survey;
-use super::installation::{config, in_parallel, quote};
+use super::installation::{in_parallel, quote};
 use super::setup::{self, Kind, Process, members};
 use super::site::{Flink, History, Release, Script, Site, SiteFlags, push::Outcome, warn};
 use crate::cli::{Globals, duration};
@@ -25,8 +27,6 @@ const EXAMPLES: &str = "Examples:
   metactl cluster install metastore-0.3.0-1.x86_64.rpm --flink flink-2.3.0-bin.tgz --flink-state-dir /mnt/shared/flink
 
 It needs ssh to every host, as root or as a user who may use sudo without a password. If it fails, run it again.";
-
-const FLINK_KEYS: [&str; 2] = ["engine.flink.home", "engine.flink.state-dir"];
 
 /// The flags of `cluster install`.
 #[derive(Debug, Args)]
@@ -113,11 +113,13 @@ pub(super) struct Installer<'a> {
     pub processes: &'a [Process],
     pub survey: Survey,
     pub progress: Progress,
+    /// True if new nodes get only the Flink of the flags, whatever their saved configs name.
+    pub discards_saved_flink: bool,
 }
 
 impl<'a> Installer<'a> {
     pub fn new(site: &'a Site, processes: &'a [Process], survey: Survey) -> Self {
-        Self { site, processes, survey, progress: Progress::new() }
+        Self { site, processes, survey, progress: Progress::new(), discards_saved_flink: false }
     }
 
     pub fn read_hosts(&mut self) {
@@ -130,7 +132,7 @@ impl<'a> Installer<'a> {
     }
 
     /// One process of each host that runs jobs.
-    fn nodes(&self) -> Vec<&Process> {
+    pub fn nodes(&self) -> Vec<&Process> {
         let mut hosts = BTreeSet::new();
         self.processes.iter().filter(|it| it.runs_jobs() && hosts.insert(&it.host)).collect()
     }
@@ -139,8 +141,29 @@ impl<'a> Installer<'a> {
         self.survey.host(host).is_some_and(|found| found.release.as_ref() != Some(&release.digest))
     }
 
-    /// Fails unless every host can be reached, and is free for its processes.
+    /// Like [`Self::check_occupants`], and fails unless every host has the software or can take `release`.
     pub fn check(&self, release: Option<&Release>) -> Result<(), Failure> {
+        self.check_occupants()?;
+        for host in self.hosts() {
+            let Some(found) = self.survey.host(host) else { continue };
+            let conflict = match release {
+                Some(release) if self.lacks(host, release) && !found.records.is_empty() => {
+                    format!(
+                        "{host} has configs and another release: omit the release, or use metactl cluster upgrade"
+                    )
+                }
+                None if !found.is_installed => {
+                    format!("{host} does not have Metastore: name the .deb, the .rpm or the archive")
+                }
+                Some(_) | None => continue,
+            };
+            return Err(Failure::new(CONFLICT, conflict));
+        }
+        Ok(())
+    }
+
+    /// Fails unless every host can be reached, and is free for its processes.
+    pub fn check_occupants(&self) -> Result<(), Failure> {
         for Process { name, host, kind, .. } in self.processes {
             let found = self.survey.host(host);
             let found = found.ok_or_else(|| {
@@ -153,12 +176,6 @@ impl<'a> Installer<'a> {
                 format!("{host} can run one {} under systemd, not {name} and {other}", kind.name())
             } else if let Some(reason) = found.unreadable.get(kind).filter(|_| found.is_installed) {
                 format!("correct the config of {name} on {host}: {reason}")
-            } else if release.is_some_and(|it| self.lacks(host, it)) && !found.records.is_empty() {
-                format!(
-                    "{host} has configs and another release: omit the release, or use metactl cluster upgrade"
-                )
-            } else if release.is_none() && !found.is_installed {
-                format!("{host} does not have Metastore: name the .deb, the .rpm or the archive")
             } else {
                 continue;
             };
@@ -232,11 +249,11 @@ impl<'a> Installer<'a> {
         }
         let all: Vec<_> = self.processes.iter().collect();
         let settings = flink.map(|(flink, state_dir)| [flink.home_on_hosts.as_str(), state_dir]);
-        let (survey, directory) = (&self.survey, site.cluster_directory()?);
+        let directory = site.cluster_directory()?;
         for kind in Kind::ALL {
             let of_kind: Vec<_> = all.iter().copied().filter(|process| process.kind == kind).collect();
             self.each("configure", &of_kind, name, |process| {
-                configure(site, survey, directory, process, settings.filter(|_| process.runs_jobs()))
+                self.configure(process, if process.runs_jobs() { settings } else { None })
             })?;
         }
         match flink {
@@ -254,7 +271,7 @@ impl<'a> Installer<'a> {
     }
 
     /// A state directory on each node's own disk would lose the state at the first failover.
-    fn check_shared(&self, nodes: &[&Process], path: &str) -> Result<(), Failure> {
+    pub fn check_shared(&self, nodes: &[&Process], path: &str) -> Result<(), Failure> {
         let Some((first, others)) = nodes.split_first() else { return Ok(()) };
         let (site, probe) = (self.site, format!(".metastore-probe-{:016x}", rand::random::<u64>()));
         let on = |node: &Process, operation| {
@@ -276,11 +293,12 @@ impl<'a> Installer<'a> {
         let (site, began) = (self.site, Instant::now());
         let all: Vec<_> = self.processes.iter().collect();
         self.read_hosts();
+        site.save_configs(&self.survey)?;
         site.push(&self.survey, &all, false).into_iter().collect::<Result<(), _>>()?;
         let outcomes = site.await_loaded(globals, &self.survey, &all, timeout).await?;
         let problem = |(process, outcome): (&&Process, Outcome)| {
             let reason = match outcome {
-                Outcome::Loaded | Outcome::Unreported => return None,
+                Outcome::Loaded | Outcome::Unreported | Outcome::Frozen => return None,
                 Outcome::Stopped => "it has exited".to_owned(),
                 Outcome::Revoked => "its certificate is revoked".to_owned(),
                 Outcome::Pending(reason) => reason,
@@ -302,69 +320,5 @@ impl<'a> Installer<'a> {
                 }
             }
         }
-    }
-}
-
-/// Writes and checks a process's first config. One that exists gets only the keys of Flink that it lacks.
-fn configure(
-    site: &Site,
-    survey: &Survey,
-    directory: &Path,
-    process: &Process,
-    flink: Option<[&str; 2]>,
-) -> Result<(), Failure> {
-    let settings = || FLINK_KEYS.into_iter().zip(flink.into_iter().flatten());
-    // JSON's strings are valid TOML. A key at the top belongs to no table.
-    let line = |(key, value): (&str, &str)| format!("{key} = {}\n", json!(value));
-    let Some(printed) = survey.host(&process.host).and_then(|host| host.configs.get(&process.kind)) else {
-        let text = members::read(directory, &format!("processes/{}/config.toml", process.name))?;
-        let missing: String =
-            settings().filter(|(key, _)| !text.lines().any(|it| it.starts_with(key))).map(line).collect();
-        site.configure_unit(process, &with_lines(&text, &missing))?;
-        let Err(failure) = site.check_config(process, false) else { return Ok(()) };
-        // The next attempt then takes the corrected config from the cluster directory.
-        site.run(&process.host, Script::Files, &["rm", &site.config(process.kind)])?;
-        let source = directory.join("processes").join(&process.name).join("config.toml");
-        return Err(failure.with_note(&format!("the config is from {}", source.display())));
-    };
-    let (missing, set): (Vec<_>, Vec<_>) =
-        settings().partition(|(key, _)| config::value(printed, key).is_empty());
-    for (key, _) in set.into_iter().filter(|(key, value)| config::value(printed, key) != *value) {
-        warn(format!("{} keeps its own {key}, {}", process.name, config::value(printed, key)));
-    }
-    if missing.is_empty() {
-        return site.check_config(process, false);
-    }
-    let before = site.read_config(process)?;
-    site.write_config(process, &with_lines(&before, &missing.into_iter().map(line).collect::<String>()))?;
-    if let Err(failure) = site.check_config(process, false) {
-        site.write_config(process, &before)?;
-        return Err(failure);
-    }
-    if survey.running(process).is_some() {
-        warn(format!("{0} uses Flink after a restart: run metactl cluster restart {0}", process.name));
-    }
-    Ok(())
-}
-
-/// Adds lines to a config, before its first table.
-fn with_lines(text: &str, lines: &str) -> String {
-    let is_table = |line: &&str| line.starts_with('[');
-    let top: String = text.split_inclusive('\n').take_while(|line| !is_table(line)).collect();
-    let separator = if top.is_empty() || top.ends_with('\n') { "" } else { "\n" };
-    format!("{top}{separator}{lines}{}", &text[top.len()..])
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[test]
-    fn added_keys_belong_to_no_table() {
-        assert_eq!(with_lines("a = 1", "b = 2\n"), "a = 1\nb = 2\n");
-        assert_eq!(
-            with_lines("a = 1\n[log]\nlevel = 'x'\n", "b = 2\n"),
-            "a = 1\nb = 2\n[log]\nlevel = 'x'\n"
-        );
     }
 }

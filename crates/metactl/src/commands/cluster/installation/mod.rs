@@ -4,6 +4,7 @@
 //! release, so it is asked only to run its `process.sh` or a script that is sent along.
 
 pub mod config;
+mod config_file;
 pub mod inventory;
 mod launch;
 pub mod lists;
@@ -13,6 +14,7 @@ pub mod survey;
 
 use std::path::{Component, Path, PathBuf};
 
+pub use self::config_file::ConfigFile;
 pub use self::launch::{Peers, Route, settings};
 pub use self::names::assign_names;
 pub use self::remote::{Input, Output, Terminal, address_of, in_parallel, is_local, quote, same_host};

@@ -2,6 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
+use base64::prelude::{BASE64_STANDARD, Engine as _};
 use process_kit::address::host_port;
 
 use super::{Home, address_of, config, in_parallel, lists::is_name, same_host};
@@ -109,6 +110,8 @@ pub struct Host {
     pub stops_jobs: BTreeSet<Kind>,
     /// The printed config of each systemd unit.
     pub configs: BTreeMap<Kind, String>,
+    /// The text of the file behind each of `configs`.
+    pub files: BTreeMap<Kind, String>,
     /// Why a unit's config could not be printed. Only a [lenient](Survey::lenient) survey has such a host.
     pub unreadable: BTreeMap<Kind, String>,
 }
@@ -125,6 +128,7 @@ impl Host {
                 ("release", _) => host.release = Some(rest.to_owned()),
                 ("staged", _) => host.staged = Some(rest.to_owned()),
                 ("config", Some(kind)) => host.configs.entry(kind).or_default().extend([text, "\n"]),
+                ("file", Some(kind)) => host.files.extend(decode_file(text).map(|text| (kind, text))),
                 ("unreadable", Some(kind)) => drop(host.unreadable.insert(kind, text.to_owned())),
                 ("stops-jobs", Some(kind)) => drop(host.stops_jobs.insert(kind)),
                 ("unit", Some(kind)) => drop(units.insert(kind, text)),
@@ -185,6 +189,10 @@ impl Host {
             _ => {}
         }
     }
+}
+
+fn decode_file(encoded: &str) -> Option<String> {
+    Some(process_kit::text::decode(&BASE64_STANDARD.decode(encoded).ok()?).ok()?.into_owned())
 }
 
 /// Parses `START-TIME PID BINARY ...`. Returns `None` if the process ended while it was read.
@@ -288,6 +296,12 @@ impl Survey {
     /// The record of the process's name on its host.
     pub fn record(&self, process: &Process) -> Option<&Record> {
         self.records(&process.host).iter().find(|record| record.name == process.name)
+    }
+
+    /// The text of the process's config file, if its host has a valid one with the process's name.
+    pub fn config_file(&self, process: &Process) -> Option<&str> {
+        self.record(process)?;
+        self.host(&process.host)?.files.get(&process.kind).map(String::as_str)
     }
 
     pub fn running(&self, process: &Process) -> Option<&Running> {

@@ -27,6 +27,7 @@ if [ -n "${METASTORE_UNITS:-}" ]; then
       continue
     fi
     printf '%s\n' "$printed" | sed "s/^/config $role /"
+    echo "file $role $(base64 -w 0 "$METASTORE_UNITS/$role.toml")"
     systemctl show --property KillMode --property RestartKillSignal "metastore-$role" |
       grep -cx -e KillMode=process -e RestartKillSignal=12 | grep -qx 2 || echo "stops-jobs $role"
     pid=$(systemctl show --property MainPID --value "metastore-$role") || exit

@@ -3,20 +3,37 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use meta_types::Revision;
 use records::keys::{DeploymentKey, FrozenKey, JobOwnerKey, NodeSeenKey, SecretKey};
 use records::{Scope, frozen};
 
-use super::journal::{Journal, Restored};
+use super::journal::Restored;
 use crate::address::without_scheme;
 use crate::cli::Globals;
 use crate::commands::cluster::installation::inventory::KEY_FILE;
 use crate::commands::cluster::installation::same_host;
 use crate::commands::cluster::setup::{Process, read_keys};
 use crate::exit::Failure;
-use crate::show::{self, one_line};
+use crate::show::one_line;
 
 /// The most names that one item lists.
 const MAX_NAMES: usize = 8;
+
+/// Where the state of the new cluster comes from: a backup, or a replica that has survived.
+pub struct Origin<'a> {
+    /// What the list calls it.
+    pub name: &'static str,
+    /// The id and the revision of the old cluster.
+    pub cluster_id: &'a str,
+    pub revision: Revision,
+    pub first_revision: Revision,
+    /// One line for each thing that the state lacks, or may lack.
+    pub losses: Vec<String>,
+    pub lost_packages: &'a [String],
+    /// The hosts that got a config from the cluster directory.
+    pub new_configs: &'a BTreeSet<String>,
+    pub stamp: String,
+}
 
 /// What the restored store says about itself.
 #[derive(Default)]
@@ -37,6 +54,11 @@ pub struct Findings {
 }
 
 impl Findings {
+    /// True if no node of the old cluster can still be running.
+    pub fn has_stopped_all_nodes(&self) -> bool {
+        self.absent_hosts.is_empty() && self.unlisted.is_empty()
+    }
+
     pub async fn read(
         globals: &Globals,
         directory: &Path,
@@ -79,7 +101,8 @@ fn is_same(process: &Process, name: &str, address: Option<&str>) -> bool {
 }
 
 /// Returns one line for each thing to check, the most urgent first.
-pub fn items(journal: &Journal, restored: &Restored, found: &Findings) -> Vec<String> {
+pub fn items(origin: &Origin<'_>, restored: &Restored, found: &Findings) -> Vec<String> {
+    let source = origin.name;
     let mut items = Vec::new();
     let mut add = |names: &[&String], text: &dyn Fn(String) -> String| {
         if !names.is_empty() {
@@ -93,16 +116,18 @@ pub fn items(journal: &Journal, restored: &Restored, found: &Findings) -> Vec<St
         )
     });
     add(&Vec::from_iter(&found.unlisted), &|nodes| {
-        format!("the backup knows {nodes}, which this restore did not stop: make sure that no job runs there")
+        format!(
+            "the {source} knows {nodes}, which this command did not stop: make sure that no job runs there"
+        )
     });
     add(&Vec::from_iter(&found.undecryptable), &|secrets| {
         format!(
             "the cluster directory lacks the key of the secrets {secrets}: put them again, or add the lines of the old \
-             {KEY_FILE} at the top of the directory's, and run metactl cluster cert renew and metactl cluster push --no-wait"
+             {KEY_FILE} at the top of the directory's, and run metactl cluster cert renew and metactl cluster push"
         )
     });
-    add(&Vec::from_iter(&journal.backup.missing), &|packages| {
-        format!("the backup lacks the packages {packages}, so they are LOST: create them again")
+    add(&Vec::from_iter(origin.lost_packages), &|packages| {
+        format!("no node has the packages {packages}, so they are LOST: create them again after you unfreeze")
     });
     add(&Vec::from_iter(&found.kept_jobs), &|jobs| {
         format!(
@@ -116,11 +141,10 @@ pub fn items(journal: &Journal, restored: &Restored, found: &Findings) -> Vec<St
             )
         });
     }
-    // A host without data may have got its configs from an earlier, interrupted command.
-    let is_new = |host: &&String| journal.new_configs.contains(*host) || !restored.kept.contains_key(*host);
-    add(&Vec::from_iter(restored.hosts.iter().filter(is_new)), &|hosts| {
+    add(&Vec::from_iter(origin.new_configs), &|hosts| {
         format!(
-            "the configs on {hosts} come from the cluster directory: repeat the edits that you made on the old hosts"
+            "the configs on {hosts} are those that the cluster directory has saved: if you had edited one since, edit it \
+             again, and run metactl cluster restart"
         )
     });
     for outcome in BTreeSet::from_iter(found.deployments.iter().map(|(_, outcome)| *outcome)) {
@@ -129,19 +153,16 @@ pub fn items(journal: &Journal, restored: &Restored, found: &Findings) -> Vec<St
             format!("{} {list} {outcome}", if names.len() == 1 { "deployment" } else { "each deployment of" })
         });
     }
-    items.push(format!(
-        "every change after {} is lost: apply it again",
-        show::time(journal.backup.created_ms)
-    ));
+    items.extend(origin.losses.iter().cloned());
     items.extend(restored.decisions.iter().cloned());
     items.push(format!(
         "the cluster has a new id: save a backup after you unfreeze; no schedule deletes those of cluster {}",
-        journal.backup.cluster_id
+        origin.cluster_id
     ));
     if !restored.kept.is_empty() {
         items.push(format!(
             "delete the directories *.replaced-{} once you have verified the cluster",
-            journal.stamp()
+            origin.stamp
         ));
     }
     items.iter().map(|item| one_line(item)).collect()
@@ -158,6 +179,7 @@ pub fn enumerate(names: &[&String]) -> String {
 
 #[cfg(test)]
 mod tests {
+    use super::super::journal::Journal;
     use super::*;
 
     #[test]
@@ -173,7 +195,7 @@ mod tests {
     fn the_list_names_only_what_applies_and_starts_with_what_could_run_twice() {
         let journal: Journal =
             serde_json::from_str(include_str!("../../../../testdata/restore-v1.json")).unwrap();
-        let list = |found: &Findings| items(&journal, journal.restored.as_ref().unwrap(), found);
+        let list = |found: &Findings| items(&journal.origin(), journal.restored.as_ref().unwrap(), found);
         let plain = list(&Findings::default());
         assert_eq!(plain.len(), 4, "{plain:#?}");
         assert!(

@@ -5,7 +5,7 @@ use std::io::{self, Write};
 use std::sync::Mutex;
 
 use super::journal::{Journal, Restored};
-use super::rules::Seeds;
+use super::rules::{Seeds, check_members};
 use crate::commands::backup::Reader;
 use crate::commands::cluster::install::Installer;
 use crate::commands::cluster::installation::{Input, config, in_parallel};
@@ -23,7 +23,7 @@ impl<'a> Hosts<'a> {
     }
 
     /// The `data-dir` or the `work-dir`, and the `wal-dir` or an empty string.
-    fn directories(&self, process: &Process) -> Result<[&'a str; 2], Failure> {
+    pub fn directories(&self, process: &Process) -> Result<[&'a str; 2], Failure> {
         let printed = self.config(process).unwrap_or_default();
         let key = if process.kind == Kind::Replica { "data-dir" } else { "work-dir" };
         let [data, wal] = [key, "wal-dir"].map(|key| config::value(printed, key));
@@ -37,7 +37,7 @@ impl<'a> Hosts<'a> {
         Err(Failure::new(CONFLICT, text))
     }
 
-    fn operate(
+    pub fn operate(
         &self,
         process: &Process,
         arguments: &[&str],
@@ -53,6 +53,46 @@ impl<'a> Hosts<'a> {
         work: impl Fn(&Process) -> Result<(), Failure> + Sync,
     ) -> Result<(), Failure> {
         self.0.each(action, processes, |process| process.name.clone(), |process| work(process))
+    }
+
+    /// Fails if a process that no unit runs has the port of a listed one, because it could not be stopped. A host
+    /// connects, because a firewall may close the port to this machine.
+    pub fn check_ports(&self, listed: &[Process]) -> Result<(), Failure> {
+        let check = |process: &&Process| {
+            let nearest = self
+                .0
+                .processes
+                .iter()
+                .min_by_key(|other| (other.host != process.host, other.kind != process.kind));
+            let arguments = ["accepts", process.host.trim_matches(['[', ']']), &process.port.to_string()];
+            if self.operate(nearest.unwrap_or(process), &arguments, None)?.is_empty() {
+                return Ok(());
+            }
+            let text = format!(
+                "{} still listens on {}, and cannot be stopped through its unit: stop it",
+                process.name,
+                process.address()
+            );
+            Err(Failure::new(CONFLICT, text))
+        };
+        // A unit that keeps failing may be running again by now, and is stopped like any other.
+        let without_unit: Vec<_> =
+            listed.iter().filter(|process| self.0.survey.record(process).is_none()).collect();
+        in_parallel(&without_unit, check).into_iter().collect()
+    }
+
+    /// Checks the members in each replica's config, unless its host has none yet.
+    pub fn check_members(&self, listed: &[Process]) -> Result<(), Failure> {
+        for replica in self.replicas() {
+            if let Some(printed) = self.config(replica) {
+                check_members(replica, printed, listed)?;
+            }
+        }
+        Ok(())
+    }
+
+    pub fn replicas(&self) -> Vec<&'a Process> {
+        self.0.processes.iter().filter(|process| process.kind == Kind::Replica).collect()
     }
 
     /// The processes that run or have data. Fails if a host has no space to keep that data.
@@ -117,19 +157,15 @@ impl<'a> Hosts<'a> {
         })
     }
 
-    /// Moves the data of the stopped processes aside, and restores the backup that the seeds' hosts have received.
-    pub fn replace_data(&self, seeds: Seeds, journal: &Journal) -> Result<Restored, Failure> {
-        let all: Vec<_> = self.0.processes.iter().collect();
-        let (kept, decisions) = (Mutex::new(BTreeMap::<String, Vec<String>>::new()), Mutex::new(Vec::new()));
+    /// Moves the data of stopped processes aside, and returns the directories that have it, by host.
+    pub fn set_aside(&self, all: &[&Process], stamp: &str) -> Result<BTreeMap<String, Vec<String>>, Failure> {
+        let kept = Mutex::new(BTreeMap::new());
         let set_aside = |host: &&str| -> Result<(), Failure> {
             let mut directories = Vec::new();
             for process in all.iter().filter(|process| process.host == *host) {
                 let [data, wal] = self.directories(process)?;
-                let printed = self.operate(
-                    process,
-                    &["set_aside", process.kind.name(), data, wal, &journal.stamp()],
-                    None,
-                )?;
+                let printed =
+                    self.operate(process, &["set_aside", process.kind.name(), data, wal, stamp], None)?;
                 directories.extend(printed.lines().map(str::to_owned));
             }
             if !directories.is_empty() {
@@ -138,6 +174,13 @@ impl<'a> Hosts<'a> {
             Ok(())
         };
         self.0.each("set aside the data on", &self.0.hosts(), |host| (*host).to_owned(), set_aside)?;
+        Ok(kept.into_inner().expect("no thread panics"))
+    }
+
+    /// Sets all data aside, and restores the backup that the seeds' hosts have received.
+    pub fn replace_data(&self, seeds: Seeds, journal: &Journal) -> Result<Restored, Failure> {
+        let kept = self.set_aside(&Vec::from_iter(self.0.processes), &journal.stamp())?;
+        let decisions = Mutex::new(Vec::new());
         self.each("restore the packages on", seeds.node.as_slice(), |node| {
             let (holder, work_dir) = (self.directories(seeds.holder(node))?[0], self.directories(node)?[0]);
             self.operate(node, &["restore_packages", holder, work_dir], None).map(drop)
@@ -152,12 +195,12 @@ impl<'a> Hosts<'a> {
         Ok(Restored {
             replica: seeds.replica.name.clone(),
             hosts: self.0.hosts().into_iter().map(str::to_owned).collect(),
-            kept: kept.into_inner().expect("no thread panics"),
+            kept,
             decisions: decisions.into_inner().expect("no thread panics"),
         })
     }
 
-    /// Deletes the received backup. An earlier attempt may have chosen other holders, so it covers all that could be one.
+    /// Deletes the received backup, or the salvaged snapshot. An earlier attempt may have chosen other holders, so it covers all that could be one.
     pub fn forget_backup(&self) {
         let holders: Vec<_> =
             self.0.processes.iter().filter(|it| it.kind == Kind::Replica || it.runs_jobs()).collect();
@@ -167,7 +210,7 @@ impl<'a> Hosts<'a> {
                 .and_then(|[data, _]| self.operate(holder, &["forget_backup", data], None));
             if let Err(failure) = forgotten {
                 warn(format!(
-                    "failed to delete the decrypted backup beside the data of {}: {failure}",
+                    "failed to delete the copy of the store beside the data of {}: {failure}",
                     holder.name
                 ));
             }

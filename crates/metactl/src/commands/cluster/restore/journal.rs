@@ -7,6 +7,7 @@ use std::path::{Path, PathBuf};
 use meta_types::Revision;
 use serde::{Deserialize, Serialize};
 
+use super::checklist::Origin;
 use crate::commands::backup::Reader;
 use crate::commands::cluster::installation::lists::replace_file;
 use crate::commands::cluster::site::RESTORE_FILE;
@@ -56,6 +57,11 @@ pub struct Restored {
     pub kept: BTreeMap<String, Vec<String>>,
     /// What `metastored restore` has left to the operator.
     pub decisions: Vec<String>,
+}
+
+/// The suffix of the directories with the replaced data, such as `20260131T130000Z`.
+pub fn stamp(began_ms: u64) -> String {
+    show::time(began_ms).replace(['-', ':'], "")
 }
 
 impl Chosen {
@@ -114,9 +120,24 @@ impl Journal {
         }
     }
 
-    /// The suffix of the directories with the replaced data, such as `20260131T130000Z`.
     pub fn stamp(&self) -> String {
-        show::time(self.began_ms).replace(['-', ':'], "")
+        stamp(self.began_ms)
+    }
+
+    pub fn origin(&self) -> Origin<'_> {
+        Origin {
+            name: "backup",
+            cluster_id: &self.backup.cluster_id,
+            revision: self.backup.revision,
+            first_revision: self.first_revision,
+            losses: vec![format!(
+                "every change after {} is lost: apply it again after you unfreeze",
+                show::time(self.backup.created_ms)
+            )],
+            lost_packages: &self.backup.missing,
+            new_configs: &self.new_configs,
+            stamp: self.stamp(),
+        }
     }
 
     pub fn write(&self, directory: &Path) -> Result<(), Failure> {

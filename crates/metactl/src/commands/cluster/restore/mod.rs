@@ -10,11 +10,15 @@
 //! An interruption before step 4 leaves the old cluster running. After one in step 4, the same command repeats that whole
 //! step, which deletes nothing. After a later one, it only starts what does not run. While the journal exists, the
 //! commands that could start a replica without its data are rejected.
+//!
+//! `recover` takes the same steps with the state of a surviving replica in place of a backup.
 
 mod checklist;
 mod hosts;
 mod journal;
+mod recover;
 mod rules;
+mod started;
 mod store;
 
 use std::io;
@@ -25,15 +29,15 @@ use clap::Args;
 use process_kit::config::expand_path;
 use serde_json::json;
 
-use self::checklist::Findings;
 use self::hosts::Hosts;
 use self::journal::{Chosen, Journal, Restored};
+pub use self::recover::Recover;
 use self::rules::Seeds;
+use self::started::Started;
 use super::change::IntentFile;
-use super::install::{FlinkFlags, Installer, select};
-use super::installation::config;
-use super::setup::{Kind, Process, members};
-use super::site::{History, Release, Site, SiteFlags};
+use super::install::{FlinkFlags, Installer};
+use super::setup::{Process, members};
+use super::site::{History, RECOVERY_FILE, RESTORE_FILE, Release, Site, SiteFlags};
 use crate::cli::{Globals, duration};
 use crate::commands::backup::{Reader, Source};
 use crate::exit::{CONFLICT, CommandResult, Failure};
@@ -98,12 +102,9 @@ impl Restore {
         let listed = members::listed(directory)?;
         rules::check_named(globals, &listed, directory)?;
         let change = IntentFile::open(directory, !self.dry_run)?;
-        if change.path.exists() && !self.abandon {
-            let text = format!(
-                "a change of the cluster is unfinished (see {}): pass --abandon",
-                change.path.display()
-            );
-            return Err(Failure::new(CONFLICT, text));
+        let others = OtherCommands([change.path.clone(), directory.join(RECOVERY_FILE)]);
+        if !self.abandon {
+            others.check_finished()?;
         }
         let argument = self.source.absolute()?;
         let unfinished = if self.abandon { None } else { Journal::resume(directory, &argument)? };
@@ -120,10 +121,11 @@ impl Restore {
         let (administrator, installer) =
             (site.as_administrator(globals)?, Installer::new(&site, &present, survey));
         let mut run = Run { flags: &self, administrator, directory, listed: &listed, installer };
+        run.installer.discards_saved_flink = self.allow_other_flink;
         let hosts = run.installer.hosts().join(", ");
         run.installer.progress.line(format!("restore the cluster of {} on {hosts}", directory.display()));
         let (mut journal, backup) = match unfinished {
-            Some(journal) => (run.resume(journal).await?, None),
+            Some(journal) => (run.resume(journal)?, None),
             None => {
                 let (journal, backup) =
                     run.begin(argument).await.map_err(|failure| failure.with_note(UNCHANGED))?;
@@ -137,13 +139,35 @@ impl Restore {
             if self.abandon { "to continue, run the command again without --abandon" } else { CONTINUE };
         let restored = match journal.restored.clone() {
             Some(restored) => restored,
-            None => run.restore(&mut journal, backup, &change).map_err(|failure| {
-                failure.with_note(if site.check_no_restore().is_ok() { NOT_STOPPED } else { again })
+            None => run.restore(&mut journal, backup, &others).map_err(|failure| {
+                failure.with_note(if directory.join(RESTORE_FILE).exists() { again } else { NOT_STOPPED })
             })?,
         };
-        let (cluster_id, found) = run.start(&restored).await.map_err(|failure| failure.with_note(again))?;
+        let started =
+            Started::start(&run.installer, &run.administrator, &listed, &restored, self.timeout).await;
+        let started = started.map_err(|failure| failure.with_note(again))?;
         Journal::remove(directory)?;
-        run.print_result(globals, &journal, &restored, cluster_id, &found)
+        // A host without data may have got its configs from an earlier, interrupted command.
+        journal
+            .new_configs
+            .extend(restored.hosts.iter().filter(|host| !restored.kept.contains_key(*host)).cloned());
+        started.print(globals, directory, &journal.origin(), &restored, json!(journal.backup.location))
+    }
+}
+
+/// The files in which other commands record that they are unfinished.
+struct OtherCommands([PathBuf; 2]);
+
+impl OtherCommands {
+    fn check_finished(&self) -> Result<(), Failure> {
+        let Some(path) = self.0.iter().find(|path| path.exists()) else { return Ok(()) };
+        let text = format!("a change of the cluster is unfinished (see {}): pass --abandon", path.display());
+        Err(Failure::new(CONFLICT, text))
+    }
+
+    fn abandon(&self) -> Result<(), Failure> {
+        let mut present = self.0.iter().filter(|path| path.exists());
+        present.try_for_each(|path| std::fs::remove_file(path).map_err(|error| Failure::of_file(path, error)))
     }
 }
 
@@ -183,7 +207,7 @@ impl Run<'_> {
         let backup = flags.source.open_at(&argument)?;
         let (chosen, mut history) = (Chosen::of(&backup), History::read(self.directory)?);
         self.open_release()?;
-        store::check_ports(self.listed, survey).await?;
+        self.hosts().check_ports(self.listed)?;
         store::observe(&self.administrator, self.listed, survey, &mut history).await?;
         if !flags.allow_other_cluster {
             rules::check_origin(&history, &chosen)?;
@@ -201,7 +225,7 @@ impl Run<'_> {
             // Unpacking Flink takes long, so a real run does it once, before its first change.
             flags.flink.open()?;
         }
-        self.check_members()?;
+        self.hosts().check_members(self.listed)?;
         self.confirm(&chosen)?;
         let (location, age) = (chosen.location.display(), show::age(chosen.created_ms));
         self.installer.progress.line(format!("verify {location}, saved {age} ago"));
@@ -218,27 +242,17 @@ impl Run<'_> {
         Ok((journal, backup))
     }
 
-    async fn resume(&self, journal: Journal) -> Result<Journal, Failure> {
+    fn resume(&self, journal: Journal) -> Result<Journal, Failure> {
         self.installer
             .progress
             .line(format!("continuing the restore of {}", journal.backup.location.display()));
-        store::check_ports(self.listed, &self.installer.survey).await?;
+        self.hosts().check_ports(self.listed)?;
         // Data alone may be what the interrupted command has restored.
         let runs = |process: &Process| self.installer.survey.running(process).is_some();
         if journal.restored.is_none() && self.installer.processes.iter().any(runs) {
             self.confirm(&journal.backup)?;
         }
         Ok(journal)
-    }
-
-    /// Checks the members in each replica's config, unless its host has none yet.
-    fn check_members(&self) -> Result<(), Failure> {
-        for replica in self.installer.processes.iter().filter(|process| process.kind == Kind::Replica) {
-            if let Some(printed) = self.hosts().config(replica) {
-                rules::check_members(replica, printed, self.listed)?;
-            }
-        }
-        Ok(())
     }
 
     /// Fails if a process runs or has data, unless the operator has accepted its loss. Returns whether one does.
@@ -264,7 +278,7 @@ impl Run<'_> {
         &mut self,
         journal: &mut Journal,
         backup: Option<Reader>,
-        change: &IntentFile,
+        others: &OtherCommands,
     ) -> Result<Restored, Failure> {
         let (site, seeds) = (self.installer.site, Seeds::choose(self.installer.processes)?);
         let is_new = |process: &Process| self.hosts().config(process).is_none();
@@ -276,8 +290,9 @@ impl Run<'_> {
             self.installer.read_hosts();
             self.installer.check(None)?;
         }
+        site.save_configs(&self.installer.survey)?;
         let (hosts, id) = (self.hosts(), journal.backup.id());
-        self.check_members()?;
+        self.hosts().check_members(self.listed)?;
         // A host that has only now got its config may have kept its data disk.
         let is_in_use = backup.is_some() && self.confirm(&journal.backup)?;
         let lacking = hosts.lacking_backup(seeds, &id)?;
@@ -297,50 +312,12 @@ impl Run<'_> {
             history.add_revision(journal.first_revision);
         })?;
         journal.write(self.directory)?;
-        if change.path.exists() {
-            change.remove()?;
-        }
+        others.abandon()?;
         hosts.stop()?;
         let restored = hosts.replace_data(seeds, journal)?;
         journal.restored = Some(restored.clone());
         journal.write(self.directory)?;
         Ok(restored)
-    }
-
-    /// Executes the steps 5 and 6, and returns the id of the new cluster.
-    async fn start(&mut self, restored: &Restored) -> Result<(u64, Findings), Failure> {
-        let (site, present, timeout) = (self.installer.site, self.installer.processes, self.flags.timeout);
-        let (replicas, nodes): (Vec<_>, Vec<_>) =
-            present.iter().partition(|process| process.kind == Kind::Replica);
-        let (seed, empty): (Vec<_>, Vec<_>) =
-            replicas.iter().copied().partition(|replica| replica.name == restored.replica);
-        let [seed] = seed[..] else {
-            let text =
-                format!("the store was restored on {}, which is left out: pass --abandon", restored.replica);
-            return Err(Failure::new(CONFLICT, text));
-        };
-        // The hosts may have missed a renewal, a revocation or a new key for secrets.
-        let all: Vec<_> = present.iter().collect();
-        site.check_newest(&self.installer.survey, &all)?;
-        site.push(&self.installer.survey, &all, false).into_iter().collect::<Result<(), _>>()?;
-        // Empty replicas that do not find the restored one could form another cluster.
-        self.installer.start(&[seed])?;
-        let cluster_id = store::await_voters(&self.administrator, seed, &[seed], timeout).await?;
-        History::update(self.directory, |history| history.add_cluster(cluster_id))?;
-        self.installer.start(&empty)?;
-        store::await_voters(&self.administrator, seed, &replicas, timeout).await?;
-        self.installer.start(&nodes)?;
-        let endpoints = store::through(&self.administrator, &replicas).endpoints;
-        let globals = Globals { endpoints, ..self.administrator.clone() };
-        let mut found = Findings::read(&globals, self.directory, self.listed, present).await?;
-        let lacks_flink = |node: &&Process| {
-            node.runs_jobs()
-                && config::value(self.hosts().config(node).unwrap_or_default(), "engine.flink.home")
-                    .is_empty()
-        };
-        found.without_flink = present.iter().filter(lacks_flink).map(|node| node.name.clone()).collect();
-        self.hosts().forget_backup();
-        Ok((cluster_id, found))
     }
 
     fn print_plan(&self, globals: &Globals, journal: &Journal) -> CommandResult {
@@ -368,40 +345,5 @@ impl Run<'_> {
         steps.push(format!("start the processes on {hosts}, with the cluster frozen"));
         let lines: Vec<_> = (1..).zip(&steps).map(|(number, step)| format!("{number}. {step}")).collect();
         show::result(globals, &json!({ "backup": journal.backup.location, "steps": steps }), lines.join("\n"))
-    }
-
-    fn print_result(
-        &self,
-        globals: &Globals,
-        journal: &Journal,
-        restored: &Restored,
-        cluster_id: u64,
-        found: &Findings,
-    ) -> CommandResult {
-        let (backup, checks) = (&journal.backup, checklist::items(journal, restored, found));
-        let mut lines = vec![format!(
-            "restored revision {} of cluster {}: cluster {cluster_id:x} begins at revision {}",
-            backup.revision, backup.cluster_id, journal.first_revision
-        )];
-        for (host, directories) in &restored.kept {
-            lines.extend(directories.iter().map(|directory| format!("kept {host}:{directory}")));
-        }
-        lines.push("to check:".to_owned());
-        lines.extend(checks.iter().map(|check| format!("- {check}")));
-        lines.push(match found.is_frozen {
-            true => "the cluster is frozen, and runs no job until: metactl cluster unfreeze".to_owned(),
-            false => "the cluster is not frozen".to_owned(),
-        });
-        let text =
-            lines.join("\n") + &select(self.directory, &members::administrator_context(self.directory)?);
-        let result = json!({
-            "backup": backup.location,
-            "cluster_id": format!("{cluster_id:x}"),
-            "revision": journal.first_revision,
-            "frozen": found.is_frozen,
-            "kept": restored.kept,
-            "checks": checks,
-        });
-        show::result(globals, &result, text)
     }
 }

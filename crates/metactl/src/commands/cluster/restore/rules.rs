@@ -63,7 +63,8 @@ pub fn participants(
     if replicas(&present) <= replicas(listed) / 2 {
         let text = format!(
             "only {} of {} replicas can be reached, so the others may still serve the old cluster: give new hosts the \
-             addresses of the lost ones, or write a directory for other hosts with metactl cluster init",
+             addresses of the lost ones, or write a directory for other hosts with metactl cluster init; without a backup, use metactl \
+             cluster recover --replace OLD=NEW",
             replicas(&present),
             replicas(listed)
         );

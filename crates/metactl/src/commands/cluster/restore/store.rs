@@ -4,7 +4,6 @@ use std::time::{Duration, Instant};
 
 use futures_util::future::join_all;
 use records::{Scope, keys::NodeKey};
-use tokio::net::TcpStream;
 
 use crate::cli::Globals;
 use crate::commands::cluster::installation::survey::Survey;
@@ -24,26 +23,6 @@ pub fn through(administrator: &Globals, replicas: &[&Process]) -> Globals {
     let endpoints =
         replicas.iter().map(|replica| administrator.member_endpoint(&replica.address())).collect();
     Globals { endpoints, command_timeout: REQUEST_TIMEOUT, ..administrator.clone() }
-}
-
-/// Fails if a process that no unit runs has the port of a listed one. The restore could not stop it.
-pub async fn check_ports(listed: &[Process], survey: &Survey) -> Result<(), Failure> {
-    let check = async |process: &Process| {
-        let address = process.address();
-        match tokio::time::timeout(REQUEST_TIMEOUT, TcpStream::connect(&address)).await {
-            Ok(Ok(_)) => Err(Failure::new(
-                CONFLICT,
-                format!(
-                    "{} still listens on {address}, and cannot be stopped through its unit: stop it",
-                    process.name
-                ),
-            )),
-            Ok(Err(_)) | Err(_) => Ok(()),
-        }
-    };
-    // A unit that keeps failing may be running again by now, and is stopped like any other.
-    let without_unit = listed.iter().filter(|process| survey.record(process).is_none());
-    join_all(without_unit.map(check)).await.into_iter().collect()
 }
 
 /// Adds the id and the revision of each running replica to `history`. Fails if a node is registered that the restore

@@ -61,6 +61,7 @@ impl Init {
             false => self.hosts.spread()?,
         };
         let mut issuer = Issuer::new(State::new(self.secrets_dir, self.data_dir, self.rest_names));
+        issuer.state.limits_flink_ports = true;
         let added = hosts.add_to(&mut issuer.state)?;
         if issuer.state.of_kind(Kind::Replica).next().is_none() {
             return Err(Failure::usage("a cluster needs a replica: pass --hosts or --replicas"));

@@ -86,10 +86,6 @@ pub fn data_on_hosts(directory: &Path) -> Result<PathBuf, Failure> {
     Ok(state(directory)?.data_dir)
 }
 
-pub fn read(directory: &Path, file: &str) -> Result<String, Failure> {
-    Directory::open(&Location::at(directory))?.0.read(file)
-}
-
 /// Where the generated configs expect the files of a process on its host.
 pub fn secrets_on_host(directory: &Path, name: &str) -> Result<String, Failure> {
     Ok(state(directory)?.secrets_dir.join(name).display().to_string())
@@ -136,6 +132,24 @@ pub fn add(directory: &Path, processes: &[Process], validity: Validity) -> Resul
 pub fn remove(directory: &Path, processes: &[Process]) -> Result<(), Failure> {
     change(directory, |issuer| {
         issuer.state.remove(&processes.iter().map(|process| process.name.clone()).collect::<Vec<_>>());
+        Ok(())
+    })
+}
+
+/// Gives processes another host, and new certificates for it. The old ones are revoked, because the lost host has them.
+pub fn relocate(directory: &Path, moved: &[Process], validity: Validity) -> Result<(), Failure> {
+    change(directory, |issuer| {
+        for process in moved {
+            let state = &mut issuer.state;
+            let is_elsewhere =
+                |listed: &&mut Process| listed.name == process.name && listed.host != process.host;
+            let Some(listed) = state.processes.iter_mut().find(is_elsewhere) else { continue };
+            listed.host.clone_from(&process.host);
+            for certificate in state.certificates.iter_mut().filter(|issued| issued.name == process.name) {
+                certificate.revoked = true;
+            }
+            issuer.issue(&process.name, validity)?;
+        }
         Ok(())
     })
 }

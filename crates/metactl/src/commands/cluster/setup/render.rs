@@ -1,6 +1,7 @@
 //! Renders the text files of a cluster directory: process configs, context files and the list for the scripts.
 
 use std::net::IpAddr;
+use std::ops::Range;
 use std::path::Path;
 
 use serde_json::{Value, json};
@@ -15,6 +16,10 @@ const CONFIG_HEAD: &str = "\
 
 /// The name of the file with the keys for secrets, in the cluster directory and beside each dispatcher's certificate.
 pub const KEY_FILE: &str = "secrets.key";
+
+/// These are below the ports that Linux gives to outgoing connections.
+const FLINK_PORTS: Range<u16> = 20_000..32_000;
+const PORTS_PER_NODE: u16 = 1000;
 
 /// The IP address of `host`, unless it is a name.
 pub fn ip_of(host: &str) -> Option<IpAddr> {
@@ -53,6 +58,9 @@ pub fn config(state: &State, process: &Process) -> String {
         // The default, and the 500 MiB that an empty replica needs.
         set("node.reserve.memory", json!("768MiB"));
     }
+    if let Some(range) = flink_ports(state, process) {
+        set("engine.flink.listen-range", json!(range));
+    }
     if process.kind == Kind::Dispatcher {
         set("web.tmpdir", path(&data.join("upload")));
         set("secrets.key-file", path(&secrets.join(KEY_FILE)));
@@ -66,6 +74,16 @@ pub fn config(state: &State, process: &Process) -> String {
     // JSON's strings, booleans and arrays are valid TOML.
     let lines: Vec<_> = keys.iter().map(|(key, value)| format!("{key} = {value}\n")).collect();
     format!("{CONFIG_HEAD}{}", lines.concat())
+}
+
+/// Gives each node of a host its own range. No firewall needs one on loopback, where several clusters may share it.
+fn flink_ports(state: &State, node: &Process) -> Option<String> {
+    if !state.limits_flink_ports || ip_of(&node.host).is_some_and(|address| address.is_loopback()) {
+        return None;
+    }
+    let mut on_host = state.processes.iter().filter(|other| other.runs_jobs() && other.host == node.host);
+    let first = FLINK_PORTS.step_by(PORTS_PER_NODE.into()).nth(on_host.position(|other| other == node)?)?;
+    Some(format!("{first}-{}", first + PORTS_PER_NODE - 1))
 }
 
 /// The path and the content of a user's context file, or of a Flink cluster's settings.

@@ -32,6 +32,9 @@ pub struct State {
     pub trusted: Vec<u32>,
     /// The number of the CA that signs.
     pub signer: u32,
+    /// True if new nodes get a range for Flink's ports. The cluster of an earlier release keeps its ports.
+    #[serde(default)]
+    pub limits_flink_ports: bool,
     pub processes: Vec<Process>,
     pub users: Vec<User>,
     /// Oldest first. Entries are never removed, so that a name is not reused by accident.
@@ -181,6 +184,7 @@ impl State {
             rest_names,
             trusted,
             signer: 1,
+            limits_flink_ports: false,
             processes,
             users,
             certificates,

@@ -24,6 +24,8 @@ pub struct History {
     pub revision: Revision,
     /// The last `--flink-state-dir`.
     pub flink_state_dir: Option<String>,
+    /// The id of the cluster that the last restore has made, if it has stopped every node of the old one.
+    pub without_old_nodes: Option<String>,
 }
 
 impl History {

@@ -7,6 +7,7 @@ mod history;
 pub mod loaded;
 pub mod push;
 mod release;
+mod saved_configs;
 mod software;
 
 use std::io::Write;
@@ -23,6 +24,8 @@ use super::installation::inventory::{self, Found};
 use super::installation::survey::Survey;
 use super::installation::{Home, Input, Output, absolute_path, lists::replace_file};
 use super::setup::{self, Kind, Location, Process, members};
+use crate::address::without_scheme;
+use crate::cli::Globals;
 use crate::exit::{CONFLICT, Failure};
 
 const DEFAULT_HOME: &str = "/opt/metastore";
@@ -31,6 +34,8 @@ const DEFAULT_CONFIG_DIR: &str = "/etc/metastore";
 const SYSTEMD_FILE: &str = "systemd.json";
 /// The file in the cluster directory that exists while a restore is unfinished.
 pub const RESTORE_FILE: &str = "restore.json";
+/// The same for a recovery.
+pub const RECOVERY_FILE: &str = "recover.json";
 
 /// A script of operations.
 #[derive(Clone, Copy)]
@@ -123,6 +128,19 @@ impl Site {
         Ok(site)
     }
 
+    /// The installation of the cluster that `globals` names, with its processes, for a command that has no `--dir`.
+    /// `None` if this machine has no cluster directory, or that of another cluster.
+    pub fn of_context(globals: &Globals) -> Option<(Self, Vec<Process>)> {
+        let flags = SiteFlags { home: None, config_dir: None, location: Location::of_environment() };
+        let site = Self::open(&flags, false).ok()?;
+        let listed = members::listed(site.directory.as_deref()?).ok()?;
+        let mut named = globals.endpoints.iter().chain(&globals.dispatchers);
+        let is_listed = |url: &String| {
+            listed.iter().any(|process| process.address().eq_ignore_ascii_case(without_scheme(url)))
+        };
+        named.any(is_listed).then_some((site, listed))
+    }
+
     /// The installation of an archive, or the one that its cluster directory remembers.
     pub fn of_home(mut home: Home) -> Result<Self, Failure> {
         let candidate = home.named_directory.clone().unwrap_or_else(|| home.path.join("secure"));
@@ -161,14 +179,21 @@ impl Site {
         Ok(())
     }
 
-    /// Fails while a restore is unfinished. Replicas that start without their data could then form an empty cluster.
+    /// Fails while a restore or a recovery is unfinished. Replicas that start without their data could then form an
+    /// empty cluster.
     pub fn check_no_restore(&self) -> Result<(), Failure> {
-        let Some(path) = self.directory.as_ref().map(|it| it.join(RESTORE_FILE)).filter(|it| it.exists())
-        else {
-            return Ok(());
-        };
-        let text = format!("'metactl cluster restore' is unfinished (see {}): run it again", path.display());
-        Err(Failure::new(CONFLICT, text))
+        let Some(directory) = &self.directory else { return Ok(()) };
+        for (command, file) in [("restore", RESTORE_FILE), ("recover", RECOVERY_FILE)] {
+            let path = directory.join(file);
+            if path.exists() {
+                let text = format!(
+                    "'metactl cluster {command}' is unfinished (see {}): run it again",
+                    path.display()
+                );
+                return Err(Failure::new(CONFLICT, text));
+            }
+        }
+        Ok(())
     }
 
     /// A survey that has read no host yet.

@@ -41,6 +41,8 @@ pub enum Outcome {
     Revoked,
     /// It runs a release that does not report its files.
     Unreported,
+    /// It cannot register, and so cannot report its files, until the cluster is unfrozen.
+    Frozen,
     Pending(String),
 }
 
@@ -212,8 +214,12 @@ impl Site {
         let is_pending = |outcome: &Outcome| matches!(outcome, Outcome::Pending(_));
         while outcomes.iter().any(is_pending) {
             let nodes = registered(&globals).await;
+            let is_frozen = nodes.as_ref().is_ok_and(BTreeMap::is_empty)
+                && globals.client().freeze_advice().await.is_some();
             for ((process, expected), outcome) in processes.iter().zip(&expected).zip(&mut outcomes) {
-                if is_pending(outcome) {
+                if is_pending(outcome) && is_frozen && process.kind != Kind::Replica {
+                    *outcome = Outcome::Frozen;
+                } else if is_pending(outcome) {
                     *outcome = judge(expected, status_of(&globals, process, &nodes).await);
                 }
             }

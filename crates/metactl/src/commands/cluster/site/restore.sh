@@ -5,7 +5,7 @@ umask 077
 
 # An operation outlives an interrupted metactl, so the next one waits for it.
 exec 9> /run/metastore-restore.lock
-flock 9
+[ "$1" = accepts ] || flock 9
 
 metactl() { "${server%/*}/metactl" -o table "$@"; }
 
@@ -124,3 +124,36 @@ restore_store() {
 
 # restore_packages HOLDER WORK-DIR
 restore_packages() { output=$(metactl backup restore "$(received "$1")/backup" --work-dir "$2" 2>&1) || die "$output"; }
+
+# accepts HOST PORT: prints yes if this host can connect there.
+# shellcheck disable=SC2016 # Bash expands the arguments.
+accepts() {
+  status=0
+  timeout 3 bash -c 'exec 3<> "/dev/tcp/$0/$1"' "$1" "$2" 2> /dev/null || status=$?
+  [ "$status" != 127 ] || die "cannot check port $2 of $1: install bash"
+  [ "$status" != 0 ] || echo yes
+}
+
+# last_write DATA WAL: prints when the files of a replica were last written, in Unix seconds, if it has been a member.
+last_write() {
+  [ -e "$1/identity" ] || has_files "$1/checkpoints" || return 0
+  find "$1/" ${2:+"$2/"} -type f -printf '%Ts\n' | sort -n | tail -n 1
+}
+
+# salvage DATA: saves the state of a stopped replica, with its whole log applied, and describes it. DATA stays as it is.
+salvage() {
+  to=$(received "$1") user=$(unit_user replica)
+  rm -rf "$to"
+  install -d -m 700 -o "$user" "$to"
+  as "$user" "$server" salvage "$1" --output "$to/store.snap" > "$to/losses" 2> "$to/messages" || die "$(cat "$to/messages")"
+  sync -f "$to"
+  echo "summary $(sed -n '2{p;q}' "$to/store.snap")"
+  sed -n 's/^the log ends in term /term /p' "$to/messages"
+  sed 's/^/loss /' "$to/losses"
+}
+
+# restore_salvaged DATA BUMP: restores what salvage has saved, and prints what the operator must decide.
+restore_salvaged() {
+  output=$("$server" restore "$(received "$1")/store.snap" --config "$METASTORE_UNITS/replica.toml" --bump-revision "$2" 2>&1) || die "$output"
+  printf '%s\n' "$output" | sed -n 's/^to decide: //p'
+}

@@ -130,3 +130,16 @@ use_shared() {
 forget_shared() { as "$(unit_user "$1")" rm -rf "$2/$3"; }
 
 has_java() { ! command -v java > /dev/null || echo yes; }
+
+# Prints a line for each JobManager and TaskManager: its role, its job, and the hexadecimal ports on which other hosts reach it.
+flink_ports() {
+  grep -lszE '^org\.apache\.flink\..*(ClusterEntryPoint|TaskManagerRunner)$' /proc/[0-9]*/cmdline | while read -r file; do
+    process=${file%/*}
+    role=$(sed -n 's|.*/metastore-\([a-z]*\)\.service.*|\1|p' "$process/cgroup" | head -n 1)
+    job=$(tr '\0' '\n' < "$process/environ" | sed -n 's/^JOB_ID=//p' | head -n 1)
+    sockets=$(find "$process/fd" -lname 'socket:*' -printf '%l' || true)
+    ports=$(cat /proc/net/tcp* | awk -v own="$sockets" \
+      '$4 == "0A" && $2 !~ /(7F|^0+1000000):/ && index(own, "[" $10 "]") { sub(/.*:/, "", $2); printf " %s", $2 }')
+    [ -z "$role" ] || echo "$role $job$ports"
+  done 2> /dev/null
+}

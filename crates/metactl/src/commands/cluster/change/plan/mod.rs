@@ -157,7 +157,7 @@ impl Planner<'_> {
             let state = self.cluster.nodes.get(&process.name).map(|node| node.state);
             let actions = [
                 (Action::Restart, restarts),
-                (Action::Await, restarts || !self.serves(process)),
+                (Action::Await, !self.cluster.holds_back(process) && (restarts || !self.serves(process))),
                 (
                     Action::Undrain,
                     is_draining(process) || (drains && !self.intent.drained.contains(&process.name)),
@@ -205,6 +205,10 @@ impl Planner<'_> {
 
     /// Returns why `steps` must not begin: a host that they need cannot be used, or one would cost the quorum.
     pub fn objection(&self, steps: &[Step]) -> Option<String> {
+        // A leaving node could not hand over its packages.
+        if self.intent.add.iter().chain(&self.intent.remove).any(|process| self.cluster.holds_back(process)) {
+            return Some("the cluster is frozen, so no dispatcher or node can join or leave: run metactl cluster unfreeze first".to_owned());
+        }
         let needed: BTreeSet<_> =
             self.intent.add.iter().chain(self.intent.restarted()).map(|it| &it.host).collect();
         let unusable = needed.into_iter().find_map(|host| {

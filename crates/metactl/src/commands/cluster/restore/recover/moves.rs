@@ -1,0 +1,116 @@
+//! Gives the processes of lost hosts new addresses. They keep their names, their ports and their settings. No I/O.
+
+use std::collections::BTreeMap;
+use std::net::IpAddr;
+
+use serde::{Deserialize, Serialize};
+
+use crate::commands::cluster::installation::same_host;
+use crate::commands::cluster::setup::{Process, parse_host};
+use crate::exit::Failure;
+
+/// The new host of each old one.
+#[derive(Debug, Default, Clone, PartialEq, Eq, Serialize, Deserialize)]
+pub struct Moves(BTreeMap<String, String>);
+
+impl Moves {
+    /// Parses the values of `--replace`.
+    pub fn parse(flags: &[String]) -> Result<Self, Failure> {
+        let mut moves = BTreeMap::new();
+        for flag in flags {
+            let invalid = |reason: &str| Failure::usage(format!("--replace {flag}: {reason}"));
+            let hosts = flag.split_once('=').map(|(old, new)| (parse_host(old), parse_host(new)));
+            let Some((Ok((None, old, None)), Ok((None, new, None)))) = hosts else {
+                return Err(invalid("expected OLD=NEW, two hosts without ports"));
+            };
+            if moves.values().any(|other| *other == new) || moves.insert(old, new).is_some() {
+                return Err(invalid("one of these hosts is named twice"));
+            }
+        }
+        Ok(Self(moves))
+    }
+
+    pub fn iter(&self) -> impl Iterator<Item = (&String, &String)> {
+        self.0.iter()
+    }
+
+    /// Fails unless each old host is listed, and no new one is.
+    pub fn check(&self, listed: &[Process]) -> Result<(), Failure> {
+        let is_listed = |host: &str| listed.iter().any(|process| same_host(&process.host) == host);
+        for (old, new) in self.iter() {
+            if !is_listed(old) {
+                return Err(Failure::usage(format!(
+                    "--replace {old}={new}: the cluster directory has no host {old}"
+                )));
+            }
+            if is_listed(new) {
+                return Err(Failure::usage(format!(
+                    "--replace {old}={new}: {new} is in the cluster already; a wiped host needs no flag"
+                )));
+            }
+        }
+        Ok(())
+    }
+
+    pub fn apply(&self, listed: &[Process]) -> Vec<Process> {
+        let host_of =
+            |process: &Process| self.0.get(&same_host(&process.host)).unwrap_or(&process.host).clone();
+        listed.iter().map(|process| Process { host: host_of(process), ..process.clone() }).collect()
+    }
+
+    /// Replaces each `OLD:PORT` in a config, and keeps its layout and its comments. A second call changes nothing.
+    pub fn rewrite(&self, config: &str) -> String {
+        let rewrite_line = |line: &str| {
+            self.iter().fold(line.to_owned(), |line, (old, new)| {
+                // A name may resolve to another address on its own host, so no process listens on one.
+                let is_name = new.trim_matches(['[', ']']).parse::<IpAddr>().is_err();
+                let new = if is_name && line.trim_start().starts_with("listen.") { "0.0.0.0" } else { new };
+                replace_host(&line, old, new)
+            })
+        };
+        config.split_inclusive('\n').map(rewrite_line).collect()
+    }
+}
+
+fn replace_host(line: &str, old: &str, new: &str) -> String {
+    let mut replaced = line.to_owned();
+    for (at, found) in line.rmatch_indices(&format!("{old}:")) {
+        let is_part_of_name =
+            line[..at].ends_with(|char: char| char.is_alphanumeric() || ".-_".contains(char));
+        if !is_part_of_name && line[at + found.len()..].starts_with(|char: char| char.is_ascii_digit()) {
+            replaced.replace_range(at..at + old.len(), new);
+        }
+    }
+    replaced
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    fn parse(flags: &str) -> Result<Moves, Failure> {
+        Moves::parse(&flags.split(' ').map(str::to_owned).collect::<Vec<_>>())
+    }
+
+    #[test]
+    fn only_whole_addresses_are_replaced() {
+        let moves = parse("10.0.0.2=db s3=10.0.0.5").unwrap();
+        for (before, after) in [
+            (
+                "initial = [\n'r2=10.0.0.2:2380', 'https://s3:2380']\r\n",
+                "initial = [\n'r2=db:2380', 'https://10.0.0.5:2380']\r\n",
+            ),
+            ("listen.peer = '10.0.0.2:2380'", "listen.peer = '0.0.0.0:2380'"),
+            ("110.0.0.2:1 10.0.0.22:1 s3://state", "110.0.0.2:1 10.0.0.22:1 s3://state"),
+        ] {
+            assert_eq!([moves.rewrite(before), moves.rewrite(after)], [after; 2]);
+        }
+    }
+
+    #[test]
+    fn a_host_is_named_once_and_without_a_port() {
+        for flags in ["a", "a=", "a=b:1", "a=b=c", "a=c b=c", "a=b A=c"] {
+            assert!(parse(flags).is_err(), "{flags}");
+        }
+    }
+}

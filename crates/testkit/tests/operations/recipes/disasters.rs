@@ -1,0 +1,84 @@
+//! Loses most or all hosts, and follows the manual and what the commands print.
+
+use super::site::{CLUSTER_DIRECTORY, HOSTS, JAR, Site};
+use super::start_a_job;
+
+const ADD_LABEL: &str = r#"printf '# ours\nnode.labels = ["rack=b"]\n' >> /etc/metastore/jobmaster.toml"#;
+
+fn checklist_item(site: &Site, item: &str) -> String {
+    site.ok(&format!("{{ metactl doctor --production || true; }} | grep -E '^[a-zA-Z]+ +{item}'"))
+}
+
+#[test]
+fn lost_majority() {
+    let Some(site) = Site::install() else { return };
+    start_a_job(&site);
+    site.ok_on("10.0.0.2", ADD_LABEL);
+    assert!(checklist_item(&site, "configs").contains("only the host has the config of jobmaster-2:"));
+    site.ok("metactl cluster push; metactl put k v");
+    assert!(checklist_item(&site, "configs").starts_with("ok"));
+    // What is acknowledged is on a majority, perhaps without replica-1.
+    site.ok("metactl --endpoints 10.0.0.1:2379 get k");
+    assert!(site.ok("! metactl cluster recover --force").contains("has a quorum"));
+    site.replace_with_empty("10.0.0.2");
+    site.replace_with_empty("10.0.0.3");
+    assert!(site.ok("! metactl cluster recover").contains("pass --force"));
+
+    site.follow("operate/members.md#recover-from-quorum-loss");
+    for endpoint in ["10.0.0.2:2379", "10.0.0.3:2379"] {
+        assert_eq!(site.ok(&format!("metactl --endpoints {endpoint} get k --print-value-only")), "v");
+    }
+    site.soon("metactl node list | grep 'jobmaster-2.*rack=b'");
+    site.soon("metactl run status nightly | grep 'attempt: 2'");
+    site.ok_on("10.0.0.1", "test -s /var/lib/metastore/replica-1.replaced-*/data/identity");
+}
+
+/// Each command that a restore or its list of rights can name for the time of the freeze, with arguments.
+const WHILE_FROZEN: [(&str, &str); 11] = [
+    ("cluster restart", "replica-2 dispatcher-1 jobmaster-2"),
+    ("cluster cert renew", ""),
+    ("cluster push", ""),
+    ("cluster install", ""),
+    ("token revoke", "$(metactl token list | awk '/ lee / { print $1 }')"),
+    ("team remove", "payments lee"),
+    ("team create --private", "payments"),
+    ("secret put --allow", "admin password <<< changed"),
+    ("sso forget", "lee"),
+    ("job cancel --force", "nightly"),
+    ("icp remove --force", "lib:1"),
+];
+
+#[test]
+fn what_a_restore_prints_works_while_the_cluster_is_frozen() {
+    let Some(site) = Site::install() else { return };
+    start_a_job(&site);
+    site.ok("metactl team create payments; metactl token create lee --role submitter; metactl sso link lee");
+    site.ok(
+        "metactl team add payments lee --role submitter; metactl secret put password --allow lee <<< first",
+    );
+    site.ok(&format!("metactl icp create lib:1 {JAR}"));
+    site.ok_on("10.0.0.2", ADD_LABEL);
+    site.ok("metactl cluster restart jobmaster-2; metactl backup save backups");
+    HOSTS.into_iter().for_each(|host| site.replace_with_empty(host));
+
+    let restored = site.ok("metactl cluster restore backups");
+    site.ok_on(
+        "10.0.0.2",
+        "grep '# ours' /etc/metastore/jobmaster.toml; grep 20000-20999 /etc/metastore/jobmaster.toml",
+    );
+    assert!(checklist_item(&site, "ports").contains("not checked: the cluster is frozen"));
+    let rights = site.ok(
+        r#"metactl cluster unfreeze --dry-run -o json | grep -o '"withdraw":"[^"]*' | sed 's/.*"/metactl /'"#,
+    );
+    for printed in format!("{restored}\n{rights}").split("metactl ").skip(1) {
+        let is_run = WHILE_FROZEN.iter().any(|(command, _)| printed.starts_with(command));
+        assert!(is_run || printed.starts_with("cluster unfreeze"), "no test runs metactl {printed}");
+    }
+    for (command, arguments) in WHILE_FROZEN {
+        site.ok(&format!("metactl {command} {arguments}"));
+    }
+    // An administrator without the cluster directory finds the dispatchers too.
+    site.ok(&format!("METASTORE_SECURE_DIR=/absent metactl --context {CLUSTER_DIRECTORY}/users/admin/context.toml team list"));
+    assert!(!site.ok("metactl cluster unfreeze --resume").contains("lee"));
+    site.soon("metactl node list | grep 'jobmaster-2.*rack=b'");
+}
