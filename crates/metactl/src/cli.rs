@@ -52,6 +52,8 @@ pub struct Globals {
     pub rest: Arc<OnceLock<Connections>>,
     /// Whether dispatchers may respond with their last known records during an outage of the store.
     pub accepts_stale: bool,
+    /// Looks up the dispatchers in the cluster directory. It is called only if the cluster is frozen.
+    pub listed_dispatchers: Option<fn(&Self) -> Vec<String>>,
     /// Whether they have.
     pub staleness: Staleness,
     /// The output format; a table by default.

@@ -54,7 +54,7 @@ impl OutageReport {
             self.nodes.iter().flat_map(|node| &node.witnesses).map(String::as_str).collect();
         if !witnesses.is_empty() {
             risks.push(format!(
-                "jobs are killed within seconds if their node stops, or cannot reach all of these dispatchers: {}",
+                "jobs are killed within seconds if their node stops, or loses contact with any of these dispatchers: {}",
                 Vec::from_iter(witnesses).join(", ")
             ));
         }

@@ -21,6 +21,7 @@ use super::submission::{Parts, check_one_jar, stated_of};
 use crate::body::{json_body, typed_fields};
 use crate::error::{ApiError, bad_request};
 use crate::params::query_parameters;
+use crate::services::jar_deploy::needs_upload;
 use crate::state::AppState;
 
 query_parameters! {
@@ -65,7 +66,7 @@ pub(crate) async fn run_template(
     let uploaded = uploaded.filter(|jar| actor.audience().shows(jar));
     let earlier = known.map(|runs| runs.intact(&view)).unwrap_or_default();
     let named = match digests {
-        Some(digests) => Some(with_digest(&earlier, digests, &stated)?),
+        Some(digests) => Some(with_digest(app, &earlier, digests, &stated).await?),
         // The JAR's id may have been deleted while its package is still pinned.
         None => {
             earlier.iter().copied().rfind(|run| stated.jar_id.is_some() && run.stated.jar_id == stated.jar_id)
@@ -77,7 +78,7 @@ pub(crate) async fn run_template(
             content = content_digest(file).await;
             let digests = Vec::from_iter(content.as_deref().into_iter().chain([file.digest.as_str()]));
             // Another build of a stored JAR takes on that JAR's digest, and so is no change.
-            let stored = find_jar(&earlier, &digests);
+            let stored = find_jar(app, &earlier, &digests).await?;
             (
                 attached_program(&stated, file, stored.map(|run| run.spec.program.clone())).await?,
                 stored.map_or_else(|| Some(file.digest.clone()), |run| run.stated.jar_digest.clone()),
@@ -105,25 +106,35 @@ pub(crate) async fn run_template(
     Ok((template, is_new))
 }
 
-/// Returns the latest run whose JAR has one of these digests, of its bytes or of its entries.
-fn find_jar<'a>(runs: &[&'a RunTemplate], digests: &[&str]) -> Option<&'a RunTemplate> {
-    runs.iter().copied().rfind(|run| {
+/// Returns the latest run whose JAR has one of these digests, of its bytes or of its entries, unless that JAR is lost.
+async fn find_jar<'a>(
+    app: &AppState,
+    runs: &[&'a RunTemplate],
+    digests: &[&str],
+) -> Result<Option<&'a RunTemplate>, ApiError> {
+    let found = runs.iter().copied().rfind(|run| {
         run.stated.jar_digest.iter().chain(&run.jar_content).any(|digest| digests.contains(&digest.as_str()))
-    })
+    });
+    match found {
+        Some(run) if needs_upload(app, &run.spec.program.unit).await? => Ok(None),
+        _ => Ok(found),
+    }
 }
 
 /// Returns the run whose JAR the parameter `jar-digest` names, if the request can be validated without that JAR.
-fn with_digest<'a>(
+async fn with_digest<'a>(
+    app: &AppState,
     runs: &[&'a RunTemplate],
     digests: &str,
     stated: &StatedRequest,
-) -> Result<&'a RunTemplate, Rejection> {
+) -> Result<&'a RunTemplate, ApiError> {
     let is_sufficient = |run: &&RunTemplate| {
         let needs_manifest = stated.entry_class.is_none() && run.stated.entry_class.is_some();
         !needs_manifest && Script::of_file(&run.jar_name).is_none()
     };
-    let found = find_jar(runs, &Vec::from_iter(digests.split(',').map(str::trim))).filter(is_sufficient);
-    found.ok_or_else(|| Rejection::not_found("jar-digest: no such JAR can be reused; attach the JAR"))
+    let digests = Vec::from_iter(digests.split(',').map(str::trim));
+    let found = find_jar(app, runs, &digests).await?.filter(is_sufficient);
+    found.ok_or_else(|| Rejection::not_found("jar-digest: no such JAR can be reused; attach the JAR").into())
 }
 
 /// Parses a list of packages that do not exist yet.

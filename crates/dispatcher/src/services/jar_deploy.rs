@@ -25,6 +25,8 @@ pub const JAR_PATH: &str = "job.jar";
 pub const JAR_VERSION: &str = "1";
 /// The number of nodes that must hold an uploaded JAR, if that many are alive.
 const JAR_COPIES: usize = 2;
+/// The same for the JAR of a deployment or a schedule, which must outlast the loss of three hosts out of five.
+const LASTING_JAR_COPIES: usize = 4;
 /// How long to poll the store for the outcome of a deploy whose node did not respond, before the next node is tried.
 const LOST_NODE_WAIT: Duration = Duration::from_secs(2);
 /// The interval between two polls.
@@ -67,6 +69,27 @@ pub(crate) async fn deploy_jar(
         }
         deployed => deployed,
     }
+}
+
+/// Deploys the JAR of a deployment or a schedule.
+pub(crate) async fn deploy_lasting_jar(
+    app: &AppState,
+    file: &SpooledFile,
+    actor: &Actor,
+) -> Result<JarPackage, ApiError> {
+    match deploy_copies(app, "private", file, actor, LASTING_JAR_COPIES).await {
+        // In a small cluster, no node is left to stand in for one that fails.
+        Err(ApiError::Rest(error)) if error.status().is_server_error() => {
+            deploy_jar(app, "private", file, actor).await
+        }
+        deployed => deployed,
+    }
+}
+
+/// Returns true if no live node has the package, and one could take it.
+pub(crate) async fn needs_upload(app: &AppState, unit: &UnitId) -> Result<bool, ApiError> {
+    let view = app.fresh(Scope::package(unit)).await?;
+    Ok(package_status(&view, unit)?.holders().is_empty() && !records::nodes::live_servers(&view)?.is_empty())
 }
 
 /// Deploys the JAR to `copies` nodes, or to as many as are alive and have disk space.

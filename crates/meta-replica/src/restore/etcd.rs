@@ -169,7 +169,7 @@ impl EtcdState {
         let Self { core, staging, target, wal_dir, summary, .. } = self;
         let target = Restore { revision_bump, ..target };
         let restored = target.run_on_any_member(&SystemRng, (core, staging), |core, cluster_id| {
-            first(&Beginning { core, cluster_id, snapshot_revision: summary.revision })
+            super::as_root(core, first(&Beginning { core, cluster_id, snapshot_revision: summary.revision }))
         });
         let restored = restored.and_then(|restored| wal_dir.take_log(&SystemRng).map(|()| restored));
         Ok(Restored::new(summary, &restored.map_err(StartError::from)?, target))

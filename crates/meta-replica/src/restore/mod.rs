@@ -14,7 +14,8 @@ use std::path::Path;
 use meta_api::snapshot::{Reader, SnapshotError, Summary};
 use meta_core::Core;
 use meta_raft::{REVISION_BUMP, Restore, RestoreWalDir, Staging};
-use meta_types::{Command, LeaseId, RangeRequest, Revision};
+use meta_types::auth::ROOT;
+use meta_types::{Command, Identity, LeaseId, RangeRequest, Revision};
 use process_kit::SystemRng;
 use thiserror::Error;
 
@@ -137,10 +138,21 @@ pub fn restore(
     let records = std::iter::from_fn(move || reader.record().ok().flatten());
     let staging = Staging::new(&options.data_dir, options.checkpoints());
     let restored = restore.run_in(staging, &SystemRng, records, |core, cluster_id| {
-        first(&Beginning { core, cluster_id, snapshot_revision: summary.revision })
+        as_root(core, first(&Beginning { core, cluster_id, snapshot_revision: summary.revision }))
     });
     let restored = restored.and_then(|restored| wal_dir.take_log(&SystemRng).map(|()| restored));
     Ok(Restored::new(summary, &restored.map_err(StartError::from)?, restore))
+}
+
+/// With authentication enabled, the state rejects a write without a user. It then always has the user `root`.
+fn as_root(core: &Core, commands: Vec<Command>) -> Vec<Command> {
+    let Some(root) = core.auth().users().get(ROOT) else { return commands };
+    let who = Identity { user: ROOT.to_owned(), since: root.since };
+    let with_user = |command| match command {
+        Command::AsUser { .. } => command,
+        _ => Command::AsUser { who: who.clone(), command: Box::new(command) },
+    };
+    commands.into_iter().map(with_user).collect()
 }
 
 /// Checks that the `wal-dir` of `options`, if there is one, can take a new log.

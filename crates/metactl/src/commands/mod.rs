@@ -46,6 +46,7 @@ pub async fn run(Cli { flags, command, effect, in_outage }: Cli) -> CommandResul
     let explains_outage =
         in_outage.is_none() && matches!(command, Command::Doctor(_) | Command::Deployment(_));
     target::announce(effect, &globals);
+    globals.listed_dispatchers = Some(listed_dispatchers);
     globals.accepts_stale = in_outage.is_some();
     let result = match (Box::pin(execute(command, &globals)).await, in_outage) {
         (Err(failure), Some(command))
@@ -76,7 +77,7 @@ pub async fn run(Cli { flags, command, effect, in_outage }: Cli) -> CommandResul
 }
 
 /// Returns the addresses of the dispatchers in the cluster directory, if this machine has that of the context's cluster.
-pub fn listed_dispatchers(globals: &Globals) -> Vec<String> {
+fn listed_dispatchers(globals: &Globals) -> Vec<String> {
     let listed = cluster::site::Site::of_context(globals).into_iter().flat_map(|(_, listed)| listed);
     listed
         .filter(|process| process.kind == cluster::setup::Kind::Dispatcher)

@@ -80,3 +80,24 @@ async fn a_lost_package_is_reported_and_restored_from_the_same_bytes() {
     site.ok("doctor").await;
     end(site, nodes).await;
 }
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn an_apply_uploads_a_lost_jar_again() {
+    let (site, nodes) = with_lib().await;
+    let jar = concat!(env!("CARGO_MANIFEST_DIR"), "/../../examples/hello.jar");
+    let file = site.dir.path().join("s.yaml");
+    fs::write(&file, format!("name: s\ncron: '@yearly'\nrun: {{jar: {jar}}}")).unwrap();
+    let apply = format!("schedule apply -f {}", file.display());
+    let has_jar = |status: &'static str| {
+        move |listed: &Value| {
+            let mut packages = listed.as_array().unwrap().iter();
+            packages.any(|package| package["name"] != "lib" && package["status"] == status)
+        }
+    };
+    site.ok(&apply).await;
+    wipe(&site);
+    until_shown(&site, "icp list --all", has_jar("LOST")).await;
+    site.ok(&apply).await;
+    until_shown(&site, "icp list --all", has_jar("READY")).await;
+    end(site, nodes).await;
+}

@@ -97,7 +97,7 @@ pub(crate) async fn apply(
         && dry_run.as_ref().is_none_or(|dry_run| dry_run.plans)
         && let (Change::Apply(_, run), Some(file)) = (&mut request.change, &jar)
     {
-        run.spec.program = jar_deploy::deploy_jar(&app, "private", file, &request.actor).await?.package;
+        run.spec.program = jar_deploy::deploy_lasting_jar(&app, file, &request.actor).await?.package;
     }
     if let (Some(dry_run), Change::Apply(_, run)) = (&dry_run, &request.change) {
         let old = known.as_ref().and_then(|record| record.generation(record.desired));

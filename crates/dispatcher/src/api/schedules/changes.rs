@@ -95,7 +95,7 @@ pub(crate) async fn apply(
         && dry_run.as_ref().is_none_or(|dry_run| dry_run.plans)
         && let (ScheduleChange::Apply(_, run), Some(file)) = (&mut request.change, &jar)
     {
-        run.spec.program = jar_deploy::deploy_jar(&app, "private", file, &request.actor).await?.package;
+        run.spec.program = jar_deploy::deploy_lasting_jar(&app, file, &request.actor).await?.package;
     }
     if let (Some(dry_run), ScheduleChange::Apply(policy, run)) = (&dry_run, &request.change) {
         let (old, new) = (known.as_ref().map(|record| &record.run.spec), (&run.spec, jar.as_ref()));

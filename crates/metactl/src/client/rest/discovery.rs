@@ -171,7 +171,8 @@ async fn of_frozen_cluster(globals: &Globals) -> Result<Vec<String>, Failure> {
     }
     let marker = Scope::default().and_all::<FrozenKey>();
     let view = globals.client().load(marker.clone().and_all::<NodeSeenKey>()).await?;
-    let mut addresses = BTreeSet::from_iter(crate::commands::listed_dispatchers(globals));
+    let mut addresses =
+        BTreeSet::from_iter(globals.listed_dispatchers.map(|list| list(globals)).unwrap_or_default());
     if addresses.is_empty() {
         addresses
             .extend(view.all::<NodeSeenKey>()?.into_iter().filter_map(|(_, seen)| seen.value.rest_address));

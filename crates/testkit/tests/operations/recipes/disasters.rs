@@ -17,11 +17,14 @@ fn lost_majority() {
     assert!(checklist_item(&site, "configs").contains("only the host has the config of jobmaster-2:"));
     site.ok("metactl cluster push; metactl put k v");
     assert!(checklist_item(&site, "configs").starts_with("ok"));
+    site.ok("metactl user add root --no-password; metactl user grant-role root root; metactl auth enable");
     // What is acknowledged is on a majority, perhaps without replica-1.
     site.ok("metactl --endpoints 10.0.0.1:2379 get k");
     assert!(site.ok("! metactl cluster recover --force").contains("has a quorum"));
     site.replace_with_empty("10.0.0.2");
-    site.replace_with_empty("10.0.0.3");
+    // A replica that has started without its data has files, but no state.
+    site.ok_on("10.0.0.3", "systemctl stop metastore-replica; rm -r /var/lib/metastore/replica-3/*");
+    site.ok_on("10.0.0.3", "systemctl start --no-block metastore-replica");
     assert!(site.ok("! metactl cluster recover").contains("pass --force"));
 
     site.follow("operate/members.md#recover-from-quorum-loss");
@@ -58,6 +61,7 @@ fn what_a_restore_prints_works_while_the_cluster_is_frozen() {
     );
     site.ok(&format!("metactl icp create lib:1 {JAR}"));
     site.ok_on("10.0.0.2", ADD_LABEL);
+    site.ok("metactl user add root --no-password; metactl user grant-role root root; metactl auth enable");
     site.ok("metactl cluster restart jobmaster-2; metactl backup save backups");
     HOSTS.into_iter().for_each(|host| site.replace_with_empty(host));
 

@@ -116,6 +116,8 @@ class Disasters:
 
     def lose_two_of_three(self) -> None:
         fails("a cluster with a quorum is not recovered", self.ctl.attempt("cluster", "recover", "--force"), "has a quorum")
+        for words in ("user add root --no-password", "user grant-role root root", "auth enable"):
+            self.ctl.run(*words.split())
         survivor = packaged.host_of_job(self.ctl, "TaskManagerRunner")
         self.machines.on(survivor, "systemctl stop metastore-replica")
         revision = self.ctl.json("put", "unseen", "yes")["header"]["revision"]

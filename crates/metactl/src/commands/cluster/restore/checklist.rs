@@ -127,7 +127,10 @@ pub fn items(origin: &Origin<'_>, restored: &Restored, found: &Findings) -> Vec<
         )
     });
     add(&Vec::from_iter(origin.lost_packages), &|packages| {
-        format!("no node has the packages {packages}, so they are LOST: create them again after you unfreeze")
+        format!(
+            "no node has the packages {packages}, so they are LOST: after you unfreeze, create them again, or apply the \
+                 deployments and schedules that use them"
+        )
     });
     add(&Vec::from_iter(&found.kept_jobs), &|jobs| {
         format!(
@@ -156,7 +159,8 @@ pub fn items(origin: &Origin<'_>, restored: &Restored, found: &Findings) -> Vec<
     items.extend(origin.losses.iter().cloned());
     items.extend(restored.decisions.iter().cloned());
     items.push(format!(
-        "the cluster has a new id: save a backup after you unfreeze; no schedule deletes those of cluster {}",
+        "the cluster has a new id: save a backup after you unfreeze, and a new copy of the cluster directory; no schedule \
+         deletes the backups of cluster {}",
         origin.cluster_id
     ));
     if !restored.kept.is_empty() {

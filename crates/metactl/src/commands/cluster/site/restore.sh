@@ -141,11 +141,19 @@ last_write() {
 }
 
 # salvage DATA: saves the state of a stopped replica, with its whole log applied, and describes it. DATA stays as it is.
+# It prints nothing for a replica without a state, such as one that was emptied and then started.
 salvage() {
   to=$(received "$1") user=$(unit_user replica)
   rm -rf "$to"
   install -d -m 700 -o "$user" "$to"
-  as "$user" "$server" salvage "$1" --output "$to/store.snap" > "$to/losses" 2> "$to/messages" || die "$(cat "$to/messages")"
+  if ! as "$user" "$server" salvage "$1" --output "$to/store.snap" > "$to/losses" 2> "$to/messages"; then
+    grep -q 'no checkpoint and no log entry is readable' "$to/messages" || die "$(cat "$to/messages")"
+    return 0
+  fi
+  # A restore that cannot work must fail before any data is set aside.
+  output=$("$server" restore "$to/store.snap" --config "$METASTORE_UNITS/replica.toml" --set "data-dir=$to/rehearsal" --set wal-dir= 2>&1) ||
+    die "$output"
+  rm -r "$to/rehearsal"
   sync -f "$to"
   echo "summary $(sed -n '2{p;q}' "$to/store.snap")"
   sed -n 's/^the log ends in term /term /p' "$to/messages"

@@ -41,8 +41,8 @@ pub struct Choice {
 }
 
 impl Journal {
-    pub fn new(moves: Moves) -> Self {
-        Self { v: VERSION, began_ms: show::now_ms(), moves, ..Self::default() }
+    pub fn begin() -> Self {
+        Self { v: VERSION, began_ms: show::now_ms(), ..Self::default() }
     }
 
     pub fn read(directory: &Path) -> Result<Option<Self>, Failure> {

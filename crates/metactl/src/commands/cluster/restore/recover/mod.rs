@@ -39,11 +39,11 @@ use crate::show::{self, one_line};
 
 const EXAMPLES: &str = "Examples:
   metactl cluster recover --dry-run
-  metactl cluster recover --force                                   the lost hosts were wiped, and have their addresses
+  metactl cluster recover --force
   metactl cluster recover --force --replace 10.0.0.2=10.0.0.4,10.0.0.3=10.0.0.5
 
-If the disks of a majority are intact, start those replicas instead. A recovery stops all jobs, and loses the writes that
-no survivor has. The survivors' data is kept, and the cluster is frozen until metactl cluster unfreeze. Empty hosts get
+If the disks of a majority are intact, start those replicas instead. A recovery stops all jobs, and loses the writes that \
+no survivor has. The survivors' data is kept, and the cluster is frozen until metactl cluster unfreeze. Empty hosts get \
 the release and Flink from another host. If the command fails, run it again.";
 
 /// The flags of `cluster recover`.
@@ -73,7 +73,7 @@ pub struct Recover {
     /// Amount to add to the highest revision that the cluster is known to have had.
     #[arg(long, value_name = "REVISIONS", default_value_t = 1_000_000_000, value_parser = clap::value_parser!(i64).range(1..1 << 60))]
     bump_revision: i64,
-    /// Discard an unfinished restore or change, or a recovery that has not chosen its survivor, and begin this recovery.
+    /// Discard an unfinished restore or change, and begin this recovery.
     #[arg(long)]
     abandon: bool,
     /// Maximum time for the recovered replica to serve, and again for the others to join it.
@@ -133,15 +133,21 @@ impl Recover {
     }
 
     fn begin_or_resume(&self, unfinished: Option<Journal>, listed: &[Process]) -> Result<Journal, Failure> {
-        let moves = Moves::parse(&self.replace)?;
-        match unfinished {
-            Some(journal) if self.replace.is_empty() || moves == journal.moves => Ok(journal),
-            Some(journal) if journal.choice.is_some() || !self.abandon => Err(Failure::new(
+        let mut journal = unfinished.unwrap_or_else(Journal::begin);
+        let moves = journal.moves.followed_by(&Moves::parse(&self.replace)?, listed)?;
+        if let Some(Choice { survivor, .. }) = &journal.choice
+            && (moves != journal.moves || self.from.as_ref().is_some_and(|name| *name != survivor.name))
+        {
+            return Err(Failure::new(
                 CONFLICT,
-                "a recovery onto other hosts is unfinished: complete it without --replace",
-            )),
-            Some(_) | None => moves.check(listed).map(|()| Journal::new(moves)),
+                format!(
+                    "a recovery from {} is unfinished: complete it without --replace and --from",
+                    survivor.name
+                ),
+            ));
         }
+        journal.moves = moves;
+        Ok(journal)
     }
 
     fn participants(
@@ -200,7 +206,7 @@ async fn complete(globals: &Globals, recovery: &mut Recovery<'_>, journal: &mut 
     Journal::remove(directory)?;
     let Choice { survivor, first_revision } = &choice;
     let origin = Origin {
-        name: "survivor",
+        name: "recovered store",
         cluster_id: &survivor.cluster_id,
         revision: survivor.revision,
         first_revision: *first_revision,

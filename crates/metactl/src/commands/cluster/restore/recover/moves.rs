@@ -34,22 +34,34 @@ impl Moves {
         self.0.iter()
     }
 
-    /// Fails unless each old host is listed, and no new one is.
-    pub fn check(&self, listed: &[Process]) -> Result<(), Failure> {
-        let is_listed = |host: &str| listed.iter().any(|process| same_host(&process.host) == host);
-        for (old, new) in self.iter() {
-            if !is_listed(old) {
+    /// Adds the moves of a later try, in which a new host that was of no use may be replaced in turn. `listed` may have
+    /// either host of an earlier move, so both then lead to the latest one.
+    pub fn followed_by(&self, later: &Self, listed: &[Process]) -> Result<Self, Failure> {
+        let mut all = self.clone();
+        for (old, new) in later.iter().filter(|(old, new)| self.0.get(*old) != Some(*new)) {
+            let current = all.0.get(old).unwrap_or(old).clone();
+            let hosts: Vec<_> = all.apply(listed).iter().map(|process| same_host(&process.host)).collect();
+            if !hosts.contains(&current) {
                 return Err(Failure::usage(format!(
                     "--replace {old}={new}: the cluster directory has no host {old}"
                 )));
             }
-            if is_listed(new) {
+            if hosts.contains(new) {
                 return Err(Failure::usage(format!(
                     "--replace {old}={new}: {new} is in the cluster already; a wiped host needs no flag"
                 )));
             }
+            if all.0.contains_key(new) {
+                return Err(Failure::usage(format!(
+                    "--replace {old}={new}: this recovery has replaced {new}; use another address"
+                )));
+            }
+            for target in all.0.values_mut().filter(|target| **target == current) {
+                target.clone_from(new);
+            }
+            all.0.insert(current, new.clone());
         }
-        Ok(())
+        Ok(all)
     }
 
     pub fn apply(&self, listed: &[Process]) -> Vec<Process> {
@@ -104,6 +116,23 @@ mod tests {
             ("110.0.0.2:1 10.0.0.22:1 s3://state", "110.0.0.2:1 10.0.0.22:1 s3://state"),
         ] {
             assert_eq!([moves.rewrite(before), moves.rewrite(after)], [after; 2]);
+        }
+    }
+
+    #[test]
+    fn a_new_host_can_be_replaced_in_turn() {
+        let on = |host: &str| {
+            let kind = crate::commands::cluster::setup::Kind::Replica;
+            [Process { name: "r".into(), kind, host: host.into(), port: 1, second_port: None }]
+        };
+        let first = parse("a=b").unwrap();
+        for listed in [on("a"), on("b")] {
+            let after =
+                |flags| first.followed_by(&parse(flags).unwrap(), &listed).map(|all| all.apply(&listed));
+            assert_eq!(after("a=b").unwrap(), on("b"));
+            assert_eq!(after("a=c").unwrap(), on("c"));
+            assert_eq!(after("b=c").unwrap(), on("c"));
+            assert!(after("x=c").is_err() && after("b=a").is_err());
         }
     }
 

@@ -3,6 +3,7 @@
 use std::collections::BTreeSet;
 use std::path::Path;
 
+use futures_util::future::join_all;
 use records::Scope;
 use records::keys::{CopyKey, FrozenKey, UnitKey};
 use records::record::{CopyState, UnitState};
@@ -17,8 +18,11 @@ use crate::commands::cluster::installation::{in_parallel, lists::replace_file, s
 use crate::commands::cluster::restore::{hosts::Hosts, journal::Restored, store};
 use crate::commands::cluster::setup::{Process, members};
 use crate::commands::cluster::site::{History, Release};
+use crate::commands::maintenance::quorum::status_of;
 use crate::exit::{CONFLICT, Failure};
 use crate::show;
+
+const OTHER_SOURCES: &str = "name another replica with --from, or use metactl cluster restore --abandon";
 
 pub struct Recovery<'a> {
     pub flags: &'a Recover,
@@ -41,23 +45,42 @@ impl Recovery<'_> {
 
     /// Changes nothing. `before` has the processes on their old hosts.
     pub async fn check(&self, before: &[Process]) -> Result<(), Failure> {
-        let Installer { survey, progress, .. } = &self.installer;
+        self.check_no_quorum().await?;
+        self.hosts().check_ports(before)?;
+        for (replica, written_ms) in self.survivors()? {
+            let Process { name, host, .. } = replica;
+            self.installer
+                .progress
+                .line(format!("{name} on {host} has data, last written {} ago", show::age(written_ms)));
+        }
+        self.software_source()?;
+        self.installer.check_occupants()
+    }
+
+    async fn check_no_quorum(&self) -> Result<(), Failure> {
         let mut running = self.hosts().replicas();
-        running.retain(|replica| survey.running(replica).is_some());
+        running.retain(|replica| self.installer.survey.running(replica).is_some());
+        if running.is_empty() {
+            return Ok(());
+        }
         let store = store::through(&self.administrator, &running);
-        if !running.is_empty() && store.client().load(Scope::default().and_all::<FrozenKey>()).await.is_ok() {
+        if store.client().load(Scope::default().and_all::<FrozenKey>()).await.is_ok() {
             return Err(Failure::new(
                 CONFLICT,
                 "the store has a quorum: use metactl cluster replace for the hosts that are lost",
             ));
         }
-        self.hosts().check_ports(before)?;
-        for (replica, written_ms) in self.survivors()? {
-            let Process { name, host, .. } = replica;
-            progress.line(format!("{name} on {host} has data, last written {} ago", show::age(written_ms)));
+        // The read also fails behind a firewall, or with an expired certificate. That says nothing about the quorum.
+        let statuses = join_all(store.endpoints.iter().map(|endpoint| status_of(&store, endpoint))).await;
+        if statuses.iter().all(Result::is_err)
+            && let Some(Err(error)) = statuses.first()
+        {
+            return Err(Failure::unavailable(format!(
+                "no running replica responds, so the store may have a quorum: {error}; check this machine's connection \
+                 and credentials, or stop the replicas"
+            )));
         }
-        self.software_source()?;
-        self.installer.check_occupants()
+        Ok(())
     }
 
     /// Returns the replicas that have data, each with the time of its last write. Fails if that data could not be kept.
@@ -184,25 +207,35 @@ impl Recovery<'_> {
 
     /// Saves the state of each stopped survivor beside its data, and chooses one.
     pub fn choose(&self) -> Result<Choice, Failure> {
-        let hosts = self.hosts();
-        let salvage = |(replica, _): &(&Process, u64)| {
-            let printed = hosts.operate(replica, &["salvage", hosts.directories(replica)?[0]], None);
-            // It may have the newest log, so it is not passed over silently.
-            printed.and_then(|printed| Survivor::parse(&replica.name, &printed)).map_err(|failure| {
-                failure
-                    .with_context(&format!("failed to read the data of {}", replica.name))
-                    .with_note("name another replica with --from, or use metactl cluster restore --abandon")
-            })
-        };
         self.installer.progress.line("read the survivors' data");
+        let salvaged = in_parallel(&self.survivors()?, |(replica, _)| self.salvage(replica));
         let mut survivors =
-            in_parallel(&self.survivors()?, salvage).into_iter().collect::<Result<Vec<_>, _>>()?;
-        survivors.iter().for_each(|survivor| self.installer.progress.line(survivor.describe()));
+            salvaged.into_iter().filter_map(Result::transpose).collect::<Result<Vec<_>, _>>()?;
+        if survivors.is_empty() {
+            return Err(Failure::new(CONFLICT, "no data is readable").with_note(OTHER_SOURCES));
+        }
         let history = History::read(self.directory)?;
         let highest = survivors.iter().map(|survivor| survivor.revision).fold(history.revision, i64::max);
         let survivor =
             if self.flags.from.is_some() { survivors.swap_remove(0) } else { newest(survivors, &history)? };
         Ok(Choice { survivor, first_revision: highest.saturating_add(self.flags.bump_revision) })
+    }
+
+    /// Returns `None` for a replica without a state. Any other may have the newest log, so it is not passed over.
+    fn salvage(&self, replica: &Process) -> Result<Option<Survivor>, Failure> {
+        let (hosts, name) = (self.hosts(), &replica.name);
+        let explain = |failure: Failure| {
+            failure.with_context(&format!("failed to read the data of {name}")).with_note(OTHER_SOURCES)
+        };
+        let printed =
+            hosts.operate(replica, &["salvage", hosts.directories(replica)?[0]], None).map_err(explain)?;
+        if printed.trim().is_empty() {
+            self.installer.progress.line(format!("{name} has no readable checkpoint or log"));
+            return Ok(None);
+        }
+        let survivor = Survivor::parse(name, &printed).map_err(explain)?;
+        self.installer.progress.line(survivor.describe());
+        Ok(Some(survivor))
     }
 
     pub fn replace_data(
