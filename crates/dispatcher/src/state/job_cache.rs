@@ -6,7 +6,7 @@ use std::sync::Arc;
 use meta_client::Stored;
 use records::jobs::{JobView, NodeLoad, NodeSlots, count_load, count_slots, jobs_among};
 use records::keys::JobKey;
-use records::record::{Job, NodeRef};
+use records::record::{Job, JobRole, NodeRef};
 use records::{JobId, Parsed, Rejection, View, quotas};
 use tokio::sync::{OwnedRwLockReadGuard, RwLock};
 
@@ -20,6 +20,11 @@ pub struct JobSnapshot {
     waiting_by_user: HashMap<String, u64>,
 }
 
+/// The other processes of an application are no runs, and a standby may wait for as long as the cluster is full.
+fn is_waiting_run(job: &Job) -> bool {
+    quotas::is_waiting(job) && !matches!(job.role(), JobRole::TaskManager | JobRole::Standby(_))
+}
+
 impl JobSnapshot {
     fn update(&mut self, view: View) {
         for key in self.jobs.update(&view) {
@@ -28,7 +33,7 @@ impl JobSnapshot {
             {
                 *count -= 1;
             }
-            if let Some(job) = self.jobs.get(&key).filter(|job| quotas::is_waiting(job)) {
+            if let Some(job) = self.jobs.get(&key).filter(|job| is_waiting_run(job)) {
                 let user = quotas::user_of(job).to_owned();
                 *self.waiting_by_user.entry(user.clone()).or_default() += 1;
                 self.waiting.insert(key.job, user);
@@ -85,5 +90,21 @@ impl JobCache {
             snapshot.update(view);
         }
         snapshot.downgrade()
+    }
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn only_the_application_itself_is_a_waiting_run() {
+        let stored: serde_json::Value =
+            serde_json::from_str(include_str!("../../../records/testdata/flink-replacements.json")).unwrap();
+        for (name, expected) in [("job", true), ("standby", false), ("replacement", false)] {
+            let mut job: Job = meta_client::record::from_bytes(stored[name].to_string().as_bytes()).unwrap();
+            job.attempt = 0;
+            assert_eq!(is_waiting_run(&job), expected, "{name}");
+        }
     }
 }

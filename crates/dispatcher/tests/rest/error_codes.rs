@@ -62,6 +62,9 @@ fn the_page_lists_every_code() {
     for name in CRATES {
         collect_codes(&Path::new(env!("CARGO_MANIFEST_DIR")).join("..").join(name).join("src"), &mut codes);
     }
+    // serde's error lists the variants.
+    let classes = serde_json::from_str::<records::record::ExitClass>(r#""?""#).unwrap_err().to_string();
+    codes.extend(classes.split('`').filter(|word| word.chars().all(is_code_char)).map(str::to_owned));
     for code in ["BUSY", "NO_SUCH_JAR", "JOB_ID_IN_USE", "OFFSET", "NO_ENTRY_CLASS", "OWNER_LOST"] {
         assert!(codes.contains(code), "the search of the source missed {code}: update its patterns");
     }

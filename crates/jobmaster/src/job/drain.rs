@@ -110,7 +110,11 @@ async fn leaves_with_application(owner: &Owner, view: &View, id: &JobId, own: &J
     // Each process decides for itself, once per `RECHECK`. If this one left at once, those on cordoned nodes would
     // never see it on the draining node, and would stay for a second restart.
     let notice = sleep(if has_node_that_is(view, Closure::Cordoned) { RECHECK * 2 } else { Duration::ZERO });
-    tokio::join!(notice, Box::pin(prepare_move(owner, id, &application, own)));
+    let may_stay = closure_of(view, node) == Some(Closure::Cordoned);
+    let ((), moves) = tokio::join!(notice, Box::pin(prepare_move(owner, id, &application, own, may_stay)));
+    if !moves {
+        return false;
+    }
     // The drain may have been cancelled meanwhile, and the job may have taken a savepoint.
     let Ok(view) =
         View::load(&*owner.host.kv, Scope::default().and_key(&key).and_all::<NodeDrainKey>()).await

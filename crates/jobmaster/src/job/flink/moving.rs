@@ -23,13 +23,31 @@ const LEADER_TIMEOUT: Duration = Duration::from_secs(3);
 const PLACEMENT_TIMEOUT: Duration = Duration::from_secs(5);
 const START_TIMEOUT: Duration = Duration::from_secs(60);
 
-/// `own` is this JobMaster's job, a process of the application `id`.
-pub(crate) async fn prepare_move(owner: &Owner, id: &JobId, application: &Job, own: &Job) {
+/// How the wait for the replacements has ended.
+#[derive(Debug, PartialEq, Eq)]
+enum Replacements {
+    Ready,
+    NoCapacity,
+    /// The job has restarted, or the store or the JobManager does not respond.
+    Unknown,
+}
+
+/// `own` is this JobMaster's job, a process of the application `id`. Returns whether it moves.
+///
+/// A process that `may_stay` does so if a replacement has no capacity. It could not return to its cordoned node, and would
+/// compete with the processes that must move.
+pub(crate) async fn prepare_move(
+    owner: &Owner,
+    id: &JobId,
+    application: &Job,
+    own: &Job,
+    may_stay: bool,
+) -> bool {
     if application.state != JobState::Running {
-        return;
+        return true;
     }
     let Ok(Ok(cluster)) = owner.secrets(own).await.map(|secrets| client(id, own, &secrets)) else {
-        return;
+        return true;
     };
     let flink = Flink::observing(cluster);
     let prepare = async {
@@ -42,8 +60,11 @@ pub(crate) async fn prepare_move(owner: &Owner, id: &JobId, application: &Job, o
         let is_supported = has_replacements(&owner.host.views.borrow()) == Ok(true);
         if has_leader && is_supported && application.is_replaced_first() {
             match timeout(START_TIMEOUT, until_replaced(owner, &flink, id, application)).await {
-                Ok(true) => tracing::info!("the replacements of the moving processes are ready"),
-                Ok(false) | Err(_) => tracing::info!("the process moves before all replacements are ready"),
+                Ok(Replacements::NoCapacity) if may_stay => return false,
+                Ok(Replacements::Ready) => {
+                    tracing::info!("the replacements of the moving processes are ready")
+                }
+                Ok(_) | Err(_) => tracing::info!("the process moves before all replacements are ready"),
             }
         }
         if application.snapshots().interval_ms != Some(0) {
@@ -57,24 +78,44 @@ pub(crate) async fn prepare_move(owner: &Owner, id: &JobId, application: &Job, o
                 }
             }
         }
+        true
     };
     tokio::select! {
-        () = prepare => {}
-        () = flink_leader::follow(&*owner.host.kv, &flink.cluster) => {}
+        moves = prepare => moves,
+        () = flink_leader::follow(&*owner.host.kv, &flink.cluster) => true,
     }
 }
 
-/// Returns false if waiting is of no use. Every moving process waits for all replacements, so that they leave together.
-async fn until_replaced(owner: &Owner, flink: &Flink, id: &JobId, before: &Job) -> bool {
+/// Every moving process waits for all replacements, so that they leave together.
+async fn until_replaced(owner: &Owner, flink: &Flink, id: &JobId, before: &Job) -> Replacements {
     let began = Instant::now();
+    let mut previous = None;
     loop {
-        match readiness(owner, flink, id, before).await {
-            Some(Readiness::Ready) => return true,
-            Some(Readiness::Starting) => {}
-            Some(Readiness::Unplaced) if began.elapsed() < PLACEMENT_TIMEOUT => {}
-            Some(Readiness::Unplaced) | None => return false,
+        let current = readiness(owner, flink, id, before).await;
+        if let Some(outcome) = conclude(previous, current, began.elapsed()) {
+            return outcome;
         }
+        previous = current;
         sleep(PERIOD / 5).await;
+    }
+}
+
+/// Returns `None` while waiting is of use.
+fn conclude(
+    previous: Option<Readiness>,
+    current: Option<Readiness>,
+    waited: Duration,
+) -> Option<Replacements> {
+    match current {
+        Some(Readiness::Starting) => None,
+        Some(Readiness::Unplaced) if waited < PLACEMENT_TIMEOUT => None,
+        Some(Readiness::Unplaced) => Some(Replacements::NoCapacity),
+        // No replacement starts within one poll. The process that lacked one has begun its wait earlier, and has left.
+        Some(Readiness::Ready) | None if previous == Some(Readiness::Unplaced) => {
+            Some(Replacements::NoCapacity)
+        }
+        Some(Readiness::Ready) => Some(Replacements::Ready),
+        None => Some(Replacements::Unknown),
     }
 }
 
@@ -87,4 +128,20 @@ async fn readiness(owner: &Owner, flink: &Flink, id: &JobId, before: &Job) -> Op
     }
     let view = View::load(kv, move_scope(id, &job)).await.ok()?;
     Readiness::of(&view, (id, &job), &flink.cluster.task_managers().await.ok()?).ok()
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn a_process_that_leaves_first_does_not_hide_the_lack_of_capacity() {
+        let [unplaced, starting, ready] =
+            [Readiness::Unplaced, Readiness::Starting, Readiness::Ready].map(Some);
+        assert_eq!(conclude(None, unplaced, Duration::ZERO), None);
+        assert_eq!(conclude(starting, unplaced, PLACEMENT_TIMEOUT), Some(Replacements::NoCapacity));
+        assert_eq!(conclude(unplaced, ready, Duration::ZERO), Some(Replacements::NoCapacity));
+        assert_eq!(conclude(unplaced, None, Duration::ZERO), Some(Replacements::NoCapacity));
+        assert_eq!(conclude(starting, ready, PLACEMENT_TIMEOUT), Some(Replacements::Ready));
+    }
 }

@@ -150,6 +150,7 @@ async fn until_outdated(
     let is_closed = |node: &str| is_draining(&owner.host.views.borrow(), node) == Ok(true);
     let mut was_settled = false;
     loop {
+        // The application cannot be placed on a cordoned node, so a standby there could never take over.
         if is_closed(here) {
             return Err(StopReason::Released(format!("node {here} takes no new jobs")));
         }
