@@ -234,14 +234,18 @@ impl AppState {
     /// Like [`Self::session`], but waits up to [`SESSION_WAIT`] for a registration in progress.
     pub async fn session_soon(&self) -> Result<Session, RestError> {
         let mut session = self.session.clone();
-        if let Ok(Ok(_)) = tokio::time::timeout(SESSION_WAIT, session.wait_for(Option::is_some)).await {
-            return self.session();
+        let registered =
+            async { drop(tokio::time::timeout(SESSION_WAIT, session.wait_for(Option::is_some)).await) };
+        // Only an operator can end a freeze, and the client would time out before it learns of it.
+        let freeze = async {
+            refuse_if_frozen(&View::load(&*self.kv, Scope::default().and_all::<FrozenKey>()).await.ok()?)
+                .err()
+        };
+        tokio::select! {
+            biased;
+            () = registered => self.session(),
+            Some(rejection) = freeze => Err(error::of_refusal(&rejection)),
         }
-        // If the cluster is frozen, report that instead, because only an operator can end it.
-        if let Ok(view) = View::load(&*self.kv, Scope::default().and_all::<FrozenKey>()).await {
-            refuse_if_frozen(&view).map_err(|rejection| error::of_refusal(&rejection))?;
-        }
-        self.session()
     }
 
     /// Waits up to [`SESSION_WAIT`] for a session other than `lost`.

@@ -88,16 +88,12 @@ async fn an_apply_uploads_a_lost_jar_again() {
     let file = site.dir.path().join("s.yaml");
     fs::write(&file, format!("name: s\ncron: '@yearly'\nrun: {{jar: {jar}}}")).unwrap();
     let apply = format!("schedule apply -f {}", file.display());
-    let has_jar = |status: &'static str| {
-        move |listed: &Value| {
-            let mut packages = listed.as_array().unwrap().iter();
-            packages.any(|package| package["name"] != "lib" && package["status"] == status)
-        }
-    };
     site.ok(&apply).await;
+    let package = format!("{}:1", site.json("icp list --all").await[0]["name"].as_str().unwrap());
     wipe(&site);
-    until_shown(&site, "icp list --all", has_jar("LOST")).await;
+    // This puts the loss into the records, as the nodes' periodic check would.
+    site.fails(&format!("icp check {package} --repair"), 1, "not repaired").await;
     site.ok(&apply).await;
-    until_shown(&site, "icp list --all", has_jar("READY")).await;
+    until_shown(&site, &format!("icp status {package}"), |shown| shown["status"] == "READY").await;
     end(site, nodes).await;
 }

@@ -93,7 +93,7 @@ async fn settings_before_the_jar_configure_the_run_and_after_it_are_arguments() 
     site.fails(&format!("run submit -D a {JAR}"), 2, "expected KEY=VALUE").await;
     site.fails(&format!("run submit --env NO_SUCH_VARIABLE {JAR}"), 2, "not set").await;
     site.fails(&format!("run submit --env JOB_ID=1 {JAR}"), 2, "JOB_ID is reserved").await;
-    let listed = site.ok("node list").await;
+    let listed = site.json("node list").await.to_string();
     assert!(listed.contains("placement") && listed.contains("jvm-options"), "{listed}");
     end(site, nodes).await;
 }

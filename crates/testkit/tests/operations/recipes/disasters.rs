@@ -37,11 +37,12 @@ fn lost_majority() {
 }
 
 /// Each command that a restore or its list of rights can name for the time of the freeze, with arguments.
-const WHILE_FROZEN: [(&str, &str); 11] = [
+const WHILE_FROZEN: [(&str, &str); 12] = [
     ("cluster restart", "replica-2 dispatcher-1 jobmaster-2"),
     ("cluster cert renew", ""),
     ("cluster push", ""),
     ("cluster install", ""),
+    ("token list", ""),
     ("token revoke", "$(metactl token list | awk '/ lee / { print $1 }')"),
     ("team remove", "payments lee"),
     ("team create --private", "payments"),

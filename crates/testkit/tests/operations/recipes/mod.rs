@@ -188,7 +188,7 @@ fn every_procedure_has_a_test() {
         include_str!("tls.rs")
     );
     let procedures = page::procedures();
-    assert!(procedures.iter().any(|link| link.starts_with("operate/members.md#")), "{procedures:?}");
+    assert!(procedures.iter().any(|link| link.starts_with("operate/disks.md#")), "{procedures:?}");
     for link in procedures {
         assert!(tests.contains(&format!("follow(\"{link}\")")), "no test follows {link}");
     }
