@@ -44,6 +44,11 @@ async fn main() -> anyhow::Result<()> {
         processes.check_indexes();
         println!("{processes}: {} jobs as expected", workload.jobs());
     }
+    // The first release takes the owner key of a running job, which now has no lease, for a violation of I10.
+    if processes.run_ctl(Old, &["cluster", "init", "--help"]).is_err() {
+        workload.cancel_running(&processes.cluster.rest(0)).await;
+        workload.check_lists(&processes).await;
+    }
     processes.ctl(Old, &["doctor"]);
     println!("the released doctor finds nothing either");
     Ok(())

@@ -82,7 +82,7 @@ impl Processes {
         }
     }
 
-    fn run_ctl(&self, version: Version, arguments: &[&str]) -> Result<String, String> {
+    pub fn run_ctl(&self, version: Version, arguments: &[&str]) -> Result<String, String> {
         let mut command = Command::new(self.binaries(version).join("metactl"));
         command.args(["--endpoints", &self.cluster.endpoints.join(",")]).args(arguments);
         command.env("METACTL_CONTEXT", self.cluster.context());

@@ -43,11 +43,15 @@ impl Workload {
             }
             processes.ctl(Version::Old, &["node", "drain", drained, "--cancel"]);
         }
+        self.cancel_running(&rests[0]).await;
+        self.running = Some(self.submit(&rests[1], "Forever", "RUNNING").await);
+    }
+
+    pub async fn cancel_running(&mut self, rest: &Rest) {
         if let Some(job) = self.running.take() {
-            assert_eq!(rests[0].patch(&format!("/jobs/{job}")).await.expect("a response").0, 202);
+            assert_eq!(rest.patch(&format!("/jobs/{job}")).await.expect("a response").0, 202);
             self.states.insert(job, "CANCELED");
         }
-        self.running = Some(self.submit(&rests[1], "Forever", "RUNNING").await);
     }
 
     async fn submit(&mut self, rest: &Rest, class: &str, state: &'static str) -> String {

@@ -43,7 +43,7 @@ const WHILE_FROZEN: [(&str, &str); 12] = [
     ("cluster push", ""),
     ("cluster install", ""),
     ("token list", ""),
-    ("token revoke", "$(metactl token list | awk '/ lee / { print $1 }')"),
+    ("token revoke", "lee"),
     ("team remove", "payments lee"),
     ("team create --private", "payments"),
     ("secret put --allow", "admin password <<< changed"),
