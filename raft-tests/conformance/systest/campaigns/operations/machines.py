@@ -90,6 +90,15 @@ class Machines:
     def try_on(self, address: str, script: str, *arguments: object, user: str | None = None) -> subprocess.CompletedProcess[str]:
         return attempt(*self.command(address, script, *arguments, user=user))
 
+    def reboot(self, address: str) -> None:
+        """Returns once the host has shut down. systemd sends SIGSTOP to every process at the end of a shutdown. The nsenter
+        of a command that ran then would stop as well, and would block the reboot."""
+        console = self.scratch / f"{name_of(address)}.console"
+        before = console.read_bytes().count(b"Rebooting.")
+        self.save_log(address)
+        self.try_on(address, "systemctl reboot")
+        until_on_hosts("the host has shut down", lambda: console.read_bytes().count(b"Rebooting.") > before)
+
     def destroy(self, address: str) -> None:
         """Ends a host without a last packet."""
         self.save_log(address)

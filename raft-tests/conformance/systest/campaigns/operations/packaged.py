@@ -202,13 +202,11 @@ def restarts_keep_the_job(ctl: Client, host: str, pattern: str) -> None:
 
 def reboot_without_the_mount(ctl: Client, host: str) -> None:
     machines = ctl.machines
-    boot = machines.on(host, "sed -i 's|^/srv/shared|/dev/absent|; s|none bind|ext4 ro|' /etc/fstab; cat /proc/sys/kernel/random/boot_id")
-    machines.save_log(host)
-    machines.try_on(host, "systemctl reboot")
+    machines.on(host, "sed -i 's|^/srv/shared|/dev/absent|; s|none bind|ext4 ro|' /etc/fstab")
+    machines.reboot(host)
 
     def journal() -> str:
-        done = machines.try_on(host, "cat /proc/sys/kernel/random/boot_id; journalctl -b -p err -u metastore-jobmaster")
-        return "" if done.stdout.startswith(boot) else done.stdout
+        return machines.try_on(host, "journalctl -b -p err -u metastore-jobmaster").stdout
 
     until_on_hosts("the node refuses the empty mount point", lambda: "/mnt/shared holds a shared path, and is not mounted" in journal())
     check("nothing was written there", machines.on(host, "ls -A /mnt/shared") == "")
