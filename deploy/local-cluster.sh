@@ -184,7 +184,8 @@ start_one() {
   mkdir -p "$dir/$1"
   launch_one "$1"
   for other in $(names); do
-    [[ $other != replica-* ]] || is_alive "$other" || path=livez
+    # The new process does not have its command line until it has called exec.
+    [[ $other != replica-* || $other = "$1" ]] || is_alive "$other" || path=livez
   done
   await "$1" "$path"
   printf 'pid %s %s\n' "$1" "$(pid_of "$1")"
