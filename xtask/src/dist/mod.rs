@@ -103,9 +103,11 @@ pub fn lay_out(root: &Path, built: &Path, plugin_jars: &[PathBuf], tree: &Path) 
     for file in ["LICENSE", "README.md", "ARCHITECTURE.md", "CONTRIBUTING.md"] {
         copy(&root.join(file), &tree.join(file))?;
     }
-    // The source of version 0.2.0, which tests lay out too, lacks this file.
-    if root.join("SECURITY.md").exists() {
-        copy(&root.join("SECURITY.md"), &tree.join("SECURITY.md"))?;
+    // The sources of earlier releases, which tests lay out too, lack some of these files.
+    for file in ["SECURITY.md", "DESIGN.md", "DECISIONS.md", "TESTING.md"] {
+        if root.join(file).exists() {
+            copy(&root.join(file), &tree.join(file))?;
+        }
     }
     let plugin = tree.join(flink_plugin::DIRECTORY);
     fs::create_dir_all(&plugin)?;
@@ -213,6 +215,7 @@ mod tests {
         for file in [
             "integrations/flink-ha/plugin.jar",
             "LICENSE",
+            "DESIGN.md",
             "docs/learn/getting-started.md",
             "docs/alerts/MetastoreNoQuorum.md",
             "helm/metastore/files/alerts.yml",

@@ -99,7 +99,7 @@ impl Table {
         Ok(())
     }
 
-    /// The table that a run prints; `docs/learn/testing.md` summarizes it.
+    /// The table that a run prints; `TESTING.md` summarizes it.
     pub fn render(&self, elapsed: Duration) -> String {
         let mut out = String::from("| figure | value |\n|---|---|\n");
         let minutes = elapsed.as_secs_f64() / 60.0;

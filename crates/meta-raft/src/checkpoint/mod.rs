@@ -1,6 +1,6 @@
 //! Stores checkpoints of the replicated state and transfers them between replicas.
 //!
-//! `maintenance::checkpoints` decides when one is built. `docs/learn/decisions.md` explains the design.
+//! `maintenance::checkpoints` decides when one is built. `DECISIONS.md` explains the design.
 //!
 //! | part | content | read |
 //! |---|---|---|

@@ -145,9 +145,18 @@ fn examples(command: &clap::Command) -> String {
 fn every_documented_command_line_parses() {
     let root = testkit::binaries::root();
     let mut pages = vec![("--help".to_owned(), format!("```sh\n{}```", examples(&Cli::command())))];
-    for path in
-        ["README.md", "ARCHITECTURE.md", "CONTRIBUTING.md", "SECURITY.md", "docs", "deploy", "examples"]
-    {
+    for path in [
+        "README.md",
+        "ARCHITECTURE.md",
+        "CONTRIBUTING.md",
+        "DESIGN.md",
+        "DECISIONS.md",
+        "TESTING.md",
+        "SECURITY.md",
+        "docs",
+        "deploy",
+        "examples",
+    ] {
         for page in pages_below(&root.join(path)) {
             pages.push((page.display().to_string(), fs::read_to_string(page).unwrap()));
         }
