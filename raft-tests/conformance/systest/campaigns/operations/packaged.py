@@ -154,7 +154,7 @@ def backup_timer(ctl: Client) -> None:
 
 
 def local_cluster(machines: Machines, is_short: bool) -> None:
-    """Follows docs/jobs/writing-a-job.md. The short form starts no JVM."""
+    """Follows docs/learn/getting-started.md#keep-a-local-cluster. The short form starts no JVM."""
     flags, wait = ("-- --set engine.flink.direct-start=false", "--dry-run") if is_short else ("", "--wait")
     nodes = machines.on(ADMIN, f"""metactl cluster local --flink /srv/flink {flags} >&2 &
         trap "kill $!; wait" EXIT
