@@ -1,6 +1,6 @@
 //! Lists the tests that are expected to fail, and those that the suite skips by itself.
 //!
-//! `docs/reference/etcd-compat.md` gives the reason for each exclusion.
+//! `TESTING.md` gives the reason for each exclusion.
 
 /// A test that fails by design. It still runs, and must fail in the expected way.
 #[derive(Debug, Clone)]
@@ -64,9 +64,8 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_compatibility_page_names_every_excluded_test() {
-        let page =
-            std::fs::read_to_string(crate::tools::root().join("docs/reference/etcd-compat.md")).unwrap();
+    fn the_page_on_testing_names_every_excluded_test() {
+        let page = std::fs::read_to_string(crate::tools::root().join("TESTING.md")).unwrap();
         for Exclusion { test, .. } in all() {
             let top_level = test.split('/').next().unwrap();
             assert!(page.contains(&format!("`{top_level}`")), "{test}");
