@@ -68,7 +68,7 @@ pub fn links(text: &str) -> Vec<&str> {
 }
 
 /// Returns the anchors of the headings, as GitHub derives them.
-fn anchors(text: &str) -> BTreeSet<String> {
+pub fn anchors(text: &str) -> BTreeSet<String> {
     let anchor = |heading: &str| {
         let title = heading.trim_start_matches('#').trim().to_lowercase().replace(' ', "-");
         title.chars().filter(|it| it.is_alphanumeric() || ['-', '_'].contains(it)).collect()

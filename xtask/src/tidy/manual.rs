@@ -1,28 +1,63 @@
 //! Checks that the manual's table of contents is complete, and that the manual stays short.
+//!
+//! Words are counted as `wc -w` counts them.
+
+use std::path::Path;
 
 use anyhow::Context as _;
 
 use super::links;
-use crate::tools;
+use crate::{generate, tools};
 
-const SUMMARY: &str = "docs/SUMMARY.md";
+const SUMMARY: &str = "SUMMARY.md";
 
-/// The most Markdown files under docs/.
-const MAX_PAGES: usize = 61;
+/// The most words in all pages that are not generated.
+const MAX_WORDS: usize = 60_000;
+/// The most words in a task page, which is any page outside [`REFERENCE`].
+const MAX_TASK_WORDS: usize = 2_000;
+const REFERENCE: &str = "reference/";
+const REMEDY: &str = "remove what is said twice, or move how it works into a module's comment";
+
+struct Page<'a> {
+    /// Relative to `docs/`.
+    path: &'a str,
+    text: String,
+}
 
 /// Returns one line for each broken rule.
 pub fn check(files: &[String]) -> anyhow::Result<Vec<String>> {
-    Ok(broken(files, &std::fs::read_to_string(tools::root().join(SUMMARY)).context(SUMMARY)?))
+    let docs = tools::root().join("docs");
+    let mut pages = Vec::new();
+    for path in files.iter().filter_map(|file| file.strip_prefix("docs/")) {
+        if Path::new(path).extension().is_some_and(|extension| extension == "md") {
+            let text =
+                std::fs::read_to_string(docs.join(path)).with_context(|| format!("reading docs/{path}"))?;
+            pages.push(Page { path, text });
+        }
+    }
+    let summary = pages.iter().find(|page| page.path == SUMMARY).context("docs/SUMMARY.md is missing")?;
+    Ok([unlisted(&pages, &summary.text), too_long(&pages)].concat())
 }
 
-fn broken(files: &[String], summary: &str) -> Vec<String> {
-    let is_page = |file: &&str| std::path::Path::new(file).extension().is_some_and(|it| it == "md");
-    let pages: Vec<_> = files.iter().filter_map(|file| file.strip_prefix("docs/")).filter(is_page).collect();
+fn unlisted(pages: &[Page<'_>], summary: &str) -> Vec<String> {
     let listed = links::links(summary);
-    let unlisted = pages.iter().filter(|page| **page != "SUMMARY.md" && !listed.contains(page));
-    let mut broken: Vec<_> = unlisted.map(|page| format!("docs/{page}: add it to {SUMMARY}")).collect();
-    if pages.len() > MAX_PAGES {
-        broken.push(format!("docs: {} pages, {MAX_PAGES} is the limit; extend a page instead", pages.len()));
+    let missing = pages.iter().filter(|page| page.path != SUMMARY && !listed.contains(&page.path));
+    missing.map(|page| format!("docs/{}: add it to docs/{SUMMARY}", page.path)).collect()
+}
+
+fn too_long(pages: &[Page<'_>]) -> Vec<String> {
+    let mut broken = Vec::new();
+    let mut total = 0;
+    for Page { path, text } in pages.iter().filter(|page| !page.text.starts_with(generate::PAGE_MARKER)) {
+        let words = text.split_whitespace().count();
+        total += words;
+        if words > MAX_TASK_WORDS && !path.starts_with(REFERENCE) {
+            broken.push(format!("docs/{path}: {words} words, {MAX_TASK_WORDS} is the limit; {REMEDY}"));
+        }
+    }
+    if total > MAX_WORDS {
+        broken
+            .push(format!("docs: {total} words that are not generated, {MAX_WORDS} is the limit; {REMEDY}"));
     }
     broken
 }
@@ -31,13 +66,33 @@ fn broken(files: &[String], summary: &str) -> Vec<String> {
 mod tests {
     use super::*;
 
+    fn page(path: &str, words: usize) -> Page<'_> {
+        Page { path, text: "word \n".repeat(words) }
+    }
+
     #[test]
-    fn an_unlisted_page_and_too_many_pages_are_seen() {
-        let files =
-            ["README.md", "docs/SUMMARY.md", "docs/a.md", "docs/b.md", "docs/b.png"].map(String::from);
-        assert_eq!(broken(&files, "- [A](a.md)"), ["docs/b.md: add it to docs/SUMMARY.md"]);
-        let pages = |count| vec!["docs/a.md".to_owned(); count];
-        assert!(broken(&pages(MAX_PAGES), "- [A](a.md)").is_empty());
-        assert_eq!(broken(&pages(MAX_PAGES + 1), "- [A](a.md)").len(), 1);
+    fn an_unlisted_page_is_seen() {
+        let pages = [page(SUMMARY, 1), page("a.md", 1), page("b.md", 1)];
+        assert_eq!(unlisted(&pages, "- [A](a.md)"), ["docs/b.md: add it to docs/SUMMARY.md"]);
+    }
+
+    #[test]
+    fn only_a_task_page_has_a_limit_of_its_own() {
+        let broken = too_long(&[
+            page("jobs/full.md", MAX_TASK_WORDS),
+            page("jobs/long.md", MAX_TASK_WORDS + 1),
+            page("reference/long.md", MAX_TASK_WORDS + 1),
+        ]);
+        assert_eq!(broken, [format!("docs/jobs/long.md: 2001 words, 2000 is the limit; {REMEDY}")]);
+    }
+
+    #[test]
+    fn the_total_counts_every_page_that_is_not_generated() {
+        let generated =
+            Page { path: "reference/keys.md", text: format!("{}\n# Keys", generate::PAGE_MARKER) };
+        let mut pages = vec![page("reference/a.md", MAX_WORDS), generated];
+        assert!(too_long(&pages).is_empty());
+        pages.push(page("jobs/b.md", 1));
+        assert_eq!(too_long(&pages).len(), 1);
     }
 }

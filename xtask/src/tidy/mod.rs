@@ -1,5 +1,6 @@
 //! Implements `cargo xtask tidy`, which checks conventions that the compiler cannot.
 
+mod addresses;
 mod arrows;
 pub mod controls;
 mod cycles;
@@ -25,6 +26,7 @@ pub fn run() -> anyhow::Result<()> {
     broken.extend(text::check(&files)?);
     broken.extend(links::check(&tools::root(), &files, &links::MARKDOWN)?);
     broken.extend(manual::check(&files)?);
+    broken.extend(addresses::check(&files));
     broken.extend(cycles::check(&files)?);
     broken.extend(doctests::check(&files)?);
     for line in &broken {

@@ -1,0 +1,60 @@
+//! Checks that the manual's addresses in messages, alerts, units and comments name a page and a heading that exist.
+//!
+//! An address has the form `docs/PART/PAGE.md`, with an optional `#ANCHOR`. [`links`] checks the links of Markdown files.
+
+use super::links;
+use crate::tools;
+
+/// The folders of the manual. Other paths with `docs/` belong to other projects.
+const PARTS: [&str; 4] = ["docs/learn/", "docs/jobs/", "docs/operate/", "docs/reference/"];
+/// The tests in this folder name pages that do not exist.
+const EXEMPT: &str = "xtask/src/tidy/";
+
+/// Returns one line for each address that does not resolve.
+pub fn check(files: &[String]) -> Vec<String> {
+    let read = |file: &str| std::fs::read_to_string(tools::root().join(file)).ok();
+    let mut broken = Vec::new();
+    for file in files.iter().filter(|file| !file.starts_with(EXEMPT)) {
+        let Some(text) = read(file) else { continue };
+        for address in addresses(&text) {
+            if !resolves(address, read) {
+                broken.push(format!("{file}: the manual has no {address}"));
+            }
+        }
+    }
+    broken
+}
+
+fn addresses(text: &str) -> Vec<&str> {
+    let ends_address = |char: char| !char.is_ascii_alphanumeric() && !"/-_.#".contains(char);
+    text.match_indices("docs/")
+        .filter_map(|(start, _)| text[start..].split(ends_address).next())
+        .map(|path| path.trim_end_matches('.'))
+        .filter(|path| path.contains(".md") && PARTS.iter().any(|part| path.starts_with(part)))
+        .collect()
+}
+
+fn resolves(address: &str, read: impl Fn(&str) -> Option<String>) -> bool {
+    let (page, anchor) = address.split_once('#').unwrap_or((address, ""));
+    read(page).is_some_and(|text| anchor.is_empty() || links::anchors(&text).contains(anchor))
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[test]
+    fn addresses_are_found_in_sentences_and_paths() {
+        let text = "See docs/jobs/a.md. \"file:/opt/docs/operate/b-c.md#d-e\", docs/reference/{name}.md, docs/dev/f.md";
+        assert_eq!(addresses(text), ["docs/jobs/a.md", "docs/operate/b-c.md#d-e"]);
+    }
+
+    #[test]
+    fn an_address_needs_its_page_and_its_heading() {
+        let read = |page: &str| (page == "docs/jobs/a.md").then(|| "# A\n## Ship logs\n".to_owned());
+        assert!(resolves("docs/jobs/a.md", read));
+        assert!(resolves("docs/jobs/a.md#ship-logs", read));
+        assert!(!resolves("docs/jobs/a.md#gone", read));
+        assert!(!resolves("docs/jobs/b.md", read));
+    }
+}
