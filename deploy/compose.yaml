@@ -2,6 +2,19 @@
 #
 #   docker compose up --detach --wait
 #   docker compose run --rm metactl run submit --wait /opt/metastore/examples/hello.jar
+#
+# The REST API and the console are at https://localhost:8081, and the store's ports are not published. Fetch the CA and a token:
+#
+#   docker compose run --rm -T --entrypoint cat metactl /etc/metastore/admin/ca.crt > ca.crt
+#   docker compose run --rm metactl token create me --role submitter
+#
+# The `init` service, the only one that runs as root, issues the certificates. Renew them within a year:
+#
+#   docker compose run --rm --entrypoint metactl init cluster cert renew
+#   docker compose run --rm init
+#
+# To set a config key, add its METASTORED_ variable to the service. METASTORE_PORT and METASTORE_IMAGE select another host port
+# or image. `docker compose down --volumes` deletes the data and the CA.
 name: metastore
 
 x-container: &container

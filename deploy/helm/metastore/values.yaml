@@ -84,7 +84,8 @@ node:
   # How jobs are separated from the node's key and from each other. A node that cannot set it up does not start.
   #   landlock     needs Linux 5.13 or newer with Landlock enabled; meets the "restricted" Pod Security Standard
   #   user         the node runs as root with six capabilities, and jobs as another user; meets "baseline"
-  #   namespaces   the full sandbox; needs Kubernetes 1.33 with user namespaces for pods, and the "privileged" standard
+  #   namespaces   the full sandbox; needs Kubernetes 1.33 with user namespaces for pods, and the "privileged" standard,
+  #                because its pods have an unmasked /proc and no seccomp or AppArmor profile
   sandbox: landlock
   # Allows "namespaces" before Kubernetes 1.33. Set it only if the feature gates UserNamespacesSupport and ProcMountType are
   # on; otherwise Kubernetes drops the pods' hostUsers and procMount, and the nodes fail to start.
@@ -116,7 +117,10 @@ node:
 
 rollout:
   # A pod that restarts replicas and dispatchers for an upgrade, each only while all others of its role are ready. It needs
-  # a Role, and has the replicas' image, nodeSelector, tolerations and priority class.
+  # a Role, and has the replicas' image, nodeSelector, tolerations and priority class. That image needs bash, sed and
+  # curl 7.87 or newer. Only this pod has a service account token, to read both StatefulSets and to evict and delete their pods.
+  # It also acts after `helm rollback` and `kubectl rollout restart`. It replaces pods that are down first, so an upgrade can
+  # repair a crash loop. It restarts no ready replica while the store has more voters than replica.count.
   # false: Kubernetes restarts them even while another is down, which can cost the store its quorum.
   enabled: true
   resources:

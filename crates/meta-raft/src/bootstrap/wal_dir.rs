@@ -11,6 +11,10 @@
 //! `owner` is written first, and both are durable before a new log is created. A crash in between leaves an `owner`
 //! that has counted no start, which the next start replaces. Every start then counts itself in both files, so a copy
 //! of the log that has missed a start is rejected, such as one that an unmounted disk uncovers.
+//!
+//! An older copy of both directories is not detected, and may help to elect a leader that lacks acknowledged writes. A
+//! replica that has those writes stops if the leader sends an entry of another term in their place. With equal terms, it
+//! stops only when state hashes are compared. A checkpoint from the leader replaces the writes without an error.
 
 pub(crate) mod restore;
 #[cfg(test)]

@@ -2,6 +2,10 @@
 //!
 //! etcd's data keeps its revision and history. A native snapshot is always bumped, and so is any source with records
 //! of nodes, packages, runs or jobs, because fencing depends on revisions that never decrease.
+//!
+//! The data directory may be a mount point or a symbolic link. `lost+found` and snapshot directories such as `.zfs` are
+//! kept. If root restores, the files go to the directory's owner, or to its parent's. The new cluster has the feature
+//! level of this binary.
 
 mod decisions;
 mod fencing;

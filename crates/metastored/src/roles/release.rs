@@ -1,4 +1,11 @@
 //! Runs `metastored release`, which releases the lease of a dead dispatcher or node.
+//!
+//! It exits with 0 if no dead process holds a lease afterwards, and does nothing after a clean stop under systemd. It exits
+//! with 1 if the server has already restarted, if Flink may still accept a job that was being submitted, or after a
+//! timeout. If the config has become invalid, it only kills the jobs.
+//!
+//! A server whose supervisor is killed logs a warning, and has none until it restarts. If both are killed, the next
+//! process with the same `node.name` and `work-dir` revokes the lease.
 
 use std::path::PathBuf;
 use std::time::Duration;

@@ -2,6 +2,10 @@
 //!
 //! They come from a replica that is not behind this dispatcher. Without one they come from the watch cache, which has only
 //! live work.
+//!
+//! A replica that has restarted during the outage is not used. A dispatcher cannot tell an outage from its own partition,
+//! during which a token or a team membership may be withdrawn. So such a credential cannot read a job's output, and reads
+//! only records from a time at which it was valid.
 
 mod last_known;
 

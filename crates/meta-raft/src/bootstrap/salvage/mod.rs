@@ -7,6 +7,9 @@
 //! 2. `checkpoint` chooses a checkpoint, and finds copies of its damaged records.
 //! 3. The whole log is applied, as in `force_new_cluster`.
 //! 4. The keys whose values are still unreadable are deleted, and so is the history.
+//!
+//! A record is recovered if another file has it too, or if only one byte is wrong. If both checkpoints are lost, the
+//! salvage succeeds only if the log was never purged.
 
 mod checkpoint;
 mod log;

@@ -2,6 +2,9 @@
 //!
 //! Nothing prevents the removal of a package between the snapshot and its download. The backup then starts again from
 //! a newer snapshot, and reuses the files that it has.
+//!
+//! Files are streamed, so a save needs no temporary file, and its memory does not grow with their size. A transfer fails
+//! when it receives nothing for 60 s. That of a package file is first resumed, with five requests in all.
 
 use std::io::{self, Read};
 

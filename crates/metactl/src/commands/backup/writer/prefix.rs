@@ -5,6 +5,9 @@
 //!
 //! Writers do not exclude each other. A *sweep* deletes incomplete backups and the package files that no backup
 //! lists, and runs only while there is no writer.
+//!
+//! A sweep follows each new backup. A save checks the size of each package file that is already stored, and reads the
+//! start of the oldest files and of a few random ones. If one is unreadable, it tries all, and uploads those that fail.
 
 use std::{
     collections::{BTreeMap, BTreeSet},

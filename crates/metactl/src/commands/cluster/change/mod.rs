@@ -4,6 +4,10 @@
 //! observe the store and the hosts (`observe`), derive the remaining steps (`plan`), check that they keep the quorum,
 //! and execute the first (`run`). Progress is not stored: every step is idempotent, or is planned only while its
 //! effect is missing. So the same command continues after it was killed at any point.
+//!
+//! The commands know the processes of the cluster directory, the store's members, and the nodes of the last 24 hours.
+//! The hosts may run any released version. A change of the replicas updates `cluster.initial`, from which a restore takes
+//! the members. It also restarts each process that could lose all replicas that it knows while the store has a quorum.
 
 mod configure;
 mod hosts;

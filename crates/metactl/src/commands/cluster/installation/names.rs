@@ -2,6 +2,15 @@
 //!
 //! A line's position only names a process that has never run. Otherwise editing a list would start processes on new,
 //! empty directories.
+//!
+//! The first rule that applies names a line's process:
+//!
+//! 1. The directory on its host that was last used with the line's address.
+//! 2. A directory on its host that no other line uses, as after a changed address.
+//! 3. The name under which this machine last started that host and port, as after a wiped disk.
+//! 4. The line's position, or the next free number if that name was used.
+//!
+//! Of identical lines, the process with the highest default port is dropped first.
 
 use std::collections::BTreeSet;
 use std::fs;

@@ -12,6 +12,13 @@
 //! commands that could start a replica without its data are rejected.
 //!
 //! `recover` takes the same steps with the state of a surviving replica in place of a backup.
+//!
+//! Step 3 writes to `DIR.metastore-restore` beside the data directory, which only root can read, and which stays until a
+//! restore completes. If data will be replaced, the restore is first rehearsed there. Step 4 copies a directory that is a
+//! mount point, after a check of the free space.
+//!
+//! `history.json` has the cluster ids that an installation or a restore has seen. Without that file, any backup is
+//! accepted while the replicas are down. `--allow-other-flink` drops Flink's paths from the saved configs of new nodes.
 
 mod checklist;
 mod hosts;
