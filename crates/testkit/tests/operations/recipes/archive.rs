@@ -1,5 +1,6 @@
 //! Runs the procedures for a cluster that `cluster install` has not built: its configs are written by hand, and it is not secured.
 
+use super::fits::fits;
 use super::site::{HOSTS, JAR, JAVA_SETTING, Site};
 use super::start_a_job;
 
@@ -46,12 +47,36 @@ security.insecure = true
     site.soon(&format!("metactl node list | grep {name}"));
 }
 
+/// Follows the procedure, with the steps that it gives only in prose. The node's work directory is lost too.
+fn restore_by_hand(site: &Site) {
+    let shows = |shown: &str, printed: String| assert!(fits(shown, &printed), "{printed}");
+    shows(
+        "/var/backups/metastore/backup-... saved: revision ..., ... keys, 1 packages, ...",
+        site.ok_on("10.0.0.1", "metactl backup save /var/backups/metastore"),
+    );
+    site.ok_on("10.0.0.1", "systemctl stop metastore-dispatcher");
+    site.ok_on("10.0.0.1", "mv /var/lib/metastore/dispatcher-1 /var/lib/metastore/dispatcher.old");
+    site.follow("operate/restore.md#restore-by-hand");
+    shows(
+        "warning: a node of the old cluster that was not stopped keeps its jobs running, ...
+        ...
+        metactl: 1 runs and jobs were unfinished at the snapshot's revision ...",
+        site.ok("! metactl cluster unfreeze"),
+    );
+    shows("...\nthe cluster is unfrozen: ...", site.ok("metactl cluster unfreeze --resume"));
+    site.ok_on("10.0.0.1", "systemctl start metastore-dispatcher");
+    shows(
+        "PACKAGE STATUS ...\n... READY ...",
+        site.soon("list=$(metactl icp list --all); grep -q ' READY ' <<< $list; echo \"$list\""),
+    );
+}
+
 /// The restored job keeps running when authentication is enabled, and a new one starts.
 #[test]
 fn restore_by_hand_and_store_authentication() {
     let Some(site) = unsecured_cluster() else { return };
     start_a_job(&site);
-    site.follow("operate/archive.md#restore-by-hand");
+    restore_by_hand(&site);
     site.soon("metactl job list | grep RUNNING");
     let owners = "cd /var/lib/metastore; stat -c %U replica-1 replica-1/*/ dispatcher-1 dispatcher-1/work/{,lock,icp/*/*/*}";
     assert!(

@@ -167,12 +167,12 @@ fn backup_and_restore() {
     start_a_job(&site);
     site.follow("operate/backup.md#save-backups");
     site.ok("metactl put later v");
-    site.follow("operate/backup.md#restore-a-backup");
+    site.follow("operate/restore.md#restore-a-backup");
     assert_eq!(site.ok("metactl get later --count-only"), "0");
     site.soon("metactl run status nightly | grep 'attempt: 2'");
     site.soon("metactl job list | grep RUNNING");
 
-    site.follow_second_way("operate/backup.md#restore-a-backup");
+    site.follow_second_way("operate/restore.md#restore-a-backup");
     site.soon("metactl job list | grep FAILED");
     let lease = site.ok(r#"metactl get /job/ --prefix -o json | grep -o '"lease":[0-9]*' | cut -d : -f 2"#);
     let lease = site.ok(&format!("metactl lease timetolive $(printf %x {lease})"));
