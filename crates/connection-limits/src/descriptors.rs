@@ -1,4 +1,9 @@
 //! Raises the process's file descriptor limit (`RLIMIT_NOFILE`) and divides it between clients and a reserve.
+//!
+//! A limit of 1,024 allows 768 connections to the client and metrics ports, or 256 to the REST and node API, and 96
+//! to the peer port. Deadlines free them: 10 s for the handshake and the first request head, 60 to 90 s for a silent
+//! request body on the REST and node API, and 300 s for a silent peer. A connection that has carried a gRPC call has
+//! none.
 
 use std::io;
 use std::sync::OnceLock;

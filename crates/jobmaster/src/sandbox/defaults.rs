@@ -1,5 +1,5 @@
-//! Lists the paths and environment variables that every sandboxed job gets. `docs/operate/job-isolation.md` repeats
-//! the lists.
+//! Lists the paths and environment variables that every sandboxed job gets. `docs/operate/job-isolation.md`
+//! summarizes the lists.
 
 use std::fs;
 use std::path::{Path, PathBuf};

@@ -1,4 +1,12 @@
 //! Turns the `job.sandbox.*` paths into a job's root file system, and rejects paths that would undermine it.
+//!
+//! Always hidden are the node's config, key and password files with their directories, `work-dir`, `data-dir`,
+//! `web.tmpdir`, `/etc/metastore`, `/var/lib/metastore`, and the start scripts' `secure/`, `secrets/`, `data/` and
+//! `log/`. A visible path below a hidden directory stays visible. A visible directory that contains a hidden path
+//! shows the entries that it had when the attempt started.
+//!
+//! Under Landlock, a temporary directory of the host is closed if it contains a hidden or read-only path. Each
+//! read-only `open` then passes through the job guard, so a signal can interrupt it.
 
 use std::path::{Path, PathBuf};
 

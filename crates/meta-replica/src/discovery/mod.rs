@@ -3,6 +3,9 @@
 //! A record has no member name. This replica's entry is the one that resolves to its advertised peer address, and the
 //! others stay unnamed until they respond. Every record counts, whether or not its host resolves yet: a shorter list
 //! would have a smaller majority, which could form a second cluster.
+//!
+//! Priorities and weights are ignored. A replica that lacks its own record retries, where etcd exits. Without a peer
+//! CA, a peer's certificate is verified for its host, where etcd uses the domain.
 
 mod dns;
 

@@ -2,6 +2,9 @@
 //!
 //! A process that is killed leaves the file behind. The next start replaces it only if it is a socket that refuses
 //! connections. Any other file at the path is an error, and is never removed.
+//!
+//! Abstract sockets are not supported. While the replica starts, a call on a socket waits up to 5 s for it, where one
+//! over TCP waits 200 ms. The `Host` header is checked only with `--host-whitelist`.
 
 use std::fs::{self, File, Metadata, TryLockError};
 use std::io::{self, ErrorKind};

@@ -2,6 +2,9 @@
 //!
 //! A line is in one file, whole, or in none. If the file cannot be written, as on a full disk, its lines wait in memory
 //! and are written before the next one.
+//!
+//! Only the newest 1 MiB of those lines is kept, and the process logs to stderr meanwhile. A new file is readable
+//! only by its owner, unless its predecessor had other permissions.
 
 mod backups;
 #[cfg(test)]

@@ -4,6 +4,9 @@
 //!
 //! - A job keeps running while the store has a quorum, or else while *all* witnesses respond.
 //! - A job moves at once if the store has a quorum, and a witness and a node are left.
+//!
+//! Hosts are told apart by their advertised addresses. Every node is assumed to reach the dispatchers, which `doctor`
+//! checks separately. Cordoned nodes count, although no job moves to them.
 
 use std::cmp::Reverse;
 use std::collections::BTreeSet;

@@ -1,4 +1,8 @@
 //! Copies the TLS files of the cluster directory to the hosts, and waits until the processes report them in service.
+//!
+//! A push connects with an administrator's certificate from that directory, and changes no unit's config. A revoked
+//! dispatcher gets no new key for secrets. `doctor` warns of a process that lacks the current files; without the
+//! cluster directory, it can only warn that processes disagree.
 
 use std::collections::BTreeMap;
 use std::io::ErrorKind;
