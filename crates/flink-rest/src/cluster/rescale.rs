@@ -2,6 +2,11 @@
 //!
 //! Flink's REST API does not say which operators have a parallelism of their own. The plugin's `ParallelismMarks` adds
 //! that to their descriptions, which are stored with the job and are part of its plan.
+//!
+//! A call of `env.setParallelism` with the run's own value does not count as an operator's own parallelism. A
+//! chain can only be rescaled as a whole. If an operator sets the run's value, Flink 1 does not report
+//! whether the rest of its chain follows the run. Such a job is upgraded instead, unless that chain has a
+//! maximum parallelism of 1.
 
 use std::collections::BTreeMap;
 

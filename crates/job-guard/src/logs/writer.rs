@@ -1,4 +1,7 @@
 //! Writes a stream into segments, and deletes the oldest ones.
+//!
+//! A segment after the head holds about an eighth of the limit. Only a line that is longer than a quarter of
+//! the limit may be split between segments. If one line exceeds the whole limit, its end remains.
 
 use std::fs::{self, File};
 use std::io::Write;

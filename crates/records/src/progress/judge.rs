@@ -1,4 +1,11 @@
 //! Decides from successive samples which problems a job has. docs/jobs/health.md states the rules for users.
+//!
+//! The default stall timeout is three checkpoint intervals. If recent checkpoints took longer than the
+//! interval, their duration and Flink's minimum pause count instead. A job's first checkpoint gets Flink's
+//! whole checkpoint timeout. A savepoint does not end a stall.
+//!
+//! With `execution.checkpointing.interval-during-backlog`, the longer interval counts. If that key is 0, only
+//! a checkpoint that hangs or fails is a stall.
 
 use std::collections::VecDeque;
 

@@ -3,6 +3,9 @@
 //! The process runs in the directory of that attempt, so nothing moves when it takes over. It leads only after this
 //! node has claimed the application and counted the attempt, as a new JobManager would (P5). Until then it has no
 //! witnesses, and so ends with the node's lease or process.
+//!
+//! A standby runs none of the job's code until it takes over. It starts again after a rescale. A new process
+//! starts in its place if the leader dies during a stop, or if a secret of the job has changed.
 
 use std::time::Duration;
 use std::{fs, io};

@@ -4,6 +4,11 @@
 //! The agent decides on the watch cache, which may be stale. That is safe for writes, which have preconditions, and for
 //! fetches, which are never published under the wrong operation id. Before it *deletes* a copy that has no record, it
 //! reads the store, because a package that this node has just received may be newer than the watch cache.
+//!
+//! A node checks the existence, size and modes of its files at startup, every 30 s and before each job, and
+//! hashes the modified ones. `icp list`, `icp status` and `doctor` request the same check. They use the
+//! records of a node that does not respond within 2 s, or 5 s for `doctor`. `GET /icp` shows only the
+//! records.
 
 pub(crate) mod tasks;
 

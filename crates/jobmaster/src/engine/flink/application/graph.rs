@@ -1,4 +1,13 @@
 //! Reads what the plugin's `GraphReport` says of an application's job, and decides whether a held job may start.
+//!
+//! A held job fails if no operator takes some of the state, or if the maximum parallelism does not fit. It
+//! also fails if a named savepoint is unreadable or has the format of a newer Flink, if the state backend is
+//! missing, or if the checkpoint directory is unusable.
+//!
+//! The state is not compared if the old job has no readable checkpoint or savepoint, or if a script has a
+//! statement with a lasting effect before its job. `CREATE ... IF NOT EXISTS` has no such effect if the
+//! object exists. Without the comparison, `last-state` assumes that the new job can read the old checkpoint,
+//! unless its directory is private.
 
 use job_guard::spec::AttemptDir;
 use records::record::{Job, StateCheck, approximate_size};

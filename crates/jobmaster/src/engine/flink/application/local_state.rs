@@ -6,6 +6,9 @@
 //!   <job>/metastore-...   its working directory, unless Flink's configuration names a disk
 //!   <job>.<random>/       the same, discarded and about to be deleted
 //! ```
+//!
+//! A TaskManager returns to the same node unless that node is lost, closed or full. After more than three
+//! failures in a row, it prefers another node.
 
 use std::collections::{BTreeSet, HashSet};
 use std::fs::{self, DirBuilder, Permissions};

@@ -1,5 +1,8 @@
 //! Computes the configuration of an application's process. The order of precedence is: the settings that Metastore
 //! depends on, the run's, Metastore's defaults, the installation's. docs/jobs/flink-applications.md lists them.
+//!
+//! An application can submit only one job, because Flink records a failed main() under the job's id only with
+//! that limit.
 
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};

@@ -1,6 +1,9 @@
 //! Keeps a class data archive of each installation, from which a JVM maps Flink's classes instead of loading them.
 //!
 //! The JVM of the plugin's `Training` writes it when it exits. That class runs a small cluster and a job of its own.
+//!
+//! This takes about 30 s of CPU time, when the node starts and after Flink, Java or `config.yaml` has
+//! changed.
 
 use std::collections::{BTreeMap, HashMap};
 use std::fs::{self, File, Permissions};
