@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use bytes::Bytes;
 use meta_types::limits::{MAX_LEASE_TTL_S, MIN_LEASE_TTL_S};
 use meta_types::{KeyValue, LeaseId, Permission, Revision};
 
@@ -12,7 +11,7 @@ use crate::checkpoint::ImportError;
 use crate::core::Core;
 use crate::history::Changes;
 use crate::keyspace::Keyspace;
-use crate::lease::{Lease, Leases};
+use crate::lease::{Attached, Lease, Leases};
 use crate::values::Store;
 use crate::version::{Content, Version};
 
@@ -141,17 +140,14 @@ impl<'a> Builder<'a> {
         if revision != self.keys.now.revision {
             return Err(GAP);
         }
-        let live =
-            self.keys.now.tree.ascend(None).filter_map(|(_, versions)| Some(versions.current()?.content()));
-        let leased: Vec<_> =
-            live.filter(|kv| kv.lease != 0).map(|kv| (kv.lease, Bytes::copy_from_slice(kv.key))).collect();
-        for (id, _) in &leased {
-            if !self.leases.contains_key(id) {
-                self.lease(*id, MAX_LEASE_TTL_S, 0);
+        let live = self.keys.now.tree.ascend(None).filter_map(|(_, versions)| versions.current());
+        let leased: Vec<_> = live.filter_map(Attached::of).collect();
+        for key in &leased {
+            if !self.leases.contains_key(&key.lease) {
+                self.lease(key.lease, MAX_LEASE_TTL_S, 0);
             }
         }
-        let mut leases = Leases::restore(0, self.leases.into_iter().collect());
-        leased.iter().for_each(|(id, key)| leases.attach(key, 0, *id));
+        let leases = Leases::restore(0, self.leases.into_iter().collect(), leased);
         let has_names = !self.users.is_empty() || !self.roles.is_empty();
         let auth = match self.auth.filter(|settings| settings.enabled || settings.revision > 1 || has_names) {
             None => Auth::default(),

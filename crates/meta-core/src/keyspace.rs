@@ -64,7 +64,7 @@ impl Keyspace {
         loaded: &Loaded,
     ) -> (Change, [LeaseId; 2]) {
         let Self { now, counters, journal, .. } = self;
-        now.tree.alter(&TreeKey::from(key), |versions| {
+        now.tree.alter(&TreeKey::from(key), |tree_key, versions| {
             let before = versions.current().cloned();
             let previous = before.as_ref().map(Version::content);
             let kept = || {
@@ -86,6 +86,7 @@ impl Keyspace {
             let leases = [previous.map_or(0, |previous| previous.lease), next.lease];
             let now = Version::new(&next);
             journal.iter_mut().for_each(|journal| journal.add(&now, hash, next.size()));
+            tree_key.move_to(&now);
             versions.push(now.clone());
             (Change { now, before }, leases)
         })
@@ -99,13 +100,14 @@ impl Keyspace {
         (revision, sub): (Revision, u32),
     ) -> Option<(Change, LeaseId)> {
         let Self { now, counters, journal, .. } = self;
-        let ended = now.tree.modify(&key.into(), |versions| {
+        let ended = now.tree.modify(&key.into(), |tree_key, versions| {
             let before = versions.current()?.clone();
             let previous = before.content();
             let end = Content { key, mod_revision: revision, sub, ..Content::default() };
             let hash = counters.count_version(&end, Some(&previous));
             let (now, lease) = (Version::new(&end), previous.lease);
             journal.iter_mut().for_each(|journal| journal.add(&now, hash, end.size()));
+            tree_key.move_to(&now);
             versions.push(now.clone());
             Some((Change { now, before: Some(before) }, lease))
         });
@@ -115,9 +117,10 @@ impl Keyspace {
     /// Appends a version or a tombstone that another store wrote, with its own revisions.
     pub(crate) fn insert(&mut self, content: &Content<'_>, store: &mut Store<'_>) -> Change {
         let Self { now, counters, .. } = self;
-        now.tree.alter(&TreeKey::from(content.key), |versions| {
+        now.tree.alter(&TreeKey::from(content.key), |tree_key, versions| {
             let (now, before) = (store(Version::new(content)), versions.current().cloned());
             counters.count_version(content, before.as_ref().map(Version::content).as_ref());
+            tree_key.move_to(&now);
             versions.push(now.clone());
             Change { now, before }
         })
@@ -174,9 +177,9 @@ impl Keyspace {
     pub(crate) fn sweep_keys(&mut self, changes: &[Change]) {
         let Self { now, counters, journal, .. } = self;
         for change in changes {
-            let key = TreeKey::from(change.now.content().key);
+            let key = TreeKey::of(&change.now);
             let compact_revision = now.compact_revision;
-            let is_empty = now.tree.modify(&key, |versions| {
+            let is_empty = now.tree.modify(&key, |_, versions| {
                 let dropped = |old: &Version| {
                     counters.history_bytes -= old.content().size() + VERSION_OVERHEAD;
                     journal.iter_mut().for_each(|journal| journal.drop_version(old));
@@ -210,8 +213,10 @@ impl Keyspace {
     /// Replaces a version in the tree, in the change that wrote it and in the change that superseded it.
     pub(crate) fn evict(&mut self, stored: &Version) {
         let Content { key, mod_revision, sub, .. } = stored.content();
-        let next = self.now.tree.modify(&key.into(), |versions| {
-            let next = versions.replace(stored)?;
+        let next = self.now.tree.modify(&key.into(), |tree_key, versions| {
+            let next = versions.replace(stored);
+            tree_key.move_to(versions.newest()?);
+            let next = next?;
             let sub = versions.written_at(next)?.content().sub;
             Some((next, sub))
         });

@@ -1,5 +1,6 @@
 //! Tracks lease time, the expiry of each lease, and the keys attached to it.
 
+use std::cmp::Ordering;
 use std::collections::BTreeSet;
 
 use bytes::Bytes;
@@ -7,7 +8,8 @@ use meta_types::limits::{MAX_LEASE_TTL_S, MIN_LEASE_TTL_S};
 use meta_types::{LeaseId, Rejection};
 
 use crate::hash::{Sum, of_lease};
-use crate::tree::{Tree, Weigh};
+use crate::tree::{Key, Tree, Weigh};
+use crate::version::Version;
 
 /// A lease's TTL and deadline.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
@@ -19,6 +21,60 @@ pub(crate) struct Lease {
 }
 
 impl Weigh for Lease {
+    fn weight(&self) -> u64 {
+        1
+    }
+}
+
+impl Key for LeaseId {}
+
+/// A key that is attached to a lease, ordered by lease and key. It holds the key's current version, and so needs no copy
+/// of the key.
+#[derive(Clone)]
+pub(crate) struct Attached {
+    pub(crate) lease: LeaseId,
+    version: Version,
+}
+
+impl Attached {
+    /// Returns `None` if the version has no lease.
+    pub(crate) fn of(version: &Version) -> Option<Self> {
+        let lease = version.content().lease;
+        (lease != 0).then(|| Self { lease, version: version.clone() })
+    }
+
+    fn key(&self) -> &[u8] {
+        self.version.content().key
+    }
+}
+
+impl Key for Attached {
+    fn to_bound(&self) -> Self {
+        Self { lease: self.lease, version: Version::of_key(self.key()) }
+    }
+}
+
+impl Ord for Attached {
+    fn cmp(&self, other: &Self) -> Ordering {
+        self.lease.cmp(&other.lease).then_with(|| self.key().cmp(other.key()))
+    }
+}
+
+impl PartialOrd for Attached {
+    fn partial_cmp(&self, other: &Self) -> Option<Ordering> {
+        Some(self.cmp(other))
+    }
+}
+
+impl PartialEq for Attached {
+    fn eq(&self, other: &Self) -> bool {
+        self.cmp(other).is_eq()
+    }
+}
+
+impl Eq for Attached {}
+
+impl Weigh for () {
     fn weight(&self) -> u64 {
         1
     }
@@ -43,21 +99,23 @@ pub(crate) struct Leases {
     time_ms: u64,
     table: Tree<LeaseId, Lease>,
     due: BTreeSet<(u64, LeaseId)>,
-    keys: BTreeSet<(LeaseId, Bytes)>,
+    keys: Tree<Attached, ()>,
     hash: Sum,
 }
 
 impl Leases {
     pub(crate) fn new() -> Self {
-        Self::restore(0, Vec::new())
+        Self::restore(0, Vec::new(), Vec::new())
     }
 
-    /// Builds the table from a checkpoint's leases, which must be sorted by id.
-    pub(crate) fn restore(time_ms: u64, leases: Vec<(LeaseId, Lease)>) -> Self {
+    /// Builds the table from a checkpoint's leases, which must be sorted by id, and their keys in key order.
+    pub(crate) fn restore(time_ms: u64, leases: Vec<(LeaseId, Lease)>, mut keys: Vec<Attached>) -> Self {
         let mut hash = Sum::default();
         leases.iter().for_each(|(id, lease)| hash.add(of_lease(*id, lease.ttl_s, lease.expiry_ms)));
         let due = leases.iter().map(|(id, lease)| (lease.expiry_ms, *id)).collect();
-        Self { time_ms, table: Tree::from_sorted(leases.into_iter()), due, keys: BTreeSet::new(), hash }
+        keys.sort_by_key(|key| key.lease);
+        let keys = Tree::from_sorted(keys.into_iter().map(|key| (key, ())));
+        Self { time_ms, table: Tree::from_sorted(leases.into_iter()), due, keys, hash }
     }
 
     pub(crate) fn time_ms(&self) -> u64 {
@@ -110,7 +168,7 @@ impl Leases {
         if let Some(old) = self.table.get(&id).copied() {
             self.forget(id, old);
         }
-        self.table.alter(&id, |lease| *lease = Lease { ttl_s, expiry_ms });
+        self.table.alter(&id, |_, lease| *lease = Lease { ttl_s, expiry_ms });
         self.due.insert((expiry_ms, id));
         self.hash.add(of_lease(id, ttl_s, expiry_ms));
     }
@@ -141,23 +199,34 @@ impl Leases {
         due.take(max).map(|(_, id)| *id).collect()
     }
 
-    /// Moves a key from one lease to another; 0 is no lease.
-    pub(crate) fn attach(&mut self, key: &Bytes, from: LeaseId, to: LeaseId) {
-        if from == to {
-            return;
-        }
-        if from != 0 {
-            self.keys.remove(&(from, key.clone()));
+    /// Records a key's new version or tombstone, which moves the key from one lease to another. 0 is no lease.
+    pub(crate) fn attach(&mut self, version: &Version, from: LeaseId, to: LeaseId) {
+        let attached = |lease| Attached { lease, version: version.clone() };
+        if from != 0 && from != to {
+            self.keys.remove(&attached(from));
         }
         if to != 0 {
-            self.keys.insert((to, key.clone()));
+            self.keys.alter(&attached(to), |entry, ()| entry.version = version.clone());
         }
+    }
+
+    /// Replaces a version with `stored`, which lacks its value.
+    pub(crate) fn evict(&mut self, stored: &Version) {
+        let Some(attached) = Attached::of(stored) else { return };
+        self.keys.modify(&attached, |entry, ()| {
+            if entry.version.mod_revision() == stored.mod_revision() {
+                entry.version = stored.clone();
+            }
+        });
     }
 
     /// The keys of a lease, sorted.
     pub(crate) fn keys(&self, id: LeaseId) -> Vec<Bytes> {
-        let keys = self.keys.range((id, Bytes::new())..).take_while(|(lease, _)| *lease == id);
-        keys.map(|(_, key)| key.clone()).collect()
+        let entries = self.keys.ascend(Some(&Attached { lease: id, version: Version::of_key(&[]) }));
+        entries
+            .take_while(|(entry, ())| entry.lease == id)
+            .map(|(entry, ())| Bytes::copy_from_slice(entry.key()))
+            .collect()
     }
 
     pub(crate) fn info(&self, id: LeaseId) -> Option<LeaseInfo> {

@@ -176,6 +176,10 @@ impl Snapshot {
         let wanted = wanted(request, limit);
         let (mut found, count) = if request.revision > 0 {
             self.collect_at(request, wanted)
+        } else if request.range.is_single() {
+            let current = self.current(&request.range.key);
+            let found = current.filter(|version| wanted > 0 && passes_filters(version, request));
+            (found.cloned().into_iter().collect(), i64::from(current.is_some()))
         } else {
             (self.collect_now(request, wanted), self.count(&request.range))
         };
@@ -229,8 +233,6 @@ impl Snapshot {
         let passes = |version: &&Version| passes_filters(version, request);
         if wanted == 0 {
             Vec::new()
-        } else if range.is_single() {
-            self.current(&range.key).filter(passes).cloned().into_iter().collect()
         } else if is_backward(request) {
             self.live_backward(range).filter(passes).take(wanted).cloned().collect()
         } else {

@@ -1,66 +1,109 @@
-//! Stores short keys inline in the tree's nodes, so that comparing them follows no pointer.
+//! Stores the keys of the tree without a second copy of their bytes.
+//!
+//! A short key is inline, so that comparing it follows no pointer. A long key in a leaf points into the key's newest
+//! version. Each write must therefore replace it, or it would keep an old value in memory.
 
 use std::cmp::Ordering;
-use std::ops::Deref;
+use std::num::NonZeroU8;
+use std::ops::{Deref, Range};
 
 use bytes::Bytes;
 
-/// Maximum length of an inline key. It uses the space that the pointer to a long key would take.
+use crate::tree::Key;
+use crate::version::Version;
+
+/// Maximum length of an inline key.
 const SHORT: usize = 23;
 
-/// A key in the tree: inline if it is short, and reference-counted otherwise.
+/// A key in the tree.
 #[derive(Clone)]
 pub(crate) enum TreeKey {
-    /// The key, zero padding, and the key's length. With this layout, two arrays compare as their keys do.
-    Short([u8; SHORT + 1]),
-    Long(Bytes),
+    Short(ShortKey),
+    /// A version, and the place of the key in its bytes.
+    Long(Version, Range<u32>),
+}
+
+#[derive(Clone)]
+pub(crate) struct ShortKey {
+    /// The key, padded with zeros.
+    padded: [u8; SHORT],
+    /// It is never zero, which leaves that value to the tag of [`TreeKey`].
+    len_plus_one: NonZeroU8,
+}
+
+impl ShortKey {
+    fn new(key: &[u8]) -> Option<Self> {
+        let mut padded = [0; SHORT];
+        padded.get_mut(..key.len())?.copy_from_slice(key);
+        Some(Self { padded, len_plus_one: NonZeroU8::MIN.saturating_add(key.len() as u8) })
+    }
+
+    /// Returns integers that compare as the key's bytes do.
+    #[inline]
+    fn words(&self) -> (u64, u64, u64) {
+        let (front, back) = (self.padded.as_chunks().0, self.padded.as_rchunks().1);
+        let last = u64::from_be_bytes(back[1]) << 8 | u64::from(self.len_plus_one.get());
+        (u64::from_be_bytes(front[0]), u64::from_be_bytes(front[1]), last)
+    }
+}
+
+impl TreeKey {
+    /// Returns the key of a version. A long key keeps that version in memory.
+    pub(crate) fn of(version: &Version) -> Self {
+        ShortKey::new(version.content().key).map_or_else(|| Self::long(version.clone()), Self::Short)
+    }
+
+    /// Points a long key at another version of the same key.
+    pub(crate) fn move_to(&mut self, version: &Version) {
+        if let Self::Long(..) = self {
+            *self = Self::long(version.clone());
+        }
+    }
+
+    fn long(version: Version) -> Self {
+        let place = version.place_of_key();
+        Self::Long(version, place)
+    }
+}
+
+impl Key for TreeKey {
+    fn to_bound(&self) -> Self {
+        Self::from(&**self)
+    }
 }
 
 impl From<&Bytes> for TreeKey {
     fn from(key: &Bytes) -> Self {
-        Self::short(key).unwrap_or_else(|| Self::Long(key.clone()))
+        Self::from(&key[..])
     }
 }
 
 impl From<&[u8]> for TreeKey {
     fn from(key: &[u8]) -> Self {
-        Self::short(key).unwrap_or_else(|| Self::Long(Bytes::copy_from_slice(key)))
-    }
-}
-
-impl TreeKey {
-    fn short(key: &[u8]) -> Option<Self> {
-        let mut short = [0; SHORT + 1];
-        short[..SHORT].get_mut(..key.len())?.copy_from_slice(key);
-        short[SHORT] = key.len() as u8;
-        Some(Self::Short(short))
+        ShortKey::new(key).map_or_else(|| Self::long(Version::of_key(key)), Self::Short)
     }
 }
 
 impl Deref for TreeKey {
     type Target = [u8];
 
+    #[inline]
     fn deref(&self) -> &[u8] {
         match self {
-            Self::Short(short) => &short[..usize::from(short[SHORT])],
-            Self::Long(key) => key,
+            Self::Short(short) => &short.padded[..usize::from(short.len_plus_one.get() - 1)],
+            Self::Long(version, place) => &version.as_ref()[place.start as usize..place.end as usize],
         }
     }
 }
 
 impl Ord for TreeKey {
+    #[inline]
     fn cmp(&self, other: &Self) -> Ordering {
         match (self, other) {
-            (Self::Short(one), Self::Short(other)) => words(one).cmp(&words(other)),
+            (Self::Short(one), Self::Short(other)) => one.words().cmp(&other.words()),
             _ => (**self).cmp(&**other),
         }
     }
-}
-
-/// Converts an inline key to integers that compare as its bytes do.
-fn words(short: &[u8; SHORT + 1]) -> [u64; 3] {
-    let (words, _) = short.as_chunks::<8>();
-    [words[0], words[1], words[2]].map(u64::from_be_bytes)
 }
 
 impl PartialOrd for TreeKey {
@@ -94,7 +137,7 @@ mod tests {
     }
 
     #[test]
-    fn a_short_key_takes_no_more_room_than_a_pointer_to_a_long_one() {
-        assert_eq!(size_of::<TreeKey>(), size_of::<Bytes>());
+    fn the_tag_takes_no_space() {
+        assert_eq!(size_of::<TreeKey>(), SHORT + 1);
     }
 }

@@ -10,7 +10,7 @@
 //! 01 | the same numbers | key | value length u32le | digest of the key and the value u64le
 //! ```
 
-use std::array;
+use std::ops::Range;
 
 use bytes::{Buf as _, Bytes};
 use meta_types::{KeyValue, LeaseId, Revision};
@@ -94,10 +94,27 @@ impl Version {
         Self(ThinArc::from_header_and_slice((), &bytes))
     }
 
+    /// Returns a version that has only a key, to search with.
+    pub(crate) fn of_key(key: &[u8]) -> Self {
+        Self::new(&Content { key, ..Content::default() })
+    }
+
+    /// Returns where the key is in the bytes that `as_ref` returns.
+    pub(crate) fn place_of_key(&self) -> Range<u32> {
+        let key = self.content().key;
+        let start = key.as_ptr().addr() - self.as_ref().as_ptr().addr();
+        start as u32..(start + key.len()) as u32
+    }
+
+    #[cfg(test)]
+    pub(crate) fn holders(&self) -> usize {
+        ThinArc::strong_count(&self.0)
+    }
+
     /// Decodes the bytes that `as_ref` returned. Returns `None` if they are invalid.
     pub fn decode(bytes: &[u8]) -> Option<Self> {
         let (kind, mut rest) = bytes.split_first()?;
-        let [.., key_len]: [u64; 6] = array::from_fn(|_| read_number(&mut rest));
+        let [.., key_len] = read_numbers(&mut rest);
         let value = rest.get(usize::try_from(key_len).ok().filter(|len| *len > 0)?..)?;
         let is_valid = *kind == IN_MEMORY || (*kind == STORED && value.len() == REFERENCE_BYTES);
         is_valid.then(|| Self(ThinArc::from_header_and_slice((), bytes)))
@@ -132,8 +149,7 @@ impl Version {
     /// Returns the version's fields. The value of a stored version is empty.
     pub fn content(&self) -> Content<'_> {
         let mut rest = &self.as_ref()[1..];
-        let [mod_revision, version, create_revision, lease, sub, key_len] =
-            array::from_fn(|_| read_number(&mut rest));
+        let [mod_revision, version, create_revision, lease, sub, key_len] = read_numbers(&mut rest);
         let (key, mut value) = rest.split_at(key_len as usize);
         let stored =
             self.is_stored().then(|| Reference { len: value.get_u32_le(), digest: value.get_u64_le() });
@@ -175,6 +191,7 @@ impl Version {
 }
 
 impl AsRef<[u8]> for Version {
+    #[inline]
     fn as_ref(&self) -> &[u8] {
         &self.0.slice
     }
@@ -189,6 +206,14 @@ fn write_number(to: &mut SmallVec<[u8; ON_STACK_BYTES]>, mut number: u64) {
     to.push(number as u8);
 }
 
+/// Reads the numbers that precede the key.
+#[inline]
+fn read_numbers(from: &mut &[u8]) -> [u64; 6] {
+    let mut next = || read_number(from);
+    [next(), next(), next(), next(), next(), next()]
+}
+
+#[inline]
 fn read_number(from: &mut &[u8]) -> u64 {
     let (mut number, mut shift) = (0, 0);
     while let Some((byte, rest)) = from.split_first() {

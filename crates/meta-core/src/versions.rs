@@ -16,6 +16,11 @@ impl KeyVersions {
         Self(SmallVec::from_iter([first]))
     }
 
+    /// The newest version or tombstone.
+    pub(crate) fn newest(&self) -> Option<&Version> {
+        self.0.last()
+    }
+
     /// The newest version, if the key is live.
     pub(crate) fn current(&self) -> Option<&Version> {
         self.0.last().filter(|version| version.is_live())

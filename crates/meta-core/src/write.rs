@@ -40,7 +40,7 @@ impl<'a> Write<'a> {
         let PutRequest { key, value, lease, prev_kv, ignore_value, ignore_lease } = request;
         let (value, lease) = ((!ignore_value).then_some(&value[..]), (!ignore_lease).then_some(lease));
         let (change, [old_lease, new_lease]) = self.keys.put(&key, value, lease, position, loaded);
-        self.leases.attach(&key, old_lease, new_lease);
+        self.leases.attach(&change.now, old_lease, new_lease);
         self.changes.push(change);
         PutReply { prev_kv: self.previous(self.changes.len() - 1, prev_kv).pop() }
     }
@@ -85,7 +85,7 @@ impl<'a> Write<'a> {
         for key in keys {
             let position = self.position();
             let Some((change, old_lease)) = self.keys.delete(key, position) else { continue };
-            self.leases.attach(key, old_lease, 0);
+            self.leases.attach(&change.now, old_lease, 0);
             self.changes.push(change);
         }
     }
@@ -115,4 +115,41 @@ pub(crate) fn check_lease(leases: &Leases, request: &PutRequest) -> Result<(), R
         return Err(Rejection::LeaseNotFound);
     }
     Ok(())
+}
+
+#[cfg(test)]
+mod tests {
+    use meta_types::KeyRange;
+
+    use super::*;
+    use crate::core::Core;
+    use crate::version::Version;
+
+    /// Puts enough long keys with a lease to split the nodes of both trees, and returns their versions.
+    fn put_all(core: &mut Core) -> Vec<Version> {
+        let mut write = Write::begin(&mut core.keys, &mut core.leases);
+        for number in (0..100).rev() {
+            let key = format!("{number:040}").into();
+            write.put(
+                PutRequest { key, value: "value".into(), lease: 1, ..PutRequest::default() },
+                &Loaded::default(),
+            );
+        }
+        write.finish();
+        core.keys.now.live(&KeyRange::prefix("0")).cloned().collect()
+    }
+
+    #[test]
+    fn no_index_keeps_a_compacted_or_evicted_value_in_memory() {
+        let mut core = Core::new();
+        let compacted = put_all(&mut core);
+        put_all(&mut core);
+        let evicted = put_all(&mut core);
+        core.keys.compact(core.revision()).unwrap();
+        core.keys.sweep(usize::MAX);
+        assert!(compacted.iter().all(|version| version.holders() == 1));
+        evicted.iter().for_each(|version| core.evict(&version.to_stored()));
+        assert!(evicted.iter().all(|version| version.holders() == 1));
+        assert_eq!(core.leases.keys(1).len(), 100);
+    }
 }

@@ -3,7 +3,6 @@
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
 
-use bytes::Bytes;
 use meta_types::codec::{self, CodecError};
 use meta_types::limits::MAX_DEDUP_WINDOW;
 use meta_types::{Alarm, LeaseId, Permission, Revision};
@@ -16,13 +15,14 @@ use super::layout::{
     OriginV1, ROLE, TRAILER, TrailerV1, USER, VERSION, VersionV1, parse_alarm, parse_lease, parse_name,
     parse_number, parse_version,
 };
+use super::sort::sorted;
 use crate::auth::{Auth, Settings, User};
 use crate::core::{ClusterInfo, Core, EntryPosition};
 use crate::dedup::{Dedup, Registered};
 use crate::history::{Change, Changes, History};
 use crate::journal::Journal;
 use crate::keyspace::{Counters, EVENT_OVERHEAD, Keyspace};
-use crate::lease::{Lease, Leases};
+use crate::lease::{Attached, Lease, Leases};
 use crate::snapshot::Snapshot;
 use crate::tree::TreeBuilder;
 use crate::tree_key::TreeKey;
@@ -92,17 +92,12 @@ fn import_versions(
     if source.is_none() && versions.iter().any(Version::is_stored) {
         return Err(ImportError::Broken("the values are missing"));
     }
-    let mut versions: Vec<_> =
-        versions.into_iter().map(|version| (TreeKey::from(version.content().key), version)).collect();
-    versions.sort_unstable_by(|(a_key, a), (b_key, b)| {
-        a_key.cmp(b_key).then_with(|| a.mod_revision().cmp(&b.mod_revision()))
-    });
-    for of_key in versions.chunk_by(|(a, _), (b, _)| a == b) {
-        if of_key.windows(2).any(|pair| pair[0].1.mod_revision() == pair[1].1.mod_revision()) {
+    for of_key in sorted(versions).chunk_by(|a, b| a.content().key == b.content().key) {
+        if of_key.windows(2).any(|pair| pair[0].mod_revision() == pair[1].mod_revision()) {
             return Err(ImportError::Broken("a version appears twice"));
         }
         let mut all = KeyVersions::default();
-        of_key.iter().for_each(|(_, version)| all.push(version.clone()));
+        of_key.iter().for_each(|version| all.push(version.clone()));
         let is_revoked = |version: &Version| {
             let lease = version.content().lease;
             lease != 0 && !leases.contains(&lease)
@@ -156,8 +151,8 @@ struct Import {
     keys: TreeBuilder<TreeKey, KeyVersions>,
     /// The key whose versions are being read.
     key: Option<(TreeKey, KeyVersions)>,
-    /// The live keys that are attached to a lease, with that lease.
-    leased: Vec<(LeaseId, Bytes)>,
+    /// The live keys that are attached to a lease.
+    leased: Vec<Attached>,
     /// The changes of each revision from `first_change` on.
     changes: Vec<Changes>,
     first_change: Revision,
@@ -284,8 +279,11 @@ impl Import {
         let before = self.key.as_ref().and_then(|(_, versions)| versions.current()).cloned();
         self.counters.count_version(&now, before.as_ref().map(Version::content).as_ref());
         match &mut self.key {
-            Some((_, versions)) => versions.push(version.clone()),
-            None => self.key = Some((key.into(), KeyVersions::new(version.clone()))),
+            Some((key, versions)) => {
+                key.move_to(&version);
+                versions.push(version.clone());
+            }
+            None => self.key = Some((TreeKey::of(&version), KeyVersions::new(version.clone()))),
         }
         let index = usize::try_from(revision - self.first_change).ok();
         if let Some(changes) = index.and_then(|index| self.changes.get_mut(index)) {
@@ -298,10 +296,7 @@ impl Import {
     /// Adds the current key to the tree once all its versions are read.
     fn end_key(&mut self) {
         let Some((key, versions)) = self.key.take() else { return };
-        let lease = versions.current().map_or(0, |version| version.content().lease);
-        if lease != 0 {
-            self.leased.push((lease, Bytes::copy_from_slice(&key)));
-        }
+        self.leased.extend(versions.current().and_then(Attached::of));
         self.keys.push(key, versions);
     }
 
@@ -314,9 +309,7 @@ impl Import {
         let begins_empty = first == compact_revision && changes.first().is_some_and(|first| first.is_empty());
         for changes in changes.iter_mut().skip(begins_empty.into()) {
             let index = |change: &Change| change.now.content().sub as usize;
-            if changes.len() > 1 {
-                changes.sort_by_key(index);
-            }
+            changes.sort_by_cached_key(index);
             if changes.is_empty() || !changes.iter().map(index).eq(0..changes.len()) {
                 return Err(ImportError::Broken("an event is missing in the history"));
             }
@@ -341,13 +334,11 @@ impl Import {
         } else {
             History::default()
         };
-        let mut leases = Leases::restore(lease_time_ms, self.leases);
-        for (lease, key) in &self.leased {
-            if !leases.exists(*lease) {
-                return Err(ImportError::Broken("a key is attached to a lease that does not exist"));
-            }
-            leases.attach(key, 0, *lease);
+        let exists = |key: &Attached| self.leases.binary_search_by_key(&key.lease, |(id, _)| *id).is_ok();
+        if !self.leased.iter().all(exists) {
+            return Err(ImportError::Broken("a key is attached to a lease that does not exist"));
         }
+        let leases = Leases::restore(lease_time_ms, self.leases, self.leased);
         let now = Snapshot { tree: self.keys.finish(), revision, compact_revision, source: None };
         let core = Core {
             keys: Keyspace::restore(now, history, self.counters),

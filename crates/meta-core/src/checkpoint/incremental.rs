@@ -29,6 +29,7 @@ impl Core {
     /// Frees a saved value's memory by replacing its version with `stored`, which [`Version::to_stored`] returned.
     pub fn evict(&mut self, stored: &Version) {
         self.keys.evict(stored);
+        self.leases.evict(stored);
     }
 
     /// Returns the size of the next incremental checkpoint.

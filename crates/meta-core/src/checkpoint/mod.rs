@@ -7,6 +7,7 @@ mod export;
 mod import;
 mod incremental;
 mod layout;
+mod sort;
 
 pub use self::export::Frozen;
 pub use self::import::ImportError;

@@ -4,10 +4,11 @@ use std::mem;
 use std::sync::Arc;
 
 use super::node::{Child, MAX, Node};
-use super::{Tree, Weigh};
+use super::{Key, Tree, Weigh};
 
 /// Number of entries in a bulk-loaded node, which leaves space for inserts. The last node of a level may have fewer.
-const BULK_LOAD_ENTRIES: usize = MAX * 3 / 4;
+/// A leaf of the keyspace then fills one of the allocator's size classes.
+const BULK_LOAD_ENTRIES: usize = MAX - 5;
 
 /// A tree under construction: the completed leaves and the entries of the next one. Each leaf is weighed while its
 /// entries are still in the CPU cache.
@@ -22,7 +23,7 @@ impl<K, V> Default for TreeBuilder<K, V> {
     }
 }
 
-impl<K: Ord + Clone, V: Weigh + Clone> TreeBuilder<K, V> {
+impl<K: Key, V: Weigh + Clone> TreeBuilder<K, V> {
     /// Appends an entry. Its key must be greater than all earlier keys, which is not checked.
     pub(crate) fn push(&mut self, key: K, value: V) {
         self.entries.reserve_exact(BULK_LOAD_ENTRIES - self.entries.len());
@@ -57,6 +58,6 @@ impl<K: Ord + Clone, V: Weigh + Clone> TreeBuilder<K, V> {
 }
 
 /// Wraps a node as a child of a branch. Returns `None` for an empty node.
-fn child_of<K: Ord + Clone, V: Weigh + Clone>(node: Node<K, V>) -> Option<Child<K, V>> {
-    Some(Child { first: node.first()?.clone(), weight: node.weight(), node: Arc::new(node) })
+fn child_of<K: Key, V: Weigh + Clone>(node: Node<K, V>) -> Option<Child<K, V>> {
+    Some(Child { first: node.first()?.to_bound(), weight: node.weight(), node: Arc::new(node) })
 }

@@ -15,6 +15,14 @@ pub(crate) use self::build::TreeBuilder;
 use self::node::Node;
 pub(crate) use self::walk::Walk;
 
+/// The key of an entry.
+pub(crate) trait Key: Ord + Clone {
+    /// Returns an equal key for a branch, which keeps it after the entry has changed or is gone.
+    fn to_bound(&self) -> Self {
+        self.clone()
+    }
+}
+
 /// Gives an entry the weight that it adds to the tree's counts.
 pub(crate) trait Weigh {
     /// Returns the entry's weight. It may change only when the entry is modified through the tree.
@@ -33,7 +41,7 @@ impl<K, V> Clone for Tree<K, V> {
     }
 }
 
-impl<K: Ord + Clone, V: Weigh + Clone> Tree<K, V> {
+impl<K: Key, V: Weigh + Clone> Tree<K, V> {
     /// Creates an empty map.
     pub(crate) fn new() -> Self {
         Self { root: Arc::new(Node::Leaf(Vec::new())), weight: 0 }
@@ -56,8 +64,9 @@ impl<K: Ord + Clone, V: Weigh + Clone> Tree<K, V> {
         self.root.get(key)
     }
 
-    /// Modifies the value of `key`, inserting the default value first if there is none.
-    pub(crate) fn alter<R>(&mut self, key: &K, change: impl FnOnce(&mut V) -> R) -> R
+    /// Modifies the value of `key`, inserting the default value first if there is none. `change` may replace the
+    /// entry's key with an equal one.
+    pub(crate) fn alter<R>(&mut self, key: &K, change: impl FnOnce(&mut K, &mut V) -> R) -> R
     where
         V: Default,
     {
@@ -70,8 +79,8 @@ impl<K: Ord + Clone, V: Weigh + Clone> Tree<K, V> {
         altered.result
     }
 
-    /// Changes the entry of `key` if there is one.
-    pub(crate) fn modify<R>(&mut self, key: &K, change: impl FnOnce(&mut V) -> R) -> Option<R> {
+    /// Like [`Self::alter`], but only if there is an entry.
+    pub(crate) fn modify<R>(&mut self, key: &K, change: impl FnOnce(&mut K, &mut V) -> R) -> Option<R> {
         let (result, before, after) = node::modify(&mut self.root, key, change)?;
         self.weight = self.weight + after - before;
         Some(result)

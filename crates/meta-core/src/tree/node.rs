@@ -2,7 +2,7 @@
 
 use std::sync::Arc;
 
-use super::Weigh;
+use super::{Key, Weigh};
 
 /// Maximum number of entries in a leaf, or children in a branch. It keeps the tree shallow, while copying a shared node
 /// takes about a microsecond. A node briefly holds one more before it is split.
@@ -33,7 +33,7 @@ fn weight_of<K, V: Weigh>(entries: &[(K, V)]) -> u64 {
     entries.iter().map(|(_, value)| value.weight()).sum()
 }
 
-impl<K: Ord + Clone, V: Weigh + Clone> Node<K, V> {
+impl<K: Key, V: Weigh + Clone> Node<K, V> {
     fn len(&self) -> usize {
         match self {
             Self::Leaf(entries) => entries.len(),
@@ -58,7 +58,7 @@ impl<K: Ord + Clone, V: Weigh + Clone> Node<K, V> {
     /// Builds a new root from the two halves of the old one.
     pub(super) fn grow(left: Arc<Self>, right: Child<K, V>) -> Self {
         // A root that was split holds entries; its bound only has to be below the right half's.
-        let first = left.first().unwrap_or(&right.first).clone();
+        let first = left.first().unwrap_or(&right.first).to_bound();
         let weight = left.weight();
         Self::Branch(vec![Child { first, weight, node: left }, right])
     }
@@ -113,7 +113,7 @@ impl<K: Ord + Clone, V: Weigh + Clone> Node<K, V> {
             Self::Leaf(entries) => Self::Leaf(split_off(entries, at)),
             Self::Branch(children) => Self::Branch(split_off(children, at)),
         };
-        let first = right.first()?.clone();
+        let first = right.first()?.to_bound();
         Some(Child { first, weight: right.weight(), node: Arc::new(right) })
     }
 
@@ -154,10 +154,10 @@ pub(super) struct Altered<K, V, R> {
 }
 
 /// Modifies the value of `key`, inserting the default value first if there is none.
-pub(super) fn alter<K: Ord + Clone, V: Weigh + Clone + Default, R>(
+pub(super) fn alter<K: Key, V: Weigh + Clone + Default, R>(
     node: &mut Arc<Node<K, V>>,
     key: &K,
-    change: impl FnOnce(&mut V) -> R,
+    change: impl FnOnce(&mut K, &mut V) -> R,
 ) -> Altered<K, V, R> {
     let node = Arc::make_mut(node);
     let (mut altered, grown) = match node {
@@ -170,15 +170,15 @@ pub(super) fn alter<K: Ord + Clone, V: Weigh + Clone + Default, R>(
                     (at, 0)
                 }
             };
-            let value = &mut entries[at].1;
-            let result = change(value);
+            let (key, value) = &mut entries[at];
+            let result = change(key, value);
             (Altered { result, before, after: value.weight(), split: None }, at)
         }
         Node::Branch(children) => {
             let at = child_index(children, key);
             let child = &mut children[at];
             if *key < child.first {
-                child.first = key.clone();
+                child.first = key.to_bound();
             }
             let mut altered = alter(&mut child.node, key, change);
             child.weight = child.weight + altered.after - altered.before;
@@ -194,17 +194,17 @@ pub(super) fn alter<K: Ord + Clone, V: Weigh + Clone + Default, R>(
 }
 
 /// Modifies the value of `key` if it exists. Returns the result of `change`, and the old and new weight.
-pub(super) fn modify<K: Ord + Clone, V: Weigh + Clone, R>(
+pub(super) fn modify<K: Key, V: Weigh + Clone, R>(
     node: &mut Arc<Node<K, V>>,
     key: &K,
-    change: impl FnOnce(&mut V) -> R,
+    change: impl FnOnce(&mut K, &mut V) -> R,
 ) -> Option<(R, u64, u64)> {
     match Arc::make_mut(node) {
         Node::Leaf(entries) => {
             let at = entries.binary_search_by(|(k, _)| k.cmp(key)).ok()?;
-            let value = &mut entries[at].1;
+            let (key, value) = &mut entries[at];
             let before = value.weight();
-            let result = change(value);
+            let result = change(key, value);
             Some((result, before, value.weight()))
         }
         Node::Branch(children) => {
@@ -218,7 +218,7 @@ pub(super) fn modify<K: Ord + Clone, V: Weigh + Clone, R>(
 }
 
 /// Removes `key`. A node that becomes too small is merged with its sibling.
-pub(super) fn remove<K: Ord + Clone, V: Weigh + Clone>(node: &mut Arc<Node<K, V>>, key: &K) -> Option<V> {
+pub(super) fn remove<K: Key, V: Weigh + Clone>(node: &mut Arc<Node<K, V>>, key: &K) -> Option<V> {
     match Arc::make_mut(node) {
         Node::Leaf(entries) => {
             let at = entries.binary_search_by(|(k, _)| k.cmp(key)).ok()?;
@@ -238,7 +238,7 @@ pub(super) fn remove<K: Ord + Clone, V: Weigh + Clone>(node: &mut Arc<Node<K, V>
 }
 
 /// Joins the children at `left` and `left + 1`, and splits the result evenly if it is overfull.
-fn join<K: Ord + Clone, V: Weigh + Clone>(children: &mut Vec<Child<K, V>>, left: usize) {
+fn join<K: Key, V: Weigh + Clone>(children: &mut Vec<Child<K, V>>, left: usize) {
     let right = children.remove(left + 1);
     let target = &mut children[left];
     target.weight += right.weight;

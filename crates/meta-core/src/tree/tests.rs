@@ -4,7 +4,7 @@ use std::collections::BTreeMap;
 
 use proptest::prelude::*;
 
-use super::{Node, Tree, Weigh};
+use super::{Key, Node, Tree, Weigh};
 
 /// Weighs 0 or 1 like a deleted or a live key.
 #[derive(Debug, Clone, PartialEq, Default)]
@@ -15,6 +15,8 @@ impl Weigh for Item {
         u64::from(!self.0.is_multiple_of(3))
     }
 }
+
+impl Key for u16 {}
 
 type Naive = BTreeMap<u16, Item>;
 
@@ -61,11 +63,11 @@ proptest! {
         for (n, step) in steps.into_iter().enumerate() {
             match step {
                 Step::Insert(k, v) => {
-                    let old = tree.alter(&k, |item| std::mem::replace(item, Item(v)));
+                    let old = tree.alter(&k, |_, item| std::mem::replace(item, Item(v)));
                     assert_eq!(old, naive.insert(k, Item(v)).unwrap_or_default());
                 }
                 Step::Modify(k, v) => {
-                    let there = tree.modify(&k, |item| item.0 = v).is_some();
+                    let there = tree.modify(&k, |_, item| item.0 = v).is_some();
                     assert_eq!(there, naive.get_mut(&k).map(|item| item.0 = v).is_some());
                 }
                 Step::Remove(k) => assert_eq!(tree.remove(&k), naive.remove(&k)),
@@ -103,7 +105,7 @@ fn room(node: &Node<u16, Item>) -> usize {
 fn keys_that_come_in_order_before_another_leave_no_memory_idle() {
     let mut tree = Tree::new();
     for key in [u16::MAX].into_iter().chain(0..10_000) {
-        tree.alter(&key, |item| *item = Item(1));
+        tree.alter(&key, |_, item| *item = Item(1));
     }
     assert!(room(&tree.root) < 11_000, "room for {}", room(&tree.root));
 }
