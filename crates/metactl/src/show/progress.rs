@@ -49,13 +49,22 @@ impl Progress {
 
     /// Reports that `done` of `total` bytes are transferred. Without a terminal, it prints nothing.
     pub fn bytes(&mut self, label: impl AsRef<str>, done: u64, total: u64) {
+        self.fraction(format!("{} {} of {}", one_line(label.as_ref()), size(done), size(total)), done, total);
+    }
+
+    /// Like [`Self::bytes`], for a number of items.
+    pub fn count(&mut self, label: &str, done: u64, total: u64) {
+        self.fraction(format!("{label}: {done} of {total}"), done, total);
+    }
+
+    fn fraction(&mut self, text: String, done: u64, total: u64) {
         if self.is_live {
             let bar = self.bar(BAR);
             bar.update(|state| {
                 state.set_len(total);
                 state.set_pos(done);
             });
-            bar.set_message(format!("{} {} of {}", one_line(label.as_ref()), size(done), size(total)));
+            bar.set_message(text);
         }
     }
 

@@ -57,7 +57,7 @@ fn records_of(number: u64, node_revision: i64) -> Vec<(String, Value)> {
     records
 }
 
-/// Loses, damages or alters about one record in twelve.
+/// Loses, damages or alters about one record in ten.
 fn corrupt((key, mut record): (String, Value), random: &mut StdRng) -> Option<Op> {
     let other = random.random_range(0..20);
     match random.random_range(0..60) {
@@ -68,6 +68,9 @@ fn corrupt((key, mut record): (String, Value), random: &mut StdRng) -> Option<Op
         3..=5 if key.contains("-owner/") => record["incarnation"] = json!(0),
         3 => record["state"] = json!("FAILED"),
         4 => record["attempt"] = json!(3),
+        5 => record["pause_ms"] = json!(1),
+        6 => record["end"] = json!("deleted"),
+        7 => record["completed_at_ms"] = Value::Null,
         _ => {}
     }
     Some(Op::put(key, record.to_string()))
@@ -123,7 +126,7 @@ async fn pages_find_the_violations_of_the_whole() {
 
     let whole = invariants(&View::load(&*site.kv, Scope::everything().and_indexes()).await.unwrap());
     let broken: BTreeSet<_> = whole.iter().map(|it| it.invariant).collect();
-    for invariant in ["I1", "I5", "I7", "I8", "I9", "I10", "I11", "I13", "I15", "I16", "I19"] {
+    for invariant in ["I1", "I5", "I7", "I8", "I9", "I10", "I11", "I13", "I15", "I16", "I18", "I19"] {
         assert!(broken.contains(invariant), "the records break only {broken:?}");
     }
     assert!(whole.iter().any(|it| it.text.contains("has the same job")) && whole.len() < puts.len() / 4);

@@ -6,9 +6,37 @@ use super::Findings;
 use crate::jobs::is_kept;
 use crate::keys::{JobCancelKey, JobKey, JobOwnerKey, NodeKey, PinKey, UnitKey, UseKey};
 use crate::nodes;
-use crate::record::{Attempt, JobRole, NodeRef, OnLostStore, PackageRef, Resources, UnitState};
+use crate::record::{Attempt, Job, JobRole, NodeRef, OnLostStore, PackageRef, Resources, UnitState};
 use crate::refusal::Rejection;
 use crate::view::View;
+
+fn has_consistent_exit(job: &Job) -> bool {
+    let has_ended = job.state.is_terminal();
+    has_ended == job.exit.is_some() && has_ended == job.ended_at_ms.is_some()
+}
+
+fn has_consistent_attempts(job: &Job) -> bool {
+    let follows = |pair: &[Attempt]| pair[0].number + 1 == pair[1].number && pair[0].epoch < pair[1].epoch;
+    job.attempts.windows(2).all(follows) && job.attempts.last().map_or(0, |last| last.number) == job.attempt
+}
+
+fn has_started_too_often(job: &Job) -> bool {
+    !job.spec.may_move() && job.main_starts() > 1
+}
+
+fn has_restarted_too_often(job: &Job) -> bool {
+    job.spec.restart.budget().is_some_and(|budget| job.failures > budget)
+}
+
+/// True if the job has ended and, unless it has an owner key, violates none of this module's invariants.
+pub(super) fn has_ended_soundly(job: &Job) -> bool {
+    job.state.is_terminal()
+        && job.pause_ms.is_none()
+        && has_consistent_exit(job)
+        && has_consistent_attempts(job)
+        && !has_started_too_often(job)
+        && !has_restarted_too_often(job)
+}
 
 /// True if the package was removed by force or has been replaced.
 fn is_removed_or_replaced(view: &View, package: &PackageRef) -> Result<bool, Rejection> {
@@ -64,8 +92,7 @@ pub(super) fn owners(view: &View, found: &mut Findings) -> Result<(), Rejection>
 /// I11: a job has an exit if and only if it has ended.
 pub(super) fn exits(view: &View, found: &mut Findings) -> Result<(), Rejection> {
     for (key, job) in view.all::<JobKey>()? {
-        let has_ended = job.state.is_terminal();
-        if has_ended != job.exit.is_some() || has_ended != job.ended_at_ms.is_some() {
+        if !has_consistent_exit(&job) {
             found.note(
                 &key,
                 format!(
@@ -121,11 +148,7 @@ pub(super) fn slots(view: &View, found: &mut Findings) -> Result<(), Rejection> 
 /// I16: attempt numbers are consecutive and their epochs increase. Under strategy `none`, main() starts at most once.
 pub(super) fn attempts(view: &View, found: &mut Findings) -> Result<(), Rejection> {
     for (key, job) in view.all::<JobKey>()? {
-        let rising = job
-            .attempts
-            .windows(2)
-            .all(|pair| pair[0].number + 1 == pair[1].number && pair[0].epoch < pair[1].epoch);
-        if !rising || job.attempts.last().map_or(0, |last| last.number) != job.attempt {
+        if !has_consistent_attempts(&job) {
             found.note(
                 &key,
                 format!(
@@ -134,8 +157,8 @@ pub(super) fn attempts(view: &View, found: &mut Findings) -> Result<(), Rejectio
                 ),
             );
         }
-        let starts = job.main_starts();
-        if !job.spec.may_move() && starts > 1 {
+        if has_started_too_often(&job) {
+            let starts = job.main_starts();
             found.note(&key, format!("started {starts} times, but may start only once"));
         }
         if let (Some(owner), Some(last)) =
@@ -173,7 +196,7 @@ pub(super) fn uses(view: &View, found: &mut Findings) -> Result<(), Rejection> {
 /// I18: restarts stay within the strategy's limit, and a job in a restart delay is neither owned nor placed.
 pub(super) fn restarts(view: &View, found: &mut Findings) -> Result<(), Rejection> {
     for (key, job) in view.all::<JobKey>()? {
-        if job.spec.restart.budget().is_some_and(|budget| job.failures > budget) {
+        if has_restarted_too_often(&job) {
             let strategy = job.spec.restart.as_str();
             found.note(&key, format!("{} restarts exceed the limit of strategy {strategy}", job.failures));
         }

@@ -45,6 +45,7 @@ mod jobs;
 mod packages;
 mod runs;
 mod schedules;
+mod screen;
 mod shape;
 mod step;
 
@@ -54,6 +55,8 @@ use meta_client::TypedKey;
 
 use crate::view::View;
 
+#[doc(hidden)]
+pub use screen::{Screen, Suspects};
 pub use shape::{unreadable, unreadable_under};
 pub use step::step_violations;
 

@@ -29,7 +29,7 @@ fn violation(kv: &KeyValue) -> Option<Violation> {
     Some(Violation { invariant: "I1", key: String::from_utf8_lossy(&kv.key).into_owned(), text })
 }
 
-fn problem(kv: &KeyValue) -> Option<String> {
+pub(super) fn problem(kv: &KeyValue) -> Option<String> {
     // Other applications may store their own keys in the same store, also under the prefix of the tokens.
     let text = std::str::from_utf8(&kv.key);
     if kv.key.starts_with(TokenKey::PREFIX.as_bytes()) && !text.is_ok_and(is_token_key) {

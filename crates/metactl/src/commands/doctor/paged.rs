@@ -1,14 +1,14 @@
-//! Checks the record invariants with memory that does not grow with the history.
+//! Checks the record invariants without holding the history in memory.
 //!
-//! The kinds that accumulate, such as jobs, runs and their indexes, are read one page at a time. The *resident* kinds
-//! are held whole. [`invariants()`] runs on a view of one page, the records that it refers to, and the resident ones.
-//! Such a view lacks most of the history, so only the violations of the page's own keys count.
+//! The kinds that accumulate, such as jobs, runs and their indexes, are read one page at a time, and a [`Screen`] picks
+//! the suspects of each page. The *resident* kinds are held whole. [`invariants()`] runs on a view of the suspects, the
+//! records that they refer to, and the resident ones. Such a view lacks most of the history, so only the violations of the
+//! suspects' own keys count.
 //!
 //! An invariant that reads one paged record on behalf of another needs that reference in [`references`].
 
 use std::{
     collections::{BTreeSet, HashSet},
-    hash::{BuildHasher as _, RandomState},
     sync::Arc,
 };
 
@@ -18,6 +18,7 @@ use records::{
     Scope, View, Violation,
     index::{NewestFirst, facets},
     invariants,
+    invariants::Screen,
     keys::{
         CopyKey, DeploymentKey, JarKey, JobAssignedKey, JobCancelKey, JobIndexKey, JobKey, JobLiveKey,
         JobOwnerKey, ManifestKey, NameKey, PinKey, RunIndexKey, RunKey, RunLiveKey, RunOwnerKey, RunTokenKey,
@@ -28,7 +29,7 @@ use records::{
 };
 
 use super::reads::{At, Records};
-use crate::{client::RawStore, exit::Failure};
+use crate::{client::RawStore, exit::Failure, show::Progress};
 
 /// The resident kinds that an invariant of a paged record reads only through [`references`], or not at all. Leaving them out
 /// saves checking them for every page.
@@ -42,8 +43,6 @@ const UNRELATED: [&str; 8] = [
     JarKey::PREFIX,
     ScheduleKey::PREFIX,
 ];
-/// The number of runs whose jobs one pass compares, at 8 bytes each.
-const RUNS_PER_PASS: u64 = 1_000_000;
 /// How often in a row a read may find its revision compacted.
 const MAX_COMPACTIONS: u32 = 3;
 
@@ -52,17 +51,21 @@ pub async fn check(store: &RawStore) -> Result<(Vec<Violation>, View), Failure> 
     let at = At::now(store).await?;
     let resident = at.all(&resident_ranges()).await?;
     let mut violations = check_against(at, &resident, &[]).await?;
-    let view = Snapshot::new(at.revision, resident_ranges(), resident.iter().cloned()).into();
+    let view: View = Snapshot::new(at.revision, resident_ranges(), resident.iter().cloned()).into();
     let mut history = History { at, resident: without_unrelated(resident) };
-    for prefix in paged_prefixes() {
-        let check = async |history: &History, page: Records| {
-            let found = check_against(history.at, &page, &history.resident).await?;
-            violations.extend(found.into_iter().filter(|it| !is_about_shared_job(it)));
-            Ok(())
+    let mut screen = Screen::default();
+    violations.extend(history.check("checking the records", |kv| !screen.clears(kv, &view)).await?);
+    if let Some(suspects) = screen.finish() {
+        let mut sharing_a_job = Vec::new();
+        let is_suspect = |kv: &Arc<KeyValue>| {
+            if suspects.shares_its_job(kv) {
+                sharing_a_job.push(kv.clone());
+            }
+            suspects.contains(kv)
         };
-        history.visit(prefix, check).await?;
+        violations.extend(history.check("locating the differences", is_suspect).await?);
+        violations.extend(violations_in(history.at, sharing_a_job).into_iter().filter(is_about_shared_job));
     }
-    violations.extend(history.shared_jobs().await?);
     let order = |it: &Violation| (it.invariant.len(), it.invariant, it.key.clone(), it.text.clone());
     violations.sort_by_cached_key(order);
     violations.dedup();
@@ -73,7 +76,9 @@ fn paged_prefixes() -> Vec<&'static str> {
     let accumulates = |kind: &kinds::Kind| {
         kind.class == Class::State && matches!(kind.retention, Retention::History | Retention::Period)
     };
-    kinds::prefixes(accumulates).chain([JobIndexKey::PREFIX, RunIndexKey::PREFIX]).collect()
+    // The screen needs the runs first.
+    let others = kinds::prefixes(accumulates).filter(|prefix| *prefix != RunKey::PREFIX);
+    std::iter::once(RunKey::PREFIX).chain(others).chain([JobIndexKey::PREFIX, RunIndexKey::PREFIX]).collect()
 }
 
 fn scope() -> Scope {
@@ -196,31 +201,27 @@ impl History<'_> {
         Ok(())
     }
 
-    /// Finds the runs that name the same job: first by the hashes of their jobs, and then among those that collide.
-    async fn shared_jobs(&mut self) -> Result<Vec<Violation>, Failure> {
-        let hasher = RandomState::new();
-        let hash = |kv: &Arc<KeyValue>| Stored::<Run>::read(kv).ok().map(|run| hasher.hash_one(&run.job));
-        let passes = self.at.count(RunKey::PREFIX).await?.div_ceil(RUNS_PER_PASS).max(1);
-        let mut repeated = HashSet::new();
-        for pass in 0..passes {
-            let mut hashes = Vec::new();
-            let collect = async |_: &Self, page: Records| {
-                hashes.extend(page.iter().filter_map(hash).filter(|hash| hash % passes == pass));
+    /// Reads all paged records, and returns the violations of the suspects among them.
+    async fn check(
+        &mut self,
+        label: &str,
+        mut is_suspect: impl FnMut(&Arc<KeyValue>) -> bool,
+    ) -> Result<Vec<Violation>, Failure> {
+        let total = self.at.count(&paged_prefixes()).await?;
+        let (mut violations, mut progress, mut done) = (Vec::new(), Progress::new(), 0);
+        for prefix in paged_prefixes() {
+            let check = async |history: &Self, mut page: Records| {
+                done += page.len() as u64;
+                progress.count(label, done.min(total), total);
+                page.retain(&mut is_suspect);
+                if !page.is_empty() {
+                    let found = check_against(history.at, &page, &history.resident).await?;
+                    violations.extend(found.into_iter().filter(|it| !is_about_shared_job(it)));
+                }
                 Ok(())
             };
-            self.visit(RunKey::PREFIX, collect).await?;
-            hashes.sort_unstable();
-            repeated.extend(hashes.windows(2).filter(|pair| pair[0] == pair[1]).map(|pair| pair[0]));
+            self.visit(prefix, check).await?;
         }
-        let mut suspects = Vec::new();
-        if !repeated.is_empty() {
-            let collect = async |_: &Self, page: Records| {
-                suspects
-                    .extend(page.into_iter().filter(|kv| hash(kv).is_some_and(|it| repeated.contains(&it))));
-                Ok(())
-            };
-            self.visit(RunKey::PREFIX, collect).await?;
-        }
-        Ok(violations_in(self.at, suspects).into_iter().filter(is_about_shared_job).collect())
+        Ok(violations)
     }
 }

@@ -47,11 +47,22 @@ impl<'a> At<'a> {
         };
         // A read at a past revision walks its whole range, so the current keys first narrow it to about one page.
         let request = RangeRequest { range: range.clone(), limit: PAGE_KEYS, ..RangeRequest::default() };
-        let beyond = after(&self.store.range(RangeRequest { keys_only: true, ..request.clone() }).await?);
+        let current = self.store.range(request.clone()).await?;
+        let beyond = after(&current);
         let end = beyond.as_ref().map_or(&range.end, |beyond| &beyond.key).clone();
-        let narrowed = KeyRange::between(range.key.clone(), end);
-        let page =
-            self.store.range(RangeRequest { range: narrowed, revision: self.revision, ..request }).await?;
+        let past = RangeRequest {
+            range: KeyRange::between(range.key.clone(), end),
+            revision: self.revision,
+            ..request
+        };
+        // Most pages of the history have not changed since: no key is newer, and none was deleted.
+        if current.kvs.iter().all(|kv| kv.mod_revision <= self.revision) {
+            let count = self.store.range(RangeRequest { count_only: true, ..past.clone() }).await?.count;
+            if usize::try_from(count) == Ok(current.kvs.len()) {
+                return Ok((current.kvs, beyond));
+            }
+        }
+        let page = self.store.range(past).await?;
         let rest = after(&page).or(beyond);
         Ok((page.kvs, rest))
     }
@@ -79,9 +90,11 @@ impl<'a> At<'a> {
         Ok(replies.into_iter().flat_map(|reply| reply.kvs).collect())
     }
 
-    /// Returns the current number of keys with a prefix.
-    pub async fn count(self, prefix: &'static str) -> Result<u64, Failure> {
-        let request = RangeRequest { count_only: true, ..RangeRequest::prefix(prefix) };
-        Ok(self.store.range(request).await?.count.unsigned_abs())
+    /// Returns the current number of keys with these prefixes.
+    pub async fn count(self, prefixes: &[&'static str]) -> Result<u64, Failure> {
+        let request =
+            |prefix: &&'static str| RangeRequest { count_only: true, ..RangeRequest::prefix(*prefix) };
+        let replies = self.read(prefixes.iter().map(request).collect()).await?;
+        Ok(replies.iter().map(|reply| reply.count.unsigned_abs()).sum())
     }
 }
