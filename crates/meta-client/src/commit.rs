@@ -44,12 +44,15 @@ pub enum Commit {
 /// unavailable it returns the last error, which is [`KvError::NotSent`] only if no send can have been applied.
 pub async fn commit(kv: &dyn Kv, txn: &Txn, read_at: Revision) -> Result<Commit, KvError> {
     let keys: Vec<_> = put_keys(txn).collect();
-    let mut sent = txn.clone();
-    sent.failure = keys.iter().map(|(key, _)| Op::Range(RangeRequest::get((*key).clone()))).collect();
     let mut unknown = None;
     let mut backoff = RESEND.start_seeded(jitter_seed(&keys, read_at));
     for attempt in 1..=MAX_SENDS {
-        match kv.txn(sent.clone()).await {
+        // Only a resend needs the keys back, and every replica would store these ranges in its log.
+        let mut failure = Vec::new();
+        if unknown.is_some() {
+            failure.extend(keys.iter().map(|(key, _)| Op::Range(RangeRequest::get((*key).clone()))));
+        }
+        match kv.txn(Txn { failure, ..txn.clone() }).await {
             Ok(reply) if reply.value.succeeded => return Ok(Commit::Done(reply.revision)),
             Ok(reply) if unknown.is_some() => return Ok(read_back(&keys, &reply.value.replies, read_at)),
             Ok(_) => return Ok(Commit::Conflict),

@@ -2,9 +2,13 @@
 //!
 //! Clones share their nodes: cloning is O(1), a change copies one path of the tree, and a comparison of two clones
 //! skips the nodes they share. A watch cache can therefore publish a snapshot after every change.
+//!
+//! Dozens of readers each follow one kind of record. Each directory of keys has a tree of its own, so that a reader does
+//! not pay for the changes of the other kinds.
 
+use std::collections::BTreeSet;
 use std::ops::Bound;
-use std::sync::Arc;
+use std::sync::{Arc, LazyLock};
 
 use imbl::OrdMap;
 use imbl::ordmap::DiffItem;
@@ -12,11 +16,24 @@ use meta_types::KeyValue;
 
 use crate::snapshot::Change;
 
+/// Keys are copied: inner nodes keep keys after their removal, and a `Bytes` would pin its whole response buffer.
+type Directory = OrdMap<Arc<[u8]>, Arc<KeyValue>>;
+
 /// Key-value pairs in ascending key order.
 #[derive(Debug, Clone, Default)]
 pub(crate) struct KeyMap {
-    /// Keys are copied: inner nodes keep keys after their removal, and a `Bytes` would pin its whole response buffer.
-    entries: OrdMap<Arc<[u8]>, Arc<KeyValue>>,
+    /// No directory is empty.
+    directories: OrdMap<Arc<[u8]>, Directory>,
+}
+
+/// Returns the start of a key through the slash after its first segment, such as `/job/`, or else the whole key. The
+/// directories have the same order as their keys.
+fn directory_of(key: &[u8]) -> &[u8] {
+    key.iter().skip(1).position(|byte| *byte == b'/').map_or(key, |slash| &key[..slash + 2])
+}
+
+fn starting_at(start: &[u8]) -> (Bound<&[u8]>, Bound<&[u8]>) {
+    (Bound::Included(start), Bound::Unbounded)
 }
 
 impl FromIterator<Arc<KeyValue>> for KeyMap {
@@ -30,40 +47,68 @@ impl FromIterator<Arc<KeyValue>> for KeyMap {
 
 impl KeyMap {
     pub(crate) fn get(&self, key: &[u8]) -> Option<&Arc<KeyValue>> {
-        self.entries.get(key)
+        self.directories.get(directory_of(key))?.get(key)
     }
 
     pub(crate) fn insert(&mut self, kv: Arc<KeyValue>) {
-        self.entries.insert(Arc::from(kv.key.as_ref()), kv);
+        let key: Arc<[u8]> = Arc::from(kv.key.as_ref());
+        if let Some(directory) = self.directories.get_mut(directory_of(&key)) {
+            directory.insert(key, kv);
+        } else {
+            self.directories.insert(directory_of(&key).into(), Directory::unit(key, kv));
+        }
     }
 
     pub(crate) fn remove(&mut self, key: &[u8]) {
-        self.entries.remove(key);
+        let Some(directory) = self.directories.get_mut(directory_of(key)) else { return };
+        directory.remove(key);
+        if directory.is_empty() {
+            self.directories.remove(directory_of(key));
+        }
     }
 
     pub(crate) fn iter(&self) -> impl Iterator<Item = &Arc<KeyValue>> {
-        self.entries.values()
+        self.directories.values().flat_map(Directory::values)
     }
 
     /// Iterates over the keys at or after `start`.
-    pub(crate) fn from(&self, start: &[u8]) -> impl Iterator<Item = &Arc<KeyValue>> {
-        self.entries.range::<_, [u8]>((Bound::Included(start), Bound::Unbounded)).map(|(_, kv)| kv)
+    pub(crate) fn from<'a>(&'a self, start: &'a [u8]) -> impl Iterator<Item = &'a Arc<KeyValue>> {
+        let directories = self.directories.range::<_, [u8]>(starting_at(directory_of(start)));
+        directories
+            .flat_map(|(_, directory)| directory.range::<_, [u8]>(starting_at(start)))
+            .map(|(_, kv)| kv)
     }
 
     /// Lists the keys with `prefix` that were added, removed or given another `mod_revision` since `before`, in
     /// ascending order.
     pub(crate) fn differences<'a>(&'a self, before: &'a Self, prefix: &[u8]) -> Vec<Change<'a>> {
-        let changes = before.entries.diff(&self.entries).map(|item| match item {
+        self.changes(before, prefix).collect()
+    }
+
+    /// Like [`Self::differences`], as an iterator.
+    pub(crate) fn changes<'a>(&'a self, before: &'a Self, prefix: &[u8]) -> impl Iterator<Item = Change<'a>> {
+        static EMPTY: LazyLock<Directory> = LazyLock::new(Directory::new);
+        let start = directory_of(prefix);
+        let is_directory = start.len() > 1 && start.ends_with(b"/");
+        let mut pairs = Vec::new();
+        if is_directory {
+            pairs.push([before, self].map(|map| map.directories.get(start)));
+        } else {
+            let names: BTreeSet<_> = before.directories.keys().chain(self.directories.keys()).collect();
+            pairs.extend(names.into_iter().map(|name| [before, self].map(|map| map.directories.get(name))));
+        }
+        let items =
+            pairs.into_iter().flat_map(|[old, new]| old.unwrap_or(&EMPTY).diff(new.unwrap_or(&EMPTY)));
+        let changes = items.map(|item| match item {
             DiffItem::Add(key, new) => (key, None, Some(new)),
             DiffItem::Update { old: (key, old), new: (_, new) } => (key, Some(old), Some(new)),
             DiffItem::Remove(key, old) => (key, Some(old), None),
         });
         changes
-            .skip_while(|(key, ..)| key[..] < *prefix)
-            .take_while(|(key, ..)| key.starts_with(prefix))
+            .skip_while(move |(key, ..)| key[..] < *prefix)
+            .take_while(move |(key, ..)| key.starts_with(prefix))
             .map(|(_, old, new)| (old, new))
             .filter(|(old, new)| old.map(|kv| kv.mod_revision) != new.map(|kv| kv.mod_revision))
-            .collect()
     }
 }
 
@@ -103,8 +148,11 @@ mod tests {
         let (mut map, mut model) = (KeyMap::default(), BTreeMap::new());
         let (mut old, mut old_model) = (map.clone(), model.clone());
         for revision in 1..6_000 {
-            let key =
-                format!("/{}/{:03}", ["a", "b", "c"][next(&mut seed) as usize % 3], next(&mut seed) % 300);
+            let key = format!(
+                "/{}{:03}",
+                ["a/", "b/", "b-c/", "b"][next(&mut seed) as usize % 4],
+                next(&mut seed) % 300
+            );
             // Grows, then shrinks.
             if next(&mut seed) % 10 < if revision < 3_000 { 7 } else { 2 } {
                 map.insert(kv(key.clone(), revision));
@@ -116,7 +164,7 @@ mod tests {
             if !next(&mut seed).is_multiple_of(40) {
                 continue;
             }
-            for prefix in ["", "/a/", "/b/", "/b/1", "/c/", "/d"] {
+            for prefix in ["", "/a/", "/b/", "/b/1", "/b", "/b1", "/", "/d/"] {
                 let prefix = prefix.as_bytes();
                 let scanned = map.from(prefix).take_while(|kv| kv.key.starts_with(prefix));
                 let scanned: Vec<_> = scanned.map(|kv| (kv.key.clone(), kv.mod_revision)).collect();

@@ -4,6 +4,7 @@
 #[doc(hidden)]
 pub use crate::compat::*;
 
+mod batch;
 pub mod commit;
 mod compat;
 pub mod etcd;
@@ -20,6 +21,8 @@ pub mod testing;
 #[cfg(test)]
 mod tests;
 
+#[doc(hidden)]
+pub use batch::Batched;
 pub use commit::{Commit, commit};
 pub use etcd::{EtcdKv, EtcdOptions};
 pub use key::{Stored, TypedKey};

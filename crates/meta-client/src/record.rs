@@ -69,16 +69,38 @@ pub fn from_bytes<T: Record>(bytes: &[u8]) -> Result<T, RecordError> {
 }
 
 fn decode<T: Record>(bytes: &[u8]) -> Result<T, RecordError> {
-    let malformed = |e: serde_json::Error| RecordError::Malformed(e.to_string());
-    let mut fields: Extra = serde_json::from_slice(bytes).map_err(malformed)?;
-    let v = fields.remove("v").and_then(|v| v.as_u64()).and_then(|v| u32::try_from(v).ok());
-    match v {
-        Some(found) if found > T::VERSION => return Err(RecordError::Newer { found, supported: T::VERSION }),
-        Some(_) => {}
-        None => return Err(RecordError::Malformed("the version field \"v\" is missing".into())),
-    }
-    let record: T = serde_json::from_value(serde_json::Value::Object(fields)).map_err(malformed)?;
+    // A record as `to_bytes` writes it is parsed in one pass. Other forms, and errors, take the general way.
+    let direct = without_leading_version(bytes, T::VERSION).and_then(|text| serde_json::from_str(&text).ok());
+    let record: T = match direct {
+        Some(record) => record,
+        None => serde_json::from_str(&without_version(bytes, T::VERSION)?)
+            .map_err(|error| without_position(&error))?,
+    };
     record.check_fields().map(|()| record)
+}
+
+/// Removes the version from a record that starts with a supported one.
+fn without_leading_version(bytes: &[u8], supported: u32) -> Option<String> {
+    let (version, rest) = std::str::from_utf8(bytes).ok()?.strip_prefix(r#"{"v":"#)?.split_at_checked(1)?;
+    let fields = rest.strip_prefix(',').filter(|fields| fields.starts_with('"'))?;
+    (version.parse::<u32>().ok()? <= supported).then(|| ["{", fields].concat())
+}
+
+/// Checks the version of a record in any form, and removes it.
+fn without_version(bytes: &[u8], supported: u32) -> Result<String, RecordError> {
+    let mut fields: Extra =
+        serde_json::from_slice(bytes).map_err(|error| RecordError::Malformed(error.to_string()))?;
+    match fields.remove("v").and_then(|v| v.as_u64()).and_then(|v| u32::try_from(v).ok()) {
+        Some(found) if found > supported => Err(RecordError::Newer { found, supported }),
+        Some(_) => Ok(serde_json::Value::Object(fields).to_string()),
+        None => Err(RecordError::Malformed("the version field \"v\" is missing".into())),
+    }
+}
+
+/// The error's position is not one in the stored text.
+fn without_position(error: &serde_json::Error) -> RecordError {
+    let position = format!(" at line {} column {}", error.line(), error.column());
+    RecordError::Malformed(error.to_string().trim_end_matches(&position).to_owned())
 }
 
 #[cfg(test)]
@@ -109,5 +131,21 @@ mod tests {
         assert_eq!(error, RecordError::Newer { found: 2, supported: 1 });
         assert!(matches!(from_bytes::<Sample>(b"{}"), Err(RecordError::Malformed(_))));
         assert!(matches!(from_bytes::<Sample>(b"\xff"), Err(RecordError::Malformed(_))));
+    }
+
+    #[test]
+    fn the_place_of_the_version_changes_nothing() {
+        for fields in [r#""name":"a","later":1"#, r#""name":"a","name":"b""#, r#""name":1"#, r#""later":1"#] {
+            let read = |text: String| from_bytes::<Sample>(text.as_bytes());
+            assert_eq!(read(format!(r#"{{"v":1,{fields}}}"#)), read(format!(r#"{{ {fields}, "v": 1 }}"#)));
+        }
+        assert_eq!(
+            from_bytes::<Sample>(br#"{"v":1}"#),
+            Err(RecordError::Malformed("missing field `name`".into()))
+        );
+        assert!(matches!(
+            from_bytes::<Sample>(br#"{"v":12,"name":"a"}"#),
+            Err(RecordError::Newer { found: 12, .. })
+        ));
     }
 }

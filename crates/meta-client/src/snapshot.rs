@@ -134,7 +134,7 @@ impl Snapshot {
     /// True if both snapshots have the same keys with the same mod revisions, even if they were taken at different
     /// revisions.
     pub fn is_same_as(&self, other: &Self) -> bool {
-        self.differences(other, b"").is_empty()
+        self.keys.changes(&other.keys, b"").next().is_none()
     }
 
     /// Makes the keys that `is_kept` rejects appear absent.

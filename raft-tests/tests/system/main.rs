@@ -1,6 +1,7 @@
 //! Tests whole clusters under faults, and the simulator with its workload.
 
 mod checked_workload;
+mod duplicates;
 mod failover;
 mod frozen;
 mod kept;
@@ -11,6 +12,7 @@ mod read_your_runs;
 mod reattach;
 mod rounds;
 mod run_cases;
+mod run_costs;
 mod run_deletes;
 mod run_faults;
 mod shared_cluster;

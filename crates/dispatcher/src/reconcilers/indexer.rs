@@ -21,6 +21,8 @@ const MIN_INTERVAL: Duration = Duration::from_secs(5);
 const MAX_INTERVAL: Duration = Duration::from_secs(60);
 /// A check makes the store walk every record's key, so the interval grows by a second for this many records.
 const RECORDS_PER_SECOND: u64 = 10_000;
+/// A check of complete indexes may read the whole history. The next one waits at least this many times as long as it took.
+const REST_FACTOR: u32 = 4;
 
 /// Runs until it is dropped.
 pub async fn run(app: AppState, metrics: HistoryMetrics) {
@@ -46,14 +48,20 @@ pub async fn run(app: AppState, metrics: HistoryMetrics) {
         if Instant::now() < due {
             continue;
         }
+        let started = Instant::now();
         let pause = match recorded(&app.rounds, NAME, indexer.check(&*app.kv)).await {
             Some(checked) => {
                 report(&checked, was_trusted, peers.has_older);
+                let rest = if was_trusted && checked.is_trusted {
+                    started.elapsed() * REST_FACTOR
+                } else {
+                    Duration::ZERO
+                };
                 was_trusted = checked.is_trusted;
                 metrics.index_trusted.set(checked.is_trusted.into());
                 metrics.index_repairs.inc_by(checked.repaired);
                 backoff.reset();
-                interval(&checked, peers.has_older)
+                interval(&checked, peers.has_older).max(rest)
             }
             None => backoff.next_delay(),
         };

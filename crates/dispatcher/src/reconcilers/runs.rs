@@ -18,7 +18,7 @@ use process_kit::RoundReport;
 use records::keys::{JobKey, JobOwnerKey, RunKey, RunOwnerKey};
 use records::record::{NodeRef, Phase, Run};
 use records::runs::{Advance, adopt, advance, would_complete};
-use records::{Changes, Class, JobId, Parsed, Plan, Rejection, TriggerId, View};
+use records::{Changes, Class, JobId, Parsed, Plan, Rejection, TriggerId, View, mod_revision};
 
 use crate::error::ApiError;
 use crate::reconcilers::deferred::Deferred;
@@ -26,7 +26,7 @@ use crate::reconcilers::runner::skip_record;
 use crate::state::AppState;
 
 /// The maximum number of transactions in flight.
-const IN_FLIGHT: usize = 16;
+const IN_FLIGHT: usize = 64;
 
 /// Adopts runs without an owner, and advances the runs that this dispatcher owns.
 pub struct RunReconciler {
@@ -110,10 +110,12 @@ impl RunReconciler {
                 return true;
             };
             let is_owned = owner.node == session.me.node && owner.incarnation == session.me.incarnation;
-            if is_owned {
-                due.owned.push((trigger.clone(), run.value.clone(), owner.create_revision));
+            // A job that is as the admission wrote it has nothing new for its run.
+            if !is_owned || mod_revision(view, &JobKey::new(&run.job)) == owner.create_revision {
+                return false;
             }
-            is_owned
+            due.owned.push((trigger.clone(), run.value.clone(), owner.create_revision));
+            true
         });
         due
     }
@@ -226,7 +228,7 @@ impl RunReconciler {
     ) -> Result<Done, ApiError> {
         match plan {
             Ok(plan) if plan.is_empty() => Ok(Done::Nothing),
-            Ok(plan) => match commit(&*self.app.kv, plan.txn(), view.revision()).await? {
+            Ok(plan) => match commit(&*self.app.batched, plan.txn(), view.revision()).await? {
                 Commit::Done(_) => Ok(Done::Written),
                 Commit::Conflict => Ok(Done::Retry),
             },

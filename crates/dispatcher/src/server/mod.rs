@@ -17,7 +17,7 @@ use cluster_member::watch_cache::WatchCache;
 use connection_limits::ListenerKind;
 use flink_rest::cluster::Cluster;
 use jobmaster::{HostConfig, WorkDir};
-use meta_client::Kv;
+use meta_client::{Batched, Kv};
 use process_kit::net::{BindError, Binding, Listen};
 use process_kit::serve::serve_with;
 use process_kit::{ConfigError, Metrics, Readiness, Rounds, Shutdown};
@@ -190,6 +190,7 @@ fn rest_service(
     let tokens = Arc::new(LastKnown { purpose: Purpose::Authentication, ..records.clone() });
     let online = Arc::new(app.clone());
     let stale = AppState {
+        batched: Arc::new(records.clone()),
         kv: Arc::new(records),
         online: Some(online.clone()),
         last_jobs: JobCache::default(),
@@ -272,6 +273,7 @@ fn app_state(
         issuers: Arc::default(),
         audience: Default::default(),
         promises: Arc::new(PromiseLog::new(String::new())),
+        batched: Arc::new(Batched::new(kv.clone())),
         kv,
         address: advertised.into(),
         session,

@@ -56,6 +56,8 @@ use crate::state::teams::TeamCache;
 pub struct AppState {
     /// The client of the store.
     pub kv: Arc<dyn Kv>,
+    /// The client for the steps that every run takes, which share requests during a burst.
+    pub(crate) batched: Arc<dyn Kv>,
     /// The dispatcher's configuration.
     pub options: Arc<DispatcherOptions>,
     /// The advertised address of the REST server, `HOST:PORT[/PREFIX]`, after `https://` if it uses TLS.
@@ -128,12 +130,12 @@ impl AppState {
 
     /// Reads a scope as of one revision.
     pub async fn view(&self, scope: Scope, freshness: Freshness) -> Result<View, KvError> {
-        Ok(self.read(scope, freshness, None).await?.0)
+        Ok(self.read(&*self.kv, scope, freshness, None).await?.0)
     }
 
     /// Reads a scope and counts the keys of a range, linearizably and at one revision.
     pub async fn view_and_count(&self, scope: Scope, counted: KeyRange) -> Result<(View, i64), KvError> {
-        self.read(scope, Freshness::Linearizable, Some(counted)).await
+        self.read(&*self.batched, scope, Freshness::Linearizable, Some(counted)).await
     }
 
     /// Reads one batch of a long range.
@@ -143,6 +145,7 @@ impl AppState {
 
     async fn read(
         &self,
+        kv: &dyn Kv,
         scope: Scope,
         freshness: Freshness,
         counted: Option<KeyRange>,
@@ -154,7 +157,7 @@ impl AppState {
         let count = |range| Op::Range(RangeRequest { range, count_only: true, ..RangeRequest::default() });
         let counts = counted.is_some();
         let success = scope.ranges().iter().map(read).chain(counted.map(count)).collect();
-        let reply = with_deadline(self.kv.txn(Txn { success, ..Txn::default() })).await?;
+        let reply = with_deadline(kv.txn(Txn { success, ..Txn::default() })).await?;
         let count = match reply.value.replies.last() {
             Some(OpReply::Range(range)) if counts => range.count,
             _ => 0,
@@ -198,7 +201,8 @@ impl AppState {
         planner: impl Fn(&View) -> Result<Plan<T>, Rejection> + Send + Sync,
     ) -> Result<Executed<T>, Failure> {
         let guess = View::guess(scope, &[&self.mirror.views().borrow()]);
-        let (done, _) = with_write_deadline(carry_out_from(&*self.kv, Some(&guess), scope, planner)).await?;
+        let (done, _) =
+            with_write_deadline(carry_out_from(&*self.batched, Some(&guess), scope, planner)).await?;
         if done.wrote {
             self.mirror.note_write(done.revision);
         }

@@ -6,10 +6,10 @@ use axum::http::Extensions;
 use meta_client::TypedKey as _;
 use meta_types::{KeyValue, RangeRequest};
 use parking_lot::Mutex;
-use records::View;
 use records::keys::TeamKey;
 use records::ownership::Actor;
 use records::teams::{self, Teams};
+use records::{Rejection, View};
 use tokio::time::Instant;
 
 use super::{AppState, Freshness, with_deadline};
@@ -25,13 +25,13 @@ pub(crate) struct TeamCache {
 }
 
 impl TeamCache {
-    fn at(&self, view: View) -> Option<Arc<Teams>> {
+    fn at(&self, view: View) -> Result<Arc<Teams>, Rejection> {
         let mut cached = self.parsed.lock();
         if !view.snapshot().differences(cached.0.snapshot(), TeamKey::PREFIX.as_bytes()).is_empty() {
-            cached.1 = Arc::new(Teams::of(&view).ok()?);
+            cached.1 = Arc::new(Teams::of(&view)?);
         }
         cached.0 = view;
-        Some(cached.1.clone())
+        Ok(cached.1.clone())
     }
 }
 
@@ -40,14 +40,14 @@ impl AppState {
     /// that need no store continue while it is unavailable.
     pub(crate) fn cached_teams(&self) -> Option<Arc<Teams>> {
         let view = self.mirror.views().borrow().clone();
-        view.snapshot().covers_prefix(TeamKey::PREFIX.as_bytes()).then(|| self.teams.at(view))?
+        view.snapshot().covers_prefix(TeamKey::PREFIX.as_bytes()).then(|| self.teams.at(view).ok())?
     }
 
     /// Returns the teams of the watch cache, or else of the store, as on a replica.
     pub(crate) async fn teams(&self, freshness: Freshness) -> Result<Arc<Teams>, ApiError> {
         match self.cached_teams() {
             Some(teams) => Ok(teams),
-            None => Ok(Arc::new(Teams::of(&self.view(teams::scope(), freshness).await?)?)),
+            None => Ok(self.teams.at(self.view(teams::scope(), freshness).await?)?),
         }
     }
 

@@ -6,8 +6,8 @@ use std::time::Duration;
 use async_trait::async_trait;
 use futures_util::StreamExt;
 use meta_types::{
-    DeleteRangeReply, DeleteRangeRequest, LeaseId, PutReply, PutRequest, RangeReply, RangeRequest, Revision,
-    Txn, TxnReply,
+    DeleteRangeReply, DeleteRangeRequest, LeaseId, Op, PutReply, PutRequest, RangeReply, RangeRequest,
+    Revision, Txn, TxnReply,
 };
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -36,6 +36,8 @@ pub struct Faulty {
     script: Mutex<VecDeque<Fault>>,
     late: Mutex<Vec<Txn>>,
     held: watch::Sender<bool>,
+    /// `None` until [`Self::take_requests`] is first called.
+    requests: Mutex<Option<Vec<Txn>>>,
 }
 
 impl Faulty {
@@ -46,12 +48,25 @@ impl Faulty {
             script: Mutex::new(script.into_iter().collect()),
             late: Mutex::default(),
             held: watch::Sender::new(false),
+            requests: Mutex::default(),
         }
     }
 
     /// Pauses or resumes watch delivery. Events from the pause are delivered afterwards.
     pub fn hold_watches(&self, held: bool) {
         self.held.send_replace(held);
+    }
+
+    /// Returns the transactions and range reads since the last call. The first call starts to record them.
+    #[doc(hidden)]
+    pub fn take_requests(&self) -> Vec<Txn> {
+        self.requests.lock().replace(Vec::new()).unwrap_or_default()
+    }
+
+    fn record(&self, txn: &Txn) {
+        if let Some(requests) = &mut *self.requests.lock() {
+            requests.push(txn.clone());
+        }
     }
 
     /// Delivers the delayed transactions, and returns how many of them succeeded.
@@ -68,6 +83,7 @@ fn unknown_outcome() -> KvError {
 #[async_trait]
 impl Kv for Faulty {
     async fn txn(&self, txn: Txn) -> Result<Revisioned<TxnReply>, KvError> {
+        self.record(&txn);
         if txn.is_read_only() {
             return self.inner.txn(txn).await;
         }
@@ -88,6 +104,7 @@ impl Kv for Faulty {
     }
 
     async fn range(&self, request: RangeRequest) -> Result<Revisioned<RangeReply>, KvError> {
+        self.record(&Txn { success: vec![Op::Range(request.clone())], ..Txn::default() });
         self.inner.range(request).await
     }
     async fn put(&self, request: PutRequest) -> Result<Revisioned<PutReply>, KvError> {

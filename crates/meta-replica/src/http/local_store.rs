@@ -131,11 +131,11 @@ impl LocalStore {
 
     async fn snapshot(&self, is_local: bool) -> Result<Snapshot, Status> {
         let context = self.context.clone();
-        self.on_replica(async move {
+        let confirmed = async move {
             context.confirm_read(is_local, &Deadline::SERVER).await?;
             Ok(context.core.read().snapshot())
-        })
-        .await
+        };
+        if is_local { confirmed.await } else { self.on_replica(confirmed).await }
     }
 
     /// Runs `work` on the replica's runtime, so that a busy caller cannot delay a round of consensus that others share.

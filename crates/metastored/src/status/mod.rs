@@ -32,7 +32,7 @@ use serde_json::json;
 use tokio::sync::{OnceCell, Semaphore};
 use tonic::{Code, Status};
 
-use self::local_kv::LocalKv;
+use self::local_kv::{LocalKv, as_one_request};
 use self::relay::relay;
 use self::worker::Worker;
 
@@ -98,7 +98,7 @@ impl StatusRoutes {
             };
             relay(response, permit)
         };
-        Ok(worker.run(serving).await?)
+        Ok(worker.run(as_one_request(serving)).await?)
     }
 
     async fn start(&self, store: LocalStore) -> anyhow::Result<(Worker, StatusService)> {

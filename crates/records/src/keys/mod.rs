@@ -7,6 +7,7 @@
 mod flink_plugin;
 pub(crate) mod index;
 
+use std::borrow::Cow;
 use std::str::FromStr;
 
 use meta_client::{RecordError, Stored, TypedKey};
@@ -25,6 +26,9 @@ const ESCAPED: &AsciiSet = &NON_ALPHANUMERIC.remove(b'-').remove(b'.').remove(b'
 /// The characters to escape in a query value.
 const ESCAPED_VALUE: &AsciiSet = &ESCAPED.add(b'+');
 
+/// Nearly every key fits into this size, and is then encoded with one allocation.
+const USUAL_KEY_BYTES: usize = 96;
+
 /// Percent-encodes one segment of a key or path.
 pub fn encode_segment(text: &str) -> String {
     utf8_percent_encode(text, ESCAPED).to_string()
@@ -38,7 +42,7 @@ pub fn encode_value(text: &str) -> String {
 /// Decodes one segment. Returns `None` unless `text` is exactly the form that [`encode_segment`] produces.
 pub fn decode_segment(text: &str) -> Option<String> {
     let plain = percent_decode_str(text).decode_utf8().ok()?.into_owned();
-    (encode_segment(&plain) == text).then_some(plain)
+    (Cow::from(utf8_percent_encode(&plain, ESCAPED)) == text).then_some(plain)
 }
 
 /// A part of a key: one or more segments.
@@ -49,7 +53,7 @@ pub(crate) trait Part: Sized {
 
 impl Part for String {
     fn write(&self, key: &mut String) {
-        key.push_str(&encode_segment(self));
+        key.extend(utf8_percent_encode(self, ESCAPED));
     }
     fn read<'a>(segments: &mut impl Iterator<Item = &'a str>) -> Option<Self> {
         decode_segment(segments.next()?).filter(|segment| !segment.is_empty())
@@ -70,7 +74,7 @@ impl Part for UnitId {
 
 impl Part for TriggerId {
     fn write(&self, key: &mut String) {
-        key.push_str(&encode_segment(self.as_str()));
+        key.extend(utf8_percent_encode(self.as_str(), ESCAPED));
     }
     fn read<'a>(segments: &mut impl Iterator<Item = &'a str>) -> Option<Self> {
         TriggerId::from_str(&String::read(segments)?).ok()
@@ -82,8 +86,8 @@ impl Part for JobId {
         key.push_str(self.as_str());
     }
     fn read<'a>(segments: &mut impl Iterator<Item = &'a str>) -> Option<Self> {
-        let text = String::read(segments)?;
-        JobId::from_str(&text).ok().filter(|job| job.as_str() == text)
+        let text = segments.next()?;
+        JobId::from_str(text).ok().filter(|job| job.as_str() == text)
     }
 }
 
@@ -115,7 +119,8 @@ macro_rules! keys {
             const PREFIX: &'static str = $prefix;
 
             fn encode(&self) -> String {
-                let mut key = String::from($prefix);
+                let mut key = String::with_capacity(USUAL_KEY_BYTES);
+                key.push_str($prefix);
                 $(
                     if !key.ends_with('/') { key.push('/'); }
                     self.$field.write(&mut key);

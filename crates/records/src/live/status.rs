@@ -1,10 +1,12 @@
 //! Reads the state of a job or a run without parsing the rest of its record.
 
-use meta_client::Record as _;
+use meta_client::{Record as _, TypedKey as _};
 use serde::Deserialize;
 
-use crate::names::JobId;
+use crate::keys::RunKey;
+use crate::names::{JobId, TriggerId};
 use crate::record::{Engine, Job, JobState, Phase, Run};
+use crate::view::View;
 
 /// The fields of a [`Job`] that decide how it is counted.
 #[derive(Deserialize)]
@@ -41,6 +43,12 @@ impl RunStatus {
     pub fn read(value: &[u8]) -> Option<Self> {
         serde_json::from_slice::<Self>(value).ok().filter(|run| run.v <= Run::VERSION)
     }
+}
+
+/// Returns the job of a run, if the view has the run's record.
+pub fn job_of_run(view: &View, trigger: &TriggerId) -> Option<JobId> {
+    let stored = view.snapshot().get(RunKey::new(trigger).encode().as_bytes())?;
+    Some(RunStatus::read(&stored.value)?.job)
 }
 
 /// True unless the job is known to have ended.

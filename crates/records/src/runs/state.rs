@@ -63,6 +63,13 @@ impl RunState {
         Ok(state)
     }
 
+    /// Joins a run that is already parsed with its job. It reads neither the token nor the nodes. Scope: the job.
+    #[doc(hidden)]
+    pub fn of_run(view: &View, run: Run, now_ms: u64) -> Result<Self, Rejection> {
+        let id = run.job.clone();
+        Ok(Self::join(view, &id, Some(run), readable_job(view, &id)?, now_ms))
+    }
+
     /// Returns the dispatchers' reconcilers that must take the next step.
     #[doc(hidden)]
     pub fn awaited_reconcilers(&self) -> &'static [&'static str] {

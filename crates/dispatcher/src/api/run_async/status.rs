@@ -12,7 +12,7 @@ use records::keys::{JobOwnerKey, NodeKey, RunKey, RunOwnerKey, RunTokenKey};
 use records::record::{Phase, RunResult, RunToken, TokenEnd};
 use records::runs::RunState;
 use records::time::rfc3339;
-use records::{Rejection, Scope, TriggerId, View};
+use records::{Rejection, Scope, TriggerId, View, live};
 use rest_model::{ErrorResponse, RunGone, RunStatus};
 use tokio::time::Instant;
 
@@ -48,27 +48,36 @@ pub async fn status(
     let public = PublicUrl::of(&request);
     let mut job = match &wait {
         Some(Wait { until, seen_revision: None }) => while_cached_in_progress(&app, &trigger, *until).await,
-        Some(_) | None => None,
+        Some(_) => None,
+        None => live::job_of_run(&app.mirror.views().borrow(), &trigger),
     };
     // The job id never changes once a run is admitted, so the job can be read in a second step.
-    let (mut view, id) = loop {
+    let (mut view, run) = loop {
         let scope = job.iter().fold(Scope::run(&trigger), Scope::and_job);
         let view = match wait.as_ref().filter(|_| job.is_some()) {
             Some(wait) => wait.until_due(&app, scope, &trigger).await?,
             None => app.view(scope, freshness).await?,
         };
+        if job.is_none()
+            && let Some(id) = live::job_of_run(&view, &trigger)
+        {
+            job = Some(id);
+            continue;
+        }
         let Some(run) = view.get(&RunKey::new(&trigger))? else {
             return of_token(&trigger, view.get(&RunTokenKey::new(&trigger))?.as_deref());
         };
         if job.replace(run.job.clone()).as_ref() == Some(&run.job) {
-            break (view, run.value.job);
+            break (view, run.value);
         }
     };
     // Only a job whose owner key has no lease can wait for an unreachable host, so no other needs the nodes.
-    if view.readable(&JobOwnerKey::new(&id))?.is_some_and(|owner| owner.lease == 0) {
-        view = app.view(Scope::run(&trigger).and_job(&id).and_nodes(), freshness).await?;
-    }
-    let mut state = RunState::read(&view, &id, Some(&trigger), now_ms())?;
+    let mut state = if view.readable(&JobOwnerKey::new(&run.job))?.is_some_and(|owner| owner.lease == 0) {
+        view = app.view(Scope::run(&trigger).and_job(&run.job).and_nodes(), freshness).await?;
+        RunState::read(&view, &run.job, Some(&trigger), now_ms())?
+    } else {
+        RunState::of_run(&view, run, now_ms())?
+    };
     // The watch cache has the nodes, which saves every poll of a waiting run a read of all of them.
     if !view.snapshot().covers_prefix(NodeKey::PREFIX.as_bytes()) {
         let needed = state.awaited_reconcilers();

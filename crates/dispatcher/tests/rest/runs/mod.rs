@@ -2,6 +2,7 @@
 //! are gone, and a dispatcher that stops.
 
 mod capabilities;
+mod costs;
 mod filtered_lists;
 mod history;
 mod indexer;

@@ -2,7 +2,7 @@
 //! start, none can, and all have the same wait reason.
 
 use std::cmp::Reverse;
-use std::collections::{BTreeSet, HashMap};
+use std::collections::{BTreeSet, HashMap, VecDeque};
 use std::sync::Arc;
 
 use meta_types::Revision;
@@ -84,9 +84,21 @@ pub(super) struct Line {
     pub reason: Option<(Cause, String)>,
     /// Since when every round has found another cause.
     differs_since_ms: Option<u64>,
+    /// When the last [`BURST_JOBS`] new jobs arrived, oldest first.
+    arrivals_ms: VecDeque<u64>,
 }
 
+/// A line has a burst while this many new jobs have arrived within [`BURST_MS`].
+const BURST_JOBS: usize = 256;
+const BURST_MS: u64 = 1_000;
+
 impl Line {
+    /// Returns when the line's burst ends if no other job arrives, or `None` if it has no burst.
+    pub fn burst_until(&self, now_ms: u64) -> Option<u64> {
+        let end_ms = self.arrivals_ms.front()? + BURST_MS;
+        (self.arrivals_ms.len() == BURST_JOBS && now_ms < end_ms).then_some(end_ms)
+    }
+
     /// Notes the cause that a round has found. Returns the time at which it will replace the line's reason, if that is
     /// pending.
     pub fn note(&mut self, cause: Cause, now_ms: u64, text: impl FnOnce() -> String) -> Option<u64> {
@@ -127,6 +139,14 @@ impl Queue {
         self.lines
             .get_mut(key)
             .is_some_and(|line| line.jobs.remove(position) && line.unexplained.remove(position))
+    }
+
+    pub fn note_arrival(&mut self, key: &LineKey, now_ms: u64) {
+        let Some(line) = self.lines.get_mut(key) else { return };
+        if line.arrivals_ms.len() == BURST_JOBS {
+            line.arrivals_ms.pop_front();
+        }
+        line.arrivals_ms.push_back(now_ms);
     }
 
     pub fn mark_unexplained(&mut self, key: &LineKey, position: Position) {

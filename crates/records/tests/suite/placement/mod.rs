@@ -252,3 +252,17 @@ fn the_stored_forms_are_read() {
     assert_eq!(read::<SecretGrant>(&stored["grant"]).restricted_to.as_deref(), Some("u"));
     assert_eq!(read::<SealedSecrets>(&stored["sealed"]).values.len(), 1);
 }
+
+#[test]
+fn a_burst_delays_only_its_own_wait_reasons_and_only_while_it_lasts() {
+    let mut site = Site::new(1);
+    site.world.sparse = 255;
+    let nowhere = || json!({ "require": { "zone": "none" } });
+    let burst: Vec<_> = (0..300).map(|_| site.submit("alice", 1, nowhere())).collect();
+    let other = site.submit("bob", 1, nowhere());
+    site.tick();
+    site.now_ms += 500;
+    site.place(0, &site.world.view());
+    assert!(site.record(&other).waiting.is_some() && site.record(&burst[0]).waiting.is_none());
+    site.assert_waits(&burst[299], "node");
+}

@@ -380,13 +380,16 @@ impl Scheduler {
             },
             position.clone(),
         );
+        let is_new = record.mod_revision == record.create_revision;
+        if is_new && before.is_none() {
+            self.queue.note_arrival(&line, round.elapsed_ms);
+        }
         // A reason that another dispatcher has written stays, or two that disagree would keep rewriting the record.
         let is_explained = before.is_some_and(|(known, is_unexplained)| {
             let is_rewritten = known.record.mod_revision != record.mod_revision;
             let has_reason = record.waiting.is_some() && record.placed.is_none() && record.pause_ms.is_none();
             known.queued.is_some_and(|it| it.line == line) && has_reason && (is_rewritten || !is_unexplained)
         });
-        let is_new = record.mod_revision == record.create_revision;
         let delay_ms = job.since_ms.filter(|_| is_new).map_or(0, |since_ms| since_ms + millis(STATUS_DELAY));
         let deferred_ms = (!is_explained)
             .then(|| acts_at(view, job, round).max(delay_ms))
@@ -461,6 +464,11 @@ impl Scheduler {
         for (key, cause) in blocked {
             let Some(line) = self.queue.lines.get_mut(&key) else { continue };
             scheduled.due_at(line.note(cause, round.elapsed_ms, || describe(&self.fleet, &key, cause)));
+            // Writing a job's reason costs as much as admitting another, for which a client is waiting.
+            if let Some(end_ms) = line.burst_until(round.elapsed_ms) {
+                scheduled.due_at(Some(end_ms));
+                continue;
+            }
             let Some((cause, reason)) = &line.reason else { continue };
             let unexplained = line.unexplained.iter().filter(|(.., id)| !assigned.contains(id));
             for position in unexplained.take(budget).cloned().collect::<Vec<_>>() {

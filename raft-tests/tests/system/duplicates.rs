@@ -1,0 +1,78 @@
+//! Submits each run several times at once while leaders and dispatchers are killed. Each trigger id must create exactly one
+//! job (P3), which every replica must know as soon as it is acknowledged (P2).
+
+use std::collections::{BTreeMap, BTreeSet};
+use std::time::Duration;
+
+use futures_util::future::join_all;
+use raft_tests::{JobCluster, RECOVERY, job_ids, run_request};
+use serde_json::{Value, json};
+use testkit::{Rest, eventually_async};
+
+/// The runs that are submitted together, so that they share transactions.
+const CONCURRENT: usize = 12;
+/// Limits the load on a fast machine.
+const PAUSE: Duration = Duration::from_millis(50);
+
+/// Sends a request to the servers in turn, from the one at `first`, until one succeeds. It may fail only as unavailable.
+async fn retry(servers: &[Rest], first: usize, path: &str, body: Option<&Value>) -> Value {
+    eventually_async(RECOVERY, path, || async {
+        for rest in servers.iter().cycle().skip(first).take(servers.len()) {
+            let response = match body {
+                Some(body) => rest.post(path, body).await,
+                None => rest.get(path).await,
+            };
+            match response {
+                Ok((200, body)) => return Ok(body),
+                Ok((503, _)) | Err(_) => {}
+                Ok((status, body)) => panic!("{path} failed with {status}: {body}"),
+            }
+        }
+        Err("no server is available".to_owned())
+    })
+    .await
+}
+
+#[tokio::test(flavor = "multi_thread")]
+async fn campaign_duplicate_submissions_create_one_job_under_kills() {
+    let rounds = testkit::campaign_size(1, 2);
+    let mut world = JobCluster::start(3, 2, 1, |options| options.set("run.queue.max", "0"));
+    let (jar, cluster) = (world.upload().await, &world.cluster);
+    let dispatchers = [cluster.rest(0), cluster.rest(1)];
+    let admin = cluster.context().parent().unwrap();
+    let replicas: Vec<_> =
+        cluster.endpoints.iter().map(|it| Rest::secured(&cluster.url(it), admin, None)).collect();
+    let kills = tokio::task::spawn_blocking(move || {
+        for round in 0..rounds {
+            let cluster = &mut world.cluster;
+            let leader = cluster.kill_leader();
+            let number = cluster.endpoints.iter().position(|endpoint| *endpoint == leader).unwrap() + 1;
+            cluster.restart(&format!("replica-{number}"));
+            let dispatcher = format!("dispatcher-{}", round % 2 + 1);
+            cluster.kill(&dispatcher);
+            cluster.restart(&dispatcher);
+        }
+        world
+    });
+    // Returns the job that a replica shows after the acknowledgement.
+    let submit = async |number: usize, copy: usize| {
+        let mut run = run_request(&jar, &format!("t{number}"), "Hello", &[]);
+        run["require"] = json!({ "zone": "none" });
+        retry(&dispatchers, copy, "/run-async", Some(&run)).await;
+        let status = retry(&replicas, copy, &format!("/run-async/t{number}"), None).await;
+        (number, status["run"]["jobid"].as_str().unwrap().to_owned())
+    };
+    let mut jobs = BTreeMap::new();
+    while !kills.is_finished() {
+        let copies = (jobs.len()..jobs.len() + CONCURRENT)
+            .flat_map(|number| [0, 1, 2].map(|copy| submit(number, copy)));
+        for (number, job) in join_all(copies).await {
+            assert_eq!(*jobs.entry(number).or_insert_with(|| job.clone()), job, "run t{number} has two jobs");
+        }
+        tokio::time::sleep(PAUSE).await;
+    }
+    let world = kills.await.unwrap();
+    println!("{} runs", jobs.len());
+    assert_eq!(BTreeSet::from_iter(job_ids(&dispatchers[0]).await), jobs.into_values().collect());
+    world.cluster.ctl().ok(&["doctor"]);
+}
