@@ -66,7 +66,7 @@ pub struct Bench {
     /// and replicas.
     #[arg(long)]
     growth: bool,
-    /// Measure the job service instead: runs per second beside the latest release, and the cost of many runs and nodes.
+    /// Measure the job service instead: submissions, status queries and runs per second, and the cost of many runs and nodes.
     #[arg(long, conflicts_with_all = ["scenes", "growth"])]
     runs: bool,
     /// Only these works, with commas: those that begin so. With --runs, only these parts, such as aged.
@@ -75,8 +75,9 @@ pub struct Bench {
     /// Only these servers, with commas: metastore, etcd-3.7.3, bare, group-commit.
     #[arg(long, value_delimiter = ',')]
     server: Vec<String>,
-    /// Also measure the metastored in this directory, such as an earlier release in the same profile.
-    #[arg(long, value_name = "DIR", conflicts_with_all = ["scenes", "growth", "runs"])]
+    /// Also measure the metastored in this directory, such as an earlier release in the same profile. With --runs, it
+    /// replaces the build of the latest release, and needs metactl too.
+    #[arg(long, value_name = "DIR", conflicts_with_all = ["scenes", "growth"])]
     baseline: Option<PathBuf>,
     /// Accepted for compatibility; there is only one optimized build.
     #[arg(long, hide = true)]
@@ -92,7 +93,7 @@ pub fn run(bench: &Bench) -> anyhow::Result<()> {
         return flink::run(subject, bench.rounds);
     }
     if bench.runs {
-        return runs::run(bench.rounds, &bench.work);
+        return runs::run(bench.rounds, &bench.work, bench.baseline.as_deref());
     }
     let mut works = works::all(bench.curves);
     let names = works.iter().map(Work::name).collect::<Vec<_>>().join(", ");

@@ -1,24 +1,38 @@
 //! Implements `cargo xtask bench --runs`, which measures the job service (`bench/src/bin/many_runs`).
 
+use std::path::Path;
+use std::process::Command;
+
 use crate::{npm, releases, shipped, tools};
 
-/// Builds this version and the latest release, and prints the result table of `parts`, or of all.
-pub fn run(rounds: usize, parts: &[String]) -> anyhow::Result<()> {
+/// Builds this version and, without a `baseline`, the latest release. Prints the result table of `parts`, or of all.
+pub fn run(rounds: usize, parts: &[String], baseline: Option<&Path>) -> anyhow::Result<()> {
     npm::install()?;
-    let dir = tools::target().join("bench/release");
-    releases::check_out(&dir, releases::LATEST.commit).map_err(anyhow::Error::msg)?;
-    let (released, built) = (releases::build(&dir, true)?, shipped::prebuilt_or_quick()?);
-    let mut bench = tools::cargo(&[
-        "run",
-        "--quiet",
-        "--profile",
-        "quick",
-        "--package",
-        "bench",
-        "--bin",
-        "many_runs",
-        "--",
-    ]);
+    let released = if let Some(baseline) = baseline {
+        std::path::absolute(baseline)?
+    } else {
+        let dir = tools::target().join("bench/release");
+        releases::check_out(&dir, releases::LATEST.commit).map_err(anyhow::Error::msg)?;
+        releases::build(&dir, true)?
+    };
+    let built = shipped::prebuilt_or_quick()?;
+    // A directory that `METASTORE_BIN` names may have the program too.
+    let prebuilt = built.join("many_runs");
+    let mut bench = if prebuilt.exists() && built != tools::target().join("quick") {
+        Command::new(prebuilt)
+    } else {
+        tools::cargo(&[
+            "run",
+            "--quiet",
+            "--profile",
+            "quick",
+            "--package",
+            "bench",
+            "--bin",
+            "many_runs",
+            "--",
+        ])
+    };
     bench.arg("--bin").arg(built).arg("--released").arg(released);
     tools::run(bench.args(["--rounds", &rounds.to_string()]).args(parts))
 }

@@ -20,7 +20,8 @@ use testkit::{Cluster, ClusterOptions, sandbox};
 
 use crate::history::{self, REAL};
 use crate::load::Target;
-use crate::report;
+use crate::submissions::Member;
+use crate::{report, report_median};
 
 const NODE: &str = "jobmaster-1";
 /// Stands in for `java`.
@@ -31,38 +32,92 @@ const PAGES: [&str; 7] =
     ["", "runs", "runs/service", "deployments", "deployments/d0", "nodes", "nodes/jobmaster-1"];
 const POLL: Duration = Duration::from_millis(2);
 const STEP_TIMEOUT: Duration = Duration::from_secs(60);
+const SUBMISSIONS: usize = 5_000;
 const REATTACHMENT: &str = "reattachment of a node, ms";
 
 /// Reports the figures of the aged cluster, with those of the new one as the baseline.
 pub async fn measure(released: &Path, bin: &Path, finished: usize, rounds: usize) -> Result<()> {
-    let new = figures(released, bin, None, rounds).await?;
-    let aged = figures(released, bin, Some(finished), rounds).await?;
-    for ((name, new), (_, aged)) in new.into_iter().zip(aged) {
+    let mut new = Site::start(bin, None).await?;
+    let of_new = figures(&mut new, released, bin, None, rounds).await?;
+    let mut aged = Site::start(bin, Some(finished)).await?;
+    let of_aged = figures(&mut aged, released, bin, Some(finished), rounds).await?;
+    for ((name, new), (_, aged)) in of_new.into_iter().zip(of_aged) {
         report(&name, new, aged, if name == REATTACHMENT { "at most 1.5" } else { "" });
     }
+    compare_replicas(&mut aged, released, bin, rounds).await?;
+    compare_doctor(&aged.target, bin, rounds).await?;
+    compare_submissions(&new, &aged, bin, rounds).await
+}
+
+/// Starts the release's replica and ours in turn, on the same data.
+async fn compare_replicas(site: &mut Site, released: &Path, bin: &Path, rounds: usize) -> Result<()> {
+    let (mut times, mut memory) = (Vec::new(), Vec::new());
+    let mut restart = async |from: &Path| {
+        install(from, site.installed.path())?;
+        let time = millis(site.restart("replica-1").await?);
+        tokio::time::sleep(history::SETTLE).await;
+        anyhow::Ok((time, rss_mib(site.target.cluster.pids["replica-1"])))
+    };
+    for _ in 0..rounds {
+        let (old, new) = (restart(released).await?, restart(bin).await?);
+        times.push((old.0, new.0));
+        memory.push((old.1, new.1));
+    }
+    report_median("restart of the aged replica, beside the release, ms", times, "at most 0.4");
+    report_median("its memory, MiB", memory, "at most 0.7");
     Ok(())
 }
 
+async fn compare_doctor(target: &Target, bin: &Path, rounds: usize) -> Result<()> {
+    let (directory, mut times) = (target.cluster.path().join("backup"), Vec::new());
+    for _ in 0..rounds {
+        let backup = time_of(target, bin, &format!("backup save {}", directory.display())).await?;
+        fs::remove_dir_all(&directory)?;
+        times.push((backup, time_of(target, bin, "doctor").await?));
+    }
+    report_median("`doctor` on the aged cluster, beside its backup, ms", times, "at most 3");
+    Ok(())
+}
+
+async fn compare_submissions(new: &Site, aged: &Site, bin: &Path, rounds: usize) -> Result<()> {
+    let members = (Member::create(&new.target, bin).await?, Member::create(&aged.target, bin).await?);
+    let rate_of = async |member: &Member<'_>| {
+        // Lets the other cluster write the wait reasons of its last burst.
+        tokio::time::sleep(history::SETTLE).await;
+        anyhow::Ok(member.submit(SUBMISSIONS).await?.per_second)
+    };
+    let mut rates = Vec::new();
+    for _ in 0..rounds {
+        rates.push((rate_of(&members.0).await?, rate_of(&members.1).await?));
+    }
+    report_median("submissions per second to the aged cluster, beside the new one", rates, "at least 0.9");
+    Ok(())
+}
+
+/// Returns the milliseconds that a command of `metactl` takes.
+async fn time_of(target: &Target, bin: &Path, command: &str) -> Result<f64> {
+    let started = Instant::now();
+    target.metactl(bin, command).await?;
+    Ok(millis(started.elapsed()))
+}
+
 async fn figures(
+    site: &mut Site,
     released: &Path,
     bin: &Path,
     finished: Option<usize>,
     rounds: usize,
 ) -> Result<Vec<(String, f64)>> {
-    let installed = sandbox::readable_directory();
-    install(bin, installed.path())?;
-    let mut site = Site::start(installed.path(), finished).await?;
-    install(released, installed.path())?;
+    install(released, site.installed.path())?;
     for name in ["dispatcher-1", NODE] {
         site.restart(name).await?;
     }
-    // Version 0.2.0 would not start in time with these.
     if let Some(finished) = finished {
         copy_directories(&site.ended, finished / REAL)?;
     }
     site.start_job().await?;
     let processes = processes_of(&site.job);
-    install(bin, installed.path())?;
+    install(bin, site.installed.path())?;
     let mut figures = Vec::new();
     figures.push(("restart of the replica, ms".to_owned(), millis(site.restart("replica-1").await?)));
     for name in ["dispatcher-1", NODE] {
@@ -84,19 +139,8 @@ async fn figures(
         };
         figures.push((format!("`/ui/{page}` served, ms"), median(rounds * 3, load).await?));
     }
-    let backup = format!("backup save {}", cluster.path().join("backup.tar").display());
-    for command in
-        ["cluster status", "job list", "deployment list", "deployment describe d0", "doctor", &backup]
-    {
-        let words: Vec<_> = command.split(' ').collect();
-        let mut metactl = tokio::process::Command::new(bin.join("metactl"));
-        let started = Instant::now();
-        let output = metactl.arg("--context").arg(cluster.context()).args(&words).output().await?;
-        ensure!(output.status.success(), "metactl {command} failed: {output:?}");
-        figures.push((
-            format!("`metactl {}`, ms", words[..words.len().min(2)].join(" ")),
-            millis(started.elapsed()),
-        ));
+    for command in ["cluster status", "job list", "deployment list", "deployment describe d0"] {
+        figures.push((format!("`metactl {command}`, ms"), time_of(&site.target, bin, command).await?));
     }
     figures.push(("memory of the node, MiB".to_owned(), rss_mib(cluster.pids[NODE])));
     ensure!(!processes.is_empty() && processes_of(&site.job) == processes, "the running job was restarted");
@@ -111,12 +155,17 @@ struct Site {
     ended: Vec<PathBuf>,
     /// The id of the running job. It is empty until that has started.
     job: String,
+    /// Links to the binaries that the next process starts from.
+    installed: tempfile::TempDir,
 }
 
 impl Site {
     async fn start(bin: &Path, finished: Option<usize>) -> Result<Self> {
-        let cluster =
-            Cluster::start_from(bin, &ClusterOptions::new(1, 1, 1).java(JAVA).set("node.slots", "8"));
+        let installed = sandbox::readable_directory();
+        install(bin, installed.path())?;
+        let options =
+            ClusterOptions::new(1, 1, 1).java(JAVA).set("node.slots", "8").set("run.queue.max", "0");
+        let cluster = Cluster::start_from(installed.path(), &options);
         cluster.faults().injects_outage();
         let kv = EtcdKv::connect_with(
             &[cluster.url(&cluster.endpoints[0])],
@@ -128,7 +177,7 @@ impl Site {
             Some(finished) => age(&target, &kv, finished).await?,
             None => deploy(&target, 0, 1).await.map(|()| Vec::new())?,
         };
-        Ok(Self { target, kv, ended, job: String::new() })
+        Ok(Self { target, kv, ended, job: String::new(), installed })
     }
 
     async fn start_job(&mut self) -> Result<()> {

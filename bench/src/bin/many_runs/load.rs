@@ -28,11 +28,26 @@ pub struct Target {
 impl Target {
     /// Starts two nodes with two slots each.
     pub async fn start(bin: &Path) -> Result<Self> {
-        let options = ClusterOptions::new(3, 2, 2)
-            .unsecured("the figures are compared with those of unsecured peers")
-            .set("engine.process.java", NO_OP)
-            .set("node.slots", "2");
+        let options = Self::options().unsecured("the figures are compared with those of unsecured peers");
         Self::on(Cluster::start_from(bin, &options)).await
+    }
+
+    /// Like [`Self::start`], with TLS, permissions and the sandbox.
+    pub async fn start_secured(bin: &Path) -> Result<Self> {
+        Self::on(Cluster::start_from(bin, &Self::options())).await
+    }
+
+    fn options() -> ClusterOptions {
+        ClusterOptions::new(3, 2, 2).set("engine.process.java", NO_OP).set("node.slots", "2")
+    }
+
+    /// Runs the `metactl` in `bin` as the admin of a secured cluster, and returns its output.
+    pub async fn metactl(&self, bin: &Path, command: &str) -> Result<String> {
+        let mut metactl = tokio::process::Command::new(bin.join("metactl"));
+        let output =
+            metactl.arg("--context").arg(self.cluster.context()).args(command.split(' ')).output().await?;
+        ensure!(output.status.success(), "metactl {command} failed: {output:?}");
+        Ok(String::from_utf8(output.stdout)?)
     }
 
     /// Uploads the JAR to a cluster of any shape.

@@ -3,6 +3,7 @@
 //! Except beside Nomad, jobs are `/bin/true`, so the figures are those of the job service and not of a JVM.
 
 mod aged;
+mod clients;
 mod console;
 mod history;
 mod load;
@@ -10,6 +11,7 @@ mod nomad;
 mod placement;
 mod rate;
 mod schedules;
+mod submissions;
 mod traffic;
 
 use std::path::PathBuf;
@@ -19,6 +21,8 @@ use clap::{Parser, ValueEnum};
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
 enum Part {
+    /// Submissions and status queries per second, beside the release and Nomad. It needs the right to create namespaces.
+    Submissions,
     /// Runs per second, beside the release.
     Rate,
     /// Memory and latency with 2,000 and with many finished runs.
@@ -52,7 +56,9 @@ struct Args {
     #[arg(long, default_value_t = 200_000)]
     finished: usize,
     /// What to measure.
-    #[arg(value_enum, default_values = ["rate", "history", "traffic", "placement", "schedules", "nomad", "console", "aged"])]
+    #[arg(value_enum, default_values = [
+        "submissions", "rate", "history", "traffic", "placement", "schedules", "nomad", "console", "aged",
+    ])]
     parts: Vec<Part>,
 }
 
@@ -60,8 +66,12 @@ struct Args {
 async fn main() -> Result<()> {
     let args = Args::parse();
     println!("| figure | baseline | measured | ratio | target |\n|---|---|---|---|---|");
+    let isolate = |part| nomad::isolate(part, &args.released, &args.bin, args.rounds);
     for part in &args.parts {
         match part {
+            Part::Submissions if !nomad::is_isolated() => isolate("submissions").await?,
+            Part::Nomad if !nomad::is_isolated() => isolate("nomad").await?,
+            Part::Submissions => submissions::measure(&args.released, &args.bin, args.rounds).await?,
             Part::Rate => rate::measure(&args.released, &args.bin, args.rounds).await?,
             Part::History => history::measure(&args.bin, args.finished).await?,
             Part::Console => console::measure(&args.bin, args.finished).await?,
@@ -78,4 +88,13 @@ async fn main() -> Result<()> {
 /// Prints one row of the result table.
 fn report(figure: &str, baseline: f64, measured: f64, target: &str) {
     println!("| {figure} | {baseline:.1} | {measured:.1} | {:.2} | {target} |", measured / baseline);
+}
+
+/// Reports the round with the median ratio. Each round has its baseline first.
+fn report_median(figure: &str, mut rounds: Vec<(f64, f64)>, target: &str) {
+    eprintln!("{figure}: {rounds:.0?}");
+    rounds.sort_by(|a, b| (a.1 / a.0).total_cmp(&(b.1 / b.0)));
+    if let Some((baseline, measured)) = rounds.get(rounds.len() / 2) {
+        report(figure, *baseline, *measured, target);
+    }
 }

@@ -1,17 +1,20 @@
-//! Compares short JVM jobs per second on four slots with Nomad, and with `xargs -P`, which is the limit.
+//! Compares short JVM jobs per second on four slots with Nomad, and with `xargs -P`, which is the limit. Also measures
+//! Nomad's dispatches.
 //!
-//! Both servers are single processes that keep their state on disk. Each job states 1 CPU and 512 MiB. The measurement
-//! runs in a network namespace of its own, so Nomad can reach no other address.
+//! For the jobs, both servers are single processes that keep their state on disk. Each job states 1 CPU and 512 MiB. Nomad
+//! runs in a network namespace of its own, so it can reach no other address.
 
 use std::path::Path;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, bail, ensure};
+use hyper::{HeaderMap, Method};
 use serde_json::{Value, json};
 use testkit::Rest;
 use tokio::process::{Child, Command};
 
+use crate::clients::{self, Client};
 use crate::report;
 
 const JOBS: usize = 200;
@@ -23,14 +26,8 @@ const ISOLATED: &str = "MANY_RUNS_ISOLATED";
 
 /// Reports the round with the median ratio to each peer.
 pub async fn measure(bin: &Path, rounds: usize) -> Result<()> {
-    if std::env::var_os(ISOLATED).is_none() {
-        return isolate(bin, rounds).await;
-    }
     let jar = testkit::binaries::root().join("examples/hello.jar");
-    let has_nomad = Command::new("nomad").arg("version").output().await.is_ok();
-    if !has_nomad {
-        eprintln!("skipped the comparison with Nomad: put nomad on PATH");
-    }
+    let has_nomad = is_installed().await;
     let mut rates = Vec::new();
     for _ in 0..rounds.max(1) {
         let (limit, ours) = (xargs(&jar).await?, metastore(bin, &jar).await?);
@@ -48,13 +45,29 @@ pub async fn measure(bin: &Path, rounds: usize) -> Result<()> {
     Ok(())
 }
 
-/// Runs this part again in a new network namespace, and prints its rows.
-async fn isolate(bin: &Path, rounds: usize) -> Result<()> {
+pub async fn is_installed() -> bool {
+    let is_installed = Command::new("nomad").arg("version").output().await.is_ok();
+    if !is_installed {
+        eprintln!("skipped the comparison with Nomad: put nomad on PATH");
+    }
+    is_installed
+}
+
+pub fn is_isolated() -> bool {
+    std::env::var_os(ISOLATED).is_some()
+}
+
+/// Runs a part in a new network namespace, and prints its rows.
+pub async fn isolate(part: &str, released: &Path, bin: &Path, rounds: usize) -> Result<()> {
     let mut unshare = Command::new("unshare");
     unshare
         .args(["--net", "sh", "-c", r#"ip link set lo up && exec "$@""#, "sh"])
         .arg(std::env::current_exe()?);
-    unshare.arg("--bin").arg(bin).arg("--released").arg(bin).args(["--rounds", &rounds.to_string(), "nomad"]);
+    unshare.arg("--bin").arg(bin).arg("--released").arg(released).args([
+        "--rounds",
+        &rounds.to_string(),
+        part,
+    ]);
     let output = unshare.env(ISOLATED, "1").stdout(Stdio::piped()).spawn()?.wait_with_output().await?;
     ensure!(output.status.success(), "the comparison with Nomad failed");
     String::from_utf8(output.stdout)?.lines().skip(2).for_each(|row| println!("{row}"));
@@ -102,9 +115,6 @@ async fn nomad(jar: &Path) -> Result<Duration> {
         "driver.allowlist": "raw_exec",
     });
     let config = json!({
-        "data_dir": dir.path().join("data"), "bind_addr": "127.0.0.1", "disable_update_check": true,
-        "advertise": { "http": "127.0.0.1", "rpc": "127.0.0.1", "serf": "127.0.0.1" },
-        "consul": { "auto_advertise": false, "server_auto_join": false, "client_auto_join": false },
         "server": { "enabled": true, "bootstrap_expect": 1 },
         "client": {
             "enabled": true, "servers": ["127.0.0.1"], "network_interface": "lo", "cpu_total_compute": 4000,
@@ -112,8 +122,7 @@ async fn nomad(jar: &Path) -> Result<Duration> {
         },
         "plugin": [{ "raw_exec": { "config": { "enabled": true } } }],
     });
-    std::fs::write(dir.path().join("agent.json"), config.to_string())?;
-    let server = start(Command::new("nomad").args(["agent", "-config=agent.json"]), dir.path())?;
+    let server = start_agent(config, dir.path())?;
     until(&rest, "/nodes", |nodes| nodes[0]["Status"] == "ready").await?;
     let java = Command::new("sh").args(["-c", "command -v java"]).output().await?.stdout;
     let config = json!({ "command": String::from_utf8(java)?.trim(), "args": [JVM_OPTIONS[0], JVM_OPTIONS[1], "-jar", jar, "0"] });
@@ -127,6 +136,47 @@ async fn nomad(jar: &Path) -> Result<Duration> {
     until(&rest, "/jobs", |jobs| jobs.as_array().into_iter().flatten().filter(is_complete).count() == JOBS)
         .await?;
     stop(server, started.elapsed()).await
+}
+
+/// Returns the dispatches per second of a parameterized job, on three servers without clients, TLS or ACLs.
+pub async fn dispatches(warm_up: usize, count: usize) -> Result<f64> {
+    let (mut servers, mut addresses) = (Vec::new(), Vec::new());
+    for port in [4646, 4656, 4666] {
+        let join = json!({ "retry_join": ["127.0.0.1:4648"], "retry_interval": "1s" });
+        let config = json!({
+            "name": format!("server-{port}"), "ports": { "http": port, "rpc": port + 1, "serf": port + 2 },
+            "server": { "enabled": true, "bootstrap_expect": 3, "server_join": join },
+        });
+        let dir = tempfile::tempdir()?;
+        servers.push((start_agent(config, dir.path())?, dir));
+        addresses.push(format!("127.0.0.1:{port}"));
+    }
+    let rest = Rest::new("http://127.0.0.1:4646/v1");
+    until(&rest, "/status/peers", |peers| peers[2].is_string()).await?;
+    let task = json!({ "Name": "t", "Driver": "raw_exec", "Config": { "command": "/bin/true" } });
+    let job = json!({ "ID": "t", "Type": "batch", "ParameterizedJob": {}, "TaskGroups": [{ "Name": "g", "Tasks": [task] }] });
+    ensure!(rest.post("/jobs", &json!({ "Job": job })).await?.0 == 200, "Nomad rejected the job");
+    let mut clients = Client::all(&addresses, None, &HeaderMap::new()).await?;
+    let dispatch =
+        async |client: &mut Client, _| client.send(Method::POST, "/v1/job/t/dispatch", "{}".into()).await;
+    clients::measure(&mut clients, warm_up, dispatch).await?;
+    let measured = clients::measure(&mut clients, count, dispatch).await?;
+    for (mut server, _dir) in servers {
+        server.kill().await?;
+    }
+    Ok(measured.per_second)
+}
+
+/// Starts an agent that listens on loopback and contacts no other service.
+fn start_agent(mut config: Value, dir: &Path) -> Result<Child> {
+    config["data_dir"] = json!(dir.join("data"));
+    config["bind_addr"] = json!("127.0.0.1");
+    config["advertise"] = json!({ "http": "127.0.0.1", "rpc": "127.0.0.1", "serf": "127.0.0.1" });
+    config["disable_update_check"] = json!(true);
+    config["consul"] =
+        json!({ "auto_advertise": false, "server_auto_join": false, "client_auto_join": false });
+    std::fs::write(dir.join("agent.json"), config.to_string())?;
+    start(Command::new("nomad").args(["agent", "-config=agent.json"]), dir)
 }
 
 fn start(command: &mut Command, dir: &Path) -> Result<Child> {

@@ -1,4 +1,4 @@
-//! Compares runs per second and CPU per run with the release, on the same slots.
+//! Compares runs per second and CPU per run with the release, on a secured cluster with the same slots.
 
 use std::path::Path;
 use std::time::Instant;
@@ -10,7 +10,7 @@ use crate::load::Target;
 use crate::report;
 
 const WARM_UP: usize = 50;
-const RUNS: usize = 1_000;
+const RUNS: usize = 500;
 const ROLES: [&str; 3] = ["dispatcher", "jobmaster", "replica"];
 
 struct Round {
@@ -30,7 +30,7 @@ pub async fn measure(released: &Path, bin: &Path, rounds: usize) -> Result<()> {
     let ratio = |(old, new): &(Round, Round)| new.per_second / old.per_second;
     pairs.sort_by(|a, b| ratio(a).total_cmp(&ratio(b)));
     let (old, new) = &pairs[pairs.len() / 2];
-    report("runs per second, beside the release", old.per_second, new.per_second, "at least 1");
+    report("runs per second, beside the release", old.per_second, new.per_second, "at least 1.5");
     for (index, role) in ROLES.iter().enumerate() {
         report(&format!("CPU per run of all {role}s, ms"), old.cpu_ms[index], new.cpu_ms[index], "");
     }
@@ -38,7 +38,7 @@ pub async fn measure(released: &Path, bin: &Path, rounds: usize) -> Result<()> {
 }
 
 async fn round(bin: &Path) -> Result<Round> {
-    let target = Target::start(bin).await?;
+    let target = Target::start_secured(bin).await?;
     target.run_all(0..WARM_UP).await?;
     let used =
         || ROLES.map(|role| target.pids(role).into_iter().map(|pid| cpu(pid).as_secs_f64()).sum::<f64>());

@@ -1,0 +1,132 @@
+//! Compares submissions per second with the release and with Nomad, and queries of a run's status with gets.
+//!
+//! The cluster is secured, and the clients have the token of a team's member. No node fits the runs, so that only their
+//! admission counts.
+
+use std::path::Path;
+use std::time::Duration;
+
+use anyhow::{Context as _, Result, ensure};
+use hyper::{HeaderMap, Method};
+use meta_api::pb::etcdserverpb::RangeRequest;
+use meta_api::pb::etcdserverpb::kv_client::KvClient;
+use meta_client::{EtcdOptions, etcd};
+use testkit::rest::connector_of;
+use tls_kit::Connector;
+
+use crate::clients::{self, CLIENTS, Client, Throughput};
+use crate::load::{TRIGGER, Target};
+use crate::{nomad, report_median};
+
+const WARM_UP: usize = 500;
+const SUBMISSIONS: usize = 10_000;
+const QUERIES: usize = 20_000;
+/// The finished runs whose status is queried.
+const FINISHED: usize = 100;
+/// The gRPC connections to each replica.
+const CHANNELS: usize = 3;
+
+struct Round {
+    submissions: Throughput,
+    queries_per_second: f64,
+    gets_per_second: f64,
+}
+
+pub async fn measure(released: &Path, bin: &Path, rounds: usize) -> Result<()> {
+    let (mut pairs, mut beside_nomad) = (Vec::new(), Vec::new());
+    let has_nomad = nomad::is_installed().await;
+    for _ in 0..rounds.max(1) {
+        let (old, new) = (round(released).await?, round(bin).await?);
+        if has_nomad {
+            beside_nomad.push((nomad::dispatches(WARM_UP, SUBMISSIONS).await?, new.submissions.per_second));
+        }
+        pairs.push((old, new));
+    }
+    let of = |figure: fn(&Round) -> f64| pairs.iter().map(|(old, new)| (figure(old), figure(new))).collect();
+    report_median(
+        "submissions per second, beside the release",
+        of(|it| it.submissions.per_second),
+        "at least 3",
+    );
+    report_median("their p99, ms", of(|it| it.submissions.p99_ms), "at most 1");
+    report_median("submissions per second, beside Nomad's dispatches", beside_nomad, "at least 3");
+    report_median(
+        "status queries per second at the replicas, beside the release",
+        of(|it| it.queries_per_second),
+        "",
+    );
+    let beside_gets = pairs.iter().map(|(_, new)| (new.gets_per_second, new.queries_per_second)).collect();
+    report_median("the same, beside gets", beside_gets, "at least 0.5");
+    Ok(())
+}
+
+async fn round(bin: &Path) -> Result<Round> {
+    let target = Target::start_secured(bin).await?;
+    let member = Member::create(&target, bin).await?;
+    target.run_all(0..FINISHED).await?;
+    let (queries_per_second, gets_per_second) = (member.query().await?, gets(&target).await?);
+    member.submit(WARM_UP).await?;
+    Ok(Round { submissions: member.submit(SUBMISSIONS).await?, queries_per_second, gets_per_second })
+}
+
+/// Reads the records of the finished runs through etcd's API.
+async fn gets(target: &Target) -> Result<f64> {
+    let (cluster, mut channels) = (&target.cluster, Vec::new());
+    for endpoint in cluster.endpoints.iter().cycle().take(CHANNELS * cluster.endpoints.len()) {
+        channels.push(etcd::channel(&cluster.url(endpoint), &EtcdOptions::default(), &cluster.connector())?);
+    }
+    let mut clients: Vec<_> = channels.into_iter().cycle().take(CLIENTS).map(KvClient::new).collect();
+    let get = async |client: &mut KvClient<tonic::transport::Channel>, number: usize| {
+        let key = format!("/run/{TRIGGER}{}", number % FINISHED).into();
+        let found = client.range(RangeRequest { key, ..RangeRequest::default() }).await?.into_inner().count;
+        ensure!(found == 1, "the record of a run is missing");
+        Ok(())
+    };
+    clients::measure(&mut clients, WARM_UP, get).await?;
+    Ok(clients::measure(&mut clients, QUERIES, get).await?.per_second)
+}
+
+/// A user who may submit for one team.
+pub struct Member<'a> {
+    target: &'a Target,
+    tls: Connector,
+    headers: HeaderMap,
+}
+
+impl<'a> Member<'a> {
+    pub async fn create(target: &'a Target, bin: &Path) -> Result<Self> {
+        let token = target.metactl(bin, "token create member --role viewer").await?;
+        target.metactl(bin, "team create load").await?;
+        target.metactl(bin, "team add load member --role submitter").await?;
+        // Lets the team reach every dispatcher.
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        let mut headers = HeaderMap::new();
+        headers.insert("authorization", format!("Bearer {}", token.trim()).parse()?);
+        headers.insert("x-metastore-team", "load".parse()?);
+        let admin = target.cluster.context().parent().context("the cluster is not secured")?;
+        Ok(Self { target, tls: connector_of(admin, false), headers })
+    }
+
+    /// Submits new runs through all dispatchers.
+    pub async fn submit(&self, count: usize) -> Result<Throughput> {
+        let mut clients =
+            Client::all(&self.target.cluster.dispatchers, Some(&self.tls), &self.headers).await?;
+        let submit = async |client: &mut Client, _| {
+            let (jar, trigger) = (&self.target.jar, rand::random::<u64>());
+            let run = format!(r#"{{"jarId":"{jar}","triggerId":"{trigger:x}","require":{{"zone":"none"}}}}"#);
+            client.send(Method::POST, "/run-async", run).await
+        };
+        clients::measure(&mut clients, count, submit).await
+    }
+
+    async fn query(&self) -> Result<f64> {
+        let mut clients = Client::all(&self.target.cluster.endpoints, Some(&self.tls), &self.headers).await?;
+        let query = async |client: &mut Client, number: usize| {
+            client
+                .send(Method::GET, &format!("/run-async/{TRIGGER}{}", number % FINISHED), String::new())
+                .await
+        };
+        clients::measure(&mut clients, WARM_UP, query).await?;
+        Ok(clients::measure(&mut clients, QUERIES, query).await?.per_second)
+    }
+}
