@@ -53,7 +53,7 @@ impl Client<'_> {
     /// Creates the team with a valid name, or changes whether it is private.
     pub async fn put_team(self, name: &str, private: Option<bool>) -> Result<(), Failure> {
         let query = private.map(|private| format!("?private={private}")).unwrap_or_default();
-        self.change_for_teams(Method::PUT, &format!("/teams/{name}{query}")).await
+        self.call_for_teams(Method::PUT, &format!("/teams/{name}{query}"), None, HISTORY_TIME).await.map(drop)
     }
 
     /// Deletes the team with a valid name.
