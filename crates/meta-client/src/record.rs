@@ -79,10 +79,11 @@ fn decode<T: Record>(bytes: &[u8]) -> Result<T, RecordError> {
     record.check_fields().map(|()| record)
 }
 
-/// Removes the version from a record that starts with a supported one.
+/// Removes the version from a record that starts with a supported one, and has no second.
 fn without_leading_version(bytes: &[u8], supported: u32) -> Option<String> {
     let (version, rest) = std::str::from_utf8(bytes).ok()?.strip_prefix(r#"{"v":"#)?.split_at_checked(1)?;
-    let fields = rest.strip_prefix(',').filter(|fields| fields.starts_with('"'))?;
+    let fields =
+        rest.strip_prefix(',').filter(|fields| fields.starts_with('"') && !fields.contains(r#""v""#))?;
     (version.parse::<u32>().ok()? <= supported).then(|| ["{", fields].concat())
 }
 
@@ -129,6 +130,7 @@ mod tests {
     fn a_newer_version_is_refused() {
         let error = from_bytes::<Sample>(br#"{"v":2,"name":"a"}"#).unwrap_err();
         assert_eq!(error, RecordError::Newer { found: 2, supported: 1 });
+        assert_eq!(from_bytes::<Sample>(br#"{"v":1,"name":"a","v":2}"#), Err(error));
         assert!(matches!(from_bytes::<Sample>(b"{}"), Err(RecordError::Malformed(_))));
         assert!(matches!(from_bytes::<Sample>(b"\xff"), Err(RecordError::Malformed(_))));
     }

@@ -11,8 +11,8 @@ use testkit::{Rest, eventually_async};
 
 /// The runs that are submitted together, so that they share transactions.
 const CONCURRENT: usize = 12;
-/// Limits the load on a fast machine.
-const PAUSE: Duration = Duration::from_millis(50);
+/// Leaves CPU time to the tests that run beside this one.
+const PAUSE: Duration = Duration::from_millis(250);
 
 /// Sends a request to the servers in turn, from the one at `first`, until one succeeds. It may fail only as unavailable.
 async fn retry(servers: &[Rest], first: usize, path: &str, body: Option<&Value>) -> Value {

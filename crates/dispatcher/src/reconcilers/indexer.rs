@@ -21,7 +21,7 @@ const MIN_INTERVAL: Duration = Duration::from_secs(5);
 const MAX_INTERVAL: Duration = Duration::from_secs(60);
 /// A check makes the store walk every record's key, so the interval grows by a second for this many records.
 const RECORDS_PER_SECOND: u64 = 10_000;
-/// A check of complete indexes may read the whole history. The next one waits at least this many times as long as it took.
+/// A check of complete indexes reads every new record. The next one waits this many times as long as it took.
 const REST_FACTOR: u32 = 4;
 
 /// Runs until it is dropped.
@@ -61,7 +61,7 @@ pub async fn run(app: AppState, metrics: HistoryMetrics) {
                 metrics.index_trusted.set(checked.is_trusted.into());
                 metrics.index_repairs.inc_by(checked.repaired);
                 backoff.reset();
-                interval(&checked, peers.has_older).max(rest)
+                interval(&checked, peers.has_older).max(rest.min(MAX_INTERVAL))
             }
             None => backoff.next_delay(),
         };

@@ -12,13 +12,13 @@ use meta_types::{Op, OpReply, RangeRequest, Txn, TxnReply};
 
 /// The most writes in a batch, and the most operations in each. Together they are within the store's limit.
 const MAX_NESTED: usize = MAX_TXN_OPS / 2;
-/// The most bytes of keys and values that a batch writes. It is far below the store's limit on a request.
+/// The most bytes of keys and values that a batch writes. It is far below the store's default limit on a request.
 const MAX_BYTES: usize = 256 << 10;
 
 /// The transactions that can share a request.
 #[derive(Debug, Clone, Copy)]
 pub(super) enum Kind {
-    /// It reads single keys and counts, so its response is small.
+    /// It reads single keys and counts, so the number of operations bounds its response.
     Read,
     /// It compares, puts and deletes single keys.
     Write,

@@ -91,12 +91,23 @@ pub(super) struct Line {
 /// A line has a burst while this many new jobs have arrived within [`BURST_MS`].
 const BURST_JOBS: usize = 256;
 const BURST_MS: u64 = 1_000;
+/// The jobs at the front of a line that get their reason even during a burst.
+const FRONT_JOBS: usize = 32;
 
 impl Line {
     /// Returns when the line's burst ends if no other job arrives, or `None` if it has no burst.
     pub fn burst_until(&self, now_ms: u64) -> Option<u64> {
         let end_ms = self.arrivals_ms.front()? + BURST_MS;
         (self.arrivals_ms.len() == BURST_JOBS && now_ms < end_ms).then_some(end_ms)
+    }
+
+    /// Returns the jobs whose reason is to be written now. Most of a burst waits for its end, because writing a job's reason
+    /// costs as much as admitting another, for which a client is waiting.
+    pub fn due_for_a_reason(&self, now_ms: u64) -> impl Iterator<Item = &Position> {
+        let first_deferred = self.burst_until(now_ms).and_then(|_| self.jobs.iter().nth(FRONT_JOBS));
+        self.unexplained
+            .iter()
+            .take_while(move |position| first_deferred.is_none_or(|first| *position < first))
     }
 
     /// Notes the cause that a round has found. Returns the time at which it will replace the line's reason, if that is

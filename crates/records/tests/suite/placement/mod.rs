@@ -263,6 +263,9 @@ fn a_burst_delays_only_its_own_wait_reasons_and_only_while_it_lasts() {
     site.tick();
     site.now_ms += 500;
     site.place(0, &site.world.view());
-    assert!(site.record(&other).waiting.is_some() && site.record(&burst[0]).waiting.is_none());
+    assert_eq!(
+        [&other, &burst[0], &burst[100]].map(|id| site.record(id).waiting.is_some()),
+        [true, true, false]
+    );
     site.assert_waits(&burst[299], "node");
 }

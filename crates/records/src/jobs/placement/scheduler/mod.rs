@@ -464,13 +464,10 @@ impl Scheduler {
         for (key, cause) in blocked {
             let Some(line) = self.queue.lines.get_mut(&key) else { continue };
             scheduled.due_at(line.note(cause, round.elapsed_ms, || describe(&self.fleet, &key, cause)));
-            // Writing a job's reason costs as much as admitting another, for which a client is waiting.
-            if let Some(end_ms) = line.burst_until(round.elapsed_ms) {
-                scheduled.due_at(Some(end_ms));
-                continue;
-            }
+            scheduled.due_at(line.burst_until(round.elapsed_ms));
             let Some((cause, reason)) = &line.reason else { continue };
-            let unexplained = line.unexplained.iter().filter(|(.., id)| !assigned.contains(id));
+            let unexplained =
+                line.due_for_a_reason(round.elapsed_ms).filter(|(.., id)| !assigned.contains(id));
             for position in unexplained.take(budget).cloned().collect::<Vec<_>>() {
                 let (id, job) = (&position.2, self.tracked[&position.2].record.clone());
                 // The number of free slots changes all the time, and is no reason for a write.
