@@ -1,6 +1,6 @@
 //! The planners of packages under a seeded scheduler: two dispatchers, three nodes, every operation on two packages
 //! and the jobs that run on them; each schedule ends in a calm after which nothing may be left behind. A failing
-//! schedule is named; `PACKAGE_SCHEDULE=N` runs that one alone, `PACKAGE_SCHEDULES=N` so many (TESTING.md).
+//! schedule is named; `PACKAGE_SCHEDULE=N` runs that one alone, `PACKAGE_SCHEDULES=N` runs N (TESTING.md).
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
