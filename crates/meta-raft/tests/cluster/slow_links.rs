@@ -105,8 +105,10 @@ async fn resume_a_push(incremental: bool) {
     cluster.nodes[follower].start_with(installs.clone()).await;
     tokio::time::timeout(SOON, net.0.subscribe().wait_for(|shape| shape.cuts > 0)).await.unwrap().unwrap();
 
-    // Only both entries together make a full checkpoint due. A single large one can cause two: before and after it applies.
-    let newer = write_entry(&cluster, leader, 280).await;
+    // An entry that makes a checkpoint due can cause two: before and after it applies. The second one purges the log that the
+    // follower needs, if that is longer than the 128 KiB that this leader keeps for a receiver. So the entry is small for
+    // incremental checkpoints, and a full one becomes due only with two entries together.
+    let newer = write_entry(&cluster, leader, if incremental { 30 } else { 280 }).await;
     if !incremental {
         write_entry(&cluster, leader, 100).await;
     }
