@@ -1,13 +1,13 @@
 //! Leaked connections under a small descriptor limit: every port keeps serving, and the process keeps its reserve.
 
-use std::io::{BufRead as _, BufReader, ErrorKind, Read as _};
+use std::io::{ErrorKind, Read as _};
 use std::net::TcpStream;
 use std::process::{Child, Command, Stdio};
 use std::time::Duration;
 
 use meta_api::pb::etcdserverpb::{PutRequest, kv_client::KvClient};
 
-use crate::support::{get, wait_until_ok};
+use crate::support::{get, ready_line, wait_until_ok};
 use testkit::closed_port;
 
 struct Process(Child);
@@ -34,8 +34,7 @@ fn limited(args: &[&str], sets: &[String], log: &std::path::Path) -> Process {
 }
 
 fn wait_until_ready(process: &mut Process) {
-    let mut lines = BufReader::new(process.0.stdout.as_mut().unwrap()).lines();
-    assert!(lines.any(|line| line.unwrap().starts_with("ready ")), "the process ended before it was ready");
+    ready_line(process.0.stdout.take().unwrap()).expect("the process did not become ready");
 }
 
 fn silent(address: &str, count: usize) -> Vec<TcpStream> {

@@ -3,7 +3,6 @@
 
 use std::collections::BTreeMap;
 use std::fs::File;
-use std::io::{BufRead as _, BufReader};
 use std::path::Path;
 use std::process::{Child, Command, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -17,7 +16,7 @@ use testkit::pki::TestPki;
 use testkit::{OwnFaults, eventually};
 use tls_kit::{Connector, Role};
 
-use crate::support::{PATIENCE, metastored};
+use crate::support::{PATIENCE, metastored, ready_line};
 use testkit::closed_port;
 
 /// What a busy machine adds to the time that a process has.
@@ -36,12 +35,11 @@ impl Processes {
         self.0.insert(name.to_owned(), child);
     }
 
-    /// Returns once each has said that it is ready; bounded by its start.
+    /// Returns once each has said that it is ready.
     fn ready(&mut self) {
         for (name, child) in &mut self.0 {
             let Some(stdout) = child.stdout.take() else { continue };
-            let mut lines = BufReader::new(stdout).lines().map_while(Result::ok);
-            assert!(lines.any(|line| line.starts_with("ready ")), "{name} ended before it was ready");
+            assert!(ready_line(stdout).is_some(), "{name} did not become ready");
         }
     }
 

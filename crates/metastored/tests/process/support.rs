@@ -2,10 +2,11 @@
 
 use std::{
     fs::File,
-    io::{BufRead as _, BufReader, Read as _, Write as _},
+    io::{BufRead as _, BufReader, Read, Write as _},
     net::TcpStream,
     path::Path,
-    process::{Child, Command, ExitStatus, Output, Stdio},
+    process::{Child, ChildStdout, Command, ExitStatus, Output, Stdio},
+    sync::mpsc::{Receiver, channel},
     time::{Duration, Instant},
 };
 
@@ -32,6 +33,31 @@ pub fn run(args: &[&str]) -> Output {
     metastored(args).stdin(Stdio::null()).output().unwrap()
 }
 
+/// The output of a process. A thread reads it to its end, so that a wait for a line can time out.
+pub struct Lines(Receiver<String>);
+
+impl Lines {
+    pub fn of(pipe: impl Read + Send + 'static) -> Self {
+        let (sender, lines) = channel();
+        std::thread::spawn(move || {
+            BufReader::new(pipe).lines().map_while(Result::ok).for_each(|line| drop(sender.send(line)));
+        });
+        Self(lines)
+    }
+
+    /// Returns the lines that follow, until the output ends or [`PATIENCE`] has passed. The limit is for all lines
+    /// together, because a process that waits in vain keeps logging.
+    pub fn following(&self) -> impl Iterator<Item = String> {
+        let deadline = Instant::now() + PATIENCE;
+        std::iter::from_fn(move || self.0.recv_timeout(deadline.checked_duration_since(Instant::now())?).ok())
+    }
+}
+
+/// Waits for the line that a process prints when it is ready. Returns `None` if it ends first, or takes too long.
+pub fn ready_line(stdout: ChildStdout) -> Option<String> {
+    Lines::of(stdout).following().find(|line| line.starts_with("ready "))
+}
+
 /// A standalone process on free ports. Dropped, it is killed and its log is checked.
 ///
 /// It is not secured: `standalone` is the loopback default, and rejects `security.enable`.
@@ -52,11 +78,8 @@ impl Standalone {
         let logs = tempfile::tempdir().unwrap();
         let log = File::create(logs.path().join("standalone.log")).unwrap();
         let mut child = command.stdout(Stdio::piped()).stderr(log).spawn().unwrap();
-        let mut lines = BufReader::new(child.stdout.take().unwrap()).lines();
-        // The reader ends with the process, so this wait is bounded by its start.
-        let ready = lines.find_map(|line| line.ok().filter(|line| line.starts_with("ready standalone")));
-        let ready = ready.expect("the process ended before it was ready");
-        std::thread::spawn(move || lines.for_each(drop));
+        let ready = ready_line(child.stdout.take().unwrap()).expect("the process did not become ready");
+        assert!(ready.starts_with("ready standalone"), "{ready}");
         let field = |name: &str| ready.split(name).nth(1).unwrap().split(' ').next().unwrap().to_owned();
         Self { child, logs, client: field("client="), rest: field("rest=http://") }
     }

@@ -1,12 +1,11 @@
 //! Tests TLS in the roles that serve the REST and node ports.
 
-use std::io::{BufRead as _, BufReader};
 use std::process::Stdio;
 
 use testkit::pki::TestPki;
 use tls_kit::Role;
 
-use crate::support::{metastored, terminate};
+use crate::support::{metastored, ready_line, terminate};
 
 fn flags(settings: &[String]) -> impl Iterator<Item = &str> {
     settings.iter().flat_map(|setting| ["--set", setting])
@@ -20,8 +19,7 @@ async fn standalone_serves_its_ports_over_tls() {
     let mut command = metastored(&["standalone", "--ports", "free"]);
     let mut child =
         command.args(flags(&settings)).stdout(Stdio::piped()).stderr(Stdio::null()).spawn().unwrap();
-    let mut lines = BufReader::new(child.stdout.take().unwrap()).lines().map_while(Result::ok);
-    let ready = lines.find(|line| line.starts_with("ready standalone")).unwrap_or_default();
+    let ready = ready_line(child.stdout.take().unwrap()).unwrap_or_default();
     let mut bodies = Vec::new();
     for (field, path) in [("client=", "/kv//node/?prefix=1"), ("rest=", "/reconcilers")] {
         let base = ready.split(' ').find_map(|word| word.strip_prefix(field)).unwrap_or_default();

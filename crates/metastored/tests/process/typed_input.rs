@@ -1,10 +1,9 @@
 //! Config values that were once misread: each has the intended effect, or an error that names the cause.
 
-use std::io::{BufRead as _, BufReader};
 use std::path::Path;
 use std::process::{Command, Stdio};
 
-use crate::support::{metastored, run, terminate};
+use crate::support::{Lines, metastored, run, terminate};
 
 const FREE_PORTS: [&str; 4] = ["--set", "listen.client=localhost:0", "--set", "listen.peer=localhost:0"];
 
@@ -12,12 +11,15 @@ const FREE_PORTS: [&str; 4] = ["--set", "listen.client=localhost:0", "--set", "l
 fn log_of(mut command: Command, dir: &Path, until: &str) -> String {
     command.current_dir(dir).env("HOME", dir.join("home")).stdout(Stdio::null()).stderr(Stdio::piped());
     let mut child = command.spawn().unwrap();
-    let mut lines = BufReader::new(child.stderr.take().unwrap()).lines();
     let mut log = String::new();
-    while !log.contains(until) {
-        log += &lines.next().unwrap_or_else(|| panic!("the process ended: {log}")).unwrap();
+    for line in Lines::of(child.stderr.take().unwrap()).following() {
+        log += &line;
+        if line.contains(until) {
+            break;
+        }
     }
     terminate(&mut child);
+    assert!(log.contains(until), "{until:?} was not logged: {log}");
     log
 }
 

@@ -2,14 +2,11 @@
 //!
 //! It is secured only as far as its flags say: the subject of these tests is etcd's own behaviour.
 
-use std::io::{BufRead as _, BufReader};
 use std::process::{Child, Command, ExitStatus, Stdio};
-use std::sync::mpsc::{Receiver, channel};
-use std::thread::JoinHandle;
 
 use serde_json::Value;
 
-use crate::support::{PATIENCE, metastored, terminate};
+use crate::support::{Lines, metastored, terminate};
 
 /// Flags of a member alone, on free ports.
 pub const ALONE: &[&str] =
@@ -18,8 +15,7 @@ pub const ALONE: &[&str] =
 /// A process; killed when dropped.
 pub struct Member {
     child: Child,
-    lines: Receiver<String>,
-    reader: Option<JoinHandle<()>>,
+    lines: Lines,
     /// The lines that were read.
     pub log: Vec<Value>,
 }
@@ -30,26 +26,19 @@ impl Member {
         let mut command = metastored(&[&["etcd"], flags].concat());
         prepare(&mut command);
         let mut child = command.stdout(Stdio::null()).stderr(Stdio::piped()).spawn().unwrap();
-        let stderr = BufReader::new(child.stderr.take().unwrap());
-        let (sender, lines) = channel();
-        // Ends with the process.
-        let reader = std::thread::spawn(move || {
-            stderr.lines().map_while(Result::ok).for_each(|line| drop(sender.send(line)));
-        });
-        Self { child, lines, reader: Some(reader), log: Vec::new() }
+        let lines = Lines::of(child.stderr.take().unwrap());
+        Self { child, lines, log: Vec::new() }
     }
 
     /// Reads the log up to the first line with this text.
     pub fn wait_for(&mut self, text: &str) -> &Value {
-        loop {
-            let line = self.lines.recv_timeout(PATIENCE);
-            let line = line.unwrap_or_else(|why| panic!("{text:?} was not logged: {why}\n{:#?}", self.log));
-            let line = serde_json::from_str(&line).unwrap_or_else(|_| panic!("no JSON: {line}"));
-            self.log.push(line);
+        for line in self.lines.following() {
+            self.log.push(parse(&line));
             if self.log.last().unwrap()["msg"].as_str().unwrap().contains(text) {
                 return self.log.last().unwrap();
             }
         }
+        panic!("{text:?} was not logged:\n{:#?}", self.log)
     }
 
     /// Waits until it serves; HOST:PORT of the client port.
@@ -62,11 +51,7 @@ impl Member {
     /// SIGTERM; how it ended. The log is then whole.
     pub fn stop(&mut self) -> ExitStatus {
         let status = terminate(&mut self.child);
-        self.reader.take().unwrap().join().unwrap();
-        let rest = self.lines.try_iter();
-        self.log.extend(
-            rest.map(|line| serde_json::from_str(&line).unwrap_or_else(|_| panic!("no JSON: {line}"))),
-        );
+        self.log.extend(self.lines.following().map(|line| parse(&line)));
         status
     }
 
@@ -75,6 +60,10 @@ impl Member {
         self.child.kill().unwrap();
         self.child.wait().unwrap();
     }
+}
+
+fn parse(line: &str) -> Value {
+    serde_json::from_str(line).unwrap_or_else(|_| panic!("no JSON: {line}"))
 }
 
 impl Drop for Member {
