@@ -19,7 +19,7 @@ pub mod wait;
 pub use campaign::campaign_size;
 pub use cluster::{Cluster, ClusterOptions};
 pub use ctl::Ctl;
-pub use loopback::{closed_port, own_address, own_port};
+pub use loopback::{closed_port, closed_ports, own_address, own_port};
 pub use own_faults::OwnFaults;
 pub use own_process::in_own_process;
 pub use rest::Rest;

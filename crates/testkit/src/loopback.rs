@@ -5,9 +5,12 @@
 //! a scripted server, or writes to a foreign store. So a test listens on [`own_port`], unless its server's TLS rejects
 //! other tests' clients.
 
+use std::io;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::ops::Range;
 use std::sync::atomic::{AtomicU32, Ordering};
+
+use tokio::net::TcpSocket;
 
 /// How many addresses a process has before it meets those of the next process id.
 const PER_PROCESS: u32 = 2048;
@@ -25,7 +28,25 @@ pub fn own_port() -> SocketAddr {
 
 /// An address at which nothing listens, unless the calling test binds it.
 pub fn closed_port() -> SocketAddr {
-    TcpListener::bind(own_port()).and_then(|listener| listener.local_addr()).expect("a free port")
+    closed_ports(1)[0]
+}
+
+/// Several different [`closed_port`]s on one address.
+pub fn closed_ports(count: usize) -> Vec<SocketAddr> {
+    closed_ports_of(own_address(), count)
+}
+
+/// A child that another thread forks keeps these sockets open until its exec. They never listen, and they allow reuse, so
+/// such a copy neither accepts a connection nor keeps a server from binding the port.
+fn closed_ports_of(address: Ipv4Addr, count: usize) -> Vec<SocketAddr> {
+    let bind = |_| -> io::Result<TcpSocket> {
+        let socket = TcpSocket::new_v4()?;
+        socket.bind((address, 0).into())?;
+        Ok(socket)
+    };
+    let release = |socket: TcpSocket| socket.set_reuseaddr(true).and_then(|()| socket.local_addr());
+    let sockets: io::Result<Vec<_>> = (0..count).map(bind).collect();
+    sockets.and_then(|sockets| sockets.into_iter().map(release).collect()).expect("free ports")
 }
 
 /// Consecutive ports on 127.0.0.1 that no other test gets until this is dropped, not even one in another process.
@@ -90,6 +111,27 @@ mod tests {
         // More than there are, so the search comes back to the one that is held.
         for _ in 0..2 * PortBlock::COUNT {
             assert!(PortBlock::reserve(12).first.abs_diff(held.first) >= PortBlock::SIZE);
+        }
+    }
+
+    #[test]
+    fn a_closed_port_is_free_while_other_threads_start_processes() {
+        // The forks would also hold the listeners of the other tests.
+        let name = "loopback::tests::a_closed_port_is_free_while_other_threads_start_processes";
+        if !crate::in_own_process(name, &[]) {
+            return;
+        }
+        let start_processes = || {
+            for _ in 0..100 {
+                std::process::Command::new("true").status().unwrap();
+            }
+        };
+        let threads = [(); 4].map(|()| std::thread::spawn(start_processes));
+        let address = own_address();
+        while !threads.iter().all(|thread| thread.is_finished()) {
+            for port in closed_ports_of(address, 20) {
+                TcpListener::bind(port).unwrap();
+            }
         }
     }
 

@@ -53,9 +53,7 @@ async fn a6_a_transaction_that_reads_what_is_compacted_writes_nowhere() {
 async fn b2_a_replica_that_is_back_shows_what_it_acknowledged_or_nothing() {
     let dir = TempDir::new().unwrap();
     let mut alone = options(&dir);
-    let held = std::net::TcpListener::bind((testkit::own_address(), 0)).unwrap();
-    alone.listen_client = held.local_addr().unwrap();
-    drop(held);
+    alone.listen_client = testkit::closed_port();
     let endpoint = Channel::from_shared(format!("http://{}", alone.listen_client)).unwrap();
     for written in 0..5 {
         let mut kv = KvClient::new(endpoint.connect_lazy());

@@ -1,6 +1,6 @@
 //! Replicas in temporary directories on free ports, and clients of them.
 
-use std::net::{SocketAddr, TcpListener};
+use std::net::SocketAddr;
 use std::time::Duration;
 
 use meta_api::pb::etcdserverpb as pb;
@@ -118,7 +118,7 @@ impl Three {
     /// `change` gets each replica's index and options.
     pub async fn start_with(change: impl Fn(usize, &mut ReplicaOptions)) -> Self {
         let dirs: Vec<_> = (0..3).map(|_| TempDir::new().unwrap()).collect();
-        let ports = free_ports(6);
+        let ports = testkit::closed_ports(6);
         let initial: Vec<_> = (0..3).map(|i| format!("r{}={}", i + 1, ports[i])).collect();
         let mut options: Vec<_> = (0..3)
             .map(|i| ReplicaOptions {
@@ -168,13 +168,6 @@ impl Three {
             |replica: &Option<Replica>| replica.as_ref().is_some_and(|r| r.status().borrow().is_leader());
         self.replicas.iter().position(leads).expect("a leader")
     }
-}
-
-/// Ports that were free a moment ago: peers must be known before they are bound.
-pub fn free_ports(count: usize) -> Vec<SocketAddr> {
-    let address = testkit::own_address();
-    let held: Vec<_> = (0..count).map(|_| TcpListener::bind((address, 0)).unwrap()).collect();
-    held.iter().map(|listener| listener.local_addr().unwrap()).collect()
 }
 
 /// A watch stream.

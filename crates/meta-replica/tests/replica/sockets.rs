@@ -16,7 +16,7 @@ use tls_kit::Connector;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::UnixStream;
 
-use crate::rig::{Lone, PATIENCE, Three, free_ports, get, options, put, within};
+use crate::rig::{Lone, PATIENCE, Three, get, options, put, within};
 
 fn url(path: &Path) -> String {
     format!("unix://{}", path.display())
@@ -63,7 +63,8 @@ async fn sockets_serve_beside_a_port_and_only_their_own_files_are_removed_at_shu
 #[tokio::test]
 async fn a_write_that_arrives_before_the_cluster_has_formed_is_served() {
     let dirs = [(); 2].map(|()| TempDir::new().unwrap());
-    let (socket, peers, shutdown) = (dirs[0].path().join("socket"), free_ports(2), Shutdown::new());
+    let (socket, peers, shutdown) =
+        (dirs[0].path().join("socket"), testkit::closed_ports(2), Shutdown::new());
     let [mut first, second] = [0, 1].map(|i| ReplicaOptions {
         listen_peer: peers[i],
         node_name: format!("r{i}"),

@@ -89,7 +89,7 @@ async fn the_layout_follows_the_registered_processes_and_is_no_problem() {
             .await
             .unwrap();
     };
-    let elsewhere = std::net::TcpListener::bind((testkit::own_address(), 0)).unwrap().local_addr().unwrap();
+    let elsewhere = testkit::closed_port();
     assert_eq!(site.json("doctor").await["layout"], Value::Null);
     register("n1", "jobmaster", elsewhere.to_string()).await;
     register("d2", "dispatcher", elsewhere.to_string()).await;

@@ -61,8 +61,7 @@ fn paste(file: &str, needs: &[&str]) -> Option<String> {
     let other_cluster = std::net::TcpListener::bind((host, 0)).unwrap();
     let other = other_cluster.local_addr().unwrap().to_string();
     fs::write(context.join("context.toml"), format!("endpoints = [\"{other}\"]\n")).unwrap();
-    let listeners = [(); 4].map(|()| std::net::TcpListener::bind((host, 0)).unwrap());
-    let [client, peer, rest, node] = listeners.map(|listener| listener.local_addr().unwrap());
+    let [client, peer, rest, node] = <[_; 4]>::try_from(testkit::closed_ports(4)).unwrap();
     let standalone = format!(
         "metastored standalone --set listen.client={client} --set listen.peer={peer} \
          --set listen.rest={rest} --set listen.node={node}"

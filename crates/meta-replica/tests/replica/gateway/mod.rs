@@ -16,7 +16,7 @@ use tokio::net::TcpStream;
 
 use self::client::{Exchange, post};
 use crate::http::http;
-use crate::rig::{Lone, free_ports, get, options, within};
+use crate::rig::{Lone, get, options, within};
 
 const PUT: &str = r#"{"key":"aw==","value":"dg=="}"#;
 
@@ -181,7 +181,7 @@ async fn the_gateway_can_be_disabled() {
 
 #[tokio::test]
 async fn a_replica_that_has_not_joined_is_unavailable() {
-    let (dir, ports, shutdown) = (TempDir::new().unwrap(), free_ports(3), Shutdown::new());
+    let (dir, ports, shutdown) = (TempDir::new().unwrap(), testkit::closed_ports(3), Shutdown::new());
     let initial = vec![format!("r1={}", ports[1]), format!("r2={}", ports[2])];
     let options = ReplicaOptions { listen_client: ports[0], listen_peer: ports[1], initial, ..options(&dir) };
     let call = async {

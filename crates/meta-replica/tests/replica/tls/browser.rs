@@ -1,11 +1,11 @@
 //! The browser protections of the client and metrics ports.
 
 use super::http;
-use crate::rig::{Lone, free_ports};
+use crate::rig::Lone;
 
 #[tokio::test]
 async fn foreign_origins_and_hosts_are_rejected_unless_allowed() {
-    let metrics = free_ports(1);
+    let metrics = testkit::closed_ports(1);
     let lone = Lone::start_with(|options| {
         options.listen_metrics = metrics.clone();
         options.advertise_client = "store.example".into();

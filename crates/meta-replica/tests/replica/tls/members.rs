@@ -19,7 +19,7 @@ use tokio::io::AsyncReadExt as _;
 use tokio::net::TcpListener;
 
 use super::{CALLS, CHECKPOINT, FETCH_CHECKPOINT, hello, start, use_files};
-use crate::rig::{PATIENCE, free_ports, options, within};
+use crate::rig::{PATIENCE, options, within};
 
 /// The settings of up to four replicas.
 struct Site {
@@ -30,7 +30,7 @@ struct Site {
 
 impl Site {
     fn new() -> Self {
-        Self { pki: TestPki::new(), dir: TempDir::new().unwrap(), peers: free_ports(4) }
+        Self { pki: TestPki::new(), dir: TempDir::new().unwrap(), peers: testkit::closed_ports(4) }
     }
 
     fn issue(&self, name: &str, role: Role) -> TestCert {

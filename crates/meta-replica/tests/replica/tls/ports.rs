@@ -14,7 +14,7 @@ use tls_kit::{Connector, Role};
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use super::{connect, http, serves_http, serves_peer, start, use_files};
-use crate::rig::{PATIENCE, free_ports, options, within};
+use crate::rig::{PATIENCE, options, within};
 
 /// A replica with TLS on its three ports.
 struct Rig {
@@ -27,7 +27,7 @@ struct Rig {
 impl Rig {
     async fn start(pki: TestPki, change: impl FnOnce(&mut ReplicaOptions)) -> Self {
         let dir = TempDir::new().unwrap();
-        let mut options = ReplicaOptions { listen_metrics: free_ports(1), ..options(&dir) };
+        let mut options = ReplicaOptions { listen_metrics: testkit::closed_ports(1), ..options(&dir) };
         use_files(&mut options, &pki, &pki.issue("r1", Some(Role::Replica)));
         change(&mut options);
         Self { pki, replica: start(&options).await, options, _dir: dir }
@@ -143,7 +143,7 @@ async fn the_mode_and_the_lists_of_addresses_decide_where_plain_text_is_served()
         (rig.serves(None).await, rig.serves(Some(&rig.caller("a", &[]))).await),
         ([true; 3], [true; 3])
     );
-    let also: Vec<SocketAddr> = free_ports(2);
+    let also: Vec<SocketAddr> = testkit::closed_ports(2);
     let rig = Rig::start(TestPki::new(), |options| {
         options.listen_client_also = also.clone();
         (options.tls.client_plaintext, options.tls.client_mixed) = (vec![also[0]], vec![also[1]]);

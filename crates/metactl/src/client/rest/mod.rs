@@ -314,9 +314,7 @@ mod tests {
 
     #[tokio::test]
     async fn only_what_was_sent_may_have_been_carried_out() {
-        let listener = TcpListener::bind((testkit::own_address(), 0)).await.unwrap();
-        let nobody = listener.local_addr().unwrap().to_string();
-        drop(listener);
+        let nobody = testkit::closed_port().to_string();
         let ask = |failure: Failure| failure.with_check_command("run status t1").to_string();
         let refused = ask(post(vec![nobody]).await.unwrap_err());
         assert!(!refused.contains("outcome is unknown"), "{refused}");
