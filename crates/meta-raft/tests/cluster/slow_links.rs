@@ -20,6 +20,7 @@ fn short_timeouts(options: &mut RaftOptions) {
     options.wal.prewrite_bytes = 0;
     // An election would restart what the tests observe.
     options.timing.election_max = Duration::from_millis(800);
+    options.timing.failure_timeout = Some(Duration::ZERO);
     options.timing.install = Duration::from_millis(500);
     options.timing.append_floor = Duration::from_millis(400);
 }

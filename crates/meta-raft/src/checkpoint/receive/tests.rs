@@ -133,6 +133,31 @@ async fn a_partial_checkpoint_blocks_neither_local_work_nor_shutdown() {
 }
 
 #[tokio::test(start_paused = true)]
+async fn cleanup_that_waited_for_a_transfer_keeps_what_it_received() {
+    let mut resumed_at = Vec::new();
+    for releases_readers in [false, true] {
+        let fixture = Fixture::new();
+        let checkpoints = &fixture.receiver.checkpoints;
+        fixture.interrupt(7, b"a").await;
+        let ((mut silent, _sender), mut responses) = (tokio::io::duplex(16), Vec::new());
+        let transfer =
+            fixture.receiver.receive(&mut silent, &mut responses, offer(7), std::future::pending());
+        let cleanup = async {
+            tokio::time::sleep(SILENCE / 2).await;
+            if releases_readers {
+                checkpoints.release_readers().await.unwrap();
+            } else {
+                checkpoints.remove_leftovers().await.unwrap();
+            }
+        };
+        let (received, ()) = tokio::join!(transfer, cleanup);
+        assert!(received.is_err());
+        resumed_at.push(fixture.interrupt(7, b"").await);
+    }
+    assert_eq!(resumed_at, [1, 1]);
+}
+
+#[tokio::test(start_paused = true)]
 async fn a_checkpoint_larger_than_announced_is_discarded() {
     let fixture = Fixture::new();
     fixture.interrupt(7, b"abcd").await;

@@ -161,11 +161,15 @@ impl Checkpoints {
 
     /// Deletes the tables that a failed write left, or whose last reader has finished since the last pruning.
     pub(crate) async fn remove_leftovers(self: &Arc<Self>) -> Result<(), CheckpointError> {
-        // An interrupted transfer must be left as it is.
-        if !self.has_unused.load(Ordering::Relaxed) || self.partial().is_some() {
+        if !self.has_unused.load(Ordering::Relaxed) {
             return Ok(());
         }
-        self.write(Self::remove_unused_tables).await
+        // An interrupted transfer must be left as it is. Lock first, because the holder may be a transfer that is about to fail.
+        let writing = self.writing.clone().lock_owned().await;
+        if self.partial().is_some() {
+            return Ok(());
+        }
+        self.write_on(&self.worker, writing, Self::remove_unused_tables).await
     }
 
     pub(super) fn remove_unused_tables(&self) -> Result<(), CheckpointError> {

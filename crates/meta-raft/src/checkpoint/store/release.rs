@@ -14,12 +14,14 @@ impl Checkpoints {
     /// Moves the readers of removed checkpoints to the current one, and deletes their files. Returns false if some are
     /// still in use, for example by a read in progress.
     pub(crate) async fn release_readers(self: &Arc<Self>) -> Result<bool, CheckpointError> {
+        // Lock first, because the holder may be a transfer that is about to be interrupted.
+        let writing = self.writing.clone().lock_owned().await;
         let applied = *self.state.applied().borrow();
         // A transfer that this replica still needs must be left as it is.
         if self.partial().is_some_and(|(fingerprint, _)| Some(fingerprint.index()) > applied) {
             return Ok(false);
         }
-        self.write(|this| {
+        self.write_on(&self.worker, writing, |this| {
             if this.suspended.lock().take().is_some() {
                 this.has_unused.store(true, Ordering::Relaxed);
             }
