@@ -21,9 +21,13 @@ fn lost_majority() {
     // What is acknowledged is on a majority, perhaps without replica-1.
     site.ok("metactl --endpoints 10.0.0.1:2379 get k");
     assert!(site.ok("! metactl cluster recover --force").contains("has a quorum"));
+    // End the quorum first. Otherwise the job could fail over from the wiped host, and would resume as attempt 3.
+    for host in ["10.0.0.3", "10.0.0.2"] {
+        site.ok_on(host, "systemctl stop metastore-replica");
+    }
     site.replace_with_empty("10.0.0.2");
     // A replica that has started without its data has files, but no state.
-    site.ok_on("10.0.0.3", "systemctl stop metastore-replica; rm -r /var/lib/metastore/replica-3/*");
+    site.ok_on("10.0.0.3", "rm -r /var/lib/metastore/replica-3/*");
     site.ok_on("10.0.0.3", "systemctl start --no-block metastore-replica");
     assert!(site.ok("! metactl cluster recover").contains("pass --force"));
 
