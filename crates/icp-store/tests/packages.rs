@@ -11,9 +11,9 @@ use axum::extract::{Path as UrlPath, State};
 use axum::http::{HeaderMap, StatusCode, header};
 use axum::response::{IntoResponse, Response};
 use axum::{Router, routing::get};
+use icp_store::transport::Transport;
 use icp_store::{
     Digest, FetchError, FetchRequest, Fetcher, FileState, Manifest, PackageStore, StoreError, StoreOptions,
-    peer,
 };
 
 fn open(dir: &Path) -> PackageStore {
@@ -173,28 +173,27 @@ fn a_blob_that_is_being_taken_is_not_collected() {
     let dir = tempfile::tempdir().unwrap();
     let store = open(dir.path());
     let digest = Digest::of(b"shared");
-    let (rounds, over) = (40, std::sync::atomic::AtomicBool::new(false));
+    let rounds = 40;
     std::thread::scope(|threads| {
-        threads.spawn(|| {
-            while !over.load(Ordering::SeqCst) {
-                store.collect_blobs().unwrap();
+        let publisher = threads.spawn(|| {
+            for i in 0..rounds {
+                let op = format!("op{i}");
+                let mut staging = store.stage(&op).unwrap();
+                let entry = icp_store::FileEntry { path: "a.jar".into(), size: 6, blake3: digest };
+                if !staging.reuse(&entry).unwrap() {
+                    fs::write(staging.part(&entry), b"shared").unwrap();
+                    staging.add_part(&entry).unwrap();
+                }
+                staging.seal().unwrap().publish("v", "1.0.0").unwrap();
+                assert!(store.blob(&digest).is_some(), "round {i}: nobody can ask for it");
+                assert!(store.retire("v", "1.0.0", &op).unwrap());
+                // Without collecting: the other thread may, while the next round takes the blob.
+                store.drop_unfinished(&op).unwrap();
             }
         });
-        for i in 0..rounds {
-            let op = format!("op{i}");
-            let mut staging = store.stage(&op).unwrap();
-            let entry = icp_store::FileEntry { path: "a.jar".into(), size: 6, blake3: digest };
-            if !staging.reuse(&entry).unwrap() {
-                fs::write(staging.part(&entry), b"shared").unwrap();
-                staging.add_part(&entry).unwrap();
-            }
-            staging.seal().unwrap().publish("v", "1.0.0").unwrap();
-            assert!(store.blob(&digest).is_some(), "round {i}: nobody can ask for it");
-            assert!(store.retire("v", "1.0.0", &op).unwrap());
-            // Without collecting: the other thread may, while the next round takes the blob.
-            store.drop_unfinished(&op).unwrap();
+        while !publisher.is_finished() {
+            store.collect_blobs().unwrap();
         }
-        over.store(true, Ordering::SeqCst);
     });
 }
 
@@ -257,7 +256,9 @@ fn source() -> Source {
 
 fn fetcher(dir: &Path) -> (PackageStore, Fetcher) {
     let store = open(dir);
-    (store.clone(), Fetcher::new(store, peer::client()))
+    // Unlike `peer::client`, this client has no timeouts that a busy machine could exceed.
+    let client = Transport::plain().client().build().unwrap();
+    (store.clone(), Fetcher::new(store, client))
 }
 
 #[tokio::test]

@@ -16,8 +16,17 @@ use crate::testing::server::TestServer;
 use crate::testing::suite::{self, next_events};
 use crate::{Commit, EtcdKv, EtcdOptions, FollowOptions, MemKv, Progress, Snapshot, commit, follow};
 
+/// No test reaches this timeout when it passes. Deadlines are tested in the `replica` tests of `meta-replica`.
+const TIMEOUT: Duration = Duration::from_secs(60);
+
 fn options() -> EtcdOptions {
-    EtcdOptions { try_timeout: Duration::from_millis(500), ..EtcdOptions::default() }
+    EtcdOptions {
+        call_timeout: TIMEOUT,
+        try_timeout: TIMEOUT,
+        connect_timeout: TIMEOUT,
+        probe_interval: TIMEOUT,
+        ..EtcdOptions::default()
+    }
 }
 
 fn client(servers: &[&TestServer]) -> EtcdKv {
@@ -51,25 +60,6 @@ async fn a_store_that_is_up_passes_the_suite() {
     };
     let kv = EtcdKv::connect(endpoints.split(','), options()).unwrap();
     suite::run(Arc::new(kv), &format!("/suite-{}", rand::random::<u32>())).await;
-}
-
-#[tokio::test]
-#[allow(deprecated)]
-async fn calls_go_round_dead_and_leaderless_endpoints() {
-    let kv = MemKv::new();
-    let (mut a, b) = (TestServer::start(kv.clone()), TestServer::start(kv.clone()));
-    let client = client(&[&a, &b]);
-    a.stop();
-    for number in 0..4 {
-        client.put(put("/a", &number.to_string())).await.unwrap();
-    }
-    assert_eq!(kv.revision(), 5, "each was carried out once");
-    b.switches.no_leader.store(true, Ordering::SeqCst);
-    let hurried = EtcdOptions { call_timeout: Duration::from_secs(2), ..options() };
-    let client = EtcdKv::connect([a.address.to_string(), b.address.to_string()], hurried).unwrap();
-    let error = client.put(put("/a", "x")).await.unwrap_err();
-    assert!(matches!(error, KvError::NotSent(_)), "{error:?}");
-    assert!(error.is_safe_to_resend());
 }
 
 #[tokio::test]
@@ -131,7 +121,7 @@ async fn a_watch_whose_history_is_gone_ends_with_compacted() {
     b.switches.no_leader.store(false, Ordering::SeqCst);
     let mut words = Vec::new();
     while let Some(word) =
-        tokio::time::timeout(Duration::from_secs(10), watcher.batches.next()).await.expect("a word in time")
+        tokio::time::timeout(TIMEOUT, watcher.batches.next()).await.expect("a word in time")
     {
         words.push(word);
     }
@@ -202,7 +192,7 @@ fn mirrored() -> FollowOptions {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_mirror_shows_what_it_keeps_and_passes_over_the_rest() {
     let kv = MemKv::new();
     kv.put(put("/m/a", "1")).await.unwrap();
@@ -259,7 +249,7 @@ async fn a_mirror_shows_the_first_change_at_once_and_a_burst_seldom() {
 
 /// A mirror that is asked says how far the store is, though nothing of what it keeps changed; whoever follows many
 /// mirrors is not woken by it.
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_mirror_that_is_asked_catches_up_with_what_it_passes_over() {
     let kv = MemKv::new();
     kv.put(put("/m/a", "1")).await.unwrap();
@@ -418,47 +408,4 @@ async fn reading_arms_the_guard_and_a_conflict_runs_the_closure_again() {
     });
     assert_eq!(count.await.unwrap(), 11);
     assert_eq!(runs, 2);
-}
-
-/// Relays connections to `server`. Responses flow at 16 KiB per 20 ms, and stall after `limit` bytes.
-async fn slow_relay(server: std::net::SocketAddr, limit: usize) -> String {
-    use tokio::io::{AsyncReadExt, AsyncWriteExt};
-    let listener = tokio::net::TcpListener::bind(testkit::own_port()).await.unwrap();
-    let address = listener.local_addr().unwrap().to_string();
-    tokio::spawn(async move {
-        while let Ok((client, _)) = listener.accept().await {
-            let (mut requests, mut to_client) = client.into_split();
-            let (mut responses, mut to_server) =
-                tokio::net::TcpStream::connect(server).await.unwrap().into_split();
-            tokio::spawn(async move { tokio::io::copy(&mut requests, &mut to_server).await });
-            tokio::spawn(async move {
-                let (mut chunk, mut carried) = (vec![0; 16 << 10], 0);
-                while carried < limit
-                    && let Ok(read @ 1..) = responses.read(&mut chunk).await
-                    && to_client.write_all(&chunk[..read]).await.is_ok()
-                {
-                    carried += read;
-                    tokio::time::sleep(Duration::from_millis(20)).await;
-                }
-                std::future::pending::<()>().await;
-            });
-        }
-    });
-    address
-}
-
-#[tokio::test]
-async fn a_large_range_outlives_the_deadline_unless_it_stalls() {
-    let kv = MemKv::new();
-    kv.put(put("/large", &"x".repeat(1_200_000))).await.unwrap();
-    let server = TestServer::start(kv);
-    let hurried = EtcdOptions { call_timeout: Duration::from_secs(1), ..options() };
-    let slow = EtcdKv::connect([slow_relay(server.address, usize::MAX).await], hurried.clone()).unwrap();
-    let stalling = EtcdKv::connect([slow_relay(server.address, 100_000).await], hurried).unwrap();
-    let reads = async {
-        tokio::join!(slow.range(RangeRequest::get("/large")), stalling.range(RangeRequest::get("/large")))
-    };
-    let (slow, stalled) = tokio::time::timeout(Duration::from_secs(15), reads).await.unwrap();
-    assert_eq!(slow.unwrap().value.kvs[0].value.len(), 1_200_000);
-    assert!(matches!(stalled, Err(KvError::Unknown(_))));
 }

@@ -82,7 +82,12 @@ mod tests {
         assert!(age < Duration::from_secs(24 * 3600), "{usage:?}");
         assert!(usage.resident_bytes > 100_000 && usage.resident_bytes < usage.virtual_bytes, "{usage:?}");
         assert!(usage.open_files >= 3 && usage.max_files >= usage.open_files as i64, "{usage:?}");
-        let files: Vec<_> = (0..5).map(|_| std::fs::File::open("/proc/self/stat").unwrap()).collect();
-        assert!(read().unwrap().open_files >= usage.open_files.max(5), "{} are open", files.len());
+        // Other tests can close their files between two readings.
+        let counts_new_files = (0..100).any(|_| {
+            let before = read().unwrap().open_files;
+            let _files = [(); 5].map(|()| std::fs::File::open("/proc/self/stat").unwrap());
+            read().unwrap().open_files >= before + 5
+        });
+        assert!(counts_new_files, "five more open files were never counted");
     }
 }

@@ -4,10 +4,11 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use parking_lot::Mutex;
 use serde::{Deserialize, Serialize};
+use tokio::time::Instant;
 use utoipa::ToSchema;
 
 use crate::seams::now_ms;
@@ -312,8 +313,8 @@ mod tests {
         assert_eq!(names(runs.note_skipped(&aside(&["b"]), false)), ["b"]);
     }
 
-    #[test]
-    fn failures_are_counted_until_rounds_have_succeeded_for_a_while() {
+    #[tokio::test(start_paused = true)]
+    async fn failures_are_counted_until_rounds_have_succeeded_for_a_while() {
         let rounds = Rounds::default();
         let (mut failed, mut skipped) = (RoundReport::default(), RoundReport::default());
         failed.note_failure("/job/a", "denied");
@@ -325,7 +326,7 @@ mod tests {
             assert_eq!(rounds.failures()["a"], expected);
         }
         rounds.of("a").ended(Duration::ZERO, &skipped, None);
-        rounds.0.lock()[0].recovers_at = Some(Instant::now());
+        tokio::time::advance(RECOVERED_AFTER).await;
         assert_eq!(rounds.failures()["a"], 0);
         assert_eq!(rounds.all()[0].last_error.as_ref().unwrap().text, "/job/a: denied");
     }

@@ -216,8 +216,17 @@ mod tests {
 
     use super::*;
 
+    const TIMEOUT: Duration = Duration::from_secs(60);
+
     fn child_of(dir: &AttemptDir) -> Child {
-        Command::new("sleep").arg("600").env(MARK, dir.mark()).spawn().unwrap()
+        let child = Command::new("sleep").arg("600").env(MARK, dir.mark()).spawn().unwrap();
+        // `spawn` can return before `exec` has made the new environment readable.
+        testkit::eventually(TIMEOUT, "the child shows its marker", || {
+            let environment = std::fs::read(format!("/proc/{}/environ", child.id())).unwrap_or_default();
+            let is_marked = String::from_utf8_lossy(&environment).contains(&dir.mark());
+            if is_marked { Ok(()) } else { Err("it is starting".to_owned()) }
+        });
+        child
     }
 
     fn is_gone(pid: u32) -> bool {
@@ -233,9 +242,10 @@ mod tests {
         std::fs::write(dir.path().join("spec.json"), "{\"attempt\":").unwrap();
         let mut child = child_of(&dir);
         assert!(kill_and_read_exit(jobs.path(), 7).unwrap().is_none());
+        let ended = testkit::eventually(TIMEOUT, "the child ends", || {
+            child.try_wait().transpose().ok_or_else(|| "it is running".to_owned())
+        });
         // Whoever kills may also have waited for it.
-        assert!(
-            child.wait().is_ok_and(|status| status.signal() == Some(libc::SIGKILL)) || is_gone(child.id())
-        );
+        assert!(ended.is_ok_and(|status| status.signal() == Some(libc::SIGKILL)) || is_gone(child.id()));
     }
 }

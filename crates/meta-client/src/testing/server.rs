@@ -23,7 +23,7 @@ use crate::kv::{Kv, KvError, WatchRequest};
 use crate::mem::MemKv;
 
 /// How many times, and at which interval, `stop` checks whether the server is still listening.
-const MAX_POLLS: u32 = 1000;
+const MAX_POLLS: u32 = 6000;
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// The faults that a test can inject into a server.

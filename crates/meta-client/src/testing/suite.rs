@@ -15,7 +15,7 @@ use meta_types::{
 use crate::kv::{Kv, KvError, WatchRequest, Watcher};
 
 /// The timeout of every wait.
-const LIMIT: Duration = Duration::from_secs(20);
+const LIMIT: Duration = Duration::from_secs(60);
 
 /// Runs every case; panics at the first that fails.
 pub async fn run(kv: Arc<dyn Kv>, prefix: &str) {

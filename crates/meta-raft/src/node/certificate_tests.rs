@@ -155,9 +155,16 @@ async fn only_an_initial_member_proposes_a_formation() {
 async fn an_oversized_discovery_request_is_rejected_before_its_body_arrives() {
     let rig = Rig::start().await;
     let mut stream = rig.discovery(PROTOCOL).await;
+    // A paused clock stands still while a blocking task runs, so the handshake deadline cannot close the connection.
+    tokio::time::pause();
+    let (done, waiting) = std::sync::mpsc::channel::<()>();
+    let time_limit = tokio::task::spawn_blocking(move || waiting.recv_timeout(SOON));
     stream.write_all(&(MAX_SHORT_BYTES as u64 + 1).to_le_bytes()).await.unwrap();
-    // Well before the handshake deadline.
-    let closed = tokio::time::timeout(connection_limits::HANDSHAKE_TIMEOUT / 2, stream.read_u8()).await;
-    assert!(closed.expect("the connection is closed").is_err());
+    tokio::select! {
+        read = stream.read_u8() => assert!(read.is_err()),
+        _ = time_limit => panic!("the connection is still open"),
+    }
+    tokio::time::resume();
+    drop(done);
     rig.handle.shutdown().await;
 }

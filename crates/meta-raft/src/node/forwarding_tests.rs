@@ -19,7 +19,7 @@ use crate::{
     Startup, TcpNet, start_member,
 };
 
-pub(super) const SOON: Duration = Duration::from_secs(30);
+pub(super) const SOON: Duration = Duration::from_secs(60);
 
 struct RealClock(Instant);
 

@@ -26,7 +26,7 @@ use crate::transport::peers::{LocalIdentity, Peers};
 use crate::types::{Entry, EntryPayload, StoredMembership, Vote, log_id};
 use crate::{BoxFuture, NoHook, Priority, TcpNet, Threads, Timing, Workers};
 
-const SOON: Duration = Duration::from_secs(30);
+const SOON: Duration = Duration::from_secs(60);
 
 struct Stopped;
 

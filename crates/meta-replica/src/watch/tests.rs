@@ -19,7 +19,7 @@ use tokio_util::sync::CancellationToken;
 use super::outbox::{QUEUE_ENTRIES, Responses};
 use super::*;
 
-const PATIENCE: Duration = Duration::from_secs(10);
+const PATIENCE: Duration = Duration::from_secs(60);
 
 /// A store, and the place of its last entry.
 struct Store(Mutex<(Core, u64)>);

@@ -4,6 +4,7 @@ mod access;
 mod apart;
 mod auth;
 mod cases;
+mod client_deadlines;
 mod cluster;
 mod connection_options;
 mod connections;

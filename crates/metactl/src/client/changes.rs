@@ -136,7 +136,7 @@ mod tests {
         let (_dir, replica) = lone::replica().await;
         let globals = Globals {
             endpoints: vec![replica.client_addr().to_string()],
-            ..Globals::offline(None, Duration::from_secs(5))
+            ..Globals::offline(None, Duration::from_secs(60))
         };
         let key = JobKey::new(&records::JobId::from_random(1));
         let scope = Scope::default().and_key(&key).and_all::<records::keys::RunKey>();
@@ -158,12 +158,23 @@ mod tests {
             let put = PutRequest { key: key.into(), value: "{}".into(), ..PutRequest::default() };
             globals.client().kv().unwrap().put(put).await.unwrap()
         };
+        let checked = async |count: usize| {
+            testkit::eventually_async(Duration::from_secs(60), "the records are checked", || {
+                let seen = looks.load(Ordering::Relaxed);
+                std::future::ready(if seen < count {
+                    Err(format!("{seen} of {count} checks"))
+                } else {
+                    Ok(())
+                })
+            })
+            .await;
+        };
         let writer = async {
+            // A write before the first read would cause no check of its own.
+            checked(2).await;
             put("/elsewhere".into()).await;
             put("/run/x".into()).await;
-            while looks.load(Ordering::Relaxed) < 3 {
-                sleep(Duration::from_millis(5)).await;
-            }
+            checked(3).await;
             put(meta_client::TypedKey::encode(&key)).await;
         };
         let waiting = globals.client().until(&scope, Some(Duration::from_secs(30)), check);

@@ -9,6 +9,18 @@ use super::*;
 
 const REQUEST: &[u8] = b"GET /hello HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n";
 
+/// Advances the paused clock by one millisecond at a time, and never faster than real time. The runtime polls its
+/// sockets between the steps. Client and server share this thread, so a stall also stops their deadlines.
+fn pace_clock() {
+    const STEP: Duration = Duration::from_millis(1);
+    tokio::spawn(async {
+        loop {
+            std::thread::sleep(STEP);
+            tokio::time::sleep(STEP).await;
+        }
+    });
+}
+
 async fn started() -> (std::net::SocketAddr, CancellationToken, tokio::task::JoinHandle<()>) {
     started_with(Duration::from_millis(200)).await
 }
@@ -34,8 +46,9 @@ async fn reply(mut stream: TcpStream) -> String {
     reply
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_client_that_never_ends_its_headers_is_let_go_and_others_are_answered() {
+    pace_clock();
     let (addr, end, served) = started().await;
     let mut slow = TcpStream::connect(addr).await.unwrap();
     slow.write_all(&REQUEST[..30]).await.unwrap();
@@ -63,8 +76,9 @@ async fn closes(stream: &mut TcpStream, time: Duration) -> bool {
     tokio::time::timeout(time, stream.read_to_end(&mut Vec::new())).await.is_ok()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn silent_and_idle_connections_are_closed_except_after_an_http2_handshake() {
+    pace_clock();
     let (addr, ..) = started().await;
     let mut http2 = sending(addr, HTTP2_HANDSHAKE).await;
     for sent in [b"", &HTTP2_HANDSHAKE[..1], &HTTP2_HANDSHAKE[..24], KEEP_ALIVE_REQUEST] {
@@ -73,20 +87,21 @@ async fn silent_and_idle_connections_are_closed_except_after_an_http2_handshake(
     assert!(!closes(&mut http2, Duration::from_millis(50)).await);
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_idle_connection_outlasts_a_load_balancers_timeout() {
+    pace_clock();
     let (addr, ..) = started_with(IDLE_TIMEOUT).await;
     let mut stream = sending(addr, KEEP_ALIVE_REQUEST).await;
     assert!(stream.read(&mut [0; 1024]).await.unwrap() > 0);
-    tokio::time::pause();
-    tokio::time::sleep(Duration::from_secs(601)).await;
-    tokio::time::resume();
+    tokio::time::advance(Duration::from_secs(601)).await;
+    assert!(!closes(&mut stream, Duration::from_millis(20)).await);
     stream.write_all(REQUEST).await.unwrap();
     assert!(reply(stream).await.contains("200 OK"));
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_request_body_that_stalls_is_rejected() {
+    pace_clock();
     let (addr, ..) = started().await;
     let request = b"POST /echo HTTP/1.1\r\nhost: a\r\nconnection: close\r\ncontent-length: 4\r\n\r\nbody";
     assert!(reply(sending(addr, request).await).await.ends_with("body"));
@@ -94,8 +109,9 @@ async fn a_request_body_that_stalls_is_rejected() {
     assert!(response.starts_with("HTTP/1.1 400") && response.contains("no data for 600ms"), "{response}");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_dripping_request_head_does_not_extend_the_deadline() {
+    pace_clock();
     let (addr, ..) = started().await;
     let mut stream = sending(addr, b"GET /").await;
     for _ in 0..500 {
@@ -106,8 +122,9 @@ async fn a_dripping_request_head_does_not_extend_the_deadline() {
     panic!("the connection is still open");
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn leaked_connections_are_evicted_and_a_response_in_progress_is_not() {
+    pace_clock();
     for leaked in [b"", &REQUEST[..30], KEEP_ALIVE_REQUEST, HTTP2_HANDSHAKE] {
         let (addr, ..) = started_with(IDLE_TIMEOUT).await;
         let mut busy = sending(addr, b"GET /endless HTTP/1.1\r\nhost: a\r\n\r\n").await;
@@ -122,8 +139,9 @@ async fn leaked_connections_are_evicted_and_a_response_in_progress_is_not() {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn who_has_connected_before_the_end_is_answered() {
+    pace_clock();
     let listener = TcpListener::bind("127.0.0.1:0").await.unwrap();
     let addr = listener.local_addr().unwrap();
     let mut asked = TcpStream::connect(addr).await.unwrap();
@@ -139,8 +157,9 @@ async fn who_has_connected_before_the_end_is_answered() {
     served.await.unwrap();
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn after_the_end_nobody_connects() {
+    pace_clock();
     let (addr, end, served) = started().await;
     end.cancel();
     served.await.unwrap();

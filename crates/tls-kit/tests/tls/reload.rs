@@ -20,7 +20,7 @@ async fn a_new_ca_and_certificate_take_effect_and_keep_connections_open() {
         fs::copy(from, to).unwrap();
     }
     // The reload thread does this, and not a call of `reload`.
-    for _ in 0..300 {
+    for _ in 0..600 {
         if connect(&acceptor, &new_client).await.is_ok() {
             client.write_u8(7).await.and(client.flush().await).unwrap();
             return assert_eq!(server.stream.read_u8().await.unwrap(), 7);

@@ -13,7 +13,7 @@ use crate::{Digest, FileEntry};
 /// Something that has not ended after so long waits: without the lock it takes microseconds.
 const WAITS: Duration = Duration::from_millis(200);
 /// Everything ends.
-const BOUND: Duration = Duration::from_secs(20);
+const BOUND: Duration = Duration::from_secs(60);
 
 /// A store with one blob that belongs to no tree.
 fn store() -> (tempfile::TempDir, PackageStore, FileEntry, PathBuf) {

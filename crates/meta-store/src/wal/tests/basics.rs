@@ -210,26 +210,29 @@ fn readers_and_syncs_run_beside_each_other_on_a_real_disk() {
     let (wal, _) = Wal::open(Arc::new(RealDisk), &home.path().join("wal"), options.clone()).unwrap();
     let payload = |i: u64| vec![i as u8; 60 + (i % 90) as usize];
     std::thread::scope(|scope| {
-        scope.spawn(|| {
+        // The other threads also end if the writer panics.
+        let writer = Arc::new(scope.spawn(|| {
             for i in 0..2000 {
                 wal.append([entry(i, 1, payload(i))]).unwrap();
             }
-        });
-        scope.spawn(|| {
-            while wal.last().is_none_or(|last| last.index < 1999) {
+        }));
+        let (wal, appending) = (&wal, writer.clone());
+        scope.spawn(move || {
+            while !appending.is_finished() {
                 wal.sync().unwrap();
             }
         });
-        scope.spawn(|| {
-            let mut next = 0;
-            while next < 2000 {
-                let Some(last) = wal.last() else { continue };
+        let mut next = 0;
+        while next < 2000 {
+            let (is_written, from) = (writer.is_finished(), next);
+            if let Some(last) = wal.last() {
                 for found in wal.read_limited(next..last.index + 1, 5000).unwrap() {
                     assert_eq!(found, entry(next, 1, payload(next)));
                     next += 1;
                 }
             }
-        });
+            assert!(next > from || !is_written, "the writer has ended, and entry {next} is missing");
+        }
     });
     wal.sync().unwrap();
     wal.purge(Position { term: 1, index: 1000 }).unwrap();

@@ -1,0 +1,87 @@
+//! Tests the deadlines of the network client, in real time against a server with injected faults.
+
+use std::sync::atomic::Ordering;
+use std::time::Duration;
+
+use bytes::Bytes;
+use meta_client::testing::server::TestServer;
+use meta_client::{EtcdKv, EtcdOptions, Kv, KvError, MemKv};
+use meta_types::{PutRequest, RangeRequest};
+
+fn options() -> EtcdOptions {
+    EtcdOptions { try_timeout: Duration::from_millis(500), ..EtcdOptions::default() }
+}
+
+fn client(servers: &[&TestServer]) -> EtcdKv {
+    EtcdKv::connect(servers.iter().map(|server| server.address.to_string()), options()).unwrap()
+}
+
+fn put(key: &str, value: &str) -> PutRequest {
+    PutRequest {
+        key: Bytes::from(key.to_owned()),
+        value: Bytes::from(value.to_owned()),
+        ..PutRequest::default()
+    }
+}
+
+#[tokio::test]
+#[allow(deprecated)]
+async fn calls_go_round_dead_and_leaderless_endpoints() {
+    let kv = MemKv::new();
+    let (mut a, b) = (TestServer::start(kv.clone()), TestServer::start(kv.clone()));
+    let client = client(&[&a, &b]);
+    a.stop();
+    for number in 0..4 {
+        client.put(put("/a", &number.to_string())).await.unwrap();
+    }
+    assert_eq!(kv.revision(), 5, "each was carried out once");
+    b.switches.no_leader.store(true, Ordering::SeqCst);
+    let hurried = EtcdOptions { call_timeout: Duration::from_secs(2), ..options() };
+    let client = EtcdKv::connect([a.address.to_string(), b.address.to_string()], hurried).unwrap();
+    let error = client.put(put("/a", "x")).await.unwrap_err();
+    assert!(matches!(error, KvError::NotSent(_)), "{error:?}");
+    assert!(error.is_safe_to_resend());
+}
+
+/// Relays connections to `server`. Responses flow at 16 KiB per 20 ms, and stall after `limit` bytes.
+async fn slow_relay(server: std::net::SocketAddr, limit: usize) -> String {
+    use tokio::io::{AsyncReadExt, AsyncWriteExt};
+    let listener = tokio::net::TcpListener::bind(testkit::own_port()).await.unwrap();
+    let address = listener.local_addr().unwrap().to_string();
+    tokio::spawn(async move {
+        while let Ok((client, _)) = listener.accept().await {
+            let (mut requests, mut to_client) = client.into_split();
+            let (mut responses, mut to_server) =
+                tokio::net::TcpStream::connect(server).await.unwrap().into_split();
+            tokio::spawn(async move { tokio::io::copy(&mut requests, &mut to_server).await });
+            tokio::spawn(async move {
+                let (mut chunk, mut carried) = (vec![0; 16 << 10], 0);
+                while carried < limit
+                    && let Ok(read @ 1..) = responses.read(&mut chunk).await
+                    && to_client.write_all(&chunk[..read]).await.is_ok()
+                {
+                    carried += read;
+                    tokio::time::sleep(Duration::from_millis(20)).await;
+                }
+                std::future::pending::<()>().await;
+            });
+        }
+    });
+    address
+}
+
+#[tokio::test]
+async fn a_large_range_outlives_the_deadline_unless_it_stalls() {
+    let kv = MemKv::new();
+    kv.put(put("/large", &"x".repeat(1_200_000))).await.unwrap();
+    let server = TestServer::start(kv);
+    let hurried = EtcdOptions { call_timeout: Duration::from_secs(1), ..options() };
+    let slow = EtcdKv::connect([slow_relay(server.address, usize::MAX).await], hurried.clone()).unwrap();
+    let stalling = EtcdKv::connect([slow_relay(server.address, 100_000).await], hurried).unwrap();
+    let reads = async {
+        tokio::join!(slow.range(RangeRequest::get("/large")), stalling.range(RangeRequest::get("/large")))
+    };
+    let (slow, stalled) = tokio::time::timeout(Duration::from_secs(15), reads).await.unwrap();
+    assert_eq!(slow.unwrap().value.kvs[0].value.len(), 1_200_000);
+    assert!(matches!(stalled, Err(KvError::Unknown(_))));
+}
