@@ -50,7 +50,7 @@ fn jobs_in(view: &View) -> Vec<JobId> {
     view.keys::<JobKey>().unwrap().into_iter().map(|key| key.job).collect()
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_view_has_exactly_the_jobs_of_this_node() {
     for is_trusted in [true, false] {
         let (kv, shutdown) = (MemKv::new(), Shutdown::new());
