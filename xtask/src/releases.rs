@@ -16,8 +16,8 @@ pub struct Release {
     adds: &'static [&'static str],
 }
 
-/// The releases, oldest first. Add each new one here.
-const ALL: [Release; 5] = [
+/// The releases, oldest first. Add each new one here and to `CHANGELOG.md`.
+const ALL: [Release; 6] = [
     Release { commit: "9d2e4f7bda43ecd7c965da79a520eab6f80984ad", version: "0.1.0", adds: &[] },
     Release { commit: "13e6cbc0af34af4ca339386a03a5fe604aa24f4a", version: "0.1.0", adds: &[] },
     Release { commit: "d537caa93bfb20c34f4f089cbb1dbea83d607692", version: "0.1.0", adds: &[DEPLOYMENTS] },
@@ -27,6 +27,7 @@ const ALL: [Release; 5] = [
         adds: &[PACKAGE, "reattach", "autoscaling", "teams"],
     },
     Release { commit: "d1166607ad7b92d906f080d87ead96ded9b6e6d3", version: "0.3.0", adds: &[] },
+    Release { commit: "6ab235f0ca09fcf898be479c40c5767a90d07100", version: "0.4.0", adds: &[] },
 ];
 pub const FIRST: &Release = &ALL[0];
 /// The first release that has the Helm chart.
