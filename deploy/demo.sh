@@ -79,7 +79,8 @@ clean_up() {
     tell "Web console: ${dispatchers[0]}/ui/"
     tell "Stop it with: $deploy_dir/local-cluster.sh stop --dir $dir"
   else
-    local_cluster stop > /dev/null && rm -rf "$dir"
+    # The directories of packages are read-only.
+    local_cluster stop > /dev/null && chmod -R u+w "$dir" && rm -rf "$dir"
   fi
 }
 
