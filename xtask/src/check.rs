@@ -1,12 +1,15 @@
 //! `cargo xtask check`: everything that a change must pass, cheapest steps first.
 
-use crate::{lint, prove, tools};
+use crate::{lint, prove, real_time, tools};
+
+const FULL_CAMPAIGNS: [(&str, &str); 1] = [("METASTORE_CAMPAIGNS", "full")];
 
 /// Runs every step and stops at the first that fails.
 pub fn run() -> anyhow::Result<()> {
     lint::run(false)?;
     tools::step("tests", || {
-        tools::run(tools::cargo(&["test", "--no-fail-fast"]).env("METASTORE_CAMPAIGNS", "full"))
+        tools::run(tools::cargo(&["test", "--no-fail-fast"]).envs(tools::OPTIMIZED).envs(FULL_CAMPAIGNS))
     })?;
+    tools::step("real-time", || real_time::run(&[], &FULL_CAMPAIGNS))?;
     tools::step("prove", prove::check)
 }

@@ -10,6 +10,7 @@ mod installed;
 mod lint;
 mod npm;
 mod prove;
+mod real_time;
 mod releases;
 mod servers;
 mod shipped;
@@ -25,8 +26,14 @@ use clap::Parser;
 #[derive(Debug, Parser)]
 #[command(name = "cargo xtask", disable_help_subcommand = true)]
 enum Xtask {
-    /// Run everything that a change must pass: lints, tests and the simulation.
+    /// Run everything that a change must pass: lints, both tiers of tests and the simulation.
     Check,
+    /// Run the tests that use real time, which `cargo test` leaves out. Needs cargo-nextest.
+    RealTime {
+        /// Arguments of `cargo nextest run`, such as `--test rest` or a part of a test's name.
+        #[arg(trailing_var_arg = true, allow_hyphen_values = true)]
+        arguments: Vec<String>,
+    },
     /// Run the static checks: format, tidy, scripts, clippy, rustdoc.
     Lint {
         /// Skip clippy and rustdoc, which CI runs with `.ci/rustc` and `.ci/lint`.
@@ -66,6 +73,7 @@ enum Xtask {
 fn main() -> ExitCode {
     let done = match Xtask::parse() {
         Xtask::Check => check::run(),
+        Xtask::RealTime { arguments } => real_time::run(&arguments, &[]),
         Xtask::Lint { without_compiler } => lint::run(without_compiler),
         Xtask::Tidy => tidy::run(),
         Xtask::Conf { check } => generate::run(check),

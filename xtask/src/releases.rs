@@ -91,8 +91,7 @@ impl Release {
 pub fn build(dir: &Path, optimized: bool) -> anyhow::Result<PathBuf> {
     let mut build = tools::cargo(&["build", "--quiet", "--locked"]);
     build.args(crate::shipped::packages()).args(optimized.then_some("--release"));
-    // As in the profile `quick`, which a release does not have.
-    build.env("CARGO_PROFILE_RELEASE_LTO", "off").env("CARGO_PROFILE_RELEASE_CODEGEN_UNITS", "16");
+    build.envs(tools::OPTIMIZED);
     tools::run(build.arg("--target-dir").arg(dir.join("target")).current_dir(dir.join("source")))?;
     Ok(dir.join("target").join(if optimized { "release" } else { "debug" }))
 }

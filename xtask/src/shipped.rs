@@ -9,7 +9,7 @@ pub const BINARIES: [&str; 2] = ["metastored", "metactl"];
 
 /// Builds them optimized and returns their directory.
 pub fn build_release() -> anyhow::Result<PathBuf> {
-    build(&["--release"])?;
+    tools::run(tools::cargo(&["build", "--release"]).args(packages()))?;
     Ok(tools::target().join("release"))
 }
 
@@ -21,25 +21,22 @@ pub fn prebuilt_or_release() -> anyhow::Result<PathBuf> {
     }
 }
 
-/// Like [`prebuilt_or_release`], without LTO, which takes much of the build's time and little of a job's.
-pub fn prebuilt_or_quick() -> anyhow::Result<PathBuf> {
-    match std::env::var_os("METASTORE_BIN") {
-        Some(directory) => Ok(std::path::absolute(directory)?),
-        None => build(&["--profile", "quick"]).map(|()| tools::target().join("quick")),
-    }
+/// Builds them as the tests and the demo do, with these environment variables, and returns their directory.
+pub fn build_for_tests(variables: &[(&str, &str)]) -> anyhow::Result<PathBuf> {
+    // There are no examples. Selecting them resolves the features as `cargo test` does.
+    let mut build = tools::cargo(&["build", "--examples"]);
+    build.args(BINARIES.into_iter().flat_map(|name| ["--bin", name]));
+    tools::run(build.envs(variables.iter().copied()))?;
+    Ok(tools::target().join("debug"))
 }
 
-/// Builds them unoptimized and returns their directory.
+/// Builds them lightly optimized and returns their directory.
 pub fn build_debug() -> anyhow::Result<PathBuf> {
-    build(&[])?;
+    tools::run(tools::cargo(&["build"]).args(packages()).envs(tools::OPTIMIZED))?;
     Ok(tools::target().join("debug"))
 }
 
 /// Cargo's arguments that select them. `--bin` alone would unify features with every default member.
 pub fn packages() -> impl Iterator<Item = &'static str> {
     BINARIES.into_iter().flat_map(|name| ["--package", name])
-}
-
-fn build(flags: &[&str]) -> anyhow::Result<()> {
-    tools::run(tools::cargo(&["build", "--quiet"]).args(flags).args(packages()))
 }

@@ -36,6 +36,10 @@ pub fn cargo(args: &[&str]) -> Command {
     program(&std::env::var("CARGO").unwrap_or_else(|_| "cargo".into()), args)
 }
 
+/// The environment in which cargo optimizes a debug build, for everything that uses real time or runs many seeds. Unlike a
+/// profile, it shares the macros and build scripts of plain `cargo test`. `.ci/run` sets it too.
+pub const OPTIMIZED: [(&str, &str); 1] = [("CARGO_PROFILE_DEV_OPT_LEVEL", "1")];
+
 /// Runs a program; anything but exit code 0 is an error.
 pub fn run(command: &mut Command) -> anyhow::Result<()> {
     let status = command.status().with_context(|| format!("starting {command:?}"))?;

@@ -1,14 +1,15 @@
 //! Finds the project's binaries and the repository's root.
 
+use std::io::Write as _;
 use std::path::{Path, PathBuf};
 use std::process::Command;
 use std::sync::OnceLock;
 
-/// Builds the integration tests of the two binaries, and with them the binaries. Features resolve as in plain
-/// `cargo test`, so there this compiles nothing; it keeps a run of selected tests from using stale binaries.
-const BUILD_FOR_TESTS: &[&str] = &["test", "--quiet", "--no-run", "--test", "process", "--test", "cli"];
+/// There are no examples. Selecting them resolves the features as plain `cargo test` does, so there this compiles nothing.
+/// It keeps a run of selected tests from using stale binaries.
+const BUILD_FOR_TESTS: &[&str] = &["build", "--bin", "metastored", "--bin", "metactl", "--examples"];
 /// Benchmarks and campaigns run the binaries with the features that ship.
-const BUILD_SHIPPED: &[&str] = &["build", "--quiet", "--package", "metastored", "--package", "metactl"];
+const BUILD_SHIPPED: &[&str] = &["build", "--package", "metastored", "--package", "metactl"];
 
 /// The repository's root.
 pub fn root() -> PathBuf {
@@ -19,10 +20,20 @@ pub fn root() -> PathBuf {
         .into()
 }
 
-/// The directory that holds up-to-date `metastored` and `metactl`, in the profile of the calling program.
+/// Returns the directory with `metastored` and `metactl`. Unless `METASTORE_BIN` names one, this builds them in the profile
+/// of the calling program. A relative `METASTORE_BIN` starts at the repository's root.
 pub fn directory() -> &'static Path {
     static DIRECTORY: OnceLock<PathBuf> = OnceLock::new();
     DIRECTORY.get_or_init(|| {
+        if let Some(given) = std::env::var_os("METASTORE_BIN").filter(|given| !given.is_empty()) {
+            let given = root().join(given);
+            assert!(
+                given.join("metastored").exists(),
+                "METASTORE_BIN: {} has no metastored",
+                given.display()
+            );
+            return given;
+        }
         let exe = std::env::current_exe().expect("a test has an executable");
         let folder = profile_folder(&exe);
         let is_test = exe.parent() != Some(&folder);
@@ -31,6 +42,15 @@ pub fn directory() -> &'static Path {
         build.arg("--target-dir").arg(folder.parent().expect("a profile folder lies in the target folder"));
         if is_release(&folder) {
             build.arg("--release");
+        }
+        // Unlike `eprintln!`, this bypasses the harness, which hides the output of a test.
+        let _ = writeln!(
+            std::io::stderr(),
+            "running cargo build for metastored and metactl; METASTORE_BIN skips this"
+        );
+        if is_test {
+            // `.cargo/time-limit` counts a test's standard output as progress.
+            build.stderr(std::io::stdout());
         }
         let status = build.status().expect("cargo can be started");
         assert!(status.success(), "building metastored and metactl failed");

@@ -14,7 +14,7 @@ use crate::ctl::Ctl;
 use crate::loopback::PortBlock;
 use crate::own_faults::{OwnFaults, logs_in};
 use crate::rest::{Rest, connector_of};
-use crate::{binaries, sandbox};
+use crate::{Cleanup, binaries, sandbox};
 
 /// What to start.
 #[derive(Debug, Clone)]
@@ -117,6 +117,7 @@ pub struct Cluster {
     /// Outside the cluster's directory, which is hidden from jobs.
     _programs: TempDir,
     _ports: PortBlock,
+    _cleanup: Cleanup,
 }
 
 impl Cluster {
@@ -131,6 +132,7 @@ impl Cluster {
         let (directory, programs) = (sandbox::readable_directory(), sandbox::readable_directory());
         let ports = PortBlock::reserve(2 * options.replicas + 2 * options.dispatchers + options.jobmasters);
         let args = options.arguments(ports.first, programs.path());
+        let cleanup = Cleanup::if_killed(directory.path(), &script(bin, directory.path(), &["stop".into()]));
         let mut cluster = Self {
             path: directory.path().to_owned(),
             directory: Some(directory),
@@ -142,6 +144,7 @@ impl Cluster {
             pids: BTreeMap::new(),
             _programs: programs,
             _ports: ports,
+            _cleanup: cleanup,
         };
         let printed = cluster.script_ok(&args);
         cluster.read(&printed);
@@ -276,14 +279,14 @@ impl Cluster {
     }
 
     fn script(&self, args: &[String]) -> Output {
-        Command::new(binaries::root().join("deploy/local-cluster.sh"))
-            .args(args)
-            .arg("--dir")
-            .arg(&self.path)
-            .env("METASTORE_BIN", &self.bin)
-            .output()
-            .expect("local-cluster.sh can be started")
+        script(&self.bin, &self.path, args).output().expect("local-cluster.sh can be started")
     }
+}
+
+fn script(bin: &Path, directory: &Path, args: &[String]) -> Command {
+    let mut command = Command::new(binaries::root().join("deploy/local-cluster.sh"));
+    command.args(args).arg("--dir").arg(directory).env("METASTORE_BIN", bin);
+    command
 }
 
 impl Drop for Cluster {

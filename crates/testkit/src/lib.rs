@@ -4,6 +4,7 @@
 
 pub mod binaries;
 mod campaign;
+mod cleanup;
 pub mod cluster;
 pub mod ctl;
 pub mod fake_java;
@@ -13,15 +14,19 @@ mod own_process;
 pub mod pki;
 pub mod rest;
 pub mod sandbox;
+mod signal;
 mod skip;
 pub mod wait;
 
 pub use campaign::campaign_size;
+pub use cleanup::Cleanup;
 pub use cluster::{Cluster, ClusterOptions};
 pub use ctl::Ctl;
 pub use loopback::{closed_port, closed_ports, own_address, own_port};
 pub use own_faults::OwnFaults;
 pub use own_process::in_own_process;
 pub use rest::Rest;
+pub use rustix::process::Signal;
+pub use signal::send_signal;
 pub use skip::{Missing, lacks_namespaces, lacks_program, skip};
 pub use wait::{eventually, eventually_async};

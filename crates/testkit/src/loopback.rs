@@ -8,17 +8,34 @@
 use std::io;
 use std::net::{Ipv4Addr, SocketAddr, TcpListener, TcpStream};
 use std::ops::Range;
+use std::os::linux::net::SocketAddrExt as _;
+use std::os::unix::net::{self as unix, UnixDatagram};
+use std::sync::LazyLock;
 use std::sync::atomic::{AtomicU32, Ordering};
 
 use tokio::net::TcpSocket;
 
-/// How many addresses a process has before it meets those of the next process id.
+/// The number of addresses in the block of a process.
 const PER_PROCESS: u32 = 2048;
+/// The blocks of 127.0.0.0/8, without those of 127.0.0.0/16 and the one with the broadcast address.
+const BLOCKS: Range<u32> = (1 << 16) / PER_PROCESS..(1 << 24) / PER_PROCESS - 1;
 
 /// An address of 127.0.0.0/8 that no other test uses at this time. On it bind port 0, and that port again later.
 pub fn own_address() -> Ipv4Addr {
     static GIVEN: AtomicU32 = AtomicU32::new(0);
-    address_of(std::process::id(), GIVEN.fetch_add(1, Ordering::Relaxed))
+    static BLOCK: LazyLock<(u32, UnixDatagram)> = LazyLock::new(|| reserve_block(std::process::id()));
+    address_of(BLOCK.0, GIVEN.fetch_add(1, Ordering::Relaxed))
+}
+
+/// Reserves a block of addresses until the socket is closed. The process id only spreads the choices: with a process for
+/// each test, two ids would often select the same block. Abstract sockets belong to the network namespace, as addresses do.
+fn reserve_block(process: u32) -> (u32, UnixDatagram) {
+    let reserve = |block| {
+        let name = unix::SocketAddr::from_abstract_name(format!("metastore-test-addresses-{block}")).ok()?;
+        Some((block, UnixDatagram::bind_addr(&name).ok()?))
+    };
+    let mut blocks = BLOCKS.cycle().skip(process as usize % BLOCKS.len()).take(BLOCKS.len());
+    blocks.find_map(reserve).expect("a free block of loopback addresses")
 }
 
 /// Port 0 of a new [`own_address`], to listen on. Only the clients that the test sends there reach it.
@@ -83,11 +100,9 @@ impl PortBlock {
     }
 }
 
-fn address_of(process: u32, given: u32) -> Ipv4Addr {
-    let [_, high, middle, low] =
-        process.wrapping_mul(PER_PROCESS).wrapping_add(given % PER_PROCESS).to_be_bytes();
-    // 127.0.0.0/16 is left to those who ask for 127.0.0.1.
-    Ipv4Addr::new(127, high.max(1), middle, low)
+fn address_of(block: u32, given: u32) -> Ipv4Addr {
+    let [_, high, middle, low] = (block * PER_PROCESS + given % PER_PROCESS).to_be_bytes();
+    Ipv4Addr::new(127, high, middle, low)
 }
 
 #[cfg(test)]
@@ -98,9 +113,10 @@ mod tests {
 
     #[test]
     fn each_is_another_one_and_none_is_the_usual_one() {
-        // Two processes side by side. Other tests of this one take addresses meanwhile: the counter is not used.
-        let of = |process| (0..PER_PROCESS).map(move |given| address_of(process, given));
-        let addresses: BTreeSet<_> = of(4711).chain(of(4712)).collect();
+        // Two processes whose ids select the same block.
+        let (first, second) = (reserve_block(0), reserve_block(0));
+        let of = |block| (0..PER_PROCESS).map(move |given| address_of(block, given));
+        let addresses: BTreeSet<_> = of(first.0).chain(of(second.0)).collect();
         assert_eq!(addresses.len(), 2 * PER_PROCESS as usize);
         assert!(addresses.iter().all(|address| address.is_loopback() && address.octets()[1] > 0));
     }

@@ -94,6 +94,13 @@ impl Rest {
         answer(self.http.patch(self.url(path)).send().await?).await
     }
 
+    /// Submits a run with its JAR attached.
+    pub async fn submit_jar(&self, request: &Value, jar: &[u8]) -> reqwest::Result<(u16, Value)> {
+        let jar = reqwest::multipart::Part::bytes(jar.to_vec()).file_name("job.jar");
+        let form = reqwest::multipart::Form::new().text("request", request.to_string()).part("jarfile", jar);
+        answer(self.http.post(self.url("/run-async")).multipart(form).send().await?).await
+    }
+
     /// Uploads a JAR; its id.
     pub async fn upload(&self, name: &str, bytes: Vec<u8>) -> String {
         let part = reqwest::multipart::Part::bytes(bytes).file_name(name.to_owned());

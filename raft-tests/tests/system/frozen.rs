@@ -1,5 +1,5 @@
 //! P5 with real processes: whoever is stopped, killed or cut off, the first child is dead before the second one starts,
-//! and what thaws later changes nothing any more. `FROZEN_ROUNDS=20 cargo test --test system frozen::`.
+//! and what thaws later changes nothing any more. `FROZEN_ROUNDS=20 cargo test --test system frozen:: -- --nocapture`.
 
 use meta_client::{Commit, EtcdKv, EtcdOptions, commit};
 use meta_types::Revision;

@@ -1,7 +1,7 @@
 //! Jobs that are kept when the store is lost (`on-lost-store: keep`), on real processes: an outage that kills the others
 //! does not touch them, and what was cancelled by force while its node was frozen dies when that thaws. Whoever is
 //! stopped, a second child never starts. See docs/jobs/restarts.md.
-//! `FROZEN_SECONDS=30 cargo test --test system kept::`.
+//! `FROZEN_SECONDS=30 cargo test --test system kept:: -- --nocapture`.
 
 use std::time::{Duration, Instant};
 

@@ -1,6 +1,5 @@
-//! Tests whole clusters under faults, and the simulator with its workload.
+//! Tests clusters of real processes under faults.
 
-mod checked_workload;
 mod duplicates;
 mod failover;
 mod frozen;
@@ -16,6 +15,4 @@ mod run_costs;
 mod run_deletes;
 mod run_faults;
 mod shared_cluster;
-mod simulation;
 mod store_faults;
-mod workload;

@@ -271,7 +271,7 @@ async fn a_cordon_and_the_deadline_of_a_drain_let_a_batch_job_finish() {
     ctl.ok(&["node", "uncordon", NODE]);
     s.until_starts(2);
     std::thread::scope(|scope| {
-        scope.spawn(|| ctl.ok(&["node", "drain", NODE, "--deadline", "1h"]));
+        scope.spawn(|| ctl.ok(&["node", "drain", NODE, "--deadline", "3m"]));
         s.until("the drain has begun", || ctl.ok(&["node", "list"]).contains("draining"));
         std::fs::write(s.world.scratch.path().join("go"), "").unwrap();
     });

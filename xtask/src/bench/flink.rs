@@ -27,7 +27,7 @@ pub fn run(subject: Subject, rounds: usize) -> anyhow::Result<()> {
     };
     let rounds = rounds.to_string();
     let arguments = if matches!(subject, Subject::Autoscaling) { &[][..] } else { &[&*rounds] };
-    let binaries = shipped::prebuilt_or_quick()?;
+    let binaries = shipped::prebuilt_or_release()?;
     for version in VERSIONS {
         println!("Flink {version}");
         script(name, &fetch(version)?, &binaries, arguments)?;

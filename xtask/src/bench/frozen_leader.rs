@@ -28,7 +28,7 @@ pub fn measure(servers: &Servers) -> anyhow::Result<Value> {
     };
     let leader = servers.addresses.iter().position(is_leader).context("no member leads")?;
     let follower = &servers.addresses[(leader + 1) % servers.addresses.len()];
-    tools::output(&mut tools::program("kill", &["-STOP", &servers.pids()[leader]]))?;
+    tools::output(&mut tools::program("sh", &["-c", "kill -STOP $0", &servers.pids()[leader]]))?;
     let began = Instant::now();
     while let Err(error) = call(follower, "kv/put", r#"{"key": "aw=="}"#, PUT_TIMEOUT) {
         ensure!(began.elapsed() < TIMEOUT, "no write has succeeded within {TIMEOUT:?}: {error:#}");

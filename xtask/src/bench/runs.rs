@@ -15,23 +15,13 @@ pub fn run(rounds: usize, parts: &[String], baseline: Option<&Path>) -> anyhow::
         releases::check_out(&dir, releases::LATEST.commit).map_err(anyhow::Error::msg)?;
         releases::build(&dir, true)?
     };
-    let built = shipped::prebuilt_or_quick()?;
+    let built = shipped::prebuilt_or_release()?;
     // A directory that `METASTORE_BIN` names may have the program too.
     let prebuilt = built.join("many_runs");
-    let mut bench = if prebuilt.exists() && built != tools::target().join("quick") {
+    let mut bench = if prebuilt.exists() && built != tools::target().join("release") {
         Command::new(prebuilt)
     } else {
-        tools::cargo(&[
-            "run",
-            "--quiet",
-            "--profile",
-            "quick",
-            "--package",
-            "bench",
-            "--bin",
-            "many_runs",
-            "--",
-        ])
+        tools::cargo(&["run", "--quiet", "--release", "--package", "bench", "--bin", "many_runs", "--"])
     };
     bench.arg("--bin").arg(built).arg("--released").arg(released);
     tools::run(bench.args(["--rounds", &rounds.to_string()]).args(parts))

@@ -49,7 +49,7 @@ impl EarlierFlags {
     }
 }
 
-/// Checks out a commit, and builds it without optimization.
+/// Checks out a commit, and makes a debug build of it.
 pub(super) fn build(commit: &str) -> anyhow::Result<Provided> {
     let dir = directory(commit);
     if let Err(lacking) = releases::check_out(&dir, commit) {

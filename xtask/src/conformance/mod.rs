@@ -275,7 +275,7 @@ const PROGRESS: [&str; 2] = ["--watch-progress-notify-interval", "100ms"];
 /// Builds one of the programs of `raft-tests` that `cargo test` leaves out.
 fn build_tool(name: &str) -> anyhow::Result<()> {
     let args = ["build", "--quiet", "--package", "raft-tests", "--features", "tools", "--bin", name];
-    tools::run(&mut tools::cargo(&args))
+    tools::run(tools::cargo(&args).envs(tools::OPTIMIZED))
 }
 
 /// A program of this workspace that was built for the tests.

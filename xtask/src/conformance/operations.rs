@@ -69,7 +69,7 @@ pub(super) fn upgrade(is_short: bool, flags: &EarlierFlags) -> anyhow::Result<En
 pub(super) fn disasters(is_short: bool) -> anyhow::Result<Ended> {
     if is_short {
         return Ok(Ended::Lacks(
-            "it has no short form; cargo test follows the same procedures without Flink".into(),
+            "it has no short form; cargo xtask real-time follows the same procedures without Flink".into(),
         ));
     }
     if let Some(lacking) = lacking(&["nft", "jar", "dpkg-deb", "readelf", "strip"])? {

@@ -31,9 +31,11 @@ fn dependencies() -> anyhow::Result<()> {
 
 fn clippy() -> anyhow::Result<()> {
     let everything = ["--workspace", "--all-features", "--all-targets"];
+    // `--all-targets` leaves out the second tier.
+    let integration_tests = ["--workspace", "--all-features", "--test", "*"];
     // What ships must also compile without the features that tests turn on.
     let shipped: Vec<_> = shipped::packages().collect();
-    for selection in [&everything[..], &shipped] {
+    for selection in [&everything[..], &integration_tests, &shipped] {
         tools::run(tools::cargo(&["clippy", "--quiet"]).args(selection).args(["--", DENY_WARNINGS]))?;
     }
     Ok(())

@@ -142,8 +142,8 @@ impl Seeds {
 /// Builds the simulation and finds it. One build for everything: the known bugs are in it, and off unless a run turns
 /// one on.
 fn build() -> anyhow::Result<PathBuf> {
-    // Cargo builds a package's binaries with its integration tests, so after `cargo test` this compiles nothing.
-    tools::run(&mut tools::cargo(&["test", "--quiet", "--no-run", "--test", "system"]))?;
+    // There are no examples. Selecting them resolves the features as the tests do, so this shares the second tier's build.
+    tools::run(tools::cargo(&["build", "--bin", "prove", "--examples"]).envs(tools::OPTIMIZED))?;
     // A build in the meantime must not replace the simulator in the middle of a run.
     let binary = tools::target().join("debug/prove-with-controls");
     let copy = binary.with_extension(std::process::id().to_string());

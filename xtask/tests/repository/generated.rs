@@ -2,7 +2,8 @@
 
 #[test]
 fn generated_files_are_up_to_date() {
-    let output =
-        std::process::Command::new(env!("CARGO_BIN_EXE_xtask")).args(["conf", "--check"]).output().unwrap();
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    // The command runs cargo. Its output stays visible, and counts as progress for `.cargo/time-limit`.
+    let mut check = std::process::Command::new(env!("CARGO_BIN_EXE_xtask"));
+    let status = check.args(["conf", "--check"]).stderr(std::io::stdout()).status().unwrap();
+    assert!(status.success(), "cargo xtask conf --check failed; its output is above");
 }

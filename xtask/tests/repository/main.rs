@@ -1,6 +1,8 @@
 //! Tests what the repository ships: generated files, the example JAR, the systemd units and the binaries' features.
+//! Also tests the time limits of tests and of CI.
 
 mod features;
 mod generated;
 mod hello;
 mod systemd;
+mod time_limits;

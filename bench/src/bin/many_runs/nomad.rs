@@ -185,7 +185,7 @@ fn start(command: &mut Command, dir: &Path) -> Result<Child> {
 
 /// Stops a server gracefully, and passes on the measured time.
 async fn stop(mut server: Child, time: Duration) -> Result<Duration> {
-    Command::new("kill").arg(server.id().context("the server has exited")?.to_string()).status().await?;
+    testkit::send_signal(server.id().context("the server has exited")?, testkit::Signal::TERM);
     server.wait().await?;
     Ok(time)
 }

@@ -1,6 +1,5 @@
 //! The binary as an operator meets it: started, asked, stopped, and told nonsense.
 
-mod allocator;
 mod audit;
 mod bad_input;
 mod connections;

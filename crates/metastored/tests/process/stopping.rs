@@ -4,7 +4,7 @@
 use std::collections::BTreeMap;
 use std::fs::File;
 use std::path::Path;
-use std::process::{Child, Command, Stdio};
+use std::process::{Child, Stdio};
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
 use std::time::{Duration, Instant};
 
@@ -13,7 +13,7 @@ use meta_types::PutRequest;
 use process_kit::shutdown::GRACE;
 use testkit::own_faults::logs_in;
 use testkit::pki::TestPki;
-use testkit::{OwnFaults, eventually};
+use testkit::{OwnFaults, Signal, eventually, send_signal};
 use tls_kit::{Connector, Role};
 
 use crate::support::{PATIENCE, metastored, ready_line};
@@ -45,8 +45,9 @@ impl Processes {
 
     /// SIGTERM to all in one go; how long each took, and its exit code.
     fn stop(&mut self) -> BTreeMap<String, (Duration, Option<i32>)> {
-        let pids = self.0.values().map(|child| child.id().to_string());
-        assert!(Command::new("kill").arg("-TERM").args(pids).status().unwrap().success());
+        for child in self.0.values() {
+            send_signal(child.id(), Signal::TERM);
+        }
         let (start, mut ended) = (Instant::now(), BTreeMap::new());
         while ended.len() < self.0.len() && start.elapsed() < 3 * GRACE {
             for (name, child) in &mut self.0 {

@@ -11,7 +11,7 @@ use std::{
 };
 
 use tempfile::TempDir;
-use testkit::{OwnFaults, own_faults::logs_in};
+use testkit::{OwnFaults, Signal, own_faults::logs_in, send_signal};
 
 /// How long anything may take.
 pub const PATIENCE: Duration = Duration::from_secs(60);
@@ -92,8 +92,7 @@ impl Standalone {
 
 /// SIGTERM, and how the process ended.
 pub fn terminate(child: &mut Child) -> ExitStatus {
-    let pid = child.id().to_string();
-    assert!(Command::new("kill").args(["-TERM", &pid]).status().unwrap().success());
+    send_signal(child.id(), Signal::TERM);
     let start = Instant::now();
     loop {
         if let Some(status) = child.try_wait().unwrap() {

@@ -11,7 +11,7 @@ use std::process::{Command, Output};
 use std::time::Duration;
 
 use testkit::own_faults::logs_in;
-use testkit::{Ctl, OwnFaults, binaries};
+use testkit::{Cleanup, Ctl, OwnFaults, binaries};
 
 /// Longest wait for one answer.
 const ANSWER: Duration = Duration::from_secs(10);
@@ -23,6 +23,7 @@ pub struct Home {
     /// Where the test declares the faults that it injects.
     pub faults: OwnFaults,
     may_be_unsecured: bool,
+    _cleanup: Cleanup,
 }
 
 /// What a script did.
@@ -39,7 +40,16 @@ impl Home {
         let dir = tempfile::Builder::new().prefix("meta store-").tempdir().unwrap();
         // Without a mount namespace, a job's user must be able to reach the work directories.
         std::fs::set_permissions(dir.path(), std::fs::Permissions::from_mode(0o755)).unwrap();
-        let home = Self { dir, env: BTreeMap::new(), faults: OwnFaults::default(), may_be_unsecured: false };
+        let mut stop = Command::new("sh");
+        stop.args(["-c", r#"for role in jobmaster dispatcher replica; do "$0" stop-all $role; done"#]);
+        stop.arg(dir.path().join("bin/process.sh")).env_remove("METASTORE_HOME");
+        let home = Self {
+            _cleanup: Cleanup::if_killed(&dir.path().join("log"), &stop),
+            dir,
+            env: BTreeMap::new(),
+            faults: OwnFaults::default(),
+            may_be_unsecured: false,
+        };
         for part in ["bin", "conf"] {
             std::fs::create_dir(home.path(part)).unwrap();
         }

@@ -18,7 +18,7 @@ use std::process::{Command, Stdio};
 use std::time::Duration;
 
 use home::{Did, Home, is_metastored, serves};
-use testkit::{Ctl, eventually, own_address};
+use testkit::{Ctl, Signal, eventually, own_address, send_signal};
 
 /// Longest wait for anything.
 const PATIENCE: Duration = Duration::from_secs(60);
@@ -66,7 +66,7 @@ fn a_cluster_on_three_hosts_starts_once_and_stops() {
 
     // What died is started again, and nothing else.
     for pid in [pids[2], pids[6]] {
-        assert!(Command::new("kill").args(["-9", &pid.to_string()]).status().unwrap().success());
+        send_signal(pid, Signal::KILL);
         eventually(PATIENCE, "the end of a killed process", || {
             if is_metastored(pid) { Err(format!("{pid} is there")) } else { Ok(()) }
         });

@@ -30,7 +30,7 @@ SETTINGS = {
 
 def run_tests(flink: SessionCluster, jar: Path, module: str) -> None:
     variables = {"METASTORE_TEST_FLINK": flink.url, "METASTORE_TEST_FLINK_JAR": str(jar)}
-    command = ["cargo", "test", "--quiet", "--test", "node", "--", module]
+    command = ["cargo", "test", "--test", "node", "--", "--test-threads=12", module]
     done = subprocess.run(command, cwd=ROOT, env=os.environ | variables, stdout=subprocess.PIPE, text=True, check=False)
     check(f"the tests of {module} pass", done.returncode == 0 and "running 0 tests" not in done.stdout, done.stdout)
 

@@ -1,4 +1,4 @@
-//! The simulator itself: a run is a function of its seed.
+//! Runs a few seeds of the simulator, which must be deterministic and violate no invariant. `cargo xtask prove` runs hundreds.
 
 use std::process::Command;
 
@@ -6,6 +6,7 @@ use std::process::Command;
 fn report(seed: u64) -> serde_json::Value {
     let output = Command::new(env!("CARGO_BIN_EXE_prove")).arg(seed.to_string()).output().unwrap();
     let text = String::from_utf8(output.stdout).unwrap();
+    assert!(output.status.success(), "repeat with: cargo xtask prove --seed {seed}\n{text}");
     serde_json::from_str(text.trim()).unwrap_or_else(|e| panic!("seed {seed}: {e}: {text}"))
 }
 

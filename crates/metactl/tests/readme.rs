@@ -1,0 +1,63 @@
+//! Tests the README's three uses on real processes: deploy replicas, submit through any dispatcher, and query any replica.
+//!
+//! This is the only cluster of plain `cargo test`, so it must pass on any machine. Its timeouts are long, and it repeats
+//! every request that a slow store may fail.
+
+use std::time::Duration;
+
+use serde_json::{Value, json};
+use testkit::{Cluster, ClusterOptions, Rest, binaries, eventually, eventually_async, fake_java, sandbox};
+
+const TIMEOUT: Duration = Duration::from_secs(240);
+
+/// Repeats a request until it gets the status 200, and returns the body.
+async fn succeeds(what: &str, request: impl AsyncFn() -> reqwest::Result<(u16, Value)>) -> Value {
+    eventually_async(TIMEOUT, what, || async {
+        match request().await {
+            Ok((200, body)) => Ok(body),
+            Ok((status, body)) if status < 500 => panic!("{what} was rejected with {status}: {body}"),
+            failure => Err(format!("{failure:?}")),
+        }
+    })
+    .await
+}
+
+#[tokio::test]
+async fn a_run_submitted_to_two_dispatchers_is_one_finished_job_on_every_replica() {
+    let files = sandbox::writable_directory();
+    let options = ClusterOptions::new(3, 2, 2)
+        .java(fake_java::SCRIPT)
+        .share(files.path())
+        .set("raft.election.min", "3s")
+        .set("raft.election.max", "5s")
+        .set("node.lease", "5m");
+    let cluster = Cluster::start(&options);
+    // A machine that stalls has the same effect as an outage.
+    cluster.faults().injects_outage();
+
+    let starts = files.path().join("starts");
+    let jar = std::fs::read(binaries::root().join("examples/hello.jar")).unwrap();
+    let request = json!({ "triggerId": "first", "entryClass": "Once", "programArgsList": [starts] });
+    for dispatcher in [cluster.rest(0), cluster.rest(1)] {
+        let response = succeeds("the submission", async || dispatcher.submit_jar(&request, &jar).await).await;
+        assert_eq!(response, json!({ "request-id": "first" }));
+    }
+
+    eventually(TIMEOUT, "the end of the job", || {
+        let output = cluster.ctl_at(&cluster.endpoints[1]).run(&["run", "wait", "first"]);
+        if output.status.success() { Ok(()) } else { Err(format!("{output:?}")) }
+    });
+    let starts = std::fs::read_to_string(starts).unwrap();
+    assert_eq!(starts.lines().count(), 1, "main() ran more than once:\n{starts}");
+    let job = starts.split(' ').next().unwrap();
+
+    cluster.kill("dispatcher-1");
+    cluster.kill("dispatcher-2");
+    for endpoint in &cluster.endpoints {
+        let replica = Rest::secured(&cluster.url(endpoint), cluster.context().parent().unwrap(), None);
+        let run = succeeds("the run's status", async || replica.get("/run-async/first").await).await;
+        assert_eq!(run["operation"]["jobid"], job, "at {endpoint}: {run}");
+        let jobs = succeeds("the list of jobs", async || replica.get("/jobs").await).await;
+        assert_eq!(jobs, json!({ "jobs": [{ "id": job, "status": "FINISHED" }] }), "at {endpoint}");
+    }
+}

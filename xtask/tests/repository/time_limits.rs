@@ -1,0 +1,79 @@
+//! Tests that a hang in a test or in a step of CI ends, and is named.
+
+use std::process::Command;
+
+use testkit::binaries::root;
+
+/// Makes [`a_test_that_hangs_is_named`] hang.
+const HANG: &str = "TIME_LIMITS_HANG";
+
+/// Runs a command, and returns its exit code with both of its streams.
+fn run(command: &mut Command) -> (Option<i32>, String) {
+    let output = command.env_remove("CI_TIMES").output().unwrap();
+    (output.status.code(), String::from_utf8_lossy(&[output.stdout, output.stderr].concat()).into_owned())
+}
+
+/// Runs this binary as cargo does.
+fn runner(args: &[&str]) -> Command {
+    let mut runner = Command::new(root().join(".cargo/time-limit"));
+    runner.arg(std::env::current_exe().unwrap()).args(args);
+    runner
+}
+
+/// Asserts that a command times out, and prints the expected texts. On a slow machine, a short limit can expire before the
+/// command has reached its hang, so the limit grows.
+fn assert_times_out(expected: &[&str], with_limit: impl Fn(&str) -> Command) {
+    for seconds in ["1", "8", "60"] {
+        let (code, output) = run(&mut with_limit(seconds));
+        println!("{output}");
+        assert_eq!(code, Some(124));
+        if expected.iter().all(|text| output.contains(text)) {
+            return;
+        }
+    }
+    panic!("the output lacks one of {expected:?}");
+}
+
+#[test]
+fn a_test_that_hangs_is_named() {
+    if std::env::var_os(HANG).is_some() {
+        println!("waiting for a leader");
+        // This child holds the output open, unless the runner ends it too.
+        Command::new("sleep").arg("600").status().unwrap();
+        return;
+    }
+    let name = "time_limits::a_test_that_hangs_is_named";
+    assert_times_out(&[&format!("timed out: {name}"), "waiting for a leader"], |seconds| {
+        let mut runner = runner(&["--test-threads=1", name]);
+        runner.env(HANG, "1").env("METASTORE_TEST_TIMEOUT", seconds);
+        runner
+    });
+}
+
+#[test]
+fn the_runner_keeps_the_output_and_the_exit_code() {
+    let (code, output) = run(&mut runner(&["--list"]));
+    assert!(code == Some(0) && output.contains("a_test_that_hangs_is_named: test\n"), "{code:?}: {output}");
+    assert_eq!(run(&mut runner(&["--no-such-flag"])).0, Some(101));
+}
+
+fn step(limit: &str, script: &str) -> Command {
+    let mut step = Command::new(root().join(".ci/step"));
+    step.args(["example", limit, "sh", "-c", script]);
+    step
+}
+
+#[test]
+fn a_step_that_hangs_is_named() {
+    let expected = ["\nwaiting for a leader\n", "sleep 600", "== example timed out"];
+    assert_times_out(&expected, |seconds| step(seconds, "echo waiting for a leader; sleep $((60 * 10))"));
+}
+
+#[test]
+fn a_step_keeps_its_exit_code() {
+    for status in [0, 3] {
+        let (code, output) = run(&mut step("10m", &format!("exit {status}")));
+        assert_eq!(code, Some(status), "{output}");
+        assert!(output.contains(&format!("== example exited with {status}")), "{output}");
+    }
+}
