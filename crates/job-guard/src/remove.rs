@@ -92,14 +92,14 @@ mod tests {
         symlink(&outside, tree.join("locked/link")).unwrap();
         fs::set_permissions(tree.join("locked"), fs::Permissions::from_mode(0o000)).unwrap();
         let mut dir = open(CWD, tree.as_path()).unwrap();
-        for _ in 0..500 {
+        for _ in 0..2000 {
             rustix::fs::mkdirat(&dir, "d", Mode::RWXU).unwrap();
             dir = open(&dir, "d").unwrap();
         }
         drop(dir);
         // A stack on which a recursive deletion of this tree overflows.
         let path = tree.clone();
-        let thread = std::thread::Builder::new().stack_size(32 << 10).spawn(move || remove_tree(&path));
+        let thread = std::thread::Builder::new().stack_size(128 << 10).spawn(move || remove_tree(&path));
         thread.unwrap().join().unwrap().unwrap();
         assert!(!tree.exists() && outside.join("file").exists());
         for missing in [tree, outside.join("file/below"), outside.join("n".repeat(300))] {

@@ -30,7 +30,7 @@ async fn a_run_submitted_to_two_dispatchers_is_one_finished_job_on_every_replica
         .share(files.path())
         .set("raft.election.min", "3s")
         .set("raft.election.max", "5s")
-        .set("node.lease", "5m");
+        .set("node.lease", "2m");
     let cluster = Cluster::start(&options);
     // A machine that stalls has the same effect as an outage.
     cluster.faults().injects_outage();
