@@ -6,9 +6,15 @@
 use std::time::Duration;
 
 use serde_json::{Value, json};
-use testkit::{Cluster, ClusterOptions, Rest, binaries, eventually, eventually_async, fake_java, sandbox};
+use testkit::{Cluster, ClusterOptions, Rest, binaries, eventually, eventually_async, sandbox};
 
 const TIMEOUT: Duration = Duration::from_secs(240);
+/// Stands in for `java`, and records each start of a job in the file that its last argument names.
+const JAVA: &str = r#"#!/bin/sh
+[ "$1" = -version ] && { echo 'openjdk version "17.0.0"' >&2; exit 0; }
+shift $(($# - 1))
+echo "$JOB_ID $JOB_ATTEMPT" >> "$1"
+"#;
 
 /// Repeats a request until it gets the status 200, and returns the body.
 async fn succeeds(what: &str, request: impl AsyncFn() -> reqwest::Result<(u16, Value)>) -> Value {
@@ -26,7 +32,7 @@ async fn succeeds(what: &str, request: impl AsyncFn() -> reqwest::Result<(u16, V
 async fn a_run_submitted_to_two_dispatchers_is_one_finished_job_on_every_replica() {
     let files = sandbox::writable_directory();
     let options = ClusterOptions::new(3, 2, 2)
-        .java(fake_java::SCRIPT)
+        .java(JAVA)
         .share(files.path())
         .set("raft.election.min", "3s")
         .set("raft.election.max", "5s")
@@ -37,7 +43,7 @@ async fn a_run_submitted_to_two_dispatchers_is_one_finished_job_on_every_replica
 
     let starts = files.path().join("starts");
     let jar = std::fs::read(binaries::root().join("examples/hello.jar")).unwrap();
-    let request = json!({ "triggerId": "first", "entryClass": "Once", "programArgsList": [starts] });
+    let request = json!({ "triggerId": "first", "programArgsList": [starts] });
     for dispatcher in [cluster.rest(0), cluster.rest(1)] {
         let response = succeeds("the submission", async || dispatcher.submit_jar(&request, &jar).await).await;
         assert_eq!(response, json!({ "request-id": "first" }));

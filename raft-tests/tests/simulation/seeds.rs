@@ -12,7 +12,8 @@ fn report(seed: u64) -> serde_json::Value {
 
 #[test]
 fn the_same_seed_goes_the_same_way_and_another_seed_another() {
-    let (first, again, other) = (report(12), report(12), report(13));
+    let runs = [12, 12, 13].map(|seed| std::thread::spawn(move || report(seed)));
+    let [first, again, other] = runs.map(|run| run.join().unwrap());
     assert_eq!(first, again);
     assert_ne!(first["trace"], other["trace"]);
     assert!(first["steps"].as_u64() > Some(1000), "{first}");
