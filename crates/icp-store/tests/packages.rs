@@ -185,7 +185,7 @@ fn a_blob_that_is_being_taken_is_not_collected() {
                     staging.add_part(&entry).unwrap();
                 }
                 staging.seal().unwrap().publish("v", "1.0.0").unwrap();
-                assert!(store.blob(&digest).is_some(), "round {i}: nobody can ask for it");
+                assert!(store.blob(&digest).is_some(), "round {i}: the blob is missing");
                 assert!(store.retire("v", "1.0.0", &op).unwrap());
                 // Without collecting: the other thread may, while the next round takes the blob.
                 store.drop_unfinished(&op).unwrap();

@@ -34,7 +34,7 @@ async fn calls_go_round_dead_and_leaderless_endpoints() {
     for number in 0..4 {
         client.put(put("/a", &number.to_string())).await.unwrap();
     }
-    assert_eq!(kv.revision(), 5, "each was carried out once");
+    assert_eq!(kv.revision(), 5, "each write was applied once");
     b.switches.no_leader.store(true, Ordering::SeqCst);
     let hurried = EtcdOptions { call_timeout: Duration::from_secs(2), ..options() };
     let client = EtcdKv::connect([a.address.to_string(), b.address.to_string()], hurried).unwrap();
