@@ -22,7 +22,7 @@ fn caught(control: Control, first: u64, within: u64) -> Option<(u64, Vec<String>
 fn campaign_the_bugs_of_the_domain_are_caught_in_a_few_seeds() {
     // One test: the switch is of the process.
     for (control, within) in [(Control::ReadyWithoutGuard, 8), (Control::TriggerOutsideTxn, 4)] {
-        for first in testkit::campaign_size(vec![1], vec![1, 100]) {
+        for first in testkit::campaign_size(vec![2], vec![1, 100]) {
             let caught = caught(control, first, within);
             let (seed, found) = caught.unwrap_or_else(|| panic!("{control}: not in {within} seeds"));
             println!("{control}: seed {seed}: {}", found[0]);

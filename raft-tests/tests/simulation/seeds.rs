@@ -11,8 +11,10 @@ fn report(seed: u64) -> serde_json::Value {
 }
 
 #[test]
-fn the_same_seed_goes_the_same_way_and_another_seed_another() {
-    let runs = [12, 12, 13].map(|seed| std::thread::spawn(move || report(seed)));
+fn campaign_the_same_seed_goes_the_same_way_and_another_seed_another() {
+    // The quick seeds have three replicas and short plans. The repeated seed also has packages, runs and jobs.
+    let seeds = testkit::campaign_size([26, 26, 138], [12, 12, 13]);
+    let runs = seeds.map(|seed| std::thread::spawn(move || report(seed)));
     let [first, again, other] = runs.map(|run| run.join().unwrap());
     assert_eq!(first, again);
     assert_ne!(first["trace"], other["trace"]);

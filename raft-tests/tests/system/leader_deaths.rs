@@ -124,7 +124,10 @@ async fn judge(cluster: &Cluster, writes: &[Write], away: &[Away]) -> (usize, us
             |it: &Away| it.replica == write.replica && write.began < it.until && write.ended > it.from;
         if !away.iter().any(was_away) {
             sent += 1;
-            acknowledged += usize::from(write.answer.is_ok());
+            match &write.answer {
+                Ok(()) => acknowledged += 1,
+                Err(error) => println!("{} failed after {:?}: {error}", write.key, write.ended - write.began),
+            }
         }
     }
     (sent, acknowledged)

@@ -75,7 +75,7 @@ fn campaign_every_schedule_keeps_the_promises_about_packages_and_leaves_nothing(
     if let Some(seed) = number("PACKAGE_SCHEDULE") {
         return drop(run(seed..seed + 1));
     }
-    let schedules = number("PACKAGE_SCHEDULES").unwrap_or(testkit::campaign_size(20, 100));
+    let schedules = number("PACKAGE_SCHEDULES").unwrap_or(testkit::campaign_size(4, 100));
     let carried = run(0..schedules);
     println!("{schedules} schedules: {carried:?}");
     // They must reach every planner, or they prove nothing about it.

@@ -21,8 +21,10 @@ fn is_settled(model: &Model) -> bool {
 }
 
 #[test]
-fn a_crash_at_any_step_of_an_upgrade_loses_no_state() {
+fn campaign_a_crash_at_any_step_of_an_upgrade_loses_no_state() {
     let crashes: [fn(&mut Model); 3] = [Model::kill_dispatcher, Model::kill_node, Model::kill_job_manager];
+    // Few cases end blocked, so a sample may have none.
+    let (stride, min_blocked) = testkit::campaign_size((13, 0), (1, 1));
     let mut blocked = 0;
     let upgrades =
         [(UpgradeMode::Savepoint, "v2"), (UpgradeMode::Savepoint, "broken"), (UpgradeMode::LastState, "v2")];
@@ -30,7 +32,8 @@ fn a_crash_at_any_step_of_an_upgrade_loses_no_state() {
         .into_iter()
         .flat_map(|it| upgrades.map(|up| (it, up)))
     {
-        for (kind, step) in (0..crashes.len()).flat_map(|kind| (0..STEPS).map(move |step| (kind, step))) {
+        let cases = (0..crashes.len()).flat_map(|kind| (0..STEPS).map(move |step| (kind, step)));
+        for (kind, step) in cases.step_by(stride) {
             let mut model = Model::running_with(Config { mode, ..base });
             model.apply(version);
             (0..step).for_each(|_| model.step());
@@ -52,7 +55,7 @@ fn a_crash_at_any_step_of_an_upgrade_loses_no_state() {
             }
         }
     }
-    assert!((1..20).contains(&blocked), "{blocked}");
+    assert!((min_blocked..20).contains(&blocked), "{blocked}");
 }
 
 fn configs() -> impl Strategy<Value = Config> {
@@ -150,7 +153,7 @@ fn run_events(config: Config, events: Vec<(usize, usize)>) {
 
 #[test]
 fn campaign_of_random_requests_and_crashes_in_random_configurations() {
-    let cases = testkit::campaign_size(60, 200);
+    let cases = testkit::campaign_size(12, 200);
     let config = test_runner::Config {
         cases: std::env::var("PROPTEST_CASES").map_or(cases, |cases| cases.parse().unwrap()),
         rng_seed: RngSeed::Fixed(53),

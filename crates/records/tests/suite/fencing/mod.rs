@@ -59,7 +59,7 @@ fn inject_fault(sim: &mut Sim) {
 
 #[test]
 fn campaign_a_job_is_dead_before_it_loses_its_owner() {
-    let (seeds, mut evictions) = (campaign_size(100, 600), 0);
+    let (seeds, mut evictions) = (campaign_size(30, 600), 0);
     for seed in 0..seeds {
         let sim = run_seed(seed, None).unwrap_or_else(|violation| panic!("seed {seed}: {violation}"));
         evictions += u64::from(sim.evicted_ms.is_some());

@@ -248,9 +248,9 @@ impl Cluster {
 }
 
 #[test]
-fn whatever_runs_without_standbys_also_runs_with_them() {
+fn campaign_whatever_runs_without_standbys_also_runs_with_them() {
     let config = Config {
-        cases: 48,
+        cases: testkit::campaign_size(4, 48),
         rng_seed: RngSeed::Fixed(96),
         failure_persistence: None,
         max_shrink_iters: 64,

@@ -57,7 +57,7 @@ fn graphs() -> impl Strategy<Value = Vec<Operator>> {
 
 /// Runs `test` on each graph, with one of its operators that gets records and has not ended.
 fn check(test: impl Fn(Stream, usize)) {
-    let cases = testkit::campaign_size(60, 300);
+    let cases = testkit::campaign_size(10, 300);
     let config = Config {
         cases,
         rng_seed: RngSeed::Fixed(81),

@@ -29,7 +29,7 @@ fn graphs() -> impl Strategy<Value = Vec<Operator>> {
 
 #[test]
 fn campaign_in_which_it_settles_on_generated_graphs() {
-    let cases = testkit::campaign_size(60, 150);
+    let cases = testkit::campaign_size(10, 150);
     let config =
         Config { cases, rng_seed: RngSeed::Fixed(69), failure_persistence: None, ..Config::default() };
     let outcome = TestRunner::new(config).run(&(graphs(), vec(1.0..300.0, 1..3)), |(operators, rates)| {
