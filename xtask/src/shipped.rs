@@ -13,6 +13,14 @@ pub fn build_release() -> anyhow::Result<PathBuf> {
     Ok(tools::target().join("release"))
 }
 
+/// Builds programs of the package `bench` from the same libraries, and returns their directory.
+pub fn build_benchmarks(programs: &[&str]) -> anyhow::Result<PathBuf> {
+    let mut build = tools::cargo(&["build", "--release", "--package", "bench"]);
+    // Alone, `bench` resolves fewer features, and cargo would compile most libraries again.
+    tools::run(build.args(packages()).args(programs.iter().flat_map(|name| ["--bin", name])))?;
+    Ok(tools::target().join("release"))
+}
+
 /// Returns the directory that `METASTORE_BIN` names, or else builds them optimized.
 pub fn prebuilt_or_release() -> anyhow::Result<PathBuf> {
     match std::env::var_os("METASTORE_BIN") {

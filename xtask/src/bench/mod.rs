@@ -106,8 +106,7 @@ pub fn run(bench: &Bench) -> anyhow::Result<()> {
     let built = shipped::prebuilt_or_release()?;
     // A directory that `METASTORE_BIN` names has these programs too.
     if built == tools::target().join("release") {
-        let mut programs = tools::cargo(&["build", "--quiet", "--release", "--package", "bench"]);
-        tools::run(programs.args(["--bin", "load", "--bin", "floor", "--bin", "graph"]))?;
+        shipped::build_benchmarks(&["load", "floor", "graph"])?;
     }
     let mut peers = peers::all(&bench.server, BUILT.get_or_init(|| built))?;
     peers.extend(bench.baseline.as_deref().map(Peer::baseline));

@@ -21,7 +21,7 @@ pub fn run(rounds: usize, parts: &[String], baseline: Option<&Path>) -> anyhow::
     let mut bench = if prebuilt.exists() && built != tools::target().join("release") {
         Command::new(prebuilt)
     } else {
-        tools::cargo(&["run", "--quiet", "--release", "--package", "bench", "--bin", "many_runs", "--"])
+        Command::new(shipped::build_benchmarks(&["many_runs"])?.join("many_runs"))
     };
     bench.arg("--bin").arg(built).arg("--released").arg(released);
     tools::run(bench.args(["--rounds", &rounds.to_string()]).args(parts))

@@ -11,6 +11,7 @@ use hyper::{HeaderMap, Method};
 use meta_api::pb::etcdserverpb::RangeRequest;
 use meta_api::pb::etcdserverpb::kv_client::KvClient;
 use meta_client::{EtcdOptions, etcd};
+use raft_tests::figures::cpu;
 use testkit::rest::connector_of;
 use tls_kit::Connector;
 
@@ -28,6 +29,8 @@ const CHANNELS: usize = 3;
 
 struct Round {
     submissions: Throughput,
+    /// The CPU time of all servers for one submission.
+    cpu_micros: f64,
     queries_per_second: f64,
     gets_per_second: f64,
 }
@@ -49,6 +52,7 @@ pub async fn measure(released: &Path, bin: &Path, rounds: usize) -> Result<()> {
         "at least 3",
     );
     report_median("their p99, ms", of(|it| it.submissions.p99_ms), "at most 1");
+    report_median("the servers' CPU per submission, µs", of(|it| it.cpu_micros), "");
     report_median("submissions per second, beside Nomad's dispatches", beside_nomad, "at least 3");
     report_median(
         "status queries per second at the replicas, beside the release",
@@ -66,7 +70,11 @@ async fn round(bin: &Path) -> Result<Round> {
     target.run_all(0..FINISHED).await?;
     let (queries_per_second, gets_per_second) = (member.query().await?, gets(&target).await?);
     member.submit(WARM_UP).await?;
-    Ok(Round { submissions: member.submit(SUBMISSIONS).await?, queries_per_second, gets_per_second })
+    let cpu_seconds = || target.cluster.pids.values().map(|pid| cpu(*pid).as_secs_f64()).sum::<f64>();
+    let before = cpu_seconds();
+    let submissions = member.submit(SUBMISSIONS).await?;
+    let cpu_micros = (cpu_seconds() - before) * 1e6 / SUBMISSIONS as f64;
+    Ok(Round { submissions, cpu_micros, queries_per_second, gets_per_second })
 }
 
 /// Reads the records of the finished runs through etcd's API.
