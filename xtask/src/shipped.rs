@@ -16,8 +16,9 @@ pub fn build_release() -> anyhow::Result<PathBuf> {
 /// Builds programs of the package `bench` from the same libraries, and returns their directory.
 pub fn build_benchmarks(programs: &[&str]) -> anyhow::Result<PathBuf> {
     let mut build = tools::cargo(&["build", "--release", "--package", "bench"]);
-    // Alone, `bench` resolves fewer features, and cargo would compile most libraries again.
-    tools::run(build.args(packages()).args(programs.iter().flat_map(|name| ["--bin", name])))?;
+    // Without the shipped binaries, cargo resolves other features and LTO settings, and compiles most libraries again.
+    build.args(packages()).args(BINARIES.iter().chain(programs).flat_map(|name| ["--bin", name]));
+    tools::run(&mut build)?;
     Ok(tools::target().join("release"))
 }
 

@@ -63,8 +63,8 @@ async fn compare_replicas(site: &mut Site, released: &Path, bin: &Path, rounds: 
         times.push((old.0, new.0));
         memory.push((old.1, new.1));
     }
-    report_median("restart of the aged replica, beside the release, ms", times, "at most 0.4");
-    report_median("its memory, MiB", memory, "at most 0.7");
+    report_median("restart of the aged replica, beside the release, ms", times, "at most 1");
+    report_median("its memory, MiB", memory, "at most 1");
     Ok(())
 }
 

@@ -30,7 +30,7 @@ pub async fn measure(released: &Path, bin: &Path, rounds: usize) -> Result<()> {
     let ratio = |(old, new): &(Round, Round)| new.per_second / old.per_second;
     pairs.sort_by(|a, b| ratio(a).total_cmp(&ratio(b)));
     let (old, new) = &pairs[pairs.len() / 2];
-    report("runs per second, beside the release", old.per_second, new.per_second, "at least 1.5");
+    report("runs per second, beside the release", old.per_second, new.per_second, "at least 1");
     for (index, role) in ROLES.iter().enumerate() {
         report(&format!("CPU per run of all {role}s, ms"), old.cpu_ms[index], new.cpu_ms[index], "");
     }

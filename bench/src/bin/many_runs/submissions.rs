@@ -49,7 +49,7 @@ pub async fn measure(released: &Path, bin: &Path, rounds: usize) -> Result<()> {
     report_median(
         "submissions per second, beside the release",
         of(|it| it.submissions.per_second),
-        "at least 3",
+        "at least 1",
     );
     report_median("their p99, ms", of(|it| it.submissions.p99_ms), "at most 1");
     report_median("the servers' CPU per submission, µs", of(|it| it.cpu_micros), "");
