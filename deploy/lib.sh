@@ -57,7 +57,7 @@ bin_dir() {
   [ "$1" != debug ] || selection=(--bin metastored --bin metactl --examples)
   if [ ! -x "$target/$1/metastored" ]; then
     local duration='about 7 minutes'
-    [ "$1" = debug ] || duration='more than half an hour'
+    [ "$1" = debug ] || duration='about half an hour'
     say "The first $1 build takes $duration on two cores at 2 GHz."
   fi
   # Cargo finds its config only from the working directory, and that sets the allocator's page size.
