@@ -17,7 +17,7 @@ use tokio::{
     time::{sleep, timeout},
 };
 
-use crate::site::{PATIENCE, Site, end, flip, with_lib};
+use crate::site::{PATIENCE, Site, end, flip_silently, with_lib};
 
 /// Returns the names in a directory, except that of the lock.
 fn names(directory: &Path) -> Vec<String> {
@@ -66,12 +66,12 @@ async fn backups_are_private_share_intact_files_and_report_lost_packages() {
     site.fails(&format!("backup restore {home}/backups --work-dir {home}/n1"), 4, "is in use").await;
 
     // A damaged file is downloaded again.
-    flip(&a_jar(&first));
+    flip_silently(&a_jar(&first));
     assert_ne!(inode(&site.json(&save).await), inode(&first));
     site.ok(&format!("backup verify {home}/backups")).await;
 
     // A lost package comes from an earlier backup, if there is one.
-    ["n1", "n2"].iter().for_each(|node| flip(&site.file(node, "a.jar")));
+    ["n1", "n2"].iter().for_each(|node| flip_silently(&site.file(node, "a.jar")));
     site.ok(&save).await;
     assert_eq!(site.json(&format!("backup list {home}/backups")).await.as_array().unwrap().len(), 4);
     let did = site.ctl(&format!("backup save {home}/fresh")).await;

@@ -3,13 +3,13 @@
 
 use serde_json::json;
 
-use crate::site::{PATIENCE, end, flip, with_lib};
+use crate::site::{PATIENCE, end, flip_silently, with_lib};
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_damaged_copy_is_found_and_repaired() {
     let (site, nodes) = with_lib().await;
     assert_eq!(site.ok("icp check lib:1.0").await, "NODE  FILE  STATE\nn1    *     OK\nn2    *     OK\n");
-    flip(&site.file("n2", "lib/b.jar"));
+    flip_silently(&site.file("n2", "lib/b.jar"));
     let table = "NODE  FILE       STATE\nn1    *          OK\nn2    lib/b.jar  CORRUPT\n";
     assert_eq!(site.fails("icp check lib:1.0", 1, "").await, table);
     let found = site.json("icp check lib:1.0").await;
@@ -167,7 +167,7 @@ async fn a_package_goes_into_a_file_and_comes_back() {
 
     // A node's damaged file does not become an archive.
     for node in ["n1", "n2"] {
-        flip(&site.file(node, "lib/b.jar"));
+        flip_silently(&site.file(node, "lib/b.jar"));
     }
     site.fails(&format!("icp export lib:1.0 {archive}-3"), 1, "lib/b.jar failed its checksum").await;
     assert!(!std::path::Path::new(&format!("{archive}-3")).exists());

@@ -7,7 +7,7 @@ use records::record::{Node as NodeRecord, Role};
 use records::{Scope, carry_out};
 use serde_json::{Value, json};
 
-use crate::site::{PATIENCE, Site, end, flip, with_lib};
+use crate::site::{PATIENCE, Site, end, flip_silently, with_lib};
 
 /// The row of one reconciler once it is as wanted.
 async fn until(site: &Site, node: &str, name: &str, is: impl Fn(&Value) -> bool) -> Value {
@@ -68,7 +68,7 @@ async fn each_reconciler_shows_when_it_ran_what_it_did_and_its_last_error() {
     }
 
     // A damaged copy that nobody can mend: the error stays on the page, with its time.
-    flip(&site.file(n2, "lib/b.jar"));
+    flip_silently(&site.file(n2, "lib/b.jar"));
     let (_, end_of_n1) = nodes.remove(0);
     end_of_n1.finish(PATIENCE).await;
     site.fails("icp check lib:1.0 --repair", 1, "").await;

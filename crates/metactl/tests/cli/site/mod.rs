@@ -220,6 +220,14 @@ pub fn flip(file: &Path) {
     std::fs::write(file, bytes).unwrap();
 }
 
+/// Flips a bit and keeps the file's modification time. A node checks its modified files every 30 s, and on a slow machine
+/// would otherwise find the damage before the test does.
+pub fn flip_silently(file: &Path) {
+    let modified = file.metadata().unwrap().modified().unwrap();
+    flip(file);
+    std::fs::File::open(file).unwrap().set_modified(modified).unwrap();
+}
+
 pub async fn with_lib() -> (Site, Vec<(Node, Shutdown)>) {
     let site = Site::start().await;
     let nodes = vec![site.node("n1").await, site.node("n2").await];
