@@ -50,7 +50,7 @@ async fn a_run_submitted_to_two_dispatchers_is_one_finished_job_on_every_replica
     }
 
     eventually(TIMEOUT, "the end of the job", || {
-        let output = cluster.ctl_at(&cluster.endpoints[1]).run(&["run", "wait", "first"]);
+        let output = cluster.ctl_at(&cluster.endpoints[1]).run(&["run", "wait", "first", "--timeout", "30s"]);
         if output.status.success() { Ok(()) } else { Err(format!("{output:?}")) }
     });
     let starts = std::fs::read_to_string(starts).unwrap();

@@ -5,6 +5,7 @@
 pub mod binaries;
 mod campaign;
 mod cleanup;
+mod clock;
 pub mod cluster;
 pub mod ctl;
 pub mod fake_java;
@@ -20,6 +21,7 @@ pub mod wait;
 
 pub use campaign::campaign_size;
 pub use cleanup::Cleanup;
+pub use clock::pace_clock;
 pub use cluster::{Cluster, ClusterOptions};
 pub use ctl::Ctl;
 pub use loopback::{closed_port, closed_ports, own_address, own_port};

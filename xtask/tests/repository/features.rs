@@ -21,8 +21,10 @@ fn root() -> &'static Path {
 fn test_only_features(selection: &[&str], edges: &str) -> Vec<&'static str> {
     let mut tree = Command::new(env!("CARGO"));
     tree.current_dir(root()).args(["tree", "--locked", "--prefix", "none", "--format", "{p} ,{f},"]);
+    // Cargo's downloads and waits for its lock stay visible, and count as progress for `.cargo/time-limit`.
+    tree.stderr(std::io::stdout());
     let output = tree.args(["--edges", edges]).args(selection).output().unwrap();
-    assert!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
+    assert!(output.status.success(), "{tree:?} ended with {}", output.status);
     let tree = String::from_utf8(output.stdout).unwrap();
     let is_on = |(name, feature): &(&str, &str)| {
         tree.lines()
@@ -47,7 +49,12 @@ fn test_only_features_are_detected_where_they_are_on() {
 
 #[test]
 fn packages_outside_the_default_members_have_no_tests() {
-    let metadata = MetadataCommand::new().manifest_path(root().join("Cargo.toml")).no_deps().exec().unwrap();
+    let metadata = MetadataCommand::new()
+        .manifest_path(root().join("Cargo.toml"))
+        .no_deps()
+        .verbose(true)
+        .exec()
+        .unwrap();
     let outside: Vec<_> =
         metadata.packages.iter().filter(|it| !metadata.workspace_default_members.contains(&it.id)).collect();
     assert!(outside.iter().any(|package| package.name.as_str() == "bench"), "bench is built by default");

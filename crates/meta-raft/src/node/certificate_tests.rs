@@ -77,7 +77,7 @@ impl Rig {
     }
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn a_member_sends_no_request_in_another_name() {
     let rig = Rig::start().await;
     let id = rig.me.member_id;
@@ -109,7 +109,7 @@ async fn a_member_sends_no_request_in_another_name() {
     rig.handle.shutdown().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn only_a_certificate_for_its_name_and_host_probes_and_claims_a_slot() {
     let rig = Rig::start().await;
     let add = MemberChange::Add { id: 2, peer_addr: "r2:1".into(), learner: true };
@@ -138,7 +138,7 @@ async fn only_a_certificate_for_its_name_and_host_probes_and_claims_a_slot() {
     rig.handle.shutdown().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn only_an_initial_member_proposes_a_formation() {
     let rig = Rig::start().await;
     for (certificate, is_served) in [("r1", true), ("r2", false)] {
@@ -151,12 +151,11 @@ async fn only_an_initial_member_proposes_a_formation() {
     rig.handle.shutdown().await;
 }
 
-#[tokio::test]
+#[tokio::test(start_paused = true)]
 async fn an_oversized_discovery_request_is_rejected_before_its_body_arrives() {
     let rig = Rig::start().await;
     let mut stream = rig.discovery(PROTOCOL).await;
-    // A paused clock stands still while a blocking task runs, so the handshake deadline cannot close the connection.
-    tokio::time::pause();
+    // The paused clock stands still while a blocking task runs, so the handshake deadline cannot close the connection.
     let (done, waiting) = std::sync::mpsc::channel::<()>();
     let time_limit = tokio::task::spawn_blocking(move || waiting.recv_timeout(SOON));
     stream.write_all(&(MAX_SHORT_BYTES as u64 + 1).to_le_bytes()).await.unwrap();
@@ -164,7 +163,6 @@ async fn an_oversized_discovery_request_is_rejected_before_its_body_arrives() {
         read = stream.read_u8() => assert!(read.is_err()),
         _ = time_limit => panic!("the connection is still open"),
     }
-    tokio::time::resume();
     drop(done);
     rig.handle.shutdown().await;
 }

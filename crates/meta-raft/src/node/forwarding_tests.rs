@@ -2,13 +2,14 @@
 
 use std::path::PathBuf;
 use std::sync::Arc;
-use std::time::{Duration, Instant};
+use std::time::Duration;
 
 use bytes::Bytes;
 use meta_store::{MemDisk, WalOptions};
 use meta_types::codec::encode_body;
 use meta_types::seams::{Clock, Rng};
 use meta_types::{Command, Origin, PutRequest};
+use tokio::time::Instant;
 
 use crate::seams::workers::Threads;
 use crate::transport::message::{Forwarded, Reply, Request};
@@ -21,9 +22,9 @@ use crate::{
 
 pub(super) const SOON: Duration = Duration::from_secs(60);
 
-struct RealClock(Instant);
+struct TokioClock(Instant);
 
-impl Clock for RealClock {
+impl Clock for TokioClock {
     fn now(&self) -> Duration {
         self.0.elapsed()
     }
@@ -42,7 +43,9 @@ async fn single_voter() -> (RaftHandle, String) {
     alone_on(TcpNet.bind("127.0.0.1:0").await.unwrap()).await
 }
 
+/// Starts a cluster of one on this peer port. The test must start with a paused clock.
 pub(super) async fn alone_on(port: Box<dyn Listener>) -> (RaftHandle, String) {
+    testkit::pace_clock();
     let addr = port.local_addr().unwrap().to_string();
     let options = RaftOptions {
         cluster_name: "test".into(),
@@ -59,7 +62,7 @@ pub(super) async fn alone_on(port: Box<dyn Listener>) -> (RaftHandle, String) {
         wal: WalOptions { segment_bytes: 64 * 1024, prewrite_bytes: 0, ..WalOptions::default() },
     };
     let seams = Seams {
-        clock: Arc::new(RealClock(Instant::now())),
+        clock: Arc::new(TokioClock(Instant::now())),
         rng: Arc::new(Fixed),
         disk: Arc::new(MemDisk::new()),
         net: Arc::new(TcpNet),
@@ -77,7 +80,7 @@ fn put(seq: u64) -> (Command, u64) {
     (Command::Put(PutRequest { key: "k".into(), value: "v".into(), ..PutRequest::default() }), seq)
 }
 
-#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+#[tokio::test(start_paused = true)]
 async fn what_no_replica_could_apply_is_not_appended() {
     let (handle, addr) = single_voter().await;
     let status = handle.status().borrow().clone();

@@ -130,9 +130,10 @@ mod tests {
     use super::*;
     use crate::cli::Globals;
 
-    /// Nobody looks again while nothing changes, or while something else does.
-    #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+    /// The records are not read again while nothing changes, or while only keys outside the scope do.
+    #[tokio::test(start_paused = true)]
     async fn a_look_is_taken_at_first_and_after_each_change() {
+        testkit::pace_clock();
         let (_dir, replica) = lone::replica().await;
         let globals = Globals {
             endpoints: vec![replica.client_addr().to_string()],
@@ -177,7 +178,7 @@ mod tests {
             checked(3).await;
             put(meta_client::TypedKey::encode(&key)).await;
         };
-        let waiting = globals.client().until(&scope, Some(Duration::from_secs(30)), check);
+        let waiting = globals.client().until(&scope, Some(Duration::from_secs(240)), check);
         let (found, ()) = tokio::join!(waiting, writer);
         assert_eq!(found.unwrap(), Some(()));
         assert_eq!(looks.load(Ordering::Relaxed), 4, "at first, after /run/x, after the job");

@@ -2,24 +2,13 @@
 
 use axum::Router;
 use axum::routing::{get, post};
+use testkit::pace_clock;
 use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 use tokio::net::TcpStream;
 
 use super::*;
 
 const REQUEST: &[u8] = b"GET /hello HTTP/1.1\r\nhost: a\r\nconnection: close\r\n\r\n";
-
-/// Advances the paused clock by one millisecond at a time, and never faster than real time. The runtime polls its
-/// sockets between the steps. Client and server share this thread, so a stall also stops their deadlines.
-fn pace_clock() {
-    const STEP: Duration = Duration::from_millis(1);
-    tokio::spawn(async {
-        loop {
-            std::thread::sleep(STEP);
-            tokio::time::sleep(STEP).await;
-        }
-    });
-}
 
 async fn started() -> (std::net::SocketAddr, CancellationToken, tokio::task::JoinHandle<()>) {
     started_with(Duration::from_millis(200)).await

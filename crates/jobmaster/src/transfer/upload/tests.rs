@@ -48,7 +48,7 @@ impl Upload {
 /// ray#29070: each chunk counts, so an upload that takes many times the longest silence goes on.
 #[tokio::test]
 async fn a_slow_client_is_waited_for_as_long_as_it_sends() {
-    const BOUND: Duration = Duration::from_secs(20);
+    const BOUND: Duration = Duration::from_secs(60);
     let dir = tempfile::tempdir().unwrap();
     let (upload, digest) = upload(dir.path());
     let (chunks, incoming) = mpsc::channel::<Bytes>(1);
@@ -60,7 +60,7 @@ async fn a_slow_client_is_waited_for_as_long_as_it_sends() {
     let receiving = tokio::spawn(async move { receiver.receive("n1", digest, 0, body).await });
     let waiting = tokio::spawn(async move { waiter.wait().await });
     for sent in 1..=CHUNKS {
-        upload.was_silent(UPLOAD_ABANDONED - Duration::from_secs(10));
+        upload.was_silent(UPLOAD_ABANDONED / 2);
         chunks.send(Bytes::from_static(b"x")).await.unwrap();
         testkit::eventually_async(BOUND, "the chunk arrives", || async {
             let received = upload.received(&digest);

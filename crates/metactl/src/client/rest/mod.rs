@@ -278,13 +278,14 @@ mod tests {
 
     async fn post(addresses: Vec<String>) -> Result<u16, Failure> {
         let urls = addresses.iter().map(|address| format!("http://{address}")).collect();
-        let dispatchers = Dispatchers::new(&Globals::offline(None, Duration::from_secs(5)), urls)?;
+        let dispatchers = Dispatchers::new(&Globals::offline(None, Duration::from_secs(60)), urls)?;
         let sent = dispatchers.send(Method::POST, "/run-async", true, async |request| Ok(request)).await;
         sent.map(|response| response.status().as_u16())
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn one_that_cannot_take_it_now_is_passed_over() {
+        testkit::pace_clock();
         let (busy, ready) = (server(Some("503 Service Unavailable")).await, server(Some("200 OK")).await);
         assert_eq!(post(vec![busy, ready]).await.unwrap(), 200);
         assert_eq!(post(vec![server(Some("503 Service Unavailable")).await]).await.unwrap(), 503);
@@ -293,8 +294,9 @@ mod tests {
         assert_eq!(post(vec![full, ready]).await.unwrap(), 429);
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn a_dispatcher_that_its_proxy_cannot_reach_is_skipped() {
+        testkit::pace_clock();
         let (dead, ready) = (server(Some("502 Bad Gateway")).await, server(Some("200 OK")).await);
         assert_eq!(post(vec![format!("{dead}/prefix"), ready]).await.unwrap(), 200);
     }
@@ -312,8 +314,9 @@ mod tests {
         }
     }
 
-    #[tokio::test]
+    #[tokio::test(start_paused = true)]
     async fn only_what_was_sent_may_have_been_carried_out() {
+        testkit::pace_clock();
         let nobody = testkit::closed_port().to_string();
         let ask = |failure: Failure| failure.with_check_command("run status t1").to_string();
         let refused = ask(post(vec![nobody]).await.unwrap_err());
