@@ -21,7 +21,8 @@ fn caught(control: Control, first: u64, within: u64) -> Option<(u64, Vec<String>
 #[test]
 fn campaign_the_bugs_of_the_domain_are_caught_in_a_few_seeds() {
     // One test: the switch is of the process.
-    for (control, within) in [(Control::ReadyWithoutGuard, 8), (Control::TriggerOutsideTxn, 4)] {
+    let controls = [(Control::TriggerOutsideTxn, 4), (Control::ReadyWithoutGuard, 8)];
+    for (control, within) in controls.into_iter().take(testkit::campaign_size(1, controls.len())) {
         for first in testkit::campaign_size(vec![2], vec![1, 100]) {
             let caught = caught(control, first, within);
             let (seed, found) = caught.unwrap_or_else(|| panic!("{control}: not in {within} seeds"));

@@ -13,9 +13,10 @@ use crate::world::{World, admit_wish, content, drive_wish, job};
 const MANY: u32 = 150;
 
 #[tokio::test]
-async fn a_node_claims_as_many_jobs_as_it_has_slots() {
+async fn campaign_a_node_claims_as_many_jobs_as_it_has_slots() {
+    let slots = testkit::campaign_size(10, MANY);
     let world = World::default();
-    let node = world.start("n1", &[Role::Jobmaster], MANY);
+    let node = world.start("n1", &[Role::Jobmaster], slots);
     let dispatcher = world.dispatcher("d1");
     let program = world.package("p:1", &node, "x");
     let place = |number| {
@@ -23,7 +24,7 @@ async fn a_node_claims_as_many_jobs_as_it_has_slots() {
         world.must(|view| jobs::drive(view, &drive_wish(&job(number))))
     };
     let (me, lease) = (&node.me, node.lease);
-    for number in 1..=u128::from(MANY) {
+    for number in 1..=u128::from(slots) {
         let (id, placed) = (job(number), place(number));
         assert_eq!(placed, jobs::Driven::Placed(me.clone()));
         let claimed =

@@ -115,9 +115,9 @@ fn campaign_every_schedule_keeps_the_promises_about_packages_and_leaves_nothing(
     }
 }
 
-/// The first schedule in which the checker finds just this breach, and its words.
-fn caught(literal: Literal, breach: &str) -> (u64, String) {
-    for seed in 0..CAUGHT_WITHIN {
+/// Returns a schedule in which the checker finds this breach, and its message. The search starts at `likely`.
+fn caught(literal: Literal, breach: &str, likely: u64) -> (u64, String) {
+    for seed in (likely..CAUGHT_WITHIN).chain(0..likely) {
         if let Err(panic) = catch_unwind(AssertUnwindSafe(|| schedule(seed, literal))) {
             let text = panic.downcast_ref::<String>().cloned().unwrap_or_default();
             if text.contains(breach) {
@@ -130,11 +130,11 @@ fn caught(literal: Literal, breach: &str) -> (u64, String) {
 
 #[test]
 fn the_literal_protocol_is_caught() {
-    for (literal, breach) in [
-        (Literal { create: true, remove: false }, "invariant: "),
-        (Literal { create: false, remove: true }, " is not on Proc"),
+    for (literal, breach, likely) in [
+        (Literal { create: true, remove: false }, "invariant: ", 3),
+        (Literal { create: false, remove: true }, " is not on Proc", 20),
     ] {
-        let (seed, text) = caught(literal, breach);
+        let (seed, text) = caught(literal, breach, likely);
         println!("{literal:?} is caught by schedule {seed}: {text}");
     }
 }

@@ -43,11 +43,13 @@ async fn as_server(pki: &TestPki, files: &Openssl, version: Version) -> Result<(
 }
 
 #[tokio::test]
-async fn each_chain_is_accepted_or_rejected_with_its_cause() {
+async fn campaign_each_chain_is_accepted_or_rejected_with_its_cause() {
     let (Some(files), pki) = (Openssl::new(), TestPki::new()) else { return };
     let mut wrong = Vec::new();
     let rows = include_str!("../../testdata/chains.txt").lines();
-    for row in rows.filter(|row| !row.is_empty() && !row.starts_with('#')) {
+    // Each row starts openssl several times.
+    let stride = testkit::campaign_size(8, 1);
+    for row in rows.filter(|row| !row.is_empty() && !row.starts_with('#')).step_by(stride) {
         let [name, chain, etcd, expected] = row.split(" | ").collect::<Vec<_>>()[..] else { panic!("{row}") };
         assert!(etcd == "accepts" || expected != "ok", "{name} must not be accepted if etcd rejects it");
         let leaf: Vec<_> = chain.rsplit('>').next().unwrap().split_whitespace().collect();

@@ -243,9 +243,10 @@ fn resume_repairs_what_a_clock_far_ahead_has_done() {
 }
 
 #[test]
-fn each_due_time_has_one_run_or_skip_whatever_dies_and_however_clocks_differ() {
+fn campaign_each_due_time_has_one_run_or_skip_whatever_dies_and_however_clocks_differ() {
+    let cases = testkit::campaign_size(12, 60);
     let config =
-        Config { cases: 60, rng_seed: RngSeed::Fixed(56), failure_persistence: None, ..Config::default() };
+        Config { cases, rng_seed: RngSeed::Fixed(56), failure_persistence: None, ..Config::default() };
     let outcome =
         TestRunner::new(config).run(&(0..4_usize, vec((0..12_u8, 0..200_u64), 50)), |(rule, events)| {
             let overlap = [Overlap::Skip, Overlap::Allow, Overlap::Queue, Overlap::Replace][rule];

@@ -65,18 +65,19 @@ fn all_processes_are_placed_at_once_and_spread() {
 }
 
 #[tokio::test]
-async fn an_application_has_up_to_200_task_managers() {
+async fn campaign_an_application_has_up_to_200_task_managers() {
     let mut site = with_nodes(&[]);
     (0..10).for_each(|number| site.start(&format!("n{number}"), Resources::new(20, 48 * GIB, 4000), "2.3"));
-    let id = submit(&mut site, 200);
+    let count = testkit::campaign_size(20, 200);
+    let id = submit(&mut site, count);
     let mut started = site.tick().len();
     while !reconcile(&site).is_empty() {}
     started += site.tick().len();
     let (job, all) = (site.record(&id), task_managers(&site, &id));
-    assert_eq!((started, all.len()), (201, 200));
-    // More keys than a flat transaction can read.
+    assert_eq!((started, all.len()), (count as usize + 1, count as usize));
+    // At full size, these are more keys than a flat transaction can read.
     let view = View::load(&site.world.kv, TaskManagerRow::scope(&id, &job)).await.unwrap();
-    assert_eq!(TaskManagerRow::all(&view, &id, &job).len(), 200);
+    assert_eq!(TaskManagerRow::all(&view, &id, &job).len(), all.len());
     let rejection = applications::size(&Default::default(), 201, &job.options()).unwrap_err();
     assert!(rejection.text.contains("the limit is 200"), "{rejection}");
 }

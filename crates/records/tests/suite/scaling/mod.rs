@@ -31,8 +31,9 @@ fn a_reason_names_the_lag_the_operator_and_the_change() {
 }
 
 #[test]
-fn growth_stops_at_a_hot_key_and_goes_on_when_it_is_gone() {
-    for (hot_share, rate) in [(0.6, 50.0), (0.3, 100.0), (0.9, 25.0)] {
+fn campaign_growth_stops_at_a_hot_key_and_goes_on_when_it_is_gone() {
+    let cases = [(0.6, 50.0), (0.3, 100.0), (0.9, 25.0)];
+    for (hot_share, rate) in cases.into_iter().take(testkit::campaign_size(1, cases.len())) {
         let mut stream = Stream::pipeline(2, rate);
         (stream.operators[1].hot_share, stream.policy.max_parallelism) = (hot_share, 100);
         stream.run(26 * 3600);
