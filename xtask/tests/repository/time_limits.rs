@@ -4,7 +4,7 @@ use std::process::Command;
 
 use testkit::binaries::root;
 
-/// Makes [`a_test_that_hangs_is_named`] hang.
+/// Makes [`a_test_that_hangs_is_named`] hang, and [`a_failure_before_a_hang_keeps_its_log`] fail.
 const HANG: &str = "TIME_LIMITS_HANG";
 
 /// Runs a command, and returns its exit code with both of its streams.
@@ -46,6 +46,17 @@ fn a_test_that_hangs_is_named() {
     assert_times_out(&[&format!("timed out: {name}"), "waiting for a leader"], |seconds| {
         let mut runner = runner(&["--test-threads=1", name]);
         runner.env(HANG, "1").env("METASTORE_TEST_TIMEOUT", seconds);
+        runner
+    });
+}
+
+#[test]
+fn a_failure_before_a_hang_keeps_its_log() {
+    assert!(std::env::var_os(HANG).is_none(), "the replica lost a write");
+    let tests = ["a_failure_before_a_hang_keeps_its_log", "a_test_that_hangs_is_named"];
+    assert_times_out(&["the replica lost a write", "waiting for a leader"], |seconds| {
+        let mut runner = runner(&["--test-threads=1"]);
+        runner.args(tests).env(HANG, "1").env("METASTORE_TEST_TIMEOUT", seconds);
         runner
     });
 }
