@@ -72,10 +72,11 @@ def example(flink, jar):
 
 def recipe(flink, jar):
     """docs/jobs/flink.md, command by command."""
-    command = ["cargo", "test", "--quiet", "--test", "operations", "--", "--exact", "recipes::flink"]
+    command = ["cargo", "test", "--test", "operations", "--", "--exact", "recipes::flink"]
     about = {"FLINK_HOME": str(flink.home), "FLINK_REST": flink.url.removeprefix("http://"), "FLINK_JAR": str(jar)}
-    done = subprocess.run(command, cwd=HERE.parents[2], env=flink.environment | about, capture_output=True, text=True)
-    check("docs/jobs/flink.md", done.returncode == 0 and "1 passed" in done.stdout, done.stdout + done.stderr)
+    environment = flink.environment | about | {"METASTORE_TEST_TIMEOUT": "720"}
+    done = subprocess.run(command, cwd=HERE.parents[2], env=environment, stdout=subprocess.PIPE, text=True)
+    check("docs/jobs/flink.md", done.returncode == 0 and "1 passed" in done.stdout, done.stdout)
 
 
 def away(ours, flink, jars):

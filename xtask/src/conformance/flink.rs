@@ -259,7 +259,8 @@ pub fn script(name: &str, home: &Path, binaries: &Path, more: &[&str]) -> anyhow
     } else {
         python_module(name)
     };
-    program.arg(home).arg(binaries.join("metastored"));
+    // Some scripts run tests of the second tier with cargo.
+    program.envs(tools::OPTIMIZED).arg(home).arg(binaries.join("metastored"));
     tools::run(program.arg(&scratch).args(more))?;
     clean_up(&scratch);
     Ok(())
