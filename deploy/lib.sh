@@ -56,7 +56,7 @@ bin_dir() {
   # There are no examples. Selecting them resolves the features as `cargo test` does, so that both share one build.
   [ "$1" != debug ] || selection=(--bin metastored --bin metactl --examples)
   if [ ! -x "$target/$1/metastored" ]; then
-    local duration='about 7 minutes'
+    local duration='7 to 11 minutes'
     [ "$1" = debug ] || duration='about half an hour'
     say "The first $1 build takes $duration on two cores at 2 GHz."
   fi
