@@ -13,7 +13,9 @@ import java.security.GeneralSecurityException;
 import java.security.KeyStore;
 import java.security.cert.Certificate;
 import java.time.Duration;
+import java.util.HashMap;
 import java.util.List;
+import java.util.Map;
 import javax.annotation.Nullable;
 import javax.net.ssl.KeyManager;
 import javax.net.ssl.KeyManagerFactory;
@@ -25,7 +27,7 @@ import org.apache.flink.configuration.IllegalConfigurationException;
 import org.slf4j.Logger;
 import org.slf4j.LoggerFactory;
 
-/** Provides the HTTP client, and replaces it when the TLS files change. */
+/** Provides the HTTP clients, and replaces them when the TLS files change. */
 final class Connections {
     private static final Logger LOG = LoggerFactory.getLogger(Connections.class);
     private static final Duration RELOAD_INTERVAL = Duration.ofSeconds(1);
@@ -35,6 +37,7 @@ final class Connections {
     private final Settings settings;
     private List<String> loaded;
     private HttpClient client;
+    private final Map<String, HttpClient> clientsByName = new HashMap<>();
     private long checkedAt = System.nanoTime();
     private String reloadError = "";
 
@@ -50,6 +53,12 @@ final class Connections {
             reload();
         }
         return client;
+    }
+
+    /** A client for requests to an address of {@code name}. It verifies the certificate against that name. */
+    synchronized HttpClient client(String name) {
+        SSLContext tls = client().sslContext();
+        return clientsByName.computeIfAbsent(name, key -> newClient(NamedTls.of(tls, name)));
     }
 
     /** Returns the text of a small file without a byte order mark, or an empty string if none is configured. */
@@ -78,6 +87,7 @@ final class Connections {
             List<String> files = readAll();
             if (!files.equals(loaded)) {
                 client = build(files);
+                clientsByName.clear();
                 loaded = files;
                 LOG.info("Reloaded the TLS files for the store.");
             }
@@ -108,12 +118,16 @@ final class Connections {
             }
             SSLContext tls = SSLContext.getInstance("TLS");
             tls.init(identity, trust, null);
-            // With HTTP/2, a connection that a partition has silenced would be reused for later requests.
-            return HttpClient.newBuilder().version(HttpClient.Version.HTTP_1_1).proxy(HttpClient.Builder.NO_PROXY)
-                    .connectTimeout(settings.requestTimeout()).sslContext(tls).build();
+            return newClient(tls);
         } catch (GeneralSecurityException | IOException e) {
             throw Settings.invalid(option, e.getMessage());
         }
+    }
+
+    private HttpClient newClient(SSLContext tls) {
+        // With HTTP/2, a connection that a partition has silenced would be reused for later requests.
+        return HttpClient.newBuilder().version(HttpClient.Version.HTTP_1_1).proxy(HttpClient.Builder.NO_PROXY)
+                .connectTimeout(settings.requestTimeout()).sslContext(tls).build();
     }
 
     private static TrustManager[] trust(List<Certificate> authorities) throws GeneralSecurityException, IOException {

@@ -36,10 +36,14 @@ final class DeadTaskManagers implements AutoCloseable {
 
     /** A TaskManager calls it before it registers, so that a late report is not taken for one about itself. */
     static void withdraw(Store store, String id) {
-        try {
-            store.call("kv/deleterange", Json.range(store.keys.deadTaskManagers() + id));
-        } catch (StoreException e) {
-            LOG.warn("Failed to withdraw the report of this TaskManager's last exit: {}", e.getMessage());
+        // It is the process's first write, so on a slow store only the second try has a sufficient timeout.
+        for (int tries = 0; tries < 2; tries++) {
+            try {
+                store.call("kv/deleterange", Json.range(store.keys.deadTaskManagers() + id));
+                return;
+            } catch (StoreException e) {
+                LOG.warn("Failed to withdraw the report of this TaskManager's last exit: {}", e.getMessage());
+            }
         }
     }
 

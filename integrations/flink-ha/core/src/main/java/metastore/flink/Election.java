@@ -8,6 +8,7 @@ import java.util.UUID;
 import java.util.concurrent.ExecutorService;
 import java.util.concurrent.Executors;
 import java.util.concurrent.Semaphore;
+import javax.annotation.Nullable;
 import metastore.flink.StoreException.Outcome;
 import org.apache.flink.runtime.leaderelection.LeaderElectionDriver;
 import org.apache.flink.runtime.leaderelection.LeaderElectionDriverFactory;
@@ -84,6 +85,7 @@ final class Election implements LeaderElectionDriverFactory, AutoCloseable {
         private volatile boolean isVacant;
         /** The lease of a leader that is known to be dead; 0 if there is none. */
         private volatile long deadLease;
+        @Nullable private volatile Snapshot lastObserved;
         private long warnedAt = System.nanoTime() - store.settings.lease.toNanos();
 
         Driver(Listener listener) {
@@ -145,6 +147,7 @@ final class Election implements LeaderElectionDriverFactory, AutoCloseable {
         }
 
         private void observe(Snapshot leader) {
+            lastObserved = leader;
             term.observe(leader);
             isVacant = leader.entries.isEmpty();
             deadLease = leader.entries.values().stream()
@@ -186,7 +189,17 @@ final class Election implements LeaderElectionDriverFactory, AutoCloseable {
             heldLease = granted.path("ID").asLong();
             Term candidate = new Term(store, heldLease);
             if (candidate.win(sentAt)) {
+                // After two slow writes, too little of the lease may be left for a third.
+                if (System.nanoTime() - sentAt > store.settings.requestTimeout().toNanos()) {
+                    sentAt = System.nanoTime();
+                    if (!keepAlive(candidate, store.requestTimeout())) {
+                        throw new StoreException(Outcome.NOT_SENT, "the lease has expired during the campaign");
+                    }
+                    candidate.renewedBeforeStart(sentAt);
+                }
                 term = candidate;
+                // The watch may have reported the deletion of the key before the term was set.
+                Optional.ofNullable(lastObserved).ifPresent(candidate::observe);
                 UUID session = candidate.session;
                 LOG.info("Elected as the leader of {}, with session {}.", store.keys.cluster, session);
                 callbacks.execute(() -> listener.onGrantLeadership(session));
@@ -213,11 +226,9 @@ final class Election implements LeaderElectionDriverFactory, AutoCloseable {
         }
 
         private boolean renew(Term current, long now) {
-            long timeout = Math.min(store.settings.requestTimeout().toNanos(), current.remainingNanos());
+            long timeout = Math.min(store.requestTimeout().toNanos(), current.remainingNanos());
             try {
-                JsonNode request = Json.object().put("ID", current.lease);
-                JsonNode response = store.call("lease/keepalive", request, Duration.ofNanos(timeout).plusMillis(1));
-                if (response.path("TTL").asLong() <= 0) {
+                if (!keepAlive(current, Duration.ofNanos(timeout).plusMillis(1))) {
                     current.end("the lease has expired");
                 }
                 current.renewed(now);
@@ -226,6 +237,11 @@ final class Election implements LeaderElectionDriverFactory, AutoCloseable {
                 warn("Failed to renew the leader's lease", e);
                 return false;
             }
+        }
+
+        /** Returns false if the lease has expired. */
+        private boolean keepAlive(Term current, Duration timeout) throws StoreException {
+            return store.call("lease/keepalive", Json.object().put("ID", current.lease), timeout).path("TTL").asLong() > 0;
         }
 
         /** Returns early when the leader key changes. */

@@ -117,7 +117,7 @@ final class Settings {
         return lease.dividedBy(8);
     }
 
-    /** How long one replica has to respond. Several can be tried before the lease expires. */
+    /** The initial {@link RequestTimeout}, and the timeout of a connection attempt. */
     Duration requestTimeout() {
         return lease.dividedBy(4);
     }

@@ -3,11 +3,17 @@ package metastore.flink;
 import static java.util.concurrent.TimeUnit.NANOSECONDS;
 import static java.util.stream.Collectors.joining;
 
+import java.net.InetAddress;
 import java.net.URI;
+import java.net.URISyntaxException;
+import java.net.http.HttpClient;
 import java.net.http.HttpRequest;
 import java.net.http.HttpResponse;
 import java.net.http.HttpResponse.BodyHandlers;
 import java.time.Duration;
+import java.util.ArrayList;
+import java.util.Collections;
+import java.util.List;
 import java.util.Map;
 import java.util.Optional;
 import java.util.TreeMap;
@@ -28,24 +34,36 @@ final class Store {
     final Settings settings;
     final Keys keys;
     private final Connections connections;
-    private final AtomicInteger current;
+    private final Resolver resolver;
+    private final RequestTimeout requestTimeout;
+    /** In an order of this client's own. With a common order, a rolling restart would gather all clients on one replica. */
+    private final List<URI> endpoints;
+    private final AtomicInteger current = new AtomicInteger();
     /** The token of the store user; empty before a login. */
     private volatile String token = "";
     /** The token of an application, which needs no login. */
     private final String fixedToken;
 
-    private Store(Settings settings) {
+    private Store(Settings settings, Resolver.Dns dns) {
         this.settings = settings;
         keys = settings.keys;
         fixedToken = settings.tokenFile == null ? "" : Connections.read(Settings.TOKEN_FILE, settings.tokenFile).trim();
         connections = new Connections(settings);
-        // Spreads the TaskManagers' watches over the replicas.
-        current = new AtomicInteger(ThreadLocalRandom.current().nextInt(settings.endpoints.size()));
+        resolver = new Resolver(settings.endpoints, dns);
+        requestTimeout = new RequestTimeout(settings);
+        endpoints = new ArrayList<>(settings.endpoints);
+        Collections.shuffle(endpoints);
     }
 
     /** Fails with one message if the store cannot be reached, or does not let this cluster read its keys. */
     static Store connect(Settings settings) {
-        Store store = new Store(settings);
+        return connect(settings, InetAddress::getByName);
+    }
+
+    static Store connect(Settings settings, Resolver.Dns dns) {
+        Store store = new Store(settings, dns);
+        // A process that gave up would discard its lookups, and so would its successor.
+        store.resolver.awaitFirstAddress();
         try {
             store.read(settings.keys.addresses(), true);
         } catch (StoreException e) {
@@ -64,36 +82,41 @@ final class Store {
     }
 
     JsonNode call(String route, JsonNode request) throws StoreException {
-        return call(route, request, settings.requestTimeout());
+        return call(route, request, requestTimeout());
+    }
+
+    Duration requestTimeout() {
+        return requestTimeout.get();
     }
 
     /** Sends a request once. Of a stream, it returns the first message. */
     JsonNode call(String route, JsonNode request, Duration timeout) throws StoreException {
         int index = current.get();
-        URI endpoint = settings.endpoints.get(index);
+        URI endpoint = endpoints.get(index);
         try {
             logIn(endpoint);
             return send(endpoint, route, request, timeout);
         } catch (StoreException e) {
             if (e.outcome != Outcome.REJECTED) {
-                current.compareAndSet(index, (index + 1) % settings.endpoints.size());
+                current.compareAndSet(index, (index + 1) % endpoints.size());
             }
             throw e;
         }
     }
 
     /** Opens a stream of the changes after a revision. Without a leader, the replica ends it. */
-    WatchStream watch(String key, long revision) {
+    WatchStream watch(String key, long revision) throws StoreException {
         URI endpoint = endpoint();
         JsonNode create = Json.object().set("create_request", Json.range(key).put("start_revision", revision + 1));
-        HttpRequest request = request(endpoint, "watch", create).header("Grpc-Metadata-hasleader", "true")
-                .timeout(settings.requestTimeout()).build();
-        return new WatchStream(endpoint, connections.client(), request);
+        Target target = target(endpoint, requestTimeout());
+        HttpRequest request = request(target.uri, "watch", create).header("Grpc-Metadata-hasleader", "true")
+                .timeout(requestTimeout()).build();
+        return new WatchStream(endpoint, target.client, request);
     }
 
     /** The replica that gets the next request. */
     URI endpoint() {
-        return settings.endpoints.get(current.get());
+        return endpoints.get(current.get());
     }
 
     /** Waits before a retry. Returns false if the thread is interrupted. */
@@ -142,17 +165,19 @@ final class Store {
             throw new StoreException(Outcome.REJECTED, e.getMessage());
         }
         JsonNode login = Json.object().put("name", settings.user).put("password", password);
-        token = send(endpoint, "auth/authenticate", login, settings.requestTimeout()).path("token").asText();
+        token = send(endpoint, "auth/authenticate", login, requestTimeout()).path("token").asText();
     }
 
     private JsonNode send(URI endpoint, String route, JsonNode body, Duration timeout) throws StoreException {
+        long began = System.nanoTime();
+        Target target = target(endpoint, timeout);
         HttpRequest request =
-                request(endpoint, route, body).header("Grpc-Timeout", timeout.toMillis() + "m").timeout(timeout).build();
-        CompletableFuture<HttpResponse<String>> pending = connections.client().sendAsync(request, BodyHandlers.ofString());
+                request(target.uri, route, body).header("Grpc-Timeout", timeout.toMillis() + "m").timeout(timeout).build();
+        CompletableFuture<HttpResponse<String>> pending = target.client.sendAsync(request, BodyHandlers.ofString());
         HttpResponse<String> response;
         try {
             // The request's own timeout does not cover the body.
-            response = pending.get(timeout.toNanos(), NANOSECONDS);
+            response = pending.get(began + timeout.toNanos() - System.nanoTime(), NANOSECONDS);
         } catch (ExecutionException | TimeoutException e) {
             throw Failures.of(endpoint, e);
         } catch (InterruptedException e) {
@@ -160,6 +185,7 @@ final class Store {
             throw new StoreException(Outcome.UNKNOWN, endpoint + ": interrupted");
         } finally {
             pending.cancel(true);
+            requestTimeout.record(System.nanoTime() - began);
         }
         JsonNode json = Json.parse(response.body());
         JsonNode message = json.has("result") ? json.get("result") : json;
@@ -173,10 +199,37 @@ final class Store {
         throw Failures.of(endpoint, response, error, settings);
     }
 
+    /** Replaces the endpoint's name by its last address while DNS is slow or fails. */
+    private Target target(URI endpoint, Duration timeout) throws StoreException {
+        try {
+            Optional<InetAddress> address = resolver.fallback(endpoint, timeout);
+            if (address.isEmpty()) {
+                return new Target(endpoint, connections.client());
+            }
+            URI uri = new URI(endpoint.getScheme(), null, address.get().getHostAddress(), endpoint.getPort(), null, null, null);
+            return new Target(uri, connections.client(endpoint.getHost()));
+        } catch (URISyntaxException e) {
+            throw new StoreException(Outcome.NOT_SENT, endpoint + ": " + e.getMessage());
+        } catch (InterruptedException e) {
+            Thread.currentThread().interrupt();
+            throw new StoreException(Outcome.NOT_SENT, endpoint + ": interrupted");
+        }
+    }
+
     private HttpRequest.Builder request(URI endpoint, String route, JsonNode body) {
         HttpRequest.Builder request = HttpRequest.newBuilder(endpoint.resolve("/v3/" + route))
                 .POST(HttpRequest.BodyPublishers.ofString(body.toString()));
         String credential = fixedToken.isEmpty() ? token : fixedToken;
         return credential.isEmpty() ? request : request.header("Authorization", credential);
+    }
+
+    private static final class Target {
+        final URI uri;
+        final HttpClient client;
+
+        Target(URI uri, HttpClient client) {
+            this.uri = uri;
+            this.client = client;
+        }
     }
 }

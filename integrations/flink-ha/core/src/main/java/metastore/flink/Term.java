@@ -71,6 +71,14 @@ final class Term {
         }
     }
 
+    /**
+     * Moves the deadline of a term that Flink has not been told of, even if it has passed. A renewal that succeeds proves that
+     * the lease has not expired.
+     */
+    synchronized void renewedBeforeStart(long sentAt) {
+        deadline = deadlineAfter(sentAt);
+    }
+
     synchronized long remainingNanos() {
         return isActive() ? deadline - System.nanoTime() : 0;
     }

@@ -78,9 +78,11 @@ final class Watch implements AutoCloseable {
 
     /** Probes the replica of a silent stream, because a frozen or unreachable one is as silent as an idle one. */
     private boolean isCurrent(WatchStream stream, Snapshot known) {
+        // On a slow store, the probe's timeout grows by as much as that of other requests.
+        Duration timeout = PROBE_TIMEOUT.plus(store.requestTimeout()).minus(store.settings.requestTimeout());
         try {
             return store.endpoint().equals(stream.endpoint)
-                    && new Snapshot(store.call("kv/range", Json.range(key), PROBE_TIMEOUT)).entries.equals(known.entries);
+                    && new Snapshot(store.call("kv/range", Json.range(key), timeout)).entries.equals(known.entries);
         } catch (StoreException e) {
             LOG.debug("Failed to probe the watch of {}; watching again: {}", key, e.getMessage());
             return false;

@@ -127,6 +127,22 @@ class ElectionTest {
     }
 
     @Test
+    void aLeaderIsElectedAndStaysWhileEveryWriteIsSlow() throws Exception {
+        try (Proxy proxy = new Proxy(Replica.shared().endpoint)) {
+            proxy.rule = route -> {
+                // Longer than the initial timeout, and three in a row outlast the first deadline of a term.
+                Thread.sleep(route.equals("kv/range") || route.equals("watch") ? 0 : 2400);
+                return Fault.NONE;
+            };
+            JobManager leader = cluster.start(through(proxy));
+            leader.lead("http://leader");
+            assertThat(leader.events.poll(6, SECONDS)).isNull();
+            proxy.rule = route -> Fault.NONE;
+            leader.close();
+        }
+    }
+
+    @Test
     void aCompactedWatchMissesNoLeaderAndReportsNoLoss() throws Exception {
         JobManager leader = cluster.start(configuration);
         UUID session = leader.lead("http://first");

@@ -28,17 +28,22 @@ final class Proxy implements AutoCloseable {
     volatile Rule rule = route -> Fault.NONE;
     private final String replica;
     private final List<HttpRequest> delayed = new CopyOnWriteArrayList<>();
-    private final HttpServer server = HttpServer.create(new InetSocketAddress(InetAddress.getLoopbackAddress(), 0), 0);
+    private final HttpServer server;
     private final ExecutorService threads = Executors.newCachedThreadPool();
     private final HttpClient client =
             HttpClient.newBuilder().version(HttpClient.Version.HTTP_1_1).proxy(HttpClient.Builder.NO_PROXY).build();
 
     Proxy(String replica) throws IOException {
+        this(replica, InetAddress.getLoopbackAddress());
+    }
+
+    Proxy(String replica, InetAddress address) throws IOException {
         this.replica = replica;
+        server = HttpServer.create(new InetSocketAddress(address, 0), 0);
         server.setExecutor(threads);
         server.createContext("/", this::handle);
         server.start();
-        endpoint = "127.0.0.1:" + server.getAddress().getPort();
+        endpoint = address.getHostAddress() + ":" + server.getAddress().getPort();
     }
 
     /** Applies the fault to the next request of a route. */

@@ -6,6 +6,8 @@ import static org.assertj.core.api.Assertions.assertThatThrownBy;
 
 import java.net.InetAddress;
 import java.net.ServerSocket;
+import java.net.http.HttpRequest;
+import java.net.http.HttpResponse.BodyHandlers;
 import java.nio.file.Files;
 import java.nio.file.Path;
 import java.security.PublicKey;
@@ -68,6 +70,17 @@ class SecurityTest {
             closed = socket.getLocalPort();
         }
         failsWith(with(Settings.ENDPOINTS.key(), "127.0.0.1:" + closed), ":" + closed + ": connection refused");
+    }
+
+    @Test
+    void theLastAddressIsVerifiedAgainstTheName() throws Exception {
+        // The replica's certificate is valid for localhost and for 127.0.0.1.
+        Settings settings = new Settings(configuration("prices", "prices"));
+        HttpRequest request = HttpRequest.newBuilder(settings.endpoints.get(0).resolve("/health")).build();
+        Connections connections = new Connections(settings);
+        assertThat(connections.client("localhost").send(request, BodyHandlers.discarding()).sslSession()).isPresent();
+        assertThatThrownBy(() -> connections.client("other.test").send(request, BodyHandlers.discarding()))
+                .hasStackTraceContaining("No subject alternative DNS name matching other.test");
     }
 
     @Test
