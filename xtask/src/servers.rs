@@ -57,12 +57,25 @@ impl Servers {
         dir: &Path,
         tls: Option<&Path>,
     ) -> anyhow::Result<Self> {
+        Self::start_behind(members, command, dir, tls, |peer| Ok(peer.to_owned()))
+    }
+
+    /// Like [`Self::start_with`]. `advertise` maps the address of a peer port to the one that the other members dial.
+    pub fn start_behind(
+        members: usize,
+        command: impl Fn() -> Command,
+        dir: &Path,
+        tls: Option<&Path>,
+        advertise: impl FnMut(&str) -> anyhow::Result<String>,
+    ) -> anyhow::Result<Self> {
         let ports = free_addresses(3 * members)?;
         let (clients, others) = ports.split_at(members);
         let (peers, metrics) = others.split_at(members);
         let (scheme, probes) = if tls.is_some() { ("https", metrics) } else { ("http", clients) };
+        let advertised: Vec<String> =
+            peers.iter().map(String::as_str).map(advertise).collect::<Result<_, _>>()?;
         let cluster: Vec<String> =
-            peers.iter().zip(1..).map(|(peer, number)| format!("n{number}={scheme}://{peer}")).collect();
+            advertised.iter().zip(1..).map(|(peer, number)| format!("n{number}={scheme}://{peer}")).collect();
         let with_flags = |member: usize| {
             let (name, client, peer) = (
                 format!("n{}", member + 1),
@@ -72,7 +85,8 @@ impl Servers {
             let mut command = command();
             command.args(["--name", &name, "--data-dir"]).arg(dir.join(&name));
             command.args(["--listen-client-urls", &client, "--advertise-client-urls", &client]);
-            command.args(["--listen-peer-urls", &peer, "--initial-advertise-peer-urls", &peer]);
+            command.args(["--listen-peer-urls", &peer]);
+            command.args(["--initial-advertise-peer-urls", &format!("{scheme}://{}", advertised[member])]);
             command.args(["--initial-cluster", &cluster.join(",")]);
             if let Some(tls) = tls {
                 command.args(["--listen-metrics-urls", &format!("http://{}", metrics[member])]);
@@ -125,6 +139,11 @@ impl Servers {
     /// Kills the member at this index of the addresses.
     pub fn kill(&mut self, member: usize) -> std::io::Result<()> {
         self.processes[member].kill()
+    }
+
+    /// Whether the member at this index of the addresses has exited.
+    pub fn has_exited(&mut self, member: usize) -> std::io::Result<bool> {
+        Ok(self.processes[member].try_wait()?.is_some())
     }
 
     /// Kills all of them, starts them again, and says how long it took until each served.

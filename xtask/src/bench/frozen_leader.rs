@@ -38,7 +38,7 @@ pub fn measure(servers: &Servers) -> anyhow::Result<Value> {
 }
 
 /// Calls the JSON gateway.
-fn call(address: &str, method: &str, body: &str, timeout: Duration) -> anyhow::Result<Value> {
+pub fn call(address: &str, method: &str, body: &str, timeout: Duration) -> anyhow::Result<Value> {
     let mut stream = TcpStream::connect(address)?;
     stream.set_read_timeout(Some(timeout))?;
     let request = format!(

@@ -10,6 +10,7 @@ mod peers;
 mod rounds;
 mod runs;
 mod scenes;
+mod slow;
 mod works;
 
 use std::{
@@ -69,6 +70,11 @@ pub struct Bench {
     /// Measure the job service instead: submissions, status queries and runs per second, and the cost of many runs and nodes.
     #[arg(long, conflicts_with_all = ["scenes", "growth"])]
     runs: bool,
+    /// Instead of works: the gap in writes after the loss of the leader, with slow disks and slow links. Needs strace.
+    #[arg(long, conflicts_with_all = ["scenes", "growth", "runs", "baseline"])]
+    slow: bool,
+    #[command(flatten)]
+    sweep: slow::Sweep,
     /// Only these works, with commas: those that begin so. With --runs, only these parts, such as aged.
     #[arg(long, value_delimiter = ',')]
     work: Vec<String>,
@@ -115,6 +121,10 @@ pub fn run(bench: &Bench) -> anyhow::Result<()> {
     if bench.scenes {
         println!("{}", scenes::run(&peers, bench.rounds, &out)?);
         return Ok(());
+    }
+    if bench.slow {
+        slow::run(&bench.sweep, &peers, bench.rounds, &out)?;
+        return if bench.sweep.has_curves() { graph(&out, "slow.jsonl", "slow.svg") } else { Ok(()) };
     }
     if bench.growth {
         return grow(bench, &peers, &out);

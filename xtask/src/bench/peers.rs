@@ -83,6 +83,17 @@ impl Peer {
 
     /// Like [`Self::start`], with mutual TLS if `tls` names a directory of certificates.
     pub fn start_with(&self, members: usize, dir: &Path, tls: Option<&Path>) -> anyhow::Result<Servers> {
+        self.start_behind(members, dir, tls, |peer| Ok(peer.to_owned()))
+    }
+
+    /// Like [`Self::start_with`], with the peer ports behind proxies: see [`Servers::start_behind`].
+    pub fn start_behind(
+        &self,
+        members: usize,
+        dir: &Path,
+        tls: Option<&Path>,
+        advertise: impl FnMut(&str) -> anyhow::Result<String>,
+    ) -> anyhow::Result<Servers> {
         match &self.program {
             Program::Etcd(path, first) => {
                 let command = || {
@@ -90,7 +101,7 @@ impl Peer {
                     command.args(*first).args(["--log-level", "warn"]);
                     command
                 };
-                Servers::start_with(members, command, dir, tls)
+                Servers::start_behind(members, command, dir, tls, advertise)
             }
             Program::Floor(way) => {
                 let mut command = super::built("floor")?;

@@ -1,0 +1,103 @@
+//! Delays the syncs and the peer connections of any server from outside. etcd makes raw system calls, which `LD_PRELOAD`
+//! does not reach, and not every kernel has netem.
+
+use std::io::{Read as _, Write as _};
+use std::net::{Shutdown, TcpListener, TcpStream};
+use std::process::{Child, Stdio};
+use std::sync::atomic::{AtomicBool, Ordering};
+use std::sync::{Arc, mpsc};
+use std::thread::{self, sleep};
+use std::time::{Duration, Instant};
+
+use anyhow::Context as _;
+
+use crate::tools;
+
+/// An strace that delays every sync of one process, until it is dropped.
+pub struct SlowDisk(Child);
+
+impl SlowDisk {
+    pub fn attach(pid: &str, delay: Duration) -> anyhow::Result<Self> {
+        let inject = format!("--inject=fsync,fdatasync:delay_enter={}", delay.as_micros());
+        let flags =
+            ["-f", "--quiet=all", "--output=/dev/null", "--trace=fsync,fdatasync", &inject, "-p", pid];
+        // strace warns if the process is killed during a delay.
+        Ok(Self(tools::program("strace", &flags).stderr(Stdio::null()).spawn().context("starting strace")?))
+    }
+
+    /// False if strace could not attach, or has ended.
+    pub fn is_attached(&mut self) -> bool {
+        matches!(self.0.try_wait(), Ok(None))
+    }
+}
+
+impl Drop for SlowDisk {
+    fn drop(&mut self) {
+        // Both fail only if it has ended already.
+        let _ = self.0.kill();
+        let _ = self.0.wait();
+    }
+}
+
+/// A TCP proxy that adds a round-trip time to one peer port. Once it is dropped, it refuses connections, as the port of a
+/// dead process does.
+pub struct SlowLink {
+    pub address: String,
+    is_closed: Arc<AtomicBool>,
+}
+
+impl SlowLink {
+    pub fn open(target: &str, round_trip: Duration) -> anyhow::Result<Self> {
+        // A new port of 127.0.0.1 could be one that was chosen for a server that has not started yet.
+        let address = target.replace("127.0.0.1", "127.0.0.2");
+        let listener = TcpListener::bind(&address).with_context(|| format!("listening on {address}"))?;
+        let link = Self { address, is_closed: Arc::default() };
+        let (target, is_closed) = (target.to_owned(), Arc::clone(&link.is_closed));
+        thread::spawn(move || {
+            for client in listener.incoming().take_while(|_| !is_closed.load(Ordering::SeqCst)).flatten() {
+                // A failure closes the client's connection.
+                let _ = TcpStream::connect(&target).and_then(|server| {
+                    forward(client.try_clone()?, server.try_clone()?, round_trip)?;
+                    forward(server, client, round_trip)
+                });
+            }
+        });
+        Ok(link)
+    }
+}
+
+impl Drop for SlowLink {
+    fn drop(&mut self) {
+        self.is_closed.store(true, Ordering::SeqCst);
+        // Wakes the thread that accepts.
+        let _ = TcpStream::connect(&self.address);
+    }
+}
+
+/// Copies one direction of a connection, half a round trip late.
+///
+/// The kernel accepts or refuses a connection to the proxy at once. To make up for that, the first bytes wait a round
+/// trip for the handshake, and the end of the stream waits one for the refused connection that follows it.
+fn forward(mut from: TcpStream, mut to: TcpStream, round_trip: Duration) -> std::io::Result<()> {
+    to.set_nodelay(true)?;
+    let connected_at = Instant::now() + round_trip;
+    let (sender, chunks) = mpsc::channel();
+    thread::spawn(move || {
+        let mut buffer = [0; 16 * 1024];
+        while let Ok(length @ 1..) = from.read(&mut buffer) {
+            let due = Instant::now().max(connected_at) + round_trip / 2;
+            if sender.send((due, buffer[..length].to_vec())).is_err() {
+                return;
+            }
+        }
+        sleep(round_trip * 3 / 2);
+    });
+    thread::spawn(move || {
+        let _ = chunks.iter().try_for_each(|(due, chunk)| {
+            sleep(due.saturating_duration_since(Instant::now()));
+            to.write_all(&chunk)
+        });
+        let _ = to.shutdown(Shutdown::Both);
+    });
+    Ok(())
+}

@@ -1,0 +1,210 @@
+//! Measures the gap in writes at one point, on a new cluster of three.
+//!
+//! The cluster starts with fast disks, which are then slowed. Puts are sent at a fixed rate and do not wait for each other,
+//! so the gap does not depend on a client's timeout. After a warm-up, the leader gets its signal, and the puts go to the
+//! other members. The gap is the longest time without an acknowledgement, from the last one before the signal.
+
+use std::hash::{BuildHasher as _, RandomState};
+use std::path::Path;
+use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
+use std::sync::{Mutex, MutexGuard};
+use std::thread::{self, Scope, sleep};
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, ensure};
+use serde_json::Value;
+
+use super::Point;
+use super::delays::{SlowDisk, SlowLink};
+use crate::bench::{frozen_leader::call, peers::Peer};
+use crate::{servers::Servers, tools};
+
+/// A store that acknowledges no write for this long does not serve.
+pub const OUTAGE: Duration = Duration::from_secs(30);
+const MEMBERS: usize = 3;
+/// Both stores give a request up after 7 s.
+const CALL_TIMEOUT: Duration = Duration::from_secs(8);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
+
+/// Clusters start one at a time, so that two never choose the same free port.
+static STARTING: Mutex<()> = Mutex::new(());
+
+pub struct Outcome {
+    /// [`OUTAGE`] if the store did not serve.
+    pub gap: Duration,
+    /// The terms that passed since the disks were slowed.
+    pub terms: u64,
+    /// The median latency of the acknowledged puts.
+    pub latency: Duration,
+}
+
+/// Runs one trial, and copies the servers' output to `log`.
+pub fn run(peer: &Peer, point: Point, log: &Path) -> anyhow::Result<Outcome> {
+    // The data is in memory, so that the machine's own disk adds no delay.
+    let dir = tempfile::tempdir_in("/dev/shm")?;
+    let outcome = measure(peer, point, dir.path());
+    std::fs::copy(dir.path().join("log"), log)?;
+    outcome
+}
+
+fn measure(peer: &Peer, point: Point, dir: &Path) -> anyhow::Result<Outcome> {
+    let (sync, round_trip) = (Duration::from_millis(point.sync_ms), Duration::from_millis(point.rtt_ms));
+    let mut links = Vec::new();
+    let mut servers = {
+        let _starting = STARTING.lock();
+        peer.start_behind(MEMBERS, dir, None, |address| {
+            if round_trip.is_zero() {
+                return Ok(address.to_owned());
+            }
+            let link = SlowLink::open(address, round_trip)?;
+            let advertised = link.address.clone();
+            links.push(link);
+            Ok(advertised)
+        })?
+    };
+    let first_term = term(&servers.addresses)?;
+    let mut disks = Vec::new();
+    if !sync.is_zero() {
+        disks = servers.pids().iter().map(|pid| SlowDisk::attach(pid, sync)).collect::<Result<_, _>>()?;
+    }
+    let writer = Writer::new(&servers.addresses, sync + round_trip);
+    let gap = thread::scope(|scope| {
+        scope.spawn(|| writer.run(scope));
+        let gap = fail_over(&mut servers, &mut links, &writer, point);
+        writer.is_done.store(true, Ordering::SeqCst);
+        gap
+    })?;
+    let attached = disks.iter_mut().map(SlowDisk::is_attached).filter(|is_attached| *is_attached).count();
+    ensure!(sync.is_zero() || attached >= MEMBERS - 1, "strace has ended; it needs root or ptrace_scope 0");
+    let mut latencies: Vec<_> = writer.puts().iter().map(|put| put.acknowledged - put.sent).collect();
+    latencies.sort();
+    Ok(Outcome {
+        gap: gap.unwrap_or(OUTAGE),
+        terms: term(&writer.targets())?.saturating_sub(first_term),
+        latency: latencies.get(latencies.len() / 2).copied().unwrap_or_default(),
+    })
+}
+
+/// Signals the leader and returns the gap, or `None` if the store stops serving before or after that.
+fn fail_over(
+    servers: &mut Servers,
+    links: &mut Vec<SlowLink>,
+    writer: &Writer,
+    point: Point,
+) -> anyhow::Result<Option<Duration>> {
+    // Long enough to show an election that the delays alone cause, and a second one after the failover.
+    let settle = Duration::from_secs(2) + writer.delay * 2;
+    // The signal must not always arrive at the same point of a commit.
+    let jitter = writer.delay * (RandomState::new().hash_one(()) % 100) as u32 / 100;
+    if !writer.await_put(Instant::now() + settle + jitter) {
+        return Ok(None);
+    }
+    let leader = loop {
+        let leads =
+            |address: &String| status(address).is_some_and(|s| s["leader"] == s["header"]["member_id"]);
+        if let Some(leader) = servers.addresses.iter().position(leads) {
+            break leader;
+        }
+        if !writer.await_put(Instant::now()) {
+            return Ok(None);
+        }
+    };
+    writer.excluded.store(leader, Ordering::SeqCst);
+    let signalled_at = Instant::now();
+    let pid = &servers.pids()[leader];
+    tools::output(&mut tools::program("sh", &["-c", "kill -s $0 $1", point.fault.signal(), pid]))?;
+    while !servers.has_exited(leader)? {
+        ensure!(signalled_at.elapsed() < 2 * OUTAGE, "the leader has not exited after its signal");
+        sleep(POLL_INTERVAL);
+    }
+    if !links.is_empty() {
+        drop(links.remove(leader));
+    }
+    if !(writer.await_put(Instant::now()) && writer.await_put(Instant::now() + settle)) {
+        return Ok(None);
+    }
+    let puts = writer.puts();
+    let pairs = puts.windows(2).filter(|pair| pair[1].acknowledged > signalled_at);
+    Ok(pairs.map(|pair| pair[1].acknowledged - pair[0].acknowledged).max())
+}
+
+fn status(address: &str) -> Option<Value> {
+    call(address, "maintenance/status", "{}", CALL_TIMEOUT).ok()
+}
+
+/// The highest term of these members.
+fn term(addresses: &[String]) -> anyhow::Result<u64> {
+    let terms = addresses.iter().filter_map(|address| status(address)?["raftTerm"].as_str()?.parse().ok());
+    terms.max().context("no member reports its term")
+}
+
+struct Put {
+    sent: Instant,
+    acknowledged: Instant,
+}
+
+/// Sends puts to the members in turn.
+struct Writer {
+    addresses: Vec<String>,
+    /// One sync and one round trip.
+    delay: Duration,
+    began: Instant,
+    /// The index of the member that was signalled; out of range until then.
+    excluded: AtomicUsize,
+    is_done: AtomicBool,
+    /// In the order of their acknowledgements.
+    puts: Mutex<Vec<Put>>,
+}
+
+impl Writer {
+    fn new(addresses: &[String], delay: Duration) -> Self {
+        Self {
+            addresses: addresses.to_vec(),
+            delay,
+            began: Instant::now(),
+            excluded: AtomicUsize::new(usize::MAX),
+            is_done: AtomicBool::new(false),
+            puts: Mutex::default(),
+        }
+    }
+
+    fn run<'scope>(&'scope self, scope: &'scope Scope<'scope, '_>) {
+        // The interval is the resolution of the gap. Slow points have long gaps, and can save CPU time.
+        let interval = Duration::from_millis(25) + self.delay / 8;
+        for number in (0..).take_while(|_| !self.is_done.load(Ordering::SeqCst)) {
+            let targets = self.targets();
+            scope.spawn(move || {
+                let sent = Instant::now();
+                if call(&targets[number % targets.len()], "kv/put", r#"{"key": "aw=="}"#, CALL_TIMEOUT)
+                    .is_ok()
+                {
+                    self.puts().push(Put { sent, acknowledged: Instant::now() });
+                }
+            });
+            sleep(interval);
+        }
+    }
+
+    fn targets(&self) -> Vec<String> {
+        let excluded = self.addresses.get(self.excluded.load(Ordering::SeqCst));
+        self.addresses.iter().filter(|address| Some(*address) != excluded).cloned().collect()
+    }
+
+    fn puts(&self) -> MutexGuard<'_, Vec<Put>> {
+        self.puts.lock().expect("no thread panics while it holds the lock")
+    }
+
+    /// Waits until a put that was sent after `since` is acknowledged. Returns false after an outage.
+    fn await_put(&self, since: Instant) -> bool {
+        loop {
+            sleep(POLL_INTERVAL);
+            let puts = self.puts();
+            if puts.last().map_or(self.began, |put| put.acknowledged).elapsed() > OUTAGE {
+                return false;
+            }
+            if puts.iter().any(|put| put.sent > since) {
+                return true;
+            }
+        }
+    }
+}
