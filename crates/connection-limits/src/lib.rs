@@ -13,8 +13,11 @@
 //! | `permit` | one connection's deadline and state |
 //! | `pool` | counts descriptors and chooses the connection to evict |
 //! | `descriptors`, `listener`, `tcp` | the process's limit; kinds of listeners and their counters; socket options |
+//! | `dns` | resolves the host names of outgoing connections |
 
 mod descriptors;
+#[doc(hidden)]
+pub mod dns;
 mod limiter;
 mod listener;
 mod permit;

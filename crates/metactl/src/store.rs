@@ -2,13 +2,14 @@
 
 use std::time::Duration;
 
+use connection_limits::dns;
 use futures_util::future::join_all;
 use meta_api::pb::etcdserverpb::{
     self as pb, auth_client::AuthClient, cluster_client::ClusterClient, kv_client::KvClient,
     lease_client::LeaseClient, maintenance_client::MaintenanceClient, watch_client::WatchClient,
 };
 use meta_api::socket_url::SocketUrl;
-use meta_client::etcd::{Line, SocketDialer, TlsDialer, Token, requires_tls};
+use meta_client::etcd::{Line, SocketDialer, TcpDialer, TlsDialer, Token, requires_tls};
 use meta_types::limits::MAX_GRPC_MESSAGE_BYTES;
 use tokio::time::timeout;
 use tonic::{
@@ -44,6 +45,7 @@ impl Store {
     /// Connects to the first endpoint that works, or else to the first that responds. A replica also accepts connections
     /// while it starts, is cut off from its peers, or waits for its disk.
     pub async fn connect(globals: &Globals) -> Result<Self, Failure> {
+        dns::prefetch(&globals.endpoints).await;
         let (mut failures, mut unhealthy) = (Vec::new(), None);
         for endpoint in &globals.endpoints {
             let failure = match Self::connect_to(endpoint, globals).await {
@@ -150,6 +152,7 @@ async fn open(address: &str, globals: &Globals) -> Result<Channel, Failure> {
     if is_tls(address) {
         crate::tls::seed_random(&globals.tls.connector());
     }
+    dns::prefetch([address]).await;
     let connected = if let Some(socket) = socket {
         let dialer = SocketDialer::new(socket, globals.tls.connector());
         timeout(TLS_CONNECT_TIMEOUT.min(globals.command_timeout), built.connect_with_connector(dialer)).await
@@ -158,7 +161,7 @@ async fn open(address: &str, globals: &Globals) -> Result<Channel, Failure> {
         let (built, dialer) = (built.origin(origin), TlsDialer::new(globals.tls.connector()));
         timeout(TLS_CONNECT_TIMEOUT.min(globals.command_timeout), built.connect_with_connector(dialer)).await
     } else {
-        timeout(CONNECT_TIMEOUT.min(globals.command_timeout), built.connect()).await
+        timeout(CONNECT_TIMEOUT.min(globals.command_timeout), built.connect_with_connector(TcpDialer)).await
     };
     let unreachable = |reason: &str| Failure::unavailable(format!("cannot reach {address}: {reason}"));
     connected.map_err(|_| unreachable("timed out"))?.map_err(|error| {

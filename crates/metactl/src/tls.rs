@@ -14,10 +14,7 @@ use meta_api::socket_url::SocketUrl;
 use process_kit::address::strip_https;
 use rustix::fs::{MemfdFlags, memfd_create};
 use tls_kit::{ALPN_GRPC, Connector, Identity, Remedy, Role, Setting, Tls, TlsOptions};
-use tokio::{
-    io::{AsyncReadExt as _, AsyncWriteExt as _},
-    net::TcpStream,
-};
+use tokio::io::{AsyncReadExt as _, AsyncWriteExt as _};
 
 use crate::{address::without_scheme, exit::Failure};
 
@@ -156,7 +153,7 @@ impl Credentials {
         if !is_tls && accepts_plain_text(address).await {
             return None;
         }
-        let stream = TcpStream::connect(address).await.ok()?;
+        let stream = connection_limits::dns::connect(address).await.ok()?;
         let (host, _) = address.rsplit_once(':')?;
         if is_tls {
             let greeting = async {
@@ -186,7 +183,7 @@ async fn accepts_plain_text(address: &str) -> bool {
     const SETTINGS: u8 = 4;
     const ACK: u8 = 1;
     let acknowledged = async {
-        let mut stream = TcpStream::connect(address).await?;
+        let mut stream = connection_limits::dns::connect(address).await?;
         stream.write_all(HTTP2_PREFACE).await?;
         loop {
             let mut head = [0; 9];

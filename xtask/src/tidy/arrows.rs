@@ -34,10 +34,10 @@ const ARROWS: &[(&str, &[&str])] = &[
             "tls-kit",
         ],
     ),
-    ("meta-client", &["meta-types", "meta-api", "retry-policy", "tls-kit"]),
+    ("meta-client", &["meta-types", "meta-api", "connection-limits", "retry-policy", "tls-kit"]),
     ("records", &["meta-types", "meta-client", "record-kinds"]),
-    ("icp-store", &["records", "retry-policy", "tls-kit"]),
-    ("flink-rest", &["retry-policy", "tls-kit"]),
+    ("icp-store", &["records", "connection-limits", "retry-policy", "tls-kit"]),
+    ("flink-rest", &["connection-limits", "retry-policy", "tls-kit"]),
     ("rest-model", &["meta-types", "records", "icp-store", "process-kit"]),
     ("process-kit", &["meta-types", "connection-limits", "retry-policy", "tls-kit"]),
     (

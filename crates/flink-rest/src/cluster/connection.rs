@@ -2,6 +2,7 @@
 
 use std::time::Duration;
 
+use connection_limits::dns::HttpResolver;
 use reqwest::redirect::Policy;
 use reqwest::{Client, ClientBuilder};
 use tls_kit::{Connector, Tls};
@@ -14,7 +15,7 @@ const CONNECT_TIMEOUT: Duration = Duration::from_secs(2);
 /// Starts a client that connects directly, whatever `http_proxy` says.
 pub(super) fn client(addresses: &[Address], tls: Option<&Tls>) -> ClientBuilder {
     let connector = tls.map_or_else(Connector::system, Tls::connector);
-    let builder = Client::builder().no_proxy().connect_timeout(CONNECT_TIMEOUT);
+    let builder = Client::builder().no_proxy().dns_resolver(HttpResolver).connect_timeout(CONNECT_TIMEOUT);
     builder.redirect(redirects(addresses)).tls_backend_preconfigured(connector.config(&[]))
 }
 

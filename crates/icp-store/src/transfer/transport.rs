@@ -3,6 +3,7 @@
 use std::error::Error;
 use std::time::Duration;
 
+use connection_limits::dns::HttpResolver;
 use reqwest::redirect::Policy;
 use reqwest::{Client, ClientBuilder};
 use tls_kit::Connector;
@@ -37,7 +38,8 @@ impl Transport {
             Some(connector) => (connector.clone(), Policy::none()),
             None => (Connector::system(), Policy::default()),
         };
-        let builder = Client::builder().no_proxy().pool_idle_timeout(POOL_IDLE_TIMEOUT);
+        let builder =
+            Client::builder().no_proxy().dns_resolver(HttpResolver).pool_idle_timeout(POOL_IDLE_TIMEOUT);
         builder.redirect(redirects).tls_backend_preconfigured(connector.config(&[]))
     }
 

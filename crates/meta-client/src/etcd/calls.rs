@@ -116,7 +116,7 @@ impl Kv for EtcdKv {
         let chosen = if id != 0 { id } else { (self.connections.rng().next_u64() >> 1).max(1) as LeaseId };
         let message = pb::LeaseGrantRequest { ttl: ttl.as_secs() as i64, id: chosen };
         let send = |line, request| async move { LeaseClient::new(line).lease_grant(request).await };
-        let repeat = if id == 0 { Repeat::Always } else { Repeat::IfNotSent };
+        let repeat = if id == 0 { Repeat::Overlapping } else { Repeat::IfNotSent };
         match self.unary(repeat, message, send).await {
             Ok(reply) => Ok(LeaseGranted { id: reply.id, ttl: Duration::from_secs(reply.ttl.max(0) as u64) }),
             Err(KvError::Rejected { code: FAILED_PRECONDITION, .. }) if id == 0 => {
@@ -135,7 +135,7 @@ impl Kv for EtcdKv {
                 LeaseClient::new(channel).lease_keep_alive(timed(requests, limit)).await?.into_inner();
             responses.message().await?.ok_or_else(|| Status::unavailable("the keep-alive stream ended"))
         };
-        let reply = self.connections.call(Repeat::Always, call).await?;
+        let reply = self.connections.call(Repeat::Overlapping, call).await?;
         Ok((reply.ttl > 0).then(|| Duration::from_secs(reply.ttl as u64)))
     }
 
@@ -146,7 +146,7 @@ impl Kv for EtcdKv {
             let request = timed(pb::LeaseRevokeRequest { id }, limit);
             async move { LeaseClient::new(channel).lease_revoke(request).await }
         };
-        match self.connections.call(Repeat::Always, call).await {
+        match self.connections.call(Repeat::Overlapping, call).await {
             Ok(_) => Ok(()),
             // An earlier attempt whose response was lost may have revoked it. Either way, the lease is gone.
             Err(KvError::Rejected { code: NOT_FOUND, .. }) if tries > 1 => Ok(()),

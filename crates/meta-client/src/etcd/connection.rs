@@ -2,9 +2,10 @@
 
 use std::future::Future;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
 use std::time::Duration;
 
+use connection_limits::dns;
 use meta_api::socket_url::SocketUrl;
 use meta_api::status::{ErrorClass, classify};
 use meta_types::seams::Rng;
@@ -17,6 +18,7 @@ use tonic::{Request, Status};
 use super::activity::Activity;
 use super::channel::{channel, uses_tls};
 use super::login::{Line, Login, Token};
+use super::overlap::Attempts;
 use crate::kv::KvError;
 
 /// The timeouts and credentials of a client.
@@ -57,6 +59,8 @@ const MAX_LOGINS: usize = 2;
 pub(super) enum Repeat {
     /// The call is read-only or idempotent.
     Always,
+    /// The call is idempotent and waits for a commit. An attempt that times out stays in flight.
+    Overlapping,
     /// The call is retried only if it is known not to have been applied.
     IfNotSent,
 }
@@ -90,6 +94,10 @@ pub fn endpoint(name: &str, options: &EtcdOptions) -> Result<Endpoint, KvError> 
 pub(super) struct Connections {
     channels: Vec<(String, Channel)>,
     current: AtomicUsize,
+    /// For each endpoint, the one to fail over to.
+    successors: Vec<usize>,
+    /// True until the endpoints' host names have been looked up once.
+    needs_lookup: AtomicBool,
     options: EtcdOptions,
     rng: Arc<dyn Rng>,
     token: Token,
@@ -114,7 +122,8 @@ impl Connections {
             let name = name.as_ref().trim();
             channels.push((name.to_owned(), channel(name, &options, &connector)?));
         }
-        Ok(Self { connector: Some(connector), ..Self::over(channels, options, Arc::new(ProcessRng))? })
+        let connections = Self::over(channels, options, Arc::new(ProcessRng))?;
+        Ok(Self { connector: Some(connector), needs_lookup: AtomicBool::new(true), ..connections })
     }
 
     /// Creates separate connections to the same endpoints, driven by the current runtime.
@@ -138,8 +147,10 @@ impl Connections {
         // Start at a random endpoint, so that clients spread out.
         let current = AtomicUsize::new((rng.next_u64() % channels.len() as u64) as usize);
         Ok(Self {
+            successors: random_cycle(channels.len(), &*rng),
             channels,
             current,
+            needs_lookup: AtomicBool::new(false),
             options,
             rng,
             token: Token::default(),
@@ -227,9 +238,9 @@ impl Connections {
         Ok(())
     }
 
-    /// Fails over to the endpoint after `at`, unless another call has already done so.
+    /// Fails over to the successor of `at`, unless another call has already done so.
     pub fn fail_over(&self, at: usize) {
-        let next = (at + 1) % self.channels.len();
+        let next = self.successors[at];
         let _ = self.current.compare_exchange(at, next, Ordering::Relaxed, Ordering::Relaxed);
     }
 
@@ -255,7 +266,13 @@ impl Connections {
     where
         F: Future<Output = Result<T, Status>> + Send,
     {
+        // A slow lookup takes as long as a whole call may.
+        if self.needs_lookup.load(Ordering::Relaxed) {
+            Box::pin(dns::prefetch(self.endpoints())).await;
+            self.needs_lookup.store(false, Ordering::Relaxed);
+        }
         let deadline = Instant::now() + self.options.call_timeout;
+        let mut in_flight = Attempts::new();
         let mut backoff = None;
         let (mut tries, mut timeouts) = (0, 0);
         let mut try_timeout = self.options.try_timeout;
@@ -264,11 +281,15 @@ impl Connections {
         loop {
             let (at, channel) = self.current();
             let left = deadline.saturating_duration_since(Instant::now());
-            let limit = if repeat == Repeat::Always { left.min(try_timeout) } else { left };
+            let limit = if repeat == Repeat::IfNotSent { left } else { left.min(try_timeout) };
             let began = Instant::now();
             let first_login = self.log_in_first(at, deadline).await;
             let seen = self.logins.load(Ordering::Relaxed);
             let attempt = match first_login {
+                Ok(()) if repeat == Repeat::Overlapping => {
+                    let first = in_flight.add(at, call(channel, left), limit).await;
+                    Ok(first.map(|result| result.map(|success| self.stay_with(success))))
+                }
                 Ok(()) => Ok(activity.unless_silent(limit, call(channel, limit)).await),
                 Err(error) => Err(error),
             };
@@ -295,7 +316,7 @@ impl Connections {
             }
             let again = match &error {
                 KvError::NotSent(_) => true,
-                KvError::Unknown(_) => repeat == Repeat::Always,
+                KvError::Unknown(_) => repeat != Repeat::IfNotSent,
                 // A full store rejected this attempt, but an earlier one without a response may have been applied.
                 KvError::Rejected { code: RESOURCE_EXHAUSTED, .. } => return Err(unknown.unwrap_or(error)),
                 KvError::Rejected { .. } | KvError::Compacted { .. } => return Err(error),
@@ -323,6 +344,12 @@ impl Connections {
         }
     }
 
+    /// Returns to an endpoint that was only slow.
+    fn stay_with<T>(&self, (at, response): (usize, T)) -> T {
+        self.current.store(at, Ordering::Relaxed);
+        response
+    }
+
     fn named(&self, at: usize, error: KvError) -> KvError {
         let name = &self.channels[at].0;
         match error {
@@ -331,6 +358,16 @@ impl Connections {
             other => other,
         }
     }
+}
+
+/// Returns the successor of each index in a random cycle through all of them (Sattolo's algorithm). If all clients failed
+/// over in the same order, a rolling restart of the replicas would gather them on one.
+fn random_cycle(len: usize, rng: &dyn Rng) -> Vec<usize> {
+    let mut successors: Vec<usize> = (0..len).collect();
+    for last in (1..len).rev() {
+        successors.swap(last, (rng.next_u64() % last as u64) as usize);
+    }
+    successors
 }
 
 /// Whether a TLS port has rejected a plain connection. It does so with HTTP/2's `INADEQUATE_SECURITY`, which tonic
@@ -359,4 +396,28 @@ pub(super) fn timed<T>(message: T, limit: Duration) -> Request<T> {
     let mut request = Request::new(message);
     request.set_timeout(limit);
     request
+}
+
+#[cfg(test)]
+mod tests {
+    use super::*;
+
+    #[tokio::test]
+    async fn a_rolling_restart_leaves_the_clients_spread() {
+        let mut clients = [0; 5];
+        for _ in 0..500 {
+            let endpoints = (1..=5).map(|port| format!("127.0.0.1:{port}"));
+            let client = Connections::new(endpoints, EtcdOptions::default(), Connector::system()).unwrap();
+            let mut tried = [false; 5];
+            for _ in 0..5 {
+                tried[client.current().0] = true;
+                client.fail_over(client.current().0);
+            }
+            assert_eq!(tried, [true; 5]);
+            (0..5).for_each(|restarted| client.fail_over(restarted));
+            clients[client.current().0] += 1;
+        }
+        // The last replica to restart gets clients only when they fail over again.
+        assert!(clients[..4].iter().all(|count| (25..300).contains(count)), "{clients:?}");
+    }
 }

@@ -9,7 +9,8 @@
 //! | rejected, compacted | returned | returned |
 //!
 //! Lease revocations, and grants for which the client chooses the id, are retried like reads, because a duplicate can
-//! be recognized. A range, a delete or a transaction outlives its deadline for as long as its response keeps arriving.
+//! be recognized. Their earlier attempts stay in flight, because a commit can take longer than an attempt's timeout.
+//! A range, a delete or a transaction outlives its deadline for as long as its response keeps arriving.
 
 mod activity;
 mod calls;
@@ -17,6 +18,7 @@ mod channel;
 mod connection;
 mod inspect;
 mod login;
+mod overlap;
 mod watch;
 
 use std::sync::Arc;
@@ -26,7 +28,7 @@ use meta_types::seams::Rng;
 use tls_kit::Connector;
 use tonic::transport::Channel;
 
-pub use channel::{SocketDialer, TlsDialer, channel};
+pub use channel::{SocketDialer, TcpDialer, TlsDialer, channel};
 pub use connection::{EtcdOptions, endpoint, requires_tls};
 pub use login::{Line, Login, Token};
 

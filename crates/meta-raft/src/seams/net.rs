@@ -7,10 +7,10 @@ use std::net::SocketAddr;
 use std::pin::Pin;
 use std::sync::Arc;
 
-use connection_limits::configure_tcp;
+use connection_limits::{configure_tcp, dns};
 use tokio::io::{AsyncRead, AsyncWrite};
+use tokio::net::TcpListener;
 use tokio::net::unix::UCred;
-use tokio::net::{TcpListener, TcpStream};
 
 /// A boxed future that can move between threads.
 pub type BoxFuture<'a, T> = Pin<Box<dyn Future<Output = T> + Send + 'a>>;
@@ -59,7 +59,7 @@ impl Net for TcpNet {
 
     fn connect<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Connection>>> {
         Box::pin(async move {
-            let stream = TcpStream::connect(addr).await?;
+            let stream = dns::connect(addr).await?;
             configure_tcp(&stream)?;
             Ok(Box::new(stream) as Box<dyn Connection>)
         })

@@ -6,6 +6,7 @@
 use std::collections::BTreeSet;
 use std::net::IpAddr;
 
+use connection_limits::dns;
 use futures_util::StreamExt as _;
 use futures_util::stream::FuturesUnordered;
 use process_kit::browser::host_of;
@@ -25,7 +26,7 @@ pub(super) async fn verify(identity: &Identity, source: IpAddr, peers: &[String]
     let others = identity.dns_names.iter().filter(|name| !name.starts_with('*') && !members.contains(*name));
     let mut lookups = FuturesUnordered::new();
     for name in members.iter().chain(others).take(MAX_LOOKUPS) {
-        lookups.push(tokio::net::lookup_host((name.clone(), 0)));
+        lookups.push(dns::resolve(name, 0));
     }
     while let Some(addresses) = lookups.next().await {
         if addresses.into_iter().flatten().any(|address| address.ip().to_canonical() == source) {

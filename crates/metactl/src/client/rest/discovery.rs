@@ -136,6 +136,7 @@ impl Dispatchers {
         }
         let http = reqwest::Client::builder()
             .connect_timeout(if uses_tls { 2 * CONNECT_TIMEOUT } else { CONNECT_TIMEOUT })
+            .dns_resolver(connection_limits::dns::HttpResolver)
             .no_proxy()
             .redirect(proxy::redirects(globals.token.is_some()))
             .tls_backend_preconfigured(globals.tls.connector().config(&[]))

@@ -89,6 +89,7 @@ impl Dispatchers {
         if let Some(segment) = segments.find(|segment| matches!(*segment, "." | "..")) {
             return Err(Failure::usage(format!("{segment:?} is not a valid name")));
         }
+        connection_limits::dns::prefetch(&self.urls).await;
         let (mut failures, mut was_sent, mut declined) = (Vec::new(), false, None);
         let mut stale = None;
         let (first, count) = (self.first.load(Ordering::Relaxed), self.urls.len());

@@ -7,7 +7,6 @@ use std::time::Duration;
 use clap::Args;
 use tls_kit::{Setting, Tls, TlsOptions};
 use tokio::io::{AsyncRead, AsyncReadExt as _, AsyncWrite, AsyncWriteExt as _};
-use tokio::net::TcpStream;
 
 use crate::cli::Globals;
 use crate::exit::{CommandResult, Failure, OK};
@@ -70,7 +69,7 @@ impl Probe {
         let (authority, path) = self.split();
         let host = self.server_name.as_deref().unwrap_or(authority.rsplit_once(':').unwrap_or_default().0);
         let request = format!("GET /{path} HTTP/1.0\r\nHost: {authority}\r\n\r\n");
-        let stream = TcpStream::connect(authority).await?;
+        let stream = connection_limits::dns::connect(authority).await?;
         match tls {
             Some(tls) => exchange(tls.connector().connect(host, &[], stream).await?, &request).await,
             None => exchange(stream, &request).await,
