@@ -2,6 +2,7 @@
 
 use std::pin::Pin;
 use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::{Stream, StreamExt};
 use meta_api::pb::etcdserverpb as pb;
@@ -25,6 +26,10 @@ use crate::rpc::size_limit::too_large_in_stream;
 const RENEWAL_QUEUE: usize = 16_384;
 /// Maximum number of renewals in one log entry.
 const RENEWALS_PER_ENTRY: usize = 1_024;
+/// Maximum number of renewals that one stream has in flight. etcd's clients renew all their leases on one stream.
+const RENEWALS_PER_STREAM: usize = 4_096;
+/// How long a batch of renewals waits for the previous one. On a slow disk, waiting for its commit would double the latency.
+const MAX_BATCH_WAIT: Duration = Duration::from_millis(100);
 /// Responses that a keep-alive stream buffers for a client that reads slowly.
 const RESPONSE_BUFFER: usize = 16;
 
@@ -157,37 +162,23 @@ impl Lease for LeaseService {
 async fn keep_alive(
     service: LeaseService,
     caller: Caller,
-    mut requests: Streaming<pb::LeaseKeepAliveRequest>,
+    requests: Streaming<pb::LeaseKeepAliveRequest>,
     responses: mpsc::Sender<Result<pb::LeaseKeepAliveResponse, Status>>,
 ) {
-    let context = &service.context;
+    let mut renewals =
+        requests.map(|request| service.respond(&caller, request)).buffered(RENEWALS_PER_STREAM);
     loop {
-        let request = tokio::select! {
-            () = context.shutdown.cancelled() => {
+        let response = tokio::select! {
+            () = service.context.shutdown.cancelled() => {
                 // A full buffer means that the client is not reading. It will find the stream closed.
                 let _ = responses.try_send(Err(Status::unavailable(SERVER_STOPPED)));
                 return;
             }
             () = responses.closed() => return,
-            request = requests.next() => request,
+            response = renewals.next() => response,
         };
-        let pb::LeaseKeepAliveRequest { id } = match request {
-            Some(Ok(request)) => request,
-            Some(Err(status)) => {
-                // Sending fails only if the client has disconnected.
-                let _ = responses.send(Err(too_large_in_stream(status))).await;
-                return;
-            }
-            None => return,
-        };
-        let call = context.begin(Rpc::LeaseKeepAlive);
-        let renewed = call.ended(service.renew(&caller, id).await);
-        let ends = renewed.is_err();
-        let response = renewed.map(|(revision, ttl)| pb::LeaseKeepAliveResponse {
-            header: context.header(revision),
-            id,
-            ttl,
-        });
+        let Some(response) = response else { return };
+        let ends = response.is_err();
         if responses.send(response).await.is_err() || ends {
             return;
         }
@@ -195,6 +186,17 @@ async fn keep_alive(
 }
 
 impl LeaseService {
+    async fn respond(
+        &self,
+        caller: &Caller,
+        request: Result<pb::LeaseKeepAliveRequest, Status>,
+    ) -> Result<pb::LeaseKeepAliveResponse, Status> {
+        let pb::LeaseKeepAliveRequest { id } = request.map_err(too_large_in_stream)?;
+        let call = self.context.begin(Rpc::LeaseKeepAlive);
+        let (revision, ttl) = call.ended(self.renew(caller, id).await)?;
+        Ok(pb::LeaseKeepAliveResponse { header: self.context.header(revision), id, ttl })
+    }
+
     /// Authorizes and queues a renewal. The state machine cannot authorize it, because many callers share a command.
     async fn renew(&self, caller: &Caller, id: LeaseId) -> Result<(Revision, i64), Status> {
         self.context.authorize(caller, "LeaseKeepAlive", Need::Lease(id, Access::Write)).map(drop)?;
@@ -207,25 +209,31 @@ impl LeaseService {
 
 /// Proposes the queued renewals as one command. Those that arrive while it is in flight form the next batch.
 async fn renew_all(context: Arc<Context>, mut waiting: mpsc::Receiver<Renewal>) {
-    let mut batch = Vec::new();
     loop {
+        let mut batch = Vec::new();
         tokio::select! {
             () = context.shutdown.cancelled() => return,
             taken = waiting.recv_many(&mut batch, RENEWALS_PER_ENTRY) => if taken == 0 { return },
         }
-        let ids: Vec<_> = batch.iter().map(|renewal| renewal.id).collect();
-        let renewed = context.propose(&Command::LeaseKeepAlive { ids }, Deadline::SERVER).await;
-        let (revision, ttls) = match renewed {
-            Ok((revision, Applied::LeaseKeepAlive { ttls })) if ttls.len() == batch.len() => (revision, ttls),
-            other => {
-                let status = other.err().unwrap_or_else(|| Status::unavailable(NO_LEADER));
-                batch.drain(..).for_each(|renewal| drop(renewal.reply.send(Err(status.clone()))));
-                continue;
+        // The batch goes on after the timeout.
+        let _ = tokio::time::timeout(MAX_BATCH_WAIT, tokio::spawn(renew_batch(context.clone(), batch))).await;
+    }
+}
+
+async fn renew_batch(context: Arc<Context>, batch: Vec<Renewal>) {
+    let ids: Vec<_> = batch.iter().map(|renewal| renewal.id).collect();
+    // Sending a reply fails only if its stream has ended.
+    match context.propose(&Command::LeaseKeepAlive { ids }, Deadline::SERVER).await {
+        Ok((revision, Applied::LeaseKeepAlive { ttls })) if ttls.len() == batch.len() => {
+            for (renewal, ttl) in batch.into_iter().zip(ttls) {
+                let _ = renewal.reply.send(Ok((revision, ttl)));
             }
-        };
-        for (renewal, ttl) in batch.drain(..).zip(ttls) {
-            // Sending fails only if the stream has ended.
-            let _ = renewal.reply.send(Ok((revision, ttl)));
+        }
+        other => {
+            let status = other.err().unwrap_or_else(|| Status::unavailable(NO_LEADER));
+            for renewal in batch {
+                let _ = renewal.reply.send(Err(status.clone()));
+            }
         }
     }
 }

@@ -59,6 +59,22 @@ async fn keep_alives_are_answered_in_order_and_an_unknown_lease_has_ttl_0() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn the_renewals_of_one_stream_share_log_entries() {
+    const RENEWALS: i64 = 5_000;
+    let mut lone = Lone::start().await;
+    let applied = lone.replica.raft().applied();
+    let before = applied.borrow().unwrap();
+    let requests = tokio_stream::iter((1..=RENEWALS).map(|id| pb::LeaseKeepAliveRequest { id }));
+    let mut responses = lone.lease.lease_keep_alive(requests).await.unwrap().into_inner();
+    for id in 1..=RENEWALS {
+        assert_eq!(within("a renewal", responses.message()).await.unwrap().unwrap().id, id);
+    }
+    assert_eq!(responses.message().await.unwrap(), None);
+    let entries = applied.borrow().unwrap() - before;
+    assert!(entries < RENEWALS as u64 / 4, "{entries} entries");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_revoke_is_one_revision_with_its_keys_sorted_and_one_without_keys_is_none() {
     let mut lone = Lone::start().await;
     lone.lease.lease_grant(grant(60, 1)).await.unwrap();
