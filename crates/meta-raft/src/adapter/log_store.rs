@@ -8,9 +8,12 @@
 //! ```
 //!
 //! Votes and entries reach the disk in call order; openraft's safety depends on that. Saving a vote returns once
-//! the vote is durable. The committed position has no sync of its own and becomes durable with the next one. A
-//! stale position only means that the tail is applied again once a leader confirms it. The queue is bounded:
-//! above [`QUEUE_BYTES`] the caller waits for the disk. A failed sync is fatal: openraft gets the error and stops.
+//! its term and candidate are durable. The committed position has no sync of its own and becomes durable with the next
+//! one. A stale position only means that the tail is applied again once a leader confirms it. A failed sync is fatal:
+//! openraft gets the error and stops.
+//!
+//! An append never waits, because RaftCore also handles the heartbeats. The leader's handler and the peer server bound
+//! the queue by [`QUEUE_BYTES`] before they pass entries to openraft.
 
 use std::fmt::Debug;
 use std::io;
@@ -26,8 +29,10 @@ use meta_types::controls::{Control, active};
 use meta_types::seams::Clock;
 use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use tokio::sync::{Notify, mpsc, oneshot};
+use tokio::time::Instant;
 
-use crate::seams::workers::{Priority, Workers};
+use crate::seams::workers::{Priority, Workers, blocking};
+use crate::state::election_hold::ElectionHold;
 use crate::types::payload::{decode_entry, encode_entry};
 use crate::types::{Entry, EntryPayload, LogId, Proposal, TypeConfig, Vote, log_id, term_of};
 
@@ -57,13 +62,37 @@ pub(crate) struct FlushTimes {
     pub(crate) total_us: AtomicU64,
     /// Duration of the longest sync, in microseconds.
     pub(crate) max_us: AtomicU64,
+    /// Duration of the last sync that wrote something, in microseconds.
+    last_us: AtomicU64,
+    /// The index of the log's last entry when the previous disk operation ended.
+    last_before: AtomicU64,
     /// Clock reading in microseconds when the current disk operation began; 0 while the flusher is idle.
     pub(crate) since_us: AtomicU64,
     /// Histogram of sync durations. Each bucket's bound is twice the previous one, and the last bucket is unbounded.
     pub(crate) by_time: [AtomicU64; SYNC_TIMES],
 }
 
+/// A disk operation of the log that is in progress.
+#[derive(Debug, Clone, Copy, PartialEq, Eq)]
+pub(crate) struct PendingSync {
+    since_us: u64,
+    /// No entry after this index has had to wait for an earlier operation.
+    pub(crate) last_before: u64,
+}
+
 impl FlushTimes {
+    /// Returns the current disk operation, or `None` while the flusher is idle.
+    pub(crate) fn pending(&self) -> Option<PendingSync> {
+        let since_us = self.since_us.load(Ordering::Relaxed);
+        (since_us != 0)
+            .then(|| PendingSync { since_us, last_before: self.last_before.load(Ordering::Relaxed) })
+    }
+
+    /// Returns the duration of the last sync.
+    pub(crate) fn last_sync(&self) -> Duration {
+        Duration::from_micros(self.last_us.load(Ordering::Relaxed))
+    }
+
     /// Returns for how long the current disk operation has run; zero while the flusher is idle.
     pub(crate) fn pending_for(&self, clock: &dyn Clock) -> Duration {
         match self.since_us.load(Ordering::Relaxed) {
@@ -96,6 +125,8 @@ pub(crate) struct LogStore {
     waiters: mpsc::UnboundedSender<Waiter>,
     flushed: Arc<Notify>,
     grown: Arc<Notify>,
+    workers: Arc<dyn Workers>,
+    hold: Arc<ElectionHold>,
 }
 
 /// Stops the flusher, which keeps the directory locked until its last sync even if this handle is dropped.
@@ -110,6 +141,7 @@ pub(crate) struct LogParts {
     pub(crate) clock: Arc<dyn Clock>,
     pub(crate) workers: Arc<dyn Workers>,
     pub(crate) times: Arc<FlushTimes>,
+    pub(crate) hold: Arc<ElectionHold>,
     /// The directory's lock, if there is a directory.
     pub(crate) _lock: Option<Arc<DirectoryLock>>,
 }
@@ -124,6 +156,8 @@ impl LogStore {
             waiters: waiters.clone(),
             flushed: flushed.clone(),
             grown: Arc::default(),
+            workers: parts.workers.clone(),
+            hold: parts.hold.clone(),
         };
         let workers = parts.workers.clone();
         let (end, ended) = oneshot::channel();
@@ -181,14 +215,28 @@ impl LogStore {
         Ok(loaded)
     }
 
-    async fn wait_for_capacity(&self) {
-        loop {
+    /// Makes a vote durable in the log and in the watermark. The two syncs overlap, because an election waits for those
+    /// of the candidate and then for those of a voter.
+    async fn sync_vote(&self, vote: meta_store::Vote) -> io::Result<()> {
+        let wal = self.wal.clone();
+        let marked = blocking(&*self.workers, move || wal.mark_vote(vote));
+        let (synced, marked) = tokio::join!(self.sync(), marked);
+        synced.and(marked?.map_err(io::Error::other))
+    }
+
+    /// Waits until the queue has capacity for more entries.
+    pub(crate) async fn wait_for_capacity(&self) {
+        while self.wal.queued_bytes() >= QUEUE_BYTES {
             let flushed = self.flushed.notified();
             if self.wal.queued_bytes() < QUEUE_BYTES {
                 return;
             }
             // A stopped flusher never drains the queue, but then the next append fails.
-            let _ = tokio::time::timeout(Duration::from_millis(100), flushed).await;
+            if tokio::time::timeout(Duration::from_millis(100), flushed).await.is_err()
+                && self.waiters.is_closed()
+            {
+                return;
+            }
         }
     }
 
@@ -318,12 +366,21 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             node_id: vote.leader_id.voted_for,
             committed: vote.committed,
         };
+        let is_durable =
+            self.wal.vote().is_some_and(|old| (old.term, old.node_id) == (vote.term, vote.node_id));
         self.wal.save_vote(vote).map_err(io::Error::other)?;
-        // Injected bug: the vote becomes durable only with the next sync.
-        if active(Control::VoteNotDurable) {
-            return Ok(());
+        let began = Instant::now();
+        // Raft does not need to remember that a candidate has won, and the leader's entries follow that flag in the log.
+        // Injected bug: a new vote also becomes durable only with the next sync.
+        if !is_durable && !active(Control::VoteNotDurable) {
+            self.sync_vote(vote).await?;
         }
-        self.sync().await
+        if vote.committed {
+            self.hold.on_leader();
+        } else {
+            self.hold.on_vote_synced(vote.node_id, began.elapsed());
+        }
+        Ok(())
     }
 
     async fn save_committed(&mut self, committed: Option<LogId>) -> Result<(), io::Error> {
@@ -344,7 +401,6 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             let payload = encode_entry(&entry.payload).map_err(io::Error::other)?;
             encoded.push(LogEntry { position: position(entry.log_id), payload });
         }
-        self.wait_for_capacity().await;
         self.wal.append(encoded).map_err(io::Error::other)?;
         self.wait_for_sync(Waiter::Append(callback))?;
         self.grown.notify_one();
@@ -405,6 +461,9 @@ impl FlushLoop {
         self.parts.times.record(took_us);
         let bytes = result.as_ref().map_or(0, |report| report.bytes as u64);
         self.parts.times.bytes.fetch_add(bytes, Ordering::Relaxed);
+        if bytes > 0 {
+            self.parts.times.last_us.store(took_us, Ordering::Relaxed);
+        }
         result.map(drop)
     }
 
@@ -420,6 +479,7 @@ impl FlushLoop {
         let result = work(wal);
         let took_us = clock.now().saturating_sub(start).as_micros() as u64;
         times.since_us.store(0, Ordering::Relaxed);
+        times.last_before.store(wal.last().map_or(0, |last| last.index), Ordering::Relaxed);
         if let Err(error) = &result {
             tracing::error!(%error, "failed to write the Raft log; stopping this replica");
         }

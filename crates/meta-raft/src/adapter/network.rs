@@ -21,7 +21,8 @@ use crate::config::Timing;
 use crate::retry;
 use crate::seams::net::BoxFuture;
 use crate::state::State;
-use crate::transport::link::{Link, LinkError, Pending};
+use crate::state::election_hold::ElectionHold;
+use crate::transport::link::{Link, LinkError, Pending, SILENT};
 use crate::transport::message::{Append, Reply, Request};
 use crate::transport::peers::{PeerLinks, Peers};
 use crate::types::member::Member;
@@ -40,6 +41,7 @@ pub(crate) struct NetworkFactory {
     pub(crate) timing: Timing,
     pub(crate) checkpoints: Arc<Checkpoints>,
     pub(crate) state: Arc<State>,
+    pub(crate) hold: Arc<ElectionHold>,
 }
 
 /// openraft's client for one peer. Heartbeats use a separate client.
@@ -55,6 +57,7 @@ pub(crate) struct PeerClient {
     rejected: Option<retry_policy::Backoff>,
     checkpoints: Arc<Checkpoints>,
     state: Arc<State>,
+    hold: Arc<ElectionHold>,
 }
 
 impl NetworkFactory {
@@ -68,6 +71,7 @@ impl NetworkFactory {
             rejected: None,
             checkpoints: self.checkpoints.clone(),
             state: self.state.clone(),
+            hold: self.hold.clone(),
         }
     }
 }
@@ -98,6 +102,16 @@ impl PeerClient {
         option.soft_ttl().max(self.floor)
     }
 
+    /// The timeout of a call whose response waits for the peer's disk. Sending it again would not speed that up, so it
+    /// lasts as long as the connection does.
+    fn sync_deadline(&self, option: &RPCOption) -> Duration {
+        self.deadline(option).max(SILENT)
+    }
+
+    fn append_deadline(&self, option: &RPCOption) -> Duration {
+        if self.heartbeats { self.deadline(option) } else { self.sync_deadline(option) }
+    }
+
     /// Sends a checkpoint. If the peer cannot store it, this waits before it fails, because openraft retries at once.
     async fn push(&mut self, vote: Vote, data: CheckpointData) -> std::io::Result<Vote> {
         let (checkpoints, to) = (&*self.checkpoints, self.target);
@@ -117,18 +131,18 @@ impl PeerClient {
         pushed.inspect(|_| self.rejected = None)
     }
 
-    async fn control(&self, request: Request, option: &RPCOption) -> RpcResult<Reply> {
+    async fn control(&self, request: Request, timeout: Duration) -> RpcResult<Reply> {
         let links = self.links();
-        let reply = links.control.call(request, vec![], self.deadline(option)).await;
+        let reply = links.control.call(request, vec![], timeout).await;
         reply.map_err(rpc_error).inspect_err(|_| links.mark_failed())
     }
 
     /// Requests a vote or a pre-vote.
-    async fn campaign(&self, request: Request, option: &RPCOption) -> RpcResult<VoteResponse<TypeConfig>> {
+    async fn campaign(&self, request: Request, timeout: Duration) -> RpcResult<VoteResponse<TypeConfig>> {
         if let Some(reason) = self.state.why_not_leader() {
             return Err(Unreachable::from_string(reason).into());
         }
-        match self.control(request, option).await? {
+        match self.control(request, timeout).await? {
             Reply::Vote(response) => Ok(response.into()),
             other => Err(unexpected(&other)),
         }
@@ -171,7 +185,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         option: RPCOption,
     ) -> RpcResult<AppendResult<TypeConfig>> {
         let pending = start_append(&self.append_link(&self.links()), rpc).await?;
-        await_append(pending, self.deadline(&option)).await
+        await_append(pending, self.append_deadline(&option)).await
     }
 
     fn stream_append<'s, S>(
@@ -182,7 +196,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
     where
         S: Stream<Item = AppendEntriesRequest<TypeConfig>> + Send + Unpin + 'static,
     {
-        let timeout = self.deadline(&option);
+        let timeout = self.append_deadline(&option);
         let links = self.links();
         let link = self.append_link(&links);
         let checkpoints: &'s Checkpoints = &self.checkpoints;
@@ -215,7 +229,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> RpcResult<VoteResponse<TypeConfig>> {
-        self.campaign(Request::Vote(rpc.into()), &option).await
+        self.campaign(Request::Vote(rpc.into()), self.sync_deadline(&option)).await
     }
 
     async fn pre_vote(
@@ -223,7 +237,11 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         rpc: VoteRequest<TypeConfig>,
         option: RPCOption,
     ) -> RpcResult<VoteResponse<TypeConfig>> {
-        self.campaign(Request::PreVote(rpc.into()), &option).await
+        if self.hold.is_held() {
+            return Err(Unreachable::from_string("an election is in progress").into());
+        }
+        let response = self.campaign(Request::PreVote(rpc.into()), self.deadline(&option));
+        self.hold.requesting(self.target, response).await
     }
 
     async fn full_snapshot(
@@ -247,7 +265,7 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         req: TransferLeaderRequest<TypeConfig>,
         option: RPCOption,
     ) -> RpcResult<TransferLeaderResponse<TypeConfig>> {
-        match self.control(Request::TransferLeader(req.into()), &option).await? {
+        match self.control(Request::TransferLeader(req.into()), self.deadline(&option)).await? {
             Reply::TransferLeader(None) => Ok(Ok(())),
             Reply::TransferLeader(Some(reason)) => Err(NetworkError::from_string(reason).into()),
             other => Err(unexpected(&other)),

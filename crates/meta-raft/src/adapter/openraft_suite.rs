@@ -94,6 +94,7 @@ impl StoreBuilder<TypeConfig, LogStore, Filled, FlusherGuard> for Builder {
             clock: clock.clone(),
             workers: Arc::new(Threads),
             times: Arc::default(),
+            hold: Arc::default(),
             _lock: None,
         })
         .unwrap();

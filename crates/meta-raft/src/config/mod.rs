@@ -119,13 +119,13 @@ pub struct Timing {
     /// How long the leader's process may be silent before a quorum of followers replaces it: at least 300 ms, or zero
     /// for no such limit. `None` means 450 ms, or no limit if one of the three durations above exceeds its default.
     pub failure_timeout: Option<Duration>,
-    /// Minimum timeout for an append that makes no progress. openraft passes the heartbeat interval, which is too short
-    /// for a large append to a slow disk. Also the timeout of a read index round.
+    /// Minimum timeout of a heartbeat, a pre-vote and a read index round. openraft passes the heartbeat interval, which is
+    /// too short for a busy peer. Votes and appends wait for a disk, and get at least 6 s.
     pub append_floor: Duration,
     /// How long the receiver of a checkpoint waits for more data from a sender without keep-alives. The transfer as a
     /// whole has no deadline.
     pub install: Duration,
-    /// Timeout of a connection attempt, including the hello.
+    /// Timeout of a connection attempt, including the hello. It grows to four times this while attempts time out.
     pub connect: Duration,
 }
 

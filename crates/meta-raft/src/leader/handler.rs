@@ -11,6 +11,9 @@ use openraft::vote::RaftLeaderId;
 use openraft::{LinearizerOption, TryAsRef};
 
 use crate::adapter::Raft;
+use crate::adapter::log_store::{FlushTimes, LogStore};
+use crate::monitor::commit_stall::CommitStall;
+use crate::state::election_hold::ElectionHold;
 use crate::state::lease_clock::LeaseClock;
 use crate::transport::message::{Forwarded, NotLeader};
 use crate::types::Proposal;
@@ -22,12 +25,17 @@ pub(crate) struct LeaderHandler {
     pub(crate) raft: Raft,
     pub(crate) lease_clock: Arc<LeaseClock>,
     pub(crate) read_timeout: Duration,
+    pub(crate) log: LogStore,
+    pub(crate) flush_times: Arc<FlushTimes>,
+    pub(crate) hold: Arc<ElectionHold>,
+    pub(crate) stall: Arc<CommitStall>,
 }
 
 impl LeaderHandler {
     /// Stamps a batch, proposes it in the term of the stamp, and waits until it is applied here.
     /// Returns `None` if this replica has stopped.
     pub(crate) async fn propose(&self, mut batch: BytesMut) -> Option<Forwarded> {
+        self.log.wait_for_capacity().await;
         let leader = match self.raft.as_leader() {
             Ok(leader) => leader,
             Err(forward) => return Some(not_appended(forward.leader_id)),
@@ -71,10 +79,25 @@ impl LeaderHandler {
     pub(crate) async fn read_index(&self) -> Result<Result<u64, NotLeader>, ReadIndexFailed> {
         let option = LinearizerOption::new(Some(Duration::ZERO), true).with_wait_timeout(self.read_timeout);
         match self.raft.get_read_linearizer(option).await {
-            Ok(linearizer) => Ok(Ok(linearizer.read_log_id().index())),
+            Ok(linearizer) => match linearizer.read_log_id().index() {
+                index if self.stall.is_at(index) => Ok(Err(NotLeader { leader: None })),
+                index => Ok(Ok(index)),
+            },
             Err(RaftError::APIError(error)) => Ok(Err(NotLeader { leader: leader_in(&error) })),
             Err(RaftError::Fatal(_)) => Err(ReadIndexFailed),
         }
+    }
+
+    /// Starts a leadership transfer to member `to`, if this replica is the leader.
+    pub(crate) async fn transfer(&self, to: u64) {
+        self.expect_transfer();
+        // Fails only if the replica has stopped.
+        let _ = self.raft.trigger().transfer_leader(to).await;
+    }
+
+    /// Leaves the target of a transfer the time to campaign.
+    pub(crate) fn expect_transfer(&self) {
+        self.hold.on_transfer(self.flush_times.last_sync());
     }
 }
 

@@ -21,6 +21,11 @@ const MIN_BUSY_POLL: Duration = Duration::from_millis(10);
 const MAX_BUSY_POLL: Duration = Duration::from_millis(100);
 /// Increase of the interval after each check that found the log busy.
 const STEP: Duration = Duration::from_millis(1);
+/// The log is idle only after the time of this many syncs. On a slow disk, the pause between two writes or two steps of an
+/// election is long, and zero-filling in it would delay the next one by a whole sync.
+const IDLE_SYNCS: u32 = 10;
+/// Limit of that time.
+const MAX_IDLE: Duration = Duration::from_secs(10);
 /// Interval between checks for a new segment, once the current one is filled.
 const SEGMENT_POLL: Duration = Duration::from_secs(1);
 
@@ -37,9 +42,9 @@ impl ZeroFiller {
         loop {
             let before = std::mem::replace(&mut syncs, self.times.count.load(Ordering::Relaxed));
             let began = Instant::now();
-            let pause = if before != syncs {
+            let pause = if before != syncs || self.times.pending().is_some() {
                 let next = (busy + STEP).min(MAX_BUSY_POLL);
-                std::mem::replace(&mut busy, next)
+                std::mem::replace(&mut busy, next).max((self.times.last_sync() * IDLE_SYNCS).min(MAX_IDLE))
             } else {
                 busy = MIN_BUSY_POLL;
                 match self.log.prewrite().await {

@@ -1,6 +1,8 @@
 //! Observes the health of this replica and of its leader, and reacts to failures.
 
 pub(crate) mod checkpoint_reserve;
+pub(crate) mod commit_stall;
+pub(crate) mod connections;
 pub(crate) mod disk_space;
 mod early_election;
 pub(crate) mod integrity;

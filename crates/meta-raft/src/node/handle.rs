@@ -25,6 +25,7 @@ use crate::membership::forwarder::ChangeForwarder;
 use crate::monitor::disk_space::{DiskSpace, DiskSpaceMonitor};
 use crate::propose::proposer::Proposer;
 use crate::state::State;
+use crate::state::election_hold::sync_allowance;
 use crate::state::lease_clock::LeaseClock;
 use crate::types::member::{ChangeError, MemberChange};
 use crate::types::metrics::{Latencies, LatencyReport, PeerReport};
@@ -215,14 +216,15 @@ impl RaftHandle {
     /// Starts a leadership transfer to member `to`, if this replica is the leader. Watch the status for the outcome.
     /// If `to` does not take over within an election timeout, this replica campaigns again.
     pub async fn transfer_leader(&self, to: u64) {
-        // Fails only if the replica has stopped.
-        let _ = self.inner.raft.trigger().transfer_leader(to).await;
+        self.inner.members.handler.leader.transfer(to).await;
     }
 
     /// Transfers leadership to the most up-to-date voter, before a planned stop. Returns true once another member is
-    /// the leader, and false if this replica was not the leader or the transfer timed out.
+    /// the leader, and false if this replica was not the leader or the transfer timed out. On a slow disk, the timeout is
+    /// longer by the time of the election's syncs.
     pub async fn hand_over(&self, timeout: Duration) -> bool {
         let Some(to) = successor(&self.inner.raft) else { return false };
+        let timeout = timeout + sync_allowance(2 * self.inner.flush_times.last_sync());
         self.transfer_leader(to).await;
         let mut status = self.status();
         let me = status.borrow().member_id;

@@ -64,6 +64,7 @@ async fn a_skipped_checkpoint_is_acknowledged_only_after_the_log_sync() {
         clock: Arc::new(Stopped),
         workers: Arc::new(Stalling(stalled)),
         times: Arc::default(),
+        hold: Arc::default(),
         _lock: None,
     })
     .unwrap();

@@ -30,6 +30,8 @@ use crate::maintenance::defragment::MAX_QUEUED_REQUESTS;
 use crate::maintenance::feature_level::FeatureLevelMarker;
 use crate::membership::forwarder::ChangeForwarder;
 use crate::membership::handler::MembershipHandler;
+use crate::monitor::commit_stall::{CommitStallMonitor, STALL_LIMIT};
+use crate::monitor::connections::ConnectionMonitor;
 use crate::monitor::disk_space::DiskSpaceMonitor;
 use crate::monitor::integrity::IntegrityMonitor;
 use crate::monitor::leader_failure::LeaderFailureMonitor;
@@ -44,6 +46,7 @@ use crate::monitor::suspicion::Suspicion;
 use crate::monitor::tables::TableMonitor;
 use crate::propose::proposer::Proposer;
 use crate::state::State;
+use crate::state::election_hold::ElectionHold;
 use crate::state::hook::ApplyHook;
 use crate::state::lease_clock::LeaseClock;
 use crate::transport::beacon::Beacons;
@@ -59,6 +62,7 @@ pub(crate) struct Parts {
     pub(crate) reads: Arc<ReadQueue>,
     pub(crate) lease_clock: Arc<LeaseClock>,
     pub(crate) flush_times: Arc<FlushTimes>,
+    pub(crate) hold: Arc<ElectionHold>,
 }
 
 impl Parts {
@@ -79,6 +83,7 @@ impl Parts {
             reads: Arc::new(ReadQueue::new()),
             lease_clock: Arc::new(LeaseClock::new(seams.clock.clone())),
             flush_times: Arc::default(),
+            hold: Arc::new(ElectionHold::new(disk.identity.member_id, options.timing.election_min)),
         }
     }
 
@@ -115,11 +120,7 @@ impl Launch {
         flusher: Flusher,
         log: LogStore,
     ) -> RaftHandle {
-        let handler = LeaderHandler {
-            raft: raft.clone(),
-            lease_clock: self.parts.lease_clock.clone(),
-            read_timeout: self.options.timing.append_floor,
-        };
+        let handler = self.leader_handler(&raft, &log);
         let LocalIdentity { cluster_id, member_id, .. } = self.peers.me;
         let (to, status) = watch::channel(RaftStatus { member_id, cluster_id, ..RaftStatus::default() });
         let members = self.members(&handler, &status);
@@ -150,7 +151,9 @@ impl Launch {
         let (defragment, requests) = mpsc::channel(MAX_QUEUED_REQUESTS);
         tasks.spawn(self.checkpoint_scheduler(&raft, log.grown(), disk_space.clone()).run(requests));
         tasks.spawn(self.refill(&raft, log, &status).run());
-        tasks.spawn(self.slow_disk_monitor(&raft, &status).run());
+        tasks.spawn(self.slow_disk_monitor(&handler, &status).run());
+        tasks.spawn(self.commit_stall_monitor(&handler, &status).run());
+        tasks.spawn(ConnectionMonitor { peers: self.peers.clone(), status: status.clone() }.run());
         tasks.spawn(self.cluster_maintenance(&members).run());
         tasks.spawn(PeerHealthMonitor { handler: members.handler.clone(), status: status.clone() }.run());
         tasks.spawn(self.removal_monitor(&status).run());
@@ -161,7 +164,7 @@ impl Launch {
         tasks.spawn(self.round_trip_monitor(&status).run());
         tasks.spawn(TableMonitor { checkpoints: self.parts.checkpoints.clone() }.run());
         let Self { disk, peers, parts, seams, .. } = self;
-        let Parts { state, checkpoints, proposer, reads, lease_clock, flush_times } = parts;
+        let Parts { state, checkpoints, proposer, reads, lease_clock, flush_times, .. } = parts;
         let lock = disk.lock;
         let tasks = Tasks { tasks, flusher, checkpoints: checkpoints.clone(), identity, peers, _lock: lock };
         let (wal, tasks) = (disk.wal, Mutex::new(Some(tasks)));
@@ -193,6 +196,18 @@ impl Launch {
             peers: self.peers.clone(),
             discovery: self.discovery.clone(),
             options: self.options.clone(),
+        }
+    }
+
+    fn leader_handler(&self, raft: &Raft, log: &LogStore) -> LeaderHandler {
+        LeaderHandler {
+            raft: raft.clone(),
+            lease_clock: self.parts.lease_clock.clone(),
+            read_timeout: self.options.timing.append_floor,
+            log: log.clone(),
+            flush_times: self.parts.flush_times.clone(),
+            hold: self.parts.hold.clone(),
+            stall: Arc::default(),
         }
     }
 
@@ -366,14 +381,26 @@ impl Launch {
         }
     }
 
-    fn slow_disk_monitor(&self, raft: &Raft, status: &watch::Receiver<RaftStatus>) -> SlowDiskMonitor {
+    fn slow_disk_monitor(
+        &self,
+        handler: &LeaderHandler,
+        status: &watch::Receiver<RaftStatus>,
+    ) -> SlowDiskMonitor {
         SlowDiskMonitor {
             times: self.parts.flush_times.clone(),
-            clock: self.seams.clock.clone(),
-            raft: raft.clone(),
+            handler: handler.clone(),
             status: status.clone(),
-            limit: self.options.timing.election_max,
+            margin: self.options.timing.election_max,
         }
+    }
+
+    fn commit_stall_monitor(
+        &self,
+        handler: &LeaderHandler,
+        status: &watch::Receiver<RaftStatus>,
+    ) -> CommitStallMonitor {
+        let limit = STALL_LIMIT.max(2 * self.options.timing.election_max);
+        CommitStallMonitor { stall: handler.stall.clone(), status: status.clone(), limit }
     }
 
     /// True if the membership applied at startup lists the configured peer address. A difference that appears later

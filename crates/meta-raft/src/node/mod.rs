@@ -201,6 +201,7 @@ async fn launch(
         clock: seams.clock.clone(),
         workers: seams.workers.clone(),
         times: parts.flush_times.clone(),
+        hold: parts.hold.clone(),
         _lock: Some(disk.lock.clone()),
     });
     let (log, flusher) = log.map_err(|e| StartError::Raft(e.to_string()))?;
@@ -215,6 +216,7 @@ async fn launch(
         timing: launch.options.timing,
         checkpoints: launch.parts.checkpoints.clone(),
         state: launch.parts.state.clone(),
+        hold: launch.parts.hold.clone(),
     };
     let machine = launch.parts.state_machine(log.clone(), hook);
     let raft = Raft::new(launch.disk.identity.member_id, config, transport, log.clone(), machine).await;

@@ -16,13 +16,14 @@ use meta_store::Wal;
 use openraft::raft::AppendEntriesRequest;
 use parking_lot::RwLock;
 use tokio::io::AsyncWriteExt;
-use tokio::sync::{Notify, mpsc};
+use tokio::sync::{Notify, Semaphore, SemaphorePermit, mpsc};
 use tokio::task::JoinSet;
 
 use super::caller_check::CallerCheck;
 use super::record_server::RecordServer;
 use super::{checkpoint_server, elections};
 use crate::adapter::Raft;
+use crate::adapter::log_store::QUEUE_BYTES;
 use crate::bootstrap::discovery::{self, Discovery};
 use crate::checkpoint::store::Checkpoints;
 use crate::leader::handler::LeaderHandler;
@@ -46,6 +47,8 @@ use crate::types::TypeConfig;
 const IDLE: Duration = Duration::from_secs(300);
 /// Per-connection limit on requests in flight, and on responses waiting to be written.
 const MAX_IN_FLIGHT: usize = 256;
+/// Per-connection limit on the entries that await their acknowledgement: one sync in progress, and a full queue.
+const MAX_UNSYNCED_BYTES: usize = 2 * QUEUE_BYTES;
 
 /// The components that serve peers once openraft is running.
 pub(crate) struct Running {
@@ -231,6 +234,7 @@ async fn serve_calls(
 ) -> io::Result<()> {
     let (mut reader, writer) = tokio::io::split(stream);
     let (replies, to_writer) = mpsc::channel(MAX_IN_FLIGHT);
+    let unsynced = Semaphore::new(MAX_UNSYNCED_BYTES);
     let (appends, appended) = mpsc::channel(MAX_IN_FLIGHT);
     let mut others = JoinSet::new();
     let read = async {
@@ -246,8 +250,10 @@ async fn serve_calls(
             }
             if let Request::Append(append) = body {
                 running.suspicion.on_append();
+                let bytes = frame.tail.len().min(MAX_UNSYNCED_BYTES) as u32;
+                let capacity = unsynced.acquire_many(bytes).await.map_err(io::Error::other)?;
                 let pending = start_append(&running, append.join(frame.tail)?).await;
-                if appends.send((id, pending)).await.is_err() {
+                if appends.send((id, pending, capacity)).await.is_err() {
                     break;
                 }
                 continue;
@@ -311,10 +317,10 @@ async fn start_append(running: &Running, rpc: AppendEntriesRequest<TypeConfig>) 
 }
 
 async fn respond_to_appends(
-    mut appended: mpsc::Receiver<(u64, AppendResponse)>,
+    mut appended: mpsc::Receiver<(u64, AppendResponse, SemaphorePermit<'_>)>,
     replies: mpsc::Sender<Outgoing>,
 ) {
-    while let Some((id, pending)) = appended.recv().await {
+    while let Some((id, pending, _capacity)) = appended.recv().await {
         send(&replies, id, pending.await).await;
     }
     // The reader has ended, and its result ends the connection.
@@ -330,7 +336,7 @@ async fn send(replies: &mpsc::Sender<Outgoing>, id: u64, body: Reply) {
 }
 
 async fn handle(running: &Running, from: u64, request: Request, frame: Frame) -> Reply {
-    let Running { raft, handler, members, .. } = running;
+    let Running { handler, members, .. } = running;
     // Reject a removed member's writes and reads, so that it detects its removal.
     let not_leader = || NotLeader { leader: None };
     let is_member = || members.status.borrow().member(from).is_some();
@@ -338,9 +344,9 @@ async fn handle(running: &Running, from: u64, request: Request, frame: Frame) ->
     let gate = &state.votes;
     match request {
         Request::Append(_) => unreachable!("serve_calls handles appends itself, in order"),
-        Request::Vote(rpc) => elections::vote(raft, gate, rpc).await,
-        Request::PreVote(rpc) => elections::pre_vote(raft, gate, rpc.into()).await,
-        Request::TransferLeader(rpc) => elections::transfer(raft, state, rpc.into()).await,
+        Request::Vote(rpc) => elections::vote(handler, gate, rpc).await,
+        Request::PreVote(rpc) => elections::pre_vote(handler, gate, rpc.into()).await,
+        Request::TransferLeader(rpc) => elections::transfer(handler, state, rpc.into()).await,
         Request::Forward if !is_member() => Reply::Forward(Forwarded::NotAppended(not_leader())),
         Request::ReadIndex if !is_member() => Reply::ReadIndex(Err(not_leader())),
         Request::Forward => match handler.propose_forwarded(BytesMut::from(frame.tail)).await {

@@ -16,6 +16,7 @@ use meta_store::{Wal, WalError};
 use meta_types::Command;
 use openraft::raft::{VoteRequest, VoteResponse};
 use tokio::sync::watch;
+use tokio::time::Instant;
 
 use crate::adapter::Raft;
 use crate::adapter::log_store::{LogStore, log_id_at};
@@ -29,8 +30,10 @@ use crate::transport::peers::Peers;
 use crate::types::status::{MemberStatus, RaftStatus};
 use crate::types::{LogId, TypeConfig, Vote};
 
-/// The time for one attempt at either proof.
+/// The time between two attempts at a proof.
 const ATTEMPT: Duration = Duration::from_secs(2);
+/// Timeout of the command of the first proof. It exceeds any commit, because a new command would take as long.
+const PROPOSE_TIMEOUT: Duration = Duration::from_secs(30);
 /// A replica that still waits says why after this many attempts.
 const ATTEMPTS_PER_WARNING: u32 = 5;
 /// Bounds how far a power failure can set the watermark back.
@@ -72,28 +75,10 @@ impl Refill {
         let Some(refill) = self.wal.refill() else { return Ok(()) };
         tracing::warn!("this replica does not vote until its Raft log has been refilled");
         self.checkpoints.storage.damage.count(1, 0);
-        let reached = refill.reached.map(log_id_at);
-        for attempt in 1u32.. {
-            let next = tokio::time::sleep(ATTEMPT);
-            if self.proposer.propose(&Command::LeaseTick, ATTEMPT).await.is_ok() {
-                break;
-            }
-            let bound = self.furthest_log().await.map(|furthest| furthest.max(reached));
-            if let Ok(bound) = bound {
-                if self.wal.last().map(log_id_at) >= bound {
-                    break;
-                }
-                self.state.votes.set(Candidates::Reaching(bound));
-            }
-            if attempt.is_multiple_of(ATTEMPTS_PER_WARNING) && self.status.borrow().leader.is_none() {
-                tracing::warn!(
-                    unreachable = bound.err(),
-                    reached = refill.reached.map(|at| at.index),
-                    "waiting for a leader to refill the Raft log: start the other members. If a majority has lost \
-                     entries for good, start the member with the longest log with force-new-cluster"
-                );
-            }
-            next.await;
+        tokio::select! {
+            biased;
+            () = self.apply_own_command() => {}
+            () = self.reach_other_logs(refill.reached.map(log_id_at)) => {}
         }
         self.log.sync().await?;
         self.on_disk(Wal::end_refill).await?;
@@ -105,6 +90,37 @@ impl Refill {
             tracing::warn!(%error, "failed to delete the damaged log segments");
         }
         Ok(())
+    }
+
+    /// The first proof.
+    async fn apply_own_command(&self) {
+        while self.proposer.propose(&Command::LeaseTick, PROPOSE_TIMEOUT).await.is_err() {
+            tokio::time::sleep(ATTEMPT).await;
+        }
+    }
+
+    /// The second proof. `reached` is the watermark's last entry.
+    async fn reach_other_logs(&self, reached: Option<LogId>) {
+        let mut next = Instant::now() + ATTEMPT;
+        for attempt in 1u32.. {
+            tokio::time::sleep_until(next).await;
+            next = Instant::now() + ATTEMPT;
+            let bound = self.furthest_log().await.map(|furthest| furthest.max(reached));
+            if let Ok(bound) = bound {
+                if self.wal.last().map(log_id_at) >= bound {
+                    return;
+                }
+                self.state.votes.set(Candidates::Reaching(bound));
+            }
+            if attempt.is_multiple_of(ATTEMPTS_PER_WARNING) && self.status.borrow().leader.is_none() {
+                tracing::warn!(
+                    unreachable = bound.err(),
+                    reached = reached.map(|at| at.index),
+                    "waiting for a leader to refill the Raft log: start the other members. If a majority has lost \
+                     entries for good, start the member with the longest log with force-new-cluster"
+                );
+            }
+        }
     }
 
     /// Returns the last entry of the furthest log among the other voters, or the name of one that did not respond.

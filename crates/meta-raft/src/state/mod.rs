@@ -1,5 +1,6 @@
 //! Holds the replicated state, which the state machine, checkpoints and readers share.
 
+pub(crate) mod election_hold;
 pub(crate) mod hashes;
 pub(crate) mod hook;
 pub(crate) mod lease_clock;

@@ -36,7 +36,10 @@ const WRITE_QUEUE: usize = 64;
 const BUFFER_BYTES: usize = 64 * 1024;
 
 /// How long a connection with pending calls may go without a response. It exceeds the latency of any healthy call.
-const SILENT: Duration = Duration::from_secs(6);
+pub(crate) const SILENT: Duration = Duration::from_secs(6);
+/// The connect timeout doubles after each attempt that exceeds it, up to this factor. A peer that does not know the caller
+/// yet asks other members about it first, which takes several more round trips.
+pub(crate) const MAX_CONNECT_FACTOR: u32 = 4;
 /// Set in the id of a progress report. The other bits are the id of the last call that has arrived completely.
 const PROGRESS: u64 = 1 << 63;
 
@@ -143,6 +146,8 @@ struct LinkState {
     /// After a failed attempt: when the next one is allowed, and the error that calls get until then.
     retry_at: Option<(Instant, String)>,
     backoff: Backoff,
+    /// The next attempt may take this many connect timeouts.
+    connect_factor: u32,
 }
 
 /// A call that awaits its response.
@@ -178,7 +183,8 @@ impl Link {
         meter: Arc<PeerMeter>,
     ) -> Self {
         let backoff = retry::RECONNECT.start_seeded(hello.from ^ hello.to);
-        let state = tokio::sync::Mutex::new(LinkState { open: None, retry_at: None, backoff });
+        let state =
+            tokio::sync::Mutex::new(LinkState { open: None, retry_at: None, backoff, connect_factor: 1 });
         Self { net, hello, addr, connect_timeout, meter, state }
     }
 
@@ -188,7 +194,7 @@ impl Link {
         request: Request,
         tail: Vec<bytes::Bytes>,
     ) -> Result<Pending, LinkError> {
-        let conn = self.connection().await?;
+        let conn = self.connection().await.map_err(|reason| self.unreachable(reason))?;
         let permit = loop {
             match tokio::time::timeout(SILENT, conn.to_writer.reserve()).await {
                 Ok(permit) => break permit.map_err(|_| self.unreachable("connection lost"))?,
@@ -221,7 +227,12 @@ impl Link {
         pending.wait(timeout).await
     }
 
-    async fn connection(&self) -> Result<Arc<Conn>, LinkError> {
+    /// Connects unless the connection is open. Returns false if that fails.
+    pub(crate) async fn open(&self) -> bool {
+        self.connection().await.is_ok()
+    }
+
+    async fn connection(&self) -> Result<Arc<Conn>, String> {
         let mut state = self.state.lock().await;
         if let Some((conn, _)) = &state.open {
             if !conn.broken.load(Ordering::SeqCst) && !conn.is_silent() {
@@ -232,9 +243,13 @@ impl Link {
         if let Some((at, reason)) = &state.retry_at
             && Instant::now() < *at
         {
-            return Err(self.unreachable(reason));
+            return Err(reason.clone());
         }
-        match open(self.net.as_ref(), &self.hello, &self.addr, self.connect_timeout).await {
+        let factor = state.connect_factor;
+        let opened = open(self.net.as_ref(), &self.hello, &self.addr, self.connect_timeout * factor).await;
+        let timed_out = opened.as_ref().is_err_and(|error| error.kind() == io::ErrorKind::TimedOut);
+        state.connect_factor = if timed_out { (factor * 2).min(MAX_CONNECT_FACTOR) } else { 1 };
+        match opened {
             Ok(mut stream) => {
                 stream.get_mut().attach(self.meter.clone());
                 let (conn, task) = Conn::spawn(stream);
@@ -245,7 +260,7 @@ impl Link {
             Err(e) => {
                 let delay = state.backoff.next_delay();
                 state.retry_at = Some((Instant::now() + delay, e.to_string()));
-                Err(self.unreachable(e))
+                Err(e.to_string())
             }
         }
     }

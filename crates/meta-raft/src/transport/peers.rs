@@ -57,6 +57,15 @@ pub(crate) struct PeerLinks {
 }
 
 impl PeerLinks {
+    /// Opens the connections that Raft uses, unless they are open. Gives up at the first failure.
+    pub(crate) async fn open(&self) {
+        for link in [&self.control, &self.heartbeats, &self.appends] {
+            if !link.open().await {
+                return;
+            }
+        }
+    }
+
     /// Records that a call to this address failed.
     pub(crate) fn mark_failed(&self) {
         self.failed.store(true, Ordering::Relaxed);
@@ -148,7 +157,8 @@ impl Peers {
 
     /// Opens a connection outside the pool, and counts its bytes as traffic with the receiver of `hello`.
     pub(crate) async fn open(&self, hello: &Hello, addr: &str) -> io::Result<Stream> {
-        let mut stream = link::open(self.net.as_ref(), hello, addr, self.connect_timeout).await?;
+        let timeout = self.connect_timeout * link::MAX_CONNECT_FACTOR;
+        let mut stream = link::open(self.net.as_ref(), hello, addr, timeout).await?;
         self.count_traffic(&mut stream, hello.to);
         Ok(stream)
     }

@@ -16,7 +16,7 @@ const POLL_INTERVAL: Duration = Duration::from_millis(250);
 /// Maximum number of leases that one log entry revokes.
 const LEASES_PER_ENTRY: usize = 1_024;
 /// Timeout of one proposal. The next pass retries it.
-const PROPOSE_TIMEOUT: Duration = Duration::from_secs(2);
+const PROPOSE_TIMEOUT: Duration = Duration::from_secs(5);
 
 /// Expires leases while this replica is the leader, until shutdown.
 pub(crate) async fn run(context: Arc<Context>) {

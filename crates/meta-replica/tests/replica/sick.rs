@@ -118,14 +118,17 @@ async fn start_on(disk: HangingDisk, options: ReplicaOptions) -> Replica {
     replica
 }
 
+async fn restart_on_hanging_disk(three: &mut Three, index: usize) -> (Replica, Arc<RwLock<()>>) {
+    three.replicas[index].take().unwrap().shutdown().await;
+    let disk = Arc::new(RwLock::new(()));
+    (start_on(HangingDisk(disk.clone()), three.options[index].clone()).await, disk)
+}
+
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_follower_whose_disk_hangs_is_not_healthy() {
     let mut three = Three::start().await;
     let leader = three.leader();
-    let index = (leader + 1) % 3;
-    three.replicas[index].take().unwrap().shutdown().await;
-    let disk = Arc::new(RwLock::new(()));
-    let follower = start_on(HangingDisk(disk.clone()), three.options[index].clone()).await;
+    let (follower, disk) = restart_on_hanging_disk(&mut three, (leader + 1) % 3).await;
 
     let hang = disk.write().await;
     put(&mut three.kv(leader).await, "k", "v").await;
@@ -143,4 +146,54 @@ async fn a_follower_whose_disk_hangs_is_not_healthy() {
     status_when(&follower, |status| status.errors.is_empty()).await;
     within("a quorum", follower.ready()).await;
     assert_metrics(&follower, &["metastore_healthy 1"]).await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_that_cannot_commit_reports_no_quorum() {
+    let mut three = Three::start().await;
+    let index = three.leader();
+    let (_follower, disk) = restart_on_hanging_disk(&mut three, (index + 1) % 3).await;
+    three.replicas[(index + 2) % 3].take().unwrap().abandon().await;
+    let (leader, mut kv) = (three.alive(index), three.kv(index).await);
+
+    let hang = disk.write().await;
+    kv.put(pb::PutRequest { key: "k".into(), ..Default::default() }).await.unwrap_err();
+    status_when(leader, |status| status.leader == 0).await;
+    assert_eq!(http(leader.client_addr(), "/readyz").await.0, 503);
+    assert_metrics(leader, &["metastore_raft_has_leader 0", "metastore_healthy 0"]).await;
+
+    drop(hang);
+    status_when(leader, |status| status.errors.is_empty()).await;
+    put(&mut kv, "k", "v").await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_leader_hands_over_only_to_faster_replicas() {
+    let mut three = Three::start().await;
+    let index = (three.leader() + 1) % 3;
+    let (slow, disk) = restart_on_hanging_disk(&mut three, index).await;
+    let (follower, follower_disk) = restart_on_hanging_disk(&mut three, (index + 1) % 3).await;
+    let id = slow.raft().status().borrow().member_id;
+    let leads = async {
+        while !slow.raft().status().borrow().is_leader() {
+            three.alive((index + 2) % 3).raft().transfer_leader(id).await;
+            follower.raft().transfer_leader(id).await;
+            sleep(Duration::from_millis(500)).await;
+        }
+    };
+    within("the transfer", leads).await;
+    let mut kv = KvClient::new(channel(slow.client_addr()).await);
+    put(&mut kv, "k", "v").await;
+    let before = slow.raft().status().borrow().leadership();
+
+    // The only faster replica is no quorum.
+    let (hang, follower_hang) = (disk.write().await, follower_disk.write().await);
+    let write = tokio::spawn(async move { put(&mut kv, "k", "w").await });
+    sleep(Duration::from_secs(3)).await;
+    assert_eq!(slow.raft().status().borrow().leadership(), before);
+
+    drop(follower_hang);
+    write.await.unwrap();
+    status_when(three.alive((index + 2) % 3), |status| ![0, id].contains(&status.leader)).await;
+    drop(hang);
 }

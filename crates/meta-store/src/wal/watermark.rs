@@ -6,8 +6,9 @@
 //!              | vote | last position | refill: present u8, position | zeros
 //! ```
 //!
-//! The file is written after each sync of the log, so it is never ahead of an undamaged log. It has a sync of its own
-//! only for a new vote or segment. After a power failure its vote is therefore exact, and its position a lower bound.
+//! The position is written after each sync of the log, so it is never ahead of an undamaged log. The file has a sync of
+//! its own only for a new vote or segment. After a power failure, its position is therefore a lower bound, and it has every
+//! vote that was acknowledged. A vote may reach this file before the log, which then takes it from here.
 
 use std::io;
 use std::path::{Path, PathBuf};
@@ -152,6 +153,8 @@ impl Watermark {
         vote: Option<Vote>,
         last: Option<Position>,
     ) -> Result<(), WalError> {
+        // A sync that began before `Wal::mark_vote` has an older vote.
+        let vote = self.mark.vote.filter(|marked| marked.is_after(vote)).or(vote);
         let ballot = |vote: Option<Vote>| vote.map(|vote| (vote.term, vote.node_id));
         let durably = end.segment != self.mark.end.segment || ballot(vote) != ballot(self.mark.vote);
         if_space(self.store(Mark { end, vote, last, ..self.mark }, durably))
@@ -172,9 +175,7 @@ impl Wal {
     /// Restores a vote that the log has lost, and updates `watermark` from now on.
     pub fn keep_watermark(&self, mut watermark: Watermark) -> Result<(), WalError> {
         let Mark { vote, refill, .. } = watermark.mark;
-        if refill.is_some()
-            && let Some(vote) = vote.filter(|vote| vote.is_after(self.vote()))
-        {
+        if let Some(vote) = vote.filter(|vote| vote.is_after(self.vote())) {
             self.save_vote(vote)?;
             self.sync()?;
         }
@@ -184,6 +185,17 @@ impl Wal {
         if_space(watermark.store(watermark.mark, true))?;
         *self.watermark.lock() = Some(watermark);
         Ok(())
+    }
+
+    /// Makes a saved vote durable in the watermark, beside the sync of the log, which would otherwise do so afterwards. An
+    /// error is permanent.
+    #[doc(hidden)]
+    pub fn mark_vote(&self, vote: Vote) -> Result<(), WalError> {
+        let marked = match self.watermark.lock().as_mut() {
+            Some(watermark) => watermark.advance(watermark.mark.end, Some(vote), watermark.mark.last),
+            None => Ok(()),
+        };
+        marked.inspect_err(|error| self.index.write().stop(error))
     }
 
     /// Makes the watermark durable if it has changed. It does not delay a sync of the log. An error is permanent.

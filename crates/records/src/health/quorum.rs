@@ -62,10 +62,10 @@ impl Quorum {
             (true, Some(spare)) => {
                 &format!("the cluster serves requests and tolerates {spare} more failures")
             }
-            (true, None) => "the cluster serves requests, so this client cannot reach some live members",
+            (true, None) => "the cluster still served a linearizable read",
             (false, None) => "the cluster cannot serve writes or linearizable reads",
             (false, Some(_)) => {
-                "no endpoint served a linearizable read: check the election and the peer network"
+                "no endpoint served a linearizable read: check the election, the disks and the peer network"
             }
         };
         let state = if has_problems { "are available" } else { "respond" };
@@ -102,7 +102,7 @@ mod tests {
             (false, 2, 5, "no quorum", "3 are required"),
             (false, 2, 4, "no quorum", "3 are required"),
             (false, 3, 3, "unavailable", "peer network"),
-            (true, 1, 3, "degraded", "cannot reach"),
+            (true, 1, 3, "degraded", "still served"),
         ] {
             let text = Quorum { serves, voters, up, has_problems: false }.to_string();
             assert!(text.starts_with(word) && text.contains(detail), "{text}");

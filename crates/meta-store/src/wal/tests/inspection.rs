@@ -108,6 +108,19 @@ fn a_power_failure_needs_no_refill() {
 }
 
 #[test]
+fn a_vote_that_reached_only_the_watermark_is_kept() {
+    let (disk, wal) = written();
+    let vote = Vote { term: 3, node_id: 8, committed: false };
+    wal.mark_vote(vote).unwrap();
+    // This sync still has the old vote.
+    wal.append([numbered(ENTRIES)]).unwrap();
+    wal.sync().unwrap();
+    wal.sync_watermark().unwrap();
+    let wal = start(&disk.crash(0), &[]).unwrap();
+    assert_eq!((wal.vote(), wal.refill()), (Some(vote), None));
+}
+
+#[test]
 fn an_interrupted_rewrite_loses_nothing_more() {
     let (damaged, _) = written();
     flip_entry(&damaged, 9);
