@@ -70,6 +70,8 @@ pub enum Kind {
     Replace,
     /// A replica moves to another peer address.
     Relocate,
+    /// Only a majority works, and its disks and links may be slow.
+    SlowMajority,
 }
 
 /// One of them, with what it does it to.
@@ -261,6 +263,8 @@ impl Kind {
         Some(match self {
             // It precedes all other faults: see `first_start`.
             Self::LateFounder => return None,
+            // It follows all other faults: see `liveness`.
+            Self::SlowMajority => return None,
             Self::CrashShort | Self::CrashLong => crash(false),
             Self::PowerCutShort | Self::PowerCutLong => crash(true),
             Self::PowerCutInWrite => {

@@ -5,7 +5,7 @@ use std::time::Duration;
 use meta_types::AlarmKind;
 
 use super::clock::RIGHT;
-use super::fault::{Fault, Split};
+use super::fault::{Fault, Kind, Split};
 use super::late_response::LateResponse;
 use super::log_damage::LogDamage;
 use super::node::{Process, Trouble};
@@ -96,8 +96,39 @@ impl Faults {
         !self.to_come.is_empty() || !self.on.is_empty() || self.late_response.is_some()
     }
 
+    /// Lifts what affects only the replicas in `core`. All other faults stay until [`Self::end`].
+    pub fn keep_outside(&mut self, world: &mut World, core: &[usize]) {
+        self.to_come.clear();
+        let is_inside = |(a, b): &(usize, usize)| core.contains(a) && core.contains(b);
+        for (end, planned, lift) in std::mem::take(&mut self.on) {
+            let (lifted, kept) = match lift {
+                Lift::Open(ways) => {
+                    let (inside, outside) = ways.into_iter().partition(is_inside);
+                    (Lift::Open(inside), Some(Lift::Open(outside)))
+                }
+                Lift::Release(ways) => {
+                    let (inside, outside) = ways.into_iter().partition(is_inside);
+                    (Lift::Release(inside), Some(Lift::Release(outside)))
+                }
+                other => (other, None),
+            };
+            self.lift(world, &planned, lifted);
+            self.on.extend(kept.map(|kept| (end, planned, kept)));
+        }
+    }
+
+    /// Cuts a replica off from the others until [`Self::end`].
+    pub fn isolate(&mut self, world: &mut World, replica: usize) {
+        let fault = Fault::Split(Split::Single(replica));
+        self.begin(
+            world,
+            &Planned { at: world.now(), lasts: Duration::ZERO, kind: Kind::SplitSingle, fault },
+        );
+    }
+
     /// Ends everything, for good.
     pub fn end(&mut self, world: &mut World) {
+        world.nodes.iter().for_each(|node| node.speed.set(self.disk.0, self.disk.1));
         self.to_come.clear();
         self.late_response = None;
         for (_, planned, lift) in std::mem::take(&mut self.on) {

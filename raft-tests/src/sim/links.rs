@@ -92,6 +92,11 @@ impl Links {
         sim.set_link_max_message_latency(self.hosts[a].as_str(), self.hosts[b].as_str(), to);
     }
 
+    /// Gives every message on a link this latency.
+    pub fn set_latency(&self, sim: &Sim<'_>, (a, b): Way, latency: Duration) {
+        sim.set_link_latency(self.hosts[a].as_str(), self.hosts[b].as_str(), latency);
+    }
+
     fn tell(&self, sim: &mut Sim<'_>, way: Way) {
         let (a, b) = ordered(way);
         let (from, to) = (self.hosts[a].as_str(), self.hosts[b].as_str());

@@ -7,7 +7,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use meta_client::{EtcdOptions, Kv};
-use meta_types::PutRequest;
+use meta_types::{PutRequest, RangeRequest};
 use records::{Scope, View};
 use tokio::sync::watch;
 
@@ -17,13 +17,15 @@ use super::net;
 use super::operator::Operator;
 use super::plan::Plan;
 use super::world::World;
-use crate::history::{Clock, History, Recorder};
+use crate::history::{Clock, History, Recorder, RecordingKv};
 use crate::workload::{self, Connect, DomainOptions, Env, KvOptions, Options, Stage, Tally, Truth};
 
 /// Numbers of clients on a host.
 const CLIENTS_OF_A_HOST: u64 = 100_000;
 /// Between two writes of a probe.
 const PROBE_EVERY: Duration = Duration::from_millis(200);
+/// The TTL of the liveness probe's lease. The probe stops renewing if it expires.
+const LIVENESS_LEASE: Duration = Duration::from_secs(30);
 /// A client may wait for an answer so long.
 pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 
@@ -39,6 +41,8 @@ struct Shared {
     running: Cell<u64>,
     /// When a probe's write was last acknowledged, by host.
     served: RefCell<Vec<Duration>>,
+    /// When the last successful write, read and lease renewal of the liveness probe began.
+    live: [Cell<Duration>; 3],
     /// What of the domain has not come to an end.
     unsettled: RefCell<Vec<String>>,
     truth: Truth,
@@ -54,6 +58,7 @@ struct Host {
     /// The step of the simulation: within one, hosts run in an order that their clocks do not tell.
     tick: Duration,
     options: Options,
+    probes_liveness: bool,
     chance: Chance,
     recorder: Recorder,
     stages: watch::Receiver<Stage>,
@@ -75,6 +80,7 @@ impl Load {
                 replicas: plan.setting.names.clone(),
                 tick: plan.setting.tick,
                 options: options(number, plan.domain),
+                probes_liveness: plan.liveness.is_some() && number == 0,
                 chance,
                 recorder: load.recorder.clone(),
                 stages: stages.clone(),
@@ -100,6 +106,11 @@ impl Load {
         self.shared.served.borrow().iter().all(|at| now.saturating_sub(*at) < Duration::from_secs(1))
     }
 
+    /// Returns the latest time after which a write, a read and a lease renewal have each begun and succeeded.
+    pub fn served_since(&self) -> Duration {
+        self.shared.live.iter().map(Cell::get).min().unwrap_or_default()
+    }
+
     /// What of the domain has not come to an end.
     pub fn unsettled(&self) -> Vec<String> {
         self.shared.unsettled.borrow().clone()
@@ -118,6 +129,17 @@ impl Load {
     /// What was seen.
     pub fn history(&self) -> History {
         self.recorder.history()
+    }
+}
+
+/// Makes a call again and again, and records when the last successful one began.
+async fn repeat(clock: Clock, succeeded: &Cell<Duration>, mut call: impl AsyncFnMut() -> bool) {
+    loop {
+        let began = clock.now();
+        if call().await {
+            succeeded.set(began);
+        }
+        tokio::time::sleep(PROBE_EVERY).await;
     }
 }
 
@@ -152,6 +174,7 @@ impl Host {
         tokio::join!(
             work,
             env.until_over(self.probe(&env, clock, first - 1)),
+            env.until_over(self.probe_liveness(clock, first + CLIENTS_OF_A_HOST / 4)),
             env.until_over(self.settle(&env)),
             self.operate(&env, clock, first + CLIENTS_OF_A_HOST / 2),
             self.wait_in_line(&env, first + CLIENTS_OF_A_HOST * 3 / 4)
@@ -206,6 +229,39 @@ impl Host {
             }
             tokio::time::sleep(PROBE_EVERY).await;
         }
+    }
+
+    /// Writes, reads and renews a lease, as a client with default timeouts that knows every replica.
+    async fn probe_liveness(&self, clock: Clock, id: u64) {
+        if !self.probes_liveness {
+            return;
+        }
+        let client =
+            net::client(&self.replicas, EtcdOptions::default(), Arc::new(self.chance.fork("liveness")));
+        let client: Arc<dyn Kv> = Arc::new(client.expect("names of hosts are endpoints"));
+        let [writer, reader, holder] =
+            [id, id + 1, id + 2].map(|id| RecordingKv::new(client.clone(), self.recorder.clone(), clock, id));
+        let [written, read, renewed] = &self.shared.live;
+        let mut writes = 0;
+        let write = async || {
+            writes += 1;
+            let put =
+                PutRequest { key: "/live".into(), value: writes.to_string().into(), ..PutRequest::default() };
+            writer.put(put).await.is_ok()
+        };
+        let mut lease = None;
+        let renew = async || {
+            let Some(id) = lease else {
+                lease = holder.lease_grant(0, LIVENESS_LEASE).await.ok().map(|granted| granted.id);
+                return false;
+            };
+            matches!(holder.lease_keep_alive(id).await, Ok(Some(_)))
+        };
+        tokio::join!(
+            repeat(clock, written, write),
+            repeat(clock, read, async || reader.range(RangeRequest::get("/live")).await.is_ok()),
+            repeat(clock, renewed, renew)
+        );
     }
 
     /// Looks what of the domain is in progress once nothing new is asked for.

@@ -23,6 +23,7 @@ mod inject;
 mod late_response;
 mod line;
 mod links;
+mod liveness;
 mod load;
 mod log_damage;
 mod net;

@@ -6,8 +6,11 @@
 
 use std::time::Duration;
 
+use meta_raft::Timing;
+
 use super::chance::Chance;
 use super::fault::{Fault, Kind};
+use super::liveness::Liveness;
 
 /// The cluster of a seed.
 #[derive(Debug, Clone)]
@@ -58,11 +61,16 @@ pub struct Plan {
     pub domain: bool,
     /// How long faults come.
     pub safety: Duration,
+    /// If set, the faults do not end then: a majority must serve first.
+    pub liveness: Option<Liveness>,
 }
 
 /// Heartbeat, election, in milliseconds: the default three times, quicker ones, slow ones.
 const TIMINGS: [(u64, u64, u64); 5] =
     [(100, 500, 800), (100, 500, 800), (100, 500, 800), (30, 150, 300), (150, 800, 1500)];
+
+/// One seed in this many checks liveness.
+const LIVENESS_SHARE: u64 = 6;
 
 impl Plan {
     /// The plan of a seed.
@@ -84,9 +92,12 @@ impl Plan {
             segment_bytes: *chance.pick(&[8 << 10, 32 << 10]),
             tick: ms(2),
         };
+        if chance.fork("mode").one_in(LIVENESS_SHARE) {
+            return Self::of_liveness(setting, &chance.fork("liveness"));
+        }
         let safety = chance.millis(5_000, 14_000);
         let unlucky = chance.below(replicas) as usize;
-        let mut faults = faults(chance, replicas as usize, unlucky, safety);
+        let mut faults = faults(chance, Kind::ALL, replicas as usize, unlucky, safety);
         faults.extend(late_response(&chance.fork("late response"), unlucky, safety));
         faults.extend(slow_transfer(&chance.fork("slow transfer"), replicas, safety));
         faults.extend(member_change(&chance.fork("replacement"), Kind::Replace, replicas, safety));
@@ -95,7 +106,16 @@ impl Plan {
         if faults.iter().any(|planned| planned.kind == Kind::DamagedTable) {
             setting.boots_with_full_checkpoints = 0;
         }
-        Self { setting, faults, domain: chance.one_in(2), safety }
+        Self { setting, faults, domain: chance.one_in(2), safety, liveness: None }
+    }
+
+    /// P11 is a promise about the default timings.
+    fn of_liveness(setting: Setting, chance: &Chance) -> Self {
+        let Timing { heartbeat, election_min, election_max, .. } = Timing::default();
+        let setting = Setting { heartbeat, election: (election_min, election_max), ..setting };
+        let safety = chance.millis(500, 4_000);
+        let faults = faults(chance, Liveness::FAULTS, setting.names.len(), 0, safety);
+        Self { setting, faults, domain: false, safety, liveness: Some(Liveness::draw(chance.fork("speeds"))) }
     }
 }
 
@@ -106,7 +126,13 @@ struct Busy {
     loss: Duration,
 }
 
-fn faults(chance: &Chance, replicas: usize, unlucky: usize, safety: Duration) -> Vec<Planned> {
+fn faults(
+    chance: &Chance,
+    kinds: &[Kind],
+    replicas: usize,
+    unlucky: usize,
+    safety: Duration,
+) -> Vec<Planned> {
     let mut busy = Busy {
         disk: vec![Duration::ZERO; replicas],
         clock: vec![Duration::ZERO; replicas],
@@ -115,7 +141,7 @@ fn faults(chance: &Chance, replicas: usize, unlucky: usize, safety: Duration) ->
     let mut faults = Vec::new();
     let mut at = chance.millis(0, 2000);
     while at < safety {
-        let kind = *chance.pick(Kind::ALL);
+        let kind = *chance.pick(kinds);
         let lasts = length(chance, kind).min(safety.saturating_sub(at));
         let victim = chance.below(replicas as u64) as usize;
         if let Some(fault) = kind.fault(chance, victim, unlucky)

@@ -3,6 +3,7 @@
 //! ```text
 //!  settle   all replicas start, form a cluster, elect
 //!  safety   faults come and go while clients work; every step is checked
+//!  liveness in some seeds: the faults stay, and a slow majority must serve
 //!  heal     faults end: the cluster must converge, serve, and converge again, in bounded time
 //!  verdict  the histories are checked, the log is replayed, every acknowledged write must be in it
 //! ```
@@ -99,7 +100,8 @@ fn phases(world: &mut World, plan: &Plan, load: &Load) -> Option<()> {
     }
     let mut faults = Faults::new(world, &plan.faults, &plan.setting);
     let end = world.now() + plan.safety;
-    let last = end + OVERTIME;
+    // The liveness phase begins in the middle of the faults.
+    let last = if plan.liveness.is_some() { end } else { end + OVERTIME };
     while world.now() < end || (faults.any() && world.now() < last) {
         if !world.violations.is_empty() {
             return None;
@@ -107,8 +109,15 @@ fn phases(world: &mut World, plan: &Plan, load: &Load) -> Option<()> {
         faults.drive(world);
         world.step();
     }
-    for missed in faults.pending(world) {
-        world.violation("fault-not-injected", missed);
+    if let Some(liveness) = &plan.liveness {
+        if let Err(failure) = liveness.check(world, &mut faults, load) {
+            world.stuck("liveness", &failure);
+            return None;
+        }
+    } else {
+        for missed in faults.pending(world) {
+            world.violation("fault-not-injected", missed);
+        }
     }
     world.trace.note(world.now(), "faults end");
     faults.end(world);
@@ -160,6 +169,7 @@ mod tests {
         plan.safety = faults.iter().map(|planned| planned.at + planned.lasts).max().unwrap();
         plan.faults = faults;
         plan.domain = false;
+        plan.liveness = None;
         // No log grows so large that it is checkpointed.
         plan.setting.checkpoint_bytes = 1 << 30;
         run_plan(1, &plan, &Options { log: None, tell_time: |_| (), control: None })

@@ -24,7 +24,7 @@ const SUMS: [(&str, &str); 9] = [
 
 /// Kinds of faults there are (`Kind` of the simulator, which this tool does not link); each takes effect in some
 /// seed of so many.
-const KINDS: usize = 26;
+const KINDS: usize = 27;
 const KINDS_AFTER: u64 = 100;
 /// Kinds of answers to operators that there are (`OperatorWord` of the simulator).
 const WORDS: usize = 5;

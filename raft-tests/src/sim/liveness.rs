@@ -1,0 +1,155 @@
+//! Checks liveness while faults last (P11): a majority that stays connected must serve, however slow it is.
+//!
+//! The other seeds ask for progress only after all faults have ended. Here the faults stop changing at a random moment.
+//! A random majority, the core, gets working links and running processes, but its disks and links may be slow.
+//! Every other fault becomes permanent. Writes, reads and lease renewals must go on, in few terms.
+
+use std::time::Duration;
+
+use super::chance::Chance;
+use super::fault::Kind;
+use super::inject::Faults;
+use super::load::Load;
+use super::world::World;
+
+/// How long the core may take to serve. Connections that a fault has broken time out first, and a replica that
+/// starts needs dozens of disk operations.
+const RECOVER_WITHIN: Duration = Duration::from_secs(90);
+/// How long the core must then go on serving.
+const SERVE_FOR: Duration = Duration::from_secs(10);
+/// The longest time from the start of one successful call to the end of the next.
+const MAX_GAP: Duration = Duration::from_secs(8);
+/// The most terms that may pass in the whole phase.
+const MAX_TERMS: u64 = 4;
+/// Longer than any run.
+const FOREVER: Duration = Duration::from_secs(3600);
+
+/// The state that a liveness seed keeps its cluster in.
+#[derive(Debug, Clone)]
+pub struct Liveness {
+    /// The longest disk operation in the core.
+    sync: Duration,
+    /// The shortest one. With both equal, the replicas tend to act in lockstep.
+    shortest_sync: Duration,
+    round_trip: Duration,
+    /// If false, the current leader is in the core, and so it need not change.
+    excludes_leader: bool,
+    chance: Chance,
+}
+
+impl Liveness {
+    /// The faults that precede the phase. The others damage data, and recovering from that can need more than a majority.
+    pub const FAULTS: &'static [Kind] = &[
+        Kind::CrashShort,
+        Kind::CrashLong,
+        Kind::PowerCutLong,
+        Kind::CrashLeader,
+        Kind::SlowDisk,
+        Kind::SplitHalves,
+        Kind::SplitSingle,
+        Kind::SplitLeader,
+        Kind::SplitOneWay,
+        Kind::SplitBridge,
+        Kind::SplitRing,
+        Kind::Hold,
+        Kind::Loss,
+        Kind::LeaderMove,
+    ];
+
+    /// Draws the speeds, within the limits of P11.
+    pub fn draw(chance: Chance) -> Self {
+        let sync = Duration::from_millis(*chance.pick(&[2, 100, 300, 600, 1000, 1000]));
+        Self {
+            sync,
+            shortest_sync: if chance.one_in(2) { sync } else { sync / 4 },
+            round_trip: Duration::from_millis(*chance.pick(&[2, 30, 150])),
+            excludes_leader: !chance.one_in(3),
+            chance,
+        }
+    }
+
+    /// Runs the phase, and returns what went wrong. The caller ends the faults.
+    pub fn check(&self, world: &mut World, faults: &mut Faults, load: &Load) -> Result<(), String> {
+        let (began, first_term) = (world.now(), highest_term(world));
+        let core = self.choose_core(world);
+        world.trace.note(began, format_args!("liveness of {core:?}: {self}"));
+        faults.keep_outside(world, &core);
+        self.slow_down(world);
+        for number in 0..world.nodes.len() {
+            match (core.contains(&number), world.restarts.contains_key(&number)) {
+                (true, true) => world.restart(number),
+                (true, false) => {}
+                (false, true) => drop(world.restarts.insert(number, began + FOREVER)),
+                (false, false) => self.fail(world, faults, number),
+            }
+        }
+        // Lease time runs slowly while commits do.
+        world.lease_delay += RECOVER_WITHIN + SERVE_FOR;
+        *world.injected.entry(Kind::SlowMajority).or_default() += 1;
+
+        let core_runs = |world: &World| core.iter().all(|number| world.nodes[*number].handle().is_some());
+        let many_terms = |world: &World| highest_term(world) > first_term + MAX_TERMS;
+        let recovered = |world: &World| {
+            core_runs(world) && load.served_since() > began.max(world.now().saturating_sub(MAX_GAP / 2))
+        };
+        let has_gap = |world: &World| world.now() > load.served_since() + MAX_GAP;
+        let recovers = world.step_until(RECOVER_WITHIN, |world| recovered(world) || many_terms(world));
+        let stops = recovers && world.step_until(SERVE_FOR, |world| has_gap(world) || many_terms(world));
+        let failure = if many_terms(world) {
+            "keeps electing"
+        } else if !recovers {
+            "does not serve"
+        } else if stops {
+            "stops serving"
+        } else {
+            let terms = highest_term(world).saturating_sub(first_term);
+            world.trace.note(world.now(), format_args!("live in {terms} terms"));
+            return Ok(());
+        };
+        let terms = highest_term(world).saturating_sub(first_term);
+        Err(format!("the majority {core:?} {failure} with {self}; {terms} terms have passed"))
+    }
+
+    fn choose_core(&self, world: &World) -> Vec<usize> {
+        let all = world.nodes.len();
+        let leader = world.leader().unwrap_or(0);
+        let mut others: Vec<usize> = (0..all).filter(|number| *number != leader).collect();
+        self.chance.shuffle(&mut others);
+        let leader = (!self.excludes_leader).then_some(leader);
+        leader.into_iter().chain(others).take(all / 2 + 1).collect()
+    }
+
+    /// The replicas outside the core are as slow, as on shared storage.
+    fn slow_down(&self, world: &World) {
+        for (number, node) in world.nodes.iter().enumerate() {
+            node.speed.set(self.shortest_sync, self.sync);
+            for way in world.links.all_of(number) {
+                world.links.set_latency(&world.sim, way, self.round_trip / 2);
+            }
+        }
+    }
+
+    /// Gives a replica outside the core one more permanent fault, or none.
+    fn fail(&self, world: &mut World, faults: &mut Faults, number: usize) {
+        match self.chance.below(4) {
+            0 => world.crash(number, false, FOREVER),
+            1 => faults.isolate(world, number),
+            2 => world.nodes[number].speed.set(Duration::from_secs(10), Duration::from_secs(10)),
+            _ => {}
+        }
+    }
+}
+
+impl std::fmt::Display for Liveness {
+    fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
+        write!(
+            f,
+            "syncs of {:?} to {:?} and round trips of {:?}",
+            self.shortest_sync, self.sync, self.round_trip
+        )
+    }
+}
+
+fn highest_term(world: &World) -> u64 {
+    world.nodes.iter().filter_map(|node| Some(node.handle()?.inspect().term)).max().unwrap_or(0)
+}
