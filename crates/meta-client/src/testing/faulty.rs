@@ -1,4 +1,4 @@
-//! Wraps a store to inject scripted faults into transactions, and to delay watches.
+//! Wraps a store to inject scripted faults into transactions, and to delay writes and watches.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -36,6 +36,7 @@ pub struct Faulty {
     script: Mutex<VecDeque<Fault>>,
     late: Mutex<Vec<Txn>>,
     held: watch::Sender<bool>,
+    write_time: Mutex<Duration>,
     /// `None` until [`Self::take_requests`] is first called.
     requests: Mutex<Option<Vec<Txn>>>,
 }
@@ -48,6 +49,7 @@ impl Faulty {
             script: Mutex::new(script.into_iter().collect()),
             late: Mutex::default(),
             held: watch::Sender::new(false),
+            write_time: Mutex::default(),
             requests: Mutex::default(),
         }
     }
@@ -55,6 +57,18 @@ impl Faulty {
     /// Pauses or resumes watch delivery. Events from the pause are delivered afterwards.
     pub fn hold_watches(&self, held: bool) {
         self.held.send_replace(held);
+    }
+
+    /// Delays each later write transaction, lease grant and renewal by `time`. A call that is cancelled meanwhile has no effect.
+    pub fn slow_writes(&self, time: Duration) {
+        *self.write_time.lock() = time;
+    }
+
+    async fn delay_write(&self) {
+        let time = *self.write_time.lock();
+        if !time.is_zero() {
+            tokio::time::sleep(time).await;
+        }
     }
 
     /// Returns the transactions and range reads since the last call. The first call starts to record them.
@@ -87,6 +101,7 @@ impl Kv for Faulty {
         if txn.is_read_only() {
             return self.inner.txn(txn).await;
         }
+        self.delay_write().await;
         let accident = self.script.lock().pop_front().unwrap_or(Fault::None);
         match accident {
             Fault::None => self.inner.txn(txn).await,
@@ -120,9 +135,11 @@ impl Kv for Faulty {
         self.inner.compact(revision).await
     }
     async fn lease_grant(&self, id: LeaseId, ttl: Duration) -> Result<LeaseGranted, KvError> {
+        self.delay_write().await;
         self.inner.lease_grant(id, ttl).await
     }
     async fn lease_keep_alive(&self, id: LeaseId) -> Result<Option<Duration>, KvError> {
+        self.delay_write().await;
         self.inner.lease_keep_alive(id).await
     }
     async fn lease_revoke(&self, id: LeaseId) -> Result<(), KvError> {
