@@ -11,9 +11,9 @@ use meta_types::Revision;
 use process_kit::browser::host_of;
 use records::fencing::WitnessChoice;
 use records::jobs::claim_within;
-use records::keys::NodeKey;
+use records::keys::{JobKey, NodeKey};
 use records::nodes::say_stopping;
-use records::{Failure, JobId, Parsed, Scope, View, carry_out_from};
+use records::{Failure, JobId, Parsed, Scope, View, carry_out_from, mod_revision};
 use retry_policy::Policy;
 use tokio::task::JoinSet;
 use tokio::time::{sleep, timeout};
@@ -198,6 +198,12 @@ impl<'a> Claims<'a> {
         for job in self.local.claimable() {
             if self.is_running(&job) {
                 continue;
+            }
+            // On a slow store, the earlier claims may have taken so long that this job has moved. Its claim would fail, and
+            // cost as much as one that succeeds. The loop continues with the newer view.
+            let key = JobKey::new(&job);
+            if mod_revision(&self.host.views.borrow(), &key) != mod_revision(view, &key) {
+                break;
             }
             let lease = self.session.lease;
             let scope = Scope::claim_on(&job, &me.node);

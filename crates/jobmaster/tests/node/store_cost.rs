@@ -1,11 +1,14 @@
 //! What a short job costs the store: one transaction to start, and no lease of its own.
 
 use std::collections::BTreeSet;
+use std::sync::Arc;
+use std::time::Duration;
 
 use futures_util::StreamExt as _;
+use meta_client::testing::faulty::Faulty;
 use meta_client::{Kv as _, TypedKey as _, WatchRequest};
-use meta_types::{EventKind, KeyRange};
-use records::keys::{JobKey, UseKey};
+use meta_types::{EventKind, KeyRange, Op, Txn};
+use records::keys::{JobKey, JobOwnerKey, UseKey};
 use records::{JobId, Scope};
 
 use crate::common::{Cluster, deploy, spec};
@@ -47,5 +50,36 @@ async fn jobs_start_in_one_transaction_and_share_a_retention_lease() {
     // A lease that has disappeared is replaced.
     assert!(cluster.kv.revoke(shared));
     assert!(![0, shared].contains(&cluster.job(&finish().await).await.lease));
+    node.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_job_that_leaves_during_a_slow_claim_costs_no_write() {
+    let cluster = Cluster::new().await;
+    let store = Arc::new(Faulty::new((*cluster.kv).clone(), []));
+    let node = cluster.node_over(store.clone(), cluster.options("a")).await;
+    let program = deploy(&cluster, &node, "app", "").await;
+    let is_claim = |txn: &Txn| {
+        let prefix = JobOwnerKey::PREFIX.as_bytes();
+        txn.success.iter().any(|op| matches!(op, Op::Put(put) if put.key.starts_with(prefix)))
+    };
+    let next_claim = async || {
+        cluster
+            .until("a claim", Scope::default(), |_| store.take_requests().iter().any(is_claim).then_some(()))
+            .await
+    };
+    let admit = async || cluster.admit(spec(&program, "finish", &[])).await;
+    store.take_requests();
+    store.slow_writes(Duration::from_secs(1));
+    admit().await;
+    next_claim().await;
+    // The node finds both in one view, after the claim of the first job.
+    let (staying, leaving) = (admit().await, admit().await);
+    next_claim().await;
+    cluster.cancel(&leaving).await;
+    cluster.until_over(&leaving).await;
+    store.slow_writes(Duration::ZERO);
+    cluster.until_over(&staying).await;
+    assert!(!store.take_requests().iter().any(is_claim));
     node.stop().await;
 }

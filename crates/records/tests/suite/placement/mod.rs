@@ -116,6 +116,25 @@ fn the_claim_rejects_a_placement_that_would_overcommit() {
 }
 
 #[test]
+fn the_time_for_a_claim_doubles_with_each_move() {
+    let mut site = with_slots(1);
+    site.start("b", Resources::new(1, 4 * GIB, 4000), "x");
+    let id = site.submit("u", 1, json!({}));
+    let mut placed_at_ms = Vec::new();
+    for _ in 0..100 {
+        site.now_ms += 1000;
+        // The second round sees what the first has written.
+        site.place(0, &site.world.view());
+        site.place(0, &site.world.view());
+        placed_at_ms.extend(site.record(&id).placed.map(|placed| placed.at_ms));
+    }
+    placed_at_ms.dedup();
+    let seconds: Vec<_> = placed_at_ms.windows(2).map(|pair| (pair[1] - pair[0]) / 1000).collect();
+    assert_eq!(seconds, [2, 4, 8, 16, 32, 32]);
+    assert_eq!(site.claim(), [id]);
+}
+
+#[test]
 fn a_user_at_the_cap_does_not_block_another() {
     let mut site = with_slots(4);
     site.set_quota("*", json!({ "cpus": 2 }));

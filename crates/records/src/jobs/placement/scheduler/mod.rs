@@ -33,8 +33,11 @@ use crate::refusal::Rejection;
 use crate::secrets::{self, Cipher};
 use crate::{View, quotas};
 
-/// How long a node has to claim a job before the job is placed again.
+/// How long a node has to claim a job before the job is placed again. The time doubles with each such move: a node claims
+/// one job at a time, so on a slow store every node may need longer, and a move discards the job's position in its queue.
 pub const CLAIM_WITHIN: Duration = Duration::from_secs(2);
+/// Limits the time for a claim to 16 times [`CLAIM_WITHIN`].
+const MAX_CLAIM_DOUBLINGS: u32 = 4;
 /// How long a dispatcher waits before it places the job of another dispatcher's run.
 pub const STEP_IN_AFTER: Duration = Duration::from_secs(1);
 /// How long a run's new phase or a job's first wait reason is left unwritten. Most pass sooner, and cost no write.
@@ -115,6 +118,8 @@ struct Tracked {
     record: Arc<Stored<Job>>,
     /// When this revision of the record was first seen without an owner.
     since_ms: Option<u64>,
+    /// How often it has moved to another node since it last had an owner, up to [`MAX_CLAIM_DOUBLINGS`].
+    moves: u32,
     /// The node whose capacity it holds.
     node: Option<usize>,
     /// What it counts against its user's quota.
@@ -122,6 +127,17 @@ struct Tracked {
     queued: Option<Queued>,
     /// When it is classified again.
     timer_ms: Option<u64>,
+}
+
+impl Tracked {
+    /// Returns [`Self::moves`] for the next record of a job that has no owner.
+    fn moves_at(&self, next: &Job) -> u32 {
+        let has_moved = match (&self.record.placed, &next.placed) {
+            (Some(from), Some(to)) => self.since_ms.is_some() && from.node != to.node,
+            _ => false,
+        };
+        (self.moves + u32::from(has_moved)).min(MAX_CLAIM_DOUBLINGS)
+    }
 }
 
 struct Queued {
@@ -292,6 +308,7 @@ impl Scheduler {
         let mut job = Tracked {
             record: record.clone(),
             since_ms: None,
+            moves: 0,
             node: None,
             charge: None,
             queued: None,
@@ -306,6 +323,7 @@ impl Scheduler {
         let since_ms =
             before.as_ref().filter(is_same).and_then(|(known, _)| known.since_ms).unwrap_or(round.elapsed_ms);
         job.since_ms = Some(since_ms);
+        job.moves = before.as_ref().map_or(0, |(known, _)| known.moves_at(&record));
         let (shape, resumes_ms) = (Shape::of(&record), since_ms.saturating_add(record.pause_ms.unwrap_or(0)));
         let is_cancelled = mod_revision(view, &JobCancelKey::new(id)) != 0;
         let timer_ms = if is_cancelled || !record.may_start() || is_out_of_time(&record, round.now_ms) {
@@ -315,7 +333,8 @@ impl Scheduler {
             Some(resumes_ms)
         } else if self.fleet.placed_on(&record, &shape).is_some() {
             self.hold(view, id, &mut job);
-            let overdue_ms = Some(since_ms + millis(CLAIM_WITHIN)).filter(|at_ms| round.elapsed_ms < *at_ms);
+            let within_ms = millis(CLAIM_WITHIN) << job.moves;
+            let overdue_ms = Some(since_ms + within_ms).filter(|at_ms| round.elapsed_ms < *at_ms);
             // A standby is in no hurry, and would be moved without regard to its JobManager's node.
             if overdue_ms.is_none() && !self.standbys.contains_key(id) {
                 self.due.insert(id.clone());
