@@ -1,16 +1,16 @@
 //! Commits the steps that a round of placement has planned. A burst can affect thousands of jobs, and a free slot is
 //! idle until its job is placed, so the steps share transactions.
 
-use std::collections::BTreeSet;
+use std::collections::{BTreeSet, VecDeque};
 
 use meta_client::{Commit, commit};
 use meta_types::Revision;
 use process_kit::RoundReport;
 use records::jobs::{Driven, Planned};
-use records::keys::{JobKey, QuotaKey};
+use records::keys::{JobKey, JobOwnerKey, QuotaKey};
 use records::quotas::Fences;
 use records::record::JobRole;
-use records::{Steps, View};
+use records::{JobId, Steps, View, mod_revision};
 
 use crate::error::ApiError;
 use crate::reconcilers::runner::skip_record;
@@ -48,19 +48,19 @@ impl Batch {
 }
 
 /// Commits steps that were planned on `view`, in order, and returns the revision of the last transaction. The steps of
-/// a batch that conflicts with a change are committed one by one; a later round replans those that still conflict.
+/// a batch that conflicts with a change are committed one by one, until the watch cache shows which of them are outdated.
+/// A later round replans those that conflict or are outdated.
 pub(super) async fn commit_all(
     app: &AppState,
     view: &View,
     steps: Vec<Planned>,
     report: &mut RoundReport,
 ) -> Result<Option<Revision>, ApiError> {
-    let (mut rest, mut fences, mut last) = (&steps[..], Fences::default(), None);
+    let (mut rest, mut fences, mut last) = (VecDeque::from(steps), Fences::default(), None);
     while !rest.is_empty() {
         let mut batch = Batch::default();
         let count = rest.iter().take_while(|planned| batch.add(view, &fences, planned)).count();
-        let members;
-        (members, rest) = rest.split_at(count);
+        let mut members: VecDeque<_> = rest.drain(..count).collect();
         if count > 1 {
             match batch.commit(app, view, &mut fences).await {
                 Ok(Commit::Done(revision)) => {
@@ -72,20 +72,37 @@ pub(super) async fn commit_all(
                 Ok(Commit::Conflict) | Err(_) => {}
             }
         }
-        for planned in members {
+        while let Some(planned) = members.pop_front() {
             let mut alone = Batch::default();
-            alone.add(view, &fences, planned);
+            alone.add(view, &fences, &planned);
             match alone.commit(app, view, &mut fences).await {
                 Ok(Commit::Done(revision)) => {
-                    log(app, planned, report);
+                    log(app, &planned, report);
                     last = Some(revision);
                 }
                 Ok(Commit::Conflict) => {}
                 Err(error) => skip_record(report, &JobKey::new(&planned.id), error)?,
             }
+            if drop_outdated(app, view, &mut members) {
+                // The others can share a transaction again.
+                members.drain(..).rev().for_each(|planned| rest.push_front(planned));
+            }
         }
     }
     Ok(last)
+}
+
+/// Drops the steps whose job has changed since `view`, and returns true if there were any. On a slow store, another
+/// dispatcher steps in and writes whole batches first, and each conflict takes as long as a write.
+fn drop_outdated(app: &AppState, view: &View, steps: &mut VecDeque<Planned>) -> bool {
+    let (newest, count) = (app.mirror.views().borrow().clone(), steps.len());
+    if newest.revision() > view.revision() {
+        let revisions = |view: &View, id: &JobId| {
+            (mod_revision(view, &JobKey::new(id)), mod_revision(view, &JobOwnerKey::new(id)))
+        };
+        steps.retain(|planned| revisions(&newest, &planned.id) == revisions(view, &planned.id));
+    }
+    steps.len() < count
 }
 
 /// Logs and counts a committed step.

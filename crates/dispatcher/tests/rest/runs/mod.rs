@@ -11,6 +11,7 @@ mod limits;
 mod list;
 mod retention;
 mod retries;
+mod slow_store;
 mod stopping;
 mod unreadable;
 mod waits;

@@ -1,0 +1,57 @@
+//! Tests submissions and placement on a store whose writes take as long as with syncs of a second.
+
+use std::sync::Arc;
+use std::time::Duration;
+
+use meta_client::testing::faulty::Faulty;
+use meta_types::{Op, Txn};
+use serde_json::json;
+use tokio::time::{Instant, sleep};
+
+use crate::support::Cluster;
+
+const WRITE_TIME: Duration = Duration::from_millis(2300);
+
+/// Admits `runs` runs that wait for a slot, pauses the clock, and slows the store. Also returns the last request.
+async fn with_waiting_runs(dispatchers: usize, runs: usize) -> (Cluster, Arc<Faulty>, String) {
+    let mut cluster = Cluster::start(0).await;
+    let store = Arc::new(Faulty::new(cluster.kv.clone(), []));
+    for _ in 0..dispatchers {
+        cluster.add_dispatcher(store.clone()).await;
+    }
+    cluster.node("holder", 0).await;
+    let (jar, mut body) = (cluster.upload().await, String::new());
+    for number in 0..runs {
+        body = json!({ "triggerId": format!("T{number}"), "jarId": jar }).to_string();
+        assert_eq!(cluster.post(0, "/run-async", &body).await.status, 200);
+    }
+    tokio::time::pause();
+    // Until the wait reasons are written.
+    sleep(Duration::from_secs(5)).await;
+    store.slow_writes(WRITE_TIME);
+    (cluster, store, body)
+}
+
+#[tokio::test]
+async fn a_repeated_request_is_recorded_after_its_response() {
+    let (cluster, _store, body) = with_waiting_runs(1, 1).await;
+    let sent_at = Instant::now();
+    assert_eq!(cluster.post(0, "/run-async", &body).await.status, 200);
+    assert!(sent_at.elapsed() < WRITE_TIME);
+    sleep(WRITE_TIME * 2).await;
+    assert_eq!(cluster.count("/job-repeat/"), 1);
+    cluster.stop().await;
+}
+
+#[tokio::test]
+async fn a_batch_that_another_dispatcher_has_placed_is_not_retried_job_by_job() {
+    let (cluster, store, _) = with_waiting_runs(2, 10).await;
+    store.take_requests();
+    cluster.deaf_node("n", 10).await;
+    sleep(WRITE_TIME * 12).await;
+    let writes_a_job =
+        |txn: &&Txn| txn.success.iter().any(|op| matches!(op, Op::Put(put) if put.key.starts_with(b"/job/")));
+    let writes = store.take_requests().iter().filter(writes_a_job).count();
+    assert!((2..=3).contains(&writes), "{writes} writes for two batches and one single step");
+    cluster.stop().await;
+}
