@@ -21,6 +21,7 @@ mod openapi;
 mod operations;
 mod robustness;
 mod round_trip;
+mod slow_syncs;
 mod sso;
 
 use std::{
@@ -72,7 +73,7 @@ pub struct Conformance {
     /// Only the tour, on the newest version (flink, flink-applications); only one failover (flink-ha); only the default
     /// installation (chart); only two installations, without an older release (operations); only one fixed round, on the
     /// newest version (flink-recovery); only the newest version (flink-contract); only a dry run (flink-manual); only
-    /// files and a rejected upgrade (flink-moving).
+    /// files and a rejected upgrade (flink-moving); only one minute (slow-syncs).
     #[arg(long)]
     short: bool,
     /// Only the Kafka pipelines, on the newest version (flink-recovery).
@@ -129,6 +130,8 @@ enum Part {
     Disasters,
     /// A job never runs twice on hosts with frozen and full disks, stopped guards, copied directories and changed configs. Needs root.
     Fencing,
+    /// Ten minutes of syncs of 500 ms and a killed leader restart no job and lose no run, on five secured replicas.
+    SlowSyncs,
     /// The alert rules and the dashboard, with promtool and a Prometheus that scrapes real clusters.
     Monitoring,
     /// etcd's own alert rules and dashboards, with a Prometheus that scrapes three members.
@@ -200,6 +203,7 @@ pub fn run(args: &Conformance) -> anyhow::Result<ExitCode> {
             Part::Upgrade => operations::upgrade(args.short, &args.earlier),
             Part::Disasters => operations::disasters(args.short),
             Part::Fencing => fencing::run(args.short, &args.earlier),
+            Part::SlowSyncs => slow_syncs::run(args.short),
             Part::Monitoring => monitoring::run(),
             Part::Mixin => monitoring::mixin::run(),
             Part::Console => console::run(),
