@@ -124,7 +124,7 @@ process_kit::config! {
         /// Upper bound of the random election timeout, and the duration of the leader's lease. A follower waits for
         /// both, so it campaigns up to twice this after the last heartbeat: 1.6 s by default. Lower values replace a
         /// leader that runs but sends no heartbeats sooner, but cause needless elections on a busy machine or network.
-        /// A leader whose disk stalls for longer than this transfers its leadership.
+        /// A leader whose sync outlasts a follower's by more than this transfers its leadership.
         "raft.election.max" => election_max: Duration = Timing::default().election_max,
         /// How long the leader may be silent, because it is frozen or its host is gone, before a quorum of followers
         /// replaces it without waiting for the election timeout. A busy leader is not silent. At least 300ms; 0s turns

@@ -13,8 +13,8 @@ use super::load::Load;
 use super::world::World;
 
 /// How long the core may take to serve. Connections that a fault has broken time out first, and a replica that
-/// starts needs dozens of disk operations.
-const RECOVER_WITHIN: Duration = Duration::from_secs(90);
+/// starts or fetches a checkpoint needs dozens of disk operations.
+const RECOVER_WITHIN: Duration = Duration::from_secs(120);
 /// How long the core must then go on serving.
 const SERVE_FOR: Duration = Duration::from_secs(10);
 /// The longest time from the start of one successful call to the end of the next.

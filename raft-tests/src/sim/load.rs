@@ -6,7 +6,7 @@ use std::rc::Rc;
 use std::sync::Arc;
 use std::time::Duration;
 
-use meta_client::{EtcdOptions, Kv};
+use meta_client::{EtcdOptions, Kv, KvError};
 use meta_types::{PutRequest, RangeRequest};
 use records::{Scope, View};
 use tokio::sync::watch;
@@ -133,11 +133,17 @@ impl Load {
 }
 
 /// Makes a call again and again, and records when the last successful one began.
-async fn repeat(clock: Clock, succeeded: &Cell<Duration>, mut call: impl AsyncFnMut() -> bool) {
+async fn repeat(
+    name: &str,
+    clock: Clock,
+    succeeded: &Cell<Duration>,
+    mut call: impl AsyncFnMut() -> Result<(), KvError>,
+) {
     loop {
         let began = clock.now();
-        if call().await {
-            succeeded.set(began);
+        match call().await {
+            Ok(()) => succeeded.set(began),
+            Err(error) => tracing::warn!(name, ?began, ended = ?clock.now(), %error, "liveness probe failed"),
         }
         tokio::time::sleep(PROBE_EVERY).await;
     }
@@ -197,9 +203,9 @@ impl Host {
         })
     }
 
-    /// The operator, on the first host.
+    /// The operator, on the first host. A liveness seed has none, because its leadership transfers would count as terms.
     async fn operate(&self, env: &Env, clock: Clock, id: u64) {
-        if self.number > 0 {
+        if self.number > 0 || self.probes_liveness {
             return;
         }
         let replicas = net::channels(&self.replicas, &EtcdOptions::default());
@@ -247,20 +253,21 @@ impl Host {
             writes += 1;
             let put =
                 PutRequest { key: "/live".into(), value: writes.to_string().into(), ..PutRequest::default() };
-            writer.put(put).await.is_ok()
+            writer.put(put).await.map(drop)
         };
         let mut lease = None;
         let renew = async || {
-            let Some(id) = lease else {
-                lease = holder.lease_grant(0, LIVENESS_LEASE).await.ok().map(|granted| granted.id);
-                return false;
+            let id = match lease {
+                Some(id) => id,
+                None => *lease.insert(holder.lease_grant(0, LIVENESS_LEASE).await?.id),
             };
-            matches!(holder.lease_keep_alive(id).await, Ok(Some(_)))
+            let ttl = holder.lease_keep_alive(id).await?;
+            ttl.map(drop).ok_or_else(|| KvError::Unknown("the lease has expired".into()))
         };
         tokio::join!(
-            repeat(clock, written, write),
-            repeat(clock, read, async || reader.range(RangeRequest::get("/live")).await.is_ok()),
-            repeat(clock, renewed, renew)
+            repeat("write", clock, written, write),
+            repeat("read", clock, read, async || reader.range(RangeRequest::get("/live")).await.map(drop)),
+            repeat("renewal", clock, renewed, renew)
         );
     }
 

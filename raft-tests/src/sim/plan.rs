@@ -112,7 +112,10 @@ impl Plan {
     /// P11 is a promise about the default timings.
     fn of_liveness(setting: Setting, chance: &Chance) -> Self {
         let Timing { heartbeat, election_min, election_max, .. } = Timing::default();
-        let setting = Setting { heartbeat, election: (election_min, election_max), ..setting };
+        // Slow disks need more virtual time. With the smallest checkpoints, a follower would fetch one after another.
+        let (tick, checkpoint_bytes) = (Duration::from_millis(5), 16 << 10);
+        let setting =
+            Setting { heartbeat, election: (election_min, election_max), tick, checkpoint_bytes, ..setting };
         let safety = chance.millis(500, 4_000);
         let faults = faults(chance, Liveness::FAULTS, setting.names.len(), 0, safety);
         Self { setting, faults, domain: false, safety, liveness: Some(Liveness::draw(chance.fork("speeds"))) }

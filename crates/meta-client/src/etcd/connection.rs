@@ -2,7 +2,7 @@
 
 use std::future::Future;
 use std::sync::Arc;
-use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, AtomicUsize, Ordering};
+use std::sync::atomic::{AtomicBool, AtomicU32, AtomicU64, Ordering};
 use std::time::Duration;
 
 use connection_limits::dns;
@@ -19,6 +19,7 @@ use super::activity::Activity;
 use super::channel::{channel, uses_tls};
 use super::login::{Line, Login, Token};
 use super::overlap::Attempts;
+use super::rotation::{Rotation, Route};
 use crate::kv::KvError;
 
 /// The timeouts and credentials of a client.
@@ -93,9 +94,7 @@ pub fn endpoint(name: &str, options: &EtcdOptions) -> Result<Endpoint, KvError> 
 
 pub(super) struct Connections {
     channels: Vec<(String, Channel)>,
-    current: AtomicUsize,
-    /// For each endpoint, the one to fail over to.
-    successors: Vec<usize>,
+    rotation: Rotation,
     /// True until the endpoints' host names have been looked up once.
     needs_lookup: AtomicBool,
     options: EtcdOptions,
@@ -144,12 +143,9 @@ impl Connections {
         if channels.is_empty() {
             return Err(KvError::NotSent("no endpoint is configured".into()));
         }
-        // Start at a random endpoint, so that clients spread out.
-        let current = AtomicUsize::new((rng.next_u64() % channels.len() as u64) as usize);
         Ok(Self {
-            successors: random_cycle(channels.len(), &*rng),
+            rotation: Rotation::new(channels.len(), &*rng),
             channels,
-            current,
             needs_lookup: AtomicBool::new(false),
             options,
             rng,
@@ -175,12 +171,12 @@ impl Connections {
     }
 
     pub fn current_name(&self) -> &str {
-        &self.channels[self.current.load(Ordering::Relaxed)].0
+        &self.channels[self.rotation.current()].0
     }
 
     /// Returns the index and the channel of the current endpoint.
     pub fn current(&self) -> (usize, Line) {
-        let at = self.current.load(Ordering::Relaxed);
+        let at = self.rotation.current();
         (at, self.token.on(self.channels[at].1.clone()))
     }
 
@@ -238,10 +234,17 @@ impl Connections {
         Ok(())
     }
 
+    /// Looks up the host names before the first call's timeout starts, because a slow lookup takes as long as a call may.
+    async fn look_up_first(&self) {
+        if self.needs_lookup.load(Ordering::Relaxed) {
+            Box::pin(dns::prefetch(self.endpoints())).await;
+            self.needs_lookup.store(false, Ordering::Relaxed);
+        }
+    }
+
     /// Fails over to the successor of `at`, unless another call has already done so.
     pub fn fail_over(&self, at: usize) {
-        let next = self.successors[at];
-        let _ = self.current.compare_exchange(at, next, Ordering::Relaxed, Ordering::Relaxed);
+        self.rotation.fail_over(at);
     }
 
     /// Retries `call` until it has a definite result or the deadline passes. `call` gets a channel and its timeout.
@@ -266,20 +269,18 @@ impl Connections {
     where
         F: Future<Output = Result<T, Status>> + Send,
     {
-        // A slow lookup takes as long as a whole call may.
-        if self.needs_lookup.load(Ordering::Relaxed) {
-            Box::pin(dns::prefetch(self.endpoints())).await;
-            self.needs_lookup.store(false, Ordering::Relaxed);
-        }
+        self.look_up_first().await;
         let deadline = Instant::now() + self.options.call_timeout;
         let mut in_flight = Attempts::new();
+        let mut route = Route::new(&self.rotation);
         let mut backoff = None;
         let (mut tries, mut timeouts) = (0, 0);
         let mut try_timeout = self.options.try_timeout;
         let mut unknown = None;
         let mut logins = if self.options.login.is_some() { MAX_LOGINS } else { 0 };
         loop {
-            let (at, channel) = self.current();
+            let at = route.endpoint();
+            let channel = self.token.on(self.channels[at].1.clone());
             let left = deadline.saturating_duration_since(Instant::now());
             let limit = if repeat == Repeat::IfNotSent { left } else { left.min(try_timeout) };
             let began = Instant::now();
@@ -288,7 +289,10 @@ impl Connections {
             let attempt = match first_login {
                 Ok(()) if repeat == Repeat::Overlapping => {
                     let first = in_flight.add(at, call(channel, left), limit).await;
-                    Ok(first.map(|result| result.map(|success| self.stay_with(success))))
+                    if let Some(Ok((responder, _))) = &first {
+                        route.succeed(*responder);
+                    }
+                    Ok(first.map(|result| result.map(|(_, response)| response)))
                 }
                 Ok(()) => Ok(activity.unless_silent(limit, call(channel, limit)).await),
                 Err(error) => Err(error),
@@ -321,7 +325,7 @@ impl Connections {
                 KvError::Rejected { code: RESOURCE_EXHAUSTED, .. } => return Err(unknown.unwrap_or(error)),
                 KvError::Rejected { .. } | KvError::Compacted { .. } => return Err(error),
             };
-            self.fail_over(at);
+            route.advance(at, !in_flight.is_empty());
             let error = self.named(at, error);
             if matches!(error, KvError::Unknown(_)) {
                 unknown = Some(error.clone());
@@ -336,18 +340,13 @@ impl Connections {
             // A try cut short by the deadline would turn "not sent" into "unknown".
             let has_time = Instant::now() + wait + self.options.call_timeout / 10 < deadline;
             if !again || !has_time {
+                route.give_up();
                 return Err(unknown.unwrap_or(error));
             }
             if !wait.is_zero() {
                 tokio::time::sleep(wait).await;
             }
         }
-    }
-
-    /// Returns to an endpoint that was only slow.
-    fn stay_with<T>(&self, (at, response): (usize, T)) -> T {
-        self.current.store(at, Ordering::Relaxed);
-        response
     }
 
     fn named(&self, at: usize, error: KvError) -> KvError {
@@ -358,16 +357,6 @@ impl Connections {
             other => other,
         }
     }
-}
-
-/// Returns the successor of each index in a random cycle through all of them (Sattolo's algorithm). If all clients failed
-/// over in the same order, a rolling restart of the replicas would gather them on one.
-fn random_cycle(len: usize, rng: &dyn Rng) -> Vec<usize> {
-    let mut successors: Vec<usize> = (0..len).collect();
-    for last in (1..len).rev() {
-        successors.swap(last, (rng.next_u64() % last as u64) as usize);
-    }
-    successors
 }
 
 /// Whether a TLS port has rejected a plain connection. It does so with HTTP/2's `INADEQUATE_SECURITY`, which tonic
@@ -396,28 +385,4 @@ pub(super) fn timed<T>(message: T, limit: Duration) -> Request<T> {
     let mut request = Request::new(message);
     request.set_timeout(limit);
     request
-}
-
-#[cfg(test)]
-mod tests {
-    use super::*;
-
-    #[tokio::test]
-    async fn a_rolling_restart_leaves_the_clients_spread() {
-        let mut clients = [0; 5];
-        for _ in 0..500 {
-            let endpoints = (1..=5).map(|port| format!("127.0.0.1:{port}"));
-            let client = Connections::new(endpoints, EtcdOptions::default(), Connector::system()).unwrap();
-            let mut tried = [false; 5];
-            for _ in 0..5 {
-                tried[client.current().0] = true;
-                client.fail_over(client.current().0);
-            }
-            assert_eq!(tried, [true; 5]);
-            (0..5).for_each(|restarted| client.fail_over(restarted));
-            clients[client.current().0] += 1;
-        }
-        // The last replica to restart gets clients only when they fail over again.
-        assert!(clients[..4].iter().all(|count| (25..300).contains(count)), "{clients:?}");
-    }
 }

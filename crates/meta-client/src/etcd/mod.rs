@@ -19,6 +19,7 @@ mod connection;
 mod inspect;
 mod login;
 mod overlap;
+mod rotation;
 mod watch;
 
 use std::sync::Arc;

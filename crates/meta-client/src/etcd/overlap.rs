@@ -17,6 +17,10 @@ impl<T, F: Future<Output = Result<T, Status>>> Attempts<F> {
         Self(Vec::new())
     }
 
+    pub fn is_empty(&self) -> bool {
+        self.0.is_empty()
+    }
+
     /// Adds an attempt at endpoint `at`. Returns the first success of any attempt with its endpoint, or the error of
     /// this attempt, or `None` after `limit`.
     pub async fn add(

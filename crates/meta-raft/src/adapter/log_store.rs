@@ -19,7 +19,6 @@ use std::fmt::Debug;
 use std::io;
 use std::ops::{Bound, RangeBounds};
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::Bytes;
@@ -31,6 +30,7 @@ use openraft::storage::{IOFlushed, LogState, RaftLogReader, RaftLogStorage};
 use tokio::sync::{Notify, mpsc, oneshot};
 use tokio::time::Instant;
 
+use super::flush_times::FlushTimes;
 use crate::seams::workers::{Priority, Workers, blocking};
 use crate::state::election_hold::ElectionHold;
 use crate::types::payload::{decode_entry, encode_entry};
@@ -49,73 +49,6 @@ enum Waiter {
     Prewrite(oneshot::Sender<Result<bool, WalError>>),
     /// Stops the flusher after a final sync.
     Stop,
-}
-
-/// Counters and latencies of the log's syncs.
-#[derive(Debug, Default)]
-pub(crate) struct FlushTimes {
-    /// Bytes written to the log.
-    pub(crate) bytes: AtomicU64,
-    /// Number of syncs.
-    pub(crate) count: AtomicU64,
-    /// Total duration of all syncs, in microseconds.
-    pub(crate) total_us: AtomicU64,
-    /// Duration of the longest sync, in microseconds.
-    pub(crate) max_us: AtomicU64,
-    /// Duration of the last sync that wrote something, in microseconds.
-    last_us: AtomicU64,
-    /// The index of the log's last entry when the previous disk operation ended.
-    last_before: AtomicU64,
-    /// Clock reading in microseconds when the current disk operation began; 0 while the flusher is idle.
-    pub(crate) since_us: AtomicU64,
-    /// Histogram of sync durations. Each bucket's bound is twice the previous one, and the last bucket is unbounded.
-    pub(crate) by_time: [AtomicU64; SYNC_TIMES],
-}
-
-/// A disk operation of the log that is in progress.
-#[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub(crate) struct PendingSync {
-    since_us: u64,
-    /// No entry after this index has had to wait for an earlier operation.
-    pub(crate) last_before: u64,
-}
-
-impl FlushTimes {
-    /// Returns the current disk operation, or `None` while the flusher is idle.
-    pub(crate) fn pending(&self) -> Option<PendingSync> {
-        let since_us = self.since_us.load(Ordering::Relaxed);
-        (since_us != 0)
-            .then(|| PendingSync { since_us, last_before: self.last_before.load(Ordering::Relaxed) })
-    }
-
-    /// Returns the duration of the last sync.
-    pub(crate) fn last_sync(&self) -> Duration {
-        Duration::from_micros(self.last_us.load(Ordering::Relaxed))
-    }
-
-    /// Returns for how long the current disk operation has run; zero while the flusher is idle.
-    pub(crate) fn pending_for(&self, clock: &dyn Clock) -> Duration {
-        match self.since_us.load(Ordering::Relaxed) {
-            0 => Duration::ZERO,
-            since => clock.now().saturating_sub(Duration::from_micros(since)),
-        }
-    }
-}
-
-/// Upper bound of the first bucket of [`FlushTimes::by_time`].
-pub(crate) const SHORTEST_SYNC: Duration = Duration::from_millis(1);
-/// Number of histogram buckets. The largest finite bound is 8192 ms.
-pub(crate) const SYNC_TIMES: usize = 15;
-
-impl FlushTimes {
-    fn record(&self, took_us: u64) {
-        self.count.fetch_add(1, Ordering::Relaxed);
-        self.total_us.fetch_add(took_us, Ordering::Relaxed);
-        self.max_us.fetch_max(took_us, Ordering::Relaxed);
-        let bound = |bucket: &usize| took_us <= (SHORTEST_SYNC.as_micros() as u64) << bucket;
-        let bucket = (0..SYNC_TIMES - 1).find(bound).unwrap_or(SYNC_TIMES - 1);
-        self.by_time[bucket].fetch_add(1, Ordering::Relaxed);
-    }
 }
 
 /// The log, shared by openraft's tasks.
@@ -458,12 +391,7 @@ impl FlushLoop {
 
     async fn sync(&self) -> Result<(), WalError> {
         let (took_us, result) = self.on_disk(Wal::sync).await;
-        self.parts.times.record(took_us);
-        let bytes = result.as_ref().map_or(0, |report| report.bytes as u64);
-        self.parts.times.bytes.fetch_add(bytes, Ordering::Relaxed);
-        if bytes > 0 {
-            self.parts.times.last_us.store(took_us, Ordering::Relaxed);
-        }
+        self.parts.times.record_sync(took_us, result.as_ref().map_or(0, |report| report.bytes as u64));
         result.map(drop)
     }
 
@@ -472,14 +400,13 @@ impl FlushLoop {
     async fn on_disk<T>(&self, work: fn(&Wal) -> Result<T, WalError>) -> (u64, Result<T, WalError>) {
         let LogParts { wal, clock, workers, times, .. } = &self.parts;
         let start = clock.now();
-        times.since_us.store((start.as_micros() as u64).max(1), Ordering::Relaxed);
+        times.begin(start);
         if let Some(disk_time) = workers.disk_time() {
             disk_time.await;
         }
         let result = work(wal);
         let took_us = clock.now().saturating_sub(start).as_micros() as u64;
-        times.since_us.store(0, Ordering::Relaxed);
-        times.last_before.store(wal.last().map_or(0, |last| last.index), Ordering::Relaxed);
+        times.end(wal.last().map_or(0, |last| last.index));
         if let Err(error) = &result {
             tracing::error!(%error, "failed to write the Raft log; stopping this replica");
         }

@@ -7,6 +7,7 @@
 //! * It purges no entry that is queued for the state machine (`state_machine`).
 //! * A leadership transfer to the leader itself only ends that leader's lease (`monitor::early_election`).
 
+pub(crate) mod flush_times;
 pub(crate) mod install;
 pub(crate) mod log_store;
 pub(crate) mod network;

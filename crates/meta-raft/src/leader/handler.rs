@@ -1,6 +1,7 @@
 //! Handles requests on the leader: stamps and appends batches, and confirms read indexes.
 
 use std::sync::Arc;
+use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use bytes::BytesMut;
@@ -11,8 +12,8 @@ use openraft::vote::RaftLeaderId;
 use openraft::{LinearizerOption, TryAsRef};
 
 use crate::adapter::Raft;
-use crate::adapter::log_store::{FlushTimes, LogStore};
-use crate::monitor::commit_stall::CommitStall;
+use crate::adapter::flush_times::FlushTimes;
+use crate::adapter::log_store::LogStore;
 use crate::state::election_hold::ElectionHold;
 use crate::state::lease_clock::LeaseClock;
 use crate::transport::message::{Forwarded, NotLeader};
@@ -101,15 +102,38 @@ impl LeaderHandler {
     }
 }
 
-/// Returns the best target for a leadership transfer: the most up-to-date other voter. `None` on a follower.
-pub(crate) fn successor(raft: &Raft) -> Option<u64> {
+/// The best target for a leadership transfer: the most up-to-date other voter.
+pub(crate) struct Successor {
+    pub(crate) id: u64,
+    /// The index of the last entry that it has synced.
+    pub(crate) synced: u64,
+}
+
+/// Returns `None` on a follower.
+pub(crate) fn successor(raft: &Raft) -> Option<Successor> {
     let metrics = raft.metrics().borrow_watched().clone();
     let matched = metrics.replication?;
     let voters: Vec<u64> = metrics.membership_config.voter_ids().collect();
     let others = matched.into_iter().filter(|(id, _)| *id != metrics.id && voters.contains(id));
     // In an idle cluster, a dead member's log is as long as any.
     let last_response = |id: &u64| metrics.heartbeat.as_ref()?.get(id)?.map(|at| *at);
-    others.max_by_key(|(id, matched)| (*matched, last_response(id))).map(|(id, _)| id)
+    let (id, matched) = others.max_by_key(|(id, matched)| (*matched, last_response(id)))?;
+    Some(Successor { id, synced: matched.map_or(0, |last| last.index) })
+}
+
+/// The commit index at which the leader has stalled. The next commit therefore ends the stall at once.
+#[derive(Debug, Default)]
+pub(crate) struct CommitStall(AtomicU64);
+
+impl CommitStall {
+    pub(crate) fn set(&self, committed: u64) {
+        self.0.store(committed, Ordering::Relaxed);
+    }
+
+    /// Returns true if the entry after `index` has waited too long. No read index is 0.
+    pub(crate) fn is_at(&self, index: u64) -> bool {
+        self.0.load(Ordering::Relaxed) == index
+    }
 }
 
 /// This replica has stopped.

@@ -10,7 +10,8 @@ use std::time::Duration;
 
 use tokio::time::Instant;
 
-use crate::adapter::log_store::{FlushTimes, LogStore};
+use crate::adapter::flush_times::FlushTimes;
+use crate::adapter::log_store::LogStore;
 
 /// Zero-filling uses at most 1/N of the disk's time.
 const SHARE: u32 = 2;

@@ -160,7 +160,7 @@ impl MembershipHandler {
     async fn hand_over(&self) -> MembershipResponse {
         if let Some(to) = successor(&self.raft) {
             // Fails only if the replica has stopped.
-            let _ = self.raft.trigger().transfer_leader(to).await;
+            self.leader.transfer(to.id).await;
         }
         self.retry_later().await
     }

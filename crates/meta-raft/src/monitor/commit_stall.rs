@@ -4,28 +4,17 @@
 //! quorum, as they do when the followers are down.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
 use tokio::sync::watch;
 
+use crate::leader::handler::CommitStall;
 use crate::types::status::RaftStatus;
 
 /// How long entries may wait without any commit, unless the election timeouts are raised.
 pub(crate) const STALL_LIMIT: Duration = Duration::from_secs(5);
 /// The wait is counted in this many steps, so that a pause of this process counts as one.
 const STEPS: u32 = 5;
-
-/// The commit index at which the leader has stalled. The next commit therefore ends the stall at once.
-#[derive(Debug, Default)]
-pub(crate) struct CommitStall(AtomicU64);
-
-impl CommitStall {
-    /// Returns true if the entry after `index` has waited too long. No read index is 0.
-    pub(crate) fn is_at(&self, index: u64) -> bool {
-        self.0.load(Ordering::Relaxed) == index
-    }
-}
 
 /// The task that detects the stall.
 pub(crate) struct CommitStallMonitor {
@@ -49,7 +38,7 @@ impl CommitStallMonitor {
                     limit = ?self.limit,
                     "failed to commit: no quorum has synced the next entry; check the members and their disks"
                 );
-                self.stall.0.store(committed, Ordering::Relaxed);
+                self.stall.set(committed);
             }
         }
     }

@@ -25,12 +25,10 @@ impl ConnectionMonitor {
     pub(crate) async fn run(self) {
         loop {
             tokio::time::sleep(INTERVAL).await;
-            let links: Vec<_> = {
-                let status = self.status.borrow();
-                let others =
-                    status.members.iter().filter(|other| other.voter && other.id != status.member_id);
-                others.map(|other| self.peers.links(other.id, &other.member.peer_addr)).collect()
-            };
+            let RaftStatus { member_id, members, .. } = self.status.borrow().clone();
+            let others = members.iter().filter(|other| other.voter && other.id != member_id);
+            let links: Vec<_> =
+                others.map(|other| self.peers.links(other.id, &other.member.peer_addr)).collect();
             join_all(links.iter().map(|links| links.open())).await;
         }
     }

@@ -1,15 +1,15 @@
-//! Transfers leadership when the leader's disk stalls and the other disks do not.
+//! Transfers leadership when the leader's disk stalls and a follower's does not.
 //!
-//! Heartbeats need no disk, so such a leader would keep its lease, and stop all writes once its queue is full. If all
-//! disks are slow, a transfer would only add an election. The evidence is therefore a commit without the leader: a
-//! quorum of followers has synced an entry in less time than the leader's current sync has taken, with a wide margin.
+//! Heartbeats need no disk, so such a leader would keep its lease, and delay writes that the others could commit. If all
+//! disks are slow, a transfer would only add an election. So a follower must have done a whole sync within the leader's
+//! current one, which must then last for a further margin.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use tokio::sync::watch;
 
-use crate::adapter::log_store::FlushTimes;
+use crate::adapter::flush_times::FlushTimes;
 use crate::leader::handler::{LeaderHandler, successor};
 use crate::types::status::RaftStatus;
 
@@ -18,7 +18,7 @@ pub(crate) struct SlowDiskMonitor {
     pub(crate) times: Arc<FlushTimes>,
     pub(crate) handler: LeaderHandler,
     pub(crate) status: watch::Receiver<RaftStatus>,
-    /// By how much the leader's sync must outlast the followers'.
+    /// By how much the leader's sync must outlast the follower's.
     pub(crate) margin: Duration,
 }
 
@@ -27,15 +27,15 @@ impl SlowDiskMonitor {
     pub(crate) async fn run(mut self) {
         while self.status.wait_for(RaftStatus::is_leader).await.is_ok() {
             tokio::time::sleep(self.margin / 2).await;
-            let committed = self.status.borrow().committed;
-            let Some(overtaken) = self.times.pending().filter(|sync| committed > sync.last_before) else {
-                continue;
-            };
-            tokio::time::sleep(self.margin).await;
-            if self.times.pending() != Some(overtaken) {
+            let Some(sync) = self.times.pending() else { continue };
+            let faster = || successor(&self.handler.raft).filter(|best| best.synced > sync.last_before);
+            if faster().is_none() {
                 continue;
             }
-            let Some(to) = successor(&self.handler.raft) else { continue };
+            tokio::time::sleep(self.margin).await;
+            let Some(to) = faster().filter(|_| self.times.pending() == Some(sync)).map(|best| best.id) else {
+                continue;
+            };
             tracing::warn!(to, limit = ?self.margin, "disk write of the Raft log is stalled; transferring leadership");
             self.handler.transfer(to).await;
             // Let the election finish before trying another transfer.

@@ -13,7 +13,7 @@ use tokio::sync::{mpsc, oneshot, watch};
 
 use super::Tasks;
 use crate::adapter::Raft;
-use crate::adapter::log_store::{FlushTimes, SHORTEST_SYNC, SYNC_TIMES};
+use crate::adapter::flush_times::{FlushTimes, SHORTEST_SYNC, SYNC_TIMES};
 use crate::checkpoint::damage::DamageReport;
 use crate::checkpoint::storage::TableUsage;
 use crate::checkpoint::store::Checkpoints;
@@ -225,7 +225,7 @@ impl RaftHandle {
     pub async fn hand_over(&self, timeout: Duration) -> bool {
         let Some(to) = successor(&self.inner.raft) else { return false };
         let timeout = timeout + sync_allowance(2 * self.inner.flush_times.last_sync());
-        self.transfer_leader(to).await;
+        self.transfer_leader(to.id).await;
         let mut status = self.status();
         let me = status.borrow().member_id;
         let taken = status.wait_for(|status| status.leader.is_some_and(|leader| leader != me));

@@ -168,32 +168,27 @@ async fn a_leader_that_cannot_commit_reports_no_quorum() {
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn a_leader_hands_over_only_to_faster_replicas() {
+async fn a_leader_hands_over_only_to_a_faster_replica() {
     let mut three = Three::start().await;
-    let index = (three.leader() + 1) % 3;
-    let (slow, disk) = restart_on_hanging_disk(&mut three, index).await;
-    let (follower, follower_disk) = restart_on_hanging_disk(&mut three, (index + 1) % 3).await;
-    let id = slow.raft().status().borrow().member_id;
-    let leads = async {
-        while !slow.raft().status().borrow().is_leader() {
-            three.alive((index + 2) % 3).raft().transfer_leader(id).await;
-            follower.raft().transfer_leader(id).await;
-            sleep(Duration::from_millis(500)).await;
-        }
-    };
-    within("the transfer", leads).await;
-    let mut kv = KvClient::new(channel(slow.client_addr()).await);
-    put(&mut kv, "k", "v").await;
-    let before = slow.raft().status().borrow().leadership();
+    let mut replicas = Vec::new();
+    for index in 0..3 {
+        replicas.push(restart_on_hanging_disk(&mut three, index).await);
+    }
+    put(&mut KvClient::new(channel(replicas[0].0.client_addr()).await), "k", "v").await;
+    replicas.sort_by_key(|(replica, _)| replica.raft().status().borrow().is_leader());
+    let [(follower, first), (_, second), (leader, third)] = &replicas[..] else { unreachable!() };
+    let before = leader.raft().status().borrow().leadership();
+    // An earlier write must not be what a follower syncs first.
+    sleep(Duration::from_millis(500)).await;
 
-    // The only faster replica is no quorum.
-    let (hang, follower_hang) = (disk.write().await, follower_disk.write().await);
+    let (followers_hang, leader_hangs) = ([first.write().await, second.write().await], third.write().await);
+    let mut kv = KvClient::new(channel(follower.client_addr()).await);
     let write = tokio::spawn(async move { put(&mut kv, "k", "w").await });
     sleep(Duration::from_secs(3)).await;
-    assert_eq!(slow.raft().status().borrow().leadership(), before);
+    assert_eq!(leader.raft().status().borrow().leadership(), before);
 
-    drop(follower_hang);
+    drop(followers_hang);
     write.await.unwrap();
-    status_when(three.alive((index + 2) % 3), |status| ![0, id].contains(&status.leader)).await;
-    drop(hang);
+    status_when(follower, |status| status.leader != 0 && Some(status.leader) != before.0).await;
+    drop(leader_hangs);
 }
