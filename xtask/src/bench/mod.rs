@@ -70,7 +70,7 @@ pub struct Bench {
     /// Measure the job service instead: submissions, status queries and runs per second, and the cost of many runs and nodes.
     #[arg(long, conflicts_with_all = ["scenes", "growth"])]
     runs: bool,
-    /// Instead of works: the gap in writes after the loss of the leader, with slow disks and slow links. Needs strace.
+    /// Instead of works: the gap in writes after the loss of the leader, with slow disks and slow links.
     #[arg(long, conflicts_with_all = ["scenes", "growth", "runs", "baseline"])]
     slow: bool,
     #[command(flatten)]

@@ -1,6 +1,7 @@
 //! Compares the gap in writes after the loss of a leader with etcd's, over a range of slow disks and slow links.
 
-mod delays;
+mod disks;
+mod link;
 mod trial;
 
 use std::fs::{self, File};
@@ -16,7 +17,6 @@ use serde_json::json;
 
 use super::judge::median;
 use super::peers::{ETCD, Peer};
-use crate::tools;
 use trial::{OUTAGE, Outcome};
 
 /// Our gap may be this many times etcd's.
@@ -79,7 +79,6 @@ struct Point {
 
 /// Runs the trials, writes `slow.jsonl`, `slow.md` and the servers' logs to `out`, and prints the table.
 pub fn run(sweep: &Sweep, peers: &[Peer], rounds: usize, out: &Path) -> anyhow::Result<()> {
-    ensure!(tools::has("strace"), "delaying syncs needs strace: apt-get install strace");
     let mut points = Vec::new();
     for &fault in &sweep.leader {
         for &rtt_ms in &sweep.rtt_ms {

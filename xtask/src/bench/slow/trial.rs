@@ -15,7 +15,7 @@ use anyhow::{Context as _, ensure};
 use serde_json::Value;
 
 use super::Point;
-use super::delays::{SlowDisk, SlowLink};
+use super::{disks::SlowDisks, link::SlowLink};
 use crate::bench::{frozen_leader::call, peers::Peer};
 use crate::{servers::Servers, tools};
 
@@ -42,13 +42,17 @@ pub struct Outcome {
 pub fn run(peer: &Peer, point: Point, log: &Path) -> anyhow::Result<Outcome> {
     // The data is in memory, so that the machine's own disk adds no delay.
     let dir = tempfile::tempdir_in("/dev/shm")?;
-    let outcome = measure(peer, point, dir.path());
-    std::fs::copy(dir.path().join("log"), log)?;
-    outcome
+    // `SlowDisks` needs a thread of its own.
+    let outcome = thread::scope(|scope| scope.spawn(|| measure(peer, point, dir.path())).join());
+    let copied = std::fs::copy(dir.path().join("log"), log);
+    let outcome = outcome.unwrap_or_else(|panic| std::panic::resume_unwind(panic))?;
+    copied.context("copying the servers' log")?;
+    Ok(outcome)
 }
 
 fn measure(peer: &Peer, point: Point, dir: &Path) -> anyhow::Result<Outcome> {
     let (sync, round_trip) = (Duration::from_millis(point.sync_ms), Duration::from_millis(point.rtt_ms));
+    let disks = SlowDisks::install()?;
     let mut links = Vec::new();
     let mut servers = {
         let _starting = STARTING.lock();
@@ -63,10 +67,7 @@ fn measure(peer: &Peer, point: Point, dir: &Path) -> anyhow::Result<Outcome> {
         })?
     };
     let first_term = term(&servers.addresses)?;
-    let mut disks = Vec::new();
-    if !sync.is_zero() {
-        disks = servers.pids().iter().map(|pid| SlowDisk::attach(pid, sync)).collect::<Result<_, _>>()?;
-    }
+    disks.slow_down(sync);
     let writer = Writer::new(&servers.addresses, sync + round_trip);
     let gap = thread::scope(|scope| {
         scope.spawn(|| writer.run(scope));
@@ -74,8 +75,6 @@ fn measure(peer: &Peer, point: Point, dir: &Path) -> anyhow::Result<Outcome> {
         writer.is_done.store(true, Ordering::SeqCst);
         gap
     })?;
-    let attached = disks.iter_mut().map(SlowDisk::is_attached).filter(|is_attached| *is_attached).count();
-    ensure!(sync.is_zero() || attached >= MEMBERS - 1, "strace has ended; it needs root or ptrace_scope 0");
     let mut latencies: Vec<_> = writer.puts().iter().map(|put| put.acknowledged - put.sent).collect();
     latencies.sort();
     Ok(Outcome {

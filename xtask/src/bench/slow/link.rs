@@ -1,43 +1,13 @@
-//! Delays the syncs and the peer connections of any server from outside. etcd makes raw system calls, which `LD_PRELOAD`
-//! does not reach, and not every kernel has netem.
+//! Delays the connections to a peer port with a proxy, because not every kernel has netem.
 
 use std::io::{Read as _, Write as _};
 use std::net::{Shutdown, TcpListener, TcpStream};
-use std::process::{Child, Stdio};
 use std::sync::atomic::{AtomicBool, Ordering};
 use std::sync::{Arc, mpsc};
 use std::thread::{self, sleep};
 use std::time::{Duration, Instant};
 
 use anyhow::Context as _;
-
-use crate::tools;
-
-/// An strace that delays every sync of one process, until it is dropped.
-pub struct SlowDisk(Child);
-
-impl SlowDisk {
-    pub fn attach(pid: &str, delay: Duration) -> anyhow::Result<Self> {
-        let inject = format!("--inject=fsync,fdatasync:delay_enter={}", delay.as_micros());
-        let flags =
-            ["-f", "--quiet=all", "--output=/dev/null", "--trace=fsync,fdatasync", &inject, "-p", pid];
-        // strace warns if the process is killed during a delay.
-        Ok(Self(tools::program("strace", &flags).stderr(Stdio::null()).spawn().context("starting strace")?))
-    }
-
-    /// False if strace could not attach, or has ended.
-    pub fn is_attached(&mut self) -> bool {
-        matches!(self.0.try_wait(), Ok(None))
-    }
-}
-
-impl Drop for SlowDisk {
-    fn drop(&mut self) {
-        // Both fail only if it has ended already.
-        let _ = self.0.kill();
-        let _ = self.0.wait();
-    }
-}
 
 /// A TCP proxy that adds a round-trip time to one peer port. Once it is dropped, it refuses connections, as the port of a
 /// dead process does.
