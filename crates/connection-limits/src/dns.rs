@@ -40,6 +40,12 @@ pub async fn resolve(host: &str, port: u16) -> io::Result<Vec<SocketAddr>> {
     Ok(addresses)
 }
 
+/// Like [`resolve`], for a check of a caller's address: a name that was deleted from DNS has no addresses.
+pub async fn resolve_existing(host: &str) -> io::Result<Vec<SocketAddr>> {
+    let addresses = resolve(host, 0).await?;
+    Ok(if SYSTEM.name(host).borrow().is_deleted() { Vec::new() } else { addresses })
+}
+
 /// Looks up the hosts of equivalent endpoints at the same time, and waits until one has an address or all have failed. This
 /// keeps a first lookup out of the timeout that follows. An endpoint is `HOST:PORT` or a URL.
 pub async fn prefetch(endpoints: impl IntoIterator<Item = impl AsRef<str>>) {
@@ -131,6 +137,17 @@ impl Name {
         self.was_slow = self.running_since.take().is_some_and(|since| since.elapsed() > SLOW_AFTER);
         self.ended = Some(Instant::now());
         self.error = result.map(|addresses| self.addresses = addresses).err();
+    }
+
+    /// The standard library reports `EAI_NONAME` and `EAI_NODATA` only as the texts of glibc and musl.
+    fn is_deleted(&self) -> bool {
+        let texts = [
+            "Name or service not known",
+            "No address associated",
+            "Name does not resolve",
+            "no usable address",
+        ];
+        self.error.as_ref().is_some_and(|error| texts.iter().any(|text| error.to_string().contains(text)))
     }
 
     fn result(&self) -> io::Result<Vec<SocketAddr>> {
@@ -252,6 +269,17 @@ mod tests {
         );
         expire(&resolver).await;
         assert_eq!(resolver.resolve("a", failing).await.unwrap(), at(2));
+    }
+
+    #[test]
+    fn only_a_definite_response_deletes_a_name() {
+        for (text, is_deleted) in
+            [("Name or service not known", true), ("Temporary failure in name resolution", false)]
+        {
+            let mut name = Name { addresses: at(1), ..Name::default() };
+            name.finish(Err(io::Error::other(format!("failed to lookup address information: {text}"))));
+            assert_eq!(name.is_deleted(), is_deleted);
+        }
     }
 
     #[test]

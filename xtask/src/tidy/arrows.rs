@@ -49,6 +49,7 @@ const ARROWS: &[(&str, &[&str])] = &[
             "icp-store",
             "flink-rest",
             "process-kit",
+            "connection-limits",
             "retry-policy",
             "tls-kit",
         ],

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use axum::body::{Body, Bytes};
 use axum::extract::Request;
+use connection_limits::dns;
 use flink_rest::RestError;
 use futures_util::{FutureExt as _, TryStreamExt};
 use http::{HeaderMap, HeaderName, StatusCode, header};
@@ -282,6 +283,7 @@ impl NodeClient {
         path_and_query: &str,
         headers: HeaderMap,
     ) -> Result<axum::response::Response, NodeError> {
+        dns::prefetch([address]).await;
         let sent = self.http.get(self.transport.url(address, path_and_query)).headers(headers).send();
         let response = match tokio::time::timeout(NODE_RESPONSE_TIMEOUT, sent).await {
             Ok(sent) => sent.map_err(|error| classify(address, &error))?,
@@ -311,6 +313,7 @@ const PASSED_HEADERS: [HeaderName; 5] = [
 ];
 
 async fn send(address: &str, request: reqwest::RequestBuilder) -> Result<NodeResponse, NodeError> {
+    dns::prefetch([address]).await;
     let response = request.send().await.map_err(|error| classify(address, &error))?;
     let status = response.status();
     let text = response.text().await.map_err(|error| classify(address, &error))?;

@@ -155,7 +155,6 @@ impl Issuer {
             OidcError::Provider(format!("ca: expected certificates in PEM format: {cause}"))
         })?;
         let mut builder = reqwest::Client::builder()
-            .dns_resolver(connection_limits::dns::HttpResolver)
             .timeout(REQUEST_TIMEOUT)
             .redirect(reqwest::redirect::Policy::none())
             .user_agent(USER_AGENT)

@@ -238,7 +238,8 @@ impl RaftNetworkV2<TypeConfig> for PeerClient {
         option: RPCOption,
     ) -> RpcResult<VoteResponse<TypeConfig>> {
         if self.hold.is_held() {
-            return Err(Unreachable::from_string("an election is in progress").into());
+            // A rejection from term 0 changes nothing, whereas openraft would log an error as an unreachable peer.
+            return Ok(VoteResponse::new(Vote::new(0, self.target), None, false));
         }
         let response = self.campaign(Request::PreVote(rpc.into()), self.deadline(&option));
         self.hold.requesting(self.target, response).await

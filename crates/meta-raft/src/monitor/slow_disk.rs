@@ -13,6 +13,16 @@ use crate::adapter::flush_times::FlushTimes;
 use crate::leader::handler::{LeaderHandler, successor};
 use crate::types::status::RaftStatus;
 
+/// The syncs that a new segment of the log adds to an operation.
+const NEW_SEGMENT_SYNCS: u32 = 4;
+/// A disk whose syncs take longer than this is outside the supported limit of 1 s.
+const SLOWEST_SYNC: Duration = Duration::from_millis(1500);
+
+/// Returns how much longer an operation may take on a disk that is no slower than the others.
+fn new_segment_time(last_sync: Duration) -> Duration {
+    if last_sync <= SLOWEST_SYNC { last_sync * NEW_SEGMENT_SYNCS } else { Duration::ZERO }
+}
+
 /// The task that transfers leadership when a log sync stalls.
 pub(crate) struct SlowDiskMonitor {
     pub(crate) times: Arc<FlushTimes>,
@@ -32,7 +42,7 @@ impl SlowDiskMonitor {
             if faster().is_none() {
                 continue;
             }
-            tokio::time::sleep(self.margin).await;
+            tokio::time::sleep(self.margin + new_segment_time(self.times.last_sync())).await;
             let Some(to) = faster().filter(|_| self.times.pending() == Some(sync)).map(|best| best.id) else {
                 continue;
             };

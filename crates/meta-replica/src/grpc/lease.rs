@@ -4,6 +4,8 @@ use std::pin::Pin;
 use std::sync::Arc;
 use std::time::Duration;
 
+use futures_util::future::BoxFuture;
+use futures_util::stream::BoxStream;
 use futures_util::{Stream, StreamExt};
 use meta_api::pb::etcdserverpb as pb;
 use meta_api::pb::etcdserverpb::lease_server::Lease;
@@ -40,10 +42,13 @@ pub(crate) struct LeaseService {
     renewals: mpsc::Sender<Renewal>,
 }
 
-/// A queued renewal. Its result is the revision and the TTL, which is 0 for an unknown lease.
+/// The revision and the TTL, which is 0 for an unknown lease.
+type Renewed = Result<(Revision, i64), Status>;
+
+/// A queued renewal.
 struct Renewal {
     id: LeaseId,
-    reply: oneshot::Sender<Result<(Revision, i64), Status>>,
+    reply: oneshot::Sender<Renewed>,
 }
 
 impl LeaseService {
@@ -165,8 +170,7 @@ async fn keep_alive(
     requests: Streaming<pb::LeaseKeepAliveRequest>,
     responses: mpsc::Sender<Result<pb::LeaseKeepAliveResponse, Status>>,
 ) {
-    let mut renewals =
-        requests.map(|request| service.respond(&caller, request)).buffered(RENEWALS_PER_STREAM);
+    let mut renewals = service.responses(&caller, requests);
     loop {
         let response = tokio::select! {
             () = service.context.shutdown.cancelled() => {
@@ -186,24 +190,42 @@ async fn keep_alive(
 }
 
 impl LeaseService {
-    async fn respond(
-        &self,
+    /// Only one request at a time waits for the shared queue. While the client does not read, this stream is not polled,
+    /// and every waiting request would keep its slot from the other streams.
+    fn responses<'a>(
+        &'a self,
+        caller: &'a Caller,
+        requests: Streaming<pb::LeaseKeepAliveRequest>,
+    ) -> BoxStream<'a, Result<pb::LeaseKeepAliveResponse, Status>> {
+        requests.then(move |request| self.enqueue(caller, request)).buffered(RENEWALS_PER_STREAM).boxed()
+    }
+
+    /// Queues a request's renewal, and returns the future of its response.
+    async fn enqueue<'a>(
+        &'a self,
         caller: &Caller,
         request: Result<pb::LeaseKeepAliveRequest, Status>,
-    ) -> Result<pb::LeaseKeepAliveResponse, Status> {
-        let pb::LeaseKeepAliveRequest { id } = request.map_err(too_large_in_stream)?;
-        let call = self.context.begin(Rpc::LeaseKeepAlive);
-        let (revision, ttl) = call.ended(self.renew(caller, id).await)?;
-        Ok(pb::LeaseKeepAliveResponse { header: self.context.header(revision), id, ttl })
+    ) -> BoxFuture<'a, Result<pb::LeaseKeepAliveResponse, Status>> {
+        let queued = match request {
+            Ok(pb::LeaseKeepAliveRequest { id }) => {
+                Ok((id, self.context.begin(Rpc::LeaseKeepAlive), self.renew(caller, id).await))
+            }
+            Err(status) => Err(too_large_in_stream(status)),
+        };
+        Box::pin(async move {
+            let (id, call, reply) = queued?;
+            let renewed = async { reply?.await.map_err(|_| Status::unavailable(SERVER_STOPPED))? };
+            let (revision, ttl) = call.ended(renewed.await)?;
+            Ok(pb::LeaseKeepAliveResponse { header: self.context.header(revision), id, ttl })
+        })
     }
 
     /// Authorizes and queues a renewal. The state machine cannot authorize it, because many callers share a command.
-    async fn renew(&self, caller: &Caller, id: LeaseId) -> Result<(Revision, i64), Status> {
+    async fn renew(&self, caller: &Caller, id: LeaseId) -> Result<oneshot::Receiver<Renewed>, Status> {
         self.context.authorize(caller, "LeaseKeepAlive", Need::Lease(id, Access::Write)).map(drop)?;
         let (reply, renewed) = oneshot::channel();
-        let stopped = || Status::unavailable(SERVER_STOPPED);
-        self.renewals.send(Renewal { id, reply }).await.map_err(|_| stopped())?;
-        renewed.await.map_err(|_| stopped())?
+        self.renewals.send(Renewal { id, reply }).await.map_err(|_| Status::unavailable(SERVER_STOPPED))?;
+        Ok(renewed)
     }
 }
 

@@ -1,9 +1,12 @@
 //! Leases: fixed answers, keep-alive, expiry.
 
+use std::time::Duration;
+
 use meta_api::pb::etcdserverpb as pb;
 use tokio::sync::mpsc;
 use tokio_stream::wrappers::UnboundedReceiverStream;
 use tonic::Code;
+use tonic::transport::Endpoint;
 
 use meta_api::pb::etcdserverpb::lease_client::LeaseClient;
 
@@ -72,6 +75,24 @@ async fn the_renewals_of_one_stream_share_log_entries() {
     assert_eq!(responses.message().await.unwrap(), None);
     let entries = applied.borrow().unwrap() - before;
     assert!(entries < RENEWALS as u64 / 4, "{entries} entries");
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_client_that_does_not_read_its_responses_delays_no_other() {
+    let mut lone = Lone::start().await;
+    let renewals = |count| tokio_stream::iter(vec![pb::LeaseKeepAliveRequest { id: 1 }; count]);
+    let endpoint = Endpoint::from_shared(format!("http://{}", lone.replica.client_addr())).unwrap();
+    let stalled = LeaseClient::new(endpoint.initial_stream_window_size(64).connect().await.unwrap());
+    let opened = (0..16).map(|_| {
+        let mut client = stalled.clone();
+        async move { client.lease_keep_alive(renewals(7_000)).await.unwrap() }
+    });
+    let _unread = futures_util::future::join_all(opened).await;
+    for _ in 0..10 {
+        tokio::time::sleep(Duration::from_millis(200)).await;
+        let mut responses = lone.lease.lease_keep_alive(renewals(1)).await.unwrap().into_inner();
+        within("a renewal", responses.message()).await.unwrap().unwrap();
+    }
 }
 
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
