@@ -82,6 +82,7 @@ async fn a_skipped_checkpoint_is_acknowledged_only_after_the_log_sync() {
     let me = LocalIdentity { cluster_id: 1, cluster_name: "test".into(), member_id: 1 };
     let peers = Arc::new(Peers::new(Arc::new(TcpNet), me, SOON));
     let network = NetworkFactory {
+        hold: Arc::default(),
         peers,
         timing: Timing::default(),
         checkpoints: checkpoints.clone(),
