@@ -24,15 +24,15 @@ const fn judged(control: Control, within: u32, by: &'static [&'static str]) -> J
 /// For the bugs that take many seeds, the one that caught each last. It is tried first, which only saves time.
 /// Update it when `cargo xtask prove --controls` needs more seeds for a bug.
 pub const LIKELY_SEEDS: [(Control, u32); 9] = [
-    (Control::AlarmsWithoutReadIndex, 24),
+    (Control::AlarmsWithoutReadIndex, 38),
     (Control::LeaseTimeWithoutLeader, 7),
-    (Control::MembersWithoutReadIndex, 7),
+    (Control::MembersWithoutReadIndex, 12),
     (Control::MoveLeaderUnseen, 7),
-    (Control::ReadyWithoutGuard, 6),
+    (Control::ReadyWithoutGuard, 3),
     (Control::RevokeByDeposedLeader, 8),
     (Control::SkippedFsync, 5),
-    (Control::VoteAfterLostLog, 22),
-    (Control::WatchSkipsAtJump, 20),
+    (Control::VoteAfterLostLog, 26),
+    (Control::WatchSkipsAtJump, 27),
 ];
 
 /// All of them.

@@ -5,7 +5,7 @@ use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::BoxFuture;
-use futures_util::stream::BoxStream;
+use futures_util::stream::{self, BoxStream};
 use futures_util::{Stream, StreamExt};
 use meta_api::pb::etcdserverpb as pb;
 use meta_api::pb::etcdserverpb::lease_server::Lease;
@@ -197,6 +197,13 @@ impl LeaseService {
         caller: &'a Caller,
         requests: Streaming<pb::LeaseKeepAliveRequest>,
     ) -> BoxStream<'a, Result<pb::LeaseKeepAliveResponse, Status>> {
+        // After an error, tonic would decode the same message again at every poll.
+        let requests = stream::unfold(Some(requests), async |requests| {
+            let mut requests = requests?;
+            let request = requests.next().await?;
+            let rest = request.is_ok().then_some(requests);
+            Some((request, rest))
+        });
         requests.then(move |request| self.enqueue(caller, request)).buffered(RENEWALS_PER_STREAM).boxed()
     }
 
