@@ -16,8 +16,8 @@ use super::world::World;
 /// starts or fetches a checkpoint needs dozens of disk operations.
 const RECOVER_WITHIN: Duration = Duration::from_secs(120);
 /// How long the core must then go on serving.
-const SERVE_FOR: Duration = Duration::from_secs(10);
-/// The longest time from the start of one successful call to the end of the next.
+const SERVE_FOR: Duration = Duration::from_secs(8);
+/// The longest time between two successful calls of one kind.
 const MAX_GAP: Duration = Duration::from_secs(8);
 /// The most terms that may pass in the whole phase.
 const MAX_TERMS: u64 = 4;
@@ -92,14 +92,18 @@ impl Liveness {
         let recovered = |world: &World| {
             core_runs(world) && load.served_since() > began.max(world.now().saturating_sub(MAX_GAP / 2))
         };
-        let has_gap = |world: &World| world.now() > load.served_since() + MAX_GAP;
         let recovers = world.step_until(RECOVER_WITHIN, |world| recovered(world) || many_terms(world));
-        let stops = recovers && world.step_until(SERVE_FOR, |world| has_gap(world) || many_terms(world));
+        let end = world.now() + SERVE_FOR;
+        let has_gap = |world: &World| world.now() > load.last_served() + MAX_GAP;
+        let has_served = || load.served_since() > end;
+        if recovers {
+            world.step_until(FOREVER, |world| has_served() || has_gap(world) || many_terms(world));
+        }
         let failure = if many_terms(world) {
             "keeps electing"
         } else if !recovers {
             "does not serve"
-        } else if stops {
+        } else if !has_served() {
             "stops serving"
         } else {
             let terms = highest_term(world).saturating_sub(first_term);

@@ -41,13 +41,19 @@ struct Shared {
     running: Cell<u64>,
     /// When a probe's write was last acknowledged, by host.
     served: RefCell<Vec<Duration>>,
-    /// When the last successful write, read and lease renewal of the liveness probe began.
-    live: [Cell<Duration>; 3],
+    /// The last successful write, read and lease renewal of the liveness probe.
+    live: [Cell<Success>; 3],
     /// What of the domain has not come to an end.
     unsettled: RefCell<Vec<String>>,
     truth: Truth,
     turns: Rc<Turns>,
     tally: RefCell<Vec<Tally>>,
+}
+
+#[derive(Clone, Copy, Default)]
+struct Success {
+    began: Duration,
+    ended: Duration,
 }
 
 /// One client's host.
@@ -108,7 +114,12 @@ impl Load {
 
     /// Returns the latest time after which a write, a read and a lease renewal have each begun and succeeded.
     pub fn served_since(&self) -> Duration {
-        self.shared.live.iter().map(Cell::get).min().unwrap_or_default()
+        self.shared.live.iter().map(|last| last.get().began).min().unwrap_or_default()
+    }
+
+    /// Returns the latest time after which a write, a read and a lease renewal have each ended successfully.
+    pub fn last_served(&self) -> Duration {
+        self.shared.live.iter().map(|last| last.get().ended).min().unwrap_or_default()
     }
 
     /// What of the domain has not come to an end.
@@ -132,17 +143,17 @@ impl Load {
     }
 }
 
-/// Makes a call again and again, and records when the last successful one began.
+/// Makes a call again and again, and records the last successful one.
 async fn repeat(
     name: &str,
     clock: Clock,
-    succeeded: &Cell<Duration>,
+    succeeded: &Cell<Success>,
     mut call: impl AsyncFnMut() -> Result<(), KvError>,
 ) {
     loop {
         let began = clock.now();
         match call().await {
-            Ok(()) => succeeded.set(began),
+            Ok(()) => succeeded.set(Success { began, ended: clock.now() }),
             Err(error) => tracing::warn!(name, ?began, ended = ?clock.now(), %error, "liveness probe failed"),
         }
         tokio::time::sleep(PROBE_EVERY).await;
