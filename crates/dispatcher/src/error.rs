@@ -122,7 +122,8 @@ pub fn retry_later(error: RestError) -> RestError {
 
 /// Returns the 503 for an upload while no node is alive.
 pub fn no_server_node() -> RestError {
-    unavailable("no node is alive; start a node, or set jobmanager.jobmaster.single.enable = false")
+    let text = "no node is alive; start a node, or set jobmanager.jobmaster.single.enable = false";
+    with_code(unavailable(text), Class::NoServerNode.code())
 }
 
 /// Converts the failure of a planned transaction. `status_route` is the request that reveals an unknown outcome.

@@ -42,6 +42,12 @@ pub const CHECK_BYTES_PER_SECOND: u64 = 16 << 20;
 /// The upper limit of the default timeout for verifying a package, whatever its size.
 pub const CHECK_LONGEST: Duration = Duration::from_secs(1800);
 
+/// Returns how long a job's local file is kept without a job, given `icp.grace`. Its submission may still be uploading other
+/// files and the JAR.
+pub(crate) fn file_grace(icp_grace: Duration) -> Duration {
+    icp_grace.saturating_mul(60)
+}
+
 /// The maximum value of `timeout_ms`.
 pub const LONGEST_TIMEOUT: Duration = Duration::from_secs(3600);
 

@@ -186,7 +186,7 @@ pub mod limits {
     pub use cluster_member::session::DRAIN_WITHIN;
     pub use job_guard::TAKE_OVER_WITHIN;
 
-    pub const FETCH_RETRY: std::time::Duration = crate::config::limits::FETCH_BACKOFF.cap();
+    pub const FETCH_RETRY: std::time::Duration = crate::config::limits::FETCH_BACKOFF.first();
 
     pub const STORE_RETRY: std::time::Duration = retry_policy::Policy::UNAVAILABLE.cap();
 

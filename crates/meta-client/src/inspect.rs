@@ -12,6 +12,10 @@ use crate::kv::{KvError, Usage};
 pub trait Inspect: Send + Sync {
     /// Asks every member for its status, and waits up to `timeout` for each step. It needs no quorum.
     async fn members(&self, timeout: Duration) -> Result<Vec<Member>, KvError>;
+    /// Returns the number of voters, as one member knows it.
+    async fn voters(&self) -> Result<usize, KvError> {
+        Ok(self.members(Duration::from_secs(1)).await?.iter().filter(|member| member.is_voter).count())
+    }
     /// Returns the active alarms.
     async fn alarms(&self) -> Result<Vec<Alarm>, KvError>;
     /// Returns the ids of all leases. A secured store denies this to dispatchers and nodes.

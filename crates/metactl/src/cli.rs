@@ -14,6 +14,7 @@ use reqwest::header::HeaderValue;
 
 use crate::{
     address::{is_tls, with_tls, without_scheme},
+    client::Retries,
     exit::Failure,
     tls::Credentials,
 };
@@ -60,6 +61,8 @@ pub struct Globals {
     pub output: Option<Output>,
     /// The timeout of each request.
     pub command_timeout: Duration,
+    /// How often a request to the dispatchers is repeated.
+    pub retries: Retries,
 }
 
 /// The age of the records that a command has read last, if they were stale. Clones share it.

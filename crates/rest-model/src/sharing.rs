@@ -53,7 +53,7 @@ pub struct SecretRow {
     /// The team that owns it. Absent if a user does.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub team: Option<String>,
-    /// The users and the teams (`team:NAME`) who may use it besides its owner and the admins.
+    /// The users and the teams (`team:NAME`) who may use it besides its owner. An admin's single runs need no entry.
     pub allowed: Vec<String>,
     /// When its value was last put, in milliseconds since the Unix epoch.
     pub updated_at: u64,

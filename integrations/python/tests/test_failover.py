@@ -114,4 +114,4 @@ def test_a_package_is_created_although_its_coordinator_is_killed(tmp_path, monke
     with started(tmp_path / "cluster", dispatchers=1) as cluster, serving(respond) as (url, _), Client(url) as client:
         created = client.packages.create("lib", "1.0.0", tmp_path / "file", timeout=LIMIT)
     assert created.coordinator != killed[0]
-    assert (created.status, created.bytes) == ("DEGRADED", 3000)
+    assert (created.status, created.bytes) == ("READY", 3000)

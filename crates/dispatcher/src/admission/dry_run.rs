@@ -11,7 +11,7 @@ use records::{Scope, TriggerId, UnitId};
 
 use super::settings::check_dispatchers;
 use super::sharing::Submitter;
-use super::template::parse_to_upload;
+use super::template::{StubOf, parse_to_upload};
 use crate::error::{ApiError, bad_request};
 use crate::params::{QueryParameters as _, above_zero, query_parameters};
 use crate::state::AppState;
@@ -23,6 +23,9 @@ query_parameters! {
         "dry-run" => dry_run: bool,
         /// With `dry-run`: packages of the run that do not exist yet, as `NAME:VERSION` with commas between them
         "to-upload" => to_upload: String,
+        /// With `dry-run`: the attached JAR has only a manifest, and stands for the JAR with these BLAKE3 digests: that of its
+        /// bytes, a comma, and that of its entries
+        "stub-of" => stub_of: String,
         /// With `dry-run`: also submit a run that executes main() and checks the state, without starting the job
         "plan" => plan: bool,
         /// With `dry-run`: the number of slots that the job's graph needs, as such a run has found
@@ -33,6 +36,7 @@ query_parameters! {
 /// What a dry run asks for.
 pub(crate) struct DryRun {
     pub to_upload: Vec<UnitId>,
+    pub stub_of: Option<StubOf>,
     pub plans: bool,
     slots: Option<u32>,
 }
@@ -48,9 +52,11 @@ pub(crate) struct Findings {
 impl DryRun {
     /// Returns `None` for a request that is to be stored.
     pub fn of(query: &Query) -> Result<Option<Self>, RestError> {
-        let DryRunParameters { dry_run, to_upload, plan, slots } = DryRunParameters::among(query)?;
+        let DryRunParameters { dry_run, to_upload, stub_of, plan, slots } = DryRunParameters::among(query)?;
         let (to_upload, plans) = (to_upload.filter(|list| !list.is_empty()), plan == Some(true));
-        if dry_run != Some(true) && to_upload.is_some() {
+        if stub_of.is_some() && (dry_run != Some(true) || plans) {
+            return Err(bad_request("stub-of requires dry-run without plan: attach the whole JAR"));
+        } else if dry_run != Some(true) && to_upload.is_some() {
             return Err(bad_request("to-upload requires dry-run: create the packages first"));
         } else if dry_run != Some(true) {
             return if plans || slots.is_some() {
@@ -62,7 +68,8 @@ impl DryRun {
             return Err(bad_request("plan needs the packages of the run: create them first"));
         }
         let to_upload = to_upload.as_deref().map(parse_to_upload).transpose()?.unwrap_or_default();
-        Ok(Some(Self { to_upload, plans, slots: above_zero(query, "slots")? }))
+        let stub_of = stub_of.as_deref().map(StubOf::parse).transpose()?;
+        Ok(Some(Self { to_upload, stub_of, plans, slots: above_zero(query, "slots")? }))
     }
 
     /// Returns the dispatcher and the time for a [`Trial`].

@@ -19,6 +19,8 @@ pub(crate) mod submission;
 pub(crate) mod template;
 pub(crate) mod warnings;
 
+use std::collections::BTreeSet;
+
 use cluster_member::body::SpooledFile;
 use cluster_member::now_ms;
 use flink_rest::RestError;
@@ -40,7 +42,7 @@ use crate::admission::submission::{AdmissionRequest, Submission};
 #[doc(hidden)]
 #[allow(deprecated)]
 pub use crate::compat::adapters::admit_run;
-use crate::error::{ApiError, bad_request, not_owner, of_failure, unavailable};
+use crate::error::{ApiError, not_owner, of_failure, unavailable};
 use crate::flink_proxy::owners::check_stated_id;
 use crate::limits::{MAX_STATED_BYTES, WRITE_DEADLINE};
 use crate::state::AppState;
@@ -158,7 +160,9 @@ pub(crate) async fn preview(
         return Ok(());
     };
     validate(app, &stated, jar.as_ref(), &preflight, &origin).await?;
-    template::class_path(app, &origin.options.packages_with(&stated), to_upload, &actor).await?;
+    let class_path =
+        template::class_path(app, &origin.options.packages_with(&stated), to_upload, &actor).await?;
+    runs::check_package_count(BTreeSet::from_iter(class_path.iter().map(|package| &package.unit)).len())?;
     match &jar {
         Some(file) => attached_program(&stated, file, None).await?,
         None => uploaded_program(&stated, preflight.jar.as_ref())?,
@@ -321,7 +325,7 @@ async fn resolve_packages(
         return Ok(Vec::new());
     }
     if stated.len() > runs::MAX_PACKAGES {
-        return Err(bad_request(format!("a job can have at most {} packages", runs::MAX_PACKAGES)).into());
+        runs::check_package_count(stated.len())?;
     }
     let mut scope = Scope::default();
     for text in stated {

@@ -120,7 +120,8 @@ impl<'a> StateReader<'a> {
         }
         if !nodes.iter().any(|(_, node)| node.capabilities().contains(Capability::START_STATE)) {
             let (name, node) = nodes.swap_remove(0);
-            return Ok(Some(is_listed(self.app, name, node, &directory).await));
+            let listed = is_listed(self.app, name, node, &directory).await;
+            return listed.map(Some).map_err(|cause| unchecked(&directory, &cause));
         }
         let query = serde_json::json!(OccupancyQuery { directory: directory.clone() });
         let reports = ask_all(self.app, nodes, "/state/occupied", &query).await;
@@ -135,12 +136,16 @@ impl<'a> StateReader<'a> {
         if !needs_check || self.read_job(id).await?.is_some_and(|job| job.is_application()) {
             return Ok(());
         }
-        if self.is_occupied(format!("runs/{id}")).await? == Some(true) {
-            return Err(
-                bad_request(format!("an earlier job {id} has left state: choose another jobId")).into()
-            );
+        match self.is_occupied(format!("runs/{id}")).await? {
+            Some(false) => Ok(()),
+            Some(true) => {
+                Err(bad_request(format!("an earlier job {id} has left state: choose another jobId")).into())
+            }
+            None => Err(unchecked(
+                &format!("whether an earlier job {id} has left state"),
+                "no node that runs applications is alive; start one, or omit jobId",
+            )),
         }
-        Ok(())
     }
 
     async fn authorize(
@@ -334,13 +339,14 @@ impl<'a> StateReader<'a> {
     }
 }
 
-/// True if a node of version 0.2.0 lists state in the directory. If it cannot list, the directory is used as in that version.
-async fn is_listed(app: &AppState, name: String, node: Node, directory: &str) -> bool {
-    let Some(address) = node.node_address else { return false };
+/// Returns whether a node of version 0.2.0 lists state in the directory.
+async fn is_listed(app: &AppState, name: String, node: Node, directory: &str) -> Result<bool, String> {
+    let address = node.node_address.ok_or_else(|| format!("node {name} has no address"))?;
     let listed = ask_node::<StateListing>(app, name, address, "/state/list", &Value::Null);
-    let Ok(Ok((_, listing))) = timeout_at(Instant::now() + NODE_DEADLINE, listed).await else { return false };
+    let listed = timeout_at(Instant::now() + NODE_DEADLINE, listed).await;
+    let (_, listing) = listed.map_err(|_| format!("no node has responded within {NODE_DEADLINE:?}"))??;
     let prefix = format!("{directory}/");
-    listing.entries.iter().any(|entry| entry.path.starts_with(&prefix))
+    Ok(listing.entries.iter().any(|entry| entry.path.starts_with(&prefix)))
 }
 
 /// Sends a query to the nodes that know it, and fails if none of them responds.

@@ -38,6 +38,25 @@ query_parameters! {
 pub(crate) struct SentJar<'a> {
     pub attached: Option<&'a SpooledFile>,
     pub digests: Option<&'a str>,
+    pub stub_of: Option<&'a StubOf>,
+}
+
+/// The digests of the JAR that a preview stands for. The preview carries only its manifest, so that it is uploaded once.
+pub(crate) struct StubOf {
+    pub bytes: String,
+    entries: Option<String>,
+}
+
+impl StubOf {
+    pub fn parse(text: &str) -> Result<Self, RestError> {
+        let digest = |hex: &str| match hex.parse::<icp_store::Digest>() {
+            Ok(hash) => Ok(hash.to_string()),
+            Err(_) => Err(bad_request("stub-of: expected one or two BLAKE3 digests of 64 hex digits")),
+        };
+        let (bytes, entries) =
+            text.split_once(',').map_or((text, None), |(bytes, entries)| (bytes, Some(entries)));
+        Ok(Self { bytes: digest(bytes)?, entries: entries.map(digest).transpose()? })
+    }
 }
 
 /// Returns the template, and true if the caller has yet to store the attached `jar` and to name its package there.
@@ -45,7 +64,7 @@ pub(crate) struct SentJar<'a> {
 pub(crate) async fn run_template(
     app: &AppState,
     (mut stated, options): (StatedRequest, RunOptions),
-    SentJar { attached: jar, digests }: SentJar<'_>,
+    SentJar { attached: jar, digests, stub_of }: SentJar<'_>,
     known: Option<PinnedRuns<'_>>,
     to_upload: &[UnitId],
     actor: &Actor,
@@ -75,13 +94,17 @@ pub(crate) async fn run_template(
     let mut content = named.and_then(|run| run.jar_content.clone());
     let (program, digest) = match (jar, &uploaded, named) {
         (Some(file), ..) => {
-            content = content_digest(file).await;
-            let digests = Vec::from_iter(content.as_deref().into_iter().chain([file.digest.as_str()]));
+            let digest = stub_of.map_or(&file.digest, |real| &real.bytes);
+            content = match stub_of {
+                Some(real) => real.entries.clone(),
+                None => content_digest(file).await,
+            };
+            let digests = Vec::from_iter(content.as_deref().into_iter().chain([digest.as_str()]));
             // Another build of a stored JAR takes on that JAR's digest, and so is no change.
             let stored = find_jar(app, &earlier, &digests).await?;
             (
                 attached_program(&stated, file, stored.map(|run| run.spec.program.clone())).await?,
-                stored.map_or_else(|| Some(file.digest.clone()), |run| run.stated.jar_digest.clone()),
+                stored.map_or_else(|| Some(digest.clone()), |run| run.stated.jar_digest.clone()),
             )
         }
         (None, None, Some(run)) => {

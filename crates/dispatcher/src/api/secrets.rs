@@ -1,22 +1,31 @@
 //! Handles `/secrets` and `/secret-keys`. No route returns a value.
 
+use std::collections::BTreeSet;
+
 use axum::extract::{Path, Request, State};
 use axum::response::Response;
 use cluster_member::now_ms;
 use flink_rest::{RestError, respond};
 use http::StatusCode;
 use records::keys::SecretKey;
+use records::ownership::describe_owner;
 use records::secrets::{self, Cipher as _, MAX_VALUE_BYTES, PutSecret};
 use records::{Rejection, Scope};
 use rest_model::{ErrorCode, ErrorResponse, Reencrypted, Secrets};
 
 use crate::api::openapi::inputs::Binary;
 use crate::body::binary_body;
-use crate::error::{ApiError, bad_request, with_code};
+use crate::error::{ApiError, bad_request, unavailable, with_code};
 use crate::params::{actor_of, parameters_of};
+use crate::services::warning::add_warning;
 use crate::services::{logins, sharing, teams};
 use crate::state::AppState;
 use crate::state::secret_keys::SecretKeys;
+
+/// The maximum number of `Warning` headers. nginx rejects a response whose headers exceed 4 KiB.
+const MAX_WARNINGS: usize = 8;
+/// The maximum number of deployments, schedules and runs that one warning names.
+const MAX_NAMED: usize = 4;
 
 /// Lists the secrets, without their values.
 #[utoipa::path(get, path = "/secrets", tag = "secrets", operation_id = "secret_list",
@@ -29,7 +38,8 @@ pub(crate) async fn list(State(app): State<AppState>, request: Request) -> Resul
 
 /// Creates a secret, or replaces its value.
 ///
-/// Running attempts keep the value that they started with.
+/// Running attempts keep the value that they started with. `Warning` headers name the deployments, schedules and runs that
+/// the new list does not allow to start again.
 #[utoipa::path(put, path = "/secrets/{name}", tag = "secrets", operation_id = "secret_put",
     params(("name" = String, Path, description = "1 to 128 letters, digits, dots, dashes and underscores"),
         ("allow" = Option<String>, Query, description = "The users and the teams (`team:NAME`) who may use it besides its owner, separated by commas. Without it, the list stays")),
@@ -52,14 +62,58 @@ pub(crate) async fn put(
     let users =
         |list: &str| list.split(',').map(str::trim).filter(|user| !user.is_empty()).map(Into::into).collect();
     put.allowed = query.get("allow").map(users);
+    let stored = app.fresh(secrets::scope([&put.name])).await?.readable(&SecretKey::new(&put.name))?;
+    let before = stored.map(|stored| stored.value.allowed).unwrap_or_default();
     if let Some(allowed) = &put.allowed {
-        let stored = app.fresh(secrets::scope([&put.name])).await?.readable(&SecretKey::new(&put.name))?;
-        let before = stored.map(|stored| stored.value.allowed).unwrap_or_default();
         teams::check_spelling(&app, allowed.difference(&before).collect()).await?;
     }
     put.check_capacity(&app.mirror.views().borrow())?;
     app.commit(&secrets::scope([&put.name]), "GET /secrets", |view| secrets::put(view, &put)).await?;
-    Ok(respond::empty(StatusCode::OK))
+    let mut response = respond::empty(StatusCode::OK);
+    let warnings = denial_warnings(&app, &put, &before).await.unwrap_or_else(|error| {
+        vec![format!("failed to check who has lost the secret, so run metactl doctor: {error}")]
+    });
+    warnings.iter().for_each(|text| add_warning(&mut response, text));
+    Ok(response)
+}
+
+/// Returns a warning for each owner who needs the stored secret and may not use it. `before` is its earlier list.
+async fn denial_warnings(
+    app: &AppState,
+    put: &PutSecret,
+    before: &BTreeSet<String>,
+) -> Result<Vec<String>, ApiError> {
+    let name = &put.name;
+    let stored = app.fresh(secrets::scope([name])).await?;
+    let Some(secret) = stored.readable(&SecretKey::new(name))? else { return Ok(Vec::new()) };
+    let view = app
+        .mirror
+        .view_at(stored.revision())
+        .await
+        .ok_or_else(|| unavailable("the watch cache is behind"))?;
+    let mut warnings = Vec::new();
+    for (owner, objects) in secrets::denied(&view, name, &secret)? {
+        let stopped = match objects.split_at(objects.len().min(MAX_NAMED)) {
+            _ if put.actor.audience().hides_owner(Some(&owner)) => {
+                // The list has shown this team to the caller, but nothing has shown its jobs.
+                if !before.contains(&owner) {
+                    continue;
+                }
+                "its jobs".to_owned()
+            }
+            (named, []) => named.join(", "),
+            (named, rest) => format!("{} and {} more", named.join(", "), rest.len()),
+        };
+        warnings.push(format!(
+            "{} may not use secret {name}, so {stopped} cannot start again: put it with {owner} in --allow",
+            describe_owner(&owner)
+        ));
+    }
+    if warnings.len() > MAX_WARNINGS {
+        let more = warnings.drain(MAX_WARNINGS - 1..).count();
+        warnings.push(format!("{more} more owners may not use secret {name}: see metactl doctor"));
+    }
+    Ok(warnings)
 }
 
 /// Deletes a secret.

@@ -14,15 +14,15 @@ use meta_types::Revision;
 use process_kit::RoundReport;
 use records::keys::{CopyKey, JarKey, ManifestKey, NodeKey, PinKey, UnitKey, UseKey, below};
 use records::packages::{
-    JAR_UNIT_PREFIX, collect_manifest, coordinator_lost, dead_copy, finish, manifest_scope, sweep_orphan_jar,
-    sweep_private, unreferenced_manifests,
+    JAR_UNIT_PREFIX, collect_manifest, coordinator_lost, dead_copy, finish, is_content_named, manifest_scope,
+    sweep_orphan_jar, sweep_private, unreferenced_manifests,
 };
 use records::record::{Unit, UnitOrigin, UnitState};
 use records::{Changes, Class, Failure, Parsed, Plan, Rejection, Scope, UnitId, View, nodes};
 use tokio::time::Instant;
 
 use crate::error::ApiError;
-use crate::limits::RECONCILE_EVERY;
+use crate::limits::{RECONCILE_EVERY, file_grace};
 use crate::reconcilers::runner::skip_record;
 use crate::state::AppState;
 
@@ -47,8 +47,8 @@ enum Cleanup {
     Create { unit: UnitId, op: String, incarnation: Revision },
     /// The record of a copy on a node that is down.
     Row { unit: UnitId, node: String, incarnation: Revision },
-    /// A package that nothing refers to.
-    Unreferenced { unit: UnitId, op: String },
+    /// A package that nothing refers to. A submission that reuses a local file advances its time.
+    Unreferenced { unit: UnitId, op: String, created_at_ms: u64 },
     /// A manifest that no package refers to.
     Manifest { digest: String },
 }
@@ -112,7 +112,7 @@ impl PackageReconciler {
             if found.state == UnitState::Creating && !nodes::is_alive(view, &found.coordinator)? {
                 cleanup.push(Cleanup::Create { unit, op, incarnation: found.coordinator.incarnation });
             } else if found.state == UnitState::Ready && is_unreferenced(view, &unit, found)? {
-                cleanup.push(Cleanup::Unreferenced { unit, op });
+                cleanup.push(Cleanup::Unreferenced { unit, op, created_at_ms: found.created_at_ms });
             }
         }
         for (CopyKey { unit, node }, copy) in self.copies.iter() {
@@ -133,9 +133,14 @@ impl PackageReconciler {
         let now = Instant::now();
         let current: HashSet<&Cleanup> = waiting.iter().collect();
         self.seen.retain(|cleanup, _| current.contains(cleanup));
-        let grace = self.app.options.icp_grace;
         let mut expired = Vec::new();
         for cleanup in waiting {
+            let grace = match &cleanup {
+                Cleanup::Unreferenced { unit, .. } if is_content_named(unit) => {
+                    file_grace(self.app.options.icp_grace)
+                }
+                _ => self.app.options.icp_grace,
+            };
             let since = *self.seen.entry(cleanup.clone()).or_insert(now);
             if now.duration_since(since) >= grace || self.blocks_a_rollback(&cleanup) {
                 expired.push(cleanup);
@@ -159,10 +164,11 @@ impl PackageReconciler {
             Cleanup::Row { unit, node, .. } => {
                 self.carry(&Scope::package(unit), |view| dead_copy(view, unit, node)).await?
             }
-            Cleanup::Unreferenced { unit, .. } => {
+            Cleanup::Unreferenced { unit, created_at_ms, .. } => {
                 let scope = Scope::package(unit).and_all::<JarKey>();
-                self.carry(&scope, |view| match view.get(&UnitKey::new(unit))?.map(|found| found.origin) {
-                    Some(UnitOrigin::Private) => sweep_private(view, unit),
+                self.carry(&scope, |view| match view.get(&UnitKey::new(unit))? {
+                    Some(found) if found.created_at_ms != *created_at_ms => Ok(Plan::already(())),
+                    Some(found) if found.origin == UnitOrigin::Private => sweep_private(view, unit),
                     _ => sweep_orphan_jar(view, unit),
                 })
                 .await?

@@ -1,13 +1,32 @@
-//! Adds a `Warning` header (RFC 7234) if fewer than two nodes hold a package.
+//! Decides how many nodes must hold what a submission brings, and warns if fewer than two hold a package.
 
 use axum::response::Response;
+use meta_client::Stored;
+use records::packages::needed_copies;
+use records::record::Node;
 
+use crate::error::ApiError;
 use crate::services::warning::add_warning;
+use crate::state::{AppState, with_deadline};
 
 /// The number of copies below which a response has a warning.
 const COPIES: usize = 2;
 
-/// Adds the header if fewer than two nodes hold `what`.
+/// Returns the number of copies with which a JAR or a local file survives as many failed hosts as the store does.
+pub(crate) async fn copies_for_submission(
+    app: &AppState,
+    servers: &[(String, Stored<Node>)],
+) -> Result<usize, ApiError> {
+    let voters = match app.kv.inspect() {
+        Some(store) => with_deadline(store.voters()).await?,
+        None => 1,
+    };
+    // A coordinator of an earlier release would choose full nodes to reach the number.
+    let with_space = servers.iter().filter(|(_, node)| node.disk_problem().is_none()).count();
+    Ok(with_space.clamp(1, needed_copies(voters) as usize))
+}
+
+/// Adds a `Warning` header (RFC 7234) if fewer than two nodes hold `what`.
 pub fn warn_if_under_replicated(mut response: Response, what: &str, holders: &[String]) -> Response {
     if let Some(text) = replication_warning(what, holders) {
         add_warning(&mut response, &text);

@@ -17,16 +17,13 @@ use tokio::time::Instant;
 
 use crate::error;
 use crate::error::ApiError;
+use crate::services::holders::copies_for_submission;
 use crate::state::AppState;
 
 /// The path of the JAR in its package. It is fixed, because a user's file name may not be valid in a class path.
 pub const JAR_PATH: &str = "job.jar";
 /// The version of every package that is created from a JAR.
 pub const JAR_VERSION: &str = "1";
-/// The number of nodes that must hold an uploaded JAR, if that many are alive.
-const JAR_COPIES: usize = 2;
-/// The same for the JAR of a deployment or a schedule, which must outlast the loss of three hosts out of five.
-const LASTING_JAR_COPIES: usize = 4;
 /// How long to poll the store for the outcome of a deploy whose node did not respond, before the next node is tried.
 const LOST_NODE_WAIT: Duration = Duration::from_secs(2);
 /// The interval between two polls.
@@ -55,6 +52,12 @@ pub fn jar_unit(uuid: &str) -> Result<UnitId, ApiError> {
     Ok(UnitId::new(&format!("{JAR_UNIT_PREFIX}{uuid}"), JAR_VERSION)?)
 }
 
+/// Returns true if no live node has the package, and one could take it.
+pub(crate) async fn needs_upload(app: &AppState, unit: &UnitId) -> Result<bool, ApiError> {
+    let view = app.fresh(Scope::package(unit)).await?;
+    Ok(package_status(&view, unit)?.holders().is_empty() && !records::nodes::live_servers(&view)?.is_empty())
+}
+
 /// Deploys a JAR as a package of its own; `origin` is `jar` or `private`. Nodes are tried in random order.
 pub(crate) async fn deploy_jar(
     app: &AppState,
@@ -62,50 +65,11 @@ pub(crate) async fn deploy_jar(
     file: &SpooledFile,
     actor: &Actor,
 ) -> Result<JarPackage, ApiError> {
-    match deploy_copies(app, origin, file, actor, JAR_COPIES).await {
-        // A full disk that its node has not reported, or that is full only for this file.
-        Err(ApiError::Rest(error)) if error.status() == StatusCode::INSUFFICIENT_STORAGE => {
-            deploy_copies(app, origin, file, actor, 1).await
-        }
-        deployed => deployed,
-    }
-}
-
-/// Deploys the JAR of a deployment or a schedule.
-pub(crate) async fn deploy_lasting_jar(
-    app: &AppState,
-    file: &SpooledFile,
-    actor: &Actor,
-) -> Result<JarPackage, ApiError> {
-    match deploy_copies(app, "private", file, actor, LASTING_JAR_COPIES).await {
-        // In a small cluster, no node is left to stand in for one that fails.
-        Err(ApiError::Rest(error)) if error.status().is_server_error() => {
-            deploy_jar(app, "private", file, actor).await
-        }
-        deployed => deployed,
-    }
-}
-
-/// Returns true if no live node has the package, and one could take it.
-pub(crate) async fn needs_upload(app: &AppState, unit: &UnitId) -> Result<bool, ApiError> {
-    let view = app.fresh(Scope::package(unit)).await?;
-    Ok(package_status(&view, unit)?.holders().is_empty() && !records::nodes::live_servers(&view)?.is_empty())
-}
-
-/// Deploys the JAR to `copies` nodes, or to as many as are alive and have disk space.
-async fn deploy_copies(
-    app: &AppState,
-    origin: &'static str,
-    file: &SpooledFile,
-    actor: &Actor,
-    copies: usize,
-) -> Result<JarPackage, ApiError> {
     let (mut last, mut tried) = (error::no_server_node(), HashSet::new());
     loop {
         // A failed try can take as long as a lease, so the nodes are read again.
         let servers = app.live_servers().await?;
-        let with_space = servers.iter().filter(|(_, node)| node.disk_problem().is_none()).count();
-        let deploy = Deploy { origin, copies: with_space.clamp(1, copies) };
+        let deploy = Deploy { origin, copies: copies_for_submission(app, &servers).await? };
         let Some((name, node)) = servers.into_iter().find(|(name, _)| tried.insert(name.clone())) else {
             return Err(last.into());
         };

@@ -209,8 +209,8 @@ impl AppState {
         Ok(done)
     }
 
-    /// Returns the live nodes in random order. Drained nodes come later, then those without support for file
-    /// modes, and those with a full disk last.
+    /// Returns the live nodes in random order. Drained nodes come later, then those of earlier releases, and those
+    /// with a full disk last.
     pub async fn live_servers(&self) -> Result<Vec<(String, Stored<Node>)>, ApiError> {
         let view = self.fresh(Scope::registration()).await?;
         // No node can register then, and the advice to start one would be wrong.
@@ -220,10 +220,11 @@ impl AppState {
         for i in (1..servers.len()).rev() {
             servers.swap(i, rand::random_range(0..=i));
         }
-        // An older coordinator would drop file modes and restore no lost copies.
+        // An older coordinator would drop file modes, restore no lost copies, or ignore hosts and zones.
         servers.sort_by_key(|(name, node)| {
-            let is_older = !node.capabilities().contains(Capability::FILE_MODES);
-            (node.disk_problem().is_some(), is_older, is_draining(&view, name).unwrap_or(false))
+            let lacks = [Capability::FILE_MODES, Capability::SPREAD_COPIES]
+                .map(|it| !node.capabilities().contains(it));
+            (node.disk_problem().is_some(), lacks, is_draining(&view, name).unwrap_or(false))
         });
         Ok(servers)
     }

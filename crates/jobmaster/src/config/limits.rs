@@ -31,9 +31,8 @@ pub const CANCELLING_WRITE: Duration = Duration::from_millis(300);
 /// Delay before a job is placed again if its package could not be fetched or its job guard did not start. Also the
 /// delay before a job is released whose guard died right after it started.
 pub const RELEASE_PAUSE: Duration = Duration::from_secs(2);
-/// The delay before the package agent retries a failed task. It does not grow: a fetch is expensive from the first
-/// retry.
-pub const FETCH_BACKOFF: Policy = Policy::new(Duration::from_secs(10), Duration::from_secs(10));
+/// The delay before the package agent retries a failed task. A fetch without a source asks every node.
+pub const FETCH_BACKOFF: Policy = Policy::new(Duration::from_secs(10), Duration::from_secs(300));
 /// Maximum damaged files listed in the response to a verification. The rest are only counted.
 pub const VERIFY_ROWS: usize = 1000;
 /// Default deadline of a pull.

@@ -8,7 +8,8 @@ use records::record::{Cpus, Labels};
 process_kit::config! {
     /// What a node offers to the runs that state their needs.
     pub struct ResourceConfig {
-        /// Labels that runs can require of this node, each as KEY=VALUE. At most 16.
+        /// Labels that runs can require of this node, each as KEY=VALUE. At most 16. Copies of JARs and files, and standby
+        /// JobManagers, are spread over the values of the label zone.
         "node.labels" => labels: Vec<String> = Vec::new(),
         /// Memory of this node. If unset: the host's, or the limit of its container or unit. Set it if several nodes
         /// share a host.

@@ -245,6 +245,7 @@ fn capabilities(node: &NodeRecord, applications: Option<&Installations>) -> Capa
         Capability::REPLACEMENTS,
         Capability::RESOURCES,
         Capability::SECRETS,
+        Capability::SPREAD_COPIES,
         Capability::STANDBY,
         Capability::START_STATE,
     ];

@@ -170,7 +170,7 @@ impl Operation {
                     tracing::warn!(
                         package = %unit,
                         reason,
-                        "a target node failed to store the package; using another node"
+                        "a target node failed to store the package, or was lost; using another node"
                     );
                 }
                 Some(_) => return Err(CreateError::Undone("no target node is alive".into())),

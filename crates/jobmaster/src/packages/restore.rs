@@ -8,9 +8,9 @@ use std::collections::BTreeMap;
 use cluster_member::node_api::NodeClient;
 use futures_util::future::join_all;
 use icp_store::Manifest;
-use records::keys::{CopyKey, UnitKey, encode_segment, encode_value};
+use records::keys::{CopyKey, NodeKey, UnitKey, encode_segment, encode_value};
 use records::nodes::live_servers;
-use records::packages::{PackageStatus, ready_package};
+use records::packages::{PackageStatus, lacking_holders, ready_package};
 use records::record::{CopyState, Unit};
 use records::{Class, Rejection, View};
 use serde_json::Value;
@@ -99,6 +99,7 @@ pub(crate) async fn restore(operation: &Operation, staged: bool) -> Result<Packa
     for (node, reason) in restore.on_each(failed.collect(), false).await {
         tracing::warn!(package = %unit, node, reason, "failed to restore a copy");
     }
+    restore.add_lacking_copies(failures.into_keys().collect()).await?;
     operation.status().await
 }
 
@@ -118,6 +119,30 @@ struct Restore<'a> {
 }
 
 impl Restore<'_> {
+    /// Has further nodes fetch a job's local file, until it has the copies that a new one would get (P3).
+    async fn add_lacking_copies(&self, mut tried: Vec<String>) -> Result<(), CreateError> {
+        let unit = &self.operation.unit;
+        loop {
+            let (view, _) = load_ready(self.operation).await?;
+            let (lacking, mut holders) = (lacking_holders(&view, unit, &tried)?, Vec::new());
+            if lacking.is_empty() {
+                return Ok(());
+            }
+            for node in &lacking {
+                let address = view.readable(&NodeKey::new(node))?.and_then(|found| found.value.node_address);
+                holders.extend(address.map(|address| Holder {
+                    node: node.clone(),
+                    address,
+                    is_present: false,
+                }));
+            }
+            for (node, reason) in self.on_each(holders.iter().collect(), false).await {
+                tracing::warn!(package = %unit, node, reason, "failed to add a copy; trying another node");
+            }
+            tried.extend(lacking);
+        }
+    }
+
     /// Restores the copies concurrently. Returns the errors by node.
     async fn on_each(&self, holders: Vec<&Holder>, verify: bool) -> BTreeMap<String, String> {
         let mut restores = Vec::new();

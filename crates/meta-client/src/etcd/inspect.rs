@@ -60,6 +60,12 @@ impl Inspect for EtcdKv {
         Ok(join_all(members.iter().map(describe)).await)
     }
 
+    async fn voters(&self) -> Result<usize, KvError> {
+        let send = |line, request| async move { ClusterClient::new(line).member_list(request).await };
+        let members = self.unary(Repeat::Always, pb::MemberListRequest::default(), send).await?.members;
+        Ok(members.iter().filter(|member| !member.is_learner).count())
+    }
+
     async fn alarms(&self) -> Result<Vec<Alarm>, KvError> {
         let send = |line, request| async move { MaintenanceClient::new(line).alarm(request).await };
         // The default action is GET.

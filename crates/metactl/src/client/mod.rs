@@ -8,6 +8,7 @@ mod caller;
 mod changes;
 mod compat;
 mod deployments;
+mod jar_stub;
 mod jars;
 mod job_name;
 mod lists;
@@ -31,10 +32,11 @@ use reqwest::{Method, Response};
 use serde::de::DeserializeOwned;
 
 pub use self::{
+    jar_stub::preview_with_stub,
     job_name::{JobName, LONG_PREFIX, SHORT_PREFIX},
     nodes::{NodeState, NodeSummary, Presence},
     raw::RawStore,
-    rest::{Dispatchers, PackageFile, Sink},
+    rest::{Dispatchers, PackageFile, Retries, Sink},
     runs::{Report, find_job},
     source::{Live, load_at, load_from},
     tokens::TokenSummary,

@@ -23,6 +23,8 @@ use serde::Serialize;
 
 use super::{
     Client, Dispatchers,
+    deployments::with_query,
+    preview_with_stub,
     rest::{JarUpload, parse},
     source::warn_unreadable,
 };
@@ -60,7 +62,7 @@ impl Report {
 
 impl Client<'_> {
     /// Submits a run, with a local `jar` unless the request names one. Returns the response, and whether an equal request
-    /// was admitted before. The trigger id makes the request idempotent, so it is retried on other dispatchers.
+    /// was admitted before. The trigger id makes the request idempotent, so it is retried.
     pub async fn submit(
         self,
         request: &RunRequest,
@@ -79,8 +81,17 @@ impl Client<'_> {
         jar: Option<&Path>,
         to_upload: Option<String>,
     ) -> Result<(), Failure> {
-        let path = super::deployments::with_query("/run-preview", &[("to-upload", to_upload)]);
-        self.send_with_jar(&self.dispatchers().await?, Method::POST, &path, request, jar).await.map(drop)
+        let dispatchers = self.dispatchers().await?;
+        let send = async |jar: Option<&Path>, stub_of: Option<String>| {
+            let path = with_query("/run-preview", &[("to-upload", to_upload.clone()), ("stub-of", stub_of)]);
+            self.send_with_jar(&dispatchers, Method::POST, &path, request, jar).await.map(drop)
+        };
+        match jar {
+            Some(jar) => {
+                preview_with_stub(jar, None, async |file, stub_of| send(Some(file), stub_of).await).await
+            }
+            None => send(None, None).await,
+        }
     }
 
     /// Sends an idempotent request as JSON, or as a form together with a local `jar`.

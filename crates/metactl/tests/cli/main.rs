@@ -22,6 +22,7 @@ mod jars;
 mod job_files;
 mod job_names;
 mod lists;
+mod local_files;
 mod logs;
 mod lone;
 mod lost_packages;

@@ -87,6 +87,9 @@ async fn status_shows_versions_nodes_and_what_is_on_a_disk() {
     end_of_n2.finish(PATIENCE).await;
     let dead = site.ok("icp status lib --node n2").await;
     assert!(dead.starts_with("n2 OFFLINE: the node is not alive\n") && dead.contains("UNKNOWN"), "{dead}");
+    let shrunk = site.ok("icp status lib:1.0").await;
+    assert!(shrunk.starts_with("lib:1.0 READY"), "{shrunk}");
+    nodes.push(site.node("n3").await);
     let degraded = site.ok("icp status lib:1.0").await;
     assert!(degraded.starts_with("lib:1.0 DEGRADED"), "{degraded}");
     end(site, nodes).await;

@@ -1,6 +1,6 @@
 //! Makes a job wait while no live node has one of its packages. Every placement would fail the same way.
 
-use crate::packages::package_status;
+use crate::packages::Sites;
 use crate::record::Job;
 use crate::refusal::{Class, Rejection};
 use crate::view::View;
@@ -14,7 +14,8 @@ pub(crate) fn lost_package(view: &View, job: &Job) -> Result<Option<String>, Rej
         return Ok(None);
     }
     for package in job.packages() {
-        let status = match package_status(view, &package.unit) {
+        // The nodes are not parsed, because they only tell DEGRADED from READY.
+        let status = match Sites::default().status(view, &package.unit) {
             // The node reports a package that was removed by force or is unreadable.
             Err(rejection) if matches!(rejection.class, Class::NotFound | Class::Unreadable) => continue,
             status => status?,

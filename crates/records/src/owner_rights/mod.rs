@@ -108,7 +108,7 @@ impl<'a> OwnerRights<'a> {
         })
     }
 
-    fn secret_names(&self) -> BTreeSet<String> {
+    pub(crate) fn secret_names(&self) -> BTreeSet<String> {
         self.run.options.secret_names(&self.run.spec.configuration)
     }
 

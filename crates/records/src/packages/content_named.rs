@@ -5,10 +5,13 @@
 
 use std::collections::BTreeSet;
 
+use crate::keys::UnitKey;
 use crate::names::UnitId;
 use crate::ownership::Actor;
-use crate::record::{Manifest, ManifestFile};
+use crate::plan::{Plan, Steps};
+use crate::record::{Manifest, ManifestFile, Unit, UnitOrigin, UnitState};
 use crate::refusal::Rejection;
+use crate::view::View;
 
 const NAME_PREFIX: &str = "cp-";
 const VERSION_DIGITS: usize = 32;
@@ -39,6 +42,28 @@ pub fn is_content_named(unit: &UnitId) -> bool {
     unit.name.starts_with(NAME_PREFIX)
         && unit.version.len() == VERSION_DIGITS
         && unit.version.bytes().all(|byte| byte.is_ascii_hexdigit())
+}
+
+/// True if two requests name the same packages in the same order. A local file counts by its version, which hashes its
+/// paths and bytes. The name of its package depends on its owner and on the release of `metactl`.
+pub(crate) fn are_same_packages(first: &[String], second: &[String]) -> bool {
+    let content = |text: &String| text.parse().ok().filter(is_content_named).map(|unit| unit.version);
+    let is_same = |(one, other)| one == other || content(one).is_some_and(|it| Some(it) == content(other));
+    first.len() == second.len() && first.iter().zip(second).all(is_same)
+}
+
+/// Restarts the grace period of a local file that a further submission has sent, by advancing its creation time. A time
+/// within `min_age_ms` stays, because each write makes the concurrent admissions plan again. Scope: the package's key.
+pub fn renew_file(view: &View, unit: &UnitId, now_ms: u64, min_age_ms: u64) -> Result<Plan<()>, Rejection> {
+    let key = UnitKey::new(unit);
+    let found = view.get(&key)?.filter(|found| {
+        found.state == UnitState::Ready
+            && found.origin == UnitOrigin::Private
+            && now_ms.abs_diff(found.created_at_ms) > min_age_ms
+    });
+    let Some(found) = found else { return Ok(Plan::already(())) };
+    let record = Unit { created_at_ms: now_ms, ..found.value.clone() };
+    Ok(Steps::new().unchanged(&key, &found).put(&key, &record).answer(()))
 }
 
 /// Returns the names that an owner may use in place of a shared name. There are several, because a package keeps its name

@@ -29,13 +29,15 @@ mod replicate;
 mod reserve;
 mod resolve;
 mod resume;
+mod spread;
 mod standing;
 mod status;
 mod uses;
 
+pub(crate) use content_named::are_same_packages;
 pub use content_named::content_version;
 #[doc(hidden)]
-pub use content_named::{is_content_named, is_named_for, owned_names, tree_version};
+pub use content_named::{is_content_named, is_named_for, owned_names, renew_file, tree_version};
 pub use copies::{CopyReport, corrupt, disk_full, draining, drains, dropped, failed, fetching, present};
 pub use finish::finish;
 pub use jars::{AddJar, add_jar, delete_jar, jars};
@@ -49,11 +51,15 @@ pub use register::{Inspections, adopted, inspected, inspections, was_ready};
 #[doc(hidden)]
 pub use remove::remove_as;
 pub use remove::{Preview, Removal, Remove, check_abortable, force_remove_as, preview, remove};
+#[doc(hidden)]
+pub use replicate::lacking_holders;
 pub use replicate::{stand_in, substitutes};
 pub use reserve::{Reservation, Reserve, Reserved, Targets, check_create, reserve_package};
 pub(crate) use resolve::guard_ready;
 pub use resolve::{ready_package, resolve_for};
 pub use resume::{is_coordinated, is_repeated, resume, stalled, standby};
+#[doc(hidden)]
+pub use spread::{Sites, needed_copies};
 pub use standing::{Availability, NodeSelector, standing, unknown_nodes};
 pub use status::{CopyStatus, PackageStatus, package_status, packages, versions_status};
 pub use uses::{BeginUse, begin_use, end_use};

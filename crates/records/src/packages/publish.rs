@@ -6,6 +6,7 @@
 use meta_client::{Stored, TypedKey};
 use meta_types::controls::{Control, active};
 
+use super::spread::{Goal, Sites, required};
 use super::{hold_manifest, unit_of_op};
 use crate::keys::{CopyKey, NodeKey, ReqKey, UnitKey, below};
 use crate::names::UnitId;
@@ -61,7 +62,7 @@ pub enum Progress {
     },
     /// The policy is met, so [`ready`] will succeed.
     Enough,
-    /// A live target failed and the policy is not met. Call [`super::stand_in`], or [`abort`] with this reason.
+    /// The targets that are left cannot meet the policy. Call [`super::stand_in`], or [`abort`] with this reason.
     Failed {
         /// The node and its error, in one sentence.
         reason: String,
@@ -72,26 +73,47 @@ pub enum Progress {
     NobodyLeft,
 }
 
-/// Returns the progress of a create operation. Dead targets are ignored. A live target that failed makes the operation
-/// fail, unless the policy is met without it. Scope: [`crate::Scope::package`].
+/// Returns the progress of a create operation. If a user has selected the targets, dead ones are ignored, and a live one
+/// that failed makes the operation fail unless the policy is met without it. Scope: [`crate::Scope::package`].
 pub fn progress(view: &View, unit: &UnitId, op: &str) -> Result<Progress, Rejection> {
     let (_, found) = unit_of_op(view, unit, op)?;
-    let states = target_states(view, unit, &found)?;
+    judge(view, unit, &found, &target_states(view, unit, &found)?)
+}
+
+fn judge(view: &View, unit: &UnitId, found: &Unit, states: &TargetStates) -> Result<Progress, Rejection> {
     if states.live == 0 {
         return Ok(Progress::NobodyLeft);
+    }
+    if matches!(found.policy, Policy::Copies(_)) {
+        return Ok(judge_copies(&Sites::of(view)?, found, Goal::needed(unit, found), states));
     }
     if states.present.len() >= required(found.policy, states.live) {
         return Ok(Progress::Enough);
     }
-    // If any nodes will do, the targets that are still fetching may meet the policy.
-    let any_will_do = matches!(found.policy, Policy::Copies(_));
-    let may_be_enough = states.present.len() + states.missing.len() >= required(found.policy, states.live);
-    if let Some((node, reason, disk_full)) = states.failed.first().filter(|_| !(any_will_do && may_be_enough))
-    {
-        let reason = format!("node {node} failed: {reason}");
-        return Ok(Progress::Failed { reason, disk_full: *disk_full });
+    Ok(states
+        .failed
+        .first()
+        .map_or_else(|| Progress::Waiting { on: states.missing.clone() }, FailedTarget::progress))
+}
+
+/// Judges a create for which any nodes will do. A target that has died does not lower the goal while another node can
+/// replace it.
+fn judge_copies(sites: &Sites, found: &Unit, goal: Goal, states: &TargetStates) -> Progress {
+    let has_not_failed = |node: &str| !states.failed.iter().any(|target| target.node == node);
+    let suffice = |nodes: &[&str]| {
+        !nodes.is_empty() && sites.additions(found, goal, nodes, has_not_failed).next().is_none()
+    };
+    if suffice(&states.holders()) {
+        // Only full disks excuse a single copy. After other errors, the coordinator may be the node that is at fault.
+        let is_single = states.present.len() == 1 && goal.copies > 1;
+        let unexcused = states.failed.iter().find(|target| is_single && !target.disk_full);
+        return unexcused.map_or(Progress::Enough, FailedTarget::progress);
     }
-    Ok(Progress::Waiting { on: states.missing })
+    if suffice(&states.usable()) {
+        return Progress::Waiting { on: states.missing.clone() };
+    }
+    let too_few = || Progress::Failed { reason: "too few targets are alive".into(), disk_full: false };
+    states.failed.first().map_or_else(too_few, FailedTarget::progress)
 }
 
 /// T3: makes the package READY. Scope: [`crate::Scope::package`] and the request.
@@ -105,7 +127,7 @@ pub fn ready(view: &View, unit: &UnitId, op: &str, epoch: u64) -> Result<Plan<()
         return Err(Rejection::wrong_state(format!("{unit} has no content yet")));
     }
     let states = target_states(view, unit, &found)?;
-    if states.live == 0 || states.present.len() < required(found.policy, states.live) {
+    if judge(view, unit, &found, &states)? != Progress::Enough {
         return Err(Rejection::not_yet(format!("{unit} is not yet on enough nodes")));
     }
     let mut record = found.value.clone();
@@ -191,15 +213,39 @@ pub(super) fn creating(
     Ok((key, found))
 }
 
-struct TargetStates {
+pub(super) struct TargetStates {
     live: usize,
     present: Vec<(CopyKey, Stored<Copy>)>,
     missing: Vec<String>,
-    failed: Vec<(String, String, bool)>,
+    failed: Vec<FailedTarget>,
+}
+
+impl TargetStates {
+    fn holders(&self) -> Vec<&str> {
+        self.present.iter().map(|(key, _)| key.node.as_str()).collect()
+    }
+
+    /// Returns the targets that have the package or may still get it.
+    pub(super) fn usable(&self) -> Vec<&str> {
+        self.holders().into_iter().chain(self.missing.iter().map(String::as_str)).collect()
+    }
+}
+
+struct FailedTarget {
+    node: String,
+    error: String,
+    disk_full: bool,
+}
+
+impl FailedTarget {
+    fn progress(&self) -> Progress {
+        let reason = format!("node {} failed: {}", self.node, self.error);
+        Progress::Failed { reason, disk_full: self.disk_full }
+    }
 }
 
 /// Groups the live targets by the state of their copies. Records of an earlier incarnation are ignored.
-fn target_states(view: &View, unit: &UnitId, found: &Unit) -> Result<TargetStates, Rejection> {
+pub(super) fn target_states(view: &View, unit: &UnitId, found: &Unit) -> Result<TargetStates, Rejection> {
     let mut states = TargetStates { live: 0, present: vec![], missing: vec![], failed: vec![] };
     let rows = view.under::<CopyKey>(&below(CopyKey::PREFIX, unit))?;
     for target in &found.targets {
@@ -211,13 +257,15 @@ fn target_states(view: &View, unit: &UnitId, found: &Unit) -> Result<TargetState
         match row {
             // In a register operation, each node reports the digest of the files that it adopted.
             Some((_, copy)) if is_other_content(found, copy) => {
-                states.failed.push((target.clone(), "its files differ from the manifest".into(), false));
+                let error = "its files differ from the manifest".into();
+                states.failed.push(FailedTarget { node: target.clone(), error, disk_full: false });
             }
             Some((key, copy)) if copy.state == CopyState::Present => {
                 states.present.push((key.clone(), copy.clone()));
             }
             Some((_, copy)) if copy.state == CopyState::Failed => {
-                states.failed.push((target.clone(), copy.error.clone().unwrap_or_default(), copy.disk_full));
+                let error = copy.error.clone().unwrap_or_default();
+                states.failed.push(FailedTarget { node: target.clone(), error, disk_full: copy.disk_full });
             }
             _ => states.missing.push(target.clone()),
         }
@@ -227,14 +275,4 @@ fn target_states(view: &View, unit: &UnitId, found: &Unit) -> Result<TargetState
 
 fn is_other_content(found: &Unit, copy: &Copy) -> bool {
     found.origin == UnitOrigin::Register && copy.state == CopyState::Present && copy.digest != found.manifest
-}
-
-/// Returns the number of copies that meets the policy, given the number of live targets.
-pub(super) fn required(policy: Policy, targets: usize) -> usize {
-    let needed = match policy {
-        Policy::All => targets,
-        Policy::Majority => targets / 2 + 1,
-        Policy::Copies(copies) => targets.min(copies as usize),
-    };
-    needed.max(1)
 }

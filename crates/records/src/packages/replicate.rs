@@ -1,62 +1,82 @@
-//! Chooses replacement nodes for a package that has fewer copies than its policy requires: for targets that fail while
-//! it is CREATING, and for nodes that are permanently lost once it is READY.
+//! Chooses further nodes for a package that has too few copies: for targets that fail while it is CREATING, and for
+//! nodes that are permanently lost once it is READY.
 
 use meta_client::TypedKey;
 
-use super::publish::{creating, required};
+use super::existing;
+use super::publish::{Progress, creating, progress, target_states};
+use super::spread::{Goal, Sites};
 use crate::keys::{CopyKey, below};
 use crate::names::UnitId;
-use crate::nodes;
 use crate::plan::{Plan, Steps};
-use crate::rank::rank;
 use crate::record::{CopyState, Policy, Unit, UnitState};
 use crate::refusal::Rejection;
 use crate::view::View;
 
-/// Returns the additional nodes that should fetch the package, one for each missing copy. Every node computes the same
-/// result independently.
+/// Returns the additional nodes that should fetch the package. Every node computes the same result independently.
 ///
 /// A copy record counts until it is deleted after its node's grace period, so a restart causes no replication. A node
-/// whose copy failed is skipped. A package without any copy is LOST, and has no source to fetch from.
+/// whose copy failed is skipped. A package without a live, intact copy has no source to fetch from.
 /// Scope: [`crate::Scope::package`].
 pub fn substitutes(view: &View, unit: &UnitId, found: &Unit) -> Result<Vec<String>, Rejection> {
-    if found.state != UnitState::Ready {
-        return Ok(Vec::new());
-    }
-    let mut rows = view.under::<CopyKey>(&below(CopyKey::PREFIX, unit))?;
-    rows.retain(|(_, copy)| copy.op == found.op);
-    let copies = rows.iter().filter(|(_, copy)| counts(copy.state)).count();
-    let lacking = required(found.policy, found.targets.len()).saturating_sub(copies);
-    if copies == 0 || lacking == 0 {
-        return Ok(Vec::new());
-    }
-    let mut others = ranked_nodes(view, &found.op)?;
-    others.retain(|node| !rows.iter().any(|(key, _)| key.node == *node));
-    others.truncate(lacking);
-    Ok(others)
+    Sites::of(view)?.substitutes(view, unit, found)
 }
 
-/// Adds a target to a create operation in which one has failed. Returns false if the policy requires specific nodes, or
-/// if no other node is left. Scope: [`crate::Scope::package`].
+impl Sites {
+    /// Like [`substitutes`], for a caller that examines many packages.
+    pub fn substitutes(&self, view: &View, unit: &UnitId, found: &Unit) -> Result<Vec<String>, Rejection> {
+        if found.state != UnitState::Ready {
+            return Ok(Vec::new());
+        }
+        let mut rows = view.under::<CopyKey>(&below(CopyKey::PREFIX, unit))?;
+        rows.retain(|(_, copy)| copy.op == found.op);
+        if !rows.iter().any(|(key, copy)| copy.state == CopyState::Present && self.is_alive(&key.node)) {
+            return Ok(Vec::new());
+        }
+        let has_row = |node: &str| rows.iter().any(|(key, _)| key.node == node);
+        // A target fetches the package by itself, and may not have reported yet.
+        let starting = found.targets.iter().filter(|node| self.is_alive(node) && !has_row(node));
+        let holding = rows.iter().filter(|(_, copy)| counts(copy.state)).map(|(key, _)| &key.node);
+        let holders: Vec<&str> = holding.chain(starting).map(String::as_str).collect();
+        let goal = Goal::needed(unit, found).kept(found.origin);
+        Ok(self.additions(found, goal, &holders, |node| !has_row(node)).map(Into::into).collect())
+    }
+}
+
+/// Returns the nodes that must fetch a READY package before a further submission may rely on it, except for those that
+/// were `tried`. Unlike [`substitutes`], it does not count on a holder that is down. Scope: [`crate::Scope::package`].
+#[doc(hidden)]
+pub fn lacking_holders(view: &View, unit: &UnitId, tried: &[String]) -> Result<Vec<String>, Rejection> {
+    let found = existing(view, unit)?;
+    let goal = Goal::needed(unit, &found);
+    if found.state != UnitState::Ready || !goal.spreads {
+        return Ok(Vec::new());
+    }
+    let sites = Sites::of(view)?;
+    let holders = sites.status(view, unit)?.holders();
+    let holders: Vec<&str> = holders.iter().map(String::as_str).collect();
+    let is_untried = |node: &str| !tried.iter().any(|tried| tried == node);
+    Ok(sites.additions(&found, goal, &holders, is_untried).map(Into::into).collect())
+}
+
+/// Adds a target to a create operation in which one has failed or was lost. Returns false if the operation must be
+/// aborted: the policy requires specific nodes, or no other node is left. Scope: [`crate::Scope::package`].
 pub fn stand_in(view: &View, unit: &UnitId, op: &str, epoch: u64) -> Result<Plan<bool>, Rejection> {
     let (key, found) = creating(view, unit, op, epoch)?;
     if !matches!(found.policy, Policy::Copies(_)) {
         return Ok(Plan::already(false));
     }
-    let Some(next) = ranked_nodes(view, op)?.into_iter().find(|node| !found.targets.contains(node)) else {
-        return Ok(Plan::already(false));
+    let (sites, states) = (Sites::of(view)?, target_states(view, unit, &found)?);
+    let is_new = |node: &str| !found.targets.iter().any(|target| target == node);
+    let Some(next) = sites.additions(&found, Goal::needed(unit, &found), &states.usable(), is_new).next()
+    else {
+        // The caller may have seen the failure in an older view.
+        let continues = matches!(progress(view, unit, op)?, Progress::Waiting { .. } | Progress::Enough);
+        return Ok(Plan::already(continues));
     };
     let mut record = found.value.clone();
-    record.targets.push(next);
+    record.targets.push(next.to_owned());
     Ok(Steps::new().unchanged(&key, &found).put(&key, &record).answer(true))
-}
-
-/// Returns the live nodes in an order that depends on the operation id, so that packages spread out. Those with a
-/// full disk come last.
-pub(super) fn ranked_nodes(view: &View, op: &str) -> Result<Vec<String>, Rejection> {
-    let mut servers = nodes::live_servers(view)?;
-    servers.sort_by_key(|(of, node)| (node.disk_problem().is_some(), rank(op, &of.node)));
-    Ok(servers.into_iter().map(|(of, _)| of.node).collect())
 }
 
 /// True if the copy exists or is being fetched.

@@ -7,7 +7,7 @@ use meta_types::LeaseId;
 
 use super::content_named::{check_content, check_owner, is_content_named};
 use super::hold_manifest;
-use super::replicate::ranked_nodes;
+use super::spread::{Goal, Sites};
 use crate::keys::{NameKey, NodeKey, ReqKey, UnitKey};
 use crate::names::UnitId;
 use crate::nodes;
@@ -24,7 +24,8 @@ use crate::view::View;
 pub enum Targets {
     /// Every node that is alive now.
     Live,
-    /// This number of live nodes, starting with the coordinator.
+    /// This number of live nodes, starting with the coordinator, on different hosts and in different zones if possible. A
+    /// JAR or a private package gets at least four.
     Some(u32),
     /// The nodes with these names.
     Named(Vec<String>),
@@ -141,7 +142,12 @@ pub fn reserve_package<'a>(
         check_content(&request.unit, request.manifest.as_ref().map(|(_, manifest)| manifest))?;
     }
     nodes::check_alive(view, &request.coordinator)?;
-    let targets = choose_targets(view, request)?;
+    let mut unit = Unit { extra: actor.stamp(), ..new_unit(request) };
+    if needs_modes(request) {
+        unit.require(Capability::FILE_MODES);
+    }
+    let targets = choose_targets(view, request, &unit)?;
+    unit.targets.clone_from(&targets);
     let steps = Steps::new()
         .absent(&key)
         .stands(&NodeKey::new(&request.coordinator.node), request.coordinator.incarnation);
@@ -151,12 +157,8 @@ pub fn reserve_package<'a>(
         None => steps,
     };
     let steps = remember_request(view, steps, request)?;
-    let mut unit = Unit { extra: actor.stamp(), ..new_unit(request, targets.clone()) };
     if records_modes && !supporting_modes(view, targets.clone())?.is_empty() {
         unit.set_records_modes(true);
-    }
-    if needs_modes(request) {
-        unit.require(Capability::FILE_MODES);
     }
     Ok(steps.put(&key, &unit).answer(Reserved::Started { targets }))
 }
@@ -192,7 +194,7 @@ fn eligible(view: &View, request: &Reserve, live: Vec<String>) -> Result<Vec<Str
     }
 }
 
-fn new_unit(request: &Reserve, targets: Vec<String>) -> Unit {
+fn new_unit(request: &Reserve) -> Unit {
     let manifest = request.manifest.as_ref();
     Unit {
         op: request.op.clone(),
@@ -205,7 +207,7 @@ fn new_unit(request: &Reserve, targets: Vec<String>) -> Unit {
         bytes: manifest.map_or(0, |(_, manifest)| manifest.bytes()),
         files: manifest.map_or(0, |(_, manifest)| manifest.files.len() as u64),
         policy: request.policy,
-        targets,
+        targets: Vec::new(),
         error: None,
         aborted: false,
         request: request.request.as_ref().map(|(id, _)| id.clone()),
@@ -297,23 +299,13 @@ fn remember_request(view: &View, steps: Steps, request: &Reserve) -> Result<Step
     Ok(steps.absent(&key).put_leased(&key, &record, *lease))
 }
 
-fn choose_targets(view: &View, request: &Reserve) -> Result<Vec<String>, Rejection> {
-    let live = ranked_nodes(view, &request.op)?;
+fn choose_targets(view: &View, request: &Reserve, unit: &Unit) -> Result<Vec<String>, Rejection> {
+    let live: Vec<String> = nodes::live_servers(view)?.into_iter().map(|(id, _)| id.node).collect();
     if live.is_empty() {
         return Err(no_server_node());
     }
     let live = eligible(view, request, live)?;
     match &request.targets {
-        // A run's local class path file, for which the user chose no nodes.
-        Targets::Live if is_content_named(&request.unit) => {
-            let servers = nodes::live_servers(view)?;
-            let is_full = |name: &String| {
-                servers.iter().any(|(of, node)| of.node == *name && node.disk_problem().is_some())
-            };
-            Ok(sorted(
-                live.into_iter().filter(|name| *name == request.coordinator.node || !is_full(name)).collect(),
-            ))
-        }
         Targets::Live => Ok(sorted(live)),
         Targets::Named(names) => {
             if names.is_empty() {
@@ -327,9 +319,11 @@ fn choose_targets(view: &View, request: &Reserve) -> Result<Vec<String>, Rejecti
             Ok(names)
         }
         Targets::Some(count) => {
-            let first = request.coordinator.node.clone();
-            let rest = live.into_iter().filter(|node| *node != first);
-            Ok(std::iter::once(first.clone()).chain(rest).take((*count).max(1) as usize).collect())
+            let (sites, first) = (Sites::of(view)?, request.coordinator.node.as_str());
+            let goal = Goal { copies: *count as usize, spreads: true }.kept(request.origin);
+            let mut targets = vec![first.to_owned()];
+            targets.extend(sites.additions(unit, goal, &[first], |_| true).map(Into::into));
+            Ok(targets)
         }
     }
 }

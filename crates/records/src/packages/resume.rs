@@ -6,13 +6,13 @@
 use meta_client::Stored;
 
 use super::lost::{check_lost, has_live_copy, replace_coordinator};
-use super::replicate::ranked_nodes;
 use super::reserve::{Reserve, Targets};
 use super::unit_of_op;
-use crate::keys::{NodeKey, UnitKey};
+use crate::keys::UnitKey;
 use crate::names::UnitId;
 use crate::nodes;
 use crate::plan::Plan;
+use crate::rank::rank;
 use crate::record::{Capability, NodeRef, Unit, UnitOrigin, UnitState};
 use crate::refusal::Rejection;
 use crate::view::View;
@@ -81,13 +81,15 @@ pub fn resume(view: &View, unit: &UnitId, op: &str, me: &NodeRef) -> Result<Plan
 /// Returns the target that copies a create's files while they are uploaded, and that should [`resume`] it. Every process
 /// computes the same result, before and after the coordinator is lost. Scope: [`crate::Scope::nodes`].
 pub fn standby(view: &View, found: &Unit) -> Result<Option<String>, Rejection> {
-    for name in ranked_nodes(view, &found.op)? {
-        // A node that lacks this capability is of an earlier release, which cannot resume either.
-        let node = view.readable(&NodeKey::new(&name))?;
-        let can_resume = node.is_some_and(|node| node.capabilities().contains(Capability::FILE_MODES));
-        if can_resume && name != found.coordinator.node && found.targets.contains(&name) {
-            return Ok(Some(name));
-        }
-    }
-    Ok(None)
+    let mut servers = nodes::live_servers(view)?;
+    // A node that lacks this capability is of an earlier release, which cannot resume either.
+    servers.retain(|(id, node)| {
+        node.capabilities().contains(Capability::FILE_MODES)
+            && id.node != found.coordinator.node
+            && found.targets.contains(&id.node)
+    });
+    let best = servers
+        .into_iter()
+        .min_by_key(|(id, node)| (node.disk_problem().is_some(), rank(&found.op, &id.node)));
+    Ok(best.map(|(id, _)| id.node))
 }

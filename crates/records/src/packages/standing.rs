@@ -2,7 +2,7 @@
 
 use std::str::FromStr;
 
-use super::publish::required;
+use super::spread::required;
 use crate::keys::{CopyKey, UnitKey};
 use crate::names::{UnitId, check_node};
 use crate::nodes;

@@ -8,7 +8,7 @@ use serde::{Deserialize, Deserializer, Serialize};
 use utoipa::ToSchema;
 
 use super::existing;
-use super::publish::required;
+use super::spread::{Goal, Sites};
 use crate::keys::{CopyKey, PinKey, UnitKey, UseKey, below, versions};
 use crate::names::UnitId;
 use crate::nodes;
@@ -94,22 +94,30 @@ impl PackageStatus {
 
 /// Returns the status of one package. Scope: [`crate::Scope::package`].
 pub fn package_status(view: &View, unit: &UnitId) -> Result<PackageStatus, Rejection> {
-    let found = existing(view, unit)?;
-    join(view, unit, &found)
+    Sites::of(view)?.status(view, unit)
+}
+
+impl Sites {
+    /// Like [`package_status`], for a caller that examines many packages.
+    pub fn status(&self, view: &View, unit: &UnitId) -> Result<PackageStatus, Rejection> {
+        join(view, self, unit, &existing(view, unit)?)
+    }
 }
 
 /// Returns the status of every package, sorted by name and version. Scope: [`crate::Scope::packages`].
 pub fn packages(view: &View) -> Result<Vec<PackageStatus>, Rejection> {
-    view.all::<UnitKey>()?.iter().map(|(key, found)| join(view, &key.unit, found)).collect()
+    let sites = Sites::of(view)?;
+    view.all::<UnitKey>()?.iter().map(|(key, found)| join(view, &sites, &key.unit, found)).collect()
 }
 
 /// Returns the status of every version of a name. Scope: [`crate::Scope::packages`].
 pub fn versions_status(view: &View, name: &str) -> Result<Vec<PackageStatus>, Rejection> {
     crate::names::check_name(name)?;
+    let sites = Sites::of(view)?;
     let found: Vec<PackageStatus> = view
         .under::<UnitKey>(&versions(name))?
         .iter()
-        .map(|(key, found)| join(view, &key.unit, found))
+        .map(|(key, found)| join(view, &sites, &key.unit, found))
         .collect::<Result<_, _>>()?;
     if found.is_empty() {
         return Err(Rejection::not_found(format!("there is no package {name}")));
@@ -117,7 +125,7 @@ pub fn versions_status(view: &View, name: &str) -> Result<Vec<PackageStatus>, Re
     Ok(found)
 }
 
-fn join(view: &View, unit: &UnitId, found: &Stored<Unit>) -> Result<PackageStatus, Rejection> {
+fn join(view: &View, sites: &Sites, unit: &UnitId, found: &Stored<Unit>) -> Result<PackageStatus, Rejection> {
     let rows: BTreeMap<String, Stored<Copy>> = view
         .under::<CopyKey>(&below(CopyKey::PREFIX, unit))?
         .into_iter()
@@ -129,10 +137,14 @@ fn join(view: &View, unit: &UnitId, found: &Stored<Unit>) -> Result<PackageStatu
         .into_iter()
         .map(|node| copy_status(view, unit, node, rows.get(node)))
         .collect::<Result<_, _>>()?;
-    let present = copies.iter().filter(|copy| copy.alive && copy.status == "PRESENT").count();
+    let present = copies.iter().filter(|copy| copy.alive && copy.status == "PRESENT");
+    let holders: Vec<&str> = present.map(|copy| copy.node.as_str()).collect();
+    let has_space = |node: &str| !rows.get(node).is_some_and(|row| row.disk_full);
+    let lacks_a_possible_copy =
+        || sites.additions(found, Goal::needed(unit, found), &holders, has_space).next().is_some();
     let status = match found.state {
-        UnitState::Ready if present == 0 => "LOST",
-        UnitState::Ready if present < required(found.policy, found.targets.len()) => "DEGRADED",
+        UnitState::Ready if holders.is_empty() => "LOST",
+        UnitState::Ready if lacks_a_possible_copy() => "DEGRADED",
         state => state.as_str(),
     };
     let pins = view.under::<PinKey>(&below(PinKey::PREFIX, unit))?;

@@ -14,7 +14,7 @@ use super::request::differing_fields;
 use crate::keys::{JobKey, NodeKey, PinKey, RunKey, RunOwnerKey, RunTokenKey, UnitKey};
 use crate::names::{JobId, TriggerId};
 use crate::ownership::Actor;
-use crate::packages::guard_ready;
+use crate::packages::{are_same_packages, guard_ready};
 use crate::plan::{Plan, Steps};
 use crate::record::{
     Application, Capabilities, Hold, Job, JobScaling, JobSpec, Membership, NodeRef, PackageRef, Phase, Pin,
@@ -25,8 +25,20 @@ use crate::time::rfc3339;
 use crate::view::View;
 use crate::{applications, nodes, secrets};
 
-/// The maximum number of packages per job, which keeps admission within a transaction's operation limit.
+/// The maximum number of packages per job, including its JAR. It keeps admission within a transaction's operation limit.
 pub const MAX_PACKAGES: usize = 32;
+
+/// Fails if a run has too many different packages besides its JAR.
+#[doc(hidden)]
+pub fn check_package_count(count: usize) -> Result<(), Rejection> {
+    if count < MAX_PACKAGES {
+        return Ok(());
+    }
+    Err(Rejection::bad_request(format!(
+        "a run can have at most {} packages besides its JAR: list a directory in place of its files",
+        MAX_PACKAGES - 1
+    )))
+}
 
 /// A request to create a run and its job.
 #[derive(Debug, Clone)]
@@ -164,7 +176,7 @@ pub fn find_admitted(view: &View, request: Lookup<'_>) -> Result<Option<Admitted
     actor.check_run(view, trigger)?;
     if let Some(run) = view.get(&RunKey::new(trigger))? {
         let first = First { stated: &run.stated, at_ms: run.accepted_at_ms, by: &run.accepted_by };
-        same_request(trigger, &first, stated, options.differing(&run.options()))?;
+        same_request(trigger, &first, stated, differing_options(&run.options(), options))?;
         return Ok(Some(Admitted { job: run.job.clone(), program: Some(run.program.clone()), new: false }));
     }
     let Some(token) = view.get(&RunTokenKey::new(trigger))? else { return Ok(None) };
@@ -180,10 +192,18 @@ pub fn find_admitted(view: &View, request: Lookup<'_>) -> Result<Option<Admitted
     let first_request = first_request(&token, stated);
     let first = First { stated: &first_request, at_ms: token.accepted_at_ms, by: &token.accepted_by };
     // An option that the token's writer did not record matches, because an equal retry must succeed (P3).
-    let mut differing = options.differing(&token.options());
+    let mut differing = differing_options(&token.options(), options);
     differing.retain(|name, _| token.extra.contains_key(name));
     same_request(trigger, &first, stated, differing)?;
     Ok(Some(Admitted { job: token.job.clone(), program: None, new: false }))
+}
+
+fn differing_options(first: &RunOptions, second: &RunOptions) -> Extra {
+    let mut differing = second.differing(first);
+    if are_same_packages(&first.files, &second.files) {
+        differing.remove("files");
+    }
+    differing
 }
 
 /// The first request that used a trigger id.
@@ -311,9 +331,7 @@ fn pin_packages(view: &View, mut steps: Steps, request: &Admission) -> Result<St
         .chain(&request.spec.class_path)
         .map(|package| (package.unit.clone(), package))
         .collect();
-    if packages.len() > MAX_PACKAGES {
-        return Err(Rejection::bad_request(format!("a job can have at most {MAX_PACKAGES} packages")));
-    }
+    check_package_count(packages.len() - 1)?;
     for package in packages.into_values() {
         let pin = Pin { op: package.op.clone(), trigger: request.trigger.clone(), extra: Default::default() };
         steps = match &request.pin_holder {

@@ -21,10 +21,10 @@ mod state;
 pub(crate) mod template;
 mod trial;
 
-#[doc(hidden)]
-pub use admit::MAX_PACKAGES;
 pub(crate) use admit::new_job;
 pub use admit::{Admission, Admitted, Lookup, admit_run, find_admitted};
+#[doc(hidden)]
+pub use admit::{MAX_PACKAGES, check_package_count};
 pub use adopt::{adopt, mine, orphans};
 pub use advance::{Advance, Advanced, advance, main_failure, shown_phase, would_complete};
 pub use delete::{Delete, Deleted, delete, is_settled};

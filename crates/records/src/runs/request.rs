@@ -1,5 +1,6 @@
 //! Compares two requests with the same trigger id, field by field.
 
+use crate::packages::are_same_packages;
 use crate::record::StatedRequest;
 
 /// Returns the names of the fields in which two requests differ. The JAR matches if either its id or its digest does,
@@ -7,6 +8,10 @@ use crate::record::StatedRequest;
 pub fn differing_fields(first: &StatedRequest, second: &StatedRequest) -> Vec<&'static str> {
     let same_id = first.jar_id.is_some() && first.jar_id == second.jar_id;
     let same_digest = first.jar_digest.is_some() && first.jar_digest == second.jar_digest;
+    let same_packages = match (&first.packages, &second.packages) {
+        (Some(one), Some(other)) => are_same_packages(one, other),
+        (one, other) => one == other,
+    };
     let checks = [
         ("jar", same_id || same_digest),
         ("entryClass", first.entry_class == second.entry_class),
@@ -17,7 +22,7 @@ pub fn differing_fields(first: &StatedRequest, second: &StatedRequest) -> Vec<&'
         ("savepointPath", first.savepoint_path == second.savepoint_path),
         ("restoreMode", first.restore_mode == second.restore_mode),
         ("flinkConfiguration", first.flink_configuration == second.flink_configuration),
-        ("packages", first.packages == second.packages),
+        ("packages", same_packages),
     ];
     checks.into_iter().filter(|(_, same)| !same).map(|(name, _)| name).collect()
 }

@@ -8,6 +8,7 @@
 //!
 //! Flink prints its settings, so nodes and dispatchers hide the values that a job has received as settings.
 
+mod denied;
 mod origin;
 mod retired;
 
@@ -16,6 +17,8 @@ use std::collections::{BTreeMap, BTreeSet};
 use meta_client::{Stored, TypedKey as _};
 use meta_types::Revision;
 
+#[doc(hidden)]
+pub use self::denied::denied;
 pub use self::origin::{origin, origin_scope};
 pub use self::retired::{original_name, sweep, unused_values};
 pub(crate) use self::retired::{retire, retired_key};
@@ -309,7 +312,7 @@ pub struct PutSecret {
     pub name: String,
     /// The new value.
     pub value: Encrypted,
-    /// The users who may use it besides its creator and the admins. Defaults to `None`, which keeps the list.
+    /// The users and the teams who may use it besides its owner. Defaults to `None`, which keeps the list.
     pub allowed: Option<BTreeSet<String>>,
     /// Who puts it.
     pub actor: Actor,

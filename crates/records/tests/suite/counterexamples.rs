@@ -365,6 +365,8 @@ fn status_is_derived() {
     let status = |world: &World| packages::package_status(&world.view(), &intent.unit).unwrap().status;
     assert_eq!(status(&world), "READY");
     world.kill(&b);
+    assert_eq!(status(&world), "READY", "no node could take a further copy");
+    world.server("c");
     assert_eq!(status(&world), "DEGRADED");
     world.kill(&a);
     assert_eq!(status(&world), "LOST");

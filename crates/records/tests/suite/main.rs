@@ -46,6 +46,7 @@ mod sim_jobs;
 mod sim_literal;
 mod sim_packages;
 mod sim_register;
+mod spread;
 mod templates;
 mod tokens;
 mod upkeep;

@@ -51,7 +51,8 @@ struct UploadedJar {
 
 /// Uploads a JAR, which any number of runs can then use.
 ///
-/// The response comes once two live nodes have synced the JAR, or with a `Warning` header if there is only one node.
+/// The response comes once the JAR is on enough hosts to survive as many failures as the store does, and on two at least.
+/// It has a `Warning` header if only one node could store the JAR.
 #[utoipa::path(post, path = "/jars/upload", tag = "runs", operation_id = "jar_upload",
     request_body(content = JarForm, content_type = "multipart/form-data"),
     responses((status = 200, description = "The JAR is stored", body = UploadedJar),

@@ -1,12 +1,13 @@
 //! Chooses and calls the node that coordinates the creation of a package.
 
+use axum::body::Bytes;
 use axum::extract::Request;
 use axum::response::Response;
 use cluster_member::node_api::{MAX_FILE_LIST_BYTES, NodeError, NodeResponse};
 use flink_rest::{RestError, respond};
 use http::StatusCode;
 use records::keys::encode_segment;
-use records::packages::{PackageStatus, stalled, standby};
+use records::packages::{PackageStatus, is_content_named, stalled, standby};
 use records::{Scope, UnitId};
 use rest_model::ErrorCode;
 use serde::Deserialize as _;
@@ -20,35 +21,29 @@ use crate::state::AppState;
 /// Returns the address of a node that responds to a probe. The probe is needed because a streamed body cannot be
 /// retried.
 pub async fn reachable_server(app: &AppState) -> Result<String, ApiError> {
-    first_reachable(app, None).await
-}
-
-/// Like [`reachable_server`]. If the package's create has lost its coordinator, prefers the node that has its files.
-async fn coordinator_for(app: &AppState, unit: &UnitId) -> Result<String, ApiError> {
-    let view = app.fresh(Scope::package(unit)).await?;
-    // The node reports an unreadable record.
-    let found = stalled(&view, unit).ok().flatten();
-    first_reachable(app, found.and_then(|found| standby(&view, &found).ok().flatten())).await
-}
-
-async fn first_reachable(app: &AppState, preferred: Option<String>) -> Result<String, ApiError> {
-    let mut servers = app.live_servers().await?;
-    servers.sort_by_key(|(name, _)| Some(name) != preferred.as_ref());
     let mut last = error::no_server_node();
-    for (_, node) in servers {
-        let Some(address) = node.value.node_address else { continue };
-        match app.nodes.pass_get(&address, "/livez").await {
-            Ok(reply) if reply.status().is_success() => return Ok(address),
-            Ok(reply) => {
-                last = RestError::new(
-                    StatusCode::BAD_GATEWAY,
-                    format!("node {address} responded with {}", reply.status()),
-                )
-            }
-            Err(error) => last = error.into(),
+    for address in candidates(app, None).await? {
+        match probe(app, &address).await {
+            Ok(()) => return Ok(address),
+            Err(error) => last = error,
         }
     }
     Err(last.into())
+}
+
+/// Returns the addresses of the nodes in the order in which they are asked to coordinate.
+async fn candidates(app: &AppState, preferred: Option<String>) -> Result<Vec<String>, ApiError> {
+    let mut servers = app.live_servers().await?;
+    servers.sort_by_key(|(name, _)| Some(name) != preferred.as_ref());
+    Ok(servers.into_iter().filter_map(|(_, node)| node.value.node_address).collect())
+}
+
+async fn probe(app: &AppState, address: &str) -> Result<(), RestError> {
+    let status = app.nodes.pass_get(address, "/livez").await?.status();
+    if status.is_success() {
+        return Ok(());
+    }
+    Err(RestError::new(StatusCode::BAD_GATEWAY, format!("node {address} responded with {status}")))
 }
 
 /// Relays the coordinator's response to a create. Adds a `Warning` if the package is READY on fewer than two live
@@ -70,11 +65,27 @@ pub async fn begin(
     passed: &str,
     request: Request,
 ) -> Result<Response, ApiError> {
-    let list = text_body(request, MAX_FILE_LIST_BYTES, "the list of files").await?.into();
-    let address = coordinator_for(app, unit).await?;
-    let reply = app.nodes.post_json(&address, &format!("{}?{passed}", path_of(unit)), list).await;
-    let reply = reply.map_err(|error| unknown(&error, unit))?;
-    Ok(created(unit, &reply))
+    let list: Bytes = text_body(request, MAX_FILE_LIST_BYTES, "the list of files").await?.into();
+    // If the create has lost its coordinator, the standby has its files. The node reports an unreadable record.
+    let view = app.fresh(Scope::package(unit)).await?;
+    let preferred =
+        stalled(&view, unit).ok().flatten().and_then(|found| standby(&view, &found).ok().flatten());
+    let path = format!("{}?{passed}", path_of(unit));
+    let (mut without_space, mut last) = (None, error::no_server_node());
+    for address in candidates(app, preferred).await? {
+        if let Err(error) = probe(app, &address).await {
+            last = error;
+            continue;
+        }
+        let reply = app.nodes.post_json(&address, &path, list.clone()).await;
+        let reply = reply.map_err(|error| unknown(&error, unit))?;
+        // Any node will do for a job's local file. One without the space has reserved nothing.
+        if reply.status != StatusCode::INSUFFICIENT_STORAGE || !is_content_named(unit) {
+            return Ok(created(unit, &reply));
+        }
+        without_space = Some(created(unit, &reply));
+    }
+    without_space.ok_or_else(|| last.into())
 }
 
 /// Returns the 502 for a change that a node did not respond to, whose outcome is unknown.

@@ -6,14 +6,15 @@ use axum::extract::{Path, Request, State};
 use axum::response::Response;
 use cluster_member::body::is_multipart;
 use cluster_member::node_api::{ForwardError, actor_query};
+use cluster_member::now_ms;
 use flink_rest::{RestError, respond};
 use http::{StatusCode, header};
 use records::damaged::salvage_package;
 use records::keys::{UnitKey, encode_value};
 use records::names::LATEST;
 use records::packages::{
-    PackageStatus, Remove, check_abortable, force_remove_as, package_status, packages, preview, remove_as,
-    resolve_for, versions_status,
+    PackageStatus, Remove, check_abortable, force_remove_as, is_content_named, package_status, packages,
+    preview, remove_as, renew_file, resolve_for, versions_status,
 };
 use records::{Rejection, Scope, UnitId, View};
 use rest_model::{Begun, ErrorResponse, FileList, Package, Packages, Removed};
@@ -22,7 +23,9 @@ use crate::api::openapi::inputs::{FilesForm, UnitPath};
 use crate::api::packages::coordinator;
 use crate::api::packages::coordinator::{created, reachable_server};
 use crate::error::{ApiError, bad_request, not_owner};
+use crate::limits::file_grace;
 use crate::params::{QueryParameters as _, Stale, actor_of, flag_of, parameters_of};
+use crate::services::holders::copies_for_submission;
 use crate::state::AppState;
 
 /// The query parameters of a create. They are forwarded to the coordinator.
@@ -34,7 +37,7 @@ const CREATE_PARAMETERS: &[&str] = &["nodes", "timeout_ms", "request", "private"
 /// with the same content verifies and repairs the package's copies.
 #[utoipa::path(put, path = "/icp/{name}/{version}", tag = "packages", operation_id = "icp_create",
     params(UnitPath,
-        ("nodes" = Option<String>, Query, description = "The nodes that must hold the package: `all` (default), `majority`, or comma-separated names"),
+        ("nodes" = Option<String>, Query, description = "The nodes that must hold the package: `all` (default), `majority`, or comma-separated names. For a job's local file, which is private and named by its content, `all` means as many as for a JAR"),
         ("timeout_ms" = Option<u64>, Query, description = "The timeout in milliseconds. Defaults to 5 minutes"),
         ("request" = Option<String>, Query, description = "An idempotency key: a retry with the same key refers to the same create, and resumes it if its coordinator was lost"),
         ("private" = Option<bool>, Query, description = "Remove the package automatically once no job uses it")),
@@ -53,30 +56,60 @@ pub async fn create(
     app.check_submit_enabled()?;
     let unit = UnitId::new(&name, &version)?;
     let query = parameters_of(&request, CREATE_PARAMETERS)?;
-    let origin = if flag_of(&query, "private")? { "private" } else { "icp" };
+    let is_private = flag_of(&query, "private")?;
+    // Every release of metactl asks for all nodes for a job's local file, which gets the copies of a JAR instead.
+    let is_local_file =
+        is_private && is_content_named(&unit) && matches!(query.get("nodes"), None | Some("all"));
+    let origin = if is_private { "private" } else { "icp" };
     let mut passed = format!("origin={origin}{}", actor_query(&actor_of(&request)));
     for (parameter, value) in query.iter() {
-        if parameter != "private" {
-            passed.push_str(&format!("&{parameter}={}", encode_value(value)));
+        match parameter {
+            "private" => {}
+            "nodes" if is_local_file => {}
+            _ => passed.push_str(&format!("&{parameter}={}", encode_value(value))),
         }
     }
+    if !is_local_file {
+        return forward(&app, &unit, &passed, request).await;
+    }
+    let copies = copies_for_submission(&app, &app.live_servers().await?).await?;
+    let response = forward(&app, &unit, &format!("{passed}&copies={copies}"), request).await?;
+    if response.status() == StatusCode::OK {
+        // The file may be from an earlier submission, and at the end of its grace period.
+        let min_age_ms =
+            u64::try_from((file_grace(app.options.icp_grace) / 6).as_millis()).unwrap_or(u64::MAX);
+        let scope = Scope::default().and_key(&UnitKey::new(&unit));
+        if let Err(failure) = app.carry(&scope, |view| renew_file(view, &unit, now_ms(), min_age_ms)).await {
+            tracing::warn!(package = %unit, %failure, "failed to restart the grace period of a local file");
+        }
+    }
+    Ok(response)
+}
+
+/// Sends a create to a coordinator, with `passed` as its query.
+async fn forward(
+    app: &AppState,
+    unit: &UnitId,
+    passed: &str,
+    request: Request,
+) -> Result<Response, ApiError> {
     let content_type = request.headers().get(header::CONTENT_TYPE).and_then(|value| value.to_str().ok());
     if content_type.is_some_and(|text| text.trim_start().to_ascii_lowercase().starts_with("application/json"))
     {
-        return coordinator::begin(&app, &unit, &passed, request).await;
+        return coordinator::begin(app, unit, passed, request).await;
     }
     if !is_multipart(&request) {
         let text = "unsupported content type; send the files as multipart/form-data with each file's path as its file \
          name, or send the file list as application/json";
         return Err(RestError::new(StatusCode::UNSUPPORTED_MEDIA_TYPE, text).into());
     }
-    let address = reachable_server(&app).await?;
-    let path = format!("{}?{passed}", coordinator::path_of(&unit));
+    let address = reachable_server(app).await?;
+    let path = format!("{}?{passed}", coordinator::path_of(unit));
     let response = app.nodes.put_body(&address, &path, request).await.map_err(|error| match error {
-        ForwardError::Node(error) => coordinator::unknown(&error, &unit),
+        ForwardError::Node(error) => coordinator::unknown(&error, unit),
         ForwardError::Body(_) => error.into(),
     })?;
-    Ok(created(&unit, &response))
+    Ok(created(unit, &response))
 }
 
 /// Lists all packages.

@@ -8,7 +8,7 @@ use rest_model::{ErrorResponse, RunRequest, Triggered};
 
 use crate::admission::script::set_statements;
 use crate::admission::submission::AdmissionRequest;
-use crate::admission::template::parse_to_upload;
+use crate::admission::template::{StubOf, parse_to_upload};
 use crate::admission::warnings::{warnings_of, with_warnings};
 use crate::admission::{self, admit_detached};
 use crate::api::openapi::inputs::RunForm;
@@ -60,18 +60,23 @@ pub async fn submit(State(app): State<AppState>, request: Request) -> Result<Res
 ///
 /// A client calls it before it uploads packages for the run.
 #[utoipa::path(post, path = "/run-preview", tag = "runs", operation_id = "run_preview",
-    params(("to-upload" = Option<String>, Query, description = "Packages of the run that do not exist yet, as `NAME:VERSION` with commas between them")),
+    params(("to-upload" = Option<String>, Query, description = "Packages of the run that do not exist yet, as `NAME:VERSION` with commas between them"),
+        ("stub-of" = Option<String>, Query, description = "The attached JAR has only a manifest, and stands for the JAR whose bytes have this BLAKE3 digest")),
     request_body(content((RunRequest = "application/json"), (RunForm = "multipart/form-data"))),
     responses((status = 200, description = "The run would be accepted", body = Object)))]
 pub(crate) async fn preview(State(app): State<AppState>, mut request: Request) -> Result<Response, ApiError> {
     app.check_submit_enabled()?;
     let _permit = app.room_for_a_run()?;
-    let to_upload =
-        parameters_of(&request, &["to-upload"])?.non_empty("to-upload").map(parse_to_upload).transpose()?;
+    let query = parameters_of(&request, &["to-upload", "stub-of"])?;
+    let to_upload = query.non_empty("to-upload").map(parse_to_upload).transpose()?;
+    let stub_of = query.get("stub-of").map(StubOf::parse).transpose()?;
     // The fields of the run are only in the body.
     *request.uri_mut() = Uri::default();
-    let request =
+    let mut request =
         AdmissionRequest::of_run_async(&app.spool, request).await.map_err(RestError::in_own_words)?;
+    if let Some((stub, real)) = request.submission.jar.as_mut().zip(stub_of) {
+        stub.digest = real.bytes;
+    }
     admission::preview(&app, request, &to_upload.unwrap_or_default()).await?;
     Ok(respond::empty(StatusCode::OK))
 }

@@ -83,7 +83,8 @@ pub(crate) async fn apply(
     let pinned = visible.map(|record| pinned_runs(&name, record));
     let dry_run = DryRun::of(&query)?;
     let to_upload = dry_run.as_ref().map_or(&[][..], |dry_run| &dry_run.to_upload);
-    let sent = SentJar { attached: jar.as_ref(), digests: digests.as_deref() };
+    let stub_of = dry_run.as_ref().and_then(|dry_run| dry_run.stub_of.as_ref());
+    let sent = SentJar { attached: jar.as_ref(), digests: digests.as_deref(), stub_of };
     let (template, is_new_jar) = run_template(&app, run, sent, pinned, to_upload, &actor).await?;
     let mut request = request_of(name, ScheduleChange::Apply(policy, Box::new(template)), &query, actor);
     let view = app.fresh(change_scope(&request, known.as_ref())).await?;
@@ -95,7 +96,7 @@ pub(crate) async fn apply(
         && dry_run.as_ref().is_none_or(|dry_run| dry_run.plans)
         && let (ScheduleChange::Apply(_, run), Some(file)) = (&mut request.change, &jar)
     {
-        run.spec.program = jar_deploy::deploy_lasting_jar(&app, file, &request.actor).await?.package;
+        run.spec.program = jar_deploy::deploy_jar(&app, "private", file, &request.actor).await?.package;
     }
     if let (Some(dry_run), ScheduleChange::Apply(policy, run)) = (&dry_run, &request.change) {
         let (old, new) = (known.as_ref().map(|record| &record.run.spec), (&run.spec, jar.as_ref()));

@@ -3,10 +3,9 @@
 use std::cmp::Reverse;
 
 use maud::{Markup, html};
-use records::View;
 use records::keys::{JarKey, encode_segment};
 use records::ownership::Owned as _;
-use records::packages::package_status;
+use records::packages::{PackageStatus, Sites};
 use records::record::Jar;
 
 use super::PageResult;
@@ -20,7 +19,10 @@ pub(in crate::console) async fn show(context: Context) -> PageResult {
     let mut jars = view.all::<JarKey>()?;
     jars.sort_by_key(|(_, jar)| Reverse(jar.uploaded_at_ms));
     let paging = Paging::of(&context, "page", &jars);
-    let rows = html! { @for (key, jar) in paging.rows { (row(&context, &view, &key.jar, jar)) } };
+    let sites = Sites::of(&view)?;
+    let rows = html! {
+        @for (key, jar) in paging.rows { (row(&context, &key.jar, jar, sites.status(&view, &jar.unit).ok())) }
+    };
     let content = html! {
         (package_parts::heading(&context))
         section #jars .card {
@@ -35,8 +37,7 @@ pub(in crate::console) async fn show(context: Context) -> PageResult {
     Ok(Page::new(Section::Packages, "Uploaded JARs", content).render(&context))
 }
 
-fn row(context: &Context, view: &View, id: &str, jar: &Jar) -> Markup {
-    let package = package_status(view, &jar.unit).ok();
+fn row(context: &Context, id: &str, jar: &Jar, package: Option<PackageStatus>) -> Markup {
     let delete = Action {
         label: "Delete",
         method: "DELETE",

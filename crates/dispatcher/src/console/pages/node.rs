@@ -4,7 +4,7 @@ use axum::extract::Path;
 use maud::{Markup, html};
 use records::keys::{CopyKey, JarKey, NodeSeenKey, UnitKey};
 use records::names::check_node;
-use records::packages::package_status;
+use records::packages::Sites;
 use records::record::Node;
 use records::{Rejection, Scope, View};
 
@@ -106,11 +106,12 @@ fn packages(context: &Context, view: &View, node: &String) -> Result<Markup, Rej
     let mut held = view.keys::<UnitKey>()?;
     held.retain(|key| matches!(view.created_at(&CopyKey::new(&key.unit, node)), Ok(Some(_))));
     let (paging, jars) = (Paging::of(context, "packages", &held), view.all::<JarKey>()?);
+    let sites = Sites::of(view)?;
     Ok(html! {
         @if held.is_empty() { (empty("This node holds no package.", "")) }
         ul.items {
             @for key in paging.rows {
-                @let package = package_status(view, &key.unit)?;
+                @let package = sites.status(view, &key.unit)?;
                 @let jar = jars.iter().find(|(_, jar)| jar.unit == key.unit);
                 li {
                     a href=(context.package_url("/ui/packages", &key.unit)) { @if let Some((_, jar)) = jar { (jar.file_name) } @else { (key.unit) } }

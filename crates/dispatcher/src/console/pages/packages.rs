@@ -3,7 +3,7 @@
 use maud::{Markup, html};
 use records::keys::UnitKey;
 use records::nodes::live_servers;
-use records::packages::{PackageStatus, package_status};
+use records::packages::{PackageStatus, Sites};
 use records::record::UnitOrigin;
 use records::{Rejection, UnitId};
 
@@ -36,10 +36,11 @@ pub(in crate::console) async fn show(context: Context) -> PageResult {
     let columns = ["Package", "State", "~Size", "Copies", "~Used by"]
         .into_iter()
         .chain(headings.iter().map(String::as_str));
+    let sites = Sites::of(&view)?;
     let rows = paging
         .rows
         .iter()
-        .map(|(key, _)| Ok(row(&context, &key.unit, &package_status(&view, &key.unit)?, &nodes)));
+        .map(|(key, _)| Ok(row(&context, &key.unit, &sites.status(&view, &key.unit)?, &nodes)));
     let rows = rows.collect::<Result<Vec<Markup>, Rejection>>()?;
     let content = html! {
         (package_parts::heading(&context))

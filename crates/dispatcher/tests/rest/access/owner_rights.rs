@@ -1,5 +1,6 @@
 //! Tests the migration to the owners' rights, and who owns a job's JAR and files.
 
+use std::sync::Arc;
 use std::time::Duration;
 
 use records::packages::{content_version, owned_names};
@@ -85,6 +86,94 @@ async fn what_an_admin_has_applied_under_0_3_0_becomes_a_right_that_can_be_withd
     assert_response(&withdraw().await, 200, "");
     assert_response(&site.call("bob", "POST /schedules/s/pause").await, 200, "");
     assert_response(&site.call("admin", "POST /schedules/s/resume").await, 403, "bob may not use secret db");
+    site.stop().await;
+}
+
+#[tokio::test]
+async fn a_change_of_a_secrets_list_names_what_it_stops() {
+    let site = Secured::start().await;
+    site.create_team("pay", true, &[]).await;
+    let put = async |query: &str| {
+        let response = site.send(site.request("alice", &format!("PUT /secrets/db{query}")), "x").await;
+        assert_response(&response, 200, "");
+        Vec::from_iter(
+            response.headers.get_all("warning").iter().map(|text| text.to_str().unwrap().to_owned()),
+        )
+    };
+    assert!(put("?allow=bob,team:pay").await.is_empty());
+    let run = json!({ "secretEnv": { "DB": "db" } });
+    for (user, name) in [("alice", "own"), ("bob", "nightly"), ("admin/pay", "hidden")] {
+        assert_response(&apply_with_jar(&site, user, name, run.clone(), &hello_jar()).await, 200, "");
+    }
+    let waiting = json!({ "secretEnv": { "DB": "db" }, "mode": "application" });
+    assert_response(&site.submit("bob", "once", &site.upload("bob").await, waiting).await, 200, "");
+    assert!(put("").await.is_empty());
+
+    let warnings = put("?allow=").await;
+    assert_eq!(warnings.len(), 2, "{warnings:?}");
+    assert!(
+        warnings[0].contains("user bob may not use secret db, so schedule nightly, run once cannot"),
+        "{warnings:?}"
+    );
+    assert!(warnings[1].contains("team pay may not use secret db, so its jobs cannot"), "{warnings:?}");
+    site.stop().await;
+}
+
+#[tokio::test]
+async fn a_retry_is_equal_if_its_files_are_whatever_their_packages_are_called() {
+    let site = Secured::start().await;
+    let jar = site.upload("alice").await;
+    let (_, shared) = upload(&site, "alice", "cp-conf").await;
+    let version = shared.split_once(':').unwrap().1;
+    let renamed = format!("{}:{version}", owned_names("cp-conf", "alice")[0]);
+    for field in ["packages", "files"] {
+        let submit = async |package: &str| {
+            site.submit("alice", field, &jar, json!({ field: [package], "mode": "application" })).await
+        };
+        assert_response(&submit(&shared).await, 200, "");
+        assert_eq!(submit(&renamed).await.header("idempotency-replayed"), Some("true"));
+        for other in [format!("cp-conf:{}", content_version("conf", &hash(b"2"))), format!("lib:{version}")] {
+            assert_response(&submit(&other).await, 409, &format!("differ: {field}"));
+        }
+    }
+    site.stop().await;
+}
+
+#[tokio::test]
+async fn a_stub_stands_for_its_jar_only_in_a_dry_run_without_a_plan() {
+    let site = Secured::start().await;
+    let (real, jar) = (hash(b"the real JAR"), hello_jar());
+    let send =
+        async |query: &str| apply_with_jar(&site, "alice", &format!("s?{query}"), json!({}), &jar).await;
+    assert_response(&send(&format!("dry-run&stub-of={real},{real}")).await, 200, &real[..32]);
+    assert_response(&send("dry-run&stub-of=abc").await, 400, "64 hex digits");
+    for query in ["", "dry-run&plan&"] {
+        assert_response(&send(&format!("{query}stub-of={real}")).await, 400, "attach the whole JAR");
+    }
+    site.stop().await;
+}
+
+#[tokio::test]
+async fn a_local_file_outlasts_the_grace_period_from_when_it_was_last_sent() {
+    let mut site = Secured::new().await;
+    site.add(Arc::new(site.kv.clone()), |options| {
+        (options.single_enable, options.icp_grace) = (false, Duration::from_millis(100));
+    })
+    .await;
+    let (_, package) = upload(&site, "alice", "cp-conf").await;
+    let (path, key) = (package.replace(':', "/"), format!("/icp/unit/{}", package.replace(':', "/")));
+    let op = record(&site, &key).await["op"].take();
+    // The file's own grace period is 6 s.
+    for _ in 0..8 {
+        tokio::time::sleep(Duration::from_secs(1)).await;
+        upload(&site, "alice", "cp-conf").await;
+        assert_eq!(record(&site, &key).await["op"], op);
+    }
+    testkit::eventually_async(PATIENCE, "the file is removed", || async {
+        let response = site.call("alice", &format!("GET /icp/{path}")).await;
+        if response.status == 404 { Ok(()) } else { Err(response.text) }
+    })
+    .await;
     site.stop().await;
 }
 

@@ -59,9 +59,10 @@ impl Site {
         secured.create_team("pay", true, &["alice=submitter"]).await;
         secured.create_team("ads", false, &["alice=submitter", "bob=submitter"]).await;
         let site = Self { jar: secured.upload("admin").await, secured, _node: end.clone().drop_guard() };
-        assert_response(&site.submit("alice", json!({ "jobId": ALICES_JOB })).await, 200, "");
+        assert_response(&site.submit("bob", json!({ "jobId": EXPIRED_JOB })).await, 503, "omit jobId");
         assert_response(&site.submit("admin", from("/old/s")).await, 503, "no node that could run");
         site.add_node(end).await;
+        assert_response(&site.submit("alice", json!({ "jobId": ALICES_JOB })).await, 200, "");
         assert_response(&site.apply("alice/pay", "pay", json!({})).await, 200, "");
         site
     }

@@ -10,10 +10,11 @@
 //! records of a node that does not respond within 2 s, or 5 s for `doctor`. `GET /icp` shows only the
 //! records.
 
+mod retries;
 pub(crate) mod tasks;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
-use std::sync::Arc;
+use std::sync::{Arc, OnceLock};
 
 use cluster_member::reconciler::{Round, skip_unreadable};
 use cluster_member::session::ActiveSession;
@@ -21,14 +22,15 @@ use icp_store::{DiskState, OnDisk};
 use meta_client::{Stored, TypedKey};
 use process_kit::RoundReport;
 use process_kit::rounds::RoundRecorder;
-use records::keys::{CopyKey, NodeKey, PinKey, UnitKey, below};
-use records::packages::{drains, is_stranded, substitutes};
+use records::keys::{CopyKey, NodeDrainKey, NodeKey, PinKey, UnitKey, below};
+use records::packages::{Sites, drains, is_stranded};
 use records::record::{Copy, CopyState, PackageRef, Unit, UnitOrigin, UnitState};
 use records::{Changes, Class, Parsed, Rejection, UnitId, View, mod_revision, nodes};
 use tokio::task::JoinSet;
 use tokio::time::{Instant, sleep_until};
 
-use crate::config::limits::{FETCH_BACKOFF, RESCAN_EVERY};
+use crate::config::limits::RESCAN_EVERY;
+use crate::packages::agent::retries::{Phase, Retries};
 use crate::packages::agent::tasks::{Outcome, Task, execute};
 use crate::packages::operation::FIRST_EPOCH;
 use crate::packages::register::target::is_due;
@@ -46,20 +48,6 @@ struct LocalCopy {
     tentative: bool,
 }
 
-/// The part of a package's record that a task's failure can depend on. A change of it ends the task's backoff.
-#[derive(Clone, Copy, PartialEq, Eq)]
-struct Phase {
-    epoch: u64,
-    uploading: bool,
-    aborted: bool,
-}
-
-impl Phase {
-    fn of(unit: &Unit) -> Self {
-        Self { epoch: unit.epoch, uploading: unit.uploading, aborted: unit.aborted }
-    }
-}
-
 /// Reconciles the packages on disk with the records, for the duration of one session.
 pub struct PackageAgent {
     host: Arc<Host>,
@@ -75,12 +63,14 @@ pub struct PackageAgent {
     copies: Changes<CopyKey>,
     pins: Changes<PinKey>,
     nodes: Changes<NodeKey>,
+    drain_requests: Changes<NodeDrainKey>,
+    /// The live nodes, if they have not changed since they were parsed.
+    sites: OnceLock<Sites>,
     /// Whether the next round examines all packages, not only the changed ones.
     all_due: bool,
     /// Packages that have a running task, with the phase in which it started.
     busy: HashMap<PackageRef, Option<Phase>>,
-    /// When each operation whose task failed may be retried, if it is still in that phase.
-    retry_at: HashMap<String, (Instant, Option<Phase>)>,
+    retries: Retries,
     rounds: RoundRecorder,
 }
 
@@ -99,9 +89,11 @@ impl PackageAgent {
             copies: Changes::default(),
             pins: Changes::default(),
             nodes: Changes::default(),
+            drain_requests: Changes::default(),
+            sites: OnceLock::new(),
             all_due: true,
             busy: HashMap::new(),
-            retry_at: HashMap::new(),
+            retries: Retries::default(),
         }
     }
 
@@ -134,7 +126,7 @@ impl PackageAgent {
     /// Finds copies whose files were deleted or modified. A fixed deadline, so that a busy cluster cannot postpone it.
     async fn check_copies(&mut self) {
         self.damaged.clear();
-        self.retry_at.retain(|_, (at, _)| Instant::now() < *at);
+        self.retries.prune();
         for unit in self.disk.keys() {
             if quick_damage(&self.host, unit).await.is_some() {
                 self.damaged.insert(unit.clone());
@@ -163,11 +155,12 @@ impl PackageAgent {
         };
         self.rounds.finished(&did, error.as_deref());
         let phase = self.busy.remove(task.package()).flatten();
-        if matches!(outcome, Outcome::Done | Outcome::MovedOn) {
-            self.retry_at.remove(op);
-        } else {
-            let retry_at = Instant::now() + FETCH_BACKOFF.start().next_delay();
-            self.retry_at.insert(op.clone(), (retry_at, phase));
+        // A task that only had to wait keeps the shortest delay.
+        if !matches!(outcome, Outcome::Failed(_)) {
+            self.retries.reset(op);
+        }
+        if matches!(outcome, Outcome::Failed(_) | Outcome::NotYet) {
+            let retry_at = self.retries.after_failure(op, phase);
             // Wake the agent when the backoff has passed.
             let host = self.host.clone();
             tokio::spawn(async move {
@@ -209,8 +202,7 @@ impl PackageAgent {
         for task in todo {
             let package = task.package();
             let phase = self.units.get(&UnitKey::new(&package.unit)).map(|unit| Phase::of(unit));
-            let retry_at = self.retry_at.get(&package.op).filter(|(_, failed_in)| *failed_in == phase);
-            if retry_at.is_some_and(|(at, _)| Instant::now() < *at) || self.busy.contains_key(package) {
+            if self.retries.is_waiting(&package.op, phase.as_ref()) || self.busy.contains_key(package) {
                 continue;
             }
             self.busy.insert(package.clone(), phase);
@@ -232,14 +224,45 @@ impl PackageAgent {
         if changed.iter().any(|unit| self.units.get(&UnitKey::new(unit)).is_none()) {
             self.host.leftovers.notify_one();
         }
-        // Another node's copy matters only when it is deleted, because this node may have to replace it.
-        let rows = self.copies.keys_since(view).into_iter();
-        changed.extend(rows.filter(|(key, there)| key.node == me || !there).map(|(key, _)| key.unit));
+        let rows = self.copies.keys_since(view);
+        self.retry_from_new_sources(view, &rows);
+        // Otherwise another node's copy matters only when it is deleted, because this node may have to replace it.
+        changed.extend(
+            rows.into_iter().filter(|(key, there)| key.node == me || !there).map(|(key, _)| key.unit),
+        );
         let unpinned = self.pins.keys_since(view).into_iter().filter(|(_, is_there)| !is_there);
         changed.extend(unpinned.map(|(key, _)| key.unit));
+        let (nodes, drain_requests) = (self.nodes.keys_since(view), self.drain_requests.keys_since(view));
+        if !nodes.is_empty() || !drain_requests.is_empty() {
+            self.sites.take();
+        }
         // When a node disappears, this node may have to take over its creates.
-        self.all_due |= self.nodes.keys_since(view).iter().any(|(_, is_there)| !is_there);
+        self.all_due |= nodes.iter().any(|(_, is_there)| !is_there);
         changed
+    }
+
+    /// Ends the backoff of a failed fetch once a node reports an intact copy of the same files, in any package.
+    fn retry_from_new_sources(&mut self, view: &View, changed: &[(CopyKey, bool)]) {
+        if self.retries.is_empty() {
+            return;
+        }
+        for (key, _) in changed {
+            if let Ok(Some(row)) = view.readable(key)
+                && row.state == CopyState::Present
+                && let Some(manifest) =
+                    self.units.get(&UnitKey::new(&key.unit)).and_then(|it| it.manifest.as_ref())
+            {
+                self.all_due |= self.retries.reset_content(manifest);
+            }
+        }
+    }
+
+    fn sites(&self, view: &View) -> Result<&Sites, Rejection> {
+        if let Some(sites) = self.sites.get() {
+            return Ok(sites);
+        }
+        let sites = Sites::of(view)?;
+        Ok(self.sites.get_or_init(|| sites))
     }
 
     fn todo(&mut self, view: &View, did: &mut RoundReport) -> Result<Vec<Task>, Rejection> {
@@ -335,7 +358,7 @@ impl PackageAgent {
                 Some(_) => Some(Task::Ensure(package)),
                 None if row.is_some() || here || target => Some(Task::Ensure(package)),
                 None => {
-                    let wanted = substitutes(view, &key.unit, unit)?.contains(&me.node);
+                    let wanted = self.sites(view)?.substitutes(view, &key.unit, unit)?.contains(&me.node);
                     wanted.then_some(Task::MakeGood(package))
                 }
             },

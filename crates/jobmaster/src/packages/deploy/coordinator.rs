@@ -10,7 +10,8 @@ use process_kit::Form;
 use records::keys::UnitKey;
 use records::ownership::Actor;
 use records::packages::{
-    CopyReport, PackageStatus, Reservation, Reserve, Reserved, announce, present, reserve_package, take_over,
+    CopyReport, PackageStatus, Reservation, Reserve, Reserved, Targets, announce, present, reserve_package,
+    take_over,
 };
 use records::record::{NodeRef, PackageRef, UnitState};
 use records::{Failure, Rejection, Scope, View, carry_out};
@@ -120,6 +121,22 @@ impl Coordinator {
         // The same files, plus the modes that publishing applies.
         sealed.manifest = manifest;
         self.publish_and_announce(targets, sealed).await
+    }
+
+    /// Fails if any node can coordinate a new package, and this one lacks the space. The dispatcher then tries another node,
+    /// which it could not do after a reservation: that would record the failure as the request's outcome.
+    pub async fn check_space(&self, params: &Create, manifest: &Manifest) -> Result<(), CreateError> {
+        let Operation { host, unit, .. } = &self.operation;
+        let is_new = host.views.borrow().created_at(&UnitKey::new(unit))?.is_none();
+        if !is_new || !matches!(params.targets, Targets::Some(_)) {
+            return Ok(());
+        }
+        let files = manifest.files().to_vec();
+        let checked = host.on_disk(move |store| {
+            let lacking = files.iter().filter(|file| store.blob(&file.blake3).is_none());
+            store.check_space(lacking.fold(0, |sum: u64, file| sum.saturating_add(file.size)))
+        });
+        checked.await.map_err(|error| self.of_disk(&error))
     }
 
     /// Reserves the package's name, or resumes the create that the same request began on a lost coordinator. Retries

@@ -117,6 +117,7 @@ async fn run_listed(
     records_modes: bool,
     response: oneshot::Sender<Listed>,
 ) -> Result<Option<Listed>, CreateError> {
+    coordinator.check_space(&params, &manifest).await?;
     let reserved = match coordinator.reserve(&params, Some(&manifest), records_modes).await {
         // The digests differ, but perhaps only in modes that one side does not record.
         Err(CreateError::Refused(rejection)) if rejection.class == Class::Exists => {

@@ -141,7 +141,8 @@ impl Deployment {
         {
             progress.coordinator(&found.coordinator.node, found.epoch);
             let holders = status.holders();
-            for node in found.targets.iter().filter(|node| !holders.contains(node)) {
+            // A job's local file is READY before all of its targets have it.
+            for node in found.targets.iter().filter(|node| !self.is_private && !holders.contains(node)) {
                 let alive = view.get(&NodeKey::new(node))?.is_some();
                 eprintln!("warning: node {node} {}", if alive { STILL_FETCHING } else { DROPPED });
             }

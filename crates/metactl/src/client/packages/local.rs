@@ -13,9 +13,9 @@ use std::{
 use records::{
     Class, Scope, UnitId,
     nodes::dispatcher_without,
-    packages::tree_version,
+    packages::{package_status, tree_version},
     record::{Capability, ManifestFile},
-    runs::MAX_PACKAGES,
+    runs::check_package_count,
 };
 use rest_model::RunRequest;
 
@@ -24,7 +24,11 @@ use super::{
     deploy::Deployment,
     files::{self, Content, ListedFile},
 };
-use crate::{client::Client, exit::Failure, show};
+use crate::{
+    client::Client,
+    exit::{Failure, NOT_FOUND},
+    show,
+};
 
 /// Maximum number of characters of the file name that the package name includes.
 const MAX_NAME_PART: usize = 100;
@@ -32,8 +36,12 @@ const MAX_NAME_PART: usize = 100;
 /// What tests, linters and file managers leave in a directory. With these, an unchanged job would be upgraded.
 const CACHES: [&str; 5] = ["__pycache__", ".pytest_cache", ".mypy_cache", ".ruff_cache", ".DS_Store"];
 
-/// Timeout for deploying one file.
+/// Timeout for deploying one file, without the time to upload it.
 const TIMEOUT: Duration = Duration::from_secs(300);
+/// The slowest link for which a file's timeout allows.
+const MIN_BYTES_PER_SECOND: u64 = 100_000;
+/// A node accepts no longer timeout.
+const MAX_TIMEOUT: Duration = Duration::from_secs(3600);
 const BUSY_POLL: Duration = Duration::from_millis(500);
 
 /// An entry of `classpath` or `files`.
@@ -100,11 +108,8 @@ impl RunPackages {
         files: &[Input],
         owner: Option<FileOwner>,
     ) -> Result<Self, Failure> {
-        if class_path.len() + files.len() > MAX_PACKAGES {
-            return Err(Failure::usage(format!(
-                "a job can have at most {MAX_PACKAGES} packages: list a directory in place of its files"
-            )));
-        }
+        let different = BTreeSet::from_iter(class_path.iter().chain(files).map(|input| &input.text));
+        check_package_count(different.len())?;
         let mut packages = Self::default();
         if let Some(owner) = owner {
             packages.owner = owner;
@@ -150,11 +155,13 @@ impl RunPackages {
         let shared = unit_of(&name, &content, self.owner.team.as_deref())?;
         let (unit, is_ready) = Box::pin(self.owner.package_for(client, shared)).await?;
         let package = unit.to_string();
+        let bytes: u64 = content.files.iter().map(|file| file.size).sum();
         let deployment = Deployment {
             unit,
             content,
+            // The dispatcher chooses the nodes. One of an earlier release takes this literally.
             nodes: "all".to_owned(),
-            timeout: TIMEOUT,
+            timeout: (TIMEOUT + Duration::from_secs(bytes / MIN_BYTES_PER_SECOND)).min(MAX_TIMEOUT),
             waits: true,
             is_private: true,
         };
@@ -206,11 +213,13 @@ impl RunPackages {
         globals.team.clone_from(&self.owner.team);
         let client = globals.client();
         for LocalFile { path, deployment, .. } in &self.files {
-            let deadline = Instant::now() + TIMEOUT;
+            let (deadline, mut has_reported) = (Instant::now() + deployment.timeout, false);
             while let Err(failure) = deployment.deploy(client).await {
-                // Another run with the same file is uploading it.
-                if !failure.has_code(Class::InProgress.code()) || Instant::now() > deadline {
+                if Instant::now() > deadline || !is_passing(client, &deployment.unit, &failure).await {
                     return Err(failure);
+                }
+                if !std::mem::replace(&mut has_reported, true) {
+                    eprintln!("waiting: {}", show::one_line(&failure.to_string()));
                 }
                 tokio::time::sleep(BUSY_POLL).await;
             }
@@ -222,6 +231,42 @@ impl RunPackages {
         }
         Ok(())
     }
+
+    /// Sends the request that needs the files. If one of them was removed meanwhile, deploys it again and repeats the request.
+    pub async fn send_with_files<T>(
+        &self,
+        client: Client<'_>,
+        send: impl AsyncFn() -> Result<T, Failure>,
+    ) -> Result<T, Failure> {
+        match Box::pin(send()).await {
+            Err(failure) if self.has_lost_a_file(&failure) => {
+                eprintln!(
+                    "warning: {}; deploying the local files again",
+                    show::one_line(&failure.to_string())
+                );
+                Box::pin(self.upload(client)).await?;
+                Box::pin(send()).await
+            }
+            result => result,
+        }
+    }
+
+    fn has_lost_a_file(&self, failure: &Failure) -> bool {
+        let is_about_a_package = failure.code == NOT_FOUND || failure.has_code(Class::UnitNotReady.code());
+        let text = failure.to_string();
+        is_about_a_package && self.files.iter().any(|file| text.contains(&file.deployment.unit.to_string()))
+    }
+}
+
+/// True if a file can be deployed later: another run is uploading it, or its nodes are deleting it.
+async fn is_passing(client: Client<'_>, unit: &UnitId, failure: &Failure) -> bool {
+    if !failure.has_code(Class::Removing.code()) && !failure.has_code(Class::UnitNotReady.code()) {
+        return failure.has_code(Class::InProgress.code());
+    }
+    // A removal that waits for a job may last for months.
+    let status =
+        client.load(Scope::package(unit)).await.ok().and_then(|view| package_status(&view, unit).ok());
+    status.is_none_or(|status| matches!(status.status, "REMOVING" | "PURGING") && status.jobs.is_empty())
 }
 
 /// Lists a local entry of `files` or `classpath`, whichever `key` says.

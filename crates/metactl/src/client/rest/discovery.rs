@@ -126,6 +126,7 @@ impl Dispatchers {
             team: team.clone(),
             tls: tls.clone(),
             staleness: globals.accepts_stale.then(|| globals.staleness.clone()),
+            retries: globals.retries,
         }
     }
 

@@ -4,6 +4,7 @@ mod discovery;
 mod download;
 mod proxy;
 mod reply;
+mod retries;
 mod stored_records;
 mod upload;
 
@@ -15,14 +16,17 @@ use std::{
     time::Duration,
 };
 
+use records::Class;
 use reqwest::{
     Method, RequestBuilder, Response, StatusCode,
     header::{AUTHORIZATION, HeaderValue},
 };
 
+use self::retries::{BACKOFF, Setback};
 pub use self::{
     download::{PackageFile, Sink},
     reply::{Reply, parse, success},
+    retries::Retries,
     upload::JarUpload,
 };
 use crate::{
@@ -49,6 +53,41 @@ pub struct Dispatchers {
     tls: Credentials,
     /// Set if the command accepts stale records.
     staleness: Option<Staleness>,
+    retries: Retries,
+}
+
+/// What the failed attempts of one request have left.
+#[derive(Default)]
+struct Attempts {
+    /// The different errors.
+    failures: Vec<Failure>,
+    /// Whether a dispatcher may have applied the request.
+    was_sent: bool,
+    /// The response to return if no other comes.
+    declined: Option<Response>,
+}
+
+impl Attempts {
+    fn add(&mut self, failure: Failure) {
+        if self.failures.iter().all(|earlier| earlier.to_string() != failure.to_string()) {
+            self.failures.push(failure);
+        }
+    }
+
+    fn give_up(self, method: &Method) -> Result<Response, Failure> {
+        let failure = Failure::of_all("no dispatcher responds: ", &self.failures);
+        match self.declined {
+            Some(response) if !self.was_sent => Ok(response),
+            _ if self.was_sent && method != Method::GET => Err(Failure::unknown(failure.to_string())),
+            _ => Err(failure),
+        }
+    }
+}
+
+/// The result of one attempt that does not fail the request.
+enum Attempt {
+    Responded(Response),
+    Failed(Setback),
 }
 
 impl Dispatchers {
@@ -58,9 +97,10 @@ impl Dispatchers {
 
     /// Returns each URL with a client that does not fail over.
     pub(super) fn each(&self) -> impl Iterator<Item = (String, Self)> {
-        self.urls
-            .iter()
-            .map(|url| (url.clone(), Self { urls: vec![url.clone()], first: Arc::default(), ..self.clone() }))
+        self.urls.iter().map(|url| {
+            let urls = vec![url.clone()];
+            (url.clone(), Self { urls, first: Arc::default(), retries: Retries::Never, ..self.clone() })
+        })
     }
 
     /// Sends a request with failover, like [`Self::send`], and turns an error status into a failure.
@@ -75,8 +115,8 @@ impl Dispatchers {
     }
 
     /// Sends a request to the first reachable dispatcher and returns its response, even with an error status. `make`
-    /// builds the request for each attempt. Only a `repeatable` request is retried on another dispatcher after a 503 or
-    /// after it was sent without a response.
+    /// builds the request for each attempt. Only a `repeatable` request is retried after a dispatcher's 503, or after it
+    /// was sent without a response.
     pub async fn send(
         &self,
         method: Method,
@@ -90,64 +130,115 @@ impl Dispatchers {
             return Err(Failure::usage(format!("{segment:?} is not a valid name")));
         }
         connection_limits::dns::prefetch(&self.urls).await;
-        let (mut failures, mut was_sent, mut declined) = (Vec::new(), false, None);
-        let mut stale = None;
+        let (mut attempts, mut backoff) = (Attempts::default(), BACKOFF.start());
         let (first, count) = (self.first.load(Ordering::Relaxed), self.urls.len());
-        for index in (first..first + count).map(|index| index % count) {
-            let url = &self.urls[index];
-            let address = url.trim_start_matches("http://");
-            let request = self.request(method.clone(), url, path);
-            match make(request).await?.send().await {
-                Ok(response) if response.status() == StatusCode::SERVICE_UNAVAILABLE && repeatable => {
-                    declined =
-                        declined.filter(|it: &Response| it.status().is_server_error()).or(Some(response));
-                }
-                Ok(response) if response.status() == StatusCode::NOT_FOUND && path.starts_with(RECORDS) => {
-                    declined.get_or_insert(response);
-                }
-                Ok(response) if proxy::is_gateway_failure(&response) => {
-                    let reason = format!("{address}: the proxy returned {}", response.status());
-                    if !repeatable {
-                        return Err(Failure::unknown(reason));
+        for round in 1.. {
+            let (mut stale, mut limit) = (None, self.retries.attempts(Setback::Interrupted));
+            for index in (first..first + count).map(|index| index % count) {
+                let url = &self.urls[index];
+                let sent = make(self.request(method.clone(), url, path)).await?.send().await;
+                let attempt = match sent {
+                    Ok(response) => self.examine(url, path, repeatable, response, &mut attempts).await?,
+                    Err(error) => {
+                        Attempt::Failed(self.setback(url, &method, repeatable, &error, &mut attempts)?)
                     }
-                    was_sent = true;
-                    failures.push(Failure::unavailable(reason));
-                }
-                Ok(response) if response.status() == StatusCode::UNAUTHORIZED => {
-                    return Err(self.unauthorized(url, response).await);
-                }
-                // Another dispatcher may still reach the store.
-                Ok(response) if self.is_first_stale(&response) => {
-                    stale.get_or_insert((index, response));
-                }
-                Ok(response) => return Ok(self.accept(index, response)),
-                Err(error) => match self.tls.failure(address, &error) {
-                    Some(failure) if error.is_connect() || method == Method::GET => failures.push(failure),
-                    tls => {
-                        let reason = tls.map_or_else(
-                            || format!("{address}: {}", innermost_error(&error)),
-                            |it| it.to_string(),
-                        );
-                        if !error.is_connect() && !repeatable {
-                            return Err(Failure::unknown(reason));
-                        }
-                        was_sent |= !error.is_connect();
-                        failures.push(Failure::unavailable(reason));
+                };
+                match attempt {
+                    // Another dispatcher may still reach the store.
+                    Attempt::Responded(response) if self.is_first_stale(&response) => {
+                        stale.get_or_insert((index, response));
                     }
-                },
+                    Attempt::Responded(response) => return Ok(self.accept(index, response)),
+                    Attempt::Failed(setback) => limit = limit.min(self.retries.attempts(setback)),
+                }
             }
+            if let Some((index, response)) = stale {
+                // The body of that response may have timed out while the others were asked.
+                let again = make(self.request(method.clone(), &self.urls[index], path)).await?.send().await;
+                return Ok(self.accept(index, again.unwrap_or(response)));
+            }
+            if round * count.max(1) >= limit {
+                break;
+            }
+            tokio::time::sleep(backoff.next_delay()).await;
         }
-        if let Some((index, response)) = stale {
-            // The body of that response may have timed out while the others were asked.
-            let again = make(self.request(method.clone(), &self.urls[index], path)).await?.send().await;
-            return Ok(self.accept(index, again.unwrap_or(response)));
+        attempts.give_up(&method)
+    }
+
+    /// Decides whether a response ends the request.
+    async fn examine(
+        &self,
+        url: &str,
+        path: &str,
+        repeatable: bool,
+        response: Response,
+        attempts: &mut Attempts,
+    ) -> Result<Attempt, Failure> {
+        let (status, has_no_backend) = (response.status(), proxy::has_no_backend(&response));
+        if status == StatusCode::SERVICE_UNAVAILABLE && repeatable {
+            let code = response.headers().get(rest_model::ErrorCode::HEADER);
+            // No other dispatcher has a node either, and each attempt may upload a JAR.
+            let is_lasting = [Class::NoServerNode, Class::Frozen]
+                .iter()
+                .any(|class| code.is_some_and(|it| it == class.code()));
+            attempts.declined = Some(response);
+            return Ok(Attempt::Failed(if is_lasting {
+                Setback::Lasting
+            } else if has_no_backend {
+                Setback::Interrupted
+            } else {
+                Setback::Declined
+            }));
         }
-        let failure = Failure::of_all("no dispatcher responds: ", &failures);
-        match declined {
-            Some(response) if !was_sent => Ok(response),
-            _ if was_sent && method != Method::GET => Err(Failure::unknown(failure.to_string())),
-            _ => Err(failure),
+        if status == StatusCode::NOT_FOUND && path.starts_with(RECORDS) {
+            attempts.declined.get_or_insert(response);
+            return Ok(Attempt::Failed(Setback::Lasting));
         }
+        if proxy::is_gateway_failure(&response) {
+            let reason = format!("{}: the proxy returned {status}", url.trim_start_matches("http://"));
+            if !repeatable {
+                return Err(Failure::unknown(reason));
+            }
+            attempts.was_sent = true;
+            attempts.add(Failure::unavailable(reason));
+            return Ok(Attempt::Failed(Setback::Interrupted));
+        }
+        if status == StatusCode::UNAUTHORIZED {
+            return Err(self.unauthorized(url, response).await);
+        }
+        Ok(Attempt::Responded(response))
+    }
+
+    /// Notes an attempt that got no response. Fails if the request must not be sent again.
+    fn setback(
+        &self,
+        url: &str,
+        method: &Method,
+        repeatable: bool,
+        error: &reqwest::Error,
+        attempts: &mut Attempts,
+    ) -> Result<Setback, Failure> {
+        let address = url.trim_start_matches("http://");
+        let reason = match self.tls.failure(address, error) {
+            Some(failure) if error.is_connect() || method == Method::GET => {
+                attempts.add(failure);
+                return Ok(Setback::Lasting);
+            }
+            Some(failure) => failure.to_string(),
+            None => format!("{address}: {}", innermost_error(error)),
+        };
+        if !error.is_connect() && !repeatable {
+            return Err(Failure::unknown(reason));
+        }
+        attempts.was_sent |= !error.is_connect();
+        attempts.add(Failure::unavailable(reason));
+        Ok(if error.is_timeout() {
+            Setback::TimedOut
+        } else if error.is_connect() {
+            Setback::Declined
+        } else {
+            Setback::Interrupted
+        })
     }
 
     fn request(&self, method: Method, url: &str, path: &str) -> RequestBuilder {
@@ -264,24 +355,59 @@ mod tests {
 
     /// A server that reads a request and answers `status`, or nothing at all; its address.
     async fn server(status: Option<&'static str>) -> String {
+        balancer(vec![status; 3]).await
+    }
+
+    /// Like [`server`], with one status for each request.
+    async fn balancer(statuses: Vec<Option<&'static str>>) -> String {
         let listener = TcpListener::bind(testkit::own_port()).await.unwrap();
         let address = listener.local_addr().unwrap().to_string();
         tokio::spawn(async move {
-            let (mut stream, _) = listener.accept().await.unwrap();
-            assert_ne!(stream.read(&mut [0; 4096]).await.unwrap(), 0);
-            if let Some(status) = status {
-                let raw = format!("HTTP/1.1 {status}\r\ncontent-length: 0\r\nconnection: close\r\n\r\n");
-                stream.write_all(raw.as_bytes()).await.unwrap();
+            for status in statuses {
+                let (mut stream, _) = listener.accept().await.unwrap();
+                assert_ne!(stream.read(&mut [0; 4096]).await.unwrap(), 0);
+                if let Some(status) = status {
+                    let raw = format!("HTTP/1.1 {status}\r\ncontent-length: 0\r\nconnection: close\r\n\r\n");
+                    stream.write_all(raw.as_bytes()).await.unwrap();
+                }
             }
         });
         address
     }
 
     async fn post(addresses: Vec<String>) -> Result<u16, Failure> {
+        post_with(addresses, Retries::Brief, true).await
+    }
+
+    async fn post_with(addresses: Vec<String>, retries: Retries, repeatable: bool) -> Result<u16, Failure> {
         let urls = addresses.iter().map(|address| format!("http://{address}")).collect();
-        let dispatchers = Dispatchers::new(&Globals::offline(None, Duration::from_secs(60)), urls)?;
-        let sent = dispatchers.send(Method::POST, "/run-async", true, async |request| Ok(request)).await;
+        let dispatchers =
+            Dispatchers::new(&Globals { retries, ..Globals::offline(None, Duration::from_secs(60)) }, urls)?;
+        let sent =
+            dispatchers.send(Method::POST, "/run-async", repeatable, async |request| Ok(request)).await;
         sent.map(|response| response.status().as_u16())
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn a_request_is_repeated_at_one_address_only_if_that_is_safe() {
+        testkit::pace_clock();
+        let (bad_gateway, busy, ok) =
+            (Some("502 Bad Gateway"), Some("503 Service Unavailable"), Some("200 OK"));
+        for setback in [bad_gateway, busy, None] {
+            assert_eq!(
+                post(vec![balancer(vec![setback, setback, ok]).await]).await.unwrap(),
+                200,
+                "{setback:?}"
+            );
+        }
+        let failing_over = || balancer(vec![bad_gateway, None, bad_gateway, ok]);
+        assert!(post(vec![failing_over().await]).await.unwrap_err().is_unknown());
+        assert_eq!(post_with(vec![failing_over().await], Retries::Submission, true).await.unwrap(), 200);
+        let unsafe_request =
+            post_with(vec![balancer(vec![bad_gateway, ok]).await], Retries::Submission, false).await;
+        assert!(unsafe_request.unwrap_err().is_unknown());
+        // A later rejection says nothing about the attempt that got no response.
+        assert!(post(vec![balancer(vec![None, busy, busy]).await]).await.unwrap_err().is_unknown());
     }
 
     #[tokio::test(start_paused = true)]

@@ -27,6 +27,11 @@ pub(super) fn is_gateway_failure(response: &Response) -> bool {
         && !content_type(response).contains("json")
 }
 
+/// Whether a proxy reports that it has no dispatcher to send the request to. A dispatcher's own 503 is JSON.
+pub(super) fn has_no_backend(response: &Response) -> bool {
+    response.status() == StatusCode::SERVICE_UNAVAILABLE && content_type(response).contains("html")
+}
+
 /// Describes a redirect or an HTML error page, which only a proxy sends.
 pub(super) fn describe(response: &Response) -> Option<String> {
     let (status, url) = (response.status(), response.url());

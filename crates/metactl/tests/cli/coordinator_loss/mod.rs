@@ -133,7 +133,7 @@ async fn a_create_continues_on_another_node_with_the_bytes_that_were_sent() {
             stall.close.cancel();
         }
         let did = ended(child).await;
-        assert_eq!((did.code, did.out.as_str()), (0, "lib:1.0 DEGRADED\n"), "{did:?}");
+        assert_eq!((did.code, did.out.as_str()), (0, "lib:1.0 READY\n"), "{did:?}");
         let survivor = scene.nodes.keys().next().unwrap();
         for text in [format!("coordinator {lost} was lost"), format!("node {survivor} took over")] {
             assert!(did.err.contains(&text), "{did:?}");

@@ -8,7 +8,7 @@ use super::fleet::Fleet;
 use super::gang::{Gang, Members};
 use super::queue::{Cause, LineKey, Partner, Queue};
 use super::reservation::{Reservation, long_running_before};
-use super::server::{Holding, Shape};
+use super::server::{Holding, Server, Shape};
 use crate::names::JobId;
 use crate::quotas;
 use crate::record::{Caps, Job, JobRole, Resources, TaskManager};
@@ -165,7 +165,8 @@ impl<'a> Pass<'a> {
         Ok((node, members))
     }
 
-    /// A standby delays no job. So it makes no reservation, and may use a node that another job has reserved.
+    /// A standby delays no job. So it makes no reservation, and may use a node that another job has reserved. It prefers
+    /// another zone than its JobManager's.
     fn assign_standby(
         &mut self,
         key: &'a LineKey,
@@ -192,9 +193,18 @@ impl<'a> Pass<'a> {
         }
         let fits: Vec<bool> =
             self.fleet.servers().iter().map(|server| server.fits_beside_standbys(&key.shape)).collect();
-        let is_allowed = |node: usize| node != leader && fits[node];
-        let restarted = self.fleet.choose_restarted((id, job), &key.shape, self.now_ms, is_allowed);
-        let node = restarted.or_else(|| self.fleet.choose(&key.shape, id, &job.unfit, is_allowed));
+        let own_zone = self.fleet[leader].zone();
+        let is_apart = |server: &Server| {
+            server.zone().zip(own_zone).is_some_and(|(zone, own)| zone != own)
+                && !job.unfit.contains(&server.id)
+        };
+        let apart: Vec<bool> = self.fleet.servers().iter().map(is_apart).collect();
+        let mut choose = |is_allowed: &dyn Fn(usize) -> bool| {
+            let restarted = self.fleet.choose_restarted((id, job), &key.shape, self.now_ms, is_allowed);
+            restarted.or_else(|| self.fleet.choose(&key.shape, id, &job.unfit, is_allowed))
+        };
+        let node = choose(&|node| apart[node] && fits[node])
+            .or_else(|| choose(&|node| node != leader && fits[node]));
         let node = node.ok_or(Cause::NoOtherNode)?;
         self.fleet.hold(node, id, Holding::of(job, self.now_ms));
         self.charge(key);

@@ -93,6 +93,10 @@ impl Server {
         }
     }
 
+    pub fn zone(&self) -> Option<&String> {
+        self.labels.get(Node::ZONE_LABEL)
+    }
+
     pub fn free(&self) -> Resources {
         self.capacity.minus(self.used)
     }

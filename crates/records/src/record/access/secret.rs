@@ -31,7 +31,7 @@ impl Encrypted {
 pub struct Secret {
     /// The current value.
     pub value: Encrypted,
-    /// The users and the teams (`team:NAME`) who may use it besides its owner and the admins.
+    /// The users and the teams (`team:NAME`) who may use it besides its owner. An admin's single runs need no entry.
     #[serde(default, skip_serializing_if = "BTreeSet::is_empty")]
     pub allowed: BTreeSet<String>,
     /// When the value was last put.

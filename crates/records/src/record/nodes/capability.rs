@@ -86,6 +86,9 @@ impl Capability {
     /// Keeps the ports of Flink applications within `engine.flink.listen-range`. No job requires it.
     #[doc(hidden)]
     pub const PORT_RANGE: Self = Self("port-range");
+    /// Spreads the copies of what a submission brings over hosts and zones.
+    #[doc(hidden)]
+    pub const SPREAD_COPIES: Self = Self("spread-copies");
 
     /// Returns the name that records and listings use.
     pub fn as_str(self) -> &'static str {

@@ -105,6 +105,9 @@ fields!(Node {
 });
 
 impl Node {
+    /// The label that names a node's zone: the nodes that can fail together.
+    pub(crate) const ZONE_LABEL: &str = "zone";
+
     /// Returns the witness id of a dispatcher. `instance` is the id of its locked directory, or else its boot id.
     #[doc(hidden)]
     pub fn witness_id_of(name: &str, instance: &str) -> String {

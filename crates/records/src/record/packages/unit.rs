@@ -44,7 +44,7 @@ pub enum UnitOrigin {
     Register,
     /// Uploaded through `/jars/upload`.
     Jar,
-    /// A JAR that was sent with a run. It is removed after its job has ended.
+    /// A JAR or a local file that was sent with a run. It is removed after its job has ended.
     Private,
 }
 
@@ -57,7 +57,7 @@ pub enum Policy {
     All,
     /// More than half of the targets.
     Majority,
-    /// This number of targets.
+    /// This number of nodes, on different hosts and in two zones, as far as the live nodes allow.
     Copies(u32),
 }
 
@@ -102,7 +102,7 @@ pub struct Unit {
     /// The request whose outcome is kept under `/icp/req`.
     #[serde(default, skip_serializing_if = "Option::is_none")]
     pub request: Option<String>,
-    /// When the name and version were reserved.
+    /// When the name and version were reserved. For a job's local file, about when it was last sent.
     #[serde(default)]
     pub created_at_ms: u64,
     /// For a register operation, the directory on each target to copy the files from. `None` if they are already in the

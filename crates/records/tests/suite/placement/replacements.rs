@@ -84,6 +84,24 @@ fn a_job_manager_moves_to_its_standby_even_if_the_quota_is_used_up() {
 }
 
 #[test]
+fn a_standby_prefers_another_zone_than_that_of_its_job_manager() {
+    for apart in 0..8 {
+        let mut site = upgraded(8);
+        let mut zones = std::collections::BTreeMap::new();
+        let servers = nodes::live_servers(&site.world.view()).unwrap();
+        for (number, (id, mut node)) in servers.into_iter().filter(|(_, node)| node.slots > 0).enumerate() {
+            let zone = if number == apart { "b" } else { "a" };
+            node.value.set_labels(&[("zone".to_owned(), zone.to_owned())].into());
+            site.world.must(|view| nodes::update(view, &id, &node));
+            zones.insert(id.node, zone);
+        }
+        let id = run(&mut site, 1);
+        let standby = site.record(&id).standby_job(&id).unwrap();
+        assert_ne!(zones[&site.owner(&id).unwrap()], zones[&site.owner(&standby).unwrap()], "{apart}");
+    }
+}
+
+#[test]
 fn a_standby_without_capacity_or_quota_holds_back_no_other_job() {
     for (nodes, quota, reason) in [(1, "100GiB", "the nodes are busy"), (3, "4GiB", "quota")] {
         let mut site = upgraded(nodes);

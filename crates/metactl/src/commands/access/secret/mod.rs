@@ -28,7 +28,7 @@ pub enum Secret {
     Put {
         /// Name by which runs refer to the secret.
         name: String,
-        /// Comma-separated users and team:NAME who may use it besides its owner and the admins; '' for none [default: unchanged]
+        /// Comma-separated users and team:NAME who may use it besides its owner; '' for none. Replaces the list. An admin's deployments and schedules need an entry too [default: unchanged]
         #[arg(long, value_name = "USER", value_delimiter = ',')]
         allow: Option<Vec<String>>,
         /// Catches a value on the command line, which clap's own error would print.

@@ -7,7 +7,7 @@ use clap::Args;
 use records::TriggerId;
 use records::record::{Job, JobState, display_wait_reason};
 
-use super::item::{Item, Response, flag};
+use super::item::{Item, Response};
 use crate::exit::{CONFLICT, CommandResult, DIFFERS, Failure, JOB_FAILED, OK};
 use crate::show;
 
@@ -81,8 +81,7 @@ impl Checks {
 
 /// Returns a dry run with what the job's main() has shown.
 async fn plan(item: &Item) -> Result<Response, Failure> {
-    item.packages.upload(item.globals.client()).await?;
-    let mut response = item.preview_with(vec![flag("plan", true)]).await?;
+    let mut response = item.plan().await?;
     let Some(trigger) = response.check().clone() else { return Ok(response) };
     eprintln!("{item}: planning the job in run {trigger}");
     let job = until_ended(item, &trigger).await?;

@@ -13,6 +13,7 @@ use serde::Serialize;
 use super::jar::LocalJar;
 use crate::cli::Globals;
 use crate::client::packages::{FileOwner, RunPackages};
+use crate::client::{Retries, preview_with_stub};
 use crate::commands::jobs::job_file::{JobFile, Settings};
 use crate::commands::jobs::{deployment, schedule};
 use crate::exit::{Failure, JOB_FAILED, NOT_FOUND, USAGE};
@@ -80,7 +81,7 @@ impl Item {
         request: impl FnOnce(S, RunRequest) -> Request,
     ) -> Result<Self, Failure> {
         let JobFile { name, team, settings, mut run, jar, class_path, files } = file;
-        let globals = globals.with_team_of_file(team)?;
+        let globals = Globals { retries: Retries::Submission, ..globals.with_team_of_file(team)? };
         let has_local_files = class_path.iter().chain(&files).any(|input| input.path.is_some());
         let owner =
             if has_local_files { Box::pin(existing_owner(&globals, S::KIND, &name)).await? } else { None };
@@ -104,7 +105,20 @@ impl Item {
     /// Makes a dry run with further parameters.
     pub async fn preview_with(&self, mut query: Query) -> Result<Response, Failure> {
         query.push(flag("dry-run", true));
-        self.send(query).await
+        let Some(jar) = &self.jar else { return self.send_with(query, None).await };
+        if let Some(result) = self.send_by_digest(jar, &query).await {
+            return result;
+        }
+        let send = async |file: &Path, stub_of| {
+            self.send_with([query.clone(), vec![("stub-of", stub_of)]].concat(), Some(file)).await
+        };
+        preview_with_stub(&jar.path, jar.digests.as_deref(), send).await
+    }
+
+    /// Makes a dry run that also runs main(), after it has deployed the local files.
+    pub async fn plan(&self) -> Result<Response, Failure> {
+        self.packages.upload(self.globals.client()).await?;
+        self.send(vec![flag("plan", true), flag("dry-run", true)]).await
     }
 
     /// Makes a dry run that needs none of the local files.
@@ -124,21 +138,30 @@ impl Item {
     /// Stores a request whose local files are deployed.
     pub async fn store(&self) -> Result<Response, Failure> {
         let command = format!("{} describe {}", self.kind, self.name);
-        self.send(Vec::new()).await.map_err(|failure| failure.with_check_command(&command))
+        let stored =
+            self.packages.send_with_files(self.globals.client(), async || self.send(Vec::new()).await).await;
+        stored.map_err(|failure| failure.with_check_command(&command))
     }
 
     async fn send(&self, query: Query) -> Result<Response, Failure> {
         let Some(jar) = &self.jar else { return self.send_with(query, None).await };
-        if let Some(digests) = jar.digests() {
-            let mut query = query.clone();
-            query.push(("jar-digest", Some(digests.to_owned())));
-            match self.send_with(query, None).await {
-                // The JAR is new, or the dispatcher's release does not know the parameter.
-                Err(failure) if [NOT_FOUND, USAGE].contains(&failure.code) => jar.require_upload(),
-                result => return result,
-            }
+        match self.send_by_digest(jar, &query).await {
+            Some(result) => result,
+            None => self.send_with(query, Some(&jar.path)).await,
         }
-        self.send_with(query, Some(&jar.path)).await
+    }
+
+    /// Returns `None` if the dispatcher needs the JAR.
+    async fn send_by_digest(&self, jar: &LocalJar, query: &Query) -> Option<Result<Response, Failure>> {
+        let digests = jar.digests.clone().filter(|_| !jar.must_upload())?;
+        match self.send_with([query.clone(), vec![("jar-digest", Some(digests))]].concat(), None).await {
+            // The JAR is new, or the dispatcher's release does not know the parameter.
+            Err(failure) if [NOT_FOUND, USAGE].contains(&failure.code) => {
+                jar.require_upload();
+                None
+            }
+            result => Some(result),
+        }
     }
 
     async fn send_with(&self, mut query: Query, jar: Option<&Path>) -> Result<Response, Failure> {

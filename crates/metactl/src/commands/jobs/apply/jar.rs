@@ -9,7 +9,8 @@ use flink_rest::jar::content_digest;
 /// The local JAR or script of a file.
 pub(super) struct LocalJar {
     pub path: PathBuf,
-    digests: Option<String>,
+    /// The parameter `jar-digest`: the digest of the bytes, and that of the entries.
+    pub digests: Option<String>,
     must_upload: AtomicBool,
 }
 
@@ -20,9 +21,8 @@ impl LocalJar {
         Self { path, digests, must_upload: AtomicBool::new(false) }
     }
 
-    /// Returns the parameter `jar-digest`, unless the file has to be uploaded.
-    pub fn digests(&self) -> Option<&str> {
-        if self.must_upload.load(Ordering::Relaxed) { None } else { self.digests.as_deref() }
+    pub fn must_upload(&self) -> bool {
+        self.must_upload.load(Ordering::Relaxed)
     }
 
     /// Notes that a dispatcher has rejected the digests.

@@ -119,7 +119,7 @@ impl Run {
     pub async fn run(self, globals: &Globals) -> CommandResult {
         let client = globals.client();
         match self {
-            Self::Submit(submit) => submit.run(globals).await,
+            Self::Submit(submit) => Box::pin(submit.run(globals)).await,
             Self::Savepoint(savepoint) => savepoint.run(globals, false).await,
             Self::Stop(savepoint) => savepoint.run(globals, true).await,
             Self::List(list) => list.run(globals).await,

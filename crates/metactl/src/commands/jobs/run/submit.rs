@@ -15,6 +15,7 @@ use super::{
 };
 use crate::{
     cli::Globals,
+    client::Retries,
     client::packages::{Input, RunPackages},
     exit::{CommandResult, Failure},
     show,
@@ -71,6 +72,7 @@ impl Submit {
     }
 
     pub async fn run(self, globals: &Globals) -> CommandResult {
+        let globals = &Globals { retries: Retries::Submission, ..globals.clone() };
         let trigger = self.trigger_id.clone().unwrap_or_else(|| TriggerId::from_random(rand::random()));
         let file = file_of(&self.jar)?;
         let mut request = self.request(&trigger, file.is_none())?;
@@ -87,7 +89,8 @@ impl Submit {
         let preview =
             async |to_upload| globals.client().preview_run(&request, file.as_deref(), to_upload).await;
         packages.deploy(globals.client(), Capability::IDENTITIES, preview).await?;
-        let sent = globals.client().submit(&request, file.as_deref()).await;
+        let submit = async || globals.client().submit(&request, file.as_deref()).await;
+        let sent = packages.send_with_files(globals.client(), submit).await;
         let (response, is_replay) =
             sent.map_err(|failure| failure.with_check_command(&format!("run status {trigger}")))?;
         // A random trigger id can only have been repeated by this command's own retry.

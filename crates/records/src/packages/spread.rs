@@ -1,0 +1,206 @@
+//! Decides how many copies a package needs, and which nodes get them.
+//!
+//! One rule covers everything that a submission brings: a JAR, a script, and each local file (P3).
+//!
+//! - The package is READY, and the submission can be acknowledged, once it survives as many failed hosts as the store
+//!   does ([`needed_copies`]).
+//! - It is kept on [`KEPT_COPIES`] hosts, or on more for a larger store. So a slow target delays no submission.
+//! - Its copies are on different hosts and in at least two zones.
+//!
+//! Each of these applies only as far as the live nodes allow. So a set of holders meets the rule exactly if
+//! [`Sites::additions`] finds no node that would improve it.
+
+use std::cmp::Reverse;
+use std::collections::{BTreeMap, HashMap};
+
+use super::content_named::is_content_named;
+use crate::names::UnitId;
+use crate::nodes;
+use crate::rank::rank;
+use crate::record::{Capabilities, Capability, Node, Policy, Unit, UnitOrigin};
+use crate::refusal::Rejection;
+use crate::view::View;
+
+/// The number of nodes that keep what a submission has brought. A deployment outlives many failures of hosts.
+const KEPT_COPIES: usize = 4;
+/// The number of zones that survives the loss of one.
+const NEEDED_ZONES: usize = 2;
+
+/// Returns the number of copies that a submission needs before it is acknowledged, if the store has this many voters.
+#[doc(hidden)]
+pub fn needed_copies(voters: usize) -> u32 {
+    let tolerated_failures = voters.saturating_sub(1) / 2;
+    u32::try_from(tolerated_failures + 1).unwrap_or(u32::MAX).max(2)
+}
+
+/// A number of copies.
+#[derive(Debug, Clone, Copy)]
+pub(super) struct Goal {
+    pub(super) copies: usize,
+    /// True if hosts and zones count too. That is not so if a user has selected the nodes.
+    pub(super) spreads: bool,
+}
+
+impl Goal {
+    /// Returns the copies with which a package is READY, and not DEGRADED.
+    pub(super) fn needed(unit: &UnitId, found: &Unit) -> Self {
+        let targets = found.targets.len();
+        match found.policy {
+            Policy::Copies(copies) => Self { copies: (copies as usize).max(1), spreads: true },
+            // Releases up to 0.4.0 have put a job's local file on all nodes.
+            Policy::All if found.origin == UnitOrigin::Private && is_content_named(unit) => {
+                Self { copies: targets.clamp(1, KEPT_COPIES), spreads: true }
+            }
+            policy => Self { copies: required(policy, targets), spreads: false },
+        }
+    }
+
+    /// Returns the copies that are made, and replaced when they are lost, of a package that needs `self`.
+    pub(super) fn kept(self, origin: UnitOrigin) -> Self {
+        match origin {
+            UnitOrigin::Jar | UnitOrigin::Private if self.spreads => {
+                Self { copies: self.copies.max(KEPT_COPIES), ..self }
+            }
+            _ => self,
+        }
+    }
+}
+
+/// Returns the number of copies that meets the policy, given the number of live targets.
+pub(super) fn required(policy: Policy, targets: usize) -> usize {
+    let needed = match policy {
+        Policy::All => targets,
+        Policy::Majority => targets / 2 + 1,
+        Policy::Copies(copies) => targets.min(copies as usize),
+    };
+    needed.max(1)
+}
+
+/// A live node, as a place for copies.
+#[derive(Debug)]
+struct Site {
+    host: String,
+    zone: Option<String>,
+    /// True if the node is drained, cordoned or stopping.
+    is_leaving: bool,
+    is_full: bool,
+    capabilities: Capabilities,
+}
+
+impl Site {
+    fn of(view: &View, name: &str, node: &Node) -> Result<Self, Rejection> {
+        let address = node.node_address.as_deref().unwrap_or(name);
+        Ok(Self {
+            host: address.rsplit_once(':').map_or(address, |(host, _)| host).to_ascii_lowercase(),
+            zone: node.labels().remove(Node::ZONE_LABEL),
+            is_leaving: node.stopping || nodes::is_draining(view, name)?,
+            is_full: node.disk_problem().is_some(),
+            capabilities: node.capabilities(),
+        })
+    }
+}
+
+/// The live nodes by name, parsed once for any number of packages.
+#[doc(hidden)]
+#[derive(Debug, Default)]
+pub struct Sites(BTreeMap<String, Site>);
+
+impl Sites {
+    /// Scope: [`crate::Scope::nodes`].
+    pub fn of(view: &View) -> Result<Self, Rejection> {
+        let mut sites = BTreeMap::new();
+        for (id, node) in nodes::live_servers(view)? {
+            sites.insert(id.node.clone(), Site::of(view, &id.node, &node)?);
+        }
+        Ok(Self(sites))
+    }
+
+    pub(super) fn is_alive(&self, node: &str) -> bool {
+        self.0.contains_key(node)
+    }
+
+    /// Returns the nodes, best first, that bring `holders` as close to the goal as the cluster allows. They are live, have
+    /// disk space, can store the package, and pass `is_candidate`. Every process computes the same result.
+    pub(super) fn additions<'a>(
+        &'a self,
+        package: &'a Unit,
+        goal: Goal,
+        holders: &[&str],
+        is_candidate: impl Fn(&str) -> bool,
+    ) -> impl Iterator<Item = &'a str> {
+        let mut held = Spread::new(goal);
+        holders.iter().for_each(|node| held.add(self.0.get(*node)));
+        let requirements = package.requirements();
+        let mut candidates = Vec::new();
+        for (node, site) in &self.0 {
+            let is_suitable = !site.is_full && site.capabilities.covers(&requirements);
+            if held.gain(site) > 0 && is_suitable && !holders.contains(&node.as_str()) && is_candidate(node) {
+                candidates.push((node.as_str(), site));
+            }
+        }
+        std::iter::from_fn(move || {
+            candidates.retain(|(_, site)| held.gain(site) > 0);
+            let best = (0..candidates.len()).min_by_key(|index| {
+                let (node, site) = candidates[*index];
+                // A node of an earlier release has another rule, and may not notice that it was chosen as a substitute.
+                let is_older = !site.capabilities.contains(Capability::SPREAD_COPIES);
+                (
+                    Reverse(held.gain(site)),
+                    site.is_leaving,
+                    is_older,
+                    held.neighbours(site),
+                    rank(&package.op, node),
+                )
+            })?;
+            let (node, site) = candidates.swap_remove(best);
+            held.add(Some(site));
+            Some(node)
+        })
+    }
+}
+
+/// Counts a package's copies by host and by zone.
+struct Spread<'a> {
+    goal: Goal,
+    copies: usize,
+    /// The copies on nodes that are down. Each counts as a host and a zone of its own, so that a restart moves no copy.
+    unlocated: usize,
+    by_host: HashMap<&'a str, usize>,
+    by_zone: HashMap<&'a str, usize>,
+}
+
+impl<'a> Spread<'a> {
+    fn new(goal: Goal) -> Self {
+        Self { goal, copies: 0, unlocated: 0, by_host: HashMap::new(), by_zone: HashMap::new() }
+    }
+
+    fn add(&mut self, site: Option<&'a Site>) {
+        self.copies += 1;
+        let Some(site) = site else {
+            self.unlocated += 1;
+            return;
+        };
+        *self.by_host.entry(&site.host).or_default() += 1;
+        if let Some(zone) = &site.zone {
+            *self.by_zone.entry(zone).or_default() += 1;
+        }
+    }
+
+    /// Returns how many of the goal's parts a copy there would advance: copies, hosts and zones.
+    fn gain(&self, site: &Site) -> usize {
+        let Goal { copies, spreads } = self.goal;
+        let lacks_hosts = spreads && self.by_host.len() + self.unlocated < copies;
+        let lacks_zones = spreads && self.by_zone.len() + self.unlocated < NEEDED_ZONES.min(copies);
+        let is_new_host = || !self.by_host.contains_key(site.host.as_str());
+        let is_new_zone = || site.zone.as_deref().is_some_and(|zone| !self.by_zone.contains_key(zone));
+        usize::from(self.copies < copies)
+            + usize::from(lacks_hosts && is_new_host())
+            + usize::from(lacks_zones && is_new_zone())
+    }
+
+    /// Returns the number of copies in the site's zone, and on its host.
+    fn neighbours(&self, site: &Site) -> (usize, usize) {
+        let in_zone = site.zone.as_deref().and_then(|zone| self.by_zone.get(zone));
+        (in_zone.copied().unwrap_or(0), self.by_host.get(site.host.as_str()).copied().unwrap_or(0))
+    }
+}

@@ -1,0 +1,250 @@
+//! Tests the rule for the copies of what a submission brings, on random clusters of hosts and zones.
+
+use std::collections::BTreeSet;
+
+use proptest::collection::vec;
+use proptest::prelude::*;
+use records::keys::UnitKey;
+use records::nodes;
+use records::packages::{self, Progress, Reserve, Targets, needed_copies};
+use records::record::{Policy, Role, UnitOrigin};
+
+use crate::world::{Proc, World, node, report, reserve};
+
+/// What happens when a node is asked to fetch the package.
+#[derive(Debug, Clone, Copy, PartialEq)]
+enum Outcome {
+    Stores,
+    LacksSpace,
+    Dies,
+}
+
+struct Member {
+    process: Proc,
+    host: usize,
+    outcome: Outcome,
+    is_alive: bool,
+}
+
+struct Cluster {
+    world: World,
+    members: Vec<Member>,
+    /// The zone of each host, if it has the label.
+    zones: Vec<Option<usize>>,
+    request: Reserve,
+}
+
+impl Cluster {
+    /// The first node coordinates.
+    fn new(zones: &[Option<usize>], members: &[(usize, Outcome)], voters: usize, seed: u32) -> Self {
+        let world = World { sparse: 63, ..World::default() };
+        let start = |(number, &(host, outcome)): (usize, &(usize, Outcome))| {
+            let (name, host) = (format!("n{number}"), host % zones.len());
+            let process = world.server(&name);
+            let mut record = node(&[Role::Jobmaster], 4, &format!("{name}-{}", process.lease));
+            record.node_address = Some(format!("[fd00::{host}]:{}", 8000 + number));
+            record
+                .set_labels(&zones[host].iter().map(|zone| ("zone".to_owned(), zone.to_string())).collect());
+            world.must(|view| nodes::update(view, &process.me, &record));
+            Member {
+                process,
+                host,
+                outcome: if number == 0 { Outcome::Stores } else { outcome },
+                is_alive: true,
+            }
+        };
+        let members: Vec<Member> = members.iter().enumerate().map(start).collect();
+        let request = Reserve {
+            origin: UnitOrigin::Private,
+            targets: Targets::Some(needed_copies(voters)),
+            policy: Policy::Copies(needed_copies(voters)),
+            ..reserve("jar-x:1", &seed.to_string(), &members[0].process)
+        };
+        world.must(|view| packages::reserve_package(view, &request));
+        Self { world, members, zones: zones.to_vec(), request }
+    }
+
+    fn fetch(&mut self, name: &str) {
+        let member = self.members.iter_mut().find(|member| member.process.me.node == name).unwrap();
+        let report = report(&self.request.unit, &self.request.op, &member.process);
+        match member.outcome {
+            Outcome::Stores => self.world.must(|view| packages::present(view, &report, 3)),
+            Outcome::LacksSpace => {
+                self.world.must(|view| packages::disk_full(view, &report, "no space left"))
+            }
+            Outcome::Dies => {
+                self.world.kill(&member.process);
+                member.is_alive = false;
+            }
+        }
+    }
+
+    /// Acts as the coordinator, which sets READY at the first moment at which it may. The targets report one by one.
+    fn create(&mut self, mut order: usize) {
+        let (unit, op) = (self.request.unit.clone(), self.request.op.clone());
+        self.fetch("n0");
+        for _ in 0..100 {
+            let progress = packages::progress(&self.world.view(), &unit, &op).unwrap();
+            if progress != Progress::Enough {
+                self.world.refused(|view| packages::ready(view, &unit, &op, 1));
+            }
+            match progress {
+                Progress::Enough => return self.world.must(|view| packages::ready(view, &unit, &op, 1)),
+                Progress::Waiting { on } => {
+                    self.fetch(&on[order % on.len()]);
+                    order /= 2;
+                }
+                _ => assert!(self.world.must(|view| packages::stand_in(view, &unit, &op, 1)), "{progress:?}"),
+            }
+        }
+        panic!("the create does not end");
+    }
+
+    /// Acts as the nodes' agents, until none has anything to fetch.
+    fn settle(&mut self) {
+        let unit = self.request.unit.clone();
+        for _ in 0..100 {
+            let view = self.world.view();
+            let (found, status) = (view.get(&UnitKey::new(&unit)).unwrap().unwrap(), self.status());
+            let is_due = |name: &&String| {
+                nodes::is_server(&view, name).unwrap() && status.nodes.iter().all(|copy| copy.node != **name)
+            };
+            let substitutes = packages::substitutes(&view, &unit, &found).unwrap();
+            let Some(next) = found.targets.iter().chain(&substitutes).find(is_due) else { return };
+            self.fetch(next);
+        }
+        panic!("the copies do not come to rest");
+    }
+
+    fn lose(&mut self, is_lost: impl Fn(usize) -> bool) {
+        for member in self.members.iter_mut().filter(|member| member.is_alive && is_lost(member.host)) {
+            self.world.kill(&member.process);
+            member.is_alive = false;
+        }
+    }
+
+    fn forget_lost_copies(&self) {
+        for member in self.members.iter().filter(|member| !member.is_alive) {
+            self.world.must(|view| packages::dead_copy(view, &self.request.unit, &member.process.me.node));
+        }
+    }
+
+    fn status(&self) -> packages::PackageStatus {
+        packages::package_status(&self.world.view(), &self.request.unit).unwrap()
+    }
+
+    /// Returns the numbers of nodes, hosts and zones among the selected members.
+    fn spread(&self, is_selected: impl Fn(&Member) -> bool) -> [usize; 3] {
+        let hosts: Vec<usize> = self.members.iter().filter(|it| is_selected(it)).map(|it| it.host).collect();
+        let zones: BTreeSet<usize> = hosts.iter().filter_map(|host| self.zones[*host]).collect();
+        [hosts.len(), BTreeSet::from_iter(&hosts).len(), zones.len()]
+    }
+
+    /// Asserts that the holders reach `copies` nodes and hosts and two zones, as far as the working nodes do.
+    fn assert_spread(&self, copies: usize, when: &str) {
+        let holders = self.status().holders();
+        let held = self.spread(|member| holders.contains(&member.process.me.node));
+        let possible = self.spread(|member| member.is_alive && member.outcome == Outcome::Stores);
+        for ((held, possible), wanted) in held.into_iter().zip(possible).zip([copies, copies, 2]) {
+            assert!(
+                held >= possible.min(wanted),
+                "{when}: {holders:?} have {held} of {wanted}, with {possible} possible"
+            );
+        }
+        assert_eq!(self.status().status, "READY", "{when}");
+    }
+}
+
+fn outcomes() -> impl Strategy<Value = Outcome> {
+    prop_oneof![6 => Just(Outcome::Stores), 1 => Just(Outcome::LacksSpace), 1 => Just(Outcome::Dies)]
+}
+
+proptest! {
+    #![proptest_config(ProptestConfig { cases: 128, failure_persistence: None, ..ProptestConfig::default() })]
+
+    #[test]
+    fn an_acknowledged_package_survives_what_the_store_survives(
+        zones in vec(prop::option::weighted(0.8, 0..3_usize), 1..9),
+        members in vec((0..9_usize, outcomes()), 1..12),
+        (voters, tolerated) in prop::sample::select(vec![(1, 0), (3, 1), (4, 1), (5, 2), (7, 3), (9, 4)]),
+        (seed, order, lost_zone) in (any::<u32>(), any::<usize>(), 0..3_usize),
+    ) {
+        let (mut cluster, needed) = (Cluster::new(&zones, &members, voters, seed), 2.max(tolerated + 1));
+        cluster.create(order);
+        cluster.assert_spread(needed, "at the acknowledgement");
+        cluster.settle();
+        cluster.assert_spread(needed.max(4), "at rest");
+
+        cluster.lose(|host| zones[host] == Some(lost_zone));
+        let before = cluster.status().holders();
+        cluster.settle();
+        prop_assert_eq!(cluster.status().holders(), before.clone(), "a restart has moved a copy");
+        if !before.is_empty() {
+            cluster.forget_lost_copies();
+            cluster.settle();
+            cluster.assert_spread(needed.max(4), "after the loss of a zone");
+        }
+    }
+}
+
+fn plain_cluster(nodes: usize, voters: usize) -> Cluster {
+    Cluster::new(
+        &vec![None; nodes],
+        &Vec::from_iter((0..nodes).map(|host| (host, Outcome::Stores))),
+        voters,
+        1,
+    )
+}
+
+#[test]
+fn a_wide_cluster_gets_four_copies_and_waits_only_for_those_that_it_needs() {
+    for (voters, needed) in [(3, 2), (5, 3)] {
+        let mut cluster = plain_cluster(40, voters);
+        cluster.create(0);
+        assert_eq!(cluster.status().holders().len(), needed);
+        cluster.settle();
+        assert_eq!(cluster.status().holders().len(), 4);
+    }
+}
+
+#[test]
+fn a_single_copy_is_not_acknowledged_after_an_error_other_than_a_full_disk() {
+    let mut cluster = plain_cluster(2, 3);
+    cluster.fetch("n0");
+    let (world, Reserve { unit, op, .. }) = (&cluster.world, &cluster.request);
+    world.must(|view| packages::failed(view, &report(unit, op, &cluster.members[1].process), "no source"));
+    assert!(matches!(
+        packages::progress(&world.view(), unit, op),
+        Ok(Progress::Failed { disk_full: false, .. })
+    ));
+    assert!(!world.must(|view| packages::stand_in(view, unit, op, 1)));
+}
+
+#[test]
+fn a_further_submission_does_not_count_on_a_holder_that_is_down() {
+    let mut cluster = plain_cluster(8, 5);
+    cluster.create(0);
+    cluster.settle();
+    let lacking = |cluster: &Cluster| {
+        packages::lacking_holders(&cluster.world.view(), &cluster.request.unit, &[]).unwrap()
+    };
+    assert!(lacking(&cluster).is_empty());
+    let holders = cluster.status().holders();
+    cluster.lose(|host| holders[..3].contains(&format!("n{host}")));
+    assert_eq!((lacking(&cluster).len(), cluster.status().status), (2, "DEGRADED"));
+}
+
+#[test]
+fn a_lost_package_is_not_sought_by_ever_more_nodes() {
+    let mut cluster = plain_cluster(8, 3);
+    cluster.create(0);
+    cluster.settle();
+    let holders = cluster.status().holders();
+    cluster.lose(|host| holders.contains(&format!("n{host}")));
+    cluster.forget_lost_copies();
+    let (world, Reserve { unit, op, .. }) = (&cluster.world, &cluster.request);
+    let seeker = cluster.members.iter().find(|member| member.is_alive).unwrap();
+    world.must(|view| packages::fetching(view, &report(unit, op, &seeker.process), 0));
+    let found = world.view().get(&UnitKey::new(unit)).unwrap().unwrap();
+    assert!(packages::substitutes(&world.view(), unit, &found).unwrap().is_empty());
+}
