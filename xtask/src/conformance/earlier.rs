@@ -10,11 +10,12 @@ use crate::releases::{self, Release};
 /// Selects the earlier release.
 #[derive(Debug, Args)]
 pub(super) struct EarlierFlags {
-    /// The release to upgrade from [default: the latest] (upgrade, operations). Only this release (mixed). The release
+    /// The release to upgrade from [default: the latest] (upgrade, operations, submissions). Only this release (mixed). The release
     /// in which the checker must find two copies of a job (fencing).
     #[arg(long, value_name = "COMMIT", value_parser = Release::parse, conflicts_with = "short")]
     from: Option<&'static Release>,
-    /// A directory with metastored and metactl of that release, which is then not built (upgrade, operations, mixed, fencing).
+    /// A directory with metastored and metactl of that release, which is then not built (upgrade, operations, mixed, fencing,
+    /// submissions).
     #[arg(long, value_name = "DIR", conflicts_with = "short")]
     from_binaries: Option<PathBuf>,
 }

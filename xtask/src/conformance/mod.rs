@@ -23,6 +23,7 @@ mod robustness;
 mod round_trip;
 mod slow_syncs;
 mod sso;
+mod submissions;
 
 use std::{
     num::NonZeroUsize,
@@ -73,7 +74,7 @@ pub struct Conformance {
     /// Only the tour, on the newest version (flink, flink-applications); only one failover (flink-ha); only the default
     /// installation (chart); only two installations, without an older release (operations); only one fixed round, on the
     /// newest version (flink-recovery); only the newest version (flink-contract); only a dry run (flink-manual); only
-    /// files and a rejected upgrade (flink-moving); only one minute (slow-syncs).
+    /// files and a rejected upgrade (flink-moving); only one minute (slow-syncs); no upgrade (submissions).
     #[arg(long)]
     short: bool,
     /// Only the Kafka pipelines, on the newest version (flink-recovery).
@@ -132,6 +133,8 @@ enum Part {
     Fencing,
     /// Ten minutes of syncs of 500 ms and a killed leader restart no job and lose no run, on five secured replicas.
     SlowSyncs,
+    /// Runs with JARs and files survive a lost zone, two lost hosts, restarts behind HAProxy and nginx, and an upgrade. Needs root.
+    Submissions,
     /// The alert rules and the dashboard, with promtool and a Prometheus that scrapes real clusters.
     Monitoring,
     /// etcd's own alert rules and dashboards, with a Prometheus that scrapes three members.
@@ -204,6 +207,7 @@ pub fn run(args: &Conformance) -> anyhow::Result<ExitCode> {
             Part::Disasters => operations::disasters(args.short),
             Part::Fencing => fencing::run(args.short, &args.earlier),
             Part::SlowSyncs => slow_syncs::run(args.short),
+            Part::Submissions => submissions::run(args.short, &args.earlier),
             Part::Monitoring => monitoring::run(),
             Part::Mixin => monitoring::mixin::run(),
             Part::Console => console::run(),

@@ -1,5 +1,6 @@
 """Configures a secured cluster that has a `Host` for each process."""
 import json
+from collections.abc import Sequence
 from pathlib import Path
 
 from systest.harness.namespaces import Host, Isolation
@@ -9,7 +10,7 @@ from systest.harness.processes import Command, Settings, run_quietly, set_flags
 class NamespaceCluster:
     """`addresses` has `HOST[:PORT]` for each process, by a name such as replica-1. The caller boots and starts the hosts."""
 
-    def __init__(self, metastored: Path, scratch: Path, addresses: dict[str, str]) -> None:
+    def __init__(self, metastored: Path, scratch: Path, addresses: dict[str, str], init_flags: Sequence[str] = ()) -> None:
         self.metastored, self.metactl = metastored, metastored.with_name("metactl")
         self.scratch, self.dir, self.addresses = scratch, scratch / "cluster", addresses
         self.context = self.dir / "users/admin/context.toml"
@@ -19,7 +20,7 @@ class NamespaceCluster:
         self.booted: list[Host] = []
         roles = [word for name, address in addresses.items() for word in (f"--{name.split('-')[0]}s", address)]
         run_quietly(self.metactl, "cluster", "init", "--dir", self.dir, "--secrets-dir", self.dir / "processes",
-                    "--data-dir", scratch / "data", *roles)
+                    "--data-dir", scratch / "data", *roles, *init_flags)
 
     def boot(self, name: str, isolation: Isolation = Isolation.FULL, settings: Settings | None = None) -> Host:
         command: Command = [self.metastored, name.split("-")[0], "--config", self.config(name), *set_flags(settings or {})]
