@@ -127,8 +127,8 @@ process_kit::config! {
         /// uploads. Empty = the system's temporary directory.
         "web.tmpdir" => web_tmpdir: PathBuf = PathBuf::new(),
         /// Grace period before the dispatcher rolls back a create whose coordinator is lost, forgets a dead node's
-        /// package copies, or removes an unreferenced upload. A job's local file gets 60 times as long. Keep it longer
-        /// than a node's restart.
+        /// package copies, or removes an unreferenced upload. A local file whose submission may still be uploading gets 60
+        /// times as long. Keep it longer than a node's restart.
         "icp.grace" => icp_grace: Duration = Duration::from_secs(60),
         /// TTL of this process's lease. If its host fails or is cut off, others take over its runs and jobs after this
         /// time. A shorter lease speeds that up, but expires during shorter outages of the store. The lease of a

@@ -190,6 +190,11 @@ impl Failure {
         matches!(self.kind, Kind::Tls | Kind::Denied)
     }
 
+    /// Whether a server has failed to execute a valid request.
+    pub fn is_server_error(&self) -> bool {
+        self.code == FAILED && self.kind == Kind::Other
+    }
+
     /// Puts `context` before the message.
     pub fn with_context(self, context: &str) -> Self {
         Self { text: format!("{context}: {}", self.text), ..self }

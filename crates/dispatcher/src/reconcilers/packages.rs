@@ -38,6 +38,8 @@ pub struct PackageReconciler {
     /// When the last full scan of the packages finished.
     scanned_at: Option<Instant>,
     seen: HashMap<Cleanup, Instant>,
+    /// The operation ids of the local files that this process has seen pinned.
+    pinned_files: HashSet<String>,
 }
 
 /// A cleanup that is performed after the grace period.
@@ -89,6 +91,7 @@ impl PackageReconciler {
             uses: Changes::default(),
             scanned_at: None,
             seen: HashMap::new(),
+            pinned_files: HashSet::new(),
         }
     }
 
@@ -99,7 +102,11 @@ impl PackageReconciler {
         let copies = !self.copies.update(view).is_empty();
         let nodes = !self.nodes.keys_since(view).is_empty();
         let jars = !self.jars.keys_since(view).is_empty();
-        let unpinned = self.pins.keys_since(view).iter().any(|(_, is_there)| !is_there);
+        let pins = self.pins.keys_since(view);
+        for (pin, _) in pins.iter().filter(|(pin, is_there)| *is_there && is_content_named(&pin.unit)) {
+            self.pinned_files.extend(self.units.get(&UnitKey::new(&pin.unit)).map(|found| found.op.clone()));
+        }
+        let unpinned = pins.iter().any(|(_, is_there)| !is_there);
         let unused = self.uses.keys_since(view).iter().any(|(_, is_there)| !is_there);
         units || copies || nodes || jars || unpinned || unused
     }
@@ -133,10 +140,12 @@ impl PackageReconciler {
         let now = Instant::now();
         let current: HashSet<&Cleanup> = waiting.iter().collect();
         self.seen.retain(|cleanup, _| current.contains(cleanup));
+        let existing: HashSet<&String> = self.units.iter().map(|(_, found)| &found.op).collect();
+        self.pinned_files.retain(|op| existing.contains(op));
         let mut expired = Vec::new();
         for cleanup in waiting {
             let grace = match &cleanup {
-                Cleanup::Unreferenced { unit, .. } if is_content_named(unit) => {
+                Cleanup::Unreferenced { unit, .. } if self.may_await_its_job(unit) => {
                     file_grace(self.app.options.icp_grace)
                 }
                 _ => self.app.options.icp_grace,
@@ -147,6 +156,14 @@ impl PackageReconciler {
             }
         }
         expired
+    }
+
+    /// Returns true for a local file on which a submission may be relying while it uploads its other files and its JAR. A
+    /// file that was sent once and then pinned has served its submission. A pipeline may send such a file for every run,
+    /// and they would fill the disks.
+    fn may_await_its_job(&self, unit: &UnitId) -> bool {
+        let found = self.units.get(&UnitKey::new(unit)).filter(|_| is_content_named(unit));
+        found.is_some_and(|found| found.is_reused() || !self.pinned_files.contains(&found.op))
     }
 
     /// Returns true for a dead node's copy of an aborted create. Nothing can use that copy, and its record keeps the name

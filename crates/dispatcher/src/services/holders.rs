@@ -3,7 +3,7 @@
 use axum::response::Response;
 use meta_client::Stored;
 use records::packages::needed_copies;
-use records::record::Node;
+use records::record::{Capability, Node};
 
 use crate::error::ApiError;
 use crate::services::warning::add_warning;
@@ -21,9 +21,12 @@ pub(crate) async fn copies_for_submission(
         Some(store) => with_deadline(store.voters()).await?,
         None => 1,
     };
+    let needed = needed_copies(voters) as usize;
+    if servers.iter().all(|(_, node)| node.capabilities().contains(Capability::SPREAD_COPIES)) {
+        return Ok(needed);
+    }
     // A coordinator of an earlier release would choose full nodes to reach the number.
-    let with_space = servers.iter().filter(|(_, node)| node.disk_problem().is_none()).count();
-    Ok(with_space.clamp(1, needed_copies(voters) as usize))
+    Ok(servers.iter().filter(|(_, node)| node.disk_problem().is_none()).count().clamp(1, needed))
 }
 
 /// Adds a `Warning` header (RFC 7234) if fewer than two nodes hold `what`.

@@ -10,6 +10,7 @@ mod interrupt;
 pub(crate) mod operation;
 pub(crate) mod register;
 pub(crate) mod repair;
+mod resend;
 mod restore;
 mod sources;
 mod standby;

@@ -8,9 +8,9 @@ use std::collections::BTreeMap;
 use cluster_member::node_api::NodeClient;
 use futures_util::future::join_all;
 use icp_store::Manifest;
-use records::keys::{CopyKey, NodeKey, UnitKey, encode_segment, encode_value};
+use records::keys::{CopyKey, UnitKey, encode_segment, encode_value};
 use records::nodes::live_servers;
-use records::packages::{PackageStatus, lacking_holders, ready_package};
+use records::packages::{PackageStatus, ready_package};
 use records::record::{CopyState, Unit};
 use records::{Class, Rejection, View};
 use serde_json::Value;
@@ -66,9 +66,7 @@ pub(crate) async fn check_same_content(
 pub(crate) async fn restore(operation: &Operation, staged: bool) -> Result<PackageStatus, CreateError> {
     let Operation { host, unit, .. } = operation;
     let (view, found) = load_ready(operation).await?;
-    let client = NodeClient::with_transport(host.views.clone(), host.fetcher.peers().transport().clone());
-    let client = client.map_err(|error| CreateError::Unknown(error.to_string()))?;
-    let restore = Restore { operation, client, op: &found.op };
+    let restore = Restore::new(operation, &found)?;
     let (mut holders, mut bystander) = (Vec::new(), None);
     for (server, node) in live_servers(&view)? {
         let Some(address) = node.value.node_address else { continue };
@@ -99,48 +97,33 @@ pub(crate) async fn restore(operation: &Operation, staged: bool) -> Result<Packa
     for (node, reason) in restore.on_each(failed.collect(), false).await {
         tracing::warn!(package = %unit, node, reason, "failed to restore a copy");
     }
-    restore.add_lacking_copies(failures.into_keys().collect()).await?;
     operation.status().await
 }
 
 /// A live node that holds the package or should.
-struct Holder {
-    node: String,
-    address: String,
+pub(super) struct Holder {
+    pub node: String,
+    pub address: String,
     /// Its record says PRESENT.
-    is_present: bool,
+    pub is_present: bool,
 }
 
-struct Restore<'a> {
+pub(super) struct Restore<'a> {
     operation: &'a Operation,
     client: NodeClient,
     /// The stored package's operation id.
     op: &'a str,
 }
 
-impl Restore<'_> {
-    /// Has further nodes fetch a job's local file, until it has the copies that a new one would get (P3).
-    async fn add_lacking_copies(&self, mut tried: Vec<String>) -> Result<(), CreateError> {
-        let unit = &self.operation.unit;
-        loop {
-            let (view, _) = load_ready(self.operation).await?;
-            let (lacking, mut holders) = (lacking_holders(&view, unit, &tried)?, Vec::new());
-            if lacking.is_empty() {
-                return Ok(());
-            }
-            for node in &lacking {
-                let address = view.readable(&NodeKey::new(node))?.and_then(|found| found.value.node_address);
-                holders.extend(address.map(|address| Holder {
-                    node: node.clone(),
-                    address,
-                    is_present: false,
-                }));
-            }
-            for (node, reason) in self.on_each(holders.iter().collect(), false).await {
-                tracing::warn!(package = %unit, node, reason, "failed to add a copy; trying another node");
-            }
-            tried.extend(lacking);
-        }
+impl<'a> Restore<'a> {
+    pub(super) fn new(operation: &'a Operation, found: &'a Unit) -> Result<Self, CreateError> {
+        let host = &operation.host;
+        let client = NodeClient::with_transport(host.views.clone(), host.fetcher.peers().transport().clone());
+        Ok(Self {
+            operation,
+            client: client.map_err(|error| CreateError::Unknown(error.to_string()))?,
+            op: &found.op,
+        })
     }
 
     /// Restores the copies concurrently. Returns the errors by node.
@@ -152,7 +135,7 @@ impl Restore<'_> {
         join_all(restores).await.into_iter().flatten().collect()
     }
 
-    async fn on(&self, holder: &Holder, verify: bool) -> Result<(), String> {
+    pub(super) async fn on(&self, holder: &Holder, verify: bool) -> Result<(), String> {
         if verify && holder.is_present {
             let verified =
                 self.post(holder, &format!("verify?op={}&repair=true", encode_value(self.op))).await?;

@@ -38,11 +38,12 @@ impl Client<'_> {
         })?;
         let dispatchers = self.dispatchers().await?;
         dispatchers.check_access(self.timeout()).await?;
+        let dispatchers = dispatchers.uploading(upload.sent());
         let sent = dispatchers.call(Method::POST, "/jars/upload", false, async |request| {
             Ok(request.multipart(Form::new().part("jarfile", upload.part().await?)))
         });
         let response =
-            upload.supervise(sent).await.map_err(|failure| failure.with_check_command("jar list"))?;
+            upload.showing_progress(sent).await.map_err(|failure| failure.with_check_command("jar list"))?;
         Ok((jar_id(&parse::<Uploaded>(response).await?.filename).to_owned(), name))
     }
 

@@ -113,7 +113,9 @@ impl Client<'_> {
             let fields = fields.map_err(|error| Failure::failed(error.to_string()))?;
             Ok(builder.multipart(Form::new().part("request", fields).part("jarfile", upload.part().await?)))
         };
-        upload.supervise(dispatchers.call(method, path, true, with_form)).await
+        upload
+            .showing_progress(dispatchers.uploading(upload.sent()).call(method, path, true, with_form))
+            .await
     }
 
     /// Returns the dispatchers whose release knows everything that the request uses.

@@ -52,17 +52,19 @@ pub(crate) fn are_same_packages(first: &[String], second: &[String]) -> bool {
     first.len() == second.len() && first.iter().zip(second).all(is_same)
 }
 
-/// Restarts the grace period of a local file that a further submission has sent, by advancing its creation time. A time
-/// within `min_age_ms` stays, because each write makes the concurrent admissions plan again. Scope: the package's key.
+/// Marks a local file that a further submission has sent as reused, and restarts its grace period by advancing its creation
+/// time. A time within `min_age_ms` stays, because each write makes the concurrent admissions plan again.
+/// Scope: the package's key.
 pub fn renew_file(view: &View, unit: &UnitId, now_ms: u64, min_age_ms: u64) -> Result<Plan<()>, Rejection> {
     let key = UnitKey::new(unit);
     let found = view.get(&key)?.filter(|found| {
         found.state == UnitState::Ready
             && found.origin == UnitOrigin::Private
-            && now_ms.abs_diff(found.created_at_ms) > min_age_ms
+            && (!found.is_reused() || now_ms.abs_diff(found.created_at_ms) > min_age_ms)
     });
     let Some(found) = found else { return Ok(Plan::already(())) };
-    let record = Unit { created_at_ms: now_ms, ..found.value.clone() };
+    let mut record = Unit { created_at_ms: now_ms, ..found.value.clone() };
+    record.set_reused(true);
     Ok(Steps::new().unchanged(&key, &found).put(&key, &record).answer(()))
 }
 

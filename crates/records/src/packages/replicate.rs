@@ -43,20 +43,20 @@ impl Sites {
     }
 }
 
-/// Returns the nodes that must fetch a READY package before a further submission may rely on it, except for those that
-/// were `tried`. Unlike [`substitutes`], it does not count on a holder that is down. Scope: [`crate::Scope::package`].
+/// Returns the nodes that must join `holders` before a further submission may rely on a package, which then needs `copies`.
+/// Those that have `failed` are skipped. Scope: the package's key and the nodes.
 #[doc(hidden)]
-pub fn lacking_holders(view: &View, unit: &UnitId, tried: &[String]) -> Result<Vec<String>, Rejection> {
-    let found = existing(view, unit)?;
-    let goal = Goal::needed(unit, &found);
-    if found.state != UnitState::Ready || !goal.spreads {
-        return Ok(Vec::new());
-    }
-    let sites = Sites::of(view)?;
-    let holders = sites.status(view, unit)?.holders();
-    let holders: Vec<&str> = holders.iter().map(String::as_str).collect();
-    let is_untried = |node: &str| !tried.iter().any(|tried| tried == node);
-    Ok(sites.additions(&found, goal, &holders, is_untried).map(Into::into).collect())
+pub fn lacking_holders(
+    view: &View,
+    unit: &UnitId,
+    copies: u32,
+    holders: &[&str],
+    failed: &[&str],
+) -> Result<Vec<String>, Rejection> {
+    let (sites, found) = (Sites::of(view)?, existing(view, unit)?);
+    let goal = Goal { copies: copies as usize, spreads: true };
+    let holders: Vec<&str> = holders.iter().copied().filter(|node| sites.is_alive(node)).collect();
+    Ok(sites.additions(&found, goal, &holders, |node| !failed.contains(&node)).map(Into::into).collect())
 }
 
 /// Adds a target to a create operation in which one has failed or was lost. Returns false if the operation must be

@@ -4,7 +4,7 @@
 //!
 //! - The package is READY, and the submission can be acknowledged, once it survives as many failed hosts as the store
 //!   does ([`needed_copies`]).
-//! - It is kept on [`KEPT_COPIES`] hosts, or on more for a larger store. So a slow target delays no submission.
+//! - It is kept on [`KEPT_COPIES`] hosts, or on more for a larger store. So a submission need not wait for the slowest target.
 //! - Its copies are on different hosts and in at least two zones.
 //!
 //! Each of these applies only as far as the live nodes allow. So a set of holders meets the rule exactly if

@@ -7,7 +7,7 @@ use proptest::prelude::*;
 use records::keys::UnitKey;
 use records::nodes;
 use records::packages::{self, Progress, Reserve, Targets, needed_copies};
-use records::record::{Policy, Role, UnitOrigin};
+use records::record::{Policy, Role, Unit, UnitOrigin};
 
 use crate::world::{Proc, World, node, report, reserve};
 
@@ -221,17 +221,25 @@ fn a_single_copy_is_not_acknowledged_after_an_error_other_than_a_full_disk() {
 }
 
 #[test]
-fn a_further_submission_does_not_count_on_a_holder_that_is_down() {
-    let mut cluster = plain_cluster(8, 5);
+fn a_further_submission_needs_its_own_number_of_live_holders() {
+    let mut cluster = plain_cluster(8, 1);
     cluster.create(0);
     cluster.settle();
+    let holders = cluster.status().holders();
     let lacking = |cluster: &Cluster| {
-        packages::lacking_holders(&cluster.world.view(), &cluster.request.unit, &[]).unwrap()
+        let holders = Vec::from_iter(holders.iter().map(String::as_str));
+        packages::lacking_holders(&cluster.world.view(), &cluster.request.unit, 3, &holders, &[]).unwrap()
     };
     assert!(lacking(&cluster).is_empty());
-    let holders = cluster.status().holders();
     cluster.lose(|host| holders[..3].contains(&format!("n{host}")));
     assert_eq!((lacking(&cluster).len(), cluster.status().status), (2, "DEGRADED"));
+}
+
+#[test]
+fn the_stored_form_of_a_reused_file_is_read() {
+    let unit: Unit =
+        meta_client::record::from_bytes(include_bytes!("../../testdata/package-reused.json")).unwrap();
+    assert_eq!((unit.is_reused(), unit.policy), (true, Policy::Copies(3)));
 }
 
 #[test]

@@ -3,6 +3,7 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use meta_types::{Op, Txn};
 use records::packages::{content_version, owned_names};
 use serde_json::{Value, json};
 
@@ -161,11 +162,21 @@ async fn a_local_file_outlasts_the_grace_period_from_when_it_was_last_sent() {
     })
     .await;
     let (_, package) = upload(&site, "alice", "cp-conf").await;
+    let (_, used_once) = upload(&site, "alice", "cp-once").await;
+    // With this grace period, a JAR could be removed before its run is stored. So the test writes a pin.
+    let pin = format!("/icp/pin/{}/{ALICES_JOB}", used_once.replace(':', "/"));
+    site.put(&pin, &json!({ "v": 1, "op": "", "trigger": "t" })).await;
+    tokio::time::sleep(Duration::from_millis(500)).await;
+    site.kv.apply_txn(&Txn { success: vec![Op::delete(pin)], ..Txn::default() }).unwrap();
+    let once_path = format!("GET /icp/{}", used_once.replace(':', "/"));
     let (path, key) = (package.replace(':', "/"), format!("/icp/unit/{}", package.replace(':', "/")));
     let op = record(&site, &key).await["op"].take();
     // The file's own grace period is 6 s.
-    for _ in 0..8 {
+    for second in 1..=8 {
         tokio::time::sleep(Duration::from_secs(1)).await;
+        if second == 5 {
+            assert_ne!(site.call("alice", &once_path).await.json["status"], "READY", "it has served its job");
+        }
         upload(&site, "alice", "cp-conf").await;
         assert_eq!(record(&site, &key).await["op"], op);
     }

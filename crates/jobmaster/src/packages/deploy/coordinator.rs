@@ -24,7 +24,8 @@ use crate::config::limits::REQUEST_KEPT;
 use crate::packages::copy::to_record;
 use crate::packages::failover::{Resumed, resume_stalled};
 use crate::packages::operation::Operation;
-use crate::packages::restore::{check_same_content, restore};
+use crate::packages::resend::accept_again;
+use crate::packages::restore::check_same_content;
 use crate::state::Host;
 use crate::transfer::error::{CreateError, reason_of};
 use crate::transfer::multipart::receive;
@@ -75,7 +76,7 @@ impl Coordinator {
                 tracing::info!(package = %unit, op, ?targets, "started creating a package");
                 self.create(self.receive_and_announce(&targets, body, params.declared_bytes)).await
             }
-            Ok(Reserved::Ready { .. }) => self.restore_from(body).await,
+            Ok(Reserved::Ready { .. }) => self.restore_from(params, body).await,
             Ok(Reserved::Joined { .. }) => Err(busy(&self.operation.unit)),
             Err(error) => Err(error),
         }
@@ -209,11 +210,11 @@ impl Coordinator {
     }
 
     /// The package exists. The same content restores its lost copies; other content is an error.
-    async fn restore_from(&self, body: Form) -> Result<PackageStatus, CreateError> {
+    async fn restore_from(&self, params: &Create, body: Form) -> Result<PackageStatus, CreateError> {
         let operation = &self.operation;
         let restored = async {
             check_same_content(operation, &self.receive(body).await?.manifest, false).await?;
-            restore(operation, true).await
+            accept_again(operation, params.policy, true).await
         };
         let restored = restored.await;
         self.discard_staging().await;

@@ -29,7 +29,8 @@ use tokio::sync::oneshot;
 use self::coordinator::Coordinator;
 use crate::config::limits::CREATE_DEADLINE;
 use crate::packages::copy::{CopyError, EnsureError};
-use crate::packages::restore::{check_same_content, restore};
+use crate::packages::resend::accept_again;
+use crate::packages::restore::check_same_content;
 use crate::state::Host;
 use crate::state::metrics::End;
 use crate::transfer::error::{CreateError, reason_of};
@@ -127,9 +128,9 @@ async fn run_listed(
         reserved => Some(reserved?),
     };
     match reserved {
-        None | Some(Reserved::Ready { .. }) => {
-            Ok(Some(Listed::Ready(Box::new(restore(&coordinator.operation, false).await?))))
-        }
+        None | Some(Reserved::Ready { .. }) => Ok(Some(Listed::Ready(Box::new(
+            accept_again(&coordinator.operation, params.policy, false).await?,
+        )))),
         // A repeated request gets the files that are still missing.
         Some(Reserved::Joined { op }) => {
             let missing = coordinator.operation.host.uploads.get(&op).map(|upload| upload.missing());

@@ -24,6 +24,11 @@ use super::{
 };
 use crate::{client::Client, exit::Failure, show, signals::Signals};
 
+/// How long the response to the list of a job's local file may take, without the time to verify its bytes.
+const LIST_TIMEOUT: Duration = Duration::from_secs(45);
+/// The throughput of a slow, busy disk.
+const MIN_VERIFIED_BYTES_PER_SECOND: u64 = 16 << 20;
+
 /// A request to deploy local files as a package.
 pub struct Deployment {
     /// The package to create.
@@ -73,6 +78,7 @@ impl Deployment {
             list: modes::file_list(client, &self.unit, &self.content, &self.nodes).await?,
             query: format!("nodes={nodes}&private={}", self.is_private),
             id: format!("{:032x}", rand::random::<u128>()),
+            list_timeout: self.list_timeout() + client.timeout(),
             deadline: Instant::now() + self.timeout,
             progress: match self.is_private {
                 true => Progress::without_events(&self.unit),
@@ -99,6 +105,16 @@ impl Deployment {
             _ = signals.next() => None,
         };
         Err(Failure::new(code, format!("interrupted; {}", result.unwrap_or_else(|| status_hint(&self.unit)))))
+    }
+
+    /// The nodes verify a package that exists before they respond. A submission does not wait for its whole deadline,
+    /// so that it has time left for another dispatcher.
+    fn list_timeout(&self) -> Duration {
+        if !self.is_private {
+            return self.timeout;
+        }
+        let bytes: u64 = self.content.files.iter().map(|file| file.size).sum();
+        LIST_TIMEOUT + Duration::from_secs(bytes / MIN_VERIFIED_BYTES_PER_SECOND)
     }
 
     /// Runs the request to its end. Sets `op` as soon as the package is reserved.

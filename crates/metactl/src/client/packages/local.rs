@@ -42,6 +42,8 @@ const TIMEOUT: Duration = Duration::from_secs(300);
 const MIN_BYTES_PER_SECOND: u64 = 100_000;
 /// A node accepts no longer timeout.
 const MAX_TIMEOUT: Duration = Duration::from_secs(3600);
+/// How often a file's create may fail on its coordinator, which the dispatcher chooses at random each time.
+const MAX_CREATES: usize = 8;
 const BUSY_POLL: Duration = Duration::from_millis(500);
 
 /// An entry of `classpath` or `files`.
@@ -213,16 +215,7 @@ impl RunPackages {
         globals.team.clone_from(&self.owner.team);
         let client = globals.client();
         for LocalFile { path, deployment, .. } in &self.files {
-            let (deadline, mut has_reported) = (Instant::now() + deployment.timeout, false);
-            while let Err(failure) = deployment.deploy(client).await {
-                if Instant::now() > deadline || !is_passing(client, &deployment.unit, &failure).await {
-                    return Err(failure);
-                }
-                if !std::mem::replace(&mut has_reported, true) {
-                    eprintln!("waiting: {}", show::one_line(&failure.to_string()));
-                }
-                tokio::time::sleep(BUSY_POLL).await;
-            }
+            deploy_persistently(client, deployment).await?;
             eprintln!(
                 "{} is deployed as package {}, which is removed when no job needs it",
                 show::one_line(&path.to_string_lossy()),
@@ -255,6 +248,28 @@ impl RunPackages {
         let is_about_a_package = failure.code == NOT_FOUND || failure.has_code(Class::UnitNotReady.code());
         let text = failure.to_string();
         is_about_a_package && self.files.iter().any(|file| text.contains(&file.deployment.unit.to_string()))
+    }
+}
+
+/// Deploys one file. It waits while the file's package is busy, and tries again if the coordinating node fails.
+async fn deploy_persistently(client: Client<'_>, deployment: &Deployment) -> Result<(), Failure> {
+    let deadline = Instant::now() + deployment.timeout;
+    let (mut creates, mut has_waited) = (1, false);
+    loop {
+        let Err(failure) = deployment.deploy(client).await else { return Ok(()) };
+        let cause = show::one_line(&failure.to_string());
+        if Instant::now() > deadline {
+            return Err(failure);
+        } else if failure.is_server_error() && creates < MAX_CREATES {
+            creates += 1;
+            eprintln!("warning: {cause}; trying again");
+        } else if !is_passing(client, &deployment.unit, &failure).await {
+            return Err(failure);
+        } else if !has_waited {
+            has_waited = true;
+            eprintln!("waiting: {cause}");
+        }
+        tokio::time::sleep(BUSY_POLL).await;
     }
 }
 

@@ -44,6 +44,8 @@ pub struct Request<'a> {
     /// The query, without the timeout and the request id.
     pub query: String,
     pub id: String,
+    /// The timeout of each attempt to send the list.
+    pub list_timeout: Duration,
     pub deadline: Instant,
     pub progress: Progress,
 }
@@ -191,7 +193,9 @@ impl Request<'_> {
     async fn send_list(&self) -> Result<Listed, Failure> {
         let path = format!("{}?{}&request={}", path_of(self.unit), self.query_with_timeout(), self.id);
         for _ in 0..COORDINATOR_TRIES {
-            let sent = self.dispatchers.send(Method::PUT, &path, true, async |it| Ok(it.json(&self.list)));
+            let sent = self.dispatchers.send(Method::PUT, &path, true, async |it| {
+                Ok(it.timeout(self.list_timeout).json(&self.list))
+            });
             let reply = Reply::read(sent.await?).await;
             if let Some(error) = &reply.broken {
                 return Err(Failure::unavailable(format!("{error}; {}", status_hint(self.unit))));

@@ -8,7 +8,7 @@ use records::{UnitId, keys::encode_value};
 use reqwest::Method;
 use rest_model::{Missing, MissingFile};
 use tokio::io::AsyncSeekExt as _;
-use tokio::sync::mpsc;
+use tokio::sync::{mpsc, watch};
 use tokio_util::io::ReaderStream;
 
 use super::{files::ListedFile, path_of, progress::Progress};
@@ -92,20 +92,20 @@ impl<'a> Upload<'a> {
         })?;
         let (op, offset) = (encode_value(&self.op), missing.received);
         let path = format!("{}/files/{}?op={op}&offset={offset}", self.path, missing.blake3);
+        let (progress, sent) = watch::channel((offset, file.size));
+        let dispatchers = dispatchers.uploading(sent);
         let response = dispatchers.call(Method::PUT, &path, false, async |request| {
             let failed = |error: std::io::Error| Failure::of_file(&file.at, error);
             let mut bytes = tokio::fs::File::open(&file.at).await.map_err(failed)?;
             bytes.seek(std::io::SeekFrom::Start(offset)).await.map_err(failed)?;
-            let count = count.clone();
+            let (count, progress) = (count.clone(), progress.clone());
             let chunks = ReaderStream::with_capacity(bytes, CHUNK_BYTES).inspect_ok(move |chunk: &Bytes| {
+                progress.send_modify(|(bytes, _)| *bytes += chunk.len() as u64);
                 // The receiver is dropped when the upload ends.
                 let _ = count.send(chunk.len() as u64);
             });
             Ok(request.body(reqwest::Body::wrap_stream(chunks)))
         });
-        response
-            .await
-            .map(|_| ())
-            .map_err(|failure| Failure::new(failure.code, format!("{}: {failure}", file.path)))
+        response.await.map(|_| ()).map_err(|failure| failure.with_context(&file.path))
     }
 }

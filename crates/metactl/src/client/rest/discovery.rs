@@ -127,6 +127,7 @@ impl Dispatchers {
             tls: tls.clone(),
             staleness: globals.accepts_stale.then(|| globals.staleness.clone()),
             retries: globals.retries,
+            upload: None,
         }
     }
 

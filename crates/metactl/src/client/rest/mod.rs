@@ -22,12 +22,15 @@ use reqwest::{
     header::{AUTHORIZATION, HeaderValue},
 };
 
-use self::retries::{BACKOFF, Setback};
 pub use self::{
     download::{PackageFile, Sink},
     reply::{Reply, parse, success},
     retries::Retries,
     upload::JarUpload,
+};
+use self::{
+    retries::{BACKOFF, Setback},
+    upload::{Sent, stalled},
 };
 use crate::{
     address::{protects_token, without_scheme},
@@ -54,6 +57,8 @@ pub struct Dispatchers {
     /// Set if the command accepts stale records.
     staleness: Option<Staleness>,
     retries: Retries,
+    /// The progress of the upload that the requests carry.
+    upload: Option<Sent>,
 }
 
 /// What the failed attempts of one request have left.
@@ -72,6 +77,16 @@ impl Attempts {
         if self.failures.iter().all(|earlier| earlier.to_string() != failure.to_string()) {
             self.failures.push(failure);
         }
+    }
+
+    /// Notes an attempt that was sent and got no response. Fails if the request must not be sent again.
+    fn add_unanswered(&mut self, reason: String, repeatable: bool) -> Result<(), Failure> {
+        if !repeatable {
+            return Err(Failure::unknown(reason));
+        }
+        self.was_sent = true;
+        self.add(Failure::unavailable(reason));
+        Ok(())
     }
 
     fn give_up(self, method: &Method) -> Result<Response, Failure> {
@@ -101,6 +116,11 @@ impl Dispatchers {
             let urls = vec![url.clone()];
             (url.clone(), Self { urls, first: Arc::default(), retries: Retries::Never, ..self.clone() })
         })
+    }
+
+    /// Returns a client that abandons an attempt once `sent` stands still, because an upload has no timeout of its own.
+    pub(super) fn uploading(&self, sent: Sent) -> Self {
+        Self { upload: Some(sent), ..self.clone() }
     }
 
     /// Sends a request with failover, like [`Self::send`], and turns an error status into a failure.
@@ -136,11 +156,18 @@ impl Dispatchers {
             let (mut stale, mut limit) = (None, self.retries.attempts(Setback::Interrupted));
             for index in (first..first + count).map(|index| index % count) {
                 let url = &self.urls[index];
-                let sent = make(self.request(method.clone(), url, path)).await?.send().await;
-                let attempt = match sent {
-                    Ok(response) => self.examine(url, path, repeatable, response, &mut attempts).await?,
-                    Err(error) => {
+                let request = make(self.request(method.clone(), url, path)).await?;
+                let attempt = match self.unless_stalled(request).await {
+                    Ok(Ok(response)) => self.examine(url, path, repeatable, response, &mut attempts).await?,
+                    Ok(Err(error)) => {
                         Attempt::Failed(self.setback(url, &method, repeatable, &error, &mut attempts)?)
+                    }
+                    Err(stall) => {
+                        attempts.add_unanswered(
+                            format!("{}: {stall}", url.trim_start_matches("http://")),
+                            repeatable,
+                        )?;
+                        Attempt::Failed(Setback::TimedOut)
                     }
                 };
                 match attempt {
@@ -163,6 +190,14 @@ impl Dispatchers {
             tokio::time::sleep(backoff.next_delay()).await;
         }
         attempts.give_up(&method)
+    }
+
+    async fn unless_stalled(&self, request: RequestBuilder) -> Result<reqwest::Result<Response>, String> {
+        let Some(sent) = self.upload.clone() else { return Ok(request.send().await) };
+        tokio::select! {
+            response = request.send() => Ok(response),
+            stall = stalled(sent) => Err(stall),
+        }
     }
 
     /// Decides whether a response ends the request.
@@ -196,11 +231,7 @@ impl Dispatchers {
         }
         if proxy::is_gateway_failure(&response) {
             let reason = format!("{}: the proxy returned {status}", url.trim_start_matches("http://"));
-            if !repeatable {
-                return Err(Failure::unknown(reason));
-            }
-            attempts.was_sent = true;
-            attempts.add(Failure::unavailable(reason));
+            attempts.add_unanswered(reason, repeatable)?;
             return Ok(Attempt::Failed(Setback::Interrupted));
         }
         if status == StatusCode::UNAUTHORIZED {
@@ -227,11 +258,11 @@ impl Dispatchers {
             Some(failure) => failure.to_string(),
             None => format!("{address}: {}", innermost_error(error)),
         };
-        if !error.is_connect() && !repeatable {
-            return Err(Failure::unknown(reason));
+        if error.is_connect() {
+            attempts.add(Failure::unavailable(reason));
+        } else {
+            attempts.add_unanswered(reason, repeatable)?;
         }
-        attempts.was_sent |= !error.is_connect();
-        attempts.add(Failure::unavailable(reason));
         Ok(if error.is_timeout() {
             Setback::TimedOut
         } else if error.is_connect() {
@@ -408,6 +439,25 @@ mod tests {
         assert!(unsafe_request.unwrap_err().is_unknown());
         // A later rejection says nothing about the attempt that got no response.
         assert!(post(vec![balancer(vec![None, busy, busy]).await]).await.unwrap_err().is_unknown());
+    }
+
+    #[tokio::test(start_paused = true)]
+    async fn an_upload_to_a_silent_dispatcher_continues_on_the_next() {
+        testkit::pace_clock();
+        let silent = TcpListener::bind(testkit::own_port()).await.unwrap();
+        let urls = [silent.local_addr().unwrap().to_string(), server(Some("200 OK")).await];
+        let urls = urls.iter().map(|address| format!("http://{address}")).collect();
+        tokio::spawn(async move {
+            let (mut stream, _) = silent.accept().await.unwrap();
+            assert_ne!(stream.read(&mut [0; 4096]).await.unwrap(), 0);
+            tokio::time::advance(Duration::from_secs(60)).await;
+            std::future::pending::<()>().await;
+        });
+        let dispatchers = Dispatchers::new(&Globals::offline(None, Duration::from_secs(60)), urls).unwrap();
+        let (_progress, sent) = tokio::sync::watch::channel((0, 1));
+        let dispatchers = dispatchers.uploading(sent);
+        let sent = dispatchers.send(Method::POST, "/run-async", true, async |request| Ok(request)).await;
+        assert_eq!(sent.unwrap().status(), 200);
     }
 
     #[tokio::test(start_paused = true)]

@@ -1,4 +1,4 @@
-//! Streams a local JAR in a multipart request, shows its progress, and detects a stalled upload.
+//! Streams a local JAR in a multipart request, shows its progress, and detects a stalled attempt of any upload.
 
 use std::{
     path::{Path, PathBuf},
@@ -15,6 +15,15 @@ use crate::{exit::Failure, show::Progress};
 
 /// How long the upload may stall. It also bounds the wait for the response, while the dispatcher deploys the JAR.
 const STALL_TIMEOUT: Duration = Duration::from_secs(60);
+
+/// The bytes that the current attempt of an upload has sent, and the size of its file.
+pub type Sent = watch::Receiver<(u64, u64)>;
+
+/// Returns, with a message, once `sent` has not changed for too long.
+pub(super) async fn stalled(mut sent: Sent) -> String {
+    while let Ok(Ok(())) = timeout(STALL_TIMEOUT, sent.changed()).await {}
+    format!("no response for {} s", STALL_TIMEOUT.as_secs())
+}
 
 /// The upload of one JAR, which may be sent to several dispatchers in turn.
 pub struct JarUpload {
@@ -45,23 +54,25 @@ impl JarUpload {
         Ok(Part::stream_with_length(reqwest::Body::wrap_stream(chunks), length).file_name(self.name()))
     }
 
-    /// Awaits `request`, which sends [`Self::part`]. Fails with an unknown outcome if it stalls.
-    pub async fn supervise<T>(
-        &self,
-        request: impl Future<Output = Result<T, Failure>>,
-    ) -> Result<T, Failure> {
-        let (mut sent, mut progress) = (self.sent.subscribe(), Progress::new());
+    /// Subscribes to the progress of [`Self::part`].
+    pub fn sent(&self) -> Sent {
+        self.sent.subscribe()
+    }
+
+    /// Awaits `request`, which sends [`Self::part`], and shows its progress.
+    pub async fn showing_progress<T>(&self, request: impl Future<Output = T>) -> T {
+        let (mut sent, mut progress) = (self.sent(), Progress::new());
         let label = format!("uploading {}:", self.name());
-        let stalled = async {
-            while timeout(STALL_TIMEOUT, sent.changed()).await.is_ok() {
-                let (done, total) = *sent.borrow_and_update();
-                // The response may print warnings, which must not share a line with the bar.
-                if done < total { progress.bytes(&label, done, total) } else { progress.clear() }
+        let mut request = std::pin::pin!(request);
+        loop {
+            tokio::select! {
+                result = &mut request => return result,
+                Ok(()) = sent.changed() => {
+                    let (done, total) = *sent.borrow_and_update();
+                    // The response may print warnings, which must not share a line with the bar.
+                    if done < total { progress.bytes(&label, done, total) } else { progress.clear() }
+                }
             }
-        };
-        tokio::select! {
-            result = request => result,
-            () = stalled => Err(Failure::unknown(format!("no response for {} s", STALL_TIMEOUT.as_secs()))),
         }
     }
 }

@@ -120,4 +120,7 @@ fields!(Unit with Creator {
     /// True if the manifest says which files are executable and which directories are empty, even if none is. False for
     /// a package from a source without that information: a multipart body, or an older client or node.
     "records_modes": bool => pub records_modes, pub(crate) set_records_modes;
+    /// True for a job's local file that more than one submission has sent.
+    #[doc(hidden)]
+    "reused": bool => pub is_reused, pub(crate) set_reused;
 });

@@ -97,6 +97,10 @@ def restart_behind(program: str, setting: Setting) -> None:
                 clients.await_more(6)
                 cluster.hosts[name].restart(number)
                 until(f"{name} is ready", lambda name=name: is_ready(cluster, name))
+        silent = cluster.hosts["dispatcher-1"]
+        silent.send(signal.SIGSTOP)
+        clients.await_more(12)
+    silent.send(signal.SIGCONT)
     clients.verify()
 
     succeed([*clients.metactl, *submit_words(cluster, "service-1", waits=False)])
@@ -105,7 +109,7 @@ def restart_behind(program: str, setting: Setting) -> None:
         cluster.hosts[name].stop(signal.SIGKILL)
     until("no dispatcher is ready", lambda: not any(is_ready(cluster, name) for name in cluster.named("dispatcher")), every=1)
     # The balancer's checks have failed after this time.
-    time.sleep(5)
+    time.sleep(20)
     pages = [balancer.get("/ui/runs", token) for _ in range(4)]
     check("the console is reachable in an outage", all(status == 200 and "service-1" in page for status, page in pages), pages)
     status = attempt([*clients.metactl, "run", "status", "service-1"])
