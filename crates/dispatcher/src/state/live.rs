@@ -6,9 +6,10 @@ use cluster_member::watch_cache::{CacheOptions, WatchCache};
 use meta_client::Kv;
 use meta_types::RangeRequest;
 use process_kit::{Metrics, Readiness, Shutdown};
-use records::Scope;
+use records::keys::JarKey;
 use records::kinds::Process;
 use records::live::LiveWork;
+use records::{Scope, View};
 use tokio::sync::OwnedRwLockReadGuard;
 
 use super::ended_jobs::CountEndedJobs;
@@ -40,15 +41,28 @@ impl AppState {
         &self,
         freshness: Freshness,
     ) -> Result<OwnedRwLockReadGuard<JobSnapshot>, ApiError> {
+        let view = match self.cached(freshness).await? {
+            Some(view) => view,
+            None => LiveWork::jobs().read(&StoreReader::new(self, freshness), &[]).await?.into(),
+        };
+        Ok(self.last_jobs.at(view).await)
+    }
+
+    /// Returns the nodes, the packages and the JARs: from the watch cache, unless that lags.
+    pub(crate) async fn packages_and_nodes(&self, freshness: Freshness) -> Result<View, ApiError> {
+        match self.cached(freshness).await? {
+            Some(view) => Ok(self.restrict(view)),
+            None => Ok(self.view(Scope::packages().and_all::<JarKey>(), freshness).await?),
+        }
+    }
+
+    /// Returns the watch cache's view, or `None` if it is not as fresh as required.
+    async fn cached(&self, freshness: Freshness) -> Result<Option<View>, ApiError> {
         let revision = match freshness {
             Freshness::Linearizable => self.piece(RangeRequest::get("/node/")).await?.revision,
             // Accept any view that the cache has loaded.
             Freshness::Stale => 1,
         };
-        let view = match self.mirror.view_at(revision).await {
-            Some(view) => view,
-            None => LiveWork::jobs().read(&StoreReader::new(self, freshness), &[]).await?.into(),
-        };
-        Ok(self.last_jobs.at(view).await)
+        Ok(self.mirror.view_at(revision).await)
     }
 }

@@ -2,7 +2,7 @@
 
 use std::collections::{BTreeMap, BTreeSet};
 
-use meta_client::Stored;
+use meta_client::{Stored, TypedKey as _};
 use serde::{Deserialize, Serialize};
 use utoipa::ToSchema;
 
@@ -102,9 +102,8 @@ struct Expected<'a> {
 /// the node's listing, or `None` if the node did not respond. Scope: [`crate::Scope::packages`].
 pub fn node_packages(view: &View, node: &str, disk: Option<&[Found]>) -> Result<Vec<NodePackage>, Rejection> {
     let rows: BTreeMap<UnitId, Stored<Copy>> = view
-        .all::<CopyKey>()?
+        .selected::<CopyKey>(CopyKey::PREFIX, &|key| key.node == node)?
         .into_iter()
-        .filter(|(key, _)| key.node == node)
         .map(|(key, row)| (key.unit, row))
         .collect();
     let on_disk: BTreeMap<(&str, &str), &Found> =

@@ -120,7 +120,7 @@ pub async fn on_node(
     let app = app.visible_to(request.extensions());
     check_node(&node)?;
     let freshness = Stale::of(&request)?.freshness();
-    let view = app.view(Scope::packages(), freshness).await?;
+    let view = app.packages_and_nodes(freshness).await?;
     let alive = view.get(&NodeKey { node: node.clone() })?;
     let (status, disk, disk_error) = match alive {
         None => ("OFFLINE", None, Some("the node is not alive".to_owned())),
@@ -131,7 +131,7 @@ pub async fn on_node(
     };
     // Read the records again, so that changes made during the request to the node are not reported as drift.
     let view = match disk {
-        Some(_) => app.view(Scope::packages(), freshness).await?,
+        Some(_) => app.packages_and_nodes(freshness).await?,
         None => view,
     };
     let found: Option<Vec<Found>> =

@@ -12,7 +12,7 @@ use records::keys::{JobOwnerKey, NodeKey, RunKey, RunOwnerKey, RunTokenKey};
 use records::record::{Phase, RunResult, RunToken, TokenEnd};
 use records::runs::RunState;
 use records::time::rfc3339;
-use records::{Rejection, Scope, TriggerId, View, live};
+use records::{JobId, Rejection, Scope, TriggerId, View, live};
 use rest_model::{ErrorResponse, RunGone, RunStatus};
 use tokio::time::Instant;
 
@@ -22,7 +22,7 @@ use crate::error::{ApiError, bad_request};
 use crate::params::{Stale, parameters_of, revision_of, stale_of, wait_of};
 use crate::public_url::PublicUrl;
 use crate::services::wait::{wait_until_watching, while_cached_in_progress};
-use crate::state::AppState;
+use crate::state::{AppState, Freshness};
 
 /// Returns the status and result of a run.
 ///
@@ -71,12 +71,13 @@ pub async fn status(
             break (view, run.value);
         }
     };
-    // Only a job whose owner key has no lease can wait for an unreachable host, so no other needs the nodes.
-    let mut state = if view.readable(&JobOwnerKey::new(&run.job))?.is_some_and(|owner| owner.lease == 0) {
-        view = app.view(Scope::run(&trigger).and_job(&run.job).and_nodes(), freshness).await?;
-        RunState::read(&view, &run.job, Some(&trigger), now_ms())?
-    } else {
-        RunState::of_run(&view, run, now_ms())?
+    // Only a job whose owner key has no lease can wait for an unreachable host, so no other needs a node's record.
+    let mut state = match view.readable(&JobOwnerKey::new(&run.job))?.filter(|owner| owner.lease == 0) {
+        Some(owner) => {
+            view = read_with_owner(&app, Scope::run(&trigger), &run.job, &owner.node, freshness).await?;
+            RunState::read(&view, &run.job, Some(&trigger), now_ms())?
+        }
+        None => RunState::of_run(&view, run, now_ms())?,
     };
     // The watch cache has the nodes, which saves every poll of a waiting run a read of all of them.
     if !view.snapshot().covers_prefix(NodeKey::PREFIX.as_bytes()) {
@@ -88,6 +89,26 @@ pub async fn status(
         Some(status) => Ok(respond::ok(&status)),
         None => of_token(&trigger, state.token.as_ref()),
     }
+}
+
+/// Reads a job with the registration of `node`, which owned it. It reads all nodes only if that one has gone or no longer
+/// owns the job.
+async fn read_with_owner(
+    app: &AppState,
+    scope: Scope,
+    job: &JobId,
+    node: &str,
+    freshness: Freshness,
+) -> Result<View, ApiError> {
+    let (scope, key) = (scope.and_job(job), NodeKey { node: node.to_owned() });
+    let view = app.view(scope.clone().and_key(&key), freshness).await?;
+    let found = view.readable(&JobOwnerKey::new(job))?.zip(view.readable(&key)?);
+    if found
+        .is_some_and(|(owner, registration)| owner.node == node && owner.work_dir == registration.work_dir)
+    {
+        return Ok(view);
+    }
+    Ok(app.view(scope.and_nodes(), freshness).await?)
 }
 
 /// The parameters of a long poll.

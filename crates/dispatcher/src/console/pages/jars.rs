@@ -10,12 +10,12 @@ use records::record::Jar;
 
 use super::PageResult;
 use crate::console::context::Context;
-use crate::console::data::packages_and_nodes;
 use crate::console::html::format::{ago, bytes};
 use crate::console::html::{Action, Page, Paging, Section, badge, empty, package_parts, table};
+use crate::state::Freshness;
 
 pub(in crate::console) async fn show(context: Context) -> PageResult {
-    let view = packages_and_nodes(&context.app).await?;
+    let view = context.app.packages_and_nodes(Freshness::Linearizable).await?;
     let mut jars = view.all::<JarKey>()?;
     jars.sort_by_key(|(_, jar)| Reverse(jar.uploaded_at_ms));
     let paging = Paging::of(&context, "page", &jars);

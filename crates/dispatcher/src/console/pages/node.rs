@@ -11,12 +11,12 @@ use records::{Rejection, Scope, View};
 use super::PageResult;
 use crate::console::context::Context;
 use crate::console::data::nodes::{self, LiveNode};
-use crate::console::data::packages_and_nodes;
 use crate::console::html::format::{ago, utc};
 use crate::console::html::{
     Page, Paging, Section, Tone, badge, callout, card, empty, fact, node_parts, package_parts, pairs,
 };
 use crate::error::ApiError;
+use crate::state::Freshness;
 
 pub(in crate::console) async fn show(context: Context, Path(name): Path<String>) -> PageResult {
     check_node(&name)?;
@@ -24,7 +24,8 @@ pub(in crate::console) async fn show(context: Context, Path(name): Path<String>)
         html! { a href=(context.url_with("/ui/runs", &[("node", &name)])) { "All runs on this node" } };
     let content = match nodes::read(&context.app).await?.iter().find(|node| node.name == name) {
         Some(node) => {
-            let packages = packages(&context, &packages_and_nodes(&context.app).await?, &name)?;
+            let packages =
+                packages(&context, &context.app.packages_and_nodes(Freshness::Linearizable).await?, &name)?;
             html! {
                 header.page-head {
                     div.title { h1 { (name) } (badge(node.state())) }

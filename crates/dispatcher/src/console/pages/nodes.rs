@@ -11,13 +11,14 @@ use records::record::{NodeSeen, Role, UserRole};
 use super::PageResult;
 use crate::console::context::Context;
 use crate::console::data::nodes::{self, LiveNode};
-use crate::console::data::packages_and_nodes;
 use crate::console::html::format::{ago, count};
 use crate::console::html::{Page, Paging, Section, Tone, badge, card, empty, field, node_parts, table};
+use crate::state::Freshness;
 
 pub(in crate::console) async fn show(context: Context) -> PageResult {
     let app = &context.app;
-    let (mut live, packages) = tokio::try_join!(nodes::read(app), packages_and_nodes(app))?;
+    let (mut live, packages) =
+        tokio::try_join!(nodes::read(app), app.packages_and_nodes(Freshness::Linearizable))?;
     let mut left = departed(&app.fresh(departures_scope()).await?)?;
     let search = context.params.text("q").unwrap_or_default();
     let matches = |name: &str| name.to_lowercase().contains(&search.to_lowercase());

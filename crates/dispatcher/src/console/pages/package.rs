@@ -10,18 +10,18 @@ use records::{Rejection, Scope, UnitId};
 
 use super::PageResult;
 use crate::console::context::Context;
-use crate::console::data::packages_and_nodes;
 use crate::console::html::format::{ago, bytes, count};
 use crate::console::html::package_parts::{self, copy_state};
 use crate::console::html::{Action, Page, Paging, Section, Tone, badge, callout, card, empty, table};
 use crate::error::ApiError;
+use crate::state::Freshness;
 
 pub(in crate::console) async fn show(
     context: Context,
     Path((name, version)): Path<(String, String)>,
 ) -> PageResult {
     let id = UnitId::new(&name, &version)?;
-    let view = packages_and_nodes(&context.app).await?;
+    let view = context.app.packages_and_nodes(Freshness::Linearizable).await?;
     let missing = || Rejection::not_found(format!("there is no package {id}; it may have been removed"));
     let unit = view.get(&UnitKey::new(&id))?.ok_or_else(missing)?.value;
     let (package, refs) = (package_status(&view, &id)?, refs(&view, &id)?);

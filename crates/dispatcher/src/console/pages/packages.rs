@@ -9,15 +9,15 @@ use records::{Rejection, UnitId};
 
 use super::PageResult;
 use crate::console::context::Context;
-use crate::console::data::packages_and_nodes;
 use crate::console::html::format::{bytes, count};
 use crate::console::html::{Page, Paging, Section, badge, empty, field, package_parts, table};
+use crate::state::Freshness;
 
 /// The most nodes that get a column. With more, a package's own page lists them.
 const MAX_COLUMNS: usize = 8;
 
 pub(in crate::console) async fn show(context: Context) -> PageResult {
-    let view = packages_and_nodes(&context.app).await?;
+    let view = context.app.packages_and_nodes(Freshness::Linearizable).await?;
     let search = context.params.text("q").unwrap_or_default();
     let mut units = view.all::<UnitKey>()?;
     units.retain(|(key, unit)| {

@@ -15,10 +15,11 @@ use serde_json::json;
 
 use super::PageResult;
 use crate::console::context::Context;
-use crate::console::data::{packages_and_nodes, run_details};
+use crate::console::data::run_details;
 use crate::console::html::format::{quoted, utc};
 use crate::console::html::{Page, Section, field, team_field, upload_footer};
 use crate::error::ApiError;
+use crate::state::Freshness;
 
 /// The most uploaded JARs, and the most packages, that the form suggests.
 const MAX_CHOICES: usize = 100;
@@ -34,7 +35,8 @@ struct Draft {
 
 pub(in crate::console) async fn show(context: Context) -> PageResult {
     context.app.check_submit_enabled()?;
-    let (draft, view) = (draft(&context).await?, packages_and_nodes(&context.app).await?);
+    let (draft, view) =
+        (draft(&context).await?, context.app.packages_and_nodes(Freshness::Linearizable).await?);
     let stated = &draft.stated;
     // Text fields lose details such as line breaks in values, so the script sends these for unchanged fields.
     let original = json!({

@@ -5,7 +5,7 @@ use std::{
     time::Duration,
 };
 
-use futures_util::future::join_all;
+use futures_util::{StreamExt as _, stream};
 use records::{
     UnitId, View,
     packages::{NodePackage, PackageStatus, packages},
@@ -14,6 +14,9 @@ use reqwest::Method;
 use rest_model::NodePackages;
 
 use crate::{client::Client, client::rest::parse, exit::Failure};
+
+/// The most nodes that are asked for their disks at once.
+const CONCURRENT_NODES: usize = 32;
 
 /// The copies of one package.
 pub struct Copies {
@@ -86,7 +89,9 @@ async fn drift(client: Client<'_>, packages: &[PackageStatus], timeout: Duration
     let ask = async |node: &String| {
         parse::<NodePackages>(dispatchers.simple(Method::GET, &super::node_path(node), timeout).await?).await
     };
-    for disk in join_all(nodes.into_iter().map(ask)).await.into_iter().flatten() {
+    let mut disks = stream::iter(nodes).map(ask).buffer_unordered(CONCURRENT_NODES);
+    while let Some(disk) = disks.next().await {
+        let Ok(disk) = disk else { continue };
         for row in disk.packages {
             if let Some(reason) = damage(&row) {
                 drift.insert([disk.node.clone(), row.name, row.version], reason);
