@@ -88,6 +88,7 @@ async fn the_console_filters_deployments() {
 /// Starts an application whose JobManager sets a cookie, and responds with the request that it got.
 async fn with_hostile_job_manager() -> Secured {
     let site = Secured::start().await;
+    site.add_state_checker().await;
     let fields = json!({ "mode": "application", "jobId": JOB, "parallelism": 1, "flinkConfiguration": {} });
     assert_response(&site.submit("alice", "t", &site.upload("alice").await, fields).await, 200, "");
     let listener = tokio::net::TcpListener::bind(testkit::own_port()).await.unwrap();

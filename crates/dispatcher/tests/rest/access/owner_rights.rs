@@ -52,7 +52,7 @@ async fn upload(site: &Secured, user: &str, name: &str) -> (Answer, String) {
         json!({ "files": [{ "path": "conf", "size": 1, "blake3": hash(b"1") }] }),
     );
     let response = site.send_json(user, &format!("PUT {path}?private=true"), &list).await;
-    if let Some(op) = response.json["op"].as_str() {
+    if let Some(op) = response.json["op"].as_str().filter(|_| response.status == 202) {
         if response.json["missing"] != json!([]) {
             let sent =
                 site.send(site.request(user, &format!("PUT {path}/files/{}?op={op}", hash(b"1"))), "1").await;
@@ -106,7 +106,7 @@ async fn a_change_of_a_secrets_list_names_what_it_stops() {
     for (user, name) in [("alice", "own"), ("bob", "nightly"), ("admin/pay", "hidden")] {
         assert_response(&apply_with_jar(&site, user, name, run.clone(), &hello_jar()).await, 200, "");
     }
-    let waiting = json!({ "secretEnv": { "DB": "db" }, "mode": "application" });
+    let waiting = json!({ "secretEnv": { "DB": "db" } });
     assert_response(&site.submit("bob", "once", &site.upload("bob").await, waiting).await, 200, "");
     assert!(put("").await.is_empty());
 
@@ -128,9 +128,8 @@ async fn a_retry_is_equal_if_its_files_are_whatever_their_packages_are_called() 
     let version = shared.split_once(':').unwrap().1;
     let renamed = format!("{}:{version}", owned_names("cp-conf", "alice")[0]);
     for field in ["packages", "files"] {
-        let submit = async |package: &str| {
-            site.submit("alice", field, &jar, json!({ field: [package], "mode": "application" })).await
-        };
+        let submit =
+            async |package: &str| site.submit("alice", field, &jar, json!({ field: [package] })).await;
         assert_response(&submit(&shared).await, 200, "");
         assert_eq!(submit(&renamed).await.header("idempotency-replayed"), Some("true"));
         for other in [format!("cp-conf:{}", content_version("conf", &hash(b"2"))), format!("lib:{version}")] {

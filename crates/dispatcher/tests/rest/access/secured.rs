@@ -44,7 +44,7 @@ pub struct Secured {
     pub directory: tempfile::TempDir,
     pub flink: String,
     tokens: BTreeMap<&'static str, String>,
-    shutdown: Shutdown,
+    pub shutdown: Shutdown,
     roles: Roles,
 }
 

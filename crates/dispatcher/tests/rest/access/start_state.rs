@@ -9,11 +9,10 @@ use meta_client::Kv;
 use meta_types::PutRequest;
 use records::keys::NodeKey;
 use records::nodes::{Register, register};
-use records::record::{Capability, Role};
+use records::record::{Capability, Node, Role};
 use records::{Scope, View, carry_out};
 use serde_json::{Value, json};
 use tls_kit::{AcceptPolicy, ClientAuth, Tls};
-use tokio_util::sync::{CancellationToken, DropGuard};
 
 use super::secured::{Secured, assert_response};
 use super::teams::record;
@@ -46,29 +45,19 @@ async fn list() -> Json<Value> {
     Json(json!({ "directory": "file:///state", "entries": [entry] }))
 }
 
-pub struct Site {
-    pub secured: Secured,
-    pub jar: String,
-    _node: DropGuard,
-}
-
-impl Site {
-    /// Alice has a run, and her team `pay` the deployment `pay`. Bob is in the team `ads`.
-    pub async fn start() -> Self {
-        let (secured, end) = (Secured::start().await, CancellationToken::new());
-        secured.create_team("pay", true, &["alice=submitter"]).await;
-        secured.create_team("ads", false, &["alice=submitter", "bob=submitter"]).await;
-        let site = Self { jar: secured.upload("admin").await, secured, _node: end.clone().drop_guard() };
-        assert_response(&site.submit("bob", json!({ "jobId": EXPIRED_JOB })).await, 503, "omit jobId");
-        assert_response(&site.submit("admin", from("/old/s")).await, 503, "no node that could run");
-        site.add_node(end).await;
-        assert_response(&site.submit("alice", json!({ "jobId": ALICES_JOB })).await, 200, "");
-        assert_response(&site.apply("alice/pay", "pay", json!({})).await, 200, "");
-        site
+impl Secured {
+    /// Lets submitters choose the job ids of applications, which then wait. The node gets no jobs and no packages.
+    pub async fn add_state_checker(&self) {
+        self.add_flink_node(|node| {
+            node.stopping = true;
+            node.set_disk_problem(Some("full"));
+        })
+        .await;
     }
 
-    async fn add_node(&self, end: CancellationToken) {
-        let Secured { kv, pki, .. } = &self.secured;
+    /// Adds a node with Flink that responds to the checks of state, and runs nothing.
+    async fn add_flink_node(&self, change: impl FnOnce(&mut Node)) {
+        let Secured { kv, pki, .. } = self;
         let tls = Tls::load(pki.options(Some(&pki.issue("n", Some(tls_kit::Role::Node))))).unwrap();
         let acceptor = tls.acceptor(AcceptPolicy::new("mock", ClientAuth::Required)).unwrap();
         let listener = tokio::net::TcpListener::bind("127.0.0.1:0").await.unwrap();
@@ -86,6 +75,7 @@ impl Site {
         node.advertise(line);
         node.set_flink_line(Some("2.3"));
         node.advertise(Capability::FLINK_APPLICATIONS);
+        change(&mut node);
         let routes = Router::new()
             .route("/state/start", post(report))
             .route("/state/occupied", post(occupied))
@@ -95,10 +85,31 @@ impl Site {
             listener,
             Some(acceptor),
             routes,
-            end,
+            self.shutdown.token(),
         ));
         let request = Register { name: "n".into(), node, lease: kv.grant(Duration::from_secs(600)).id };
         carry_out(kv as &dyn Kv, &Scope::registration(), |view| register(view, &request)).await.unwrap();
+    }
+}
+
+pub struct Site {
+    pub secured: Secured,
+    pub jar: String,
+}
+
+impl Site {
+    /// Alice has a run, and her team `pay` the deployment `pay`. Bob is in the team `ads`.
+    pub async fn start() -> Self {
+        let secured = Secured::start().await;
+        secured.create_team("pay", true, &["alice=submitter"]).await;
+        secured.create_team("ads", false, &["alice=submitter", "bob=submitter"]).await;
+        let site = Self { jar: secured.upload("admin").await, secured };
+        assert_response(&site.submit("bob", json!({ "jobId": EXPIRED_JOB })).await, 503, "omit jobId");
+        assert_response(&site.submit("admin", from("/old/s")).await, 503, "no node that could run");
+        site.secured.add_flink_node(|_| {}).await;
+        assert_response(&site.submit("alice", json!({ "jobId": ALICES_JOB })).await, 200, "");
+        assert_response(&site.apply("alice/pay", "pay", json!({})).await, 200, "");
+        site
     }
 
     pub fn run(&self, mut fields: Value) -> Value {

@@ -276,6 +276,7 @@ async fn a_damaged_team_is_private_and_a_certificate_cannot_pose_as_a_team() {
 #[tokio::test]
 async fn an_adopted_job_joins_the_team_with_its_program_and_keeps_its_secrets() {
     let (site, job) = (Secured::start().await, "1".repeat(32));
+    site.add_state_checker().await;
     site.create_team("pay", true, &["alice=admin"]).await;
     site.create_team("next", true, &["alice=submitter"]).await;
     assert_response(&site.send(site.request("alice", "PUT /secrets/own"), "x").await, 200, "");

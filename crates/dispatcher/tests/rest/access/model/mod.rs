@@ -77,6 +77,7 @@ impl World {
             (options.single_enable, options.auth_max_failures) = (false, 0)
         })
         .await;
+        site.add_state_checker().await;
         let peer = site.peer_with("robot", Some(tls_kit::Role::Viewer));
         let callers = vec![
             Caller {
@@ -278,7 +279,7 @@ impl World {
         Some("creation")
     }
 
-    /// No node has Flink, so such a run waits.
+    /// No node with Flink takes jobs, so such a run waits.
     fn run(&self) -> Value {
         json!({ "jarId": self.jar, "mode": "application" })
     }
@@ -335,6 +336,7 @@ impl World {
             return None;
         };
         Box::pin(self.site.restore(&snapshot)).await;
+        self.site.add_state_checker().await;
         self.model = model;
         self.end_sessions(|_| true);
         Some("restore")
