@@ -99,8 +99,10 @@ def restart_behind(program: str, setting: Setting) -> None:
                 until(f"{name} is ready", lambda name=name: is_ready(cluster, name))
         silent = cluster.hosts["dispatcher-1"]
         silent.send(signal.SIGSTOP)
+        # nsenter stops with its child, and continues it when it is continued itself.
+        setting.stack.callback(silent.process.send_signal, signal.SIGCONT)
         clients.await_more(12)
-    silent.send(signal.SIGCONT)
+    silent.process.send_signal(signal.SIGCONT)
     clients.verify()
 
     succeed([*clients.metactl, *submit_words(cluster, "service-1", waits=False)])
