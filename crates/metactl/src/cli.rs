@@ -14,7 +14,6 @@ use reqwest::header::HeaderValue;
 
 use crate::{
     address::{is_tls, with_tls, without_scheme},
-    client::Retries,
     exit::Failure,
     tls::Credentials,
 };
@@ -63,6 +62,18 @@ pub struct Globals {
     pub command_timeout: Duration,
     /// How often a request to the dispatchers is repeated.
     pub retries: Retries,
+}
+
+/// How persistent a command is.
+#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
+pub enum Retries {
+    /// For a probe of one dispatcher.
+    Never,
+    /// Repeats what fails quickly, so that `--command-timeout` still bounds the wait for each address.
+    #[default]
+    Brief,
+    /// Outlasts the time in which a load balancer and the store notice a lost host.
+    Submission,
 }
 
 /// The age of the records that a command has read last, if they were stale. Clones share it.

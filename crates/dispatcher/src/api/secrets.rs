@@ -8,6 +8,7 @@ use cluster_member::now_ms;
 use flink_rest::{RestError, respond};
 use http::StatusCode;
 use records::keys::SecretKey;
+use records::owner_rights::denied_a_secret;
 use records::ownership::describe_owner;
 use records::secrets::{self, Cipher as _, MAX_VALUE_BYTES, PutSecret};
 use records::{Rejection, Scope};
@@ -92,7 +93,7 @@ async fn denial_warnings(
         .await
         .ok_or_else(|| unavailable("the watch cache is behind"))?;
     let mut warnings = Vec::new();
-    for (owner, objects) in secrets::denied(&view, name, &secret)? {
+    for (owner, objects) in denied_a_secret(&view, name, &secret)? {
         let stopped = match objects.split_at(objects.len().min(MAX_NAMED)) {
             _ if put.actor.audience().hides_owner(Some(&owner)) => {
                 // The list has shown this team to the caller, but nothing has shown its jobs.

@@ -36,7 +36,7 @@ pub use self::{
     job_name::{JobName, LONG_PREFIX, SHORT_PREFIX},
     nodes::{NodeState, NodeSummary, Presence},
     raw::RawStore,
-    rest::{Dispatchers, PackageFile, Retries, Sink},
+    rest::{Dispatchers, PackageFile, Sink},
     runs::{Report, find_job},
     source::{Live, load_at, load_from},
     tokens::TokenSummary,

@@ -3,11 +3,14 @@
 //! The role admin gives an object nothing, because the store cannot tell when an owner loses that role: a certificate's role
 //! is not recorded, and a person's groups are those of their last login. Only the reserved user `admin` never loses it.
 
+mod denied;
 mod migration;
 pub mod state;
 
 use std::collections::BTreeSet;
 
+#[doc(hidden)]
+pub use self::denied::denied_a_secret;
 pub use self::migration::{Migrated, migrate, migration_scope};
 use crate::audience::Audience;
 use crate::keys::{SecretKey, TeamKey, UnitKey};

@@ -8,7 +8,6 @@
 //!
 //! Flink prints its settings, so nodes and dispatchers hide the values that a job has received as settings.
 
-mod denied;
 mod origin;
 mod retired;
 
@@ -17,8 +16,6 @@ use std::collections::{BTreeMap, BTreeSet};
 use meta_client::{Stored, TypedKey as _};
 use meta_types::Revision;
 
-#[doc(hidden)]
-pub use self::denied::denied;
 pub use self::origin::{origin, origin_scope};
 pub use self::retired::{original_name, sweep, unused_values};
 pub(crate) use self::retired::{retire, retired_key};

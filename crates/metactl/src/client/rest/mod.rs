@@ -25,7 +25,6 @@ use reqwest::{
 pub use self::{
     download::{PackageFile, Sink},
     reply::{Reply, parse, success},
-    retries::Retries,
     upload::JarUpload,
 };
 use self::{
@@ -34,7 +33,7 @@ use self::{
 };
 use crate::{
     address::{protects_token, without_scheme},
-    cli::Staleness,
+    cli::{Retries, Staleness},
     exit::Failure,
     show,
     tls::Credentials,

@@ -7,20 +7,10 @@ use std::time::Duration;
 
 use retry_policy::Policy;
 
+use crate::cli::Retries;
+
 /// The delay between two rounds over all addresses.
 pub(super) const BACKOFF: Policy = Policy::new(Duration::from_millis(200), Duration::from_secs(4));
-
-/// How persistent a command is.
-#[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
-pub enum Retries {
-    /// For a probe of one dispatcher.
-    Never,
-    /// Repeats what fails quickly, so that `--command-timeout` still bounds the wait for each address.
-    #[default]
-    Brief,
-    /// Outlasts the time in which a load balancer and the store notice a lost host.
-    Submission,
-}
 
 /// Why an attempt has failed.
 #[derive(Debug, Clone, Copy)]

@@ -11,9 +11,9 @@ use rest_model::{DeploymentRequest, RunRequest, ScheduleRequest};
 use serde::Serialize;
 
 use super::jar::LocalJar;
-use crate::cli::Globals;
+use crate::cli::{Globals, Retries};
 use crate::client::packages::{FileOwner, RunPackages};
-use crate::client::{Retries, preview_with_stub};
+use crate::client::preview_with_stub;
 use crate::commands::jobs::job_file::{JobFile, Settings};
 use crate::commands::jobs::{deployment, schedule};
 use crate::exit::{Failure, JOB_FAILED, NOT_FOUND, USAGE};

@@ -14,8 +14,7 @@ use super::{
     wait::{follow, wait},
 };
 use crate::{
-    cli::Globals,
-    client::Retries,
+    cli::{Globals, Retries},
     client::packages::{Input, RunPackages},
     exit::{CommandResult, Failure},
     show,

@@ -2,17 +2,21 @@
 
 use std::collections::BTreeMap;
 
-use super::check_use;
+use super::OwnerRights;
 use crate::keys::{DeploymentKey, JobKey, ScheduleKey, SecretGrantKey};
-use crate::owner_rights::OwnerRights;
 use crate::record::Secret;
 use crate::refusal::Rejection;
+use crate::secrets::check_use;
 use crate::view::View;
 
 /// Returns what cannot start its next job or attempt, such as `deployment billing`, by the owner who lacks the right.
 /// Scope: a dispatcher's watch cache.
 #[doc(hidden)]
-pub fn denied(view: &View, name: &str, secret: &Secret) -> Result<BTreeMap<String, Vec<String>>, Rejection> {
+pub fn denied_a_secret(
+    view: &View,
+    name: &str,
+    secret: &Secret,
+) -> Result<BTreeMap<String, Vec<String>>, Rejection> {
     let mut denied: BTreeMap<String, Vec<String>> = BTreeMap::new();
     let mut note = |owner: Option<&str>, object: String| {
         if let Some(owner) = owner.filter(|_| check_use(name, secret, owner).is_err()) {
