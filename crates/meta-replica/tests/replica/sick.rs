@@ -189,6 +189,8 @@ async fn a_leader_hands_over_only_to_a_faster_replica() {
 
     drop(followers_hang);
     write.await.unwrap();
+    // On a busy disk, the first write may have arrived during an earlier operation of the leader, and then proves nothing.
+    put(&mut KvClient::new(channel(follower.client_addr()).await), "k", "x").await;
     status_when(follower, |status| status.leader != 0 && Some(status.leader) != before.0).await;
     drop(leader_hangs);
 }
