@@ -5,7 +5,7 @@ use std::path::Path;
 
 use anyhow::{Result, ensure};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use serde_json::json;
+use serde_json::{Value, json};
 use testkit::cluster::{Cluster, ClusterOptions};
 use testkit::rest::Rest;
 
@@ -66,7 +66,11 @@ impl Target {
         if self.labelled {
             request["labels"] = json!({ "team": (["a", "b", "c", "d"][number % 4]) });
         }
-        let (mut status, mut body) = self.rest.post("/run-async", &request).await?;
+        self.until_completed(&trigger, self.rest.post("/run-async", &request).await?).await
+    }
+
+    /// Waits until a run has completed, given the status and the body of its submission's response.
+    pub async fn until_completed(&self, trigger: &str, (mut status, mut body): (u16, Value)) -> Result<()> {
         while status == 200 && body["status"]["id"] != "COMPLETED" {
             (status, body) = self.rest.get(&format!("/run-async/{trigger}?wait=10s")).await?;
         }

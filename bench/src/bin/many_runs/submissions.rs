@@ -6,12 +6,14 @@
 use std::path::Path;
 use std::time::Duration;
 
-use anyhow::{Context as _, Result, ensure};
+use anyhow::{Context as _, Result, bail, ensure};
 use hyper::{HeaderMap, Method};
 use meta_api::pb::etcdserverpb::RangeRequest;
 use meta_api::pb::etcdserverpb::kv_client::KvClient;
 use meta_client::{EtcdOptions, etcd};
 use raft_tests::figures::cpu;
+use serde_json::json;
+use testkit::cluster::{Cluster, ClusterOptions};
 use testkit::rest::connector_of;
 use tls_kit::Connector;
 
@@ -22,8 +24,8 @@ use crate::{nomad, report_median};
 const WARM_UP: usize = 500;
 const SUBMISSIONS: usize = 10_000;
 const QUERIES: usize = 20_000;
-/// The finished runs whose status is queried.
-const FINISHED: usize = 100;
+/// The runs whose status is queried: first finished ones, and then running ones.
+const QUERIED: usize = 100;
 /// The gRPC connections to each replica.
 const CHANNELS: usize = 3;
 
@@ -32,6 +34,7 @@ struct Round {
     /// The CPU time of all servers for one submission.
     cpu_micros: f64,
     queries_per_second: f64,
+    running_queries_per_second: f64,
     gets_per_second: f64,
 }
 
@@ -59,22 +62,44 @@ pub async fn measure(released: &Path, bin: &Path, rounds: usize) -> Result<()> {
         of(|it| it.queries_per_second),
         "",
     );
+    report_median("the same for running runs", of(|it| it.running_queries_per_second), "");
     let beside_gets = pairs.iter().map(|(_, new)| (new.gets_per_second, new.queries_per_second)).collect();
-    report_median("the same, beside gets", beside_gets, "at least 0.5");
+    report_median("status queries of finished runs, beside gets", beside_gets, "at least 0.5");
     Ok(())
 }
 
 async fn round(bin: &Path) -> Result<Round> {
     let target = Target::start_secured(bin).await?;
     let member = Member::create(&target, bin).await?;
-    target.run_all(0..FINISHED).await?;
+    target.run_all(0..QUERIED).await?;
     let (queries_per_second, gets_per_second) = (member.query().await?, gets(&target).await?);
     member.submit(WARM_UP).await?;
     let cpu_seconds = || target.cluster.pids.values().map(|pid| cpu(*pid).as_secs_f64()).sum::<f64>();
     let before = cpu_seconds();
     let submissions = member.submit(SUBMISSIONS).await?;
     let cpu_micros = (cpu_seconds() - before) * 1e6 / SUBMISSIONS as f64;
-    Ok(Round { submissions, cpu_micros, queries_per_second, gets_per_second })
+    drop(target);
+    let running_queries_per_second = query_running(bin).await?;
+    Ok(Round { submissions, cpu_micros, queries_per_second, running_queries_per_second, gets_per_second })
+}
+
+/// Returns the rate of status queries in a cluster of its own, whose jobs sleep.
+async fn query_running(bin: &Path) -> Result<f64> {
+    let options = ClusterOptions::new(3, 2, 2).java("#!/bin/sh\nexec sleep 600\n");
+    let options = options.set("node.slots", QUERIED.to_string());
+    let target = Target::on(Cluster::start_from(bin, &options)).await?;
+    for number in 0..QUERIED {
+        let request = json!({ "jarId": target.jar, "triggerId": format!("{TRIGGER}{number}") });
+        let (status, body) = target.rest.post("/run-async", &request).await?;
+        ensure!(status == 200, "failed to submit a run: {body}");
+    }
+    for _ in 0..60 {
+        if target.rest.get_ok("/overview").await["jobs-running"] == QUERIED {
+            return Member::create(&target, bin).await?.query().await;
+        }
+        tokio::time::sleep(Duration::from_secs(1)).await;
+    }
+    bail!("fewer than {QUERIED} jobs started within a minute")
 }
 
 /// Reads the records of the finished runs through etcd's API.
@@ -85,7 +110,7 @@ async fn gets(target: &Target) -> Result<f64> {
     }
     let mut clients: Vec<_> = channels.into_iter().cycle().take(CLIENTS).map(KvClient::new).collect();
     let get = async |client: &mut KvClient<tonic::transport::Channel>, number: usize| {
-        let key = format!("/run/{TRIGGER}{}", number % FINISHED).into();
+        let key = format!("/run/{TRIGGER}{}", number % QUERIED).into();
         let found = client.range(RangeRequest { key, ..RangeRequest::default() }).await?.into_inner().count;
         ensure!(found == 1, "the record of a run is missing");
         Ok(())
@@ -131,7 +156,7 @@ impl<'a> Member<'a> {
         let mut clients = Client::all(&self.target.cluster.endpoints, Some(&self.tls), &self.headers).await?;
         let query = async |client: &mut Client, number: usize| {
             client
-                .send(Method::GET, &format!("/run-async/{TRIGGER}{}", number % FINISHED), String::new())
+                .send(Method::GET, &format!("/run-async/{TRIGGER}{}", number % QUERIED), String::new())
                 .await
         };
         clients::measure(&mut clients, WARM_UP, query).await?;

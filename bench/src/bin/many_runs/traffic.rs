@@ -1,6 +1,8 @@
 //! Compares the bytes that the store sends to one node in clusters of 10 and 200 nodes, at the same load per node.
 //!
-//! The nodes are real processes. Eight of them reach the store through a proxy that counts bytes.
+//! The nodes are real processes. Eight of them reach the store through a proxy that counts bytes. A third of the runs use an
+//! uploaded JAR, which nodes fetch as they need it, a third attach a JAR, and a third bring a file. After the runs, packages
+//! are created on all nodes, another node restarts, and the packages are removed.
 
 use std::net::SocketAddr;
 use std::path::Path;
@@ -16,7 +18,7 @@ use tokio::net::{TcpListener, TcpStream};
 use tokio::process::{Child, Command};
 use tokio::time::sleep;
 
-use crate::load::{NO_OP, Target};
+use crate::load::{NO_OP, TRIGGER, Target};
 use crate::report;
 
 /// The nodes that [`Target::start`] starts itself.
@@ -26,15 +28,36 @@ const WINDOW: Duration = Duration::from_secs(30);
 /// The runs per node within [`WINDOW`].
 const RUNS_PER_NODE: usize = 6;
 
+/// The packages that are created on all nodes.
+const PACKAGES: usize = 5;
+/// The time after which the nodes have reacted to a change.
+const SETTLE: Duration = Duration::from_secs(3);
+
+/// The bytes that the store sends to one observed node.
+struct Traffic {
+    per_job: f64,
+    per_create: f64,
+    per_restart: f64,
+    per_removal: f64,
+}
+
 /// Reports the traffic with 200 nodes, with that of 10 as the baseline.
 pub async fn measure(bin: &Path) -> Result<()> {
-    let (few, many) = (bytes_per_job(bin, 10).await?, bytes_per_job(bin, 200).await?);
-    report("store traffic to one node, bytes per job that it ran: 10 and 200 nodes", few, many, "at most 2");
+    let (few, many) = (traffic(bin, 10).await?, traffic(bin, 200).await?);
+    let row = |cause: &str, figure: fn(&Traffic) -> f64, target| {
+        let name = format!("store traffic to one node, bytes per {cause}: 10 and 200 nodes");
+        report(&name, figure(&few), figure(&many), target);
+    };
+    row("job that it ran", |it| it.per_job, "at most 2");
+    // The record of such a package lists all nodes, and so does the search for a source.
+    row("create on all nodes", |it| it.per_create, "at most 20");
+    row("restart of another node", |it| it.per_restart, "at most 2");
+    row("removal from all nodes", |it| it.per_removal, "at most 20");
     Ok(())
 }
 
-async fn bytes_per_job(bin: &Path, nodes: usize) -> Result<f64> {
-    let target = Target::start(bin).await?;
+async fn traffic(bin: &Path, nodes: usize) -> Result<Traffic> {
+    let mut target = Target::start(bin).await?;
     let store = target.cluster.endpoints[0].clone();
     let received = Arc::new(AtomicU64::new(0));
     let proxy = start_proxy(store.parse()?, received.clone()).await?.to_string();
@@ -45,28 +68,68 @@ async fn bytes_per_job(bin: &Path, nodes: usize) -> Result<f64> {
         sleep(Duration::from_millis(50)).await;
     }
     wait_for_nodes(&target, nodes).await?;
-    let copying = tokio::time::Instant::now();
-    distribute_jar(&target).await?;
-    eprintln!("{nodes} nodes: copying the JAR to each took {:.0?}", copying.elapsed());
-    sleep(Duration::from_secs(3)).await;
+    let bytes_since_last = async || {
+        sleep(SETTLE).await;
+        received.swap(0, Ordering::Relaxed) as f64
+    };
+    bytes_since_last().await;
 
-    let before = received.load(Ordering::Relaxed);
     let (runs, started) = (RUNS_PER_NODE * nodes, tokio::time::Instant::now());
     let paced = async |number: usize| {
         tokio::time::sleep_until(started + WINDOW.mul_f64((number + 1) as f64 / runs as f64)).await;
-        target.run(number).await
+        match number % 3 {
+            0 => target.run(number).await,
+            1 => run_attached(&target, number).await,
+            _ => run_with_file(&target, bin, number).await,
+        }
     };
     futures_util::future::try_join_all((0..runs).map(paced)).await?;
-    let bytes = received.load(Ordering::Relaxed) - before;
+    let bytes = bytes_since_last().await;
     let mut observed_runs = 0;
     for number in 0..OBSERVED {
         observed_runs += target.rest.page(&format!("/run-async?order=newest&node=extra-{number}")).await?.0;
     }
     eprintln!("{nodes} nodes: the observed ones ran {observed_runs} jobs and received {bytes} bytes");
+
+    let file = target.cluster.path().join("package.txt");
+    std::fs::write(&file, "content")?;
+    for number in 0..PACKAGES {
+        metactl(&target, bin, &format!("icp create lib{number}:1 {}", file.display())).await?;
+    }
+    let per_create = bytes_since_last().await / (PACKAGES * OBSERVED) as f64;
+    target.cluster.kill("jobmaster-1");
+    target.cluster.restart("jobmaster-1");
+    let per_restart = bytes_since_last().await / OBSERVED as f64;
+    for number in 0..PACKAGES {
+        metactl(&target, bin, &format!("icp remove lib{number}:1")).await?;
+    }
+    let per_removal = bytes_since_last().await / (PACKAGES * OBSERVED) as f64;
     for child in &mut children {
         child.kill().await?;
     }
-    Ok(bytes as f64 / observed_runs as f64)
+    Ok(Traffic { per_job: bytes / observed_runs as f64, per_create, per_restart, per_removal })
+}
+
+async fn run_attached(target: &Target, number: usize) -> Result<()> {
+    let jar = std::fs::read(testkit::binaries::root().join("examples/hello.jar"))?;
+    let trigger = format!("{TRIGGER}{number}");
+    let response = target.rest.submit_jar(&json!({ "triggerId": trigger }), &jar).await?;
+    target.until_completed(&trigger, response).await
+}
+
+async fn run_with_file(target: &Target, bin: &Path, number: usize) -> Result<()> {
+    let file = target.cluster.path().join(format!("{number}.conf"));
+    std::fs::write(&file, number.to_string())?;
+    metactl(target, bin, &format!("run submit --wait --file {} {}", file.display(), target.jar)).await
+}
+
+/// Runs a command against the cluster, which is not secured.
+async fn metactl(target: &Target, bin: &Path, command: &str) -> Result<()> {
+    let mut metactl = Command::new(bin.join("metactl"));
+    metactl.args(["--endpoints", &target.cluster.endpoints.join(",")]).args(command.split(' '));
+    let output = metactl.output().await?;
+    ensure!(output.status.success(), "metactl {command} failed: {output:?}");
+    Ok(())
 }
 
 fn start_node(bin: &Path, dir: &Path, number: usize, endpoint: &str) -> Result<Child> {
@@ -81,19 +144,6 @@ fn start_node(bin: &Path, dir: &Path, number: usize, endpoint: &str) -> Result<C
     let mut node = Command::new(bin.join("metastored"));
     node.arg("jobmaster").args(settings.iter().flat_map(|setting| ["--set", setting]));
     Ok(node.stdout(Stdio::null()).stderr(Stdio::null()).kill_on_drop(true).spawn()?)
-}
-
-/// Copies the JAR to every node. All nodes see each new copy, which is a cost of the package and not of a run.
-async fn distribute_jar(target: &Target) -> Result<()> {
-    let id = target.jar.split('_').next().unwrap_or_default();
-    let nodes = target.rest.get_ok("/nodes").await;
-    let servers = nodes["nodes"].as_array().into_iter().flatten().filter_map(|node| node["node"].as_str());
-    for node in servers.filter(|name| !name.starts_with("dispatcher")) {
-        let (status, body) =
-            target.rest.post(&format!("/icp/jar-{id}/1/pull?node={node}"), &json!({})).await?;
-        ensure!(status == 200, "failed to copy the JAR to {node}: {body}");
-    }
-    Ok(())
 }
 
 async fn wait_for_nodes(target: &Target, nodes: usize) -> Result<()> {
