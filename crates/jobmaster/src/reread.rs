@@ -1,10 +1,10 @@
-//! Reads keys again, and transfers only those that have changed.
+//! Reads many keys at a low cost: in pages, or only those that have changed.
 
 use std::sync::Arc;
 
 use bytes::Bytes;
 use meta_client::{Kv, KvError};
-use meta_types::{Compare, KeyValue, Op, OpReply, RangeRequest, Revision, Txn};
+use meta_types::{Compare, KeyRange, KeyValue, Op, OpReply, RangeRequest, Revision, Txn};
 
 /// A key that has changed, with its new value or `None` if it was deleted.
 pub(crate) type Changed = (Bytes, Option<Arc<KeyValue>>);
@@ -27,4 +27,28 @@ pub(crate) async fn reread(kv: &dyn Kv, known: Vec<(Bytes, Revision)>) -> Result
         (is_deleted || newer.is_some()).then_some((key, newer))
     });
     Ok(changed.collect())
+}
+
+/// Reads the keys with a prefix in bounded memory. Each page is read at the store's current revision.
+pub(crate) struct Pages(Option<RangeRequest>);
+
+impl Pages {
+    pub fn records(prefix: &str, size: usize) -> Self {
+        Self(Some(RangeRequest { limit: size as i64, ..RangeRequest::prefix(prefix.to_owned()) }))
+    }
+
+    pub fn keys(prefix: &str, size: usize) -> Self {
+        Self(Self::records(prefix, size).0.map(|request| RangeRequest { keys_only: true, ..request }))
+    }
+
+    /// Returns the next page, or `None` after the last.
+    pub async fn next(&mut self, kv: &dyn Kv) -> Result<Option<Vec<Arc<KeyValue>>>, KvError> {
+        let Some(request) = self.0.take() else { return Ok(None) };
+        let page = kv.range(request.clone()).await?.value;
+        self.0 = page.kvs.last().filter(|_| page.more).map(|last| {
+            let range = KeyRange::between([&last.key[..], b"\0"].concat(), request.range.end.clone());
+            RangeRequest { range, ..request }
+        });
+        Ok(Some(page.kvs))
+    }
 }

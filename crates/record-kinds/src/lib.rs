@@ -50,7 +50,7 @@ impl Kind {
     }
 
     /// True if the process's watch cache holds every record of this kind. Of the jobs and runs, a cache holds only
-    /// those that concern its process.
+    /// those that concern its process, and so does a node's of the packages and copies.
     pub fn is_cached_by(&self, process: Process) -> bool {
         self.cached_by.contains(&process)
     }

@@ -28,12 +28,12 @@ macro_rules! rows {
             /// A package in the cluster.
             UnitKey("/icp/unit/", unit: UnitId) => record::Unit {
                 State, UntilDeleted, dispatcher: Write, node: Write, rest: ByPrefix, visible: ByOwner,
-                cached_by: [Dispatcher, Node]
+                cached_by: [Dispatcher]
             }
             /// A node's copy of a package.
             CopyKey("/icp/node/", unit: UnitId, node: String) => record::Copy {
                 State, UntilDeleted, dispatcher: Write, node: Write, rest: ByPrefix, visible: WithPackage,
-                cached_by: [Dispatcher, Node]
+                cached_by: [Dispatcher]
             }
             /// A running use of a node's copy.
             UseKey("/icp/use/", unit: UnitId, node: String, holder: String) => record::Use {
@@ -55,7 +55,7 @@ macro_rules! rows {
                 State, UntilDeleted, dispatcher: Write, node: Write, rest: ByKey, visible: ByRule,
                 cached_by: [Dispatcher]
             }
-            /// The outcome of a package request, keyed by a request id that only its sender knows.
+            /// The outcome of a package request, keyed by a request id that only its sender knows, or a notice to nodes.
             ReqKey("/icp/req/", request: String) => record::Req {
                 State, Period, dispatcher: Write, node: Write, rest: ByKey, visible: ByRule
             }

@@ -9,7 +9,7 @@ use record_kinds::{self as kinds, Kind, Process};
 use crate::keys::{
     CopyKey, FrozenKey, IndexStatusKey, JobCancelKey, JobKey, JobOwnerKey, JobRepeatKey, ManifestKey,
     NameKey, NodeDrainKey, NodeKey, PinKey, ReqKey, RunKey, RunOwnerKey, RunTokenKey, UnitKey, UseKey, below,
-    versions,
+    encode_segment, uses_on, versions,
 };
 use crate::names::{JobId, TriggerId, UnitId};
 use crate::refusal::{Class, Rejection};
@@ -206,6 +206,14 @@ impl Scope {
         scope
     }
 
+    /// Selects the part of [`Self::packages`] that concerns the versions of one name.
+    #[doc(hidden)]
+    pub fn packages_named(name: &str) -> Self {
+        let prefixes = [UnitKey::PREFIX, CopyKey::PREFIX, UseKey::PREFIX, PinKey::PREFIX];
+        let with = |scope: Self, prefix| scope.and_prefix(&format!("{prefix}{}/", encode_segment(name)));
+        prefixes.into_iter().fold(Self::nodes(), with)
+    }
+
     /// Adds every version of a package name.
     pub fn and_versions(mut self, name: &str) -> Self {
         self.ranges.push(KeyRange::prefix(versions(name)));
@@ -274,6 +282,13 @@ impl Scope {
         let scope = scope.and_key(&CopyKey::new(unit, &node));
         let Some(job) = job else { return scope };
         scope.and_key(&PinKey::new(unit, job)).and_key(&UseKey::new(unit, &node, &job.to_string()))
+    }
+
+    /// Selects the input of [`crate::packages::dropped`]: [`Self::copy_on`], the package's pins and its uses on the node.
+    #[doc(hidden)]
+    pub fn drop_on(unit: &UnitId, node: &str) -> Self {
+        let scope = Self::copy_on(unit, node, None);
+        scope.and_prefix(&below(PinKey::PREFIX, unit)).and_prefix(&uses_on(unit, node))
     }
 
     /// Adds the live nodes and the drain requests.

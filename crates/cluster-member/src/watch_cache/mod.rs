@@ -4,6 +4,7 @@
 //! read that must be current either goes to the store or uses [`WatchCache::view_at`].
 
 mod changes;
+mod known_nodes;
 mod waiters;
 
 use std::ops::ControlFlow;
@@ -20,6 +21,8 @@ use tokio::sync::watch;
 use tokio::time::{sleep, timeout};
 
 pub use self::changes::change_after;
+#[doc(hidden)]
+pub use self::known_nodes::with_known_nodes;
 use self::waiters::Waiters;
 
 /// The name of the store's check in `/readyz`.

@@ -6,13 +6,12 @@ use flink_rest::query::Query as Parameters;
 use flink_rest::{RestError, respond};
 use http::{HeaderValue, header};
 use records::Rejection;
-use records::listing::{self, Kind, Order, Page, Query};
+use records::listing::{Kind, Order, Page, Query};
 use serde::Serialize;
 
 use crate::error::ApiError;
 use crate::params::{QueryParameters as _, Stale, actor_of, known_parameters, query_parameters, stale_of};
 use crate::public_url::PublicUrl;
-use crate::state::reader::StoreReader;
 use crate::state::{AppState, Freshness};
 
 query_parameters! {
@@ -116,7 +115,7 @@ impl PageRequest {
 
     /// Reads the page from the store.
     pub(crate) async fn read(&self, app: &AppState) -> Result<Page, ApiError> {
-        listing::page(&StoreReader::new(app, self.freshness), &self.query).await
+        app.list_page(&self.query, self.freshness).await
     }
 
     /// Responds with `body`, and with a `Link` header if `page` is not the last.

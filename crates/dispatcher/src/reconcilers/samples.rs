@@ -5,12 +5,12 @@ use std::time::Duration;
 
 use cluster_member::node_api::JobSamples;
 use cluster_member::now_ms;
-use futures_util::future::join_all;
 use records::Parsed;
 use records::keys::NodeKey;
 use records::record::NodeRef;
 use tokio::time::{sleep, timeout};
 
+use crate::services::fan_out::call_all;
 use crate::state::AppState;
 
 const COLLECT_EVERY: Duration = Duration::from_secs(2);
@@ -34,7 +34,7 @@ pub(crate) async fn run(app: AppState) {
             let after = collected.get(&process).copied().unwrap_or(0);
             Some(async move { (process, collect(app, address, after).await.unwrap_or(after)) })
         });
-        collected = HashMap::from_iter(join_all(requests).await);
+        collected = HashMap::from_iter(call_all(requests).await);
     }
 }
 

@@ -111,6 +111,7 @@ fn record(options: &DispatcherOptions, advertised: &str) -> Node {
     for capability in [
         Capability::PLACEMENT,
         Capability::INDEXES,
+        Capability::PACKAGE_NOTICES,
         Capability::RESOURCES,
         Capability::SECRETS,
         Capability::DEPLOYMENTS,

@@ -13,7 +13,7 @@ use cluster_member::body::Spool;
 use cluster_member::flink_leader;
 use cluster_member::node_api::NodeClient;
 use cluster_member::session::Session;
-use cluster_member::watch_cache::WatchCache;
+use cluster_member::watch_cache::{WatchCache, with_known_nodes};
 use connection_limits::ListenerKind;
 use flink_rest::cluster::Cluster;
 use jobmaster::{HostConfig, WorkDir};
@@ -261,6 +261,8 @@ fn app_state(
     metrics.with(|registry| counters.register(registry));
     Ok(AppState {
         nodes: NodeClient::new(watch_cache.views())?,
+        batched: with_known_nodes(Arc::new(Batched::new(kv.clone())), watch_cache.views()),
+        kv: with_known_nodes(kv, watch_cache.views()),
         mirror: watch_cache,
         last_jobs: JobCache::default(),
         flink: None,
@@ -273,8 +275,6 @@ fn app_state(
         issuers: Arc::default(),
         audience: Default::default(),
         promises: Arc::new(PromiseLog::new(String::new())),
-        batched: Arc::new(Batched::new(kv.clone())),
-        kv,
         address: advertised.into(),
         session,
         spool,

@@ -4,6 +4,7 @@ pub(crate) mod cancel;
 pub(crate) mod created;
 pub(crate) mod deployments;
 pub(crate) mod download;
+pub(crate) mod fan_out;
 pub(crate) mod history;
 pub(crate) mod holders;
 pub(crate) mod jar_deploy;

@@ -4,7 +4,6 @@ use std::collections::HashSet;
 use std::time::Duration;
 
 use flink_rest::RestError;
-use futures_util::future::join_all;
 use http::StatusCode;
 use records::jobs::KILLED_BY_ADMIN;
 use records::nodes::live_servers;
@@ -17,6 +16,7 @@ use tokio::time::{sleep, timeout};
 
 use super::cancel::cancel_because;
 use crate::error::ApiError;
+use crate::services::fan_out::call_all;
 use crate::state::{AppState, Freshness};
 
 const REPORT_TIMEOUT: Duration = Duration::from_secs(2);
@@ -87,7 +87,7 @@ async fn ask_nodes(app: &AppState, to_kill: Option<&JobId>) -> Result<OutageRepo
             unknown
         })
     });
-    Ok(OutageReport::new(app.stale_ms(), join_all(reports).await))
+    Ok(OutageReport::new(app.stale_ms(), call_all(reports).await))
 }
 
 async fn call(app: &AppState, address: &str, to_kill: Option<&JobId>) -> Result<Value, String> {

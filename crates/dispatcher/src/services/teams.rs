@@ -18,8 +18,8 @@ use records::{JobId, Plan, Rejection, Scope, View};
 use rest_model::{TeamList, TeamRow, Transferred};
 
 use crate::error::{ApiError, bad_request, of_failure};
-use crate::state::reader::StoreReader;
-use crate::state::{AppState, Freshness};
+use crate::state::AppState;
+use crate::state::reader::ScanReader;
 
 /// The most records in one transaction of a transfer.
 const BATCH: usize = 32;
@@ -84,7 +84,7 @@ pub(crate) async fn first_owned(
     is_private: bool,
 ) -> Result<Option<String>, ApiError> {
     async fn first<K: OwnedKey>(
-        reader: &StoreReader,
+        reader: &ScanReader,
         team: &str,
         counts: impl Fn(&K, &K::Value) -> bool + Sync,
     ) -> Result<Option<String>, ApiError> {
@@ -93,7 +93,7 @@ pub(crate) async fn first_owned(
         };
         Ok(find(reader, owned).await?.into_iter().next())
     }
-    let reader = &StoreReader::new(app, Freshness::Linearizable);
+    let reader = &ScanReader::new(app);
     let found = [
         first::<DeploymentKey>(reader, team, |_, _| true).await?,
         first::<ScheduleKey>(reader, team, |_, _| true).await?,
@@ -101,10 +101,15 @@ pub(crate) async fn first_owned(
         first::<JarKey>(reader, team, |_, _| true).await?,
         first::<JobKey>(reader, team, |_, job| is_private || !job.state.is_terminal()).await?,
         first::<UnitKey>(reader, team, |_, _| true).await?,
-        first::<RunKey>(reader, team, |_, _| is_private).await?,
-        first::<RunTokenKey>(reader, team, |_, _| is_private).await?,
     ];
-    Ok(found.into_iter().flatten().next())
+    let found = found.into_iter().flatten().next();
+    if found.is_some() || !is_private {
+        return Ok(found);
+    }
+    match first::<RunKey>(reader, team, |_, _| true).await? {
+        Some(run) => Ok(Some(run)),
+        None => first::<RunTokenKey>(reader, team, |_, _| true).await,
+    }
 }
 
 /// Hands everything that `from` owns to a team, in the steps that [`Transfer`] describes.
@@ -219,18 +224,13 @@ pub(crate) async fn disallow(app: &AppState, team: &str) -> Result<(), ApiError>
 struct Run<'a> {
     app: &'a AppState,
     transfer: &'a Transfer,
-    reader: StoreReader,
+    reader: ScanReader,
     done: Transferred,
 }
 
 impl<'a> Run<'a> {
     fn new(app: &'a AppState, transfer: &'a Transfer) -> Self {
-        Self {
-            app,
-            transfer,
-            reader: StoreReader::new(app, Freshness::Linearizable),
-            done: Transferred::default(),
-        }
+        Self { app, transfer, reader: ScanReader::new(app), done: Transferred::default() }
     }
 
     /// Ends the rights of other owners to the state that the team now has.

@@ -8,6 +8,7 @@ use meta_types::RangeRequest;
 use process_kit::{Metrics, Readiness, Shutdown};
 use records::keys::JarKey;
 use records::kinds::Process;
+use records::listing::{Page, Query, page_with_live};
 use records::live::LiveWork;
 use records::{Scope, View};
 use tokio::sync::OwnedRwLockReadGuard;
@@ -54,6 +55,13 @@ impl AppState {
             Some(view) => Ok(self.restrict(view)),
             None => Ok(self.view(Scope::packages().and_all::<JarKey>(), freshness).await?),
         }
+    }
+
+    /// Reads one page of a list. The live work, which may be a long queue, comes from the watch cache unless that lags.
+    pub(crate) async fn list_page(&self, query: &Query, freshness: Freshness) -> Result<Page, ApiError> {
+        query.check()?;
+        let live = self.cached(freshness).await?;
+        page_with_live(&StoreReader::new(self, freshness), query, live.as_ref()).await
     }
 
     /// Returns the watch cache's view, or `None` if it is not as fresh as required.

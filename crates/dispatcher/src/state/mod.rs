@@ -221,9 +221,10 @@ impl AppState {
             servers.swap(i, rand::random_range(0..=i));
         }
         // An older coordinator would drop file modes, restore no lost copies, or ignore hosts and zones.
-        servers.sort_by_key(|(name, node)| {
-            let lacks = [Capability::FILE_MODES, Capability::SPREAD_COPIES]
-                .map(|it| !node.capabilities().contains(it));
+        servers.sort_by_cached_key(|(name, node)| {
+            let capabilities = node.capabilities();
+            let lacks =
+                [Capability::FILE_MODES, Capability::SPREAD_COPIES].map(|it| !capabilities.contains(it));
             (node.disk_problem().is_some(), lacks, is_draining(&view, name).unwrap_or(false))
         });
         Ok(servers)

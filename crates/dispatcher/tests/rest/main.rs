@@ -35,3 +35,4 @@ mod runs;
 mod support;
 mod typed_input;
 mod unfreeze;
+mod width;

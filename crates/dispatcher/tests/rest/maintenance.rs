@@ -336,7 +336,8 @@ async fn a_recorded_copy_that_is_not_on_disk_is_reported_as_drift() {
     // A node repairs its own lost copy at any time. This record says PRESENT over the disk of n2, which wants no copy.
     let n2 = real_node(&cluster, dir.path(), "n2").await;
     pretender(&cluster, n2.node.address().to_string()).await;
-    let found = cluster.get(0, "/nodes/zz/icp?stale=true").await.json;
+    let found = cluster.get(0, "/nodes/zz/icp").await.json;
+    assert_eq!(cluster.get(0, "/nodes/zz/icp?stale=true").await.json["node"], "zz");
     let copy = &found["packages"][0];
     assert_eq!((&copy["drift"], &copy["disk"]["state"]), (&json!(true), &json!("ABSENT")), "{found}");
     let found = check(&cluster, 0, "").await;

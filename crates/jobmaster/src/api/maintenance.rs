@@ -86,7 +86,7 @@ pub async fn verify(
 
 /// Loads the package's record. Fails if the package has another operation id by now.
 async fn load_record(host: &Host, session: &ActiveSession, package: &PackageRef) -> Result<Unit, ApiError> {
-    let view = load(host, session, Scope::package(&package.unit)).await?;
+    let view = load(host, session, Scope::default().and_key(&UnitKey::new(&package.unit))).await?;
     let found = view.get(&UnitKey::new(&package.unit))?.map(|found| found.value);
     match found {
         Some(found) if found.op == package.op => Ok(found),

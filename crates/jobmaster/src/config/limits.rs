@@ -59,8 +59,12 @@ pub const MAX_FALSE_STARTS: usize = 5;
 pub const COALESCE: Duration = Duration::from_millis(5);
 /// Interval at which a node that has jobs, or sees a package being removed, checks for changes that it does not watch.
 pub(crate) const RECHECK_EVERY: Duration = Duration::from_secs(1);
-/// Interval at which an idle node checks that its watches are alive.
+/// Interval at which every node reads its packages again, and an idle one checks that its watches are alive.
 pub(crate) const IDLE_RECHECK_EVERY: Duration = Duration::from_secs(10);
+/// How long the watch cache holds a package that a task has asked for. It outlasts a write that the task has abandoned.
+pub(crate) const REQUESTED_PACKAGE_KEPT: Duration = Duration::from_secs(60);
+/// The maximum number of nodes that are asked at the same time which files they have.
+pub(crate) const MAX_ASKED_NODES: usize = 16;
 /// How long a watch may lag behind the store before the watch cache is loaded again.
 pub(crate) const MAX_WATCH_LAG: Duration = Duration::from_secs(10);
 /// The pause for each job whose output is checked and kept, which limits pruning to 125 such jobs a second.

@@ -25,6 +25,7 @@ use cluster_member::now_ms;
 use cluster_member::session::{
     ActiveSession, Session, report_failures, report_security, security_status, until_drained,
 };
+use cluster_member::watch_cache::with_known_nodes;
 use futures_util::future::join_all;
 use icp_store::Fetcher;
 use icp_store::peer::Peers;
@@ -35,10 +36,10 @@ use meta_types::LeaseId;
 use process_kit::security::Security;
 use process_kit::{ConfigError, Metrics, Readiness, Rounds, Shutdown, ops_routes};
 use records::frozen::refuse_if_frozen;
-use records::keys::{FrozenKey, NodeKey, NodeSeenKey, UnitKey};
+use records::keys::{FrozenKey, NodeKey, NodeSeenKey};
 use records::nodes::mark_stopped;
 use records::record::{Capabilities, Capability, Node as NodeRecord, Offer, UnitState};
-use records::{Class, Scope, View, carry_out};
+use records::{Class, Failure, Scope, View, carry_out};
 use retry_policy::Policy;
 use tokio::sync::{Notify, watch};
 use tokio::time::{sleep, timeout};
@@ -124,11 +125,11 @@ impl Node {
         let Equipment { options, applications, mounts, offer, recipient, store } =
             equipped.inspect_err(|_| pipes.detach())?;
         let (metrics, readiness) = (Metrics::new("jobmaster"), Readiness::new());
-        let views = watch_cache::start(kv.clone(), &options.name, readiness.clone(), &shutdown);
+        let (views, rereads) = watch_cache::start(kv.clone(), &options.name, readiness.clone(), &shutdown);
         readiness.waiting("registration", "not registered yet");
         let (session_in, session) = watch::channel(None);
         let host = Arc::new(Host {
-            kv,
+            kv: with_known_nodes(kv, views.clone()),
             fetcher: Fetcher::with_peers(store.clone(), Peers::new(port.protection.transport()), &advertised),
             store,
             gates: UsageCounts::default(),
@@ -146,6 +147,7 @@ impl Node {
             pipes,
             witnesses,
             views,
+            rereads,
             session,
             jobs_dir: work_dir.jobs(),
             work_dir_id: work_dir.id.clone(),
@@ -240,6 +242,7 @@ fn capabilities(node: &NodeRecord, applications: Option<&Installations>) -> Capa
         Capability::INDEXES,
         Capability::JAR_LAUNCH,
         Capability::JVM_OPTIONS,
+        Capability::PACKAGE_NOTICES,
         Capability::PRUNING,
         Capability::SAMPLES,
         Capability::REPLACEMENTS,
@@ -486,16 +489,19 @@ impl Runner {
     /// Deletes what interrupted operations left on disk, except for packages that are being created or are READY. Waits
     /// while the cluster is frozen, because its records are too old to decide that.
     async fn sweep(&self) {
-        let scope = Scope::default().and_all::<UnitKey>().and_all::<FrozenKey>();
+        let kv = &*self.host.kv;
         let mut backoff = Policy::UNAVAILABLE.start();
-        let live = loop {
-            let view = View::load(&*self.host.kv, scope.clone()).await;
-            match view.map(|view| refuse_if_frozen(&view).and_then(|()| view.all::<UnitKey>())) {
-                Ok(Ok(units)) => break units,
-                Ok(Err(rejection)) if rejection.class == Class::Frozen => {
+        let live_ops = loop {
+            let read = async {
+                refuse_if_frozen(&View::load(kv, Scope::default().and_all::<FrozenKey>()).await?)?;
+                Ok(gc::operations(kv, |unit| unit.state < UnitState::Removing).await?)
+            };
+            match read.await {
+                Ok(ops) => break ops,
+                Err(Failure::Refused(rejection)) if rejection.class == Class::Frozen => {
                     self.readiness.waiting("registration", rejection.text);
                 }
-                Ok(Err(rejection)) => {
+                Err(Failure::Refused(rejection)) => {
                     tracing::error!(
                         %rejection,
                         "the package records are unreadable; skipping the cleanup of the package directory"
@@ -506,14 +512,9 @@ impl Runner {
             }
             sleep(backoff.next_delay()).await;
         };
-        let live_ops: Vec<String> = live
-            .into_iter()
-            .filter(|(_, unit)| unit.state < UnitState::Removing)
-            .map(|(_, unit)| unit.value.op)
-            .collect();
         // A reattached attempt may be running on a package that is being removed.
         let gates = self.host.gates.clone();
-        let is_live = move |op: &str| gates.count(op) > 0 || live_ops.iter().any(|live| live == op);
+        let is_live = move |op: &str| gates.count(op) > 0 || live_ops.contains(op);
         let report = self.host.on_disk(move |store| store.sweep(is_live)).await;
         match report {
             Ok(report) => tracing::info!(

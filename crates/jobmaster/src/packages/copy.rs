@@ -121,6 +121,7 @@ pub async fn ensure(
         Requester::Pin(job) => (Some(job), None),
         Requester::Start(job) => (Some(job), Some(host.gates.wait(&package.op))),
     };
+    let _reread = host.rereads.afterwards(&package.unit);
     let lock: OperationLock = Arc::new(host.turns.of(&package.op).lock_owned().await);
     let done = ensure_locked(host, session, package, for_job, &lock).await;
     // Drop this before the lock: see `UsageCounts::wait`.
@@ -306,7 +307,7 @@ pub async fn drop_copy(
     package: &PackageRef,
 ) -> Result<(), EnsureError> {
     let report = report(session, package);
-    let scope = Scope::package(&package.unit);
+    let scope = Scope::drop_on(&package.unit, &report.me.node);
     let lock = host.turns.of(&package.op);
     let _guard = lock.lock().await;
     let view = load(host, session, scope.clone()).await?;
@@ -341,7 +342,7 @@ pub async fn forget(host: &Host, session: &ActiveSession, package: &PackageRef) 
     let view = load(host, session, Scope::default().and_key(&key)).await?;
     let known = view.get(&key)?;
     if known.is_some_and(|unit| unit.op == package.op) || host.gates.count(&package.op) > 0 {
-        return Ok(());
+        return Err(Rejection::wrong_state(format!("{} still exists or is in use", package.unit)).into());
     }
     let given_up = delete(host, &package.unit, &package.op).await.map_err(CopyError::from)?;
     tracing::info!(

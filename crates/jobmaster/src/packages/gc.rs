@@ -4,31 +4,34 @@
 //! coordinates or uses it, and its lock is free. The store is read linearizably *after* the disk, because an operation
 //! is reserved before any of its files are staged. A wrong deletion would only cause files to be fetched again.
 
-use std::collections::HashSet;
+use std::collections::{BTreeSet, HashSet};
 use std::sync::Arc;
 
 use cluster_member::reconciler::Round;
 use cluster_member::session::ActiveSession;
+use meta_client::{Kv, KvError, Stored, TypedKey as _};
 use process_kit::RoundReport;
+use records::Failure;
 use records::keys::UnitKey;
 use records::record::{Unit, UnitState};
-use records::{Rejection, Scope};
 use tokio::time::sleep;
 
 use crate::config::limits::{LEFTOVERS_EVERY, LEFTOVERS_PAUSE};
-use crate::packages::copy::load;
 use crate::packages::operation::FIRST_EPOCH;
+use crate::reread::Pages;
 use crate::state::Host;
 
 /// The garbage collector's name among the reconcilers.
 const NAME: &str = "leftovers";
+/// The number of packages in one page of a scan.
+const PAGE: usize = 64;
 
 /// Collects garbage until the session is lost.
 pub async fn run(host: Arc<Host>, session: ActiveSession) {
     let rounds = host.rounds.of(NAME);
     loop {
         let mut round = Round::begin();
-        let outcome = collect(&host, &session, &mut round.did).await;
+        let outcome = collect(&host, &mut round.did).await;
         if let Err(error) = &outcome {
             tracing::warn!(error, "package garbage collection failed; retrying in the next round");
         }
@@ -46,10 +49,10 @@ pub async fn run(host: Arc<Host>, session: ActiveSession) {
 }
 
 /// Runs one round. The error is a message for the operator.
-async fn collect(host: &Arc<Host>, session: &ActiveSession, did: &mut RoundReport) -> Result<(), String> {
+async fn collect(host: &Arc<Host>, did: &mut RoundReport) -> Result<(), String> {
     let unfinished = host.on_disk(icp_store::PackageStore::unfinished).await.map_err(|e| e.to_string())?;
     if !unfinished.is_empty() {
-        let known = known_ops(host, session).await.map_err(|rejection| rejection.to_string())?;
+        let known = known_ops(host, &unfinished).await.map_err(|error| error.to_string())?;
         for op in unfinished.into_iter().filter(|op| !known.contains(op)) {
             match drop_if_over(host, &op).await {
                 Ok(dropped) => did.add("operations-cleared", u64::from(dropped)),
@@ -62,14 +65,34 @@ async fn collect(host: &Arc<Host>, session: &ActiveSession, did: &mut RoundRepor
     Ok(())
 }
 
-async fn known_ops(host: &Arc<Host>, session: &ActiveSession) -> Result<HashSet<String>, Rejection> {
-    let view = load(host, session, Scope::default().and_all::<UnitKey>()).await?;
+/// Returns operations that the store has. It reads all packages only if the watch cache lacks one of `unfinished`.
+async fn known_ops(host: &Host, unfinished: &BTreeSet<String>) -> Result<HashSet<String>, Failure> {
     // A former coordinator that is no target has no use for what it staged.
-    let is_abandoned = |unit: &Unit| {
-        unit.state == UnitState::Ready && unit.epoch > FIRST_EPOCH && !unit.targets.contains(&session.me.node)
+    let is_kept = |unit: &Unit| {
+        unit.state != UnitState::Ready
+            || unit.epoch == FIRST_EPOCH
+            || unit.targets.contains(&host.options.name)
     };
-    let units = view.all::<UnitKey>()?.into_iter().map(|(_, unit)| unit.value);
-    Ok(units.filter(|unit| !is_abandoned(unit)).map(|unit| unit.op).collect())
+    let view = host.views.borrow().clone();
+    let cached = view.all::<UnitKey>().unwrap_or_default().into_iter().map(|(_, unit)| unit.value);
+    let cached: HashSet<String> = cached.filter(is_kept).map(|unit| unit.op).collect();
+    if unfinished.iter().all(|op| cached.contains(op)) {
+        return Ok(cached);
+    }
+    Ok(operations(&*host.kv, is_kept).await?)
+}
+
+/// Reads the operation ids of the readable packages that `is_wanted` accepts.
+pub(crate) async fn operations(
+    kv: &dyn Kv,
+    is_wanted: impl Fn(&Unit) -> bool,
+) -> Result<HashSet<String>, KvError> {
+    let (mut pages, mut ops) = (Pages::records(UnitKey::PREFIX, PAGE), HashSet::new());
+    while let Some(page) = pages.next(kv).await? {
+        let units = page.iter().filter_map(|kv| Stored::<Unit>::read(kv).ok()).map(|unit| unit.value);
+        ops.extend(units.filter(&is_wanted).map(|unit| unit.op));
+    }
+    Ok(ops)
 }
 
 /// Deletes the files of an operation that the store does not have. Skips it for this round if it is locked or in use.

@@ -13,7 +13,11 @@ pub(crate) fn when_superseded(host: &Host, unit: &UnitId, found: &Unit) -> (Canc
     let (mut views, key) = (host.views.clone(), UnitKey::new(unit));
     let (op, epoch) = (found.op.clone(), found.epoch);
     let is_superseded = move |view: &View| {
-        view.get(&key).is_ok_and(|now| now.is_none_or(|now| now.op != op || now.aborted || now.epoch > epoch))
+        // The watch cache drops a package that is gone.
+        !view.knows(&key)
+            || view
+                .get(&key)
+                .is_ok_and(|now| now.is_none_or(|now| now.op != op || now.aborted || now.epoch > epoch))
     };
     let token = CancellationToken::new();
     let stop = token.clone();

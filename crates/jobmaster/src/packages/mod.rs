@@ -8,6 +8,7 @@ mod failover;
 pub(crate) mod gc;
 mod interrupt;
 pub(crate) mod operation;
+mod package_watch;
 pub(crate) mod register;
 pub(crate) mod repair;
 mod resend;

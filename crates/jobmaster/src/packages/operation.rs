@@ -13,6 +13,7 @@ use retry_policy::Policy;
 use tokio::time::{Instant, sleep, timeout_at};
 
 use crate::config::limits::UNDO_WAIT;
+use crate::packages::package_watch::PackageWatch;
 use crate::state::Host;
 use crate::state::usage::UsageGuard;
 use crate::transfer::error::CreateError;
@@ -117,26 +118,17 @@ impl Operation {
         &self,
         mut check: impl FnMut(&View) -> Result<Option<T>, Rejection>,
     ) -> Result<Option<T>, CreateError> {
-        let mut views = self.host.views.clone();
-        let current = View::load(&*self.host.kv, self.scope()).await.ok();
-        // The watch cache reaches this revision promptly only if the package, a copy or a node changes again.
-        let known = current.as_ref().map_or(0, View::revision);
-        if let Some(found) = current.as_ref().map(&mut check).transpose()?.flatten() {
-            return Ok(Some(found));
-        }
-        loop {
-            let view = views.borrow_and_update().clone();
-            if view.revision() >= known
-                && let Some(found) = check(&view)?
-            {
+        let mut watch = PackageWatch::new(&self.host, &self.unit);
+        // The first view is examined even after the deadline, because a slow store may have used up the time.
+        let mut deadline = self.deadline.max(Instant::now() + UNDO_WAIT);
+        while let Ok(view) = timeout_at(deadline, watch.next()).await {
+            let view = view.ok_or_else(|| CreateError::Undone("this node is stopping".into()))?;
+            if let Some(found) = check(&view)? {
                 return Ok(Some(found));
             }
-            match timeout_at(self.deadline, views.changed()).await {
-                Ok(Ok(())) => {}
-                Ok(Err(_)) => return Err(CreateError::Undone("this node is stopping".into())),
-                Err(_) => return Ok(None),
-            }
+            deadline = self.deadline;
         }
+        Ok(None)
     }
 
     /// Waits until enough targets hold the package, then marks it READY.
@@ -144,9 +136,13 @@ impl Operation {
         let (unit, op) = (&self.unit, &self.op);
         let mut backoff = Policy::UNAVAILABLE.start();
         loop {
+            let mut waiting = Vec::new();
             let step = self
                 .next(|view| match progress(view, unit, op)? {
-                    Progress::Waiting { .. } => Ok(None),
+                    Progress::Waiting { on } => {
+                        waiting = on;
+                        Ok(None)
+                    }
                     step => Ok(Some(step)),
                 })
                 .await?;
@@ -174,17 +170,14 @@ impl Operation {
                     );
                 }
                 Some(_) => return Err(CreateError::Undone("no target node is alive".into())),
-                None => return Err(self.timed_out()),
+                None => return Err(self.timed_out(&waiting)),
             }
         }
     }
 
-    fn timed_out(&self) -> CreateError {
-        let view = self.host.views.borrow().clone();
-        let waiting = match progress(&view, &self.unit, &self.op) {
-            Ok(Progress::Waiting { on }) => format!(": waited for {}", on.join(", ")),
-            _ => String::new(),
-        };
+    fn timed_out(&self, waiting: &[String]) -> CreateError {
+        let waiting =
+            if waiting.is_empty() { String::new() } else { format!(": waited for {}", waiting.join(", ")) };
         CreateError::TimedOut(format!(
             "the package did not reach enough nodes within {:?}{waiting}",
             self.timeout
@@ -229,12 +222,11 @@ impl Operation {
 
     async fn finish_when_empty(&self) {
         let (unit, op) = (&self.unit, &self.op);
-        let mut views = self.host.views.clone();
-        loop {
-            let view = views.borrow_and_update().clone();
-            let rows = view.count(&below(CopyKey::PREFIX, unit)).unwrap_or(1);
+        let mut watch = PackageWatch::new(&self.host, unit);
+        while let Some(view) = watch.next().await {
             let found = view.get(&UnitKey::new(unit)).ok().flatten().filter(|unit| unit.op == *op);
-            if let Some(found) = found.filter(|_| rows == 0) {
+            let Some(found) = found else { return };
+            if view.count(&below(CopyKey::PREFIX, unit)).is_ok_and(|rows| rows == 0) {
                 let scope = match &found.manifest {
                     Some(digest) => self.scope().and_manifest(digest),
                     None => self.scope(),
@@ -244,9 +236,6 @@ impl Operation {
                     Err(Failure::Refused(rejection)) if rejection.class != Class::NotYet => return,
                     Err(_) => {}
                 }
-            }
-            if views.changed().await.is_err() {
-                return;
             }
         }
     }

@@ -158,6 +158,7 @@ pub async fn mark_corrupt(
     let report = crate::packages::copy::report(session, package);
     let key = CopyKey::new(&package.unit, &report.me.node);
     let scope = Scope::copy_on(&package.unit, &report.me.node, None);
+    let _reread = host.rereads.afterwards(&package.unit);
     host.commit(session, &scope, |view| {
         let state = view.get(&key)?.filter(|row| row.op == package.op).map(|row| row.state);
         Ok(match state {

@@ -1,13 +1,14 @@
 //! Finds the nodes to fetch a package from, also when no node has an intact copy.
 
 use cluster_member::node_api::sources;
-use futures_util::future::join_all;
+use futures_util::{StreamExt as _, stream};
 use icp_store::{Digest, Manifest};
 use records::keys::CopyKey;
 use records::nodes::live_servers;
 use records::record::Unit;
 use records::{Rejection, Scope, UnitId, View};
 
+use crate::config::limits::MAX_ASKED_NODES;
 use crate::state::Host;
 
 /// Returns the scope of [`find_sources`]: the nodes and the package's copies.
@@ -39,7 +40,8 @@ pub(crate) async fn find_sources(
         }
     }
     let digests: Vec<Digest> = manifest.files().iter().map(|file| file.blake3).collect();
-    let responses = join_all(peers.iter().map(|peer| peer.has(&digests))).await;
+    let requests: Vec<_> = peers.iter().map(|peer| peer.has(&digests)).collect();
+    let responses: Vec<_> = stream::iter(requests).buffered(MAX_ASKED_NODES).collect().await;
     let useful = peers.iter().zip(responses).filter(|(_, has)| has.as_ref().is_ok_and(|has| !has.is_empty()));
     Ok(useful.map(|(peer, _)| peer.address().to_owned()).collect())
 }

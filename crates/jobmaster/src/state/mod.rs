@@ -4,6 +4,7 @@ pub(crate) mod inspections;
 pub(crate) mod kept;
 pub(crate) mod locks;
 pub(crate) mod metrics;
+pub(crate) mod rereads;
 pub(crate) mod samples;
 pub(crate) mod standbys;
 pub(crate) mod usage;
@@ -31,6 +32,7 @@ use crate::state::inspections::Inspections;
 use crate::state::kept::KeptAttempts;
 use crate::state::locks::OperationLocks;
 use crate::state::metrics::NodeMetrics;
+use crate::state::rereads::Rereads;
 use crate::state::samples::Samples;
 use crate::state::standbys::Standbys;
 use crate::state::usage::UsageCounts;
@@ -77,9 +79,11 @@ pub struct Host {
     pub pipes: GuardPipes,
     /// The dispatchers whose promises keep jobs running during an outage of the store.
     pub(crate) witnesses: Witnesses,
-    /// The watch cache, which may be stale. It has the nodes, packages and copies, but only this node's jobs: a job
-    /// that is absent may exist elsewhere. The node's own writes to a job can take a second to appear.
+    /// The watch cache, which may be stale. It has all nodes, but only this node's jobs, packages and copies. A job that is
+    /// absent may exist elsewhere, and reading another package fails. The node's own writes to a job can take a second to
+    /// appear.
     pub views: watch::Receiver<View>,
+    pub(crate) rereads: Rereads,
     /// The current session; `None` while the node is not registered.
     pub session: watch::Receiver<Option<Session>>,
     /// The directory that holds the attempts of all jobs.

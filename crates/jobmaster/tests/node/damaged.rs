@@ -54,6 +54,7 @@ async fn a_node_rebuilds_the_damaged_record_of_its_copy() {
     let program = deploy(&cluster, &node, "app", "").await;
     let key = CopyKey::new(&program.unit, &node.name);
     cluster.put(&key.encode(), "{".into()).await;
+    cluster.notify(&program.unit).await;
     let is_present = |view: &View| view.readable(&key).unwrap().filter(|row| row.state == CopyState::Present);
     cluster.until("the rebuilt record", Scope::package(&program.unit), is_present).await;
     node.stop().await;

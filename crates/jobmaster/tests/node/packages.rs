@@ -276,6 +276,8 @@ async fn a_lost_copy_is_made_good_elsewhere() {
     records::carry_out(&*cluster.kv, &Scope::package(&app), |view| dead_copy(view, &app, &gone.name))
         .await
         .unwrap();
+    let assign = |view: &records::View| records::packages::assign_copies(view, &app, false);
+    records::carry_out(&*cluster.kv, &Scope::package(&app), assign).await.unwrap();
     let row = CopyKey::new(&app, &without[0].name);
     cluster
         .until("the copy", Scope::package(&app), |view| {
@@ -294,6 +296,8 @@ async fn a_package_whose_records_cannot_be_read_stops_no_other() {
     let (row, record) = ("/icp/node/app/1.0.0/b", "/icp/unit/lib/1.0.0");
     cluster.put(row, r#"{"v":99}"#.into()).await;
     cluster.put(record, r#"{"v":99}"#.into()).await;
+    cluster.notify(&unit("app")).await;
+    cluster.notify(&unit("lib")).await;
     let agent = async || {
         let (_, text) = b.get("/reconcilers").await;
         let rows: Value = serde_json::from_str(&text).unwrap();

@@ -68,7 +68,9 @@ async fn record_of(cluster: &Cluster) -> Option<records::record::Unit> {
 /// Nothing of the package is in the store, and the node's files are as they were.
 async fn assert_untouched(cluster: &Cluster, nodes: &[(&TestNode, &Picture)]) {
     cluster.until_absent(&unit("app")).await;
-    assert_eq!(cluster.kv.snapshot().scan(b"/icp/").count(), 0, "something of it is left in the store");
+    let all = cluster.kv.snapshot();
+    let left = all.scan(b"/icp/").filter(|kv| records::packages::noticed_package(kv).is_none());
+    assert_eq!(left.count(), 0, "something of it is left in the store");
     for (node, before) in nodes {
         assert_eq!(&picture(&root(node)), *before, "node {}", node.name);
         assert_eq!(descriptors(node), Vec::<String>::new());
@@ -356,6 +358,7 @@ async fn a_target_that_was_away_takes_part_if_its_files_are_equal() {
     })
     .await
     .unwrap();
+    cluster.notify(&app).await;
     let row = |node: &str, state: CopyState| {
         let key = CopyKey::new(&app, &node.to_owned());
         move |view: &View| view.get(&key).unwrap().filter(|row| row.state == state)

@@ -1,18 +1,18 @@
-//! Tests what a node receives from the store, with and without a trusted index.
+//! Tests what a node receives from the store, with and without a trusted index and notices.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use meta_client::{Kv, TypedKey};
 use records::index::assigned_to;
-use records::keys::{JobAssignedKey, JobCancelKey, JobKey, NodeDrainKey};
+use records::keys::{CopyKey, JobAssignedKey, JobCancelKey, JobKey, NodeDrainKey};
 use records::record::{Capabilities, JobSpec, JobState, Placed, RestartStrategy};
-use records::{JobId, Steps};
+use records::{JobId, Scope, Steps, carry_out};
 use testkit::eventually_async;
 
 use crate::common::flaky::FlakyKv;
 use crate::common::wishes::register_as;
-use crate::common::{BOUND, Cluster, TestNode, deploy, spec};
+use crate::common::{BOUND, Cluster, TestNode, deploy, spec, unit};
 
 /// Starts node `a`, and records what it receives.
 async fn recorded_node(cluster: &Cluster) -> (Arc<FlakyKv>, TestNode) {
@@ -111,4 +111,53 @@ async fn a_node_watches_all_jobs_only_while_an_earlier_release_is_registered() {
     let (state, _, job) = cluster.until_over(&id).await;
     assert_eq!((state, job.attempt), (JobState::Canceled, 1));
     a.stop().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_receives_nothing_about_foreign_packages_and_copies() {
+    let cluster = Cluster::new().await;
+    let (b, c) = (cluster.node("b").await, cluster.node("c").await);
+    let (kv, a) = recorded_node(&cluster).await;
+    deploy(&cluster, &b, "shared", "nodes=all").await;
+    cluster.drain("a").await;
+    kv.received.lock().clear();
+
+    let foreign = deploy(&cluster, &b, "foreign", "nodes=b,c").await;
+    cluster.until_over(&cluster.admit(spec(&foreign, "finish", &[])).await).await;
+    cluster.remove(&foreign.unit, false).await;
+    cluster.until_absent(&foreign.unit).await;
+    // A node that restarts reports each of its copies again.
+    c.stop().await;
+    let c = cluster.node("c").await;
+    deploy(&cluster, &b, "later", "nodes=all").await;
+    assert!(!received(&kv, "/icp/unit/later/").is_empty());
+    assert_eq!(received(&kv, "foreign"), [""; 0]);
+    assert_eq!(received(&kv, "/icp/node/shared/1.0.0/c"), [""; 0]);
+    assert_eq!(
+        received(&kv, "/node/b").iter().filter(|key| key.starts_with("/node/")).count(),
+        0,
+        "a fetch reads no node"
+    );
+    tokio::join!(a.stop(), b.stop(), c.stop());
+}
+
+/// It is no target, and its record was deleted while it was down, so only its disk tells it about the package.
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_node_that_returns_with_a_fetched_copy_reports_it_and_obeys_its_removal() {
+    let cluster = Cluster::new().await;
+    let (a, b) = (cluster.node("a").await, cluster.node("b").await);
+    let (app, copy) = (unit("app"), CopyKey::new(&unit("app"), &b.name));
+    let program = deploy(&cluster, &a, "app", "nodes=a").await;
+    cluster.drain("a").await;
+    cluster.until_over(&cluster.admit(spec(&program, "finish", &[])).await).await;
+    b.stop().await;
+    let scope = Scope::package(&app);
+    carry_out(&*cluster.kv, &scope, |view| records::packages::dead_copy(view, &app, "b")).await.unwrap();
+
+    let b = cluster.node("b").await;
+    cluster.until("the copy's record", scope, |view| view.get(&copy).unwrap()).await;
+    cluster.remove(&app, false).await;
+    cluster.until_absent(&app).await;
+    assert!(!b.has(&app, "app.jar"));
+    tokio::join!(a.stop(), b.stop());
 }

@@ -17,7 +17,7 @@ pub fn salvage_package(view: &View, unit: &UnitId) -> Result<Plan<()>, Rejection
     let key = UnitKey::new(unit);
     let mut steps = Steps::new().as_in(view, &key);
     if view.is_damaged(&key)? {
-        steps = steps.put(&key, &placeholder(view, unit)?);
+        steps = steps.put_unit(view, &key, &placeholder(view, unit)?);
     } else {
         // Rejects a record of a newer version.
         view.get(&key)?;

@@ -9,20 +9,25 @@ use std::sync::Arc;
 
 use bytes::Bytes;
 use meta_client::{Stored, TypedKey as _};
-use meta_types::{KeyRange, KeyValue, RangeRequest, SortOrder};
+use meta_types::{KeyRange, KeyValue, RangeRequest, Revision, SortOrder};
 
 use super::query::{Kind, Query};
 use super::record_set::{JobHead, KEYS_PER_READ, RunHead, get, head, key_of};
 use crate::index::{Facet, NewestFirst};
 use crate::keys::{JobIndexKey, JobKey, JobLiveKey, RunIndexKey, RunKey, RunLiveKey};
+use crate::names::TriggerId;
 use crate::reader::{RECORDS_PER_READ, Reader, Scan, keys_of, read, scan};
 use crate::record::{Job, JobState};
+use crate::view::View;
 
 /// The most index entries in one read. It covers a page of 100 rows.
 const ENTRIES_PER_READ: usize = 256;
 
 /// The most unreadable records that a search remembers.
 const MAX_UNREADABLE: usize = 100;
+
+/// The create revisions of the runs in progress that are not offered yet.
+type LiveRuns = BTreeMap<TriggerId, Revision>;
 
 /// All candidates of some consecutive milliseconds.
 pub(super) struct Batch {
@@ -68,22 +73,26 @@ impl<'a> Candidates<'a> {
 
     /// Takes the candidates from the live work and one index. The live work is read first, so a run or job that ends
     /// meanwhile is found at least once.
-    pub async fn from_indexes<R: Reader>(reader: &R, query: &'a Query) -> Result<Self, R::Error> {
+    pub async fn from_indexes<R: Reader>(
+        reader: &R,
+        query: &'a Query,
+        live: Option<&View>,
+    ) -> Result<Self, R::Error> {
         let mut found = Self::new(query);
-        let mut requests = vec![keys_of(JobLiveKey::PREFIX)];
-        if query.kind == Kind::Runs {
-            let oldest =
-                RangeRequest { limit: 1, sort_order: SortOrder::Descend, ..keys_of(RunIndexKey::PREFIX) };
-            requests.extend([keys_of(RunLiveKey::PREFIX), oldest]);
+        match live {
+            Some(live) => found.offer_cached(live),
+            None => found.offer_live(reader).await?,
         }
-        let mut replies = read(reader, requests).await?.value.into_iter();
-        let [jobs, runs, oldest] = [(); 3].map(|()| replies.next().unwrap_or_default().kvs);
-        found.offer_live(reader, jobs, runs).await?;
         // Jobs outlive their runs, so most job entries are older than every run.
-        let floor = match (query.kind, oldest.first()) {
-            (Kind::Jobs, _) => 0,
-            (Kind::Runs, Some(oldest)) => entry(oldest).map_or(0, |(at_ms, _)| at_ms),
-            (Kind::Runs, None) => return Ok(found),
+        let floor = match query.kind {
+            Kind::Jobs => 0,
+            Kind::Runs => {
+                let oldest =
+                    RangeRequest { limit: 1, sort_order: SortOrder::Descend, ..keys_of(RunIndexKey::PREFIX) };
+                let oldest = read(reader, vec![oldest]).await?.value.pop().unwrap_or_default().kvs;
+                let Some(oldest) = oldest.first() else { return Ok(found) };
+                entry(oldest).map_or(0, |(at_ms, _)| at_ms)
+            }
         };
         let ranges = found.index_ranges(floor);
         found.index = smallest(reader, ranges).await?.map(Scan::keys);
@@ -115,17 +124,13 @@ impl<'a> Candidates<'a> {
     }
 
     /// Offers the records of the entries of `/job-live/` and `/run-live/`.
-    async fn offer_live<R: Reader>(
-        &mut self,
-        reader: &R,
-        jobs: Vec<Arc<KeyValue>>,
-        runs: Vec<Arc<KeyValue>>,
-    ) -> Result<(), R::Error> {
-        let mut runs: BTreeMap<_, _> = runs
-            .iter()
-            .filter(|_| self.query.filter.is_completed != Some(true))
-            .filter_map(|kv| Some((key_of::<RunLiveKey>(kv)?.trigger, kv.create_revision)))
-            .collect();
+    async fn offer_live<R: Reader>(&mut self, reader: &R) -> Result<(), R::Error> {
+        let mut requests = vec![keys_of(JobLiveKey::PREFIX)];
+        requests.extend(self.wants_live_runs().then(|| keys_of(RunLiveKey::PREFIX)));
+        let mut replies = read(reader, requests).await?.value.into_iter();
+        let [jobs, runs] = [(); 2].map(|()| replies.next().unwrap_or_default().kvs);
+        let run = |kv: &Arc<KeyValue>| Some((key_of::<RunLiveKey>(kv)?.trigger, kv.create_revision));
+        let mut runs: LiveRuns = runs.iter().filter_map(run).collect();
         let wants_ended = self.query.filter.state.is_some_and(JobState::is_terminal);
         if self.is_found_by_jobs() && !(wants_ended && runs.is_empty()) {
             let keys: Vec<Bytes> = jobs
@@ -134,13 +139,7 @@ impl<'a> Candidates<'a> {
                 .collect();
             for keys in keys.chunks(KEYS_PER_READ) {
                 for kv in get(reader, keys).await? {
-                    self.offer(&kv);
-                    // The job stands in for the run that was created with it.
-                    if let Some(job) = head::<JobHead>(&kv)
-                        && runs.get(&job.trigger) == Some(&kv.create_revision)
-                    {
-                        runs.remove(&job.trigger);
-                    }
+                    self.offer_job(&kv, &mut runs);
                 }
             }
         }
@@ -151,6 +150,38 @@ impl<'a> Candidates<'a> {
             }
         }
         Ok(())
+    }
+
+    /// Like [`Self::offer_live`], from a view of live work.
+    fn offer_cached(&mut self, live: &View) {
+        let held = |prefix: &'static str| live.snapshot().scan(prefix.as_bytes());
+        let mut runs = LiveRuns::new();
+        if self.wants_live_runs() {
+            runs.extend(
+                held(RunKey::PREFIX)
+                    .filter_map(|kv| Some((key_of::<RunKey>(kv)?.trigger, kv.create_revision))),
+            );
+        }
+        if self.is_found_by_jobs() {
+            held(JobKey::PREFIX).for_each(|kv| self.offer_job(kv, &mut runs));
+        }
+        let record = |trigger| live.snapshot().get(RunKey::new(trigger).encode().as_bytes());
+        runs.keys().filter_map(record).for_each(|kv| self.offer(kv));
+    }
+
+    fn wants_live_runs(&self) -> bool {
+        self.query.kind == Kind::Runs && self.query.filter.is_completed != Some(true)
+    }
+
+    /// Offers a job, which stands in for the run that was created with it.
+    fn offer_job(&mut self, kv: &Arc<KeyValue>, runs: &mut LiveRuns) {
+        self.offer(kv);
+        if !runs.is_empty()
+            && let Some(job) = head::<JobHead>(kv)
+            && runs.get(&job.trigger) == Some(&kv.create_revision)
+        {
+            runs.remove(&job.trigger);
+        }
     }
 
     /// Adds the record of a run or a job, unless the record alone rules it out.

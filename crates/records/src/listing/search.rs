@@ -14,6 +14,17 @@ use crate::view::{Scope, View};
 
 /// Reads one page of a list. Each row is at least as recent as the call, but two rows may be of different revisions.
 pub async fn page<R: Reader>(reader: &R, query: &Query) -> Result<Page, R::Error> {
+    page_with_live(reader, query, None).await
+}
+
+/// Like [`page`], and does not read all live work if the caller has it. `live` is a view of [`crate::live`] work that is at
+/// least as recent as the request.
+#[doc(hidden)]
+pub async fn page_with_live<R: Reader>(
+    reader: &R,
+    query: &Query,
+    live: Option<&View>,
+) -> Result<Page, R::Error> {
     query.check()?;
     let order = match (&query.cursor, query.order) {
         (Some(Cursor { at_ms: Some(_), .. }), _) => Order::Newest,
@@ -25,7 +36,9 @@ pub async fn page<R: Reader>(reader: &R, query: &Query) -> Result<Page, R::Error
     let scope = if order == Order::Id { Scope::nodes() } else { Scope::index_status() };
     let nodes = View::from(snapshot_and(reader, scope.ranges(), Vec::new()).await?.0);
     let candidates = match order {
-        Order::Newest | Order::Any if is_trusted(&nodes)? => Candidates::from_indexes(reader, query).await?,
+        Order::Newest | Order::Any if is_trusted(&nodes)? => {
+            Candidates::from_indexes(reader, query, live).await?
+        }
         Order::Newest => Candidates::from_scan(reader, query).await?,
         Order::Id | Order::Any => return by_id(reader, query, &nodes).await,
     };

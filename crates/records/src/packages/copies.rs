@@ -1,4 +1,4 @@
-//! Plans a node's writes to the record of its own copy (N1 to N3). Only the node's current incarnation may write it,
+//! Plans a node's writes to the record of its own copy (N1 to N3). Only the node's current incarnation may report in it,
 //! and only while the package has the operation id that the node is working on.
 
 use meta_client::{Stored, TypedKey};

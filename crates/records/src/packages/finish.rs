@@ -28,7 +28,7 @@ pub fn finish(view: &View, unit: &UnitId, op: &str) -> Result<Plan<()>, Rejectio
         }
         steps = steps.empty(&prefix);
     }
-    let steps = steps.delete(&key);
+    let steps = steps.delete(&key).notify_all(view, &key, &found);
     let steps = release_name(view, steps, unit, &key.encode())?;
     let steps = match &found.manifest {
         Some(digest) => release_manifest(view, steps, unit, digest)?,

@@ -44,7 +44,7 @@ pub fn delete_jar(view: &View, id: &str) -> Result<Plan<()>, Rejection> {
     let unit_key = UnitKey::new(&jar.unit);
     let steps = match view.get(&unit_key)? {
         Some(unit) if unit.op == jar.op && unit.state == UnitState::Ready => {
-            start_removal(steps, &unit_key, &unit, "its JAR was deleted")
+            start_removal(view, steps, &unit_key, &unit, "its JAR was deleted")
         }
         _ => steps,
     };

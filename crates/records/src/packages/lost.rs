@@ -106,7 +106,7 @@ pub(super) fn replace_coordinator(
         }
     }
     let epoch = found.epoch + 1;
-    Ok(steps.put(key, &Unit { epoch, coordinator: me.clone(), ..record }).answer(epoch))
+    Ok(steps.put_unit(view, key, &Unit { epoch, coordinator: me.clone(), ..record }).answer(epoch))
 }
 
 /// N4: deletes the copy record of a node that is not registered. A node that has returned updates its own record.
@@ -135,5 +135,5 @@ pub fn sweep_private(view: &View, unit: &UnitId) -> Result<Plan<()>, Rejection> 
     if view.count(&pins)? > 0 {
         return Err(Rejection::not_yet(format!("a job still needs {unit}")));
     }
-    Ok(start_removal(Steps::new(), &key, &found, "its job has ended").empty(&pins).answer(()))
+    Ok(start_removal(view, Steps::new(), &key, &found, "its job has ended").empty(&pins).answer(()))
 }

@@ -18,6 +18,7 @@ mod copies;
 mod finish;
 mod jars;
 mod lost;
+mod notices;
 mod on_node;
 mod orphan_jar;
 mod orphan_manifest;
@@ -42,6 +43,8 @@ pub use copies::{CopyReport, corrupt, disk_full, draining, drains, dropped, fail
 pub use finish::finish;
 pub use jars::{AddJar, add_jar, delete_jar, jars};
 pub use lost::{coordinator_lost, dead_copy, is_stranded, stranded, sweep_private, take_over};
+#[doc(hidden)]
+pub use notices::{drop_notice, notice_key, noticed_package, shared_notice_key};
 pub use on_node::{Found, NodePackage, OnDisk, Published, node_packages};
 pub use orphan_jar::{JAR_UNIT_PREFIX, sweep_orphan_jar};
 pub use orphan_manifest::{collect_manifest, manifest_scope, unreferenced_manifests};
@@ -52,7 +55,7 @@ pub use register::{Inspections, adopted, inspected, inspections, was_ready};
 pub use remove::remove_as;
 pub use remove::{Preview, Removal, Remove, check_abortable, force_remove_as, preview, remove};
 #[doc(hidden)]
-pub use replicate::lacking_holders;
+pub use replicate::{ASSIGNED, assign_copies, lacking_holders};
 pub use replicate::{stand_in, substitutes};
 pub use reserve::{Reservation, Reserve, Reserved, Targets, check_create, reserve_package};
 pub(crate) use resolve::guard_ready;
@@ -124,9 +127,9 @@ fn release_manifest(view: &View, steps: Steps, unit: &UnitId, digest: &str) -> R
 }
 
 /// Adds the write that starts the safe removal of a package.
-fn start_removal(steps: Steps, key: &UnitKey, found: &Stored<Unit>, reason: &str) -> Steps {
+fn start_removal(view: &View, steps: Steps, key: &UnitKey, found: &Stored<Unit>, reason: &str) -> Steps {
     let record = Unit { state: UnitState::Removing, error: Some(reason.into()), ..found.value.clone() };
-    steps.unchanged(key, found).put(key, &record)
+    steps.unchanged(key, found).put_unit(view, key, &record)
 }
 
 /// Returns the record of a package that a user has named.

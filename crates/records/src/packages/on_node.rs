@@ -8,7 +8,7 @@ use utoipa::ToSchema;
 
 use super::drains;
 use super::status::{CopyStatus, Word, copy_status, optional_word, word};
-use crate::keys::{CopyKey, UnitKey};
+use crate::keys::{CopyKey, UnitKey, encode_segment};
 use crate::names::UnitId;
 use crate::record::{Copy, CopyState, Unit, UnitState};
 use crate::refusal::Rejection;
@@ -101,11 +101,14 @@ struct Expected<'a> {
 /// Returns every package that has a copy record for the node or is on its disk, sorted by name and version. `disk` is
 /// the node's listing, or `None` if the node did not respond. Scope: [`crate::Scope::packages`].
 pub fn node_packages(view: &View, node: &str, disk: Option<&[Found]>) -> Result<Vec<NodePackage>, Rejection> {
-    let rows: BTreeMap<UnitId, Stored<Copy>> = view
-        .selected::<CopyKey>(CopyKey::PREFIX, &|key| key.node == node)?
-        .into_iter()
-        .map(|(key, row)| (key.unit, row))
-        .collect();
+    // Only this node's keys are parsed, because `icp list` makes this call for every node.
+    let suffix = format!("/{}", encode_segment(node));
+    let own =
+        view.snapshot().scan(CopyKey::PREFIX.as_bytes()).filter(|kv| kv.key.ends_with(suffix.as_bytes()));
+    let mut rows: BTreeMap<UnitId, Stored<Copy>> = BTreeMap::new();
+    for key in own.filter_map(|kv| CopyKey::decode(std::str::from_utf8(&kv.key).ok()?)) {
+        rows.extend(view.readable(&key)?.map(|row| (key.unit, row)));
+    }
     let on_disk: BTreeMap<(&str, &str), &Found> =
         disk.unwrap_or_default().iter().map(|it| ((it.name.as_str(), it.version.as_str()), it)).collect();
     let recorded = rows.keys().map(|unit| (unit.name.as_str(), unit.version.as_str()));

@@ -31,5 +31,5 @@ pub fn sweep_orphan_jar(view: &View, unit: &UnitId) -> Result<Plan<()>, Rejectio
     if view.count(&ids)? > 0 {
         return Err(Rejection::not_yet(format!("a JAR id still refers to {unit}")));
     }
-    Ok(start_removal(Steps::new(), &key, &found, "no JAR id refers to it").empty(&ids).answer(()))
+    Ok(start_removal(view, Steps::new(), &key, &found, "no JAR id refers to it").empty(&ids).answer(()))
 }

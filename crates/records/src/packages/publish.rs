@@ -3,6 +3,8 @@
 //! Each is fenced by the operation id, the epoch and the record's revision, so the store rejects a coordinator that was
 //! paused and replaced.
 
+use std::collections::HashMap;
+
 use meta_client::{Stored, TypedKey};
 use meta_types::controls::{Control, active};
 
@@ -35,7 +37,7 @@ pub fn announce(
         Some(known) if known == digest && found.uploading => {
             let mut record = found.value.clone();
             record.uploading = false;
-            return Ok(Steps::new().unchanged(&key, &found).put(&key, &record).answer(()));
+            return Ok(Steps::new().unchanged(&key, &found).put_unit(view, &key, &record).answer(()));
         }
         Some(known) if known == digest => return Ok(Plan::already(())),
         Some(_) => return Err(Rejection::fenced(format!("{unit} was announced with other content"))),
@@ -49,7 +51,7 @@ pub fn announce(
         record.require(Capability::FILE_MODES);
     }
     let steps = hold_manifest(view, Steps::new().unchanged(&key, &found), unit, digest, manifest)?;
-    Ok(steps.put(&key, &record).answer(()))
+    Ok(steps.put_unit(view, &key, &record).answer(()))
 }
 
 /// The progress of a create operation.
@@ -144,7 +146,7 @@ pub fn ready(view: &View, unit: &UnitId, op: &str, epoch: u64) -> Result<Plan<()
         }
     }
     let steps = settle_request(view, steps, &found, ReqOutcome::Ok)?;
-    Ok(steps.put(&key, &record).answer(()))
+    Ok(steps.put_unit(view, &key, &record).answer(()))
 }
 
 /// T4: aborts a create operation, so that the nodes delete their copies. Scope: [`crate::Scope::package`] and the
@@ -174,7 +176,7 @@ pub(super) fn purge(
     record.aborted = true;
     record.error = Some(reason.into());
     let steps = settle_request(view, steps.unchanged(key, found), found, ReqOutcome::Failed(reason.into()))?;
-    Ok(steps.put(key, &record).answer(()))
+    Ok(steps.put_unit(view, key, &record).answer(()))
 }
 
 /// Records the outcome for retries of the client's request, if the request has an id and is in the view.
@@ -248,12 +250,12 @@ impl FailedTarget {
 pub(super) fn target_states(view: &View, unit: &UnitId, found: &Unit) -> Result<TargetStates, Rejection> {
     let mut states = TargetStates { live: 0, present: vec![], missing: vec![], failed: vec![] };
     let rows = view.under::<CopyKey>(&below(CopyKey::PREFIX, unit))?;
+    let rows: HashMap<&str, _> = rows.iter().map(|row| (row.0.node.as_str(), row)).collect();
     for target in &found.targets {
         let Some(now) = nodes::current(view, target)? else { continue };
         states.live += 1;
-        let row = rows.iter().find(|(key, copy)| {
-            key.node == *target && copy.op == found.op && copy.incarnation == now.incarnation
-        });
+        let row = rows.get(target.as_str()).copied();
+        let row = row.filter(|(_, copy)| copy.op == found.op && copy.incarnation == now.incarnation);
         match row {
             // In a register operation, each node reports the digest of the files that it adopted.
             Some((_, copy)) if is_other_content(found, copy) => {

@@ -80,7 +80,7 @@ pub fn remove(view: &View, request: &Remove) -> Result<Plan<Removal>, Rejection>
             ),
         )),
         UnitState::Ready => {
-            let steps = start_removal(Steps::new(), &key, &found, &request.reason);
+            let steps = start_removal(view, Steps::new(), &key, &found, &request.reason);
             Ok(steps.answer(removal(UnitState::Removing)?))
         }
     }
@@ -123,7 +123,7 @@ pub fn force_remove_as(view: &View, request: &Remove, actor: &Actor) -> Result<P
     if found.state == UnitState::Creating {
         steps = settle_request(view, steps, &found, ReqOutcome::Failed(request.reason.clone()))?;
     }
-    Ok(steps.put(&key, &record).delete_prefix(&pins).answer(outcome))
+    Ok(steps.put_unit(view, &key, &record).delete_prefix(&pins).answer(outcome))
 }
 
 /// Fails if the package has been READY. Followed by [`force_remove_as`] on the same view, it aborts a create operation

@@ -1,19 +1,27 @@
 //! Chooses further nodes for a package that has too few copies: for targets that fail while it is CREATING, and for
 //! nodes that are permanently lost once it is READY.
 
-use meta_client::TypedKey;
+use std::collections::HashSet;
+
+use meta_client::{Stored, TypedKey};
+use meta_types::Revision;
 
 use super::existing;
+use super::notices::MAX_ADDRESSED;
 use super::publish::{Progress, creating, progress, target_states};
 use super::spread::{Goal, Sites};
-use crate::keys::{CopyKey, below};
+use crate::keys::{CopyKey, UnitKey, below};
 use crate::names::UnitId;
 use crate::plan::{Plan, Steps};
-use crate::record::{CopyState, Policy, Unit, UnitState};
+use crate::record::{Copy, CopyState, Policy, Unit, UnitState};
 use crate::refusal::Rejection;
 use crate::view::View;
 
-/// Returns the additional nodes that should fetch the package. Every node computes the same result independently.
+/// The incarnation in a copy record that a dispatcher has written for the node.
+#[doc(hidden)]
+pub const ASSIGNED: Revision = 0;
+
+/// Returns the additional nodes that should fetch the package. Every process computes the same result.
 ///
 /// A copy record counts until it is deleted after its node's grace period, so a restart causes no replication. A node
 /// whose copy failed is skipped. A package without a live, intact copy has no source to fetch from.
@@ -33,7 +41,8 @@ impl Sites {
         if !rows.iter().any(|(key, copy)| copy.state == CopyState::Present && self.is_alive(&key.node)) {
             return Ok(Vec::new());
         }
-        let has_row = |node: &str| rows.iter().any(|(key, _)| key.node == node);
+        let with_row: HashSet<&str> = rows.iter().map(|(key, _)| key.node.as_str()).collect();
+        let has_row = |node: &str| with_row.contains(node);
         // A target fetches the package by itself, and may not have reported yet.
         let starting = found.targets.iter().filter(|node| self.is_alive(node) && !has_row(node));
         let holding = rows.iter().filter(|(_, copy)| counts(copy.state)).map(|(key, _)| &key.node);
@@ -41,6 +50,42 @@ impl Sites {
         let goal = Goal::needed(unit, found).kept(found.origin);
         Ok(self.additions(found, goal, &holders, |node| !has_row(node)).map(Into::into).collect())
     }
+}
+
+/// Makes the [`substitutes`] fetch a READY package, by recording their copies as FETCHING. With `has_new_source`, the nodes
+/// that have failed to fetch it try again at once. Scope: [`crate::Scope::package`].
+#[doc(hidden)]
+pub fn assign_copies(view: &View, unit: &UnitId, has_new_source: bool) -> Result<Plan<()>, Rejection> {
+    let key = UnitKey::new(unit);
+    let found = view.get(&key)?.filter(|found| found.state == UnitState::Ready);
+    let Some(found) = found else { return Ok(Plan::already(())) };
+    let (sites, copies) = (Sites::of(view)?, below(CopyKey::PREFIX, unit));
+    let mut nodes = sites.substitutes(view, unit, &found)?;
+    if has_new_source {
+        let may_succeed = |(key, copy): &(CopyKey, Stored<Copy>)| {
+            copy.state == CopyState::Failed && !copy.disk_full && sites.is_alive(&key.node)
+        };
+        nodes.extend(view.under(&copies)?.into_iter().filter(may_succeed).map(|(key, _)| key.node));
+    }
+    let record = Copy {
+        op: found.op.clone(),
+        state: CopyState::Fetching,
+        incarnation: ASSIGNED,
+        bytes_done: 0,
+        digest: None,
+        uses: 0,
+        error: None,
+        disk_full: false,
+        extra: Default::default(),
+    };
+    let mut steps = Steps::new().unchanged(&key, &found).none_created_since(&copies, view.revision());
+    for node in nodes.iter().take(MAX_ADDRESSED) {
+        let row = CopyKey::new(unit, node);
+        // Fails for a record of a later version, which must not be overwritten.
+        let before = view.get(&row)?;
+        steps = steps.as_read(&row, before.as_ref()).put(&row, &record).notify(node, unit, &found.op);
+    }
+    Ok(steps.answer(()))
 }
 
 /// Returns the nodes that must join `holders` before a further submission may rely on a package, which then needs `copies`.
@@ -76,7 +121,7 @@ pub fn stand_in(view: &View, unit: &UnitId, op: &str, epoch: u64) -> Result<Plan
     };
     let mut record = found.value.clone();
     record.targets.push(next.to_owned());
-    Ok(Steps::new().unchanged(&key, &found).put(&key, &record).answer(true))
+    Ok(Steps::new().unchanged(&key, &found).put_unit(view, &key, &record).answer(true))
 }
 
 /// True if the copy exists or is being fetched.

@@ -160,7 +160,7 @@ pub fn reserve_package<'a>(
     if records_modes && !supporting_modes(view, targets.clone())?.is_empty() {
         unit.set_records_modes(true);
     }
-    Ok(steps.put(&key, &unit).answer(Reserved::Started { targets }))
+    Ok(steps.put_unit(view, &key, &unit).answer(Reserved::Started { targets }))
 }
 
 fn needs_modes(request: &Reserve) -> bool {

@@ -175,6 +175,14 @@ impl Steps {
         self
     }
 
+    /// Precondition: no key with the prefix was created after `revision`.
+    pub(crate) fn none_created_since(mut self, prefix: &str, revision: Revision) -> Self {
+        let range = KeyRange::prefix(prefix.to_owned());
+        let target = CompareTarget::CreateRevision(revision + 1);
+        self.txn.compare.push(Compare { range, result: CompareResult::Less, target });
+        self
+    }
+
     /// Effect: put the record.
     pub fn put<K: TypedKey>(self, key: &K, record: &K::Value) -> Self {
         self.put_leased(key, record, 0)

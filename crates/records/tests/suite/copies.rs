@@ -150,3 +150,33 @@ fn a_holder_that_died_before_the_decision_is_written_does_not_count() {
     assert!(world.commit(decided).is_none(), "it was decided with a holder that is gone");
     world.must(|view| packages::ready(view, &intent.unit, &intent.op, 1));
 }
+
+#[test]
+fn a_removal_reaches_a_node_that_starts_a_fetch_while_it_is_planned() {
+    let world = World::default();
+    let (a, b) = (world.server("a"), world.server("b"));
+    let intent = Reserve { targets: Targets::Named(vec!["a".into()]), ..reserve("p:1", "x", &a) };
+    world.must(|view| packages::reserve_package(view, &intent));
+    hold(&world, &intent, &a);
+    world.must(|view| packages::ready(view, &intent.unit, &intent.op, 1));
+    assert!(world.view().get(&packages::notice_key("b")).unwrap().is_none());
+
+    let removal = packages::Remove { unit: intent.unit.clone(), op: None, reason: "test".into() };
+    let early = packages::remove(&world.view(), &removal).unwrap();
+    hold(&world, &intent, &b);
+    assert!(world.commit(early).is_none());
+    world.must(|view| packages::remove(view, &removal));
+    assert_eq!(world.view().get(&packages::notice_key("b")).unwrap().unwrap().unit, intent.unit);
+}
+
+#[test]
+fn a_package_on_many_nodes_has_one_notice_for_all() {
+    let world = World::default();
+    let nodes: Vec<Proc> = (0..40).map(|number| world.server(&format!("n{number}"))).collect();
+    let intent = Reserve { targets: Targets::Live, ..reserve("p:1", "x", &nodes[0]) };
+    world.must(|view| packages::reserve_package(view, &intent));
+    nodes.iter().for_each(|node| hold(&world, &intent, node));
+    world.must(|view| packages::ready(view, &intent.unit, &intent.op, 1));
+    let notices = world.view().all::<records::keys::ReqKey>().unwrap();
+    assert!(matches!(&notices[..], [(key, _)] if *key == packages::shared_notice_key()));
+}

@@ -165,7 +165,10 @@ impl World {
     /// Plans on a fresh view and commits.
     pub fn must<T>(&self, planner: impl FnOnce(&View) -> Result<Plan<T>, Rejection>) -> T {
         let plan = planner(&self.readable()).unwrap_or_else(|refusal| panic!("refused: {refusal}"));
-        self.commit(plan).expect("nobody else writes")
+        let before = self.view();
+        let result = self.commit(plan).expect("nobody else writes");
+        assert_notified(&before, &self.view());
+        result
     }
 
     /// Plans on a fresh view and expects a refusal.
@@ -295,4 +298,38 @@ pub fn lookup(
 ) -> Result<Option<runs::Admitted>, Rejection> {
     let actor = records::ownership::Actor::ANONYMOUS;
     runs::find_admitted(view, runs::Lookup::new(trigger, stated, &Default::default(), &actor))
+}
+
+/// Checks that a step which changes a package's life cycle notifies its live targets, coordinators and holders.
+fn assert_notified(before: &View, after: &View) {
+    use meta_client::TypedKey as _;
+    use records::keys::{CopyKey, UnitKey, below};
+
+    for (was, is) in after.snapshot().differences(before.snapshot(), UnitKey::PREFIX.as_bytes()) {
+        let key = UnitKey::decode(std::str::from_utf8(&was.or(is).unwrap().key).unwrap()).unwrap();
+        let [was, is] = [before, after].map(|view| view.readable(&key).unwrap().map(|unit| unit.value));
+        let phase = |unit: &Option<records::record::Unit>| {
+            unit.as_ref()
+                .map(|it| (it.state, it.epoch, it.uploading, it.manifest.clone(), it.targets.clone()))
+        };
+        if phase(&was) == phase(&is) {
+            continue;
+        }
+        let named = was
+            .into_iter()
+            .chain(is)
+            .flat_map(|unit| unit.targets.into_iter().chain([unit.coordinator.node]));
+        let holders = after.under::<CopyKey>(&below(CopyKey::PREFIX, &key.unit)).unwrap();
+        for node in named.chain(holders.into_iter().map(|(key, _)| key.node)) {
+            let is_notified =
+                [packages::notice_key(&node), packages::shared_notice_key()].iter().any(|notice| {
+                    after
+                        .get(notice)
+                        .unwrap()
+                        .is_some_and(|it| it.mod_revision == after.revision() && it.unit == key.unit)
+                });
+            let is_alive = records::nodes::current(after, &node).unwrap().is_some();
+            assert!(is_notified || !is_alive, "{node} is not told about {}", key.unit);
+        }
+    }
 }

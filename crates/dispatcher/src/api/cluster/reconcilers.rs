@@ -7,7 +7,6 @@ use std::time::Duration;
 use axum::extract::{Request, State};
 use axum::response::Response;
 use flink_rest::respond;
-use futures_util::future::join_all;
 use records::Scope;
 use records::keys::NodeKey;
 use records::record::Node;
@@ -15,6 +14,7 @@ use rest_model::Reconcilers;
 
 use crate::error::ApiError;
 use crate::params::{actor_of, flag_of, parameters_of};
+use crate::services::fan_out::call_all;
 use crate::state::AppState;
 
 /// The timeout for each process. All are queried concurrently, and a status report must not hang on one of them.
@@ -48,7 +48,7 @@ pub async fn reconcilers(State(app): State<AppState>, request: Request) -> Resul
     let is_shared = |address: &String| {
         nodes.iter().filter(|(_, node)| node.rest_address.as_ref() == Some(address)).count() > 1
     };
-    let answers = join_all(asked.iter().map(|asked| async { match asked.address.as_ref().filter(|at| is_shared(at)) {
+    let answers = call_all(asked.iter().map(|asked| async { match asked.address.as_ref().filter(|at| is_shared(at)) {
         // A load balancer could pick any of them, and its results would be reported under the wrong name.
         Some(address) => Err(format!(
             "several dispatchers advertise {address}; give each its own advertise.rest, and set web.public-url to the shared URL"

@@ -13,7 +13,6 @@ use axum::extract::{Path, Request, State};
 use axum::response::Response;
 use cluster_member::node_api::{Verified, VerifiedFile, WHOLE};
 use flink_rest::respond;
-use futures_util::future::join_all;
 use http::StatusCode;
 use meta_client::{Stored, TypedKey};
 use records::keys::{CopyKey, NodeKey, UnitKey, below, encode_value};
@@ -27,6 +26,7 @@ use crate::api::packages::coordinator::path_of;
 use crate::error::ApiError;
 use crate::limits::{CHECK_ANSWER, CHECK_BYTES_PER_SECOND, CHECK_LONGEST};
 use crate::params::{flag_of, parameters_of, timeout_of};
+use crate::services::fan_out::call_all;
 use crate::services::jar_deploy::text_of;
 use crate::state::AppState;
 
@@ -72,7 +72,7 @@ pub async fn check(
     let limit = requested_limit.unwrap_or_else(|| default_timeout(found.bytes));
     let holders = holders(&before, &unit, &package.op)?;
     let requests = holders.iter().map(|holder| verify_copy(&app, &unit, &package.op, holder, repair, limit));
-    let reports = join_all(requests).await;
+    let reports = call_all(requests).await;
     let after = app.fresh(Scope::package(&unit)).await?;
     unchanged(&unit, &found, after.get(&UnitKey::new(&unit))?.as_ref())?;
     let repairs = repair.then(|| reports.iter().filter_map(|report| report.repair.clone()).collect());

@@ -7,19 +7,18 @@ use std::collections::BTreeSet;
 use meta_client::{Stored, TypedKey};
 use meta_types::RangeRequest;
 use records::keys::{JobKey, RunKey, RunTokenKey, encode_segment};
-use records::listing::{self, Page, Query, Row};
+use records::listing::{Page, Query, Row};
 use records::record::{Run, RunToken, TokenEnd};
 use records::{JobId, Scope};
 
 use crate::error::ApiError;
-use crate::state::reader::StoreReader;
 use crate::state::{AppState, Freshness};
 
 /// Returns one page, without the ended runs that a user has deleted. The query's limit must fit into a transaction.
 pub(in crate::console) async fn page(app: &AppState, query: &Query) -> Result<Page, ApiError> {
     let mut query = query.clone();
     query.filter.audience = app.audience.clone();
-    without_deleted(app, listing::page(&StoreReader::new(app, Freshness::Linearizable), &query).await?).await
+    without_deleted(app, app.list_page(&query, Freshness::Linearizable).await?).await
 }
 
 /// Returns the runs whose trigger id or job id starts with `start`, and whether more than the query's limit do.

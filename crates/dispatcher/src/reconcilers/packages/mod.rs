@@ -1,12 +1,14 @@
 //! Cleans up the package records that failed processes leave behind.
 //!
-//! It handles creates whose coordinator is lost, copies on dead nodes, unfinished removals, and unreferenced packages
-//! and manifests. Every dispatcher runs it; transaction preconditions make repeated steps harmless.
+//! It handles creates whose coordinator is lost, copies on dead nodes and their replacements, unfinished removals, and
+//! unreferenced packages and manifests. Every dispatcher runs it; transaction preconditions make repeated steps harmless.
 //!
 //! A grace period starts when this process first observes the condition and is measured on its own clock. Clock skew
 //! does not matter, and a restarted dispatcher starts the period again.
 
-use std::collections::{HashMap, HashSet};
+mod replacements;
+
+use std::collections::{BTreeSet, HashMap, HashSet};
 
 use cluster_member::reconciler::{Reconciler, skip_unreadable};
 use meta_client::TypedKey;
@@ -14,13 +16,14 @@ use meta_types::Revision;
 use process_kit::RoundReport;
 use records::keys::{CopyKey, JarKey, ManifestKey, NodeKey, PinKey, UnitKey, UseKey, below};
 use records::packages::{
-    JAR_UNIT_PREFIX, collect_manifest, coordinator_lost, dead_copy, finish, is_content_named, manifest_scope,
-    sweep_orphan_jar, sweep_private, unreferenced_manifests,
+    JAR_UNIT_PREFIX, assign_copies, collect_manifest, coordinator_lost, dead_copy, drop_notice, finish,
+    is_content_named, manifest_scope, notice_key, sweep_orphan_jar, sweep_private, unreferenced_manifests,
 };
 use records::record::{Unit, UnitOrigin, UnitState};
 use records::{Changes, Class, Failure, Parsed, Plan, Rejection, Scope, UnitId, View, nodes};
 use tokio::time::Instant;
 
+use self::replacements::Replacements;
 use crate::error::ApiError;
 use crate::limits::{RECONCILE_EVERY, file_grace};
 use crate::reconcilers::runner::skip_record;
@@ -40,6 +43,9 @@ pub struct PackageReconciler {
     seen: HashMap<Cleanup, Instant>,
     /// The operation ids of the local files that this process has seen pinned.
     pinned_files: HashSet<String>,
+    replacements: Replacements,
+    /// The nodes that have left, and may still have a notice.
+    departed: BTreeSet<String>,
 }
 
 /// A cleanup that is performed after the grace period.
@@ -92,15 +98,22 @@ impl PackageReconciler {
             scanned_at: None,
             seen: HashMap::new(),
             pinned_files: HashSet::new(),
+            replacements: Replacements::default(),
+            departed: BTreeSet::new(),
         }
     }
 
     /// Applies the changes since the last view, and returns true if they can affect a package. New pins and uses do not
     /// count, because only their removal enables a cleanup.
     fn apply_changes(&mut self, view: &View) -> bool {
-        let units = !self.units.update(view).is_empty();
-        let copies = !self.copies.update(view).is_empty();
-        let nodes = !self.nodes.keys_since(view).is_empty();
+        let (units, copies) = (self.units.update(view), self.copies.update(view));
+        let nodes = self.nodes.keys_since(view);
+        units.iter().for_each(|key| self.replacements.note_package(&key.unit));
+        copies.iter().for_each(|key| self.replacements.note_copy(key, &self.units, &self.copies));
+        if !nodes.is_empty() {
+            self.replacements.note_nodes();
+        }
+        self.departed.extend(nodes.iter().filter(|(_, is_there)| !is_there).map(|(key, _)| key.node.clone()));
         let jars = !self.jars.keys_since(view).is_empty();
         let pins = self.pins.keys_since(view);
         for (pin, _) in pins.iter().filter(|(pin, is_there)| *is_there && is_content_named(&pin.unit)) {
@@ -108,7 +121,7 @@ impl PackageReconciler {
         }
         let unpinned = pins.iter().any(|(_, is_there)| !is_there);
         let unused = self.uses.keys_since(view).iter().any(|(_, is_there)| !is_there);
-        units || copies || nodes || jars || unpinned || unused
+        !units.is_empty() || !copies.is_empty() || !nodes.is_empty() || jars || unpinned || unused
     }
 
     /// Lists the cleanups whose condition currently holds.
@@ -122,8 +135,9 @@ impl PackageReconciler {
                 cleanup.push(Cleanup::Unreferenced { unit, op, created_at_ms: found.created_at_ms });
             }
         }
+        let registered: HashSet<String> = view.keys::<NodeKey>()?.into_iter().map(|key| key.node).collect();
         for (CopyKey { unit, node }, copy) in self.copies.iter() {
-            if nodes::current(view, node)?.is_none() {
+            if !registered.contains(node) {
                 let (unit, node) = (unit.clone(), node.clone());
                 cleanup.push(Cleanup::Row { unit, node, incarnation: copy.incarnation });
             }
@@ -179,10 +193,12 @@ impl PackageReconciler {
                 self.carry(&scope, |view| coordinator_lost(view, unit, op)).await?
             }
             Cleanup::Row { unit, node, .. } => {
-                self.carry(&Scope::package(unit), |view| dead_copy(view, unit, node)).await?
+                self.carry(&Scope::copy_on(unit, node, None), |view| dead_copy(view, unit, node)).await?
             }
             Cleanup::Unreferenced { unit, created_at_ms, .. } => {
-                let scope = Scope::package(unit).and_all::<JarKey>();
+                let is_jar = unit.name.starts_with(JAR_UNIT_PREFIX);
+                let scope =
+                    if is_jar { Scope::package(unit).and_all::<JarKey>() } else { Scope::package(unit) };
                 self.carry(&scope, |view| match view.get(&UnitKey::new(unit))? {
                     Some(found) if found.created_at_ms != *created_at_ms => Ok(Plan::already(())),
                     Some(found) if found.origin == UnitOrigin::Private => sweep_private(view, unit),
@@ -232,6 +248,27 @@ impl PackageReconciler {
             }
             Err(Failure::Store(error)) => Err(error.into()),
         }
+    }
+
+    async fn replace_copies(&mut self, view: &View, report: &mut RoundReport) -> Result<(), ApiError> {
+        for (unit, has_new_source) in self.replacements.due(view, &self.units, &self.copies)? {
+            match self.carry(&Scope::package(&unit), |view| assign_copies(view, &unit, has_new_source)).await
+            {
+                Ok(wrote) => report.add("copies-assigned", u64::from(wrote)),
+                Err(error) => skip_record(report, &UnitKey::new(&unit), error)?,
+            }
+            self.replacements.settle(&unit);
+        }
+        Ok(())
+    }
+
+    async fn drop_notices(&mut self) -> Result<(), ApiError> {
+        while let Some(node) = self.departed.first() {
+            let scope = Scope::default().and_key(&NodeKey::new(node)).and_key(&notice_key(node));
+            self.carry(&scope, |view| drop_notice(view, node)).await?;
+            self.departed.pop_first();
+        }
+        Ok(())
     }
 
     async fn finish_removals(&self, view: &View, report: &mut RoundReport) -> Result<(), ApiError> {
@@ -295,6 +332,8 @@ impl Reconciler for PackageReconciler {
                 cleanup.skip(report, error)?;
             }
         }
+        self.replace_copies(view, report).await?;
+        self.drop_notices().await?;
         self.scanned_at = Some(Instant::now());
         Ok(())
     }

@@ -243,9 +243,10 @@ impl Cluster {
         found.map_or_else(String::new, |kv| String::from_utf8_lossy(&kv.value).into_owned())
     }
 
-    /// Number of keys with a prefix.
+    /// Number of keys with a prefix. A node's last notice stays for as long as the node, and does not count.
     pub fn count(&self, prefix: &str) -> usize {
-        self.kv.snapshot().scan(prefix.as_bytes()).count()
+        let all = self.kv.snapshot();
+        all.scan(prefix.as_bytes()).filter(|kv| records::packages::noticed_package(kv).is_none()).count()
     }
 
     /// Ends the dispatchers and nodes.

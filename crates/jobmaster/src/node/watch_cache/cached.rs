@@ -6,9 +6,11 @@ use bytes::Bytes;
 use meta_client::{Snapshot, TypedKey};
 use meta_types::{Event, EventKind, KeyRange, KeyValue, Revision};
 use records::View;
-use records::keys::{JobCancelKey, JobKey, JobOwnerKey, PinKey};
+use records::keys::{CopyKey, JobCancelKey, JobKey, JobOwnerKey, PinKey, UnitKey};
 
-/// The shared records as of one revision, and the jobs and pins that were read since.
+use crate::reread::Changed;
+
+/// The shared records as of one revision, and the jobs, packages and pins that were read since.
 pub(super) struct Cached {
     /// Stays at revision 0, because a snapshot ignores a record that is older than itself.
     keys: Snapshot,
@@ -19,7 +21,9 @@ impl Cached {
     pub fn new(shared: &Snapshot) -> Self {
         let read = [JobKey::PREFIX, JobOwnerKey::PREFIX, JobCancelKey::PREFIX, PinKey::PREFIX];
         let covers = shared.covers().iter().cloned().chain(read.map(KeyRange::prefix)).collect();
-        Self { keys: Snapshot::new(0, covers, shared.iter().cloned()), revision: shared.revision() }
+        let tracked = [UnitKey::PREFIX, CopyKey::PREFIX].map(KeyRange::prefix).into();
+        let keys = Snapshot::new(0, covers, shared.iter().cloned()).with_partial(tracked);
+        Self { keys, revision: shared.revision() }
     }
 
     /// Returns the current view. This is cheap, and successive views share their unchanged keys.
@@ -38,6 +42,25 @@ impl Cached {
     /// Returns the revision at which a key was last written, or 0 if it is not held.
     pub fn mod_revision(&self, key: &[u8]) -> Revision {
         self.keys.get(key).map_or(0, |kv| kv.mod_revision)
+    }
+
+    /// Makes the views know a key of a package. It is absent until it is inserted.
+    pub fn track(&mut self, key: &[u8]) {
+        self.keys.track(key, None);
+    }
+
+    /// Makes such a key unknown again, so that no reader takes its package for a removed one.
+    pub fn untrack(&mut self, key: &[u8]) {
+        self.keys.untrack(key);
+    }
+
+    pub fn apply(&mut self, changed: Vec<Changed>) {
+        for (key, found) in changed {
+            match found {
+                Some(found) => self.insert(found),
+                None => self.remove(key),
+            }
+        }
     }
 
     pub fn insert(&mut self, kv: Arc<KeyValue>) {

@@ -8,19 +8,19 @@ use std::collections::BTreeSet;
 use bytes::Bytes;
 use meta_client::{Kv, KvError, Stored, TypedKey};
 use meta_types::limits::MAX_TXN_OPS;
-use meta_types::{Event, EventKind, KeyRange, KeyValue, RangeRequest};
+use meta_types::{Event, EventKind, KeyRange, KeyValue};
 use records::index::assigned_to;
 use records::keys::{JobAssignedKey, JobCancelKey, JobKey, JobOwnerKey};
 use records::record::{Job, JobOwner};
 use records::{JobId, Rejection, View};
 
 use super::cached::Cached;
-use crate::reread::reread;
+use crate::reread::{Pages, reread};
 
 /// The number of jobs whose three keys fit into one transaction.
 const JOBS_PER_READ: usize = MAX_TXN_OPS / 3;
 /// The number of keys in one page of a scan.
-const PAGE: i64 = 1000;
+const PAGE: usize = 1000;
 
 /// The jobs in a node's watch cache.
 pub(super) struct OwnJobs {
@@ -59,16 +59,11 @@ impl OwnJobs {
         self.mark_all_stale();
         // The owner keys show a kept job whose record is damaged, which may have no entry.
         let first = if is_indexed { assigned_to(&self.node) } else { JobKey::PREFIX.to_owned() };
-        for (prefix, keys_only) in [(first, true), (JobOwnerKey::PREFIX.to_owned(), false)] {
-            let range = KeyRange::prefix(prefix);
-            let mut request = RangeRequest { range, limit: PAGE, keys_only, ..RangeRequest::default() };
-            loop {
-                let page = kv.range(request.clone()).await?.value;
-                let found: Vec<JobId> = page.kvs.iter().filter_map(|kv| self.candidate(kv)).collect();
+        for mut pages in [Pages::keys(&first, PAGE), Pages::records(JobOwnerKey::PREFIX, PAGE)] {
+            while let Some(page) = pages.next(kv).await? {
+                let found: Vec<JobId> = page.iter().filter_map(|kv| self.candidate(kv)).collect();
                 self.stale.extend(found);
                 self.refresh(kv, cached).await?;
-                let Some(last) = page.kvs.last().filter(|_| page.more) else { break };
-                request.range.key = [&last.key[..], &[0u8][..]].concat().into();
             }
         }
         Ok(())
@@ -118,12 +113,7 @@ impl OwnJobs {
             let jobs: Vec<JobId> = self.stale.iter().take(JOBS_PER_READ).cloned().collect();
             let known = jobs.iter().flat_map(keys_of).map(|key| (key.clone(), cached.mod_revision(&key)));
             let known = known.collect();
-            for (key, found) in reread(kv, known).await? {
-                match found {
-                    Some(found) => cached.insert(found),
-                    None => cached.remove(key),
-                }
-            }
+            cached.apply(reread(kv, known).await?);
             let view = cached.view();
             for job in jobs {
                 self.stale.remove(&job);

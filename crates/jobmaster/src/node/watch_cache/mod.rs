@@ -1,20 +1,24 @@
 //! Keeps a local copy of the records that concern a node, so that neither its memory nor its traffic depends on
-//! the jobs of other nodes.
+//! the jobs and packages of other nodes.
 //!
 //! | records | in a view | updated |
 //! |---|---|---|
-//! | *shared*: nodes, drains, packages, copies, the index status | all, exactly as of its revision | by watches |
+//! | *shared*: nodes, drains, the index status | all, exactly as of its revision | by watches |
 //! | jobs, owners, cancel requests | this node's, as of its revision or later | read on an event, and every second |
+//! | packages, copies | this node's | read on a notice or a request, and every 10 s |
 //! | pins | the first of each package that is being removed | read with the jobs |
 //!
 //! The revision advances only when every watch has reached it and every job has been read again. So a job's owner is
 //! absent from a view at or after the claim only if that epoch has ended.
 //!
 //! While the indexes are trusted, the events for jobs are those of `/job-assigned/<node>/`. Otherwise a dispatcher may
-//! place a job without an entry, so the node watches all jobs, and still holds only its own.
+//! place a job without an entry, so the node watches all jobs, and still holds only its own. In the same way, it watches
+//! all packages while a process is registered that writes no notices.
 
 mod cached;
+mod gates;
 mod jobs;
+mod packages;
 mod pins;
 #[cfg(test)]
 mod tests;
@@ -25,19 +29,21 @@ use std::sync::Arc;
 use meta_client::{Kv, KvError, Snapshot, TypedKey};
 use meta_types::{KeyRange, RangeRequest, Revision};
 use process_kit::{Readiness, Shutdown};
-use records::index::is_trusted;
 use records::keys::{IndexStatusKey, NodeDrainKey, NodeKey};
 use records::kinds::{self, Process};
 use records::{Scope, View};
 use retry_policy::{Backoff, Policy};
-use tokio::sync::watch;
-use tokio::time::{Instant, sleep, sleep_until, timeout_at};
+use tokio::sync::{mpsc, watch};
+use tokio::time::{Instant, sleep, sleep_until};
 
 use self::cached::Cached;
+use self::gates::Gates;
 use self::jobs::OwnJobs;
+use self::packages::OwnPackages;
 use self::pins::Removals;
 use self::watches::Watches;
 use crate::config::limits::{COALESCE, IDLE_RECHECK_EVERY, RECHECK_EVERY};
+use crate::state::rereads::{Reread, Rereads};
 
 /// The name of the store's check in `/readyz`.
 const STORE: &str = "store";
@@ -48,23 +54,27 @@ pub(super) fn start(
     node: &str,
     readiness: Readiness,
     shutdown: &Shutdown,
-) -> watch::Receiver<View> {
+) -> (watch::Receiver<View>, Rereads) {
     readiness.waiting(STORE, "the watch cache is not loaded yet");
     let (sender, views) = watch::channel(View::default());
+    let (rereads, requests) = Rereads::channel();
     let updater = Updater {
         kv,
+        registration: NodeKey { node: node.into() }.encode(),
+        requests,
         readiness,
         views: sender,
         jobs: OwnJobs::new(node),
+        packages: OwnPackages::new(node),
         removals: Removals::default(),
         backoff: Policy::UNAVAILABLE.start(),
         advanced_at: Instant::now(),
     };
     shutdown.spawn("watch cache", shutdown.token().run_until_cancelled_owned(updater.run()));
-    views
+    (views, rereads)
 }
 
-/// Returns the ranges of the shared records. Pins and uses sort between them, so they need several watches.
+/// Returns the ranges of the shared records. Other keys sort between them, so they need several watches.
 fn shared_ranges() -> Vec<KeyRange> {
     let nodes = KeyRange::between(NodeDrainKey::PREFIX, KeyRange::prefix(NodeKey::PREFIX).end);
     let shared = kinds::prefixes(|kind| kind.is_cached_by(Process::Node)).map(KeyRange::prefix);
@@ -73,16 +83,16 @@ fn shared_ranges() -> Vec<KeyRange> {
     ranges
 }
 
-fn is_indexed(cached: &Cached) -> bool {
-    is_trusted(&cached.view()).unwrap_or(false)
-}
-
 /// The task that feeds the cache.
 struct Updater {
     kv: Arc<dyn Kv>,
+    /// The key of this node's registration.
+    registration: String,
+    requests: mpsc::UnboundedReceiver<Reread>,
     readiness: Readiness,
     views: watch::Sender<View>,
     jobs: OwnJobs,
+    packages: OwnPackages,
     removals: Removals,
     backoff: Backoff,
     /// When the revision last advanced.
@@ -98,15 +108,23 @@ impl Updater {
         }
     }
 
-    /// Loads the cache and updates it, until a watch fails or the indexes gain or lose trust.
+    /// Loads the cache and updates it, until a watch fails or other watches are needed.
     async fn follow(&mut self) -> Result<(), KvError> {
         let scope = Scope::cached_by(Process::Node);
         let mut cached = Cached::new(&Snapshot::load(&*self.kv, scope.ranges().to_vec()).await?);
-        let (revision, indexed) = (cached.view().revision(), is_indexed(&cached));
-        let mut watches =
-            Watches::open(&*self.kv, self.jobs.watched(indexed), shared_ranges(), revision).await?;
-        self.jobs.load(&*self.kv, indexed, &mut cached).await?;
-        tracing::info!(revision, uses_index = indexed, "loaded the watch cache");
+        let mut gates = Gates::default();
+        let (revision, trust) = (cached.view().revision(), gates.update(&cached.view()));
+        let mut hints = vec![self.jobs.watched(trust.is_indexed)];
+        hints.extend(self.packages.watched(trust.has_notices));
+        let mut watches = Watches::open(&*self.kv, hints, shared_ranges(), revision).await?;
+        self.jobs.load(&*self.kv, trust.is_indexed, &mut cached).await?;
+        self.packages.load(&*self.kv, &mut cached).await?;
+        tracing::info!(
+            revision,
+            uses_index = trust.is_indexed,
+            uses_notices = trust.has_notices,
+            "loaded the watch cache"
+        );
         self.advanced_at = Instant::now();
         loop {
             // The watches outlast a failed read, and loading again is expensive without the index.
@@ -114,21 +132,27 @@ impl Updater {
                 self.back_off(error).await;
             }
             self.publish(cached.view());
+            self.packages.respond();
             let Some(revision) = self.next_change(&mut watches, &cached).await? else { continue };
             watches.reach(revision).await?;
             let events = watches.take_shared(revision);
             cached.advance(revision, &events);
-            if !events.is_empty() && is_indexed(&cached) != indexed {
+            if !events.is_empty() && gates.update(&cached.view()) != trust {
                 return Ok(());
             }
-            self.note_jobs(&mut watches, &cached);
+            self.note_hints(&mut watches, &cached);
             self.jobs.mark_all_stale();
+            // A node gets no notices while it is not registered.
+            let has_registered = events.iter().any(|event| event.kv.key == self.registration);
+            if has_registered || Instant::now() >= self.packages.recheck_at() {
+                self.packages.mark_all_stale();
+            }
             self.advanced_at = Instant::now();
         }
     }
 
-    /// Waits until there is something to do. Returns the revision to advance to, or `None` if only jobs have changed:
-    /// those are read at once, because a claim may be waiting for them.
+    /// Waits until there is something to do. Returns the revision to advance to, or `None` if only jobs or packages have
+    /// changed: those are read at once, because a claim or a create may be waiting for them.
     async fn next_change(
         &mut self,
         watches: &mut Watches,
@@ -136,8 +160,9 @@ impl Updater {
     ) -> Result<Option<Revision>, KvError> {
         let is_idle = self.jobs.is_empty() && self.removals.is_empty();
         let recheck_at = self.advanced_at + if is_idle { IDLE_RECHECK_EVERY } else { RECHECK_EVERY };
+        let recheck_at = recheck_at.min(self.packages.recheck_at());
         loop {
-            self.note_jobs(watches, cached);
+            self.note_hints(watches, cached);
             if watches.newest_shared().is_some() {
                 sleep_until(self.advanced_at + COALESCE).await;
                 watches.receive_ready()?;
@@ -146,21 +171,30 @@ impl Updater {
             if Instant::now() >= recheck_at {
                 return Ok(Some(self.store_revision().await));
             }
-            if self.jobs.is_urgent() {
+            if self.jobs.is_urgent() || self.packages.is_urgent() {
                 return Ok(None);
             }
-            timeout_at(recheck_at, watches.receive()).await.unwrap_or(Ok(()))?;
+            tokio::select! {
+                received = watches.receive() => received?,
+                Some(request) = self.requests.recv() => self.packages.request(request),
+                () = sleep_until(recheck_at) => {}
+            }
         }
     }
 
-    fn note_jobs(&mut self, watches: &mut Watches, cached: &Cached) {
-        for event in watches.take_jobs() {
+    fn note_hints(&mut self, watches: &mut Watches, cached: &Cached) {
+        for event in watches.take_hints() {
             self.jobs.note(&event, cached);
+            self.packages.note(&event);
+        }
+        while let Ok(request) = self.requests.try_recv() {
+            self.packages.request(request);
         }
     }
 
     async fn read(&mut self, cached: &mut Cached) -> Result<(), KvError> {
         self.jobs.refresh(&*self.kv, cached).await?;
+        self.packages.refresh(&*self.kv, cached).await?;
         self.removals.refresh(&*self.kv, cached).await
     }
 

@@ -1,11 +1,11 @@
-//! Tests which records a node's watch cache holds, with and without the index.
+//! Tests which records a node's watch cache holds, with and without the index and the notices.
 
 use std::time::Duration;
 
 use meta_client::MemKv;
 use meta_types::{Op, Txn};
-use records::keys::{JobAssignedKey, JobKey, JobOwnerKey};
-use records::record::PackageRef;
+use records::keys::{CopyKey, JobAssignedKey, JobKey, JobOwnerKey, UnitKey};
+use records::record::{PackageRef, UnitState};
 use records::{JobId, UnitId};
 use serde_json::json;
 
@@ -61,7 +61,7 @@ async fn a_view_has_exactly_the_jobs_of_this_node() {
         // A stale entry, and a damaged job that is kept here and has no entry.
         let damaged = Op::put(JobKey::new(&id(4)).encode(), "{");
         write(&kv, vec![job(3, "a", "FINISHED"), entry(3, "a"), damaged, owner(4, "a")]);
-        let mut views = start(Arc::new(kv.clone()), "a", Readiness::new(), &shutdown);
+        let (mut views, _rereads) = start(Arc::new(kv.clone()), "a", Readiness::new(), &shutdown);
         let view = view_after(&kv, &mut views, Vec::new()).await;
         assert_eq!(jobs_in(&view), [id(1), id(4)]);
 
@@ -84,4 +84,65 @@ async fn a_view_has_exactly_the_jobs_of_this_node() {
         assert_eq!(view.keys::<JobOwnerKey>().unwrap(), [JobOwnerKey::new(&id(4))]);
         shutdown.begin();
     }
+}
+
+fn package_key(name: &str) -> UnitKey {
+    UnitKey::new(&UnitId::new(name, "1").unwrap())
+}
+
+/// Writes a package as an earlier release does, without a notice.
+fn package(name: &str, target: &str, state: &str) -> Op {
+    let record = json!({
+        "v": 1, "op": "op", "state": state, "origin": "icp", "coordinator": { "node": "c", "incarnation": 1 }, "epoch": 1,
+        "bytes": 0, "files": 0, "policy": "all", "targets": [target], "created_at_ms": 0,
+    });
+    Op::put(package_key(name).encode(), record.to_string())
+}
+
+fn packages_in(view: &View) -> Vec<String> {
+    view.all::<UnitKey>().unwrap().into_iter().map(|(key, _)| key.unit.name).collect()
+}
+
+async fn until(views: &mut watch::Receiver<View>, limit: Duration, is_expected: impl FnMut(&View) -> bool) {
+    tokio::time::timeout(limit, views.wait_for(is_expected)).await.unwrap().unwrap();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_view_has_exactly_the_packages_of_this_node_and_misses_no_removal() {
+    let (kv, shutdown) = (MemKv::new(), Shutdown::new());
+    let copy = Op::put(CopyKey::new(&package_key("fetched").unit, &"a".into()).encode(), "{}");
+    write(&kv, vec![package("target", "a", "READY"), package("fetched", "b", "READY"), copy]);
+    write(&kv, vec![package("p", "b", "READY"), job(1, "a", "RUNNING"), entry(1, "a")]);
+    // More than one page.
+    write(&kv, (0..100).map(|number| package(&format!("foreign{number}"), "b", "READY")).collect());
+    let (mut views, rereads) = start(Arc::new(kv.clone()), "a", Readiness::new(), &shutdown);
+    let view = view_after(&kv, &mut views, Vec::new()).await;
+    assert_eq!(packages_in(&view), ["fetched", "p", "target"]);
+    assert!(view.get(&package_key("foreign0")).is_err(), "it must not look removed");
+
+    rereads.read(&package_key("foreign0").unit).await;
+    assert_eq!(packages_in(&views.borrow()), ["fetched", "foreign0", "p", "target"]);
+
+    write(&kv, vec![package("fetched", "b", "PURGING"), job(1, "a", "FINISHED")]);
+    let is_purging =
+        |view: &View| view.get(&package_key("fetched")).unwrap().unwrap().state == UnitState::Purging;
+    until(&mut views, IDLE_RECHECK_EVERY * 2, is_purging).await;
+    until(&mut views, Duration::from_secs(90), |view| packages_in(view) == ["fetched", "target"]).await;
+    shutdown.begin();
+}
+
+#[tokio::test(start_paused = true)]
+async fn a_node_watches_all_packages_while_an_earlier_release_is_registered() {
+    let (kv, shutdown) = (MemKv::new(), Shutdown::new());
+    let (mut views, _rereads) = start(Arc::new(kv.clone()), "a", Readiness::new(), &shutdown);
+    view_after(&kv, &mut views, Vec::new()).await;
+    let released =
+        r#"{"v":1,"roles":["dispatcher"],"slots":0,"version":"0.4.0","boot":"b","started_at_ms":0}"#;
+    let view =
+        view_after(&kv, &mut views, vec![Op::put("/node/old", released), package("first", "a", "CREATING")])
+            .await;
+    assert_eq!(packages_in(&view), ["first"]);
+    write(&kv, vec![package("second", "a", "CREATING"), package("foreign", "b", "CREATING")]);
+    until(&mut views, Duration::from_secs(1), |view| packages_in(view) == ["first", "second"]).await;
+    shutdown.begin();
 }

@@ -13,18 +13,19 @@ use crate::config::limits::MAX_WATCH_LAG;
 
 /// The store may drop a progress request, so it is repeated at this interval.
 const PROGRESS_INTERVAL: Duration = Duration::from_millis(50);
-/// The number of the watch that reports on jobs.
-const JOBS: usize = 0;
 
 /// A watch's number, and its next batch or the error that ended it.
 type Delivery = (usize, Result<WatchBatch, KvError>);
 
-/// One watch for jobs and several for the shared records, with the events that were not yet taken.
+/// The watches for hints, which name the jobs and packages to read, and those for the shared records. It keeps the events
+/// that were not yet taken.
 pub(super) struct Watches {
     deliveries: SelectAll<BoxStream<'static, Delivery>>,
     /// For each watch, the revision that it has reached.
     reached: Vec<(Revision, Progress)>,
-    jobs: Vec<Event>,
+    /// The number of watches for hints, which come first.
+    hinting: usize,
+    hints: Vec<Event>,
     shared: Vec<Event>,
 }
 
@@ -32,12 +33,12 @@ impl Watches {
     /// Watches the changes after `revision`.
     pub async fn open(
         kv: &dyn Kv,
-        jobs: KeyRange,
+        hints: Vec<KeyRange>,
         shared: Vec<KeyRange>,
         revision: Revision,
     ) -> Result<Self, KvError> {
-        let mut opening = Vec::new();
-        for range in [jobs].into_iter().chain(shared) {
+        let (mut opening, hinting) = (Vec::new(), hints.len());
+        for range in hints.into_iter().chain(shared) {
             opening.push(kv.watch(WatchRequest { range, start_revision: revision + 1, prev_kv: false }));
         }
         let (mut deliveries, mut reached) = (SelectAll::new(), Vec::new());
@@ -46,7 +47,7 @@ impl Watches {
             deliveries.push(batches.map(move |batch| (number, batch)).boxed());
             reached.push((revision, watcher.progress));
         }
-        Ok(Self { deliveries, reached, jobs: Vec::new(), shared: Vec::new() })
+        Ok(Self { deliveries, reached, hinting, hints: Vec::new(), shared: Vec::new() })
     }
 
     /// Waits for a batch, and also accepts those that have already arrived. Cancellation loses nothing.
@@ -68,7 +69,7 @@ impl Watches {
         let WatchBatch { revision, events } = batch?;
         let reached = &mut self.reached[number].0;
         *reached = revision.max(*reached);
-        let pending = if number == JOBS { &mut self.jobs } else { &mut self.shared };
+        let pending = if number < self.hinting { &mut self.hints } else { &mut self.shared };
         pending.extend(events);
         Ok(())
     }
@@ -104,9 +105,8 @@ impl Watches {
         self.shared.extract_if(.., |event| event.kv.mod_revision <= revision).collect()
     }
 
-    /// Takes the events of the watch for jobs.
-    pub fn take_jobs(&mut self) -> Vec<Event> {
-        std::mem::take(&mut self.jobs)
+    pub fn take_hints(&mut self) -> Vec<Event> {
+        std::mem::take(&mut self.hints)
     }
 }
 

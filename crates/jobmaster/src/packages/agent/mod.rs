@@ -3,7 +3,8 @@
 //!
 //! The agent decides on the watch cache, which may be stale. That is safe for writes, which have preconditions, and for
 //! fetches, which are never published under the wrong operation id. Before it *deletes* a copy that has no record, it
-//! reads the store, because a package that this node has just received may be newer than the watch cache.
+//! reads the store, because the watch cache lacks a package that this node has just received, or whose copy record was
+//! deleted while it was down. After each task, the watch cache reads the task's package again.
 //!
 //! A node checks the existence, size and modes of its files at startup, every 30 s and before each job, and
 //! hashes the modified ones. `icp list`, `icp status` and `doctor` request the same check. They use the
@@ -14,7 +15,7 @@ mod retries;
 pub(crate) mod tasks;
 
 use std::collections::{BTreeMap, BTreeSet, HashMap, HashSet};
-use std::sync::{Arc, OnceLock};
+use std::sync::Arc;
 
 use cluster_member::reconciler::{Round, skip_unreadable};
 use cluster_member::session::ActiveSession;
@@ -22,8 +23,8 @@ use icp_store::{DiskState, OnDisk};
 use meta_client::{Stored, TypedKey};
 use process_kit::RoundReport;
 use process_kit::rounds::RoundRecorder;
-use records::keys::{CopyKey, NodeDrainKey, NodeKey, PinKey, UnitKey, below};
-use records::packages::{Sites, drains, is_stranded};
+use records::keys::{CopyKey, NodeKey, PinKey, UnitKey, below};
+use records::packages::{ASSIGNED, drains, is_stranded};
 use records::record::{Copy, CopyState, PackageRef, Unit, UnitOrigin, UnitState};
 use records::{Changes, Class, Parsed, Rejection, UnitId, View, mod_revision, nodes};
 use tokio::task::JoinSet;
@@ -63,9 +64,6 @@ pub struct PackageAgent {
     copies: Changes<CopyKey>,
     pins: Changes<PinKey>,
     nodes: Changes<NodeKey>,
-    drain_requests: Changes<NodeDrainKey>,
-    /// The live nodes, if they have not changed since they were parsed.
-    sites: OnceLock<Sites>,
     /// Whether the next round examines all packages, not only the changed ones.
     all_due: bool,
     /// Packages that have a running task, with the phase in which it started.
@@ -89,8 +87,6 @@ impl PackageAgent {
             copies: Changes::default(),
             pins: Changes::default(),
             nodes: Changes::default(),
-            drain_requests: Changes::default(),
-            sites: OnceLock::new(),
             all_due: true,
             busy: HashMap::new(),
             retries: Retries::default(),
@@ -210,6 +206,7 @@ impl PackageAgent {
             let (host, session) = (self.host.clone(), self.session.clone());
             tasks.spawn(async move {
                 let outcome = execute(&host, &session, &task).await;
+                host.rereads.read(&task.package().unit).await;
                 (task, outcome)
             });
         }
@@ -219,50 +216,22 @@ impl PackageAgent {
     /// Returns the packages with a change that can require a task. The view has the first pin of each package that is
     /// being removed, and only the removal of that pin can allow a deletion.
     fn changed(&mut self, view: &View) -> BTreeSet<UnitId> {
-        let me = self.session.me.node.clone();
         let mut changed: BTreeSet<UnitId> = self.units.update(view).into_iter().map(|key| key.unit).collect();
         if changed.iter().any(|unit| self.units.get(&UnitKey::new(unit)).is_none()) {
             self.host.leftovers.notify_one();
         }
-        let rows = self.copies.keys_since(view);
-        self.retry_from_new_sources(view, &rows);
-        // Otherwise another node's copy matters only when it is deleted, because this node may have to replace it.
-        changed.extend(
-            rows.into_iter().filter(|(key, there)| key.node == me || !there).map(|(key, _)| key.unit),
-        );
+        for (key, row) in self.copies.since(view) {
+            // A dispatcher assigns a failed copy again when there is a new source.
+            if let Some(row) = row.ok().flatten().filter(|row| row.incarnation == ASSIGNED) {
+                self.retries.reset(&row.op);
+            }
+            changed.insert(key.unit);
+        }
         let unpinned = self.pins.keys_since(view).into_iter().filter(|(_, is_there)| !is_there);
         changed.extend(unpinned.map(|(key, _)| key.unit));
-        let (nodes, drain_requests) = (self.nodes.keys_since(view), self.drain_requests.keys_since(view));
-        if !nodes.is_empty() || !drain_requests.is_empty() {
-            self.sites.take();
-        }
         // When a node disappears, this node may have to take over its creates.
-        self.all_due |= nodes.iter().any(|(_, is_there)| !is_there);
+        self.all_due |= self.nodes.keys_since(view).iter().any(|(_, is_there)| !is_there);
         changed
-    }
-
-    /// Ends the backoff of a failed fetch once a node reports an intact copy of the same files, in any package.
-    fn retry_from_new_sources(&mut self, view: &View, changed: &[(CopyKey, bool)]) {
-        if self.retries.is_empty() {
-            return;
-        }
-        for (key, _) in changed {
-            if let Ok(Some(row)) = view.readable(key)
-                && row.state == CopyState::Present
-                && let Some(manifest) =
-                    self.units.get(&UnitKey::new(&key.unit)).and_then(|it| it.manifest.as_ref())
-            {
-                self.all_due |= self.retries.reset_content(manifest);
-            }
-        }
-    }
-
-    fn sites(&self, view: &View) -> Result<&Sites, Rejection> {
-        if let Some(sites) = self.sites.get() {
-            return Ok(sites);
-        }
-        let sites = Sites::of(view)?;
-        Ok(self.sites.get_or_init(|| sites))
     }
 
     fn todo(&mut self, view: &View, did: &mut RoundReport) -> Result<Vec<Task>, Rejection> {
@@ -356,11 +325,10 @@ impl PackageAgent {
                 // This includes FETCHING, because the fetch may have been abandoned. If it has not, the task waits for
                 // its lock.
                 Some(_) => Some(Task::Ensure(package)),
-                None if row.is_some() || here || target => Some(Task::Ensure(package)),
-                None => {
-                    let wanted = self.sites(view)?.substitutes(view, &key.unit, unit)?.contains(&me.node);
-                    wanted.then_some(Task::MakeGood(package))
+                None if row.as_ref().is_some_and(|row| row.incarnation == ASSIGNED) => {
+                    Some(Task::MakeGood(package))
                 }
+                None => (row.is_some() || here || target).then_some(Task::Ensure(package)),
             },
             UnitState::Removing | UnitState::Purging => {
                 if row.is_none() && !here {

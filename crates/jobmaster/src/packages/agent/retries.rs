@@ -55,20 +55,8 @@ impl Retries {
         self.0.get(op).is_some_and(|retry| retry.phase.as_ref() == phase && Instant::now() < retry.at)
     }
 
-    pub(super) fn is_empty(&self) -> bool {
-        self.0.is_empty()
-    }
-
     pub(super) fn reset(&mut self, op: &str) {
         self.0.remove(op);
-    }
-
-    /// Ends the backoff of the packages with this content, which a node now offers. Returns true if there was any.
-    pub(super) fn reset_content(&mut self, manifest: &str) -> bool {
-        let before = self.0.len();
-        self.0
-            .retain(|_, retry| retry.phase.as_ref().and_then(|it| it.manifest.as_deref()) != Some(manifest));
-        self.0.len() < before
     }
 
     /// Forgets the retries that have been due for so long that their task is no longer needed.
@@ -89,7 +77,7 @@ mod tests {
     }
 
     #[tokio::test(start_paused = true)]
-    async fn a_lost_package_is_retried_ever_less_often_until_its_content_returns() {
+    async fn a_lost_package_is_retried_ever_less_often_until_it_is_assigned_again() {
         let (mut retries, end) = (Retries::default(), Instant::now() + Duration::from_secs(3600));
         let mut tries = 0;
         while Instant::now() < end {
@@ -104,8 +92,8 @@ mod tests {
 
         retries.after_failure("op", phase("a"));
         assert!(!retries.is_waiting("op", None), "the record has changed");
-        assert!(!retries.reset_content("b") && retries.is_waiting("op", phase("a").as_ref()));
-        assert!(retries.reset_content("a") && !retries.is_waiting("op", phase("a").as_ref()));
+        retries.reset("op");
+        assert!(!retries.is_waiting("op", phase("a").as_ref()));
         assert!(retries.after_failure("op", phase("a")) <= Instant::now() + FETCH_BACKOFF.first());
     }
 }

@@ -18,7 +18,7 @@ use crate::state::Host;
 pub enum Task {
     /// Fetch or verify the copy, so that it is PRESENT. The standby of a create starts while the files are uploaded.
     Ensure(PackageRef),
-    /// Fetch the package although this node is not a target, to replace a copy that another node lost.
+    /// Fetch a copy that a dispatcher has assigned to this node, usually to replace one that another node lost.
     MakeGood(PackageRef),
     /// Run the next step of a registration that targets this node.
     TakePart(PackageRef),

@@ -13,14 +13,14 @@ use records::packages::{
     CopyReport, PackageStatus, Reservation, Reserve, Reserved, Targets, announce, present, reserve_package,
     take_over,
 };
-use records::record::{NodeRef, PackageRef, UnitState};
+use records::record::{NodeRef, PackageRef, Unit, UnitState};
 use records::{Failure, Rejection, Scope, View, carry_out};
 use retry_policy::Policy;
 use tokio::sync::oneshot;
-use tokio::time::{Instant, sleep, timeout_at};
+use tokio::time::{Instant, sleep, timeout, timeout_at};
 
 use super::{Create, Listed, TAKEN_OVER_DEADLINE, busy};
-use crate::config::limits::REQUEST_KEPT;
+use crate::config::limits::{REQUEST_KEPT, UNDO_WAIT};
 use crate::packages::copy::to_record;
 use crate::packages::failover::{Resumed, resume_stalled};
 use crate::packages::operation::Operation;
@@ -112,7 +112,9 @@ impl Coordinator {
         host.uploads.add(&self.operation.op, &upload);
         let view = host.views.borrow().clone();
         let peers = host.fetcher.peers();
-        let holders = upload.find_holders(peers, &view, &self.me.node).await;
+        let holders = upload
+            .find_holders(peers, &super::reuse::asked_nodes(&view, &self.me.node, targets, &manifest))
+            .await;
         // A client that has disconnected repeats its request, or else its upload times out below.
         let _ = response.send(Listed::Begun { op: self.operation.op.clone(), missing: upload.missing() });
         let mut sealed = tokio::select! {
@@ -127,9 +129,8 @@ impl Coordinator {
     /// Fails if any node can coordinate a new package, and this one lacks the space. The dispatcher then tries another node,
     /// which it could not do after a reservation: that would record the failure as the request's outcome.
     pub async fn check_space(&self, params: &Create, manifest: &Manifest) -> Result<(), CreateError> {
-        let Operation { host, unit, .. } = &self.operation;
-        let is_new = host.views.borrow().created_at(&UnitKey::new(unit))?.is_none();
-        if !is_new || !matches!(params.targets, Targets::Some(_)) {
+        let host = &self.operation.host;
+        if !matches!(params.targets, Targets::Some(_)) {
             return Ok(());
         }
         let files = manifest.files().to_vec();
@@ -137,7 +138,18 @@ impl Coordinator {
             let lacking = files.iter().filter(|file| store.blob(&file.blake3).is_none());
             store.check_space(lacking.fold(0, |sum: u64, file| sum.saturating_add(file.size)))
         });
-        checked.await.map_err(|error| self.of_disk(&error))
+        match checked.await {
+            Err(error) if self.stored().await.is_none() => Err(self.of_disk(&error)),
+            _ => Ok(()),
+        }
+    }
+
+    /// Reads the package's record. Takes it from the watch cache if the store does not respond in time.
+    async fn stored(&self) -> Option<Unit> {
+        let (host, key) = (&self.operation.host, UnitKey::new(&self.operation.unit));
+        let read = timeout(UNDO_WAIT, View::load(&*host.kv, Scope::default().and_key(&key))).await;
+        let view = read.ok().and_then(Result::ok).unwrap_or_else(|| host.views.borrow().clone());
+        Some(view.get(&key).ok()??.value)
     }
 
     /// Reserves the package's name, or resumes the create that the same request began on a lost coordinator. Retries
@@ -254,7 +266,7 @@ impl Coordinator {
     }
 
     async fn give_up(&self, error: CreateError) -> Result<PackageStatus, CreateError> {
-        if !self.was_replaced() {
+        if !self.was_replaced().await {
             self.discard_staging().await;
         }
         self.operation.undo(&reason_of(&error)).await;
@@ -262,9 +274,9 @@ impl Coordinator {
     }
 
     /// Returns true if the create continues under another coordinator, whose work the staged files now belong to.
-    fn was_replaced(&self) -> bool {
-        let Operation { host, unit, op, epoch, .. } = &self.operation;
-        let found = host.views.borrow().get(&UnitKey::new(unit)).ok().flatten();
+    async fn was_replaced(&self) -> bool {
+        let Operation { host, op, epoch, .. } = &self.operation;
+        let found = self.stored().await;
         // The second coordinator can be this node after it has registered again.
         host.creates.count(op) > 1
             || found.is_some_and(|found| {

@@ -6,16 +6,19 @@
 use std::collections::BTreeSet;
 
 use icp_store::{Digest, Manifest};
-use records::keys::{ManifestKey, UnitKey, versions};
+use records::keys::{ManifestKey, NodeKey, UnitKey, versions};
 use records::ownership::{Actor, Owned as _};
 use records::record::UnitState;
 use records::{Scope, View};
 
+use crate::config::limits::MAX_ASKED_NODES;
 use crate::packages::operation::Operation;
 use crate::transfer::error::CreateError;
 
 /// How many of a package's latest versions are searched for equal files.
 const SEARCHED_VERSIONS: usize = 3;
+/// The size from which nodes other than its targets are asked for the files of a package.
+const SEARCHED_MIN_BYTES: u64 = 1 << 20;
 
 /// Returns the hashes that may be taken from the nodes. For a submitter, those are the files of the package's own earlier versions.
 pub(super) async fn reusable(
@@ -42,6 +45,18 @@ pub(super) async fn reusable(
         }
     }
     Ok(hashes)
+}
+
+/// Returns the addresses of the nodes that are asked for those files: the targets first, and others only for a package that is
+/// worth the requests. Their number is limited, so the client may have to send a file that some node has.
+pub(super) fn asked_nodes(view: &View, me: &str, targets: &[String], manifest: &Manifest) -> Vec<String> {
+    let mut names: Vec<String> = targets.to_vec();
+    if manifest.total_bytes() >= SEARCHED_MIN_BYTES {
+        let all = view.keys::<NodeKey>().unwrap_or_default().into_iter().map(|key| key.node);
+        names.extend(all.filter(|node| !targets.contains(node)).take(MAX_ASKED_NODES));
+    }
+    let address = |node: &String| view.readable(&NodeKey::new(node)).ok()??.value.node_address;
+    names.iter().filter(|node| *node != me).filter_map(address).take(MAX_ASKED_NODES).collect()
 }
 
 async fn load(operation: &Operation, scope: Scope) -> Result<View, CreateError> {

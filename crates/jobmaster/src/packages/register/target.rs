@@ -41,7 +41,7 @@ pub async fn take_part(
 ) -> Result<(), EnsureError> {
     let lock = host.turns.of(&package.op);
     let _guard = lock.lock().await;
-    let view = load(host, session, Scope::package(&package.unit)).await?;
+    let view = load(host, session, Scope::copy_on(&package.unit, &session.me.node, None)).await?;
     let me = &session.me;
     let unit = view.get(&UnitKey::new(&package.unit))?.filter(|unit| unit.op == package.op);
     let Some(unit) = unit.filter(|unit| unit.state == UnitState::Creating) else { return Ok(()) };
@@ -116,7 +116,7 @@ async fn report_inspected(
     let (digest, bytes) = (found.digest().to_string(), found.manifest.total_bytes());
     tracing::info!(package = %package.unit, op = package.op, digest, bytes, "inspected the files to register");
     let report = report(session, package);
-    let scope = Scope::package(&package.unit);
+    let scope = Scope::copy_on(&package.unit, &session.me.node, None);
     Ok(host.commit(session, &scope, |view| inspected(view, &report, &digest, bytes)).await?)
 }
 
@@ -132,7 +132,7 @@ async fn take_over(
     let (digest, bytes) = (found.digest().to_string(), found.manifest.total_bytes());
     tracing::info!(package = %package.unit, op = package.op, digest, "adopted the registered files");
     let report = report(session, package);
-    let scope = Scope::package(&package.unit);
+    let scope = Scope::copy_on(&package.unit, &session.me.node, None);
     Ok(host.commit(session, &scope, |view| adopted(view, &report, &digest, bytes)).await?)
 }
 
@@ -151,7 +151,7 @@ async fn report_failure(
     let reason = format!("{}: {error}", error.state());
     tracing::warn!(package = %package.unit, op = package.op, reason, "failed to register the files on this node");
     let report = report(session, package);
-    let scope = Scope::package(&package.unit);
+    let scope = Scope::copy_on(&package.unit, &session.me.node, None);
     Ok(host.commit(session, &scope, |view| failed(view, &report, &reason)).await?)
 }
 

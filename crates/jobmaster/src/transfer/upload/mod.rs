@@ -14,7 +14,6 @@ use icp_store::fetch::download_part_from;
 use icp_store::peer::Peers;
 use icp_store::{Digest, FileEntry, Manifest, PackageStore, Sealed, Staging, StoreError};
 use parking_lot::Mutex;
-use records::{View, nodes};
 use tokio::sync::{Mutex as AsyncMutex, Notify};
 use tokio::time::{Instant, timeout_at};
 use tokio_util::sync::CancellationToken;
@@ -143,8 +142,8 @@ impl Upload {
         self.parts.get(digest).and_then(|part| std::fs::metadata(part).ok()).map_or(0, |part| part.len())
     }
 
-    /// Asks the other live nodes for the missing files, so that the client sends only what no node has.
-    pub(crate) async fn find_holders(&self, peers: &Peers, view: &View, me: &str) -> Holders {
+    /// Asks other nodes for the missing files, so that the client sends only what none of them has.
+    pub(crate) async fn find_holders(&self, peers: &Peers, addresses: &[String]) -> Holders {
         let wanted: Vec<Digest> = self
             .state
             .lock()
@@ -157,10 +156,8 @@ impl Upload {
         if wanted.is_empty() {
             return holders;
         }
-        let servers = nodes::live_servers(view).unwrap_or_default();
-        let others = servers.into_iter().filter(|(of, _)| of.node != me);
-        let asked = others.filter_map(|(_, node)| node.value.node_address).map(|address| {
-            let peer = peers.at(address);
+        let asked = addresses.iter().map(|address| {
+            let peer = peers.at(address.clone());
             let wanted = &wanted;
             async move { (peer.has(wanted).await, peer) }
         });

@@ -203,6 +203,14 @@ impl Cluster {
         wishes::remove(&*self.kv, unit, force).await.unwrap();
     }
 
+    /// Makes the nodes read a package whose records were edited by hand, which saves the wait for their periodic read.
+    pub async fn notify(&self, unit: &UnitId) {
+        let notice = serde_json::json!({ "v": 1, "kind": "notice", "unit": unit, "op": "", "outcome": "OK" });
+        let notice: records::record::Req = serde_json::from_value(notice).unwrap();
+        let put = records::Steps::new().put(&records::packages::shared_notice_key(), &notice).answer(());
+        self.kv.txn(put.txn().clone()).await.unwrap();
+    }
+
     pub async fn until_absent(&self, unit: &UnitId) {
         let key = UnitKey::new(unit);
         self.until("the package's end", Scope::package(unit), |view| {

@@ -14,11 +14,12 @@ use records::record::{
 use records::runs::{Admission, admit_run};
 use records::{Failure, JobId, Scope, Steps, TriggerId, UnitId, carry_out};
 
-/// Registers a dispatcher that maintains the indexes, and marks them as complete.
+/// Registers a dispatcher that writes index entries and notices, and marks the indexes as complete.
 pub async fn register_dispatcher(kv: &dyn Kv, lease: LeaseId) -> Result<NodeRef, Failure> {
     let status = Steps::new().put(&IndexStatusKey::current(), &IndexStatus::default()).answer(());
     kv.txn(status.txn().clone()).await?;
-    register_as(kv, "d", lease, Capability::INDEXES.into()).await
+    register_as(kv, "d", lease, [Capability::INDEXES, Capability::PACKAGE_NOTICES].into_iter().collect())
+        .await
 }
 
 /// Registers a dispatcher that has no process.

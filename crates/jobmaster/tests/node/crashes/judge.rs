@@ -93,9 +93,9 @@ pub fn is_nowhere(view: &View, of: Operation, disks: &[Disk<'_>; 2]) -> bool {
     records_left(view) == 0 && disks.iter().all(clean)
 }
 
-/// Records of packages.
+/// Records of packages. A node's last notice stays for as long as the node.
 pub fn records_left(view: &View) -> usize {
-    view.snapshot().scan(b"/icp/").count()
+    view.snapshot().scan(b"/icp/").filter(|kv| records::packages::noticed_package(kv).is_none()).count()
 }
 
 /// Nothing goes on with the package: it is gone, or READY.

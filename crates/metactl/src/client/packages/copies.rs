@@ -17,6 +17,8 @@ use crate::{client::Client, client::rest::parse, exit::Failure};
 
 /// The most nodes that are asked for their disks at once.
 const CONCURRENT_NODES: usize = 32;
+/// The most nodes that a note names.
+const MAX_NAMED: usize = 10;
 
 /// The copies of one package.
 pub struct Copies {
@@ -89,16 +91,28 @@ async fn drift(client: Client<'_>, packages: &[PackageStatus], timeout: Duration
     let ask = async |node: &String| {
         parse::<NodePackages>(dispatchers.simple(Method::GET, &super::node_path(node), timeout).await?).await
     };
+    let mut silent = nodes.clone();
     let mut disks = stream::iter(nodes).map(ask).buffer_unordered(CONCURRENT_NODES);
     while let Some(disk) = disks.next().await {
-        let Ok(disk) = disk else { continue };
+        let Some(disk) = disk.ok().filter(|disk| disk.disk_error.is_none()) else { continue };
+        silent.remove(&disk.node);
         for row in disk.packages {
             if let Some(reason) = damage(&row) {
                 drift.insert([disk.node.clone(), row.name, row.version], reason);
             }
         }
     }
+    if !silent.is_empty() {
+        eprintln!("{}", silence_note(&silent));
+    }
     drift
+}
+
+fn silence_note(nodes: &BTreeSet<&String>) -> String {
+    let named: Vec<&str> = nodes.iter().take(MAX_NAMED).map(|node| node.as_str()).collect();
+    let others = nodes.len() - named.len();
+    let others = if others == 0 { String::new() } else { format!(" and {others} more") };
+    format!("note: could not check the disks of {}{others}; showing what the records say", named.join(", "))
 }
 
 /// Returns why a copy that was recorded as PRESENT is not intact.

@@ -71,7 +71,8 @@ impl Client<'_> {
 
     /// Returns the status of every version of a name, according to the records and the nodes' disks.
     pub async fn versions(self, name: &str) -> Result<Vec<PackageStatus>, Failure> {
-        let mut found = versions_status(&self.load_to_list(Scope::packages()).await?, name)?;
+        records::names::check_name(name)?;
+        let mut found = versions_status(&self.load_to_list(Scope::packages_named(name)).await?, name)?;
         self.check_disks(&mut found, DISK_TIMEOUT).await;
         Ok(found)
     }

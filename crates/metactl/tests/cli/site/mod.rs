@@ -149,7 +149,9 @@ impl Site {
     /// The command's standard output; it must succeed and say nothing else.
     pub async fn ok(&self, line: &str) -> String {
         let did = self.ctl(line).await;
-        assert_eq!((did.code, did.err.as_str()), (0, ""), "{line}: {did:?}");
+        // A busy node may not report its disk in time.
+        let is_quiet = did.err.lines().all(|line| line.starts_with("note: could not check the disks"));
+        assert!(did.code == 0 && is_quiet, "{line}: {did:?}");
         did.out
     }
 

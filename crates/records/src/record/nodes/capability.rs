@@ -89,6 +89,9 @@ impl Capability {
     /// Spreads the copies of what a submission brings over hosts and zones.
     #[doc(hidden)]
     pub const SPREAD_COPIES: Self = Self("spread-copies");
+    /// Notifies the nodes of each package that it changes. A dispatcher with it also assigns the replacements of lost copies.
+    #[doc(hidden)]
+    pub const PACKAGE_NOTICES: Self = Self("package-notices");
 
     /// Returns the name that records and listings use.
     pub fn as_str(self) -> &'static str {

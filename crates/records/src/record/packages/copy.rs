@@ -40,7 +40,7 @@ pub struct Copy {
     pub op: String,
     /// The state that the node last reported.
     pub state: CopyState,
-    /// The node's incarnation when it last wrote this.
+    /// The node's incarnation when it last wrote this, or 0 if a dispatcher has assigned the copy to it.
     pub incarnation: Revision,
     /// Bytes verified so far.
     #[serde(default)]

@@ -48,7 +48,7 @@ pub enum ReqOutcome {
 /// `/icp/req/<requestId>`: a package request and its outcome, so that a retry gets the same response.
 #[derive(Debug, Clone, PartialEq, Eq, Serialize, Deserialize)]
 pub struct Req {
-    /// The kind of request: `create` or `register`.
+    /// The kind of request: `create`, `register`, or `notice` for one that tells a node to read the package.
     pub kind: String,
     /// The package that the request is for.
     pub unit: UnitId,

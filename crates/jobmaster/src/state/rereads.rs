@@ -1,0 +1,45 @@
+//! Lets a node's tasks make its watch cache read a package again. No notice announces a node's writes to its own copies.
+
+use records::UnitId;
+use tokio::sync::{mpsc, oneshot};
+
+/// A package to read, and the caller that waits for a view with the result.
+pub(crate) type Reread = (UnitId, oneshot::Sender<()>);
+
+/// The sending side of the requests.
+#[derive(Clone)]
+pub(crate) struct Rereads(mpsc::UnboundedSender<Reread>);
+
+impl Rereads {
+    pub fn channel() -> (Self, mpsc::UnboundedReceiver<Reread>) {
+        let (sender, receiver) = mpsc::unbounded_channel();
+        (Self(sender), receiver)
+    }
+
+    /// Returns when the views have the package's current records, or the cache has stopped.
+    pub async fn read(&self, unit: &UnitId) {
+        let _ = self.request(unit).await;
+    }
+
+    /// Has the package read when the result is dropped, which also covers a task that is cancelled.
+    pub fn afterwards<'a>(&'a self, unit: &'a UnitId) -> RereadGuard<'a> {
+        RereadGuard { rereads: self, unit }
+    }
+
+    fn request(&self, unit: &UnitId) -> oneshot::Receiver<()> {
+        let (done, is_done) = oneshot::channel();
+        let _ = self.0.send((unit.clone(), done));
+        is_done
+    }
+}
+
+pub(crate) struct RereadGuard<'a> {
+    rereads: &'a Rereads,
+    unit: &'a UnitId,
+}
+
+impl Drop for RereadGuard<'_> {
+    fn drop(&mut self) {
+        drop(self.rereads.request(self.unit));
+    }
+}
