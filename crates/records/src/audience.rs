@@ -122,7 +122,9 @@ impl Audience {
         // A request outlives a package that has failed, and a manifest can be newer than the context.
         let shows_package = |unit| is_shown(UnitKey { unit }.encode()).unwrap_or(true);
         if ReqKey::decode(key).is_some() {
-            return Some(shows_package(Stored::<Req>::read(kv).ok()?.value.unit));
+            // Anyone can guess the key of a notice, which outlives its package.
+            let request = Stored::<Req>::read(kv).ok()?.value;
+            return Some(request.kind != Req::NOTICE && shows_package(request.unit));
         }
         if ManifestKey::decode(key).is_some() {
             let holders = Stored::<Manifest>::read(kv).ok()?.value.holders;

@@ -187,15 +187,20 @@ impl Scope {
 
     /// Selects one package's records, the other versions of its name, and the nodes.
     pub fn package(unit: &UnitId) -> Self {
-        let mut scope = Self::nodes();
-        scope.ranges.extend([
+        Self::nodes().and_package_records(unit)
+    }
+
+    /// Adds [`Self::package`] without the nodes.
+    #[doc(hidden)]
+    pub fn and_package_records(mut self, unit: &UnitId) -> Self {
+        self.ranges.extend([
             KeyRange::prefix(versions(&unit.name)),
             KeyRange::prefix(below(CopyKey::PREFIX, unit)),
             KeyRange::prefix(below(UseKey::PREFIX, unit)),
             KeyRange::prefix(below(PinKey::PREFIX, unit)),
             KeyRange::one(NameKey::of(&unit.name).encode()),
         ]);
-        scope
+        self
     }
 
     /// Selects every package, copy, use, pin and name, and the nodes.

@@ -13,6 +13,7 @@ mod rate;
 mod schedules;
 mod submissions;
 mod traffic;
+mod width;
 
 use std::path::PathBuf;
 
@@ -29,6 +30,8 @@ enum Part {
     History,
     /// The store's traffic to one node, with 10 and with 200 nodes.
     Traffic,
+    /// Hundreds of real nodes with sleeping jobs, under faults. It runs only if it is named.
+    Width,
     /// The time to place one run, with 10 nodes and with 1,000.
     Placement,
     /// The cost of 10,000 idle schedules, and the rate at which 1,000 are admitted.
@@ -55,6 +58,9 @@ struct Args {
     /// The number of finished runs in the large history.
     #[arg(long, default_value_t = 200_000)]
     finished: usize,
+    /// The number of nodes in the wide cluster.
+    #[arg(long, default_value_t = 400)]
+    nodes: usize,
     /// What to measure.
     #[arg(value_enum, default_values = [
         "submissions", "rate", "history", "traffic", "placement", "schedules", "nomad", "console", "aged",
@@ -79,6 +85,7 @@ async fn main() -> Result<()> {
             Part::Placement => placement::measure()?,
             Part::Schedules => schedules::measure(&args.bin, args.rounds).await?,
             Part::Nomad => nomad::measure(&args.bin, args.rounds).await?,
+            Part::Width => width::measure(&args.bin, args.nodes).await?,
             Part::Traffic => traffic::measure(&args.bin).await?,
         }
     }

@@ -10,9 +10,9 @@ use flink_rest::RestError;
 use futures_util::{FutureExt as _, TryStreamExt};
 use http::{HeaderMap, HeaderName, StatusCode, header};
 use icp_store::transport::{Transport, describe};
-use meta_client::Stored;
+use meta_client::{Stored, TypedKey as _};
+use records::keys::NodeKey;
 use records::keys::encode_segment;
-use records::nodes::live_servers;
 use records::ownership::Actor;
 use records::record::Node;
 use records::{UnitId, View};
@@ -246,8 +246,17 @@ impl NodeClient {
     /// Returns when the node at this address loses its registration. Views from before it registered are ignored.
     async fn until_deregistered(&self, address: &str) {
         let mut views = self.views.clone();
-        let registered = views.wait_for(|view| is_listed(view, address)).await.is_ok();
-        if !registered || views.wait_for(|view| !is_listed(view, address)).await.is_err() {
+        let mut registration = None;
+        let is_registered = |view: &View| {
+            registration = registration_at(view, address);
+            registration.is_some()
+        };
+        let is_stopping = views.wait_for(is_registered).await.is_err();
+        let is_gone = |view: &View| {
+            registration.as_ref().is_some_and(|key| matches!(view.created_at(key), Ok(None)))
+                && registration_at(view, address).is_none()
+        };
+        if is_stopping || views.wait_for(is_gone).await.is_err() {
             std::future::pending().await
         }
     }
@@ -324,10 +333,14 @@ async fn send(address: &str, request: reqwest::RequestBuilder) -> Result<NodeRes
     Ok(NodeResponse { status, body: serde_json::from_str(&text).unwrap_or(Value::String(text)) })
 }
 
-fn is_listed(view: &View, address: &str) -> bool {
-    let has_it = |(_, node): &(_, Stored<Node>)| node.node_address.as_deref() == Some(address);
-    // If the records cannot be read, assume that the node is alive.
-    live_servers(view).map_or(true, |servers| servers.iter().any(has_it))
+/// Finds the node with this address. It parses only likely records, because a request to every node calls it for each.
+fn registration_at(view: &View, address: &str) -> Option<NodeKey> {
+    view.snapshot().scan(NodeKey::PREFIX.as_bytes()).find_map(|kv| {
+        std::str::from_utf8(&kv.value).ok().filter(|text| text.contains(address))?;
+        let node = Stored::<Node>::read(kv).ok()?;
+        let is_it = node.is_server() && node.node_address.as_deref() == Some(address);
+        NodeKey::decode(std::str::from_utf8(&kv.key).ok()?).filter(|_| is_it)
+    })
 }
 
 fn classify(address: &str, error: &reqwest::Error) -> NodeError {

@@ -60,7 +60,8 @@ impl AppState {
     /// Reads one page of a list. The live work, which may be a long queue, comes from the watch cache unless that lags.
     pub(crate) async fn list_page(&self, query: &Query, freshness: Freshness) -> Result<Page, ApiError> {
         query.check()?;
-        let live = self.cached(freshness).await?;
+        // A stale read of the indexes could be older than the cache, and a job that has just ended would be in neither.
+        let live = if freshness == Freshness::Linearizable { self.cached(freshness).await? } else { None };
         page_with_live(&StoreReader::new(self, freshness), query, live.as_ref()).await
     }
 

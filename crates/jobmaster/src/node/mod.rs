@@ -157,6 +157,7 @@ impl Node {
             metrics: NodeMetrics::register(&metrics),
             rounds: Rounds::default(),
             disk_changed: Notify::new(),
+            touched: Default::default(),
             leftovers: Notify::new(),
             shutdown: shutdown.clone(),
             options,

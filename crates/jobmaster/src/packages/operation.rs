@@ -44,12 +44,13 @@ pub struct Operation {
 /// back this node's operations that lack the mark.
 struct CoordinatorGuard {
     host: Arc<Host>,
+    unit: UnitId,
     hold: Option<UsageGuard>,
 }
 
 impl CoordinatorGuard {
-    fn begin(host: &Arc<Host>, op: &str) -> Self {
-        Self { hold: Some(host.creates.hold(op)), host: host.clone() }
+    fn begin(host: &Arc<Host>, unit: &UnitId, op: &str) -> Self {
+        Self { hold: Some(host.creates.hold(op)), host: host.clone(), unit: unit.clone() }
     }
 }
 
@@ -57,7 +58,7 @@ impl Drop for CoordinatorGuard {
     fn drop(&mut self) {
         self.hold = None;
         // If the operation is unfinished, the package agent now rolls it back.
-        self.host.disk_changed.notify_one();
+        self.host.touch(&self.unit);
     }
 }
 
@@ -75,7 +76,7 @@ impl Operation {
 
     fn start(host: Arc<Host>, package: PackageRef, epoch: u64, timeout: Duration) -> Self {
         let PackageRef { unit, op } = package;
-        let (deadline, _guard) = (Instant::now() + timeout, CoordinatorGuard::begin(&host, &op));
+        let (deadline, _guard) = (Instant::now() + timeout, CoordinatorGuard::begin(&host, &unit, &op));
         Self { host, unit, op, epoch, request: None, timeout, deadline, _guard }
     }
 

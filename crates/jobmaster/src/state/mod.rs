@@ -10,6 +10,7 @@ pub(crate) mod standbys;
 pub(crate) mod usage;
 pub(crate) mod witnesses;
 
+use std::collections::BTreeSet;
 use std::path::PathBuf;
 use std::sync::Arc;
 
@@ -17,7 +18,7 @@ use cluster_member::session::{ActiveSession, Session};
 use icp_store::{Fetcher, PackageStore};
 use meta_client::Kv;
 use process_kit::{Rounds, Shutdown};
-use records::{Failure, Plan, Rejection, Scope, View, carry_out};
+use records::{Failure, Plan, Rejection, Scope, UnitId, View, carry_out};
 use retry_policy::Policy;
 use tls_kit::secrets::Recipient;
 use tokio::sync::{Notify, watch};
@@ -101,6 +102,8 @@ pub struct Host {
     pub rounds: Rounds,
     /// Wakes the package agent when the disk has changed but no record has.
     pub disk_changed: Notify,
+    /// The packages that this concerns. If there is none, the agent lists the whole disk.
+    pub(crate) touched: parking_lot::Mutex<BTreeSet<UnitId>>,
     /// Wakes the garbage collector.
     pub leftovers: Notify,
     /// Signals that the process is stopping.
@@ -130,6 +133,12 @@ impl Host {
                 () = tokio::time::sleep(backoff.next_delay()) => {}
             }
         }
+    }
+
+    /// Makes the package agent look at one package's copy on disk again.
+    pub(crate) fn touch(&self, unit: &UnitId) {
+        self.touched.lock().insert(unit.clone());
+        self.disk_changed.notify_one();
     }
 
     /// Runs `work` on the package store, on the blocking thread pool.

@@ -44,7 +44,7 @@ pub use finish::finish;
 pub use jars::{AddJar, add_jar, delete_jar, jars};
 pub use lost::{coordinator_lost, dead_copy, is_stranded, stranded, sweep_private, take_over};
 #[doc(hidden)]
-pub use notices::{drop_notice, notice_key, noticed_package, shared_notice_key};
+pub use notices::{drop_notices, notice_key, noticed_package, notices_scope, shared_notice_key};
 pub use on_node::{Found, NodePackage, OnDisk, Published, node_packages};
 pub use orphan_jar::{JAR_UNIT_PREFIX, sweep_orphan_jar};
 pub use orphan_manifest::{collect_manifest, manifest_scope, unreferenced_manifests};

@@ -12,12 +12,12 @@ use std::collections::BTreeSet;
 use meta_client::{Stored, TypedKey as _};
 use meta_types::KeyValue;
 
-use crate::keys::{CopyKey, NodeKey, ReqKey, UnitKey, below};
+use crate::keys::{CopyKey, NodeKey, ReqKey, UnitKey, below, decode_segment};
 use crate::names::UnitId;
 use crate::plan::{Plan, Steps};
 use crate::record::{Req, ReqOutcome, Unit, UnitState};
 use crate::refusal::Rejection;
-use crate::view::View;
+use crate::view::{Scope, View};
 
 /// The maximum number of nodes that get a notice of their own. For more, the shared key is written.
 pub(super) const MAX_ADDRESSED: usize = 32;
@@ -38,13 +38,23 @@ pub fn noticed_package(kv: &KeyValue) -> Option<UnitId> {
     is_notice.then(|| Stored::<Req>::read(kv).ok()).flatten().map(|notice| notice.value.unit)
 }
 
-/// Deletes the notice of a node that is not registered. Scope: the node's registration and its notice.
-pub fn drop_notice(view: &View, node: &str) -> Result<Plan<()>, Rejection> {
-    let (registration, notice) = (NodeKey { node: node.into() }, notice_key(node));
-    if view.created_at(&registration)?.is_some() || view.created_at(&notice)?.is_none() {
-        return Ok(Plan::already(()));
+/// Returns the scope of [`drop_notices`].
+pub fn notices_scope() -> Scope {
+    Scope::nodes().and_prefix(&notice_key("").encode())
+}
+
+/// Deletes some of the notices of nodes that are not registered. Repeat it until it writes nothing.
+pub fn drop_notices(view: &View) -> Result<Plan<()>, Rejection> {
+    let (prefix, mut departed) = (notice_key("").encode(), Vec::new());
+    for kv in view.snapshot().scan(prefix.as_bytes()) {
+        let node = std::str::from_utf8(&kv.key[prefix.len()..]).ok().and_then(decode_segment);
+        let Some(registration) = node.map(|node| NodeKey { node }) else { continue };
+        if view.created_at(&registration)?.is_none() {
+            departed.push(registration);
+        }
     }
-    Ok(Steps::new().absent(&registration).delete(&notice).answer(()))
+    let drop = |steps: Steps, key: &NodeKey| steps.absent(key).delete(&notice_key(&key.node));
+    Ok(departed.iter().take(MAX_ADDRESSED).fold(Steps::new(), drop).answer(()))
 }
 
 impl Steps {
@@ -56,9 +66,7 @@ impl Steps {
     /// Effect: notify a package's targets, its holders, and its coordinators before and after this transaction.
     pub(super) fn notify_all(self, view: &View, key: &UnitKey, record: &Unit) -> Self {
         let copies = below(CopyKey::PREFIX, &key.unit);
-        let holder = |kv: &KeyValue| Some(CopyKey::decode(std::str::from_utf8(&kv.key).ok()?)?.node);
-        let mut nodes: BTreeSet<String> =
-            view.snapshot().scan(copies.as_bytes()).filter_map(|kv| holder(kv)).collect();
+        let mut nodes = nodes_with_copies(view, &key.unit);
         nodes.extend(record.targets.iter().chain([&record.coordinator.node]).cloned());
         nodes.extend(view.readable(key).ok().flatten().map(|before| before.value.coordinator.node));
         // A node reads all its packages when it registers.
@@ -79,7 +87,13 @@ impl Steps {
     }
 }
 
+/// Returns the nodes that have a record of a copy, readable or not.
+pub(super) fn nodes_with_copies(view: &View, unit: &UnitId) -> BTreeSet<String> {
+    let holder = |kv: &KeyValue| Some(CopyKey::decode(std::str::from_utf8(&kv.key).ok()?)?.node);
+    view.snapshot().scan(below(CopyKey::PREFIX, unit).as_bytes()).filter_map(|kv| holder(kv)).collect()
+}
+
 fn notice(unit: &UnitId, op: &str) -> Req {
-    let (kind, extra) = ("notice".into(), Default::default());
+    let (kind, extra) = (Req::NOTICE.into(), Default::default());
     Req { kind, unit: unit.clone(), op: op.into(), outcome: ReqOutcome::Ok, extra }
 }

@@ -1,13 +1,11 @@
 //! Chooses further nodes for a package that has too few copies: for targets that fail while it is CREATING, and for
 //! nodes that are permanently lost once it is READY.
 
-use std::collections::HashSet;
-
 use meta_client::{Stored, TypedKey};
 use meta_types::Revision;
 
 use super::existing;
-use super::notices::MAX_ADDRESSED;
+use super::notices::{MAX_ADDRESSED, nodes_with_copies};
 use super::publish::{Progress, creating, progress, target_states};
 use super::spread::{Goal, Sites};
 use crate::keys::{CopyKey, UnitKey, below};
@@ -41,7 +39,8 @@ impl Sites {
         if !rows.iter().any(|(key, copy)| copy.state == CopyState::Present && self.is_alive(&key.node)) {
             return Ok(Vec::new());
         }
-        let with_row: HashSet<&str> = rows.iter().map(|(key, _)| key.node.as_str()).collect();
+        // An unreadable record is no copy, and its node cannot be assigned one.
+        let with_row = nodes_with_copies(view, unit);
         let has_row = |node: &str| with_row.contains(node);
         // A target fetches the package by itself, and may not have reported yet.
         let starting = found.targets.iter().filter(|node| self.is_alive(node) && !has_row(node));
@@ -81,9 +80,7 @@ pub fn assign_copies(view: &View, unit: &UnitId, has_new_source: bool) -> Result
     let mut steps = Steps::new().unchanged(&key, &found).none_created_since(&copies, view.revision());
     for node in nodes.iter().take(MAX_ADDRESSED) {
         let row = CopyKey::new(unit, node);
-        // Fails for a record of a later version, which must not be overwritten.
-        let before = view.get(&row)?;
-        steps = steps.as_read(&row, before.as_ref()).put(&row, &record).notify(node, unit, &found.op);
+        steps = steps.as_in(view, &row).put(&row, &record).notify(node, unit, &found.op);
     }
     Ok(steps.answer(()))
 }

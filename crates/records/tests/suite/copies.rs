@@ -180,3 +180,16 @@ fn a_package_on_many_nodes_has_one_notice_for_all() {
     let notices = world.view().all::<records::keys::ReqKey>().unwrap();
     assert!(matches!(&notices[..], [(key, _)] if *key == packages::shared_notice_key()));
 }
+
+#[test]
+fn a_notice_is_hidden_from_a_limited_audience_also_when_its_package_is_gone() {
+    let world = World::default();
+    let intent = reserve("p:1", "x", &world.server("a"));
+    world.must(|view| packages::reserve_package(view, &intent));
+    world.must(|view| packages::abort(view, &intent.unit, &intent.op, 1, "test"));
+    world.must(|view| packages::finish(view, &intent.unit, &intent.op));
+    let (view, notice) = (world.view(), packages::notice_key("a"));
+    assert!(view.get(&notice).unwrap().is_some());
+    let outsider = records::audience::Audience::except(["vault".to_owned()].into());
+    assert!(outsider.restrict(view.clone(), &view).get(&notice).unwrap().is_none());
+}

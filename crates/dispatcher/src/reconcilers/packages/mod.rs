@@ -8,7 +8,7 @@
 
 mod replacements;
 
-use std::collections::{BTreeSet, HashMap, HashSet};
+use std::collections::{HashMap, HashSet};
 
 use cluster_member::reconciler::{Reconciler, skip_unreadable};
 use meta_client::TypedKey;
@@ -16,8 +16,8 @@ use meta_types::Revision;
 use process_kit::RoundReport;
 use records::keys::{CopyKey, JarKey, ManifestKey, NodeKey, PinKey, UnitKey, UseKey, below};
 use records::packages::{
-    JAR_UNIT_PREFIX, assign_copies, collect_manifest, coordinator_lost, dead_copy, drop_notice, finish,
-    is_content_named, manifest_scope, notice_key, sweep_orphan_jar, sweep_private, unreferenced_manifests,
+    JAR_UNIT_PREFIX, assign_copies, collect_manifest, coordinator_lost, dead_copy, drop_notices, finish,
+    is_content_named, manifest_scope, notices_scope, sweep_orphan_jar, sweep_private, unreferenced_manifests,
 };
 use records::record::{Unit, UnitOrigin, UnitState};
 use records::{Changes, Class, Failure, Parsed, Plan, Rejection, Scope, UnitId, View, nodes};
@@ -44,8 +44,8 @@ pub struct PackageReconciler {
     /// The operation ids of the local files that this process has seen pinned.
     pinned_files: HashSet<String>,
     replacements: Replacements,
-    /// The nodes that have left, and may still have a notice.
-    departed: BTreeSet<String>,
+    /// Whether a node that has left may still have a notice.
+    has_departures: bool,
 }
 
 /// A cleanup that is performed after the grace period.
@@ -99,7 +99,7 @@ impl PackageReconciler {
             seen: HashMap::new(),
             pinned_files: HashSet::new(),
             replacements: Replacements::default(),
-            departed: BTreeSet::new(),
+            has_departures: true,
         }
     }
 
@@ -113,7 +113,7 @@ impl PackageReconciler {
         if !nodes.is_empty() {
             self.replacements.note_nodes();
         }
-        self.departed.extend(nodes.iter().filter(|(_, is_there)| !is_there).map(|(key, _)| key.node.clone()));
+        self.has_departures |= nodes.iter().any(|(_, is_there)| !is_there);
         let jars = !self.jars.keys_since(view).is_empty();
         let pins = self.pins.keys_since(view);
         for (pin, _) in pins.iter().filter(|(pin, is_there)| *is_there && is_content_named(&pin.unit)) {
@@ -262,15 +262,6 @@ impl PackageReconciler {
         Ok(())
     }
 
-    async fn drop_notices(&mut self) -> Result<(), ApiError> {
-        while let Some(node) = self.departed.first() {
-            let scope = Scope::default().and_key(&NodeKey::new(node)).and_key(&notice_key(node));
-            self.carry(&scope, |view| drop_notice(view, node)).await?;
-            self.departed.pop_first();
-        }
-        Ok(())
-    }
-
     async fn finish_removals(&self, view: &View, report: &mut RoundReport) -> Result<(), ApiError> {
         for (key, found) in self.units.iter() {
             if found.state < UnitState::Removing || is_held(view, &key.unit)? {
@@ -333,7 +324,9 @@ impl Reconciler for PackageReconciler {
             }
         }
         self.replace_copies(view, report).await?;
-        self.drop_notices().await?;
+        while self.has_departures {
+            self.has_departures = self.carry(&notices_scope(), drop_notices).await?;
+        }
         self.scanned_at = Some(Instant::now());
         Ok(())
     }

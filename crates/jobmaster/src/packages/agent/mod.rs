@@ -56,6 +56,8 @@ pub struct PackageAgent {
     /// The copies on disk, by package.
     disk: BTreeMap<UnitId, LocalCopy>,
     scanned_at: Option<Instant>,
+    /// The packages to look up on disk and to examine in the next round. A node may have thousands of others.
+    touched: BTreeSet<UnitId>,
     /// When the files of every copy are checked next.
     check_at: Instant,
     /// Packages that failed that check and have no task yet.
@@ -81,6 +83,7 @@ impl PackageAgent {
             session,
             disk: BTreeMap::new(),
             scanned_at: None,
+            touched: BTreeSet::new(),
             check_at: Instant::now() + RESCAN_EVERY,
             damaged: HashSet::new(),
             units: Parsed::default(),
@@ -111,12 +114,20 @@ impl PackageAgent {
                 () = lost.cancelled() => break,
                 changed = views.changed() => if changed.is_err() { break },
                 () = self.host.gates.changed() => self.all_due = true,
-                () = self.host.disk_changed.notified() => self.scanned_at = None,
+                () = self.host.disk_changed.notified() => self.note_disk_change(),
                 () = sleep_until(self.check_at) => self.check_copies().await,
                 Some(done) = tasks.join_next() => self.finished(done),
             }
         }
         tasks.shutdown().await;
+    }
+
+    fn note_disk_change(&mut self) {
+        let touched = std::mem::take(&mut *self.host.touched.lock());
+        if touched.is_empty() {
+            self.scanned_at = None;
+        }
+        self.touched.extend(touched);
     }
 
     /// Finds copies whose files were deleted or modified. A fixed deadline, so that a busy cluster cannot postpone it.
@@ -132,14 +143,15 @@ impl PackageAgent {
     }
 
     fn finished(&mut self, done: Result<(Task, Outcome), tokio::task::JoinError>) {
-        self.scanned_at = None;
         let Ok((task, outcome)) = done else {
+            self.scanned_at = None;
             let text = "a task of the package agent panicked";
             tracing::error!("{text}");
             self.rounds.finished(&RoundReport::default(), Some(text));
             return;
         };
-        let op = &task.package().op;
+        let PackageRef { unit, op } = task.package();
+        self.touched.insert(unit.clone());
         if task.leaves_something() {
             self.host.leftovers.notify_one();
         }
@@ -158,10 +170,10 @@ impl PackageAgent {
         if matches!(outcome, Outcome::Failed(_) | Outcome::NotYet) {
             let retry_at = self.retries.after_failure(op, phase);
             // Wake the agent when the backoff has passed.
-            let host = self.host.clone();
+            let (host, unit) = (self.host.clone(), unit.clone());
             tokio::spawn(async move {
                 sleep_until(retry_at).await;
-                host.disk_changed.notify_one();
+                host.touch(&unit);
             });
         }
     }
@@ -169,6 +181,7 @@ impl PackageAgent {
     /// Lists the packages on disk if the last scan is outdated. The error is a message for the operator.
     async fn scan_if_due(&mut self) -> Result<(), String> {
         if self.scanned_at.is_some() {
+            self.look_up_touched().await;
             return Ok(());
         }
         self.all_due = true;
@@ -182,6 +195,19 @@ impl PackageAgent {
                 tracing::warn!(%error, "failed to list the packages on disk");
                 Err(format!("failed to list the packages on disk: {error}"))
             }
+        }
+    }
+
+    async fn look_up_touched(&mut self) {
+        for unit in &self.touched {
+            let UnitId { name, version } = unit.clone();
+            match self.host.on_disk(move |store| store.installed(&name, &version)).await {
+                Ok(Some(found)) => self
+                    .disk
+                    .insert(unit.clone(), LocalCopy { tentative: found.is_tentative(), op: found.op }),
+                // As in a listing, a directory with an unreadable descriptor is not a copy.
+                Ok(None) | Err(_) => self.disk.remove(unit),
+            };
         }
     }
 
@@ -235,7 +261,8 @@ impl PackageAgent {
     }
 
     fn todo(&mut self, view: &View, did: &mut RoundReport) -> Result<Vec<Task>, Rejection> {
-        let changed = self.changed(view);
+        let mut changed = self.changed(view);
+        changed.append(&mut self.touched);
         skip_unreadable(did, &self.units);
         let mut todo = Vec::new();
         // One package's unreadable records must not block the others.
@@ -251,33 +278,36 @@ impl PackageAgent {
             Err(rejection) => Err(rejection),
         };
         if !self.all_due {
-            for unit in changed {
-                let key = UnitKey::new(&unit);
+            for unit in &changed {
+                let key = UnitKey::new(unit);
                 if let Some(unit) = self.units.get(&key) {
                     examine(&key, unit)?;
                 }
             }
+            todo.extend(changed.iter().filter_map(|unit| self.orphan(view, unit)));
             did.in_part();
             return Ok(todo);
         }
         for (key, unit) in self.units.iter() {
             examine(key, unit)?;
         }
-        for (unit, LocalCopy { op, .. }) in &self.disk {
-            let key = UnitKey::new(unit);
-            let found = self.units.get(&key);
-            // A record that exists but is unreadable may describe this copy.
-            let unreadable = found.is_none() && mod_revision(view, &key) != 0;
-            let known = unreadable || found.is_some_and(|found| found.op == *op);
-            if !known && self.host.gates.count(op) == 0 {
-                todo.push(Task::Forget(PackageRef { unit: unit.clone(), op: op.clone() }));
-            }
-        }
+        todo.extend(self.disk.keys().filter_map(|unit| self.orphan(view, unit)));
         let asked_for = |unit: &Unit| matches!(unit.state, UnitState::Creating | UnitState::Purging);
         let units = || self.units.iter().map(|(_, unit)| unit).filter(|unit| asked_for(unit));
         self.host.inspections.retain(|op| units().any(|unit| unit.op == op));
         self.all_due = false;
         Ok(todo)
+    }
+
+    /// Returns the task for a copy on disk whose operation the watch cache lacks.
+    fn orphan(&self, view: &View, unit: &UnitId) -> Option<Task> {
+        let (key, LocalCopy { op, .. }) = (UnitKey::new(unit), self.disk.get(unit)?);
+        let found = self.units.get(&key);
+        // A record that exists but is unreadable may describe this copy.
+        let unreadable = found.is_none() && mod_revision(view, &key) != 0;
+        let known = unreadable || found.is_some_and(|found| found.op == *op);
+        (!known && self.host.gates.count(op) == 0)
+            .then(|| Task::Forget(PackageRef { unit: unit.clone(), op: op.clone() }))
     }
 
     fn todo_for(&self, view: &View, key: &UnitKey, unit: &Unit) -> Result<Option<Task>, Rejection> {

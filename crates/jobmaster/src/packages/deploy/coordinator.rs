@@ -333,7 +333,7 @@ impl Coordinator {
     async fn publish(&self, sealed: Sealed) -> Result<(), StoreError> {
         let unit = self.operation.unit.clone();
         self.operation.host.on_disk(move |_| sealed.publish(&unit.name, &unit.version)).await?;
-        self.operation.host.disk_changed.notify_one();
+        self.operation.host.touch(&self.operation.unit);
         Ok(())
     }
 

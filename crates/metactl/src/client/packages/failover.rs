@@ -7,6 +7,7 @@ use std::time::Duration;
 use records::{Scope, UnitId, packages::stalled, record::NodeRef};
 use tokio::time::sleep;
 
+use super::polling::load_create;
 use crate::client::Client;
 
 /// Interval between reads of the package's records.
@@ -39,7 +40,7 @@ impl<'a> CoordinatorWatch<'a> {
         let mut before = None;
         loop {
             sleep(POLL_INTERVAL).await;
-            let view = self.client.load(Scope::package(self.unit)).await.ok();
+            let view = load_create(self.client, self.unit, Scope::default()).await.ok();
             let found = view.and_then(|view| stalled(&view, self.unit).ok().flatten());
             let lost = found.map(|found| found.value.coordinator);
             match lost {

@@ -8,6 +8,7 @@ mod files;
 mod local;
 mod modes;
 mod owner;
+mod polling;
 mod progress;
 mod read;
 mod register;

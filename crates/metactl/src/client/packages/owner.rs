@@ -60,7 +60,7 @@ impl FileOwner {
         };
         for name in owned_names(&shared.name, &owner) {
             let unit = UnitId::new(&name, &shared.version)?;
-            let view = client.load(Scope::package(&unit)).await?;
+            let view = client.load(Scope::default().and_key(&UnitKey::new(&unit))).await?;
             let has_moved = match view.readable(&UnitKey::new(&unit))? {
                 Some(package) => package.team() != self.team.as_deref(),
                 None => is_hidden(client, &unit).await?,
@@ -76,7 +76,7 @@ impl FileOwner {
 }
 
 async fn is_ready(client: Client<'_>, unit: &UnitId) -> Result<bool, Failure> {
-    Ok(ready_package(&client.load(Scope::package(unit)).await?, unit).is_ok())
+    Ok(ready_package(&client.load(Scope::default().and_key(&UnitKey::new(unit))).await?, unit).is_ok())
 }
 
 /// The records that a user reads lack a private team's package.

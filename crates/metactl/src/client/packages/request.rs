@@ -18,7 +18,10 @@ use reqwest::{Method, StatusCode};
 use rest_model::{FileList, Missing, MissingFile};
 use tokio::time::{Instant, sleep, timeout_at};
 
-use super::{failover::CoordinatorWatch, files::ListedFile, path_of, progress::Progress, upload::Upload};
+use super::{
+    failover::CoordinatorWatch, files::ListedFile, path_of, polling::load_create, progress::Progress,
+    upload::Upload,
+};
 use crate::{
     client::Client,
     client::rest::{Dispatchers, Reply},
@@ -227,7 +230,7 @@ impl Request<'_> {
 
     /// Reads the records of the package and the request. Returns `None` while the store is unavailable.
     async fn load(&self) -> Result<Option<View>, Failure> {
-        match self.client.load(Scope::package(self.unit).and_request(&self.id)).await {
+        match load_create(self.client, self.unit, Scope::default().and_request(&self.id)).await {
             Err(failure) if failure.code == UNAVAILABLE => Ok(None),
             loaded => loaded.map(Some),
         }

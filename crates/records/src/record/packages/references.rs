@@ -62,6 +62,11 @@ pub struct Req {
     pub extra: Extra,
 }
 
+impl Req {
+    /// The `kind` of a notice.
+    pub(crate) const NOTICE: &str = "notice";
+}
+
 impl Record for Req {}
 
 /// `/jar/<jarId>`: maps Flink's JAR id to the package that holds the JAR.

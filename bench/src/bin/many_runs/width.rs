@@ -1,0 +1,121 @@
+//! Takes a secured cluster of many real nodes through a killed leader, a create, the loss of a tenth of its nodes, and a long
+//! queue. Its jobs are `sleep`. It fails if a job starts again without a reason, and reports what each step takes.
+
+use std::collections::BTreeMap;
+use std::path::Path;
+use std::time::{Duration, Instant};
+
+use anyhow::{Context as _, Result, bail, ensure};
+use futures_util::{StreamExt as _, TryStreamExt as _, stream};
+use raft_tests::figures::cpu;
+use rustix::process::{Pid, Signal, kill_process};
+use serde_json::{Value, json};
+use testkit::cluster::{Cluster, ClusterOptions};
+use tokio::time::sleep;
+
+use crate::load::{TRIGGER, Target};
+
+const JOBS_PER_NODE: usize = 5;
+const WAITING: usize = 10_000;
+/// The jobs that start at the same time. All nodes share the machine's cores.
+const STARTING: usize = 8;
+/// Outlasts a node's lease.
+const OBSERVATION: Duration = Duration::from_secs(30);
+const STEP_LIMIT: Duration = Duration::from_secs(600);
+
+/// The node and the attempt of each running job, by job id.
+type Running = BTreeMap<String, (String, String)>;
+
+pub async fn measure(bin: &Path, nodes: usize) -> Result<()> {
+    let options = ClusterOptions::new(3, 2, nodes).java("#!/bin/sh\nexec sleep 86400\n");
+    let options = options.set("node.slots", (JOBS_PER_NODE + 2).to_string());
+    let mut target = Target::on(Cluster::start_from(bin, &options)).await?;
+    let jobs = JOBS_PER_NODE * nodes;
+    let starts = stream::iter(0..jobs).map(Ok).try_for_each_concurrent(STARTING, |number| target.run(number));
+    timed(&format!("start {jobs} jobs on {nodes} nodes"), starts).await?;
+    let before = until_running(&target, bin, jobs).await?;
+    report_idle_cost(&target).await;
+
+    target.cluster.kill_leader();
+    sleep(OBSERVATION).await;
+    let file = target.cluster.path().join("library");
+    std::fs::write(&file, (0..1 << 20).map(|_| rand::random()).collect::<Vec<u8>>())?;
+    let create = format!("icp create lib:1 {}", file.display());
+    timed("create a package of 1 MiB on all nodes", target.metactl(bin, &create)).await?;
+    timed("`icp list`", target.metactl(bin, "icp list")).await?;
+    ensure!(
+        until_running(&target, bin, jobs).await? == before,
+        "the killed leader or the create restarted a job"
+    );
+
+    let lost: Vec<String> = (1..=nodes / 10).map(|number| format!("jobmaster-{number}")).collect();
+    for node in &lost {
+        let pid = target.cluster.pids.remove(node).and_then(|pid| Pid::from_raw(pid.try_into().ok()?));
+        kill_process(pid.context("the node has no process")?, Signal::KILL)?;
+    }
+    let has_moved = |now: &Running| now.len() == jobs && now.values().all(|(node, _)| !lost.contains(node));
+    let after =
+        timed(&format!("move the jobs of {} killed nodes", lost.len()), until(&target, bin, has_moved))
+            .await?;
+    let is_undisturbed =
+        |(job, place): (&String, &(String, String))| lost.contains(&place.0) || after[job] == *place;
+    ensure!(before.iter().all(is_undisturbed), "a job of a surviving node has restarted");
+
+    let submissions = stream::iter(0..WAITING).map(Ok);
+    let submissions = submissions.try_for_each_concurrent(STARTING, |number| submit_waiting(&target, number));
+    timed(&format!("submit {WAITING} runs that no node fits"), submissions).await?;
+    timed("start a further job", target.run(jobs)).await?;
+    timed("`job list --limit 100`", target.metactl(bin, "job list --limit 100")).await?;
+    timed("`doctor`", target.metactl(bin, "doctor")).await?;
+    let last = until_running(&target, bin, jobs + 1).await?;
+    ensure!(after.iter().all(|(job, place)| last[job] == *place), "the queue has restarted a job");
+    Ok(())
+}
+
+async fn timed<T>(step: &str, work: impl Future<Output = Result<T>>) -> Result<T> {
+    let started = Instant::now();
+    let result = work.await.with_context(|| format!("failed to {step}"))?;
+    println!("| {step}, s | | {:.1} | | |", started.elapsed().as_secs_f64());
+    Ok(result)
+}
+
+async fn submit_waiting(target: &Target, number: usize) -> Result<()> {
+    let trigger = format!("{TRIGGER}waiting-{number}");
+    let request = json!({ "jarId": target.jar, "triggerId": trigger, "require": { "zone": "none" } });
+    let (status, body) = target.rest.post("/run-async", &request).await?;
+    ensure!(status == 200, "{status} {body}");
+    Ok(())
+}
+
+/// Reports the CPU time that each role takes while the jobs sleep.
+async fn report_idle_cost(target: &Target) {
+    const ROLES: [&str; 3] = ["replica", "dispatcher", "jobmaster"];
+    let used = || ROLES.map(|role| target.pids(role).into_iter().map(cpu).sum::<Duration>());
+    let before = used();
+    sleep(OBSERVATION).await;
+    for ((role, before), after) in ROLES.iter().zip(before).zip(used()) {
+        let percent = 100.0 * (after - before).as_secs_f64() / OBSERVATION.as_secs_f64();
+        println!("| idle CPU of all processes `{role}`, percent of a core | | {percent:.0} | | |");
+    }
+}
+
+async fn until_running(target: &Target, bin: &Path, jobs: usize) -> Result<Running> {
+    until(target, bin, |running| running.len() == jobs).await
+}
+
+async fn until(target: &Target, bin: &Path, is_expected: impl Fn(&Running) -> bool) -> Result<Running> {
+    let started = Instant::now();
+    loop {
+        let listed = target.metactl(bin, "job list --state RUNNING -o json").await?;
+        let text = |row: &Value, field: &str| row[field].to_string().trim_matches('"').to_owned();
+        let entry = |row: &Value| (text(row, "job"), (text(row, "node"), text(row, "attempt")));
+        let running: Running = serde_json::from_str::<Vec<Value>>(&listed)?.iter().map(entry).collect();
+        if is_expected(&running) {
+            return Ok(running);
+        }
+        if started.elapsed() > STEP_LIMIT {
+            bail!("{} jobs are running after {STEP_LIMIT:?}", running.len());
+        }
+        sleep(Duration::from_secs(3)).await;
+    }
+}
