@@ -71,14 +71,16 @@ impl ClusterOptions {
     }
 
     /// Returns the arguments of the script. `programs` gets the script that replaces `java`.
-    fn arguments(&self, first_port: u16, programs: &Path) -> Vec<String> {
+    fn arguments(&self, first_port: Option<u16>, programs: &Path) -> Vec<String> {
         let mut args: Vec<String> = vec!["start".into()];
         for (flag, number) in [
             ("--replicas", self.replicas),
             ("--dispatchers", self.dispatchers),
             ("--jobmasters", self.jobmasters),
-            ("--port-base", first_port.into()),
-        ] {
+        ]
+        .into_iter()
+        .chain(first_port.map(|port| ("--port-base", port.into())))
+        {
             args.extend([flag.into(), number.to_string()]);
         }
         let mut settings = Vec::new();
@@ -116,7 +118,7 @@ pub struct Cluster {
     pub pids: BTreeMap<String, u32>,
     /// Outside the cluster's directory, which is hidden from jobs.
     _programs: TempDir,
-    _ports: PortBlock,
+    _ports: Option<PortBlock>,
     _cleanup: Cleanup,
 }
 
@@ -130,8 +132,10 @@ impl Cluster {
     pub fn start_from(bin: &Path, options: &ClusterOptions) -> Self {
         // Without a mount namespace, a job's user must be able to reach the work directories.
         let (directory, programs) = (sandbox::readable_directory(), sandbox::readable_directory());
-        let ports = PortBlock::reserve(2 * options.replicas + 2 * options.dispatchers + options.jobmasters);
-        let args = options.arguments(ports.first, programs.path());
+        let count = 2 * options.replicas + 2 * options.dispatchers + options.jobmasters;
+        // A benchmark's cluster may not fit into a block. It has the machine to itself, so the script can choose its ports.
+        let ports = (count <= PortBlock::MAX_PORTS).then(|| PortBlock::reserve(count));
+        let args = options.arguments(ports.as_ref().map(|ports| ports.first), programs.path());
         let cleanup = Cleanup::if_killed(directory.path(), &script(bin, directory.path(), &["stop".into()]));
         let mut cluster = Self {
             path: directory.path().to_owned(),

@@ -80,6 +80,7 @@ impl PortBlock {
     /// Below the kernel's ephemeral ports, and below those that `local-cluster.sh` chooses by itself.
     const PORTS: Range<u16> = 5_600..12_000;
     const SIZE: u16 = 64;
+    pub(crate) const MAX_PORTS: usize = Self::SIZE as usize - 1;
     const COUNT: u32 = ((Self::PORTS.end - Self::PORTS.start) / Self::SIZE) as u32;
 
     /// Reserves `count` free ports.

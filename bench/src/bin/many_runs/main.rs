@@ -30,7 +30,7 @@ enum Part {
     History,
     /// The store's traffic to one node, with 10 and with 200 nodes.
     Traffic,
-    /// Hundreds of real nodes with sleeping jobs, under faults. It runs only if it is named.
+    /// Many real nodes with sleeping jobs, under faults. It runs only if it is named.
     Width,
     /// The time to place one run, with 10 nodes and with 1,000.
     Placement,
@@ -58,8 +58,8 @@ struct Args {
     /// The number of finished runs in the large history.
     #[arg(long, default_value_t = 200_000)]
     finished: usize,
-    /// The number of nodes in the wide cluster.
-    #[arg(long, default_value_t = 400)]
+    /// The number of nodes in the wide cluster. Two cores carry the default.
+    #[arg(long, default_value_t = 128)]
     nodes: usize,
     /// What to measure.
     #[arg(value_enum, default_values = [

@@ -5,17 +5,17 @@ use std::collections::BTreeMap;
 use std::path::Path;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, ensure};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use raft_tests::figures::cpu;
-use rustix::process::{Pid, Signal, kill_process};
+use rustix::process::{Pid, Signal, kill_process, setpriority_process};
 use serde_json::{Value, json};
 use testkit::cluster::{Cluster, ClusterOptions};
 use tokio::time::sleep;
 
 use crate::load::{TRIGGER, Target};
 
-const JOBS_PER_NODE: usize = 5;
+const JOBS: usize = 2000;
 const WAITING: usize = 10_000;
 /// The jobs that start at the same time. All nodes share the machine's cores.
 const STARTING: usize = 8;
@@ -28,12 +28,14 @@ type Running = BTreeMap<String, (String, String)>;
 
 pub async fn measure(bin: &Path, nodes: usize) -> Result<()> {
     let options = ClusterOptions::new(3, 2, nodes).java("#!/bin/sh\nexec sleep 86400\n");
-    let options = options.set("node.slots", (JOBS_PER_NODE + 2).to_string());
+    let options = options.set("node.slots", (JOBS * 5 / 4).div_ceil(nodes).to_string());
     let mut target = Target::on(Cluster::start_from(bin, &options)).await?;
-    let jobs = JOBS_PER_NODE * nodes;
-    let starts = stream::iter(0..jobs).map(Ok).try_for_each_concurrent(STARTING, |number| target.run(number));
-    timed(&format!("start {jobs} jobs on {nodes} nodes"), starts).await?;
-    let before = until_running(&target, bin, jobs).await?;
+    for pid in target.pids("jobmaster") {
+        lower_priority(pid)?;
+    }
+    let starts = stream::iter(0..JOBS).map(Ok).try_for_each_concurrent(STARTING, |number| target.run(number));
+    timed(&format!("start {JOBS} jobs on {nodes} nodes"), starts).await?;
+    let before = until_running(&target, bin, JOBS).await?;
     report_idle_cost(&target).await;
 
     target.cluster.kill_leader();
@@ -44,7 +46,7 @@ pub async fn measure(bin: &Path, nodes: usize) -> Result<()> {
     timed("create a package of 1 MiB on all nodes", target.metactl(bin, &create)).await?;
     timed("`icp list`", target.metactl(bin, "icp list")).await?;
     ensure!(
-        until_running(&target, bin, jobs).await? == before,
+        until_running(&target, bin, JOBS).await? == before,
         "the killed leader or the create restarted a job"
     );
 
@@ -53,7 +55,7 @@ pub async fn measure(bin: &Path, nodes: usize) -> Result<()> {
         let pid = target.cluster.pids.remove(node).and_then(|pid| Pid::from_raw(pid.try_into().ok()?));
         kill_process(pid.context("the node has no process")?, Signal::KILL)?;
     }
-    let has_moved = |now: &Running| now.len() == jobs && now.values().all(|(node, _)| !lost.contains(node));
+    let has_moved = |now: &Running| now.len() == JOBS && now.values().all(|(node, _)| !lost.contains(node));
     let after =
         timed(&format!("move the jobs of {} killed nodes", lost.len()), until(&target, bin, has_moved))
             .await?;
@@ -64,11 +66,24 @@ pub async fn measure(bin: &Path, nodes: usize) -> Result<()> {
     let submissions = stream::iter(0..WAITING).map(Ok);
     let submissions = submissions.try_for_each_concurrent(STARTING, |number| submit_waiting(&target, number));
     timed(&format!("submit {WAITING} runs that no node fits"), submissions).await?;
-    timed("start a further job", target.run(jobs)).await?;
+    timed("start a further job", target.run(JOBS)).await?;
     timed("`job list --limit 100`", target.metactl(bin, "job list --limit 100")).await?;
     timed("`doctor`", target.metactl(bin, "doctor")).await?;
-    let last = until_running(&target, bin, jobs + 1).await?;
+    let last = until_running(&target, bin, JOBS + 1).await?;
     ensure!(after.iter().all(|(job, place)| last[job] == *place), "the queue has restarted a job");
+    Ok(())
+}
+
+/// Keeps the nodes from starving the replicas and dispatchers, which would have hosts of their own.
+fn lower_priority(pid: u32) -> Result<()> {
+    const LOWEST: i32 = 19;
+    for thread in std::fs::read_dir(format!("/proc/{pid}/task"))? {
+        let id = thread?.file_name().to_string_lossy().parse()?;
+        // A thread may have ended.
+        let _ = setpriority_process(Pid::from_raw(id), LOWEST);
+    }
+    // If the kernel groups processes by session, only the group's priority counts. Without root, this may be refused.
+    let _ = std::fs::write(format!("/proc/{pid}/autogroup"), LOWEST.to_string());
     Ok(())
 }
 
@@ -106,16 +121,20 @@ async fn until_running(target: &Target, bin: &Path, jobs: usize) -> Result<Runni
 async fn until(target: &Target, bin: &Path, is_expected: impl Fn(&Running) -> bool) -> Result<Running> {
     let started = Instant::now();
     loop {
-        let listed = target.metactl(bin, "job list --state RUNNING -o json").await?;
-        let text = |row: &Value, field: &str| row[field].to_string().trim_matches('"').to_owned();
-        let entry = |row: &Value| (text(row, "job"), (text(row, "node"), text(row, "attempt")));
-        let running: Running = serde_json::from_str::<Vec<Value>>(&listed)?.iter().map(entry).collect();
-        if is_expected(&running) {
-            return Ok(running);
-        }
-        if started.elapsed() > STEP_LIMIT {
-            bail!("{} jobs are running after {STEP_LIMIT:?}", running.len());
-        }
+        let problem = match running_jobs(target, bin).await {
+            Ok(running) if is_expected(&running) => return Ok(running),
+            Ok(running) => format!("{} jobs are running", running.len()),
+            // While many jobs start at once, they take the replicas' CPU time.
+            Err(error) => error.to_string(),
+        };
+        ensure!(started.elapsed() < STEP_LIMIT, "after {STEP_LIMIT:?}, {problem}");
         sleep(Duration::from_secs(3)).await;
     }
+}
+
+async fn running_jobs(target: &Target, bin: &Path) -> Result<Running> {
+    let listed = target.metactl(bin, "job list --state RUNNING -o json").await?;
+    let text = |row: &Value, field: &str| row[field].to_string().trim_matches('"').to_owned();
+    let entry = |row: &Value| (text(row, "job"), (text(row, "node"), text(row, "attempt")));
+    Ok(serde_json::from_str::<Vec<Value>>(&listed)?.iter().map(entry).collect())
 }
