@@ -51,7 +51,7 @@ async fn what_no_operation_needs_goes_without_a_restart() {
     let a = cluster.node("a").await;
     let kept = deploy(&cluster, &a, "kept", "").await;
     let b = cluster.node("b").await;
-    let going = deploy(&cluster, &b, "going", "nodes=all").await;
+    let going = deploy(&cluster, &a, "going", "nodes=b").await;
     // An upload that goes on: reserved, one file sent, the other not.
     let file = |path: &str, bytes: &[u8]| json!({ "path": path, "size": bytes.len(), "blake3": Digest::of(bytes).to_string() });
     let list = json!({ "files": [file("a", b"sent"), file("b", b"not yet")] });
@@ -71,7 +71,7 @@ async fn what_no_operation_needs_goes_without_a_restart() {
     let note = a.work_dir.join("icp-store/blobs/README");
     std::fs::write(&note, "somebody's").unwrap();
 
-    // The removal of one of its packages wakes the collection.
+    // The end of a package that this node has coordinated wakes the collection.
     cluster.remove(&going.unit, false).await;
     cluster.until_absent(&going.unit).await;
     until_gone(&[&staged, &trashed, &orphan]).await;
