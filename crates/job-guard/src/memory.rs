@@ -13,7 +13,7 @@ use rustix::process::{Pid, PidfdFlags, Signal, pidfd_open, pidfd_send_signal};
 use super::tree::descendants;
 
 const SAMPLE_INTERVAL: Duration = Duration::from_millis(100);
-/// Listing the attempt's processes reads all of `/proc`, so it is done only for every Nth sample.
+/// Listing the attempt's processes reads a file for each of their threads, so it is done only for every Nth sample.
 const LIST_EVERY: usize = 5;
 
 /// Kills an attempt whose processes together exceed the limit.

@@ -60,8 +60,30 @@ pub fn children(of: Pid) -> Vec<Pid> {
     all_pids().filter(|pid| parent(*pid) == Some(of)).collect()
 }
 
-/// Returns every descendant of `root`, in no order. The PIDs are those of the mounted `/proc`.
+/// Returns every descendant of `root`, in no order. The PIDs are those of the mounted `/proc`. A process whose parent or
+/// sibling exits meanwhile can be missed, so a caller that must find all repeats this.
 pub fn descendants(root: Pid) -> Vec<Pid> {
+    if !Path::new("/proc/thread-self/children").exists() {
+        return descendants_by_scan(root);
+    }
+    let (mut found, mut unvisited) = (HashSet::new(), vec![root]);
+    while let Some(parent) = unvisited.pop() {
+        unvisited
+            .extend(listed_children(parent).into_iter().filter(|pid| *pid != root && found.insert(*pid)));
+    }
+    found.into_iter().collect()
+}
+
+/// Returns the children that the kernel lists for the threads of a process. The cost does not grow with the host's processes.
+fn listed_children(of: Pid) -> Vec<Pid> {
+    let threads = fs::read_dir(format!("/proc/{}/task", of.as_raw_nonzero())).into_iter().flatten().flatten();
+    let lists: String =
+        threads.filter_map(|thread| fs::read_to_string(thread.path().join("children")).ok()).collect();
+    lists.split_whitespace().filter_map(|pid| Pid::from_raw(pid.parse().ok()?)).collect()
+}
+
+/// Reads every process of the host, for a kernel without `CONFIG_PROC_CHILDREN`.
+fn descendants_by_scan(root: Pid) -> Vec<Pid> {
     let parents: HashMap<Pid, Pid> = all_pids().filter_map(|pid| Some((pid, parent(pid)?))).collect();
     let is_below = |mut pid: Pid| {
         // The loop is bounded, because PIDs that were reused during the scan can form a cycle.
@@ -177,4 +199,29 @@ fn kill_if_marked(pid: Pid, is_marker: IsMarker<'_>) -> bool {
     // Reap it if this process has adopted it. Otherwise its own parent does.
     let _ = waitpid(Some(pid), WaitOptions::NOHANG);
     true
+}
+
+#[cfg(test)]
+mod tests {
+    use std::io::{BufRead as _, BufReader};
+    use std::process::{Command, Stdio};
+
+    use super::*;
+
+    #[test]
+    fn the_lists_of_children_and_the_scan_find_the_same_descendants() {
+        let script = "exec 3<&0; read _ <&3 & (read _ <&3 & echo ready; wait) & wait";
+        let mut shell = Command::new("sh")
+            .args(["-c", script])
+            .stdin(Stdio::piped())
+            .stdout(Stdio::piped())
+            .spawn()
+            .unwrap();
+        BufReader::new(shell.stdout.take().unwrap()).read_line(&mut String::new()).unwrap();
+        let root = Pid::from_child(&shell);
+        let [listed, scanned] = [descendants(root), descendants_by_scan(root)].map(HashSet::<Pid>::from_iter);
+        drop(shell.stdin.take());
+        shell.wait().unwrap();
+        assert_eq!((listed.len(), &listed), (3, &scanned));
+    }
 }
