@@ -8,6 +8,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, ensure};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use raft_tests::figures::cpu;
+use rustix::io::Errno;
 use rustix::process::{Pid, Signal, kill_process, setpriority_process};
 use serde_json::{Value, json};
 use testkit::cluster::{Cluster, ClusterOptions};
@@ -30,8 +31,8 @@ pub async fn measure(bin: &Path, nodes: usize) -> Result<()> {
     let options = ClusterOptions::new(3, 2, nodes).java("#!/bin/sh\nexec sleep 86400\n");
     let options = options.set("node.slots", (JOBS * 5 / 4).div_ceil(nodes).to_string());
     let mut target = Target::on(Cluster::start_from(bin, &options)).await?;
-    for pid in target.pids("jobmaster") {
-        lower_priority(pid)?;
+    for pid in ["replica", "dispatcher"].into_iter().flat_map(|role| target.pids(role)) {
+        raise_priority(pid).context("failed to raise the priority of a server, which needs root")?;
     }
     let starts = stream::iter(0..JOBS).map(Ok).try_for_each_concurrent(STARTING, |number| target.run(number));
     timed(&format!("start {JOBS} jobs on {nodes} nodes"), starts).await?;
@@ -74,16 +75,21 @@ pub async fn measure(bin: &Path, nodes: usize) -> Result<()> {
     Ok(())
 }
 
-/// Keeps the nodes from starving the replicas and dispatchers, which would have hosts of their own.
-fn lower_priority(pid: u32) -> Result<()> {
-    const LOWEST: i32 = 19;
+/// Keeps the nodes and their jobs from starving a replica or a dispatcher, which would have a host of its own.
+fn raise_priority(pid: u32) -> Result<()> {
+    const HIGHEST: i32 = -20;
     for thread in std::fs::read_dir(format!("/proc/{pid}/task"))? {
         let id = thread?.file_name().to_string_lossy().parse()?;
-        // A thread may have ended.
-        let _ = setpriority_process(Pid::from_raw(id), LOWEST);
+        match setpriority_process(Pid::from_raw(id), HIGHEST) {
+            Ok(()) | Err(Errno::SRCH) => {}
+            Err(error) => return Err(error.into()),
+        }
     }
-    // If the kernel groups processes by session, only the group's priority counts. Without root, this may be refused.
-    let _ = std::fs::write(format!("/proc/{pid}/autogroup"), LOWEST.to_string());
+    // If the kernel groups processes by session, only the group's priority counts.
+    let group = format!("/proc/{pid}/autogroup");
+    if Path::new(&group).exists() {
+        std::fs::write(group, HIGHEST.to_string())?;
+    }
     Ok(())
 }
 
