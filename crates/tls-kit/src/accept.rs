@@ -51,18 +51,34 @@ pub struct AcceptPolicy {
     /// The ALPN protocols, in order of preference. Default: [`crate::ALPN_HTTP`].
     pub alpn: &'static [&'static str],
     rule: Option<Rule>,
+    admits_revoked: bool,
 }
 
 impl AcceptPolicy {
     /// A policy for an HTTP port that accepts only TLS.
     pub fn new(listener: &'static str, client_auth: ClientAuth) -> Self {
-        Self { listener, client_auth, allow_plain: false, alpn: crate::ALPN_HTTP, rule: None }
+        Self {
+            listener,
+            client_auth,
+            allow_plain: false,
+            alpn: crate::ALPN_HTTP,
+            rule: None,
+            admits_revoked: false,
+        }
     }
 
     /// Fails the handshake of a client whose valid certificate `rule` rejects. The error is logged as the cause.
     #[must_use]
     pub fn with_rule(self, rule: impl Fn(&Identity) -> Result<(), String> + Send + Sync + 'static) -> Self {
         Self { rule: Some(Arc::new(rule)), ..self }
+    }
+
+    /// Completes the handshake of a client whose certificate is revoked, so that the listener can tell it why it is
+    /// rejected. The listener must check [`Accepted::is_revoked`].
+    #[doc(hidden)]
+    #[must_use]
+    pub fn admitting_revoked(self) -> Self {
+        Self { admits_revoked: true, ..self }
     }
 }
 
@@ -73,6 +89,9 @@ pub struct Accepted<S> {
     pub stream: Stream<S>,
     /// The holder of the client's verified certificate.
     pub identity: Option<Arc<Identity>>,
+    /// True only with [`AcceptPolicy::admitting_revoked`].
+    #[doc(hidden)]
+    pub is_revoked: bool,
 }
 
 /// Accepts the connections of one listener. Clones share their state.
@@ -114,6 +133,7 @@ fn server_config(tls: &Tls, policy: &AcceptPolicy) -> Result<Arc<ServerConfig>, 
         (auth, Some(trust)) => builder.with_client_cert_verifier(Arc::new(Verifier {
             rule: policy.rule.clone(),
             mandatory: auth == ClientAuth::Required,
+            admits_revoked: policy.admits_revoked,
             hints: trust.roots.subjects(),
             ..Verifier::new(tls.clone())
         })),
@@ -142,7 +162,7 @@ impl Acceptor {
         let mut stream = Peeked { first: Some(first), stream };
         if first != HANDSHAKE_RECORD {
             if policy.allow_plain {
-                return Some(Accepted { stream: Stream::peeked(stream), identity: None });
+                return Some(Accepted { stream: Stream::peeked(stream), identity: None, is_revoked: false });
             }
             log_rejection(policy.listener, peer, "the client sent plain text to a TLS port");
             let _ = tokio::time::timeout(LINGER, send_hint(&mut stream)).await;
@@ -151,8 +171,9 @@ impl Acceptor {
         }
         match Box::pin(TlsAcceptor::from(self.config()).accept(stream).into_fallible()).await {
             Ok(stream) => {
-                let stream = Stream::encrypted(stream.into(), tls.clone());
-                Some(Accepted { identity: stream.peer_identity().map(Arc::new), stream })
+                let mut stream = Stream::encrypted(stream.into(), tls.clone());
+                let is_revoked = policy.admits_revoked && stream.tolerate_revocation();
+                Some(Accepted { identity: stream.peer_identity().map(Arc::new), stream, is_revoked })
             }
             Err((error, stream)) => {
                 log_rejection(policy.listener, peer, &find(&error).map_or_else(|| error.to_string(), cause));

@@ -100,6 +100,19 @@ impl KeyRing {
         Ok(id_of(&key))
     }
 
+    /// Appends the keys of `other` whose ids `is_wanted` accepts, unless this ring has them. Returns their ids.
+    #[doc(hidden)]
+    pub fn copy_from(&mut self, other: &Self, is_wanted: impl Fn(&String) -> bool) -> Vec<String> {
+        let mut copied = Vec::new();
+        for key in &other.0 {
+            if !self.0.contains(key) && is_wanted(&id_of(key)) {
+                self.0.push(*key);
+                copied.push(id_of(key));
+            }
+        }
+        copied
+    }
+
     /// Removes the key with this id.
     pub fn remove(&mut self, id: &str) {
         self.0.retain(|key| id_of(key) != id);

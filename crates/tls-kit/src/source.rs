@@ -3,7 +3,7 @@
 use std::path::PathBuf;
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::sync::{Arc, Weak};
-use std::time::{Duration, SystemTime};
+use std::time::{Duration, Instant, SystemTime};
 
 use parking_lot::{Mutex, RwLock};
 
@@ -30,6 +30,8 @@ struct Shared {
     /// Increases with each change of `current`.
     generation: AtomicU64,
     seen: Mutex<[Seen; Part::ALL.len()]>,
+    /// When a replica last reported that this endpoint's certificate is revoked, and the generation at that time.
+    reported_revoked: Mutex<Option<(Instant, u64)>>,
 }
 
 /// The content of the files at one time.
@@ -132,8 +134,8 @@ fn keeps_role(old: Option<&KeyPair>, new: Option<&KeyPair>) -> Result<(), String
 impl Tls {
     /// Reads and validates the files. They are then reloaded every [`RELOAD_INTERVAL`] until the last clone is dropped.
     pub fn load(options: TlsOptions) -> Result<Self, TlsError> {
-        let (current, generation, seen) = Default::default();
-        let shared = Arc::new(Shared { options, current, generation, seen });
+        let (current, generation, seen, reported_revoked) = Default::default();
+        let shared = Arc::new(Shared { options, current, generation, seen, reported_revoked });
         for (part, seen) in Part::ALL.into_iter().zip(shared.seen.lock().iter_mut()) {
             let files = part.files(&shared.options);
             match (files.iter().find(|file| file.is_set()), files.iter().find(|file| !file.is_set())) {
@@ -159,8 +161,8 @@ impl Tls {
     }
 
     pub(crate) fn in_memory(material: Material) -> Self {
-        let (options, generation, seen) = Default::default();
-        Self(Arc::new(Shared { options, current: RwLock::new(material), generation, seen }))
+        let (options, generation, seen, reported_revoked) = Default::default();
+        Self(Arc::new(Shared { options, current: RwLock::new(material), generation, seen, reported_revoked }))
     }
 
     /// Reads the files now. A file that is invalid is logged, and its previous content stays in service.
@@ -201,6 +203,18 @@ impl Tls {
     /// True if the current CRLs list this certificate.
     pub fn is_revoked(&self, id: &RevocationId) -> bool {
         self.material().revoked.lists(id)
+    }
+
+    /// True if a replica has rejected this endpoint's certificate as revoked within `window`, and no file has changed
+    /// since. The endpoint's own CRLs may be too old to know.
+    #[doc(hidden)]
+    pub fn is_reported_revoked(&self, window: Duration) -> bool {
+        let reported = *self.0.reported_revoked.lock();
+        reported.is_some_and(|(at, generation)| at.elapsed() < window && generation == self.generation())
+    }
+
+    pub(crate) fn note_own_revocation(&self) {
+        *self.0.reported_revoked.lock() = Some((Instant::now(), self.generation()));
     }
 
     /// Fails unless the certificate is valid for `host`, a DNS name or an IP address.

@@ -4,11 +4,13 @@ use std::io;
 use std::pin::Pin;
 use std::task::{Context, Poll, ready};
 
+use rustls::AlertDescription;
 use rustls::pki_types::CertificateDer;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 use tokio_rustls::TlsStream;
 
-use crate::identity::Identity;
+use crate::explain::find;
+use crate::identity::{Identity, Role};
 use crate::source::Tls;
 
 /// A connection from an [`crate::Acceptor`] or a [`crate::Connector`]. Writes may be buffered until a flush.
@@ -44,6 +46,20 @@ impl<S> Encrypted<S> {
         }
         Ok(())
     }
+
+    /// Records a replica's report that this endpoint's certificate is revoked. In TLS 1.3, it arrives after the
+    /// replica has proven its identity.
+    fn note_rejection(&self, error: &io::Error) {
+        let is_replica = |leaf: &CertificateDer<'_>| {
+            Identity::parse(leaf, &self.tls.options().roles)
+                .is_ok_and(|peer| peer.role == Some(Role::Replica))
+        };
+        if matches!(find(error), Some(rustls::Error::AlertReceived(AlertDescription::CertificateRevoked)))
+            && self.chain().first().is_some_and(is_replica)
+        {
+            self.tls.note_own_revocation();
+        }
+    }
 }
 
 impl<S> Stream<S> {
@@ -58,6 +74,16 @@ impl<S> Stream<S> {
 
     pub(crate) fn encrypted(stream: TlsStream<Peeked<S>>, tls: Tls) -> Self {
         Self(Inner::Tls(Box::new(Encrypted { stream, tls, checked: 0 })))
+    }
+
+    /// Keeps the connection usable under the current CRLs. Returns true if they list the other side's certificate.
+    pub(crate) fn tolerate_revocation(&mut self) -> bool {
+        let Inner::Tls(encrypted) = &mut self.0 else { return false };
+        let is_revoked = encrypted.check_revocation().is_err();
+        if is_revoked {
+            encrypted.checked = encrypted.tls.generation();
+        }
+        is_revoked
     }
 
     /// Whether the connection is encrypted.
@@ -97,7 +123,7 @@ impl<S: AsyncRead + AsyncWrite + Unpin> AsyncRead for Stream<S> {
         Poll::Ready(match ready!(Pin::new(&mut encrypted.stream).poll_read(cx, buf)) {
             // Many peers omit close_notify. Every protocol on these streams frames its messages and detects truncation.
             Err(error) if error.kind() == io::ErrorKind::UnexpectedEof => Ok(()),
-            other => other,
+            other => other.inspect_err(|error| encrypted.note_rejection(error)),
         })
     }
 }

@@ -31,6 +31,8 @@ pub(crate) struct Verifier {
     pub(crate) skip: bool,
     /// A client must present a certificate.
     pub(crate) mandatory: bool,
+    /// Accept a revoked certificate. The caller must then check for that.
+    pub(crate) admits_revoked: bool,
     /// The CAs that a listener asks clients for.
     pub(crate) hints: Vec<DistinguishedName>,
 }
@@ -43,7 +45,7 @@ impl fmt::Debug for Verifier {
 
 impl Verifier {
     pub(crate) fn new(tls: Tls) -> Self {
-        Self { tls, rule: None, skip: false, mandatory: false, hints: Vec::new() }
+        Self { tls, rule: None, skip: false, mandatory: false, admits_revoked: false, hints: Vec::new() }
     }
 
     fn algorithms(&self) -> &WebPkiSupportedAlgorithms {
@@ -62,7 +64,8 @@ impl Verifier {
         let trust = &material.trust.unwrap_or_else(Trust::system);
         Chain { leaf, intermediates, trust, constraints: Constraints { purpose, now } }
             .verify(self.algorithms().all)?;
-        if std::iter::once(leaf).chain(intermediates).any(|der| material.revoked.contains(der)) {
+        let is_revoked = std::iter::once(leaf).chain(intermediates).any(|der| material.revoked.contains(der));
+        if is_revoked && !self.admits_revoked {
             return Err(CertificateError::Revoked.into());
         }
         let Some(rule) = &self.rule else { return Ok(()) };

@@ -104,7 +104,8 @@ impl Node {
             .local_addr()
             .map_err(|source| NodeError::Io { path: options.host.work_dir.clone(), source })?;
         let advertised = options.advertised(address);
-        let witnesses = Witnesses::new(&port.protection.transport(), &options.name, &advertised)
+        let tls = port.protection.security.tls().cloned();
+        let witnesses = Witnesses::new(&port.protection.transport(), tls, &options.name, &advertised)
             .map_err(|error| ConfigError::invalid("tls", error.to_string()))?;
         let (path, name) = (options.host.work_dir.clone(), options.name.clone());
         let (work_dir, survivors) = blocking(move || take_over(&path, &name)).await?;

@@ -13,12 +13,15 @@ use process_kit::Rounds;
 use records::health::WITNESS_PROBE;
 use records::record::Witness;
 use rest_model::{PromiseRequest, Promised};
+use tls_kit::Tls;
 use tokio::sync::watch;
 
 /// A dispatcher waits 2 seconds for this node.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(1500);
 /// How long the result of a probe is reused, in milliseconds.
 const REUSE_MS: u64 = 2000;
+/// How long a replica's report that this node's certificate is revoked counts. The node keeps trying every replica.
+const REVOCATION_WINDOW: Duration = Duration::from_secs(30);
 
 /// The current witnesses, and a client for any.
 pub(crate) struct Witnesses {
@@ -28,6 +31,7 @@ pub(crate) struct Witnesses {
     node_name: String,
     node_address: String,
     http: reqwest::Client,
+    tls: Option<Tls>,
 }
 
 /// What each witness has promised, or why it has not responded.
@@ -49,13 +53,19 @@ impl Responses {
 }
 
 impl Witnesses {
-    pub fn new(transport: &Transport, name: &str, address: &str) -> Result<Self, reqwest::Error> {
+    pub fn new(
+        transport: &Transport,
+        tls: Option<Tls>,
+        name: &str,
+        address: &str,
+    ) -> Result<Self, reqwest::Error> {
         Ok(Self {
             current: watch::Sender::default(),
             problem: Mutex::default(),
             node_name: name.to_owned(),
             node_address: address.to_owned(),
             http: transport.client().build()?,
+            tls,
         })
     }
 
@@ -79,6 +89,15 @@ impl Witnesses {
         request: &PromiseRequest,
         timeout: Duration,
     ) -> Result<Vec<LeaseId>, String> {
+        // A recovery has replaced this host. Dispatchers that it has replaced too would still promise, although the
+        // recovered cluster runs the same jobs.
+        if !request.leases.is_empty()
+            && self.tls.as_ref().is_some_and(|tls| tls.is_reported_revoked(REVOCATION_WINDOW))
+        {
+            return Err(
+                "not requested, because a replica reports that this node's certificate is revoked".into()
+            );
+        }
         let body = serde_json::to_vec(request).map_err(|error| error.to_string())?;
         let sent = self.http.post(format!("{}/promises", witness.url)).body(body).timeout(timeout).send();
         let response = sent.await.map_err(|error| describe(&error))?;

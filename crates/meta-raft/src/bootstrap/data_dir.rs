@@ -56,6 +56,8 @@ pub(crate) struct DataDir {
     pub(crate) commit_times: Arc<Latencies>,
     /// True if the directory had [`Marker::DIVERGED`] when it was opened.
     pub(crate) has_diverged: bool,
+    /// True if the directory had [`Marker::REPLACED`] when it was opened.
+    pub(crate) is_replaced: bool,
     dir: String,
 }
 
@@ -241,9 +243,10 @@ fn open(options: &RaftOptions, wal_dir: Option<&Path>, seams: &Seams) -> Result<
         lock.hold(dirs.record_start(locked, &*seams.rng)?);
         log_disk = dirs.separate_disk()?;
     }
-    let has_diverged = Marker::DIVERGED.exists(disk, dir).map_err(|e| failed(&e))?;
+    let files = disk.list(dir).map_err(|e| failed(&e))?;
     Ok(DataDir {
-        has_diverged,
+        has_diverged: Marker::DIVERGED.is_among(&files),
+        is_replaced: Marker::REPLACED.is_among(&files),
         lock: Arc::new(lock),
         identity,
         candidacy,

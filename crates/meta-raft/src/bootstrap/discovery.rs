@@ -22,6 +22,7 @@ use crate::transport::certificate::{reject, require_name};
 use crate::transport::frame::{self, Outgoing};
 use crate::transport::link::{self, Stream, ask};
 use crate::transport::message::{Hello, MAGIC, PROTOCOL, PROTOCOL_OF_FORMATION, Purpose};
+use crate::transport::peer_error::PeerError;
 use crate::types::member::{MAX_MEMBERS, Member};
 use crate::types::member_record::MemberV1;
 
@@ -324,10 +325,16 @@ impl Client<'_> {
     pub(crate) async fn probe(&self, addr: &str, cluster_id: u64) -> io::Result<PeerView> {
         let request = FormationRequest::Probe { caller: self.me.clone(), cluster_id, level: FEATURE_LEVEL };
         let timeout = 2 * self.options.timing.connect;
-        match self.call(PROTOCOL_OF_FORMATION, addr, &request, timeout).await {
-            Err(error) if error.kind() == io::ErrorKind::PermissionDenied => {
-                self.call::<DiscoveryResponse>(PROTOCOL, addr, self.me, timeout).await.map(PeerView::from)
-            }
+        let is_revoked = |error: &io::Error| {
+            matches!(PeerError::of(error), Some(PeerError::Replaced(..) | PeerError::Removed(_)))
+        };
+        // A peer reads nothing but the hello of a revoked certificate.
+        let hello = Hello { cluster_id, ..self.hello(PROTOCOL_OF_FORMATION) };
+        match self.call(hello, addr, &request, timeout).await {
+            Err(error) if error.kind() == io::ErrorKind::PermissionDenied && !is_revoked(&error) => self
+                .call::<DiscoveryResponse>(self.hello(PROTOCOL), addr, self.me, timeout)
+                .await
+                .map(PeerView::from),
             view => view,
         }
     }
@@ -335,7 +342,7 @@ impl Client<'_> {
     /// Sends a request to the acceptor `to`. Returns `None` if it did not vote.
     pub(crate) async fn vote(&self, to: u64, addr: &str, request: paxos::Request) -> Option<paxos::Reply> {
         let request = FormationRequest::Vote { to, request };
-        self.call(PROTOCOL_OF_FORMATION, addr, &request, VOTE_TIMEOUT).await.unwrap_or(None)
+        self.call(self.hello(PROTOCOL_OF_FORMATION), addr, &request, VOTE_TIMEOUT).await.unwrap_or(None)
     }
 
     /// Returns the hello of a discovery connection.
@@ -353,14 +360,14 @@ impl Client<'_> {
 
     async fn call<T: DeserializeOwned>(
         &self,
-        protocol: u32,
+        hello: Hello,
         addr: &str,
         request: &impl Serialize,
         timeout: Duration,
     ) -> io::Result<T> {
         let exchange = async {
             let (net, connect) = (self.seams.net.as_ref(), self.options.timing.connect);
-            let mut stream = link::open(net, &self.hello(protocol), addr, connect).await?;
+            let mut stream = link::open(net, &hello, addr, connect).await?;
             ask(&mut stream, request).await?.head::<T>()
         };
         tokio::time::timeout(timeout, exchange).await.unwrap_or(Err(io::ErrorKind::TimedOut.into()))

@@ -15,9 +15,15 @@ impl Marker {
     pub(crate) const FORCED: Self = Self("forced");
     /// The state has differed from the majority's, and has not been proven equal since.
     pub(crate) const DIVERGED: Self = Self("diverged");
+    /// A recovery has replaced this replica, and its cluster has a successor.
+    pub(crate) const REPLACED: Self = Self("replaced");
 
     pub(crate) fn exists(self, disk: &dyn Disk, dir: &Path) -> io::Result<bool> {
-        Ok(disk.list(dir)?.iter().any(|name| name == self.0))
+        Ok(self.is_among(&disk.list(dir)?))
+    }
+
+    pub(crate) fn is_among(self, files: &[String]) -> bool {
+        files.iter().any(|name| name == self.0)
     }
 
     /// Durably creates the file, unless it exists.

@@ -4,25 +4,43 @@
 //! At startup, and whenever reads go unconfirmed, the replica probes its peers. It stops if most of them do not
 //! list it, or if its cluster cannot reach a quorum because voters' addresses belong to another cluster. A stray
 //! replica therefore never stops a cluster that can work without it.
+//!
+//! The hosts that a recovery has replaced may still be a majority of the old cluster, so one verified peer is enough to
+//! stop them. The replica records that in its directory, and never starts from it again. Three things must hold, of
+//! which no wrong or old file of that peer causes more than two:
+//!
+//! | the peer | a peer that lacks only this |
+//! |---|---|
+//! | belongs to another cluster | has a wrong CRL, or is ahead in a rotation of certificates |
+//! | has revoked this replica's certificate | has a wrong data directory, or was restored by mistake |
+//! | has a higher revision | is a host of the old cluster, which was restored with older certificates |
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use futures_util::future::join_all;
+use meta_types::Revision;
 use tokio::sync::watch;
 use tokio::time::timeout;
 
 use crate::bootstrap::data_dir::DataDir;
 use crate::bootstrap::discovery::{Candidate, Client, DiscoveryResponse, PeerView};
+use crate::bootstrap::marker::Marker;
 use crate::bootstrap::paxos::quorum;
 use crate::config::{RaftOptions, Seams};
 use crate::error::StartError;
 use crate::leader::read_index::ReadQueue;
+use crate::seams::workers::blocking;
 use crate::state::State;
+use crate::transport::peer_error::{PeerError, Rival};
 use crate::types::status::{MemberStatus, RaftStatus};
 
 /// Timeout of the probes at startup, which delay it.
 const PROBE_TIMEOUT: Duration = Duration::from_millis(500);
+/// The same with TLS, whose handshake takes further round trips.
+const TLS_PROBE_TIMEOUT: Duration = Duration::from_millis(1500);
+/// The longest wait for the disk to record a replacement. The replica serves until then.
+const MARKER_TIMEOUT: Duration = Duration::from_secs(2);
 /// Interval between checks that reads are still confirmed.
 const CHECK_INTERVAL: Duration = Duration::from_secs(5);
 /// A read that takes longer triggers the probes.
@@ -36,16 +54,38 @@ pub(crate) struct RemovalMonitor {
     pub(crate) reads: Arc<ReadQueue>,
     pub(crate) state: Arc<State>,
     pub(crate) status: watch::Receiver<RaftStatus>,
+    pub(crate) rival: watch::Receiver<Option<Rival>>,
 }
 
 impl RemovalMonitor {
     /// Runs until the replica stops, or until this task stops it.
     pub(crate) async fn run(self) {
+        let reason = tokio::select! {
+            biased;
+            Some(successor) = self.successor() => record_replacement(&self.options, &self.seams, &successor).await,
+            reason = self.until_removed() => reason,
+        };
+        self.state.mark_failed(reason);
+    }
+
+    /// Waits for a rival whose cluster is newer than this one.
+    async fn successor(&self) -> Option<Rival> {
+        let mut rivals = self.rival.clone();
+        loop {
+            let rival = rivals.borrow_and_update().clone();
+            if rival.as_ref().is_some_and(|rival| rival.revision > self.state.core.read().revision()) {
+                return rival;
+            }
+            rivals.changed().await.ok()?;
+        }
+    }
+
+    async fn until_removed(&self) -> String {
         loop {
             if self.reads.read(self.state.applied(), CONFIRM_TIMEOUT).await.is_err()
                 && let Some(reason) = self.check().await
             {
-                return self.state.mark_failed(reason);
+                return reason;
             }
             tokio::time::sleep(CHECK_INTERVAL).await;
         }
@@ -97,15 +137,23 @@ enum ProbeResult {
     Unknown,
     /// It belongs to another cluster.
     Foreign { cluster_id: u64, lists_name: bool },
+    /// It belongs to another cluster, and has revoked the replica's certificate.
+    Rival { revision: Revision },
     /// It did not respond, or has no membership.
     Silent,
 }
 
 async fn probe(client: Client<'_>, addr: &str, own_cluster: u64) -> ProbeResult {
-    let Ok(view) = client.probe(addr, own_cluster).await else {
-        return ProbeResult::Silent;
+    let PeerView { response, cluster_id, .. } = match client.probe(addr, own_cluster).await {
+        Ok(view) => view,
+        Err(error) => {
+            return match PeerError::of(&error) {
+                Some(&PeerError::Replaced(_, revision)) => ProbeResult::Rival { revision },
+                Some(PeerError::Removed(_)) => ProbeResult::Unknown,
+                _ => ProbeResult::Silent,
+            };
+        }
     };
-    let PeerView { response, cluster_id, .. } = view;
     match response {
         DiscoveryResponse::Empty(_) | DiscoveryResponse::Starting => ProbeResult::Silent,
         _ if cluster_id != 0 && cluster_id != own_cluster => {
@@ -140,27 +188,35 @@ fn superseded_by<'a>(members: &[(&'a MemberStatus, ProbeResult)]) -> Option<(&'a
 /// Probes the peers of `cluster.initial` once, before a member starts. The list may be stale, so peers of another
 /// cluster matter only if they list this name and the replica would announce its address (`announces`): with a
 /// directory that was mixed up, it would take over a member of the directory's cluster.
+///
+/// Returns the rival with the highest revision, for [`check_rival`].
 pub(crate) async fn check_directory(
     client: Client<'_>,
     disk: &DataDir,
     announces: bool,
-) -> Result<(), StartError> {
-    let Client { options, me, .. } = client;
+    has_tls: bool,
+) -> Result<Option<Rival>, StartError> {
+    let Client { options, me, seams } = client;
     let peers: Vec<_> = options.initial.iter().filter(|peer| peer.name != me.member.name).collect();
     let cluster_id = disk.identity.cluster_id;
-    let results =
-        probe_all(client, peers.iter().map(|peer| peer.peer_addr.clone()).collect(), cluster_id).await;
+    let limit = if has_tls { TLS_PROBE_TIMEOUT } else { PROBE_TIMEOUT };
+    let addresses = peers.iter().map(|peer| peer.peer_addr.clone()).collect();
+    let results = probe_all(client, addresses, cluster_id, limit).await;
     if is_removed(&results) {
         // The list may have only a few members, which all lag. The data directory knows the others.
-        let known = disk.peer_addresses(options, client.seams).await?;
-        if is_removed(&probe_all(client, known, cluster_id).await) {
+        let known = disk.peer_addresses(options, seams).await?;
+        if is_removed(&probe_all(client, known, cluster_id, limit).await) {
             return Err(StartError::Refused(removed(options)));
         }
     }
     let namesake =
         results.iter().position(|peer| matches!(peer, ProbeResult::Foreign { lists_name: true, .. }));
+    let rivals = peers.iter().zip(&results).filter_map(|(peer, result)| match *result {
+        ProbeResult::Rival { revision } => Some(Rival { addr: peer.peer_addr.clone(), revision }),
+        _ => None,
+    });
     match namesake.filter(|_| announces && !results.contains(&ProbeResult::Member)) {
-        None => Ok(()),
+        None => Ok(rivals.max_by_key(|rival| rival.revision)),
         Some(peer) => Err(StartError::Refused(format!(
             "{} is the data directory of member {:x} of cluster {cluster_id:x}, but {} lists {} under another id, so \
              the directory belongs to another cluster. Set data-dir to this replica's own directory, or set \
@@ -173,8 +229,67 @@ pub(crate) async fn check_directory(
     }
 }
 
-async fn probe_all(client: Client<'_>, addresses: Vec<String>, cluster_id: u64) -> Vec<ProbeResult> {
-    let probes = addresses.iter().map(|address| timeout(PROBE_TIMEOUT, probe(client, address, cluster_id)));
+/// Fails if the cluster of `rival` is newer than this replica's, whose state has `revision`.
+pub(crate) async fn check_rival(
+    options: &RaftOptions,
+    seams: &Seams,
+    rival: Option<Rival>,
+    revision: Revision,
+) -> Result<(), StartError> {
+    match rival.filter(|rival| rival.revision > revision) {
+        Some(successor) => Err(StartError::Refused(record_replacement(options, seams, &successor).await)),
+        None => Ok(()),
+    }
+}
+
+/// Fails if the directory is that of a replaced replica. It first probes the peers, so that the status of the recovered
+/// cluster keeps naming a host that tries to start.
+pub(crate) async fn check_not_replaced(
+    options: &RaftOptions,
+    seams: &Seams,
+    disk: &DataDir,
+) -> Result<(), StartError> {
+    if !disk.is_replaced {
+        return Ok(());
+    }
+    let client = Client { options, seams, me: &Candidate::new(disk.identity.member_id, options) };
+    let peers = options.initial.iter().filter(|peer| peer.name != options.node_name);
+    let addresses = peers.map(|peer| peer.peer_addr.clone()).collect();
+    probe_all(client, addresses, disk.identity.cluster_id, TLS_PROBE_TIMEOUT).await;
+    Err(StartError::Refused(replaced(options, "as the file `replaced` in its data directory records")))
+}
+
+/// Marks the data directory, and returns the error message.
+async fn record_replacement(options: &RaftOptions, seams: &Seams, successor: &Rival) -> String {
+    let (disk, dir) = (seams.disk.clone(), options.data_dir.clone());
+    let marking = blocking(&*seams.workers, move || Marker::REPLACED.create(&*disk, &dir));
+    if let Err(error) =
+        timeout(MARKER_TIMEOUT, marking).await.unwrap_or_else(|late| Err(late.into())).flatten()
+    {
+        tracing::error!(%error, "failed to record in the data directory that this replica was replaced");
+    }
+    replaced(
+        options,
+        &format!("because {} belongs to a newer cluster that has revoked its certificate", successor.addr),
+    )
+}
+
+fn replaced(options: &RaftOptions, evidence: &str) -> String {
+    format!(
+        "{} was replaced in a recovery or a restore, {evidence}. Disable Metastore's units on this host, and wipe it. \
+         {} may have writes that the new cluster lacks, which metastored salvage can save",
+        options.node_name,
+        options.data_dir.display()
+    )
+}
+
+async fn probe_all(
+    client: Client<'_>,
+    addresses: Vec<String>,
+    cluster_id: u64,
+    limit: Duration,
+) -> Vec<ProbeResult> {
+    let probes = addresses.iter().map(|address| timeout(limit, probe(client, address, cluster_id)));
     join_all(probes).await.into_iter().map(|result| result.unwrap_or(ProbeResult::Silent)).collect()
 }
 

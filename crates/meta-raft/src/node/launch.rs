@@ -338,6 +338,7 @@ impl Launch {
             reads: self.parts.reads.clone(),
             state: self.parts.state.clone(),
             status: status.clone(),
+            rival: self.peers.rival.subscribe(),
         }
     }
 

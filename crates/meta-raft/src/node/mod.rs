@@ -56,10 +56,11 @@ use crate::config::raft::openraft_config;
 use crate::config::{JoinOptions, RaftOptions, Seams};
 use crate::error::StartError;
 use crate::maintenance::zero_fill::ZeroFiller;
-use crate::monitor::removal::check_directory;
+use crate::monitor::removal::{check_directory, check_not_replaced, check_rival};
 use crate::seams::net::Listener;
 use crate::state::hook::ApplyHook;
 use crate::state::vote_gate::Candidates;
+use crate::transport::peer_error::Rival;
 use crate::transport::peers::{LocalIdentity, Peers};
 
 /// The running tasks and the resources that shutdown must release.
@@ -163,6 +164,7 @@ async fn launch(
     let Startup { mut options, seams, listener, hook, join, wal_dir, on_waiting } = startup;
     let mut config = openraft_config(&options)?;
     let mut disk = DataDir::open(&options, wal_dir, &seams).await?;
+    check_not_replaced(&options, &seams, &disk).await?;
     if options.force_new_cluster {
         disk.force_new_cluster(&options, &seams).await?;
     }
@@ -175,9 +177,10 @@ async fn launch(
         records: OnceLock::new(),
         running: RwLock::new(None),
     });
+    let has_tls = listener.handshake().is_some();
     tasks.spawn(server.clone().run(listener));
-    let joining = become_member(&options, join, &seams, &discovery, &mut disk);
-    let formation = report_wait(joining, on_waiting).await?;
+    let joining = become_member(&options, join, &seams, &discovery, &mut disk, has_tls);
+    let Joined { formation, rival } = report_wait(joining, on_waiting).await?;
     options.cluster_name.clone_from(&disk.identity.cluster_name);
     server.cluster_name.write().clone_from(&options.cluster_name);
     let me = LocalIdentity {
@@ -190,6 +193,7 @@ async fn launch(
     server.records.get_or_init(|| RecordServer { cluster_id: disk.identity.cluster_id, storage, workers });
     let start = disk.state_to_start_from(&options, &seams.workers, &peers).await?;
     check_level(&options, &start.core)?;
+    check_rival(&options, &seams, rival, start.core.revision()).await?;
     let parts = Parts::new(&options, &seams, &disk, start);
     // Injected bug: the replica takes part in elections with what is left of its log.
     if disk.wal.refill().is_some() && !active(Control::VoteAfterLostLog) {
@@ -256,26 +260,36 @@ fn check_level(options: &RaftOptions, core: &meta_core::Core) -> Result<(), Star
     })
 }
 
-/// Makes this replica a member, unless it is one. Returns the formation if it has to initialize its log.
+/// What a replica has learned while it became a member.
+#[derive(Default)]
+struct Joined {
+    /// Set if the replica has to initialize its log.
+    formation: Option<Formation>,
+    rival: Option<Rival>,
+}
+
+/// Makes this replica a member, unless it is one.
 async fn become_member(
     options: &RaftOptions,
     join: JoinOptions,
     seams: &Seams,
     discovery: &Discovery,
     disk: &mut DataDir,
-) -> Result<Option<Formation>, StartError> {
+    has_tls: bool,
+) -> Result<Joined, StartError> {
     if candidacy::settle(options, seams, discovery, disk).await? {
-        return Ok(None);
+        return Ok(Joined::default());
     }
     if !formation::is_complete(options, discovery, disk).await {
-        return formation::form_or_join(options, join, seams, discovery, disk).await;
+        let formation = formation::form_or_join(options, join, seams, discovery, disk).await?;
+        return Ok(Joined { formation, rival: None });
     }
     if let Some(formation) = discovery.acceptor.state().await.chosen {
         discovery.record_levels(&formation);
     }
     let client = Client { options, seams, me: &discovery.me };
-    check_directory(client, disk, !join.keep_peer_addr).await?;
-    Ok(None)
+    let rival = check_directory(client, disk, !join.keep_peer_addr, has_tls).await?;
+    Ok(Joined { formation: None, rival })
 }
 
 async fn initialize(raft: &Raft, formation: &Formation) -> Result<(), StartError> {

@@ -13,6 +13,7 @@ use std::time::Duration;
 use bytes::BytesMut;
 use connection_limits::{Activity, HANDSHAKE_TIMEOUT, Limiter, ListenerKind};
 use meta_store::Wal;
+use meta_types::Revision;
 use openraft::raft::AppendEntriesRequest;
 use parking_lot::RwLock;
 use tokio::io::AsyncWriteExt;
@@ -40,7 +41,7 @@ use crate::transport::message::{
     Forwarded, Hello, HelloReply, MAGIC, MembershipResponse, NotLeader, PROTOCOL, PROTOCOL_OF_ADMISSION,
     PROTOCOL_OF_FORMATION, PROTOCOL_OF_REPAIR, PROTOCOL_OF_RESUME, Purpose, Reply, Request,
 };
-use crate::transport::peer_error::{OTHER_CLUSTER, UNKNOWN_PROTOCOL};
+use crate::transport::peer_error::{OTHER_CLUSTER, REMOVED, REPLACED, UNKNOWN_PROTOCOL};
 use crate::types::TypeConfig;
 
 /// A connection that is idle for this long is closed. A live peer reconnects.
@@ -111,7 +112,10 @@ impl PeerServer {
         let hello = frame.head::<Hello>()?;
         let running = self.running.read().clone();
         let changes = self.discovery.subscribe();
-        let mut rejection = self.check_hello(&hello, running.as_deref());
+        let mut rejection = match certificate.filter(|certificate| certificate.is_revoked()) {
+            Some(revoked) => Some(reject_revoked(revoked, &hello, running.as_deref())),
+            None => self.check_hello(&hello, running.as_deref()),
+        };
         // Discovery is open to replicas that are not members; its requests are checked one by one.
         let member = running.as_deref().zip(certificate).filter(|_| hello.purpose != Purpose::Discovery);
         if let (None, Some((running, certificate))) = (&rejection, member) {
@@ -224,6 +228,26 @@ impl PeerServer {
         }
         None
     }
+}
+
+/// Returns the reason for the holder of a revoked certificate. [`crate::monitor::removal`] acts on it.
+fn reject_revoked(certificate: &dyn MemberCertificate, hello: &Hello, running: Option<&Running>) -> String {
+    const REVOKED: &str = "the certificate is revoked";
+    /// The caller has no right to follow the store's activity. A recovery raises the revision by far more than this.
+    const REVISION_STEP: Revision = 1_000_000;
+    certificate.log_rejection(REVOKED);
+    let Some(running) = running.filter(|_| hello.cluster_id != 0) else { return REVOKED.to_owned() };
+    if running.cluster_id != hello.cluster_id {
+        certificate.report_replaced();
+        let revision = running.members.handler.state.core.read().revision();
+        return format!("{REPLACED}{}", revision - revision % REVISION_STEP);
+    }
+    let status = running.members.status.borrow().clone();
+    if status.members.is_empty() || status.member(hello.from).is_some() {
+        return REVOKED.to_owned();
+    }
+    certificate.report_replaced();
+    REMOVED.to_owned()
 }
 
 async fn serve_calls(

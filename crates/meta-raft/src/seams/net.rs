@@ -136,6 +136,14 @@ pub trait MemberCertificate: Send + Sync + 'static {
     fn is_trusted(&self) -> bool;
     /// Reports that the caller was rejected.
     fn log_rejection(&self, reason: &str);
+
+    /// Returns true if the certificate is revoked. The caller is then only told why it is rejected.
+    fn is_revoked(&self) -> bool {
+        false
+    }
+
+    /// Reports that the caller is a replica that the cluster has replaced or removed.
+    fn report_replaced(&self) {}
 }
 
 /// A certificate for tests, valid for the host of its own name.

@@ -19,14 +19,14 @@ use parking_lot::Mutex;
 use retry_policy::Backoff;
 use serde::{Deserialize, Serialize};
 use tokio::io::{AsyncWriteExt, BufReader, BufWriter, ReadHalf, WriteHalf};
-use tokio::sync::{mpsc, oneshot};
+use tokio::sync::{mpsc, oneshot, watch};
 use tokio::time::Instant;
 use tokio_util::task::AbortOnDropHandle;
 
 use super::frame::{self, Frame, Outgoing};
 use super::message::{Hello, HelloReply, Reply, Request};
 use super::meter::{Metered, PeerMeter};
-use super::peer_error::PeerError;
+use super::peer_error::{PeerError, Rival};
 use crate::retry;
 use crate::seams::net::{Connection, Net};
 
@@ -138,6 +138,8 @@ pub(crate) struct Link {
     addr: String,
     connect_timeout: Duration,
     pub(crate) meter: Arc<PeerMeter>,
+    /// Gets the peer if it turns out to be a rival.
+    rival: watch::Sender<Option<Rival>>,
     state: tokio::sync::Mutex<LinkState>,
 }
 
@@ -181,11 +183,12 @@ impl Link {
         addr: String,
         connect_timeout: Duration,
         meter: Arc<PeerMeter>,
+        rival: watch::Sender<Option<Rival>>,
     ) -> Self {
         let backoff = retry::RECONNECT.start_seeded(hello.from ^ hello.to);
         let state =
             tokio::sync::Mutex::new(LinkState { open: None, retry_at: None, backoff, connect_factor: 1 });
-        Self { net, hello, addr, connect_timeout, meter, state }
+        Self { net, hello, addr, connect_timeout, meter, rival, state }
     }
 
     /// Sends a request without waiting for its response, so that calls can be pipelined.
@@ -258,6 +261,9 @@ impl Link {
                 Ok(conn)
             }
             Err(e) => {
+                if let Some(&PeerError::Replaced(_, revision)) = PeerError::of(&e) {
+                    self.rival.send_replace(Some(Rival { addr: self.addr.clone(), revision }));
+                }
                 let delay = state.backoff.next_delay();
                 state.retry_at = Some((Instant::now() + delay, e.to_string()));
                 Err(e.to_string())

@@ -4,12 +4,19 @@
 
 use std::io;
 
+use meta_types::Revision;
+
 /// Prefix of the rejection of a hello with an unknown protocol.
 pub(crate) const UNKNOWN_PROTOCOL: &str = "peer protocol ";
 /// Prefix of the failure of a checkpoint transfer if the receiver is at fault, for example because its disk is full.
 pub(crate) const CANNOT_STORE: &str = "cannot store the checkpoint: ";
 /// Prefix of the rejection of a hello that names another cluster. The peer's own cluster name follows, in quotes.
 pub(crate) const OTHER_CLUSTER: &str = "this replica belongs to cluster ";
+/// Prefix of the rejection of a revoked certificate whose holder belongs to another cluster. A revision follows.
+pub(crate) const REPLACED: &str =
+    "the certificate is revoked, and this replica belongs to another cluster, which has reached revision ";
+/// The rejection of a revoked certificate whose holder is no longer a member of the peer's cluster.
+pub(crate) const REMOVED: &str = "the certificate is revoked, and its holder is not a member";
 
 /// An error that a peer reported. It is the payload of an [`io::Error`].
 #[derive(Debug, thiserror::Error)]
@@ -19,15 +26,22 @@ pub(crate) enum PeerError {
     CannotStore(String),
     /// The text, and the name of the peer's cluster.
     OtherCluster(String, String),
+    /// The text, and a revision that the peer's cluster has reached.
+    Replaced(String, Revision),
+    Removed(String),
     Other(String),
 }
 
 impl PeerError {
     pub(crate) fn decode(reason: String, kind: io::ErrorKind) -> io::Error {
+        if let Some(revision) = reason.strip_prefix(REPLACED).and_then(|rest| rest.parse().ok()) {
+            return io::Error::new(kind, Self::Replaced(reason, revision));
+        }
         let error = match cluster_name(&reason) {
             Some(name) => Self::OtherCluster(reason, name),
             None if reason.starts_with(UNKNOWN_PROTOCOL) => Self::UnknownProtocol(reason),
             None if reason.starts_with(CANNOT_STORE) => Self::CannotStore(reason),
+            None if reason.starts_with(REMOVED) => Self::Removed(reason),
             None => Self::Other(reason),
         };
         io::Error::new(kind, error)
@@ -36,6 +50,14 @@ impl PeerError {
     pub(crate) fn of(error: &io::Error) -> Option<&Self> {
         error.get_ref()?.downcast_ref()
     }
+}
+
+/// A peer that belongs to another cluster, and has revoked this replica's certificate.
+#[derive(Debug, Clone)]
+pub(crate) struct Rival {
+    pub(crate) addr: String,
+    /// A revision that its cluster has reached.
+    pub(crate) revision: Revision,
 }
 
 /// Returns the cluster name after [`OTHER_CLUSTER`], unless it has escapes.

@@ -10,10 +10,12 @@ use std::sync::atomic::{AtomicBool, Ordering};
 use std::time::Duration;
 
 use parking_lot::Mutex;
+use tokio::sync::watch;
 
 use super::link::{self, Link, Stream};
 use super::message::{Hello, MAGIC, PROTOCOL, Purpose};
 use super::meter::PeerMeter;
+use super::peer_error::Rival;
 use crate::seams::net::Net;
 use crate::types::Membership;
 use crate::types::metrics::PeerReport;
@@ -85,6 +87,8 @@ pub(crate) struct Peers {
     pub(crate) net: Arc<dyn Net>,
     pub(crate) me: LocalIdentity,
     pub(crate) connect_timeout: Duration,
+    /// The rival that a connection has found last.
+    pub(crate) rival: watch::Sender<Option<Rival>>,
     known: Mutex<Known>,
 }
 
@@ -108,7 +112,7 @@ impl Known {
 
 impl Peers {
     pub(crate) fn new(net: Arc<dyn Net>, me: LocalIdentity, connect_timeout: Duration) -> Self {
-        Self { net, me, connect_timeout, known: Mutex::default() }
+        Self { net, me, connect_timeout, rival: watch::Sender::default(), known: Mutex::default() }
     }
 
     /// Updates the members' addresses, and drops the connections to removed members.
@@ -141,7 +145,8 @@ impl Peers {
         let meter = known.meter(id);
         let link = || {
             let hello = self.me.hello(Purpose::Calls, id);
-            Arc::new(Link::new(self.net.clone(), hello, addr.clone(), self.connect_timeout, meter.clone()))
+            let (net, rival) = (self.net.clone(), self.rival.clone());
+            Arc::new(Link::new(net, hello, addr.clone(), self.connect_timeout, meter.clone(), rival))
         };
         let made = Arc::new(PeerLinks {
             failed: AtomicBool::new(false),

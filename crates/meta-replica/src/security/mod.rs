@@ -7,12 +7,14 @@
 //! | `rule` | allowed roles and names |
 //! | `http_port` | TLS and browser protections of the client and metrics ports |
 //! | `peer_port`, `source_address` | the handshake of the peer port |
+//! | `replaced_hosts` | the replaced replicas that have connected |
 //! | `peer_net` | outgoing peer connections |
 
 mod files;
 pub(crate) mod http_port;
 mod peer_net;
 mod peer_port;
+mod replaced_hosts;
 mod rule;
 mod self_signed;
 mod source_address;
@@ -66,6 +68,8 @@ struct Report {
     ca_expires: Option<u64>,
     #[serde(skip_serializing_if = "Option::is_none")]
     loaded: Option<[String; 3]>,
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    replaced_hosts: Vec<String>,
 }
 
 impl ReplicaOptions {
@@ -152,6 +156,11 @@ impl ReplicaSecurity {
             certificate_expires: earliest(false),
             ca_expires: earliest(true),
             loaded: self.files.client.fingerprints().map(|it| [it.certificate, it.ca, it.crl]),
+            replaced_hosts: self
+                .peer_handshake
+                .as_ref()
+                .map(|port| port.replaced.recent())
+                .unwrap_or_default(),
         };
         serde_json::to_string(&report).unwrap_or_default()
     }

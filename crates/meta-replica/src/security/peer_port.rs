@@ -11,6 +11,7 @@ use tls_kit::{AcceptPolicy, Accepted, Acceptor, ClientAuth, Identity, Tls, log_r
 
 use super::files::{Files, allows_plain};
 use super::peer_net::buffered;
+use super::replaced_hosts::ReplacedHosts;
 use super::rule::Rule;
 use super::source_address;
 use crate::config::ReplicaOptions;
@@ -25,6 +26,7 @@ pub(super) struct PeerHandshake {
     verifies_address: bool,
     /// With `security.enable`, the value of `security.trusted-peers`.
     trusted: Option<Vec<String>>,
+    pub(super) replaced: Arc<ReplacedHosts>,
 }
 
 impl PeerHandshake {
@@ -43,7 +45,11 @@ impl PeerHandshake {
             (if verifies { ClientAuth::Required } else { ClientAuth::None }, rule.clone());
         let mut policy = AcceptPolicy::new(LISTENER, client_auth).with_rule(move |it| rule.check(it));
         (policy.allow_plain, policy.alpn) = (allows_plain(options), &[]);
+        if options.security.enable {
+            policy = policy.admitting_revoked();
+        }
         Ok(Some(Self {
+            replaced: Arc::default(),
             acceptor: tls.acceptor(policy)?,
             is_plain,
             verifies_address: keys.verify_peer_address,
@@ -56,15 +62,16 @@ impl PeerHandshake {
         if self.is_plain.get(address_index) == Some(&true) {
             return Some(Secured::new(stream, None));
         }
-        let Accepted { stream, identity, .. } = self.acceptor.accept(buffered(stream), remote).await?;
+        let Accepted { stream, identity, is_revoked, .. } =
+            self.acceptor.accept(buffered(stream), remote).await?;
         if let Some(identity) = identity.as_ref().filter(|_| self.verifies_address) {
             let verified = source_address::verify(identity, remote?.ip(), peers).await;
             verified.inspect_err(|reason| log_rejection(LISTENER, remote, reason)).ok()?;
         }
         let Some(trusted) = &self.trusted else { return Some(Secured::new(Box::new(stream), None)) };
         let identity = identity?;
-        let certificate =
-            Certificate { is_trusted: trusted.contains(&identity.common_name), identity, remote };
+        let (is_trusted, replaced) = (trusted.contains(&identity.common_name), self.replaced.clone());
+        let certificate = Certificate { identity, remote, is_trusted, is_revoked, replaced };
         Some(Secured::new(Box::new(stream), Some(Arc::new(certificate))))
     }
 }
@@ -81,6 +88,8 @@ struct Certificate {
     identity: Arc<Identity>,
     remote: Option<SocketAddr>,
     is_trusted: bool,
+    is_revoked: bool,
+    replaced: Arc<ReplacedHosts>,
 }
 
 impl MemberCertificate for Certificate {
@@ -98,6 +107,17 @@ impl MemberCertificate for Certificate {
 
     fn log_rejection(&self, reason: &str) {
         log_rejection(LISTENER, self.remote, reason);
+    }
+
+    fn is_revoked(&self) -> bool {
+        self.is_revoked
+    }
+
+    fn report_replaced(&self) {
+        // The source address may be that of a gateway.
+        let source = || self.remote.map(|remote| remote.ip().to_string());
+        let host = self.identity.hosts().into_iter().next().or_else(source);
+        self.replaced.record(self.name(), &host.unwrap_or_default());
     }
 }
 

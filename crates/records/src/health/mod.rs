@@ -82,6 +82,8 @@ pub enum ReasonKind {
     NodeDiskFull,
     /// A reconciler of a dispatcher or a node keeps failing.
     ReconcilerFailing,
+    /// A replica that the cluster has replaced or removed has tried to connect.
+    ReplacedHost,
 }
 
 /// One cause of a verdict other than healthy.

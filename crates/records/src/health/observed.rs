@@ -1,6 +1,6 @@
 //! Defines the input of a health assessment that comes from running processes instead of from the records.
 
-use std::collections::BTreeMap;
+use std::collections::{BTreeMap, BTreeSet};
 
 /// The row of `GET /reconcilers` in which a node reports whether its Flink cluster responds.
 pub const FLINK_PROBE: &str = "flink-probe";
@@ -17,10 +17,14 @@ pub struct Observed {
     pub replicas: Vec<Replica>,
     /// The active alarms, each with the name of the replica that raised it.
     pub alarms: Vec<(Alarm, String)>,
+    /// Why the alarms are unknown.
+    pub alarms_error: Option<String>,
     /// Why a node cannot reach its Flink cluster, by node name.
     pub flink_errors: BTreeMap<String, String>,
     /// The last error of each reconciler, by the names of its process and of the reconciler.
     pub reconciler_errors: BTreeMap<(String, String), String>,
+    /// The replaced replicas that any member has heard from, as `NAME on HOST`.
+    pub replaced_hosts: BTreeSet<String>,
 }
 
 /// One member of the store.

@@ -27,6 +27,10 @@ pub(super) fn of_store(observed: &Observed, quorum: Quorum) -> Vec<Reason> {
         Some((replica.name.clone(), format!("replica {} is down: {}", replica.name, replica.error.as_ref()?)))
     });
     let alarms = observed.alarms.iter().map(|(alarm, replica)| (replica.clone(), alarm.describe(replica)));
+    let unknown_alarms = observed
+        .alarms_error
+        .as_ref()
+        .map(|error| general(ReasonKind::Alarm, format!("failed to read the alarms of the store: {error}")));
     let down = bounded(ReasonKind::ReplicaDown, down, "replicas are down");
     let stuck = observed.replicas.iter().filter_map(|replica| {
         let text = format!("replica {} is not serving: {}", replica.name, replica.problem.as_ref()?);
@@ -35,12 +39,20 @@ pub(super) fn of_store(observed: &Observed, quorum: Quorum) -> Vec<Reason> {
     let stuck = bounded(ReasonKind::ReplicaNotServing, stuck, "replicas are not serving");
     let damage = observed.replicas.iter().filter_map(|it| Some((it.name.clone(), it.describe_damage()?)));
     let damage = bounded(ReasonKind::DiskDamage, damage, "replicas have damaged records");
+    let replaced = observed.replaced_hosts.iter().map(|host| {
+        let text =
+            format!("the replaced {host} has tried to connect: disable the units on that host, and wipe it");
+        (host.clone(), text)
+    });
+    let replaced = bounded(ReasonKind::ReplacedHost, replaced, "replaced replicas have tried to connect");
     summary
         .into_iter()
         .chain(down)
         .chain(stuck)
         .chain(damage)
+        .chain(replaced)
         .chain(bounded(ReasonKind::Alarm, alarms, "alarms"))
+        .chain(unknown_alarms)
         .collect()
 }
 

@@ -119,6 +119,9 @@ fn the_store_decides_between_the_verdicts() {
     observed.alarms.push((Alarm::NoSpace, "r1".into()));
     assert_eq!(judge(&observed, true), (ClusterVerdict::Degraded, vec![ReplicaDown, ReasonKind::Alarm]));
     let mut observed = store(3);
+    observed.alarms_error = Some("the request timed out".into());
+    assert_eq!(judge(&observed, true), (ClusterVerdict::Degraded, vec![ReasonKind::Alarm]));
+    let mut observed = store(3);
     observed.alarms.push((Alarm::Corrupt, "r1".into()));
     assert_eq!(judge(&observed, false), (ClusterVerdict::Unavailable, vec![ReasonKind::Alarm]));
     assert!(Alarm::NoSpace.describe("r1").contains("free space on its disk, or delete keys"));
@@ -167,6 +170,15 @@ fn only_a_current_failure_of_the_flink_probe_is_a_reason() {
     let reasons = assess(&observed, Some(&world.view())).unwrap().reasons;
     let texts: Vec<_> = reasons.iter().map(|reason| reason.text.as_str()).collect();
     assert_eq!(texts, ["the Flink cluster at flink:8081 is unreachable from node a and 1 more: refused"]);
+}
+
+#[test]
+fn a_replaced_host_that_connects_degrades_the_cluster() {
+    let mut observed = store(3);
+    observed.replaced_hosts.insert("r2 on 10.0.0.2".into());
+    let health = assess(&observed, Some(&World::default().view())).unwrap();
+    assert_eq!((health.verdict, kinds(&health)), (ClusterVerdict::Degraded, vec![ReasonKind::ReplacedHost]));
+    assert!(health.reasons[0].text.starts_with("the replaced r2 on 10.0.0.2 has tried"));
 }
 
 #[test]

@@ -31,6 +31,25 @@ async fn a_listener_accepts_only_valid_certificates_of_its_ca() {
 }
 
 #[tokio::test]
+async fn a_client_believes_only_a_replica_that_its_certificate_is_revoked() {
+    let pki = TestPki::new();
+    let cert = pki.issue("n1", Some(Role::Node));
+    let client = tls_kit::Tls::load(pki.options(Some(&cert))).unwrap();
+    pki.revoke(&cert);
+    for role in [Role::Node, Role::Replica] {
+        let server = load(&pki, &pki.issue("server", Some(role)));
+        assert_fails(connect(&mutual(&server), &client.connector()).await, "is revoked");
+        assert_eq!(client.is_reported_revoked(std::time::Duration::MAX), role == Role::Replica);
+    }
+    pki.issue("n1", Some(Role::Node));
+    client.reload();
+    assert!(
+        !client.is_reported_revoked(std::time::Duration::MAX),
+        "the report was about another certificate"
+    );
+}
+
+#[tokio::test]
 async fn a_client_verifies_the_ca_the_name_and_the_role() {
     let (pki, other) = (TestPki::new(), TestPki::new());
     let server = load(&pki, &pki.issue("n1", Some(Role::Node)));

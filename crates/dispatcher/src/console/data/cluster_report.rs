@@ -8,6 +8,7 @@ use futures_util::future::join_all;
 use meta_client::inspect::Member;
 use records::health::{self, Alarm, ClusterHealth, Observed, Replica};
 use records::keys::NodeKey;
+use records::record::SecurityStatus;
 use rest_model::Reconcilers;
 use tokio::sync::Mutex;
 use tokio::time::{Instant, timeout};
@@ -70,7 +71,12 @@ pub(in crate::console) fn named(alarm: &meta_client::inspect::Alarm, members: &[
 }
 
 async fn assess(app: &AppState) -> Result<Report, ApiError> {
-    let alarms = async { timeout(PROBE_TIMEOUT, app.kv.inspect()?.alarms()).await.ok()?.ok() };
+    let alarms = async {
+        let Some(store) = app.kv.inspect() else { return Ok(Vec::new()) };
+        let response =
+            timeout(READ_TIMEOUT, store.alarms()).await.map_err(|_| "the request timed out".to_owned())?;
+        response.map_err(|error| error.to_string())
+    };
     let read = timeout(READ_TIMEOUT, app.fresh(health::scope()));
     let (members, alarms, view, probes) = tokio::join!(members(app), alarms, read, flink_probes(app));
     // The last known records say nothing about the present health.
@@ -86,7 +92,12 @@ async fn assess(app: &AppState) -> Result<Report, ApiError> {
                 .with_damage(it.status.as_ref().ok().and_then(|status| status.damage()))
         })
         .collect();
+    let security = known.iter().filter_map(|member| member.status.as_ref().ok()?.security.as_deref());
+    let security = security.filter_map(|json| serde_json::from_str::<SecurityStatus>(json).ok());
+    observed.replaced_hosts = security.flat_map(|status| status.replaced_hosts).collect();
     observed.alarms = alarms.iter().flatten().map(|alarm| named(alarm, known)).collect();
+    // A store that serves no read has other reasons.
+    observed.alarms_error = alarms.err().filter(|_| view.is_some());
     observed.flink_errors = probes.flink_errors();
     Ok(Report { health: health::assess(&observed, view.as_ref())?, members, is_readable: view.is_some() })
 }

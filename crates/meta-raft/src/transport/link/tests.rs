@@ -13,8 +13,14 @@ const TIMEOUT: Duration = Duration::from_secs(1);
 async fn connected() -> (Link, DuplexStream) {
     let (ours, theirs) = tokio::io::duplex(1024);
     let me = LocalIdentity { cluster_id: 1, cluster_name: "test".into(), member_id: 1 };
-    let link =
-        Link::new(Arc::new(TcpNet), me.hello(Purpose::Calls, 2), String::new(), TIMEOUT, Arc::default());
+    let link = Link::new(
+        Arc::new(TcpNet),
+        me.hello(Purpose::Calls, 2),
+        String::new(),
+        TIMEOUT,
+        Arc::default(),
+        watch::Sender::default(),
+    );
     link.state.lock().await.open = Some(Conn::spawn(buffered(Box::new(ours))));
     (link, theirs)
 }

@@ -5,6 +5,7 @@ use std::time::Duration;
 
 use futures_util::future::join_all;
 use meta_raft::MemberChange;
+use meta_replica::restore::{Salvage, restore};
 use meta_replica::{Replica, ReplicaOptions};
 use meta_types::{Command, PutRequest};
 use process_kit::Shutdown;
@@ -194,4 +195,67 @@ async fn replicas_in_adjacent_tls_modes_work_together() {
         }
     };
     join_all(pairs.map(cluster)).await;
+}
+
+/// Stops `replica`, and starts it as a new cluster of one, whose revision is higher by `bump`.
+async fn restore_alone(replica: Replica, options: &mut ReplicaOptions, bump: i64) -> Replica {
+    replica.shutdown().await;
+    let snapshot = options.data_dir.with_extension(format!("{bump}.snap"));
+    Salvage::read(&options.data_dir, None).unwrap().save(&snapshot).unwrap();
+    std::fs::remove_dir_all(&options.data_dir).unwrap();
+    options.initial.truncate(1);
+    restore(options, &snapshot, bump, |_| Vec::new()).unwrap();
+    start(options).await
+}
+
+/// Restarts the replicas, which then probe their peers, and checks that they commit.
+async fn assert_undisturbed(replicas: Vec<Replica>, options: &[ReplicaOptions]) -> Vec<Replica> {
+    join_all(replicas.into_iter().map(Replica::shutdown)).await;
+    let replicas = join_all(options.iter().map(start)).await;
+    put(&replicas[0]).await;
+    replicas
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn only_a_newer_cluster_that_has_revoked_their_certificates_stops_a_majority() {
+    let site = Site::new();
+    let [mut own, others @ ..] = [0, 1, 2].map(|index| site.options(index, 3));
+    let certificates = others.each_ref().map(|options| options.security.cert_file.clone());
+    own.security.crl_file = site.dir.path().join("own.crl");
+    let crl = own.security.crl_file.clone();
+    let revoke = |certificates: &[_]| std::fs::write(&crl, site.pki.revocation_list(certificates)).unwrap();
+    revoke(&[]);
+    let (single, majority) = tokio::join!(start(&own), join_all(others.iter().map(start)));
+    put(&single).await;
+
+    // A wrong CRL.
+    single.shutdown().await;
+    revoke(&certificates);
+    let single = Replica::start(own.clone(), &Shutdown::new()).await.unwrap();
+    let majority = assert_undisturbed(majority, &others).await;
+    // A cluster that is not newer.
+    let single = restore_alone(single, &mut own, 1).await;
+    let majority = assert_undisturbed(majority, &others).await;
+    // A mistaken restore.
+    revoke(&[]);
+    let single = restore_alone(single, &mut own, 1_000_000_000).await;
+    let mut majority = assert_undisturbed(majority, &others).await;
+
+    // One replica finds out while it runs, and the other when it starts.
+    majority.pop().unwrap().shutdown().await;
+    single.shutdown().await;
+    revoke(&certificates);
+    let single = start(&own).await;
+    let reason = within("the replica stops", majority[0].failed()).await;
+    assert!(reason.contains("r1 was replaced in a recovery"), "{reason}");
+    majority.pop().unwrap().shutdown().await;
+    let refusal = async |options: &ReplicaOptions| {
+        let started = within("a start", Replica::start(options.clone(), &Shutdown::new())).await;
+        started.err().expect("a replaced replica has started").to_string()
+    };
+    assert!(refusal(&others[1]).await.contains("belongs to a newer cluster"));
+    single.shutdown().await;
+    for options in &others {
+        assert!(refusal(options).await.contains("the file `replaced`"));
+    }
 }

@@ -276,6 +276,8 @@ pub(in crate::commands) fn versions(
 fn observed(census: &Census, serves: bool, alarms: Vec<(Alarm, String)>) -> Observed {
     let mut observed = Observed::default();
     (observed.replicas, observed.alarms) = (census.replicas(serves), alarms);
+    observed.replaced_hosts =
+        census.security.values().flat_map(|status| status.replaced_hosts.clone()).collect();
     observed
 }
 

@@ -276,7 +276,8 @@ impl Deployment {
         self.generations.iter().any(|generation| !generation.run.spec.engine.is_process())
     }
 
-    pub(crate) fn is_stateful(&self) -> bool {
+    #[doc(hidden)]
+    pub fn is_stateful(&self) -> bool {
         self.is_on_flink() && self.policy.upgrade_mode != UpgradeMode::Stateless
     }
 }

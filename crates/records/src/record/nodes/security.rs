@@ -29,6 +29,9 @@ pub struct SecurityStatus {
     /// Releases before 0.2.0 omit them.
     #[serde(skip_serializing_if = "Option::is_none")]
     pub loaded: Option<[String; 3]>,
+    /// For a replica, the replaced replicas that have connected to it in the last ten minutes, as `NAME on HOST`.
+    #[serde(skip_serializing_if = "Vec::is_empty")]
+    pub replaced_hosts: Vec<String>,
 }
 
 #[cfg(test)]
