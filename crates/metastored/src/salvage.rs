@@ -38,8 +38,9 @@ pub fn run(args: &SalvageArgs) -> anyhow::Result<()> {
     salvage.losses().iter().try_for_each(|loss| writeln!(stdout, "{loss}"))?;
     let (keys, recovered, losses) = (salvage.keys(), salvage.recovered(), salvage.losses().len());
     eprintln!("keys salvaged: {keys}; damaged records recovered: {recovered}; losses: {losses}");
+    // `metactl cluster recover` reads this line and the next.
+    eprintln!("the state has revision {}", salvage.revision());
     if salvage.has_peers() {
-        // `metactl cluster recover` compares the members by this line.
         eprintln!("the log ends in term {}", salvage.term());
         eprintln!(
             "warning: the cluster has other members, which may have more. If they have a quorum, remove this member and \

@@ -36,6 +36,12 @@ impl Salvage {
         self.0.core.applied().map_or(0, |last| last.term)
     }
 
+    /// The revision of the state.
+    #[doc(hidden)]
+    pub fn revision(&self) -> meta_types::Revision {
+        self.0.core.revision()
+    }
+
     /// The number of damaged records that were recovered.
     pub fn recovered(&self) -> usize {
         self.0.recovered

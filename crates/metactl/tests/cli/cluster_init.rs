@@ -158,6 +158,24 @@ fn an_added_host_gets_every_role_and_the_layout_is_reported_again() {
 }
 
 #[test]
+fn the_files_follow_the_replicas_that_are_added_and_removed() {
+    let home = Home::new();
+    assert!(
+        home.ok("init --replicas a,b,c,d,e")
+            .contains("if any 2 of the 5 hosts fail, the store keeps serving")
+    );
+    home.ok("add-host --dispatchers a");
+    home.ok("remove-host b");
+    home.ok("add-host --replicas f");
+    for file in
+        ["processes/replica-1/config.toml", "processes/dispatcher-1/config.toml", "users/admin/context.toml"]
+    {
+        let text = home.read(file);
+        assert!(text.contains("f:23") && !text.contains("b:23"), "{file}: {text}");
+    }
+}
+
+#[test]
 fn the_manual_and_the_examples_name_the_directories_that_init_configures() {
     let home = Home::new();
     home.ok("init --hosts a");
@@ -211,12 +229,14 @@ fn hosts_come_from_the_lists_and_are_added_and_removed() {
         std::fs::write(conf.join(file), text).unwrap();
     }
     home.ok("init");
-    let untouched = || ["tls.key", "config.toml"].map(|file| home.read(&format!("{FIRST}/{file}")));
-    let before = untouched();
+    let read = |file: &str| home.read(&format!("{FIRST}/{file}"));
+    let key = read("tls.key");
     home.ok("remove-host replica-2");
     assert!(!home.accepts(FIRST, SECOND));
     assert!(home.ok("add-host --replicas b").contains("member add replica-3 --peer b:2380"));
-    assert!(home.accepts(FIRST, "processes/replica-3") && before == untouched());
+    assert!(home.accepts(FIRST, "processes/replica-3") && key == read("tls.key"));
+    let config = read("config.toml");
+    assert!(config.contains("replica-3=b:2380") && !config.contains("replica-2="), "{config}");
     let expected = [
         "replica-1 replica 127.0.0.1 2379 2380",
         "jobmaster-1 jobmaster j 8092 -",

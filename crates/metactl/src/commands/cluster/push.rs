@@ -30,7 +30,8 @@ pub struct Push {
     /// Only copy the files, as for processes that do not use TLS yet.
     #[arg(long, conflicts_with = "timeout")]
     no_wait: bool,
-    /// Also replace files that this cluster directory does not know. That can undo revocations, and lose secrets.
+    /// Also replace files that this cluster directory does not know. That can undo revocations. The dispatchers' keys
+    /// for secrets are first copied into the directory.
     #[arg(long)]
     force: bool,
     #[command(flatten)]
@@ -57,7 +58,9 @@ pub(super) async fn push(
     let (listed, mut survey) = (members::listed(directory)?, site.survey().lenient());
     survey.add(&site.home, listed.iter().map(|process| process.host.as_str()));
     let all: Vec<_> = listed.iter().collect();
-    if !is_forced {
+    if is_forced {
+        site.adopt_keys(&survey, &all)?;
+    } else {
         site.check_newest(&survey, &all).map_err(|failure| failure.with_note("nothing was changed"))?;
     }
     site.save_edited_configs(&survey)?;

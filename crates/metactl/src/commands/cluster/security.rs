@@ -29,7 +29,7 @@ struct Process {
 /// The security of every process that responded or is registered.
 pub struct Summary {
     processes: Vec<Process>,
-    /// `None` through a dispatcher, which may not ask.
+    /// `None` if the request has failed, and through a dispatcher, which may not ask.
     store_auth: Option<bool>,
     /// When this client's certificate expires, in seconds since 1970.
     client_expires: Option<i64>,
@@ -60,13 +60,11 @@ impl Summary {
         }
         let store_auth = match store {
             RawStore::Rest { .. } => None,
-            RawStore::Replica(store) => {
-                Some(match store.auth().auth_status(pb::AuthStatusRequest {}).await {
-                    Ok(response) => response.get_ref().enabled,
-                    // Once authentication is enabled, only root may read its status.
-                    Err(status) => status.code() == Code::PermissionDenied,
-                })
-            }
+            RawStore::Replica(store) => match store.auth().auth_status(pb::AuthStatusRequest {}).await {
+                Ok(response) => Some(response.get_ref().enabled),
+                // Once authentication is enabled, only root may read its status.
+                Err(status) => (status.code() == Code::PermissionDenied).then_some(true),
+            },
         };
         let client_expires =
             globals.tls.identity().and_then(|own| own.not_after.duration_since(UNIX_EPOCH).ok());

@@ -2,8 +2,7 @@
 
 use std::ops::RangeInclusive;
 
-use crate::cli::Globals;
-use crate::commands::cluster::installation::{config, in_parallel, survey::Survey};
+use crate::commands::cluster::installation::{config, in_parallel, inventory, survey::Survey};
 use crate::commands::cluster::setup::{Kind, Process};
 use crate::commands::cluster::site::{Script, Site};
 
@@ -13,25 +12,36 @@ pub(super) struct Hosts {
     survey: Survey,
 }
 
+/// Why the hosts were not read.
+pub(super) enum Unread {
+    NoDirectory,
+    StartScripts,
+    /// No command has reached the hosts, so something else copies the files of the cluster directory to them.
+    NotManaged,
+}
+
+impl Unread {
+    pub fn reason(&self) -> &'static str {
+        match self {
+            Self::NoDirectory => {
+                "this needs the cluster directory: run the command as the user who has it, or set METASTORE_SECURE_DIR"
+            }
+            Self::StartScripts => "this needs hosts on which systemd runs the processes",
+            Self::NotManaged => "metactl has not installed the hosts, so it does not read them over ssh",
+        }
+    }
+}
+
 impl Hosts {
-    pub fn visit(globals: &Globals) -> Result<Self, String> {
-        let (site, listed) = Site::of_context(globals)
-            .ok_or("this needs the cluster directory: run the command as the user who has it, or set METASTORE_SECURE_DIR")?;
+    pub fn visit(installation: Option<(Site, Vec<Process>)>) -> Result<Self, Unread> {
+        let (site, listed) = installation.ok_or(Unread::NoDirectory)?;
         if site.systemd.is_none() {
-            return Err("this needs hosts on which systemd runs the processes".to_owned());
+            let uses_scripts = site.home.path.join("secrets").join(inventory::FILE).exists();
+            return Err(if uses_scripts { Unread::StartScripts } else { Unread::NotManaged });
         }
         let mut survey = site.survey();
         survey.add(&site.home, listed.iter().map(|process| process.host.as_str()));
         Ok(Self { site, listed, survey })
-    }
-
-    /// Names the dispatchers and the nodes.
-    pub fn registering(&self) -> Vec<String> {
-        self.listed
-            .iter()
-            .filter(|process| process.kind != Kind::Replica)
-            .map(|process| process.name.clone())
-            .collect()
     }
 
     fn why_unread(&self, Process { name, host, .. }: &Process) -> String {

@@ -8,8 +8,13 @@ use crate::commands::cluster::setup::{Placement, Survival};
 use crate::commands::maintenance::quorum::Census;
 use crate::exit::Failure;
 
-/// Counts only the processes that are up. Returns `None` if no job can run, or if a process advertises no host.
+/// Returns `None` if no job can run, or if a process advertises no host.
 pub fn survival(census: &Census, view: &View) -> Result<Option<Survival>, Failure> {
+    Ok(placement(census, view)?.and_then(|placement| placement.survival()))
+}
+
+/// Counts only the processes that are up. Returns `None` if a process advertises no host.
+pub fn placement(census: &Census, view: &View) -> Result<Option<Placement>, Failure> {
     let registered = live(view)?;
     let nodes = || registered.iter().map(|(_, node)| &node.value);
     let placement = || {
@@ -29,8 +34,10 @@ pub fn survival(census: &Census, view: &View) -> Result<Option<Survival>, Failur
                 placement.nodes.insert(host_of(node.node_address.as_ref()?)?);
             }
         }
-        placement.witnesses = witnesses(nodes())?.iter().map(|it| host_of(&it.url)).collect::<Option<_>>()?;
+        // A cluster without dispatchers has none.
+        let witnesses = witnesses(nodes()).unwrap_or_default();
+        placement.witnesses = witnesses.iter().map(|it| host_of(&it.url)).collect::<Option<_>>()?;
         Some(placement)
     };
-    Ok(placement().and_then(|placement| placement.survival()))
+    Ok(placement())
 }

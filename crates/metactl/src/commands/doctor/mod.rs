@@ -88,16 +88,21 @@ impl Doctor {
         warnings.extend(check_reconcilers(globals, &view).await);
         warnings.extend(check_deployments(&view)?);
         warnings.extend(check_schedules(&view)?);
-        warnings.extend(check_flink_clusters(store).await.unwrap_or_default());
-        warnings.extend(check_witnesses(globals, &view).await.unwrap_or_default());
-        warnings.extend(access::check_teams(store, &view).await.unwrap_or_default());
-        warnings.extend(access::check_rights(store, &view).await.unwrap_or_default());
-        let has_secrets = has_secrets(store).await.unwrap_or(false);
+        warnings.extend(or_unchecked("Flink clusters", check_flink_clusters(store).await));
+        warnings.extend(or_unchecked("witnesses", check_witnesses(globals, &view).await));
+        warnings.extend(or_unchecked("teams", access::check_teams(store, &view).await));
+        warnings.extend(or_unchecked("rights", access::check_rights(store, &view).await));
+        let has_secrets = has_secrets(store).await.unwrap_or_else(|failure| {
+            warnings.extend(or_unchecked("secrets", Err(failure)));
+            false
+        });
         if has_secrets {
             warnings.extend(check_secrets(globals).await);
         }
         let mut survival = None;
-        if let Ok(census) = Census::take(globals).await {
+        let census = Census::take(globals).await;
+        if let Ok(census) = census.map_err(|failure| warnings.extend(or_unchecked("replicas", Err(failure))))
+        {
             survival = layout::survival(&census, &view)?;
             warnings.extend(census.replicas(true).iter().filter_map(Replica::describe_damage));
             warnings.extend(check_tls_files(&census, &view)?);
@@ -283,6 +288,11 @@ async fn check_flink_clusters(store: &RawStore) -> Result<Vec<String>, Failure> 
             ));
         }
     }
+}
+
+/// Returns the warnings of a check, or else one that says that it has not run.
+fn or_unchecked(what: &str, checked: Result<Vec<String>, Failure>) -> Vec<String> {
+    checked.unwrap_or_else(|failure| vec![format!("the {what} were not checked: {failure}")])
 }
 
 async fn has_secrets(store: &RawStore) -> Result<bool, Failure> {

@@ -7,14 +7,15 @@ use records::frozen::refuse_if_frozen;
 use records::keys::{FrozenKey, JobKey, JobOwnerKey, NodeDrainKey, NodeKey};
 use records::nodes::{departed, departures_scope, is_draining, live_servers};
 use records::record::{Capability, JobRole, Node, Resources};
-use serde::Serialize;
 use serde_json::json;
 
-use super::hosts::Hosts;
+use super::hosts::{Hosts, Unread};
 use super::layout;
 use crate::cli::Globals;
 use crate::client::RawStore;
 use crate::commands::backup::newest_of_cluster;
+use crate::commands::cluster::setup::Kind;
+use crate::commands::cluster::site::Site;
 use crate::commands::cluster::{SecuritySummary, versions};
 use crate::commands::maintenance::quorum::Census;
 use crate::exit::{CommandResult, FAILED, Failure, OK};
@@ -25,12 +26,31 @@ const MAX_BACKUP_AGE_MS: u64 = 26 * 3_600_000;
 /// The most nodes that a problem names.
 const MAX_NAMES: usize = 5;
 
-/// One item of the checklist.
-#[derive(Serialize)]
-struct Item {
-    item: &'static str,
+/// The items about jobs.
+const NODE_ITEMS: [&str; 4] = ["capacity", "isolation", "limits", "ports"];
+
+/// The result of one item of the checklist.
+enum Verdict {
+    Holds,
     /// What is wrong, and the remedy.
-    problem: Option<String>,
+    Fails(String),
+    /// Why the item does not apply to this cluster.
+    Skipped(&'static str),
+}
+
+impl From<Option<String>> for Verdict {
+    fn from(problem: Option<String>) -> Self {
+        problem.map_or(Self::Holds, Self::Fails)
+    }
+}
+
+impl From<&Unread> for Verdict {
+    fn from(unread: &Unread) -> Self {
+        match unread {
+            Unread::NotManaged => Self::Skipped(unread.reason()),
+            Unread::NoDirectory | Unread::StartScripts => Self::Fails(not_checked(unread.reason())),
+        }
+    }
 }
 
 pub(super) async fn run(globals: &Globals, store: &RawStore, backups: Option<&Path>) -> CommandResult {
@@ -41,12 +61,17 @@ pub(super) async fn run(globals: &Globals, store: &RawStore, backups: Option<&Pa
     .await?;
     let census = Census::take(globals).await?;
     let summary = SecuritySummary::collect(globals, store, &census, &view).await?;
-    let hosts = Hosts::visit(globals);
+    let installation = Site::of_context(globals);
+    let listed: Option<Vec<String>> = installation.as_ref().map(|(_, processes)| {
+        processes.iter().filter(|it| it.kind != Kind::Replica).map(|it| it.name.clone()).collect()
+    });
+    let hosts = Hosts::visit(installation);
     let frozen =
         refuse_if_frozen(&view).err().map(|_| not_checked("the cluster is frozen, so no node is registered"));
-    let unseen = frozen.clone().or(unregistered(&view, hosts.as_ref().ok())?);
+    let is_store_only = frozen.is_none() && has_only_replicas(&view, listed.as_deref())?;
+    let unseen = if is_store_only { None } else { frozen.clone().or(unregistered(&view, listed)?) };
     // A problem is worth naming even if some nodes could not be checked.
-    let or_unseen = |problem: Option<String>| problem.or_else(|| unseen.clone());
+    let or_unseen = |problem: Option<String>| Verdict::from(problem.or_else(|| unseen.clone()));
     let isolation =
         on_nodes(&view, lacks_isolation, "jobs are not fully isolated", "metactl cluster status says why")?;
     let limits = on_nodes(
@@ -55,33 +80,56 @@ pub(super) async fn run(globals: &Globals, store: &RawStore, backups: Option<&Pa
         "no control group limits the jobs",
         "use the shipped unit, on a host whose /sys/fs/cgroup/cgroup.controllers has cpu and memory",
     )?;
-    let items = [
-        ("layout", frozen.clone().or(layout(&census, &view)?)),
-        ("capacity", frozen.or(capacity(&view)?)),
-        ("security", or_unseen(security(&summary))),
+    let layout = if is_store_only { store_layout(&census, &view)? } else { layout(&census, &view)? };
+    let ports = match ports(&view, &hosts)? {
+        Verdict::Holds => or_unseen(None),
+        other => other,
+    };
+    let mut items = [
+        ("layout", frozen.clone().or(layout).into()),
+        ("capacity", frozen.or(capacity(&view)?).into()),
+        ("security", or_unseen(security(&summary, is_store_only))),
         (
             "certificates",
             or_unseen(summary.expiries((show::now_ms() / 1000).cast_signed()).into_iter().next()),
         ),
         ("isolation", or_unseen(isolation)),
         ("limits", or_unseen(limits)),
-        ("ports", or_unseen(ports(&view, &hosts)?)),
+        ("ports", ports),
         ("versions", or_unseen(mixed_versions(&census, &view)?)),
-        ("backups", backup(&census, backups)),
-        ("configs", configs(&hosts).unwrap_or_else(|reason| Some(not_checked(&reason)))),
+        ("backups", backup(&census, backups).into()),
+        ("configs", hosts.as_ref().map_or_else(Verdict::from, configs)),
     ];
-    let items = items.map(|(item, problem)| Item { item, problem });
-    if globals.json() {
-        show::json_line(&json!({ "checklist": items }))?;
-    } else {
-        for Item { item, problem } in &items {
-            match problem {
-                Some(problem) => show::line(format_args!("FAILED  {item}: {}", show::one_line(problem)))?,
-                None => show::line(format_args!("ok      {item}"))?,
-            }
-        }
+    for (_, verdict) in items.iter_mut().filter(|(item, _)| is_store_only && NODE_ITEMS.contains(item)) {
+        *verdict = Verdict::Skipped("the cluster has no nodes");
     }
-    Ok(if items.iter().all(|item| item.problem.is_none()) { OK } else { FAILED })
+    print(globals, &items)?;
+    Ok(if items.iter().any(|(_, verdict)| matches!(verdict, Verdict::Fails(_))) { FAILED } else { OK })
+}
+
+fn print(globals: &Globals, items: &[(&str, Verdict)]) -> std::io::Result<()> {
+    if globals.json() {
+        let rows = items.iter().map(|(item, verdict)| match verdict {
+            Verdict::Holds => json!({ "item": item, "problem": null }),
+            Verdict::Fails(problem) => json!({ "item": item, "problem": problem }),
+            Verdict::Skipped(reason) => json!({ "item": item, "problem": null, "skipped": reason }),
+        });
+        return show::json_line(&json!({ "checklist": rows.collect::<Vec<_>>() }));
+    }
+    items.iter().try_for_each(|(item, verdict)| match verdict {
+        Verdict::Holds => show::line(format_args!("ok      {item}")),
+        Verdict::Fails(problem) => show::line(format_args!("FAILED  {item}: {}", show::one_line(problem))),
+        Verdict::Skipped(reason) => show::line(format_args!("skipped {item}: {reason}")),
+    })
+}
+
+/// True if the cluster is the metastorage alone. `listed` has the other processes of the cluster directory, if there is one.
+fn has_only_replicas(view: &View, listed: Option<&[String]>) -> Result<bool, Failure> {
+    let expects_none = match listed {
+        Some(listed) => listed.is_empty(),
+        None => departed(view)?.is_empty() && view.keys::<JobKey>()?.is_empty(),
+    };
+    Ok(expects_none && view.keys::<NodeKey>()?.is_empty())
 }
 
 fn not_checked(reason: &str) -> String {
@@ -89,9 +137,9 @@ fn not_checked(reason: &str) -> String {
 }
 
 /// Names the dispatchers and nodes that belong to the cluster, and whose records therefore say nothing.
-fn unregistered(view: &View, hosts: Option<&Hosts>) -> Result<Option<String>, Failure> {
-    let mut missing: Vec<String> = match hosts {
-        Some(hosts) => hosts.registering(),
+fn unregistered(view: &View, listed: Option<Vec<String>>) -> Result<Option<String>, Failure> {
+    let mut missing = match listed {
+        Some(listed) => listed,
         None => departed(view)?.into_iter().filter(|(_, seen)| !seen.stopped).map(|(name, _)| name).collect(),
     };
     let registered = view.keys::<NodeKey>()?;
@@ -102,25 +150,29 @@ fn unregistered(view: &View, hosts: Option<&Hosts>) -> Result<Option<String>, Fa
     Ok(live_servers(view)?.is_empty().then(|| not_checked("no node is registered")))
 }
 
-fn configs(hosts: &Result<Hosts, String>) -> Result<Option<String>, String> {
-    let unsaved = enumerate(hosts.as_ref()?.unsaved_configs()?);
-    Ok(unsaved
-        .map(|names| format!("only the host has the config of {names}: save it with metactl cluster push")))
+fn configs(hosts: &Hosts) -> Verdict {
+    let problem =
+        |names| format!("only the host has the config of {names}: save it with metactl cluster push");
+    match hosts.unsaved_configs() {
+        Ok(unsaved) => enumerate(unsaved).map(problem).into(),
+        Err(reason) => Verdict::Fails(not_checked(&reason)),
+    }
 }
 
 /// A running process keeps the ports that it got before its node had the range.
-fn ports(view: &View, hosts: &Result<Hosts, String>) -> Result<Option<String>, Failure> {
+fn ports(view: &View, hosts: &Result<Hosts, Unread>) -> Result<Verdict, Failure> {
     let without_range =
         on_nodes(view, lacks_port_range, "Flink listens on any port", "set engine.flink.listen-range")?;
     let jobs = view.all::<JobKey>()?;
     if without_range.is_some()
         || !jobs.iter().any(|(_, job)| job.is_application() && !job.state.is_terminal())
     {
-        return Ok(without_range);
+        return Ok(without_range.into());
     }
-    let outside = match hosts.as_ref().map_err(String::clone).and_then(Hosts::jobs_outside_range) {
-        Ok(outside) => outside,
-        Err(reason) => return Ok(Some(not_checked(&reason))),
+    let outside = match hosts.as_ref().map(Hosts::jobs_outside_range) {
+        Ok(Ok(outside)) => outside,
+        Ok(Err(reason)) => return Ok(Verdict::Fails(not_checked(&reason))),
+        Err(unread) => return Ok(unread.into()),
     };
     let find = |id: &str| jobs.iter().find(|(key, _)| key.job.as_str() == id).map(|(_, job)| job);
     let describe = |id: String| {
@@ -131,7 +183,7 @@ fn ports(view: &View, hosts: &Result<Hosts, String>) -> Result<Option<String>, F
         }
     };
     let names = enumerate(outside.into_iter().map(describe).collect());
-    Ok(names.map(|names| format!("running processes listen outside the range: restart {names}")))
+    Ok(names.map(|names| format!("running processes listen outside the range: restart {names}")).into())
 }
 
 /// Joins the first names, and counts the others. Returns `None` for no name.
@@ -148,6 +200,13 @@ fn enumerate(mut names: Vec<String>) -> Option<String> {
 fn layout(census: &Census, view: &View) -> Result<Option<String>, Failure> {
     let survives = layout::survival(census, view)?.is_some_and(|survival| survival.survives_any_host());
     let problem = "the failure of one host can stop the cluster: run replicas on three hosts, dispatchers on two, and nodes on two";
+    Ok((!survives).then(|| problem.to_owned()))
+}
+
+fn store_layout(census: &Census, view: &View) -> Result<Option<String>, Failure> {
+    let survives =
+        layout::placement(census, view)?.is_some_and(|placement| placement.tolerated_by_store() > 0);
+    let problem = "the failure of one host can stop the store: run replicas on three hosts, and start those that are down";
     Ok((!survives).then(|| problem.to_owned()))
 }
 
@@ -179,12 +238,12 @@ fn shortage(used: Resources, nodes: &[(String, Resources)]) -> Option<String> {
     Some(format!("the running jobs take {used}, and the nodes besides {name} have {rest}: add a node"))
 }
 
-fn security(summary: &SecuritySummary) -> Option<String> {
+fn security(summary: &SecuritySummary, is_store_only: bool) -> Option<String> {
     if !summary.is_secured() {
         return Some(format!("the cluster is {}: set security.enable on every process", summary.verdict()));
     }
     let problem = "one node's certificate can obtain the secrets of all jobs: set security.node-identity on every process";
-    (!summary.has_node_identity()).then(|| problem.to_owned())
+    (!is_store_only && !summary.has_node_identity()).then(|| problem.to_owned())
 }
 
 fn on_nodes(

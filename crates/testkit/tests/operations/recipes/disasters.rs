@@ -40,10 +40,53 @@ fn lost_majority() {
     site.ok_on("10.0.0.1", "test -s /var/lib/metastore/replica-1.replaced-*/data/identity");
 }
 
+/// Two hosts lose their power, are replaced, and boot again with all their units.
+#[test]
+fn replaced_hosts_that_return_serve_nothing() {
+    let Some(site) = Site::install() else { return };
+    start_a_job(&site);
+    site.ok(&format!(
+        "printf 'name: tick\\ncron: \"@every 1s\"\\nrun:\\n  jar: {JAR}\\n  args: [finish]\\n' > tick.yaml"
+    ));
+    site.ok("metactl schedule apply -f tick.yaml; metactl --endpoints 10.0.0.1:2379 get k");
+    site.ok(&format!("cp -r {CLUSTER_DIRECTORY}/users/admin old"));
+    let old_hosts = ["10.0.0.2", "10.0.0.3"];
+    for (old, new) in old_hosts.into_iter().zip(["10.0.0.4", "10.0.0.5"]) {
+        site.cut(old);
+        site.ok_on(new, "true");
+    }
+    site.ok("sudo ip neigh flush all");
+    let printed = site.ok("metactl cluster recover --force --replace 10.0.0.2=10.0.0.4,10.0.0.3=10.0.0.5");
+    assert!(printed.contains("replica-1 on 10.0.0.1 has revision"), "{printed}");
+    site.ok("metactl cluster unfreeze --resume");
+
+    site.faults().injects("certificate is revoked");
+    let starts = |host| site.ok_on(host, "find /var/lib/metastore/jobmaster-*/work -name 'stdout*' | sort");
+    let before = old_hosts.map(starts);
+    for host in old_hosts {
+        site.soon(&format!("metactl cluster status | grep 'reason: the replaced replica-. on {host}'"));
+        site.soon(&format!(
+            "ssh {host} sudo journalctl -u metastore-replica | grep 'was replaced in a recovery'"
+        ));
+    }
+    // The hosts remember it without the survivor.
+    site.ok_on("10.0.0.1", "systemctl stop metastore-replica");
+    let old_client = "metactl --context '' --cacert old/ca.crt --cert old/tls.crt --key old/tls.key";
+    site.ok(&format!(
+        "! {old_client} --endpoints https://10.0.0.2:2379,https://10.0.0.3:2379 --command-timeout 8s put k v"
+    ));
+    for (host, before) in old_hosts.into_iter().zip(before) {
+        site.ok_on(host, "! journalctl -b -u metastore-replica | grep 'replica started' && ! pgrep -x sleep");
+        assert_eq!(starts(host), before, "{host} has started a job");
+    }
+    site.soon("metactl job list | grep RUNNING");
+}
+
 /// Each command that a restore or its list of rights can name for the time of the freeze, with arguments.
-const WHILE_FROZEN: [(&str, &str); 12] = [
+const WHILE_FROZEN: [(&str, &str); 13] = [
     ("cluster restart", "replica-2 dispatcher-1 jobmaster-2"),
     ("cluster cert renew", ""),
+    ("cluster cert revoke", "leaver"),
     ("cluster push", ""),
     ("cluster install", ""),
     ("token list", ""),
@@ -64,13 +107,14 @@ fn what_a_restore_prints_works_while_the_cluster_is_frozen() {
     site.ok(
         "metactl team add payments lee --role submitter; metactl secret put password --allow lee <<< first",
     );
-    site.ok(&format!("metactl icp create lib:1 {JAR}"));
+    site.ok(&format!("metactl icp create lib:1 {JAR}; metactl cluster cert issue leaver --role admin"));
     site.ok_on("10.0.0.2", ADD_LABEL);
     site.ok("metactl user add root --no-password; metactl user grant-role root root; metactl auth enable");
     site.ok("metactl cluster restart jobmaster-2; metactl backup save backups");
     HOSTS.into_iter().for_each(|host| site.replace_with_empty(host));
 
     let restored = site.ok("metactl cluster restore backups");
+    assert!(restored.contains("the certificates of admin, leaver are valid"), "{restored}");
     site.ok_on(
         "10.0.0.2",
         "grep '# ours' /etc/metastore/jobmaster.toml; grep 20000-20999 /etc/metastore/jobmaster.toml",

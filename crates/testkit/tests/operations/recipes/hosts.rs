@@ -58,6 +58,12 @@ impl Hosts {
         }
     }
 
+    /// Cuts a host's power.
+    pub fn cut(&self, name: &str) {
+        assert!(self.run(&["cut", name]).status.success());
+        self.booted.lock().unwrap().remove(name);
+    }
+
     /// Cuts a host's power, and deletes its disk.
     pub fn wipe(&self, name: &str) {
         assert!(self.run(&["wipe", name]).status.success());

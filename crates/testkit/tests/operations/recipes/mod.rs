@@ -5,6 +5,7 @@ mod archive;
 mod disasters;
 mod fits;
 mod hosts;
+mod installation;
 mod page;
 mod site;
 mod tls;
@@ -48,7 +49,7 @@ const SMALL_DISK: &str = "
 /// A job from before store authentication keeps running, and a new one starts.
 #[test]
 fn users_and_roles() {
-    let Some(site) = Site::install() else { return };
+    let Some(mut site) = Site::install() else { return };
     start_a_job(&site);
     site.follow("operate/secure-cluster.md#users");
     let as_alice =
@@ -57,6 +58,7 @@ fn users_and_roles() {
     site.follow("operate/secure-cluster.md#changes");
     site.ok(&format!("! {as_alice}"));
 
+    installation::connect_an_application(&mut site);
     site.follow("operate/secure-cluster.md#enable-store-authentication");
     site.soon("metactl job list | grep RUNNING");
     site.ok(&format!("metactl run submit --trigger-id after {JAR}"));
@@ -185,6 +187,7 @@ fn every_procedure_has_a_test() {
         include_str!("mod.rs"),
         include_str!("archive.rs"),
         include_str!("disasters.rs"),
+        include_str!("installation.rs"),
         include_str!("tls.rs")
     );
     let procedures = page::procedures();

@@ -39,10 +39,11 @@ pub struct Shown {
 /// The folders of the manual that have procedures.
 const FOLDERS: [&str; 2] = ["jobs", "operate"];
 /// The pages on which every `console` block belongs to a procedure.
-const FULLY_TESTED: [&str; 6] = [
+const FULLY_TESTED: [&str; 7] = [
     "operate/archive.md",
     "operate/disks.md",
     "operate/from-etcd.md",
+    "operate/install.md",
     "operate/restore.md",
     "operate/secure-cluster.md",
     "operate/tls.md",

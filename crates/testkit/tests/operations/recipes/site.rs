@@ -72,6 +72,17 @@ impl Site {
 
     /// Like [`Self::install`]. Every machine has each path of `mounts` at the second path.
     pub fn install_with(mounts: &[(&Path, &Path)]) -> Option<Self> {
+        let site = Self::with_package(mounts)?;
+        site.ok(&format!("metactl cluster init --hosts {}", HOSTS.join(",")));
+        site.ok(&format!(
+            "echo '{JAVA_SETTING}' | tee -a {CLUSTER_DIRECTORY}/processes/jobmaster-*/config.toml"
+        ));
+        site.ok("metactl cluster install");
+        Some(site)
+    }
+
+    /// Boots hosts that have the package's files, but no configs. Returns `None` after a skip.
+    pub fn with_package(mounts: &[(&Path, &Path)]) -> Option<Self> {
         let [metactl, metastored] = ["metactl", "metastored"].map(binaries::path);
         let units = binaries::root().join("deploy/systemd");
         let package = [
@@ -79,13 +90,7 @@ impl Site {
             (&metastored, Path::new("/usr/bin/metastored")),
             (&units, Path::new("/srv/systemd")),
         ];
-        let site = Self::start(&[&package[..], mounts].concat(), SET_UP_PACKAGE, "")?;
-        site.ok(&format!("metactl cluster init --hosts {}", HOSTS.join(",")));
-        site.ok(&format!(
-            "echo '{JAVA_SETTING}' | tee -a {CLUSTER_DIRECTORY}/processes/jobmaster-*/config.toml"
-        ));
-        site.ok("metactl cluster install");
-        Some(site)
+        Self::start(&[&package[..], mounts].concat(), SET_UP_PACKAGE, "")
     }
 
     /// Boots hosts that have the archive and its units, but no configs. Returns `None` after a skip.
@@ -231,6 +236,11 @@ impl Site {
     pub fn replace_with_empty(&self, host: &str) {
         self.hosts.wipe(&host_name(host));
         self.boot(host);
+    }
+
+    /// Cuts a host's power. It boots from its disk at the next command.
+    pub fn cut(&self, host: &str) {
+        self.hosts.cut(&host_name(host));
     }
 
     fn boot(&self, machine: &str) {

@@ -115,6 +115,40 @@ fn each_host_gets_only_its_own_files_and_reloads_renewed_ones() {
 }
 
 #[test]
+fn no_command_deletes_the_last_copy_of_a_key_for_secrets() {
+    let host = format!("{}\n", own_address());
+    let mut home = Home::new(false, &host, &host, "");
+    home.secure();
+    let read = |file: &str| std::fs::read_to_string(home.path(file)).unwrap();
+    let lose_directory = || {
+        let keys = read("secure/secrets.key");
+        std::fs::remove_dir_all(home.path("secure")).unwrap();
+        home.ok("metactl cluster init");
+        keys.lines().last().unwrap().to_owned()
+    };
+    let kept = || {
+        let names = entries(&home, "secrets/dispatcher-1").into_iter().filter(|name| name.contains(".kept-"));
+        names.map(|name| read(&format!("secrets/dispatcher-1/{name}"))).collect::<String>()
+    };
+    home.ok("metactl cluster push --no-wait");
+    let first = lose_directory();
+    assert_eq!(home.run("metactl cluster push --no-wait").code, 4);
+    assert_eq!(home.run("metactl cluster push --no-wait --force").code, 0);
+    assert!(read("secure/secrets.key").trim_end().ends_with(&first), "the old key goes on encrypting");
+
+    home.ok("metactl secret key add");
+    home.ok(&format!("metactl secret key remove {}", first.rsplit(' ').next().unwrap()));
+    home.ok("metactl cluster push --no-wait");
+    assert!(read("secure/secrets.key.removed").contains(&first));
+    assert!(!read("secrets/dispatcher-1/secrets.key").contains(&first) && kept().is_empty());
+
+    // The start script sends the files without a check.
+    let second = lose_directory();
+    assert!(home.run("start-cluster.sh").err.contains("keeps it in"));
+    assert!(kept().contains(&second));
+}
+
+#[test]
 fn a_replica_does_not_start_empty_beside_its_data() {
     let host = own_address();
     let mut home = Home::new(false, &format!("{host}\n"), "", "");

@@ -1,6 +1,6 @@
 //! Implements `metactl secret key`: changes a key file, or the keys of a cluster directory. It contacts no cluster.
 
-use std::path::PathBuf;
+use std::path::{Path, PathBuf};
 
 use clap::{Args, Subcommand};
 use process_kit::config::expand_path;
@@ -8,7 +8,7 @@ use serde_json::json;
 use tls_kit::secrets::KeyRing;
 
 use crate::cli::Globals;
-use crate::commands::cluster::setup::{Issuer, Location, read_keys};
+use crate::commands::cluster::setup::{Issuer, Location, REMOVED_KEY_FILE, read_keys};
 use crate::exit::{CONFLICT, CommandResult, Failure};
 use crate::show;
 
@@ -17,7 +17,7 @@ const EXAMPLES: &str = "To rotate the key:
   metactl secret reencrypt
   metactl secret key remove OLD_ID && metactl cluster push
 
-A backup can be decrypted only with the keys of its time, so keep a copy of a removed key while such a backup exists.";
+A backup can be decrypted only with the keys of its time, so a removed key moves to the file FILE.removed.";
 
 /// Change the keys that encrypt secrets.
 #[derive(Debug, Subcommand)]
@@ -78,14 +78,28 @@ impl KeyFile {
         globals: &Globals,
         change: impl Fn(&mut KeyRing) -> Result<String, Failure>,
     ) -> CommandResult {
+        // Returns the result's first sentences, and whether `removed` has changed.
+        let change = |keys: &mut KeyRing, removed: &mut KeyRing, removed_path: &Path| {
+            let (before, message) = (keys.clone(), change(keys)?);
+            if removed.copy_from(&before, |id| !keys.ids().contains(id)).is_empty() {
+                return Ok::<_, Failure>((message, false));
+            }
+            Ok((format!("{message} Older backups need it, so {} keeps it.", removed_path.display()), true))
+        };
         let (mut message, ids) = if let Some(path) = &self.file {
-            let mut keys = read_keys(path)?;
-            let message = change(&mut keys)?;
+            let removed_path = PathBuf::from(format!("{}.removed", path.display()));
+            let (mut keys, mut removed) = (read_keys(path)?, read_keys(&removed_path)?);
+            let (message, has_removed) = change(&mut keys, &mut removed, &removed_path)?;
+            if has_removed {
+                removed.save(&removed_path).map_err(|error| Failure::of_file(&removed_path, error))?;
+            }
             keys.save(path).map_err(|error| Failure::of_file(path, error))?;
             (format!("{message} Copy the file to every dispatcher."), keys.ids())
         } else {
             let (directory, mut issuer) = Issuer::open(&self.location)?;
-            let (message, ids) = (change(&mut issuer.secret_keys)?, issuer.secret_keys.ids());
+            let removed_path = directory.path().join(REMOVED_KEY_FILE);
+            let (message, _) = change(&mut issuer.secret_keys, &mut issuer.removed_keys, &removed_path)?;
+            let ids = issuer.secret_keys.ids();
             issuer.save(&directory)?;
             (format!("{message} Copy the changed files to the hosts with metactl cluster push."), ids)
         };

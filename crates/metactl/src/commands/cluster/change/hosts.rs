@@ -6,7 +6,7 @@ use std::time::Duration;
 use super::configure;
 use super::intent::Intent;
 use crate::cli::Globals;
-use crate::commands::cluster::installation::inventory::{self, KEY_FILE};
+use crate::commands::cluster::installation::inventory;
 use crate::commands::cluster::installation::survey::{Host, Survey};
 use crate::commands::cluster::installation::{Peers, Route, config, lists, same_host};
 use crate::commands::cluster::setup::{Kind, Process, Validity, members};
@@ -245,17 +245,15 @@ impl Hosts<'_> {
 
     pub fn retire(&self, process: &Process) -> Result<(), Failure> {
         let Process { name, host, kind, .. } = process;
+        let directory = self.site.directory.as_deref();
+        let key_ids = directory.map(members::key_ids).transpose()?.unwrap_or_default().join(" ");
         if self.site.systemd.is_none() {
-            return self.site.run(host, Script::Files, &["retire", name]);
+            return self.site.run(host, Script::Files, &["retire", name, &key_ids]);
         }
         let data = if *kind == Kind::Replica { "data-dir" } else { "work-dir" };
         // Only the keys that the cluster directory has provided are deleted.
-        let secrets =
-            self.site.directory.as_deref().map(|it| members::secrets_on_host(it, name)).transpose()?;
-        let keys: Vec<_> =
-            secrets.iter().flat_map(|it| ["tls.key", KEY_FILE].map(|key| format!("{it}/{key}"))).collect();
-        let mut arguments = vec!["retire_unit", kind.name(), name, self.setting(process, data)];
-        arguments.extend(keys.iter().map(String::as_str));
+        let secrets = directory.map(|it| members::secrets_on_host(it, name)).transpose()?.unwrap_or_default();
+        let arguments = ["retire_unit", kind.name(), name, self.setting(process, data), &secrets, &key_ids];
         self.site.run(host, Script::Files, &arguments)
     }
 }

@@ -16,7 +16,7 @@ use serde_json::json;
 use super::installation::survey::Survey;
 use super::installation::{in_parallel, quote};
 use super::setup::{self, Kind, Process, members};
-use super::site::{Flink, History, Release, Script, Site, SiteFlags, push::Outcome, warn};
+use super::site::{Flink, History, Release, Script, Site, SiteFlags, push::Outcome};
 use crate::cli::{Globals, duration};
 use crate::commands::maintenance::member::Members;
 use crate::exit::{CONFLICT, CommandResult, Failure};
@@ -230,15 +230,6 @@ impl<'a> Installer<'a> {
         let site = self.site;
         let (host, name) = (|it: &&Process| it.host.clone(), |it: &&Process| it.name.clone());
         let nodes = self.nodes();
-        let java = in_parallel(&nodes, |node| site.operate(&node.host, Script::Units, &["has_java"], None));
-        for (node, _) in
-            nodes.iter().zip(java).filter(|(_, found)| found.as_ref().is_ok_and(String::is_empty))
-        {
-            warn(format!(
-                "{} has no java: install Java 17, or set engine.process.java, and restart {}",
-                node.host, node.name
-            ));
-        }
         if let Some((flink, state_dir)) = flink {
             if state_dir.starts_with('/') {
                 self.check_shared(&nodes, state_dir)?;

@@ -12,7 +12,7 @@ use crate::address::without_scheme;
 use crate::cli::Globals;
 use crate::commands::cluster::installation::inventory::KEY_FILE;
 use crate::commands::cluster::installation::same_host;
-use crate::commands::cluster::setup::{Process, read_keys};
+use crate::commands::cluster::setup::{Process, members, read_keys};
 use crate::exit::Failure;
 use crate::show::one_line;
 
@@ -32,6 +32,8 @@ pub struct Origin<'a> {
     pub lost_packages: &'a [String],
     /// The hosts that got a config from the cluster directory.
     pub new_configs: &'a BTreeSet<String>,
+    /// True if no host has kept its files, so that an older copy of the cluster directory would go unnoticed.
+    pub has_lost_revocations: bool,
     pub stamp: String,
 }
 
@@ -49,8 +51,12 @@ pub struct Findings {
     undecryptable: Vec<String>,
     /// The jobs with `on-lost-store: keep`. No other job keeps its owner in a restore.
     kept_jobs: Vec<String>,
-    /// Each deployment, with how it goes on.
+    /// Each stateful deployment, with how it goes on.
     deployments: Vec<(String, &'static str)>,
+    /// True if a deployment is a Flink application.
+    needs_flink: bool,
+    /// The users whose certificates are valid according to the cluster directory.
+    certified_users: Vec<String>,
 }
 
 impl Findings {
@@ -86,10 +92,16 @@ impl Findings {
         }
         if found.is_frozen {
             found.kept_jobs = view.keys::<JobOwnerKey>()?.iter().map(|key| key.job.to_string()).collect();
-            let deployments = view.all::<DeploymentKey>()?.into_iter();
-            found.deployments =
-                deployments.map(|(key, record)| (key.name, record.describe_restore())).collect();
+            for (key, record) in view.all::<DeploymentKey>()? {
+                let desired = record.generation(record.desired);
+                found.needs_flink |=
+                    desired.is_some_and(|generation| generation.run.options.is_application());
+                if record.is_stateful() {
+                    found.deployments.push((key.name, record.describe_restore()));
+                }
+            }
         }
+        found.certified_users = members::valid_users(directory)?;
         Ok(found)
     }
 }
@@ -103,6 +115,7 @@ fn is_same(process: &Process, name: &str, address: Option<&str>) -> bool {
 /// Returns one line for each thing to check, the most urgent first.
 pub fn items(origin: &Origin<'_>, restored: &Restored, found: &Findings) -> Vec<String> {
     let source = origin.name;
+    let once_unfrozen = if found.is_frozen { " after you unfreeze" } else { "" };
     let mut items = Vec::new();
     let mut add = |names: &[&String], text: &dyn Fn(String) -> String| {
         if !names.is_empty() {
@@ -110,9 +123,10 @@ pub fn items(origin: &Origin<'_>, restored: &Restored, found: &Findings) -> Vec<
         }
     };
     add(&Vec::from_iter(&found.absent_hosts), &|hosts| {
+        let danger = if found.is_frozen { ", or its jobs may run twice" } else { "" };
         format!(
-            "the processes on {hosts} were not stopped: keep the host off, or its jobs may run twice; after you \
-             unfreeze, replace it with metactl cluster replace"
+            "the processes on {hosts} were not stopped: keep the host off{danger}; replace it with metactl cluster \
+             replace{once_unfrozen}"
         )
     });
     add(&Vec::from_iter(&found.unlisted), &|nodes| {
@@ -137,7 +151,7 @@ pub fn items(origin: &Origin<'_>, restored: &Restored, found: &Findings) -> Vec<
             "the jobs {jobs} never move: if their node's disk was lost, end them with metactl job cancel --force"
         )
     });
-    if !found.deployments.is_empty() {
+    if found.needs_flink {
         add(&Vec::from_iter(&found.without_flink), &|nodes| {
             format!(
                 "Flink is missing on {nodes}: if they are to run applications, add it with metactl cluster install --flink"
@@ -156,10 +170,13 @@ pub fn items(origin: &Origin<'_>, restored: &Restored, found: &Findings) -> Vec<
             format!("{} {list} {outcome}", if names.len() == 1 { "deployment" } else { "each deployment of" })
         });
     }
+    if origin.has_lost_revocations {
+        items.extend(revived_certificates(&found.certified_users));
+    }
     items.extend(origin.losses.iter().cloned());
     items.extend(restored.decisions.iter().cloned());
     items.push(format!(
-        "the cluster has a new id: save a backup after you unfreeze, and a new copy of the cluster directory; no schedule \
+        "the cluster has a new id: save a backup{once_unfrozen}, and a new copy of the cluster directory; no schedule \
          deletes the backups of cluster {}",
         origin.cluster_id
     ));
@@ -170,6 +187,17 @@ pub fn items(origin: &Origin<'_>, restored: &Restored, found: &Findings) -> Vec<
         ));
     }
     items.iter().map(|item| one_line(item)).collect()
+}
+
+/// Names the users' certificates that a restored cluster accepts. Revocations are in the cluster directory, and in no backup.
+pub fn revived_certificates(users: &[String]) -> Option<String> {
+    (!users.is_empty()).then(|| {
+        format!(
+            "the certificates of {} are valid: if you revoked one after this copy of the cluster directory was made, run \
+             metactl cluster cert revoke and metactl cluster push again",
+            enumerate(&Vec::from_iter(users))
+        )
+    })
 }
 
 /// Joins the first names, and counts the others.
@@ -207,13 +235,22 @@ mod tests {
             "{plain:#?}"
         );
 
+        assert!(!plain.concat().contains("unfreeze"), "{plain:#?}");
+
+        let found = Findings { certified_users: vec!["admin".into(), "lee".into()], ..Findings::default() };
+        assert_eq!(list(&found), plain, "a host has shown that the directory is current");
+        let origin = Origin { has_lost_revocations: true, ..journal.origin() };
+        assert!(
+            items(&origin, journal.restored.as_ref().unwrap(), &found)[1].contains("of admin, lee are valid")
+        );
+
         let troubled = list(&Findings {
             absent_hosts: ["10.0.0.3".to_owned()].into(),
             undecryptable: (1..=10).map(|number| format!("s{number}")).collect(),
             deployments: vec![
-                ("a".into(), "has no state"),
+                ("a".into(), "continues"),
                 ("b".into(), "is blocked"),
-                ("c".into(), "has no state"),
+                ("c".into(), "continues"),
             ],
             ..Findings::default()
         });
@@ -221,6 +258,6 @@ mod tests {
             troubled[0].contains("10.0.0.3 were not stopped") && troubled[1].contains("s8 and 2 more:"),
             "{troubled:#?}"
         );
-        assert_eq!(troubled[3..5], ["each deployment of a, c has no state", "deployment b is blocked"]);
+        assert_eq!(troubled[3..5], ["each deployment of a, c continues", "deployment b is blocked"]);
     }
 }

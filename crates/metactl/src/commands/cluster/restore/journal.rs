@@ -131,11 +131,15 @@ impl Journal {
             revision: self.backup.revision,
             first_revision: self.first_revision,
             losses: vec![format!(
-                "every change after {} is lost: apply it again after you unfreeze",
+                "every change after {} is lost: apply it again",
                 show::time(self.backup.created_ms)
             )],
             lost_packages: &self.backup.missing,
             new_configs: &self.new_configs,
+            has_lost_revocations: self
+                .restored
+                .as_ref()
+                .is_some_and(|restored| restored.hosts.iter().all(|host| self.new_configs.contains(host))),
             stamp: self.stamp(),
         }
     }

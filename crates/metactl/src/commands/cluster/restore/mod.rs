@@ -36,6 +36,7 @@ use clap::Args;
 use process_kit::config::expand_path;
 use serde_json::json;
 
+pub(super) use self::checklist::revived_certificates;
 use self::hosts::Hosts;
 use self::journal::{Chosen, Journal, Restored};
 pub use self::recover::Recover;

@@ -13,7 +13,8 @@ use crate::commands::cluster::installation::survey::Data;
 use crate::commands::cluster::installation::{
     Entry, Home, Layout, Output, Peers, Route, absolute_path, settings,
 };
-use crate::commands::cluster::setup::{Kind, Process};
+use crate::commands::cluster::restore::revived_certificates;
+use crate::commands::cluster::setup::{Kind, Process, members};
 use crate::exit::Failure;
 
 /// What a restore leaves to do.
@@ -57,6 +58,9 @@ pub fn run(script: &mut Script, layout: &Layout, peers: Peers, backup: &str) -> 
              security",
         ));
     }
+    // The scripts have just replaced the hosts' revocations with the directory's.
+    let users = peers.directory.map(members::valid_users).transpose()?.unwrap_or_default();
+    remaining_steps.extend(revived_certificates(&users).map(|text| format!("to decide: {text}")));
     let is_frozen = printed.contains("metactl cluster unfreeze");
     if is_frozen {
         remaining_steps.push(

@@ -87,6 +87,14 @@ impl Directory {
         fs::read_to_string(&path).map_err(|error| Failure::of_file(&path, error))
     }
 
+    /// Like [`Self::read`], for a file that may be missing.
+    pub fn read_if_present(&self, file: &str) -> Result<Option<String>, Failure> {
+        match self.path.join(file).try_exists() {
+            Ok(false) => Ok(None),
+            _ => self.read(file).map(Some),
+        }
+    }
+
     /// Writes `files`, which include [`state::FILE`].
     pub fn commit(&self, files: &[NewFile]) -> Result<(), Failure> {
         self.stage(files).and_then(|()| self.decide()).and_then(|()| self.complete()).map_err(|error| {

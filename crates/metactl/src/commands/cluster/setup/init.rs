@@ -11,19 +11,21 @@ use super::directory::Directory;
 use super::hosts::{self, Hosts};
 use super::issuer::{Issuer, Validity};
 use super::location::{Location, home};
+use super::members::change_for_copying;
 use super::state::{DATA_DIR, Kind, Process, SECRETS_DIR, State, User, UserRole};
-use super::survival::{Placement, Survival};
+use super::survival::Placement;
 use crate::cli::Globals;
 use crate::exit::{CONFLICT, CommandResult, Failure, OK};
 use crate::show;
 
 const EXAMPLES: &str = "Examples:
+  metactl cluster init --replicas 10.0.0.1,10.0.0.2,10.0.0.3      the metastorage alone
   metactl cluster init --hosts 10.0.0.1,10.0.0.2,10.0.0.3
   metactl cluster init --hosts a,b,c,d,e      replicas on a, b and c, dispatchers on d and e, jobs on all
   metactl cluster init --replicas a,b,c --dispatchers a,b --jobmasters d,e --rest-names jobs.example.com
   metactl cluster init          read the hosts from conf/REPLICAS, DISPATCHERS and JOB_MASTERS
 
-It prints which failures of hosts the jobs will survive. Then run metactl cluster install, or start-cluster.sh.";
+It prints which failures of hosts the cluster will survive. Then run metactl cluster install, or start-cluster.sh.";
 
 /// The flags of `cluster init`.
 #[derive(Debug, Args)]
@@ -77,14 +79,14 @@ impl Init {
 
         let dir = directory.path();
         let [ca, context] = ["ca.crt", &context].map(|file| dir.join(file).display().to_string());
-        let survival = Placement::of(&added).survival();
+        let placement = Placement::of(&added);
         if globals.json() {
             show::json_line(
-                &json!({ "dir": dir.to_string_lossy(), "ca": ca, "context": context, "processes": added, "layout": survival }),
+                &json!({ "dir": dir.to_string_lossy(), "ca": ca, "context": context, "processes": added, "layout": placement.survival() }),
             )?;
             return Ok(OK);
         }
-        table(&added, survival.as_ref())?;
+        table(&added, &placement)?;
         show::line(format!("ca={ca}\ncontext={context}"))?;
         show::line(format!(
             "{} holds the keys of the CA and of secrets: back it up, and keep it off the servers.",
@@ -95,11 +97,11 @@ impl Init {
 }
 
 /// Prints the new processes, and what the whole cluster survives with them.
-fn table(processes: &[Process], survival: Option<&Survival>) -> std::io::Result<()> {
+fn table(processes: &[Process], placement: &Placement) -> std::io::Result<()> {
     let row =
         |process: &Process| vec![process.name.clone(), process.kind.name().to_owned(), process.address()];
     show::table(&["name", "role", "address"], &processes.iter().map(row).collect::<Vec<_>>())?;
-    survival.into_iter().flat_map(Survival::lines).try_for_each(show::line)
+    placement.lines().into_iter().try_for_each(show::line)
 }
 
 /// The flags of `cluster add-host`.
@@ -121,15 +123,16 @@ impl AddHost {
             ));
         }
         let (directory, mut issuer) = Issuer::open(&self.location)?;
-        let added = self.hosts.add_to(&mut issuer.state)?;
+        let added =
+            change_for_copying(&directory, &mut issuer, |issuer| self.hosts.add_to(&mut issuer.state))?;
         added.iter().try_for_each(|process| issuer.add_process(process, self.validity))?;
-        let survival = Placement::of(&issuer.state.processes).survival();
+        let placement = Placement::of(&issuer.state.processes);
         issuer.save(&directory)?;
         if globals.json() {
-            show::json_line(&json!({ "processes": added, "layout": survival }))?;
+            show::json_line(&json!({ "processes": added, "layout": placement.survival() }))?;
             return Ok(OK);
         }
-        table(&added, survival.as_ref())?;
+        table(&added, &placement)?;
         for replica in added.iter().filter(|process| process.kind == Kind::Replica) {
             let (name, peer) = (&replica.name, replica.second_address().unwrap_or_default());
             show::line(format!("Before you start {name}, run: metactl member add {name} --peer {peer}"))?;
@@ -152,7 +155,6 @@ pub struct RemoveHost {
 impl RemoveHost {
     pub fn run(self, globals: &Globals) -> CommandResult {
         let (directory, mut issuer) = Issuer::open(&self.location)?;
-        let state = &mut issuer.state;
         let address = hosts::parse(&self.target).ok();
         let is_meant = |process: &&Process| {
             let is_there = |(_, host, port): &(_, String, Option<u16>)| {
@@ -160,12 +162,16 @@ impl RemoveHost {
             };
             process.name == self.target || address.as_ref().is_some_and(is_there)
         };
-        let removed: Vec<_> = state.processes.iter().filter(is_meant).map(|it| it.name.clone()).collect();
-        state.remove(&removed);
+        let removed: Vec<_> =
+            issuer.state.processes.iter().filter(is_meant).map(|it| it.name.clone()).collect();
+        change_for_copying(&directory, &mut issuer, |issuer| {
+            issuer.state.remove(&removed);
+            Ok(())
+        })?;
         if removed.is_empty() {
             return Err(Failure::not_found(format!("the cluster has no host or process {:?}", self.target)));
         }
-        if state.of_kind(Kind::Replica).next().is_none() {
+        if issuer.state.of_kind(Kind::Replica).next().is_none() {
             return Err(Failure::new(CONFLICT, "the cluster would have no replica: add another one first"));
         }
         issuer.save(&directory)?;

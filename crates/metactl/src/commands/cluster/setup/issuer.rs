@@ -11,7 +11,7 @@ use tls_kit::secrets::KeyRing;
 
 use super::directory::{Directory, NewFile};
 use super::location::Location;
-use super::render::{self, KEY_FILE};
+use super::render::{self, KEY_FILE, REMOVED_KEY_FILE};
 use super::state::{self, Certificate, Kind, Process, State, User};
 use crate::cli::duration;
 use crate::exit::Failure;
@@ -43,6 +43,8 @@ pub struct Issuer {
     pub state: State,
     /// The keys that encrypt secrets. A directory of an earlier release has none.
     pub secret_keys: KeyRing,
+    /// The keys that dispatchers no longer get.
+    pub removed_keys: KeyRing,
     /// The trusted CAs and their certificates, by number.
     authorities: BTreeMap<u32, (Ca, String)>,
     files: Vec<NewFile>,
@@ -51,7 +53,8 @@ pub struct Issuer {
 impl Issuer {
     /// Starts a cluster that has no CA yet.
     pub fn new(state: State) -> Self {
-        Self { state, secret_keys: KeyRing::default(), authorities: BTreeMap::new(), files: Vec::new() }
+        let (secret_keys, removed_keys, authorities, files) = Default::default();
+        Self { state, secret_keys, removed_keys, authorities, files }
     }
 
     /// Loads a cluster directory with the keys of its CAs.
@@ -59,6 +62,7 @@ impl Issuer {
         let (directory, state) = Directory::open(location)?;
         let mut issuer = Self::new(state);
         issuer.secret_keys = read_keys(&directory.path().join(KEY_FILE))?;
+        issuer.removed_keys = read_keys(&directory.path().join(REMOVED_KEY_FILE))?;
         for &number in &issuer.state.trusted {
             let (cert, key) = (directory.read(&ca_file(number, "crt"))?, ca_file(number, "key"));
             let ca = Ca::load(cert.as_bytes(), directory.read(&key)?.as_bytes())
@@ -173,9 +177,15 @@ impl Issuer {
             // A revoked dispatcher may be in other hands, so it gets no new key.
             let trusted = self.state.of_kind(Kind::Dispatcher).filter(|it| !self.state.is_revoked(&it.name));
             let copies = trusted.map(|it| format!("processes/{}/{KEY_FILE}", it.name));
+            // A host deletes a key only if the new file has its id.
+            let removed = self.removed_keys.ids().into_iter().map(|id| format!("# removed: {id}\n"));
+            let text = removed.chain([self.secret_keys.to_file()]).collect::<String>();
             for path in copies.chain([KEY_FILE.to_owned()]).collect::<Vec<_>>() {
-                self.write(path, self.secret_keys.to_file());
+                self.write(path, text.clone());
             }
+        }
+        if !self.removed_keys.ids().is_empty() {
+            self.write(REMOVED_KEY_FILE.to_owned(), self.removed_keys.to_file());
         }
         self.write("PROCESSES".to_owned(), render::inventory(&self.state));
         let state =

@@ -1,6 +1,6 @@
 //! Reads and changes the processes of a cluster directory for the commands that change a running cluster.
 //!
-//! Unlike `add-host` and `remove-host`, each change can be repeated.
+//! Each public change can be repeated, unlike `add-host` and `remove-host`.
 
 use std::path::{Path, PathBuf};
 
@@ -10,7 +10,7 @@ use super::directory::Directory;
 use super::issuer::{Issuer, Validity, read_keys};
 use super::location::Location;
 use super::render;
-use super::state::{Process, State, UserRole};
+use super::state::{Kind, Process, State, UserRole};
 use crate::exit::Failure;
 
 fn state(directory: &Path) -> Result<State, Failure> {
@@ -55,7 +55,7 @@ pub fn find_unknown(
     let revoked = pki::revoked_serials(list.as_bytes()).unwrap_or_default();
     // An older key may have been removed on purpose, but not the one that encrypts.
     let newest_key = KeyRing::parse(keys).unwrap_or_default().ids().pop();
-    let known_keys = read_keys(&directory.join(render::KEY_FILE))?.ids();
+    let known_keys = key_ids(directory)?;
     Ok(if own.first().is_some_and(|identity| find(&identity.serial).is_none()) {
         Some("a certificate")
     } else if revoked.iter().any(|serial| !find(serial).is_some_and(|it| it.revoked)) {
@@ -63,6 +63,32 @@ pub fn find_unknown(
     } else {
         newest_key.filter(|id| !known_keys.contains(id)).map(|_| "a key for secrets")
     })
+}
+
+/// The ids of the keys for secrets that the directory has, including the removed ones.
+pub fn key_ids(directory: &Path) -> Result<Vec<String>, Failure> {
+    let ids = |file| read_keys(&directory.join(file)).map(|keys| keys.ids());
+    Ok([ids(render::KEY_FILE)?, ids(render::REMOVED_KEY_FILE)?].concat())
+}
+
+/// Adds the keys of dispatchers that the directory lacks, and returns their ids. The newest of them goes on encrypting.
+pub fn adopt_keys(directory: &Path, found: &[KeyRing]) -> Result<Vec<String>, Failure> {
+    let (known, (directory, mut issuer)) = (key_ids(directory)?, Issuer::open(&Location::at(directory))?);
+    let adopt = |keys| issuer.secret_keys.copy_from(keys, |id| !known.contains(id));
+    let adopted: Vec<_> = found.iter().flat_map(adopt).collect();
+    if !adopted.is_empty() {
+        issuer.save(&directory)?;
+    }
+    Ok(adopted)
+}
+
+/// The users whose certificates the directory has not revoked, and that have not expired.
+pub fn valid_users(directory: &Path) -> Result<Vec<String>, Failure> {
+    let (state, now) = (state(directory)?, crate::show::now_ms() / 1000);
+    let is_valid = |name: &String| {
+        state.certificates.iter().any(|it| it.name == *name && !it.revoked && it.not_after > now)
+    };
+    Ok(state.users.iter().map(|user| user.name.clone()).filter(is_valid).collect())
 }
 
 /// The context of `admin`, or else of another administrator, whose certificate is valid, and whose files are still here.
@@ -110,7 +136,7 @@ pub fn edit_config(
 ) -> Result<(), Failure> {
     let (directory, mut issuer) = Issuer::open(&Location::at(directory))?;
     let file = format!("processes/{name}/config.toml");
-    let Some(text) = directory.read(&file).ok().and_then(|text| edit(&text)) else { return Ok(()) };
+    let Some(text) = directory.read_if_present(&file)?.and_then(|text| edit(&text)) else { return Ok(()) };
     issuer.write(file, text);
     issuer.save(&directory)
 }
@@ -157,14 +183,51 @@ pub fn relocate(directory: &Path, moved: &[Process], validity: Validity) -> Resu
 /// Applies a change, and updates the addresses in those files of users that have not been edited.
 fn change(directory: &Path, apply: impl FnOnce(&mut Issuer) -> Result<(), Failure>) -> Result<(), Failure> {
     let (directory, mut issuer) = Issuer::open(&Location::at(directory))?;
+    with_user_files(&directory, &mut issuer, apply)?;
+    issuer.save(&directory)
+}
+
+/// Like [`change`], for an open directory. It also updates each config's list of replicas, unless that has been edited, for an
+/// operator who copies the configs to the hosts.
+pub(super) fn change_for_copying<T>(
+    directory: &Directory,
+    issuer: &mut Issuer,
+    apply: impl FnOnce(&mut Issuer) -> Result<T, Failure>,
+) -> Result<T, Failure> {
+    let before = issuer.state.processes.clone();
+    let lists = |state: &State| {
+        [Kind::Replica, Kind::Dispatcher]
+            .map(|kind| render::replica_list(state, kind))
+            .map(|(key, list)| format!("{key} = {list}"))
+    };
+    let old_lists = lists(&issuer.state);
+    let result = with_user_files(directory, issuer, apply)?;
+    let new_lists = lists(&issuer.state);
+    for process in &before {
+        let file = format!("processes/{}/config.toml", process.name);
+        let Some(text) = directory.read_if_present(&file)? else { continue };
+        let edited =
+            old_lists.iter().zip(&new_lists).fold(text.clone(), |text, (old, new)| text.replace(old, new));
+        if edited != text && issuer.state.processes.contains(process) {
+            issuer.write(file, edited);
+        }
+    }
+    Ok(result)
+}
+
+fn with_user_files<T>(
+    directory: &Directory,
+    issuer: &mut Issuer,
+    apply: impl FnOnce(&mut Issuer) -> Result<T, Failure>,
+) -> Result<T, Failure> {
     let files =
         |state: &State| state.users.iter().map(|user| render::user_file(state, user)).collect::<Vec<_>>();
     let before = files(&issuer.state);
-    apply(&mut issuer)?;
+    let result = apply(issuer)?;
     for ((file, old), (_, new)) in before.into_iter().zip(files(&issuer.state)) {
         if directory.read(&file).is_ok_and(|text| text == old) {
             issuer.write(file, new);
         }
     }
-    issuer.save(&directory)
+    Ok(result)
 }

@@ -22,6 +22,7 @@ pub use init::{AddHost, Init, RemoveHost};
 pub use issuer::{Issuer, Validity, read_keys};
 pub use location::{Location, home, is_default, is_directory, remember};
 pub use names::reserve_certificate_names;
+pub use render::REMOVED_KEY_FILE;
 pub use rotate::RotateCa;
 pub use state::{Kind, Process};
 pub use survival::{Placement, Survival};

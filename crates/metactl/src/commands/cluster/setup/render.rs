@@ -16,6 +16,8 @@ const CONFIG_HEAD: &str = "\
 
 /// The name of the file with the keys for secrets, in the cluster directory and beside each dispatcher's certificate.
 pub const KEY_FILE: &str = "secrets.key";
+/// The file of the cluster directory with the keys that were removed. Older backups need them.
+pub const REMOVED_KEY_FILE: &str = "secrets.key.removed";
 
 /// These are below the ports that Linux gives to outgoing connections.
 const FLINK_PORTS: Range<u16> = 20_000..32_000;
@@ -43,14 +45,12 @@ pub fn config(state: &State, process: &Process) -> String {
         set(&format!("listen.{name}"), json!(format!("{interface}:{port}")));
         set(&format!("advertise.{name}"), json!(format!("{}:{port}", process.host)));
     }
-    let replicas = state.of_kind(Kind::Replica);
+    let (key, replicas) = replica_list(state, process.kind);
+    set(key, replicas);
     if process.kind == Kind::Replica {
-        let member = |replica: &Process| Some(format!("{}={}", replica.name, replica.second_address()?));
-        set("cluster.initial", replicas.filter_map(member).collect());
         set("data-dir", path(&data));
         set("auto-compaction.periodic", json!("1h"));
     } else {
-        set("store.endpoints", replicas.map(Process::address).collect());
         set("work-dir", path(&data.join("work")));
         set("job.sandbox.hidden-paths", json!([path(&state.secrets_dir), path(&state.data_dir)]));
     }
@@ -74,6 +74,16 @@ pub fn config(state: &State, process: &Process) -> String {
     // JSON's strings, booleans and arrays are valid TOML.
     let lines: Vec<_> = keys.iter().map(|(key, value)| format!("{key} = {value}\n")).collect();
     format!("{CONFIG_HEAD}{}", lines.concat())
+}
+
+/// The key with which a process of this kind finds the replicas, and its value.
+pub fn replica_list(state: &State, kind: Kind) -> (&'static str, Value) {
+    let replicas = state.of_kind(Kind::Replica);
+    if kind != Kind::Replica {
+        return ("store.endpoints", replicas.map(Process::address).collect());
+    }
+    let member = |replica: &Process| Some(format!("{}={}", replica.name, replica.second_address()?));
+    ("cluster.initial", replicas.filter_map(member).collect())
 }
 
 /// Gives each node of a host its own range. No firewall needs one on loopback, where several clusters may share it.

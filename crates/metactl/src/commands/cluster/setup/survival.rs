@@ -100,6 +100,24 @@ impl Placement {
         })
     }
 
+    /// Returns how many hosts may fail, whichever they are, while the store keeps its quorum.
+    pub fn tolerated_by_store(&self) -> usize {
+        self.until_quorum_is_lost(Vec::new()).len().saturating_sub(1)
+    }
+
+    /// Returns the lines for people: those of [`Survival`], or one about the store if the cluster has only replicas.
+    pub fn lines(&self) -> Vec<String> {
+        if !self.dispatchers.is_empty() || !self.nodes.is_empty() {
+            return self.survival().iter().flat_map(Survival::lines).collect();
+        }
+        let hosts = BTreeSet::from_iter(&self.replicas).len();
+        vec![match self.tolerated_by_store() {
+            0 => "layout: the failure of one host can stop the store".to_owned(),
+            1 => format!("layout: if any one of the {hosts} hosts fails, the store keeps serving"),
+            count => format!("layout: if any {count} of the {hosts} hosts fail, the store keeps serving"),
+        }]
+    }
+
     fn has_quorum_without(&self, failed: &[String]) -> bool {
         self.replicas.iter().filter(|host| !failed.contains(host)).count() > self.voters / 2
     }

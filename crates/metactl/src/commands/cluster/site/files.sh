@@ -6,28 +6,46 @@ set_aside() {
   [ ! -e "$1" ] || mv -T "$1" "${1%/*}/removed-$2-$(date +%s)" || echo "warning: delete $1 before you reuse it" >&2
 }
 
+# keep_unknown_keys FILE IDS: before a file with keys for secrets is replaced or deleted, keeps a copy of it if the text
+# IDS lacks the id of one of its keys. That may be the key's last copy.
+keep_unknown_keys() {
+  [ -f "$1" ] || return 0
+  sed 's/#.*//' "$1" | tr -cs 'A-Za-z0-9+/=' '\n' | while read -r key || [ -n "$key" ]; do
+    [ -n "$key" ] || continue
+    case $2 in *"$(printf %s "$key" | base64 -d 2> /dev/null | sha256sum | cut -c -8)"*) continue ;; esac
+    kept=$1.kept-$(sha256sum < "$1" | cut -c -8)
+    cp -p "$1" "$kept"
+    sync "$kept"
+    echo "warning: $(uname -n) has a key for secrets that the cluster directory lacks, and keeps it in $kept" >&2
+    break
+  done
+}
+
 lists() {
   unpack "$home/conf/.lists"
   mv -f "$home/conf/.lists"/* "$home/conf/"
   rmdir "$home/conf/.lists"
 }
 
-# retire NAME
+# retire NAME KEY-IDS
 retire() {
   "$home/bin/process.sh" stop "$1"
+  keep_unknown_keys "$home/secrets/$1/secrets.key" "$2"
   rm -f "$home/secrets/$1/tls.key" "$home/secrets/$1/secrets.key"
   data=${METASTORE_DATA:-$home/data}
   [ "${data%%/*}" != '~' ] || [ -e "$data" ] || data=$HOME${data#?}
   set_aside "$data/$1" "$1"
 }
 
-# retire_unit ROLE NAME DATA [KEY-FILE]...
+# retire_unit ROLE NAME DATA [SECRETS-DIRECTORY KEY-IDS]
 retire_unit() {
   systemctl disable --quiet --now "metastore-$1"
   config=$METASTORE_UNITS/$1.toml name=$2
   case $3 in /*) set_aside "${3%/}" "$name" ;; esac
-  shift 3
-  rm -f -- "$@"
+  if [ -n "${4:-}" ]; then
+    keep_unknown_keys "$4/secrets.key" "$5"
+    rm -f -- "$4/tls.key" "$4/secrets.key"
+  fi
   mv "$config" "$config.removed-$name"
 }
 
@@ -63,6 +81,8 @@ install_secrets() {
   (umask 077 && unpack "$staged")
   [ -s "$staged/PROCESSES" ] || die 'the files have not arrived completely'
   sums=$(cd "$staged" && sha256sum -- *)
+  key_ids=$(sed -n 's/.*#//p' "$staged/secrets.key" 2> /dev/null || true)
+  [ ! -e "$staged/secrets.key" ] || [ -L "$2/secrets.key" ] || keep_unknown_keys "$2/secrets.key" "$key_ids"
   # A certificate follows its key.
   for file in crl.pem ca.crt secrets.key tls.key tls.crt; do
     if [ ! -e "$staged/$file" ] || [ -L "$2/$file" ] || cmp -s "$staged/$file" "$2/$file"; then
@@ -80,7 +100,10 @@ install_secrets() {
   sync "$2"
   # An earlier start-cluster.sh --push has left the keys in the archive, where no unit reads them.
   unused=$home/secrets/${2##*/}
-  [ "$(realpath -m "$unused")" = "$(realpath "$2")" ] || rm -f "$unused/tls.key" "$unused/secrets.key"
+  if [ "$(realpath -m "$unused")" != "$(realpath "$2")" ]; then
+    keep_unknown_keys "$unused/secrets.key" "$key_ids"
+    rm -f "$unused/tls.key" "$unused/secrets.key"
+  fi
   shift 2
   for pair in "$@"; do
     file=${pair%%=*} path=${pair#*=}

@@ -163,7 +163,8 @@ impl Site {
         self.directory.as_deref().ok_or_else(|| {
             Failure::usage(
                 "this needs the cluster directory: run the command as the user who has it, or name it with --dir or \
-                 METASTORE_SECURE_DIR; for a new cluster, 'metactl cluster init' writes one",
+                 METASTORE_SECURE_DIR; for a new cluster, 'metactl cluster init' writes one; if it is lost, see \
+                 'Replace a lost cluster directory' in the manual",
             )
         })
     }
@@ -242,8 +243,9 @@ impl Site {
         self.operate(&process.host, Script::Files, &arguments, Some(&input)).map(drop)
     }
 
-    /// Gives a unit its TLS files, its directories and, last, its first config.
+    /// Gives a unit its Java, its TLS files, its directories and, last, its first config.
     pub fn configure_unit(&self, process: &Process, text: &str) -> Result<(), Failure> {
+        self.provide_java(process, text)?;
         let mut directories = Vec::new();
         let lines = text.lines().filter_map(|line| line.split_once('='));
         for (_, value) in

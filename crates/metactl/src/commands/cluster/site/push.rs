@@ -11,6 +11,7 @@ use std::time::{Duration, Instant};
 use futures_util::future::join_all;
 use records::record::SecurityStatus;
 use records::{Scope, keys::NodeKey};
+use tls_kit::secrets::KeyRing;
 use tokio::net::TcpStream;
 
 use super::loaded::{self, Fingerprints};
@@ -23,7 +24,7 @@ use crate::commands::cluster::setup::{Kind, Process, members};
 use crate::commands::maintenance::quorum::{Census, security_at};
 use crate::context::Settings;
 use crate::exit::{CONFLICT, Failure};
-use crate::show::one_line;
+use crate::show::{Progress, one_line};
 
 /// The keys of a config that name TLS files, and those files.
 const TLS_FILES: [(&str, &str); 4] = [
@@ -65,6 +66,39 @@ impl Site {
         }
     }
 
+    /// Returns the content of a process's certificate, revocations and keys for secrets on its host.
+    fn read_secrets(&self, survey: &Survey, process: &Process) -> Result<[String; 3], Failure> {
+        let Process { name, host, .. } = process;
+        let files =
+            self.operate(host, Script::Files, &["show_secrets", &self.secrets(survey, process)?], None)?;
+        match files.split('\0').collect::<Vec<_>>()[..] {
+            [certificate, list, keys, ..] => Ok([certificate, list, keys].map(str::to_owned)),
+            _ => Err(Failure::failed(format!("cannot read the files of {name} on {host}"))),
+        }
+    }
+
+    /// Copies the dispatchers' keys for secrets into the cluster directory, if that lacks them, so that a forced push leaves
+    /// every secret readable. A revoked dispatcher may be in other hands, and must not choose a key.
+    pub fn adopt_keys(&self, survey: &Survey, processes: &[&Process]) -> Result<(), Failure> {
+        let directory = self.cluster_directory()?;
+        let (revoked, mut dispatchers) = (members::revoked(directory)?, processes.to_vec());
+        dispatchers.retain(|it| {
+            it.kind == Kind::Dispatcher && survey.host(&it.host).is_some() && !revoked.contains(&it.name)
+        });
+        let read = |process: &&Process| self.read_secrets(survey, process).map(|[.., keys]| keys);
+        let files = in_parallel(&dispatchers, read).into_iter().collect::<Result<Vec<_>, _>>()?;
+        // A host keeps a file that does not parse.
+        let found: Vec<_> = files.iter().filter_map(|keys| KeyRing::parse(keys).ok()).collect();
+        let adopted = members::adopt_keys(directory, &found)?;
+        if !adopted.is_empty() {
+            Progress::new().line(format!(
+                "saved the dispatchers' key {} for secrets in the cluster directory: update your copy of it",
+                adopted.join(", ")
+            ));
+        }
+        Ok(())
+    }
+
     /// Fails if a host has files that the cluster directory does not know. A push would then undo a revocation, delete a
     /// key for secrets, or take over another cluster.
     pub fn check_newest(&self, survey: &Survey, processes: &[&Process]) -> Result<(), Failure> {
@@ -74,18 +108,15 @@ impl Site {
             if survey.host(host).is_none() {
                 return Ok(());
             }
-            let files =
-                self.operate(host, Script::Files, &["show_secrets", &self.secrets(survey, process)?], None)?;
-            let [certificate, list, keys, ..] = files.split('\0').collect::<Vec<_>>()[..] else {
-                return Err(Failure::failed(format!("cannot read the files of {name} on {host}")));
-            };
-            let Some(unknown) = members::find_unknown(directory, certificate, list, keys)? else {
+            let [certificate, list, keys] = self.read_secrets(survey, process)?;
+            let Some(unknown) = members::find_unknown(directory, &certificate, &list, &keys)? else {
                 return Ok(());
             };
             let reason = format!(
                 "{name} on {host} has {unknown} that {} does not know: that directory is an older copy, or belongs to \
-                 another cluster; use the current one, or replace the hosts' files with metactl cluster push --force",
-                directory.display()
+                 another cluster; use the current one, or if that is lost, run metactl cluster push {}--force",
+                directory.display(),
+                if self.systemd.is_some() { "--systemd " } else { "" }
             );
             Err(Failure::new(CONFLICT, reason))
         };
@@ -165,8 +196,14 @@ impl Site {
         let (listed, revoked) = (members::listed(directory)?, members::revoked(directory)?);
         let expected =
             listed.first().map(|process| loaded::expected(directory, &process.name)).transpose()?;
-        let mut found = registered(&globals).await.unwrap_or_default();
-        if let Ok(census) = Census::take(&globals).await {
+        let (registered, census) = (registered(&globals).await, Census::take(&globals).await);
+        // A push must work without a quorum.
+        if !revoked.is_empty() && (registered.is_err() || census.is_err()) {
+            let text = "the store does not respond, so a process that the cluster directory lacks may accept revoked certificates";
+            eprintln!("warning: {text}; push again later");
+        }
+        let mut found = registered.unwrap_or_default();
+        if let Ok(census) = census {
             for (member, _) in census.members.iter().filter(|(member, _)| !member.name.is_empty()) {
                 found.insert(
                     member.name.clone(),

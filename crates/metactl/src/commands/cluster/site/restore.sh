@@ -134,10 +134,14 @@ accepts() {
   [ "$status" != 0 ] || echo yes
 }
 
-# last_write DATA WAL: prints when the files of a replica were last written, in Unix seconds, if it has been a member.
-last_write() {
-  [ -e "$1/identity" ] || has_files "$1/checkpoints" || return 0
-  find "$1/" ${2:+"$2/"} -type f -printf '%Ts\n' | sort -n | tail -n 1
+# has_identity DATA: prints yes if a replica has started there.
+has_identity() { if [ -e "$1/identity" ] || has_files "$1/checkpoints"; then echo yes; fi; }
+
+# stored_revision DATA: prints the revision of a stopped replica, or `none` if it has no state. It prints nothing if the
+# replica runs, or if the host's release does not report the revision.
+stored_revision() {
+  as "$(unit_user replica)" "$server" salvage "$1" 2>&1 > /dev/null |
+    sed -n 's/^the state has revision //p; s/.*no checkpoint and no log entry is readable.*/none/p'
 }
 
 # salvage DATA: saves the state of a stopped replica, with its whole log applied, and describes it. DATA stays as it is.

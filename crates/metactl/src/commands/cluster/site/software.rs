@@ -1,12 +1,13 @@
-//! Puts a release or a Flink on a host, from this machine or from another host.
+//! Puts a release, a Java or a Flink on a host, from this machine or from another host.
 
 use std::io::{self, Write};
 use std::process::Stdio;
 
-use super::{Release, Script, Site};
-use crate::commands::cluster::installation::{Input, Terminal, survey::Host};
+use super::{Release, Script, Site, warn};
+use crate::commands::cluster::installation::{ConfigFile, Input, Terminal, survey::Host};
 use crate::commands::cluster::setup::Process;
 use crate::exit::Failure;
+use crate::show::one_line;
 
 impl Site {
     /// Copies a release beside a host's software, and checks the configs of `processes` with it.
@@ -40,6 +41,24 @@ impl Site {
         self.receive(host, found.has_package, &files)?;
         self.run(host, Script::Software, &["staged", found.release.as_deref().unwrap_or("unknown")])?;
         self.install(host)
+    }
+
+    /// Gives the host of a new node a Java, unless `config` names one. A failure is only a warning.
+    pub fn provide_java(&self, process: &Process, config: &str) -> Result<(), Failure> {
+        let names_java =
+            ConfigFile::parse(config).is_ok_and(|config| config.text("engine.process.java").is_some());
+        if !process.runs_jobs() || names_java {
+            return Ok(());
+        }
+        let Process { name, host, .. } = process;
+        let cause = self.operate(host, Script::Software, &["provide_java"], None)?;
+        if !cause.is_empty() {
+            let cause = one_line(cause.trim_end());
+            warn(format!(
+                "{host} has no Java, and {cause}; install Java 17, or set engine.process.java, and restart {name}"
+            ));
+        }
+        Ok(())
     }
 
     /// Puts a Flink into `path` on the host of a node, unless one is there, and adds the plugin.

@@ -123,28 +123,32 @@ install_package() {
   rm -r "$cache/staged"
 }
 
-# A host that has a config is being upgraded. Another one also gets the recommended Java, if it has none.
-needs_java() {
-  ! command -v java > /dev/null && [ -z "$(find "$METASTORE_UNITS" -maxdepth 1 -name '*.toml' 2> /dev/null)" ]
-}
-
 install_deb() {
-  set -- --no-install-recommends
-  if needs_java; then
-    apt-get update -o Acquire::Retries=0 || true
-    set -- --install-recommends
-  fi
   # needrestart would restart the host's other services.
-  DEBIAN_FRONTEND=noninteractive NEEDRESTART_SUSPEND=1 apt-get install --yes --quiet --reinstall --allow-downgrades "$@" \
+  DEBIAN_FRONTEND=noninteractive NEEDRESTART_SUSPEND=1 apt-get install --yes --quiet --reinstall --allow-downgrades --no-install-recommends \
     -o DPkg::Lock::Timeout=300 -o DPkg::Options::=--force-confold ./package.deb < /dev/null
 }
 
 install_rpm() {
-  if needs_java && command -v dnf > /dev/null && ! rpm --quiet --query metastore; then
-    dnf install --assumeyes ./package.rpm
+  if command -v dnf > /dev/null && ! rpm --quiet --query metastore; then
+    dnf install --assumeyes --setopt=install_weak_deps=False ./package.rpm
   else
     rpm --upgrade --replacepkgs --oldpackage package.rpm
   fi
+}
+
+# Installs the Java that the package recommends, unless the host has one. Prints the cause if the host still has none.
+provide_java() {
+  ! command -v java > /dev/null || return 0
+  has_package || { echo 'the archive does not install one' && return 0; }
+  if dpkg-query --show metastore > /dev/null 2>&1; then
+    apt-get update -o Acquire::Retries=0 > /dev/null 2>&1 || true
+    set -- env DEBIAN_FRONTEND=noninteractive NEEDRESTART_SUSPEND=1 apt-get satisfy --yes --quiet --no-install-recommends \
+      -o DPkg::Lock::Timeout=300 "$(dpkg-query --show --showformat '${Recommends}' metastore)"
+  else
+    set -- dnf install --assumeyes "$(rpm --query --recommends metastore || true)"
+  fi
+  log=$("$@" < /dev/null 2>&1) || printf 'its installation has failed: %s\n' "$(printf '%s\n' "$log" | tail -n 1)"
 }
 
 # Prints the directory with the JARs of Flink's plugin.

@@ -129,8 +129,6 @@ use_shared() {
 # forget_shared ROLE DIRECTORY NAME
 forget_shared() { as "$(unit_user "$1")" rm -rf "$2/$3"; }
 
-has_java() { ! command -v java > /dev/null || echo yes; }
-
 # Prints a line for each JobManager and TaskManager: its role, its job, and the hexadecimal ports on which other hosts reach it.
 flink_ports() {
   grep -lszE '^org\.apache\.flink\..*(ClusterEntryPoint|TaskManagerRunner)$' /proc/[0-9]*/cmdline | while read -r file; do

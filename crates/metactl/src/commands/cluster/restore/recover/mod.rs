@@ -213,6 +213,7 @@ async fn complete(globals: &Globals, recovery: &mut Recovery<'_>, journal: &mut 
         losses: consequences(&choice, &journal.moves),
         lost_packages: &lost_packages,
         new_configs: &journal.new_configs,
+        has_lost_revocations: false,
         stamp: journal.stamp(),
     };
     started.print(globals, directory, &origin, &restored, json!(survivor.name))
@@ -224,7 +225,9 @@ fn consequences(Choice { survivor, .. }: &Choice, moves: &Moves) -> Vec<String> 
         "writes that had not reached {name} are lost, even if they were acknowledged: check the last changes before the outage"
     )];
     lines.extend(survivor.losses.iter().map(|loss| format!("the disk of {name} was damaged: {loss}")));
-    lines.extend(moves.iter().map(|(old, new)| format!("{new} has replaced {old}: give your clients the new address, and wipe {old} before it joins the network again")));
+    lines.extend(moves.iter().map(|(old, new)| {
+        format!("{new} has replaced {old}: give your clients the new address, and wipe {old} if it returns")
+    }));
     lines
 }
 

@@ -23,6 +23,8 @@ use crate::exit::{CONFLICT, Failure};
 use crate::show;
 
 const OTHER_SOURCES: &str = "name another replica with --from, or use metactl cluster restore --abandon";
+const PREFER_BACKUP: &str =
+    "if metactl backup list shows a backup with a higher revision, metactl cluster restore loses less";
 
 pub struct Recovery<'a> {
     pub flags: &'a Recover,
@@ -47,14 +49,33 @@ impl Recovery<'_> {
     pub async fn check(&self, before: &[Process]) -> Result<(), Failure> {
         self.check_no_quorum().await?;
         self.hosts().check_ports(before)?;
-        for (replica, written_ms) in self.survivors()? {
-            let Process { name, host, .. } = replica;
-            self.installer
-                .progress
-                .line(format!("{name} on {host} has data, last written {} ago", show::age(written_ms)));
+        for replica in self.survivors()? {
+            let state = self.describe_state(replica).await?;
+            self.installer.progress.line(format!("{} on {} {state}", replica.name, replica.host));
         }
+        self.installer.progress.line(PREFER_BACKUP);
         self.software_source()?;
         self.installer.check_occupants()
+    }
+
+    /// Says how far a replica has come. The times of its files would not, because every start writes some.
+    async fn describe_state(&self, replica: &Process) -> Result<String, Failure> {
+        let store = store::through(&self.administrator, &[replica]);
+        let reported = match self.installer.survey.running(replica).zip(store.endpoints.first()) {
+            Some((_, endpoint)) => status_of(&store, endpoint).await.ok().and_then(|status| status.header),
+            None => None,
+        };
+        if let Some(header) = reported.filter(|header| header.cluster_id != 0) {
+            return Ok(format!("has revision {}", header.revision));
+        }
+        let hosts = self.hosts();
+        let stored = hosts.operate(replica, &["stored_revision", hosts.directories(replica)?[0]], None)?;
+        Ok(match stored.trim() {
+            "none" => "has no data".to_owned(),
+            "" => "reports no revision, and may have no data: see journalctl -u metastore-replica there"
+                .to_owned(),
+            revision => format!("has revision {}", show::one_line(revision)),
+        })
     }
 
     async fn check_no_quorum(&self) -> Result<(), Failure> {
@@ -83,8 +104,8 @@ impl Recovery<'_> {
         Ok(())
     }
 
-    /// Returns the replicas that have data, each with the time of its last write. Fails if that data could not be kept.
-    fn survivors(&self) -> Result<Vec<(&Process, u64)>, Failure> {
+    /// Returns the replicas that may have data. Fails if that data could not be kept.
+    fn survivors(&self) -> Result<Vec<&Process>, Failure> {
         let hosts = self.hosts();
         let mut survivors = Vec::new();
         for replica in hosts.replicas().into_iter().filter(|replica| hosts.config(replica).is_some()) {
@@ -94,9 +115,9 @@ impl Recovery<'_> {
                     .operate(replica, &[operation, data, wal], None)
                     .map_err(|failure| failure.with_context(&replica.host))
             };
-            if let Ok(seconds) = on_host("last_write")?.trim().parse::<u64>() {
+            if !on_host("has_identity")?.is_empty() {
                 on_host("inspect")?;
-                survivors.push((replica, seconds * 1000));
+                survivors.push(replica);
             }
         }
         if survivors.is_empty() {
@@ -106,7 +127,7 @@ impl Recovery<'_> {
             ));
         }
         if let Some(name) = &self.flags.from {
-            survivors.retain(|(replica, _)| replica.name == *name);
+            survivors.retain(|replica| replica.name == *name);
             if survivors.is_empty() {
                 return Err(Failure::usage(format!("--from {name}: no replica of that name has data")));
             }
@@ -208,7 +229,7 @@ impl Recovery<'_> {
     /// Saves the state of each stopped survivor beside its data, and chooses one.
     pub fn choose(&self) -> Result<Choice, Failure> {
         self.installer.progress.line("read the survivors' data");
-        let salvaged = in_parallel(&self.survivors()?, |(replica, _)| self.salvage(replica));
+        let salvaged = in_parallel(&self.survivors()?, |replica| self.salvage(replica));
         let mut survivors =
             salvaged.into_iter().filter_map(Result::transpose).collect::<Result<Vec<_>, _>>()?;
         if survivors.is_empty() {

@@ -6,6 +6,7 @@ use std::os::unix::fs::DirBuilderExt as _;
 use std::path::Path;
 
 use serde_json::json;
+use tls_kit::secrets::KeyRing;
 
 use super::{Machine, say};
 use crate::commands::cluster::installation::inventory::{self, KEY_FILE, PROCESS_FILES};
@@ -84,8 +85,29 @@ fn receive(staged: &Path) -> io::Result<()> {
     files.try_for_each(|file| File::open(staged.join(file))?.sync_all())
 }
 
+/// Keeps a copy of the keys in `old` if the `new` file lacks the id of one, as `site/files.sh` does. That may be the last copy.
+fn keep_unknown_keys(old: &Path, new: &Path) -> io::Result<()> {
+    if !old.exists() || !new.exists() {
+        return Ok(());
+    }
+    let (old_bytes, new_text) = (fs::read(old)?, fs::read_to_string(new)?);
+    let keys = KeyRing::parse(&String::from_utf8_lossy(&old_bytes));
+    if keys.is_ok_and(|keys| keys.ids().iter().all(|id| new_text.contains(id))) {
+        return Ok(());
+    }
+    let kept = old.with_file_name(format!("{KEY_FILE}.kept-{:08x}", rand::random::<u32>()));
+    fs::copy(old, &kept)?;
+    File::open(&kept)?.sync_all()?;
+    say(format!(
+        "warning: a host has a key for secrets that the cluster directory lacks, and keeps it in {}",
+        kept.display()
+    ));
+    Ok(())
+}
+
 /// Moves the changed files into place. The directory itself stays, because running jobs have a mount over it.
 fn publish(staged: &Path, directory: &Path, secrets: &Path) -> io::Result<()> {
+    keep_unknown_keys(&directory.join(KEY_FILE), &staged.join(KEY_FILE))?;
     for file in PROCESS_FILES.into_iter().chain([KEY_FILE]) {
         let (from, to) = (staged.join(file), directory.join(file));
         if from.exists() && fs::read(&to).ok() != Some(fs::read(&from)?) {
