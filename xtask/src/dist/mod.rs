@@ -104,7 +104,7 @@ pub fn lay_out(root: &Path, built: &Path, plugin_jars: &[PathBuf], tree: &Path) 
         copy(&root.join(file), &tree.join(file))?;
     }
     // The sources of earlier releases, which tests lay out too, lack some of these files.
-    for file in ["CHANGELOG.md", "SECURITY.md", "DESIGN.md", "DECISIONS.md", "TESTING.md"] {
+    for file in ["CHANGELOG.md", "UPGRADING.md", "SECURITY.md", "DESIGN.md", "DECISIONS.md", "TESTING.md"] {
         if root.join(file).exists() {
             copy(&root.join(file), &tree.join(file))?;
         }

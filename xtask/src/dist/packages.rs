@@ -111,10 +111,19 @@ fn lay_out(archive: &Path, tree: &Path) -> anyhow::Result<()> {
         copy_tree(&archive.join(part), &share.join("metastore").join(part))?;
     }
     copy(&archive.join("bin/get-flink.sh"), &share.join("metastore/get-flink.sh"))?;
-    ["docs", "README.md", "CHANGELOG.md", "SECURITY.md", "DESIGN.md", "DECISIONS.md", "TESTING.md"]
-        .iter()
-        .filter(|part| archive.join(part).exists())
-        .try_for_each(|part| copy_tree(&archive.join(part), &share.join("doc/metastore").join(part)))
+    [
+        "docs",
+        "README.md",
+        "CHANGELOG.md",
+        "UPGRADING.md",
+        "SECURITY.md",
+        "DESIGN.md",
+        "DECISIONS.md",
+        "TESTING.md",
+    ]
+    .iter()
+    .filter(|part| archive.join(part).exists())
+    .try_for_each(|part| copy_tree(&archive.join(part), &share.join("doc/metastore").join(part)))
 }
 
 fn debian_architecture() -> anyhow::Result<String> {
