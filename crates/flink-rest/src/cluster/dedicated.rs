@@ -3,7 +3,7 @@
 use http::Method;
 
 use super::{Cluster, ClusterError};
-use crate::responses::Applications;
+use crate::responses::{Applications, JobStatus};
 
 /// The frame that is on a stack of the JobManager while main() runs.
 const MAIN_FRAME: &str = "PackagedProgram.callMainMethod";
@@ -14,10 +14,15 @@ impl Cluster {
         Ok(self.get("/jobmanager/thread-dump").await?.to_string().contains(MAIN_FRAME))
     }
 
-    /// True if the JobManager reports that its application has ended, which it does since Flink 2.3.
+    /// Returns the status of the JobManager's application. Flink reports none before 2.3.
+    pub async fn application_status(&self) -> Result<Option<JobStatus>, ClusterError> {
+        let overview: Option<Applications> = self.find("/applications/overview").await?;
+        Ok(overview.and_then(|overview| overview.applications.first().map(|application| application.status)))
+    }
+
+    /// True if the JobManager reports that its application has ended. False is no proof that it has not.
     pub async fn has_application_ended(&self) -> bool {
-        let overview: Applications = self.read("/applications/overview").await.unwrap_or_default();
-        overview.applications.first().is_some_and(|application| application.status.is_terminal())
+        self.application_status().await.is_ok_and(|status| status.is_some_and(|status| status.is_terminal()))
     }
 
     /// Makes the JobManager delete its high availability data, and exit.

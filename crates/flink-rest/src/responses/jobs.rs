@@ -103,6 +103,7 @@ responses! {
     #[serde(rename_all = "kebab-case")]
     struct JobOverview {
         jid: String,
+        name: Option<String>,
         state: JobStatus,
         /// When the state of one of its tasks last changed.
         last_modification: Option<u64>,

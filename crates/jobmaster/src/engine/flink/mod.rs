@@ -37,6 +37,9 @@ use self::pace::Pace;
 use crate::config::HostConfig;
 use crate::config::flink::FlinkSettings;
 
+/// How often the name of a job is requested before it counts as unknown.
+const NAME_REQUESTS: usize = 10;
+
 /// Interval between polls of the cluster's job list.
 pub(crate) const PERIOD: Duration = Duration::from_secs(1);
 /// How long polling continues after this node's last Flink job, because an interrupted submission may still arrive.
@@ -208,6 +211,23 @@ impl Flink {
     /// The state of one job, or `None` if the cluster says that it has no such job.
     pub(crate) async fn status(&self, job: &JobId) -> Result<Option<JobStatus>, ClusterError> {
         self.cluster.job_status(job.as_str()).await
+    }
+
+    /// Returns the name of a job, or `None` if that stays unknown. Flink 1.20 fails to describe a job that has no graph,
+    /// so it reads the overview.
+    pub(crate) async fn job_name(&self, job: &JobId) -> Option<String> {
+        for _ in 0..NAME_REQUESTS {
+            match self.cluster.job_overviews().await {
+                Ok(jobs) => {
+                    if let Some(found) = jobs.into_iter().find(|found| found.jid == job.as_str()) {
+                        return found.name;
+                    }
+                }
+                Err(error) => tracing::warn!(%error, "failed to read the name of the job"),
+            }
+            sleep(PERIOD).await;
+        }
+        None
     }
 
     async fn cancel_late_jobs(&self, cancelled: &mut CancelledJobs, jobs: &Jobs) {

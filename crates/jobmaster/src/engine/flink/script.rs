@@ -52,8 +52,10 @@ pub(crate) fn failure_trace(dir: &AttemptDir) -> Option<String> {
     FAILURE.read(dir)
 }
 
+/// A script whose status cannot be read may have steps left.
 pub(crate) fn status(dir: &AttemptDir) -> Option<Status> {
-    match STATUS.read(dir)?.as_str() {
+    let Ok(text) = STATUS.try_read(dir) else { return Some(Status::Running) };
+    match text?.as_str() {
         "running" => Some(Status::Running),
         "finished" => Some(Status::Finished),
         "failed" => Some(Status::Failed),

@@ -15,7 +15,7 @@ use super::observer::{ClusterObserver, Observation};
 use super::report::CACHE_MARGIN;
 use super::rescale;
 use crate::engine::failure;
-use crate::engine::flink::{Flink, script};
+use crate::engine::flink::{Flink, PERIOD, script};
 use crate::job::owner::Owner;
 use crate::job::stop_reason::StopReason;
 
@@ -27,6 +27,9 @@ const DEPARTURE_TIME: Duration = Duration::from_secs(10);
 
 /// The longest time by which the end of a failed job waits for its cause.
 const MAX_CACHE_WAIT: Duration = Duration::from_secs(10);
+
+/// How often the request for the cause of a failure is repeated if it gets no response.
+const CAUSE_RETRIES: usize = 5;
 
 /// Follows one job, on a session cluster or in its own JobManager.
 pub(super) struct Monitor<'a> {
@@ -156,8 +159,8 @@ impl<'a> Monitor<'a> {
         {
             return false;
         }
-        let details = self.flink.cluster.job_details(self.owner.id.as_str()).await.unwrap_or_default();
-        details.name.is_none_or(|name| name.ends_with(script::FIRST_OF_SEVERAL))
+        // A job whose name is unknown may be the first of several, and the failure claims no more than that.
+        self.flink.job_name(&self.owner.id).await.is_none_or(|name| name.ends_with(script::FIRST_OF_SEVERAL))
     }
 
     /// If the job was cancelled, is out of time, lost a package or has no TaskManager, cancels it on the cluster
@@ -217,7 +220,15 @@ impl<'a> Monitor<'a> {
 
 /// Returns why a job has failed on Flink.
 pub(super) async fn failure_cause(owner: &Owner, flink: &Flink) -> Exit {
-    match read_failure(flink, owner.id.as_str()).await {
+    let mut found = read_failure(flink, owner.id.as_str()).await;
+    // The class of the cause decides whether the job has started.
+    for _ in 0..CAUSE_RETRIES {
+        if matches!(found, Err(ClusterError::Silent(_))) {
+            sleep(PERIOD).await;
+            found = read_failure(flink, owner.id.as_str()).await;
+        }
+    }
+    match found {
         Ok((class, text)) => Exit { class: Some(class), text: owner.masked(&text).await, ..Exit::default() },
         Err(error) => failure(
             ExitClass::Failed,

@@ -98,18 +98,22 @@ pub(super) async fn cache_time(flink: &Flink, job: &Job) -> Result<Duration, Clu
 }
 
 /// Returns the directory of a job's checkpoints: that of the recorded one, or the one that is configured.
-pub(super) async fn checkpoint_directory(flink: &Flink, id: &JobId, job: &Job) -> Option<String> {
+pub(super) async fn checkpoint_directory(
+    flink: &Flink,
+    id: &JobId,
+    job: &Job,
+) -> Result<Option<String>, ClusterError> {
     if let Some(recorded) = job.snapshots().checkpoint {
-        return Some(recorded.path?.rsplit_once("/chk-")?.0.to_owned());
+        return Ok(recorded.path.and_then(|path| Some(path.rsplit_once("/chk-")?.0.to_owned())));
     }
     // An application's JobManager has recorded its newest state in the store, and is dead by now.
     if job.membership().is_none() || job.role() != JobRole::SessionJob {
-        return None;
+        return Ok(None);
     }
-    let is_renamed = flink.cluster.about().await.ok()?.has_renamed_checkpoint_keys();
+    let is_renamed = flink.cluster.about().await?.has_renamed_checkpoint_keys();
     let keys = if is_renamed { &DIRECTORY_KEYS[..] } else { &DIRECTORY_KEYS[1..] };
-    let parents = configured(flink, job, keys).await.ok()?;
-    Some(format!("{}/{id}", parents.first()?.trim_end_matches('/')))
+    let parents = configured(flink, job, keys).await?;
+    Ok(parents.first().map(|parent| format!("{}/{id}", parent.trim_end_matches('/'))))
 }
 
 /// Returns the values of a setting in the job's run, and then those in its JobManager's configuration.

@@ -339,8 +339,11 @@ impl<'a> SnapshotTracker<'a> {
         // Others read the statistics too. Only a deployment, which restores from them, waits for that.
         let report = match if is_member && self.was_created { Some(ended_at) } else { self.read_at } {
             Some(since) => self.report_since(since, None).await?,
-            // A job that failed to initialize has no statistics.
-            None => Some(self.report().await.unwrap_or_default()),
+            None => match self.report().await {
+                // A job that failed to initialize has no statistics.
+                Err(ClusterError::Refused { .. }) => Some(Report::default()),
+                report => Some(report?),
+            },
         };
         let Some(report) = report else { return self.note_forgotten().await };
         // The adaptive scheduler has no statistics either, for a job that ends between two executions.
@@ -367,7 +370,11 @@ impl<'a> SnapshotTracker<'a> {
 
     /// Handles a job that the cluster does not have. If this node sees its checkpoints, it looks for the last one.
     pub async fn note_forgotten(&mut self) -> Result<(), ClusterError> {
-        let directory = report::checkpoint_directory(self.flink, &self.owner.id, &self.known).await;
+        let directory = match report::checkpoint_directory(self.flink, &self.owner.id, &self.known).await {
+            // The cluster will not name the directory, however often it is asked.
+            Err(ClusterError::Refused { status, .. }) if status.is_client_error() => None,
+            directory => directory?,
+        };
         let on_disk = blocking(move || disk::newest_checkpoint(&directory?)).await;
         self.write(Observed::Forgotten { never_ran: !self.was_created, on_disk }).await;
         Ok(())

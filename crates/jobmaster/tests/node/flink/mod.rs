@@ -7,6 +7,7 @@ mod deployment;
 mod election;
 pub mod fake;
 mod faults;
+mod main_outcomes;
 mod parameters;
 mod release;
 mod replacements;

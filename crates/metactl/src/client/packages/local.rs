@@ -45,6 +45,8 @@ const MAX_TIMEOUT: Duration = Duration::from_secs(3600);
 /// How often a file's create may fail on its coordinator, which the dispatcher chooses at random each time.
 const MAX_CREATES: usize = 8;
 const BUSY_POLL: Duration = Duration::from_millis(500);
+/// The directory among a run's files that extends the node's Flink.
+const FLINK_HOME: &str = "flink-home";
 
 /// An entry of `classpath` or `files`.
 #[derive(Debug, Clone, PartialEq, Eq)]
@@ -79,13 +81,19 @@ impl Input {
     fn place(&self) -> String {
         let parts = Vec::from_iter(self.text.split('/').filter(|part| !["", "."].contains(part)));
         let is_inside = !self.text.starts_with('/') && !parts.contains(&"..");
-        match parts.iter().rposition(|part| ["flink-home", ".."].contains(part)) {
+        match parts.iter().rposition(|part| [FLINK_HOME, ".."].contains(part)) {
+            // Nodes look for this directory only at the top, and several jobs may share it.
+            Some(start) if parts[start] == FLINK_HOME => parts[start..].join("/"),
             _ if is_inside => parts.join("/"),
-            // Nodes look for this directory, which several jobs may share.
-            Some(start) if parts[start] != ".." => parts[start..].join("/"),
             _ => parts.last().copied().unwrap_or_default().to_owned(),
         }
     }
+}
+
+/// Returns the directory `flink-home` that a file is in, if that is not at the top of the working directory.
+fn nested_flink_home(path: &str) -> Option<&str> {
+    let start = path.find(&format!("/{FLINK_HOME}/"))?;
+    Some(&path[..=start + FLINK_HOME.len()])
 }
 
 /// The packages of a run's local files, which are not deployed yet.
@@ -139,6 +147,13 @@ impl RunPackages {
                             "files: two files would be {} in the working directory",
                             file.path
                         )));
+                    }
+                    if let Some(nested) = content.files.iter().find_map(|file| nested_flink_home(&file.path))
+                    {
+                        let nested = show::one_line(nested);
+                        eprintln!(
+                            "warning: Flink will not use {nested}: list that directory itself in files"
+                        );
                     }
                     packages.add(client, path, content).await?
                 }
@@ -348,10 +363,17 @@ mod tests {
             ("conf/", "conf"),
             ("../conf/a", "a"),
             ("../shared/flink-home/lib", "flink-home/lib"),
+            ("shared/flink-home", "flink-home"),
             ("/etc/krb5.conf", "krb5.conf"),
         ] {
             assert_eq!(Input { text: text.into(), path: None }.place(), place);
         }
+    }
+
+    #[test]
+    fn a_flink_home_inside_a_listed_directory_is_noticed() {
+        assert_eq!(nested_flink_home("shared/flink-home/lib/a.jar"), Some("shared/flink-home"));
+        assert_eq!(nested_flink_home("flink-home/lib/a.jar"), None);
     }
 
     #[test]

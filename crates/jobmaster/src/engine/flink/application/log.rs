@@ -127,9 +127,20 @@ fn explain_output(process: &Process, stdout: &str, stderr: &str) -> Exit {
         return refused(format!("the JVM of the {} failed to start: {cause}", process.name));
     }
     // A start script reports its errors there.
-    let last: Vec<&str> = stderr.lines().filter(|line| !line.starts_with(JVM_WARNING)).collect();
-    let last = last[last.len().saturating_sub(3)..].join("\n");
-    refused(format!("the {} has exited\n{last}", process.name).trim_end().to_owned())
+    refused(format!("the {} has exited\n{}", process.name, last_messages(stderr)).trim_end().to_owned())
+}
+
+/// Returns the last lines that a process has written to its error output.
+pub(crate) fn last_errors(dir: &AttemptDir) -> String {
+    last_messages(&logs::last_lines(dir.path(), "stderr", SEARCHED_LINES))
+}
+
+/// Leaves out the frames of stack traces.
+fn last_messages(stderr: &str) -> String {
+    let is_message =
+        |line: &&str| ![JVM_WARNING, "\tat ", "\t... "].iter().any(|start| line.starts_with(start));
+    let messages = Vec::from_iter(stderr.lines().filter(is_message));
+    messages[messages.len().saturating_sub(3)..].join("\n")
 }
 
 /// Returns why the JVM has rejected its options. It reports that in either stream, depending on the option.

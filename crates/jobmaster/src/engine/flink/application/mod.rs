@@ -10,6 +10,7 @@ mod local_dirs;
 pub(crate) mod local_state;
 pub(crate) mod log;
 mod log4j;
+pub(crate) mod main_report;
 pub(crate) mod metrics;
 mod own_home;
 pub(crate) mod ports;
@@ -258,7 +259,11 @@ impl Start<'_> {
             vec!["--job-id".into(), self.id.to_string(), "--jars".into(), format!("local://{jar}")];
         if let Some(class) = &self.job.spec.entry_class {
             check_class_name(class).map_err(|reason| failure(ExitClass::NoEntryClass, reason))?;
-            args.push(format!("--job-classname={class}"));
+            let is_wrapped = main_report::wrapped_class(self.job, home).is_some();
+            args.push(format!(
+                "--job-classname={}",
+                if is_wrapped { main_report::WRAPPER_CLASS } else { class }
+            ));
         }
         args.extend(Restore { mode: None, ..Restore::of(&self.job.spec) }.flags());
         args.push("--".into());
@@ -314,6 +319,8 @@ impl Start<'_> {
         all.extend(reporter);
         all.extend(standby::settings(role, self.dir));
         all.extend(script::report_settings(self.job, self.dir));
+        let main_class = member.task_manager.is_none().then(|| main_report::wrapped_class(self.job, home));
+        all.extend(main_report::settings(main_class.flatten(), self.dir));
         all.extend(graph::settings(self.job, self.dir, &node.installations.state_dir));
         all.extend(self.private_dir_settings(node)?);
         let is_chosen = all.contains_key(attached::KEY) || installation.contains_key(attached::KEY);

@@ -37,8 +37,14 @@ impl Start<'_> {
     pub(super) fn own_home(&self) -> Result<OwnHome, LaunchError> {
         let mut own = OwnHome::default();
         for package in self.job.file_packages() {
-            let root = self.package_dir(package)?.join(DIRECTORY);
-            for file in self.files_of(package)? {
+            let directory = self.package_dir(package)?;
+            let (root, files) = (directory.join(DIRECTORY), self.files_of(package)?);
+            let mut paths = files.iter().filter_map(|file| file.strip_prefix(&directory).ok());
+            if let Some(nested) = paths.find(|path| path.iter().skip(1).any(|part| part == DIRECTORY)) {
+                let (job, path) = (self.id, nested.display());
+                tracing::warn!(%job, %path, "ignoring a flink-home that is not at the top of its package");
+            }
+            for file in files {
                 let Ok(path) = file.strip_prefix(&root) else { continue };
                 own.add(path, &file).map_err(|reason| {
                     failure(

@@ -51,6 +51,8 @@ pub struct Memory {
     pub omitted_field: Option<&'static str>,
     /// Flink's description of a restart strategy that the program sets.
     pub restart_strategy: Option<&'static str>,
+    /// main() throws an `Error`. As in Flink 1.20, the job in its place is listed, but has no details.
+    pub lists_stand_in: bool,
     pub is_shut_down: bool,
 }
 
@@ -201,7 +203,9 @@ async fn overview(State(flink): Shared) -> Json<Value> {
         let tasks = json!({
             "total": 2, "running": 2, "created": 0, "scheduled": 0, "deploying": 0, "initializing": 0, "finished": 0,
         });
-        json!({ "jid": id.as_str(), "state": flink.state(id), "last-modification": modified, "tasks": tasks })
+        let name = memory.executions.contains_key(id).then_some("contract");
+        let name = if memory.lists_stand_in { Some("(application driver)") } else { name };
+        json!({ "jid": id.as_str(), "name": name, "state": flink.state(id), "last-modification": modified, "tasks": tasks })
     };
     Json(json!({ "jobs": flink.ids().iter().map(row).collect::<Value>() }))
 }

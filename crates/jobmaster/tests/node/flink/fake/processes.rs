@@ -32,6 +32,10 @@ pub struct Processes {
     live: Mutex<BTreeMap<(JobId, String), CancellationToken>>,
     /// What the next JobManagers report of their job's graph.
     pub graph: Mutex<Value>,
+    /// The file in which each application's JobManager reports on main(), and the exit code that ends that process.
+    mains: Mutex<BTreeMap<JobId, (String, &'static str)>>,
+    /// True if the main() of the next JobManagers throws an `Error`.
+    pub lacks_class: Mutex<bool>,
     /// How many standbys have taken over.
     pub promotions: Mutex<u32>,
     /// While a test holds this, only `taskmanager-1` registers.
@@ -54,7 +58,8 @@ impl Processes {
             ("lib/flink-dist-2.3.0.jar", ""),
             (
                 "lib/metastore-flink-ha-2.3.jar",
-                "metastore/flink/Hold.class metastore/flink/GraphReport.class metastore/flink/Standby.class",
+                "metastore/flink/Hold.class metastore/flink/GraphReport.class metastore/flink/Standby.class \
+                 metastore/flink/Program.class",
             ),
         ] {
             let path = home.join(name);
@@ -67,6 +72,8 @@ impl Processes {
             clusters: Default::default(),
             live: Default::default(),
             graph: json!({}).into(),
+            mains: Default::default(),
+            lacks_class: false.into(),
             promotions: 0.into(),
             later_task_managers: Default::default(),
         });
@@ -94,6 +101,17 @@ impl Processes {
 
     pub fn kill(&self, application: &JobId, name: &str) {
         self.live.lock()[&(application.clone(), name.to_owned())].cancel();
+    }
+
+    pub fn report_main(&self, application: &JobId, report: &str) {
+        fs::write(&self.mains.lock()[application].0, report).unwrap();
+    }
+
+    /// Ends the JobManager after a last report on its main().
+    pub fn exit(&self, application: &JobId, report: &str, code: &'static str) {
+        self.report_main(application, report);
+        self.mains.lock().get_mut(application).unwrap().1 = code;
+        self.kill(application, "jobmanager");
     }
 
     async fn run(self: Arc<Self>, mut connection: TcpStream) {
@@ -142,10 +160,13 @@ impl Processes {
             std::future::pending().await
         };
         let exit_code = tokio::select! {
-            () = work => "0\n",
-            () = killed.cancelled() => "137\n",
+            () = work => "0",
+            () = killed.cancelled() => "137",
             _ = lines.next_line() => "",
         };
+        let main = if name == "jobmanager" { self.mains.lock().remove(&id) } else { None };
+        let exit_code = main.map(|(_, code)| code).filter(|code| !code.is_empty()).unwrap_or(exit_code);
+        let exit_code = if exit_code.is_empty() { String::new() } else { format!("{exit_code}\n") };
         self.kv.revoke(lease);
         flink.memory().task_managers.remove(&name);
         self.live.lock().remove(&(id, name));
@@ -161,6 +182,9 @@ impl Processes {
         mut submission: Submission,
     ) {
         flink.memory().is_hung = false;
+        let report_file = submission.settings["high-availability.metastore.main.report-file"].clone();
+        self.mains.lock().insert(id.clone(), (report_file, ""));
+        self.report_main(id, "returned");
         let is_recovered =
             flink.memory().executions.get_mut(id).map(|execution| execution.restart()).is_some();
         let is_held = submission.savepoint.as_deref() == Some(HELD_BACK);
@@ -178,7 +202,10 @@ impl Processes {
         if is_held {
             submission.savepoint = self.until_released(id).await;
         }
-        if !is_recovered {
+        if *self.lacks_class.lock() {
+            flink.memory().lists_stand_in = true;
+            flink.set(id, "FAILED");
+        } else if !is_recovered {
             flink.submit(id, submission);
         }
         while !flink.memory().is_shut_down {

@@ -24,6 +24,7 @@ final class Services extends Adapter {
         addresses = new Addresses(backend.store);
         deadTaskManagers = new DeadTaskManagers(backend.store);
         SqlScript.prepare(backend, configuration);
+        Program.prepare(backend, configuration);
         if (backend.isApplication()) {
             configuration.getOptional(TaskManagerOptions.TASK_MANAGER_RESOURCE_ID)
                     .ifPresent(id -> DeadTaskManagers.withdraw(backend.store, id));

@@ -45,6 +45,9 @@ final class Settings {
     // And these for the JobManager of a SQL script: see SqlScript.
     static final ConfigOption<String> SCRIPT_STATUS_FILE = text("script.status-file");
     static final ConfigOption<String> SCRIPT_FAILURE_FILE = text("script.failure-file");
+    // And these for the JobManager of any other program: see Program.
+    static final ConfigOption<String> MAIN_CLASS = text("main.class");
+    static final ConfigOption<String> MAIN_REPORT_FILE = text("main.report-file");
     // And these for a standby JobManager: see Standby.
     static final ConfigOption<String> STANDBY_PROMOTION_FILE = text("standby.promotion-file");
     static final ConfigOption<String> STANDBY_READY_FILE = text("standby.ready-file");

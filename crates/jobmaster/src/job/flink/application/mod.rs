@@ -6,10 +6,11 @@
 //! Flink keeps an ended job's result until the shutdown, and the record has the outcome from before it. So a JobManager
 //! that dies at any point is replaced by one that does not run the job again, or by none.
 
+mod main_outcome;
+
 use std::time::Duration;
 
 use cluster_member::{flink_leader, now_ms};
-use flink_rest::cluster::summarize_trace;
 use flink_rest::responses::JobStatus;
 use job_guard::control::Order;
 use job_guard::spec::{AttemptDir, ExitRecord, Spec};
@@ -29,32 +30,22 @@ use super::snapshots::SnapshotTracker;
 use super::standby::take_over;
 use super::task_managers::until_no_task_manager_starts;
 use super::watchdog::Watchdog;
-use crate::blocking::blocking;
 use crate::engine::failure;
-use crate::engine::flink::application::{client, log, remedy, store_ca};
-use crate::engine::flink::main_end::JOB_LIMIT;
-use crate::engine::flink::script::{self, Status};
-use crate::engine::flink::submission::refused;
+use crate::engine::flink::application::{client, remedy, store_ca};
+use crate::engine::flink::script::Status;
 use crate::engine::flink::{Flink, PERIOD};
 use crate::job::launch::{blocked, launch, not_started};
 use crate::job::outcome::{Outcome, Stage};
 use crate::job::owner::Owner;
-use crate::job::running::{hand_over, is_programs_own, maintain_owner, stop_attempt};
+use crate::job::running::{hand_over, maintain_owner, stop_attempt};
 use crate::job::start::Starter;
 use crate::job::stop_reason::{StopReason, until_stop_reason};
 use crate::state::kept::RunningAttempt;
 use crate::state::usage::UsageGuard;
 use crate::supervisor::attempt::Attempt;
 
-/// The classes of the failures of a job that main() could not start.
-const NOT_STARTED: [&str; 3] =
-    [".JobInitializationException", ".ProgramInvocationException", ".ApplicationExecutionException"];
-
 /// The exception with which Flink fails a job that has waited too long for slots.
 const NO_SLOTS: &str = "NoResourceAvailableException";
-
-/// The name of the job that Flink reports in place of one that main() has not submitted.
-const STAND_IN_JOB: &str = "(application driver)";
 
 /// How long a JobManager has to cancel its job and to report the last checkpoint, before it is killed.
 const END_TIMEOUT: Duration = Duration::from_secs(60);
@@ -240,7 +231,9 @@ impl<'a> JobManager<'a> {
                     }
                 };
                 // The job may fail now, and no JobManager has said which checkpoint is its last.
-                if !self.is_listed && self.may_fail_job(&halt) {
+                let has_ended =
+                    matches!(halt, StopReason::Over { created: true, .. }) && !self.job.has_unsettled_stop();
+                if has_ended || (!self.is_listed && self.may_fail_job(&halt)) {
                     let _ = tracker.note_forgotten().await;
                 }
                 return JobManagerEnd::Dead(halt);
@@ -280,11 +273,7 @@ impl<'a> JobManager<'a> {
         }
         if state == JobStatus::Failed && !self.is_created {
             let exit = failure_cause(owner, flink).await;
-            // An `Error` of main(), such as a missing class, is not wrapped in one of those exceptions.
-            let details = flink.cluster.job_details(owner.id.as_str()).await.unwrap_or_default();
-            if exit.class.as_deref().is_some_and(|class| NOT_STARTED.iter().any(|name| class.ends_with(name)))
-                || details.name.as_deref() == Some(STAND_IN_JOB)
-            {
+            if self.has_never_started(&exit).await {
                 return StopReason::failed(exit, false);
             }
         }
@@ -368,70 +357,6 @@ impl<'a> JobManager<'a> {
         // The log passes through a pipe, and main() may have left further jobs.
         let halt = self.monitor.follow(self.job, &mut None).await;
         self.unless_main_failed(halt).await
-    }
-
-    /// A script may have steps left while no main() runs, because Flink starts it again after each election.
-    async fn has_more_work(&self) -> bool {
-        let cluster = &self.flink.cluster;
-        (self.script_status().await == Some(Status::Running) && !cluster.has_application_ended().await)
-            || cluster.runs_main().await.unwrap_or(true)
-    }
-
-    async fn script_status(&self) -> Option<Status> {
-        let dir = script::is_sql(self.job).then(|| self.dir.clone())?;
-        blocking(move || script::status(&dir)).await
-    }
-
-    async fn unless_main_failed(&self, halt: StopReason) -> StopReason {
-        let is_incomplete = self.has_finished && self.script_status().await == Some(Status::Running);
-        let exit = self.main_failure().await.or_else(|| is_incomplete.then(script::incomplete));
-        exit.map_or(halt, |exit| StopReason::failed(exit, true))
-    }
-
-    /// The log may lack the failure of a script, for example because of its level.
-    async fn main_failure(&self) -> Option<Exit> {
-        let (dir, has_failed) = (self.dir.clone(), self.script_status().await == Some(Status::Failed));
-        match blocking(move || (log::main_failure(&dir), script::failure_trace(&dir))).await {
-            (Some(logged), _) => Some(logged),
-            (None, Some(trace)) => Some(refused(summarize_trace(&self.owner.masked(&trace).await))),
-            (None, None) => has_failed.then(script::incomplete),
-        }
-    }
-
-    /// Decides what follows a JobManager that has exited by itself, after it ran its job for `ran`.
-    async fn exited(&mut self, exit: Option<ExitRecord>, ran: Duration) -> StopReason {
-        let node = &self.owner.host.options.name;
-        let Some(exit) = exit.filter(is_programs_own) else {
-            return StopReason::Released(format!("node {node} lost its lease, or the job guard was killed"));
-        };
-        if let Some(reason) = &exit.error {
-            self.stage = Stage::CannotStart;
-            return not_started(self.job, failure(ExitClass::CannotStart, format!("node {node}: {reason}")));
-        }
-        let dir = self.dir.clone();
-        if self.job.has_unsettled_stop() && blocking(move || log::has_settled_stop(&dir)).await {
-            return StopReason::failed(
-                failure(ExitClass::RecoveryRefused, "it has lost its JobManager while it was stopping"),
-                true,
-            );
-        }
-        // Flink exits after a failure of main(), which would only repeat.
-        let status = self.script_status().await;
-        let would_repeat = status.map_or(self.has_finished, |status| status == Status::Failed);
-        if let Some(exit) =
-            self.main_failure().await.filter(|exit| would_repeat || exit.text.contains(JOB_LIMIT))
-        {
-            return StopReason::failed(exit, self.is_created);
-        }
-        let dir = self.dir.clone();
-        let was_killed = log::was_killed(&exit);
-        let (mut exit, is_out_of_memory) =
-            blocking(move || (log::judge(&dir, &exit), dir.exceeded_memory())).await;
-        if !self.is_created && was_killed && !is_out_of_memory {
-            exit.class = Some(ExitClass::Killed.to_string());
-            exit.text = format!("the JobManager on node {node} was killed before it started the job");
-        }
-        StopReason::MainFailed { exit, created: self.is_created, ran }
     }
 
     /// Ends the job on Flink, records its last checkpoint and its outcome, and shuts the JobManager down.

@@ -1,0 +1,57 @@
+//! Tests how the end of an application's main() decides the outcome of its job.
+
+use records::record::{Job, JobState};
+
+use super::applications::start;
+
+const SECOND_JOB: &str = "failed\na.B: an application can run only one job";
+
+fn cause(job: &Job) -> &str {
+    job.exit.as_ref().map_or("", |exit| &exit.text)
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_main_that_ends_its_job_manager_is_not_started_again() {
+    for (report, code, state, expected) in [
+        ("exited FINISHED\n", "0", JobState::Finished, ""),
+        ("exited RUNNING\n", "0", JobState::Failed, "execution.attached"),
+        (SECOND_JOB, "239", JobState::Failed, "only one job"),
+    ] {
+        let (orders, processes) = start().await;
+        let id = orders.apply("v1").await;
+        processes.exit(&id, report, code);
+        let job = orders.until_job(&id, "its end", |job| job.state.is_terminal() || job.attempt > 1).await;
+        assert_eq!((job.state, job.attempt), (state, 1), "{report}");
+        assert!(cause(&job).contains(expected), "{report}: {}", cause(&job));
+        orders.end().await;
+    }
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_finished_job_waits_for_its_main_and_fails_with_it() {
+    let (orders, processes) = start().await;
+    let id = orders.apply("v1").await;
+    processes.report_main(&id, "running");
+    processes.cluster(&id).await.0.set(&id, "FINISHED");
+    orders
+        .until_job(&id, "the wait for main()", |job| job.waiting.is_some() || job.state.is_terminal())
+        .await;
+    processes.report_main(&id, SECOND_JOB);
+    let job = orders.until_job(&id, "its end", |job| job.state.is_terminal()).await;
+    assert_eq!(job.state, JobState::Failed);
+    assert!(cause(&job).contains("only one job"), "{}", cause(&job));
+    orders.end().await;
+}
+
+#[tokio::test(flavor = "multi_thread", worker_threads = 2)]
+async fn a_main_that_lacks_a_class_has_lost_no_state() {
+    let (orders, processes) = start().await;
+    *processes.lacks_class.lock() = true;
+    orders.request(orders.change_to("v1"), None).await;
+    let record = orders.until("the first job", |record| record.job().is_some()).await;
+    let job = orders.until_job(record.job().unwrap(), "its end", |job| job.state.is_terminal()).await;
+    assert!(!job.is_created());
+    *processes.lacks_class.lock() = false;
+    orders.apply("v2").await;
+    orders.end().await;
+}
