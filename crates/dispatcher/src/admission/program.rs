@@ -8,7 +8,7 @@ use records::record::{Capabilities, Jar, PackageRef, StatedRequest};
 use rest_model::ErrorCode;
 
 use crate::error::{ApiError, bad_request, with_code};
-use crate::services::jar_deploy::{self, inspect};
+use crate::services::jar_deploy;
 use crate::state::AppState;
 
 /// The JAR that a run executes.
@@ -39,7 +39,7 @@ pub(super) async fn attached_program(
     file: &SpooledFile,
     stored: Option<PackageRef>,
 ) -> Result<Program, ApiError> {
-    let info = inspect(file).await;
+    let (info, requires) = jar_deploy::examine(file).await?;
     if !info.is_archive {
         return Err(bad_request(format!("{} is not a JAR", file.name)).into());
     }
@@ -49,7 +49,7 @@ pub(super) async fn attached_program(
         package: stored.unwrap_or(PackageRef { unit: jar_deploy::jar_unit("attached")?, op: String::new() }),
         file_name: file.name.clone(),
         entry_classes: info.entry_classes,
-        requires: jar_deploy::requirements(file).await,
+        requires,
     })
 }
 

@@ -136,7 +136,10 @@ pub(crate) async fn delete(
         return Err(Rejection::not_found(format!("there is no secret {name}")).into());
     }
     // A damaged record of the provider must not keep every secret from being deleted.
-    let provider = logins::provider(&app).await.ok().flatten();
+    let provider = match logins::provider(&app).await {
+        Err(error) if error.is_of_its_records() => None,
+        provider => provider?,
+    };
     if provider.is_some_and(|provider| provider.client_secret_name.as_ref() == Some(&name)) {
         let text = format!("every login needs secret {name}: first run metactl sso connect without it");
         return Err(Rejection::wrong_state(text).into());

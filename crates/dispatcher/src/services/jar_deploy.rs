@@ -147,17 +147,24 @@ pub async fn inspect(file: &SpooledFile) -> jar::JarInfo {
     tokio::task::spawn_blocking(move || jar::inspect(opened)).await.unwrap_or_default()
 }
 
-/// Returns the capabilities without which a node would launch the JAR wrongly under engine `process`.
-pub(crate) async fn requirements(file: &SpooledFile) -> Capabilities {
-    let Ok(opened) = file.open() else { return Capabilities::default() };
-    let needs_launcher = tokio::task::spawn_blocking(move || {
-        jar::Archive::open(opened).is_ok_and(|archive| {
-            archive.has_nested_jars()
-                || archive.manifest().has_launch_attributes()
-                || archive.manifest().entry_classes().iter().any(|class| check_class_name(class).is_err())
-        })
+/// Returns the entry classes of a JAR, and the capabilities without which a node would launch it wrongly under engine
+/// `process`. It fails if this dispatcher cannot open its own copy, which says nothing about the JAR.
+pub(crate) async fn examine(file: &SpooledFile) -> Result<(jar::JarInfo, Capabilities), RestError> {
+    let failed = |error: &dyn std::fmt::Display| {
+        RestError::new(
+            StatusCode::SERVICE_UNAVAILABLE,
+            format!("failed to read the received {}: {error}", file.name),
+        )
+    };
+    let mut opened = file.open().map_err(|error| failed(&error))?;
+    let examined = tokio::task::spawn_blocking(move || {
+        let info = jar::inspect(&mut opened);
+        let needs_launcher = info.entry_classes.iter().any(|class| check_class_name(class).is_err())
+            || jar::Archive::open(opened)
+                .is_ok_and(|archive| archive.has_nested_jars() || archive.manifest().has_launch_attributes());
+        (info, needs_launcher.then_some(Capability::JAR_LAUNCH).into_iter().collect())
     });
-    needs_launcher.await.unwrap_or_default().then_some(Capability::JAR_LAUNCH).into_iter().collect()
+    examined.await.map_err(|error| failed(&error))
 }
 
 #[cfg(test)]

@@ -66,6 +66,8 @@ impl PackageStore {
     /// Finishes an interrupted publication. Returns false if the descriptor's package is missing or was replaced.
     fn recover(&self, descriptor: &Descriptor) -> Result<bool, StoreError> {
         let dir = self.layout().package(&descriptor.name, &descriptor.version)?;
+        // An I/O error does not show that the package is gone.
+        dir.try_exists().map_err(fsx::context("inspect", &dir))?;
         let Some(inode) = dir_inode(&dir) else { return Ok(false) };
         if descriptor.is_tentative() {
             // The files still belong to the user. Leave them as they are, regardless of the step that was interrupted.

@@ -25,7 +25,10 @@ use crate::job::{kills, output_tail};
 use crate::node_error::NodeError;
 use crate::state::Host;
 use crate::supervisor::attempt::to_record;
-use crate::supervisor::work_dir::{Leftover, attempts_of, kill_left};
+use crate::supervisor::work_dir::{Leftover, attempts_of, await_readable, kill_left};
+
+/// How long a failing read of an earlier attempt's records is repeated.
+const READ_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// What reporting an outcome needs. It works without a running node.
 #[derive(Clone, Copy)]
@@ -65,8 +68,11 @@ pub(crate) async fn report_owned(reporter: Reporter<'_>, work_dir: Option<&str>)
     owned.retain(|(_, owner)| owner.work_dir.is_none() || owner.work_dir.as_deref() == work_dir);
     let read = move || {
         let mut leftovers = Vec::new();
+        let deadline = std::time::Instant::now() + READ_TIMEOUT;
         for (JobOwnerKey { job }, _) in owned {
-            let attempts = attempts_of(&jobs_dir.join(job.as_str()));
+            let job_dir = jobs_dir.join(job.as_str());
+            await_readable(&job_dir, deadline);
+            let attempts = attempts_of(&job_dir);
             leftovers.extend(attempts.into_iter().filter_map(|(_, dir)| Leftover::read(job.clone(), dir)));
         }
         leftovers
@@ -125,6 +131,7 @@ fn kill_and_read_exit(
     job_dir: &Path,
     epoch: Revision,
 ) -> Result<Option<(AttemptDir, Spec, ExitRecord)>, NodeError> {
+    await_readable(job_dir, std::time::Instant::now() + READ_TIMEOUT);
     let mut found = None;
     for (_, dir) in attempts_of(job_dir) {
         let spec = dir.read_spec();

@@ -214,6 +214,34 @@ pub(crate) fn job_dirs(jobs: &Path) -> impl Iterator<Item = (JobId, PathBuf)> + 
     entries.filter_map(|entry| Some((entry.file_name().to_str()?.parse().ok()?, entry.path())))
 }
 
+/// Blocks until the records of a job's attempts can be read, or until `deadline`. An attempt whose exit record is unreadable
+/// counts as lost and runs again, which a passing error such as EMFILE must not cause.
+pub(crate) fn await_readable(job_dir: &Path, deadline: Instant) {
+    let read_all = || -> io::Result<()> {
+        for attempt in fs::read_dir(job_dir)? {
+            let attempt = attempt?.path();
+            for name in ["spec.json", "exit.json"] {
+                match fs::read(attempt.join(name)) {
+                    Err(error) if !is_absent(&error) => return Err(error),
+                    _ => {}
+                }
+            }
+        }
+        Ok(())
+    };
+    while let Some(error) = read_all().err().filter(|error| !is_absent(error)) {
+        if Instant::now() >= deadline {
+            let path = job_dir.display();
+            return tracing::error!(%path, %error, "failed to read the attempts of a job; they count as lost");
+        }
+        std::thread::sleep(Duration::from_millis(200));
+    }
+}
+
+fn is_absent(error: &io::Error) -> bool {
+    matches!(error.kind(), io::ErrorKind::NotFound | io::ErrorKind::NotADirectory)
+}
+
 /// Attempts of one job, by number.
 pub fn attempts_of(job_dir: &Path) -> Vec<(u32, AttemptDir)> {
     let entries = fs::read_dir(job_dir).into_iter().flatten().flatten();

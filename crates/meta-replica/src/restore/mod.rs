@@ -97,21 +97,17 @@ impl Beginning<'_> {
         false
     }
 
-    /// Returns the keys with this prefix whose value `test` accepts. A value that cannot be read is skipped.
+    /// Returns the keys with this prefix whose value `test` accepts, or cannot be read.
     #[doc(hidden)]
     pub fn keys_where(&self, prefix: &str, test: impl Fn(&[u8]) -> bool) -> Vec<Vec<u8>> {
-        let Ok(mut lookup) = self.core.lookup(&RangeRequest::prefix(prefix.to_owned())) else {
-            return Vec::new();
+        let all = RangeRequest { keys_only: true, ..RangeRequest::prefix(prefix.to_owned()) };
+        let kvs = self.core.range(&all).map(|reply| reply.kvs).unwrap_or_default();
+        let is_accepted = |key: &Vec<u8>| {
+            let one =
+                RangeRequest { range: meta_types::KeyRange::one(key.clone()), ..RangeRequest::default() };
+            self.core.range(&one).map_or(true, |reply| reply.kvs.iter().any(|kv| test(&kv.value)))
         };
-        let mut keys = Vec::new();
-        while !lookup.is_empty()
-            && let Ok(part) = lookup.load_part(1 << 20)
-        {
-            keys.extend(
-                part.contents().filter(|content| test(content.value)).map(|content| content.key.to_vec()),
-            );
-        }
-        keys
+        kvs.iter().map(|kv| kv.key.to_vec()).filter(is_accepted).collect()
     }
 
     /// Returns the leases to which keys with this prefix are attached.

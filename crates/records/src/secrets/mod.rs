@@ -285,7 +285,11 @@ pub(crate) fn seal(
     };
     // The node only hides the other values, so they get the bytes that are left.
     let mut bytes: usize = needed.values().map(Vec::len).sum();
-    let mut hidden = hidden_values(view, id, job, 0, cipher).unwrap_or_default();
+    let mut hidden = match hidden_values(view, id, job, 0, cipher) {
+        // Without a record the node withholds Flink's texts. With an empty one it would show the secrets in them.
+        Err(reason) if !are_needed(job) => return Err(Rejection::not_yet(reason)),
+        values => values.unwrap_or_default(),
+    };
     hidden.retain(|name, value| {
         bytes += if needed.contains_key(name) { 0 } else { value.len() };
         bytes <= MAX_JOB_BYTES

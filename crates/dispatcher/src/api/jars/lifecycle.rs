@@ -27,7 +27,7 @@ use crate::services::created::with_created;
 use crate::services::download::file_of;
 use crate::services::holders::warn_if_under_replicated;
 use crate::services::jar_deploy;
-use crate::services::jar_deploy::{JarPackage, inspect};
+use crate::services::jar_deploy::JarPackage;
 use crate::state::AppState;
 
 /// A JAR as a multipart form.
@@ -62,7 +62,7 @@ pub async fn upload(State(app): State<AppState>, request: Request) -> Result<Res
     app.check_submit_enabled()?;
     let actor = actor_of(&request);
     let file = receive_jar(&app, request).await?;
-    let info = inspect(&file).await;
+    let (info, requires) = jar_deploy::examine(&file).await?;
     let JarPackage { uuid, package, holders } = jar_deploy::deploy_jar(&app, "jar", &file, &actor).await?;
     let id = format!("{uuid}_{}", file.name);
     let mut jar = Jar {
@@ -74,7 +74,7 @@ pub async fn upload(State(app): State<AppState>, request: Request) -> Result<Res
         entry_classes: info.entry_classes,
         extra: actor.stamp(),
     };
-    jar.require(jar_deploy::requirements(&file).await);
+    jar.require(requires);
     let intent = AddJar { id: id.clone(), jar };
     let scope = Scope::package(&package.unit).and_key(&JarKey { jar: id.clone() });
     app.commit(&scope, "GET /jars", |view| add_jar(view, &intent)).await?;
