@@ -1,4 +1,4 @@
-//! Clusters on loopback: an etcd, a store of ours under etcd's command line, or what else answers on a port.
+//! Starts servers on loopback: a cluster of etcd or of `metastored etcd`, or any program that listens on a port.
 //!
 //! They are secured only as far as etcd's flags say, because each is compared with a peer that has the same flags.
 
@@ -13,13 +13,11 @@ use std::{
 
 use anyhow::{Context as _, bail};
 
-/// How long a start may take.
-const PATIENCE: Duration = Duration::from_secs(30);
+const START_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// Between two looks whether a server serves.
-const LOOK: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// The processes; they end with this value.
+/// The running servers, which are killed when this value is dropped.
 pub struct Servers {
     commands: Vec<Command>,
     processes: Vec<Child>,
@@ -27,7 +25,7 @@ pub struct Servers {
     dir: PathBuf,
     /// HOST:PORT for clients, of each member.
     pub addresses: Vec<String>,
-    /// The plain address at which each member is asked whether it serves.
+    /// The address of each member's health check, without TLS.
     probes: Vec<String>,
     /// The directory of the certificates, if clients need mutual TLS.
     pub tls: Option<PathBuf>,
@@ -36,7 +34,7 @@ pub struct Servers {
 impl Drop for Servers {
     fn drop(&mut self) {
         for process in &mut self.processes {
-            // Both only fail if it has ended already.
+            // Both fail only if the process has already exited.
             let _ = process.kill();
             let _ = process.wait();
         }
@@ -44,8 +42,8 @@ impl Drop for Servers {
 }
 
 impl Servers {
-    /// Starts so many of `command` with etcd's flags as one cluster, with empty data directories in `dir`, and waits until
-    /// all serve.
+    /// Starts a cluster of `members` processes of `command`, which takes etcd's flags. They get empty data directories in `dir`.
+    /// Waits until all are healthy.
     pub fn start(members: usize, command: impl Fn() -> Command, dir: &Path) -> anyhow::Result<Self> {
         Self::start_with(members, command, dir, None)
     }
@@ -126,7 +124,7 @@ impl Servers {
         self.processes.iter().map(|process| process.id().to_string()).collect()
     }
 
-    /// True while the first of them writes a checkpoint, if it is a store of ours.
+    /// Whether the first member is writing a checkpoint. It is always false for etcd.
     pub fn writes_checkpoint(&self) -> bool {
         let mut entries = ["n1/checkpoints", "n1/tables"]
             .into_iter()
@@ -146,7 +144,7 @@ impl Servers {
         Ok(self.processes[member].try_wait()?.is_some())
     }
 
-    /// Kills all of them, starts them again, and says how long it took until each served.
+    /// Kills and restarts all members, and returns the time until all are healthy.
     pub fn kill_and_start(&mut self) -> anyhow::Result<Duration> {
         for process in &mut self.processes {
             process.kill()?;
@@ -190,7 +188,7 @@ impl Servers {
     }
 
     fn await_all(&mut self) -> anyhow::Result<()> {
-        let end = Instant::now() + PATIENCE;
+        let end = Instant::now() + START_TIMEOUT;
         while !self.probes.iter().all(|address| (self.serves)(address)) {
             for process in &mut self.processes {
                 if let Some(status) = process.try_wait()? {
@@ -198,9 +196,9 @@ impl Servers {
                 }
             }
             if Instant::now() > end {
-                bail!("a server does not serve after {PATIENCE:?}: see {}", self.dir.join("log").display());
+                bail!("not healthy after {START_TIMEOUT:?}: see {}", self.dir.join("log").display());
             }
-            std::thread::sleep(LOOK);
+            std::thread::sleep(POLL_INTERVAL);
         }
         Ok(())
     }
@@ -224,7 +222,7 @@ pub fn issue_certificates(dir: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-/// All of them are held until all are chosen.
+/// Returns unused loopback addresses. They are distinct, because all stay bound until the last is chosen.
 pub fn free_addresses(count: usize) -> std::io::Result<Vec<String>> {
     let listeners: Vec<TcpListener> =
         (0..count).map(|_| TcpListener::bind("127.0.0.1:0")).collect::<Result<_, _>>()?;
@@ -236,9 +234,9 @@ fn is_healthy(address: &str) -> bool {
         let mut stream = TcpStream::connect(address)?;
         stream.set_read_timeout(Some(Duration::from_secs(5)))?;
         write!(stream, "GET /health HTTP/1.0\r\nHost: {address}\r\n\r\n")?;
-        let mut answer = String::new();
-        stream.read_to_string(&mut answer)?;
-        Ok(answer)
+        let mut response = String::new();
+        stream.read_to_string(&mut response)?;
+        Ok(response)
     };
-    ask().is_ok_and(|answer| answer.contains(r#""health":"true""#))
+    ask().is_ok_and(|response| response.contains(r#""health":"true""#))
 }

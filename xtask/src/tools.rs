@@ -1,4 +1,4 @@
-//! Running other programs from the workspace's root.
+//! Runs other programs from the workspace's root.
 
 use std::{
     path::{Path, PathBuf},
@@ -12,17 +12,17 @@ use cargo_metadata::MetadataCommand;
 
 /// The workspace's root.
 pub fn root() -> PathBuf {
-    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("xtask lies in the root").to_owned()
+    Path::new(env!("CARGO_MANIFEST_DIR")).parent().expect("xtask is in the workspace root").to_owned()
 }
 
-/// A program that starts in the root.
+/// Returns a command whose working directory is the workspace's root.
 pub fn program(name: &str, args: &[&str]) -> Command {
     let mut command = Command::new(name);
     command.args(args).current_dir(root());
     command
 }
 
-/// Where cargo puts what it builds: `target`, unless the user said otherwise.
+/// Returns cargo's target directory, which the user may have overridden.
 pub fn target() -> &'static Path {
     static TARGET: LazyLock<PathBuf> = LazyLock::new(|| {
         let metadata = MetadataCommand::new().manifest_path(root().join("Cargo.toml")).no_deps().exec();
@@ -31,7 +31,7 @@ pub fn target() -> &'static Path {
     &TARGET
 }
 
-/// Cargo, the one that runs us.
+/// Returns a command for the cargo that started xtask.
 pub fn cargo(args: &[&str]) -> Command {
     program(&std::env::var("CARGO").unwrap_or_else(|_| "cargo".into()), args)
 }
@@ -58,7 +58,7 @@ pub fn output(command: &mut Command) -> anyhow::Result<String> {
     Ok(String::from_utf8(output.stdout)?)
 }
 
-/// True if a program of this name can be started.
+/// Whether `PATH` has a program of this name.
 pub fn has(program: &str) -> bool {
     std::env::var_os("PATH")
         .is_some_and(|path| std::env::split_paths(&path).any(|dir| dir.join(program).is_file()))
@@ -73,10 +73,10 @@ pub fn step(name: &str, run: impl FnOnce() -> anyhow::Result<()>) -> anyhow::Res
     Ok(())
 }
 
-/// The etcd whose behaviour is the measure.
+/// The version of the reference etcd.
 pub const ETCD: &str = "3.7.3";
 
-/// The folder with a real etcd and etcdctl of a version, or what is missing to have one.
+/// Returns the directory with `etcd` and `etcdctl` of a version, or the reason why they are unavailable.
 pub fn etcd(version: &str) -> Result<PathBuf, String> {
     let script = root().join("raft-tests/conformance/get-etcd.sh");
     let place = root().join("target/conformance");

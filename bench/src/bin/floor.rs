@@ -1,8 +1,8 @@
-//! The floor under every figure: an etcd-shaped server that does next to nothing.
+//! A minimal server with etcd's KV API, which gives the lower bound for every measurement.
 //!
-//! `floor bare --listen HOST:PORT` answers each put at once, and each read with the same value; `floor group-commit
-//! --listen HOST:PORT --file FILE` first appends the put to FILE and answers after one fdatasync for whatever was queued.
-//! What a load generator measures here is the price of gRPC and of the disk, below which no server of this kind can go.
+//! `floor bare --listen HOST:PORT` acknowledges each put at once, and returns a constant value for each read. `floor group-commit
+//! --listen HOST:PORT --file FILE` also appends each put to FILE, with one fdatasync per batch. A load generator therefore
+//! measures only the cost of gRPC and of the disk.
 
 use std::fs::File;
 use std::io::Write;
@@ -21,9 +21,9 @@ use meta_api::pb::mvccpb::KeyValue;
 use tokio::sync::{mpsc, oneshot};
 use tonic::{Request, Response, Status};
 
-/// Puts that may wait for the disk: as many as a load generator has in flight.
-const QUEUE: usize = 4096;
-/// Of the value that is read.
+/// The capacity of the disk's queue. It exceeds the requests that a load generator has in flight.
+const QUEUE_CAPACITY: usize = 4096;
+/// The size of the value that every read returns.
 const VALUE_BYTES: usize = 256;
 
 type Queued = (Vec<u8>, oneshot::Sender<()>);
@@ -45,10 +45,10 @@ impl Kv for Floor {
     async fn put(&self, request: Request<PutRequest>) -> Result<Response<PutResponse>, Status> {
         if let Some(disk) = &self.disk {
             let put = request.into_inner();
-            let (done, answered) = oneshot::channel();
+            let (done, acknowledged) = oneshot::channel();
             let record = [put.key.as_ref(), put.value.as_ref()].concat();
             disk.send((record, done)).await.map_err(|_| Status::internal("the disk thread ended"))?;
-            answered.await.map_err(|_| Status::internal("the disk thread ended"))?;
+            acknowledged.await.map_err(|_| Status::internal("the disk thread ended"))?;
         }
         Ok(Response::new(PutResponse { header: header(), ..PutResponse::default() }))
     }
@@ -61,7 +61,7 @@ impl Kv for Floor {
     }
 
     async fn txn(&self, _: Request<TxnRequest>) -> Result<Response<TxnResponse>, Status> {
-        // A load writes its keys this way before it reads them.
+        // `load` fills its keys with transactions before it reads them.
         Ok(Response::new(TxnResponse { header: header(), succeeded: true, ..TxnResponse::default() }))
     }
 
@@ -81,7 +81,7 @@ fn header() -> Option<ResponseHeader> {
     Some(ResponseHeader { cluster_id: 1, member_id: 1, revision: 1, raft_term: 1 })
 }
 
-/// Appends whatever is queued, syncs once, answers all.
+/// Group commit: appends all queued records, syncs once, and acknowledges them all.
 fn commit_groups(mut file: File, mut queue: mpsc::Receiver<Queued>) -> Result<()> {
     let mut bytes = Vec::new();
     let mut waiting = Vec::new();
@@ -96,7 +96,7 @@ fn commit_groups(mut file: File, mut queue: mpsc::Receiver<Queued>) -> Result<()
         file.sync_data()?;
         bytes.clear();
         for done in waiting.drain(..) {
-            // A client that hung up waits no more.
+            // Fails only if the client has disconnected.
             let _ = done.send(());
         }
     }
@@ -108,19 +108,19 @@ async fn main() -> Result<()> {
     let args: Vec<String> = std::env::args().skip(1).collect();
     let value = |flag: &str| {
         let at = args.iter().position(|a| a == flag).with_context(|| format!("{flag} is missing"))?;
-        args.get(at + 1).cloned().with_context(|| format!("{flag} wants a value"))
+        args.get(at + 1).cloned().with_context(|| format!("{flag} needs a value"))
     };
     let disk = match args.first().map(String::as_str) {
         Some("bare") => None,
         Some("group-commit") => {
             let file = File::options().create(true).append(true).open(value("--file")?)?;
-            let (send, receive) = mpsc::channel(QUEUE);
+            let (send, receive) = mpsc::channel(QUEUE_CAPACITY);
             std::thread::spawn(move || commit_groups(file, receive));
             Some(send)
         }
         _ => bail!("usage: floor bare|group-commit --listen HOST:PORT [--file FILE]"),
     };
-    let listen = value("--listen")?.parse().context("--listen wants HOST:PORT")?;
+    let listen = value("--listen")?.parse().context("--listen needs HOST:PORT")?;
     let service = KvServer::from_arc(Arc::new(Floor { disk }));
     println!("floor serves on {listen}");
     tonic::transport::Server::builder().tcp_nodelay(true).add_service(service).serve(listen).await?;

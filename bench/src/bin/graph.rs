@@ -1,5 +1,5 @@
-//! Draws what `cargo xtask bench` measured: each figure over the number of clients, or of what a row names as `over`, a line
-//! a server. The gaps of `--slow` are drawn over the duration of a sync.
+//! Plots the results of `cargo xtask bench`, with one line per server. The x axis is the number of clients, or the field that a
+//! row names in `over`. For `--slow`, it is the duration of a sync.
 //!
 //!     graph target/bench/results.jsonl target/bench/graph.svg
 

@@ -1,5 +1,5 @@
-//! What a durable append of 256 bytes costs on this disk, by how much is written ahead:
-//! `cargo run --release -p bench --bin wal_latency -- DIRECTORY`.
+//! Measures the latency of a synced WAL append of 256 bytes, for several batch sizes and amounts of zero-filled space ahead. Run
+//! with `cargo run --release -p bench --bin wal_latency -- DIRECTORY`.
 
 use std::path::PathBuf;
 use std::sync::Arc;

@@ -1,5 +1,5 @@
-//! What one more costs when there are many already: keys, leases, watchers, replicas. Costs are the servers' CPU, which
-//! hardly depends on what else the machine does.
+//! Measures how the cost of an operation scales with the number of keys, leases, watchers and replicas. The cost is the servers'
+//! CPU time, which depends little on other load on the machine.
 
 use std::{fmt::Write as _, path::Path, thread::sleep, time::Duration};
 
@@ -15,107 +15,106 @@ use super::{
 };
 use crate::servers::Servers;
 
-/// A cost must not rise by more than this on the way from few to many.
-const WANTED: f64 = 1.5;
+/// The largest factor by which a cost may rise along an axis.
+const MAX_RISE: f64 = 1.5;
 
-/// How long a server may put itself in order after it was filled.
-const SETTLED: Duration = Duration::from_secs(20);
+/// The time that a server gets for background work after it was filled.
+const SETTLE_TIME: Duration = Duration::from_secs(20);
 
-/// What there is more and more of.
-struct Growth {
-    /// What it is counted in.
+/// One axis along which the store grows.
+struct Axis {
+    /// What `steps` counts.
     over: &'static str,
-    /// What is measured then.
-    told: &'static str,
+    /// The operation whose cost is measured.
+    operation: &'static str,
     steps: &'static [u32],
     cost: fn(&Peer, u32, &Measure<'_>) -> anyhow::Result<f64>,
 }
 
-const GROWTHS: [Growth; 4] = [
-    Growth { over: "keys", told: "a put", steps: &[10_000, 100_000, 1_000_000], cost: put_among_keys },
-    Growth {
+const AXES: [Axis; 4] = [
+    Axis { over: "keys", operation: "a put", steps: &[10_000, 100_000, 1_000_000], cost: put_among_keys },
+    Axis {
         over: "leases",
-        told: "a lease granted, used and revoked",
+        operation: "a lease granted, used and revoked",
         steps: &[1_000, 10_000, 100_000],
         cost: lease_among_leases,
     },
-    Growth {
+    Axis {
         over: "watchers",
-        told: "an event of one of them",
+        operation: "an event of one of them",
         steps: &[1, 10, 100, 1_000, 10_000],
         cost: event_among_watchers,
     },
-    Growth { over: "replicas", told: "a put, each replica", steps: &[1, 3, 5], cost: put_of_replica },
+    Axis { over: "replicas", operation: "a put, each replica", steps: &[1, 3, 5], cost: put_of_replica },
 ];
 
-/// How everything is measured.
+/// The settings that all measurements share.
 pub struct Measure<'a> {
-    /// How often; the median counts.
+    /// The number of rounds, whose median is reported.
     pub rounds: usize,
-    /// Seconds of each.
+    /// The duration of one round.
     pub seconds: u32,
-    /// Where servers have their data.
+    /// The directory for the servers' data.
     pub dir: &'a Path,
 }
 
-/// The costs with each server, as rows for a graph and as a Markdown table.
+/// Measures every axis on each server. Returns the rows for a graph, and a Markdown table.
 pub fn run(peers: &[Peer], measure: &Measure<'_>) -> anyhow::Result<(Vec<Value>, String)> {
     let mut rows = Vec::new();
     let mut table = String::from("| | | server CPU, us | rises by | |\n|---|---|---|---|---|\n");
-    for peer in peers.iter().filter(|peer| peer.can_have(3)) {
-        for growth in &GROWTHS {
+    for peer in peers.iter().filter(|peer| peer.supports_size(3)) {
+        for axis in &AXES {
             let mut costs = Vec::new();
-            for step in growth.steps {
-                eprintln!("{}: {step} {}", peer.name, growth.over);
-                let cost = (growth.cost)(peer, *step, measure)
-                    .with_context(|| format!("{} with {step} {}", peer.name, growth.over))?;
+            for step in axis.steps {
+                eprintln!("{}: {step} {}", peer.name, axis.over);
+                let cost = (axis.cost)(peer, *step, measure)
+                    .with_context(|| format!("{} with {step} {}", peer.name, axis.over))?;
                 rows.push(json!({
-                    "server": peer.name, "kind": growth.told, "over": growth.over, growth.over: step, "cpu_us": cost,
+                    "server": peer.name, "kind": axis.operation, "over": axis.over, axis.over: step, "cpu_us": cost,
                 }));
                 costs.push(cost);
             }
-            line(&mut table, peer.name, growth, &costs);
+            line(&mut table, peer.name, axis, &costs);
         }
     }
     Ok((rows, table))
 }
 
-fn line(table: &mut String, server: &str, growth: &Growth, costs: &[f64]) {
-    let told = |step: &u32| match step {
+fn line(table: &mut String, server: &str, axis: &Axis, costs: &[f64]) {
+    let abbreviate = |step: &u32| match step {
         1_000_000.. => format!("{} M", step / 1_000_000),
         1_000.. => format!("{} k", step / 1_000),
         _ => step.to_string(),
     };
-    let steps: Vec<String> = growth.steps.iter().map(told).collect();
-    let costs_told: Vec<String> = costs.iter().map(|cost| format!("{cost:.1}")).collect();
+    let steps: Vec<String> = axis.steps.iter().map(abbreviate).collect();
+    let cost_cells: Vec<String> = costs.iter().map(|cost| format!("{cost:.1}")).collect();
     let rise = rise(costs);
-    let verdict = if rise <= WANTED { "met" } else { "**not met**" };
+    let verdict = if rise <= MAX_RISE { "met" } else { "**not met**" };
     // Writing into a string cannot fail.
     let _ = writeln!(
         table,
         "| {server}: {} | {} {} | {} | {rise:.2} | {verdict} |",
-        growth.told,
+        axis.operation,
         steps.join(", "),
-        growth.over,
-        costs_told.join(", ")
+        axis.over,
+        cost_cells.join(", ")
     );
 }
 
-/// How many times as much as with fewer it costs at the worst step. That it falls, because a fixed part is shared by more,
-/// is no fault.
+/// Returns the largest ratio of a later cost to an earlier one. A falling cost, as fixed overhead is amortized, gives 1.
 fn rise(costs: &[f64]) -> f64 {
     let pairs = costs.iter().enumerate().flat_map(|(at, few)| costs[at..].iter().map(move |many| many / few));
     pairs.fold(1.0, f64::max)
 }
 
-/// The median of what one operation of `flags` costs all servers.
+/// Returns the median CPU time of all servers per operation of a workload.
 fn cpu_us(servers: &Servers, measure: &Measure<'_>, work: &str, flags: &[&str]) -> anyhow::Result<f64> {
     let seconds = measure.seconds.to_string();
     let mut costs = Vec::new();
     rounds::make(&[work], measure.rounds.max(1), |work, _| {
         let flags = [&["--seconds", &seconds], flags].concat();
         let Some(row) = quiet_load(servers, work, &flags)? else { return Ok(Round::Disturbed) };
-        costs.push(row["cpu_us"].as_f64().context("load tells no cost")?);
+        costs.push(row["cpu_us"].as_f64().context("the report of load has no cpu_us")?);
         Ok(Round::Quiet)
     })?;
     median(costs).context("the machine was never quiet")
@@ -125,24 +124,24 @@ fn put_among_keys(peer: &Peer, keys: u32, measure: &Measure<'_>) -> anyhow::Resu
     let servers = peer.start(1, measure.dir)?;
     let keys = keys.to_string();
     load(&servers, "fill", &["--keys", &keys])?;
-    sleep(SETTLED);
+    sleep(SETTLE_TIME);
     cpu_us(&servers, measure, "put", &["--keys", &keys])
 }
 
 fn lease_among_leases(peer: &Peer, leases: u32, measure: &Measure<'_>) -> anyhow::Result<f64> {
     let servers = peer.start(1, measure.dir)?;
     load(&servers, "grant", &["--leases", &leases.to_string()])?;
-    sleep(SETTLED);
+    sleep(SETTLE_TIME);
     cpu_us(&servers, measure, "lease", &[])
 }
 
-/// As many events a second with all of them, so that it is one machine's work; fewer where the puts alone would be.
+/// Lowers the put rate as watchers are added, so that the event rate stays constant. With few watchers, the put rate is capped.
 fn event_among_watchers(peer: &Peer, watchers: u32, measure: &Measure<'_>) -> anyhow::Result<f64> {
-    const EVENTS_A_SECOND: u32 = 10_000;
-    const MOST_PUTS_A_SECOND: u32 = 1_000;
+    const EVENTS_PER_SECOND: u32 = 10_000;
+    const MAX_PUTS_PER_SECOND: u32 = 1_000;
     let servers = peer.start(1, measure.dir)?;
     let (rate, watchers) =
-        ((EVENTS_A_SECOND / watchers).min(MOST_PUTS_A_SECOND).to_string(), watchers.to_string());
+        ((EVENTS_PER_SECOND / watchers).min(MAX_PUTS_PER_SECOND).to_string(), watchers.to_string());
     cpu_us(&servers, measure, "watch", &["--rate", &rate, "--clients", &watchers, "--connections", "16"])
 }
 
@@ -156,10 +155,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_cost_that_rises_is_a_fault() {
+    fn only_a_rising_cost_misses_the_target() {
         let table = |costs: &[f64]| {
             let mut table = String::new();
-            line(&mut table, "metastore", &GROWTHS[0], costs);
+            line(&mut table, "metastore", &AXES[0], costs);
             table
         };
         let met = "| metastore: a put | 10 k, 100 k, 1 M keys | 90.0, 30.0, 36.0 | 1.20 | met |\n";

@@ -1,14 +1,14 @@
-//! Medians, and their ratios beside what is wanted.
+//! Compares the median results with their targets, and formats them as Markdown tables.
 
 use std::{collections::BTreeMap, fmt::Write as _};
 
 use serde_json::Value;
 
 use super::peers::{BASELINE, ETCD};
-use super::works::{Beside, WORKS, Wanted, Work};
+use super::works::{Reference, Target, WORKLOADS, Workload};
 
-/// What a figure is called, and what its unit is.
-const FIGURES: [(&str, &str); 6] = [
+/// The JSON field of each metric, and its label in the table.
+const METRICS: [(&str, &str); 6] = [
     ("pause_ms", "until the next write, ms"),
     ("cpu_us", "server CPU, us"),
     ("a_second", "a second"),
@@ -17,15 +17,15 @@ const FIGURES: [(&str, &str); 6] = [
     ("written_bytes", "bytes written by all"),
 ];
 
-/// A Markdown table: a line for each bound that could be looked at.
+/// Returns a table with a line for each target that has measurements.
 pub fn table(rows: &[Value]) -> String {
     let mut table = String::from(
         "| work | replicas | figure | metastore | beside | ratio | rounds | wanted | |\n|---|---|---|---|---|---|---|---|---|\n",
     );
-    for work in WORKS {
-        for wanted in work.wanted {
-            let rows = Rows { rows, work: work.name(), figure: wanted.figure };
-            if let Some(line) = line(&rows, wanted) {
+    for work in WORKLOADS {
+        for target in work.targets {
+            let rows = Rows { rows, work: work.name(), figure: target.figure };
+            if let Some(line) = line(&rows, target) {
                 // Writing into a string cannot fail.
                 let _ = writeln!(table, "{line}");
             }
@@ -36,8 +36,8 @@ pub fn table(rows: &[Value]) -> String {
 
 /// A table of the ratios to another build. Their range over the rounds shows the noise. It is empty without a baseline.
 pub fn beside_baseline(rows: &[Value]) -> String {
-    let line = |work: &Work, wanted: &Wanted| {
-        let Wanted { members, figure, .. } = *wanted;
+    let line = |work: &Workload, target: &Target| {
+        let Target { members, figure, .. } = *target;
         let rows = Rows { rows, work: work.name(), figure };
         let ours = rows.of("metastore", members);
         let mut all = ratios(&ours, &rows.of(BASELINE, members));
@@ -50,8 +50,10 @@ pub fn beside_baseline(rows: &[Value]) -> String {
             median(all)?
         ))
     };
-    let mut lines: Vec<_> =
-        WORKS.iter().flat_map(|work| work.wanted.iter().filter_map(|wanted| line(work, wanted))).collect();
+    let mut lines: Vec<_> = WORKLOADS
+        .iter()
+        .flat_map(|work| work.targets.iter().filter_map(|target| line(work, target)))
+        .collect();
     lines.dedup();
     if lines.is_empty() {
         return String::new();
@@ -62,41 +64,41 @@ pub fn beside_baseline(rows: &[Value]) -> String {
     )
 }
 
-/// The table's line for a work that was asked for and had no quiet round: its bounds must not go unnoticed.
-pub fn missing(rows: &[Value], work: &Work, members: usize) -> Option<String> {
+/// Returns a line for a requested workload that had no quiet round, so that its unchecked targets are visible.
+pub fn missing(rows: &[Value], work: &Workload, members: usize) -> Option<String> {
     let name = work.name();
     let is_measured = rows.iter().any(|row| row["work"] == *name && row["members"] == members);
     (!is_measured).then(|| format!("| {name} | {members} | | | | | 0 | | **no quiet round** |\n"))
 }
 
-fn line(rows: &Rows<'_>, wanted: &Wanted) -> Option<String> {
-    let ours = rows.of("metastore", wanted.members);
-    // The floor is one process, whoever is compared with it.
-    let (name, members) = match wanted.beside {
-        Beside::Etcd => (ETCD, wanted.members),
-        Beside::Bare => ("bare", 1),
-        Beside::GroupCommit => ("group-commit", 1),
+fn line(rows: &Rows<'_>, target: &Target) -> Option<String> {
+    let ours = rows.of("metastore", target.members);
+    // `floor` is always one process, whatever the size of the cluster that it is compared with.
+    let (name, members) = match target.reference {
+        Reference::Etcd => (ETCD, target.members),
+        Reference::Bare => ("bare", 1),
+        Reference::GroupCommit => ("group-commit", 1),
     };
     let theirs = rows.of(name, members);
     let ratios = ratios(&ours, &theirs);
     let rounds = ratios.len();
     let (ratio, theirs) = (median(ratios)?, median(theirs.into_values().collect())?);
-    let higher_is_better = wanted.figure == "a_second";
+    let higher_is_better = target.figure == "a_second";
     let (word, met) = if higher_is_better {
-        ("at least", ratio >= wanted.ratio)
+        ("at least", ratio >= target.ratio)
     } else {
-        ("at most", ratio <= wanted.ratio)
+        ("at most", ratio <= target.ratio)
     };
     let figure =
-        FIGURES.iter().find(|(name, _)| *name == wanted.figure).map_or(wanted.figure, |(_, told)| told);
-    let (ours, members, bound) = (median(ours.into_values().collect())?, wanted.members, wanted.ratio);
+        METRICS.iter().find(|(name, _)| *name == target.figure).map_or(target.figure, |(_, label)| label);
+    let (ours, members, bound) = (median(ours.into_values().collect())?, target.members, target.ratio);
     let (work, verdict) = (&rows.work, if met { "met" } else { "**not met**" });
     Some(format!(
         "| {work} | {members} | {figure} | {ours:.0} | {name} {theirs:.0} | {ratio:.2} | {rounds} | {word} {bound:.2} | {verdict} |"
     ))
 }
 
-/// One figure of one work.
+/// The results of one metric of one workload.
 struct Rows<'a> {
     rows: &'a [Value],
     work: String,
@@ -104,21 +106,21 @@ struct Rows<'a> {
 }
 
 impl Rows<'_> {
-    /// By round.
+    /// Returns a server's values by round.
     fn of(&self, server: &str, members: usize) -> BTreeMap<u64, f64> {
-        let is_one =
+        let is_match =
             |row: &&Value| row["work"] == *self.work && row["server"] == server && row["members"] == members;
         let value = |row: &Value| Some((row["round"].as_u64()?, row[self.figure].as_f64()?));
-        self.rows.iter().filter(is_one).filter_map(value).collect()
+        self.rows.iter().filter(is_match).filter_map(value).collect()
     }
 }
 
-/// Of each round that both have: what one round has of the machine, another may not have.
+/// Returns the ratio within each round that both servers completed, because the machine's speed varies between rounds.
 fn ratios(ours: &BTreeMap<u64, f64>, theirs: &BTreeMap<u64, f64>) -> Vec<f64> {
     ours.iter().filter_map(|(round, ours)| Some(ours / theirs.get(round)?)).collect()
 }
 
-/// The upper one of two.
+/// For an even count, returns the upper of the two middle values.
 pub fn median(mut values: Vec<f64>) -> Option<f64> {
     values.sort_by(f64::total_cmp);
     values.get(values.len() / 2).copied()
@@ -132,7 +134,7 @@ mod tests {
 
     #[test]
     fn a_work_without_a_quiet_round_has_a_line_that_says_so() {
-        let work = &WORKS[0];
+        let work = &WORKLOADS[0];
         let rows = [json!({"work": work.name(), "members": 1})];
         assert_eq!(missing(&rows, work, 1), None);
         assert!(missing(&rows, work, 3).unwrap().ends_with("| 0 | | **no quiet round** |\n"));
@@ -140,7 +142,7 @@ mod tests {
 
     /// The machine is ten times slower in the second round.
     #[test]
-    fn each_round_is_compared_with_itself_and_with_the_reference_etcd() {
+    fn ratios_to_etcd_are_taken_within_each_round() {
         let rows: Vec<Value> = [("metastore", 30.0), ("other", 200.0), ("etcd-3.7.3", 100.0)]
             .into_iter()
             .flat_map(|(server, cpu)| {

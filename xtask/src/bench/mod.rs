@@ -1,5 +1,5 @@
-//! `cargo xtask bench`: one load (`bench/src/bin/load`) on this store, on a real etcd and on the floor, a server that
-//! does next to nothing, one after the other in each round. No part of `cargo xtask check`: it wants a quiet machine.
+//! Implements `cargo xtask bench`. In each round, it runs the same workload (`bench/src/bin/load`) against Metastore, etcd and
+//! `floor`, a minimal gRPC server. It needs an idle machine, so `cargo xtask check` does not run it.
 
 mod flink;
 mod frozen_leader;
@@ -32,50 +32,50 @@ use crate::{
 };
 use peers::Peer;
 use rounds::Round;
-use works::Work;
+use works::Workload;
 
-/// The folder of the binaries that are measured, and measure.
+/// The directory of the servers and of the benchmark programs.
 static BUILT: OnceLock<PathBuf> = OnceLock::new();
-/// More than this part of the machine's processors taken by others, in percent, and a measurement does not count.
-const FOREIGN_PERCENT: f64 = 5.0;
-/// How often one is tried at once. Who disturbs longer mostly does so for minutes, and the round is made up for later.
+/// A measurement is discarded if unrelated processes used this percentage of the machine's CPUs, or more.
+const MAX_FOREIGN_PERCENT: f64 = 5.0;
+/// Immediate attempts at a measurement. Longer disturbances usually last minutes, so the round is then repeated later.
 const TRIES: usize = 2;
-/// Pause before the next try.
+/// The pause between those attempts.
 const PAUSE: Duration = Duration::from_secs(2);
 
-/// What is measured.
+/// The flags of `cargo xtask bench`.
 #[derive(Debug, Args)]
 pub struct Bench {
     /// Measure this instead of the store.
     subject: Option<flink::Subject>,
-    /// How often everything is measured; the median of the rounds' ratios is judged.
+    /// The number of rounds. The median of their ratios is compared with the target.
     #[arg(long, default_value_t = 5)]
     rounds: usize,
     /// Seconds of each measurement.
     #[arg(long, default_value_t = 5)]
     seconds: u32,
-    /// Replicas of a cluster, with commas.
+    /// Comma-separated cluster sizes.
     #[arg(long, value_delimiter = ',', default_values_t = [1, 3])]
     members: Vec<usize>,
-    /// Also what is drawn as a graph over the number of clients, which takes three times as long.
+    /// Also plot the results over the number of clients, which takes three times as long.
     #[arg(long)]
     curves: bool,
-    /// Instead of works: a million keys, thousands of watchers, a start after a SIGKILL. Some minutes a server and round.
+    /// Run the stress scenarios instead: a million keys, thousands of watchers, a restart after SIGKILL. Takes several minutes per
+    /// server and round.
     #[arg(long, conflicts_with = "growth")]
     scenes: bool,
-    /// Instead of works: what one more costs with 10 thousand and with a million keys, with few and many leases, watchers
-    /// and replicas.
+    /// Measure scaling instead: the cost of an operation as keys, leases, watchers and replicas grow.
     #[arg(long)]
     growth: bool,
     /// Measure the job service instead: submissions, status queries and runs per second, and the cost of many runs and nodes.
     #[arg(long, conflicts_with_all = ["scenes", "growth"])]
     runs: bool,
-    /// Instead of works: the gap in writes after the loss of the leader, with slow disks and slow links.
+    /// Measure failover instead: the gap in writes after the loss of the leader, with slow disks and slow links.
     #[arg(long, conflicts_with_all = ["scenes", "growth", "runs", "baseline"])]
     slow: bool,
     #[command(flatten)]
     sweep: slow::Sweep,
-    /// Only these works, with commas: those that begin so. With --runs, only these parts, such as aged.
+    /// Only the workloads with these comma-separated prefixes. With --runs, only these parts, such as aged.
     #[arg(long, value_delimiter = ',')]
     work: Vec<String>,
     /// Only these servers, with commas: metastore, etcd-3.7.3, bare, group-commit.
@@ -88,12 +88,12 @@ pub struct Bench {
     /// Accepted for compatibility; there is only one optimized build.
     #[arg(long, hide = true)]
     untrained: bool,
-    /// Where the results go.
+    /// The directory for the results.
     #[arg(long, default_value = "target/bench")]
     out: PathBuf,
 }
 
-/// Measures, writes `results.jsonl`, `table.md` and perhaps `graph.svg`, and prints the table.
+/// Runs the benchmarks, writes `results.jsonl`, `table.md` and with `--curves` `graph.svg`, and prints the table.
 pub fn run(bench: &Bench) -> anyhow::Result<()> {
     if let Some(subject) = bench.subject {
         return flink::run(subject, bench.rounds);
@@ -102,12 +102,12 @@ pub fn run(bench: &Bench) -> anyhow::Result<()> {
         return runs::run(bench.rounds, &bench.work, bench.baseline.as_deref());
     }
     let mut works = works::all(bench.curves);
-    let names = works.iter().map(Work::name).collect::<Vec<_>>().join(", ");
+    let names = works.iter().map(Workload::name).collect::<Vec<_>>().join(", ");
     works.retain(|work| {
         bench.work.is_empty() || bench.work.iter().any(|begin| work.name().starts_with(begin.as_str()))
     });
     if works.is_empty() {
-        bail!("no work begins with {}; there are {names}", bench.work.join(" or "));
+        bail!("no workload starts with {}; there are {names}", bench.work.join(" or "));
     }
     let built = shipped::prebuilt_or_release()?;
     // A directory that `METASTORE_BIN` names has these programs too.
@@ -142,8 +142,8 @@ pub fn run(bench: &Bench) -> anyhow::Result<()> {
         let (clients, seconds) = (work.clients.to_string(), bench.seconds.to_string());
         let flags = ["--clients", &clients, "--seconds", &seconds];
         let mut rows = Vec::new();
-        // One right after the other: a shared machine may be half as fast a minute later.
-        for peer in peers.iter().filter(|peer| peer.can_have(members) && peer.does(work)) {
+        // The servers run back to back, because a shared machine may be half as fast a minute later.
+        for peer in peers.iter().filter(|peer| peer.supports_size(members) && peer.does(work)) {
             let servers =
                 peer.start_with(members, &out.join("data"), work.tls.then_some(certificates.as_path()))?;
             let row = if work.kind == frozen_leader::KIND {
@@ -198,7 +198,7 @@ impl Results {
         round: usize,
         peer: &Peer,
         members: usize,
-        work: &Work,
+        work: &Workload,
         mut row: Value,
     ) -> anyhow::Result<()> {
         row["round"] = round.into();
@@ -213,13 +213,13 @@ impl Results {
     }
 }
 
-/// One of the binaries that were built for this.
+/// Returns the command for a program in [`BUILT`].
 fn built(name: &str) -> anyhow::Result<Command> {
     let folder = BUILT.get().context("nothing was built yet")?;
     Ok(tools::program(&folder.join(name).display().to_string(), &[]))
 }
 
-/// Runs the load generator; what it measured. An error if anything failed.
+/// Runs the load generator and returns its report. Fails if any operation failed.
 fn load(servers: &Servers, work: &str, flags: &[&str]) -> anyhow::Result<Value> {
     let row = load_that_may_fail(servers, work, flags)?;
     if has_failures(&row) {
@@ -235,22 +235,22 @@ fn load_that_may_fail(servers: &Servers, work: &str, flags: &[&str]) -> anyhow::
     if let Some(certificates) = &servers.tls {
         load.arg("--tls").arg(certificates);
     }
-    serde_json::from_str(&tools::output(&mut load)?).context("what load printed")
+    serde_json::from_str(&tools::output(&mut load)?).context("parsing the report of load")
 }
 
 fn has_failures(row: &Value) -> bool {
     row["errors"].as_object().is_some_and(|errors| !errors.is_empty())
 }
 
-/// One measurement on a machine that was quiet meanwhile; none if it never is.
+/// Like [`load`], but retries if other processes disturbed the measurement. Returns `None` if they disturbed every attempt.
 fn quiet_load(servers: &Servers, work: &str, flags: &[&str]) -> anyhow::Result<Option<Value>> {
     for _ in 0..TRIES {
         let row = load(servers, work, flags)?;
-        let foreign = row["foreign_percent"].as_f64().context("load does not say what others had")?;
-        if foreign < FOREIGN_PERCENT {
+        let foreign = row["foreign_percent"].as_f64().context("the report of load has no foreign_percent")?;
+        if foreign < MAX_FOREIGN_PERCENT {
             return Ok(Some(row));
         }
-        eprintln!("{work}: others had {foreign:.0} % of the machine");
+        eprintln!("{work}: other processes used {foreign:.0} % of the CPUs");
         std::thread::sleep(PAUSE);
     }
     eprintln!("{work}: this round does not count");

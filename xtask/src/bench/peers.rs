@@ -1,10 +1,10 @@
-//! Who is measured.
+//! Finds and starts the servers that are compared: Metastore, etcd and `floor`.
 
 use std::{path::Path, process::Command};
 
 use anyhow::bail;
 
-use super::works::{Beside, Work};
+use super::works::{Reference, Workload};
 use crate::{servers::Servers, tools};
 
 /// The name in the results of the reference etcd, whose version is [`tools::ETCD`].
@@ -20,13 +20,13 @@ pub struct Peer {
 }
 
 enum Program {
-    /// Started as etcd is, with this path and these words first.
+    /// A server with etcd's flags: its path, and the arguments before the flags.
     Etcd(String, &'static [&'static str]),
-    /// `floor` in one of its ways.
-    Floor(Beside),
+    /// `floor` in one of its modes.
+    Floor(Reference),
 }
 
-/// All that the machine can have, or those that are named; the store's binaries are in `built`.
+/// Returns the servers in `named`, or all available ones if it is empty. `built` is the directory of `metastored`.
 pub fn all(named: &[String], built: &Path) -> anyhow::Result<Vec<Peer>> {
     let wanted = |name: &str| named.is_empty() || named.iter().any(|one| one == name);
     let mut peers = Vec::new();
@@ -43,9 +43,9 @@ pub fn all(named: &[String], built: &Path) -> anyhow::Result<Vec<Peer>> {
             Err(lacking) => eprintln!("{ETCD} left out: {lacking}"),
         }
     }
-    for (name, way) in [("bare", Beside::Bare), ("group-commit", Beside::GroupCommit)] {
+    for (name, mode) in [("bare", Reference::Bare), ("group-commit", Reference::GroupCommit)] {
         if wanted(name) {
-            peers.push(Peer { name, program: Program::Floor(way) });
+            peers.push(Peer { name, program: Program::Floor(mode) });
         }
     }
     if peers.is_empty() {
@@ -63,20 +63,20 @@ impl Peer {
         }
     }
 
-    /// The floor is one process.
-    pub const fn can_have(&self, members: usize) -> bool {
+    /// Whether this server can form a cluster of that size. `floor` is a single process.
+    pub const fn supports_size(&self, members: usize) -> bool {
         matches!(self.program, Program::Etcd(..)) || members == 1
     }
 
-    /// The floor does what something is compared with.
-    pub fn does(&self, work: &Work) -> bool {
+    /// Whether this server runs the workload. `floor` runs only those with a target relative to it.
+    pub fn does(&self, work: &Workload) -> bool {
         match &self.program {
             Program::Etcd(..) => true,
-            Program::Floor(way) => work.wanted.iter().any(|wanted| wanted.beside == *way),
+            Program::Floor(mode) => work.targets.iter().any(|target| target.reference == *mode),
         }
     }
 
-    /// A cluster with no data, as a user would start it.
+    /// Starts an empty cluster with default settings.
     pub fn start(&self, members: usize, dir: &Path) -> anyhow::Result<Servers> {
         self.start_with(members, dir, None)
     }
@@ -103,10 +103,10 @@ impl Peer {
                 };
                 Servers::start_behind(members, command, dir, tls, advertise)
             }
-            Program::Floor(way) => {
+            Program::Floor(mode) => {
                 let mut command = super::built("floor")?;
                 command.arg(self.name);
-                if *way == Beside::GroupCommit {
+                if *mode == Reference::GroupCommit {
                     command.arg("--file").arg(dir.join("log-of-puts"));
                 }
                 Servers::start_one(command, dir)

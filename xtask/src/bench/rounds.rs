@@ -1,21 +1,20 @@
-//! Rounds that others disturbed are made up for, so that a median is of as many as were asked for.
+//! Repeats rounds that other processes disturbed, so that each median has the requested number of samples.
 
-/// A case is tried at most so many times as often as it is wanted.
-const PATIENCE: usize = 4;
+/// A case gets at most this many attempts per requested round.
+const MAX_ATTEMPTS_PER_ROUND: usize = 4;
 
-/// How a round of one case went.
+/// The outcome of one round of one case.
 pub enum Round {
-    /// It counts.
+    /// The measurement is valid.
     Quiet,
-    /// Others had too much of the machine.
+    /// Unrelated processes used too much CPU.
     Disturbed,
-    /// A server that ours is compared with did not get through it.
+    /// A server other than Metastore failed.
     Failed,
 }
 
-/// How the rounds of one case went so far.
 #[derive(Clone, Copy, Default)]
-struct Tally {
+struct Counts {
     quiet: usize,
     failed: usize,
 }
@@ -26,26 +25,26 @@ pub fn make<C>(
     wanted: usize,
     mut measure: impl FnMut(&C, usize) -> anyhow::Result<Round>,
 ) -> anyhow::Result<()> {
-    let mut tallies = vec![Tally::default(); cases.len()];
-    for _ in 0..wanted.saturating_mul(PATIENCE) {
-        for (case, tally) in cases.iter().zip(&mut tallies).filter(|(_, tally)| tally.quiet < wanted) {
-            match measure(case, tally.quiet + 1)? {
-                Round::Quiet => tally.quiet += 1,
+    let mut by_case = vec![Counts::default(); cases.len()];
+    for _ in 0..wanted.saturating_mul(MAX_ATTEMPTS_PER_ROUND) {
+        for (case, counts) in cases.iter().zip(&mut by_case).filter(|(_, counts)| counts.quiet < wanted) {
+            match measure(case, counts.quiet + 1)? {
+                Round::Quiet => counts.quiet += 1,
                 Round::Disturbed => {}
-                Round::Failed => tally.failed += 1,
+                Round::Failed => counts.failed += 1,
             }
         }
     }
-    if let Some(shortfall) = shortfall(&tallies, wanted) {
+    if let Some(shortfall) = shortfall(&by_case, wanted) {
         eprintln!("{shortfall}");
     }
     Ok(())
 }
 
-/// Why some cases have too few rounds, and what to do; nothing if none has.
-fn shortfall(tallies: &[Tally], wanted: usize) -> Option<String> {
-    let short: Vec<_> = tallies.iter().filter(|tally| tally.quiet < wanted).collect();
-    let advice = match short.iter().map(|tally| tally.failed).sum::<usize>() {
+/// Returns a warning with advice if some cases have too few quiet rounds.
+fn shortfall(by_case: &[Counts], wanted: usize) -> Option<String> {
+    let short: Vec<_> = by_case.iter().filter(|counts| counts.quiet < wanted).collect();
+    let advice = match short.iter().map(|counts| counts.failed).sum::<usize>() {
         0 => "repeat it on a quieter machine".to_owned(),
         failed => format!("a server failed in {failed} of their rounds, see above"),
     };
@@ -57,7 +56,7 @@ fn shortfall(tallies: &[Tally], wanted: usize) -> Option<String> {
 mod tests {
     use super::*;
 
-    /// The rounds that are tried if two of each case are wanted.
+    /// Returns the attempted rounds, when two are requested for each of the cases `a` and `b`.
     fn tried(is_disturbed: impl Fn(usize) -> bool) -> Vec<String> {
         let mut tried = Vec::new();
         let measure = |case: &char, round| {
@@ -69,20 +68,21 @@ mod tests {
     }
 
     #[test]
-    fn a_disturbed_round_is_made_up_for() {
+    fn a_disturbed_round_is_repeated() {
         assert_eq!(tried(|number| number == 2), ["a1", "b1", "a2", "b1", "b2"]);
     }
 
     #[test]
     fn the_machine_is_not_blamed_for_a_server_that_failed() {
-        let told = |quiet, failed| shortfall(&[Tally { quiet, failed }, Tally { quiet: 5, failed: 1 }], 5);
-        assert_eq!(told(5, 2), None);
-        assert!(told(4, 0).unwrap().ends_with("repeat it on a quieter machine"));
-        assert!(told(4, 16).unwrap().ends_with("a server failed in 16 of their rounds, see above"));
+        let warning =
+            |quiet, failed| shortfall(&[Counts { quiet, failed }, Counts { quiet: 5, failed: 1 }], 5);
+        assert_eq!(warning(5, 2), None);
+        assert!(warning(4, 0).unwrap().ends_with("repeat it on a quieter machine"));
+        assert!(warning(4, 16).unwrap().ends_with("a server failed in 16 of their rounds, see above"));
     }
 
     #[test]
     fn it_ends_on_a_machine_that_is_never_quiet() {
-        assert_eq!(tried(|_| true), ["a1", "b1"].repeat(2 * PATIENCE));
+        assert_eq!(tried(|_| true), ["a1", "b1"].repeat(2 * MAX_ATTEMPTS_PER_ROUND));
     }
 }

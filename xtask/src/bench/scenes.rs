@@ -1,5 +1,5 @@
-//! Moments in which stores are known to hurt: a million keys, a start with a long log, thousands of watchers, and what a
-//! member does for itself while clients write.
+//! Runs the stress scenarios of `--scenes`: a million keys, a restart with a long log, thousands of watchers, and maintenance
+//! operations while clients write.
 
 use std::{
     fmt::Write as _,
@@ -14,7 +14,7 @@ use anyhow::{Context as _, ensure};
 use serde_json::{Value, json};
 
 use super::{
-    FOREIGN_PERCENT, has_failures,
+    MAX_FOREIGN_PERCENT, has_failures,
     judge::median,
     load, load_that_may_fail, others,
     peers::Peer,
@@ -25,34 +25,34 @@ use crate::servers::Servers;
 const OURS: &str = "metastore";
 const KEYS: &str = "1000000";
 const WATCHERS: &str = "4000";
-/// How long a server may put itself in order after a load.
+/// The time that a server gets for background work after a load.
 const IDLE: Duration = Duration::from_secs(30);
 
-/// What is wanted of a figure.
-enum Wanted {
-    /// At most this part of etcd's.
+/// The target of a metric.
+enum Target {
+    /// At most this fraction of etcd's value.
     OfEtcd(f64),
-    /// Less than so many times this other figure of the same server.
+    /// At most this multiple of the named metric of the same server.
     Times(f64, &'static str),
-    /// Less than this.
+    /// At most this value.
     Below(f64),
-    /// It is there to be compared with.
+    /// No target: the metric is only a baseline for others.
     Nothing,
 }
 
-use Wanted::{Below, Nothing, OfEtcd, Times};
+use Target::{Below, Nothing, OfEtcd, Times};
 
-/// How much a round measures. Most bounds do not depend on an etcd: to show what it does there, once is enough.
+/// Which metrics a round measures. Most targets do not depend on etcd, so etcd measures their metrics only in the first round.
 #[derive(Clone, Copy)]
 enum Extent {
     All,
-    /// What is compared with an etcd, and all that changes the state on the way there.
+    /// Only the metrics that are compared with etcd's, and the steps that change the state before them.
     Compared,
 }
 
 impl Extent {
-    /// What is spared is NaN.
-    fn unless_spared<const N: usize>(
+    /// Runs `measure`, or returns NaN for each metric if this round skips it.
+    fn unless_skipped<const N: usize>(
         self,
         measure: impl FnOnce() -> anyhow::Result<[f64; N]>,
     ) -> anyhow::Result<[f64; N]> {
@@ -63,23 +63,23 @@ impl Extent {
     }
 }
 
-/// Puts that leave the server time for something else.
+/// A light load of puts, which leaves the server capacity for a background operation.
 const PACED: [&str; 4] = ["--rate", "200", "--clients", "8"];
-/// A million puts.
+/// A million puts over 10,000 keys.
 const FEW_KEYS: [&str; 4] = ["--keys", "10000", "--versions", "100"];
-/// Keys that are written again at a time until a checkpoint begins, and how often at most.
+/// The keys that are rewritten in each pass until a checkpoint starts, and the limit on passes.
 const REWRITTEN: &str = "50000";
-const MOST_REWRITES: u32 = 60;
-/// Puts over which the bytes written are counted: enough for three checkpoints.
+const MAX_REWRITES: u32 = 60;
+/// The number of puts over which the written bytes are averaged. It spans three checkpoints.
 const LONG_RUN: f64 = 1e6;
-/// The same for an etcd, which writes its state ten times a second: a put takes as much in a short run as in a long one.
+/// The same for etcd, which commits its backend ten times a second, so that a short run gives the same average.
 const SHORT_RUN: f64 = 1e5;
 
 const NO_WATCHERS: &str = "put p50 at 10 a second, ms";
 const IDLE_P99: &str = "put p99 with 1 M keys, ms";
 
-/// The figures, in the order in which they are measured.
-const FIGURES: [(&str, Wanted); 17] = [
+/// The metrics and their targets, in the order of their measurement.
+const METRICS: [(&str, Target); 17] = [
     (NO_WATCHERS, Nothing),
     ("the same with 4,000 watchers, ms", Times(2.0, NO_WATCHERS)),
     ("20,000 leases due together: the last is gone so late, ms", Below(1000.0)),
@@ -99,16 +99,16 @@ const FIGURES: [(&str, Wanted); 17] = [
     ("the same compacted, idle for 30 s, MiB", OfEtcd(1.0 / 3.0)),
 ];
 
-/// Goes through all scenes with every server that has keys, for so many quiet rounds; a Markdown table of the medians.
-/// That takes more than an hour, so `scenes.jsonl` and `scenes.md` in `out` are written after each round.
+/// Runs all scenarios on every server but `floor`, for `wanted` quiet rounds. Returns a Markdown table of the medians. That takes
+/// more than an hour, so `scenes.jsonl` and `scenes.md` in `out` are written after each round.
 pub fn run(peers: &[Peer], wanted: usize, out: &Path) -> anyhow::Result<String> {
-    let peers: Vec<_> = peers.iter().filter(|peer| peer.can_have(3)).enumerate().collect();
+    let peers: Vec<_> = peers.iter().filter(|peer| peer.supports_size(3)).enumerate().collect();
     let mut measured: Vec<_> = peers.iter().map(|(_, peer)| (peer.name, Vec::new())).collect();
     let (dir, mut rows) = (out.join("data"), File::create(out.join("scenes.jsonl"))?);
     let mut rewrites = 0;
-    rounds::make(&peers, wanted, |&(place, peer), round| {
+    rounds::make(&peers, wanted, |&(index, peer), round| {
         eprintln!("round {round} of {wanted}: {}", peer.name);
-        let (figures, foreign) = match others::during(|| all(peer, round, &dir, &mut rewrites)) {
+        let (metrics, foreign) = match others::during(|| measure_round(peer, round, &dir, &mut rewrites)) {
             Ok(found) => found,
             Err(error) if peer.name == OURS => return Err(error.context(OURS)),
             Err(error) => {
@@ -117,22 +117,22 @@ pub fn run(peers: &[Peer], wanted: usize, out: &Path) -> anyhow::Result<String> 
             }
         };
         fs::remove_dir_all(&dir)?;
-        writeln!(rows, "{}", row(peer.name, round, &figures, foreign))?;
-        if foreign >= FOREIGN_PERCENT {
-            eprintln!("others had {foreign:.0} % of the machine: this round does not count");
+        writeln!(rows, "{}", row(peer.name, round, &metrics, foreign))?;
+        if foreign >= MAX_FOREIGN_PERCENT {
+            eprintln!("other processes used {foreign:.0} % of the CPUs: this round does not count");
             return Ok(Round::Disturbed);
         }
-        measured[place].1.push(figures);
+        measured[index].1.push(metrics);
         fs::write(out.join("scenes.md"), summary(&measured))?;
         Ok(Round::Quiet)
     })?;
     Ok(summary(&measured))
 }
 
-/// One round of one server, quiet or not. What was spared is left out.
-fn row(server: &str, round: usize, figures: &[f64], foreign: f64) -> Value {
-    let measured = FIGURES.iter().zip(figures).filter(|(_, value)| !value.is_nan());
-    // JSON has no number for an endless p99: it becomes null.
+/// Returns the JSON row of one server's round, even a disturbed one. Skipped metrics are omitted.
+fn row(server: &str, round: usize, metrics: &[f64], foreign: f64) -> Value {
+    let measured = METRICS.iter().zip(metrics).filter(|(_, value)| !value.is_nan());
+    // JSON has no infinity, so an infinite p99 becomes null.
     let named = measured
         .map(|((what, _), value)| json!({"what": what, "value": value, "puts_failed": value.is_infinite()}));
     json!({"server": server, "round": round, "foreign_percent": foreign, "figures": named.collect::<Value>()})
@@ -148,138 +148,139 @@ fn summary(measured: &[(&str, Vec<Vec<f64>>)]) -> String {
 
 fn medians(rounds: &[Vec<f64>]) -> Vec<f64> {
     let of = |number: usize| {
-        let measured = rounds.iter().map(|figures| figures[number]).filter(|figure| !figure.is_nan());
+        let measured = rounds.iter().map(|metrics| metrics[number]).filter(|figure| !figure.is_nan());
         median(measured.collect()).unwrap_or(f64::NAN)
     };
-    (0..FIGURES.len()).map(of).collect()
+    (0..METRICS.len()).map(of).collect()
 }
 
-/// The figures of one server. `rewrites` is what took this store's log to its longest; those after it are written as much.
-fn all(peer: &Peer, round: usize, dir: &Path, rewrites: &mut u32) -> anyhow::Result<Vec<f64>> {
+/// Measures one round of one server. `rewrites` is the number of passes after which Metastore started a checkpoint, when its log
+/// is longest. The other servers then get the same number.
+fn measure_round(peer: &Peer, round: usize, dir: &Path, rewrites: &mut u32) -> anyhow::Result<Vec<f64>> {
     let extent = if peer.name == OURS || round == 1 { Extent::All } else { Extent::Compared };
-    let mut figures = Vec::from(extent.unless_spared(|| empty(peer.start(1, dir)?))?);
+    let mut metrics = Vec::from(extent.unless_skipped(|| watchers_and_leases(peer.start(1, dir)?))?);
     let mut servers = peer.start(1, dir)?;
-    figures.extend(large(&mut servers, extent)?);
+    metrics.extend(million_keys(&mut servers, extent)?);
     if peer.name == OURS {
         *rewrites = 0;
         while !servers.writes_checkpoint() {
-            ensure!(*rewrites < MOST_REWRITES, "no checkpoint after {rewrites} times {REWRITTEN} puts");
+            ensure!(*rewrites < MAX_REWRITES, "no checkpoint after {rewrites} times {REWRITTEN} puts");
             load(&servers, "fill", &["--keys", REWRITTEN])?;
             *rewrites += 1;
         }
     } else if *rewrites > 0 {
         load(&servers, "fill", &["--keys", REWRITTEN, "--versions", &rewrites.to_string()])?;
     }
-    figures.extend(longest_log(servers)?);
-    figures.push(bytes_written(peer.start(1, dir)?, if peer.name == OURS { LONG_RUN } else { SHORT_RUN })?);
-    figures.extend(few_keys(peer.start(3, dir)?)?);
-    Ok(figures)
+    metrics.extend(longest_log(servers)?);
+    metrics.push(bytes_written(peer.start(1, dir)?, if peer.name == OURS { LONG_RUN } else { SHORT_RUN })?);
+    metrics.extend(few_keys(peer.start(3, dir)?)?);
+    Ok(metrics)
 }
 
-/// Watchers and leases.
-fn empty(servers: Servers) -> anyhow::Result<[f64; 4]> {
+/// Measures watchers and lease expiry on an empty store.
+fn watchers_and_leases(servers: Servers) -> anyhow::Result<[f64; 4]> {
     let few = load(&servers, "put", &["--rate", "10", "--clients", "4"])?;
     let watched = load(&servers, "watch", &["--rate", "10", "--clients", WATCHERS, "--connections", "16"])?;
     let ending = beside(&servers, "expire", &[])?;
-    let late = ending["beside_ms"].as_f64().context("load tells no delay")?;
+    let late = ending["beside_ms"].as_f64().context("the report of load has no beside_ms")?;
     Ok([ms(&few, "p50_us")?, ms(&watched, "put_p50_us")?, late, p99(&ending)?])
 }
 
-/// A million keys.
-fn large(servers: &mut Servers, extent: Extent) -> anyhow::Result<Vec<f64>> {
+/// Measures memory, maintenance operations and a restart with a million keys.
+fn million_keys(servers: &mut Servers, extent: Extent) -> anyhow::Result<Vec<f64>> {
     load(servers, "fill", &["--keys", KEYS])?;
-    let mut figures = vec![idle_memory(servers)?];
-    let during = |chore| p99(&beside(servers, chore, &["--keys", KEYS])?);
-    figures.extend(extent.unless_spared(|| {
+    let mut metrics = vec![idle_memory(servers)?];
+    let during = |operation| p99(&beside(servers, operation, &["--keys", KEYS])?);
+    metrics.extend(extent.unless_skipped(|| {
         let idle = load(servers, "put", &[&PACED[..], &["--keys", KEYS, "--seconds", "10"]].concat())?;
         Ok([p99(&idle)?, during("snapshot")?, during("read")?])
     })?);
-    figures.extend([during("compact")?, during("defragment")?]);
+    metrics.extend([during("compact")?, during("defragment")?]);
     let first = ["--filled", "--keys", KEYS, "--limit", "1", "--clients", "1"];
-    figures.extend(extent.unless_spared(|| Ok([ms(&load(servers, "range", &first)?, "p50_us")?]))?);
-    figures.push(servers.kill_and_start()?.as_secs_f64() * 1e3);
-    Ok(figures)
+    metrics.extend(extent.unless_skipped(|| Ok([ms(&load(servers, "range", &first)?, "p50_us")?]))?);
+    metrics.push(servers.kill_and_start()?.as_secs_f64() * 1e3);
+    Ok(metrics)
 }
 
-/// A death before the checkpoint that was due is whole. The start begins it again.
+/// Kills the server before its checkpoint is complete. The restart replays the log, and starts the checkpoint again.
 fn longest_log(mut servers: Servers) -> anyhow::Result<[f64; 2]> {
     let start = servers.kill_and_start()?;
     let beside = load(&servers, "put", &[&PACED[..], &["--keys", KEYS, "--seconds", "2"]].concat())?;
     Ok([start.as_secs_f64() * 1e3, ms(&beside, "p99_us")?])
 }
 
-/// What the disk takes for a put of one of 64 clients.
+/// Returns the bytes written to disk per put, with 64 clients.
 fn bytes_written(servers: Servers, least_puts: f64) -> anyhow::Result<f64> {
     let (mut puts, mut bytes) = (0.0, 0.0);
     while puts < least_puts {
         let row = load(&servers, "put", &["--seconds", "20"])?;
-        let more = row["operations"].as_f64().filter(|more| *more > 0.0).context("no put was answered")?;
+        let more = row["operations"].as_f64().filter(|more| *more > 0.0).context("no put succeeded")?;
         puts += more;
-        bytes += more * row["written_bytes"].as_f64().context("load tells no bytes")?;
+        bytes += more * row["written_bytes"].as_f64().context("the report of load has no written_bytes")?;
     }
     Ok(bytes / puts)
 }
 
-/// Much history, and what is left when it is forgotten.
+/// Measures the memory with a long history, and after its compaction.
 fn few_keys(servers: Servers) -> anyhow::Result<Vec<f64>> {
     load(&servers, "fill", &FEW_KEYS)?;
-    // No p99 is taken here that would tell of a put that failed, so none may.
+    // No p99 is reported here that would reveal a failed put, so a failed put is an error.
     let before = load(&servers, "put", &paced_beside("compact"))?;
     Ok(vec![memory(&before)?, idle_memory(&servers)?])
 }
 
-/// What servers with keys have after they were left alone.
+/// Returns the memory of filled servers after an idle period.
 fn idle_memory(servers: &Servers) -> anyhow::Result<f64> {
     sleep(IDLE);
     memory(&load(servers, "get", &["--filled", "--rate", "1", "--clients", "1", "--seconds", "1"])?)
 }
 
-/// Paced puts while the server does a chore. They may fail: an etcd that defragments lets them time out.
-fn beside(servers: &Servers, chore: &str, flags: &[&str]) -> anyhow::Result<Value> {
-    load_that_may_fail(servers, "put", &[&paced_beside(chore), flags].concat())
+/// Sends paced puts during a background operation. Puts may fail, because they time out while etcd defragments.
+fn beside(servers: &Servers, operation: &str, flags: &[&str]) -> anyhow::Result<Value> {
+    load_that_may_fail(servers, "put", &[&paced_beside(operation), flags].concat())
 }
 
-fn paced_beside(chore: &str) -> Vec<&str> {
-    [&PACED[..], &["--seconds", "120", "--beside", chore]].concat()
+fn paced_beside(operation: &str) -> Vec<&str> {
+    [&PACED[..], &["--seconds", "120", "--beside", operation]].concat()
 }
 
-/// Endless if a put failed: the times are only of those that were answered.
+/// Returns infinity if a put failed, because the latencies cover only the successful puts.
 fn p99(row: &Value) -> anyhow::Result<f64> {
     if has_failures(row) { Ok(f64::INFINITY) } else { ms(row, "p99_us") }
 }
 
 fn memory(row: &Value) -> anyhow::Result<f64> {
-    row["rss_mib"].as_f64().context("load tells no memory")
+    row["rss_mib"].as_f64().context("the report of load has no rss_mib")
 }
 
 fn ms(row: &Value, figure: &str) -> anyhow::Result<f64> {
-    Ok(row[figure].as_f64().with_context(|| format!("load tells no {figure}"))? / 1e3)
+    Ok(row[figure].as_f64().with_context(|| format!("the report of load has no {figure}"))? / 1e3)
 }
 
 fn table(columns: &[(&str, Vec<f64>)]) -> String {
     let names: Vec<&str> = columns.iter().map(|(name, _)| *name).collect();
     let mut table =
         format!("| | {} | wanted | |\n|---|{}---|---|\n", names.join(" | "), "---|".repeat(names.len()));
-    for (number, (what, wanted)) in FIGURES.iter().enumerate() {
-        let values: Vec<f64> = columns.iter().map(|(_, figures)| figures[number]).collect();
-        let told: Vec<String> = values.iter().map(|value| format!("{value:.1}")).collect();
-        let (word, verdict) = judged(wanted, columns, number);
+    for (number, (what, target)) in METRICS.iter().enumerate() {
+        let values: Vec<f64> = columns.iter().map(|(_, metrics)| metrics[number]).collect();
+        let cells: Vec<String> = values.iter().map(|value| format!("{value:.1}")).collect();
+        let (word, verdict) = check_target(target, columns, number);
         // Writing into a string cannot fail.
-        let _ = writeln!(table, "| {what} | {} | {word} | {verdict} |", told.join(" | "));
+        let _ = writeln!(table, "| {what} | {} | {word} | {verdict} |", cells.join(" | "));
     }
     table
 }
 
-/// What is wanted, and whether this store is there; nothing if there is nobody to compare with.
-fn judged(wanted: &Wanted, columns: &[(&str, Vec<f64>)], number: usize) -> (String, &'static str) {
-    let ours = columns.iter().find(|(name, _)| *name == OURS).map(|(_, figures)| figures);
+/// Returns the target's description, and whether Metastore meets it. The verdict is empty if a measurement is missing.
+fn check_target(target: &Target, columns: &[(&str, Vec<f64>)], number: usize) -> (String, &'static str) {
+    let ours = columns.iter().find(|(name, _)| *name == OURS).map(|(_, metrics)| metrics);
     let etcd =
-        columns.iter().find(|(name, _)| *name == super::peers::ETCD).map(|(_, figures)| figures[number]);
-    let (word, bound) = match wanted {
+        columns.iter().find(|(name, _)| *name == super::peers::ETCD).map(|(_, metrics)| metrics[number]);
+    let (word, bound) = match target {
         OfEtcd(part) => (format!("{part:.2} of etcd's"), etcd.map(|etcd| etcd * part)),
         Times(times, other) => {
-            let place = FIGURES.iter().position(|(name, _)| name == other);
-            (format!("below {times} times"), place.and_then(|place| Some(ours?[place] * times)))
+            let index = METRICS.iter().position(|(name, _)| name == other);
+            (format!("below {times} times"), index.and_then(|index| Some(ours?[index] * times)))
         }
         Below(bound) => (format!("below {bound}"), Some(*bound)),
         Nothing => return (String::new(), ""),
@@ -298,30 +299,30 @@ mod tests {
 
     #[test]
     fn the_table_has_medians_of_what_was_measured_and_no_server_without_a_quiet_round() {
-        let rounds = [9.0, f64::NAN, f64::NAN, 1.0, 2.0].map(|value| vec![value; FIGURES.len()]).to_vec();
+        let rounds = [9.0, f64::NAN, f64::NAN, 1.0, 2.0].map(|value| vec![value; METRICS.len()]).to_vec();
         let table = summary(&[("metastore", rounds), ("etcd-3.7.3", Vec::new())]);
         assert!(table.contains(&format!("| {NO_WATCHERS} | 2.0 |  |  |\n")), "{table}");
         assert!(table.ends_with("| quiet rounds | 5 |  |  |\n"), "{table}");
     }
 
     #[test]
-    fn puts_that_failed_make_no_p99_better() {
+    fn a_failed_put_makes_the_p99_infinite() {
         assert_eq!(p99(&json!({"p99_us": 1500, "errors": {}})).unwrap(), 1.5);
         assert_eq!(p99(&json!({"p99_us": 1500, "errors": {"timed out": 8}})).unwrap(), f64::INFINITY);
     }
 
     #[test]
-    fn the_json_tells_what_was_spared_from_a_put_that_failed() {
+    fn the_json_distinguishes_a_skipped_metric_from_a_failed_put() {
         let row = row("etcd-3.7.3", 2, &[1.5, f64::NAN, f64::INFINITY], 0.0);
-        let figures = json!([
-            {"what": FIGURES[0].0, "value": 1.5, "puts_failed": false},
-            {"what": FIGURES[2].0, "value": null, "puts_failed": true},
+        let metrics = json!([
+            {"what": METRICS[0].0, "value": 1.5, "puts_failed": false},
+            {"what": METRICS[2].0, "value": null, "puts_failed": true},
         ]);
-        assert_eq!(row["figures"], figures);
+        assert_eq!(row["figures"], metrics);
     }
 
     #[test]
-    fn figures_are_judged_by_the_reference_etcd_or_by_ones_own() {
+    fn targets_are_relative_to_etcd_or_to_another_metric() {
         let ours = [
             1.0, 1.5, 900.0, 21.0, 300.0, 2.0, 3.9, 5.0, 3.9, 3.0, 0.5, 2000.0, 3000.0, 3.0, 700.0, 900.0,
             100.0,
@@ -329,10 +330,10 @@ mod tests {
         .to_vec();
         let theirs = |factor: f64| ours.iter().map(|value| value * factor).collect::<Vec<_>>();
         let columns = [("metastore", ours.clone()), ("other", theirs(3.0)), ("etcd-3.7.3", theirs(1.5))];
-        let verdicts: Vec<&str> = FIGURES
+        let verdicts: Vec<&str> = METRICS
             .iter()
             .enumerate()
-            .map(|(number, (_, wanted))| judged(wanted, &columns, number).1)
+            .map(|(number, (_, target))| check_target(target, &columns, number).1)
             .collect();
         let (yes, no) = ("met", "**not met**");
         assert_eq!(verdicts, ["", yes, yes, no, no, "", yes, no, yes, yes, yes, no, no, yes, no, "", no]);

@@ -1,113 +1,109 @@
-//! What is measured, and what the store promises beside its peers: bounds of the ratio of its median to theirs.
+//! Lists the workloads and their targets. A target bounds the ratio of Metastore's result to that of another server.
 
-/// One load.
 #[derive(Clone)]
-pub struct Work {
-    /// What `load` calls it.
+pub struct Workload {
+    /// The workload's name on the command line of `load`.
     pub kind: &'static str,
-    /// How many clients do it.
     pub clients: u32,
-    /// What a cluster of one, and of three, has to show.
-    pub wanted: &'static [Wanted],
+    pub targets: &'static [Target],
     /// Whether clients and peers use mutual TLS.
     pub tls: bool,
 }
 
-/// A bound.
-pub struct Wanted {
-    /// Replicas.
+/// A bound on the ratio of one metric, at one cluster size.
+pub struct Target {
     pub members: usize,
-    /// A figure of `load`.
+    /// A field of the report of `load`.
     pub figure: &'static str,
-    /// With whom the store is compared.
-    pub beside: Beside,
-    /// The ratio; for `a_second` at least so much, for all others at most.
+    pub reference: Reference,
+    /// A lower bound for `a_second`, the throughput. An upper bound for every other metric.
     pub ratio: f64,
 }
 
-/// With whom.
+/// The server that a target is relative to.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Beside {
+pub enum Reference {
     /// The reference etcd.
     Etcd,
-    /// The bare handler.
+    /// `floor bare`.
     Bare,
-    /// The same with a group commit.
+    /// `floor group-commit`.
     GroupCommit,
 }
 
-const fn wanted(members: usize, figure: &'static str, beside: Beside, ratio: f64) -> Wanted {
-    Wanted { members, figure, beside, ratio }
+const fn target(members: usize, figure: &'static str, reference: Reference, ratio: f64) -> Target {
+    Target { members, figure, reference, ratio }
 }
 
-const fn beside_etcd(members: usize, figure: &'static str, ratio: f64) -> Wanted {
-    wanted(members, figure, Beside::Etcd, ratio)
+const fn versus_etcd(members: usize, figure: &'static str, ratio: f64) -> Target {
+    target(members, figure, Reference::Etcd, ratio)
 }
 
-const PUT: &[Wanted] = &[
-    wanted(1, "cpu_us", Beside::GroupCommit, 1.5),
-    beside_etcd(1, "cpu_us", 0.8),
-    beside_etcd(1, "a_second", 1.1),
-    beside_etcd(3, "cpu_us", 1.0 / 3.0),
-    beside_etcd(3, "a_second", 2.5),
-    beside_etcd(3, "p99_us", 0.5),
-    beside_etcd(1, "written_bytes", 0.5),
-    beside_etcd(3, "written_bytes", 0.5),
+const PUT: &[Target] = &[
+    target(1, "cpu_us", Reference::GroupCommit, 1.5),
+    versus_etcd(1, "cpu_us", 0.8),
+    versus_etcd(1, "a_second", 1.1),
+    versus_etcd(3, "cpu_us", 1.0 / 3.0),
+    versus_etcd(3, "a_second", 2.5),
+    versus_etcd(3, "p99_us", 0.5),
+    versus_etcd(1, "written_bytes", 0.5),
+    versus_etcd(3, "written_bytes", 0.5),
 ];
 
-const fn work(kind: &'static str, clients: u32, wanted: &'static [Wanted]) -> Work {
-    Work { kind, clients, wanted, tls: false }
+const fn work(kind: &'static str, clients: u32, targets: &'static [Target]) -> Workload {
+    Workload { kind, clients, targets, tls: false }
 }
 
-/// Of these a graph shows how they go with more clients.
+/// The workloads that `--curves` plots over the number of clients.
 const CURVES: [&str; 4] = ["put", "get", "serializable-get", "txn"];
 const CURVE_CLIENTS: [u32; 5] = [1, 4, 16, 64, 256];
 
-/// All for which something is promised, and with `curves` those that a graph wants besides.
-pub fn all(curves: bool) -> Vec<Work> {
-    let is_promised = |kind, clients| WORKS.iter().any(|work| work.kind == kind && work.clients == clients);
+/// Returns [`WORKLOADS`], and with `curves` also the further client counts for the plots.
+pub fn all(curves: bool) -> Vec<Workload> {
+    let has_targets =
+        |kind, clients| WORKLOADS.iter().any(|work| work.kind == kind && work.clients == clients);
     let more = CURVES.iter().flat_map(|kind| CURVE_CLIENTS.map(|clients| work(kind, clients, &[])));
-    let more = more.filter(|work| curves && !is_promised(work.kind, work.clients));
-    WORKS.iter().cloned().chain(more).collect()
+    let more = more.filter(|work| curves && !has_targets(work.kind, work.clients));
+    WORKLOADS.iter().cloned().chain(more).collect()
 }
 
-/// What something is promised for.
-pub const WORKS: &[Work] = &[
+/// The workloads that have targets.
+pub const WORKLOADS: &[Workload] = &[
     work("put", 64, PUT),
     work("put", 256, PUT),
-    Work { tls: true, ..work("put", 64, &[beside_etcd(3, "cpu_us", 0.4)]) },
-    work("put", 1, &[beside_etcd(1, "p50_us", 1.0), beside_etcd(3, "p50_us", 0.7)]),
+    Workload { tls: true, ..work("put", 64, &[versus_etcd(3, "cpu_us", 0.4)]) },
+    work("put", 1, &[versus_etcd(1, "p50_us", 1.0), versus_etcd(3, "p50_us", 0.7)]),
     work(
         "get",
         64,
         &[
-            wanted(1, "cpu_us", Beside::Bare, 1.3),
-            beside_etcd(3, "cpu_us", 0.5),
-            beside_etcd(3, "a_second", 1.5),
+            target(1, "cpu_us", Reference::Bare, 1.3),
+            versus_etcd(3, "cpu_us", 0.5),
+            versus_etcd(3, "a_second", 1.5),
         ],
     ),
     work(
         "serializable-get",
         64,
-        &[wanted(1, "cpu_us", Beside::Bare, 1.3), wanted(3, "cpu_us", Beside::Bare, 1.3)],
+        &[target(1, "cpu_us", Reference::Bare, 1.3), target(3, "cpu_us", Reference::Bare, 1.3)],
     ),
-    work("txn", 64, &[beside_etcd(3, "cpu_us", 1.0 / 3.0), beside_etcd(3, "a_second", 2.5)]),
-    work("lease", 64, &[beside_etcd(1, "cpu_us", 0.25), beside_etcd(3, "cpu_us", 0.2)]),
-    work(super::frozen_leader::KIND, 1, &[beside_etcd(3, "pause_ms", 0.6)]),
-    work("range", 4, &[beside_etcd(1, "cpu_us", 1.0 / 3.0), beside_etcd(3, "cpu_us", 1.0 / 3.0)]),
+    work("txn", 64, &[versus_etcd(3, "cpu_us", 1.0 / 3.0), versus_etcd(3, "a_second", 2.5)]),
+    work("lease", 64, &[versus_etcd(1, "cpu_us", 0.25), versus_etcd(3, "cpu_us", 0.2)]),
+    work(super::frozen_leader::KIND, 1, &[versus_etcd(3, "pause_ms", 0.6)]),
+    work("range", 4, &[versus_etcd(1, "cpu_us", 1.0 / 3.0), versus_etcd(3, "cpu_us", 1.0 / 3.0)]),
     work(
         "watch",
         256,
         &[
-            beside_etcd(1, "cpu_us", 0.5),
-            beside_etcd(1, "p99_us", 0.5),
-            beside_etcd(3, "cpu_us", 0.5),
-            beside_etcd(3, "p99_us", 0.5),
+            versus_etcd(1, "cpu_us", 0.5),
+            versus_etcd(1, "p99_us", 0.5),
+            versus_etcd(3, "cpu_us", 0.5),
+            versus_etcd(3, "p99_us", 0.5),
         ],
     ),
 ];
 
-impl Work {
+impl Workload {
     /// Its name in the results.
     pub fn name(&self) -> String {
         format!("{}{}-{}", if self.tls { "tls-" } else { "" }, self.kind, self.clients)

@@ -4,7 +4,7 @@ use std::process::Stdio;
 
 use anyhow::Context as _;
 
-use super::{Ended, has, place, scripts};
+use super::{Ended, has, output_dir, scripts};
 use crate::tools;
 
 pub(super) fn run() -> anyhow::Result<Ended> {
@@ -12,7 +12,7 @@ pub(super) fn run() -> anyhow::Result<Ended> {
     if let Some(program) = programs.iter().find(|name| !has(name)) {
         return Ok(Ended::Lacks(format!("no {program}")));
     }
-    let directory = place().join("arm64");
+    let directory = output_dir().join("arm64");
     let mut build = tools::program("bash", &[]);
     build.arg(scripts().join("arm64/build.sh")).arg(&directory).stderr(Stdio::inherit());
     let binaries = tools::output(&mut build).context("failed to build for arm64")?;

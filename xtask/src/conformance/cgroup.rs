@@ -4,7 +4,7 @@ use std::path::Path;
 
 use anyhow::bail;
 
-use super::{Ended, LACKING, has, place, scripts};
+use super::{Ended, LACKING, has, output_dir, scripts};
 use crate::{shipped, tools};
 
 pub fn run() -> anyhow::Result<Ended> {
@@ -16,7 +16,7 @@ pub fn run() -> anyhow::Result<Ended> {
     let binaries =
         std::env::var_os("METASTORE_BIN").map_or_else(shipped::build_debug, |dir| Ok(dir.into()))?;
     let mut boot = tools::program("bash", &[]);
-    boot.arg(scripts().join("cgroup/boot.sh")).arg(binaries).arg(place().join("cgroup"));
+    boot.arg(scripts().join("cgroup/boot.sh")).arg(binaries).arg(output_dir().join("cgroup"));
     match boot.status()?.code() {
         Some(0) => Ok(Ended::Passed),
         Some(code) if code == i32::from(LACKING) => Ok(Ended::Lacks("no package of Debian's kernel".into())),

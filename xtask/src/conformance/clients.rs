@@ -1,23 +1,26 @@
-//! The same tour with the clients of six languages, through the death of a leader (`raft-tests/conformance/clients`).
+//! Runs one scenario, which includes a killed leader, with the etcd clients of six languages (`raft-tests/conformance/clients`).
 
 use anyhow::bail;
 
-use super::{Ended, place, scripts};
+use super::{Ended, output_dir, scripts};
 use crate::tools::{self, etcd};
 
-/// What the script answers when no client could run.
-const NONE: i32 = 3;
+/// The script's exit code if no client could run.
+const NO_CLIENT: i32 = 3;
 
-/// Runs the tours that the machine and the registries allow.
+/// Runs each client that can be installed on this machine.
 pub fn run() -> anyhow::Result<Ended> {
-    // Without it etcdctl is left out, and says so.
+    // Without etcd, the script skips etcdctl and reports that.
     let etcdctl = etcd(tools::ETCD).unwrap_or_default();
     let mut tour = tools::program("bash", &[]);
-    let status =
-        tour.arg(scripts().join("clients/tour.sh")).arg(place().join("clients")).arg(etcdctl).status()?;
+    let status = tour
+        .arg(scripts().join("clients/tour.sh"))
+        .arg(output_dir().join("clients"))
+        .arg(etcdctl)
+        .status()?;
     match status.code() {
         Some(0) => Ok(Ended::Passed),
-        Some(NONE) => Ok(Ended::Lacks("no client could be had".into())),
+        Some(NO_CLIENT) => Ok(Ended::Lacks("no client could be installed".into())),
         _ => bail!("a client's tour failed"),
     }
 }

@@ -1,15 +1,14 @@
-//! Random calls to a real etcd and to a replica of ours (`raft-tests/src/bin/differential`).
+//! Sends the same random requests to etcd and to a replica, and compares the responses (`raft-tests/src/bin/differential`).
 
 use std::time::UNIX_EPOCH;
 
-use super::{Conformance, Ended, PROGRESS, place};
+use super::{Conformance, Ended, PROGRESS, output_dir};
 use crate::{
     servers::Servers,
     shipped,
     tools::{self, etcd},
 };
 
-/// Starts both and compares them.
 pub fn run(args: &Conformance) -> anyhow::Result<Ended> {
     let etcd = match etcd(tools::ETCD) {
         Ok(dir) => dir,
@@ -19,12 +18,12 @@ pub fn run(args: &Conformance) -> anyhow::Result<Ended> {
     super::build_tool("differential")?;
     let reference = || {
         let mut command = tools::program(&etcd.join("etcd").to_string_lossy(), &["--log-level", "warn"]);
-        // Nothing here is pulled from the wall.
+        // This test causes no power loss, so etcd needs no fsync.
         command.arg("--unsafe-no-fsync").args(PROGRESS);
         command
     };
-    let reference = Servers::start(1, reference, &place().join("differential/etcd"))?;
-    let ours = Servers::start(1, super::ours, &place().join("differential/metastore"))?;
+    let reference = Servers::start(1, reference, &output_dir().join("differential/etcd"))?;
+    let ours = Servers::start(1, super::ours, &output_dir().join("differential/metastore"))?;
     let seed = args.seed.unwrap_or_else(|| UNIX_EPOCH.elapsed().map_or(0, |since| since.as_secs()));
     let mut compare = super::built("differential", &[&reference.addresses[0], &ours.addresses[0]]);
     tools::run(compare.arg(seed.to_string()).arg(args.operations.to_string()))?;

@@ -4,7 +4,7 @@ use std::path::PathBuf;
 
 use clap::Args;
 
-use super::place;
+use super::output_dir;
 use crate::releases::{self, Release};
 
 /// Selects the earlier release.
@@ -61,5 +61,5 @@ pub(super) fn build(commit: &str) -> anyhow::Result<Provided> {
 
 /// All parts share the worktree and the build of a commit.
 fn directory(commit: &str) -> PathBuf {
-    place().join("releases").join(releases::short(commit))
+    output_dir().join("releases").join(releases::short(commit))
 }

@@ -2,7 +2,7 @@
 //! (`raft-tests/conformance/systest/campaigns/faults`).
 
 use super::flink::binaries;
-use super::{Conformance, Ended, has, place, python_module};
+use super::{Conformance, Ended, has, output_dir, python_module};
 use crate::tools;
 
 pub(super) fn run(args: &Conformance) -> anyhow::Result<Ended> {
@@ -18,7 +18,7 @@ pub(super) fn run(args: &Conformance) -> anyhow::Result<Ended> {
         Err(lacking) => return Ok(Ended::Lacks(lacking)),
     };
     let mut script = python_module("campaigns.faults");
-    script.arg(etcd).arg(binaries()?).arg(place().join("faults")).arg(format!("--jobs={}", args.jobs));
+    script.arg(etcd).arg(binaries()?).arg(output_dir().join("faults")).arg(format!("--jobs={}", args.jobs));
     if let Some(filter) = &args.filter {
         script.arg(format!("--filter={filter}"));
     }

@@ -1,4 +1,5 @@
-//! Runs a job on sick, copied and reconfigured hosts (`raft-tests/conformance/systest/campaigns/fencing`).
+//! Checks that a job never runs twice on faulty, cloned and reconfigured hosts
+//! (`raft-tests/conformance/systest/campaigns/fencing`).
 
 use super::earlier::EarlierFlags;
 use super::flink::binaries;

@@ -1,10 +1,10 @@
-//! Jobs of engine `flink` on real Flink clusters (`raft-tests/conformance/systest/campaigns/flink`).
+//! Runs the campaigns that need real Flink clusters (`raft-tests/conformance/systest/campaigns/flink`).
 
 use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
 
-use super::{Conformance, Ended, clean_up, has, place, python_module, scripts};
+use super::{Conformance, Ended, clean_up, has, output_dir, python_module, scripts};
 use crate::{flink_plugin, shipped, tools};
 
 /// The releases on which all campaigns run: the newest of each major version.
@@ -22,7 +22,7 @@ const PRUNES: &str = "20";
 /// Checks in a few seconds that the commands and files of the manual are still accepted.
 const MANUAL_DRY_RUN: (&str, &[&str]) = ("campaigns.flink.manual", &["dry-run"]);
 
-/// What is run on each version.
+/// The scripts of the part `flink`, with their arguments.
 const RUNS: [(&str, &[&str]); 10] = [
     ("tour.py", &[]),
     // Every feature of a deployment; then upgrades during which a process is killed.
@@ -36,14 +36,14 @@ const RUNS: [(&str, &[&str]); 10] = [
     ("front.py", &[]),
     // Flink's command line through a secured cluster.
     ("campaigns.flink.secured", &[]),
-    // What it answered once.
+    // Compares the dispatcher's responses with those recorded from Flink.
     ("answers.py", &[]),
-    // One of ours dies; then the JobManager that leads.
+    // Kills a Metastore process in each round; with `--available`, the leading JobManager.
     ("rounds.py", &[ROUNDS]),
     ("rounds.py", &[ROUNDS, "--available"]),
 ];
 
-/// Runs all of it, or only the first two on the newest version, which take five minutes.
+/// Runs all of [`RUNS`] on each version. The short form runs the first two on the newest, which takes five minutes.
 pub(super) fn run(is_short: bool) -> anyhow::Result<Ended> {
     if let Some(lacks) = lacking(&[]) {
         return Ok(lacks);
@@ -129,7 +129,7 @@ pub(super) fn sql(is_short: bool) -> anyhow::Result<Ended> {
     on_versions(is_short, &binaries()?, if is_short { &runs[..2] } else { &runs })
 }
 
-/// Checks what a job from elsewhere needs, on each version. The short form runs two parts of it on the newest.
+/// Checks what a job that migrates to Metastore needs, on each version. The short form runs two parts on the newest.
 pub(super) fn moving(is_short: bool) -> anyhow::Result<Ended> {
     if let Some(lacks) = lacking(if is_short { &[] } else { &["mvn", "krb5kdc", "kadmin.local"] }) {
         return Ok(lacks);
@@ -241,7 +241,7 @@ fn on_versions(only_newest: bool, binaries: &Path, runs: &[(&str, &[&str])]) -> 
 /// Returns the directory of a Flink installation, which it downloads once.
 pub fn fetch(version: &str) -> anyhow::Result<PathBuf> {
     let mut get = tools::program("bash", &[]);
-    get.arg(tools::root().join("deploy/get-flink.sh")).arg(place()).arg(version);
+    get.arg(tools::root().join("deploy/get-flink.sh")).arg(output_dir()).arg(version);
     let home = tools::output(&mut get).with_context(|| format!("failed to download Flink {version}"))?;
     Ok(home.trim().into())
 }
@@ -252,7 +252,7 @@ pub fn script(name: &str, home: &Path, binaries: &Path, more: &[&str]) -> anyhow
     let flink = home.file_name().unwrap_or_default().display();
     let short_name =
         name.trim_end_matches(".py").trim_start_matches("campaigns.").trim_start_matches("flink.");
-    let scratch = place().join(format!("{short_name}-on-{flink}"));
+    let scratch = output_dir().join(format!("{short_name}-on-{flink}"));
     let file = scripts().join("flink").join(name);
     let mut program = if file.is_file() {
         tools::program("python3", &[&*file.to_string_lossy()])

@@ -5,7 +5,7 @@ use std::{collections::HashMap, fs, path::Path};
 
 use anyhow::{Context as _, bail};
 
-use super::{Ended, has, place, scripts};
+use super::{Ended, has, output_dir, scripts};
 use crate::{
     servers::{Servers, issue_certificates},
     shipped,
@@ -34,7 +34,7 @@ pub fn run() -> anyhow::Result<Ended> {
     };
     let binaries =
         std::env::var_os("METASTORE_BIN").map_or_else(shipped::build_debug, |dir| Ok(dir.into()))?;
-    let dir = place().join("gateway");
+    let dir = output_dir().join("gateway");
     let certificates = dir.join("certificates");
     issue_certificates(&certificates)?;
     let mut differences = 0;

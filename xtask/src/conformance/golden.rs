@@ -1,18 +1,18 @@
-//! Edge cases of etcd's API, one line each, against the lines that etcd 3.7.3 gave (`raft-tests/conformance/golden`).
+//! Compares the responses to edge cases of etcd's API with those recorded from etcd 3.7.3 (`raft-tests/conformance/golden`).
 
 use std::{collections::BTreeMap, fs, path::Path};
 
 use anyhow::{Context as _, bail};
 
-use super::{Ended, has, place, scripts};
+use super::{Ended, has, output_dir, scripts};
 use crate::{servers::Servers, shipped, tools};
 
-/// Cases that are meant to differ: how their names begin, and why.
+/// The intended differences: the prefix of the cases' names, and the reason.
 const INTENDED: &[(&str, &str)] = &[
     ("snapshot", "a snapshot has other pages and chunks than etcd's"),
     (
         "watch: progress right after create at old revision",
-        "progress is told once the history is delivered; etcd drops the request",
+        "progress is reported once the history is delivered; etcd drops the request",
     ),
 ];
 
@@ -21,38 +21,38 @@ pub fn run() -> anyhow::Result<Ended> {
     if !has("python3") {
         return Ok(Ended::Lacks("no python3".into()));
     }
-    let place = place();
+    let output_dir = output_dir();
     if let Err(error) =
-        tools::output(tools::program("bash", &[]).arg(scripts().join("get-python.sh")).arg(&place))
+        tools::output(tools::program("bash", &[]).arg(scripts().join("get-python.sh")).arg(&output_dir))
     {
         return Ok(Ended::Lacks(format!("no gRPC for Python: {error:#}")));
     }
     shipped::build_debug()?;
-    let ours = Servers::start(1, super::ours, &place.join("golden"))?;
+    let ours = Servers::start(1, super::ours, &output_dir.join("golden"))?;
     let script = scripts().join("golden/golden.sh");
-    tools::run(tools::program("bash", &[]).arg(script).arg(&place).arg(&ours.addresses[0]))?;
-    compare(&read(&scripts().join("golden/etcd-3.7.3.txt"))?, &read(&place.join("answers.txt"))?)
+    tools::run(tools::program("bash", &[]).arg(script).arg(&output_dir).arg(&ours.addresses[0]))?;
+    compare(&read(&scripts().join("golden/etcd-3.7.3.txt"))?, &read(&output_dir.join("answers.txt"))?)
 }
 
-/// Answers by the name of their case. Some hold bytes that are no text.
+/// Returns the responses by the name of their case. Some are not valid UTF-8.
 fn read(file: &Path) -> anyhow::Result<BTreeMap<String, String>> {
     let bytes = fs::read(file).with_context(|| format!("reading {}", file.display()))?;
     let text = String::from_utf8_lossy(&bytes);
     let lines = text.lines().filter_map(|line| line.split_once('\t'));
-    Ok(lines.map(|(name, answer)| (name.to_owned(), answer.to_owned())).collect())
+    Ok(lines.map(|(name, response)| (name.to_owned(), response.to_owned())).collect())
 }
 
 fn compare(recorded: &BTreeMap<String, String>, ours: &BTreeMap<String, String>) -> anyhow::Result<Ended> {
     let (mut intended, mut wrong) = (BTreeMap::<&str, usize>::new(), 0);
-    for (name, wanted) in recorded {
+    for (name, expected) in recorded {
         let got = ours.get(name).map_or("nothing", String::as_str);
-        if got == wanted {
+        if got == expected {
             continue;
         }
         if let Some((_, reason)) = INTENDED.iter().find(|(begin, _)| name.starts_with(begin)) {
             *intended.entry(reason).or_default() += 1;
         } else {
-            println!("{name}\n  etcd:      {wanted}\n  metastore: {got}");
+            println!("{name}\n  etcd:      {expected}\n  metastore: {got}");
             wrong += 1;
         }
     }
@@ -60,7 +60,7 @@ fn compare(recorded: &BTreeMap<String, String>, ours: &BTreeMap<String, String>)
     println!("{} cases, {} equal, {wrong} unexplained differences", recorded.len(), recorded.len() - differ);
     intended.iter().for_each(|(reason, count)| println!("  intended, {count} times: {reason}"));
     if wrong > 0 {
-        bail!("{wrong} answers are not etcd's");
+        bail!("{wrong} responses differ from etcd's");
     }
     Ok(Ended::Passed)
 }

@@ -1,16 +1,15 @@
-//! Replicas of an older version beside ones of this version (`raft-tests/src/bin/mixed`). The older version is built from
-//! its commit, in a worktree of its own.
+//! Runs clusters that mix replicas of an older version and of this one (`raft-tests/src/bin/mixed`). The older version is built
+//! from its commit, in a worktree of its own.
 
 use super::earlier::{self, Earlier, EarlierFlags};
 use super::flink::binaries;
-use super::{Ended, place};
+use super::{Ended, output_dir};
 use crate::{releases, tools};
 
-/// The oldest commit whose replicas work together with those of today.
+/// The oldest commit whose replicas interoperate with the current ones.
 ///
-/// Every version of a file on disk is read for ever, and those of feature level 1 are as old as the store. What limits
-/// the age are peers: a checkpoint's receiver says that it works since d657598, and before this commit
-/// `Maintenance.Status`, which is asked here all the time, could hang a replica.
+/// All on-disk formats stay readable, so the peers set this limit. A checkpoint's receiver reports its progress only since
+/// d657598. Before this commit, `Maintenance.Status`, which this test calls constantly, could hang a replica.
 const OLDEST: &str = "d289b8a372486245230bd915defcf962a964f610";
 
 /// Upgrades a cluster of each older version to this one.
@@ -29,7 +28,7 @@ pub fn run(flags: &EarlierFlags) -> anyhow::Result<Ended> {
 fn upgrade_from(commit: &str, older: &Earlier) -> anyhow::Result<()> {
     let (name, newer) = (releases::short(commit), binaries()?);
     super::build_tool("mixed")?;
-    let data = place().join("mixed").join(name);
+    let data = output_dir().join("mixed").join(name);
     tools::run(super::built("mixed", &[]).arg(&older.binaries).arg(&newer).arg(data))?;
     if commit == OLDEST {
         eprintln!("skipped: jobs beside {name}, which is not a release");

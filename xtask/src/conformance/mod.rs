@@ -1,6 +1,6 @@
-//! `cargo xtask conformance`: etcd's own clients and judges against our store, an older version of it beside this one, and
-//! jobs on real Flink clusters. It may need Go, Python, Node, a JDK and the network; what a machine lacks is said, and that part left out. No part
-//! of `cargo xtask check`.
+//! Implements `cargo xtask conformance`, which tests Metastore with etcd's clients and test suites, with older releases and with
+//! real Flink clusters. A part may need Go, Python, Node, a JDK or the network, and is skipped with a message if one is missing.
+//! `cargo xtask check` does not run it.
 
 mod arm64;
 mod cgroup;
@@ -35,13 +35,13 @@ use clap::{Args, ValueEnum};
 
 use crate::tools::{self, has};
 
-/// Nothing could run.
+/// The exit code if every part was skipped.
 const LACKING: u8 = 3;
 
 /// Runs one part or all of them.
 #[derive(Debug, Args)]
 pub struct Conformance {
-    /// One part; all without it.
+    /// The part to run; all by default.
     part: Option<Part>,
     /// The random seed (differential), or that of the first round (flink-recovery).
     #[arg(long)]
@@ -107,11 +107,11 @@ enum Part {
     Archive,
     /// The same random calls to a real etcd and to a replica of ours.
     Differential,
-    /// Edge cases, against the answers that etcd 3.7.3 gave.
+    /// Edge cases, against the recorded responses of etcd 3.7.3.
     Golden,
     /// The same requests to the JSON gateways of etcd and of a replica.
     Gateway,
-    /// The same tour with clients of six languages.
+    /// One scenario with the etcd clients of six languages.
     Clients,
     /// etcd's `common` test suite, against `metastored etcd`.
     Common,
@@ -139,7 +139,7 @@ enum Part {
     Monitoring,
     /// etcd's own alert rules and dashboards, with a Prometheus that scrapes three members.
     Mixin,
-    /// Jobs on a real Flink, through deaths of either.
+    /// Jobs on a real Flink, while Metastore's processes and JobManagers are killed.
     Flink,
     /// Flink's contract tests of the high availability plugin, and real Flink clusters that use it under faults.
     FlinkHa,
@@ -173,14 +173,14 @@ enum Part {
     Arm64,
 }
 
-/// How a part ended that did not fail.
+/// The outcome of a part that did not fail.
 enum Ended {
     Passed,
-    /// It could not run, for want of this.
+    /// The part was skipped, because the machine lacks what the text names.
     Lacks(String),
 }
 
-/// Runs what the machine allows. Exit code 3 if that is nothing.
+/// Runs the selected parts. The exit code is 3 if all of them were skipped.
 pub fn run(args: &Conformance) -> anyhow::Result<ExitCode> {
     let parts = args.part.map_or_else(|| Part::value_variants().to_vec(), |part| vec![part]);
     let (mut passed, mut failed) = (0, 0);
@@ -243,7 +243,7 @@ pub fn run(args: &Conformance) -> anyhow::Result<ExitCode> {
     })
 }
 
-/// Where the scripts are.
+/// Returns the directory of the conformance scripts.
 fn scripts() -> PathBuf {
     tools::root().join("raft-tests/conformance")
 }
@@ -255,8 +255,8 @@ fn python_module(name: &str) -> Command {
     command
 }
 
-/// Where everything that is built, fetched or written goes.
-fn place() -> PathBuf {
+/// Returns the directory for all builds, downloads, data and logs.
+fn output_dir() -> PathBuf {
     tools::root().join("target/conformance")
 }
 
@@ -277,7 +277,7 @@ fn clean_up(dir: &Path) {
     }
 }
 
-/// So that a case which waits for a watch's progress need not wait long.
+/// Flags that shorten the wait for a watch's progress notification.
 const PROGRESS: [&str; 2] = ["--watch-progress-notify-interval", "100ms"];
 
 /// Builds one of the programs of `raft-tests` that `cargo test` leaves out.
@@ -286,12 +286,12 @@ fn build_tool(name: &str) -> anyhow::Result<()> {
     tools::run(tools::cargo(&args).envs(tools::OPTIMIZED))
 }
 
-/// A program of this workspace that was built for the tests.
+/// Returns the command for a program of the debug build.
 fn built(name: &str, args: &[&str]) -> Command {
     tools::program(&tools::target().join("debug").join(name).to_string_lossy(), args)
 }
 
-/// A replica of ours, as etcd is started.
+/// Returns the command for a replica that takes etcd's flags.
 fn ours() -> Command {
     let mut command = built("metastored", &["etcd", "--log-level", "warn"]);
     command.args(PROGRESS);

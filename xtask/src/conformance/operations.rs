@@ -9,7 +9,7 @@ use anyhow::ensure;
 
 use super::earlier::{Earlier, EarlierFlags};
 use super::flink::{VERSIONS, binaries, fetch};
-use super::{Ended, clean_up, has, place, python_module};
+use super::{Ended, clean_up, has, output_dir, python_module};
 use crate::dist::{self, packages};
 use crate::releases::{self, Release};
 use crate::{flink_plugin, tools};
@@ -112,7 +112,7 @@ struct Campaign {
 
 impl Campaign {
     fn new(name: &str) -> anyhow::Result<Self> {
-        Ok(Self { scratch: place().join(name), flink: fetch(VERSIONS[1])? })
+        Ok(Self { scratch: output_dir().join(name), flink: fetch(VERSIONS[1])? })
     }
 
     /// Creates a release's directory, whose archive has the plugin for one Flink. `root` is the source of `binaries`.

@@ -1,4 +1,4 @@
-//! etcd's own robustness traffic and validators against three replicas under faults
+//! Runs the traffic and the validators of etcd's robustness tests against three replicas under faults
 //! (`raft-tests/conformance/robustness`).
 
 use std::{path::Path, process::Command};
@@ -6,32 +6,32 @@ use std::{path::Path, process::Command};
 use anyhow::bail;
 use clap::ValueEnum;
 
-use super::{Conformance, Ended, has, place, scripts};
+use super::{Conformance, Ended, has, output_dir, scripts};
 use crate::{shipped, tools};
 
-/// What the suite answers when a round shows nothing: too few operations, or a check that ran out of time.
+/// The suite's exit code if a round had too few operations, or its check timed out.
 const INCONCLUSIVE: i32 = 3;
 
-/// What is done to the cluster during a round.
+/// The fault that is injected during a round.
 #[derive(Debug, Clone, Copy, PartialEq, ValueEnum)]
 pub enum Fault {
-    /// SIGKILL to random members, which start again.
+    /// Random members get SIGKILL, and restart.
     Kill,
-    /// The leader stands still for 1 to 5 seconds.
+    /// The leader is paused for 1 to 5 seconds.
     Pause,
-    /// A random member is off the network for 1 to 5 seconds. Needs root.
+    /// A random member is partitioned for 1 to 5 seconds. Needs root.
     Cut,
 }
 
-/// Runs the rounds that were asked for.
+/// Runs the selected fault, or each in turn.
 pub fn run(args: &Conformance) -> anyhow::Result<Ended> {
     if !has("go") {
         return Ok(Ended::Lacks("no Go".into()));
     }
-    let judge = place().join("etcd-robustness");
+    let tester = output_dir().join("etcd-robustness");
     let build = tools::program("go", &["build", "-o"])
         .current_dir(scripts())
-        .arg(&judge)
+        .arg(&tester)
         .arg("./robustness")
         .output()?;
     if !build.status.success() {
@@ -40,38 +40,38 @@ pub fn run(args: &Conformance) -> anyhow::Result<Ended> {
     }
     let binaries = shipped::prebuilt_or_release()?;
     let faults = args.fault.map_or_else(|| Fault::value_variants().to_vec(), |fault| vec![fault]);
-    let (mut failed, mut unclear, mut ran) = (0, 0, 0);
+    let (mut failed, mut inconclusive, mut ran) = (0, 0, 0);
     for fault in faults {
         if fault == Fault::Cut && !(is_root() && has("ip")) {
             eprintln!("cut left out: network namespaces need root and iproute2");
             continue;
         }
         ran += 1;
-        match rounds(args, fault, &judge, &binaries)? {
+        match rounds(args, fault, &tester, &binaries)? {
             Some(0) => {}
-            Some(INCONCLUSIVE) => unclear += 1,
+            Some(INCONCLUSIVE) => inconclusive += 1,
             _ => failed += 1,
         }
     }
-    match (failed, unclear, ran) {
-        (1.., ..) => bail!("etcd's validators found faults: see {}", place().join("robustness").display()),
-        (0, 1.., _) => bail!("some rounds showed nothing: give them a quieter machine or more --seconds"),
+    match (failed, inconclusive, ran) {
+        (1.., ..) => bail!("etcd's validators found bugs: see {}", output_dir().join("robustness").display()),
+        (0, 1.., _) => bail!("some rounds were inconclusive: use a quieter machine or raise --seconds"),
         (0, 0, 0) => Ok(Ended::Lacks("root for --fault cut".into())),
         _ => Ok(Ended::Passed),
     }
 }
 
-/// One round of each profile under one fault, as often as asked for. Returns the suite's exit code.
-fn rounds(args: &Conformance, fault: Fault, judge: &Path, binaries: &Path) -> anyhow::Result<Option<i32>> {
+/// Runs `--rounds` rounds of each profile under one fault. Returns the suite's exit code.
+fn rounds(args: &Conformance, fault: Fault, tester: &Path, binaries: &Path) -> anyhow::Result<Option<i32>> {
     let name = fault.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default();
-    let out = place().join("robustness").join(&name);
+    let out = output_dir().join("robustness").join(&name);
     let cluster = format!(
         "'{}' '{}'",
         scripts().join("robustness/cluster.sh").display(),
         out.join("cluster").display()
     );
     println!("fault {name}");
-    let mut suite = Command::new(judge);
+    let mut suite = Command::new(tester);
     suite.env("METASTORED", binaries.join("metastored"));
     let mut endpoints = "127.0.0.1:23792,127.0.0.1:23794,127.0.0.1:23796";
     if fault == Fault::Cut {

@@ -10,7 +10,7 @@ use std::{
 
 use anyhow::{Context as _, ensure};
 
-use super::{Ended, place};
+use super::{Ended, output_dir};
 use crate::{
     servers::{Servers, free_addresses},
     shipped, tools,
@@ -31,7 +31,7 @@ pub fn run(mib: u64) -> anyhow::Result<Ended> {
     let ours = prebuilt.map_or_else(shipped::build_debug, Ok)?;
     super::build_tool("round_trip")?;
     for case in CASES {
-        let dir = place().join("round-trip").join(case);
+        let dir = output_dir().join("round-trip").join(case);
         if dir.exists() {
             fs::remove_dir_all(&dir)?;
         }

@@ -5,7 +5,7 @@ use std::path::Path;
 use anyhow::Context as _;
 
 use super::flink::binaries;
-use super::{Ended, has, place, python_module, scripts};
+use super::{Ended, has, output_dir, python_module, scripts};
 use crate::tools;
 
 /// Builds Dex on the first run. A build that fails is a failure of the part.
@@ -14,11 +14,11 @@ pub(super) fn run() -> anyhow::Result<Ended> {
         return Ok(Ended::Lacks(format!("no {program}")));
     }
     let mut get = tools::program("bash", &[]);
-    get.arg(scripts().join("get-dex.sh")).arg(place());
+    get.arg(scripts().join("get-dex.sh")).arg(output_dir());
     let directory = tools::output(&mut get).context("failed to build Dex")?;
 
     let mut script = python_module("campaigns.sso");
     script.arg(Path::new(directory.trim()).join("dex")).arg(binaries()?.join("metastored"));
-    tools::run(script.arg(place().join("sso")))?;
+    tools::run(script.arg(output_dir().join("sso")))?;
     Ok(Ended::Passed)
 }

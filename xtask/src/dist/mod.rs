@@ -13,7 +13,7 @@ use anyhow::{Context as _, bail};
 use crate::shipped::{self, BINARIES};
 use crate::{flink_plugin, installed, tidy, tools};
 
-/// What `meta_types::controls` leaves in a binary that has the known bugs in it.
+/// The marker that `meta_types::controls` leaves in a binary that contains the injected bugs.
 const MARK: &[u8] = concat!("known bugs are ", "built in").as_bytes();
 
 /// Builds and writes `metastore-VERSION-linux-ARCH.tar.gz` into `out`, and then the packages with its content.
@@ -44,7 +44,7 @@ pub fn write(out: &Path, prebuilt: Option<&Path>) -> anyhow::Result<PathBuf> {
     let root = tools::root();
     let built = prebuilt.map_or_else(shipped::build_release, |dir| Ok(dir.to_owned()))?;
     for binary in BINARIES {
-        refuse_controls(&built.join(binary))?;
+        reject_injected_bugs(&built.join(binary))?;
     }
     let name = format!("metastore-{}-linux-{}", env!("CARGO_PKG_VERSION"), std::env::consts::ARCH);
     let out = root.join(out);
@@ -68,8 +68,8 @@ pub fn write(out: &Path, prebuilt: Option<&Path>) -> anyhow::Result<PathBuf> {
     Ok(archive)
 }
 
-/// A binary with known bugs in it is not shipped. It carries a mark that says so.
-fn refuse_controls(binary: &Path) -> anyhow::Result<()> {
+/// Fails if a binary contains the injected bugs.
+fn reject_injected_bugs(binary: &Path) -> anyhow::Result<()> {
     let bytes = fs::read(binary).with_context(|| format!("reading {}", binary.display()))?;
     if has_mark(&bytes) {
         bail!(
@@ -148,7 +148,7 @@ fn list(dir: &Path) -> anyhow::Result<Vec<PathBuf>> {
 
 fn copy(from: &Path, to: &Path) -> anyhow::Result<()> {
     fs::copy(from, to).with_context(|| format!("copying {} to {}", from.display(), to.display()))?;
-    // The same for everybody who builds, whatever their umask.
+    // Makes the modes independent of the builder's umask.
     let mode = if fs::metadata(from)?.permissions().mode() & 0o100 == 0 { 0o644 } else { 0o755 };
     fs::set_permissions(to, fs::Permissions::from_mode(mode))?;
     Ok(())
@@ -182,13 +182,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_binary_with_known_bugs_is_seen() {
+    fn a_binary_with_injected_bugs_is_detected() {
         let marked = [b"\x7fELF...".as_slice(), MARK, b"..."].concat();
         assert!(has_mark(&marked));
         assert!(!has_mark(b"\x7fELF... known bugs are fixed"));
     }
 
-    /// What the start scripts need lies where they look for it.
+    /// The start scripts must find their files at the expected paths.
     #[test]
     fn the_archive_has_the_scripts_and_their_lists() {
         let dir = tempfile::tempdir().unwrap();

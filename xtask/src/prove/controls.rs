@@ -1,5 +1,5 @@
-//! `cargo xtask prove --controls`: known bugs, put back on purpose. Each must be caught, by one of the checkers that
-//! are named for it and within the seeds that are stated for it: else the net is torn.
+//! Implements `cargo xtask prove --controls`, the mutation test of the simulator. It enables one injected bug (a "control") at a
+//! time. One of the bug's expected checkers must report a violation within the bug's budget of seeds.
 
 use std::path::Path;
 use std::sync::Mutex;
@@ -12,29 +12,29 @@ use serde_json::Value;
 use super::{seed, short};
 use crate::tools;
 
-/// One known bug, as the worker lists it.
-struct Control {
+/// An injected bug, as the simulator lists it.
+struct InjectedBug {
     name: String,
-    by: Vec<String>,
-    within: u64,
+    checkers: Vec<String>,
+    max_seeds: u64,
     /// The seed to try first.
-    likely: Option<u64>,
+    likely_seed: Option<u64>,
 }
 
-/// How a bug was caught.
+/// The first detection of a bug.
 struct Caught {
-    /// Seeds that it took.
+    /// The number of seeds that were tried.
     seeds: u64,
     seed: u64,
-    what: String,
+    violation: String,
 }
 
-/// Runs every bug, or one, from seed `first` on, `jobs` at a time. How many were caught; an error if one was not.
+/// Tests every bug, or `only` one, `jobs` at a time and from seed `first`. Returns their number, or fails if one is not caught.
 pub fn run(binary: &Path, first: u64, only: Option<&str>, jobs: usize) -> anyhow::Result<usize> {
-    let mut controls = list(binary)?;
-    controls.retain(|control| only.is_none_or(|only| control.name == only));
-    if controls.is_empty() {
-        bail!("there is no such control");
+    let mut bugs = list(binary)?;
+    bugs.retain(|bug| only.is_none_or(|only| bug.name == only));
+    if bugs.is_empty() {
+        bail!("no injected bug has that name");
     }
     println!("| known bug | caught at seed | seeds it took, of | by |\n|---|---|---|---|");
     let started = Instant::now();
@@ -43,14 +43,14 @@ pub fn run(binary: &Path, first: u64, only: Option<&str>, jobs: usize) -> anyhow
     std::thread::scope(|scope| {
         for _ in 0..jobs {
             scope.spawn(|| {
-                while let Some(control) = controls.get(next.fetch_add(1, Ordering::Relaxed)) {
-                    let Control { name, within, .. } = control;
-                    match catch(binary, first, control) {
-                        Ok(Caught { seeds, seed, what }) => {
-                            println!("| {name} | {seed} | {seeds}, {within} | {what} |");
+                while let Some(bug) = bugs.get(next.fetch_add(1, Ordering::Relaxed)) {
+                    let InjectedBug { name, max_seeds, .. } = bug;
+                    match catch(binary, first, bug) {
+                        Ok(Caught { seeds, seed, violation }) => {
+                            println!("| {name} | {seed} | {seeds}, {max_seeds} | {violation} |");
                         }
                         Err(why) => {
-                            println!("| {name} | not caught | {within} | {why} |");
+                            println!("| {name} | not caught | {max_seeds} | {why} |");
                             missed.lock().expect("no worker panicked").push(name.as_str());
                         }
                     }
@@ -59,61 +59,58 @@ pub fn run(binary: &Path, first: u64, only: Option<&str>, jobs: usize) -> anyhow
         }
     });
     let missed = missed.into_inner().expect("no worker panicked");
-    let caught = controls.len() - missed.len();
-    println!(
-        "\nknown bugs caught: {caught} of {}, {:.0} s\n",
-        controls.len(),
-        started.elapsed().as_secs_f64()
-    );
+    let caught = bugs.len() - missed.len();
+    println!("\nknown bugs caught: {caught} of {}, {:.0} s\n", bugs.len(), started.elapsed().as_secs_f64());
     if !missed.is_empty() {
         bail!("not caught: {}", missed.join(", "));
     }
     Ok(caught)
 }
 
-fn list(binary: &Path) -> anyhow::Result<Vec<Control>> {
+fn list(binary: &Path) -> anyhow::Result<Vec<InjectedBug>> {
     let text = tools::output(std::process::Command::new(binary).arg("--controls"))?;
-    text.lines().map(read).collect()
+    text.lines().map(parse_bug).collect()
 }
 
-fn read(line: &str) -> anyhow::Result<Control> {
-    let value: Value = serde_json::from_str(line).context("the worker lists its controls")?;
-    let by = value["by"].as_array().context("a control has judges")?;
-    Ok(Control {
-        name: value["name"].as_str().context("a control has a name")?.to_owned(),
-        by: by.iter().filter_map(|name| name.as_str().map(str::to_owned)).collect(),
-        within: value["within"].as_u64().context("a control has a number of seeds")?,
-        likely: value["likely"].as_u64(),
+fn parse_bug(line: &str) -> anyhow::Result<InjectedBug> {
+    let value: Value = serde_json::from_str(line).context("parsing the simulator's list of injected bugs")?;
+    let checkers = value["by"].as_array().context("an injected bug has no checkers")?;
+    Ok(InjectedBug {
+        name: value["name"].as_str().context("an injected bug has no name")?.to_owned(),
+        checkers: checkers.iter().filter_map(|name| name.as_str().map(str::to_owned)).collect(),
+        max_seeds: value["within"].as_u64().context("an injected bug has no seed budget")?,
+        likely_seed: value["likely"].as_u64(),
     })
 }
 
-fn catch(binary: &Path, first: u64, control: &Control) -> Result<Caught, String> {
-    let mut passed = 0;
+fn catch(binary: &Path, first: u64, bug: &InjectedBug) -> Result<Caught, String> {
+    let mut hits = 0;
     let mut others = Vec::new();
-    let mut order: Vec<u64> = (first..first + control.within).collect();
-    order.sort_by_key(|seed| Some(*seed) != control.likely);
+    let mut order: Vec<u64> = (first..first + bug.max_seeds).collect();
+    order.sort_by_key(|seed| Some(*seed) != bug.likely_seed);
     for (seeds, seed) in (1..).zip(order) {
-        let report = match seed::run_with(binary, seed, None, Some(&control.name)) {
+        let report = match seed::run_with(binary, seed, None, Some(&bug.name)) {
             Ok(report) => report,
             Err(why) => {
                 others.push(format!("seed {seed}: {why}"));
                 continue;
             }
         };
-        passed += report["control_passed"].as_u64().unwrap_or(0);
+        hits += report["control_passed"].as_u64().unwrap_or(0);
         let violations = seed::violations(&report);
-        if let Some(what) = violations.iter().find(|violation| is_by(violation, &control.by)) {
-            return Ok(Caught { seeds, seed, what: short(what) });
+        if let Some(violation) = violations.iter().find(|violation| is_reported_by(violation, &bug.checkers))
+        {
+            return Ok(Caught { seeds, seed, violation: short(violation) });
         }
         others.extend(violations.into_iter().map(|violation| format!("seed {seed}: {violation}")));
     }
     let first = others.first().map_or_else(String::new, |text| short(text));
-    Err(format!("its place was passed {passed} times; otherwise seen: {} ({first})", others.len()))
+    Err(format!("the injection point was reached {hits} times; other failures: {} ({first})", others.len()))
 }
 
-/// A violation is told as `NAME at TIME: TEXT`.
-fn is_by(violation: &str, names: &[String]) -> bool {
-    violation.split_once(" at ").is_some_and(|(name, _)| names.iter().any(|by| by == name))
+/// A violation has the form `CHECKER at TIME: TEXT`.
+fn is_reported_by(violation: &str, names: &[String]) -> bool {
+    violation.split_once(" at ").is_some_and(|(name, _)| names.iter().any(|checker| checker == name))
 }
 
 #[cfg(test)]
@@ -121,9 +118,9 @@ mod tests {
     use super::*;
 
     #[test]
-    fn only_a_named_judge_counts() {
+    fn only_an_expected_checker_counts() {
         let names = ["equal-state".to_owned()];
-        assert!(is_by("equal-state at 1.5s: differs", &names));
-        assert!(!is_by("panic: at equal-state at", &names));
+        assert!(is_reported_by("equal-state at 1.5s: differs", &names));
+        assert!(!is_reported_by("panic: at equal-state at", &names));
     }
 }

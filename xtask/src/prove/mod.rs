@@ -1,5 +1,5 @@
-//! `cargo xtask prove`: puts known bugs into the simulation, one after the other, each of which must be caught; then
-//! runs many seeds without any, each in a process of its own, and says what they came to.
+//! Implements `cargo xtask prove`, which drives the deterministic simulator. It first checks that each injected bug is caught. It
+//! then runs many seeds without a bug, each in its own process, and prints the totals.
 
 mod controls;
 mod seed;
@@ -17,38 +17,38 @@ use serde_json::Value;
 use crate::tools;
 use table::Table;
 
-/// Violations of a seed that are shown; its event log has the rest.
-const SHOWN: usize = 5;
-/// Seeds of `cargo xtask check`.
-const CHECKED: u64 = 300;
+/// The number of violations that are printed per seed. The event log has the rest.
+const PRINTED: usize = 5;
+/// The default number of seeds, which `cargo xtask check` runs.
+const DEFAULT_SEEDS: u64 = 300;
 
-/// How many seeds, and which.
+/// The flags of `cargo xtask prove`.
 #[derive(Debug, Clone, Default, clap::Args)]
 #[command(after_help = "Examples:\n  \
-    cargo xtask prove                  every known bug, then 300 seeds: what every change must pass\n  \
-    cargo xtask prove --seeds 5000     more of them\n  \
-    cargo xtask prove --seed 4711      one seed again, with its events in target/prove/4711.log if it fails\n  \
-    cargo xtask prove --controls       only the known bugs")]
+    cargo xtask prove                  every injected bug, then 300 seeds: what every change must pass\n  \
+    cargo xtask prove --seeds 5000     more seeds\n  \
+    cargo xtask prove --seed 4711      replay one seed, with its events in target/prove/4711.log if it fails\n  \
+    cargo xtask prove --controls       only the injected bugs")]
 pub struct Prove {
-    /// How many seeds; 300 if no first one is given, else that one alone.
+    /// The number of seeds: 300 by default, or 1 with --seed.
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
     seeds: Option<u64>,
-    /// The first of them; no known bugs are put in then.
+    /// The first seed. Skips the injected bugs, unless --controls is set.
     #[arg(long)]
     seed: Option<u64>,
-    /// Begins no seed but the first after this time, the build and the known bugs included.
+    /// Start no further seed after this time, which includes the build and the injected bugs. One seed always runs.
     #[arg(long)]
     minutes: Option<u64>,
-    /// Only the known bugs.
+    /// Only check that the injected bugs are caught.
     #[arg(long)]
     controls: bool,
-    /// Of them, only this one.
+    /// Only this injected bug.
     #[arg(long, value_name = "NAME", requires = "controls")]
     control: Option<String>,
     /// Builds the simulator with full optimization, which pays off for long runs.
     #[arg(long)]
     optimized: bool,
-    /// How many at a time; as many as there are cores if not given.
+    /// The number of parallel simulations; one per core by default.
     #[arg(long, value_parser = clap::value_parser!(u64).range(1..))]
     jobs: Option<u64>,
 }
@@ -57,7 +57,7 @@ impl Prove {
     fn range(&self) -> Range<u64> {
         match self.seed {
             Some(seed) => seed..seed.saturating_add(self.seeds.unwrap_or(1)),
-            None => 1..self.seeds.unwrap_or(CHECKED).saturating_add(1),
+            None => 1..self.seeds.unwrap_or(DEFAULT_SEEDS).saturating_add(1),
         }
     }
 
@@ -67,14 +67,14 @@ impl Prove {
     }
 }
 
-/// What every change must pass: every known bug caught, and seeds without a finding.
+/// Runs the default set, which every change must pass.
 pub fn check() -> anyhow::Result<()> {
     run(&Prove::default())
 }
 
-/// Runs what was asked for; an error if a known bug was not caught or a seed failed.
+/// Fails if an injected bug is not caught, or if a seed fails.
 pub fn run(prove: &Prove) -> anyhow::Result<()> {
-    let asked = Instant::now();
+    let invoked_at = Instant::now();
     let binary = if prove.optimized { build_optimized()? } else { build()? };
     let started = Instant::now();
     let mut summary = Vec::new();
@@ -84,25 +84,25 @@ pub fn run(prove: &Prove) -> anyhow::Result<()> {
         summary.push(format!("known bugs caught: {caught} of {caught}"));
     }
     if !prove.controls {
-        let table = seeds(prove, &binary, asked)?;
+        let table = run_seeds(prove, &binary, invoked_at)?;
         summary.push(format!("seeds that failed: 0 of {}", table.seeds()));
     }
     println!("{}; {:.0} s", summary.join(", "), started.elapsed().as_secs_f64());
     Ok(())
 }
 
-/// Runs seeds. With `--minutes` the time since `asked` counts.
-fn seeds(prove: &Prove, binary: &Path, asked: Instant) -> anyhow::Result<Table> {
+/// Runs the seeds without an injected bug. The limit of `--minutes` counts from `invoked_at`.
+fn run_seeds(prove: &Prove, binary: &Path, invoked_at: Instant) -> anyhow::Result<Table> {
     let logs = tools::root().join("target/prove");
     std::fs::create_dir_all(&logs).with_context(|| format!("making {}", logs.display()))?;
-    let seeds = Seeds::new(prove, asked);
+    let seeds = Seeds::new(prove, invoked_at);
     let table = Mutex::new(Table::default());
     let began = Instant::now();
     std::thread::scope(|scope| {
         for _ in 0..prove.jobs() {
             scope.spawn(|| {
                 while let Some(seed) = seeds.next() {
-                    let report = one(binary, &logs, seed);
+                    let report = run_seed(binary, &logs, seed);
                     let mut table = table.lock().expect("no worker panicked");
                     table.add(seed, report);
                     table.progress(began.elapsed());
@@ -116,31 +116,30 @@ fn seeds(prove: &Prove, binary: &Path, asked: Instant) -> anyhow::Result<Table> 
     Ok(table)
 }
 
-/// Which seed is next, if there is time for one.
+/// Hands out seeds to the workers until the range or the time is exhausted.
 struct Seeds {
     next: AtomicU64,
     first: u64,
     end: u64,
-    until: Option<Instant>,
+    deadline: Option<Instant>,
 }
 
 impl Seeds {
-    fn new(prove: &Prove, asked: Instant) -> Self {
+    fn new(prove: &Prove, invoked_at: Instant) -> Self {
         let Range { start: first, end } = prove.range();
-        let until = prove.minutes.map(|minutes| asked + Duration::from_secs(60 * minutes));
-        Self { next: AtomicU64::new(first), first, end, until }
+        let deadline = prove.minutes.map(|minutes| invoked_at + Duration::from_secs(60 * minutes));
+        Self { next: AtomicU64::new(first), first, end, deadline }
     }
 
     fn next(&self) -> Option<u64> {
         let seed = self.next.fetch_add(1, Ordering::Relaxed);
-        // One at least: a run that checked nothing shows nothing.
-        let in_time = seed == self.first || self.until.is_none_or(|until| Instant::now() < until);
+        // The first seed always runs, so that a run cannot pass without checking anything.
+        let in_time = seed == self.first || self.deadline.is_none_or(|deadline| Instant::now() < deadline);
         (seed < self.end && in_time).then_some(seed)
     }
 }
 
-/// Builds the simulation and finds it. One build for everything: the known bugs are in it, and off unless a run turns
-/// one on.
+/// Builds the simulator and returns its path. The build contains all injected bugs, which are off unless a run enables one.
 fn build() -> anyhow::Result<PathBuf> {
     // There are no examples. Selecting them resolves the features as the tests do, so this shares the second tier's build.
     tools::run(tools::cargo(&["build", "--bin", "prove", "--examples"]).envs(tools::OPTIMIZED))?;
@@ -158,29 +157,29 @@ fn build_optimized() -> anyhow::Result<PathBuf> {
     Ok(tools::target().join("sim/prove"))
 }
 
-/// Runs a seed. One that failed runs again with its event log on.
-fn one(binary: &Path, logs: &Path, seed: u64) -> Result<Value, String> {
+/// Runs a seed. A failed seed is replayed with its event log on, which also checks that it is deterministic.
+fn run_seed(binary: &Path, logs: &Path, seed: u64) -> Result<Value, String> {
     let report = seed::run(binary, seed, None);
     let failed = report.as_ref().map_or(true, |report| !seed::violations(report).is_empty());
     if failed {
         let log = logs.join(format!("{seed}.log"));
-        let again = seed::run(binary, seed, Some(&log));
+        let replay = seed::run(binary, seed, Some(&log));
         eprintln!("\nseed {seed} failed; its events: {}", log.display());
         eprintln!("  again: cargo xtask prove --seed {seed}");
         match &report {
             Ok(report) => {
-                seed::violations(report).iter().take(SHOWN).for_each(|text| eprintln!("  {}", short(text)));
+                seed::violations(report).iter().take(PRINTED).for_each(|text| eprintln!("  {}", short(text)));
             }
             Err(why) => eprintln!("  {why}"),
         }
-        if seed::trace(&again) != seed::trace(&report) {
-            eprintln!("  and the second run of it went another way: it is not a function of its seed");
+        if seed::trace(&replay) != seed::trace(&report) {
+            eprintln!("  the replay produced a different trace: the simulation is not deterministic");
         }
     }
     report
 }
 
-/// The beginning of a violation, on one line of a table: what was seen in it can be long.
+/// Truncates and escapes a violation for a cell of a Markdown table.
 fn short(text: &str) -> String {
     text.chars().take(200).collect::<String>().replace(['|', '\n'], "/")
 }
@@ -190,14 +189,14 @@ mod tests {
     use super::*;
 
     #[test]
-    fn time_that_is_up_leaves_one_seed() {
-        let asked = Instant::now();
-        let given = |minutes, asked| {
-            let seeds = Seeds::new(&Prove { minutes, seeds: Some(3), ..Prove::default() }, asked);
+    fn one_seed_runs_even_after_the_deadline() {
+        let invoked_at = Instant::now();
+        let given = |minutes, invoked_at| {
+            let seeds = Seeds::new(&Prove { minutes, seeds: Some(3), ..Prove::default() }, invoked_at);
             std::iter::from_fn(|| seeds.next()).collect::<Vec<_>>()
         };
-        assert_eq!(given(None, asked), [1, 2, 3]);
-        assert_eq!(given(Some(1), asked), [1, 2, 3]);
-        assert_eq!(given(Some(0), asked), [1], "the build took it all");
+        assert_eq!(given(None, invoked_at), [1, 2, 3]);
+        assert_eq!(given(Some(1), invoked_at), [1, 2, 3]);
+        assert_eq!(given(Some(0), invoked_at), [1], "the build used up the time");
     }
 }

@@ -1,4 +1,4 @@
-//! One seed, in a process of its own.
+//! Runs one seed in a process of its own, and reads its JSON report.
 
 use std::io::Read as _;
 use std::path::Path;
@@ -7,15 +7,15 @@ use std::time::{Duration, Instant};
 
 use serde_json::Value;
 
-/// A seed that takes longer in real time, not counting the time that it waits for a CPU, hangs.
+/// A seed counts as hung after this much real time, excluding its waits for a CPU.
 const HANGS_AFTER: Duration = Duration::from_secs(180);
 
-/// Runs a seed and reads its report. Why not, if there is none.
+/// Returns the seed's report, or the reason why there is none.
 pub fn run(binary: &Path, seed: u64, log: Option<&Path>) -> Result<Value, String> {
     run_with(binary, seed, log, None)
 }
 
-/// The same with a known bug in the cluster.
+/// Like [`run`], with the injected bug `control` enabled.
 pub fn run_with(
     binary: &Path,
     seed: u64,
@@ -65,13 +65,13 @@ fn wait_for_cpu(pid: u32) -> Duration {
     Duration::from_nanos(waits.max().unwrap_or(0))
 }
 
-/// What a report says must not be, and was.
+/// Returns the invariant violations in a report.
 pub fn violations(report: &Value) -> Vec<String> {
     let violations = report["violations"].as_array().cloned().unwrap_or_default();
     violations.iter().map(|text| text.as_str().unwrap_or_default().to_owned()).collect()
 }
 
-/// The trace's hash.
+/// Returns the hash of the run's trace, which is equal for all runs of one seed.
 pub fn trace(report: &Result<Value, String>) -> Option<String> {
     report.as_ref().ok().and_then(|report| report["trace"].as_str().map(str::to_owned))
 }

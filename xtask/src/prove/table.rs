@@ -1,4 +1,4 @@
-//! What all seeds together came to.
+//! Sums the reports of all seeds, and decides whether the run passes.
 
 use std::collections::BTreeMap;
 use std::fmt::Write as _;
@@ -9,7 +9,7 @@ use serde_json::Value;
 
 use super::{seed, short};
 
-/// Figures that are added up, with the words for them.
+/// The report fields that are summed, with their labels.
 const SUMS: [(&str, &str); 9] = [
     ("ok", "operations answered"),
     ("failed", "operations rejected"),
@@ -22,20 +22,20 @@ const SUMS: [(&str, &str); 9] = [
     ("virtual_ms", "milliseconds of virtual time"),
 ];
 
-/// Kinds of faults there are (`Kind` of the simulator, which this tool does not link); each takes effect in some
-/// seed of so many.
-const KINDS: usize = 27;
-const KINDS_AFTER: u64 = 100;
-/// Kinds of answers to operators that there are (`OperatorWord` of the simulator).
-const WORDS: usize = 5;
+/// The number of fault kinds in the simulator, which xtask does not link. Each must take effect in a run of [`COVERAGE_MIN_SEEDS`]
+/// or more seeds.
+const FAULT_KINDS: usize = 27;
+const COVERAGE_MIN_SEEDS: u64 = 100;
+/// The number of kinds of responses to the simulated operator. Each must occur in such a run too.
+const OPERATOR_RESPONSE_KINDS: usize = 5;
 
-/// See the module.
+/// The totals and the failures of the seeds so far.
 #[derive(Default)]
 pub struct Table {
     seeds: u64,
     sums: BTreeMap<&'static str, u64>,
     faults: BTreeMap<String, u64>,
-    told: BTreeMap<String, u64>,
+    responses: BTreeMap<String, u64>,
     failures: BTreeMap<u64, Vec<String>>,
 }
 
@@ -53,21 +53,21 @@ impl Table {
         for (key, _) in SUMS {
             *self.sums.entry(key).or_default() += report[key].as_u64().unwrap_or(0);
         }
-        for (figures, key) in [(&mut self.faults, "faults"), (&mut self.told, "told")] {
+        for (counts, key) in [(&mut self.faults, "faults"), (&mut self.responses, "told")] {
             for (kind, count) in report[key].as_object().into_iter().flatten() {
-                *figures.entry(kind.clone()).or_default() += count.as_u64().unwrap_or(0);
+                *counts.entry(kind.clone()).or_default() += count.as_u64().unwrap_or(0);
             }
         }
         let mut violations = seed::violations(&report);
         if report["histories"].as_u64() != Some(1) && violations.is_empty() {
-            violations.push("it ended well and checked no history".to_owned());
+            violations.push("the seed passed without checking a history".to_owned());
         }
         if !violations.is_empty() {
             self.failures.insert(number, violations);
         }
     }
 
-    /// A line now and then.
+    /// Prints a line after every 20 seeds.
     pub fn progress(&self, elapsed: Duration) {
         if self.seeds.is_multiple_of(20) {
             let failed = self.failures.len();
@@ -75,26 +75,25 @@ impl Table {
         }
     }
 
-    /// How many there were.
     pub const fn seeds(&self) -> u64 {
         self.seeds
     }
 
-    /// An error if a seed failed, or if nothing was checked.
+    /// Fails if a seed failed, if nothing was checked, or if a long run missed a kind of fault or of operator response.
     pub fn verdict(&self) -> anyhow::Result<()> {
         if !self.failures.is_empty() {
-            bail!("seeds failed: {}; each is repeated by the command printed with it", self.failures.len());
+            bail!("seeds failed: {}; replay each with the command printed above", self.failures.len());
         }
         for key in ["histories", "steps", "ok"] {
             if self.sums.get(key).is_none_or(|sum| *sum == 0) {
                 bail!("nothing was checked: {} seeds, {key} 0", self.seeds);
             }
         }
-        if self.seeds >= KINDS_AFTER && self.faults.len() < KINDS {
+        if self.seeds >= COVERAGE_MIN_SEEDS && self.faults.len() < FAULT_KINDS {
             bail!("only {} kinds of faults took effect in {} seeds", self.faults.len(), self.seeds);
         }
-        if self.seeds >= KINDS_AFTER && self.told.len() < WORDS {
-            bail!("operators were only told {:?} in {} seeds", self.told, self.seeds);
+        if self.seeds >= COVERAGE_MIN_SEEDS && self.responses.len() < OPERATOR_RESPONSE_KINDS {
+            bail!("the only operator responses were {:?} in {} seeds", self.responses, self.seeds);
         }
         Ok(())
     }
@@ -105,11 +104,11 @@ impl Table {
         let minutes = elapsed.as_secs_f64() / 60.0;
         let _ = writeln!(out, "| seeds | {} |", self.seeds);
         let _ = writeln!(out, "| seeds a minute | {:.0} |", self.seeds as f64 / minutes);
-        for (key, words) in SUMS {
-            let _ = writeln!(out, "| {words} | {} |", self.sums.get(key).unwrap_or(&0));
+        for (key, label) in SUMS {
+            let _ = writeln!(out, "| {label} | {} |", self.sums.get(key).unwrap_or(&0));
         }
-        for (word, count) in &self.told {
-            let _ = writeln!(out, "| operators told: {word} | {count} |");
+        for (response, count) in &self.responses {
+            let _ = writeln!(out, "| operators told: {response} | {count} |");
         }
         for (kind, count) in &self.faults {
             let _ = writeln!(out, "| fault {kind} | {count} |");
@@ -132,7 +131,7 @@ mod tests {
 
     use super::*;
 
-    fn fine() -> Value {
+    fn passing() -> Value {
         json!({ "ok": 100, "histories": 1, "steps": 1000, "violations": [], "faults": { "Hold": 1 } })
     }
 
@@ -145,22 +144,22 @@ mod tests {
     }
 
     #[test]
-    fn seeds_that_are_fine_are_fine() {
-        assert_eq!(verdict_of(vec![Ok(fine()), Ok(fine())]), Ok(()));
+    fn a_run_of_passing_seeds_passes() {
+        assert_eq!(verdict_of(vec![Ok(passing()), Ok(passing())]), Ok(()));
     }
 
     #[test]
-    fn whatever_is_not_fine_fails_the_run() {
+    fn a_violation_a_missing_report_or_missing_coverage_fails_the_run() {
         let with = |key: &str, value: Value| {
-            let mut report = fine();
+            let mut report = passing();
             report[key] = value;
-            vec![Ok(fine()), Ok(report)]
+            vec![Ok(passing()), Ok(report)]
         };
         let failed = |reports| verdict_of(reports).is_err();
         assert!(failed(vec![]), "no seed at all");
         assert!(failed(with("violations", json!(["fault-not-injected at 1s: FullDisk"]))));
         assert!(failed(with("histories", json!(0))), "a run that checked nothing");
-        assert!(failed(vec![Ok(fine()), Err("no report within 170 s".into())]));
-        assert!(failed((0..KINDS_AFTER).map(|_| Ok(fine())).collect()), "one kind of fault in all of them");
+        assert!(failed(vec![Ok(passing()), Err("no report within 170 s".into())]));
+        assert!(failed((0..COVERAGE_MIN_SEEDS).map(|_| Ok(passing())).collect()), "only one fault kind");
     }
 }

@@ -1,11 +1,11 @@
-//! The arrows between crates: who may use whom. The folder tree is the architecture, and this is its one rule.
+//! Checks the dependencies between the workspace's crates, and those on restricted external crates.
 
 use cargo_metadata::{DependencyKind, Metadata, MetadataCommand, Package};
 
 use crate::tools;
 
-/// What each crate may use of ours, tests aside. A crate that is not here may use nothing of ours.
-const ARROWS: &[(&str, &[&str])] = &[
+/// The workspace crates that each crate may depend on, dev-dependencies aside. Every crate must be listed.
+const ALLOWED_DEPENDENCIES: &[(&str, &[&str])] = &[
     ("meta-types", &[]),
     ("record-kinds", &["meta-types"]),
     ("retry-policy", &[]),
@@ -158,8 +158,8 @@ const ARROWS: &[(&str, &[&str])] = &[
     ("xtask", &[]),
 ];
 
-/// Outside crates that only some of ours may name, so that the choice stays behind one door.
-const DOORS: &[(&str, &[&str])] = &[
+/// External crates that only the listed crates may depend on, so that each stays replaceable.
+const RESTRICTED: &[(&str, &[&str])] = &[
     ("sled", &["meta-store"]),
     ("openraft", &["meta-raft"]),
     ("rustls", &["tls-kit"]),
@@ -171,11 +171,11 @@ const DOORS: &[(&str, &[&str])] = &[
     ("prometheus-client", &["process-kit", "meta-replica", "dispatcher", "jobmaster", "metactl"]),
 ];
 
-/// Crates without I/O, clock, thread or chance: what they may not name.
+/// The crates without I/O, clocks, threads or randomness, and the dependencies that they must not have.
 const PURE: (&[&str], &[&str]) =
     (&["meta-types", "meta-core"], &["tokio", "rand", "rustix", "libc", "reqwest", "axum", "tonic"]);
 
-/// What is broken, a line each.
+/// Returns one line for each forbidden dependency.
 pub fn check() -> anyhow::Result<Vec<String>> {
     let metadata = MetadataCommand::new().manifest_path(tools::root().join("Cargo.toml")).no_deps().exec()?;
     Ok(metadata.packages.iter().flat_map(|package| broken_by(package, &metadata)).collect())
@@ -183,19 +183,21 @@ pub fn check() -> anyhow::Result<Vec<String>> {
 
 fn broken_by(package: &Package, metadata: &Metadata) -> Vec<String> {
     let name = package.name.as_str();
-    let arrows = ARROWS.iter().find(|(from, _)| *from == name).map(|(_, to)| *to);
-    let Some(allowed) = arrows else { return vec![format!("{name}: no arrows are written down for it")] };
+    let entry = ALLOWED_DEPENDENCIES.iter().find(|(from, _)| *from == name).map(|(_, to)| *to);
+    let Some(allowed) = entry else {
+        return vec![format!("{name}: add it to ALLOWED_DEPENDENCIES")];
+    };
     let is_ours = |other: &str| metadata.packages.iter().any(|package| package.name.as_str() == other);
     let mut broken = Vec::new();
     for dependency in package.dependencies.iter().filter(|it| it.kind != DependencyKind::Development) {
         let other = dependency.name.as_str();
         if is_ours(other) && !allowed.contains(&other) {
-            broken.push(format!("{name} must not use {other}: the arrows point the other way"));
+            broken.push(format!("{name} must not use {other}: see ALLOWED_DEPENDENCIES"));
         }
-        if let Some((_, users)) = DOORS.iter().find(|(door, _)| *door == other)
+        if let Some((_, users)) = RESTRICTED.iter().find(|(restricted, _)| *restricted == other)
             && !users.contains(&name)
         {
-            broken.push(format!("{name} must not name {other}: only {} does", users.join(", ")));
+            broken.push(format!("{name} must not depend on {other}: only {} may", users.join(", ")));
         }
         if PURE.0.contains(&name) && PURE.1.contains(&other) {
             broken.push(format!("{name} is pure and must not use {other}"));

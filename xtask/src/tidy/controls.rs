@@ -1,4 +1,4 @@
-//! The positive controls stay out of every build that ships, and reach every place when they are asked for.
+//! Checks that no shipped build enables the injected bugs, and that their feature is forwarded to every crate that has it.
 
 use std::collections::BTreeSet;
 
@@ -6,10 +6,10 @@ use cargo_metadata::{DependencyKind, MetadataCommand, Package};
 
 use crate::tools;
 
-/// The feature that puts known bugs back.
+/// The Cargo feature that compiles the injected bugs in.
 pub const FEATURE: &str = "positive-controls";
 
-/// What is broken, a line each.
+/// Returns one line for each violation.
 pub fn check() -> anyhow::Result<Vec<String>> {
     let metadata = MetadataCommand::new().manifest_path(tools::root().join("Cargo.toml")).no_deps().exec()?;
     let have: BTreeSet<&str> = metadata

@@ -16,7 +16,7 @@ use anyhow::bail;
 
 use crate::tools;
 
-/// Runs every rule and prints all that is broken.
+/// Checks every rule, and prints all violations.
 pub fn run() -> anyhow::Result<()> {
     let mut broken = arrows::check()?;
     broken.extend(reasons::check()?);
@@ -38,7 +38,7 @@ pub fn run() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Every file of the project, relative to its root: what git knows, and what it would know after `git add`.
+/// Returns the tracked files and the untracked ones that git does not ignore, relative to the workspace's root.
 pub fn files() -> anyhow::Result<Vec<String>> {
     let args = ["ls-files", "--cached", "--others", "--exclude-standard"];
     let listed = tools::output(&mut tools::program("git", &args))?;

@@ -1,10 +1,10 @@
-//! Every outside crate of the workspace has a reason in CONTRIBUTING.md.
+//! Checks that CONTRIBUTING.md gives a reason for every external dependency of the workspace.
 
 use anyhow::Context as _;
 
 use crate::tools;
 
-/// What is missing, a line each.
+/// Returns one line for each dependency without a reason.
 pub fn check() -> anyhow::Result<Vec<String>> {
     let read =
         |file: &str| std::fs::read_to_string(tools::root().join(file)).with_context(|| file.to_owned());

@@ -1,11 +1,10 @@
-//! Rules on the text of files.
+//! Checks the text of files: their length, module comments, leftover markers and held `watch::Ref`s.
 
 use crate::tools;
 
-/// Longest Rust file, in lines.
-const LONGEST: usize = 700;
-/// Longest README, in lines: it is for newcomers.
-const LONGEST_README: usize = 150;
+const MAX_RUST_LINES: usize = 700;
+/// The README is for newcomers, so it stays short.
+const MAX_README_LINES: usize = 150;
 /// Words that must not stay in code. Written in two halves so that this file passes.
 const LEFTOVERS: &[&str] =
     &[concat!("todo", "!("), concat!("unimplemented", "!("), concat!("#[", "ignore"), concat!("FIX", "ME")];
@@ -13,7 +12,7 @@ const LEFTOVERS: &[&str] =
 /// Ends of a statement that holds a `watch::Ref` in a variable.
 const HELD_BORROWS: &[&str] = &[".borrow();", ".borrow_and_update();"];
 
-/// What is broken, a line each.
+/// Returns one line for each violation.
 pub fn check(files: &[String]) -> anyhow::Result<Vec<String>> {
     let mut broken = Vec::new();
     for file in files {
@@ -21,8 +20,8 @@ pub fn check(files: &[String]) -> anyhow::Result<Vec<String>> {
         if file.ends_with(".rs") {
             rust(file, &text, &mut broken);
         }
-        if file == "README.md" && text.lines().count() > LONGEST_README {
-            broken.push(format!("{file}: more than {LONGEST_README} lines"));
+        if file == "README.md" && text.lines().count() > MAX_README_LINES {
+            broken.push(format!("{file}: more than {MAX_README_LINES} lines"));
         }
     }
     Ok(broken)
@@ -30,8 +29,8 @@ pub fn check(files: &[String]) -> anyhow::Result<Vec<String>> {
 
 fn rust(file: &str, text: &str, broken: &mut Vec<String>) {
     let lines = text.lines().count();
-    if lines > LONGEST {
-        broken.push(format!("{file}: {lines} lines, {LONGEST} is the limit"));
+    if lines > MAX_RUST_LINES {
+        broken.push(format!("{file}: {lines} lines, {MAX_RUST_LINES} is the limit"));
     }
     if !text.starts_with("//!") {
         broken.push(format!("{file}: does not open with a //! line that says what it is for"));
@@ -68,22 +67,22 @@ mod tests {
         let mut broken = Vec::new();
         rust("good.rs", "//! Good.\n", &mut broken);
         assert!(broken.is_empty());
-        rust("bad.rs", &format!("fn main() {{}}\n{}", "\n".repeat(LONGEST)), &mut broken);
+        rust("bad.rs", &format!("fn main() {{}}\n{}", "\n".repeat(MAX_RUST_LINES)), &mut broken);
         rust("left.rs", &format!("//! Left.\nfn f() {{ {}); }}\n", LEFTOVERS[0]), &mut broken);
         assert_eq!(broken.len(), 3, "{broken:?}");
     }
 
     #[test]
-    fn a_look_that_is_kept_is_seen() {
+    fn a_held_watch_ref_is_reported() {
         let mut broken = Vec::new();
-        let looks = |end: &str| format!("//! Looks.\nfn f() {{\n    let status = context.status{end}\n}}\n");
+        let source = |end: &str| format!("//! Doc.\nfn f() {{\n    let status = context.status{end}\n}}\n");
         for good in [".borrow().clone();", ".borrow().is_leader();"] {
-            rust("crates/a/src/good.rs", &looks(good), &mut broken);
+            rust("crates/a/src/good.rs", &source(good), &mut broken);
         }
-        rust("crates/a/src/good.rs", "//! Looks.\nlet applied = *self.applied.borrow();\n", &mut broken);
+        rust("crates/a/src/good.rs", "//! Doc.\nlet applied = *self.applied.borrow();\n", &mut broken);
         assert!(broken.is_empty(), "{broken:?}");
         for bad in HELD_BORROWS {
-            rust("crates/a/src/bad.rs", &looks(bad), &mut broken);
+            rust("crates/a/src/bad.rs", &source(bad), &mut broken);
         }
         assert_eq!(broken.len(), HELD_BORROWS.len(), "{broken:?}");
     }

@@ -1,4 +1,4 @@
-//! The committed example JAR is what its source gives. Needs a JDK of 17 or newer.
+//! Tests that the committed example JAR matches its source. Needs a JDK of 17 or newer.
 
 use std::{path::Path, process::Command};
 
@@ -8,7 +8,7 @@ fn jdk_version() -> Option<u32> {
     text.split_whitespace().nth(1)?.split('.').next()?.parse().ok()
 }
 
-/// The parts of the archive: compression may differ between JDKs, what is inside may not.
+/// Returns the uncompressed entries, because the compression differs between JDKs.
 fn contents(jar: &Path) -> Vec<(String, Vec<u8>)> {
     let mut archive = zip::ZipArchive::new(std::fs::File::open(jar).unwrap()).unwrap();
     let mut parts = Vec::new();

@@ -1,10 +1,8 @@
-//! systemd accepts the units, and stops what runs jobs in a way that leaves the jobs to it.
-//! Says so where there is no systemd-analyze.
+//! Tests the systemd units: systemd accepts them, and signals only the main process, which then stops its own jobs.
 
 use std::{path::Path, process::Command};
 
-/// A SIGTERM of systemd's own would end a job's program before its JobMaster knows that it is to leave: the job would
-/// have failed, where it was to move.
+/// A SIGTERM from systemd would end a job before its JobMaster knows about the shutdown, so the job would fail instead of moving.
 #[test]
 fn only_the_process_itself_is_told_to_stop() {
     let units = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().join("deploy/systemd");

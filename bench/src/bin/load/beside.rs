@@ -1,4 +1,4 @@
-//! Something that a server does once beside the load. Only what clients asked for meanwhile is measured.
+//! Runs one background operation, such as a compaction, during the load. Only the requests that overlap it are measured.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU8, Ordering};
@@ -14,28 +14,28 @@ use crate::client::Client;
 use crate::leases;
 use crate::options::Options;
 
-/// Keys of one answer of a full read.
+/// The page size of a full read, in keys.
 const PAGE: i64 = 50_000;
-/// Of leases that end together: longer than it takes to grant them.
+/// The TTL of the leases that expire together. It must exceed the time needed to grant them all.
 const LEASE_SECONDS: u32 = 15;
 
-/// What is done.
+/// The background operation of `--beside`.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum Beside {
-    /// Every key is read.
+pub enum BackgroundOp {
+    /// Read every key.
     Read,
-    /// All history is forgotten.
+    /// Compact all history.
     Compact,
-    /// A member defragments.
+    /// Defragment one member.
     Defragment,
-    /// A snapshot is saved.
+    /// Stream a snapshot.
     Snapshot,
-    /// Leases end that were granted in one go.
+    /// Wait for many leases to expire together.
     Expire,
 }
 
-impl Beside {
-    /// What is not measured yet; when it ought to be done if it took no time.
+impl BackgroundOp {
+    /// Does the setup, which is not measured. Returns the earliest time at which the operation could complete.
     pub async fn prepare(self, options: &Arc<Options>, clients: &[Client]) -> Result<Instant> {
         if self != Self::Expire {
             return Ok(Instant::now());
@@ -46,19 +46,19 @@ impl Beside {
         Ok(granted.last + length)
     }
 
-    /// Does it. With a thread and a connection of its own, for what it takes in must not hold up those who are measured.
+    /// Runs the operation on its own thread and connection, so that its large responses do not delay the measured clients.
     pub async fn once(self, options: &Arc<Options>) -> Result<()> {
         let (to, done) = oneshot::channel();
         let options = options.clone();
         std::thread::spawn(move || {
             let runtime = Builder::new_current_thread().enable_all().build().map_err(anyhow::Error::from);
-            // Nobody hears it whose time is over.
-            let _ = to.send(runtime.and_then(|runtime| runtime.block_on(self.through_one(&options))));
+            // Fails only if the caller has timed out.
+            let _ = to.send(runtime.and_then(|runtime| runtime.block_on(self.execute(&options))));
         });
         done.await?
     }
 
-    async fn through_one(self, options: &Options) -> Result<()> {
+    async fn execute(self, options: &Options) -> Result<()> {
         let mut client = Client::connect(options, 0).await?;
         match self {
             Self::Read => read(options, client).await?,
@@ -73,7 +73,7 @@ impl Beside {
                 let mut blocks = client.maintenance.snapshot(SnapshotRequest {}).await?.into_inner();
                 while blocks.message().await?.is_some() {}
             }
-            Self::Expire => leases::gone(client).await?,
+            Self::Expire => leases::wait_until_expired(client).await?,
         }
         Ok(())
     }
@@ -84,44 +84,40 @@ async fn read(options: &Options, mut client: Client) -> Result<()> {
     loop {
         let range_end = options.key(options.keys);
         let request = RangeRequest { key, range_end, limit: PAGE, ..RangeRequest::default() };
-        let answer = client.kv.range(request).await?.into_inner();
-        match answer.kvs.last() {
-            Some(last) if answer.more => key = [&last.key[..], b"\0"].concat().into(),
+        let response = client.kv.range(request).await?.into_inner();
+        match response.kvs.last() {
+            Some(last) if response.more => key = [&last.key[..], b"\0"].concat().into(),
             _ => return Ok(()),
         }
     }
 }
 
-/// When operations count: always, or while something is done beside them.
+/// The measurement window: the whole run, or only the duration of a background operation.
 #[derive(Debug)]
-pub struct Span(AtomicU8);
+pub struct Window(AtomicU8);
 
 const BEFORE: u8 = 0;
 const DURING: u8 = 1;
 const AFTER: u8 = 2;
 
-impl Span {
-    /// One that has begun, unless something is to be done.
-    pub fn new(beside: Option<Beside>) -> Self {
+impl Window {
+    /// The window starts open unless there is a background operation.
+    pub fn new(beside: Option<BackgroundOp>) -> Self {
         Self(AtomicU8::new(if beside.is_some() { BEFORE } else { DURING }))
     }
 
-    /// From now on they count.
     pub fn begin(&self) {
         self.0.store(DURING, Ordering::Relaxed);
     }
 
-    /// From now on they do not.
     pub fn end(&self) {
         self.0.store(AFTER, Ordering::Relaxed);
     }
 
-    /// True while they count.
-    pub fn is_now(&self) -> bool {
+    pub fn is_open(&self) -> bool {
         self.0.load(Ordering::Relaxed) == DURING
     }
 
-    /// True when there is nothing more to measure.
     pub fn is_over(&self) -> bool {
         self.0.load(Ordering::Relaxed) == AFTER
     }

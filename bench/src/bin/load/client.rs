@@ -1,4 +1,4 @@
-//! Connections to the servers: the generated client, with nothing in between that would retry.
+//! Connects to the servers with the generated gRPC clients, which never retry.
 
 use std::time::Duration;
 
@@ -15,22 +15,19 @@ use tonic::transport::{Channel, Endpoint};
 
 use crate::options::Options;
 
-/// How long one request may take.
+/// The timeout of a connection attempt and of a request.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// One connection.
+/// The gRPC clients of one connection.
 #[derive(Clone)]
 pub struct Client {
-    /// Keys.
     pub kv: KvClient<Channel>,
-    /// Leases.
     pub lease: LeaseClient<Channel>,
-    /// The member itself.
     pub maintenance: MaintenanceClient<Channel>,
 }
 
 impl Client {
-    /// The one with this number: it has the endpoint whose turn it is.
+    /// Opens the connection with this number. Connections are assigned to the endpoints round-robin.
     pub async fn connect(options: &Options, number: u32) -> Result<Self> {
         let channel = open(options, endpoint(options, number)?.timeout(TIMEOUT)).await;
         let channel = channel.with_context(|| format!("connecting to {:?}", options.endpoints))?;
@@ -42,7 +39,7 @@ impl Client {
     }
 }
 
-/// As many as the options say.
+/// Opens `--connections` connections, or one per client if there are fewer clients.
 pub async fn connect(options: &Options) -> Result<Vec<Client>> {
     let mut clients = Vec::new();
     for number in 0..options.connections.min(options.clients) {
@@ -51,7 +48,7 @@ pub async fn connect(options: &Options) -> Result<Vec<Client>> {
     Ok(clients)
 }
 
-/// The same for watches, whose calls have no end.
+/// Like [`connect`], but without a request timeout, because watch streams stay open.
 pub async fn connect_watches(options: &Options) -> Result<Vec<WatchClient<Channel>>> {
     let mut clients = Vec::new();
     for number in 0..options.connections.min(options.clients) {
@@ -75,7 +72,6 @@ fn endpoint(options: &Options, number: u32) -> Result<Endpoint> {
     Ok(endpoint.connect_timeout(TIMEOUT).tcp_nodelay(true))
 }
 
-/// A put of a key.
 pub fn put(key: Bytes, value: Bytes) -> PutRequest {
     PutRequest { key, value, ..PutRequest::default() }
 }

@@ -1,4 +1,4 @@
-//! Every key written, many in a transaction.
+//! Writes every key, in batched transactions.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -13,17 +13,17 @@ use crate::client::{Client, put};
 use crate::options::Options;
 use crate::requests::operation;
 
-/// Puts in one transaction: etcd takes 128.
+/// Puts per transaction. etcd's limit is 128.
 const BATCH: u32 = 100;
-/// Transactions under way.
-const AT_ONCE: usize = 8;
+/// The number of transactions in flight.
+const CONCURRENCY: usize = 8;
 
-/// Returns when all are written as often as the options say.
+/// Writes each key `--versions` times.
 pub async fn run(options: &Arc<Options>, clients: &[Client]) -> Result<()> {
     let batches = options.keys.div_ceil(BATCH);
     let next = Arc::new(AtomicU32::new(0));
     let mut tasks = JoinSet::new();
-    for number in 0..AT_ONCE {
+    for number in 0..CONCURRENCY {
         let (options, next, mut client) =
             (options.clone(), next.clone(), clients[number % clients.len()].clone());
         tasks.spawn(async move {

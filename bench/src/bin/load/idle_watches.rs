@@ -7,12 +7,12 @@ use meta_api::pb::etcdserverpb::{WatchCreateRequest, WatchRequest};
 use serde_json::Value;
 
 use crate::client::connect_watches;
-use crate::measured::{Done, Look, told};
+use crate::measured::{Outcomes, Usage, report};
 use crate::options::Options;
 
 /// Spreads the watches evenly over `--clients` streams.
 pub async fn run(options: &Options) -> Result<Value> {
-    let (clients, before) = (connect_watches(options).await?, Look::now(&options.pids));
+    let (clients, before) = (connect_watches(options).await?, Usage::now(&options.pids));
     let mut streams = Vec::new();
     for number in 0..options.clients {
         let create = |key| {
@@ -33,5 +33,5 @@ pub async fn run(options: &Options) -> Result<Value> {
         streams.push(responses);
     }
     tokio::time::sleep(std::time::Duration::from_secs(options.seconds.into())).await;
-    Ok(told(options, &Done::default(), &before, &Look::now(&options.pids)))
+    Ok(report(options, &Outcomes::default(), &before, &Usage::now(&options.pids)))
 }

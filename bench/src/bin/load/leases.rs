@@ -1,4 +1,4 @@
-//! Many leases, each with a key of its own: those that stay, and those that end together.
+//! Grants many leases, each with one key, and waits for them to expire.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU32, Ordering};
@@ -12,25 +12,22 @@ use tokio::task::JoinSet;
 use crate::client::{Client, put};
 use crate::options::Options;
 
-/// Leases that are granted at the same time.
-const AT_ONCE: u32 = 64;
-/// Between two looks whether all keys are gone.
-const LOOK: Duration = Duration::from_millis(20);
+/// The number of grants in flight.
+const CONCURRENCY: u32 = 64;
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// When the first and the last were granted.
+/// The times at which the first grant started and the last one completed.
 pub struct Granted {
-    /// The first.
     pub first: Instant,
-    /// The last.
     pub last: Instant,
 }
 
-/// Grants as many as the options say, for so many seconds, and writes a key with each.
+/// Grants `--leases` leases with a TTL of `seconds`, and attaches a key to each.
 pub async fn grant(options: &Arc<Options>, clients: &[Client], seconds: u32) -> Result<Granted> {
     let first = Instant::now();
     let next = Arc::new(AtomicU32::new(0));
     let mut tasks = JoinSet::new();
-    for number in 0..AT_ONCE as usize {
+    for number in 0..CONCURRENCY as usize {
         let (options, next, mut client) =
             (options.clone(), next.clone(), clients[number % clients.len()].clone());
         tasks.spawn(async move {
@@ -52,12 +49,12 @@ pub async fn grant(options: &Arc<Options>, clients: &[Client], seconds: u32) -> 
     Ok(Granted { first, last: Instant::now() })
 }
 
-/// Returns when none of their keys is left.
-pub async fn gone(mut client: Client) -> Result<()> {
+/// Waits until all leased keys are deleted.
+pub async fn wait_until_expired(mut client: Client) -> Result<()> {
     let (key, range_end) = (Bytes::from_static(b"leased/"), Bytes::from_static(b"leased0"));
     let request = RangeRequest { key, range_end, count_only: true, ..RangeRequest::default() };
     while client.kv.range(request.clone()).await?.into_inner().count > 0 {
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     Ok(())
 }

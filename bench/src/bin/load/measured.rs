@@ -1,4 +1,4 @@
-//! What a run came to, and what the servers and the rest of the machine took meanwhile.
+//! Collects the latencies of a run, and the resource usage of the servers and of the whole machine.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -8,45 +8,43 @@ use serde_json::{Value, json};
 
 use crate::options::Options;
 
-/// What one client did.
+/// The results of the operations of one or more clients.
 #[derive(Debug, Default)]
-pub struct Done {
-    /// How long each operation took.
-    pub lengths: Lengths,
-    /// What failed, and how often.
+pub struct Outcomes {
+    /// The latency of each successful operation.
+    pub latencies: Lengths,
+    /// The count of each error message.
     pub errors: BTreeMap<String, u64>,
 }
 
-impl Done {
-    /// One more, that began at `since`.
+impl Outcomes {
+    /// Records an operation that began at `since`.
     pub fn add(&mut self, since: Instant, ended: Result<(), String>) {
         match ended {
-            Ok(()) => self.lengths.push(since.elapsed()),
+            Ok(()) => self.latencies.push(since.elapsed()),
             Err(error) => *self.errors.entry(error).or_default() += 1,
         }
     }
 
-    /// Those of another client too.
     pub fn merge(&mut self, other: Self) {
-        self.lengths.extend(other.lengths);
+        self.latencies.extend(other.latencies);
         for (error, count) in other.errors {
             *self.errors.entry(error).or_default() += count;
         }
     }
 }
 
-/// A look at the clocks of the processor.
-pub struct Look {
+/// A sample of the cumulative CPU and disk counters.
+pub struct Usage {
     at: Instant,
     servers: Duration,
-    /// In the programs of the servers and in this one.
+    /// The user CPU time of the servers and of this process.
     ours: Duration,
     machine: [Duration; 2],
     written: u64,
 }
 
-impl Look {
-    /// Now.
+impl Usage {
     pub fn now(servers: &[u32]) -> Self {
         Self {
             at: Instant::now(),
@@ -58,11 +56,10 @@ impl Look {
     }
 }
 
-/// The object that is printed. Times are in microseconds; `written_bytes` is of all disks of the machine;
-/// `foreign_percent` is the part of the machine's processors that neither the servers nor this program had: above some
-/// percent the figures are worth nothing.
-pub fn told(options: &Options, done: &Done, before: &Look, after: &Look) -> Value {
-    let count = done.lengths.count();
+/// Returns the JSON report. `cpu_us` and `written_bytes` are per operation, and `written_bytes` covers all disks of the machine.
+/// `foreign_percent` is the CPU share of unrelated processes; above a few percent, the results are unreliable.
+pub fn report(options: &Options, done: &Outcomes, before: &Usage, after: &Usage) -> Value {
+    let count = done.latencies.count();
     let length = after.at - before.at;
     let cores = std::thread::available_parallelism().map_or(1, usize::from);
     let ours = after.ours.saturating_sub(before.ours);
@@ -77,9 +74,9 @@ pub fn told(options: &Options, done: &Done, before: &Look, after: &Look) -> Valu
         "seconds": length.as_secs_f64(),
         "errors": done.errors,
         "a_second": count as f64 / length.as_secs_f64(),
-        "p50_us": us(done.lengths.percentile(50)),
-        "p99_us": us(done.lengths.percentile(99)),
-        "max_us": us(done.lengths.percentile(100)),
+        "p50_us": us(done.latencies.percentile(50)),
+        "p99_us": us(done.latencies.percentile(99)),
+        "max_us": us(done.latencies.percentile(100)),
         "cpu_us": each(server_us),
         "written_bytes": each((after.written - before.written) as f64),
         "rss_mib": options.pids.iter().map(|pid| figures::rss_mib(*pid)).sum::<f64>(),

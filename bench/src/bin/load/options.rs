@@ -1,74 +1,72 @@
-//! What a run of the load generator is told.
+//! Defines the load generator's command line.
 
 use clap::{Parser, ValueEnum};
 
-use crate::beside::Beside;
+use crate::beside::BackgroundOp;
 
-/// A load on any server that speaks etcd's v3 API. Prints one JSON object: what was done, how long it took, and what it
-/// cost the servers.
+/// Generates load on any server with etcd's v3 API. Prints throughput, latency and the servers' resource usage as JSON.
 #[derive(Debug, Clone, Parser)]
 #[command(name = "load")]
 pub struct Options {
-    /// What each client does, again and again.
+    /// The workload that each client runs.
     #[arg(value_enum)]
-    pub work: Work,
-    /// HOST:PORT of each member, with commas.
+    pub work: Workload,
+    /// Comma-separated HOST:PORT of each member.
     #[arg(long, value_delimiter = ',', required = true)]
     pub endpoints: Vec<String>,
     /// Use mutual TLS, with ca.crt, client.crt and client.key from this directory.
     #[arg(long, value_name = "DIR")]
     pub tls: Option<std::path::PathBuf>,
-    /// Process ids of the servers, with commas: what they take is measured too.
+    /// Comma-separated process ids of the servers, whose CPU and memory usage is measured.
     #[arg(long, value_delimiter = ',')]
     pub pids: Vec<u32>,
-    /// Clients with one request under way each; of a watch, its streams.
+    /// The number of clients, each with one request in flight. For a watch workload, the number of streams.
     #[arg(long, default_value_t = 64, value_parser = clap::value_parser!(u32).range(1..=100_000))]
     pub clients: u32,
-    /// Connections they share, spread over the endpoints.
+    /// The number of connections that the clients share, spread over the endpoints.
     #[arg(long, default_value_t = 8, value_parser = clap::value_parser!(u32).range(1..=1000))]
     pub connections: u32,
-    /// Seconds that are measured.
+    /// The duration of the measurement.
     #[arg(long, default_value_t = 5, value_parser = clap::value_parser!(u32).range(1..=3600))]
     pub seconds: u32,
-    /// Operations a second in all; without it, as many as go. One that waits for the answer before it is measured from
-    /// the moment it was due. Of a watch, the puts, 100 without it.
+    /// Total operations per second; unlimited by default. A request that waits for its predecessor is timed from its scheduled
+    /// start. For `watch`, the puts per second, 100 by default.
     #[arg(long, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     pub rate: Option<u32>,
-    /// Keys there are.
+    /// The number of keys.
     #[arg(long, default_value_t = 10_000, value_parser = clap::value_parser!(u32).range(1..=100_000_000))]
     pub keys: u32,
-    /// Bytes of a value.
+    /// The size of a value.
     #[arg(long, default_value_t = 256, value_parser = clap::value_parser!(u32).range(8..=1_000_000))]
     pub value_bytes: u32,
-    /// How often each key is written before the work begins, and by fill.
+    /// How many times `fill` writes each key. Read workloads fill the keys first.
     #[arg(long, default_value_t = 1, value_parser = clap::value_parser!(u32).range(1..=1000))]
     pub versions: u32,
-    /// Leases that `grant` or `--beside expire` makes.
+    /// The number of leases that `grant` or `--beside expire` creates.
     #[arg(long, default_value_t = 20_000, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     pub leases: u32,
-    /// The keys are there already: a work that reads does not write them first.
+    /// The keys already exist, so a read workload does not fill them first.
     #[arg(long)]
     pub filled: bool,
-    /// Done once when the measured time begins; it is measured until that is done, and for 3 seconds.
+    /// Run this operation once during the load, and measure only until it completes, but for at least 3 seconds.
     #[arg(long, value_enum)]
-    pub beside: Option<Beside>,
-    /// Keys that a range reads.
+    pub beside: Option<BackgroundOp>,
+    /// The number of keys that `range` reads.
     #[arg(long, default_value_t = 1000, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     pub limit: u32,
 }
 
-/// What a client does.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, ValueEnum)]
-pub enum Work {
-    /// Writes a key at random.
+pub enum Workload {
+    /// Writes a random key.
     Put,
-    /// Reads one, linearizable.
+    /// Reads a random key, linearizably.
     Get,
-    /// Reads one from the member that is asked.
+    /// Reads a random key from the contacted member's local state.
     SerializableGet,
-    /// Writes a key of its own if nobody else did.
+    /// Does a compare-and-swap on a key that only this client writes.
     Txn,
-    /// Grants a lease, writes a key with it, revokes it.
+    /// Grants a lease, attaches a key to it, and revokes it.
     Lease,
     /// Reads many keys at once.
     Range,
@@ -76,14 +74,14 @@ pub enum Work {
     Watch,
     /// Opens one watch for each key, and keeps them open without writing.
     IdleWatches,
-    /// Writes every key, many in a transaction, then ends.
+    /// Writes every key in batched transactions, then exits.
     Fill,
-    /// Grants leases of a day, each with a key, then ends.
+    /// Grants leases with a TTL of one day, each with a key, then exits.
     Grant,
 }
 
 impl Options {
-    /// Name of a key; the same length for all.
+    /// Returns the key with this number. All keys have the same length.
     pub fn key(&self, number: u32) -> bytes::Bytes {
         format!("load/{number:011}").into()
     }

@@ -1,4 +1,4 @@
-//! Clients that ask again and again, each with one request under way.
+//! Runs the request workloads, in which each client has one request in flight.
 
 use std::collections::HashMap;
 use std::sync::Arc;
@@ -16,135 +16,135 @@ use serde_json::Value;
 use tokio::task::JoinSet;
 use tonic::Status;
 
-use crate::beside::Span;
+use crate::beside::Window;
 use crate::client::{Client, put};
-use crate::measured::{Done, Look, told};
-use crate::options::{Options, Work};
+use crate::measured::{Outcomes, Usage, report};
+use crate::options::{Options, Workload};
 
-/// What is not measured at the start: connections, caches, the first growth.
+/// The initial period that is not measured, in which connections and caches warm up.
 const WARM_UP: Duration = Duration::from_secs(1);
-/// What a server does beside may go on after its answer: so long it is measured at least.
-const AFTERMATH: Duration = Duration::from_secs(3);
-/// Longer than any work takes.
+/// The shortest measurement with `--beside`, because the server may continue the operation after its response.
+const MIN_WINDOW: Duration = Duration::from_secs(3);
+/// A TTL that outlasts any single operation.
 const LEASE_SECONDS: i64 = 60;
 
-/// Lets all clients work for the time that is measured.
+/// Runs all clients through the warm-up and the measurement, and returns the report.
 pub async fn run(options: &Arc<Options>, clients: &[Client]) -> Result<Value> {
-    let measured = Instant::now() + WARM_UP;
-    let end = measured + Duration::from_secs(options.seconds.into());
-    let span = Arc::new(Span::new(options.beside));
+    let measure_from = Instant::now() + WARM_UP;
+    let end = measure_from + Duration::from_secs(options.seconds.into());
+    let window = Arc::new(Window::new(options.beside));
     let mut tasks = JoinSet::new();
     for number in 0..options.clients {
         let client = clients[number as usize % clients.len()].clone();
-        tasks.spawn(Worker::new(options.clone(), number, client).run(measured, end, span.clone()));
+        tasks.spawn(Worker::new(options.clone(), number, client).run(measure_from, end, window.clone()));
     }
-    tokio::time::sleep_until(measured.into()).await;
+    tokio::time::sleep_until(measure_from.into()).await;
     let first_term = term(&clients[0]).await?;
-    let mut before = Look::now(&options.pids);
+    let mut before = Usage::now(&options.pids);
     let mut late = None;
     match options.beside {
         Some(beside) => {
             let due = beside.prepare(options, clients).await?;
-            before = Look::now(&options.pids);
-            span.begin();
-            let enough = Instant::now() + AFTERMATH;
+            before = Usage::now(&options.pids);
+            window.begin();
+            let enough = Instant::now() + MIN_WINDOW;
             let done = tokio::time::timeout_at(end.into(), beside.once(options)).await;
             late = Some(due.elapsed().as_secs_f64() * 1e3);
             tokio::time::sleep_until(enough.into()).await;
-            span.end();
-            done.context("the measured time was too short for what is done beside")??;
+            window.end();
+            done.context("the background operation did not complete: raise --seconds")??;
         }
         None => tokio::time::sleep_until(end.into()).await,
     }
-    let after = Look::now(&options.pids);
-    let mut done = Done::default();
+    let after = Usage::now(&options.pids);
+    let mut done = Outcomes::default();
     while let Some(one) = tasks.join_next().await {
         done.merge(one?);
     }
-    let mut row = told(options, &done, &before, &after);
+    let mut row = report(options, &done, &before, &after);
     row["beside_ms"] = late.into();
     row["elections"] = (term(&clients[0]).await? - first_term).into();
     Ok(row)
 }
 
-/// Each election, won or not, makes it at least one more.
+/// Returns the current Raft term. Every election raises it, even one that fails.
 async fn term(client: &Client) -> Result<u64> {
     let request = RangeRequest { key: Bytes::from_static(b"-"), ..RangeRequest::default() };
-    let answer = client.clone().kv.range(request).await?.into_inner();
-    Ok(answer.header.map_or(0, |header| header.raft_term))
+    let response = client.clone().kv.range(request).await?.into_inner();
+    Ok(response.header.map_or(0, |header| header.raft_term))
 }
 
 struct Worker {
     options: Arc<Options>,
     number: u32,
     client: Client,
-    chance: StdRng,
+    rng: StdRng,
     value: Bytes,
-    /// Revisions of the keys that it alone writes.
-    seen: HashMap<u32, i64>,
+    /// The last known mod revision of each key that only this client writes.
+    mod_revisions: HashMap<u32, i64>,
 }
 
 impl Worker {
     fn new(options: Arc<Options>, number: u32, client: Client) -> Self {
-        let mut chance = StdRng::seed_from_u64(number.into());
+        let mut rng = StdRng::seed_from_u64(number.into());
         let mut value = vec![0; options.value_bytes as usize];
-        chance.fill_bytes(&mut value);
-        Self { options, number, client, chance, value: value.into(), seen: HashMap::new() }
+        rng.fill_bytes(&mut value);
+        Self { options, number, client, rng, value: value.into(), mod_revisions: HashMap::new() }
     }
 
-    async fn run(mut self, measured: Instant, end: Instant, span: Arc<Span>) -> Done {
-        let mut done = Done::default();
-        let pause = self
+    async fn run(mut self, measure_from: Instant, end: Instant, window: Arc<Window>) -> Outcomes {
+        let mut done = Outcomes::default();
+        let interval = self
             .options
             .rate
             .map(|rate| Duration::from_secs(1).mul_f64(f64::from(self.options.clients) / f64::from(rate)));
-        // Clients that are due at the same moment would be a burst.
-        let mut due = Instant::now() + pause.unwrap_or_default().mul_f64(self.chance.random());
-        while due < end && !span.is_over() {
-            // A timer that is late is none of the server's time; to wait for the answer before is.
+        // A random offset keeps the clients from sending in bursts.
+        let mut due = Instant::now() + interval.unwrap_or_default().mul_f64(self.rng.random());
+        while due < end && !window.is_over() {
+            // To avoid coordinated omission, waiting for the previous response counts as latency. A late timer does not.
             let mut since = due;
             if due > Instant::now() {
                 tokio::time::sleep_until(due.into()).await;
                 since = Instant::now();
             }
-            let began_within = span.is_now();
+            let began_within = window.is_open();
             let ended = self.once().await;
-            // What ends after the end is not measured: nor is its processor time.
-            if due >= measured && Instant::now() < end && (began_within || span.is_now()) {
+            // An operation that completes after `end` is dropped, because its CPU time is not measured either.
+            if due >= measure_from && Instant::now() < end && (began_within || window.is_open()) {
                 done.add(since, ended.map_err(|status| format!("{:?}: {}", status.code(), status.message())));
             }
-            due = pause.map_or_else(Instant::now, |pause| due + pause);
+            due = interval.map_or_else(Instant::now, |interval| due + interval);
         }
         done
     }
 
     async fn once(&mut self) -> Result<(), Status> {
         match self.options.work {
-            Work::Put => {
+            Workload::Put => {
                 let request = put(self.any_key(), self.value.clone());
                 self.client.kv.put(request).await.map(drop)
             }
-            Work::Get => self.range(None, false).await,
-            Work::SerializableGet => self.range(None, true).await,
-            Work::Range => self.range(Some(self.options.limit), false).await,
-            Work::Txn => self.compare_and_put().await,
-            Work::Lease => self.leased().await,
-            Work::Watch | Work::IdleWatches | Work::Fill | Work::Grant => {
-                Err(Status::internal("no work of requests"))
+            Workload::Get => self.range(None, false).await,
+            Workload::SerializableGet => self.range(None, true).await,
+            Workload::Range => self.range(Some(self.options.limit), false).await,
+            Workload::Txn => self.compare_and_put().await,
+            Workload::Lease => self.leased().await,
+            Workload::Watch | Workload::IdleWatches | Workload::Fill | Workload::Grant => {
+                Err(Status::internal("not a request workload"))
             }
         }
     }
 
     fn any_key(&mut self) -> Bytes {
-        let number = self.chance.random_range(0..self.options.keys);
+        let number = self.rng.random_range(0..self.options.keys);
         self.options.key(number)
     }
 
-    /// Reads one key, or so many of all that follow it.
+    /// Reads one key, or a range of `many` keys.
     async fn range(&mut self, many: Option<u32>, serializable: bool) -> Result<(), Status> {
         let limit = many.unwrap_or(1);
         let last = self.options.keys.saturating_sub(limit);
-        let first = self.chance.random_range(0..=last.min(self.options.keys - 1));
+        let first = self.rng.random_range(0..=last.min(self.options.keys - 1));
         let mut request =
             RangeRequest { key: self.options.key(first), serializable, ..RangeRequest::default() };
         if many.is_some() {
@@ -160,27 +160,27 @@ impl Worker {
 
     async fn compare_and_put(&mut self) -> Result<(), Status> {
         let share = (self.options.keys / self.options.clients).max(1);
-        let number = self.number * share + self.chance.random_range(0..share);
+        let number = self.number * share + self.rng.random_range(0..share);
         let key = self.options.key(number);
-        let seen = self.seen.get(&number).copied().unwrap_or(0);
+        let expected = self.mod_revisions.get(&number).copied().unwrap_or(0);
         let request = TxnRequest {
             compare: vec![Compare {
                 result: compare::CompareResult::Equal.into(),
                 target: compare::CompareTarget::Mod.into(),
                 key: key.clone(),
-                target_union: Some(compare::TargetUnion::ModRevision(seen)),
+                target_union: Some(compare::TargetUnion::ModRevision(expected)),
                 ..Compare::default()
             }],
             success: vec![operation(Request::RequestPut(put(key.clone(), self.value.clone())))],
             failure: vec![operation(Request::RequestRange(RangeRequest { key, ..RangeRequest::default() }))],
         };
-        let answer = self.client.kv.txn(request).await?.into_inner();
-        // Only the first look at a key that an earlier run wrote can fail.
-        let now = match answer.responses.first().and_then(|first| first.response.as_ref()) {
+        let response = self.client.kv.txn(request).await?.into_inner();
+        // The compare fails only on the first access to a key that an earlier run wrote.
+        let now = match response.responses.first().and_then(|first| first.response.as_ref()) {
             Some(Response::ResponseRange(found)) => found.kvs.first().map_or(0, |kv| kv.mod_revision),
-            _ => answer.header.map_or(0, |header| header.revision),
+            _ => response.header.map_or(0, |header| header.revision),
         };
-        self.seen.insert(number, now);
+        self.mod_revisions.insert(number, now);
         Ok(())
     }
 
@@ -193,7 +193,7 @@ impl Worker {
     }
 }
 
-/// One operation of a transaction.
+/// Wraps a request as an operation of a transaction.
 pub fn operation(request: Request) -> RequestOp {
     RequestOp { request: Some(request) }
 }

@@ -1,4 +1,4 @@
-//! The front while main()s block, exit, throw and start very many processes.
+//! Measures the REST server's latency while the main() methods of jobs block, exit, throw and fork many processes.
 
 use std::time::Instant;
 
@@ -11,18 +11,18 @@ use crate::trial;
 use raft_tests::figures::{Lengths, ms};
 
 const BLOCKED: usize = 20;
-const LOOKS: usize = 1000;
-/// Processes and threads that a job may have; a JVM that blocks has a few dozen.
-const PROCESSES: usize = 200;
+const SAMPLES: usize = 1000;
+/// The limit on a job's processes and threads. A blocked JVM has a few dozen.
+const MAX_PROCESSES: usize = 200;
 
-/// Prints how long `/overview` takes meanwhile, and fails if anything else was disturbed.
+/// Prints the latency of `/overview`, and fails if the blocked jobs were disturbed.
 pub async fn measure() -> Result<()> {
     let scratch = tempfile::tempdir()?;
     let jar = trial::build(scratch.path())?;
     let options = ClusterOptions::new(3, 2, 1)
         .unsecured("the figures are of the loopback default")
         .set("node.slots", "32");
-    let cluster = Cluster::start(&options.set("engine.process.limits.processes", PROCESSES.to_string()));
+    let cluster = Cluster::start(&options.set("engine.process.limits.processes", MAX_PROCESSES.to_string()));
     let rest = cluster.rest(0);
     let id = rest.upload("trial.jar", std::fs::read(&jar)?).await;
     let before = overviews(&rest).await?;
@@ -30,13 +30,13 @@ pub async fn measure() -> Result<()> {
     for number in 0..BLOCKED {
         blocked.push(submit(&rest, &id, &format!("block-{number}"), &["block"]).await?);
     }
-    // Neither becomes a job: the run says why.
+    // Neither run creates a job. Each reports a failure cause.
     for trigger in ["exit", "throw"] {
         post(&rest, &id, trigger, &[trigger]).await?;
         let ended = rest.get_ok(&format!("/run-async/{trigger}?wait=30s")).await;
         ensure!(ended["operation"]["failure-cause"].is_object(), "{trigger}: {ended}");
     }
-    let forks = submit(&rest, &id, "forks", &["fork", &(2 * PROCESSES).to_string()]).await?;
+    let forks = submit(&rest, &id, "forks", &["fork", &(2 * MAX_PROCESSES).to_string()]).await?;
     job_reaches(&rest, &forks, "RUNNING").await;
     let meanwhile = overviews(&rest).await?;
     for job in &blocked {
@@ -61,11 +61,11 @@ async fn post(rest: &Rest, jar: &str, trigger: &str, args: &[&str]) -> Result<()
 }
 
 async fn overviews(rest: &Rest) -> Result<Lengths> {
-    let mut lengths = Lengths::default();
-    for _ in 0..LOOKS {
+    let mut latencies = Lengths::default();
+    for _ in 0..SAMPLES {
         let begun = Instant::now();
         rest.get_ok("/overview").await;
-        lengths.push(begun.elapsed());
+        latencies.push(begun.elapsed());
     }
-    Ok(lengths)
+    Ok(latencies)
 }

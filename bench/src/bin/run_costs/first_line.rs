@@ -1,4 +1,4 @@
-//! From a POST that is sent to the first line of main(), beside a bare `java -cp` of the same class.
+//! Measures the time from a POST to the first line of main(), and compares it with a plain `java -cp` of the same class.
 
 use std::path::Path;
 use std::process::Command;
@@ -12,12 +12,12 @@ use crate::trial;
 use raft_tests::figures::{Lengths, ms, ratio};
 
 const ROUNDS: usize = 40;
-/// A main() that has not begun by then has failed.
-const PATIENCE: Duration = Duration::from_secs(30);
-/// A look at a file costs far less than the milliseconds that are measured.
-const LOOK: Duration = Duration::from_millis(5);
+/// The longest wait for main() to start.
+const START_TIMEOUT: Duration = Duration::from_secs(30);
+/// main() writes its own timestamp, so this interval does not affect the result.
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Prints both and their ratio.
+/// Prints both latencies and their ratio.
 pub async fn measure() -> Result<()> {
     let scratch = tempfile::tempdir()?;
     let jar = trial::build(scratch.path())?;
@@ -45,7 +45,7 @@ pub async fn measure() -> Result<()> {
         let (status, body) = rest.post("/run-async", &request).await?;
         ensure!(status == 200, "{status} {body}");
         let ours_took = stamp_of(&file).await?.saturating_sub(sent);
-        // The first of each warms the page cache.
+        // The first round only warms the page cache.
         if round > 0 {
             bare.push(took);
             ours.push(ours_took);
@@ -61,19 +61,19 @@ pub async fn measure() -> Result<()> {
     Ok(())
 }
 
-/// Returns the time since 1970, as main() stamps it.
+/// Returns the time since the Unix epoch, on the clock that main() uses.
 pub fn now() -> Duration {
     SystemTime::now().duration_since(UNIX_EPOCH).unwrap_or_default()
 }
 
-/// The time that main() wrote, since 1970.
+/// Waits until main() has written its timestamp to `file`, and returns it.
 pub async fn stamp_of(file: &Path) -> Result<Duration> {
-    let until = tokio::time::Instant::now() + PATIENCE;
+    let until = tokio::time::Instant::now() + START_TIMEOUT;
     loop {
         if let Ok(text) = std::fs::read_to_string(file) {
             return Ok(Duration::from_micros(text.parse()?));
         }
-        ensure!(tokio::time::Instant::now() < until, "no main() began within {PATIENCE:?}");
-        tokio::time::sleep(LOOK).await;
+        ensure!(tokio::time::Instant::now() < until, "no main() began within {START_TIMEOUT:?}");
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

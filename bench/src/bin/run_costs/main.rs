@@ -1,14 +1,9 @@
-//! What runs and jobs cost, as ratios to peers measured in the same run.
+//! Measures the overhead of runs and jobs, mostly relative to a baseline from the same measurement.
 //!
 //!     run_costs [first-line] [posts] [blocked] [many] [split] [failover]      (all of them by default)
 //!
-//! first-line: from a POST to the first line of main(), beside a bare `java -cp`. posts: a POST's answer beside a
-//! guarded txn of the same client. blocked: the front while main()s block, exit, throw and start processes.
-//! many: pages and states with 10,000 runs, 500 of them running, and what idle processes take. split: a dispatcher
-//! with its JobMasters in a process of their own beside one that hosts them. failover: from SIGKILL of a node or a
-//! dispatcher until another process has its work.
-//! Needs a JDK of 14 or newer (javac, jar) for first-line, blocked and failover, and a quiet machine for all.
-//! Run with `cargo run --release -p bench --bin run_costs`.
+//! The module of each part says what it measures. All parts need an idle machine. `first-line`, `blocked` and `failover` also need
+//! a JDK of 14 or newer. Run with `cargo run --release -p bench --bin run_costs`.
 
 mod blocked;
 mod failover;

@@ -1,4 +1,4 @@
-//! Pages and states while 10,000 runs are there, 500 of whose jobs run; and what idle processes take.
+//! Measures the latency of listings and status queries with 10,000 runs, 500 of them running, and the idle resource usage.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
@@ -17,17 +17,17 @@ use raft_tests::figures::{Lengths, cpu, ms, rss_mib};
 const RUNS: usize = 10_000;
 const SLEEPING: usize = 500;
 const CLIENTS: usize = 8;
-const LOOKS: usize = 1000;
-/// Without a write for so long it is at rest.
-const REST: Duration = Duration::from_secs(3);
-const LOOK: Duration = Duration::from_millis(200);
-/// Of answers that look at every job.
-const WHOLE_LOOKS: usize = 100;
+const SAMPLES: usize = 1000;
+/// The cluster is quiescent once the store has had no write for this long.
+const QUIET_PERIOD: Duration = Duration::from_secs(3);
+const POLL_INTERVAL: Duration = Duration::from_millis(200);
+/// The number of samples of each route that reads every job.
+const FULL_SCAN_SAMPLES: usize = 100;
 const IDLE: Duration = Duration::from_secs(30);
-/// Until all that can run runs.
-const PATIENCE: Duration = Duration::from_secs(300);
+/// The longest wait for the jobs to start, and for the cluster to become quiescent.
+const TIMEOUT: Duration = Duration::from_secs(300);
 
-/// Prints pages, states, memory and idle CPU.
+/// Prints the latencies, the memory and the idle CPU usage.
 pub async fn measure() -> Result<()> {
     let world = JobCluster::start(3, 2, 1, |o| {
         o.unsecured("the figures are of the loopback default").set("node.slots", SLEEPING.to_string())
@@ -35,15 +35,15 @@ pub async fn measure() -> Result<()> {
     let (rest, jar) = (world.cluster.rest(0), world.upload().await);
     submit_sleepers(&rest, &jar, 0..RUNS).await?;
     running(&world.cluster.endpoints, SLEEPING).await?;
-    at_rest(&world.cluster.endpoints).await?;
+    wait_until_quiescent(&world.cluster.endpoints).await?;
     println!("GET /run-async?limit=100   {}", pages(&rest).await?.told());
     println!("    wanted p99 under 50 ms");
     let status = |n: usize| format!("/run-async/sleeps-{}", n * 7919 % RUNS);
-    println!("GET /run-async/TRIGGER     {}", looks(&rest, status, LOOKS).await.told());
+    println!("GET /run-async/TRIGGER     {}", sample(&rest, status, SAMPLES).await.told());
     println!("    wanted p99 under 10 ms");
     idle(&world.cluster.pids).await;
     for path in ["/overview", "/nodes", "/jobs/overview"] {
-        println!("GET {path:<23}{}", looks(&rest, |_| path.to_owned(), WHOLE_LOOKS).await.told());
+        println!("GET {path:<23}{}", sample(&rest, |_| path.to_owned(), FULL_SCAN_SAMPLES).await.told());
     }
     Ok(())
 }
@@ -71,11 +71,11 @@ pub async fn submit_sleepers(rest: &Rest, jar: &str, numbers: std::ops::Range<us
     Ok(())
 }
 
-/// Waits until as many jobs run; asks the store, not a dispatcher, whose work may be what is measured.
+/// Waits until `jobs` jobs are running. It reads the store directly, so that it adds no load to a measured dispatcher.
 pub async fn running(endpoints: &[String], jobs: usize) -> Result<()> {
     let kv = EtcdKv::connect(endpoints, EtcdOptions::default())?;
     let begun = Instant::now();
-    eventually_async(PATIENCE, "the jobs run", || async {
+    eventually_async(TIMEOUT, "the jobs run", || async {
         let view = View::load(&kv, Scope::jobs()).await.map_err(|e| e.to_string())?;
         let all = view.all::<JobKey>().map_err(|e| e.to_string())?;
         let running = all.iter().filter(|(_, job)| job.state == JobState::Running).count();
@@ -86,34 +86,33 @@ pub async fn running(endpoints: &[String], jobs: usize) -> Result<()> {
     Ok(())
 }
 
-/// Waits until nothing is written any more: each job that waits is told why, once.
-pub async fn at_rest(endpoints: &[String]) -> Result<()> {
+/// Waits until the writes stop. The scheduler writes one wait reason for each queued job.
+pub async fn wait_until_quiescent(endpoints: &[String]) -> Result<()> {
     let kv = EtcdKv::connect(endpoints, EtcdOptions::default())?;
     let begun = Instant::now();
     let (mut last, mut since) = (0, Instant::now());
-    while since.elapsed() < REST {
-        ensure!(begun.elapsed() < PATIENCE, "something is written all the time");
+    while since.elapsed() < QUIET_PERIOD {
+        ensure!(begun.elapsed() < TIMEOUT, "the writes to the store do not stop");
         let revision = kv.range(RangeRequest::get("costs/none")).await?.revision;
         if revision != last {
             (last, since) = (revision, Instant::now());
         }
-        // Between two looks at a condition.
-        tokio::time::sleep(LOOK).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
     println!("nothing is written any more {:.1} s later", (begun.elapsed() - since.elapsed()).as_secs_f64());
     Ok(())
 }
 
-/// Every page of 100, three times.
+/// Pages through all runs three times, and returns the latency of each page.
 async fn pages(rest: &Rest) -> Result<Lengths> {
-    let mut lengths = Lengths::default();
+    let mut latencies = Lengths::default();
     for _ in 0..3 {
         let mut path = "/run-async?limit=100".to_owned();
         let mut seen = 0;
         loop {
             let begun = Instant::now();
             let (runs, next) = rest.page(&path).await?;
-            lengths.push(begun.elapsed());
+            latencies.push(begun.elapsed());
             seen += runs;
             match next {
                 Some(next) => path = next,
@@ -122,24 +121,23 @@ async fn pages(rest: &Rest) -> Result<Lengths> {
         }
         ensure!(seen == RUNS, "{seen} runs in the pages");
     }
-    Ok(lengths)
+    Ok(latencies)
 }
 
-async fn looks(rest: &Rest, path: impl Fn(usize) -> String, times: usize) -> Lengths {
-    let mut lengths = Lengths::default();
+async fn sample(rest: &Rest, path: impl Fn(usize) -> String, times: usize) -> Lengths {
+    let mut latencies = Lengths::default();
     for number in 0..times {
         let path = path(number);
         let begun = Instant::now();
         rest.get_ok(&path).await;
-        lengths.push(begun.elapsed());
+        latencies.push(begun.elapsed());
     }
-    lengths
+    latencies
 }
 
-/// What each process takes while nobody asks for anything.
+/// Prints the CPU and memory usage of each process while there are no requests.
 pub async fn idle(pids: &BTreeMap<String, u32>) {
     let before: Vec<Duration> = pids.values().map(|pid| cpu(*pid)).collect();
-    // The length of what is measured, not a wait for something.
     tokio::time::sleep(IDLE).await;
     for ((name, pid), before) in pids.iter().zip(before) {
         let took = cpu(*pid).saturating_sub(before);

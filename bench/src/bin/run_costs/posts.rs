@@ -1,4 +1,4 @@
-//! A POST's answer beside one guarded txn of the same client.
+//! Compares the latency of `POST /run-async` with that of one conditional transaction on the store.
 
 use std::time::{Duration, Instant};
 
@@ -10,10 +10,10 @@ use raft_tests::{JobCluster, run_request};
 use raft_tests::figures::{Lengths, ratio};
 
 const ROUNDS: usize = 1000;
-/// About what the records of a run and its job take.
+/// The approximate size of the records of a run and its job.
 const VALUE_BYTES: usize = 600;
 
-/// Prints both and their ratio: the runs wait, so that no main() is measured.
+/// Prints both latencies and their ratio. The only slot is taken, so the runs stay queued and no main() starts.
 pub async fn measure() -> Result<()> {
     let world = JobCluster::start(3, 2, 1, |o| {
         o.unsecured("the figures are of the loopback default").set("node.slots", "1")
@@ -45,7 +45,7 @@ pub async fn measure() -> Result<()> {
         let (status, body) = rest.post("/run-async", &request).await?;
         posts.push(begun.elapsed());
         ensure!(status == 200, "{status} {body}");
-        // What the POST set going, its placement, is over before the next txn.
+        // Lets the scheduler handle the new run before the next transaction.
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
     println!("guarded txn      {}", txns.told());

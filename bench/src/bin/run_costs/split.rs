@@ -1,4 +1,4 @@
-//! A dispatcher whose JobMasters are processes of their own beside one that hosts them: the proposal's own claim.
+//! Compares the resource usage of a dispatcher that hosts its JobMasters with one whose JobMasters run in a separate process.
 
 use std::time::Duration;
 
@@ -11,9 +11,9 @@ use raft_tests::figures::{cpu, pss_mib, rss_mib};
 
 const JOBS: usize = 500;
 
-/// Prints a dispatcher's CPU and memory for 500 jobs, both ways.
+/// Prints the dispatcher's CPU and memory usage for 500 jobs, in both layouts.
 pub async fn measure() -> Result<()> {
-    for (told, jobmasters) in [("split off", 1), ("hosted inside", 0)] {
+    for (layout, jobmasters) in [("split off", 1), ("hosted inside", 0)] {
         let (key, slots) =
             (if jobmasters == 0 { "dispatcher.slots" } else { "node.slots" }, JOBS.to_string());
         let world = JobCluster::start(3, 1, jobmasters, |o| {
@@ -22,7 +22,7 @@ pub async fn measure() -> Result<()> {
         let (rest, jar) = (world.cluster.rest(0), world.upload().await);
         let dispatcher = world.cluster.pids["dispatcher-1"];
         let before = cpu(dispatcher);
-        println!("JobMasters {told}:");
+        println!("JobMasters {layout}:");
         submit_sleepers(&rest, &jar, 0..JOBS).await?;
         running(&world.cluster.endpoints, JOBS).await?;
         let took = cpu(dispatcher).saturating_sub(before);
@@ -34,12 +34,11 @@ pub async fn measure() -> Result<()> {
     Ok(())
 }
 
-/// What the guards of one process take together.
+/// Prints the total CPU and memory usage of the job guards of `host`.
 async fn guards(host: u32) {
     let guards = children(host);
     let total = || guards.iter().map(|pid| cpu(*pid)).sum::<Duration>();
     let before = total();
-    // The length of what is measured, not a wait for something.
     tokio::time::sleep(Duration::from_secs(10)).await;
     let took = total().saturating_sub(before).as_secs_f64();
     let memory: f64 = guards.iter().map(|pid| pss_mib(*pid)).sum();

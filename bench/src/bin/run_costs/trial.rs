@@ -1,4 +1,4 @@
-//! The Java program that the measured jobs run, built when it is needed.
+//! Builds the Java program that the measured jobs run.
 
 use std::path::{Path, PathBuf};
 use std::process::Command;
@@ -8,7 +8,7 @@ use anyhow::{Context, Result, ensure};
 /// The program's main class.
 pub const CLASS: &str = "Trial";
 
-/// Compiles it into a JAR in `directory`.
+/// Compiles the program into a JAR in `directory`, and returns the JAR's path.
 pub fn build(directory: &Path) -> Result<PathBuf> {
     let source = directory.join("Trial.java");
     std::fs::write(&source, include_str!("Trial.java"))?;

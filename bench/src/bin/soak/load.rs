@@ -1,4 +1,4 @@
-//! The load: so many operations a second, whatever they take, of every kind that makes a replica hold something.
+//! Generates an open-loop load at a fixed rate, with every kind of operation that makes a replica allocate memory.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicU64, Ordering};
@@ -14,23 +14,23 @@ use tokio::sync::Semaphore;
 use tokio::task::JoinHandle;
 use tokio::time::MissedTickBehavior;
 
-/// Operations a second, unless somebody wants more.
-pub const A_SECOND: u32 = 300;
-/// Keys that are written again and again: what is live stays the same.
+/// The default number of operations per second.
+pub const DEFAULT_RATE: u32 = 300;
+/// The same keys are overwritten repeatedly, so the live data stays constant.
 const KEYS: u32 = 2000;
 const LARGEST_VALUE: usize = 400;
-/// Operations and open watches under way; beyond, the load is lighter than it should be, and says so.
-const AT_ONCE: usize = 1000;
-/// Leases that may be renewed; older ones run out.
+/// The limit on operations and watches in flight. At the limit, the achieved rate falls below the requested one.
+const MAX_IN_FLIGHT: usize = 1000;
+/// Only this many of the newest leases are renewed. Older ones expire.
 const LEASES: usize = 100;
 const TTL: Duration = Duration::from_secs(10);
-/// How long the longest watch stays open.
-const WATCHED_MS: u64 = 20_000;
-/// Of a thousand operations, how many may fail.
-const FAILURES: u64 = 1;
+/// The longest time that a watch stays open.
+const MAX_WATCH_MS: u64 = 20_000;
+/// The tolerated number of failures per thousand successful operations.
+const MAX_FAILURES_PER_MILLE: u64 = 1;
 
-/// Failures that are printed.
-const SHOWN: u64 = 10;
+/// Only this many failures are printed.
+const MAX_PRINTED_FAILURES: u64 = 10;
 
 struct Shared {
     endpoints: Vec<String>,
@@ -40,15 +40,14 @@ struct Shared {
     failed: AtomicU64,
 }
 
-/// A load that runs.
+/// A handle to the running load.
 pub struct Load {
     shared: Arc<Shared>,
     pace: JoinHandle<()>,
     begun: Instant,
 }
 
-/// Starts it, with so many operations a second.
-pub fn start(endpoints: &[String], a_second: u32) -> Result<Load> {
+pub fn start(endpoints: &[String], ops_per_second: u32) -> Result<Load> {
     let kv = EtcdKv::connect(endpoints, EtcdOptions::default())?;
     let shared = Arc::new(Shared {
         endpoints: endpoints.to_vec(),
@@ -57,44 +56,44 @@ pub fn start(endpoints: &[String], a_second: u32) -> Result<Load> {
         done: AtomicU64::new(0),
         failed: AtomicU64::new(0),
     });
-    let pace = tokio::spawn(pace(shared.clone(), a_second));
+    let pace = tokio::spawn(pace(shared.clone(), ops_per_second));
     Ok(Load { shared, pace, begun: Instant::now() })
 }
 
 impl Load {
-    /// Ends it; what was done. An error if too much failed.
+    /// Stops the load and returns a summary. Fails if too many operations failed.
     pub async fn end(self) -> Result<String> {
         self.pace.abort();
-        // Aborted, or it panicked: then too little was done, which the figures show.
+        // A panic of the task shows as a low rate in the summary.
         let _ = self.pace.await;
         let (done, failed) =
             (self.shared.done.load(Ordering::Relaxed), self.shared.failed.load(Ordering::Relaxed));
         let rate = done as f64 / self.begun.elapsed().as_secs_f64();
-        ensure!(failed * 1000 <= done * FAILURES, "{failed} operations failed, {done} did not");
+        ensure!(failed * 1000 <= done * MAX_FAILURES_PER_MILLE, "{failed} operations failed, {done} did not");
         Ok(format!("{done} operations, {rate:.0} a second, {failed} failed"))
     }
 }
 
-async fn pace(shared: Arc<Shared>, a_second: u32) {
-    let mut beat = tokio::time::interval(Duration::from_secs(1) / a_second);
-    beat.set_missed_tick_behavior(MissedTickBehavior::Burst);
-    let room = Arc::new(Semaphore::new(AT_ONCE));
+async fn pace(shared: Arc<Shared>, ops_per_second: u32) {
+    let mut ticks = tokio::time::interval(Duration::from_secs(1) / ops_per_second);
+    ticks.set_missed_tick_behavior(MissedTickBehavior::Burst);
+    let in_flight = Arc::new(Semaphore::new(MAX_IN_FLIGHT));
     loop {
-        beat.tick().await;
-        let Ok(place) = room.clone().acquire_owned().await else { return };
+        ticks.tick().await;
+        let Ok(permit) = in_flight.clone().acquire_owned().await else { return };
         let shared = shared.clone();
         tokio::spawn(async move {
-            match shared.one().await {
+            match shared.random_operation().await {
                 Ok(()) => shared.done.fetch_add(1, Ordering::Relaxed),
                 Err(error) => {
                     let before = shared.failed.fetch_add(1, Ordering::Relaxed);
-                    if before < SHOWN {
+                    if before < MAX_PRINTED_FAILURES {
                         eprintln!("{error}");
                     }
                     before
                 }
             };
-            drop(place);
+            drop(permit);
         });
     }
 }
@@ -108,7 +107,7 @@ fn value() -> Vec<u8> {
 }
 
 impl Shared {
-    async fn one(&self) -> Result<(), KvError> {
+    async fn random_operation(&self) -> Result<(), KvError> {
         let kind = rand::rng().random_range(0..100);
         match kind {
             0..40 => self.put(0).await,
@@ -119,7 +118,7 @@ impl Shared {
             45..55 => self.txn().await,
             55..75 => self.kv.range(RangeRequest::get(key())).await.map(drop),
             75..80 => {
-                // A hundred keys.
+                // The prefix covers 100 keys.
                 let prefix = format!("soak/{:02}", rand::rng().random_range(0..KEYS / 100));
                 self.kv.range(RangeRequest::prefix(prefix)).await.map(drop)
             }
@@ -145,7 +144,7 @@ impl Shared {
         self.kv.txn(txn).await.map(drop)
     }
 
-    /// A lease with a key of its own, which goes when the lease runs out.
+    /// Grants a lease, and attaches a new key to it.
     async fn grant(&self) -> Result<(), KvError> {
         let lease = self.kv.lease_grant(0, TTL).await?.id;
         {
@@ -166,11 +165,11 @@ impl Shared {
             let Some(last) = leases.len().checked_sub(1) else { return Ok(()) };
             leases[rand::rng().random_range(0..=last)]
         };
-        // One that has run out is no failure.
+        // Renewing an expired lease is not an error.
         self.kv.lease_keep_alive(lease).await.map(drop)
     }
 
-    /// A client with connections of its own, which comes, reads and watches, and goes.
+    /// Opens a new connection, reads and watches on it, and closes it.
     async fn connection(&self) -> Result<(), KvError> {
         let kv = EtcdKv::connect(&self.endpoints, EtcdOptions::default())?;
         kv.range(RangeRequest::get(key())).await?;
@@ -178,12 +177,12 @@ impl Shared {
     }
 }
 
-/// Watches some keys for a while.
+/// Watches 100 keys for a random time.
 async fn watch(kv: &EtcdKv) -> Result<(), KvError> {
     let prefix = format!("soak/{:02}", rand::rng().random_range(0..KEYS / 100));
     let range = KeyRange::prefix(prefix);
     let mut watcher = kv.watch(WatchRequest { range, ..WatchRequest::default() }).await?;
-    let length = Duration::from_millis(rand::rng().random_range(0..WATCHED_MS));
+    let length = Duration::from_millis(rand::rng().random_range(0..MAX_WATCH_MS));
     let until = tokio::time::sleep(length);
     tokio::pin!(until);
     loop {
@@ -191,7 +190,7 @@ async fn watch(kv: &EtcdKv) -> Result<(), KvError> {
             () = &mut until => return Ok(()),
             batch = watcher.batches.next() => match batch {
                 Some(batch) => drop(batch?),
-                None => return Err(KvError::Unknown("a watch ended without a word".into())),
+                None => return Err(KvError::Unknown("a watch stream ended unexpectedly".into())),
             },
         }
     }

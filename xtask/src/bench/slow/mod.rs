@@ -85,7 +85,7 @@ pub fn run(sweep: &Sweep, peers: &[Peer], rounds: usize, out: &Path) -> anyhow::
             points.extend(sweep.sync_ms.iter().map(|&sync_ms| Point { fault, rtt_ms, sync_ms }));
         }
     }
-    let stores = || peers.iter().filter(|peer| peer.can_have(3));
+    let stores = || peers.iter().filter(|peer| peer.supports_size(3));
     let mut trials = Vec::new();
     for round in 1..=rounds {
         trials.extend(points.iter().flat_map(|point| stores().map(move |peer| (round, *point, peer))));

@@ -18,7 +18,7 @@ use anyhow::{Context as _, ensure};
 
 use self::shard::Shard;
 use self::verdict::SuiteVerdict;
-use super::{Conformance, Ended, has, place, scripts};
+use super::{Conformance, Ended, has, output_dir, scripts};
 use crate::{shipped, tools};
 
 const PACKAGE: &str = "go.etcd.io/etcd/tests/v3/common";
@@ -91,7 +91,7 @@ struct Suite {
 
 impl Suite {
     fn build(sources: PathBuf, etcd: &Path, as_root: bool) -> anyhow::Result<Self> {
-        let out = place().join("common");
+        let out = output_dir().join("common");
         let (program, binaries, logs) = (out.join("common.test"), out.join("bin"), out.join("logs"));
         for directory in [&binaries, &logs] {
             if directory.exists() {

@@ -7,7 +7,7 @@ use anyhow::{Context as _, ensure};
 
 use super::containers::Process;
 use super::{Ended, eventually, lacking, prebuilt, run_hello};
-use crate::conformance::place;
+use crate::conformance::output_dir;
 use crate::installed::{check_allocator, user_command};
 use crate::shipped::BINARIES;
 use crate::{dist, tools};
@@ -42,9 +42,9 @@ pub fn from_git() -> anyhow::Result<Ended> {
 }
 
 fn cargo_install(outside: &Path) -> anyhow::Result<PathBuf> {
-    let (url, root) = (format!("file://{}", tools::root().display()), place().join("installed"));
+    let (url, root) = (format!("file://{}", tools::root().display()), output_dir().join("installed"));
     let mut cargo = tools::cargo(&["install", "--locked", "--force", "--git", &url]);
-    cargo.args(BINARIES).arg("--root").arg(&root).arg("--target-dir").arg(place().join("install-build"));
+    cargo.args(BINARIES).arg("--root").arg(&root).arg("--target-dir").arg(output_dir().join("install-build"));
     // `cargo xtask` has put these into the environment, and a user's `cargo install` does not have them.
     let config: toml::Table = toml::from_str(&fs::read_to_string(tools::root().join(".cargo/config.toml"))?)?;
     for name in config.get("env").and_then(toml::Value::as_table).into_iter().flat_map(toml::Table::keys) {
@@ -59,6 +59,6 @@ pub fn from_archive() -> anyhow::Result<Ended> {
     if let Some(lacks) = lacking(&["java", "mvn"]) {
         return Ok(lacks);
     }
-    dist::write(&place().join("dist"), prebuilt()?.as_deref())?;
+    dist::write(&output_dir().join("dist"), prebuilt()?.as_deref())?;
     Ok(Ended::Passed)
 }

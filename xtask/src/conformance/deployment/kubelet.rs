@@ -206,20 +206,20 @@ impl Cluster {
         let claim = volume["persistentVolumeClaim"]["claimName"].as_str();
         let dir = claim.map_or(dir.to_owned(), |claim| self.dir.join("claims").join(claim));
         fs::create_dir_all(&dir)?;
-        give(&dir, group, 0o2775)?;
+        set_group_and_mode(&dir, group, 0o2775)?;
         if claim.is_some() || volume["emptyDir"].is_object() {
             return Ok(dir);
         }
         // The kubelet publishes each file through two symbolic links, so that it can replace all at once.
         fs::create_dir(dir.join("..1"))?;
-        give(&dir.join("..1"), group, 0o2755)?;
+        set_group_and_mode(&dir.join("..1"), group, 0o2755)?;
         symlink("..1", dir.join("..data"))?;
         // The parser reads YAML's octal 0440 as a decimal number.
         let mode = ["secret", "projected"].iter().find_map(|kind| volume[kind]["defaultMode"].as_u64());
         let mode = u32::from_str_radix(&mode.unwrap_or(644).to_string(), 8)?;
         for (name, content) in self.files(volume)? {
             fs::write(dir.join("..1").join(&name), content)?;
-            give(&dir.join("..1").join(&name), group, mode | 0o440)?;
+            set_group_and_mode(&dir.join("..1").join(&name), group, mode | 0o440)?;
             symlink(Path::new("..data").join(&name), dir.join(&name))?;
         }
         Ok(dir)
@@ -279,7 +279,7 @@ fn pods_of(objects: &[Value], name: &str, set: &Value) -> anyhow::Result<Vec<(St
 }
 
 /// Applies `fsGroup`: root stays the owner.
-fn give(path: &Path, group: u32, mode: u32) -> anyhow::Result<()> {
+fn set_group_and_mode(path: &Path, group: u32, mode: u32) -> anyhow::Result<()> {
     chown(path, None, Some(group))?;
     Ok(fs::set_permissions(path, Permissions::from_mode(mode))?)
 }

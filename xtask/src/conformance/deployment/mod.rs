@@ -20,7 +20,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, ensure};
 use serde_json::Value;
 
-use super::{Ended, place};
+use super::{Ended, output_dir};
 use crate::{shipped, tools};
 
 /// The longest wait for a condition. It is generous, because other checks may load the machine.
@@ -46,7 +46,7 @@ fn binaries() -> anyhow::Result<PathBuf> {
 
 /// Returns an empty directory for a check's data and logs, which stay there after it.
 fn scratch(name: &str) -> anyhow::Result<PathBuf> {
-    let dir = place().join(name);
+    let dir = output_dir().join(name);
     if dir.exists() {
         fs::remove_dir_all(&dir)?;
     }

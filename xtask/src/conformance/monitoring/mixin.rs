@@ -13,7 +13,7 @@ use serde_json::{Value, json};
 use super::files::{self, items};
 use super::prometheus::Prometheus;
 use super::{binaries, has_data, remove, until};
-use crate::conformance::{Ended, place};
+use crate::conformance::{Ended, output_dir};
 use crate::servers::Servers;
 use crate::tools::{self, has};
 
@@ -54,7 +54,7 @@ pub fn run() -> anyhow::Result<Ended> {
     if let Some(lacking) = ["go", "jsonnet", "prometheus"].into_iter().find(|program| !has(program)) {
         return Ok(Ended::Lacks(format!("no {lacking}")));
     }
-    let dir = place().join("mixin");
+    let dir = output_dir().join("mixin");
     remove(&dir)?;
     fs::create_dir_all(&dir)?;
     let source = match download(&dir) {

@@ -19,7 +19,7 @@ use anyhow::{Context as _, ensure};
 use self::cluster::Cluster;
 use self::files::items;
 use self::prometheus::Prometheus;
-use super::{Ended, has, place, remove};
+use super::{Ended, has, output_dir, remove};
 use crate::{shipped, tools};
 
 /// The value of `metastore_cluster` in `prometheus-secured.yml`.
@@ -47,7 +47,7 @@ pub fn run() -> anyhow::Result<Ended> {
         return Ok(Ended::Lacks(format!("no {lacking}")));
     }
     let binaries = binaries()?;
-    let dir = place().join("monitoring");
+    let dir = output_dir().join("monitoring");
     remove(&dir)?;
     // Much of the live check is waiting, so promtool runs beside it.
     std::thread::scope(|scope| {
