@@ -107,14 +107,14 @@ impl LogStore {
     /// Writes zeros ahead of the records unless a sync is waiting. Returns true if more remain to be written.
     pub(crate) async fn prewrite(&self) -> io::Result<bool> {
         let (tx, done) = oneshot::channel();
-        self.wait_for_sync(Waiter::Prewrite(tx))?;
+        self.send_to_flusher(Waiter::Prewrite(tx))?;
         done.await.map_err(io::Error::other)?.map_err(io::Error::other)
     }
 
     /// Returns once everything written before this call is durable.
     pub(crate) async fn sync(&self) -> io::Result<()> {
         let (tx, durable) = oneshot::channel();
-        self.wait_for_sync(Waiter::Sync(tx))?;
+        self.send_to_flusher(Waiter::Sync(tx))?;
         durable.await.map_err(io::Error::other)?.map_err(io::Error::other)
     }
 
@@ -173,7 +173,7 @@ impl LogStore {
         }
     }
 
-    fn wait_for_sync(&self, waiter: Waiter) -> io::Result<()> {
+    fn send_to_flusher(&self, waiter: Waiter) -> io::Result<()> {
         self.waiters.send(waiter).map_err(|_| io::Error::other("the log's flusher has stopped"))
     }
 
@@ -181,11 +181,11 @@ impl LogStore {
     /// entries that disappear are omitted: openraft would treat an error as a fatal storage failure.
     fn read(&self, range: &impl RangeBounds<u64>, max_bytes: usize) -> io::Result<Vec<Entry>> {
         loop {
-            let held = self.held(range);
-            if held.is_empty() {
+            let available = self.clamp_to_log(range);
+            if available.is_empty() {
                 return Ok(Vec::new());
             }
-            let entries = match self.wal.read_limited(held, max_bytes) {
+            let entries = match self.wal.read_limited(available, max_bytes) {
                 Err(WalError::NoSuchEntry { .. }) => continue,
                 read => read.map_err(io::Error::other)?,
             };
@@ -197,7 +197,7 @@ impl LogStore {
     }
 
     /// Clamps `range` to the entries that the log holds, because openraft passes unbounded ranges.
-    fn held(&self, range: &impl RangeBounds<u64>) -> std::ops::Range<u64> {
+    fn clamp_to_log(&self, range: &impl RangeBounds<u64>) -> std::ops::Range<u64> {
         let start = match range.start_bound() {
             Bound::Included(start) => *start,
             Bound::Excluded(start) => start + 1,
@@ -268,7 +268,7 @@ impl RaftLogReader<TypeConfig> for LogStore {
     where
         RB: RangeBounds<u64> + Clone + Debug + Send,
     {
-        let entries = self.read_without_batches(self.held(&range)).await;
+        let entries = self.read_without_batches(self.clamp_to_log(&range)).await;
         futures_util::stream::once(std::future::ready(entries))
             .map_ok(|entries| futures_util::stream::iter(entries).map(Ok))
             .try_flatten()
@@ -302,8 +302,9 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         let is_durable =
             self.wal.vote().is_some_and(|old| (old.term, old.node_id) == (vote.term, vote.node_id));
         self.wal.save_vote(vote).map_err(io::Error::other)?;
-        let began = Instant::now();
-        // Raft does not need to remember that a candidate has won, and the leader's entries follow that flag in the log.
+        let started = Instant::now();
+        // A change of only `committed` needs no sync: Raft need not remember who won, and the sync of the leader's first
+        // entry covers the flag.
         // Injected bug: a new vote also becomes durable only with the next sync.
         if !is_durable && !active(Control::VoteNotDurable) {
             self.sync_vote(vote).await?;
@@ -311,7 +312,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         if vote.committed {
             self.hold.on_leader();
         } else {
-            self.hold.on_vote_synced(vote.node_id, began.elapsed());
+            self.hold.on_vote_synced(vote.node_id, started.elapsed());
         }
         Ok(())
     }
@@ -335,7 +336,7 @@ impl RaftLogStorage<TypeConfig> for LogStore {
             encoded.push(LogEntry { position: position(entry.log_id), payload });
         }
         self.wal.append(encoded).map_err(io::Error::other)?;
-        self.wait_for_sync(Waiter::Append(callback))?;
+        self.send_to_flusher(Waiter::Append(callback))?;
         self.grown.notify_one();
         Ok(())
     }
@@ -344,10 +345,10 @@ impl RaftLogStorage<TypeConfig> for LogStore {
         self.wal.truncate_after(last.map(|last| last.index)).map_err(io::Error::other)
     }
 
-    async fn purge(&mut self, upto: LogId) -> Result<(), io::Error> {
-        self.wal.purge(position(upto)).map_err(io::Error::other)?;
+    async fn purge(&mut self, through: LogId) -> Result<(), io::Error> {
+        self.wal.purge(position(through)).map_err(io::Error::other)?;
         // The next sync removes the purged segments. Request one without waiting for it.
-        self.wait_for_sync(Waiter::Append(IOFlushed::noop()))
+        self.send_to_flusher(Waiter::Append(IOFlushed::noop()))
     }
 }
 
@@ -370,7 +371,7 @@ impl FlushLoop {
             if let [Waiter::Prewrite(_)] = &waiters[..]
                 && let Some(Waiter::Prewrite(tx)) = waiters.pop()
             {
-                drop(tx.send(self.on_disk(Wal::prewrite).await.1));
+                drop(tx.send(self.timed_io(Wal::prewrite).await.1));
                 continue;
             }
             let result = self.sync().await;
@@ -390,14 +391,14 @@ impl FlushLoop {
     }
 
     async fn sync(&self) -> Result<(), WalError> {
-        let (took_us, result) = self.on_disk(Wal::sync).await;
+        let (took_us, result) = self.timed_io(Wal::sync).await;
         self.parts.times.record_sync(took_us, result.as_ref().map_or(0, |report| report.bytes as u64));
         result.map(drop)
     }
 
     /// Runs a disk operation on the log, and returns its duration in microseconds with its result. It publishes the
     /// start time, so that `monitor::slow_disk` can detect a stall.
-    async fn on_disk<T>(&self, work: fn(&Wal) -> Result<T, WalError>) -> (u64, Result<T, WalError>) {
+    async fn timed_io<T>(&self, work: fn(&Wal) -> Result<T, WalError>) -> (u64, Result<T, WalError>) {
         let LogParts { wal, clock, workers, times, .. } = &self.parts;
         let start = clock.now();
         times.begin(start);

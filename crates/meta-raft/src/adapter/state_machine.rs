@@ -44,45 +44,45 @@ pub(crate) struct StateMachine {
 }
 
 /// The decoded payload of an entry.
-enum Work {
+enum Payload {
     Batch(Batch),
     Membership(StoredMembership),
     Blank,
 }
 
-struct Step {
-    at: EntryPosition,
-    work: Work,
+struct DecodedEntry {
+    position: EntryPosition,
+    payload: Payload,
     responder: Option<ApplyResponder<TypeConfig>>,
 }
 
-impl Step {
+impl DecodedEntry {
     fn new((entry, responder): (Entry, Option<ApplyResponder<TypeConfig>>)) -> io::Result<Self> {
         let id = entry.log_id();
-        let work = match entry.payload {
-            EntryPayload::Blank => Work::Blank,
+        let payload = match entry.payload {
+            EntryPayload::Blank => Payload::Blank,
             EntryPayload::Membership(membership) => {
-                Work::Membership(StoredMembership::new(Some(id), membership))
+                Payload::Membership(StoredMembership::new(Some(id), membership))
             }
-            EntryPayload::Normal(proposal) => Work::Batch(decode_batch(&proposal.0).map_err(|error| {
+            EntryPayload::Normal(proposal) => Payload::Batch(decode_batch(&proposal.0).map_err(|error| {
                 let message = format!("failed to decode log entry {id}: {error}");
                 io::Error::new(io::ErrorKind::InvalidData, message)
             })?),
         };
-        Ok(Self { at: EntryPosition { index: id.index, term: term_of(&id) }, work, responder })
+        Ok(Self { position: EntryPosition { index: id.index, term: term_of(&id) }, payload, responder })
     }
 }
 
 impl StateMachine {
     /// Applies entries in order, and loads the values that they depend on.
-    async fn apply_all(&self, mut steps: VecDeque<Step>) -> io::Result<()> {
+    async fn apply_all(&self, mut entries: VecDeque<DecodedEntry>) -> io::Result<()> {
         let (mut loaded, mut backoff) = (Loaded::default(), None);
-        while let Some(needs) = self.apply_step(&mut steps, &mut loaded) {
+        while let Some(needs) = self.apply_step(&mut entries, &mut loaded) {
             let result;
             (result, loaded) =
                 blocking(&*self.checkpoints.workers, move || (needs.load(&mut loaded), loaded)).await?;
             let damage = &self.checkpoints.storage.damage;
-            damage.set_blocked(steps.front().filter(|_| result.is_err()).map(|step| step.at.index));
+            damage.set_blocked(entries.front().filter(|_| result.is_err()).map(|entry| entry.position.index));
             if let Err(error) = result {
                 self.checkpoints.check_running().map_err(io::Error::other)?;
                 tracing::warn!(%error, "cannot apply the next log entry; retrying");
@@ -107,41 +107,41 @@ impl StateMachine {
 
     /// Applies entries under one lock, then notifies the hook, readers, the proposer and openraft. Stops at an entry that
     /// needs more values than `loaded`, which belongs to the first entry.
-    fn apply_step(&self, steps: &mut VecDeque<Step>, loaded: &mut Loaded) -> Option<Needs> {
+    fn apply_step(&self, entries: &mut VecDeque<DecodedEntry>, loaded: &mut Loaded) -> Option<Needs> {
         let (mut last, mut needs) = (None, None);
         let mut applied = Vec::new();
         let mut outcomes = Vec::new();
         let mut responders = Vec::new();
         let mut core = self.state.core.write();
-        while let Some(step) = steps.pop_front() {
-            if let Work::Batch(batch) = &step.work {
+        while let Some(entry) = entries.pop_front() {
+            if let Payload::Batch(batch) = &entry.payload {
                 needs = core.needs(batch, loaded);
             }
             if needs.is_some() {
-                steps.push_front(step);
+                entries.push_front(entry);
                 break;
             }
-            let Step { at, work, responder } = step;
-            last = Some(at);
-            match work {
-                Work::Batch(batch) => {
+            let DecodedEntry { position, payload, responder } = entry;
+            last = Some(position);
+            match payload {
+                Payload::Batch(batch) => {
                     let origin = batch.origin;
-                    let (done, deferred) = core.apply_loaded(at, batch, &std::mem::take(loaded));
-                    outcomes.push((origin, done.outcomes, deferred));
+                    let (result, deferred) = core.apply_loaded(position, batch, &std::mem::take(loaded));
+                    outcomes.push((origin, result.outcomes, deferred));
                     applied.push(AppliedBatch {
-                        at,
+                        at: position,
                         revision: core.revision(),
                         compact_revision: core.compact_revision(),
-                        written: done.written,
+                        written: result.written,
                     });
                 }
-                Work::Membership(membership) => {
-                    core.skip(at);
+                Payload::Membership(membership) => {
+                    core.skip(position);
                     *self.state.membership.lock() = membership;
                 }
-                Work::Blank => core.skip(at),
+                Payload::Blank => core.skip(position),
             }
-            self.state.hashes.applied(at.index, || core.state_hash());
+            self.state.hashes.applied(position.index, || core.state_hash());
             responders.extend(responder);
         }
         let lease_time_ms = core.lease_time_ms();
@@ -183,8 +183,8 @@ impl StateMachine {
 }
 
 /// Converts an entry's position to openraft's log id.
-pub(crate) fn id_of(at: EntryPosition) -> LogId {
-    log_id(at.term, at.index)
+pub(crate) fn to_log_id(position: EntryPosition) -> LogId {
+    log_id(position.term, position.index)
 }
 
 impl RaftStateMachine<TypeConfig> for StateMachine {
@@ -193,25 +193,25 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
 
     async fn applied_state(&mut self) -> Result<(Option<LogId>, StoredMembership), io::Error> {
         let core = self.state.core.read();
-        Ok((core.applied().map(id_of), self.state.membership.lock().clone()))
+        Ok((core.applied().map(to_log_id), self.state.membership.lock().clone()))
     }
 
     async fn apply<Strm>(&mut self, entries: Strm) -> Result<(), io::Error>
     where
         Strm: Stream<Item = Result<EntryResponder<TypeConfig>, io::Error>> + Unpin + Send,
     {
-        let mut steps = entries.ready_chunks(STEP_ENTRIES);
-        while let Some(entries) = steps.next().await {
+        let mut chunks = entries.ready_chunks(STEP_ENTRIES);
+        while let Some(entries) = chunks.next().await {
             let (entries, responders): (Vec<_>, Vec<_>) = entries.into_iter().collect::<io::Result<_>>()?;
-            let decoded = self.log.load(entries)?.into_iter().zip(responders).map(Step::new);
-            let steps = decoded.collect::<io::Result<VecDeque<_>>>()?;
+            let decoded = self.log.load(entries)?.into_iter().zip(responders).map(DecodedEntry::new);
+            let decoded = decoded.collect::<io::Result<VecDeque<_>>>()?;
             // Injected bug: the index is recorded before the data, so a checkpoint in between is inconsistent.
             #[cfg(feature = "positive-controls")]
             if meta_types::controls::active(meta_types::controls::Control::IndexApartFromData) {
-                *self.state.recorded.lock() = steps.back().map(|step| step.at);
+                *self.state.recorded.lock() = decoded.back().map(|entry| entry.position);
                 tokio::time::sleep(std::time::Duration::from_millis(2)).await;
             }
-            self.apply_all(steps).await?;
+            self.apply_all(decoded).await?;
             // Yield periodically, so that a long catch-up does not starve other tasks.
             tokio::task::consume_budget().await;
         }
@@ -234,7 +234,7 @@ impl RaftStateMachine<TypeConfig> for StateMachine {
         // Freeing a large state is slow, so do it off the runtime's threads.
         self.checkpoints.workers.blocking(Box::new(move || drop(old)));
         self.hook.jumped(revision, compact_revision);
-        self.proposer.skipped();
+        self.proposer.fail_sent();
         Ok(())
     }
 

@@ -26,8 +26,9 @@ use crate::types::status::RaftStatus;
 const FORWARD_TIMEOUT: Duration = Duration::from_secs(5);
 /// Number of yields before a batch is cut, so that concurrent proposals can join it.
 const GATHER_YIELDS: usize = 4;
-/// Maximum linger of a small batch for callers that just got a response, and the resolution of timers.
+/// Maximum linger of a small batch for callers that just got a response.
 const MAX_LINGER: Duration = Duration::from_millis(3);
+/// The resolution of tokio's timers.
 const TICK: Duration = Duration::from_millis(1);
 /// Maximum linger of a small batch behind one in flight. An unbounded wait would double write latency on a slow disk.
 const MAX_LINGER_BEHIND: Duration = Duration::from_millis(10);
@@ -46,11 +47,11 @@ impl BatchForwarder {
     /// Runs until the replica stops.
     pub(crate) async fn run(self) {
         let Self { proposer, handler, peers, status } = self;
-        let seen = status.clone();
+        let route_status = status.clone();
         // The backoff is never reset, which spares successful batches the lock. Its cap is short enough for any retry.
         let backoff = &Mutex::new(Policy::LEADER_CHANGE.start_seeded(peers.me.member_id));
         let forward = |leader, batch| {
-            let route = peers.route(leader, &seen.borrow());
+            let route = peers.route(leader, &route_status.borrow());
             forward(handler.clone(), route, batch, backoff)
         };
         deliver(&proposer, status, forward).await;
@@ -59,24 +60,24 @@ impl BatchForwarder {
 
 /// A moving average of the commit latency, and the time of the last commit.
 struct CommitLatency {
-    commit: Duration,
-    last: Instant,
+    average: Duration,
+    last_commit: Instant,
 }
 
 impl CommitLatency {
-    fn committed(&mut self, began: Instant) {
-        self.last = Instant::now();
-        self.commit = (self.commit * 3 + (self.last - began)) / 4;
+    fn record_commit(&mut self, sent_at: Instant) {
+        self.last_commit = Instant::now();
+        self.average = (self.average * 3 + (self.last_commit - sent_at)) / 4;
     }
 
-    /// Returns how long a batch may wait for more commands. `Soon` gains nothing if commits take less than a tick.
+    /// Returns how long a batch may wait for more commands. `AfterLinger` gains nothing if commits take under a tick.
     fn linger(&self, due: Due) -> Option<Duration> {
         match due {
-            Due::Behind => Some(MAX_LINGER_BEHIND),
-            Due::Soon if self.commit >= TICK && self.last.elapsed() < RECENT_COMMIT => {
-                Some(self.commit.min(MAX_LINGER))
+            Due::AfterBatchInFlight => Some(MAX_LINGER_BEHIND),
+            Due::AfterLinger if self.average >= TICK && self.last_commit.elapsed() < RECENT_COMMIT => {
+                Some(self.average.min(MAX_LINGER))
             }
-            Due::Soon | Due::Now | Due::Nothing => None,
+            Due::AfterLinger | Due::Now | Due::Nothing => None,
         }
     }
 }
@@ -90,47 +91,47 @@ async fn deliver<F: Future<Output = BatchOutcome>>(
     // The batches are polled in this task, because spawning one task per batch would wake another thread.
     let mut outstanding = FuturesUnordered::new();
     let mut leadership = status.borrow_and_update().leadership();
-    let mut latency = CommitLatency { commit: Duration::ZERO, last: Instant::now() };
+    let mut latency = CommitLatency { average: Duration::ZERO, last_commit: Instant::now() };
     // The reason why the next batch lingers, and the timer that ends the linger.
-    let (mut waits, mut linger) = (None, pin!(tokio::time::sleep(Duration::ZERO)));
+    let (mut linger_reason, mut linger) = (None, pin!(tokio::time::sleep(Duration::ZERO)));
     loop {
         let due = proposer.in_flight.lock().due();
-        if let Some(longest) = latency.linger(due) {
-            if waits.replace(due) != Some(due) {
-                linger.as_mut().reset(Instant::now() + longest);
+        if let Some(max_linger) = latency.linger(due) {
+            if linger_reason.replace(due) != Some(due) {
+                linger.as_mut().reset(Instant::now() + max_linger);
             }
         } else {
-            waits = None;
+            linger_reason = None;
         }
-        if due != Due::Nothing && waits.is_none() {
+        if due != Due::Nothing && linger_reason.is_none() {
             gather(proposer).await;
             while leadership.0.is_some()
                 && let Some((number, batch)) = proposer.take()
             {
-                let began = Instant::now();
+                let sent_at = Instant::now();
                 let forwarded = AssertUnwindSafe(forward(leadership.0, batch)).catch_unwind();
                 outstanding.push(
-                    forwarded.map(move |outcome| (number, began, outcome.unwrap_or(BatchOutcome::Unknown))),
+                    forwarded.map(move |outcome| (number, sent_at, outcome.unwrap_or(BatchOutcome::Unknown))),
                 );
             }
         }
         // Poll before waiting, so that new batches are sent now. A batch that has already failed must be retried by the
         // next iteration, because nothing else would wake this task for it.
-        if let Some(Some(back)) = outstanding.next().now_or_never() {
-            record_outcome(proposer, &mut latency, back);
+        if let Some(Some(finished)) = outstanding.next().now_or_never() {
+            record_outcome(proposer, &mut latency, finished);
             continue;
         }
         tokio::select! {
             () = proposer.wake.notified() => {}
-            () = &mut linger, if waits.is_some() => proposer.in_flight.lock().end_linger(),
-            Some(back) = outstanding.next() => record_outcome(proposer, &mut latency, back),
+            () = &mut linger, if linger_reason.is_some() => proposer.in_flight.lock().end_linger(),
+            Some(finished) = outstanding.next() => record_outcome(proposer, &mut latency, finished),
             changed = status.changed() => {
                 if changed.is_err() {
                     return;
                 }
-                let now = status.borrow_and_update().leadership();
-                if now != leadership {
-                    leadership = now;
+                let current = status.borrow_and_update().leadership();
+                if current != leadership {
+                    leadership = current;
                     // Calls to the old leader continue, but their commands are requeued and their outcomes ignored.
                     proposer.in_flight.lock().requeue_all();
                 }
@@ -151,11 +152,11 @@ async fn gather(proposer: &Proposer) {
 fn record_outcome(
     proposer: &Proposer,
     latency: &mut CommitLatency,
-    (number, began, outcome): (u64, Instant, BatchOutcome),
+    (number, sent_at, outcome): (u64, Instant, BatchOutcome),
 ) {
     match outcome {
         // The callers get their outcomes when this replica applies the entry, which may happen later.
-        BatchOutcome::Applied => latency.committed(began),
+        BatchOutcome::Applied => latency.record_commit(sent_at),
         BatchOutcome::NotAppended => proposer.in_flight.lock().requeue(number, false),
         BatchOutcome::Unknown => proposer.in_flight.lock().requeue(number, true),
     }
@@ -170,10 +171,10 @@ async fn forward(
 ) -> BatchOutcome {
     let outcome = match route {
         None => BatchOutcome::NotAppended,
-        Some(Route::Local) => BatchOutcome::of(handler.propose(batch).await),
+        Some(Route::Local) => BatchOutcome::from_forwarded(handler.propose(batch).await),
         Some(Route::Remote(links)) => {
             let reply = links.control.call(Request::Forward, vec![batch.freeze()], FORWARD_TIMEOUT).await;
-            BatchOutcome::of_reply(reply)
+            BatchOutcome::from_reply(reply)
         }
     };
     if outcome != BatchOutcome::Applied {
@@ -192,7 +193,7 @@ enum BatchOutcome {
 }
 
 impl BatchOutcome {
-    fn of(forwarded: Option<Forwarded>) -> Self {
+    fn from_forwarded(forwarded: Option<Forwarded>) -> Self {
         match forwarded {
             Some(Forwarded::Applied) => Self::Applied,
             Some(Forwarded::NotAppended(_)) => Self::NotAppended,
@@ -200,9 +201,9 @@ impl BatchOutcome {
         }
     }
 
-    fn of_reply(reply: Result<Reply, LinkError>) -> Self {
+    fn from_reply(reply: Result<Reply, LinkError>) -> Self {
         match reply {
-            Ok(Reply::Forward(forwarded)) => Self::of(Some(forwarded)),
+            Ok(Reply::Forward(forwarded)) => Self::from_forwarded(Some(forwarded)),
             Err(LinkError::Unreachable { .. }) => Self::NotAppended,
             Ok(_) | Err(LinkError::NoResponse(_)) => Self::Unknown,
         }
@@ -219,7 +220,7 @@ mod tests {
     use crate::config::ProposerOptions;
     use crate::types::payload;
 
-    const SOON: Duration = Duration::from_secs(10);
+    const TIMEOUT: Duration = Duration::from_secs(10);
 
     /// A proposer, and the status of a replica that knows a leader.
     fn replica() -> (Proposer, watch::Sender<RaftStatus>) {
@@ -243,32 +244,32 @@ mod tests {
         batch.commands.len()
     }
 
-    /// The leader refuses every batch once, in the moment in which it is asked.
+    /// The leader rejects every batch once, in the first poll of the call.
     #[tokio::test(start_paused = true)]
-    async fn what_comes_back_at_once_goes_again_at_once() {
+    async fn a_batch_that_fails_immediately_is_retried() {
         let (proposer, status) = replica();
-        let refused = Cell::new(false);
+        let was_rejected = Cell::new(false);
         let forward = |_, batch: BytesMut| {
-            let again = refused.replace(!refused.get());
-            if again {
+            let is_retry = was_rejected.replace(!was_rejected.get());
+            if is_retry {
                 apply(&proposer, &batch);
             }
-            std::future::ready(if again { BatchOutcome::Applied } else { BatchOutcome::NotAppended })
+            std::future::ready(if is_retry { BatchOutcome::Applied } else { BatchOutcome::NotAppended })
         };
         let writes = async {
             for _ in 0..3 {
-                proposer.propose(&put(), SOON).await.expect("only the returned batch wakes the forwarder");
+                proposer.propose(&put(), TIMEOUT).await.expect("only the failed batch wakes the forwarder");
             }
         };
         tokio::select! {
-            () = deliver(&proposer, status.subscribe(), forward) => panic!("it ended"),
+            () = deliver(&proposer, status.subscribe(), forward) => panic!("the forwarder stopped"),
             () = writes => {}
         }
     }
 
-    /// Callers who need different times to ask again, each less than a commit takes.
+    /// The callers propose again after different delays, each shorter than a commit.
     #[tokio::test(start_paused = true)]
-    async fn callers_who_were_answered_together_share_an_entry() {
+    async fn concurrent_callers_keep_sharing_one_entry() {
         const CALLERS: u64 = 20;
         const ROUNDS: usize = 10;
         let (proposer, status) = replica();
@@ -281,21 +282,21 @@ mod tests {
         };
         let caller = async |number: u64| {
             for _ in 0..ROUNDS {
-                proposer.propose(&put(), SOON).await.unwrap();
+                proposer.propose(&put(), TIMEOUT).await.unwrap();
                 tokio::time::sleep(Duration::from_millis(number % 3)).await;
             }
         };
         let callers = futures_util::future::join_all((0..CALLERS).map(caller));
         tokio::select! {
-            () = deliver(&proposer, status.subscribe(), forward) => panic!("it ended"),
+            () = deliver(&proposer, status.subscribe(), forward) => panic!("the forwarder stopped"),
             _ = callers => {}
         }
-        // The registration, and the first before anybody was answered.
+        // Two extra batches: the registration, and the first one, which has no callers to linger for.
         let sizes = sizes.into_inner();
         assert!(sizes.len() <= ROUNDS + 2, "{sizes:?}");
     }
 
-    /// A small batch is not kept back for the whole time that another takes.
+    /// A small batch does not wait for the whole commit of the batch in flight.
     #[tokio::test(start_paused = true)]
     async fn on_a_slow_disk_a_write_waits_for_its_own_commit_only() {
         let (proposer, status) = replica();
@@ -306,17 +307,17 @@ mod tests {
             BatchOutcome::Applied
         };
         let writes = async {
-            proposer.propose(&put(), SOON).await.unwrap();
+            proposer.propose(&put(), TIMEOUT).await.unwrap();
             let began = Instant::now();
             let write = async |after| {
                 tokio::time::sleep(Duration::from_millis(after)).await;
-                proposer.propose(&put(), SOON).await.unwrap();
+                proposer.propose(&put(), TIMEOUT).await.unwrap();
             };
             tokio::join!(write(0), write(20));
             began.elapsed()
         };
         tokio::select! {
-            () = deliver(&proposer, status.subscribe(), forward) => panic!("it ended"),
+            () = deliver(&proposer, status.subscribe(), forward) => panic!("the forwarder stopped"),
             took = writes => assert!(took < Duration::from_millis(450), "{took:?}"),
         }
     }

@@ -33,7 +33,7 @@ pub(crate) struct LeaderHandler {
 }
 
 impl LeaderHandler {
-    /// Stamps a batch, proposes it in the term of the stamp, and waits until it is applied here.
+    /// Stamps a batch with the lease time, proposes it in the term of the stamp, and waits until it is applied here.
     /// Returns `None` if this replica has stopped.
     pub(crate) async fn propose(&self, mut batch: BytesMut) -> Option<Forwarded> {
         self.log.wait_for_capacity().await;
@@ -77,15 +77,15 @@ impl LeaderHandler {
     }
 
     /// Confirms leadership with a quorum, starting after this call, and returns the index that a read must observe.
-    pub(crate) async fn read_index(&self) -> Result<Result<u64, NotLeader>, ReadIndexFailed> {
+    pub(crate) async fn read_index(&self) -> Result<Result<u64, NotLeader>, ReplicaStopped> {
         let option = LinearizerOption::new(Some(Duration::ZERO), true).with_wait_timeout(self.read_timeout);
         match self.raft.get_read_linearizer(option).await {
             Ok(linearizer) => match linearizer.read_log_id().index() {
                 index if self.stall.is_at(index) => Ok(Err(NotLeader { leader: None })),
                 index => Ok(Ok(index)),
             },
-            Err(RaftError::APIError(error)) => Ok(Err(NotLeader { leader: leader_in(&error) })),
-            Err(RaftError::Fatal(_)) => Err(ReadIndexFailed),
+            Err(RaftError::APIError(error)) => Ok(Err(NotLeader { leader: leader_hint(&error) })),
+            Err(RaftError::Fatal(_)) => Err(ReplicaStopped),
         }
     }
 
@@ -96,7 +96,7 @@ impl LeaderHandler {
         let _ = self.raft.trigger().transfer_leader(to).await;
     }
 
-    /// Leaves the target of a transfer the time to campaign.
+    /// Delays this replica's own campaign, so that the target of a transfer has time to win.
     pub(crate) fn expect_transfer(&self) {
         self.hold.on_transfer(self.flush_times.last_sync());
     }
@@ -116,7 +116,7 @@ pub(crate) fn successor(raft: &Raft) -> Option<Successor> {
     let voters: Vec<u64> = metrics.membership_config.voter_ids().collect();
     let others = matched.into_iter().filter(|(id, _)| *id != metrics.id && voters.contains(id));
     // In an idle cluster, a dead member's log is as long as any.
-    let last_response = |id: &u64| metrics.heartbeat.as_ref()?.get(id)?.map(|at| *at);
+    let last_response = |id: &u64| metrics.heartbeat.as_ref()?.get(id)?.map(|instant| *instant);
     let (id, matched) = others.max_by_key(|(id, matched)| (*matched, last_response(id)))?;
     Some(Successor { id, synced: matched.map_or(0, |last| last.index) })
 }
@@ -136,14 +136,13 @@ impl CommitStall {
     }
 }
 
-/// This replica has stopped.
 #[derive(Debug)]
-pub(crate) struct ReadIndexFailed;
+pub(crate) struct ReplicaStopped;
 
 fn not_appended(leader: Option<u64>) -> Forwarded {
     Forwarded::NotAppended(NotLeader { leader })
 }
 
-fn leader_in(error: &LinearizableReadError<crate::types::TypeConfig>) -> Option<u64> {
+fn leader_hint(error: &LinearizableReadError<crate::types::TypeConfig>) -> Option<u64> {
     error.try_as_ref().and_then(|forward| forward.leader_id)
 }

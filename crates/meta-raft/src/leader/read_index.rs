@@ -41,15 +41,15 @@ impl ReadQueue {
         if active(Control::ReadWithoutReadIndex) {
             return Ok(());
         }
-        let (tx, index) = oneshot::channel();
-        self.waiting.lock().as_mut().ok_or(ReadError::Stopped)?.push(tx);
+        let (reader, read_index) = oneshot::channel();
+        self.waiting.lock().as_mut().ok_or(ReadError::Stopped)?.push(reader);
         self.wake.notify_one();
-        let confirmed = async {
-            let index = index.await.map_err(|_| ReadError::Stopped)?;
+        let caught_up = async {
+            let index = read_index.await.map_err(|_| ReadError::Stopped)?;
             applied.wait_for(|applied| *applied >= Some(index)).await.map_err(|_| ReadError::Stopped)?;
             Ok(())
         };
-        tokio::time::timeout(timeout, confirmed).await.unwrap_or(Err(ReadError::Timeout))
+        tokio::time::timeout(timeout, caught_up).await.unwrap_or(Err(ReadError::Timeout))
     }
 
     /// Fails all waiting and future reads because the replica has stopped.
@@ -65,7 +65,7 @@ impl ReadQueue {
         taken
     }
 
-    fn put_back(&self, readers: Vec<oneshot::Sender<u64>>) {
+    fn requeue(&self, readers: Vec<oneshot::Sender<u64>>) {
         if let Some(waiting) = self.waiting.lock().as_mut() {
             waiting.extend(readers);
         }
@@ -92,7 +92,7 @@ impl ReadRounds {
             if readers.is_empty() {
                 continue;
             }
-            match self.round_of_this_leader().await {
+            match self.round_until_leader_changes().await {
                 Some(index) => {
                     for reader in readers {
                         // The reader may have just timed out.
@@ -100,7 +100,7 @@ impl ReadRounds {
                     }
                 }
                 None => {
-                    self.queue.put_back(readers);
+                    self.queue.requeue(readers);
                     // Retry after the backoff, or as soon as the status changes: there may be a new leader.
                     if let Ok(Err(_)) =
                         tokio::time::timeout(backoff.next_delay(), self.status.changed()).await
@@ -113,12 +113,12 @@ impl ReadRounds {
     }
 
     /// Runs one round. Returns `None` if it fails, or as soon as the leader changes.
-    async fn round_of_this_leader(&mut self) -> Option<u64> {
-        let asked = self.status.borrow_and_update().leadership();
+    async fn round_until_leader_changes(&mut self) -> Option<u64> {
+        let leadership = self.status.borrow_and_update().leadership();
         let mut status = self.status.clone();
         tokio::select! {
             index = self.round() => index,
-            _ = status.wait_for(|status| status.leadership() != asked) => None,
+            _ = status.wait_for(|status| status.leadership() != leadership) => None,
         }
     }
 

@@ -223,13 +223,13 @@ impl RaftHandle {
     /// the leader, and false if this replica was not the leader or the transfer timed out. On a slow disk, the timeout is
     /// longer by the time of the election's syncs.
     pub async fn hand_over(&self, timeout: Duration) -> bool {
-        let Some(to) = successor(&self.inner.raft) else { return false };
+        let Some(target) = successor(&self.inner.raft) else { return false };
         let timeout = timeout + sync_allowance(2 * self.inner.flush_times.last_sync());
-        self.transfer_leader(to.id).await;
+        self.transfer_leader(target.id).await;
         let mut status = self.status();
         let me = status.borrow().member_id;
-        let taken = status.wait_for(|status| status.leader.is_some_and(|leader| leader != me));
-        matches!(tokio::time::timeout(timeout, taken).await, Ok(Ok(_)))
+        let has_new_leader = status.wait_for(|status| status.leader.is_some_and(|leader| leader != me));
+        matches!(tokio::time::timeout(timeout, has_new_leader).await, Ok(Ok(_)))
     }
 
     /// Stops Raft and all background tasks. When this returns, no more requests are served and all queued log writes

@@ -3,7 +3,7 @@
 //! A command is *queued* or *in a batch*. It is removed when this replica applies it, when its caller stops waiting,
 //! or when a checkpoint replaces the state. A failed batch returns its remaining commands to the queue under the
 //! same sequence numbers. If a command may have been appended, a timeout reports its outcome as unknown instead of
-//! not sent.
+//! not sent. A command is *settled* once this replica has applied it.
 
 use std::collections::{BTreeMap, BTreeSet, HashMap};
 
@@ -41,7 +41,7 @@ struct Pending {
 
 /// A batch to propose.
 #[derive(Debug)]
-pub(crate) struct Taken {
+pub(crate) struct OutgoingBatch {
     pub(crate) number: u64,
     pub(crate) low_water: u64,
     pub(crate) commands: Vec<(u64, Bytes)>,
@@ -53,9 +53,9 @@ pub(crate) enum Due {
     /// Nothing is queued, or the limit of batches in flight is reached.
     Nothing,
     /// The batch is small and another is in flight. Once that commits, its callers may add their next commands.
-    Behind,
+    AfterBatchInFlight,
     /// The batch is small, and callers that just got a response are likely to propose again.
-    Soon,
+    AfterLinger,
     /// The batch should be sent immediately.
     Now,
 }
@@ -67,7 +67,7 @@ pub(crate) struct InFlight {
     next_batch: u64,
     pending: BTreeMap<u64, Pending>,
     queued: BTreeSet<u64>,
-    /// For settled commands whose callers have not woken up yet.
+    /// The completions of settled commands whose callers have not woken up yet.
     completions: BTreeMap<u64, Completion>,
     /// Number of unsettled commands in each batch in flight.
     batches: HashMap<u64, usize>,
@@ -138,9 +138,9 @@ impl InFlight {
         } else if is_large || self.linger_ended {
             Due::Now
         } else if !self.batches.is_empty() {
-            Due::Behind
+            Due::AfterBatchInFlight
         } else if self.expected_callers > self.queued.len() / STRAGGLER_RATIO {
-            Due::Soon
+            Due::AfterLinger
         } else {
             Due::Now
         }
@@ -152,7 +152,7 @@ impl InFlight {
     }
 
     /// Cuts the next batch, unless none is due.
-    pub(crate) fn take(&mut self) -> Option<Taken> {
+    pub(crate) fn take(&mut self) -> Option<OutgoingBatch> {
         if self.due() == Due::Nothing {
             return None;
         }
@@ -179,7 +179,7 @@ impl InFlight {
             self.pending.get_mut(seq).expect("a queued command is pending").batch = Some(number);
         }
         self.batches.insert(number, commands.len());
-        Some(Taken { number, low_water: self.low_water(), commands })
+        Some(OutgoingBatch { number, low_water: self.low_water(), commands })
     }
 
     /// Completes a command of this origin that this replica has applied.
@@ -200,7 +200,7 @@ impl InFlight {
     }
 
     /// Keeps the completion of a command that is about to be settled, if its caller still waits.
-    pub(crate) fn defer(&mut self, seq: u64, completion: Completion) {
+    pub(crate) fn keep_completion(&mut self, seq: u64, completion: Completion) {
         if self.pending.contains_key(&seq) {
             self.completions.insert(seq, completion);
         }
@@ -239,17 +239,18 @@ impl InFlight {
     }
 
     /// Fails the commands already sent, after a checkpoint replaced the state: their entries may never be applied here.
-    pub(crate) fn skipped(&mut self) {
-        let unsure = |p: &Pending| p.maybe_appended || p.batch.is_some();
-        let lost: Vec<u64> = self.pending.iter().filter(|(_, p)| unsure(p)).map(|(seq, _)| *seq).collect();
-        for seq in lost {
+    pub(crate) fn fail_sent(&mut self) {
+        let sent =
+            self.pending.iter().filter(|(_, pending)| pending.maybe_appended || pending.batch.is_some());
+        let sent: Vec<u64> = sent.map(|(seq, _)| *seq).collect();
+        for seq in sent {
             let Some(pending) = self.remove(seq) else { continue };
             if let Some(responder) = pending.responder {
                 let _ = responder.send(None);
             } else {
                 // The registration is idempotent, but it needs a new sequence number: a duplicate gets no outcome.
-                let again = Pending { batch: None, maybe_appended: false, ..pending };
-                self.pending.insert(self.next_seq, again);
+                let retry = Pending { batch: None, maybe_appended: false, ..pending };
+                self.pending.insert(self.next_seq, retry);
                 self.queued.insert(self.next_seq);
                 self.registration = Some(self.next_seq);
                 self.next_seq += 1;
@@ -286,10 +287,10 @@ impl InFlight {
             self.bytes -= pending.command.len();
         }
         if let Some(number) = pending.batch
-            && let Some(left) = self.batches.get_mut(&number)
+            && let Some(unsettled) = self.batches.get_mut(&number)
         {
-            *left -= 1;
-            if *left == 0 {
+            *unsettled -= 1;
+            if *unsettled == 0 {
                 self.batches.remove(&number);
             }
         }
@@ -312,7 +313,7 @@ mod tests {
         Outcome { revision: 1, result: Ok(Response::Done) }
     }
 
-    fn seqs(taken: &Taken) -> Vec<u64> {
+    fn seqs(taken: &OutgoingBatch) -> Vec<u64> {
         taken.commands.iter().map(|(seq, _)| *seq).collect()
     }
 
@@ -322,14 +323,14 @@ mod tests {
         let (seq, _rx) = in_flight.add(Bytes::from_static(b"a")).unwrap();
         let first = in_flight.take().unwrap();
         assert_eq!((seqs(&first), first.low_water), (vec![REGISTRATION], REGISTRATION));
-        assert!(in_flight.take().is_none(), "nothing goes before the registration is applied");
+        assert!(in_flight.take().is_none(), "nothing is sent before the registration is applied");
         in_flight.settle(REGISTRATION, done());
         let second = in_flight.take().unwrap();
         assert_eq!((seqs(&second), second.low_water), (vec![seq], seq));
     }
 
     #[test]
-    fn one_caller_alone_has_nobody_to_wait_for() {
+    fn a_single_caller_is_not_concurrent() {
         let mut in_flight = in_flight(1);
         in_flight.take();
         in_flight.settle(REGISTRATION, done());
@@ -340,13 +341,13 @@ mod tests {
         in_flight.take();
         [a, b].into_iter().for_each(|seq| in_flight.settle(seq, done()));
         in_flight.add(Bytes::from_static(b"c")).unwrap();
-        assert!(in_flight.has_concurrent_callers(), "they were two a moment ago");
+        assert!(in_flight.has_concurrent_callers(), "the last batch had two commands");
         in_flight.take();
         assert!(!in_flight.has_concurrent_callers());
     }
 
     #[test]
-    fn commands_gather_while_enough_batches_are_under_way() {
+    fn commands_queue_at_the_limit_of_batches_in_flight() {
         let mut in_flight = in_flight(1);
         in_flight.take();
         in_flight.settle(REGISTRATION, done());
@@ -361,55 +362,55 @@ mod tests {
     }
 
     #[test]
-    fn those_who_were_answered_together_ask_again_together() {
+    fn a_small_batch_lingers_for_callers_that_just_got_a_response() {
         let mut in_flight = in_flight(2);
         in_flight.take();
         in_flight.settle(REGISTRATION, done());
-        let ask = |in_flight: &mut InFlight| in_flight.add(Bytes::from_static(b"a")).unwrap().0;
-        let both = [ask(&mut in_flight), ask(&mut in_flight)];
-        assert_eq!(in_flight.due(), Due::Now, "nobody was answered yet");
+        let propose = |in_flight: &mut InFlight| in_flight.add(Bytes::from_static(b"a")).unwrap().0;
+        let both = [propose(&mut in_flight), propose(&mut in_flight)];
+        assert_eq!(in_flight.due(), Due::Now, "no caller has had a response yet");
         in_flight.take().unwrap();
         both.into_iter().for_each(|seq| in_flight.settle(seq, done()));
         assert_eq!(in_flight.due(), Due::Nothing);
-        ask(&mut in_flight);
-        assert_eq!(in_flight.due(), Due::Soon);
-        let mut other = ask(&mut in_flight);
+        propose(&mut in_flight);
+        assert_eq!(in_flight.due(), Due::AfterLinger);
+        let mut other = propose(&mut in_flight);
         assert_eq!(in_flight.due(), Due::Now);
         in_flight.take().unwrap();
         in_flight.settle(other, done());
-        other = ask(&mut in_flight);
-        assert_eq!(in_flight.due(), Due::Behind, "a small one does not go beside another");
+        other = propose(&mut in_flight);
+        assert_eq!(in_flight.due(), Due::AfterBatchInFlight, "a small batch waits for the one in flight");
         in_flight.settle(other - 2, done());
-        assert_eq!(in_flight.due(), Due::Soon);
+        assert_eq!(in_flight.due(), Due::AfterLinger);
         in_flight.end_linger();
         assert_eq!(in_flight.due(), Due::Now);
     }
 
     #[test]
-    fn a_large_batch_waits_for_nobody() {
+    fn a_large_batch_does_not_linger() {
         let limits = ProposerOptions { max_commands: 200, max_bytes: 1 << 20, max_batches: 2 };
         let mut in_flight = InFlight::new(limits, Bytes::from_static(b"register"));
         in_flight.take();
         in_flight.settle(REGISTRATION, done());
-        let many = |in_flight: &mut InFlight| {
+        let fill_batch = |in_flight: &mut InFlight| {
             for _ in 0..LARGE_BATCH_COMMANDS {
                 in_flight.add(Bytes::from_static(b"a")).unwrap();
             }
         };
-        many(&mut in_flight);
+        fill_batch(&mut in_flight);
         assert_eq!(in_flight.take().unwrap().commands.len(), LARGE_BATCH_COMMANDS);
-        many(&mut in_flight);
+        fill_batch(&mut in_flight);
         assert_eq!(
             in_flight.take().unwrap().commands.len(),
             LARGE_BATCH_COMMANDS,
-            "it goes beside the first"
+            "a large batch does not wait"
         );
-        many(&mut in_flight);
-        assert_eq!(in_flight.due(), Due::Nothing, "two are enough");
+        fill_batch(&mut in_flight);
+        assert_eq!(in_flight.due(), Due::Nothing, "max_batches is reached");
     }
 
     #[test]
-    fn a_returned_batch_keeps_its_numbers_and_only_doubt_makes_it_unknown() {
+    fn a_requeued_command_keeps_its_number_and_is_unknown_only_if_maybe_appended() {
         let mut in_flight = in_flight(1);
         in_flight.take();
         in_flight.settle(REGISTRATION, done());
@@ -426,14 +427,14 @@ mod tests {
     }
 
     #[test]
-    fn a_checkpoint_makes_what_was_under_way_unknown_and_nothing_else() {
+    fn a_checkpoint_fails_only_the_commands_already_sent() {
         let mut in_flight = in_flight(1);
         in_flight.take();
         in_flight.settle(REGISTRATION, done());
         let (_, mut sent) = in_flight.add(Bytes::from_static(b"a")).unwrap();
         in_flight.take();
         let (b, mut waiting) = in_flight.add(Bytes::from_static(b"b")).unwrap();
-        in_flight.skipped();
+        in_flight.fail_sent();
         assert_eq!(sent.try_recv().unwrap(), None);
         assert!(waiting.try_recv().is_err());
         assert_eq!(seqs(&in_flight.take().unwrap()), [b]);
@@ -444,7 +445,7 @@ mod tests {
         let mut in_flight = in_flight(1);
         in_flight.take();
         let (a, _a) = in_flight.add(Bytes::from_static(b"a")).unwrap();
-        in_flight.skipped();
+        in_flight.fail_sent();
         let again = in_flight.take().unwrap();
         assert_eq!((seqs(&again), again.low_water), (vec![a + 1], a));
         in_flight.settle(a + 1, done());
@@ -452,7 +453,7 @@ mod tests {
     }
 
     #[test]
-    fn the_book_is_bounded_and_frees_what_leaves() {
+    fn the_byte_limit_rejects_commands_until_one_is_removed() {
         let mut in_flight = in_flight(1);
         let (big, _rx) = in_flight.add(vec![0; 990].into()).unwrap();
         assert_eq!(in_flight.add(vec![0; 20].into()).unwrap_err(), NotSent::Overloaded);

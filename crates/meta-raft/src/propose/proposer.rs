@@ -26,7 +26,7 @@ use meta_types::{Command, Origin, Outcome, Rejection};
 use parking_lot::Mutex;
 use tokio::sync::{Notify, oneshot};
 
-use super::in_flight::{CommandResult, Completion, InFlight, Taken};
+use super::in_flight::{CommandResult, Completion, InFlight, OutgoingBatch};
 use crate::config::ProposerOptions;
 use crate::error::{NotSent, ProposeError};
 use crate::types::payload;
@@ -62,12 +62,12 @@ impl Proposer {
         async move {
             let fits = |command: &Vec<u8>| command.len() + COMMAND_OVERHEAD <= payload::MAX_BATCH_ENTRY_BYTES;
             let command = command.filter(fits).ok_or(ProposeError::NotSent(NotSent::TooLarge))?;
-            let (waiting, response) = self.enter(command.into())?;
-            let mut expiry = pin!(tokio::time::sleep(timeout));
+            let (waiting, response) = self.queue(command.into())?;
+            let mut deadline = pin!(tokio::time::sleep(timeout));
             let response = tokio::select! {
                 biased;
                 response = response => Ok(response),
-                () = &mut expiry => Err(()),
+                () = &mut deadline => Err(()),
             };
             match response {
                 Ok(Ok(Some(outcome))) => match waiting.into_completion() {
@@ -75,7 +75,7 @@ impl Proposer {
                     Some(complete) => tokio::select! {
                         biased;
                         outcome = complete(outcome) => outcome.ok_or(ProposeError::Unknown),
-                        () = expiry => Err(ProposeError::Unknown),
+                        () = deadline => Err(ProposeError::Unknown),
                     },
                 },
                 Ok(Ok(None)) => Err(ProposeError::Unknown),
@@ -86,7 +86,7 @@ impl Proposer {
         }
     }
 
-    fn enter(&self, command: Bytes) -> Result<(Waiting<'_>, oneshot::Receiver<CommandResult>), ProposeError> {
+    fn queue(&self, command: Bytes) -> Result<(Waiting<'_>, oneshot::Receiver<CommandResult>), ProposeError> {
         let mut in_flight = self.in_flight.lock();
         if in_flight.is_closed() {
             return Err(ProposeError::Stopped);
@@ -108,7 +108,7 @@ impl Proposer {
             return;
         }
         let mut in_flight = self.in_flight.lock();
-        completions.for_each(|(seq, completion)| in_flight.defer(seq, completion));
+        completions.for_each(|(seq, completion)| in_flight.keep_completion(seq, completion));
         outcomes.for_each(|(seq, outcome)| in_flight.settle(seq, outcome));
         drop(in_flight);
         self.wake.notify_one();
@@ -123,16 +123,16 @@ impl Proposer {
         let is_retired =
             |(_, outcome): &(u64, Outcome)| matches!(outcome.result, Err(Rejection::OriginRetired));
         if origin == self.origin {
-            // The other registration was in a checkpoint.
+            // A checkpoint skipped the other boot's registration, so this replica sees only the rejections.
             return outcomes.iter().any(is_retired);
         }
-        // Only the current boot's commands are accepted. Before the own registration, that is an earlier boot.
+        // Only the current boot's commands are accepted. Until this boot has registered, that is an earlier boot.
         !outcomes.iter().all(is_retired) && self.in_flight.lock().is_registered()
     }
 
     /// Reports an unknown outcome for the commands already sent, after a checkpoint replaced the state.
-    pub(crate) fn skipped(&self) {
-        self.in_flight.lock().skipped();
+    pub(crate) fn fail_sent(&self) {
+        self.in_flight.lock().fail_sent();
         self.wake.notify_one();
     }
 
@@ -142,7 +142,7 @@ impl Proposer {
     }
 
     pub(crate) fn take(&self) -> Option<(u64, BytesMut)> {
-        let Taken { number, low_water, commands } = self.in_flight.lock().take()?;
+        let OutgoingBatch { number, low_water, commands } = self.in_flight.lock().take()?;
         let commands = commands.iter().map(|(seq, command)| (*seq, command.as_ref()));
         Some((number, payload::batch(self.origin, low_water, commands)))
     }

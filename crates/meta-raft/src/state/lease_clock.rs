@@ -25,13 +25,13 @@ const LONGEST_GAP: Duration = Duration::from_millis(750);
 struct Base {
     term: u64,
     lease_time: Duration,
-    at: Duration,
+    applied_at: Duration,
 }
 
 impl Base {
     fn lease_time_at(&self, now: Duration) -> Duration {
         let longest_gap = if active(Control::LeaseTimeWithoutLeader) { Duration::MAX } else { LONGEST_GAP };
-        self.lease_time + now.saturating_sub(self.at).min(longest_gap)
+        self.lease_time + now.saturating_sub(self.applied_at).min(longest_gap)
     }
 }
 
@@ -57,14 +57,16 @@ impl LeaseClock {
         }
         let now = self.clock.now();
         *base = Some(match *base {
-            Some(base) if base.term >= term => Base { lease_time: base.lease_time_at(now), at: now, ..base },
-            _ => Base { term, lease_time: Duration::from_millis(lease_time_ms), at: now },
+            Some(base) if base.term >= term => {
+                Base { lease_time: base.lease_time_at(now), applied_at: now, ..base }
+            }
+            _ => Base { term, lease_time: Duration::from_millis(lease_time_ms), applied_at: now },
         });
     }
 
     /// Returns the stamp for a batch proposed in `term`, or `None` until an entry of that term has been applied.
     pub(crate) fn stamp(&self, term: u64) -> Option<LeaseStamp> {
-        let base = (*self.base.lock()).filter(|b| b.term == term)?;
+        let base = (*self.base.lock()).filter(|base| base.term == term)?;
         Some(LeaseStamp { term, lease_time_ms: base.lease_time_at(self.clock.now()).as_millis() as u64 })
     }
 }

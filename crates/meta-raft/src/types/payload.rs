@@ -71,7 +71,8 @@ pub(crate) fn decode_batch(bytes: &[u8]) -> Result<Batch, CodecError> {
         return Err(CodecError::Version { found: bytes[0].into(), supported: VERSION.into() });
     }
     let mut batch: Batch = decode_body(&bytes[BATCH_HEADER..])?;
-    let number = |at: usize| u64::from_le_bytes(bytes[at..at + 8].try_into().expect("eight bytes"));
+    let number =
+        |offset: usize| u64::from_le_bytes(bytes[offset..offset + 8].try_into().expect("eight bytes"));
     batch.stamp = match bytes[2] {
         0 => None,
         _ => Some(LeaseStamp { term: number(3), lease_time_ms: number(11) }),
@@ -165,14 +166,14 @@ mod tests {
         let mut nodes = BTreeMap::from([(1, node("a")), (2, node("b")), (3, node("c"))]);
         let founders = Membership::new(vec![[1, 2].into(), [1].into()], nodes.clone()).unwrap();
         nodes.insert(4, Member { peer_addr: "d:1".into(), ..Member::default() });
-        let with_a_place = Membership::new(vec![[1, 2, 3].into()], nodes).unwrap();
+        let with_unstarted_member = Membership::new(vec![[1, 2, 3].into()], nodes).unwrap();
         for (payload, kind) in [
             (EntryPayload::Membership(founders), MEMBERSHIP_V1),
-            (EntryPayload::Membership(with_a_place), MEMBERSHIP_V2),
+            (EntryPayload::Membership(with_unstarted_member), MEMBERSHIP_V2),
             (EntryPayload::Blank, BLANK),
         ] {
             let bytes = encode_entry(&payload).unwrap();
-            assert_eq!(bytes[1], kind, "what level 1 can read is written for it");
+            assert_eq!(bytes[1], kind, "a payload uses the oldest format that can hold it");
             assert_eq!(decode_entry(1, 2, bytes).unwrap().payload, payload);
         }
     }

@@ -64,7 +64,7 @@ impl LogState {
             Record::Vote(vote) => self.vote = Some(*vote),
             Record::Committed(position) => self.committed = *position,
             Record::TruncateAfter(after) => {
-                let after = (*after).max(self.purged.map(|p| p.index));
+                let after = (*after).max(self.purged.map(|purged| purged.index));
                 self.last_index = self.last_index.min(after);
             }
             Record::Purge(position) => {
@@ -81,6 +81,7 @@ pub(crate) struct SegmentHeader {
     pub salt: u64,
     /// The offset at which the previous segment's records end; 0 for the first segment.
     pub previous_end: u64,
+    /// The log's state before this segment's first record.
     pub before: LogState,
     /// Describes the checksums of the old contents, if the file is reused.
     pub stale: StaleSectors,
@@ -98,27 +99,27 @@ pub(crate) enum Record {
 pub(crate) struct Writer<'a>(pub &'a mut Vec<u8>);
 
 impl Writer<'_> {
-    pub fn u8(&mut self, v: u8) {
-        self.0.push(v);
+    pub fn u8(&mut self, value: u8) {
+        self.0.push(value);
     }
-    pub fn u32(&mut self, v: u32) {
-        self.0.extend_from_slice(&v.to_le_bytes());
+    pub fn u32(&mut self, value: u32) {
+        self.0.extend_from_slice(&value.to_le_bytes());
     }
-    pub fn u64(&mut self, v: u64) {
-        self.0.extend_from_slice(&v.to_le_bytes());
+    pub fn u64(&mut self, value: u64) {
+        self.0.extend_from_slice(&value.to_le_bytes());
     }
-    fn optional_index(&mut self, v: Option<u64>) {
-        self.u8(v.is_some().into());
-        self.u64(v.unwrap_or(0));
+    fn optional_index(&mut self, value: Option<u64>) {
+        self.u8(value.is_some().into());
+        self.u64(value.unwrap_or(0));
     }
-    pub fn optional_position(&mut self, v: Option<Position>) {
-        self.optional_index(v.map(|p| p.index));
-        self.u64(v.map_or(0, |p| p.term));
+    pub fn optional_position(&mut self, position: Option<Position>) {
+        self.optional_index(position.map(|position| position.index));
+        self.u64(position.map_or(0, |position| position.term));
     }
     pub fn optional_vote(&mut self, vote: Option<Vote>) {
-        self.optional_index(vote.map(|v| v.term));
-        self.u64(vote.map_or(0, |v| v.node_id));
-        self.u8(vote.is_some_and(|v| v.committed).into());
+        self.optional_index(vote.map(|vote| vote.term));
+        self.u64(vote.map_or(0, |vote| vote.node_id));
+        self.u8(vote.is_some_and(|vote| vote.committed).into());
     }
 }
 
@@ -170,17 +171,17 @@ impl Reader<'_> {
     }
 }
 
-pub(crate) fn u32_at(bytes: &[u8], at: usize) -> u32 {
-    u32::from_le_bytes([bytes[at], bytes[at + 1], bytes[at + 2], bytes[at + 3]])
+pub(crate) fn u32_at(bytes: &[u8], offset: usize) -> u32 {
+    u32::from_le_bytes([bytes[offset], bytes[offset + 1], bytes[offset + 2], bytes[offset + 3]])
 }
 
-const HEADER_CRC_AT: usize = 12;
-const SALT_AT: usize = 24;
+const HEADER_CRC_OFFSET: usize = 12;
+const SALT_OFFSET: usize = 24;
 
 fn header_crc(bytes: &[u8]) -> u32 {
-    let crc = crc32c::crc32c(&bytes[..HEADER_CRC_AT]);
+    let crc = crc32c::crc32c(&bytes[..HEADER_CRC_OFFSET]);
     let crc = crc32c::crc32c_append(crc, &[0; 4]);
-    crc32c::crc32c_append(crc, &bytes[HEADER_CRC_AT + 4..SEGMENT_HEADER_BYTES])
+    crc32c::crc32c_append(crc, &bytes[HEADER_CRC_OFFSET + 4..SEGMENT_HEADER_BYTES])
 }
 
 impl SegmentHeader {
@@ -190,19 +191,19 @@ impl SegmentHeader {
         let version = if self.stale.sectors == 0 { SEGMENT_VERSION } else { REUSED_VERSION };
         out.extend_from_slice(&version.to_le_bytes());
         out.extend_from_slice(&[0; 6]);
-        let mut w = Writer(&mut out);
-        w.u64(self.sequence);
-        w.u64(self.salt);
-        w.u64(self.previous_end);
-        w.optional_vote(self.before.vote);
-        w.optional_position(self.before.committed);
-        w.optional_position(self.before.purged);
-        w.optional_index(self.before.last_index);
-        w.u32(self.stale.sectors);
-        w.u32(self.stale.crc);
+        let mut writer = Writer(&mut out);
+        writer.u64(self.sequence);
+        writer.u64(self.salt);
+        writer.u64(self.previous_end);
+        writer.optional_vote(self.before.vote);
+        writer.optional_position(self.before.committed);
+        writer.optional_position(self.before.purged);
+        writer.optional_index(self.before.last_index);
+        writer.u32(self.stale.sectors);
+        writer.u32(self.stale.crc);
         out.resize(SEGMENT_HEADER_BYTES, 0);
         let crc = header_crc(&out);
-        out[HEADER_CRC_AT..HEADER_CRC_AT + 4].copy_from_slice(&crc.to_le_bytes());
+        out[HEADER_CRC_OFFSET..HEADER_CRC_OFFSET + 4].copy_from_slice(&crc.to_le_bytes());
         out
     }
 
@@ -232,71 +233,71 @@ impl SegmentHeader {
 
     /// True if `bytes` start with a header of any version whose checksum matches.
     pub fn is_intact(bytes: &[u8]) -> bool {
-        bytes.len() >= SEGMENT_HEADER_BYTES && u32_at(bytes, HEADER_CRC_AT) == header_crc(bytes)
+        bytes.len() >= SEGMENT_HEADER_BYTES && u32_at(bytes, HEADER_CRC_OFFSET) == header_crc(bytes)
     }
 
     /// Returns the salt of a header that fails its checksum.
     pub fn unverified_salt(bytes: &[u8]) -> Option<u64> {
-        Reader(bytes.get(SALT_AT..)?).u64()
+        Reader(bytes.get(SALT_OFFSET..)?).u64()
     }
 
-    fn decode_fields(r: &mut Reader) -> Option<Self> {
-        let (sequence, salt, previous_end) = (r.u64()?, r.u64()?, r.u64()?);
+    fn decode_fields(reader: &mut Reader) -> Option<Self> {
+        let (sequence, salt, previous_end) = (reader.u64()?, reader.u64()?, reader.u64()?);
         let before = LogState {
-            vote: r.optional_vote()?,
-            committed: r.optional_position()?,
-            purged: r.optional_position()?,
-            last_index: r.optional_index()?,
+            vote: reader.optional_vote()?,
+            committed: reader.optional_position()?,
+            purged: reader.optional_position()?,
+            last_index: reader.optional_index()?,
         };
-        let stale = StaleSectors { sectors: r.u32()?, crc: r.u32()? };
+        let stale = StaleSectors { sectors: reader.u32()?, crc: reader.u32()? };
         Some(Self { sequence, salt, previous_end, before, stale })
     }
 }
 
 impl Record {
     fn encode_body(&self, out: &mut Vec<u8>) {
-        let mut w = Writer(out);
+        let mut writer = Writer(out);
         match self {
             Record::Entry { position, payload } => {
-                w.u8(KIND_ENTRY);
-                w.u64(position.index);
-                w.u64(position.term);
-                w.0.extend_from_slice(payload);
+                writer.u8(KIND_ENTRY);
+                writer.u64(position.index);
+                writer.u64(position.term);
+                writer.0.extend_from_slice(payload);
             }
             Record::Vote(vote) => {
-                w.u8(KIND_VOTE);
-                w.u64(vote.term);
-                w.u64(vote.node_id);
-                w.u8(vote.committed.into());
+                writer.u8(KIND_VOTE);
+                writer.u64(vote.term);
+                writer.u64(vote.node_id);
+                writer.u8(vote.committed.into());
             }
             Record::Committed(position) => {
-                w.u8(KIND_COMMITTED);
-                w.optional_position(*position);
+                writer.u8(KIND_COMMITTED);
+                writer.optional_position(*position);
             }
             Record::TruncateAfter(index) => {
-                w.u8(KIND_TRUNCATE);
-                w.optional_index(*index);
+                writer.u8(KIND_TRUNCATE);
+                writer.optional_index(*index);
             }
             Record::Purge(position) => {
-                w.u8(KIND_PURGE);
-                w.u64(position.index);
-                w.u64(position.term);
+                writer.u8(KIND_PURGE);
+                writer.u64(position.index);
+                writer.u64(position.term);
             }
         }
     }
 
     /// Decodes a body; an entry's payload is left out (it is the rest after [`ENTRY_PREFIX_BYTES`]).
     pub fn decode_body(body: &[u8]) -> Option<Self> {
-        let mut r = Reader(body);
-        let record = match r.u8()? {
-            KIND_ENTRY => return Some(Record::Entry { position: r.position()?, payload: Bytes::new() }),
-            KIND_VOTE => Record::Vote(r.vote()?),
-            KIND_COMMITTED => Record::Committed(r.optional_position()?),
-            KIND_TRUNCATE => Record::TruncateAfter(r.optional_index()?),
-            KIND_PURGE => Record::Purge(r.position()?),
+        let mut reader = Reader(body);
+        let record = match reader.u8()? {
+            KIND_ENTRY => return Some(Record::Entry { position: reader.position()?, payload: Bytes::new() }),
+            KIND_VOTE => Record::Vote(reader.vote()?),
+            KIND_COMMITTED => Record::Committed(reader.optional_position()?),
+            KIND_TRUNCATE => Record::TruncateAfter(reader.optional_index()?),
+            KIND_PURGE => Record::Purge(reader.position()?),
             _ => return None,
         };
-        r.0.is_empty().then_some(record)
+        reader.0.is_empty().then_some(record)
     }
 
     /// Returns the record's size in a segment, including its header and padding.
@@ -367,13 +368,13 @@ impl RecordHeader {
     }
 
     /// Returns the record's size, including its header and padding.
-    pub fn total(&self) -> usize {
+    pub fn record_len(&self) -> usize {
         (RECORD_HEADER_BYTES + self.body_len).next_multiple_of(ALIGN)
     }
 
     /// Returns the body if it is complete and its checksum matches. `bytes` must start at the record's header.
     pub fn body<'a>(&self, bytes: &'a [u8]) -> Option<&'a [u8]> {
-        let padded = bytes.get(RECORD_HEADER_BYTES..self.total())?;
+        let padded = bytes.get(RECORD_HEADER_BYTES..self.record_len())?;
         (crc32c::crc32c(padded) == self.body_crc).then(|| &padded[..self.body_len])
     }
 }

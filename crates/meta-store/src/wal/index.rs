@@ -34,13 +34,13 @@ pub(crate) struct RecordLocation {
 pub(crate) struct Index {
     /// The log's state, including the effects of queued records.
     pub state: LogState,
-    /// Consecutive entries; `slots[0]` is entry `first`.
+    /// Consecutive entries; `slots[0]` is entry `first_index`.
     slots: VecDeque<Slot>,
-    first: u64,
+    first_index: u64,
     /// Entries from this one on have their payload in memory.
     cached_from: u64,
     cached_bytes: usize,
-    cache_bytes: usize,
+    cache_limit: usize,
     entry_bytes: u64,
     queued: Vec<Record>,
     queued_bytes: usize,
@@ -49,15 +49,15 @@ pub(crate) struct Index {
 }
 
 impl Index {
-    pub fn new(state: LogState, cache_bytes: usize) -> Self {
-        let first = state.last_index.map_or(0, |last| last + 1);
+    pub fn new(state: LogState, cache_limit: usize) -> Self {
+        let first_index = state.last_index.map_or(0, |last| last + 1);
         Self {
             state,
             slots: VecDeque::new(),
-            first,
-            cached_from: first,
+            first_index,
+            cached_from: first_index,
             cached_bytes: 0,
-            cache_bytes,
+            cache_limit,
             entry_bytes: 0,
             queued: Vec::new(),
             queued_bytes: 0,
@@ -99,7 +99,7 @@ impl Index {
         match record {
             Record::Entry { position, payload } => {
                 if self.slots.is_empty() {
-                    self.first = position.index;
+                    self.first_index = position.index;
                     self.cached_from = position.index;
                 }
                 self.entry_bytes += len as u64;
@@ -121,29 +121,30 @@ impl Index {
 
     fn drop_after(&mut self, after: Option<u64>) {
         let end = after.map_or(0, |index| index.saturating_add(1));
-        while !self.slots.is_empty() && self.first + self.slots.len() as u64 > end {
+        while !self.slots.is_empty() && self.first_index + self.slots.len() as u64 > end {
             if let Some(payload) = self.slots.pop_back().and_then(|slot| slot.payload) {
                 self.cached_bytes -= payload.len();
             }
         }
-        self.cached_from = self.cached_from.min(self.first + self.slots.len() as u64);
+        self.cached_from = self.cached_from.min(self.first_index + self.slots.len() as u64);
     }
 
     fn drop_through(&mut self, through: u64) {
-        while !self.slots.is_empty() && self.first <= through {
+        while !self.slots.is_empty() && self.first_index <= through {
             if let Some(payload) = self.slots.pop_front().and_then(|slot| slot.payload) {
                 self.cached_bytes -= payload.len();
             }
-            self.first += 1;
+            self.first_index += 1;
         }
-        self.cached_from = self.cached_from.max(self.first);
+        self.cached_from = self.cached_from.max(self.first_index);
     }
 
     /// Evicts the oldest payloads until the cache is within its limit. Unsynced payloads are never evicted.
     fn evict(&mut self) {
-        while self.cached_bytes > self.cache_bytes {
-            let Some(at) = self.cached_from.checked_sub(self.first) else { return };
-            let Some(slot) = self.slots.get_mut(at as usize).filter(|slot| slot.location.is_some()) else {
+        while self.cached_bytes > self.cache_limit {
+            let Some(oldest) = self.cached_from.checked_sub(self.first_index) else { return };
+            let Some(slot) = self.slots.get_mut(oldest as usize).filter(|slot| slot.location.is_some())
+            else {
                 return;
             };
             if let Some(payload) = slot.payload.take() {
@@ -165,15 +166,15 @@ impl Index {
         let mut offset = written.offset;
         for record in batch {
             if let Record::Entry { position, payload } = record {
-                let at = position.index.checked_sub(self.first).map(|at| at as usize);
-                if let Some(slot) = at.and_then(|at| self.slots.get_mut(at)) {
+                let slot_number = position.index.checked_sub(self.first_index);
+                if let Some(slot) = slot_number.and_then(|number| self.slots.get_mut(number as usize)) {
                     // Compare pointers, not contents: an equal entry with the same index may still be unwritten.
-                    let same = slot.payload.as_ref().is_some_and(|p| {
-                        p.as_ptr() == payload.as_ptr()
-                            && p.len() == payload.len()
+                    let is_same_entry = slot.payload.as_ref().is_some_and(|cached| {
+                        cached.as_ptr() == payload.as_ptr()
+                            && cached.len() == payload.len()
                             && slot.term == position.term
                     });
-                    if same {
+                    if is_same_entry {
                         slot.location = Some(RecordLocation { segment: written.segment, offset });
                     }
                 }
@@ -183,12 +184,12 @@ impl Index {
         self.evict();
     }
 
-    fn next(&self) -> u64 {
-        self.first + self.slots.len() as u64
+    fn next_index(&self) -> u64 {
+        self.first_index + self.slots.len() as u64
     }
 
     pub fn first_index(&self) -> Option<u64> {
-        (!self.slots.is_empty()).then_some(self.first)
+        (!self.slots.is_empty()).then_some(self.first_index)
     }
 
     pub fn last_index(&self) -> Option<u64> {
@@ -197,7 +198,7 @@ impl Index {
 
     pub fn last(&self) -> Option<Position> {
         match self.slots.back() {
-            Some(slot) => Some(Position { index: self.next() - 1, term: slot.term }),
+            Some(slot) => Some(Position { index: self.next_index() - 1, term: slot.term }),
             None => self.state.purged,
         }
     }
@@ -205,15 +206,15 @@ impl Index {
     /// Returns the last entry that is durable together with all earlier ones.
     pub fn durable(&self) -> Option<Position> {
         // Entries are written in order, so the unsynced ones are at the end.
-        let waiting = self.slots.iter().rev().take_while(|slot| slot.location.is_none()).count();
-        match self.slots.len() - waiting {
+        let unsynced = self.slots.iter().rev().take_while(|slot| slot.location.is_none()).count();
+        match self.slots.len() - unsynced {
             0 => self.state.purged,
-            written => self.position(self.first + written as u64 - 1),
+            synced => self.position(self.first_index + synced as u64 - 1),
         }
     }
 
     fn slot(&self, index: u64) -> Option<&Slot> {
-        self.slots.get(usize::try_from(index.checked_sub(self.first)?).ok()?)
+        self.slots.get(usize::try_from(index.checked_sub(self.first_index)?).ok()?)
     }
 
     pub fn position(&self, index: u64) -> Option<Position> {
@@ -226,7 +227,7 @@ impl Index {
     pub fn bytes_after(&self, index: u64) -> u64 {
         let before = match self.slot(index) {
             Some(slot) => slot.end_bytes,
-            None if index >= self.next() => return 0,
+            None if index >= self.next_index() => return 0,
             None => self.slots.front().map_or(self.entry_bytes, |slot| slot.end_bytes - u64::from(slot.len)),
         };
         let end = self.slots.back().map_or(before, |slot| slot.end_bytes);
@@ -248,12 +249,12 @@ impl Index {
             if bytes > max_bytes && !found.is_empty() {
                 break;
             }
-            found.push(self.found(index, slot)?);
+            found.push(self.locate(index, slot)?);
         }
         Ok(found)
     }
 
-    fn found(&self, index: u64, slot: &Slot) -> Result<Found, WalError> {
+    fn locate(&self, index: u64, slot: &Slot) -> Result<Found, WalError> {
         let position = Position { index, term: slot.term };
         if let Some(payload) = &slot.payload {
             return Ok(Found::Cached(LogEntry { position, payload: payload.clone() }));

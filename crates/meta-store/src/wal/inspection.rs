@@ -26,13 +26,13 @@ pub struct Inspection {
     disk: Arc<dyn Disk>,
     dir: PathBuf,
     options: WalOptions,
-    found: Found,
+    contents: Contents,
     newest_checkpoint: Option<Position>,
     /// What is wrong with the log, and what that implies.
     damage: Option<(String, Refill)>,
 }
 
-enum Found {
+enum Contents {
     Intact(Box<Replay>),
     Damaged(Box<Remains>),
 }
@@ -48,11 +48,11 @@ impl Inspection {
         checkpoints: &[Position],
     ) -> Result<Self, WalError> {
         let sequences = recover::list_segments(&*disk, dir)?;
-        let replayed = Replay::of(&*disk, dir, &sequences, &options).and_then(|replay| {
-            let doubt = compare(&replay, watermark, dir)?;
-            Ok((Found::Intact(Box::new(replay)), doubt))
+        let replayed = Replay::read(&*disk, dir, &sequences, &options).and_then(|replay| {
+            let possible_loss = compare(&replay, watermark, dir)?;
+            Ok((Contents::Intact(Box::new(replay)), possible_loss))
         });
-        let (found, damage) = match replayed {
+        let (contents, damage) = match replayed {
             Ok(intact) => intact,
             Err(error) => {
                 let what = match &error {
@@ -64,11 +64,11 @@ impl Inspection {
                 };
                 let remains = Remains::read(&*disk, dir, &sequences, checkpoints)?;
                 let reached = watermark.mark.last.max(remains.last_cut_off());
-                (Found::Damaged(Box::new(remains)), Some((what, Refill { reached })))
+                (Contents::Damaged(Box::new(remains)), Some((what, Refill { reached })))
             }
         };
         let newest_checkpoint = checkpoints.iter().copied().max();
-        Ok(Self { disk, dir: dir.to_owned(), options, found, newest_checkpoint, damage })
+        Ok(Self { disk, dir: dir.to_owned(), options, contents, newest_checkpoint, damage })
     }
 
     /// Says why the log may have lost acknowledged entries, if it may.
@@ -78,17 +78,17 @@ impl Inspection {
 
     /// Returns the entries that the log keeps, if opening it rewrites it.
     pub fn rewritten(&self) -> Option<&[LogEntry]> {
-        match &self.found {
-            Found::Intact(_) => None,
-            Found::Damaged(remains) => Some(&remains.kept),
+        match &self.contents {
+            Contents::Intact(_) => None,
+            Contents::Damaged(remains) => Some(&remains.kept),
         }
     }
 
     /// Returns the indexes at the end of the log that are known to be lost if it is opened now.
     pub fn lost(&self) -> Option<RangeInclusive<u64>> {
-        let last = match &self.found {
-            Found::Intact(replay) => replay.last(),
-            Found::Damaged(remains) => remains.last(),
+        let last = match &self.contents {
+            Contents::Intact(replay) => replay.last(),
+            Contents::Damaged(remains) => remains.last(),
         };
         let last = last.max(self.newest_checkpoint);
         let reached = self.damage.as_ref()?.1.reached.filter(|reached| Some(*reached) > last)?;
@@ -98,23 +98,23 @@ impl Inspection {
     /// Keeps the entries after the damage too, and gives the lost ones before them this payload. Returns the indexes of
     /// those. The log then differs from that of every other replica, so this is only for a salvage.
     pub fn bridge(&mut self, payload: &Bytes) -> Vec<RangeInclusive<u64>> {
-        match &mut self.found {
-            Found::Intact(_) => Vec::new(),
-            Found::Damaged(remains) => remains.bridge(payload),
+        match &mut self.contents {
+            Contents::Intact(_) => Vec::new(),
+            Contents::Damaged(remains) => remains.bridge(payload),
         }
     }
 
     /// Opens the log. Damage is recorded in `watermark` first, because opening removes the evidence. Pass `watermark`
     /// to [`Wal::keep_watermark`] once the log is known to be this replica's.
     pub fn open(self, watermark: &mut Watermark) -> Result<(Wal, Recovered), WalError> {
-        let Self { disk, dir, options, found, damage, .. } = self;
+        let Self { disk, dir, options, contents, damage, .. } = self;
         if let Some((_, Refill { reached })) = damage {
             let reached = reached.max(watermark.mark.refill.and_then(|earlier| earlier.reached));
             watermark.store(Mark { refill: Some(Refill { reached }), ..watermark.mark }, true)?;
         }
-        match found {
-            Found::Intact(replay) => replay.finish(disk, &dir, options),
-            Found::Damaged(remains) => {
+        match contents {
+            Contents::Intact(replay) => replay.finish(disk, &dir, options),
+            Contents::Damaged(remains) => {
                 remains.write(&*disk, &dir, &options, watermark.mark.end.segment)?;
                 Wal::open(disk, &dir, options)
             }
@@ -122,7 +122,8 @@ impl Inspection {
     }
 }
 
-/// Compares a log that passes its own checks with the watermark. Fails if the log must be rewritten.
+/// Compares a log that passes its own checks with the watermark. Returns why it may have lost acknowledged entries, if
+/// it may. Fails if the log must be rewritten.
 fn compare(replay: &Replay, watermark: &Watermark, dir: &Path) -> Result<Option<(String, Refill)>, WalError> {
     let (end, marked) = (replay.end(), watermark.mark.end);
     let file = dir.join(file_name(end.segment));
@@ -155,7 +156,7 @@ fn compare(replay: &Replay, watermark: &Watermark, dir: &Path) -> Result<Option<
 impl Wal {
     /// Deletes the damaged segments that [`Inspection::open`] has set aside.
     pub fn remove_damaged(&self) -> Result<(), WalError> {
-        let (disk, dir) = self.writer.lock().place();
+        let (disk, dir) = self.writer.lock().disk_and_dir();
         let names = disk.list(&dir).map_err(|e| WalError::io("list", &dir, e))?;
         names.iter().filter(|name| is_set_aside(name)).try_for_each(|name| remove(&*disk, &dir.join(name)))
     }

@@ -218,7 +218,7 @@ impl Wal {
     /// Opens the log in `dir`, creating it if there is none.
     pub fn open(disk: Arc<dyn Disk>, dir: &Path, options: WalOptions) -> Result<(Self, Recovered), WalError> {
         let sequences = recover::list_segments(&*disk, dir)?;
-        Replay::of(&*disk, dir, &sequences, &options)?.finish(disk, dir, options)
+        Replay::read(&*disk, dir, &sequences, &options)?.finish(disk, dir, options)
     }
 
     /// True if `dir` holds a log. Unlike [`Wal::open`], this creates nothing.

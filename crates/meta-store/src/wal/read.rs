@@ -34,21 +34,21 @@ struct Chunk {
 }
 
 /// Returns the entries in order. Those that are not cached are read from disk and verified.
-pub(crate) fn load(found: Vec<Found>) -> Result<Vec<LogEntry>, WalError> {
+pub(crate) fn load(lookups: Vec<Found>) -> Result<Vec<LogEntry>, WalError> {
     let mut chunk = Chunk { segment: 0, offset: 0, bytes: Bytes::new() };
-    let mut entries = Vec::with_capacity(found.len());
-    for (at, one) in found.iter().enumerate() {
-        entries.push(match one {
+    let mut entries = Vec::with_capacity(lookups.len());
+    for (number, lookup) in lookups.iter().enumerate() {
+        entries.push(match lookup {
             Found::Cached(entry) => entry.clone(),
-            Found::OnDisk(one) => {
-                let record = match chunk.record(one) {
+            Found::OnDisk(on_disk) => {
+                let record = match chunk.record(on_disk) {
                     Some(record) => record,
                     None => {
-                        chunk = one.read_with(&found[at + 1..])?;
-                        chunk.bytes.slice(..one.len)
+                        chunk = on_disk.read_chunk(&lookups[number + 1..])?;
+                        chunk.bytes.slice(..on_disk.len)
                     }
                 };
-                one.entry(&record)?
+                on_disk.decode_entry(&record)?
             }
         });
     }
@@ -56,22 +56,24 @@ pub(crate) fn load(found: Vec<Found>) -> Result<Vec<LogEntry>, WalError> {
 }
 
 impl Chunk {
-    fn record(&self, of: &OnDisk) -> Option<Bytes> {
-        let from = of.offset.checked_sub(self.offset).filter(|_| of.segment.sequence() == self.segment)?;
-        let range = from as usize..from as usize + of.len;
-        (range.end <= self.bytes.len()).then(|| self.bytes.slice(range))
+    /// Returns the bytes of the `wanted` record, if this chunk contains all of them.
+    fn record(&self, wanted: &OnDisk) -> Option<Bytes> {
+        let start = wanted.offset.checked_sub(self.offset)? as usize;
+        let range = start..start + wanted.len;
+        let is_inside = wanted.segment.sequence() == self.segment && range.end <= self.bytes.len();
+        is_inside.then(|| self.bytes.slice(range))
     }
 }
 
 impl OnDisk {
     /// Reads this record, together with the following ones that fit in the same read.
-    fn read_with(&self, next: &[Found]) -> Result<Chunk, WalError> {
+    fn read_chunk(&self, following: &[Found]) -> Result<Chunk, WalError> {
         let mut end = self.offset + self.len as u64;
-        for found in next {
+        for found in following {
             let Found::OnDisk(next) = found else { break };
             let next_end = next.offset + next.len as u64;
-            let is_close = next.offset >= end && next_end - self.offset <= READ_BYTES;
-            if !is_close || next.segment.sequence() != self.segment.sequence() {
+            let fits = next.offset >= end && next_end - self.offset <= READ_BYTES;
+            if !fits || next.segment.sequence() != self.segment.sequence() {
                 break;
             }
             end = next_end;
@@ -82,7 +84,7 @@ impl OnDisk {
         Ok(Chunk { segment: self.segment.sequence(), offset: self.offset, bytes: bytes.into() })
     }
 
-    fn entry(&self, record: &Bytes) -> Result<LogEntry, WalError> {
+    fn decode_entry(&self, record: &Bytes) -> Result<LogEntry, WalError> {
         let damaged = |what: &str| WalError::Damaged {
             file: self.segment.path.clone(),
             offset: self.offset,
@@ -95,7 +97,8 @@ impl OnDisk {
             Some(Record::Entry { position, .. }) if position == self.position => {}
             _ => return Err(damaged("is not at its indexed offset")),
         }
-        let (from, to) = (RECORD_HEADER_BYTES + ENTRY_PREFIX_BYTES, RECORD_HEADER_BYTES + header.body_len);
-        Ok(LogEntry { position: self.position, payload: record.slice(from..to) })
+        let payload =
+            record.slice(RECORD_HEADER_BYTES + ENTRY_PREFIX_BYTES..RECORD_HEADER_BYTES + header.body_len);
+        Ok(LogEntry { position: self.position, payload })
     }
 }

@@ -54,6 +54,7 @@ pub(super) struct Replay {
     missing_through: Option<u64>,
     segments: Vec<LiveSegment>,
     end: usize,
+    /// The offset and length of the torn tail.
     torn: Option<(u64, u64)>,
     is_garbled: bool,
     /// The read buffer, reused between segments because allocating it costs as much as reading the file.
@@ -61,18 +62,18 @@ pub(super) struct Replay {
 }
 
 impl Replay {
-    pub fn of(
+    pub fn read(
         disk: &dyn Disk,
         dir: &Path,
         sequences: &[u64],
         options: &WalOptions,
     ) -> Result<Self, WalError> {
         let mut replay = Self::default();
-        for (at, &sequence) in sequences.iter().enumerate() {
-            replay.segment(disk, dir, sequence, at + 1 == sequences.len(), options.cache_bytes)?;
+        for (number, &sequence) in sequences.iter().enumerate() {
+            replay.add_segment(disk, dir, sequence, number + 1 == sequences.len(), options.cache_bytes)?;
         }
         let purged = replay.index.as_ref().and_then(|index| index.state.purged);
-        if replay.missing_through > purged.map(|p| p.index) {
+        if replay.missing_through > purged.map(|purged| purged.index) {
             let what = "entries of earlier segments are missing";
             return Err(damaged(&replay.segments[0].segment, Damage { offset: 0, what }));
         }
@@ -100,7 +101,7 @@ impl Replay {
         self.is_garbled
     }
 
-    fn segment(
+    fn add_segment(
         &mut self,
         disk: &dyn Disk,
         dir: &Path,
@@ -117,12 +118,12 @@ impl Replay {
         });
         let mut last_entry = None;
         let missing = &mut self.missing_through;
-        let tail = scan(&mut bytes, segment.header.stale, segment.salt_crc, |found| {
-            if let Record::TruncateAfter(after) = &found.record {
+        let tail = scan(&mut bytes, segment.header.stale, segment.salt_crc, |scanned| {
+            if let Record::TruncateAfter(after) = &scanned.record {
                 *missing = (*missing).min(*after);
             }
-            last_entry = last_entry.max(entry_index(&found.record));
-            replay_record(index, sequence, found)
+            last_entry = last_entry.max(entry_index(&scanned.record));
+            replay_record(index, sequence, scanned)
         })
         .map_err(|damage| damaged(&segment, damage))?;
         let end = match tail {
@@ -203,14 +204,15 @@ fn entry_index(record: &Record) -> Option<u64> {
     }
 }
 
-fn replay_record(index: &mut Index, segment: u64, found: Scanned) -> Result<(), &'static str> {
-    if let Record::Entry { position, .. } = &found.record
+fn replay_record(index: &mut Index, segment: u64, scanned: Scanned) -> Result<(), &'static str> {
+    if let Record::Entry { position, .. } = &scanned.record
         && let Some(last) = index.last_index()
         && last.checked_add(1) != Some(position.index)
     {
         return Err("the entry's index does not follow the previous entry");
     }
-    index.apply(&found.record, found.len, Some(RecordLocation { segment, offset: found.offset as u64 }));
+    let location = RecordLocation { segment, offset: scanned.offset as u64 };
+    index.apply(&scanned.record, scanned.len, Some(location));
     Ok(())
 }
 
@@ -257,9 +259,9 @@ fn zero(file: &dyn DiskFile, mut offset: u64, bytes: u64) -> std::io::Result<()>
     let end = offset + bytes;
     let zeros = vec![0; ZERO_CHUNK_BYTES.min(bytes as usize)];
     while offset < end {
-        let n = zeros.len().min((end - offset) as usize);
-        file.write_all_at(&zeros[..n], offset)?;
-        offset += n as u64;
+        let len = zeros.len().min((end - offset) as usize);
+        file.write_all_at(&zeros[..len], offset)?;
+        offset += len as u64;
     }
     Ok(())
 }

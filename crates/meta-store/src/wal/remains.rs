@@ -1,4 +1,4 @@
-//! Reads what is left of a damaged log, and writes it as a new segment.
+//! Reads the intact records of a damaged log, and writes them as a new segment.
 //!
 //! Unreadable bytes may hide any record, also a truncation. The entries on both sides of them are therefore joined only
 //! where they have the same term, which means that one leader wrote both. The result is a list of runs of consecutive
@@ -52,30 +52,31 @@ impl Remains {
         checkpoints: &[Position],
     ) -> Result<Self, WalError> {
         let mut remains = Self { sequences: sequences.to_vec(), ..Self::default() };
-        let mut previous = None;
+        let mut expected = None;
         for &sequence in sequences {
             let path = dir.join(file_name(sequence));
             let bytes = read_readable(disk, &path).map_err(|e| WalError::io("read", &path, e))?;
             let end = remains
-                .segment(&bytes, sequence, previous)
+                .add_segment(&bytes, sequence, expected)
                 .map_err(|(offset, what)| WalError::Damaged { file: path, offset: offset as u64, what })?;
-            previous = Some((sequence + 1, end as u64));
+            expected = Some((sequence + 1, end as u64));
         }
         remains.select(checkpoints);
         Ok(remains)
     }
 
-    /// Adds a segment's records, and returns where they end. Fails only on the format of a newer binary.
-    fn segment(
+    /// Adds a segment's records, and returns where they end. `expected` is the sequence number and `previous_end` that
+    /// its header has if nothing is missing before it. Fails only on the format of a newer binary.
+    fn add_segment(
         &mut self,
         bytes: &[u8],
         sequence: u64,
-        previous: Option<(u64, u64)>,
+        expected: Option<(u64, u64)>,
     ) -> Result<usize, (usize, String)> {
         let (mut end, salt) = match SegmentHeader::decode(bytes) {
             Ok(header) if header.sequence == sequence => {
-                self.after_gap |= previous != Some((sequence, header.previous_end));
-                self.begin(&header);
+                self.after_gap |= expected != Some((sequence, header.previous_end));
+                self.apply_header(&header);
                 (header.stale.end(), header.salt)
             }
             Err(what) if SegmentHeader::is_intact(bytes) => return Err((0, what)),
@@ -87,47 +88,47 @@ impl Remains {
                 (SEGMENT_HEADER_BYTES, salt)
             }
         };
-        let (salt_crc, mut at) = (SaltCrc::new(salt), end);
-        while at < bytes.len() {
-            let Some((header, body)) = record_at(bytes, salt_crc, at) else {
-                at += ALIGN;
+        let (salt_crc, mut offset) = (SaltCrc::new(salt), end);
+        while offset < bytes.len() {
+            let Some((header, body)) = record_at(bytes, salt_crc, offset) else {
+                offset += ALIGN;
                 continue;
             };
-            self.after_gap |= at != end;
-            match Record::decode_body(body).ok_or_else(|| (at, UNKNOWN_RECORD.to_owned()))? {
+            self.after_gap |= offset != end;
+            match Record::decode_body(body).ok_or_else(|| (offset, UNKNOWN_RECORD.to_owned()))? {
                 Record::Entry { position, .. } => {
-                    self.add(LogEntry {
+                    self.add_entry(LogEntry {
                         position,
                         payload: Bytes::copy_from_slice(&body[ENTRY_PREFIX_BYTES..]),
                     });
                 }
                 Record::Vote(vote) => self.vote = Some(vote),
                 Record::Committed(position) => self.committed = position,
-                Record::TruncateAfter(after) => self.retain(|at| Some(at.index) <= after),
+                Record::TruncateAfter(after) => self.retain(|entry| Some(entry.index) <= after),
                 Record::Purge(position) => self.purge(position),
             }
-            at += header.total();
-            end = at;
+            offset += header.record_len();
+            end = offset;
         }
         Ok(end)
     }
 
-    fn begin(&mut self, header: &SegmentHeader) {
+    fn apply_header(&mut self, header: &SegmentHeader) {
         let LogState { vote, committed, purged, last_index } = header.before;
         (self.salt, self.vote, self.committed) = (Some(header.salt), vote, committed);
-        self.retain(|at| Some(at.index) <= last_index);
+        self.retain(|entry| Some(entry.index) <= last_index);
         purged.into_iter().for_each(|purged| self.purge(purged));
     }
 
-    fn add(&mut self, entry: LogEntry) {
+    fn add_entry(&mut self, entry: LogEntry) {
         let Position { term, index } = entry.position;
-        let before = index.checked_sub(1).map(|index| Position { term, index });
+        let predecessor = index.checked_sub(1).map(|index| Position { term, index });
         let after_gap = std::mem::take(&mut self.after_gap);
         if self.runs.last().and_then(|run| run.last()).is_some_and(|last| last.position.index >= index) {
-            self.retain(|at| at.index < index);
+            self.retain(|entry| entry.index < index);
         }
         let follows = |run: &&mut Run| match run.last().map(|last| last.position) {
-            last if after_gap => last == before,
+            last if after_gap => last == predecessor,
             last => last.is_some_and(|last| last.index + 1 == index),
         };
         match self.runs.last_mut().filter(follows) {
@@ -142,7 +143,7 @@ impl Remains {
         }
         self.purged = Some(position);
         self.runs.retain(|run| entry_at(run, position.index).is_none_or(|found| found == position));
-        self.retain(|at| at.index > position.index);
+        self.retain(|entry| entry.index > position.index);
     }
 
     fn retain(&mut self, keep: impl Fn(Position) -> bool) {
@@ -152,7 +153,8 @@ impl Remains {
 
     /// Chooses the entries to keep, and moves the purge point to the checkpoint that they need.
     fn select(&mut self, checkpoints: &[Position]) {
-        let after_purged = |at: &Position| Some(at.index) > self.purged.map(|purged| purged.index);
+        let after_purged =
+            |checkpoint: &Position| Some(checkpoint.index) > self.purged.map(|purged| purged.index);
         let mut bases: Vec<_> = checkpoints.iter().copied().filter(after_purged).map(Some).collect();
         bases.push(self.purged);
         bases.sort_unstable();
@@ -206,10 +208,11 @@ impl Remains {
         sequence: u64,
     ) -> Result<(), WalError> {
         let sequence = self.sequences.iter().copied().fold(sequence, u64::max) + 1;
-        let committed = self.committed.filter(|at| entry_at(&self.kept, at.index) == Some(*at));
+        let committed =
+            self.committed.filter(|position| entry_at(&self.kept, position.index) == Some(*position));
         let last_index = self.purged.map(|purged| purged.index);
         let before = LogState { vote: self.vote, committed: None, purged: self.purged, last_index };
-        // The upper half of a salt tells whose log this is.
+        // The upper half of a salt identifies the replica that owns the log.
         let salt = self.salt.unwrap_or(options.salt) ^ sequence;
         let header =
             SegmentHeader { sequence, salt, previous_end: 0, before, stale: StaleSectors::default() };

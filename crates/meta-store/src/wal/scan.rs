@@ -10,8 +10,8 @@
 //!    If a whole sector between `bad` and the next valid record is zero, the batch is torn. Otherwise it is corrupt. A
 //!    corrupt record of the last batch is mistaken for a torn one if its payload contains such a sector.
 //!
-//! The watermark settles most of these doubts (see `inspection`). In a reused file, a sector that still has its stale
-//! contents counts as zero.
+//! The watermark resolves most of the ambiguous cases (see `inspection`). In a reused file, a sector that still has its
+//! stale contents counts as zero.
 //!
 //! Only the last segment can have a torn tail. For any other, the next segment's header records where it ends.
 
@@ -57,7 +57,7 @@ pub(crate) fn scan(
     let mut offset = stale.end();
     while let Some((header, body)) = record_at(bytes, salt_crc, offset) {
         let record = Record::decode_body(body).ok_or(Damage { offset, what: UNKNOWN_RECORD })?;
-        let len = header.total();
+        let len = header.record_len();
         visit(Scanned { offset, len, record }).map_err(|what| Damage { offset, what })?;
         offset += len;
     }
@@ -77,23 +77,23 @@ fn classify_tail(bytes: &[u8], salt_crc: SaltCrc, bad: usize) -> Result<Tail, Da
     let Some(dirty_end) = last_nonzero(bytes, bad) else {
         return Ok(Tail::Clean { end: bad });
     };
-    let mut next_of_batch = None;
-    let mut at = bad + ALIGN;
-    while at + RECORD_HEADER_BYTES <= dirty_end.max(bad + RECORD_HEADER_BYTES).min(bytes.len()) {
-        if u32_at(bytes, at) == RECORD_MAGIC
-            && let Some(header) = RecordHeader::decode(&bytes[at..], salt_crc, at)
+    let mut next_in_batch = None;
+    let mut offset = bad + ALIGN;
+    while offset + RECORD_HEADER_BYTES <= dirty_end.max(bad + RECORD_HEADER_BYTES).min(bytes.len()) {
+        if u32_at(bytes, offset) == RECORD_MAGIC
+            && let Some(header) = RecordHeader::decode(&bytes[offset..], salt_crc, offset)
         {
-            if at.saturating_sub(header.distance) > bad {
+            if offset.saturating_sub(header.distance) > bad {
                 return Err(Damage {
                     offset: bad,
                     what: "invalid record, followed by records of later syncs",
                 });
             }
-            next_of_batch.get_or_insert((at, at - header.distance));
+            next_in_batch.get_or_insert((offset, offset - header.distance));
         }
-        at += ALIGN;
+        offset += ALIGN;
     }
-    match next_of_batch {
+    match next_in_batch {
         Some((next, batch_start)) if !has_lost_sector(bytes, bad, next, batch_start) => {
             Err(Damage { offset: bad, what: "invalid record, followed by valid records of the same sync" })
         }
@@ -104,7 +104,7 @@ fn classify_tail(bytes: &[u8], salt_crc: SaltCrc, bad: usize) -> Result<Tail, Da
 /// True if no unwritten sector explains the invalid record at `bad`.
 pub(crate) fn is_garbled(bytes: &[u8], salt_crc: SaltCrc, bad: usize) -> bool {
     let header = RecordHeader::decode(&bytes[bad..], salt_crc, bad);
-    let end = bad + header.map_or(RECORD_HEADER_BYTES, |header| header.total());
+    let end = bad + header.map_or(RECORD_HEADER_BYTES, |header| header.record_len());
     let sectors = (bad - bad % SECTOR_BYTES..end).step_by(SECTOR_BYTES);
     let mut parts = sectors.map(|sector| &bytes[sector.max(bad)..(sector + SECTOR_BYTES).min(bytes.len())]);
     end > bytes.len() || !parts.any(|part| part.iter().all(|b| *b == 0))
@@ -131,7 +131,7 @@ fn last_nonzero(bytes: &[u8], from: usize) -> Option<usize> {
         let chunk = rest.len().min(ZEROS.len());
         let (head, tail) = rest.split_at(rest.len() - chunk);
         if *tail != ZEROS[..chunk] {
-            return tail.iter().rposition(|b| *b != 0).map(|at| from + head.len() + at + 1);
+            return tail.iter().rposition(|b| *b != 0).map(|last| from + head.len() + last + 1);
         }
         rest = head;
     }

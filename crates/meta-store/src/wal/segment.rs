@@ -36,9 +36,9 @@ impl Segment {
     }
 
     /// Removes the temporary file of a failed creation.
-    pub fn clear(disk: &dyn Disk, dir: &Path, sequence: u64) {
+    pub fn remove_unfinished(disk: &dyn Disk, dir: &Path, sequence: u64) {
         // The file may not exist, and the next open removes it anyway.
-        let _ = disk.remove_file(&building_of(dir, sequence));
+        let _ = disk.remove_file(&building_path(dir, sequence));
     }
 
     /// Creates a segment and makes its header and name durable before it receives a record. A power failure in between
@@ -64,7 +64,7 @@ impl Segment {
     ) -> Result<Self, WalError> {
         let path = dir.join(file_name(header.sequence));
         let building = dir.join(file_name(header.sequence) + BUILDING);
-        let failed = |what| move |e| WalError::io(what, &building_of(dir, header.sequence), e);
+        let failed = |what| move |e| WalError::io(what, &building_path(dir, header.sequence), e);
         let file = disk.open(&building, OpenMode::CreateNew).map_err(failed("create"))?;
         file.preallocate(len).map_err(failed("reserve space for"))?;
         file.write_all_at(&[&header.encode(), contents].concat(), 0).map_err(failed("write"))?;
@@ -85,7 +85,7 @@ pub(crate) struct Spare {
 
 impl Spare {
     /// Removes a segment from the log by renaming its file. Durable after the next sync of the directory.
-    pub fn of(disk: &dyn Disk, segment: Arc<Segment>, sums: SectorSums) -> Result<Self, WalError> {
+    pub fn retire(disk: &dyn Disk, segment: Arc<Segment>, sums: SectorSums) -> Result<Self, WalError> {
         let mut path = segment.path.clone().into_os_string();
         path.push(SPARE);
         let path = PathBuf::from(path);
@@ -115,22 +115,22 @@ impl Spare {
         let Some(Segment { file, len, .. }) = Arc::into_inner(segment) else {
             return remove(disk, &path).map(|()| None);
         };
-        let at = path.as_path();
-        let failed = |what| move |e| WalError::io(what, at, e);
+        let spare_path = path.as_path();
+        let failed = |what| move |e| WalError::io(what, spare_path, e);
         let (checksums, stale) = sums.encode_for_reuse();
         let header = SegmentHeader { stale, ..header };
-        let mut first = header.encode();
-        first.extend_from_slice(&checksums);
-        first.resize(stale.end(), 0);
-        let written = file.write_all_at(&first, 0).map_err(failed("write"));
+        let mut header_and_sums = header.encode();
+        header_and_sums.extend_from_slice(&checksums);
+        header_and_sums.resize(stale.end(), 0);
+        let written = file.write_all_at(&header_and_sums, 0).map_err(failed("write"));
         match written.and_then(|()| file.sync_all().map_err(failed("sync"))) {
             Err(error) if error.is_disk_full() => return remove(disk, &path).map(|()| None),
-            done => done?,
+            result => result?,
         }
-        let named = dir.join(file_name(header.sequence));
-        disk.rename(&path, &named).map_err(failed("rename"))?;
+        let new_path = dir.join(file_name(header.sequence));
+        disk.rename(&path, &new_path).map_err(failed("rename"))?;
         disk.sync_dir(dir).map_err(|e| WalError::io("sync directory", dir, e))?;
-        Ok(Some((Segment { path: named, header, salt_crc: SaltCrc::new(header.salt), file, len }, sums)))
+        Ok(Some((Segment { path: new_path, header, salt_crc: SaltCrc::new(header.salt), file, len }, sums)))
     }
 }
 
@@ -171,13 +171,13 @@ impl Reserve {
         if self.held {
             return;
         }
-        let taken = match disk.open(&self.path, OpenMode::CreateNew) {
+        let allocated = match disk.open(&self.path, OpenMode::CreateNew) {
             Ok(file) => file.preallocate(self.bytes),
             Err(error) if error.kind() == io::ErrorKind::AlreadyExists => Ok(()),
             Err(error) => Err(error),
         };
-        self.held = taken.is_ok();
-        if taken.is_err() {
+        self.held = allocated.is_ok();
+        if allocated.is_err() {
             // Do not let a partial reserve occupy space.
             let _ = disk.remove_file(&self.path);
         }
@@ -190,7 +190,7 @@ impl Reserve {
     }
 }
 
-fn building_of(dir: &Path, sequence: u64) -> PathBuf {
+fn building_path(dir: &Path, sequence: u64) -> PathBuf {
     dir.join(file_name(sequence) + BUILDING)
 }
 

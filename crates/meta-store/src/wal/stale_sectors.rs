@@ -62,20 +62,20 @@ impl SectorSums {
         Some(Self { checksums: vec![crc32c::crc32c(&ZEROS); sectors], partial: 0 })
     }
 
-    /// Updates the checksums for a write at `at`, the previous end of the records. `written` holds records up to `end`
-    /// and then zeros. The rest of its last sector is assumed to be zero.
-    pub fn record_write(&mut self, mut at: usize, mut written: &[u8], end: usize) {
-        let mut before = std::mem::take(&mut self.partial);
+    /// Updates the checksums for a write at `offset`, the previous end of the records. `written` holds records up to
+    /// `end` and then zeros. The rest of its last sector is assumed to be zero.
+    pub fn record_write(&mut self, mut offset: usize, mut written: &[u8], end: usize) {
+        let mut prefix_crc = std::mem::take(&mut self.partial);
         while !written.is_empty() {
-            let sector_left = SECTOR_BYTES - at % SECTOR_BYTES;
-            let (here, rest) = written.split_at(sector_left.min(written.len()));
-            if !end.is_multiple_of(SECTOR_BYTES) && (at + 1..=at + here.len()).contains(&end) {
-                self.partial = crc32c::crc32c_append(before, &here[..end - at]);
+            let sector_left = SECTOR_BYTES - offset % SECTOR_BYTES;
+            let (in_sector, rest) = written.split_at(sector_left.min(written.len()));
+            if !end.is_multiple_of(SECTOR_BYTES) && (offset + 1..=offset + in_sector.len()).contains(&end) {
+                self.partial = crc32c::crc32c_append(prefix_crc, &in_sector[..end - offset]);
             }
-            let sum = crc32c::crc32c_append(before, here);
-            self.checksums[at / SECTOR_BYTES] =
-                crc32c::crc32c_append(sum, &ZEROS[..sector_left - here.len()]);
-            (at, written, before) = (at + here.len(), rest, 0);
+            let sum = crc32c::crc32c_append(prefix_crc, in_sector);
+            self.checksums[offset / SECTOR_BYTES] =
+                crc32c::crc32c_append(sum, &ZEROS[..sector_left - in_sector.len()]);
+            (offset, written, prefix_crc) = (offset + in_sector.len(), rest, 0);
         }
     }
 
@@ -97,7 +97,7 @@ impl SectorSums {
 mod tests {
     use super::*;
 
-    /// Records of any length, each write with any zeros behind it: always the checksums of what is there.
+    /// The checksums match the file after each write, for any length of the records and of the zeros that follow them.
     #[test]
     fn the_checksums_are_those_of_the_file() {
         let mut file = vec![0; 8 * SECTOR_BYTES];
@@ -109,8 +109,8 @@ mod tests {
             file[end..end + written.len()].copy_from_slice(&written);
             sums.record_write(end, &written, end + len);
             end += len;
-            for (at, sector) in file.chunks(SECTOR_BYTES).enumerate().skip(1) {
-                assert_eq!(sums.checksums[at], crc32c::crc32c(sector), "sector {at} after step {step}");
+            for (number, sector) in file.chunks(SECTOR_BYTES).enumerate().skip(1) {
+                assert_eq!(sums.checksums[number], crc32c::crc32c(sector), "sector {number}, step {step}");
             }
         }
         assert_eq!(SectorSums::of_zeros(1000), None);

@@ -21,7 +21,7 @@ use crate::disk::{Disk, DiskFile, OpenMode, read_file, replace_file};
 
 const FILE: &str = "watermark";
 const MAGIC: [u8; 8] = *b"METAMARK";
-const FIELDS_AT: usize = MAGIC.len() + 4;
+const FIELDS_OFFSET: usize = MAGIC.len() + 4;
 
 /// States that the log may lack entries that this replica has acknowledged.
 #[derive(Debug, Clone, Copy, Default, PartialEq, Eq)]
@@ -53,29 +53,29 @@ impl Mark {
     pub fn encode(&self) -> Vec<u8> {
         let mut out = Vec::with_capacity(SECTOR_BYTES);
         out.extend_from_slice(&MAGIC);
-        let mut w = Writer(&mut out);
-        w.u32(0);
-        [self.end.segment, self.end.offset, self.end.len].into_iter().for_each(|field| w.u64(field));
-        w.optional_vote(self.vote);
-        w.optional_position(self.last);
-        w.u8(self.refill.is_some().into());
-        w.optional_position(self.refill.and_then(|refill| refill.reached));
+        let mut writer = Writer(&mut out);
+        writer.u32(0);
+        [self.end.segment, self.end.offset, self.end.len].into_iter().for_each(|field| writer.u64(field));
+        writer.optional_vote(self.vote);
+        writer.optional_position(self.last);
+        writer.u8(self.refill.is_some().into());
+        writer.optional_position(self.refill.and_then(|refill| refill.reached));
         out.resize(SECTOR_BYTES, 0);
-        let crc = crc32c::crc32c(&out[FIELDS_AT..]);
-        out[MAGIC.len()..FIELDS_AT].copy_from_slice(&crc.to_le_bytes());
+        let crc = crc32c::crc32c(&out[FIELDS_OFFSET..]);
+        out[MAGIC.len()..FIELDS_OFFSET].copy_from_slice(&crc.to_le_bytes());
         out
     }
 
     pub fn decode(bytes: &[u8]) -> Option<Self> {
-        let fields = bytes.get(FIELDS_AT..).filter(|_| bytes.starts_with(&MAGIC))?;
+        let fields = bytes.get(FIELDS_OFFSET..).filter(|_| bytes.starts_with(&MAGIC))?;
         if u32_at(bytes, MAGIC.len()) != crc32c::crc32c(fields) {
             return None;
         }
-        let mut r = Reader(fields);
-        let end = End { segment: r.u64()?, offset: r.u64()?, len: r.u64()? };
-        let (vote, last) = (r.optional_vote()?, r.optional_position()?);
-        let (refills, reached) = (r.flag()?, r.optional_position()?);
-        Some(Self { end, vote, last, refill: refills.then_some(Refill { reached }) })
+        let mut reader = Reader(fields);
+        let end = End { segment: reader.u64()?, offset: reader.u64()?, len: reader.u64()? };
+        let (vote, last) = (reader.optional_vote()?, reader.optional_position()?);
+        let (has_refill, reached) = (reader.flag()?, reader.optional_position()?);
+        Some(Self { end, vote, last, refill: has_refill.then_some(Refill { reached }) })
     }
 }
 
@@ -146,7 +146,7 @@ impl Watermark {
         Ok(())
     }
 
-    /// Follows a sync of the log. A full disk must not stop the commands that free space, so the file may stay behind.
+    /// Records a sync of the log. A full disk must not stop the commands that free space, so the file may then lag.
     pub(super) fn advance(
         &mut self,
         end: End,
@@ -157,7 +157,7 @@ impl Watermark {
         let vote = self.mark.vote.filter(|marked| marked.is_after(vote)).or(vote);
         let ballot = |vote: Option<Vote>| vote.map(|vote| (vote.term, vote.node_id));
         let durably = end.segment != self.mark.end.segment || ballot(vote) != ballot(self.mark.vote);
-        if_space(self.store(Mark { end, vote, last, ..self.mark }, durably))
+        ignore_disk_full(self.store(Mark { end, vote, last, ..self.mark }, durably))
     }
 }
 
@@ -167,7 +167,7 @@ pub(super) fn is_bad_sector(error: &io::Error) -> bool {
     error.raw_os_error() == Some(EIO)
 }
 
-fn if_space(result: Result<(), WalError>) -> Result<(), WalError> {
+fn ignore_disk_full(result: Result<(), WalError>) -> Result<(), WalError> {
     result.or_else(|error| if error.is_disk_full() { Ok(()) } else { Err(error) })
 }
 
@@ -182,13 +182,13 @@ impl Wal {
         let writer = self.writer.lock();
         watermark.mark =
             Mark { end: writer.end(), vote: writer.durable().vote, last: self.durable(), refill };
-        if_space(watermark.store(watermark.mark, true))?;
+        ignore_disk_full(watermark.store(watermark.mark, true))?;
         *self.watermark.lock() = Some(watermark);
         Ok(())
     }
 
-    /// Makes a saved vote durable in the watermark, beside the sync of the log, which would otherwise do so afterwards. An
-    /// error is permanent.
+    /// Makes a saved vote durable in the watermark, concurrently with the sync of the log, which would otherwise do so
+    /// afterwards. An error is permanent.
     #[doc(hidden)]
     pub fn mark_vote(&self, vote: Vote) -> Result<(), WalError> {
         let marked = match self.watermark.lock().as_mut() {
@@ -205,7 +205,7 @@ impl Wal {
             Some((watermark.file.clone().filter(|_| !was_synced)?, watermark.path()))
         });
         let Some((file, path)) = unsynced else { return Ok(()) };
-        let synced = if_space(file.sync_data().map_err(|e| WalError::io("sync", &path, e)));
+        let synced = ignore_disk_full(file.sync_data().map_err(|e| WalError::io("sync", &path, e)));
         synced.inspect_err(|error| self.index.write().stop(error))
     }
 
@@ -220,6 +220,6 @@ impl Wal {
         let Some(watermark) = watermark.as_mut() else { return Ok(()) };
         watermark.mark.refill = None;
         // If the file keeps the flag, the next start only confirms the log again.
-        if_space(watermark.store(watermark.mark, true))
+        ignore_disk_full(watermark.store(watermark.mark, true))
     }
 }

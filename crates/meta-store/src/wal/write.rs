@@ -140,8 +140,7 @@ impl Writer {
         End { segment: self.current.sequence(), offset: self.end, len: self.current.len }
     }
 
-    /// Returns the log's disk and directory.
-    pub fn place(&self) -> (Arc<dyn Disk>, PathBuf) {
+    pub fn disk_and_dir(&self) -> (Arc<dyn Disk>, PathBuf) {
         (Arc::clone(&self.disk), self.dir.clone())
     }
 
@@ -180,15 +179,15 @@ impl Writer {
         }
         let end = self.end + buffer.len() as u64;
         if end > self.prewritten_end {
-            let ahead = match segment.header.stale.sectors {
+            let padded_end = match segment.header.stale.sectors {
                 0 => end + self.options.prewrite_bytes,
                 _ if self.appender.is_some() => end.next_multiple_of(SECTOR_BYTES as u64),
                 // Write whole pages, or the kernel would have to read the rest of a partly written one.
                 _ => end.next_multiple_of(page_bytes(&self.options)),
             };
-            let ahead = ahead.min(segment.len).max(end);
-            buffer.resize((ahead - self.end) as usize, 0);
-            self.prewritten_end = ahead;
+            let padded_end = padded_end.min(segment.len).max(end);
+            buffer.resize((padded_end - self.end) as usize, 0);
+            self.prewritten_end = padded_end;
         }
         if let Some(sums) = self.segments.back_mut().and_then(|live| live.sums.as_mut()) {
             sums.record_write(self.end as usize, &buffer, end as usize);
@@ -235,7 +234,7 @@ impl Writer {
         if let Some(appender) = &mut self.appender {
             match appender.append(bytes, offset, end) {
                 Err(error) if error.kind() == io::ErrorKind::InvalidInput => self.appender = None,
-                done => return done,
+                result => return result,
             }
         }
         self.current.file.write_all_at(bytes, offset)
@@ -252,7 +251,7 @@ impl Writer {
             before: self.durable,
             stale: StaleSectors::default(),
         };
-        let (segment, sums) = match self.reused(header, batch_bytes)? {
+        let (segment, sums) = match self.reuse_spare(header, batch_bytes)? {
             Some((segment, sums)) => (segment, Some(sums)),
             None => {
                 let segment =
@@ -275,7 +274,7 @@ impl Writer {
     }
 
     /// Reuses a spare file, if the newest one is large enough for the batch.
-    fn reused(
+    fn reuse_spare(
         &mut self,
         header: SegmentHeader,
         batch_bytes: u64,
@@ -290,7 +289,7 @@ impl Writer {
         let create = || Segment::create(&*self.disk, &self.dir, header, len, self.options.prewrite_bytes);
         match create() {
             Err(error) if error.is_disk_full() && self.reserve.release(&*self.disk) => {
-                Segment::clear(&*self.disk, &self.dir, header.sequence);
+                Segment::remove_unfinished(&*self.disk, &self.dir, header.sequence);
                 create()
             }
             other => other,
@@ -300,7 +299,7 @@ impl Writer {
     /// Removes the segments whose entries are all durably purged. It removes the oldest first and syncs the directory
     /// after each, so that a power failure cannot leave a gap.
     fn unlink_purged(&mut self) -> Result<Vec<u64>, WalError> {
-        let purged = self.durable.purged.map(|p| p.index);
+        let purged = self.durable.purged.map(|purged| purged.index);
         let mut unlinked = Vec::new();
         while self.segments.len() > 1
             && self.segments.front().is_some_and(|live| live.last <= purged)
@@ -309,7 +308,7 @@ impl Writer {
             unlinked.push(segment.sequence());
             let is_standard_size = segment.len == self.options.segment_bytes;
             match sums.filter(|_| self.reuses && is_standard_size && self.spares.len() < MAX_SPARES) {
-                Some(sums) => self.spares.push(Spare::of(&*self.disk, segment, sums)?),
+                Some(sums) => self.spares.push(Spare::retire(&*self.disk, segment, sums)?),
                 None => remove(&*self.disk, &segment.path)?,
             }
             self.disk.sync_dir(&self.dir).map_err(|e| WalError::io("sync directory", &self.dir, e))?;

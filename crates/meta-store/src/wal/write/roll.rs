@@ -24,14 +24,14 @@ impl Writer {
         self.release_spares();
         for live in &mut self.segments {
             live.sums = None;
-            // No purge may ever reach the index of an entry that was truncated.
+            // `last` may count truncated entries. Waiting for a purge of those indexes could keep the segment forever.
             live.last = live.last.min(self.durable.last_index);
         }
         let sequence = self.current.sequence() + 1;
         let segment = match self.next_segment(0, segment_bytes) {
             // Once the file has its name, recovery takes it for the end of the log.
             Err(error) if error.is_disk_full() && !self.has_file_of(sequence) => {
-                Segment::clear(&*self.disk, &self.dir, sequence);
+                Segment::remove_unfinished(&*self.disk, &self.dir, sequence);
                 self.restore_reserve();
                 return Ok(None);
             }
