@@ -72,7 +72,7 @@ impl Holds {
             (self.listed, self.listing_time) = (view.revision(), started.elapsed());
         }
         self.jobs.update(&view);
-        let live = self.jobs.iter().filter(|(_, job)| !job.state.is_terminal() && !job.is_task_manager());
+        let live = self.jobs.iter().filter(|(_, job)| !job.state.is_terminal() && !job.role().is_auxiliary());
         let live: BTreeMap<_, _> = live.map(|(key, job)| (job.trigger.clone(), key.job.clone())).collect();
         let ended =
             self.held.iter().filter(|trigger| !live.contains_key(trigger)).map(|it| (it.clone(), None));

@@ -208,8 +208,8 @@ fn of_jobs(
     }
     // Joining the jobs with their owners would parse every owner key for each scrape.
     let cancelled: HashSet<_> = jobs.view().keys::<JobCancelKey>()?.into_iter().map(|key| key.job).collect();
-    // A TaskManager is part of its application's job.
-    let live = jobs.iter().filter(|(_, job)| !job.state.is_terminal() && !job.is_task_manager());
+    // A TaskManager or a standby JobManager is part of its application's job.
+    let live = jobs.iter().filter(|(_, job)| !job.state.is_terminal() && !job.role().is_auxiliary());
     let live: Vec<_> = live
         .map(|(id, job)| match job.state {
             _ if cancelled.contains(id) => (JobState::Cancelling, job),

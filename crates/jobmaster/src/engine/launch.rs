@@ -6,7 +6,7 @@ use std::fs;
 use flink_rest::sensitive::contains_secret;
 use job_guard::spec::Spec;
 use records::jobs::LaunchSettings;
-use records::record::{Exit, ExitClass};
+use records::record::{Exit, ExitClass, JobRole};
 
 use super::heap::max_heap_option;
 use super::process::{LaunchError, Start, find_program};
@@ -69,10 +69,10 @@ impl Start<'_> {
     pub(super) fn configure_flink_process(&self, spec: &mut Spec) -> Result<(), LaunchError> {
         // Below 1792 MiB or two CPUs, which includes Flink's default sizes, the JVM would choose the serial collector.
         let collector = "-XX:+AlwaysActAsServerClassMachine".to_owned();
-        let uses_tls = self.job.is_task_manager() && self.job.application_credential().is_some();
+        let uses_tls = self.job.role() == JobRole::TaskManager && self.job.application_credential().is_some();
         let options = [self.processor_count(), Some(collector), uses_tls.then(|| ANY_PEER_NAME.to_owned())];
         let mut options: Vec<String> = options.into_iter().flatten().collect();
-        if !self.job.is_task_manager() {
+        if self.job.role() != JobRole::TaskManager {
             options.extend(LATE_OPTIMIZER.map(Into::into));
         }
         self.configure_flink_script(spec, options)

@@ -18,7 +18,7 @@ use crate::record::{IndexEntry, Job, JobRole, Phase, Run};
 pub fn facets(job: &Job) -> BTreeSet<Facet> {
     let nodes = job.attempts.iter().map(|attempt| Facet::Node(attempt.owner.node.clone()));
     // Each upgrade ends several TaskManagers, which would crowd out the runs.
-    if job.is_task_manager() {
+    if job.role().is_auxiliary() {
         return nodes.collect();
     }
     let mut facets = BTreeSet::from([Facet::All, Facet::state(job.state)]);

@@ -73,7 +73,7 @@ impl Row {
         self.run.as_ref().is_none_or(|run| !run.hidden && filter.allows_phase(run.phase))
             && !teams.iter().any(|team| filter.audience.hides_team(*team))
             && (filter.team.is_none() || teams.contains(&filter.team.as_deref()))
-            && !(filter.omits_processes && self.job.as_ref().is_some_and(|job| job.job.is_task_manager()))
+            && !(filter.omits_processes && self.job.as_ref().is_some_and(|job| job.job.role().is_auxiliary()))
             && filter.allows_time(self.admitted_at_ms())
             && filter.allows_job(self.job.as_ref())
     }

@@ -20,7 +20,7 @@ use crate::view::View;
 /// rebuilt. Scope: [`crate::Scope::run`] and the job.
 pub fn hold(view: &View, id: &JobId, now_ms: u64) -> Result<Plan<bool>, Rejection> {
     let job_key = JobKey::new(id);
-    let Some(job) = view.get(&job_key)?.filter(|job| !job.state.is_terminal() && !job.is_task_manager())
+    let Some(job) = view.get(&job_key)?.filter(|job| !job.state.is_terminal() && !job.role().is_auxiliary())
     else {
         return Ok(Plan::already(false));
     };

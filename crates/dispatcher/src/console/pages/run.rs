@@ -33,7 +33,7 @@ async fn show(context: &Context, id: &JobId) -> PageResult {
     let run = run_details::read(&context.app, id, context.now_ms).await?;
     let (job, state) = (&run.job.job.value, run.job.state());
     let end_ms = job.ended_at_ms.unwrap_or(context.now_ms);
-    let shows_script = context.may_see_secrets(job.owned_by()) && !job.is_task_manager();
+    let shows_script = context.may_see_secrets(job.owned_by()) && !job.role().is_auxiliary();
     let text = if shows_script { scripts::shown(&context.app, &job.spec).await } else { None };
     let content = html! {
         header.page-head {
@@ -108,7 +108,7 @@ fn actions(context: &Context, run: &RunDetails) -> Markup {
         div.actions {
             @if let Some(url) = context.flink_job_url(id, job) { a.button href=(url) { "Open in Flink" } }
             // A copy of a deployment's job would run beside the deployment, outside its control.
-            @let is_own_run = !job.is_task_manager() && job.membership().is_none();
+            @let is_own_run = !job.role().is_auxiliary() && job.membership().is_none();
             @if context.may_submit() && is_own_run && context.may_see_secrets(job.owned_by()) {
                 a.button href=(context.url_with("/ui/submit", &[("from", id.as_str())])) { "Run again" }
             }

@@ -187,7 +187,7 @@ fn unfinished(view: &View) -> Result<Vec<Unfinished>, Failure> {
     for (key, _) in view
         .all::<JobKey>()?
         .into_iter()
-        .filter(|(_, job)| !job.state.is_terminal() && !job.is_task_manager())
+        .filter(|(_, job)| !job.state.is_terminal() && !job.role().is_auxiliary())
     {
         let Some(seen) = job_view(view, &key.job)? else { continue };
         let at_most_once =

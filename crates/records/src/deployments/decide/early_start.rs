@@ -1,13 +1,14 @@
-//! Decides when the processes of the next application start beside the current job, with only its job held back.
+//! Decides whether an upgrade starts the next application's processes while the current job still runs. That shortens
+//! the pause. The next JobManager runs main(), but *holds* the job: it does not execute it until it is released.
 //!
 //! ```text
 //! admitted -> Starting -main() has submitted, TaskManagers registered-> Ready -the current job has ended-> Due -> released
 //! ```
 //! The current job is stopped only once the next one is ready. A dispatcher releases a job that is due when no process
-//! of an earlier job is left (`applications::release`), so P9 holds as without an early start.
+//! of an earlier job is left (`applications::release`), so two jobs of a deployment never process at once (P9).
 //!
 //! A held job fails if its graph does not fit the current job's state. If its TaskManagers cannot run beside the current
-//! job, a *check* takes its place: only a JobManager, which ends after that comparison.
+//! job, a *check* is started instead: a JobManager alone, which compares the graph with the state and then ends.
 
 use crate::applications::{fixed_port, jvm_port};
 use crate::deployments::decision::{
@@ -23,7 +24,7 @@ use crate::runs::template::run_fields;
 use crate::runs::{Admission, new_job};
 use crate::view::View;
 
-/// A job that is not placed by then has lost the free capacity to another one.
+/// Time limit for placing the next job. It fitted when it was admitted, so after this another job has taken the capacity.
 const PLACE_WITHIN_MS: u64 = 10_000;
 /// A check waits longer, because the other upgrades of one `metactl apply` soon release their capacity.
 const PLACE_CHECK_WITHIN_MS: u64 = 120_000;
@@ -35,7 +36,7 @@ const RECHECK_MS: u64 = 250;
 pub(super) enum EarlyStart {
     /// The next job is ready, or does not start early.
     StopCurrentJob,
-    /// This must happen before the current job stops.
+    /// This decision must be applied before the current job stops.
     First(JobDecision),
 }
 
@@ -50,12 +51,12 @@ impl Situation<'_> {
         })
     }
 
-    /// Returns why the job that was started early must end, if there is one and it must.
+    /// Returns the reason to cancel the job that was started early, or `None` if there is no such job or it may stay.
     pub fn why_cancel_next(&self) -> Result<Option<NextJobEnd>, Rejection> {
         let Some((next, held)) = self.next_job()? else { return Ok(None) };
-        let protects_nothing = held.role() == JobRole::Check && self.record.current.is_none();
+        let is_needless_check = held.role() == JobRole::Check && self.record.current.is_none();
         let is_unwanted =
-            !self.wants(&next, &held) || protects_nothing || self.record.missing_state(self.name).is_some();
+            !self.wants(&next, &held) || is_needless_check || self.record.missing_state(self.name).is_some();
         Ok(is_unwanted.then_some(NextJobEnd::Unwanted))
     }
 
@@ -71,7 +72,7 @@ impl Situation<'_> {
         };
         let placed_by_ms = if is_placed { u64::MAX } else { next.admitted_at_ms + within_ms };
         EarlyStart::First(if !self.wants(next, held) {
-            // This step cancels it, and the following one decides again.
+            // `why_cancel_next` cancels the job in this step, and the next step decides again.
             JobDecision::Wait(Wait::NextJobEnd { until_ms: None })
         } else if application.hold == Some(Hold::Ready) {
             return EarlyStart::StopCurrentJob;
@@ -89,16 +90,27 @@ impl Situation<'_> {
 
     fn may_start_early(&self, current: &CurrentJob, job: &Job) -> Result<bool, Rejection> {
         let (record, desired) = (self.record, self.desired()?);
-        let is_suited = record.policy.start_early != Some(false)
+        // The user opts out if main() must not run beside the current job, for example because it has side effects.
+        Ok(record.policy.start_early != Some(false)
+            // A deployment that is being suspended or deleted gets no next job.
             && record.goal == Goal::Run
+            // Only an application has a JobManager of its own that can hold the job.
             && desired.run.options.is_application()
-            && desired.number > current.generation.max(record.last_early_start)
+            // A rollback does not start early: `wants` accepts only a later generation, so the job would be cancelled.
+            && desired.number > current.generation
+            // A declined or abandoned early start is not repeated, or the current job would never be stopped.
+            && desired.number > record.last_early_start
+            // Only a pending generation can fail. Otherwise a next job that never gets ready would block the upgrade.
             && record.is_pending(desired.number)
+            // Until main() has created the current job, there is no processing to keep up and no state to compare.
             && job.is_created()
-            && current.phase.is_healthy();
-        Ok(is_suited && nodes::dispatcher_without(self.view, Capability::STANDBY)?.is_none())
+            // A job that has never been healthy is not worth protecting, and the upgrade may be its fix.
+            && current.phase.is_healthy()
+            // Any dispatcher may take the next step, and an older one would neither release nor cancel a held job.
+            && nodes::dispatcher_without(self.view, Capability::STANDBY)?.is_none())
     }
 
+    /// Admits the next job as a held job, or as a check if it cannot run beside the current one, or declines both.
     fn admit_next(&self, live: &View, current: &CurrentJob, running: &Job) -> Result<JobDecision, Rejection> {
         let mut request = self.held_admission(Some((&current.job, running)))?;
         let port =
@@ -128,7 +140,7 @@ impl Situation<'_> {
 
     fn why_not_beside(&self, live: &View, request: &Admission) -> Result<Option<LateStart>, Rejection> {
         let (id, job) = (&request.job, new_job(self.view, request)?);
-        // A job that replaces itself releases no capacity.
+        // Naming the new job as the replaced one makes every live job keep its capacity, including the current job.
         Ok(why_unplaceable(live, (id, &job), Some(id), self.tick.now_ms)?.map(LateStart::Placement))
     }
 
@@ -150,7 +162,8 @@ impl Situation<'_> {
             && self.fits_soon(live, check)?)
     }
 
-    /// A job that is held back either ends or takes the place of another.
+    /// True if the check fits now, or if it fits on idle nodes and some held job or check occupies capacity. Capacity is
+    /// then released soon: that job either ends, or its predecessor does.
     fn fits_soon(&self, live: &View, check: &Admission) -> Result<bool, Rejection> {
         if self.why_not_beside(live, check)?.is_none() {
             return Ok(true);
@@ -163,7 +176,7 @@ impl Situation<'_> {
             }))
     }
 
-    /// True while a next job that was given up may still hold capacity.
+    /// True while a cancelled next job may still occupy capacity, for at most [`END_WITHIN_MS`].
     fn has_ending_next(&self, live: &View, current: &CurrentJob) -> Result<bool, Rejection> {
         let later =
             self.record.generations.iter().filter(|generation| generation.number > current.generation);

@@ -28,6 +28,11 @@ impl JobRole {
         !matches!(self, Self::Process | Self::SessionJob)
     }
 
+    /// True for a TaskManager or a standby JobManager. Such a job serves another job's application, and has no run.
+    pub fn is_auxiliary(&self) -> bool {
+        matches!(self, Self::TaskManager | Self::Standby(_))
+    }
+
     /// True for a JobManager that may not start its job.
     pub fn holds_job_back(&self) -> bool {
         matches!(self, Self::HeldJob | Self::Check)
@@ -80,6 +85,6 @@ impl Job {
 
     /// True if the job runs a TaskManager of an application, or its standby JobManager. Neither has a run.
     pub fn is_task_manager(&self) -> bool {
-        matches!(self.role(), JobRole::TaskManager | JobRole::Standby(_))
+        self.role().is_auxiliary()
     }
 }

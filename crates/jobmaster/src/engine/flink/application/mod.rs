@@ -79,8 +79,9 @@ enum Kind {
 }
 
 impl Kind {
+    /// A standby JobManager is launched from its application's job, so `job` never has [`JobRole::Standby`].
     fn of(job: &Job) -> Self {
-        if job.is_task_manager() { Self::TaskManager } else { Self::JobManager }
+        if job.role() == JobRole::TaskManager { Self::TaskManager } else { Self::JobManager }
     }
 
     fn script(self, home: &Path) -> PathBuf {
@@ -324,7 +325,7 @@ impl Start<'_> {
         all.extend(graph::settings(self.job, self.dir, &node.installations.state_dir));
         all.extend(self.private_dir_settings(node)?);
         let is_chosen = all.contains_key(attached::KEY) || installation.contains_key(attached::KEY);
-        if !is_chosen && !self.job.is_task_manager() && self.needs_job_result(own_home)? {
+        if !is_chosen && self.job.role() != JobRole::TaskManager && self.needs_job_result(own_home)? {
             all.insert(attached::KEY.into(), "true".into());
         }
         if self.job.role() == JobRole::Check {

@@ -7,7 +7,7 @@
 use std::collections::BTreeMap;
 use std::path::{Path, PathBuf};
 
-use records::record::Job;
+use records::record::{Job, JobRole};
 use tls_kit::{ApplicationCredential, JAVA_STORE_PASSWORD};
 
 use super::{ApplicationHost, Member, ports, store_ca};
@@ -129,12 +129,12 @@ pub(super) fn stated_savepoint_dir(job: &Job) -> Option<&str> {
 /// Returns the settings that give a process the memory and the slots of its job.
 pub(super) fn size(job: &Job) -> Vec<Setting> {
     let memory = format!("{} b", job.demand().memory_bytes);
-    match job.is_task_manager() {
-        true => vec![
+    match job.role() {
+        JobRole::TaskManager => vec![
             ("taskmanager.memory.process.size".into(), memory),
             ("taskmanager.numberOfTaskSlots".into(), job.spec.parallelism.to_string()),
         ],
-        false => vec![("jobmanager.memory.process.size".into(), memory)],
+        _ => vec![("jobmanager.memory.process.size".into(), memory)],
     }
 }
 

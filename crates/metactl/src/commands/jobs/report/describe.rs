@@ -47,7 +47,7 @@ pub async fn describe(globals: &Globals, id: &JobId, name: &TriggerId) -> Comman
             }
             None => (None, None),
         };
-    let script = match report.job.as_ref().filter(|job| !job.job.is_task_manager()) {
+    let script = match report.job.as_ref().filter(|job| !job.job.role().is_auxiliary()) {
         Some(job) => globals.client().script(&job.job.spec).await,
         None => None,
     };
