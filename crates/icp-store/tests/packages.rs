@@ -47,7 +47,6 @@ fn an_operation_cannot_publish_two_contents() {
     assert_eq!(store.installed("lib", "1.0.0").unwrap().unwrap().manifest, first);
 }
 
-/// D3.
 #[test]
 fn nested_directories_are_kept_and_the_tree_is_read_only() {
     let dir = tempfile::tempdir().unwrap();
@@ -290,7 +289,6 @@ async fn wrong_bytes_go_to_the_next_source_and_are_never_published() {
     assert_eq!(liar.asked.load(Ordering::SeqCst), 2, "once a fetch: then it is not asked again");
 }
 
-/// D1, of the store.
 #[tokio::test]
 async fn twenty_users_make_one_download() {
     let source = source();

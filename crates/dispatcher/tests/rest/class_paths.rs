@@ -93,10 +93,10 @@ async fn one_missing_package_refuses_the_run_and_nothing_is_pinned() {
     cluster.stop().await;
 }
 
-/// D6: a name is used as a directory without being looked at. What is no name is refused with 400 by every route that
-/// takes one; names are compared exactly, and one that differs from another only in case cannot be created.
+/// A package's name becomes a directory name, so every route rejects an invalid one with 400. Names are compared exactly,
+/// and one that differs from another only in case cannot be created.
 #[tokio::test]
-async fn d6_names_that_can_be_none_are_refused_by_every_route() {
+async fn every_route_rejects_invalid_names() {
     let cluster = Cluster::start(1).await;
     cluster.node("n1", 4).await;
     let long = "x".repeat(300);

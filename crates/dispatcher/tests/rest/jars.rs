@@ -58,7 +58,7 @@ async fn an_upload_to_a_frozen_node_ends_with_its_registration() {
     cluster.stop().await;
 }
 
-/// C7: a JAR is usable from every dispatcher, also after the one that took it is gone.
+/// The JAR stays usable after the dispatcher that received it has stopped.
 #[tokio::test]
 async fn a_jar_is_usable_from_every_dispatcher() {
     let cluster = Cluster::start(2).await;
@@ -75,7 +75,7 @@ async fn a_jar_is_usable_from_every_dispatcher() {
     cluster.stop().await;
 }
 
-/// C7: somebody's cleaner takes the spool directory away under the server.
+/// A cleaner of temporary files deletes the spool directory while the server runs.
 #[tokio::test]
 async fn uploads_go_on_when_the_spool_directory_is_gone() {
     let cluster = Cluster::start(1).await;

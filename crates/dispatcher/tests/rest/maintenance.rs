@@ -256,9 +256,9 @@ async fn a_create_and_an_upload_say_when_one_node_alone_holds_the_bytes() {
     cluster.stop().await;
 }
 
-/// D6, its last line: names are compared exactly, and two that differ in case only exclude each other.
+/// Names are compared exactly, but two that differ only in case cannot both exist.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn d6_a_name_that_differs_in_case_is_another_one_and_refused() {
+async fn a_name_that_differs_only_in_case_is_rejected() {
     let (cluster, dir) = cluster(1).await;
     let n1 = real_node(&cluster, dir.path(), "n1").await;
     create(&cluster, "").await;

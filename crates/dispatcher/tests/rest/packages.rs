@@ -94,7 +94,6 @@ async fn a_register_goes_to_a_node_and_its_rows_come_back() {
     cluster.stop().await;
 }
 
-/// C1: one job id, two requests at once.
 #[tokio::test]
 async fn a_job_id_runs_once_however_close_two_requests_are() {
     let cluster = Cluster::start(2).await;

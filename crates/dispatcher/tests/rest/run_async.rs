@@ -285,7 +285,7 @@ async fn a_failing_main_is_a_failure_cause() {
     cluster.stop().await;
 }
 
-/// C13: DELETE while in progress kills, 404 afterwards, the id stays taken.
+/// DELETE kills a run in progress. Afterwards GET returns 404, and the trigger id cannot be used again.
 #[tokio::test]
 async fn a_deleted_run_is_killed_and_cannot_be_revived() {
     let cluster = Cluster::start(2).await;

@@ -1,4 +1,4 @@
-//! Faults that users of such systems reported in public, as cases. `D1` and the like are their numbers.
+//! Tests for faults that users of similar systems have reported in public.
 
 use std::collections::BTreeMap;
 use std::os::unix::fs::PermissionsExt;
@@ -23,10 +23,9 @@ async fn drain(cluster: &Cluster, node: &str) {
         .unwrap();
 }
 
-/// D1: several jobs at once need a package that is not here. Twenty jobs start on a node that does not have their
-/// package: one transfer, all succeed.
+/// Twenty jobs start at once on a node that lacks their package. The node fetches it once, and all jobs succeed.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn d1_twenty_jobs_make_one_transfer() {
+async fn twenty_jobs_make_one_transfer() {
     let cluster = Cluster::new().await;
     let a = cluster.node("a").await;
     let program = deploy(&cluster, &a, "app", "copies=1").await;
@@ -56,10 +55,9 @@ fn tree(node: &TestNode, name: &str) -> BTreeMap<String, Vec<u8>> {
         .collect()
 }
 
-/// D3: nested directories are lost. The same tree lies on every node, with equal lists of files and checksums, also on
-/// one that fetched it later.
+/// Every node has the same tree, with equal files and checksums, including a node that fetched the package later.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn d3_nested_directories_arrive_as_they_were_sent() {
+async fn nested_directories_arrive_as_they_were_sent() {
     let cluster = Cluster::new().await;
     let mut nodes = vec![cluster.node("a").await, cluster.node("b").await];
     let files: [(&str, &[u8]); 3] =
@@ -150,9 +148,8 @@ async fn others_run_while_every_copy_of_one_package_is_lost() {
     b.stop().await;
 }
 
-/// D5: a class that cannot be loaded brings the node down. The job fails with what the JVM said, the node lives on
-/// under the same registration. A copy that is damaged on disk stays until a check: nobody runs on it from then on, and
-/// it is replaced by a verified one from another node.
+/// A class that cannot be loaded fails the job with the JVM's message, and the node keeps its registration. Once a
+/// verification finds a damaged copy, no job starts on it, and a verified copy from another node replaces it.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn d5_a_corrupt_jar_fails_the_job_and_the_node_lives() {
     let cluster = Cluster::new().await;

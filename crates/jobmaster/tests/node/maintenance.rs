@@ -199,7 +199,6 @@ async fn a_damaged_copy_is_replaced_only_when_nothing_runs_on_it() {
     assert_eq!(verify(node, &program, false).await["rows"], json!([]));
 }
 
-/// D1, with pulls.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn twenty_pulls_of_one_package_make_one_transfer() {
     let cluster = Cluster::new().await;

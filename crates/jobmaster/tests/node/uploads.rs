@@ -304,7 +304,7 @@ async fn a_repeated_request_resumes_a_create_whose_targets_lost_their_source() {
     assert!(b.has(&client.unit, "app.jar") && c.has(&client.unit, "app.jar"));
 }
 
-/// T2': the node that has the whole package finishes what its lost coordinator began.
+/// The node that has the whole package finishes what its lost coordinator began.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn a_create_of_a_lost_coordinator_is_finished_by_a_node_that_has_it() {
     let cluster = Cluster::new().await;

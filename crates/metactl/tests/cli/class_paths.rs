@@ -28,9 +28,9 @@ async fn a_run_takes_several_packages_and_shows_which_they_were() {
     end(site, nodes).await;
 }
 
-/// D6, at the operator's end: a bad name is usage, a name that differs in case only is a conflict, and is not found.
+/// An invalid name is a usage error. A name that differs only in case conflicts when created, and is not found when read.
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
-async fn d6_names_that_can_be_none_are_usage_errors() {
+async fn invalid_names_are_usage_errors() {
     let (site, nodes) = with_lib().await;
     let long = "x".repeat(300);
     for name in ["..", "a/b", "con", long.as_str(), ".", "-a"] {

@@ -76,7 +76,7 @@ async fn what_is_empty_is_the_same_as_what_is_absent() {
     cluster.stop().await;
 }
 
-/// T6: what was stated is compared, before defaults, and by an id or a digest that outlive the JAR.
+/// A retry is compared as it was stated, before defaults apply, and by an id or a digest that outlives the JAR.
 #[tokio::test]
 async fn a_retry_is_equal_though_the_jar_is_deleted_and_the_defaults_are_others() {
     let mut cluster = Cluster::start(1).await;

@@ -85,7 +85,7 @@ async fn refuses_connections(cluster: &Cluster) {
     cluster.until(|| async { TcpStream::connect(address).await.is_err().then_some(()) }).await;
 }
 
-/// O3: a run whose POST was under way is taken under the registration it came under, and another dispatcher goes on.
+/// A stopping dispatcher admits a POST that is in flight under its current registration, and another one adopts the run.
 #[tokio::test]
 async fn a_request_that_came_before_is_answered_and_its_run_goes_on_elsewhere() {
     let (cluster, first) = two().await;
@@ -146,7 +146,7 @@ async fn what_comes_too_late_is_sent_elsewhere() {
     cluster.stop().await;
 }
 
-/// C9: the run of a stopping dispatcher is somebody's at once, not when a lease has run out, and its end is told.
+/// Another dispatcher adopts a stopping dispatcher's run without waiting for the lease to expire, and reports its result.
 #[tokio::test]
 async fn its_runs_are_adopted_at_once_and_their_end_is_found() {
     let (cluster, first) = two().await;
