@@ -1,32 +1,33 @@
-//! The known bugs of the domain are caught by the workload already on a store without Raft.
+//! Tests that the workload catches the bugs injected into the planners, on a single state machine without Raft.
 
 use meta_types::controls::{Control, passed, set};
 use raft_tests::workload::testing::{check, run};
 
-/// Virtual seconds of storm.
-const STORM_S: u64 = 20;
+/// Length of the fault phase, in virtual seconds.
+const FAULT_SECONDS: u64 = 20;
 
-/// The first seed from `first` on that shows the bug, and what it showed.
-fn caught(control: Control, first: u64, within: u64) -> Option<(u64, Vec<String>)> {
-    (first..first + within).find_map(|seed| {
+/// Tries `seeds` seeds from `first` on, and returns the first that catches the bug, with its violations.
+fn caught(control: Control, first: u64, seeds: u64) -> Option<(u64, Vec<String>)> {
+    (first..first + seeds).find_map(|seed| {
         set(Some(control));
-        let seen = run(seed, STORM_S);
-        let was_passed = passed() > 0;
+        let seen = run(seed, FAULT_SECONDS);
+        let was_triggered = passed() > 0;
         set(None);
-        let found = check(&seen);
-        (was_passed && !found.is_empty()).then_some((seed, found))
+        let violations = check(&seen);
+        (was_triggered && !violations.is_empty()).then_some((seed, violations))
     })
 }
 
 #[test]
-fn campaign_the_bugs_of_the_domain_are_caught_in_a_few_seeds() {
-    // One test: the switch is of the process.
+fn campaign_injected_planner_bugs_are_caught_within_a_few_seeds() {
+    // An injected bug affects the whole process, so a single test tries them in turn.
     let controls = [(Control::TriggerOutsideTxn, 4), (Control::ReadyWithoutGuard, 8)];
-    for (control, within) in controls.into_iter().take(testkit::campaign_size(1, controls.len())) {
+    for (control, seeds) in controls.into_iter().take(testkit::campaign_size(1, controls.len())) {
         for first in testkit::campaign_size(vec![2], vec![1, 100]) {
-            let caught = caught(control, first, within);
-            let (seed, found) = caught.unwrap_or_else(|| panic!("{control}: not in {within} seeds"));
-            println!("{control}: seed {seed}: {}", found[0]);
+            let caught = caught(control, first, seeds);
+            let (seed, violations) =
+                caught.unwrap_or_else(|| panic!("{control}: not caught in {seeds} seeds"));
+            println!("{control}: seed {seed}: {}", violations[0]);
         }
     }
 }

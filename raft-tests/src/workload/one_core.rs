@@ -1,6 +1,5 @@
-//! A store without Raft: the real state machine behind `Kv`, with the log that the checkers want, and a network
-//! that takes its time and loses requests and answers as the seed says. What the workload's own tests run on, and
-//! what shows in seconds whether a bug of the domain is caught.
+//! Implements `Kv` on a single state machine, without Raft, and keeps its log for the checkers. A seeded network model
+//! delays and loses requests and responses. The workload's tests run on it, and catch a planner's bug within seconds.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -24,24 +23,24 @@ use crate::history::Clock;
 
 const ORIGIN: Origin = Origin { member: 1, boot: 1 };
 const TERM: u64 = 1;
-/// How often leases are looked at.
-const LEASE_DUTY: Duration = Duration::from_millis(250);
-/// Way of a request, and of an answer.
-const WAY: (Duration, Duration) = (Duration::from_micros(200), Duration::from_millis(6));
-/// How late a late request is.
-const LATE: Duration = Duration::from_millis(900);
-/// What a client waits for an answer that is lost.
-const DEADLINE: Duration = Duration::from_secs(2);
-/// So many states a stale read may come from.
-const STALE: usize = 30;
-/// Revisions a watch reads at a time.
-const STEP: usize = 64;
+/// Interval between two checks for expired leases.
+const LEASE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
+/// Minimum and maximum one-way latency.
+const LATENCY: (Duration, Duration) = (Duration::from_micros(200), Duration::from_millis(6));
+/// Delay of a late request. It exceeds the client's timeout, so the write is applied after the client has given up.
+const LATE_DELAY: Duration = Duration::from_millis(900);
+/// How long a client waits for a response before it reports an unknown outcome.
+const CLIENT_TIMEOUT: Duration = Duration::from_millis(500);
+/// A serializable read is served from one of this many most recent states.
+const RECENT_STATES: usize = 30;
+/// Maximum number of revisions in one watch batch.
+const WATCH_BATCH: usize = 64;
 
-/// The store. Clones share it.
+/// A store of one state machine. Clones share the state.
 #[derive(Clone)]
 pub struct OneCore {
     state: Arc<Mutex<State>>,
-    /// Wakes watches in the order in which they wait; a `watch` channel would wake them in any.
+    /// Wakes watches in FIFO order. A `watch` channel would wake them in random order, which breaks determinism.
     written: Arc<Notify>,
     clock: Clock,
 }
@@ -51,62 +50,62 @@ struct State {
     log: Vec<LogEntry>,
     seq: u64,
     chance: Chance,
-    /// One request in so many meets with an accident.
-    accidents: usize,
-    stale: VecDeque<Snapshot>,
+    /// A fault is injected into one in this many writes, or into none if it is 0.
+    write_fault_one_in: usize,
+    recent: VecDeque<Snapshot>,
     records: Vec<records::View>,
 }
 
-/// What becomes of a write on its way.
-enum Way {
-    Through,
+/// What the network does with a write.
+enum Delivery {
+    Normal,
     NotSent,
     RequestLost,
-    AnswerLost,
+    ResponseLost,
     Late,
 }
 
 impl OneCore {
-    /// An empty store; one write in `accidents` goes wrong, none for 0.
-    pub fn new(clock: Clock, chance: Chance, accidents: usize) -> Self {
+    /// Creates an empty store that injects a fault into one in `write_fault_one_in` writes, or into none if that is 0.
+    pub fn new(clock: Clock, chance: Chance, write_fault_one_in: usize) -> Self {
         let core = Core::new();
-        let stale = VecDeque::from([core.snapshot()]);
-        let state = State { core, log: vec![], seq: 0, chance, accidents, stale, records: vec![] };
-        let one = Self { state: Arc::new(Mutex::new(state)), written: Arc::default(), clock };
-        let registered = one.apply(Command::RegisterOrigin);
+        let recent = VecDeque::from([core.snapshot()]);
+        let state = State { core, log: vec![], seq: 0, chance, write_fault_one_in, recent, records: vec![] };
+        let store = Self { state: Arc::new(Mutex::new(state)), written: Arc::default(), clock };
+        let registered = store.apply(Command::RegisterOrigin);
         debug_assert!(registered.is_ok(), "the first command of an origin registers it");
-        one
+        store
     }
 
-    /// Revokes what is due; never ends.
+    /// Advances lease time and expires leases, as a leader does. Never returns.
     pub async fn lease_duty(&self) {
         loop {
-            tokio::time::sleep(LEASE_DUTY).await;
-            let (any, ids) = {
+            tokio::time::sleep(LEASE_CHECK_INTERVAL).await;
+            let (has_leases, ids) = {
                 let core = &self.state.lock().core;
                 (!core.leases().is_empty(), core.due_leases(100))
             };
-            let command = match (any, ids.is_empty()) {
+            let command = match (has_leases, ids.is_empty()) {
                 (false, _) => continue,
                 (true, true) => Command::LeaseTick,
                 (true, false) => Command::LeaseExpire { term: TERM, ids },
             };
-            // Neither is ever refused.
+            // The state machine rejects neither command.
             let _ = self.apply(command);
         }
     }
 
-    /// The log so far.
+    /// Returns a copy of the committed log.
     pub fn log(&self) -> Vec<LogEntry> {
         self.state.lock().log.clone()
     }
 
-    /// The domain's records after each change of them.
+    /// Takes the views of the run, job and package records. There is one for each write that changed them.
     pub fn take_records(&self) -> Vec<records::View> {
         std::mem::take(&mut self.state.lock().records)
     }
 
-    /// The domain's records now.
+    /// Returns the current run, job and package records.
     pub fn records(&self) -> records::View {
         records_of(&self.state.lock().core)
     }
@@ -123,63 +122,64 @@ impl OneCore {
         let mut applied = state.core.apply(EntryPosition { index, term: TERM }, batch.clone());
         let at = Some(self.clock.now());
         state.log.push(LogEntry { index, term: TERM, at, batch: Some(batch) });
-        state.stale.push_back(state.core.snapshot());
-        if state.stale.len() > STALE {
-            state.stale.pop_front();
+        state.recent.push_back(state.core.snapshot());
+        if state.recent.len() > RECENT_STATES {
+            state.recent.pop_front();
         }
-        let of_domain = |event: &Event| event.kv.key.starts_with(b"/");
-        if applied.events().iter().any(|revision| revision.events.iter().any(of_domain)) {
+        let is_record = |event: &Event| event.kv.key.starts_with(b"/");
+        if applied.events().iter().any(|revision| revision.events.iter().any(is_record)) {
             state.records.push(records_of(&state.core));
         }
         self.written.notify_waiters();
-        let (_, outcome) = applied.outcomes.pop().ok_or_else(lost)?;
+        let (_, outcome) = applied.outcomes.pop().ok_or_else(unknown_outcome)?;
         outcome.result.map(|response| (outcome.revision, response)).map_err(rejected)
     }
 
-    fn way(&self, accidents: bool) -> (Duration, Way) {
-        let state = &mut *self.state.lock();
-        let time = state.chance.between(WAY.0, WAY.1);
-        if !accidents || state.accidents == 0 || !state.chance.one_in(state.accidents) {
-            return (time, Way::Through);
-        }
-        let way = match state.chance.below(5) {
-            0 => Way::NotSent,
-            1 => Way::RequestLost,
-            2 => Way::Late,
-            _ => Way::AnswerLost,
-        };
-        (time, way)
+    fn latency(&self) -> Duration {
+        self.state.lock().chance.between(LATENCY.0, LATENCY.1)
     }
 
-    async fn call(&self, command: Command) -> Result<(Revision, Response), KvError> {
-        let (time, way) = self.way(true);
-        tokio::time::sleep(time).await;
-        match way {
-            Way::NotSent => return Err(KvError::NotSent("no leader".into())),
-            Way::RequestLost => {}
-            Way::AnswerLost => drop(self.apply(command)),
-            Way::Late => {
-                let one = self.clone();
-                // Nobody waits for it.
+    fn draw_delivery(&self) -> Delivery {
+        let state = &mut *self.state.lock();
+        if state.write_fault_one_in == 0 || !state.chance.one_in(state.write_fault_one_in) {
+            return Delivery::Normal;
+        }
+        match state.chance.below(5) {
+            0 => Delivery::NotSent,
+            1 => Delivery::RequestLost,
+            2 => Delivery::Late,
+            _ => Delivery::ResponseLost,
+        }
+    }
+
+    async fn write(&self, command: Command) -> Result<(Revision, Response), KvError> {
+        let latency = self.latency();
+        let delivery = self.draw_delivery();
+        tokio::time::sleep(latency).await;
+        match delivery {
+            Delivery::NotSent => return Err(KvError::NotSent("no leader".into())),
+            Delivery::RequestLost => {}
+            Delivery::ResponseLost => drop(self.apply(command)),
+            Delivery::Late => {
+                let store = self.clone();
                 drop(tokio::spawn(async move {
-                    tokio::time::sleep(LATE).await;
-                    // Nobody hears of what came of it.
-                    let _ = one.apply(command);
+                    tokio::time::sleep(LATE_DELAY).await;
+                    // The client has timed out, so the outcome is discarded.
+                    let _ = store.apply(command);
                 }));
             }
-            Way::Through => {
-                let answer = self.apply(command);
-                tokio::time::sleep(self.way(false).0).await;
-                return answer;
+            Delivery::Normal => {
+                let response = self.apply(command);
+                tokio::time::sleep(self.latency()).await;
+                return response;
             }
         }
-        // A late one goes out after its client gave up: then it is not known either.
-        tokio::time::sleep(DEADLINE / 4).await;
-        Err(lost())
+        tokio::time::sleep(CLIENT_TIMEOUT).await;
+        Err(unknown_outcome())
     }
 
     /// Waits until the revision is written.
-    async fn reached(&self, revision: Revision) {
+    async fn wait_for_revision(&self, revision: Revision) {
         loop {
             let mut written = std::pin::pin!(self.written.notified());
             written.as_mut().enable();
@@ -191,10 +191,10 @@ impl OneCore {
     }
 
     async fn read<T>(&self, read: impl FnOnce(&Core) -> T) -> T {
-        tokio::time::sleep(self.way(false).0).await;
-        let answer = read(&self.state.lock().core);
-        tokio::time::sleep(self.way(false).0).await;
-        answer
+        tokio::time::sleep(self.latency()).await;
+        let response = read(&self.state.lock().core);
+        tokio::time::sleep(self.latency()).await;
+        response
     }
 }
 
@@ -208,13 +208,13 @@ fn records_of(core: &Core) -> records::View {
     meta_client::Snapshot::new(core.revision(), ranges, kvs).into()
 }
 
-fn lost() -> KvError {
+fn unknown_outcome() -> KvError {
     KvError::Unknown("no answer came".into())
 }
 
-/// A refusal as a client of the network sees it.
-fn rejected(refusal: Rejection) -> KvError {
-    match classify(&refusal_to_status(&refusal)) {
+/// Converts a rejection into the error that a gRPC client would get.
+fn rejected(rejection: Rejection) -> KvError {
+    match classify(&refusal_to_status(&rejection)) {
         ErrorClass::Rejected { code, message } => KvError::Rejected { code, message },
         ErrorClass::Compacted { compact_revision } => KvError::Compacted { compact_revision },
         ErrorClass::NotSent(message) => KvError::NotSent(message),
@@ -226,11 +226,11 @@ fn rejected(refusal: Rejection) -> KvError {
 impl Kv for OneCore {
     async fn range(&self, request: RangeRequest) -> Result<Revisioned<RangeReply>, KvError> {
         if request.serializable {
-            tokio::time::sleep(self.way(false).0).await;
+            tokio::time::sleep(self.latency()).await;
             let snapshot = {
                 let state = &mut *self.state.lock();
-                let at = state.chance.below(state.stale.len());
-                state.stale[at].clone()
+                let index = state.chance.below(state.recent.len());
+                state.recent[index].clone()
             };
             let value = snapshot.range(&request).map_err(rejected)?;
             return Ok(Revisioned { revision: snapshot.revision(), value });
@@ -240,9 +240,9 @@ impl Kv for OneCore {
     }
 
     async fn put(&self, request: PutRequest) -> Result<Revisioned<PutReply>, KvError> {
-        match self.call(Command::Put(request)).await? {
+        match self.write(Command::Put(request)).await? {
             (revision, Response::Put(value)) => Ok(Revisioned { revision, value }),
-            _ => Err(lost()),
+            _ => Err(unknown_outcome()),
         }
     }
 
@@ -250,9 +250,9 @@ impl Kv for OneCore {
         &self,
         request: DeleteRangeRequest,
     ) -> Result<Revisioned<DeleteRangeReply>, KvError> {
-        match self.call(Command::DeleteRange(request)).await? {
+        match self.write(Command::DeleteRange(request)).await? {
             (revision, Response::DeleteRange(value)) => Ok(Revisioned { revision, value }),
-            _ => Err(lost()),
+            _ => Err(unknown_outcome()),
         }
     }
 
@@ -261,14 +261,14 @@ impl Kv for OneCore {
             let (revision, reply) = self.read(|core| (core.revision(), core.read_txn(&txn))).await;
             return Ok(Revisioned { revision, value: reply.map_err(rejected)? });
         }
-        match self.call(Command::Txn(txn)).await? {
+        match self.write(Command::Txn(txn)).await? {
             (revision, Response::Txn(value)) => Ok(Revisioned { revision, value }),
-            _ => Err(lost()),
+            _ => Err(unknown_outcome()),
         }
     }
 
     async fn compact(&self, revision: Revision) -> Result<(), KvError> {
-        self.call(Command::Compact(revision)).await.map(drop)
+        self.write(Command::Compact(revision)).await.map(drop)
     }
 
     async fn lease_grant(&self, id: LeaseId, ttl: Duration) -> Result<LeaseGranted, KvError> {
@@ -276,81 +276,86 @@ impl Kv for OneCore {
             0 => ((self.state.lock().chance.bits() as i64).unsigned_abs() >> 1).max(1) as LeaseId,
             chosen => chosen,
         };
-        match self.call(Command::LeaseGrant { id, ttl: ttl.as_secs() as i64 }).await? {
+        match self.write(Command::LeaseGrant { id, ttl: ttl.as_secs() as i64 }).await? {
             (_, Response::LeaseGrant { id, ttl }) => {
                 Ok(LeaseGranted { id, ttl: Duration::from_secs(ttl.unsigned_abs()) })
             }
-            _ => Err(lost()),
+            _ => Err(unknown_outcome()),
         }
     }
 
     async fn lease_keep_alive(&self, id: LeaseId) -> Result<Option<Duration>, KvError> {
-        match self.call(Command::LeaseKeepAlive { ids: vec![id] }).await? {
+        match self.write(Command::LeaseKeepAlive { ids: vec![id] }).await? {
             (_, Response::LeaseKeepAlive { ttls }) => {
                 let ttl = ttls.first().copied().unwrap_or(0);
                 Ok((ttl > 0).then(|| Duration::from_secs(ttl.unsigned_abs())))
             }
-            _ => Err(lost()),
+            _ => Err(unknown_outcome()),
         }
     }
 
     async fn lease_revoke(&self, id: LeaseId) -> Result<(), KvError> {
-        self.call(Command::LeaseRevoke { id }).await.map(drop)
+        self.write(Command::LeaseRevoke { id }).await.map(drop)
     }
 
     async fn lease_time_to_live(&self, id: LeaseId) -> Result<Option<Duration>, KvError> {
-        // Whole seconds, as etcd answers.
+        // etcd reports whole seconds.
         let left = |core: &Core| core.lease(id).map(|lease| Duration::from_secs(lease.remaining_ms / 1000));
         Ok(self.read(left).await)
     }
 
     async fn watch(&self, request: WatchRequest) -> Result<Watcher, KvError> {
-        tokio::time::sleep(self.way(false).0).await;
+        tokio::time::sleep(self.latency()).await;
         let created_at = self.state.lock().core.revision();
         let from = if request.start_revision > 0 { request.start_revision } else { created_at + 1 };
         let progress = Progress::default();
-        let follow =
-            Follow { one: self.clone(), request, next: from, progress: progress.clone(), ended: false };
-        let batches = stream::unfold(follow, Follow::step).boxed();
+        let watch = WatchStream {
+            store: self.clone(),
+            request,
+            next: from,
+            progress: progress.clone(),
+            ended: false,
+        };
+        let batches = stream::unfold(watch, WatchStream::next_batch).boxed();
         Ok(Watcher { created_at, batches, progress })
     }
 }
 
-/// A watch.
-struct Follow {
-    one: OneCore,
+/// The state of one watch stream.
+struct WatchStream {
+    store: OneCore,
     request: WatchRequest,
     next: Revision,
     progress: Progress,
     ended: bool,
 }
 
-impl Follow {
-    async fn step(mut self) -> Option<(Result<WatchBatch, KvError>, Self)> {
+impl WatchStream {
+    async fn next_batch(mut self) -> Option<(Result<WatchBatch, KvError>, Self)> {
         while !self.ended {
             tokio::select! {
                 biased;
-                () = self.one.reached(self.next) => {}
+                () = self.store.wait_for_revision(self.next) => {}
                 () = self.progress.asked() => {
-                    let revision = self.one.state.lock().core.revision();
+                    let revision = self.store.state.lock().core.revision();
                     if revision < self.next {
                         return Some((Ok(WatchBatch { revision, events: Vec::new() }), self));
                     }
                 }
             }
-            tokio::time::sleep(self.one.way(false).0).await;
-            let history = self.one.state.lock().core.history(self.next, STEP);
+            tokio::time::sleep(self.store.latency()).await;
+            let history = self.store.state.lock().core.history(self.next, WATCH_BATCH);
             match history {
-                Err(refusal) => {
+                Err(rejection) => {
                     self.ended = true;
-                    return Some((Err(rejected(refusal)), self));
+                    return Some((Err(rejected(rejection)), self));
                 }
                 Ok(revisions) => {
                     let Some(last) = revisions.last().map(|revision| revision.revision) else { continue };
                     self.next = last + 1;
                     let events = revisions.iter().flat_map(|revision| revision.events.iter());
                     let wanted = events.filter(|event| self.request.range.contains(&event.kv.key));
-                    let events: Vec<Event> = wanted.map(|event| self.shown(event)).collect();
+                    let events: Vec<Event> = wanted.map(|event| self.as_requested(event)).collect();
                     if !events.is_empty() {
                         return Some((Ok(WatchBatch { revision: last, events }), self));
                     }
@@ -360,7 +365,7 @@ impl Follow {
         None
     }
 
-    fn shown(&self, event: &Event) -> Event {
+    fn as_requested(&self, event: &Event) -> Event {
         Event { prev: event.prev.clone().filter(|_| self.request.prev_kv), ..event.clone() }
     }
 }

@@ -2,7 +2,7 @@
 
 use std::process::Command;
 
-/// The report of a seed, run in a process of its own.
+/// Runs a seed in its own process, and returns its report.
 fn report(seed: u64) -> serde_json::Value {
     let output = Command::new(env!("CARGO_BIN_EXE_prove")).arg(seed.to_string()).output().unwrap();
     let text = String::from_utf8(output.stdout).unwrap();
@@ -11,7 +11,7 @@ fn report(seed: u64) -> serde_json::Value {
 }
 
 #[test]
-fn campaign_the_same_seed_goes_the_same_way_and_another_seed_another() {
+fn campaign_the_same_seed_gives_the_same_trace_and_another_seed_a_different_one() {
     // The quick seeds have three replicas and short plans. The repeated seed also has packages, runs and jobs.
     let seeds = testkit::campaign_size([26, 26, 138], [12, 12, 13]);
     let runs = seeds.map(|seed| std::thread::spawn(move || report(seed)));

@@ -1,11 +1,11 @@
-//! The workload on a store of one replica without Raft: its histories are accepted by the checkers, the same seed
-//! does the same, and every kind of call happens.
+//! Runs the workload on a single state machine, without Raft. The checkers must accept its histories, a seed must be
+//! deterministic, and every kind of operation must occur.
 
 use std::collections::BTreeMap;
 
 use raft_tests::workload::testing::{Seen, check, run};
 
-/// What has to have happened, somewhere in a few seeds, for the workload to be worth anything.
+/// The coverage counters that at least one seed must increment.
 const EXPECTED: &[&str] = &[
     "put",
     "delete",
@@ -94,59 +94,59 @@ const EXPECTED: &[&str] = &[
     "plan met a conflict",
 ];
 
-/// Virtual seconds of storm.
-const STORM_S: u64 = 15;
+/// Length of the fault phase, in virtual seconds.
+const FAULT_SECONDS: u64 = 15;
 
-/// Seeds that are always judged.
-const JUDGED: u64 = 6;
+/// This many seeds are checked even if fewer already cover everything.
+const MIN_SEEDS: u64 = 6;
 
-/// Seeds in which every kind must have happened: some are rare, and whether six seeds have them hangs on chance.
-const SEEDS: u64 = 20;
+/// Coverage must be complete after this many seeds. Some operations are too rare to occur in every six.
+const MAX_SEEDS: u64 = 20;
 
-fn good(seed: u64, seen: &Seen) {
-    let found = check(seen);
-    assert!(found.is_empty(), "seed {seed}: {found:#?}");
-    assert!(seen.unsettled.is_empty(), "seed {seed}: still going on: {:#?}", seen.unsettled);
+fn assert_no_violations(seed: u64, seen: &Seen) {
+    let violations = check(seen);
+    assert!(violations.is_empty(), "seed {seed}: {violations:#?}");
+    assert!(seen.unsettled.is_empty(), "seed {seed}: still in progress: {:#?}", seen.unsettled);
 }
 
 #[test]
-fn campaign_its_histories_are_accepted_and_every_kind_of_call_happens() {
+fn campaign_histories_are_accepted_and_every_kind_of_operation_occurs() {
     let mut counts: BTreeMap<&str, u64> = BTreeMap::new();
-    // `WORKLOAD_SEED=N` runs that one alone; the small campaign is seed 1 alone.
-    let alone = std::env::var("WORKLOAD_SEED").ok().and_then(|seed| seed.parse().ok());
-    let alone = alone.or(testkit::campaign_size(Some(1), None));
+    // `WORKLOAD_SEED=N` runs only that seed. The quick campaign runs only seed 1.
+    let only_seed = std::env::var("WORKLOAD_SEED").ok().and_then(|seed| seed.parse().ok());
+    let only_seed = only_seed.or(testkit::campaign_size(Some(1), None));
     let mut missing: Vec<_> = EXPECTED.to_vec();
-    for seed in alone.map_or(1..SEEDS + 1, |seed| seed..seed + 1) {
-        if seed > JUDGED && missing.is_empty() {
+    for seed in only_seed.map_or(1..MAX_SEEDS + 1, |seed| seed..seed + 1) {
+        if seed > MIN_SEEDS && missing.is_empty() {
             break;
         }
         let start = std::time::Instant::now();
-        let seen = run(seed, STORM_S);
+        let seen = run(seed, FAULT_SECONDS);
         println!("seed {seed}: {} calls in {:?}", seen.history.operations.len(), start.elapsed());
-        good(seed, &seen);
-        println!("seed {seed}: judged after {:?}", start.elapsed());
-        for (what, count) in &seen.counts {
-            *counts.entry(what).or_default() += count;
+        assert_no_violations(seed, &seen);
+        println!("seed {seed}: checked after {:?}", start.elapsed());
+        for (counter, count) in &seen.counts {
+            *counts.entry(counter).or_default() += count;
         }
-        missing.retain(|what| !counts.contains_key(what));
+        missing.retain(|counter| !counts.contains_key(counter));
     }
-    assert!(alone.is_some() || missing.is_empty(), "never happened: {missing:?} of {counts:#?}");
+    assert!(only_seed.is_some() || missing.is_empty(), "never happened: {missing:?} of {counts:#?}");
 }
 
 #[test]
-fn a_seed_does_the_same_twice() {
-    let (one, two) = (run(7, 8), run(7, 8));
-    for (at, (left, right)) in one.history.operations.iter().zip(&two.history.operations).enumerate() {
-        assert_eq!(left, right, "call {at}");
+fn the_same_seed_gives_the_same_history() {
+    let (first, second) = (run(7, 8), run(7, 8));
+    for (i, (left, right)) in first.history.operations.iter().zip(&second.history.operations).enumerate() {
+        assert_eq!(left, right, "call {i}");
     }
-    assert_eq!(one.history.operations.len(), two.history.operations.len());
-    assert_eq!((&one.history.runs, &one.history.jobs), (&two.history.runs, &two.history.jobs));
-    assert_eq!(one.history.packages, two.history.packages);
-    for (at, (left, right)) in one.history.watches.iter().zip(&two.history.watches).enumerate() {
-        assert!(format!("{left:?}") == format!("{right:?}"), "watch {at}");
+    assert_eq!(first.history.operations.len(), second.history.operations.len());
+    assert_eq!((&first.history.runs, &first.history.jobs), (&second.history.runs, &second.history.jobs));
+    assert_eq!(first.history.packages, second.history.packages);
+    for (i, (left, right)) in first.history.watches.iter().zip(&second.history.watches).enumerate() {
+        assert!(format!("{left:?}") == format!("{right:?}"), "watch {i}");
     }
-    assert_eq!(one.history.watches.len(), two.history.watches.len());
-    assert_eq!(one.counts, two.counts);
+    assert_eq!(first.history.watches.len(), second.history.watches.len());
+    assert_eq!(first.counts, second.counts);
     let other = run(8, 8);
-    assert!(one.history.operations != other.history.operations, "another seed does other things");
+    assert!(first.history.operations != other.history.operations, "two seeds gave the same history");
 }

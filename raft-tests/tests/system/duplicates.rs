@@ -41,7 +41,7 @@ async fn campaign_duplicate_submissions_create_one_job_under_kills() {
     let dispatchers = [cluster.rest(0), cluster.rest(1)];
     let admin = cluster.context().parent().unwrap();
     let replicas: Vec<_> =
-        cluster.endpoints.iter().map(|it| Rest::secured(&cluster.url(it), admin, None)).collect();
+        cluster.endpoints.iter().map(|endpoint| Rest::secured(&cluster.url(endpoint), admin, None)).collect();
     let kills = tokio::task::spawn_blocking(move || {
         for round in 0..rounds {
             let cluster = &mut world.cluster;

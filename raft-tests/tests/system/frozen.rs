@@ -1,5 +1,6 @@
-//! P5 with real processes: whoever is stopped, killed or cut off, the first child is dead before the second one starts,
-//! and what thaws later changes nothing any more. `FROZEN_ROUNDS=20 cargo test --test system frozen:: -- --nocapture`.
+//! Tests fencing (P5) while nodes and job guards are paused, killed or cut off. The first attempt must be dead before the
+//! second starts, and a former owner's writes must be rejected.
+//! For more rounds, run `FROZEN_ROUNDS=20 cargo test --test system frozen:: -- --nocapture`.
 
 use meta_client::{Commit, EtcdKv, EtcdOptions, commit};
 use meta_types::Revision;
@@ -14,21 +15,21 @@ use rustix::process::Signal;
 use testkit::{Rest, eventually_async};
 
 /// A job that runs until it is cancelled, on a cluster with two nodes.
-struct Scene {
+struct Scenario {
     world: JobCluster,
     rest: Rest,
     trigger: String,
     job: String,
 }
 
-impl Scene {
+impl Scenario {
     async fn start(class: &str) -> Self {
         let world = JobCluster::start(3, 1, 2, steady_leases);
         let jar = world.upload().await;
         let rest = world.cluster.rest(0);
-        let mut scene = Self { world, rest, trigger: String::new(), job: String::new() };
-        scene.submit(&jar, "first", class).await;
-        scene
+        let mut scenario = Self { world, rest, trigger: String::new(), job: String::new() };
+        scenario.submit(&jar, "first", class).await;
+        scenario
     }
 
     async fn submit(&mut self, jar: &str, trigger: &str, class: &str) {
@@ -41,7 +42,7 @@ impl Scene {
         self.trigger = trigger.to_owned();
         self.job = job_of(&self.rest, trigger).await;
         job_reaches(&self.rest, &self.job, "RUNNING").await;
-        self.started(1).await;
+        self.until_starts(1).await;
     }
 
     /// The node that owns the job.
@@ -57,7 +58,7 @@ impl Scene {
         self.world.starts_of(&self.job)
     }
 
-    async fn started(&self, times: usize) {
+    async fn until_starts(&self, times: usize) {
         eventually_async(RECOVERY, &format!("start {times} of main()"), || async {
             let starts = self.starts();
             if starts.len() == times { Ok(()) } else { Err(format!("{starts:?}")) }
@@ -65,8 +66,8 @@ impl Scene {
         .await;
     }
 
-    /// The second attempt runs undisturbed, and is the last.
-    async fn second_stays(&self) {
+    /// Cancels the job once it runs, and asserts that it had exactly two attempts.
+    async fn cancel_second_attempt(&self) {
         job_reaches(&self.rest, &self.job, "RUNNING").await;
         let cancelled = self.rest.patch(&format!("/jobs/{}?mode=cancel", self.job)).await.unwrap();
         assert_eq!(cancelled.0, 202, "{}", cancelled.1);
@@ -77,26 +78,26 @@ impl Scene {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn campaign_a_jobmaster_process_that_is_stopped_longer_than_its_lease() {
+async fn campaign_a_job_moves_when_its_node_is_paused_beyond_its_lease() {
     let rounds = std::env::var("FROZEN_ROUNDS")
         .map_or(testkit::campaign_size(1, 3), |text| text.parse().expect("a number"));
-    let mut scene = Scene::start("Locked").await;
-    let jar = scene.world.upload().await;
+    let mut scenario = Scenario::start("Locked").await;
+    let jar = scenario.world.upload().await;
     for round in 0..rounds {
-        let (owner, first) = (scene.owner().await, format!("{} 1", scene.job));
-        send(scene.pid(&owner), Signal::STOP);
-        scene.started(2).await;
-        scene.world.no_overlap();
-        assert_ne!(scene.owner().await, owner, "it went on elsewhere");
-        send(scene.pid(&owner), Signal::CONT);
-        assert_eq!(scene.starts()[0], first);
-        scene.second_stays().await;
-        println!("round {round}: {} moved from {owner}", scene.job);
-        scene.submit(&jar, &format!("next-{round}"), "Locked").await;
+        let (owner, first) = (scenario.owner().await, format!("{} 1", scenario.job));
+        send(scenario.pid(&owner), Signal::STOP);
+        scenario.until_starts(2).await;
+        scenario.world.no_overlap();
+        assert_ne!(scenario.owner().await, owner, "the job moved to another node");
+        send(scenario.pid(&owner), Signal::CONT);
+        assert_eq!(scenario.starts()[0], first);
+        scenario.cancel_second_attempt().await;
+        println!("round {round}: {} moved from {owner}", scenario.job);
+        scenario.submit(&jar, &format!("next-{round}"), "Locked").await;
     }
 }
 
-/// The last write of a job's owner as it was planned before the owner froze: the job has ended well.
+/// Plans the write with which the current owner would finish the job. Returns its epoch, the revision read, and the plan.
 async fn planned_end(kv: &EtcdKv, job: &JobId) -> (Revision, Revision, Plan<JobState>) {
     let view = View::load(kv, Scope::default().and_job(job)).await.unwrap();
     let epoch = view.get(&JobOwnerKey::new(job)).unwrap().expect("an owner").create_revision;
@@ -109,68 +110,67 @@ fn ending() -> Ending {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_process_that_is_frozen_with_guard_and_child_and_thaws_too_late() {
+async fn a_node_paused_with_its_guard_and_job_is_fenced_when_it_resumes() {
     // As on a host of its own: the successor does not find the first child, so only its guard can kill it.
-    let scene = Scene::start("Unmarked").await;
-    let kv = store_client(&scene.world.cluster, &scene.world.cluster.endpoints, EtcdOptions::default());
-    let id: JobId = scene.job.parse().unwrap();
-    let pid = scene.pid(&scene.owner().await);
+    let scenario = Scenario::start("Unmarked").await;
+    let kv = store_client(&scenario.world.cluster, &scenario.world.cluster.endpoints, EtcdOptions::default());
+    let id: JobId = scenario.job.parse().unwrap();
+    let pid = scenario.pid(&scenario.owner().await);
     let all = [vec![pid], descendants(pid)].concat();
     let [_, _guard, .., main] = all[..] else { panic!("process, guard and child: {all:?}") };
     let frozen = Stopped::stop(&all);
     let (epoch, read_at, end) = planned_end(&kv, &id).await;
-    scene.started(2).await;
+    scenario.until_starts(2).await;
     assert!(is_gone(main), "the first attempt has outlived its deadline");
 
     drop(frozen);
-    // What the old owner had on its way, and what it would plan now.
+    // Both the old owner's in-flight write and a newly planned one are rejected.
     assert_eq!(commit(&kv, end.txn(), read_at).await.unwrap(), Commit::Conflict);
     let again =
         carry_out(&kv, &Scope::default().and_job(&id), |view| ended(view, &id, epoch, &ending())).await;
     assert!(matches!(&again, Err(Failure::Refused(refusal)) if refusal.class == Class::Fenced), "{again:?}");
-    scene.second_stays().await;
+    scenario.cancel_second_attempt().await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_guard_that_is_killed_alone_and_with_its_process() {
-    // Its grandchild has called setsid, and holds the lock as well.
-    for with_process in [false, true] {
-        let scene = Scene::start("LockedBySession").await;
-        let owner = scene.owner().await;
-        let pid = scene.pid(&owner);
+async fn attempts_do_not_overlap_when_a_guard_is_killed_with_or_without_its_node() {
+    // The job's grandchild has called setsid, and holds the lock as well.
+    for with_node in [false, true] {
+        let scenario = Scenario::start("LockedBySession").await;
+        let owner = scenario.owner().await;
+        let pid = scenario.pid(&owner);
         let guards = children(pid);
         assert_eq!(guards.len(), 1, "one job, one guard");
-        if with_process {
+        if with_node {
             send(pid, Signal::KILL);
         }
         send(guards[0], Signal::KILL);
-        scene.started(2).await;
-        scene.world.no_overlap();
-        scene.second_stays().await;
+        scenario.until_starts(2).await;
+        scenario.world.no_overlap();
+        scenario.cancel_second_attempt().await;
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn the_store_and_the_dispatcher_are_away_for_three_leases() {
-    let scene = Scene::start("Locked").await;
-    let owner = scene.owner().await;
-    let replicas: Vec<u32> = (1..=3).map(|number| scene.pid(&format!("replica-{number}"))).collect();
-    let guard = children(scene.pid(&owner));
-    scene.world.cluster.faults().injects_outage();
-    let away = Stopped::stop(&replicas);
-    let silent = Stopped::stop(&[scene.pid("dispatcher-1")]);
+async fn a_job_is_killed_while_the_store_and_the_dispatcher_are_paused_for_three_leases() {
+    let scenario = Scenario::start("Locked").await;
+    let owner = scenario.owner().await;
+    let replicas: Vec<u32> = (1..=3).map(|number| scenario.pid(&format!("replica-{number}"))).collect();
+    let guard = children(scenario.pid(&owner));
+    scenario.world.cluster.faults().injects_outage();
+    let paused_replicas = Stopped::stop(&replicas);
+    let paused_dispatcher = Stopped::stop(&[scenario.pid("dispatcher-1")]);
     // Nothing renews the lease or promises to wait, so the child is dead before the lease ends.
     eventually_async(RECOVERY, "the child dies", || async {
         let left: Vec<u32> =
-            children(scene.pid(&owner)).into_iter().filter(|pid| guard.contains(pid)).collect();
+            children(scenario.pid(&owner)).into_iter().filter(|pid| guard.contains(pid)).collect();
         if left.is_empty() { Ok(()) } else { Err(format!("{left:?}")) }
     })
     .await;
-    // The length of the fault, not a wait for something.
     tokio::time::sleep(3 * STEADY_LEASE).await;
-    assert_eq!(scene.starts().len(), 1, "nothing starts without a store");
-    drop((away, silent));
-    scene.started(2).await;
-    scene.world.no_overlap();
-    scene.second_stays().await;
+    assert_eq!(scenario.starts().len(), 1, "nothing starts without a store");
+    drop((paused_replicas, paused_dispatcher));
+    scenario.until_starts(2).await;
+    scenario.world.no_overlap();
+    scenario.cancel_second_attempt().await;
 }

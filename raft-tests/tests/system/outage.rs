@@ -21,20 +21,20 @@ async fn running_job(replicas: usize) -> (JobCluster, String) {
 }
 
 /// Runs `metactl` as the admin, and returns its exit code, stdout and stderr.
-fn metactl(world: &JobCluster, words: &[&str]) -> (Option<i32>, String, String) {
+fn metactl(world: &JobCluster, args: &[&str]) -> (Option<i32>, String, String) {
     let mut command = std::process::Command::new(testkit::binaries::path("metactl"));
-    // Otherwise the replica that is left names the dispatchers.
+    // With more replicas, `metactl` gets the dispatchers' addresses from the surviving one.
     if world.cluster.endpoints.len() == 1 {
         command.args(["--dispatcher", &world.cluster.dispatchers[0]]);
     }
-    let output = command.arg("--context").arg(world.cluster.context()).args(words).output().unwrap();
+    let output = command.arg("--context").arg(world.cluster.context()).args(args).output().unwrap();
     let [stdout, stderr] = [output.stdout, output.stderr].map(|bytes| String::from_utf8(bytes).unwrap());
     (output.status.code(), stdout, stderr)
 }
 
-fn until_shown_as_stale(world: &JobCluster, words: &[&str], expected: &str) {
-    eventually(RECOVERY, &format!("{words:?} shows {expected}"), || {
-        let (code, stdout, stderr) = metactl(world, words);
+fn until_shown_as_stale(world: &JobCluster, args: &[&str], expected: &str) {
+    eventually(RECOVERY, &format!("{args:?} shows {expected}"), || {
+        let (code, stdout, stderr) = metactl(world, args);
         let is_marked =
             code == Some(3) && stderr.contains("are at least") && stderr.contains("still run: 1;");
         if is_marked && stdout.contains(expected) {
@@ -53,7 +53,7 @@ async fn without_a_quorum_a_token_reads_the_last_known_status_and_nothing_newer(
         world.cluster.rest_with_token(0, Some(ctl.ok(&["token", "create", name, "--role", "admin"]).trim()))
     });
     ctl.ok(&["token", "revoke", "revoked"]);
-    // The replica that stays has applied every write once it has served a read.
+    // The surviving replica has applied every write once it has served a read.
     world.cluster.ctl_at(&world.cluster.endpoints[2]).ok(&["get", "any"]);
     world.cluster.kill("replica-1");
     world.cluster.kill("replica-2");
@@ -74,7 +74,7 @@ async fn without_a_quorum_a_token_reads_the_last_known_status_and_nothing_newer(
     assert_eq!(revoked.get("/outage").await.unwrap().0, 401);
     assert_eq!(valid.get(&format!("/ui/jobs/{job}/output")).await.unwrap().0, 503);
     assert_eq!(valid.post(&format!("/outage/jobs/{job}/kill"), &json!({})).await.unwrap().0, 503);
-    assert_eq!(valid.get("/run-async/forever").await.unwrap().0, 503, "it has not asked for stale data");
+    assert_eq!(valid.get("/run-async/forever").await.unwrap().0, 503, "stale data was not requested");
 }
 
 #[tokio::test(flavor = "multi_thread")]
@@ -96,7 +96,7 @@ async fn without_any_replica_an_admin_reads_and_kills_a_job_which_then_stays_can
     assert_eq!((code, stdout), (Some(0), format!("killed main of job {job} on jobmaster-1\n")), "{stderr}");
     assert!(processes_of(&job).is_empty());
 
-    // Only the node's disk remembers the kill then.
+    // After these restarts, only the node's disk has a record of the kill.
     world.cluster.kill("dispatcher-1");
     world.cluster.kill("jobmaster-1");
     world.cluster.restart_all(&["replica-1", "dispatcher-1", "jobmaster-1"]);

@@ -1,4 +1,4 @@
-//! Packages while the processes around them die by SIGKILL: READY everywhere or undone everywhere, nothing left (P4).
+//! Kills nodes during package operations. A package must end up READY on all nodes or rolled back, without leftovers (P4).
 
 use std::path::PathBuf;
 
@@ -8,27 +8,28 @@ use testkit::{Ctl, eventually, eventually_async};
 use tokio::io::AsyncWriteExt;
 use tokio::net::TcpStream;
 
-/// A body that stops in the middle of its only file.
-const HALF: &str = "PUT /packages/app/1.0.0?nodes=all HTTP/1.1\r\nHost: localhost\r\nContent-Length: 100000\r\n\
+/// An upload whose body ends in the middle of its only file.
+const PARTIAL_UPLOAD: &str = "PUT /packages/app/1.0.0?nodes=all HTTP/1.1\r\nHost: localhost\r\nContent-Length: 100000\r\n\
                     Content-Type: multipart/form-data; boundary=x\r\n\r\n--x\r\n\
                     Content-Disposition: form-data; name=\"f\"; filename=\"app.jar\"\r\n\r\nhalf of it";
 
-fn status(ctl: &Ctl) -> Option<i32> {
+fn status_exit_code(ctl: &Ctl) -> Option<i32> {
     ctl.run(&["icp", "status", "app:1.0.0"]).status.code()
 }
 
-/// What lies below a node's directory for packages, `icp-store/blobs` aside.
-fn left(world: &JobCluster, node: &str) -> Vec<PathBuf> {
+/// Lists the package's files and the temporary files on a node. Ignores `icp-store/blobs`.
+fn package_files(world: &JobCluster, node: &str) -> Vec<PathBuf> {
     let work = world.cluster.path().join(node).join("work");
-    let below = |at: &str| std::fs::read_dir(work.join(at)).into_iter().flatten().flatten().map(|e| e.path());
+    let list =
+        |dir: &str| std::fs::read_dir(work.join(dir)).into_iter().flatten().flatten().map(|e| e.path());
     ["icp/app", "icp-store/staging", "icp-store/trash", "icp-store/descriptors"]
         .iter()
-        .flat_map(|at| below(at))
+        .flat_map(|dir| list(dir))
         .collect()
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_coordinator_killed_in_the_middle_of_a_create_leaves_nothing_and_the_next_create_goes_through() {
+async fn a_coordinator_killed_during_a_create_leaves_nothing_and_the_next_create_succeeds() {
     let mut world = JobCluster::start(3, 1, 2, |o| o.set("icp.grace", "1s"));
     let ctl = world.cluster.ctl();
     let nodes = ctl.json(&["node", "list"]);
@@ -37,28 +38,28 @@ async fn a_coordinator_killed_in_the_middle_of_a_create_leaves_nothing_and_the_n
     let dispatcher = testkit::rest::connector_of(&world.cluster.files_of("dispatcher-1"), true);
     let socket = TcpStream::connect(&address).await.unwrap();
     let mut socket = dispatcher.connect("127.0.0.1", &[], socket).await.unwrap();
-    socket.write_all(HALF.as_bytes()).await.unwrap();
+    socket.write_all(PARTIAL_UPLOAD.as_bytes()).await.unwrap();
     socket.flush().await.unwrap();
-    eventually(RECOVERY, "the create is reserved", || match status(&ctl) {
+    eventually(RECOVERY, "the create is reserved", || match status_exit_code(&ctl) {
         Some(0) => Ok(()),
-        other => Err(format!("icp status ends with {other:?}")),
+        other => Err(format!("icp status exits with {other:?}")),
     });
     world.cluster.kill("jobmaster-1");
     drop(socket);
-    eventually(RECOVERY, "the create is undone", || match status(&ctl) {
+    eventually(RECOVERY, "the create is rolled back", || match status_exit_code(&ctl) {
         Some(5) => Ok(()),
-        other => Err(format!("icp status ends with {other:?}")),
+        other => Err(format!("icp status exits with {other:?}")),
     });
 
     let jar = world.scratch.path().join("app.jar");
     std::fs::write(&jar, "whole").unwrap();
     ctl.ok(&["icp", "create", "app:1.0.0", jar.to_str().unwrap()]);
-    assert!(!left(&world, "jobmaster-2").is_empty(), "it is on the node that lives");
+    assert!(!package_files(&world, "jobmaster-2").is_empty(), "the surviving node has the package");
     ctl.ok(&["icp", "remove", "app:1.0.0", "--wait"]);
     world.cluster.restart("jobmaster-1");
     for node in ["jobmaster-1", "jobmaster-2"] {
-        eventually_async(RECOVERY, "nothing of it is left", || async {
-            let left = left(&world, node);
+        eventually_async(RECOVERY, "the package's files are deleted", || async {
+            let left = package_files(&world, node);
             if left.is_empty() { Ok(()) } else { Err(format!("{left:?}")) }
         })
         .await;
@@ -66,8 +67,8 @@ async fn a_coordinator_killed_in_the_middle_of_a_create_leaves_nothing_and_the_n
     ctl.ok(&["doctor"]);
 }
 
-/// The node of a job is killed and back within a moment; meanwhile the package that the job runs on is
-/// removed. The job goes on with it; the package goes when the job is over.
+/// A job's package is removed between the kill and the restart of its node. The job restarts with the package, and the
+/// removal completes when the job ends.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_package_is_removed_while_the_jobmaster_process_of_its_job_dies_and_comes_back() {
     let mut world = JobCluster::start(3, 1, 2, |options| options.set("node.reattach-timeout", "0s"));
@@ -86,7 +87,7 @@ async fn a_package_is_removed_while_the_jobmaster_process_of_its_job_dies_and_co
     world.cluster.kill(&owner);
     let removed = ctl.ok(&["icp", "remove", "app:1.0.0"]);
     world.cluster.restart(&owner);
-    assert!(removed.contains(&job), "who holds it is told: {removed}");
+    assert!(removed.contains(&job), "the output names the job that pins the package: {removed}");
     eventually_async(RECOVERY, "a second attempt starts", || async {
         if world.starts().len() == 2 { Ok(()) } else { Err(format!("{:?}", world.starts())) }
     })
@@ -96,18 +97,18 @@ async fn a_package_is_removed_while_the_jobmaster_process_of_its_job_dies_and_co
     let here = world.cluster.path().join(&owner).join("work/icp/app/1.0.0/app.jar");
     assert!(here.is_file(), "the job runs on {owner} with its package");
     request["triggerId"] = json!("late");
-    let (refused, body) = rest.post("/run-async", &request).await.unwrap();
-    assert_eq!(refused, 409, "nothing new starts on it: {body}");
+    let (status, body) = rest.post("/run-async", &request).await.unwrap();
+    assert_eq!(status, 409, "a new run on the package is rejected: {body}");
 
     assert_eq!(rest.patch(&format!("/jobs/{job}?mode=cancel")).await.unwrap().0, 202);
     job_reaches(&rest, &job, "CANCELED").await;
-    eventually(RECOVERY, "the package is gone", || match status(&ctl) {
+    eventually(RECOVERY, "the package is gone", || match status_exit_code(&ctl) {
         Some(5) => Ok(()),
-        other => Err(format!("icp status ends with {other:?}")),
+        other => Err(format!("icp status exits with {other:?}")),
     });
     for node in ["jobmaster-1", "jobmaster-2"] {
-        let at = world.cluster.path().join(node).join("work/icp/app");
-        assert!(!at.exists(), "{} is left", at.display());
+        let dir = world.cluster.path().join(node).join("work/icp/app");
+        assert!(!dir.exists(), "{} is left", dir.display());
     }
     ctl.ok(&["doctor"]);
 }

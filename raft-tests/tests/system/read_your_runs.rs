@@ -1,13 +1,13 @@
-//! A run that one dispatcher accepted is known to the other at once, however many wait (P2).
+//! Tests that a run accepted by one dispatcher is visible on the other at once, however long the queue is (P2).
 
 use raft_tests::{JobCluster, run_request};
 
-/// Clients that post and ask, each one after the other.
+/// Concurrent clients. Each submits a run and reads it back, in a loop.
 const CLIENTS: usize = 16;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn campaign_a_post_on_one_dispatcher_is_never_404_on_the_other() {
-    // Runs accepted while every slot is taken.
+    // These runs stay queued, because the run `busy` has the only slot.
     let runs = testkit::campaign_size(200, 10_000);
     let world = JobCluster::start(3, 2, 1, |o| o.set("node.slots", "1"));
     let jar = world.upload().await;

@@ -1,4 +1,4 @@
-//! Tests that jobs outlive their node's process, and that whatever cannot be reattached is dead before anything starts.
+//! Tests that jobs outlive their node's process, and that an attempt which cannot be reattached dies before the next starts.
 
 use raft_tests::rounds::steady_leases;
 use raft_tests::strike::{children, is_gone, kill_supervisor, processes_of, send};
@@ -9,15 +9,15 @@ use testkit::{ClusterOptions, eventually};
 
 const NODE: &str = "jobmaster-1";
 
-/// One replica, one dispatcher and one node, with a job that ends when [`Scene::finish`] is called.
-struct Scene {
+/// One replica, one dispatcher and one node, with a job that ends when [`Scenario::finish`] is called.
+struct Scenario {
     world: JobCluster,
     node: &'static str,
     job: String,
     main: u32,
 }
 
-impl Scene {
+impl Scenario {
     async fn start(node: &'static str, configuration: Value) -> Self {
         Self::start_with(node, configuration, |options| options).await
     }
@@ -36,11 +36,11 @@ impl Scene {
         assert_eq!(rest.post("/run-async", &request).await.unwrap().0, 200);
         let job = job_of(&rest, "t").await;
         job_reaches(&rest, &job, "RUNNING").await;
-        let scene = Self { main: processes_of(&job)[0], world, node, job };
+        let scenario = Self { main: processes_of(&job)[0], world, node, job };
         if request["flinkConfiguration"]["on-lost-store"] != "keep" {
-            scene.until("the owner key has a fence", || scene.owner().contains("witnesses"));
+            scenario.until("the owner key has a fence", || scenario.owner().contains("witnesses"));
         }
-        scene
+        scenario
     }
 
     fn until(&self, what: &str, holds: impl Fn() -> bool) {
@@ -92,7 +92,7 @@ async fn a_job_outlives_restarts_and_crashes_of_a_node_and_of_a_hosting_dispatch
     for (node, configuration) in
         [(NODE, once.clone()), ("dispatcher-1", once), (NODE, json!({ "on-lost-store": "keep" }))]
     {
-        let mut s = Scene::start(node, configuration).await;
+        let mut s = Scenario::start(node, configuration).await;
         for signal in [Signal::USR2, Signal::KILL] {
             s.restart(signal);
             assert_eq!(processes_of(&s.job), [s.main], "{node}, {signal:?}");
@@ -104,10 +104,10 @@ async fn a_job_outlives_restarts_and_crashes_of_a_node_and_of_a_hosting_dispatch
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_job_that_ends_without_a_node_is_recorded_and_a_reattached_one_can_be_stopped() {
-    let mut s = Scene::start(NODE, json!({})).await;
+    let mut s = Scenario::start(NODE, json!({})).await;
     s.restart(Signal::USR2);
     s.stop(Signal::TERM);
-    assert!(is_gone(s.main), "a node that stops takes its jobs with it");
+    assert!(is_gone(s.main), "a node that shuts down stops its jobs");
     let ctl = s.world.cluster.ctl();
     ctl.ok(&["node", "cordon", NODE]);
     s.world.cluster.restart(NODE);
@@ -126,7 +126,7 @@ async fn a_job_that_ends_without_a_node_is_recorded_and_a_reattached_one_can_be_
 #[tokio::test(flavor = "multi_thread")]
 async fn a_job_outlives_an_outage_in_which_its_node_restarts_but_not_the_loss_of_its_witness() {
     // Long enough for a restart on a busy machine.
-    let mut s = Scene::start_with(NODE, json!({}), |it| steady_leases(it).set("node.lease", "10s")).await;
+    let mut s = Scenario::start_with(NODE, json!({}), |it| steady_leases(it).set("node.lease", "10s")).await;
     s.world.cluster.kill("replica-1");
     s.stop(Signal::KILL);
     s.world.cluster.restart(NODE);
@@ -143,7 +143,7 @@ async fn a_job_outlives_an_outage_in_which_its_node_restarts_but_not_the_loss_of
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_start_that_fails_leaves_no_job_running_for_ever() {
-    let s = Scene::start(NODE, json!({ "on-lost-store": "keep" })).await;
+    let s = Scenario::start(NODE, json!({ "on-lost-store": "keep" })).await;
     kill_supervisor(s.pid());
     s.stop(Signal::KILL);
     let store = s.work_dir().join("icp-store");
@@ -156,7 +156,7 @@ async fn a_start_that_fails_leaves_no_job_running_for_ever() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_job_whose_node_and_witness_are_replaced_says_how_to_move_it() {
-    let mut s = Scene::start_with("dispatcher-1", json!({}), |options| {
+    let mut s = Scenario::start_with("dispatcher-1", json!({}), |options| {
         steady_leases(options).set("dispatcher.slots", "2")
     })
     .await;
@@ -199,7 +199,7 @@ async fn a_job_whose_node_and_witness_are_replaced_says_how_to_move_it() {
 /// Nomad's issue 1795: after a reboot, the node starts nothing from its own files while the store cannot be asked.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rebooted_node_starts_nothing_by_itself() {
-    let mut s = Scene::start(NODE, json!({})).await;
+    let mut s = Scenario::start(NODE, json!({})).await;
     let guards = children(s.pid());
     kill_supervisor(s.pid());
     s.stop(Signal::KILL);
@@ -220,7 +220,7 @@ async fn a_rebooted_node_starts_nothing_by_itself() {
 /// Nomad's issue 17424: the job has lost its owner while the node was away, and the node's first view may not show that.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_reattached_attempt_whose_epoch_has_ended_is_killed_before_the_next_starts() {
-    let mut s = Scene::start(NODE, json!({})).await;
+    let mut s = Scenario::start(NODE, json!({})).await;
     kill_supervisor(s.pid());
     s.stop(Signal::KILL);
     s.world.cluster.ctl().ok(&["del", &format!("/job-owner/{}", s.job)]);
@@ -235,7 +235,7 @@ async fn a_reattached_attempt_whose_epoch_has_ended_is_killed_before_the_next_st
 #[tokio::test(flavor = "multi_thread")]
 async fn an_attempt_that_cannot_be_reattached_is_killed() {
     use std::os::unix::fs::FileExt as _;
-    let mut s = Scene::start(NODE, json!({})).await;
+    let mut s = Scenario::start(NODE, json!({})).await;
     for (damage, starts) in [("a later protocol", 2), ("no control pipe", 3)] {
         let (guard, main) = (children(s.pid())[0], processes_of(&s.job)[0]);
         kill_supervisor(s.pid());
@@ -255,7 +255,7 @@ async fn an_attempt_that_cannot_be_reattached_is_killed() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cordon_and_the_deadline_of_a_drain_let_a_batch_job_finish() {
-    let s = Scene::start(NODE, json!({})).await;
+    let s = Scenario::start(NODE, json!({})).await;
     let (ctl, rest) = (s.world.cluster.ctl(), s.world.cluster.rest(0));
     ctl.ok(&["node", "cordon", NODE]);
     assert!(ctl.ok(&["node", "list"]).contains("cordoned"));

@@ -1,5 +1,5 @@
-//! Runs while processes are killed and stopped at random: `ROUNDS=200 cargo test --test system rounds:: -- --nocapture`,
-//! one of them again with `ROUNDS_SEED`.
+//! Submits runs while random processes are killed and paused. For a longer campaign, run
+//! `ROUNDS=200 cargo test --test system rounds:: -- --nocapture`. `ROUNDS_SEED=N` repeats one.
 
 use raft_tests::rounds::{Counts, Rounds};
 use raft_tests::strike::Victim;
@@ -23,10 +23,10 @@ async fn campaign_every_run_has_one_job_that_ends_whatever_dies() {
 
 fn check(counts: &Counts) {
     println!("{counts:?}");
-    // With so many a blow has hit somebody who submitted.
+    // In 100 rounds, at least one fault must have interrupted a submission.
     assert!(counts.rounds < 100 || counts.unanswered > 0);
     assert!(counts.rounds < 100 || counts.released > 0, "no supervisor released a lease");
     assert!(counts.runs >= counts.rounds as usize);
     let never = counts.never_hit();
-    assert!(never.is_empty() || (counts.rounds as usize) < Victim::ALL.len(), "no blow hit any of {never:?}");
+    assert!(never.is_empty() || (counts.rounds as usize) < Victim::ALL.len(), "no fault hit {never:?}");
 }

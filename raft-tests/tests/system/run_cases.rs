@@ -1,5 +1,5 @@
-//! Cases that users of such systems reported, on real processes: impatient clients, members that stop while they are
-//! asked, JARs whose member is gone (C2, C7 and C9 of the cases for jobs).
+//! Reproduces failures that users of similar systems reported: client timeouts, shutdowns during requests, and the loss
+//! of the dispatcher that received a JAR.
 
 use std::time::{Duration, Instant};
 
@@ -10,11 +10,11 @@ use rustix::process::Signal;
 use serde_json::json;
 use testkit::{ClusterOptions, Rest, eventually_async};
 
-/// So long that nothing in these tests waits for a lease to run out: what goes on was handed over.
-const NEVER: &str = "10m";
+/// A lease that outlasts every test, so that work can move only by a handover.
+const LEASE: &str = "10m";
 
 pub fn no_lease_ends(options: ClusterOptions) -> ClusterOptions {
-    options.set("node.lease", NEVER).set("node.lease.margin", "60s").set("node.reattach-timeout", "200ms")
+    options.set("node.lease", LEASE).set("node.lease.margin", "60s").set("node.reattach-timeout", "200ms")
 }
 
 async fn until_gone(pid: u32) {
@@ -24,8 +24,8 @@ async fn until_gone(pid: u32) {
     .await;
 }
 
-/// Waits until main() of the job was started so often, and wants each start to be the next attempt.
-async fn starts_of(world: &JobCluster, job: &str, wanted: usize) {
+/// Waits until the job's main() has started `wanted` times, and asserts that the attempts are numbered consecutively.
+async fn until_starts(world: &JobCluster, job: &str, wanted: usize) {
     let starts = || world.starts_of(job);
     eventually_async(RECOVERY, "main() starts", || async {
         if starts().len() >= wanted { Ok(()) } else { Err(format!("{:?}", starts())) }
@@ -35,7 +35,7 @@ async fn starts_of(world: &JobCluster, job: &str, wanted: usize) {
     assert_eq!(starts(), attempts);
 }
 
-/// A main() of 20 s, a client that gives up after one, five retries through every dispatcher, and a dead leader.
+/// main() takes 20 s. The client times out after 1 s and retries five times through both dispatchers. Then the leader dies.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_impatient_client_and_a_dead_leader_make_one_job() {
     const MAIN: Duration = Duration::from_secs(20);
@@ -47,7 +47,7 @@ async fn an_impatient_client_and_a_dead_leader_make_one_job() {
     let begun = Instant::now();
     for attempt in 0..6 {
         let rest = world.cluster.rest(attempt % 2);
-        // The run takes 20 s; asking for its end makes the client lose patience each time.
+        // The run takes 20 s; every wait for its end times out.
         let asked = async {
             let (status, body) = rest.post("/run-async", &request).await.unwrap();
             assert_eq!((status, body["request-id"].as_str()), (200, Some("T1")), "{body}");
@@ -56,7 +56,7 @@ async fn an_impatient_client_and_a_dead_leader_make_one_job() {
         let lost = tokio::time::timeout(Duration::from_secs(1), asked).await;
         assert!(lost.is_err(), "the run cannot be over after {:?}: {lost:?}", begun.elapsed());
     }
-    // The length of the case, not a wait for something.
+    // Kill the leader halfway through main().
     tokio::time::sleep((MAIN / 2).saturating_sub(begun.elapsed())).await;
     world.cluster.kill_leader();
     let (a, b) = (world.cluster.rest(0), world.cluster.rest(1));
@@ -69,7 +69,7 @@ async fn an_impatient_client_and_a_dead_leader_make_one_job() {
     world.cluster.ctl().ok(&["doctor"]);
 }
 
-/// A JAR is usable from every dispatcher, with the one that took it gone, and with the other's spool directory removed.
+/// A JAR stays usable after the dispatcher that received it is killed and the other's spool directory is deleted.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_jar_outlives_the_dispatcher_that_took_it() {
     let world = JobCluster::start(3, 2, 2, |o| o);
@@ -97,20 +97,20 @@ async fn a_jobmaster_process_that_is_told_to_stop_hands_its_jobs_over() {
     let request = run_request(&jar, "moves", "OnceForever", &[&world.starts_file()]);
     assert_eq!(rest.post("/run-async", &request).await.unwrap().0, 200);
     let job = job_of(&rest, "moves").await;
-    starts_of(&world, &job, 1).await;
+    until_starts(&world, &job, 1).await;
     let owner = rest.get_ok("/run-async/moves").await["run"]["job-node"].as_str().expect("a node").to_owned();
     let before = processes_of(&job);
     let pid = world.cluster.pids[&owner];
     send(pid, Signal::TERM);
-    starts_of(&world, &job, 2).await;
+    until_starts(&world, &job, 2).await;
     assert!(before.iter().all(|pid| is_gone(*pid)), "the first attempt is over before the second starts");
     until_gone(pid).await;
     assert_eq!(job_ids(&rest).await, [job]);
     world.cluster.ctl().ok(&["doctor"]);
 }
 
-/// Case C9: what is asked of a dispatcher that stops is answered, or done by another; nothing waits for its lease.
-async fn a_dispatcher_stops_while_it_is_asked(world: &JobCluster) {
+/// Shuts a dispatcher down during submissions. Every acknowledged run must finish without waiting for its lease to expire.
+async fn stop_dispatcher_during_submissions(world: &JobCluster) {
     const CLIENTS: usize = 4;
     let jar = world.upload().await;
     let (a, b) = (world.cluster.rest(0), world.cluster.rest(1));
@@ -119,20 +119,20 @@ async fn a_dispatcher_stops_while_it_is_asked(world: &JobCluster) {
     let mut clients = tokio::task::JoinSet::new();
     for client in 0..CLIENTS {
         let (a, jar, file) = (a.clone(), jar.clone(), file.clone());
-        clients.spawn(async move { acknowledged(&a, &jar, &file, client).await });
+        clients.spawn(async move { submit_until_unavailable(&a, &jar, &file, client).await });
     }
-    eventually_async(RECOVERY, "runs are taken", || async {
+    eventually_async(RECOVERY, "runs start", || async {
         if world.starts().len() >= CLIENTS { Ok(()) } else { Err(format!("{:?}", world.starts())) }
     })
     .await;
     send(pid, Signal::TERM);
-    let mut taken = Vec::new();
+    let mut acknowledged = Vec::new();
     while let Some(done) = clients.join_next().await {
-        taken.extend(done.unwrap());
+        acknowledged.extend(done.unwrap());
     }
     until_gone(pid).await;
     let mut jobs = Vec::new();
-    for trigger in &taken {
+    for trigger in &acknowledged {
         let job = job_of(&b, trigger).await;
         job_reaches(&b, &job, "FINISHED").await;
         jobs.push(job);
@@ -143,39 +143,38 @@ async fn a_dispatcher_stops_while_it_is_asked(world: &JobCluster) {
     }
     jobs.sort();
     jobs.dedup();
-    assert_eq!(jobs.len(), taken.len(), "one job a run");
+    assert_eq!(jobs.len(), acknowledged.len(), "one job per run");
     world.cluster.ctl().ok(&["doctor"]);
 }
 
-/// Posts until the dispatcher does not answer any more; the triggers that it acknowledged. While it stops it may say
-/// 503, and nothing else.
-async fn acknowledged(rest: &Rest, jar: &str, file: &str, client: usize) -> Vec<String> {
-    let mut taken = Vec::new();
+/// Submits runs until one fails, and returns the acknowledged trigger ids. The only error status allowed is 503.
+async fn submit_until_unavailable(rest: &Rest, jar: &str, file: &str, client: usize) -> Vec<String> {
+    let mut acknowledged = Vec::new();
     loop {
-        let trigger = format!("c{client}-{}", taken.len());
+        let trigger = format!("c{client}-{}", acknowledged.len());
         match rest.post("/run-async", &run_request(jar, &trigger, "Once", &[file])).await {
-            Ok((200, _)) => taken.push(trigger),
+            Ok((200, _)) => acknowledged.push(trigger),
             Ok((status, body)) => {
                 assert_eq!(status, 503, "{trigger}: {body}");
-                return taken;
+                return acknowledged;
             }
-            Err(_) => return taken,
+            Err(_) => return acknowledged,
         }
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_dispatcher_that_is_told_to_stop_leaves_nothing_undone() {
-    a_dispatcher_stops_while_it_is_asked(&JobCluster::start(3, 2, 1, no_lease_ends)).await;
+    stop_dispatcher_during_submissions(&JobCluster::start(3, 2, 1, no_lease_ends)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_dispatcher_that_hosts_jobmasters_leaves_nothing_undone() {
-    a_dispatcher_stops_while_it_is_asked(&JobCluster::start(3, 2, 0, no_lease_ends)).await;
+    stop_dispatcher_during_submissions(&JobCluster::start(3, 2, 0, no_lease_ends)).await;
 }
 
-/// Case C5: a duplicate that is refused touches nothing of the job that runs. With the leader and the job's own process
-/// killed afterwards the job is recovered, on the package that the duplicates named as well.
+/// A rejected duplicate does not affect the running job. After the leader and the job's node are killed, the job
+/// restarts from the JAR that the duplicates also named.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_refused_duplicate_leaves_the_running_job_recoverable() {
     let world = JobCluster::start(3, 2, 2, steady_leases);
@@ -189,7 +188,7 @@ async fn a_refused_duplicate_leaves_the_running_job_recoverable() {
     assert_eq!(a.post("/run-async", &named("first")).await.unwrap().0, 200);
     let job = job_of(&a, "first").await;
     assert_eq!(job, id);
-    starts_of(&world, &job, 1).await;
+    until_starts(&world, &job, 1).await;
     for round in 0..5 {
         for rest in [&a, &b] {
             let (status, body) = rest.post("/run-async", &named(&format!("again-{round}"))).await.unwrap();
@@ -199,19 +198,19 @@ async fn a_refused_duplicate_leaves_the_running_job_recoverable() {
             assert_eq!(status, 400, "{body}");
         }
     }
-    // Nor does the deletion of the JAR, which the job may need again.
+    // Deleting the JAR does not affect the job either, although its restart needs the JAR.
     assert_eq!(a.delete(&format!("/jars/{jar}")).await.unwrap().0, 200);
     let owner = b.get_ok("/run-async/first").await["run"]["job-node"].as_str().expect("a node").to_owned();
     world.cluster.kill_leader();
     world.cluster.kill(&owner);
-    starts_of(&world, &job, 2).await;
+    until_starts(&world, &job, 2).await;
     job_reaches(&b, &job, "RUNNING").await;
     assert_eq!(job_ids(&a).await, [job]);
     world.cluster.ctl().ok(&["doctor"]);
 }
 
-/// Case C10: what was acknowledged is stored. The leader is killed the moment the POST is answered, each time; the next
-/// one knows the trigger, and so does the other dispatcher at once. `LEADER_ROUNDS` sets the number of kills.
+/// An acknowledged run is durable. The leader is killed right after each response, and the other dispatcher must still
+/// find the run. `LEADER_ROUNDS` sets the number of kills.
 #[tokio::test(flavor = "multi_thread")]
 async fn campaign_a_leader_killed_right_after_each_answer_has_lost_none() {
     let rounds = std::env::var("LEADER_ROUNDS")
@@ -225,7 +224,7 @@ async fn campaign_a_leader_killed_right_after_each_answer_has_lost_none() {
         let (status, body) = posted.post("/run-async", &request).await.unwrap();
         let dead = world.cluster.kill_leader();
         assert_eq!((status, body["request-id"].as_str()), (200, Some(trigger.as_str())), "{body}");
-        let known = eventually_async(RECOVERY, "an answer without the old leader", || async {
+        let known = eventually_async(RECOVERY, "a response without the old leader", || async {
             match asked.get(&format!("/run-async/{trigger}")).await {
                 Ok((503, body)) => Err(body.to_string()),
                 Ok((status, _)) => Ok(status),
@@ -248,7 +247,7 @@ async fn campaign_a_leader_killed_right_after_each_answer_has_lost_none() {
     let mut listed = job_ids(&rest).await;
     jobs.sort();
     listed.sort();
-    assert_eq!(listed, jobs, "one job a run");
+    assert_eq!(listed, jobs, "one job per run");
     assert_eq!(world.starts().len(), rounds, "each main() started once");
     world.cluster.ctl().ok(&["doctor"]);
 }

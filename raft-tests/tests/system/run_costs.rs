@@ -34,7 +34,7 @@ async fn a_run_takes_six_transactions() {
         let steps: Vec<_> = txns.filter(|txn| !is_progress(txn)).flatten().map(|event| &event.kv).collect();
         let count = BTreeSet::from_iter(steps.iter().map(|kv| kv.mod_revision)).len();
         let bytes: usize = steps.iter().map(|kv| kv.key.len() + kv.value.len()).sum();
-        // They admit, place, claim, start and end the job, and complete the run.
+        // The six transactions admit, place, claim, start and end the job, and complete the run.
         if count == 6 && bytes < 9_000 {
             Ok(())
         } else {

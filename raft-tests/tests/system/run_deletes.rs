@@ -1,4 +1,4 @@
-//! Deleting a run while its main() runs, on real processes: what was deleted is gone, and stays so (case C13).
+//! Deletes a run while its main() is running. The process must die, and the trigger id must not run again.
 
 use std::time::Duration;
 
@@ -13,13 +13,13 @@ async fn a_deleted_runs_main_is_gone_and_its_id_does_not_run_again() {
     let jar = world.upload().await;
     let (a, b) = (world.cluster.rest(0), world.cluster.rest(1));
     let file = world.starts_file();
-    // It never says that it made a job, so its run stays in progress.
+    // This main() never signals that it has created a job, so its run stays in progress.
     let mut request = run_request(&jar, "T9", "OnceForever", &[&file]);
     request["flinkConfiguration"] = json!({ "engine.process.created": "signal" });
     assert_eq!(a.post("/run-async", &request).await.unwrap().0, 200);
     let job = b.get_ok("/run-async/T9").await["run"]["jobid"].as_str().expect("a job").to_owned();
     eventually_async(RECOVERY, "main() runs", || async {
-        if processes_of(&job).is_empty() { Err("no process of it".to_owned()) } else { Ok(()) }
+        if processes_of(&job).is_empty() { Err("the job has no process".to_owned()) } else { Ok(()) }
     })
     .await;
     // Longer than a job without `signal` takes to count as created.
@@ -28,18 +28,18 @@ async fn a_deleted_runs_main_is_gone_and_its_id_does_not_run_again() {
         (&waited["status"]["id"], &waited["run"]["phase"]),
         (&json!("IN_PROGRESS"), &json!("LAUNCHING"))
     );
-    let other = b.get("/run-async/T9?wait=60s");
+    let waiter = b.get("/run-async/T9?wait=60s");
     let deleted = async {
         let deleted = a.delete("/run-async/T9").await.unwrap();
-        // At once: the answer says that nothing of it runs.
+        // The response promises that the processes are dead, so check without waiting.
         (deleted, processes_of(&job))
     };
-    let (other, (deleted, left)) =
-        tokio::time::timeout(Duration::from_secs(30), async { tokio::join!(other, deleted) })
+    let (waiter, (deleted, left)) =
+        tokio::time::timeout(Duration::from_secs(30), async { tokio::join!(waiter, deleted) })
             .await
-            .expect("both");
+            .expect("the wait and the delete return");
     assert_eq!((deleted.0, left), (200, vec![]), "{}", deleted.1);
-    assert_eq!(other.unwrap().0, 404, "who waited for it is told");
+    assert_eq!(waiter.unwrap().0, 404, "the waiting client sees the deletion");
     assert_eq!(b.get("/run-async/T9").await.unwrap().0, 404);
     let (status, body) = b.post("/run-async", &request).await.unwrap();
     assert_eq!(status, 409, "{body}");

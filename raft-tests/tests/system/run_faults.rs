@@ -1,4 +1,4 @@
-//! Runs and jobs while the processes around them die: nothing is lost, nothing runs twice (P3, P5).
+//! Kills replicas, dispatchers and nodes during runs. No run may be lost (P3), and no two attempts may overlap (P5).
 
 use std::time::Duration;
 
@@ -24,10 +24,10 @@ async fn a_leader_killed_during_a_run_loses_nothing() {
     job_reaches(&rest, &job, "FINISHED").await;
     assert_eq!(world.starts(), [format!("{job} 1")], "main() started once");
     assert_eq!(job_ids(&rest).await, std::slice::from_ref(&job));
-    // Every surviving replica tells the same, alone.
+    // Each surviving replica reports the same job.
     for endpoint in world.cluster.endpoints.iter().filter(|e| **e != dead) {
-        let told = world.cluster.ctl_at(endpoint).json(&["run", "status", "during"]);
-        assert!(told.to_string().contains(&job), "{endpoint} says {told}");
+        let status = world.cluster.ctl_at(endpoint).json(&["run", "status", "during"]);
+        assert!(status.to_string().contains(&job), "{endpoint} says {status}");
     }
     world.cluster.ctl().ok(&["doctor"]);
 }
@@ -94,7 +94,7 @@ async fn two_dispatchers_and_one_trigger_make_one_job_fifty_times() {
         let request = run_request(&jar, &trigger, "Hello", &[]);
         let (left, right) = tokio::join!(a.post("/run-async", &request), b.post("/run-async", &request));
         let (left, right) = (left.unwrap(), right.unwrap());
-        assert_eq!(left, right, "both get the same answer");
+        assert_eq!(left, right, "both get the same response");
         assert_eq!(left.0, 200, "{}", left.1);
     }
     let mut jobs = Vec::new();
@@ -103,15 +103,14 @@ async fn two_dispatchers_and_one_trigger_make_one_job_fifty_times() {
     }
     jobs.sort();
     jobs.dedup();
-    assert_eq!(jobs.len(), 50, "one job a trigger");
+    assert_eq!(jobs.len(), 50, "one job per trigger id");
     let mut listed = job_ids(&a).await;
     listed.sort();
     assert_eq!(listed, jobs, "and no other job");
     world.cluster.ctl().ok(&["doctor"]);
 }
 
-/// As long as the longest election that a busy machine makes of a dead leader, and more than a store call takes by
-/// default.
+/// Length of the outage. It matches the longest election on a busy machine, and exceeds a store call's default timeout.
 const WITHOUT_QUORUM: Duration = Duration::from_secs(6);
 
 #[tokio::test(flavor = "multi_thread")]
@@ -124,9 +123,8 @@ async fn a_post_while_the_store_has_no_quorum_waits_for_it() {
     let paused = Stopped::stop(&[world.cluster.pids["replica-2"]]);
     let request = run_request(&jar, "waits", "Hello", &[]);
     let posted = tokio::spawn(async move { rest.post("/run-async", &request).await });
-    // The length of the fault, not a wait for something.
     tokio::time::sleep(WITHOUT_QUORUM).await;
-    assert!(!posted.is_finished(), "answered without a quorum: {:?}", posted.await);
+    assert!(!posted.is_finished(), "responded without a quorum: {:?}", posted.await);
     drop(paused);
     let (status, body) = posted.await.unwrap().unwrap();
     assert_eq!((status, body["request-id"].as_str()), (200, Some("waits")), "{body}");

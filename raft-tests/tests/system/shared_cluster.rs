@@ -145,7 +145,7 @@ fn each_attempt_gets_the_current_secret_and_no_file_keeps_it() {
 }
 
 #[test]
-fn a_job_that_is_slow_to_stop_takes_no_other_with_it_when_their_node_restarts() {
+fn a_job_that_is_slow_to_stop_does_not_kill_another_when_their_node_restarts() {
     let options = ClusterOptions::new(1, 1, 1)
         .set("node.slots", "2")
         .set("job.cancel.grace", "60s")

@@ -1,5 +1,5 @@
-//! The store while its replicas die, all at once or while they write checkpoints: what was acknowledged is there (P1).
-//! And while its leader stands still: what is read is not older. More of both: `KILLS=60 STOPS=50`.
+//! Tests that acknowledged writes survive the kill of all replicas, also during a checkpoint (P1), and that a paused
+//! leader serves no stale read (P2). `KILLS=60 STOPS=50` injects more faults.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
@@ -63,7 +63,7 @@ async fn a_thousand_puts_survive_the_death_of_all_three_replicas() {
     }
 }
 
-/// Killed at any moment, also in the middle of a checkpoint, it opens what it left.
+/// A replica recovers its data after a kill at any moment, also during a checkpoint.
 #[tokio::test(flavor = "multi_thread")]
 async fn campaign_a_replica_that_is_killed_again_and_again_opens_every_time() {
     let options = ClusterOptions::new(1, 0, 0).set("checkpoint.min-log-bytes", "64KiB");
@@ -83,7 +83,7 @@ async fn campaign_a_replica_that_is_killed_again_and_again_opens_every_time() {
                 }
             });
         }
-        // The moment of the fault, not a wait for something.
+        // Kill the replica at a random moment.
         tokio::time::sleep(Duration::from_millis(rand::random_range(100..1_000))).await;
         block_in_place(|| {
             cluster.kill("replica-1");
@@ -95,32 +95,32 @@ async fn campaign_a_replica_that_is_killed_again_and_again_opens_every_time() {
     let acknowledged = std::mem::take(&mut *acknowledged.lock());
     assert!(!acknowledged.is_empty());
     for key in acknowledged {
-        let found = kv.range(RangeRequest::get(key.clone())).await.expect("it reads");
+        let found = kv.range(RangeRequest::get(key.clone())).await.expect("the read succeeds");
         assert_eq!(found.value.count, 1, "{key} was acknowledged");
     }
 }
 
-/// A leader that goes on after others have elected another still has answers waiting that it asked for before.
+/// A deposed leader that resumes still receives heartbeat responses from before its pause. They must not confirm a read.
 #[tokio::test(flavor = "multi_thread")]
 async fn nothing_old_is_read_though_the_leader_stands_still() {
     let cluster = Cluster::start(&ClusterOptions::new(3, 0, 0));
     let acknowledged = Arc::new(AtomicI64::new(0));
-    let over = Arc::new(AtomicBool::new(false));
+    let done = Arc::new(AtomicBool::new(false));
     let mut clients = JoinSet::new();
     for endpoint in &cluster.endpoints {
-        let (kv, newest, is_over) = (client(&cluster, endpoint), acknowledged.clone(), over.clone());
+        let (kv, newest, writer_done) = (client(&cluster, endpoint), acknowledged.clone(), done.clone());
         clients.spawn(async move {
-            while !is_over.load(Ordering::SeqCst) {
-                // Who asks one that stands still is not answered.
+            while !writer_done.load(Ordering::SeqCst) {
+                // A put to the paused replica times out.
                 if let Ok(written) = kv.put(put("counter".into(), "v".into())).await {
                     newest.fetch_max(written.revision, Ordering::SeqCst);
                 }
             }
         });
         for _ in 0..4 {
-            let (kv, acknowledged, over) = (client(&cluster, endpoint), acknowledged.clone(), over.clone());
+            let (kv, acknowledged, done) = (client(&cluster, endpoint), acknowledged.clone(), done.clone());
             clients.spawn(async move {
-                while !over.load(Ordering::SeqCst) {
+                while !done.load(Ordering::SeqCst) {
                     let floor: Revision = acknowledged.load(Ordering::SeqCst);
                     if let Ok(read) = kv.range(RangeRequest::get("counter")).await {
                         let seen = read.value.kvs.first().map_or(0, |kv| kv.mod_revision);
@@ -131,21 +131,20 @@ async fn nothing_old_is_read_though_the_leader_stands_still() {
         }
     }
     for stop in 0..times("STOPS", 2) {
-        let leads = || leader(&cluster).ok_or_else(|| "nobody leads".to_owned());
-        let name = block_in_place(|| eventually(RECOVERY, "a leader", leads));
+        let find_leader = || leader(&cluster).ok_or_else(|| "no leader".to_owned());
+        let name = block_in_place(|| eventually(RECOVERY, "a leader", find_leader));
         let before = acknowledged.load(Ordering::SeqCst);
         let stopped = Stopped::stop(&[cluster.pids[&name]]);
-        // The length of the fault, not a wait for something.
         tokio::time::sleep(Duration::from_millis(if stop % 2 == 0 { 2_500 } else { 3_500 })).await;
         drop(stopped);
-        eventually_async(RECOVERY, "writes go on", || async {
+        eventually_async(RECOVERY, "writes resume", || async {
             let now = acknowledged.load(Ordering::SeqCst);
             if now > before + 100 { Ok(()) } else { Err(format!("{now} after {before}")) }
         })
         .await;
     }
-    over.store(true, Ordering::SeqCst);
+    done.store(true, Ordering::SeqCst);
     while let Some(ended) = clients.join_next().await {
-        ended.expect("nothing old was read");
+        ended.expect("no read was stale");
     }
 }
