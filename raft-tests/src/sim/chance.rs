@@ -1,4 +1,5 @@
-//! All chance of a seed: one generator, forked by name so that a change of one part does not shift the others.
+//! Derives all randomness from the seed. Each component forks its own generator by name, so that a new draw in one
+//! component does not change the draws of the others.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,15 +9,15 @@ use parking_lot::Mutex;
 
 /// splitmix64, seeded. Clones share the state.
 #[derive(Debug, Clone)]
-pub struct Chance(Arc<Mutex<u64>>);
+pub struct SimRng(Arc<Mutex<u64>>);
 
-impl Chance {
-    /// The generator of a seed.
+impl SimRng {
+    /// Creates the root generator of a run.
     pub fn new(seed: u64) -> Self {
         Self(Arc::new(Mutex::new(seed)))
     }
 
-    /// A generator of its own for the part `name` of the world.
+    /// Derives a generator from the current state and `name`, without advancing this one.
     pub fn fork(&self, name: &str) -> Self {
         let mut hash = 0xcbf2_9ce4_8422_2325 ^ *self.0.lock();
         for byte in name.bytes() {
@@ -40,17 +41,17 @@ impl Chance {
         Duration::from_millis(self.within(low, high))
     }
 
-    /// True once in `n` times.
+    /// Returns true with probability 1/`n`.
     pub fn one_in(&self, n: u64) -> bool {
         self.below(n) == 0
     }
 
-    /// One of them.
-    pub fn pick<'a, T>(&self, of: &'a [T]) -> &'a T {
-        &of[self.below(of.len() as u64) as usize]
+    /// Picks a uniformly random item. Panics if there is none.
+    pub fn pick<'a, T>(&self, items: &'a [T]) -> &'a T {
+        &items[self.below(items.len() as u64) as usize]
     }
 
-    /// Puts them into another order.
+    /// Shuffles in place (Fisher-Yates).
     pub fn shuffle<T>(&self, items: &mut [T]) {
         for last in (1..items.len()).rev() {
             items.swap(last, self.below(last as u64 + 1) as usize);
@@ -58,7 +59,7 @@ impl Chance {
     }
 }
 
-impl Rng for Chance {
+impl Rng for SimRng {
     fn next_u64(&self) -> u64 {
         let mut state = self.0.lock();
         *state = state.wrapping_add(0x9e37_79b9_7f4a_7c15);
@@ -78,16 +79,16 @@ mod tests {
 
     #[test]
     fn a_fork_depends_on_its_name_and_the_seed_only() {
-        let of = |seed: u64, name: &str| Chance::new(seed).fork(name).next_u64();
-        assert_eq!(of(1, "disk"), of(1, "disk"));
-        assert_ne!(of(1, "disk"), of(1, "net"));
-        assert_ne!(of(1, "disk"), of(2, "disk"));
+        let first_draw = |seed: u64, name: &str| SimRng::new(seed).fork(name).next_u64();
+        assert_eq!(first_draw(1, "disk"), first_draw(1, "disk"));
+        assert_ne!(first_draw(1, "disk"), first_draw(1, "net"));
+        assert_ne!(first_draw(1, "disk"), first_draw(2, "disk"));
     }
 
     #[test]
     fn a_shuffle_keeps_everything() {
         let mut items: Vec<u32> = (0..100).collect();
-        Chance::new(3).shuffle(&mut items);
+        SimRng::new(3).shuffle(&mut items);
         assert_ne!(items, (0..100).collect::<Vec<_>>());
         items.sort_unstable();
         assert_eq!(items, (0..100).collect::<Vec<_>>());

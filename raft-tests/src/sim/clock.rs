@@ -1,6 +1,5 @@
-//! The clocks: virtual time as the simulation counts it, and each replica's own idea of it, which may be slow or
-//! stand still. None runs fast by more than 1 %: a machine whose monotonic clock does breaks the assumption that
-//! leases rest on.
+//! Simulates each replica's monotonic clock, which may run slow or stop. No clock runs more than 1 % fast, because
+//! leases assume that bound.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -8,37 +7,41 @@ use std::time::Duration;
 use meta_types::seams::Clock;
 use parking_lot::Mutex;
 
-/// Virtual time since the start of the seed. Only on a simulated host.
+/// Returns the virtual time since the start of the run. Call it only on a simulated host.
 pub fn virtual_now() -> Duration {
     turmoil::sim_elapsed().unwrap_or_default()
 }
 
 /// A replica's clock. Clones are the same clock.
 #[derive(Debug, Clone)]
-pub struct SimClock(Arc<Mutex<Pace>>);
+pub struct SimClock(Arc<Mutex<Rate>>);
 
-/// `value` at virtual time `since`, and from there on `per_mille` thousandths of the pace of time.
+/// The clock reads `value` at virtual time `since`, and then advances at `per_mille` / 1000 of virtual time.
 #[derive(Debug)]
-struct Pace {
+struct Rate {
     since: Duration,
     value: Duration,
     per_mille: u32,
 }
 
-/// The pace of a clock that is right.
-pub const RIGHT: u32 = 1000;
+/// The rate of an accurate clock, in thousandths.
+pub const NOMINAL_RATE: u32 = 1000;
 
 impl SimClock {
-    /// A clock that is right so far.
+    /// Creates an accurate clock.
     pub fn new() -> Self {
-        Self(Arc::new(Mutex::new(Pace { since: Duration::ZERO, value: Duration::ZERO, per_mille: RIGHT })))
+        Self(Arc::new(Mutex::new(Rate {
+            since: Duration::ZERO,
+            value: Duration::ZERO,
+            per_mille: NOMINAL_RATE,
+        })))
     }
 
-    /// From the virtual time `now` on it runs at another pace.
-    pub fn set_pace(&self, now: Duration, per_mille: u32) {
-        let mut pace = self.0.lock();
-        let value = pace.at(now);
-        *pace = Pace { since: now, value, per_mille };
+    /// Changes the rate from virtual time `now` on, without a jump.
+    pub fn set_rate(&self, now: Duration, per_mille: u32) {
+        let mut rate = self.0.lock();
+        let value = rate.at(now);
+        *rate = Rate { since: now, value, per_mille };
     }
 }
 
@@ -48,9 +51,9 @@ impl Default for SimClock {
     }
 }
 
-impl Pace {
+impl Rate {
     fn at(&self, now: Duration) -> Duration {
-        self.value + now.saturating_sub(self.since) * self.per_mille / RIGHT
+        self.value + now.saturating_sub(self.since) * self.per_mille / NOMINAL_RATE
     }
 }
 
@@ -69,9 +72,9 @@ mod tests {
         let clock = SimClock::new();
         let at = |ms: u64| clock.0.lock().at(Duration::from_millis(ms));
         assert_eq!(at(100), Duration::from_millis(100));
-        clock.set_pace(Duration::from_millis(100), 500);
+        clock.set_rate(Duration::from_millis(100), 500);
         assert_eq!(at(300), Duration::from_millis(200));
-        clock.set_pace(Duration::from_millis(300), RIGHT);
+        clock.set_rate(Duration::from_millis(300), NOMINAL_RATE);
         assert_eq!(at(400), Duration::from_millis(300));
     }
 }

@@ -1,24 +1,24 @@
-//! The faults there are, and how one of a kind is drawn.
+//! Defines the faults, and draws their parameters. The `Debug` output of these types is part of the trace hash.
 
 use super::bandwidth::Limit;
-use super::chance::Chance;
-use super::clock::RIGHT;
+use super::chance::SimRng;
+use super::clock::NOMINAL_RATE;
 use super::log_damage::LogDamage;
 
-/// Kinds of faults, as the table counts them.
+/// The categories under which the report counts faults.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]
 pub enum Kind {
     /// A minority is absent at the first start.
     LateFounder,
-    /// A process is killed and comes back soon.
+    /// A process is killed, and usually restarts soon.
     CrashShort,
-    /// It stays away for long: others purge what it needs.
+    /// A process stays down long enough for its peers to purge the entries that it needs.
     CrashLong,
-    /// The machine loses power, and what was not synced with it.
+    /// A machine loses power, and with it unsynced writes.
     PowerCutShort,
-    /// The same, for long.
+    /// A power cut with a long downtime.
     PowerCutLong,
-    /// Power goes in the middle of one of the next writes.
+    /// Power fails in the middle of one of the next writes.
     PowerCutInWrite,
     /// Every machine loses power at once.
     PowerCutAll,
@@ -26,37 +26,37 @@ pub enum Kind {
     CrashLeader,
     /// A sync fails, and all after it.
     FailingSync,
-    /// No room on a disk.
+    /// A disk runs out of space.
     FullDisk,
-    /// A disk takes its time.
+    /// A disk has high latency.
     SlowDisk,
-    /// Two groups that do not hear each other.
+    /// A partition into a majority and a minority.
     SplitHalves,
-    /// One replica alone.
+    /// One replica is isolated.
     SplitSingle,
-    /// The leader in the minority.
+    /// A partition with the leader in the minority.
     SplitLeader,
-    /// One direction of one link.
+    /// One link drops messages in one direction.
     SplitOneWay,
-    /// One replica hears both groups, which do not hear each other.
+    /// A partition in which one replica still reaches both sides.
     SplitBridge,
-    /// Each replica hears a majority, and each another one.
+    /// Each replica reaches a different majority (Jepsen's majorities ring).
     SplitRing,
     /// Clients do not reach a replica.
     SplitClients,
-    /// Messages stand still on a replica's links, and then come all at once.
+    /// A replica's peer messages are held, and then delivered all at once.
     Hold,
     /// A link is slow.
     Latency,
     /// A replica that was down catches up over connections that have little bandwidth and break.
     SlowTransfer,
-    /// Messages get lost, and with each its connection.
+    /// Packet loss. Each lost segment breaks its connection.
     Loss,
     /// A clock is slow, stands still, or is a little fast.
     Clock,
-    /// The leadership is handed to another.
+    /// A leadership transfer.
     LeaderMove,
-    /// Power goes, and a checkpoint is damaged or lost.
+    /// A checkpoint is corrupted or deleted during a power cut.
     DamagedCheckpoint,
     /// A file of values or versions is damaged or lost, while its replica runs or during a power cut.
     DamagedTable,
@@ -74,160 +74,74 @@ pub enum Kind {
     SlowMajority,
 }
 
-/// One of them, with what it does it to.
+/// A fault with its target and parameters. Replicas are given by index.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Fault {
-    /// A process ends, maybe with its machine.
-    Crash {
-        /// Whose; none for the leader's.
-        replica: Option<usize>,
-        /// With what was not synced.
-        power_cut: bool,
-    },
-    /// Power goes in one of the next writes.
-    PowerCutSoon {
-        /// Whose.
-        replica: usize,
-        /// After so many writing operations.
-        operations: u64,
-    },
+    /// Kills a replica, or the leader if `replica` is `None`. A power cut also loses unsynced writes.
+    Crash { replica: Option<usize>, power_cut: bool },
+    /// Power fails during a write, after this many write operations.
+    PowerCutSoon { replica: usize, operations: u64 },
     /// Every machine loses power.
     PowerCutAll,
     /// Syncs fail from the next one on.
-    FailingSync {
-        /// Whose.
-        replica: usize,
-    },
-    /// No room.
-    FullDisk {
-        /// Whose.
-        replica: usize,
-        /// Bytes that still fit.
-        room: u64,
-    },
-    /// Slow.
-    SlowDisk {
-        /// Whose.
-        replica: usize,
-        /// An operation takes up to so many milliseconds.
-        max_ms: u64,
-    },
-    /// Links that carry nothing.
+    FailingSync { replica: usize },
+    /// The disk is full after `room` more bytes.
+    FullDisk { replica: usize, room: u64 },
+    /// Each disk operation takes up to `max_ms`.
+    SlowDisk { replica: usize, max_ms: u64 },
+    /// A network partition.
     Split(Split),
-    /// Links that stand still.
-    Hold {
-        /// All of whose.
-        replica: usize,
-    },
-    /// A slow link.
-    Latency {
-        /// Between this one
-        from: usize,
-        /// and that one.
-        to: usize,
-        /// A message takes so many milliseconds.
-        ms: u64,
-    },
+    /// Holds all messages between a replica and its peers.
+    Hold { replica: usize },
+    /// Messages take up to `ms` between `from` and the replica `to` positions after it.
+    Latency { from: usize, to: usize, ms: u64 },
     /// Little bandwidth into a replica, and connections that break midway.
-    SlowTransfer {
-        /// Into which.
-        replica: usize,
-        /// What a connection can receive.
-        limit: Limit,
-    },
-    /// Lost messages.
-    Loss {
-        /// One in so many.
-        one_in: u64,
-    },
-    /// A clock.
-    Clock {
-        /// Whose.
-        replica: usize,
-        /// Thousandths of the pace of time.
-        per_mille: u32,
-    },
-    /// Leadership goes to another.
-    LeaderMove {
-        /// To whom, if it does not lead already.
-        to: usize,
-    },
-    /// Another member, with an empty disk, in place of a replica.
-    Replace {
-        /// Of which.
-        replica: usize,
-    },
+    SlowTransfer { replica: usize, limit: Limit },
+    /// Drops each message between replicas with probability 1/`one_in`.
+    Loss { one_in: u64 },
+    /// A clock runs at `per_mille` / 1000 of its nominal rate.
+    Clock { replica: usize, per_mille: u32 },
+    /// Transfers the leadership to `to`, or to the next replica if `to` is the leader.
+    LeaderMove { to: usize },
+    /// Replaces a replica by a new member with an empty disk.
+    Replace { replica: usize },
     /// A replica moves to another peer address.
-    Relocate {
-        /// The replica.
-        replica: usize,
-    },
-    /// A power cut, and a checkpoint that is not what was written.
-    DamagedCheckpoint {
-        /// Whose.
-        replica: usize,
-        /// The newest or the one before.
-        newest: bool,
-        /// Gone altogether.
-        lost: bool,
-    },
+    Relocate { replica: usize },
+    /// Cuts the power, and corrupts the newest or the previous checkpoint, or deletes it if `lost`.
+    DamagedCheckpoint { replica: usize, newest: bool, lost: bool },
     /// A process is killed, and its log is damaged.
-    DamagedLog {
-        /// The replica.
-        replica: usize,
-        /// What happens to the log.
-        damage: LogDamage,
-    },
+    DamagedLog { replica: usize, damage: LogDamage },
     /// A bare majority acknowledges writes. Then this member of it loses its log, and the others are killed.
-    LostMajority {
-        /// The replica.
-        replica: usize,
-    },
-    /// A follower loses its log while its acknowledgement is in flight.
-    LateResponse {
-        /// The follower.
-        replica: usize,
-        /// It acknowledges a probe, and not an append of a stream.
-        to_probe: bool,
-    },
-    /// A table of a checkpoint is damaged.
-    DamagedTable {
-        /// The replica.
-        replica: usize,
-        /// A table of values, or else one of versions.
-        values: bool,
-        /// The file is missing.
-        lost: bool,
-        /// It happens during a power cut.
-        power_cut: bool,
-    },
+    LostMajority { replica: usize },
+    /// A follower loses its log while its acknowledgement of an append, or of a probe, is in flight.
+    LateResponse { replica: usize, to_probe: bool },
+    /// Corrupts a checkpoint's table of values (or else of versions), or deletes it if `lost`.
+    DamagedTable { replica: usize, values: bool, lost: bool, power_cut: bool },
 }
 
-/// Which links carry nothing.
+/// The shape of a network partition.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Split {
-    /// Between the first so many of an order and the rest.
-    Halves {
-        /// Turns the order.
-        turn: usize,
-    },
-    /// Between one and all others.
+    /// Separates a minority from the majority. `turn` rotates the replicas to choose the minority.
+    Halves { turn: usize },
+    /// Isolates one replica.
     Single(usize),
-    /// Between the leader, with some company if there is, and the majority.
+    /// Separates the largest minority that contains the leader from the majority.
     Leader,
-    /// From one to another, not back.
+    /// Blocks one direction: from this replica to the one that is this many positions after it.
     OneWay(usize, usize),
-    /// Between two groups; this one hears both.
+    /// Separates two groups, which both still reach this replica.
     Bridge(usize),
-    /// Each hears the next ones around a ring, as many as make a majority.
+    /// Each replica reaches only its neighbours in a ring.
     Ring,
-    /// Between a replica and the clients.
+    /// Separates a replica from all clients.
     Clients(usize),
 }
 
 impl Kind {
-    /// All that come at any time. [`Self::Replace`] and [`Self::Relocate`] are planned separately: they run to completion.
-    /// [`Self::SlowTransfer`] is planned together with a crash, and [`Self::LateResponse`] at most once.
+    /// The kinds that are drawn at random times. [`Self::Replace`] and [`Self::Relocate`] are planned separately,
+    /// because they run to completion. [`Self::SlowTransfer`] is planned with a crash, and [`Self::LateResponse`] at
+    /// most once.
     pub const ALL: &'static [Self] = &[
         Self::CrashShort,
         Self::CrashLong,
@@ -257,8 +171,9 @@ impl Kind {
         Self::LostMajority,
     ];
 
-    /// One of this kind; none if it does not fit. `unlucky` is the only one whose checkpoints may be damaged.
-    pub fn fault(self, chance: &Chance, victim: usize, unlucky: usize) -> Option<Fault> {
+    /// Draws a fault of this kind, or `None` if it does not apply. Only `damage_target` may have its files damaged, so
+    /// that the cluster can always recover.
+    pub fn fault(self, rng: &SimRng, victim: usize, damage_target: usize) -> Option<Fault> {
         let crash = |power_cut| Fault::Crash { replica: Some(victim), power_cut };
         Some(match self {
             // It precedes all other faults: see `first_start`.
@@ -267,54 +182,54 @@ impl Kind {
             Self::SlowMajority => return None,
             Self::CrashShort | Self::CrashLong => crash(false),
             Self::PowerCutShort | Self::PowerCutLong => crash(true),
-            Self::PowerCutInWrite => {
-                Fault::PowerCutSoon { replica: victim, operations: chance.within(1, 12) }
-            }
+            Self::PowerCutInWrite => Fault::PowerCutSoon { replica: victim, operations: rng.within(1, 12) },
             Self::PowerCutAll => Fault::PowerCutAll,
-            Self::CrashLeader => Fault::Crash { replica: None, power_cut: chance.one_in(2) },
+            Self::CrashLeader => Fault::Crash { replica: None, power_cut: rng.one_in(2) },
             Self::FailingSync => Fault::FailingSync { replica: victim },
-            Self::FullDisk => Fault::FullDisk { replica: victim, room: chance.within(0, 8 << 10) },
-            // A follower that falls far behind while it hears its leader has to take a checkpoint at work.
-            Self::SlowDisk if chance.one_in(2) => {
-                Fault::SlowDisk { replica: victim, max_ms: chance.within(600, 2500) }
+            Self::FullDisk => Fault::FullDisk { replica: victim, room: rng.within(0, 8 << 10) },
+            // A follower that lags this far must install its leader's checkpoint while it runs.
+            Self::SlowDisk if rng.one_in(2) => {
+                Fault::SlowDisk { replica: victim, max_ms: rng.within(600, 2500) }
             }
-            Self::SlowDisk => Fault::SlowDisk { replica: victim, max_ms: chance.within(50, 600) },
+            Self::SlowDisk => Fault::SlowDisk { replica: victim, max_ms: rng.within(50, 600) },
             Self::SplitHalves => Fault::Split(Split::Halves { turn: victim }),
             Self::SplitSingle => Fault::Split(Split::Single(victim)),
             Self::SplitLeader => Fault::Split(Split::Leader),
-            Self::SplitOneWay => Fault::Split(Split::OneWay(victim, chance.within(1, 2) as usize)),
+            Self::SplitOneWay => Fault::Split(Split::OneWay(victim, rng.within(1, 2) as usize)),
             Self::SplitBridge => Fault::Split(Split::Bridge(victim)),
             Self::SplitRing => Fault::Split(Split::Ring),
             Self::SplitClients => Fault::Split(Split::Clients(victim)),
             Self::Hold => Fault::Hold { replica: victim },
             Self::Latency => {
-                let to = chance.within(1, 2) as usize;
-                Fault::Latency { from: victim, to, ms: chance.within(20, 400) }
+                let to = rng.within(1, 2) as usize;
+                Fault::Latency { from: victim, to, ms: rng.within(20, 400) }
             }
             Self::SlowTransfer => {
-                let bytes_per_second = chance.within(8 << 10, 64 << 10) as usize;
+                let bytes_per_second = rng.within(8 << 10, 64 << 10) as usize;
                 // Less than most checkpoints of a run, and more than one of their blocks.
-                let cut_after = chance.within(3 << 10, 10 << 10) as usize;
+                let cut_after = rng.within(3 << 10, 10 << 10) as usize;
                 Fault::SlowTransfer { replica: victim, limit: Limit { bytes_per_second, cut_after } }
             }
-            Self::Loss => Fault::Loss { one_in: chance.within(50, 1000) },
+            Self::Loss => Fault::Loss { one_in: rng.within(50, 1000) },
             Self::Clock => {
-                Fault::Clock { replica: victim, per_mille: *chance.pick(&[0, 200, 900, RIGHT + 9]) }
+                Fault::Clock { replica: victim, per_mille: *rng.pick(&[0, 200, 900, NOMINAL_RATE + 9]) }
             }
             Self::LeaderMove => Fault::LeaderMove { to: victim },
-            Self::DamagedCheckpoint if victim == unlucky => {
-                Fault::DamagedCheckpoint { replica: victim, newest: chance.one_in(2), lost: chance.one_in(3) }
+            Self::DamagedCheckpoint if victim == damage_target => {
+                Fault::DamagedCheckpoint { replica: victim, newest: rng.one_in(2), lost: rng.one_in(3) }
             }
             Self::DamagedCheckpoint => return None,
             Self::DamagedTable => Fault::DamagedTable {
-                replica: unlucky,
-                values: !chance.one_in(4),
-                lost: chance.one_in(3),
-                power_cut: chance.one_in(3),
+                replica: damage_target,
+                values: !rng.one_in(4),
+                lost: rng.one_in(3),
+                power_cut: rng.one_in(3),
             },
-            Self::DamagedLog => Fault::DamagedLog { replica: unlucky, damage: *chance.pick(&LogDamage::ALL) },
-            Self::LostMajority => Fault::LostMajority { replica: unlucky },
-            Self::LateResponse => Fault::LateResponse { replica: unlucky, to_probe: chance.one_in(2) },
+            Self::DamagedLog => {
+                Fault::DamagedLog { replica: damage_target, damage: *rng.pick(&LogDamage::ALL) }
+            }
+            Self::LostMajority => Fault::LostMajority { replica: damage_target },
+            Self::LateResponse => Fault::LateResponse { replica: damage_target, to_probe: rng.one_in(2) },
             Self::Replace => Fault::Replace { replica: victim },
             Self::Relocate => Fault::Relocate { replica: victim },
         })

@@ -3,41 +3,41 @@
 use std::time::Duration;
 
 use super::fault::Kind;
-use super::node::Trouble;
+use super::node::DiskFault;
 use super::world::World;
 
 /// When the power cuts are armed: the directories exist, and no member has proposed yet.
 const ARM_AT: Duration = Duration::from_millis(1500);
 /// How long a majority may take to form a cluster, including restarts and repeated ballots.
-const FORM: Duration = Duration::from_secs(40);
+const FORM_TIMEOUT: Duration = Duration::from_secs(40);
 
 impl World {
     /// Runs until a majority serves, then starts the absent members. Returns false if no cluster was formed.
     pub(super) fn form_with_a_majority(&mut self) -> bool {
-        let chance = self.chance.fork("first start");
+        let rng = self.rng.fork("first start");
         let mut order: Vec<usize> = (0..self.nodes.len()).collect();
-        chance.shuffle(&mut order);
-        let (absent, present) = order.split_at(chance.within(1, order.len() as u64 / 2) as usize);
+        rng.shuffle(&mut order);
+        let (absent, present) = order.split_at(rng.within(1, order.len() as u64 / 2) as usize);
         for replica in absent {
             // Some arrive during the ballots, and race with the first majority.
-            let down = if chance.one_in(3) { chance.millis(1900, 5000) } else { FORM * 2 };
+            let down = if rng.one_in(3) { rng.millis(1900, 5000) } else { FORM_TIMEOUT * 2 };
             self.crash(*replica, false, down);
         }
         self.step_until(ARM_AT, |_| false);
-        for replica in present.iter().filter(|_| chance.one_in(2)) {
-            self.nodes[*replica].set_trouble(Trouble::PowerOff { after: chance.below(30) });
+        for replica in present.iter().filter(|_| rng.one_in(2)) {
+            self.nodes[*replica].set_disk_fault(DiskFault::PowerOff { after: rng.below(30) });
         }
-        let formed = self.step_until(FORM, |world| {
+        let formed = self.step_until(FORM_TIMEOUT, |world| {
             let serves = |replica: &usize| {
-                world.nodes[*replica].handle().is_some_and(|it| it.status().borrow().serving)
+                world.nodes[*replica].handle().is_some_and(|handle| handle.status().borrow().serving)
             };
             present.iter().all(serves)
         });
         if !formed {
             return false;
         }
-        present.iter().for_each(|replica| self.nodes[*replica].set_trouble(Trouble::None));
-        self.step_until(chance.millis(0, 3000), |_| false);
+        present.iter().for_each(|replica| self.nodes[*replica].set_disk_fault(DiskFault::None));
+        self.step_until(rng.millis(0, 3000), |_| false);
         for replica in absent {
             if self.restarts.contains_key(replica) {
                 self.restart(*replica);

@@ -1,119 +1,115 @@
-//! Faults come and go: how each is done to the cluster, and undone.
+//! Injects the planned faults when they are due, and heals them when they end (Jepsen's nemesis).
 
 use std::time::Duration;
 
 use meta_types::AlarmKind;
 
-use super::clock::RIGHT;
+use super::clock::NOMINAL_RATE;
 use super::fault::{Fault, Kind, Split};
 use super::late_response::LateResponse;
 use super::log_damage::LogDamage;
-use super::node::{Process, Trouble};
+use super::node::{DiskFault, Process};
 use super::plan::Planned;
 use super::world::World;
 
 /// Long enough for the other replicas to elect a leader, if they wrongly can.
-const MAJORITY_AWAY: Duration = Duration::from_secs(4);
+const MAJORITY_DOWNTIME: Duration = Duration::from_secs(4);
 
-/// How a fault goes away.
-enum Lift {
-    /// Ways open again.
-    Open(Vec<(usize, usize)>),
-    /// Ways open again, and of the majority that was behind them, the first loses its log and the others are killed.
+/// The action that ends a fault.
+enum Heal {
+    Unblock(Vec<(usize, usize)>),
+    /// Heals the partition. Then the first replica of the majority loses its latest writes, and the others are killed.
     LoseMajority(Vec<(usize, usize)>, Vec<usize>),
-    /// What was held comes.
+    /// Delivers the held messages.
     Release(Vec<(usize, usize)>),
-    /// A link is as the others again.
-    Quick((usize, usize)),
-    /// A replica has its full bandwidth again.
-    Unlimited(usize),
-    /// Nothing is lost any more.
-    NoLoss,
-    /// A disk is well again: once it refused something, and counted that many refusals before.
-    HealDisk(usize, u64),
-    /// A disk is as quick as before.
-    QuickDisk(usize),
-    /// A clock is right again.
-    RightClock(usize),
+    ResetLatency((usize, usize)),
+    ResetBandwidth(usize),
+    StopPacketLoss,
+    /// Disarms a replica's disk fault, once its error count exceeds this count from the time of the injection.
+    ResetDisk(usize, u64),
+    ResetDiskSpeed(usize),
+    ResetClock(usize),
 }
 
-/// The faults of a run: what is to come, and what is on.
+/// The scheduled and the active faults of a run.
 pub struct Faults {
-    to_come: Vec<Planned>,
-    on: Vec<(Duration, Planned, Lift)>,
+    scheduled: Vec<Planned>,
+    active: Vec<(Duration, Planned, Heal)>,
     late_response: Option<LateResponse>,
     disk: (Duration, Duration),
     latency: Duration,
 }
 
 impl Faults {
-    /// The planned faults, at times since `from`.
+    /// Schedules the planned faults relative to the current time.
     pub fn new(world: &World, planned: &[Planned], setting: &super::plan::Setting) -> Self {
         let from = world.now();
-        let to_come = planned.iter().map(|one| Planned { at: from + one.at, ..one.clone() });
+        let scheduled = planned.iter().map(|planned| Planned { at: from + planned.at, ..planned.clone() });
         Self {
-            to_come: to_come.collect(),
-            on: Vec::new(),
+            scheduled: scheduled.collect(),
+            active: Vec::new(),
             late_response: None,
             disk: setting.disk,
             latency: setting.latency.1,
         }
     }
 
-    /// Does what is due. What cannot be done yet (there is no leader to crash) waits for its moment.
+    /// Heals and injects the faults that are due. A fault whose precondition fails, such as a leader crash without a
+    /// leader, is retried at the next step.
     pub fn drive(&mut self, world: &mut World) {
         let now = world.now();
         self.late_response = self.late_response.take().and_then(|fault| fault.advance(world));
-        for (end, planned, lift) in std::mem::take(&mut self.on) {
+        for (end, planned, heal) in std::mem::take(&mut self.active) {
             if end > now {
-                self.on.push((end, planned, lift));
-            } else if !took_effect(world, &lift) {
-                tighten(world, &planned.fault);
-                self.on.push((end, planned, lift));
+                self.active.push((end, planned, heal));
+            } else if !took_effect(world, &heal) {
+                fill_disk(world, &planned.fault);
+                self.active.push((end, planned, heal));
             } else {
-                self.lift(world, &planned, lift);
+                self.heal(world, &planned, heal);
             }
         }
         let mut waiting = Vec::new();
-        for planned in std::mem::take(&mut self.to_come) {
+        for planned in std::mem::take(&mut self.scheduled) {
             if planned.at > now || !self.begin(world, &planned) {
                 waiting.push(planned);
             }
         }
-        self.to_come = waiting;
+        self.scheduled = waiting;
     }
 
     /// The planned faults that were not injected, or have had no effect yet.
     pub fn pending(&self, world: &World) -> Vec<String> {
-        let to_come = self.to_come.iter().map(|planned| format!("{:?}", planned.fault));
-        let on = self.on.iter().filter(|(_, planned, _)| !raised_alarm(world, &planned.fault));
-        let on = on.map(|(_, planned, _)| format!("{:?}", planned.fault));
-        to_come.chain(on).collect()
+        let scheduled = self.scheduled.iter().map(|planned| format!("{:?}", planned.fault));
+        let active = self.active.iter().filter(|(_, planned, _)| !raised_alarm(world, &planned.fault));
+        let active = active.map(|(_, planned, _)| format!("{:?}", planned.fault));
+        scheduled.chain(active).collect()
     }
 
-    /// True if something is still to come or is on.
+    /// True if a fault is scheduled or active.
     pub fn any(&self) -> bool {
-        !self.to_come.is_empty() || !self.on.is_empty() || self.late_response.is_some()
+        !self.scheduled.is_empty() || !self.active.is_empty() || self.late_response.is_some()
     }
 
-    /// Lifts what affects only the replicas in `core`. All other faults stay until [`Self::end`].
+    /// Heals all active faults, except partitions and holds that involve a replica outside `core`. Those stay until
+    /// [`Self::end`].
     pub fn keep_outside(&mut self, world: &mut World, core: &[usize]) {
-        self.to_come.clear();
+        self.scheduled.clear();
         let is_inside = |(a, b): &(usize, usize)| core.contains(a) && core.contains(b);
-        for (end, planned, lift) in std::mem::take(&mut self.on) {
-            let (lifted, kept) = match lift {
-                Lift::Open(ways) => {
-                    let (inside, outside) = ways.into_iter().partition(is_inside);
-                    (Lift::Open(inside), Some(Lift::Open(outside)))
+        for (end, planned, heal) in std::mem::take(&mut self.active) {
+            let (healed, kept) = match heal {
+                Heal::Unblock(edges) => {
+                    let (inside, outside) = edges.into_iter().partition(is_inside);
+                    (Heal::Unblock(inside), Some(Heal::Unblock(outside)))
                 }
-                Lift::Release(ways) => {
-                    let (inside, outside) = ways.into_iter().partition(is_inside);
-                    (Lift::Release(inside), Some(Lift::Release(outside)))
+                Heal::Release(edges) => {
+                    let (inside, outside) = edges.into_iter().partition(is_inside);
+                    (Heal::Release(inside), Some(Heal::Release(outside)))
                 }
                 other => (other, None),
             };
-            self.lift(world, &planned, lifted);
-            self.on.extend(kept.map(|kept| (end, planned, kept)));
+            self.heal(world, &planned, healed);
+            self.active.extend(kept.map(|kept| (end, planned, kept)));
         }
     }
 
@@ -126,160 +122,164 @@ impl Faults {
         );
     }
 
-    /// Ends everything, for good.
+    /// Cancels the scheduled faults, heals the active ones, and restarts every crashed replica.
     pub fn end(&mut self, world: &mut World) {
         world.nodes.iter().for_each(|node| node.speed.set(self.disk.0, self.disk.1));
-        self.to_come.clear();
+        self.scheduled.clear();
         self.late_response = None;
-        for (_, planned, lift) in std::mem::take(&mut self.on) {
-            self.lift(world, &planned, lift);
+        for (_, planned, heal) in std::mem::take(&mut self.active) {
+            self.heal(world, &planned, heal);
         }
         let down: Vec<usize> = world.restarts.keys().copied().collect();
-        down.into_iter().for_each(|number| world.restart(number));
+        down.into_iter().for_each(|replica| world.restart(replica));
     }
 
     fn begin(&mut self, world: &mut World, planned: &Planned) -> bool {
-        let Some(lift) = self.inject(world, planned) else { return false };
+        let Some(heal) = self.inject(world, planned) else { return false };
         world.trace.note(world.now(), format_args!("fault {:?} for {:?}", planned.fault, planned.lasts));
-        match lift {
-            Done::Over => *world.injected.entry(planned.kind).or_default() += 1,
-            Done::Attempted => {}
-            Done::Until(lift) => self.on.push((world.now() + planned.lasts, planned.clone(), lift)),
+        match heal {
+            Injected::Complete => *world.injected.entry(planned.kind).or_default() += 1,
+            Injected::Attempted => {}
+            Injected::Until(heal) => self.active.push((world.now() + planned.lasts, planned.clone(), heal)),
         }
         true
     }
 
-    /// Does it; none if it cannot be done now.
-    fn inject(&mut self, world: &mut World, planned: &Planned) -> Option<Done> {
-        let until = |lift| Some(Done::Until(lift));
+    /// Returns `None` if the fault cannot be injected now.
+    fn inject(&mut self, world: &mut World, planned: &Planned) -> Option<Injected> {
+        let until = |heal| Some(Injected::Until(heal));
         match planned.fault {
             Fault::Crash { .. }
             | Fault::PowerCutAll
             | Fault::DamagedCheckpoint { .. }
-            | Fault::DamagedTable { .. } => crash(world, &planned.fault, planned.lasts).then_some(Done::Over),
+            | Fault::DamagedTable { .. } => {
+                crash(world, &planned.fault, planned.lasts).then_some(Injected::Complete)
+            }
             Fault::DamagedLog { replica, damage } => {
-                world.damage_log(replica, damage, planned.lasts).then_some(Done::Over)
+                world.damage_log(replica, damage, planned.lasts).then_some(Injected::Complete)
             }
             Fault::LostMajority { replica } => {
                 let (leader, all) = (world.leader()?, world.nodes.len());
-                let others = (0..all).map(|turn| (leader + turn) % all).filter(|other| *other != replica);
+                let others = (0..all).map(|offset| (leader + offset) % all).filter(|other| *other != replica);
                 let majority: Vec<usize> = [replica].into_iter().chain(others).take(all / 2 + 1).collect();
                 let rest = (0..all).filter(|other| !majority.contains(other));
-                let ways = rest.flat_map(|a| majority.iter().flat_map(move |b| [(a, *b), (*b, a)]));
-                let ways: Vec<_> = ways.collect();
-                world.links.block(&mut world.sim, &ways, true);
-                until(Lift::LoseMajority(ways, majority))
+                let edges = rest.flat_map(|a| majority.iter().flat_map(move |b| [(a, *b), (*b, a)]));
+                let edges: Vec<_> = edges.collect();
+                world.links.block(&mut world.sim, &edges, true);
+                until(Heal::LoseMajority(edges, majority))
             }
             Fault::LateResponse { replica, to_probe } => {
                 self.late_response = LateResponse::start(world, replica, to_probe);
-                Some(Done::Attempted)
+                Some(Injected::Attempted)
             }
             Fault::LeaderMove { to } => {
                 let leader = world.leader()?;
                 let to = if to == leader { (to + 1) % world.nodes.len() } else { to };
                 let to = world.nodes[to].handle()?.inspect().member_id;
                 world.nodes[leader].move_leader(to);
-                Some(Done::Over)
+                Some(Injected::Complete)
             }
-            Fault::Replace { replica } => world.replace(replica).then_some(Done::Over),
-            Fault::Relocate { replica } => world.relocate(replica).then_some(Done::Over),
+            Fault::Replace { replica } => world.replace(replica).then_some(Injected::Complete),
+            Fault::Relocate { replica } => world.relocate(replica).then_some(Injected::Complete),
             Fault::PowerCutSoon { replica, operations } => {
-                self.trouble(world, replica, Trouble::PowerOff { after: operations })
+                self.inject_disk_fault(world, replica, DiskFault::PowerOff { after: operations })
             }
-            Fault::FailingSync { replica } => self.trouble(world, replica, Trouble::FailingSync),
-            Fault::FullDisk { replica, room } => self.trouble(world, replica, Trouble::Full { room }),
+            Fault::FailingSync { replica } => self.inject_disk_fault(world, replica, DiskFault::FailingSync),
+            Fault::FullDisk { replica, room } => {
+                self.inject_disk_fault(world, replica, DiskFault::Full { room })
+            }
             Fault::SlowDisk { replica, max_ms } => {
                 let max = Duration::from_millis(max_ms);
                 world.nodes[replica].speed.set(max / 4, max);
                 // Three entries wait for the disk in turn: the stamp that makes a lease due, an earlier expiry that
                 // is still in flight, and the lease's own.
                 world.lease_delay += 3 * max;
-                until(Lift::QuickDisk(replica))
+                until(Heal::ResetDiskSpeed(replica))
             }
             Fault::Split(ref split) => {
                 let leader = world.leader();
                 if *split == Split::Leader && leader.is_none() {
                     return None;
                 }
-                let ways = world.links.ways(split, leader);
-                world.links.block(&mut world.sim, &ways, true);
-                until(Lift::Open(ways))
+                let edges = world.links.edges_cut_by(split, leader);
+                world.links.block(&mut world.sim, &edges, true);
+                until(Heal::Unblock(edges))
             }
             Fault::Hold { replica } => {
-                let ways = world.links.all_of(replica);
-                world.links.hold(&mut world.sim, &ways, true);
-                until(Lift::Release(ways))
+                let edges = world.links.peer_edges(replica);
+                world.links.hold(&mut world.sim, &edges, true);
+                until(Heal::Release(edges))
             }
             Fault::Latency { from, to, ms } => {
-                let way = (from, (from + to) % world.nodes.len());
-                world.links.slow(&world.sim, way, Duration::from_millis(ms));
-                until(Lift::Quick(way))
+                let edge = (from, (from + to) % world.nodes.len());
+                world.links.set_max_latency(&world.sim, edge, Duration::from_millis(ms));
+                until(Heal::ResetLatency(edge))
             }
             Fault::SlowTransfer { replica, limit } => {
                 world.nodes[replica].net.set(Some(limit));
-                until(Lift::Unlimited(replica))
+                until(Heal::ResetBandwidth(replica))
             }
             Fault::Loss { one_in } => {
-                world.links.lose(&mut world.sim, Some(one_in));
-                until(Lift::NoLoss)
+                world.links.set_loss(&mut world.sim, Some(one_in));
+                until(Heal::StopPacketLoss)
             }
             Fault::Clock { replica, per_mille } => {
-                world.nodes[replica].clock.set_pace(world.now(), per_mille);
-                world.lease_delay += planned.lasts * RIGHT.saturating_sub(per_mille) / RIGHT;
-                until(Lift::RightClock(replica))
+                world.nodes[replica].clock.set_rate(world.now(), per_mille);
+                world.lease_delay += planned.lasts * NOMINAL_RATE.saturating_sub(per_mille) / NOMINAL_RATE;
+                until(Heal::ResetClock(replica))
             }
         }
     }
 
     /// A disk has one fault at a time. An earlier one that has had no effect yet delays this one.
-    fn trouble(&mut self, world: &mut World, replica: usize, trouble: Trouble) -> Option<Done> {
-        let same_disk = |lift: &Lift| matches!(lift, Lift::HealDisk(other, _) if *other == replica);
-        if let Some(at) = self.on.iter().position(|(_, _, lift)| same_disk(lift)) {
-            if !raised_alarm(world, &self.on[at].1.fault) {
+    fn inject_disk_fault(&mut self, world: &mut World, replica: usize, fault: DiskFault) -> Option<Injected> {
+        let same_disk = |heal: &Heal| matches!(heal, Heal::ResetDisk(other, _) if *other == replica);
+        if let Some(at) = self.active.iter().position(|(_, _, heal)| same_disk(heal)) {
+            if !raised_alarm(world, &self.active[at].1.fault) {
                 return None;
             }
-            let (_, planned, lift) = self.on.remove(at);
-            self.lift(world, &planned, lift);
+            let (_, planned, heal) = self.active.remove(at);
+            self.heal(world, &planned, heal);
         }
-        let before = world.nodes[replica].refusals();
-        world.nodes[replica].set_trouble(trouble);
-        Some(Done::Until(Lift::HealDisk(replica, before)))
+        let before = world.nodes[replica].disk_errors();
+        world.nodes[replica].set_disk_fault(fault);
+        Some(Injected::Until(Heal::ResetDisk(replica, before)))
     }
 
-    fn lift(&self, world: &mut World, planned: &Planned, lift: Lift) {
+    fn heal(&self, world: &mut World, planned: &Planned, heal: Heal) {
         world.trace.note(world.now(), format_args!("lifted {:?}", planned.fault));
         *world.injected.entry(planned.kind).or_default() += 1;
-        match lift {
-            Lift::Open(ways) => world.links.block(&mut world.sim, &ways, false),
-            Lift::LoseMajority(ways, majority) => {
-                world.links.block(&mut world.sim, &ways, false);
+        match heal {
+            Heal::Unblock(edges) => world.links.block(&mut world.sim, &edges, false),
+            Heal::LoseMajority(edges, majority) => {
+                world.links.block(&mut world.sim, &edges, false);
                 if world.damage_log(majority[0], LogDamage::Stale, Duration::ZERO) {
                     for other in &majority[1..] {
                         crash(
                             world,
                             &Fault::Crash { replica: Some(*other), power_cut: false },
-                            MAJORITY_AWAY,
+                            MAJORITY_DOWNTIME,
                         );
                     }
                 }
             }
-            Lift::Release(ways) => world.links.hold(&mut world.sim, &ways, false),
-            Lift::Quick(way) => world.links.slow(&world.sim, way, self.latency),
-            Lift::Unlimited(replica) => world.nodes[replica].net.set(None),
-            Lift::NoLoss => world.links.lose(&mut world.sim, None),
-            Lift::HealDisk(replica, _) => world.nodes[replica].set_trouble(Trouble::None),
-            Lift::QuickDisk(replica) => world.nodes[replica].speed.set(self.disk.0, self.disk.1),
-            Lift::RightClock(replica) => world.nodes[replica].clock.set_pace(world.now(), RIGHT),
+            Heal::Release(edges) => world.links.hold(&mut world.sim, &edges, false),
+            Heal::ResetLatency(edge) => world.links.set_max_latency(&world.sim, edge, self.latency),
+            Heal::ResetBandwidth(replica) => world.nodes[replica].net.set(None),
+            Heal::StopPacketLoss => world.links.set_loss(&mut world.sim, None),
+            Heal::ResetDisk(replica, _) => world.nodes[replica].set_disk_fault(DiskFault::None),
+            Heal::ResetDiskSpeed(replica) => world.nodes[replica].speed.set(self.disk.0, self.disk.1),
+            Heal::ResetClock(replica) => world.nodes[replica].clock.set_rate(world.now(), NOMINAL_RATE),
         }
     }
 }
 
-/// What an injection leaves to do.
-enum Done {
-    Over,
+/// What remains to be done after an injection.
+enum Injected {
+    Complete,
     /// The fault counts itself if it takes effect.
     Attempted,
-    Until(Lift),
+    Until(Heal),
 }
 
 /// A full disk that raised the alarm has had its effect, even if no write failed.
@@ -291,43 +291,43 @@ fn raised_alarm(world: &World, fault: &Fault) -> bool {
     core.alarms().iter().any(|alarm| alarm.member == member && alarm.kind == AlarmKind::DiskFull)
 }
 
-/// A disk is healed only after its trouble was felt.
-fn took_effect(world: &World, lift: &Lift) -> bool {
-    match lift {
-        Lift::HealDisk(replica, before) => world.nodes[*replica].refusals() > *before,
+/// A disk fault is healed only after it has caused an I/O error.
+fn took_effect(world: &World, heal: &Heal) -> bool {
+    match heal {
+        Heal::ResetDisk(replica, before) => world.nodes[*replica].disk_errors() > *before,
         _ => true,
     }
 }
 
-/// A disk that was to be full, and of which more was freed than written since: now it is full.
-fn tighten(world: &World, fault: &Fault) {
+/// Removes all free space from a disk that should have filled up, but where purges have outpaced writes.
+fn fill_disk(world: &World, fault: &Fault) {
     if let Fault::FullDisk { replica, .. } = *fault {
-        world.nodes[replica].set_trouble(Trouble::Full { room: 0 });
+        world.nodes[replica].set_disk_fault(DiskFault::Full { room: 0 });
     }
 }
 
-fn is_up(world: &World, number: usize) -> bool {
-    matches!(world.nodes[number].process(), Process::Starting | Process::Running)
+fn is_up(world: &World, replica: usize) -> bool {
+    matches!(world.nodes[replica].process(), Process::Starting | Process::Running)
 }
 
 fn crash(world: &mut World, fault: &Fault, down: Duration) -> bool {
     match *fault {
         Fault::Crash { replica, power_cut } => {
-            let Some(number) = replica.or_else(|| world.leader()) else { return false };
-            let up = is_up(world, number);
+            let Some(replica) = replica.or_else(|| world.leader()) else { return false };
+            let up = is_up(world, replica);
             if up {
-                world.crash(number, power_cut, down);
+                world.crash(replica, power_cut, down);
             }
             up
         }
         Fault::PowerCutAll => {
-            if !(0..world.nodes.len()).any(|number| is_up(world, number)) {
+            if !(0..world.nodes.len()).any(|replica| is_up(world, replica)) {
                 return false;
             }
-            for number in 0..world.nodes.len() {
+            for replica in 0..world.nodes.len() {
                 // Machines come back one by one.
-                let after = world.chance.millis(0, 1000);
-                world.crash(number, true, down + after);
+                let after = world.rng.millis(0, 1000);
+                world.crash(replica, true, down + after);
             }
             true
         }

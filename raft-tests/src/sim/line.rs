@@ -1,5 +1,5 @@
-//! Clients of the Lock and the Election service. Whoever has its turn adds one to a number, in two steps: it reads it, and
-//! writes the next one guarded by its place in the line. If two have the turn at once, both write the same number.
+//! Checks mutual exclusion of the Lock and Election services. The holder increments a counter in two steps: a read,
+//! then a write that is conditional on its lock key. Two concurrent holders would write the same value.
 
 use std::cell::RefCell;
 use std::collections::BTreeMap;
@@ -15,147 +15,153 @@ use meta_client::Kv as _;
 use meta_types::{Compare, LeaseId, Op, RangeRequest, Txn};
 use tonic::transport::Channel;
 
-use super::operator::{timed, within};
+use super::operator::{with_deadline, with_timeout};
 use crate::checkers::LINES;
 use crate::workload::Client;
 
-/// Mean pause between two turns.
+/// Mean pause between two acquisitions.
 const PAUSE: Duration = Duration::from_millis(150);
-/// Longest that a turn is kept between its two steps.
-const THOUGHT: Duration = Duration::from_millis(80);
-/// Shortest and longest lease, in seconds: some end while their owner waits, or has its turn.
+/// The longest pause between the holder's read and its write.
+const MAX_HOLD: Duration = Duration::from_millis(80);
+/// Shortest and longest lease, in seconds. Some expire while their owner waits for the lock or holds it.
 const TTL_S: (usize, usize) = (1, 3);
 
-/// The numbers that were written, by line, and who wrote each.
+/// The client that wrote each counter value, by service.
 #[derive(Default)]
-pub struct Turns {
+pub struct CounterWrites {
     written: RefCell<BTreeMap<(&'static str, u64), u64>>,
     findings: RefCell<Vec<String>>,
 }
 
-impl Turns {
-    /// What must not be and was seen, in words.
+impl CounterWrites {
+    /// Returns the violations of mutual exclusion.
     pub fn findings(&self) -> Vec<String> {
         self.findings.borrow().clone()
     }
 
-    fn wrote(&self, line: &'static str, number: u64, client: u64) {
-        if let Some(other) = self.written.borrow_mut().insert((line, number), client) {
-            let text =
-                format!("clients {other} and {client} had the turn of {line} at once: both wrote {number}");
+    fn record_write(&self, service: &'static str, number: u64, client: u64) {
+        if let Some(other) = self.written.borrow_mut().insert((service, number), client) {
+            let text = format!(
+                "clients {other} and {client} held the {service} at the same time: both wrote {number}"
+            );
             self.findings.borrow_mut().push(text);
         }
     }
 }
 
-/// The two services.
 #[derive(Debug, Clone, Copy)]
-enum Line {
+enum Service {
     Lock,
     Election,
 }
 
-/// See the module.
-pub struct Waiter {
-    /// Its door to the keys, its chance, and the stage.
+/// A client that repeatedly takes a lock or wins an election.
+pub struct LockWorker {
+    /// Provides the key-value client, the randomness and the workload's stage.
     pub client: Client,
     /// The replicas, by name.
     pub replicas: Vec<(String, Channel)>,
     /// Shared by all waiters.
-    pub turns: Rc<Turns>,
+    pub counter_writes: Rc<CounterWrites>,
 }
 
-impl Waiter {
-    /// Takes one turn after the other until everything is over.
+impl LockWorker {
+    /// Acquires and releases until the workload ends.
     pub async fn run(mut self) {
         let env = self.client.env.clone();
         env.until_over(async {
             loop {
                 self.client.pause(PAUSE).await;
-                let line = if self.client.chance.one_in(2) { Line::Lock } else { Line::Election };
-                // Under faults any call may fail, and a place is lost with its lease.
-                let _ = self.turn(line).await;
+                let service = if self.client.chance.one_in(2) { Service::Lock } else { Service::Election };
+                // Any call may fail under faults, and a lock is lost when its lease expires.
+                let _ = self.hold_once(service).await;
             }
         })
         .await;
     }
 
-    async fn turn(&mut self, line: Line) -> Option<()> {
+    async fn hold_once(&mut self, service: Service) -> Option<()> {
         let ttl = TTL_S.0 + self.client.chance.below(TTL_S.1 - TTL_S.0 + 1);
         let lease = self.client.kv.lease_grant(0, Duration::from_secs(ttl as u64)).await.ok()?.id;
-        let place = self.wait(line, lease).await;
-        if let Some(place) = &place {
-            self.count_up(line, &place.key).await;
+        let held = self.acquire(service, lease).await;
+        if let Some(held) = &held {
+            self.increment(service, &held.key).await;
         }
-        match (place, self.client.chance.below(3)) {
-            (Some(place), 0) => self.leave(line, place).await,
+        match (held, self.client.chance.below(3)) {
+            (Some(held), 0) => self.release(service, held).await,
             (_, 1) => drop(self.client.kv.lease_revoke(lease).await),
             _ => {}
         }
         Some(())
     }
 
-    /// The place in the line, once it is the first.
-    async fn wait(&mut self, line: Line, lease: LeaseId) -> Option<LeaderKey> {
+    /// Waits for the lock or the leadership, and returns the key that holds it.
+    async fn acquire(&mut self, service: Service, lease: LeaseId) -> Option<LeaderKey> {
         let (_, channel) = self.client.chance.pick(&self.replicas)?.clone();
-        let name = Bytes::from(format!("{LINES}{}", line.name()));
-        match line {
-            Line::Lock => {
+        let name = Bytes::from(format!("{LINES}{}", service.name()));
+        match service {
+            Service::Lock => {
                 let mut lock = LockClient::new(channel);
-                let key = within(lock.lock(timed(LockRequest { name, lease }))).await.ok()?.into_inner().key;
+                let key = with_timeout(lock.lock(with_deadline(LockRequest { name, lease })))
+                    .await
+                    .ok()?
+                    .into_inner()
+                    .key;
                 Some(LeaderKey { key, ..LeaderKey::default() })
             }
-            Line::Election => {
+            Service::Election => {
                 let value = Bytes::from(self.client.id.to_string());
                 let (mut election, request) =
                     (ElectionClient::new(channel), CampaignRequest { name, lease, value });
-                within(election.campaign(timed(request))).await.ok()?.into_inner().leader
+                with_timeout(election.campaign(with_deadline(request))).await.ok()?.into_inner().leader
             }
         }
     }
 
-    async fn count_up(&mut self, line: Line, place: &Bytes) -> Option<()> {
-        let counter = format!("turn/{}", line.name());
-        let known = self.client.kv.range(RangeRequest::get(counter.clone())).await.ok()?;
-        let next = known.value.kvs.first().map_or(0, |kv| number_in(&kv.value)) + 1;
-        self.client.sleep(Duration::ZERO, THOUGHT).await;
-        // Told apart from those of others, for the checkers.
+    async fn increment(&mut self, service: Service, held: &Bytes) -> Option<()> {
+        let counter = format!("turn/{}", service.name());
+        let current = self.client.kv.range(RangeRequest::get(counter.clone())).await.ok()?;
+        let next = current.value.kvs.first().map_or(0, |kv| number_in(&kv.value)) + 1;
+        self.client.sleep(Duration::ZERO, MAX_HOLD).await;
+        // The checkers need every written value to be unique.
         let value = format!("{next}.{}.{:x}", self.client.id, self.client.chance.bits());
         let txn = Txn {
-            compare: vec![Compare::exists(place.clone())],
+            compare: vec![Compare::exists(held.clone())],
             success: vec![Op::put(counter, value)],
             ..Txn::default()
         };
         if self.client.kv.txn(txn).await.ok()?.value.succeeded {
             self.client.count("turn");
-            self.turns.wrote(line.name(), next, self.client.id);
+            self.counter_writes.record_write(service.name(), next, self.client.id);
         }
         Some(())
     }
 
-    async fn leave(&mut self, line: Line, place: LeaderKey) {
+    async fn release(&mut self, service: Service, held: LeaderKey) {
         let Some((_, channel)) = self.client.chance.pick(&self.replicas).cloned() else { return };
-        // What is not answered may have happened; if not, the lease ends it.
-        match line {
-            Line::Lock => {
+        // If the request fails, the lease's expiry releases the lock.
+        match service {
+            Service::Lock => {
                 let mut lock = LockClient::new(channel);
-                drop(within(lock.unlock(timed(UnlockRequest { key: place.key }))).await);
+                drop(with_timeout(lock.unlock(with_deadline(UnlockRequest { key: held.key }))).await);
             }
-            Line::Election => {
+            Service::Election => {
                 let mut election = ElectionClient::new(channel);
-                drop(within(election.resign(timed(ResignRequest { leader: Some(place) }))).await);
+                drop(
+                    with_timeout(election.resign(with_deadline(ResignRequest { leader: Some(held) }))).await,
+                );
             }
         }
     }
 }
 
-/// A value is the number, its writer, and chance.
+/// Parses the counter from a value `COUNTER.CLIENT.NONCE`.
 fn number_in(value: &[u8]) -> u64 {
     let number = std::str::from_utf8(value).ok().and_then(|text| text.split('.').next()?.parse().ok());
     number.expect("only waiters write here")
 }
 
-impl Line {
+impl Service {
     const fn name(self) -> &'static str {
         match self {
             Self::Lock => "lock",

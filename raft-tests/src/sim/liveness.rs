@@ -1,4 +1,4 @@
-//! Checks liveness while faults last (P11): a majority that stays connected must serve, however slow it is.
+//! Checks liveness while faults last: a majority that stays connected must serve, even if it is slow.
 //!
 //! The other seeds ask for progress only after all faults have ended. Here the faults stop changing at a random moment.
 //! A random majority, the core, gets working links and running processes, but its disks and links may be slow.
@@ -6,7 +6,7 @@
 
 use std::time::Duration;
 
-use super::chance::Chance;
+use super::chance::SimRng;
 use super::fault::Kind;
 use super::inject::Faults;
 use super::load::Load;
@@ -34,7 +34,7 @@ pub struct Liveness {
     round_trip: Duration,
     /// If false, the current leader is in the core, and so it need not change.
     excludes_leader: bool,
-    chance: Chance,
+    rng: SimRng,
 }
 
 impl Liveness {
@@ -56,15 +56,15 @@ impl Liveness {
         Kind::LeaderMove,
     ];
 
-    /// Draws the speeds, within the limits of P11.
-    pub fn draw(chance: Chance) -> Self {
-        let sync = Duration::from_millis(*chance.pick(&[2, 100, 300, 600, 1000, 1000]));
+    /// Draws disk and network latencies within the availability guarantee (`docs/learn/guarantees.md`).
+    pub fn draw(rng: SimRng) -> Self {
+        let sync = Duration::from_millis(*rng.pick(&[2, 100, 300, 600, 1000, 1000]));
         Self {
             sync,
-            shortest_sync: if chance.one_in(2) { sync } else { sync / 4 },
-            round_trip: Duration::from_millis(*chance.pick(&[2, 30, 150])),
-            excludes_leader: !chance.one_in(3),
-            chance,
+            shortest_sync: if rng.one_in(2) { sync } else { sync / 4 },
+            round_trip: Duration::from_millis(*rng.pick(&[2, 30, 150])),
+            excludes_leader: !rng.one_in(3),
+            rng,
         }
     }
 
@@ -75,19 +75,19 @@ impl Liveness {
         world.trace.note(began, format_args!("liveness of {core:?}: {self}"));
         faults.keep_outside(world, &core);
         self.slow_down(world);
-        for number in 0..world.nodes.len() {
-            match (core.contains(&number), world.restarts.contains_key(&number)) {
-                (true, true) => world.restart(number),
+        for replica in 0..world.nodes.len() {
+            match (core.contains(&replica), world.restarts.contains_key(&replica)) {
+                (true, true) => world.restart(replica),
                 (true, false) => {}
-                (false, true) => drop(world.restarts.insert(number, began + FOREVER)),
-                (false, false) => self.fail(world, faults, number),
+                (false, true) => drop(world.restarts.insert(replica, began + FOREVER)),
+                (false, false) => self.fail(world, faults, replica),
             }
         }
         // Lease time runs slowly while commits do.
         world.lease_delay += RECOVER_WITHIN + SERVE_FOR;
         *world.injected.entry(Kind::SlowMajority).or_default() += 1;
 
-        let core_runs = |world: &World| core.iter().all(|number| world.nodes[*number].handle().is_some());
+        let core_runs = |world: &World| core.iter().all(|replica| world.nodes[*replica].handle().is_some());
         let many_terms = |world: &World| highest_term(world) > first_term + MAX_TERMS;
         let recovered = |world: &World| {
             core_runs(world) && load.served_since() > began.max(world.now().saturating_sub(MAX_GAP / 2))
@@ -117,28 +117,28 @@ impl Liveness {
     fn choose_core(&self, world: &World) -> Vec<usize> {
         let all = world.nodes.len();
         let leader = world.leader().unwrap_or(0);
-        let mut others: Vec<usize> = (0..all).filter(|number| *number != leader).collect();
-        self.chance.shuffle(&mut others);
+        let mut others: Vec<usize> = (0..all).filter(|replica| *replica != leader).collect();
+        self.rng.shuffle(&mut others);
         let leader = (!self.excludes_leader).then_some(leader);
         leader.into_iter().chain(others).take(all / 2 + 1).collect()
     }
 
-    /// The replicas outside the core are as slow, as on shared storage.
+    /// Slows every replica, also outside the core, as shared storage would.
     fn slow_down(&self, world: &World) {
-        for (number, node) in world.nodes.iter().enumerate() {
+        for (replica, node) in world.nodes.iter().enumerate() {
             node.speed.set(self.shortest_sync, self.sync);
-            for way in world.links.all_of(number) {
-                world.links.set_latency(&world.sim, way, self.round_trip / 2);
+            for edge in world.links.peer_edges(replica) {
+                world.links.set_latency(&world.sim, edge, self.round_trip / 2);
             }
         }
     }
 
     /// Gives a replica outside the core one more permanent fault, or none.
-    fn fail(&self, world: &mut World, faults: &mut Faults, number: usize) {
-        match self.chance.below(4) {
-            0 => world.crash(number, false, FOREVER),
-            1 => faults.isolate(world, number),
-            2 => world.nodes[number].speed.set(Duration::from_secs(10), Duration::from_secs(10)),
+    fn fail(&self, world: &mut World, faults: &mut Faults, replica: usize) {
+        match self.rng.below(4) {
+            0 => world.crash(replica, false, FOREVER),
+            1 => faults.isolate(world, replica),
+            2 => world.nodes[replica].speed.set(Duration::from_secs(10), Duration::from_secs(10)),
             _ => {}
         }
     }

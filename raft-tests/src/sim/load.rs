@@ -1,5 +1,5 @@
-//! What clients do meanwhile: the workload, through the real client over the simulated network, recorded; and on
-//! each client's host a probe whose writes say whether the cluster serves.
+//! Runs and records the workload through the real client over the simulated network. A probe on each client host writes
+//! periodically to detect whether the cluster serves.
 
 use std::cell::{Cell, RefCell};
 use std::rc::Rc;
@@ -11,8 +11,8 @@ use meta_types::{PutRequest, RangeRequest};
 use records::{Scope, View};
 use tokio::sync::watch;
 
-use super::chance::Chance;
-use super::line::{Turns, Waiter};
+use super::chance::SimRng;
+use super::line::{CounterWrites, LockWorker};
 use super::net;
 use super::operator::Operator;
 use super::plan::Plan;
@@ -20,16 +20,15 @@ use super::world::World;
 use crate::history::{Clock, History, Recorder, RecordingKv};
 use crate::workload::{self, Connect, DomainOptions, Env, KvOptions, Options, Stage, Tally, Truth};
 
-/// Numbers of clients on a host.
-const CLIENTS_OF_A_HOST: u64 = 100_000;
-/// Between two writes of a probe.
-const PROBE_EVERY: Duration = Duration::from_millis(200);
+/// The size of each host's range of client ids.
+const IDS_PER_HOST: u64 = 100_000;
+const PROBE_INTERVAL: Duration = Duration::from_millis(200);
 /// The TTL of the liveness probe's lease. The probe stops renewing if it expires.
 const LIVENESS_LEASE: Duration = Duration::from_secs(30);
-/// A client may wait for an answer so long.
+/// The timeout of each client call.
 pub(super) const CALL_TIMEOUT: Duration = Duration::from_secs(3);
 
-/// See the module.
+/// The simulator's handle to the running clients.
 pub struct Load {
     recorder: Recorder,
     stage: watch::Sender<Stage>,
@@ -43,10 +42,10 @@ struct Shared {
     served: RefCell<Vec<Duration>>,
     /// The last successful write, read and lease renewal of the liveness probe.
     live: [Cell<Success>; 3],
-    /// What of the domain has not come to an end.
+    /// The runs, jobs and packages that are still in progress.
     unsettled: RefCell<Vec<String>>,
     truth: Truth,
-    turns: Rc<Turns>,
+    counter_writes: Rc<CounterWrites>,
     tally: RefCell<Vec<Tally>>,
 }
 
@@ -61,33 +60,33 @@ struct Host {
     number: usize,
     seed: u64,
     replicas: Vec<String>,
-    /// The step of the simulation: within one, hosts run in an order that their clocks do not tell.
+    /// The clock's resolution. Timestamps do not order the events of different hosts within one step.
     tick: Duration,
     options: Options,
     probes_liveness: bool,
-    chance: Chance,
+    rng: SimRng,
     recorder: Recorder,
     stages: watch::Receiver<Stage>,
     shared: Rc<Shared>,
 }
 
 impl Load {
-    /// Clients begin as soon as time goes on.
-    pub fn start(world: &mut World, plan: &Plan, clients: &[String], chance: &Chance) -> Self {
+    /// Creates the client hosts, which start at the next step.
+    pub fn start(world: &mut World, plan: &Plan, clients: &[String], rng: &SimRng) -> Self {
         let (stage, stages) = watch::channel(Stage::Storm);
         let load = Self { recorder: Recorder::default(), stage, shared: Rc::default() };
         load.shared.running.set(clients.len() as u64);
         load.shared.served.replace(vec![Duration::ZERO; clients.len()]);
         for (number, client) in clients.iter().enumerate() {
-            let chance = chance.fork(client);
+            let rng = rng.fork(client);
             let host = Host {
                 number,
-                seed: chance.below(u64::MAX),
+                seed: rng.below(u64::MAX),
                 replicas: plan.setting.names.clone(),
                 tick: plan.setting.tick,
                 options: options(number, plan.domain),
                 probes_liveness: plan.liveness.is_some() && number == 0,
-                chance,
+                rng,
                 recorder: load.recorder.clone(),
                 stages: stages.clone(),
                 shared: load.shared.clone(),
@@ -97,7 +96,7 @@ impl Load {
         load
     }
 
-    /// Moves the workload on.
+    /// Advances the workload to a stage.
     pub fn stage(&self, stage: Stage) {
         self.stage.send_replace(stage);
     }
@@ -122,28 +121,28 @@ impl Load {
         self.shared.live.iter().map(|last| last.get().ended).min().unwrap_or_default()
     }
 
-    /// What of the domain has not come to an end.
+    /// The runs, jobs and packages that are still in progress.
     pub fn unsettled(&self) -> Vec<String> {
         self.shared.unsettled.borrow().clone()
     }
 
-    /// What must not be and was seen outside of the store.
+    /// Returns the violations that the workload observed outside the store.
     pub fn findings(&self) -> Vec<String> {
         self.shared.truth.findings()
     }
 
-    /// Turns of a line that two had at once.
-    pub fn turns(&self) -> Vec<String> {
-        self.shared.turns.findings()
+    /// Returns the violations of mutual exclusion in locks and elections.
+    pub fn lock_violations(&self) -> Vec<String> {
+        self.shared.counter_writes.findings()
     }
 
-    /// What was seen.
+    /// Returns the operations recorded so far.
     pub fn history(&self) -> History {
         self.recorder.history()
     }
 }
 
-/// Makes a call again and again, and records the last successful one.
+/// Repeats a call forever, and records the last successful one.
 async fn repeat(
     name: &str,
     clock: Clock,
@@ -156,11 +155,11 @@ async fn repeat(
             Ok(()) => succeeded.set(Success { began, ended: clock.now() }),
             Err(error) => tracing::warn!(name, ?began, ended = ?clock.now(), %error, "liveness probe failed"),
         }
-        tokio::time::sleep(PROBE_EVERY).await;
+        tokio::time::sleep(PROBE_INTERVAL).await;
     }
 }
 
-/// What runs on which host: the store's clients on the first, the domain and a few others on the second.
+/// The first host runs most of the store's clients. The second runs a few, and the workload of runs, jobs and packages.
 fn options(number: usize, domain: bool) -> Options {
     let pause = Duration::from_millis(200);
     let domain =
@@ -185,31 +184,31 @@ impl Host {
         let stages = self.stages.clone();
         let env = Env::new(self.connect(), self.recorder.clone(), clock, stages, self.seed);
         self.shared.tally.borrow_mut().push(env.tally.clone());
-        let first = self.number as u64 * CLIENTS_OF_A_HOST + 1;
+        let first = self.number as u64 * IDS_PER_HOST + 1;
         let truth = self.shared.truth.clone();
         let work = workload::run(&env, &truth, self.options, first);
         tokio::join!(
             work,
             env.until_over(self.probe(&env, clock, first - 1)),
-            env.until_over(self.probe_liveness(clock, first + CLIENTS_OF_A_HOST / 4)),
-            env.until_over(self.settle(&env)),
-            self.operate(&env, clock, first + CLIENTS_OF_A_HOST / 2),
-            self.wait_in_line(&env, first + CLIENTS_OF_A_HOST * 3 / 4)
+            env.until_over(self.probe_liveness(clock, first + IDS_PER_HOST / 4)),
+            env.until_over(self.poll_unsettled(&env)),
+            self.operate(&env, clock, first + IDS_PER_HOST / 2),
+            self.contend_for_locks(&env, first + IDS_PER_HOST * 3 / 4)
         );
         self.shared.running.set(self.shared.running.get() - 1);
     }
 
-    /// Most clients know every replica; some know only one, and see what it shows.
+    /// Most clients know every replica. Some are pinned to one, so that they would observe its stale state.
     fn connect(&self) -> Connect {
-        let (replicas, chance) = (self.replicas.clone(), self.chance.fork("connect"));
-        // Those of the domain can go anywhere.
-        let may_be_pinned = if self.number == 0 { 8 } else { 3 };
+        let (replicas, rng) = (self.replicas.clone(), self.rng.fork("connect"));
+        // Dispatchers, nodes and their users have higher ids, and are never pinned.
+        let max_pinned_id = if self.number == 0 { 8 } else { 3 };
         Arc::new(move |client| {
-            let chance = chance.fork(&client.to_string());
-            let pinned = client % CLIENTS_OF_A_HOST <= may_be_pinned && chance.one_in(2);
-            let known = if pinned { vec![chance.pick(&replicas).clone()] } else { replicas.clone() };
+            let rng = rng.fork(&client.to_string());
+            let pinned = client % IDS_PER_HOST <= max_pinned_id && rng.one_in(2);
+            let known = if pinned { vec![rng.pick(&replicas).clone()] } else { replicas.clone() };
             let options = EtcdOptions { call_timeout: CALL_TIMEOUT, ..EtcdOptions::default() };
-            let kv = net::client(&known, options, Arc::new(chance)).expect("names of hosts are endpoints");
+            let kv = net::client(&known, options, Arc::new(rng)).expect("host names are valid endpoints");
             Arc::new(kv)
         })
     }
@@ -220,18 +219,19 @@ impl Host {
             return;
         }
         let replicas = net::channels(&self.replicas, &EtcdOptions::default());
-        let replicas = replicas.expect("names of hosts are endpoints");
+        let replicas = replicas.expect("host names are valid endpoints");
         let (client, recorder) = (env.client(id), self.recorder.clone());
         Operator { client, replicas, recorder, clock, learner: None }.run().await;
     }
 
-    /// Those who wait for a lock or an office: two on each host.
-    async fn wait_in_line(&self, env: &Env, first: u64) {
+    /// Runs two clients of the Lock and Election services.
+    async fn contend_for_locks(&self, env: &Env, first: u64) {
         let replicas = net::channels(&self.replicas, &EtcdOptions::default());
-        let replicas = replicas.expect("names of hosts are endpoints");
+        let replicas = replicas.expect("host names are valid endpoints");
         let waiter = |id| {
-            let (client, replicas, turns) = (env.client(id), replicas.clone(), self.shared.turns.clone());
-            Waiter { client, replicas, turns }.run()
+            let (client, replicas, counter_writes) =
+                (env.client(id), replicas.clone(), self.shared.counter_writes.clone());
+            LockWorker { client, replicas, counter_writes }.run()
         };
         tokio::join!(waiter(first), waiter(first + 1));
     }
@@ -244,7 +244,7 @@ impl Host {
             if kv.put(put).await.is_ok() {
                 self.shared.served.borrow_mut()[self.number] = clock.now();
             }
-            tokio::time::sleep(PROBE_EVERY).await;
+            tokio::time::sleep(PROBE_INTERVAL).await;
         }
     }
 
@@ -253,9 +253,8 @@ impl Host {
         if !self.probes_liveness {
             return;
         }
-        let client =
-            net::client(&self.replicas, EtcdOptions::default(), Arc::new(self.chance.fork("liveness")));
-        let client: Arc<dyn Kv> = Arc::new(client.expect("names of hosts are endpoints"));
+        let client = net::client(&self.replicas, EtcdOptions::default(), Arc::new(self.rng.fork("liveness")));
+        let client: Arc<dyn Kv> = Arc::new(client.expect("host names are valid endpoints"));
         let [writer, reader, holder] =
             [id, id + 1, id + 2].map(|id| RecordingKv::new(client.clone(), self.recorder.clone(), clock, id));
         let [written, read, renewed] = &self.shared.live;
@@ -282,19 +281,19 @@ impl Host {
         );
     }
 
-    /// Looks what of the domain is in progress once nothing new is asked for.
-    async fn settle(&self, env: &Env) {
+    /// After the faults, polls for the runs, jobs and packages that are still in progress.
+    async fn poll_unsettled(&self, env: &Env) {
         if self.options.domain.is_none() {
             return;
         }
-        self.shared.unsettled.replace(vec!["the domain was not looked at".into()]);
+        self.shared.unsettled.replace(vec!["the records have not been read yet".into()]);
         env.reached(Stage::Calm).await;
         let kv = (self.connect())(0);
         loop {
             if let Ok(view) = View::load(&*kv, Scope::everything()).await {
                 self.shared.unsettled.replace(workload::unsettled(&view));
             }
-            tokio::time::sleep(PROBE_EVERY).await;
+            tokio::time::sleep(PROBE_INTERVAL).await;
         }
     }
 }

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use meta_store::{Disk, MemDisk};
 
-use super::chance::Chance;
+use super::chance::SimRng;
 use super::world::World;
 
 const LOG_DIR: &str = "/data/log";
@@ -33,18 +33,18 @@ impl LogDamage {
     pub const ALL: [Self; 6] =
         [Self::Short, Self::Missing, Self::AllMissing, Self::Flipped, Self::Stale, Self::NoWatermark];
 
-    fn apply(self, disk: &MemDisk, chance: &Chance) {
+    fn apply(self, disk: &MemDisk, rng: &SimRng) {
         let names = disk.list(Path::new(LOG_DIR)).unwrap_or_default();
         let names = names.iter().filter(|name| name.ends_with(".log"));
         let segments: Vec<PathBuf> = names.map(|name| Path::new(LOG_DIR).join(name)).collect();
         let Some(newest) = segments.last() else { return };
-        let path = if self == Self::Stale || chance.one_in(2) { newest } else { chance.pick(&segments) };
+        let path = if self == Self::Stale || rng.one_in(2) { newest } else { rng.pick(&segments) };
         let mut bytes = disk.contents(path).unwrap_or_default();
         let written = bytes.iter().rposition(|byte| *byte != 0).unwrap_or(0);
-        let at = chance.below(written as u64 + 1) as usize;
+        let at = rng.below(written as u64 + 1) as usize;
         match self {
             Self::Short => bytes.truncate(at),
-            Self::Flipped => bytes[at] ^= 1 << chance.below(8),
+            Self::Flipped => bytes[at] ^= 1 << rng.below(8),
             Self::Stale => bytes[at..].fill(0),
             Self::Missing => return disk.lose(path),
             Self::AllMissing => return segments.iter().for_each(|path| disk.lose(path)),
@@ -77,7 +77,7 @@ impl World {
         self.crash(replica, false, down);
         // The kernel writes it back long before a file is damaged.
         node.disk().put(Path::new(WATERMARK), watermark);
-        damage.apply(&node.disk(), &self.chance);
+        damage.apply(&node.disk(), &self.rng);
         self.observer.note_damage(replica);
         true
     }

@@ -1,4 +1,4 @@
-//! A cluster of real replicas in a simulated world: one seed decides everything.
+//! Runs a cluster of real replicas in a deterministic simulation of their disks, network, clocks and threads.
 //!
 //! ```text
 //!  plan ──> world: turmoil hosts ── node (the real Replica on MemDisk, SimNet, SimClock, SimWorkers)
@@ -10,8 +10,8 @@
 //!     └─ every entry ──> verdict ──> checkers   at the end
 //! ```
 //!
-//! A run is a function of its seed only in a process of its own, of which `getrandom` and the clocks are simulated
-//! too (see `bin/prove`).
+//! A seed is reproducible only in a fresh process that also simulates `getrandom` and the system clocks (see
+//! `bin/prove`).
 
 mod bandwidth;
 mod chance;

@@ -1,4 +1,4 @@
-//! The simulated network behind the replicas' `Net` seam, and as the way of clients to replicas.
+//! Connects replicas and clients over turmoil's simulated TCP.
 
 use std::io;
 use std::net::SocketAddr;
@@ -11,12 +11,12 @@ use std::sync::Arc;
 use tonic::transport::{Channel, Uri};
 use turmoil::net::{TcpListener, TcpStream};
 
-/// Where clients reach a replica.
+/// The port of every replica's etcd API.
 pub const CLIENT_PORT: u16 = 2379;
-/// Where peers reach it.
+/// Every replica's initial Raft port.
 pub const PEER_PORT: u16 = 2380;
 
-/// TCP as turmoil has it: a lost segment breaks its connection silently, for nothing is sent again.
+/// turmoil's TCP. It does not retransmit, so a lost segment silently stalls its connection.
 #[derive(Debug, Clone, Copy)]
 pub struct SimNet;
 

@@ -1,4 +1,4 @@
-//! One replica of the simulated cluster: its disk, which outlives it, and the process that runs the real replica.
+//! Runs the real replica on a simulated host, whose disk survives crashes and can be damaged.
 
 use std::cell::{Cell, RefCell};
 use std::path::Path;
@@ -13,7 +13,7 @@ use process_kit::Shutdown;
 use tokio::sync::mpsc;
 
 use super::bandwidth::LimitedNet;
-use super::chance::Chance;
+use super::chance::SimRng;
 use super::clock::SimClock;
 use super::net::{CLIENT_PORT, PEER_PORT, SimNet};
 use super::plan::Setting;
@@ -24,20 +24,20 @@ const DATA_DIR: &str = "/data";
 const CHECKPOINT_DIR: &str = "/data/checkpoints";
 const TABLE_DIR: &str = "/data/tables";
 
-/// What became of a replica's process.
+/// The state of a replica's process.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Process {
-    /// It starts: waits for peers, reads its disk.
+    /// Reading its disk, or waiting for peers.
     Starting,
-    /// It is a member and runs.
+    /// Running as a member.
     Running,
-    /// It ended by itself, as a process does whose disk failed.
+    /// Exited with this error, for example after a disk failure.
     Ended(String),
-    /// It was crashed.
+    /// Killed by the simulator, or not started yet.
     Down,
 }
 
-/// See the module.
+/// A replica's host: its disk, clock and network, and the current process.
 pub struct Node {
     /// Its name, and its host's.
     pub name: String,
@@ -45,60 +45,53 @@ pub struct Node {
     pub peer_port: Cell<u16>,
     setting: Rc<Setting>,
     disk: RefCell<MemDisk>,
-    /// How long its disk takes.
+    /// The latency of its disk.
     pub speed: DiskSpeed,
     /// Its network to its peers.
     pub net: LimitedNet,
-    /// Its idea of time.
+    /// Its monotonic clock.
     pub clock: SimClock,
-    chance: Chance,
+    rng: SimRng,
     process: RefCell<Process>,
     handle: RefCell<Option<RaftHandle>>,
     boots: Cell<u64>,
-    trouble: Cell<Trouble>,
-    /// By disks that it had before.
-    refused: Cell<u64>,
-    orders: RefCell<Option<mpsc::UnboundedSender<Order>>>,
+    disk_fault: Cell<DiskFault>,
+    /// The I/O errors of the disks that were replaced.
+    past_disk_errors: Cell<u64>,
+    requests: RefCell<Option<mpsc::UnboundedSender<AdminRequest>>>,
 }
 
-/// What a leader is asked to do.
+/// An administrative request to the leader.
 #[derive(Debug)]
-enum Order {
-    /// Hand over to this member.
+enum AdminRequest {
+    /// Transfer the leadership to this member.
     MoveLeader(u64),
     /// Change the membership.
     Change(MemberChange),
 }
 
-/// How long a change of the membership may take; whoever asked looks at the members, not at the answer.
-const CHANGE_WITHIN: Duration = Duration::from_secs(5);
+/// The timeout of a membership change. Callers poll the membership and ignore the response.
+const CHANGE_TIMEOUT: Duration = Duration::from_secs(5);
 
-/// What a disk is up to.
+/// The fault that is armed on a disk.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, Default)]
-pub enum Trouble {
-    /// Nothing.
+pub enum DiskFault {
     #[default]
     None,
     /// Syncs fail from the next one on.
     FailingSync,
-    /// So many bytes still fit.
-    Full {
-        /// How many.
-        room: u64,
-    },
-    /// Power goes in this writing operation from now on.
-    PowerOff {
-        /// Which; 0 is the next.
-        after: u64,
-    },
+    /// The disk is full after `room` more bytes.
+    Full { room: u64 },
+    /// Power fails during a write, once `after` more write operations have completed.
+    PowerOff { after: u64 },
 }
 
 impl Node {
     /// A replica on an empty disk.
-    pub fn new(name: String, setting: Rc<Setting>, chance: &Chance) -> Self {
+    pub fn new(name: String, setting: Rc<Setting>, rng: &SimRng) -> Self {
         let (min, max) = setting.disk;
         Self {
-            chance: chance.fork(&name),
+            rng: rng.fork(&name),
             name,
             peer_port: Cell::new(PEER_PORT),
             disk: RefCell::default(),
@@ -108,30 +101,30 @@ impl Node {
             process: RefCell::new(Process::Down),
             handle: RefCell::default(),
             boots: Cell::new(0),
-            trouble: Cell::default(),
-            refused: Cell::default(),
-            orders: RefCell::default(),
+            disk_fault: Cell::default(),
+            past_disk_errors: Cell::default(),
+            requests: RefCell::default(),
             setting,
         }
     }
 
-    /// The process, from its start to its end by itself.
+    /// Runs one process, until it fails to start or exits with an error.
     pub async fn run(self: Rc<Self>) {
         self.boots.set(self.boots.get() + 1);
         self.process.replace(Process::Starting);
         let end = match self.start().await {
             Ok(replica) => {
-                let (orders, mut to) = mpsc::unbounded_channel();
-                self.orders.replace(Some(orders));
+                let (requests, mut receiver) = mpsc::unbounded_channel();
+                self.requests.replace(Some(requests));
                 self.process.replace(Process::Running);
                 loop {
                     tokio::select! {
                         why = replica.failed() => break why,
-                        Some(order) = to.recv() => match order {
-                            Order::MoveLeader(to) => replica.raft().transfer_leader(to).await,
-                            Order::Change(change) => {
+                        Some(request) = receiver.recv() => match request {
+                            AdminRequest::MoveLeader(to) => replica.raft().transfer_leader(to).await,
+                            AdminRequest::Change(change) => {
                                 let raft = replica.raft().clone();
-                                tokio::spawn(async move { raft.change_members(change, CHANGE_WITHIN).await });
+                                tokio::spawn(async move { raft.change_members(change, CHANGE_TIMEOUT).await });
                             }
                         },
                     }
@@ -155,10 +148,10 @@ impl Node {
         self.tune(&mut raft);
         let seams = Seams {
             clock: Arc::new(self.clock.clone()),
-            rng: Arc::new(self.chance.clone()),
+            rng: Arc::new(self.rng.clone()),
             disk: Arc::new(self.disk.borrow().clone()),
             net: Arc::new(self.net.clone()),
-            workers: Arc::new(SimWorkers { speed: self.speed.clone(), chance: self.chance.clone() }),
+            workers: Arc::new(SimWorkers { disk_speed: self.speed.clone(), rng: self.rng.clone() }),
         };
         let joined = |raft: &RaftHandle| drop(self.handle.replace(Some(raft.clone())));
         Replica::start_with(options, raft, seams, ports, &Shutdown::new(), joined).await
@@ -189,14 +182,14 @@ impl Node {
         }
     }
 
-    /// Files as small as the runs are short.
+    /// Shrinks segments, checkpoints and caches, so that a short run rotates, purges and evicts.
     fn tune(&self, raft: &mut RaftOptions) {
         raft.checkpoints = CheckpointOptions {
             min_log_bytes: self.setting.checkpoint_bytes,
             kind: CheckpointKind::Disk,
             // Replicas need not agree on these.
-            inline_bytes: *self.chance.pick(&[16, 16, 1 << 10]),
-            cache_bytes: *self.chance.pick(&[0, 8 << 10]),
+            inline_bytes: *self.rng.pick(&[16, 16, 1 << 10]),
+            cache_bytes: *self.rng.pick(&[0, 8 << 10]),
             incremental: self.boots() > self.setting.boots_with_full_checkpoints,
         };
         raft.wal = WalOptions {
@@ -207,12 +200,12 @@ impl Node {
         };
     }
 
-    /// The running replica's consensus, for a look.
+    /// Returns the Raft handle, or `None` until the process has created it.
     pub fn handle(&self) -> Option<RaftHandle> {
         self.handle.borrow().clone()
     }
 
-    /// What its process does.
+    /// Returns the state of the current process.
     pub fn process(&self) -> Process {
         self.process.borrow().clone()
     }
@@ -222,82 +215,82 @@ impl Node {
         self.boots.get()
     }
 
-    /// Tells a leader to hand over.
+    /// Asks this replica, the leader, to transfer the leadership to member `to`.
     pub fn move_leader(&self, to: u64) {
-        self.order(Order::MoveLeader(to));
+        self.request(AdminRequest::MoveLeader(to));
     }
 
     /// Asks a leader to change the membership.
     pub fn change_members(&self, change: MemberChange) {
-        self.order(Order::Change(change));
+        self.request(AdminRequest::Change(change));
     }
 
-    fn order(&self, order: Order) {
-        if let Some(orders) = &*self.orders.borrow() {
-            // A process that just ended does nothing.
-            let _ = orders.send(order);
+    fn request(&self, request: AdminRequest) {
+        if let Some(requests) = &*self.requests.borrow() {
+            // The process may have just exited.
+            let _ = requests.send(request);
         }
     }
 
-    /// Whatever was on its disk is lost; the next one is empty and works.
+    /// Replaces the disk with an empty, healthy one.
     pub fn lose_disk(&self) {
-        // A disk that is gone has refused everything.
-        self.refused.set(self.refusals() + 1);
+        // Counts as an I/O error, so that a fault that is armed on the old disk can be healed.
+        self.past_disk_errors.set(self.disk_errors() + 1);
         self.disk.replace(MemDisk::default());
-        self.trouble.set(Trouble::None);
+        self.disk_fault.set(DiskFault::None);
     }
 
-    /// The process is gone. What was written stays on the disk, synced or not; with a `power_cut`, only what was
-    /// synced and, by its number, some of the rest.
-    pub fn went_down(&self, power_cut: Option<u64>) {
+    /// Records a crash. Without a power cut, all writes survive. With one, the synced writes survive, and the seed in
+    /// `power_cut` selects which others do.
+    pub fn on_crash(&self, power_cut: Option<u64>) {
         self.handle.take();
-        self.orders.take();
+        self.requests.take();
         self.process.replace(Process::Down);
         if let Some(seed) = power_cut {
             let was_off = self.disk.borrow().is_off();
             let after = self.disk.borrow().crash(seed);
             self.disk.replace(after);
             if was_off {
-                self.trouble.set(Trouble::None);
+                self.disk_fault.set(DiskFault::None);
             }
             self.arm();
         }
     }
 
-    /// Its disk behaves from now on as told.
-    pub fn set_trouble(&self, trouble: Trouble) {
-        self.trouble.set(trouble);
+    /// Arms a disk fault, replacing the previous one.
+    pub fn set_disk_fault(&self, disk_fault: DiskFault) {
+        self.disk_fault.set(disk_fault);
         self.arm();
     }
 
     fn arm(&self) {
         let disk = self.disk.borrow();
         let faults = MemDiskFaults::default();
-        disk.set_faults(match self.trouble.get() {
-            Trouble::None => faults,
-            Trouble::FailingSync => {
+        disk.set_faults(match self.disk_fault.get() {
+            DiskFault::None => faults,
+            DiskFault::FailingSync => {
                 MemDiskFaults { fail_sync_at: Some(disk.syncs()), fail_syncs_after: true, ..faults }
             }
-            Trouble::Full { room } => {
+            DiskFault::Full { room } => {
                 MemDiskFaults { capacity_bytes: Some(disk.used_bytes() + room), ..faults }
             }
-            Trouble::PowerOff { after } => {
+            DiskFault::PowerOff { after } => {
                 MemDiskFaults { power_off_at: Some(disk.operations() + after), ..faults }
             }
         });
     }
 
-    /// How often its disks refused to write or sync.
-    pub fn refusals(&self) -> u64 {
-        self.refused.get() + self.disk.borrow().refusals()
+    /// Returns how many writes and syncs have failed, on all disks that it has had.
+    pub fn disk_errors(&self) -> u64 {
+        self.past_disk_errors.get() + self.disk.borrow().refusals()
     }
 
-    /// The disk, to look at it or to damage its files.
+    /// Returns a handle that shares the disk's state.
     pub fn disk(&self) -> MemDisk {
         self.disk.borrow().clone()
     }
 
-    /// Damages a checkpoint, the newest or the one before, or loses it. False if there is none.
+    /// Flips a bit in the newest or the previous checkpoint, or deletes it if `lost`. False if there is none.
     pub fn damage_checkpoint(&self, newest: bool, lost: bool) -> bool {
         let disk = self.disk();
         let mut files = disk.list(Path::new(CHECKPOINT_DIR)).unwrap_or_default();
@@ -319,7 +312,7 @@ impl Node {
     pub fn damage_table(&self, values: bool, lost: bool) -> bool {
         let files = self.tables(values);
         if !files.is_empty() {
-            self.damage(&Path::new(TABLE_DIR).join(self.chance.pick(&files)), lost);
+            self.damage(&Path::new(TABLE_DIR).join(self.rng.pick(&files)), lost);
         }
         !files.is_empty()
     }
@@ -330,9 +323,9 @@ impl Node {
             return disk.lose(path);
         }
         let mut bytes = disk.contents(path).unwrap_or_default();
-        let at = self.chance.below(bytes.len().max(1) as u64) as usize;
+        let at = self.rng.below(bytes.len().max(1) as u64) as usize;
         if let Some(byte) = bytes.get_mut(at) {
-            *byte ^= 1 << self.chance.below(8);
+            *byte ^= 1 << self.rng.below(8);
         }
         disk.put(path, bytes);
     }

@@ -1,7 +1,6 @@
-//! Looks at the cluster after every step: turns what each replica is into a view for the invariants, and keeps
-//! every entry that was ever in a log.
+//! Builds the invariants' view of the cluster after every step, and keeps every entry that was ever in a log.
 //!
-//! Consensus counts entries from 0; here, as in the invariants, they are counted from 1, and 0 is none.
+//! openraft's log indexes start at 0. Here and in the invariants they start at 1, and 0 means none.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -28,8 +27,8 @@ pub struct Sample {
 
 /// What is remembered of one replica between steps.
 #[derive(Default)]
-struct Seen {
-    /// Its id, once it had one.
+struct ReplicaTracker {
+    /// The member id, or 0 before the first start.
     id: u64,
     boot: u64,
     up: bool,
@@ -42,113 +41,113 @@ struct Seen {
     last_view: ReplicaView,
 }
 
-/// See the module.
+/// What has been observed of all replicas so far.
 #[derive(Default)]
 pub struct Observer {
-    seen: Vec<Seen>,
+    trackers: Vec<ReplicaTracker>,
     /// Payloads by index and term.
     pub entries: BTreeMap<(u64, u64), Bytes>,
     /// States seen, by index.
     pub samples: BTreeMap<u64, Sample>,
-    /// What is known to be committed anywhere: index and term.
-    pub chosen: BTreeMap<u64, u64>,
-    /// Elections seen: terms with a leader.
+    /// The term of each index that any replica knew to be committed.
+    pub committed: BTreeMap<u64, u64>,
+    /// The leader's member id, by term.
     pub leaders: BTreeMap<u64, u64>,
 }
 
 impl Observer {
-    /// Of so many replicas.
+    /// Creates an observer that has seen nothing yet.
     pub fn new(replicas: usize) -> Self {
-        Self { seen: (0..replicas).map(|_| Seen::default()).collect(), ..Self::default() }
+        Self { trackers: (0..replicas).map(|_| ReplicaTracker::default()).collect(), ..Self::default() }
     }
 
-    /// A replica begins anew, as another member.
+    /// Forgets a replica that is being replaced by a new member.
     pub fn forget(&mut self, replica: usize) {
-        self.seen[replica] = Seen::default();
+        self.trackers[replica] = ReplicaTracker::default();
     }
 
     /// A replica's log has been damaged, so its next start may find less than was durable.
     pub fn note_damage(&mut self, replica: usize) {
-        self.seen[replica].is_damaged = true;
+        self.trackers[replica].is_damaged = true;
     }
 
-    /// The cluster now.
-    pub fn look(&mut self, at: Duration, nodes: &[Rc<Node>], trace: &mut Trace) -> ClusterView {
+    /// Returns the current view, and records its changes in the trace.
+    pub fn observe(&mut self, at: Duration, nodes: &[Rc<Node>], trace: &mut Trace) -> ClusterView {
         let mut replicas = Vec::new();
-        for (number, node) in nodes.iter().enumerate() {
-            if let Some(view) = self.look_at(at, number, node, trace) {
+        for (replica, node) in nodes.iter().enumerate() {
+            if let Some(view) = self.observe_replica(at, replica, node, trace) {
                 replicas.push(view);
             }
         }
         ClusterView { at, replicas, records: Vec::new() }
     }
 
-    fn look_at(
+    fn observe_replica(
         &mut self,
         at: Duration,
-        number: usize,
+        replica: usize,
         node: &Node,
         trace: &mut Trace,
     ) -> Option<ReplicaView> {
-        let seen = &mut self.seen[number];
+        let tracker = &mut self.trackers[replica];
         let mut log_changes = Vec::new();
         let handle = node.handle();
-        if seen.up && (handle.is_none() || seen.boot != node.boots()) {
-            seen.up = false;
+        if tracker.up && (handle.is_none() || tracker.boot != node.boots()) {
+            tracker.up = false;
             log_changes.push(LogChange::Stopped);
         }
         let Some(handle) = handle else {
-            seen.last_view.alive = false;
-            seen.last_view.log_changes = log_changes;
-            return (seen.id != 0).then(|| seen.last_view.clone());
+            tracker.last_view.alive = false;
+            tracker.last_view.log_changes = log_changes;
+            return (tracker.id != 0).then(|| tracker.last_view.clone());
         };
         let inspection = handle.inspect();
-        seen.id = inspection.member_id;
-        if !seen.up {
-            seen.start(node.boots(), handle.log(), &mut self.entries, &mut log_changes);
+        tracker.id = inspection.member_id;
+        if !tracker.up {
+            tracker.start(node.boots(), handle.log(), &mut self.entries, &mut log_changes);
         }
-        seen.follow(handle.log(), &mut self.entries, &mut log_changes);
-        let applied = number_of(handle.core().read().applied().map(|at| at.index));
-        let committed = known_committed(&inspection, applied, seen.last());
-        let offered = number_of(inspection.offered);
-        // State, log, and what is known to be committed follow a peer's checkpoint one after the other.
-        let covered = offered.max(number_of(inspection.checkpoint)) >= committed;
-        let takes_over = offered > applied || (committed > seen.last() && covered);
-        let jumped = seen.jumps(handle.log());
-        seen.follow_purge(handle.log(), &mut log_changes);
-        if jumped {
-            // The jump is on disk: what follows it can be seen.
-            seen.follow(handle.log(), &mut self.entries, &mut log_changes);
+        tracker.follow(handle.log(), &mut self.entries, &mut log_changes);
+        let applied = one_based(handle.core().read().applied().map(|at| at.index));
+        let committed = known_committed(&inspection, applied, tracker.last());
+        let offered = one_based(inspection.offered);
+        // Installing a peer's checkpoint updates the state, the log and the commit index one after another.
+        let covered = offered.max(one_based(inspection.checkpoint)) >= committed;
+        let is_installing = offered > applied || (committed > tracker.last() && covered);
+        let had_gap = tracker.has_gap(handle.log());
+        tracker.follow_purge(handle.log(), &mut log_changes);
+        if had_gap {
+            // Once the purge up to the checkpoint is durable, the entries after it can be recorded.
+            tracker.follow(handle.log(), &mut self.entries, &mut log_changes);
         }
-        let now = if takes_over || seen.jumps(handle.log()) {
-            // A peer's checkpoint replaced the log, which is not on disk yet: a power cut takes it back. The replica
-            // counts as it was before, or as down if it was not up yet.
-            let (incarnation, last_log) = (seen.boot, seen.last());
-            let alive = seen.last_view.alive && seen.last_view.incarnation == seen.boot;
-            ReplicaView { alive, incarnation, last_log, is_leader: false, ..seen.last_view.clone() }
+        let now = if is_installing || tracker.has_gap(handle.log()) {
+            // The installation is not durable yet, so a power cut would undo it. Report the replica's previous state,
+            // or report it as down if this process has had none.
+            let (incarnation, last_log) = (tracker.boot, tracker.last());
+            let alive = tracker.last_view.alive && tracker.last_view.incarnation == tracker.boot;
+            ReplicaView { alive, incarnation, last_log, is_leader: false, ..tracker.last_view.clone() }
         } else {
-            let from = seen.last_view.committed.min(committed) + 1;
-            self.chosen.extend(seen.entries.range(from..committed + 1));
-            ReplicaView { committed, ..seen.view(&handle, &inspection) }
+            let from = tracker.last_view.committed.min(committed) + 1;
+            self.committed.extend(tracker.entries.range(from..committed + 1));
+            ReplicaView { committed, ..tracker.view(&handle, &inspection) }
         };
         let view = ReplicaView { id: inspection.member_id, log_changes, ..now };
-        self.note(at, &node.name, number, &view, trace);
-        self.seen[number].last_view = view.clone();
+        self.note(at, &node.name, replica, &view, trace);
+        self.trackers[replica].last_view = view.clone();
         Some(view)
     }
 
-    fn note(&mut self, at: Duration, name: &str, number: usize, view: &ReplicaView, trace: &mut Trace) {
-        let seen = &self.seen[number];
-        if view.leader != seen.last_view.leader || view.term != seen.last_view.term {
+    fn note(&mut self, at: Duration, name: &str, replica: usize, view: &ReplicaView, trace: &mut Trace) {
+        let tracker = &self.trackers[replica];
+        if view.leader != tracker.last_view.leader || view.term != tracker.last_view.term {
             trace.note(at, format_args!("{name} term {} leader {:?}", view.term, view.leader));
         }
         if view.is_leader {
             self.leaders.insert(view.term, view.id);
         }
         for change in &view.log_changes {
-            trace.note(at, format_args!("{name} {}", in_short(change)));
+            trace.note(at, format_args!("{name} {}", describe(change)));
         }
-        if view.applied != seen.last_view.applied {
+        if view.applied != tracker.last_view.applied {
             trace.note(at, format_args!("{name} applied {} hash {:016x}", view.applied, view.state_hash));
         }
         let sample = Sample { index: view.applied, revision: view.revision, hash: view.state_hash };
@@ -156,13 +155,13 @@ impl Observer {
     }
 }
 
-impl Seen {
-    /// A new process, and the log that it found.
+impl ReplicaTracker {
+    /// Records a restart, and the log that the new process recovered.
     fn start(
         &mut self,
         boot: u64,
         log: &Wal,
-        kept: &mut BTreeMap<(u64, u64), Bytes>,
+        payloads: &mut BTreeMap<(u64, u64), Bytes>,
         changes: &mut Vec<LogChange>,
     ) {
         self.up = true;
@@ -172,11 +171,12 @@ impl Seen {
             changes.push(LogChange::Damaged);
         }
         let purged = log.durably_purged();
-        self.purged = place(purged);
-        self.durable = place(log.durable());
+        self.purged = index_of(purged);
+        self.durable = index_of(log.durable());
         self.entries.clear();
-        let first = number_of(log.first_index()).max(1);
-        let entries = (first..=self.durable).filter_map(|index| self.take(log, index, kept)).collect();
+        let first = one_based(log.first_index()).max(1);
+        let entries =
+            (first..=self.durable).filter_map(|index| self.record_entry(log, index, payloads)).collect();
         changes.push(LogChange::Found { purged: (self.purged, purged.map_or(0, |at| at.term)), entries });
     }
 
@@ -184,33 +184,43 @@ impl Seen {
         self.entries.last_key_value().map_or(self.purged, |(last, _)| *last)
     }
 
-    /// True if the log goes on beyond what was seen of it.
-    fn jumps(&self, log: &Wal) -> bool {
-        let kept_from = log.first_index().map_or(place(log.last()), |first| first) + 1;
-        kept_from > self.last() + 1
+    /// True if there is a gap between the observed entries and the log's first entry, as after a peer's checkpoint.
+    fn has_gap(&self, log: &Wal) -> bool {
+        let first_kept = log.first_index().map_or(index_of(log.last()), |first| first) + 1;
+        first_kept > self.last() + 1
     }
 
-    /// Notes the entry at an index.
-    fn take(&mut self, log: &Wal, index: u64, kept: &mut BTreeMap<(u64, u64), Bytes>) -> Option<EntryMark> {
+    /// Reads and records the entry at an index.
+    fn record_entry(
+        &mut self,
+        log: &Wal,
+        index: u64,
+        payloads: &mut BTreeMap<(u64, u64), Bytes>,
+    ) -> Option<EntryMark> {
         let raw = index - 1;
         let term = log.position(raw).filter(|_| log.first_index().is_some_and(|first| first <= raw))?.term;
-        let payload = match kept.get(&(index, term)) {
-            // Log matching is checked: two entries of an index and a term are one.
+        let payload = match payloads.get(&(index, term)) {
+            // By Log Matching, which is checked separately, index and term identify the payload.
             Some(known) if log.read(raw..raw + 1).is_err() => known.clone(),
             _ => log.read(raw..raw + 1).ok()?.pop()?.payload,
         };
         let crc = crc32c::crc32c(&payload);
-        kept.entry((index, term)).or_insert(payload);
+        payloads.entry((index, term)).or_insert(payload);
         self.entries.insert(index, term);
         Some(EntryMark { index, term, crc })
     }
 
-    /// What changed in the log since the last look.
-    fn follow(&mut self, log: &Wal, kept: &mut BTreeMap<(u64, u64), Bytes>, changes: &mut Vec<LogChange>) {
-        let last = place(log.last());
-        let kept_from = log.first_index().map_or(last, |first| first) + 1;
+    /// Records the truncations, appends and syncs since the last step.
+    fn follow(
+        &mut self,
+        log: &Wal,
+        payloads: &mut BTreeMap<(u64, u64), Bytes>,
+        changes: &mut Vec<LogChange>,
+    ) {
+        let last = index_of(log.last());
+        let first_kept = log.first_index().map_or(last, |first| first) + 1;
         let same = |index: u64, term: u64| {
-            index < kept_from || log.position(index - 1).is_some_and(|there| there.term == term)
+            index < first_kept || log.position(index - 1).is_some_and(|position| position.term == term)
         };
         let mut cut = self.replaced_from(log);
         if let Some(from) = cut {
@@ -227,66 +237,66 @@ impl Seen {
             changes.push(LogChange::Truncated { from });
         }
         let next = self.last() + 1;
-        // After a peer's checkpoint the log goes on further up, once that jump is on disk.
-        let until = if self.jumps(log) { 0 } else { last };
+        // Entries after a peer's checkpoint are recorded only once the purge up to it is durable.
+        let until = if self.has_gap(log) { 0 } else { last };
         for index in next..=until {
-            // A log that stopped is not read any more.
-            let Some(mark) = self.take(log, index, kept) else { break };
+            // A log that has failed cannot be read.
+            let Some(mark) = self.record_entry(log, index, payloads) else { break };
             changes.push(LogChange::Appended(mark));
         }
-        let durable = place(log.durable()).min(self.last());
+        let durable = index_of(log.durable()).min(self.last());
         if durable > self.durable {
             self.durable = durable;
             changes.push(LogChange::Durable { up_to: durable });
         }
     }
 
-    /// A peer's checkpoint over entries of another history: the log was cut down to what was committed, and the jump
-    /// over the rest followed before anybody looked. Only the term of the entry it jumped to tells.
+    /// Detects a conflicting suffix that was truncated and replaced by a peer's checkpoint within one step. The only
+    /// evidence is the term at the purge point. Returns the first truncated index.
     fn replaced_from(&self, log: &Wal) -> Option<u64> {
         let purged = log.purged()?;
-        let seen = self.entries.get(&place(Some(purged)))?;
-        (*seen != purged.term).then_some(self.last_view.committed + 1)
+        let observed_term = self.entries.get(&index_of(Some(purged)))?;
+        (*observed_term != purged.term).then_some(self.last_view.committed + 1)
     }
 
-    /// Purged in memory is not purged yet: a power cut brings it back.
+    /// Records a purge only once it is durable, because a power cut undoes it until then.
     fn follow_purge(&mut self, log: &Wal, changes: &mut Vec<LogChange>) {
         let purged = log.durably_purged();
-        if place(purged) > self.purged {
-            self.purged = place(purged);
-            self.entries.retain(|index, _| *index > place(purged));
+        if index_of(purged) > self.purged {
+            self.purged = index_of(purged);
+            self.entries.retain(|index, _| *index > index_of(purged));
             changes.push(LogChange::Purged { up_to: self.purged, term: purged.map_or(0, |at| at.term) });
         }
     }
 
-    /// Its vote. A replica that hears of the elected leader notes that one, whomever it had voted for.
-    fn vote(&self, of: &Inspection) -> Option<u64> {
-        if of.elected && of.voted_for != of.member_id {
-            return self.last_view.vote.filter(|_| self.last_view.term == of.term);
+    /// Returns the vote that was cast. openraft overwrites `voted_for` with the elected leader when it learns of one.
+    fn vote(&self, inspection: &Inspection) -> Option<u64> {
+        if inspection.elected && inspection.voted_for != inspection.member_id {
+            return self.last_view.vote.filter(|_| self.last_view.term == inspection.term);
         }
-        (of.term > 0).then_some(of.voted_for)
+        (inspection.term > 0).then_some(inspection.voted_for)
     }
 
-    fn view(&self, handle: &RaftHandle, of: &Inspection) -> ReplicaView {
+    fn view(&self, handle: &RaftHandle, inspection: &Inspection) -> ReplicaView {
         let core = handle.core();
         let core = core.read();
-        let applied = number_of(core.applied().map(|at| at.index));
+        let applied = one_based(core.applied().map(|at| at.index));
         ReplicaView {
-            id: of.member_id,
+            id: inspection.member_id,
             alive: true,
             incarnation: self.boot,
             damages: self.damages,
-            term: of.term,
+            term: inspection.term,
             durable_term: handle.log().durable_vote().map_or(0, |vote| vote.term),
-            vote: self.vote(of),
-            is_leader: of.leads,
-            leader: of.leader,
-            voters: of.voters.clone(),
+            vote: self.vote(inspection),
+            is_leader: inspection.leads,
+            leader: inspection.leader,
+            voters: inspection.voters.clone(),
             last_log: self.last(),
             applied,
             purged: self.purged,
-            // A received one counts from its installation on.
-            checkpoint: number_of(of.checkpoint).min(applied),
+            // A received checkpoint counts only once it is installed.
+            checkpoint: one_based(inspection.checkpoint).min(applied),
             revision: core.revision(),
             state_hash: core.state_hash(),
             lease_time_ms: core.lease_time_ms(),
@@ -295,16 +305,15 @@ impl Seen {
     }
 }
 
-/// The last entry that a replica knows to be committed. What is applied was known to be; the published number may be a
-/// moment behind. Where consensus ended on a disk that failed, it counted entries, or a peer's checkpoint, that were to
-/// be written next: nobody was told of them, and they are gone with the process.
-fn known_committed(of: &Inspection, applied: u64, last: u64) -> u64 {
-    let committed = number_of(of.committed).max(applied);
-    if of.ended { committed.min(last.max(applied)) } else { committed }
+/// Returns the commit index. It is at least `applied`, because the published value can lag. After a disk failure,
+/// openraft may have counted entries or a checkpoint that it never wrote or acknowledged, so the log's end caps it.
+fn known_committed(inspection: &Inspection, applied: u64, last: u64) -> u64 {
+    let committed = one_based(inspection.committed).max(applied);
+    if inspection.ended { committed.min(last.max(applied)) } else { committed }
 }
 
-/// A change in one line.
-fn in_short(change: &LogChange) -> String {
+/// Formats a change for the trace.
+fn describe(change: &LogChange) -> String {
     match change {
         LogChange::Found { purged, entries } => {
             let crc = entries.iter().fold(0, |crc, mark| crc32c::crc32c_append(crc, &mark.crc.to_le_bytes()));
@@ -318,13 +327,13 @@ fn in_short(change: &LogChange) -> String {
     }
 }
 
-/// The number of an entry, counted from 1, by its index.
-pub fn number_of(index: Option<u64>) -> u64 {
+/// Converts an openraft index to a 1-based one, with 0 for none.
+pub fn one_based(index: Option<u64>) -> u64 {
     index.map_or(0, |index| index + 1)
 }
 
-fn place(position: Option<Position>) -> u64 {
-    number_of(position.map(|position| position.index))
+fn index_of(position: Option<Position>) -> u64 {
+    one_based(position.map(|position| position.index))
 }
 
 #[cfg(test)]
@@ -338,40 +347,44 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_replica_that_ended_knows_no_more_than_its_log_has() {
-        let mut of = Inspection { committed: Some(155), ..Inspection::default() };
-        assert_eq!(known_committed(&of, 119, 119), 156, "while it runs, its word counts");
-        of.ended = true;
-        assert_eq!(known_committed(&of, 119, 119), 119);
-        assert_eq!(known_committed(&of, 140, 119), 140, "what is applied was committed");
-        assert_eq!(known_committed(&of, 119, 170), 156);
+    fn the_commit_index_of_a_failed_replica_is_capped_by_its_log() {
+        let mut inspection = Inspection { committed: Some(155), ..Inspection::default() };
+        assert_eq!(
+            known_committed(&inspection, 119, 119),
+            156,
+            "a running replica's commit index is trusted"
+        );
+        inspection.ended = true;
+        assert_eq!(known_committed(&inspection, 119, 119), 119);
+        assert_eq!(known_committed(&inspection, 140, 119), 140, "what is applied was committed");
+        assert_eq!(known_committed(&inspection, 119, 170), 156);
     }
 
     /// Five entries of term 1, two of them committed; then a leader's checkpoint of term 2 replaces the rest.
     #[test]
-    fn a_log_that_was_cut_and_jumped_between_two_looks_is_seen_as_cut() {
+    fn a_truncation_hidden_by_a_checkpoint_is_detected() {
         for (term, cut) in [(2, true), (1, false)] {
             let disk = Arc::new(MemDisk::new());
             let (log, _) = Wal::open(disk, Path::new("/log"), WalOptions::default()).unwrap();
             let entry = |index| LogEntry { position: Position { term: 1, index }, payload: Bytes::new() };
             log.append((0..5).map(entry)).unwrap();
             log.sync().unwrap();
-            let (mut kept, mut changes) = (BTreeMap::new(), Vec::new());
-            let mut seen = Seen::default();
-            seen.start(1, &log, &mut kept, &mut changes);
-            seen.last_view.committed = 2;
-            assert_eq!(seen.last(), 5);
+            let (mut payloads, mut changes) = (BTreeMap::new(), Vec::new());
+            let mut tracker = ReplicaTracker::default();
+            tracker.start(1, &log, &mut payloads, &mut changes);
+            tracker.last_view.committed = 2;
+            assert_eq!(tracker.last(), 5);
 
             log.truncate_after(Some(1)).unwrap();
             log.purge(Position { term, index: 3 }).unwrap();
             log.sync().unwrap();
             changes.clear();
-            seen.follow(&log, &mut kept, &mut changes);
+            tracker.follow(&log, &mut payloads, &mut changes);
             let found = changes.iter().find(|change| matches!(change, LogChange::Truncated { .. }));
             let from = if cut { 3 } else { 5 };
             assert_eq!(found, Some(&LogChange::Truncated { from }), "{changes:?}");
-            assert_eq!(seen.jumps(&log), cut, "then it goes on above the checkpoint");
-            seen.follow_purge(&log, &mut changes);
+            assert_eq!(tracker.has_gap(&log), cut, "the log continues after the checkpoint");
+            tracker.follow_purge(&log, &mut changes);
             assert_eq!(changes.last(), Some(&LogChange::Purged { up_to: 4, term }));
         }
     }

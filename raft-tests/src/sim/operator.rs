@@ -1,6 +1,6 @@
-//! An operator: asks single replicas, as `etcdctl` does with one endpoint, for snapshots, hashes, alarms and streams of
-//! keys, moves the leadership, raises alarms for a moment, and adds and removes a learner that never comes. What it was
-//! told is recorded; [`crate::checkers::operators`] judges it.
+//! Calls the maintenance and cluster APIs of single replicas, as `etcdctl` does with one endpoint: snapshots, hashes,
+//! range streams, leadership transfers, alarms, and a learner that never starts. The responses are recorded for
+//! [`crate::checkers::operators`].
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -23,52 +23,52 @@ use crate::workload::Client;
 const PAUSE: Duration = Duration::from_millis(250);
 /// Snapshots that are taken in a row. A single one rarely overlaps a write, which is the case worth checking.
 const SNAPSHOTS: usize = 6;
-/// Longest that an alarm stays.
-const ALARMED: Duration = Duration::from_millis(400);
-/// Alarms are raised in the name of a member that there is not, so that they can be told from a replica's own.
-const NOBODY: u64 = 4711;
-/// What its learner is reached at: nobody listens there.
-const LEARNER: &str = "http://c1:2381";
+/// The longest time that an alarm stays raised.
+const MAX_ALARM_DURATION: Duration = Duration::from_millis(400);
+/// Alarms are raised for this nonexistent member, to distinguish them from a replica's own.
+const FAKE_MEMBER_ID: u64 = 4711;
+/// The learner's peer URL. Nothing listens on it.
+const LEARNER_URL: &str = "http://c1:2381";
 
-/// See the module.
+/// A client that makes random administrative calls.
 pub struct Operator {
-    /// Its chance, and the stage.
+    /// Provides the randomness and the workload's stage.
     pub client: Client,
     /// The replicas, by name.
     pub replicas: Vec<(String, Channel)>,
-    /// Where its history goes.
+    /// Records its calls.
     pub recorder: Recorder,
-    /// The time of the history.
+    /// Timestamps its calls.
     pub clock: Clock,
     /// The learner that it added, or may have added.
     pub learner: Option<Learner>,
 }
 
-/// A member of the operator's own.
+/// A member that the operator added.
 #[derive(Debug, Clone, Copy)]
 pub struct Learner {
     id: u64,
-    /// Its removal was asked for and not answered: it may be there or not.
-    is_doubtful: bool,
+    /// A removal was requested, and its outcome is unknown.
+    may_be_removed: bool,
 }
 
-type Answered = Result<(), Status>;
+type CallResult = Result<(), Status>;
 
 impl Operator {
-    /// Works until everything is over.
+    /// Makes calls until the workload ends.
     pub async fn run(mut self) {
         let env = self.client.env.clone();
         env.until_over(async {
             loop {
                 self.client.pause(PAUSE).await;
-                // Under faults any call may fail; what was answered is in the history.
+                // Any call may fail under faults. Only the responses are checked.
                 let _ = self.step().await;
             }
         })
         .await;
     }
 
-    async fn step(&mut self) -> Answered {
+    async fn step(&mut self) -> CallResult {
         if !self.client.env.is_storm() {
             self.clear_alarms().await?;
         }
@@ -83,25 +83,25 @@ impl Operator {
         }
     }
 
-    fn one(&mut self) -> (String, Channel) {
+    fn pick_replica(&mut self) -> (String, Channel) {
         self.client.chance.pick(&self.replicas).expect("there are replicas").clone()
     }
 
-    fn told(&self, replica: &str, call: At, word: OperatorWord) {
+    fn record(&self, replica: &str, call: At, word: OperatorWord) {
         let told = Told { replica: replica.to_owned(), call, ret: self.clock.now(), word };
         self.recorder.told(told);
     }
 
-    async fn snapshots(&mut self) -> Answered {
+    async fn snapshots(&mut self) -> CallResult {
         for _ in 0..SNAPSHOTS {
             self.snapshot().await?;
         }
         Ok(())
     }
 
-    /// A snapshot of one replica, to its end.
-    async fn snapshot(&mut self) -> Answered {
-        let ((replica, channel), call) = (self.one(), self.clock.called());
+    /// Downloads a whole snapshot from one replica.
+    async fn snapshot(&mut self) -> CallResult {
+        let ((replica, channel), call) = (self.pick_replica(), self.clock.called());
         let work = async {
             let mut stream =
                 MaintenanceClient::new(channel).snapshot(pb::SnapshotRequest {}).await?.into_inner();
@@ -112,23 +112,24 @@ impl Operator {
             }
             Ok(OperatorWord::Snapshot { revision, chunks })
         };
-        let word = within(work).await?;
-        self.told(&replica, call, word);
+        let word = with_timeout(work).await?;
+        self.record(&replica, call, word);
         Ok(())
     }
 
     /// Hashes of all replicas at one revision, which some may not have yet.
-    async fn hashes(&mut self) -> Answered {
+    async fn hashes(&mut self) -> CallResult {
         let asked = (self.client.env.newest() - self.client.chance.below(10) as Revision).max(1);
         for (replica, channel) in self.replicas.clone() {
             let call = self.clock.called();
-            let request = timed(pb::HashKvRequest { revision: asked });
-            // The next one may answer.
-            let Ok(answer) = within(MaintenanceClient::new(channel).hash_kv(request)).await else { continue };
-            let pb::HashKvResponse { header, hash, compact_revision, hash_revision } = answer.into_inner();
+            let request = with_deadline(pb::HashKvRequest { revision: asked });
+            let Ok(response) = with_timeout(MaintenanceClient::new(channel).hash_kv(request)).await else {
+                continue;
+            };
+            let pb::HashKvResponse { header, hash, compact_revision, hash_revision } = response.into_inner();
             let compact_revision = compact_revision.max(0);
             let revision = header.unwrap_or_default().revision;
-            self.told(
+            self.record(
                 &replica,
                 call,
                 OperatorWord::HashKv { revision, asked, hash_revision, compact_revision, hash },
@@ -137,9 +138,9 @@ impl Operator {
         Ok(())
     }
 
-    /// A range as a stream: a read like any other for the checkers.
-    async fn stream(&mut self) -> Answered {
-        let (_, channel) = self.one();
+    /// Streams a range, which the checkers treat as an ordinary read.
+    async fn stream(&mut self) -> CallResult {
+        let (_, channel) = self.pick_replica();
         let prefix = ["k/", "l/", "/"][self.client.chance.below(3)];
         let request = RangeRequest {
             serializable: self.client.chance.one_in(3),
@@ -148,7 +149,7 @@ impl Operator {
         };
         let pending = self.recorder.call(self.client.id, self.clock.called(), Input::Range(request.clone()));
         let work = async {
-            let asked = timed(range_request_to_wire(request));
+            let asked = with_deadline(range_request_to_wire(request));
             let mut stream = KvClient::new(channel).range_stream(asked).await?.into_inner();
             let (mut whole, mut revision) = (RangeReply::default(), None);
             while let Some(part) = stream.message().await? {
@@ -160,21 +161,22 @@ impl Operator {
             }
             Ok((revision, whole))
         };
-        // What is not answered stays unknown, which says nothing of a read.
-        let (revision, reply) = within(work).await?;
+        // A read without a response stays unknown in the history, and constrains nothing.
+        let (revision, reply) = with_timeout(work).await?;
         let outcome = Outcome::Ok { revision, reply: Reply::Range(reply) };
         self.recorder.returned(pending, self.clock.now(), outcome);
         Ok(())
     }
 
-    /// Has another voter lead.
-    async fn move_leader(&mut self) -> Answered {
-        let (_, channel) = self.one();
-        let status = within(MaintenanceClient::new(channel).status(timed(pb::StatusRequest {}))).await?;
+    /// Transfers the leadership to a random other voter.
+    async fn move_leader(&mut self) -> CallResult {
+        let (_, channel) = self.pick_replica();
+        let status =
+            with_timeout(MaintenanceClient::new(channel).status(with_deadline(pb::StatusRequest {}))).await?;
         let (leader, from_term) = (status.get_ref().leader, status.get_ref().raft_term);
         for (replica, channel) in self.replicas.clone() {
             let mut cluster = ClusterClient::new(channel.clone());
-            let listed = within(cluster.member_list(timed(pb::MemberListRequest::default())));
+            let listed = with_timeout(cluster.member_list(with_deadline(pb::MemberListRequest::default())));
             let Ok(listed) = listed.await else { continue };
             let listed = listed.into_inner();
             if listed.header.unwrap_or_default().member_id != leader {
@@ -184,37 +186,37 @@ impl Operator {
             let others: Vec<u64> = others.map(|member| member.id).collect();
             let Some(member) = self.client.chance.pick(&others).copied() else { return Ok(()) };
             let call = self.clock.called();
-            let request = timed(pb::MoveLeaderRequest { target_id: member });
-            let moved = within(MaintenanceClient::new(channel).move_leader(request)).await?;
+            let request = with_deadline(pb::MoveLeaderRequest { target_id: member });
+            let moved = with_timeout(MaintenanceClient::new(channel).move_leader(request)).await?;
             let to_term = moved.into_inner().header.unwrap_or_default().raft_term;
-            self.told(&replica, call, OperatorWord::Leads { member, from_term, to_term });
+            self.record(&replica, call, OperatorWord::Leads { member, from_term, to_term });
             return Ok(());
         }
         Ok(())
     }
 
-    /// An alarm for a moment: nothing that needs room is written meanwhile.
-    async fn alarm(&mut self) -> Answered {
+    /// Briefly raises a NOSPACE alarm, which rejects the writes that need space.
+    async fn alarm(&mut self) -> CallResult {
         let raised = self.change_alarm(AlarmAction::Activate).await;
         self.read_alarms().await?;
-        self.client.sleep(Duration::ZERO, ALARMED).await;
+        self.client.sleep(Duration::ZERO, MAX_ALARM_DURATION).await;
         self.clear_alarms().await?;
         raised
     }
 
-    async fn change_alarm(&mut self, action: AlarmAction) -> Answered {
-        let (_, channel) = self.one();
+    async fn change_alarm(&mut self, action: AlarmAction) -> CallResult {
+        let (_, channel) = self.pick_replica();
         let request = pb::AlarmRequest {
             action: action.into(),
-            member_id: NOBODY,
+            member_id: FAKE_MEMBER_ID,
             alarm: pb::AlarmType::Nospace.into(),
         };
-        within(MaintenanceClient::new(channel).alarm(timed(request))).await.map(drop)
+        with_timeout(MaintenanceClient::new(channel).alarm(with_deadline(request))).await.map(drop)
     }
 
-    /// Lifts the operator's alarm, also one whose raising was not answered.
-    async fn clear_alarms(&mut self) -> Answered {
-        while self.read_alarms().await?.iter().any(|(member, _)| *member == NOBODY) {
+    /// Clears the operator's alarm, even if the request that raised it had an unknown outcome.
+    async fn clear_alarms(&mut self) -> CallResult {
+        while self.read_alarms().await?.iter().any(|(member, _)| *member == FAKE_MEMBER_ID) {
             let _ = self.change_alarm(AlarmAction::Deactivate).await;
             self.client.pause(PAUSE / 4).await;
         }
@@ -222,60 +224,63 @@ impl Operator {
     }
 
     async fn read_alarms(&mut self) -> Result<BTreeSet<(u64, i32)>, Status> {
-        let ((replica, channel), call) = (self.one(), self.clock.called());
+        let ((replica, channel), call) = (self.pick_replica(), self.clock.called());
         let request = pb::AlarmRequest { action: AlarmAction::Get.into(), ..pb::AlarmRequest::default() };
-        let answer = within(MaintenanceClient::new(channel).alarm(timed(request))).await?;
-        let alarms = answer.into_inner().alarms.iter().map(|alarm| (alarm.member_id, alarm.alarm)).collect();
-        self.told(&replica, call, OperatorWord::Alarms(BTreeSet::clone(&alarms)));
+        let response = with_timeout(MaintenanceClient::new(channel).alarm(with_deadline(request))).await?;
+        let alarms =
+            response.into_inner().alarms.iter().map(|alarm| (alarm.member_id, alarm.alarm)).collect();
+        self.record(&replica, call, OperatorWord::Alarms(BTreeSet::clone(&alarms)));
         Ok(alarms)
     }
 
-    /// Adds a learner, or looks for it, or removes it.
-    async fn members(&mut self) -> Answered {
-        let (_, channel) = self.one();
+    /// Adds or removes the learner, and checks that the member lists agree.
+    async fn members(&mut self) -> CallResult {
+        let (_, channel) = self.pick_replica();
         let mut cluster = ClusterClient::new(channel);
         match self.learner {
             None => {
-                let request = pb::MemberAddRequest { peer_ur_ls: vec![LEARNER.to_owned()], is_learner: true };
-                match within(cluster.member_add(timed(request))).await {
+                let request =
+                    pb::MemberAddRequest { peer_ur_ls: vec![LEARNER_URL.to_owned()], is_learner: true };
+                match with_timeout(cluster.member_add(with_deadline(request))).await {
                     Ok(added) => {
                         let id = added.into_inner().member.unwrap_or_default().id;
-                        self.learner = Some(Learner { id, is_doubtful: false });
+                        self.learner = Some(Learner { id, may_be_removed: false });
                     }
-                    // It may be there, under an id that was not told.
+                    // The learner may have been added, with an id that was in the lost response.
                     Err(_) => self.find_learner().await?,
                 }
             }
             Some(Learner { id, .. }) if self.client.chance.one_in(2) => {
-                self.learner = Some(Learner { id, is_doubtful: true });
-                match within(cluster.member_remove(timed(pb::MemberRemoveRequest { id }))).await {
+                self.learner = Some(Learner { id, may_be_removed: true });
+                match with_timeout(cluster.member_remove(with_deadline(pb::MemberRemoveRequest { id }))).await
+                {
                     Err(status) if status.code() != Code::NotFound => return Err(status),
                     _ => self.learner = None,
                 }
-                return self.look_for(id, false).await;
+                return self.check_listed(id, false).await;
             }
             Some(_) => {}
         }
         match self.learner {
-            Some(Learner { id, is_doubtful: false }) => self.look_for(id, true).await,
+            Some(Learner { id, may_be_removed: false }) => self.check_listed(id, true).await,
             _ => Ok(()),
         }
     }
 
-    async fn find_learner(&mut self) -> Answered {
-        let members = list_members(self.one().1).await?;
-        let own = members.iter().find(|member| member.peer_ur_ls.iter().any(|url| url == LEARNER));
-        self.learner = own.map(|member| Learner { id: member.id, is_doubtful: false });
+    async fn find_learner(&mut self) -> CallResult {
+        let members = list_members(self.pick_replica().1).await?;
+        let own = members.iter().find(|member| member.peer_ur_ls.iter().any(|url| url == LEARNER_URL));
+        self.learner = own.map(|member| Learner { id: member.id, may_be_removed: false });
         Ok(())
     }
 
     /// Lists the members on all replicas at once, because only one that lags can return a stale list.
-    async fn look_for(&mut self, member: u64, should: bool) -> Answered {
+    async fn check_listed(&mut self, member: u64, should: bool) -> CallResult {
         let this = &*self;
         let checks = this.replicas.iter().map(|(replica, channel)| async move {
             let call = this.clock.called();
-            let is = list_members(channel.clone()).await?.iter().any(|one| one.id == member);
-            this.told(replica, call, OperatorWord::Listed { member, is, should });
+            let is = list_members(channel.clone()).await?.iter().any(|listed| listed.id == member);
+            this.record(replica, call, OperatorWord::Listed { member, is, should });
             Ok(())
         });
         futures_util::future::join_all(checks).await.into_iter().collect()
@@ -283,19 +288,19 @@ impl Operator {
 }
 
 async fn list_members(channel: Channel) -> Result<Vec<pb::Member>, Status> {
-    let request = timed(pb::MemberListRequest { linearizable: true });
-    Ok(within(ClusterClient::new(channel).member_list(request)).await?.into_inner().members)
+    let request = with_deadline(pb::MemberListRequest { linearizable: true });
+    Ok(with_timeout(ClusterClient::new(channel).member_list(request)).await?.into_inner().members)
 }
 
-/// A request that tells how long its answer is waited for.
-pub(super) fn timed<T>(message: T) -> Request<T> {
+/// Wraps a message in a request with a gRPC deadline.
+pub(super) fn with_deadline<T>(message: T) -> Request<T> {
     let mut request = Request::new(message);
     request.set_timeout(CALL_TIMEOUT);
     request
 }
 
-/// An answer that comes in time.
-pub(super) async fn within<T>(call: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
-    let answer = tokio::time::timeout(CALL_TIMEOUT, call).await;
-    answer.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer")))
+/// Applies the call timeout on the client's side.
+pub(super) async fn with_timeout<T>(call: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
+    let response = tokio::time::timeout(CALL_TIMEOUT, call).await;
+    response.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer")))
 }

@@ -41,7 +41,7 @@ impl World {
             self.nodes[replica].peer_port.set(port);
             // A replica that another fault keeps down starts on the new port later.
             if !self.restarts.contains_key(&replica) {
-                let down = self.chance.millis(50, 1000);
+                let down = self.rng.millis(50, 1000);
                 self.crash(replica, false, down);
             }
         } else if self.now() >= retry_at {

@@ -1,5 +1,5 @@
-//! A replica is replaced while clients work: it is removed, its disk is lost, and an empty one takes its place. What was
-//! asked of the leader is asked again until the members show it, as an operator would.
+//! Replaces a replica under load: removes the member, wipes its disk, and adds a new member on the same host. Like an
+//! operator, it retries each request until the leader's membership shows the change.
 
 use std::time::Duration;
 
@@ -7,32 +7,31 @@ use meta_raft::MemberChange;
 
 use super::world::World;
 
-/// Before the leader is asked again.
-const ASK_AGAIN: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
-/// A replacement under way.
+/// A replacement in progress. Its `Debug` output is part of the trace hash.
 #[derive(Debug, Clone)]
 pub struct Replacement {
     pub(super) replica: usize,
     old: u64,
     new: u64,
     step: Step,
-    /// When the leader may be asked again.
+    /// When to send the next request to the leader.
     ask_at: Duration,
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Step {
-    /// The old one is being removed.
+    /// The old member is being removed.
     Removing,
-    /// It is gone, with its disk; a place for the new one is being made.
+    /// The disk is wiped, and the new member is being added.
     Placing,
-    /// The new one was started and has yet to become a voter.
+    /// The new member has started, and is not a voter yet.
     Joining,
 }
 
 impl World {
-    /// Begins to replace a replica, the next one if it leads; false if it cannot be done now.
+    /// Starts to replace a replica, or the next one if it is the leader. Returns false if that is not possible now.
     pub(super) fn replace(&mut self, replica: usize) -> bool {
         let Some(leader) = self.leader().filter(|_| self.replacement.is_none()) else { return false };
         let replica = if replica == leader { (replica + 1) % self.nodes.len() } else { replica };
@@ -40,24 +39,24 @@ impl World {
             return false;
         }
         let Some(handle) = self.nodes[replica].handle() else { return false };
-        // Other systems' ids are signed, and 0 is nobody.
-        let (old, new) = (handle.inspect().member_id, (self.chance.below(u64::MAX) >> 1).max(1));
+        // Member ids must fit a signed integer, and 0 means none.
+        let (old, new) = (handle.inspect().member_id, (self.rng.below(u64::MAX) >> 1).max(1));
         self.replacement = Some(Replacement { replica, old, new, step: Step::Removing, ask_at: self.now() });
         true
     }
 
-    /// Goes on with the replacement, as far as the leader's members let it.
-    pub(super) fn go_on_replacing(&mut self) {
+    /// Advances the replacement if the leader's membership shows the last change, and otherwise retries the request.
+    pub(super) fn continue_replacement(&mut self) {
         let Some(mut current) = self.replacement.take() else { return };
         let Some(leader) = self.leader() else { return self.replacement = Some(current) };
         let Some(leading) = self.nodes[leader].handle() else { return self.replacement = Some(current) };
         let members = leading.members();
-        let has = |id: u64| members.iter().any(|member| member.id == id);
-        let votes = members.iter().any(|member| member.id == current.new && member.voter);
+        let is_member = |id: u64| members.iter().any(|member| member.id == id);
+        let is_voter = members.iter().any(|member| member.id == current.new && member.voter);
         let next = match current.step {
-            Step::Removing if !has(current.old) => Step::Placing,
-            Step::Placing if has(current.new) => Step::Joining,
-            Step::Joining if votes => {
+            Step::Removing if !is_member(current.old) => Step::Placing,
+            Step::Placing if is_member(current.new) => Step::Joining,
+            Step::Joining if is_voter => {
                 return self.trace.note(self.now(), format_args!("replaced {current:?}"));
             }
             step => step,
@@ -80,20 +79,20 @@ impl World {
                     let change = MemberChange::Add { id: current.new, peer_addr, learner: false };
                     self.nodes[leader].change_members(change);
                 }
-                // It claims its place and is promoted by itself.
+                // The new member claims its slot and is promoted automatically.
                 Step::Joining => {}
             }
-            current.ask_at = self.now() + ASK_AGAIN;
+            current.ask_at = self.now() + RETRY_INTERVAL;
         }
         self.replacement = Some(current);
     }
 
-    /// The machine is replaced by another of the same name.
+    /// Simulates a new machine with the same host name and an empty disk.
     fn lose_disk(&mut self, replica: usize) {
         let node = self.nodes[replica].clone();
         self.trace.note(self.now(), format_args!("{} has a new disk", node.name));
         self.sim.crash(node.name.as_str());
-        node.went_down(None);
+        node.on_crash(None);
         node.lose_disk();
         self.observer.forget(replica);
         self.restarts.remove(&replica);

@@ -1,29 +1,29 @@
-//! What a seed's run comes to: figures for the table, and what was wrong.
+//! Reports the counters and violations of one run to `cargo xtask prove`.
 
 use std::collections::BTreeMap;
 
 use serde_json::{Value, json};
 
-/// See the module.
+/// The result of one seed. It passed if `violations` is empty.
 #[derive(Debug, Clone, Default)]
 pub struct Report {
     /// The seed.
     pub seed: u64,
-    /// Replicas.
+    /// The cluster size.
     pub replicas: u64,
-    /// Calls of clients that were answered.
+    /// Client calls that succeeded.
     pub ok: u64,
-    /// Calls that were certainly not carried out.
+    /// Calls that definitely had no effect.
     pub failed: u64,
-    /// Calls of which the client does not know.
+    /// Calls whose outcome is unknown to the client.
     pub unknown: u64,
-    /// Of them, found in the committed log.
+    /// Calls with an unknown outcome that are in the committed log.
     pub unknown_committed: u64,
-    /// Watches.
+    /// Watches opened.
     pub watches: u64,
     /// Events they delivered.
     pub watch_events: u64,
-    /// Calls about runs.
+    /// Calls to the run API.
     pub run_calls: u64,
     /// Starts of job processes.
     pub job_starts: u64,
@@ -35,24 +35,24 @@ pub struct Report {
     pub leaders: u64,
     /// Starts of replicas.
     pub boots: u64,
-    /// Steps, each checked.
+    /// Simulation steps. The invariants are checked after each.
     pub steps: u64,
     /// Virtual time, in milliseconds.
     pub virtual_ms: u64,
     /// Faults that took effect, by kind.
     pub faults: BTreeMap<String, u64>,
-    /// Answers to operators that were checked, by kind.
+    /// Checked responses to the operator, by kind.
     pub told: BTreeMap<String, u64>,
-    /// How often the place of the known bug that was on was passed.
+    /// How often the code of the enabled injected bug was reached.
     pub control_passed: u64,
-    /// What must not be, and was.
+    /// The violations, each as `NAME at TIME: TEXT`.
     pub violations: Vec<String>,
     /// The trace's hash: equal for equal runs.
     pub trace: u64,
 }
 
 impl Report {
-    /// As a line for whoever started this seed.
+    /// Returns the JSON object that `prove` prints.
     pub fn to_json(&self) -> Value {
         json!({
             "seed": self.seed,

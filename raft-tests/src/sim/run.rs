@@ -1,4 +1,4 @@
-//! One seed from its start to its verdict.
+//! Runs one seed through all of its phases.
 //!
 //! ```text
 //!  settle   all replicas start, form a cluster, elect
@@ -13,7 +13,7 @@ use std::time::Duration;
 
 use meta_types::controls::Control;
 
-use super::chance::Chance;
+use super::chance::SimRng;
 use super::inject::Faults;
 use super::load::Load;
 use super::plan::Plan;
@@ -25,54 +25,54 @@ use crate::controls;
 use crate::workload::Stage;
 
 /// How long a healthy cluster may take to form.
-const SETTLE: Duration = Duration::from_secs(15);
-/// How long faults that have not found their moment are waited for.
+const FORM_TIMEOUT: Duration = Duration::from_secs(15);
+/// Extra time for the faults whose precondition has not held yet.
 const OVERTIME: Duration = Duration::from_secs(15);
-/// How long a cluster may take to converge once faults ended: connections that nobody resets have to time out, and
-/// a checkpoint may have to be sent.
-const CONVERGE: Duration = Duration::from_secs(40);
+/// How long a cluster may take to converge after the faults. Broken connections must time out, and a replica may need a
+/// checkpoint.
+const CONVERGE_TIMEOUT: Duration = Duration::from_secs(40);
 /// How long clients work after faults ended.
-const SERVE: Duration = Duration::from_secs(3);
-/// How long what is in progress in the domain may take to end: leases of the dead have to run out.
-const SETTLED: Duration = Duration::from_secs(60);
-/// How long clients may take to end.
-const FINISH: Duration = Duration::from_secs(30);
+const SERVE_FOR: Duration = Duration::from_secs(3);
+/// How long runs, jobs and packages may take to settle. The leases of killed processes must expire first.
+const SETTLE_TIMEOUT: Duration = Duration::from_secs(60);
+/// How long clients may take to exit.
+const FINISH_TIMEOUT: Duration = Duration::from_secs(30);
 
-/// What may be set beside the seed.
+/// The options of a run, other than its seed.
 #[derive(Debug, Clone)]
 pub struct Options {
     /// Where the event log goes.
     pub log: Option<PathBuf>,
-    /// Told the virtual time after each step.
+    /// Called with the virtual time after each step.
     pub tell_time: fn(Duration),
-    /// The known bug that is on while the cluster runs (in a build that has them).
+    /// The injected bug to enable. It needs the feature `positive-controls`.
     pub control: Option<Control>,
 }
 
 /// Runs a seed.
 pub fn run(seed: u64, options: &Options) -> Report {
-    let plan = Plan::of(&Chance::new(seed).fork("plan"));
+    let plan = Plan::of(&SimRng::new(seed).fork("plan"));
     run_plan(seed, &plan, options)
 }
 
-/// Runs a plan, with all other chances those of the seed.
+/// Runs a given plan. All other randomness comes from the seed.
 fn run_plan(seed: u64, plan: &Plan, options: &Options) -> Report {
-    let chance = Chance::new(seed);
+    let rng = SimRng::new(seed);
     let log = options.log.as_ref().map(std::fs::File::create).transpose();
     let trace = Trace::new(log.expect("the event log can be written"));
     let clients = vec!["c1".to_owned(), "c2".to_owned()];
-    let mut world = World::new(plan, &clients, &chance, trace, options.tell_time);
-    let load = Load::start(&mut world, plan, &clients, &chance);
+    let mut world = World::new(plan, &clients, &rng, trace, options.tell_time);
+    let load = Load::start(&mut world, plan, &clients, &rng);
     world.trace.note(Duration::ZERO, format_args!("seed {seed} {:?}", plan.setting));
     controls::turn_on(options.control);
-    let injected = phases(&mut world, plan, &load);
-    // Before the verdict, which replays the log through the same code.
+    let completed = phases(&mut world, plan, &load);
+    // Disable the bug first, because the final checks replay the log through the same code.
     let control_passed = controls::turn_off();
     let history = load.history();
     for text in load.findings() {
         world.violation("domain", text);
     }
-    for text in load.turns() {
+    for text in load.lock_violations() {
         world.violation("turn", text);
     }
     let replicas = world.nodes.len() as u64;
@@ -80,26 +80,26 @@ fn run_plan(seed: u64, plan: &Plan, options: &Options) -> Report {
     if world.violations.is_empty() {
         verdict::check(&mut world, &history, &mut report);
     }
-    if injected.is_none() && world.violations.is_empty() {
-        world.violation("run", "it ended early and says nothing about why".into());
+    if completed.is_none() && world.violations.is_empty() {
+        world.violation("run", "a phase failed without reporting a violation".into());
     }
     verdict::explain(&mut world);
     report.count(&world);
     report
 }
 
-/// All phases up to the verdict; none if one of them failed, and then there is a violation.
+/// Runs all phases before the verdict. Returns `None` if one failed, which records a violation.
 fn phases(world: &mut World, plan: &Plan, load: &Load) -> Option<()> {
     if plan.setting.late_founders && !world.form_with_a_majority() {
         world.stuck("settle", "a majority formed no cluster");
         return None;
     }
-    if !world.step_until(SETTLE, World::converged) {
+    if !world.step_until(FORM_TIMEOUT, World::converged) {
         world.stuck("settle", "no cluster was formed");
         return None;
     }
     let mut faults = Faults::new(world, &plan.faults, &plan.setting);
-    let end = world.now() + plan.safety;
+    let end = world.now() + plan.fault_window;
     // The liveness phase begins in the middle of the faults.
     let last = if plan.liveness.is_some() { end } else { end + OVERTIME };
     while world.now() < end || (faults.any() && world.now() < last) {
@@ -122,29 +122,29 @@ fn phases(world: &mut World, plan: &Plan, load: &Load) -> Option<()> {
     world.trace.note(world.now(), "faults end");
     faults.end(world);
     load.stage(Stage::Calm);
-    if !world.step_until(CONVERGE, |world| load.serves(world.now()) && world.nodes_up()) {
+    if !world.step_until(CONVERGE_TIMEOUT, |world| load.serves(world.now()) && world.nodes_up()) {
         world.stuck("heal", "the cluster does not serve again");
         return None;
     }
-    let serve_until = world.now() + SERVE;
-    if !world.step_until(SETTLED, |world| world.now() >= serve_until && load.unsettled().is_empty()) {
-        world.stuck("settle", &format!("the domain does not come to an end: {:?}", load.unsettled()));
+    let serve_until = world.now() + SERVE_FOR;
+    if !world.step_until(SETTLE_TIMEOUT, |world| world.now() >= serve_until && load.unsettled().is_empty()) {
+        world.stuck("settle", &format!("runs, jobs or packages did not settle: {:?}", load.unsettled()));
         return None;
     }
     load.stage(Stage::Over);
-    if !world.step_until(FINISH, |_| load.ended()) {
-        world.stuck("finish", "clients do not come to an end");
+    if !world.step_until(FINISH_TIMEOUT, |_| load.ended()) {
+        world.stuck("finish", "the clients did not exit");
         return None;
     }
-    if !world.step_until(CONVERGE, World::converged) {
-        world.stuck("converge", "the replicas do not become equal");
+    if !world.step_until(CONVERGE_TIMEOUT, World::converged) {
+        world.stuck("converge", "the replicas did not converge");
         return None;
     }
     world.violations.is_empty().then_some(())
 }
 
 impl World {
-    /// Notes that nothing goes on, unless something else is wrong already, which says more.
+    /// Records a lack of progress, unless an earlier violation already explains it.
     fn stuck(&mut self, phase: &'static str, what: &str) {
         if self.violations.is_empty() {
             let text = format!("{what}; {}", self.describe());
@@ -165,8 +165,8 @@ mod tests {
     }
 
     fn report_of_all(faults: Vec<Planned>) -> Report {
-        let mut plan = Plan::of(&Chance::new(1).fork("plan"));
-        plan.safety = faults.iter().map(|planned| planned.at + planned.lasts).max().unwrap();
+        let mut plan = Plan::of(&SimRng::new(1).fork("plan"));
+        plan.fault_window = faults.iter().map(|planned| planned.at + planned.lasts).max().unwrap();
         plan.faults = faults;
         plan.domain = false;
         plan.liveness = None;
@@ -208,7 +208,7 @@ mod tests {
     }
 
     #[test]
-    fn a_fault_that_can_be_is_counted() {
+    fn an_injected_fault_is_counted() {
         let report = report_of(Fault::Crash { replica: Some(0), power_cut: true }, Kind::PowerCutShort);
         assert_eq!(report.violations, Vec::<String>::new());
         assert_eq!(report.faults.get("PowerCutShort"), Some(&1));

@@ -1,42 +1,42 @@
-//! What happened, step by step: a line an event, and a hash over all of them. Two runs of a seed must agree on it.
+//! Records the events of a run, one per line, and hashes them. Two runs of a seed must produce the same hash.
 
 use std::fmt;
 use std::io::{BufWriter, Write};
 use std::time::Duration;
 
-/// Events of one seed.
+/// The running FNV-1a hash of the events, and the optional event log.
 pub struct Trace {
     hash: u64,
     lines: u64,
-    to: Option<BufWriter<std::fs::File>>,
+    file: Option<BufWriter<std::fs::File>>,
 }
 
 impl Trace {
-    /// A trace that is only hashed, or also written to a file.
-    pub fn new(to: Option<std::fs::File>) -> Self {
-        Self { hash: 0xcbf2_9ce4_8422_2325, lines: 0, to: to.map(BufWriter::new) }
+    /// Creates a trace. With a file, the events are also written to it.
+    pub fn new(file: Option<std::fs::File>) -> Self {
+        Self { hash: 0xcbf2_9ce4_8422_2325, lines: 0, file: file.map(BufWriter::new) }
     }
 
-    /// Notes an event at a virtual time.
+    /// Records and hashes an event at a virtual time.
     pub fn note(&mut self, at: Duration, event: impl fmt::Display) {
         let line = format!("{:>10.4} {event}\n", at.as_secs_f64());
         for byte in line.bytes() {
             self.hash = (self.hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3);
         }
         self.lines += 1;
-        if let Some(to) = &mut self.to
-            && let Err(error) = to.write_all(line.as_bytes())
+        if let Some(file) = &mut self.file
+            && let Err(error) = file.write_all(line.as_bytes())
         {
             eprintln!("the event log cannot be written: {error}");
-            self.to = None;
+            self.file = None;
         }
     }
 
-    /// Writes a line for whoever reads the event log; it does not count.
+    /// Writes a line to the event log without hashing it.
     pub fn explain(&mut self, text: impl fmt::Display) {
-        if let Some(to) = &mut self.to {
-            // A log that cannot be written was complained of when that began.
-            let _ = writeln!(to, "           {text}");
+        if let Some(file) = &mut self.file {
+            // `note` reports write errors.
+            let _ = writeln!(file, "           {text}");
         }
     }
 
@@ -53,8 +53,8 @@ impl Trace {
 
 impl Drop for Trace {
     fn drop(&mut self) {
-        if let Some(to) = &mut self.to {
-            let _ = to.flush();
+        if let Some(file) = &mut self.file {
+            let _ = file.flush();
         }
     }
 }

@@ -1,12 +1,12 @@
-//! The verdict of a run: the committed log is put together from what was seen of it, the clients' history is checked
-//! against it, and so is every state that a replica was seen in.
+//! Runs the final checks: rebuilds the committed log from the observed entries, and checks the clients' history and
+//! every observed replica state against it.
 
 use meta_client::Snapshot;
 use meta_raft::LoggedEntry;
 use records::invariants::{invariants, step_violations};
 use records::{Scope, View};
 
-use super::observer::number_of;
+use super::observer::one_based;
 use super::report::Report;
 use super::world::World;
 use crate::checkers::{
@@ -15,16 +15,16 @@ use crate::checkers::{
 };
 use crate::history::History;
 
-/// A run that did less than this has shown nothing.
-const ENOUGH: u64 = 50;
+/// A run with fewer successful calls proves nothing, and fails.
+const MIN_SUCCESSFUL_CALLS: u64 = 50;
 
-/// Checks what can be checked only at the end.
+/// Runs the checkers that need the whole history, and fills in the report.
 pub fn check(world: &mut World, history: &History, report: &mut Report) {
     let log = match committed_log(world) {
         Ok(log) => log,
         Err(why) => return world.violation("committed-log", why),
     };
-    // Watches are left in the middle of what they were to deliver: no end is claimed for them.
+    // Watches are cancelled midway, so they need not have delivered every event.
     let evidence = Evidence {
         log: &log,
         history,
@@ -37,20 +37,20 @@ pub fn check(world: &mut World, history: &History, report: &mut Report) {
     world.violations.extend(findings);
     let replay = Replay::of(&log);
     world.violations.extend(final_state(&replay, &finals(world)));
-    let grain = world.grain;
-    world.violations.extend(operators(&replay, &log, &history.told, &world.observer.leaders, grain));
+    let tick = world.tick;
+    world.violations.extend(operators(&replay, &log, &history.told, &world.observer.leaders, tick));
     compare_samples(world, &replay);
-    for text in records_of(&replay) {
+    for text in record_violations(&replay) {
         world.violation("records", text);
     }
-    report.take(&figures);
+    report.add_history_counts(&figures);
     report.entries = log.len() as u64;
     for told in &history.told {
         *report.told.entry(told.word.name().to_owned()).or_default() += 1;
     }
     report.histories = 1;
-    if report.ok < ENOUGH {
-        world.violation("run", format!("{} calls were answered: too few to show anything", report.ok));
+    if report.ok < MIN_SUCCESSFUL_CALLS {
+        world.violation("run", format!("{} calls succeeded: too few to check anything", report.ok));
     }
 }
 
@@ -74,7 +74,7 @@ fn lease_rules(world: &World) -> LeaseRules {
 /// The committed log, entry by entry. An error if an entry is missing or cannot be read.
 fn committed_log(world: &World) -> Result<Vec<LogEntry>, String> {
     let mut log = Vec::new();
-    for (&index, &term) in &world.observer.chosen {
+    for (&index, &term) in &world.observer.committed {
         if index != log.len() as u64 + 1 {
             return Err(format!("entry {} was committed and never seen", log.len() + 1));
         }
@@ -95,7 +95,7 @@ fn finals(world: &World) -> Vec<FinalState> {
         let core = core.read();
         FinalState {
             replica: handle.inspect().member_id,
-            applied: number_of(core.applied().map(|at| at.index)),
+            applied: one_based(core.applied().map(|at| at.index)),
             revision: core.revision(),
             hash: core.state_hash(),
             recomputed: core.recompute_hash(),
@@ -104,21 +104,21 @@ fn finals(world: &World) -> Vec<FinalState> {
     world.nodes.iter().filter_map(|node| node.handle()).map(state).collect()
 }
 
-/// Every state that a replica was ever seen in must be the one that the log makes.
+/// Every observed replica state must equal the replayed state at the same index.
 fn compare_samples(world: &mut World, replay: &Replay) {
-    let made = &replay.hashes;
-    let mut different = Vec::new();
+    let hashes = &replay.hashes;
+    let mut mismatches = Vec::new();
     for sample in world.observer.samples.values() {
-        let own = sample.index.checked_sub(1).and_then(|at| made.get(at as usize));
-        if own.is_some_and(|own| *own != (sample.revision, sample.hash)) {
-            different.push(format!("a replica had {sample:?}, the log makes {own:?}"));
+        let replayed = sample.index.checked_sub(1).and_then(|at| hashes.get(at as usize));
+        if replayed.is_some_and(|replayed| *replayed != (sample.revision, sample.hash)) {
+            mismatches.push(format!("a replica had {sample:?}, but replaying the log gives {replayed:?}"));
         }
     }
-    different.into_iter().take(5).for_each(|text| world.violation("seen-state", text));
+    mismatches.into_iter().take(5).for_each(|text| world.violation("seen-state", text));
 }
 
-/// What the domain's records were at every revision that changed one: what must hold, and what no step may do.
-fn records_of(replay: &Replay) -> Vec<String> {
+/// Checks the record invariants and the transition rules at every revision that changed a record.
+fn record_violations(replay: &Replay) -> Vec<String> {
     let covers = Scope::everything().and_indexes().ranges().to_vec();
     let mut before = Snapshot::new(1, covers, []);
     let mut broken = Vec::new();
@@ -137,7 +137,7 @@ fn records_of(replay: &Replay) -> Vec<String> {
 }
 
 impl Report {
-    fn take(&mut self, figures: &Figures) {
+    fn add_history_counts(&mut self, figures: &Figures) {
         let figure = |figure: usize| figure as u64;
         self.ok = figure(figures.ok);
         self.failed = figure(figures.failed);
@@ -149,7 +149,7 @@ impl Report {
         self.job_starts = figure(figures.job_starts);
     }
 
-    /// Fills in what the world counted.
+    /// Copies the simulator's counters, violations and trace hash.
     pub fn count(&mut self, world: &World) {
         self.leaders = world.observer.leaders.len() as u64;
         self.boots = world.nodes.iter().map(|node| node.boots()).sum();

@@ -1,4 +1,4 @@
-//! Threads as tasks: what blocks for the disk takes simulated time first and is done in no time then.
+//! Runs a replica's threads as tasks. Blocking disk work first sleeps for a random latency, and then runs instantly.
 
 use std::io;
 use std::sync::Arc;
@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use meta_raft::{BoxFuture, Priority, Workers};
 
-use super::chance::Chance;
+use super::chance::SimRng;
 
-/// How long a disk takes; shared with whoever makes it slow.
+/// The latency range of a disk. Clones share it, so that a fault can slow a running replica.
 #[derive(Debug, Clone)]
 pub struct DiskSpeed {
     min_us: Arc<AtomicU64>,
@@ -17,14 +17,14 @@ pub struct DiskSpeed {
 }
 
 impl DiskSpeed {
-    /// An operation takes from `min` to `max`.
+    /// Each operation takes between `min` and `max`.
     pub fn new(min: Duration, max: Duration) -> Self {
-        let speed = Self { min_us: Arc::default(), max_us: Arc::default() };
-        speed.set(min, max);
-        speed
+        let disk_speed = Self { min_us: Arc::default(), max_us: Arc::default() };
+        disk_speed.set(min, max);
+        disk_speed
     }
 
-    /// From now on it takes from `min` to `max`.
+    /// Changes the range for future operations.
     pub fn set(&self, min: Duration, max: Duration) {
         self.min_us.store(min.as_micros() as u64, Ordering::Relaxed);
         self.max_us.store(max.as_micros() as u64, Ordering::Relaxed);
@@ -34,17 +34,17 @@ impl DiskSpeed {
 /// The threads of one replica.
 #[derive(Debug, Clone)]
 pub struct SimWorkers {
-    /// How long its disk takes.
-    pub speed: DiskSpeed,
-    /// Chance.
-    pub chance: Chance,
+    /// The latency of its disk.
+    pub disk_speed: DiskSpeed,
+    /// Draws each operation's latency.
+    pub rng: SimRng,
 }
 
 impl SimWorkers {
-    fn time(&self) -> Duration {
-        let (min, max) = (&self.speed.min_us, &self.speed.max_us);
+    fn draw_latency(&self) -> Duration {
+        let (min, max) = (&self.disk_speed.min_us, &self.disk_speed.max_us);
         let (min, max) = (min.load(Ordering::Relaxed), max.load(Ordering::Relaxed));
-        Duration::from_micros(self.chance.within(min, max.max(min)))
+        Duration::from_micros(self.rng.within(min, max.max(min)))
     }
 }
 
@@ -55,14 +55,14 @@ impl Workers for SimWorkers {
     }
 
     fn blocking(&self, work: Box<dyn FnOnce() + Send>) {
-        let time = self.time();
+        let latency = self.draw_latency();
         tokio::spawn(async move {
-            tokio::time::sleep(time).await;
+            tokio::time::sleep(latency).await;
             work();
         });
     }
 
     fn disk_time(&self) -> Option<BoxFuture<'static, ()>> {
-        Some(Box::pin(tokio::time::sleep(self.time())))
+        Some(Box::pin(tokio::time::sleep(self.draw_latency())))
     }
 }

@@ -1,5 +1,4 @@
-//! The simulated cluster: hosts, network, time. One step at a time; after each, everything that must hold is
-//! checked.
+//! Advances the simulated cluster one tick at a time, and checks the invariants after each tick.
 
 use std::collections::BTreeMap;
 use std::rc::Rc;
@@ -7,7 +6,7 @@ use std::time::Duration;
 
 use turmoil::Sim;
 
-use super::chance::Chance;
+use super::chance::SimRng;
 use super::fault::Kind;
 use super::links::Links;
 use super::node::{Node, Process};
@@ -18,48 +17,42 @@ use super::replace::Replacement;
 use super::trace::Trace;
 use crate::invariants::{Invariants, Violation};
 
-/// See the module.
+/// The hosts, the network, and everything that was observed in one run.
 pub struct World {
     pub(super) sim: Sim<'static>,
     pub(super) nodes: Vec<Rc<Node>>,
     pub(super) links: Links,
-    pub(super) chance: Chance,
+    pub(super) rng: SimRng,
     pub(super) observer: Observer,
     pub(super) trace: Trace,
-    /// When the process of a replica comes back.
+    /// When each crashed replica restarts.
     pub(super) restarts: BTreeMap<usize, Duration>,
     /// A replica that is being replaced.
     pub(super) replacement: Option<Replacement>,
     /// A replica that is being moved.
     pub(super) relocation: Option<Relocation>,
-    /// What slow clocks and disks may add to the life of a lease, all together.
+    /// The total time by which slow clocks and disks may have extended a lease.
     pub(super) lease_delay: Duration,
     /// Faults that took effect.
     pub(super) injected: BTreeMap<Kind, u64>,
     pub(super) invariants: Invariants,
-    /// What must not be, and was.
+    /// The violations found so far. Any of them fails the run.
     pub violations: Vec<Violation>,
-    /// The step of time.
-    pub(super) grain: Duration,
+    /// The virtual time of one step.
+    pub(super) tick: Duration,
     /// Steps so far.
     pub steps: u64,
-    /// Told the virtual time after each step.
+    /// Called with the virtual time after each step.
     tell_time: fn(Duration),
 }
 
 impl World {
-    /// A cluster of replicas that are about to start for the first time, and hosts for clients.
-    pub fn new(
-        plan: &Plan,
-        clients: &[String],
-        chance: &Chance,
-        trace: Trace,
-        tell_time: fn(Duration),
-    ) -> Self {
+    /// Creates replicas with empty disks. They start at the first step.
+    pub fn new(plan: &Plan, clients: &[String], rng: &SimRng, trace: Trace, tell_time: fn(Duration)) -> Self {
         let setting = Rc::new(plan.setting.clone());
         let mut builder = turmoil::Builder::new();
         builder
-            .rng_seed(chance.fork("turmoil").below(u64::MAX))
+            .rng_seed(rng.fork("turmoil").below(u64::MAX))
             .epoch(std::time::UNIX_EPOCH + Duration::from_secs(1_700_000_000))
             .simulation_duration(Duration::from_secs(3600))
             .tick_duration(setting.tick)
@@ -71,7 +64,7 @@ impl World {
         let nodes: Vec<Rc<Node>> = setting
             .names
             .iter()
-            .map(|name| Rc::new(Node::new(name.clone(), setting.clone(), &chance.fork("nodes"))))
+            .map(|name| Rc::new(Node::new(name.clone(), setting.clone(), &rng.fork("nodes"))))
             .collect();
         for node in &nodes {
             let node = node.clone();
@@ -79,7 +72,7 @@ impl World {
                 let node = node.clone();
                 async move {
                     node.run().await;
-                    // The process is gone; its host is told so by a crash.
+                    // The process has exited. `step` notices that, and crashes the host.
                     std::future::pending().await
                 }
             });
@@ -90,7 +83,7 @@ impl World {
             links: Links::new(hosts, nodes.len()),
             observer: Observer::new(nodes.len()),
             nodes,
-            chance: chance.fork("world"),
+            rng: rng.fork("world"),
             trace,
             restarts: BTreeMap::new(),
             replacement: None,
@@ -99,19 +92,19 @@ impl World {
             injected: BTreeMap::new(),
             invariants: Invariants::new(),
             violations: Vec::new(),
-            grain: plan.setting.tick,
+            tick: plan.setting.tick,
             steps: 0,
             tell_time,
         }
     }
 
-    /// Puts software on a client's host.
-    pub fn client<F>(&mut self, name: &str, software: F)
+    /// Runs a future on a new client host.
+    pub fn client<F>(&mut self, name: &str, work: F)
     where
         F: Future<Output = ()> + 'static,
     {
         self.sim.client(name.to_owned(), async move {
-            software.await;
+            work.await;
             Ok(())
         });
     }
@@ -121,7 +114,8 @@ impl World {
         self.sim.elapsed()
     }
 
-    /// One step of time; what ended by itself is cleared away, what is due comes back, and everything is checked.
+    /// Advances one tick, checks the invariants, crashes the hosts whose process exited, and restarts those that are
+    /// due.
     pub fn step(&mut self) {
         if let Err(error) = self.sim.step() {
             self.violation("simulation", error.to_string());
@@ -129,63 +123,63 @@ impl World {
         self.steps += 1;
         let now = self.now();
         (self.tell_time)(now);
-        let view = self.observer.look(now, &self.nodes, &mut self.trace);
+        let view = self.observer.observe(now, &self.nodes, &mut self.trace);
         self.violations.extend(self.invariants.check(&view));
-        for number in 0..self.nodes.len() {
-            match self.nodes[number].process() {
+        for replica in 0..self.nodes.len() {
+            match self.nodes[replica].process() {
                 Process::Ended(why) => {
-                    self.trace.note(now, format_args!("{} ended: {why}", self.nodes[number].name));
-                    let off = self.nodes[number].disk().is_off();
-                    let after = self.chance.millis(200, 1500);
-                    self.crash(number, off, after);
+                    self.trace.note(now, format_args!("{} ended: {why}", self.nodes[replica].name));
+                    let power_cut = self.nodes[replica].disk().is_off();
+                    let down = self.rng.millis(200, 1500);
+                    self.crash(replica, power_cut, down);
                 }
-                Process::Starting | Process::Running if self.nodes[number].disk().is_off() => {
-                    let after = self.chance.millis(200, 1500);
-                    self.crash(number, true, after);
+                Process::Starting | Process::Running if self.nodes[replica].disk().is_off() => {
+                    let down = self.rng.millis(200, 1500);
+                    self.crash(replica, true, down);
                 }
                 Process::Starting | Process::Running | Process::Down => {}
             }
         }
         let due: Vec<usize> =
-            self.restarts.iter().filter(|(_, at)| **at <= now).map(|(number, _)| *number).collect();
-        due.into_iter().for_each(|number| self.restart(number));
-        self.go_on_replacing();
+            self.restarts.iter().filter(|(_, at)| **at <= now).map(|(replica, _)| *replica).collect();
+        due.into_iter().for_each(|replica| self.restart(replica));
+        self.continue_replacement();
         self.continue_relocation();
     }
 
-    /// Ends a replica's process, with its machine's power or without, and plans its return.
-    pub(super) fn crash(&mut self, number: usize, power_cut: bool, down: Duration) {
-        let node = self.nodes[number].clone();
+    /// Kills a replica, and schedules its restart after `down`. A power cut also loses unsynced writes.
+    pub(super) fn crash(&mut self, replica: usize, power_cut: bool, down: Duration) {
+        let node = self.nodes[replica].clone();
         self.trace.note(self.now(), format_args!("{} down, power cut {power_cut}", node.name));
         self.sim.crash(node.name.as_str());
-        node.went_down(power_cut.then(|| self.chance.below(u64::MAX)));
-        self.restarts.insert(number, self.now() + down);
+        node.on_crash(power_cut.then(|| self.rng.below(u64::MAX)));
+        self.restarts.insert(replica, self.now() + down);
     }
 
     /// Starts a replica's process again.
-    pub(super) fn restart(&mut self, number: usize) {
-        self.restarts.remove(&number);
-        let node = self.nodes[number].clone();
+    pub(super) fn restart(&mut self, replica: usize) {
+        self.restarts.remove(&replica);
+        let node = self.nodes[replica].clone();
         self.trace.note(self.now(), format_args!("{} up", node.name));
         self.sim.bounce(node.name.as_str());
     }
 
-    /// Notes something that must not be.
+    /// Records a violation at the current time.
     pub fn violation(&mut self, name: &'static str, text: String) {
         let at = self.now();
         self.violations.push(Violation { name, at, text });
     }
 
-    /// The number of the replica that leads, if one does.
+    /// Returns the index of the leader with the highest term.
     pub fn leader(&self) -> Option<usize> {
-        let inspections = self.nodes.iter().enumerate().filter_map(|(number, node)| {
+        let inspections = self.nodes.iter().enumerate().filter_map(|(replica, node)| {
             let inspection = node.handle()?.inspect();
-            inspection.leads.then_some((inspection.term, number))
+            inspection.leads.then_some((inspection.term, replica))
         });
-        inspections.max().map(|(_, number)| number)
+        inspections.max().map(|(_, replica)| replica)
     }
 
-    /// Steps until `done`, for at most `limit` of virtual time; false if it was not.
+    /// Steps until `done` holds. Returns false after `limit` of virtual time, or on a violation.
     pub fn step_until(&mut self, limit: Duration, mut done: impl FnMut(&Self) -> bool) -> bool {
         let end = self.now() + limit;
         while !done(self) {
@@ -213,7 +207,7 @@ impl World {
         })
     }
 
-    /// True if every replica runs and shows its state, and none is being replaced or moved.
+    /// True if every replica serves, and none is being replaced or moved.
     pub fn nodes_up(&self) -> bool {
         self.replacement.is_none()
             && self.relocation.is_none()
@@ -223,9 +217,9 @@ impl World {
                 .all(|node| node.handle().is_some_and(|handle| handle.status().borrow().serving))
     }
 
-    /// Every replica in a few words, for whoever reads why nothing goes on.
+    /// Summarizes each replica's Raft status, for the message of a liveness violation.
     pub fn describe(&self) -> String {
-        let one = |node: &Rc<Node>| match node.handle() {
+        let describe_node = |node: &Rc<Node>| match node.handle() {
             None => format!("{} {:?}", node.name, node.process()),
             Some(handle) => {
                 let status = handle.status().borrow().clone();
@@ -241,6 +235,6 @@ impl World {
                 )
             }
         };
-        self.nodes.iter().map(one).collect::<Vec<_>>().join("; ")
+        self.nodes.iter().map(describe_node).collect::<Vec<_>>().join("; ")
     }
 }
