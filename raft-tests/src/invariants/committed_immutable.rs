@@ -1,12 +1,11 @@
-//! A committed entry is never another one: no replica takes a different entry for committed, and none drops an
-//! entry that it knew to be committed.
+//! Committed entries are immutable: no replica commits a different entry at a committed index, or truncates an entry
+//! that it knew to be committed.
 //!
-//! Source: the Raft paper, section 5.4 (committed entries are durable and will be executed by all). Caught by it
-//! elsewhere: divergence after a lost vote or a truncated committed tail (openraft, "committed immutable").
+//! Source: the Raft paper, section 5.4. openraft's simulation has the same invariant ("committed immutable").
 
 use super::step::{Invariant, Step};
 
-/// See the module.
+/// Reports the ledger's conflicts, and truncations at or below a commit index.
 pub struct CommittedImmutable;
 
 impl Invariant for CommittedImmutable {
@@ -14,20 +13,21 @@ impl Invariant for CommittedImmutable {
         "committed-immutable"
     }
 
-    fn check(&mut self, step: &Step<'_>, found: &mut Vec<String>) {
+    fn check(&mut self, step: &Step<'_>, violations: &mut Vec<String>) {
         for conflict in step.conflicts {
-            found.push(format!(
-                "{} takes an entry of term {} at {} for committed, committed was one of term {}",
+            violations.push(format!(
+                "{} committed an entry of term {} at index {}, where one of term {} was already committed",
                 conflict.replica, conflict.has.term, conflict.has.index, conflict.committed.term
             ));
         }
-        for (id, changed) in step.changed {
-            let Some(from) = changed.effects.truncated else { continue };
-            let knew = step.before.get(id).map_or(0, |before| before.committed);
-            // A checkpoint of a peer replaces the log: what it purged is not lost.
+        for (id, effects) in step.changed {
+            let Some(from) = effects.truncated else { continue };
+            let commit_index = step.before.get(id).map_or(0, |before| before.committed);
+            // Entries that a peer's checkpoint replaced are not lost.
             let purged = step.logs.get(id).map_or(0, |log| log.purged());
-            if from.max(purged + 1) <= knew {
-                found.push(format!("{id} dropped entries from {from} on, but knew {knew} to be committed"));
+            if from.max(purged + 1) <= commit_index {
+                violations
+                    .push(format!("{id} truncated its log from {from}, but had committed {commit_index}"));
             }
         }
     }

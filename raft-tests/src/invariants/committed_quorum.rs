@@ -1,29 +1,28 @@
-//! What is committed, or applied anywhere, is on the disks of a majority of the voters.
+//! Committed on a quorum: every committed or applied entry is durable on a majority of the voters.
 //!
-//! Source: the Raft paper, section 5.3 (an entry is committed once a majority stores it) and figure 2 (persistent
-//! before answering). The logs of replicas that are down count as far as they are durable. By log matching it is
-//! enough to look for the last committed entry, so a step costs one look-up a replica. Caught by it elsewhere:
-//! openraft issue 1802, a commit without a majority in groups of five.
+//! Source: the Raft paper, section 5.3 and figure 2; openraft issue 1802 was a violation. The durable log of a replica
+//! that is down counts. By Log Matching, checking the last committed entry is enough.
 //!
-//! Voters change with an entry of their own. What was committed just before it is on a majority of the voters before;
-//! any majority after it shares a replica with that one, as a change adds or removes a single voter. A leader goes by a
-//! change as soon as it is in its log; those that follow it may know of the commit before they know of the change.
+//! Around a membership change, a quorum of either the old or the new configuration is accepted. The two intersect,
+//! because a change adds or removes one voter. A leader uses a configuration as soon as it is in its log, so a follower
+//! may learn of a commit before it learns of the configuration that committed it.
 
 use std::collections::BTreeSet;
 
 use super::step::{Invariant, Step};
 use super::view::ReplicaId;
 
-/// One set, or two while a change is under way.
+/// A configuration: one set of voters, or two during joint consensus.
 type Voters = Vec<BTreeSet<ReplicaId>>;
 
-/// See the module.
+/// Tracks the configurations that may have committed the last committed entry.
 #[derive(Default)]
 pub struct CommittedQuorum {
     applied: u64,
-    /// The voters of the step before, by each that knew most.
+    /// The configurations of the replicas that had the highest commit index in the previous step.
     voters: Vec<Voters>,
-    /// The last committed entry, and the voters when it was first seen to be, with those of the step before.
+    /// The last committed index. `in_force` has the configurations of the step that committed it and of the step
+    /// before.
     index: u64,
     in_force: Vec<Voters>,
 }
@@ -33,22 +32,20 @@ impl Invariant for CommittedQuorum {
         "committed-quorum"
     }
 
-    fn check(&mut self, step: &Step<'_>, found: &mut Vec<String>) {
+    fn check(&mut self, step: &Step<'_>, violations: &mut Vec<String>) {
         for replica in step.alive() {
             if replica.applied <= self.applied {
                 continue;
             }
             self.applied = replica.applied;
             if replica.applied > step.ledger.last() {
-                found.push(format!(
-                    "{} applied {}, which nobody knows to be committed",
-                    replica.id, self.applied
-                ));
+                violations
+                    .push(format!("{} applied {}, which no replica has committed", replica.id, self.applied));
             }
         }
         let Some(mark) = step.ledger.get(step.ledger.last()) else { return };
-        let know_most = step.alive().filter(|replica| replica.committed == mark.index);
-        let voters: Vec<Voters> = know_most.map(|replica| replica.voters.clone()).collect();
+        let up_to_date = step.alive().filter(|replica| replica.committed == mark.index);
+        let voters: Vec<Voters> = up_to_date.map(|replica| replica.voters.clone()).collect();
         if voters.is_empty() {
             return;
         }
@@ -61,17 +58,17 @@ impl Invariant for CommittedQuorum {
         }
         self.voters = voters;
         let holds = |id: &&u64| step.logs.get(id).is_some_and(|log| log.covers_durably(mark));
-        let have = |set: &BTreeSet<ReplicaId>| set.iter().filter(holds).count();
-        let lacks = |set: &&BTreeSet<ReplicaId>| have(set) * 2 <= set.len();
-        if self.in_force.iter().any(|voters| !voters.iter().any(|set| lacks(&set))) {
+        let copies = |set: &BTreeSet<ReplicaId>| set.iter().filter(holds).count();
+        let lacks_quorum = |set: &&BTreeSet<ReplicaId>| copies(set) * 2 <= set.len();
+        if self.in_force.iter().any(|voters| !voters.iter().any(|set| lacks_quorum(&set))) {
             return;
         }
-        for set in self.in_force.iter().flatten().filter(lacks) {
-            found.push(format!(
+        for set in self.in_force.iter().flatten().filter(lacks_quorum) {
+            violations.push(format!(
                 "entry {} of term {} is committed and durable on {} of the {} voters",
                 mark.index,
                 mark.term,
-                have(set),
+                copies(set),
                 set.len()
             ));
         }

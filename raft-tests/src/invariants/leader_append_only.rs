@@ -1,10 +1,10 @@
-//! A leader never overwrites or drops entries of its log; it only appends.
+//! Leader Append-Only: a leader never overwrites or deletes entries in its log.
 //!
-//! Source: the Raft paper, figure 3, Leader Append-Only.
+//! Source: the Raft paper, figure 3.
 
 use super::step::{Invariant, Step};
 
-/// See the module.
+/// Reports a truncation by a replica that led the same term before and after the step.
 pub struct LeaderAppendOnly;
 
 impl Invariant for LeaderAppendOnly {
@@ -12,13 +12,14 @@ impl Invariant for LeaderAppendOnly {
         "leader-append-only"
     }
 
-    fn check(&mut self, step: &Step<'_>, found: &mut Vec<String>) {
+    fn check(&mut self, step: &Step<'_>, violations: &mut Vec<String>) {
         for replica in step.alive().filter(|replica| replica.is_leader) {
-            let led =
-                step.earlier(replica).is_some_and(|before| before.is_leader && before.term == replica.term);
-            let truncated = step.changed.get(&replica.id).and_then(|changed| changed.effects.truncated);
-            if let (true, Some(from)) = (led, truncated) {
-                found.push(format!(
+            let was_leader = step
+                .before_in_same_boot(replica)
+                .is_some_and(|before| before.is_leader && before.term == replica.term);
+            let truncated = step.changed.get(&replica.id).and_then(|effects| effects.truncated);
+            if let (true, Some(from)) = (was_leader, truncated) {
+                violations.push(format!(
                     "{} leads term {} and dropped entries from {from} on",
                     replica.id, replica.term
                 ));

@@ -1,14 +1,14 @@
-//! An entry that was committed in a term is in the logs of the leaders of all later terms.
+//! Leader Completeness: an entry that was committed in a term is in the log of every leader of a later term.
 //!
-//! Source: the Raft paper, figure 3, Leader Completeness, and section 5.4.3. Checked when a leader is first seen: by
-//! log matching it is enough that it has the last entry that anybody of an earlier term knew to be committed.
+//! Source: the Raft paper, figure 3 and section 5.4.3. Each leader is checked once, when it is first seen. By Log
+//! Matching, checking the last entry that was committed in an earlier term is enough.
 
 use std::collections::BTreeSet;
 
 use super::step::{Invariant, Step};
 use super::view::ReplicaId;
 
-/// The leaders looked at.
+/// Remembers the terms and leaders that were already checked.
 #[derive(Default)]
 pub struct LeaderCompleteness {
     seen: BTreeSet<(u64, ReplicaId)>,
@@ -19,14 +19,14 @@ impl Invariant for LeaderCompleteness {
         "leader-completeness"
     }
 
-    fn check(&mut self, step: &Step<'_>, found: &mut Vec<String>) {
+    fn check(&mut self, step: &Step<'_>, violations: &mut Vec<String>) {
         for replica in step.alive().filter(|replica| replica.is_leader) {
             if !self.seen.insert((replica.term, replica.id)) {
                 continue;
             }
             let Some(committed) = step.ledger.last_before_term(replica.term) else { continue };
             if !step.logs.get(&replica.id).is_some_and(|log| log.covers(committed)) {
-                found.push(format!(
+                violations.push(format!(
                     "{} leads term {} without entry {} of term {}, which was committed before",
                     replica.id, replica.term, committed.index, committed.term
                 ));

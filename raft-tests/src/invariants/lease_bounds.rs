@@ -1,7 +1,6 @@
-//! Lease time runs no faster than time, and a lease never has more than its time to live before it.
+//! Lease bounds: lease time never runs faster than real time, and a lease's remaining time never exceeds its TTL.
 //!
-//! Source: DESIGN section 5 "Lease time" (it advances by at most the leader's own elapsed time; minimum TTL 2 s).
-//! Clocks that drift are allowed for by [`DRIFT`].
+//! Lease time is the replicated clock that expires leases. It advances by at most the leader's own elapsed time.
 
 use std::time::Duration;
 
@@ -9,14 +8,14 @@ use meta_types::limits::MIN_LEASE_TTL_S;
 
 use super::step::{Invariant, Step};
 
-/// A clock may run fast by one part in so many (1 %).
+/// A clock may run fast by 1/`DRIFT`.
 const DRIFT: u32 = 100;
 
-/// When a replica was first seen: lease time cannot have started before.
+/// Measures real time from the first step with a replica, before which lease time cannot have started.
 #[derive(Default)]
 pub struct LeaseBounds {
     start: Option<Duration>,
-    most_ms: u64,
+    max_reported_ms: u64,
 }
 
 impl Invariant for LeaseBounds {
@@ -24,29 +23,30 @@ impl Invariant for LeaseBounds {
         "lease-bounds"
     }
 
-    fn check(&mut self, step: &Step<'_>, found: &mut Vec<String>) {
+    fn check(&mut self, step: &Step<'_>, violations: &mut Vec<String>) {
         if step.view.replicas.is_empty() {
             return;
         }
         let elapsed = step.view.at - *self.start.get_or_insert(step.view.at);
         let bound_ms = (elapsed + elapsed / DRIFT).as_millis() as u64 + 1;
         for replica in step.alive() {
-            if replica.lease_time_ms > bound_ms && replica.lease_time_ms > self.most_ms {
-                self.most_ms = replica.lease_time_ms;
-                found.push(format!(
+            if replica.lease_time_ms > bound_ms && replica.lease_time_ms > self.max_reported_ms {
+                self.max_reported_ms = replica.lease_time_ms;
+                violations.push(format!(
                     "{}: lease time is {} ms after {elapsed:?} of time",
                     replica.id, replica.lease_time_ms
                 ));
             }
             for lease in &replica.leases {
                 if lease.remaining_ms > lease.ttl_ms {
-                    found.push(format!(
-                        "{}: lease {} has {} ms before it, granted were {}",
+                    violations.push(format!(
+                        "{}: lease {} has {} ms left, but a TTL of {} ms",
                         replica.id, lease.id, lease.remaining_ms, lease.ttl_ms
                     ));
                 }
                 if lease.ttl_ms < MIN_LEASE_TTL_S as u64 * 1000 {
-                    found.push(format!("{}: lease {} was granted {} ms", replica.id, lease.id, lease.ttl_ms));
+                    violations
+                        .push(format!("{}: lease {} was granted {} ms", replica.id, lease.id, lease.ttl_ms));
                 }
             }
         }

@@ -1,30 +1,30 @@
-//! What was ever committed: the entry at each index, when it was first known, and by a replica of which term.
+//! Records every entry that any replica has committed, and detects conflicting commits.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
 
-use super::mirror::Mirror;
+use super::mirror::LogMirror;
 use super::view::{ClusterView, EntryMark, ReplicaId};
 
-/// Committed entries, see the module.
+/// The cluster's committed log, with the time at which each entry was first seen committed.
 #[derive(Debug, Default)]
 pub struct Ledger {
-    /// By index - 1; `None` where the one who knew had purged the entry already.
+    /// Indexed by log index - 1. The entry is `None` if the replica that committed it had already purged it.
     entries: Vec<(Option<EntryMark>, Duration)>,
-    /// The highest index known to be committed to a replica in this term or an earlier one.
+    /// For each term, the highest commit index that a replica advanced to in that term.
     by_term: BTreeMap<u64, u64>,
-    /// How far each replica was followed.
+    /// Each replica's incarnation, and the commit index that was processed for it.
     followed: BTreeMap<ReplicaId, (u64, u64)>,
 }
 
-/// A replica takes another entry for committed than was committed.
+/// A replica committed an entry that differs from the ledger's entry at that index.
 #[derive(Debug, Clone, Copy)]
 pub struct Conflict {
     /// The replica.
     pub replica: ReplicaId,
     /// The entry it has.
     pub has: EntryMark,
-    /// The committed one.
+    /// The entry that was committed first.
     pub committed: EntryMark,
 }
 
@@ -44,17 +44,17 @@ impl Ledger {
         self.entries.get(usize::try_from(index.checked_sub(1)?).ok()?).map(|(_, at)| *at)
     }
 
-    /// The last entry that was known to be committed to somebody before `term`.
+    /// Returns the last entry that any replica committed in a term below `term`.
     pub fn last_before_term(&self, term: u64) -> Option<EntryMark> {
         self.get(self.by_term.range(..term).map(|(_, index)| *index).max()?)
     }
 
-    /// Takes in what replicas know by now.
-    pub fn follow(&mut self, view: &ClusterView, logs: &BTreeMap<ReplicaId, Mirror>) -> Vec<Conflict> {
+    /// Records the newly committed entries, and returns those that conflict with the ledger.
+    pub fn follow(&mut self, view: &ClusterView, logs: &BTreeMap<ReplicaId, LogMirror>) -> Vec<Conflict> {
         let mut conflicts = Vec::new();
         for replica in view.replicas.iter().filter(|replica| replica.alive) {
             let (boot, from) = self.followed.get(&replica.id).copied().unwrap_or_default();
-            // A new boot tells again what it takes for committed.
+            // After a restart, check all of the replica's committed entries again.
             let from = if boot == replica.incarnation { from } else { 0 };
             let Some(log) = logs.get(&replica.id) else { continue };
             for index in from.max(log.purged()) + 1..=replica.committed {

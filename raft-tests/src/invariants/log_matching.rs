@@ -1,14 +1,13 @@
-//! Two logs that have an entry with the same index and term are equal up to it.
+//! Log Matching: if two logs have an entry with the same index and term, they are identical up to that entry.
 //!
-//! Source: the Raft paper, figure 3, Log Matching, and section 5.3. By induction it is enough that each entry equals
-//! every other of its index and term and follows one of the same term: so each entry is looked at once, when it
-//! comes into a log.
+//! Source: the Raft paper, figure 3 and section 5.3. By induction, it is enough that all entries with the same index
+//! and term have the same payload and the same previous term. So each entry is checked once, when it is appended.
 
 use std::collections::BTreeMap;
 
 use super::step::{Invariant, Step};
 
-/// Checksum and the term before, of each index and term seen.
+/// Remembers the checksum and the previous entry's term, by index and term.
 #[derive(Default)]
 pub struct LogMatching {
     seen: BTreeMap<(u64, u64), (u32, u64)>,
@@ -19,25 +18,25 @@ impl Invariant for LogMatching {
         "log-matching"
     }
 
-    fn check(&mut self, step: &Step<'_>, found: &mut Vec<String>) {
-        for (replica, changed) in step.changed {
-            for came in &changed.effects.came {
-                let (index, term) = (came.mark.index, came.mark.term);
-                let first = *self.seen.entry((index, term)).or_insert((came.mark.crc, came.before));
-                if first.0 != came.mark.crc {
-                    found.push(format!(
-                        "{replica} has another entry {index} of term {term} than was seen first"
-                    ));
-                } else if first.1 != came.before {
-                    found.push(format!(
+    fn check(&mut self, step: &Step<'_>, violations: &mut Vec<String>) {
+        for (replica, effects) in step.changed {
+            for appended in &effects.appended {
+                let (index, term) = (appended.mark.index, appended.mark.term);
+                let (crc, prev_term) =
+                    *self.seen.entry((index, term)).or_insert((appended.mark.crc, appended.prev_term));
+                if crc != appended.mark.crc {
+                    violations
+                        .push(format!("{replica} has a different payload for entry {index} of term {term}"));
+                } else if prev_term != appended.prev_term {
+                    violations.push(format!(
                         "{replica} has entry {index} of term {term} after one of term {}, others of term {}",
-                        came.before, first.1
+                        appended.prev_term, prev_term
                     ));
                 }
-                if came.before > term {
-                    found.push(format!(
+                if appended.prev_term > term {
+                    violations.push(format!(
                         "{replica} has entry {index} of term {term} after term {}",
-                        came.before
+                        appended.prev_term
                     ));
                 }
             }

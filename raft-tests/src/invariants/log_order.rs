@@ -1,11 +1,11 @@
-//! purged <= checkpoint <= applied <= committed <= last entry, in each replica.
+//! Index ordering: on each replica, purged <= checkpoint <= applied <= committed <= last log index.
 //!
 //! Source: the Raft paper, figure 2 (lastApplied <= commitIndex) and section 7 (a log is discarded only up to a
 //! snapshot); openraft's own simulation checks the same chain.
 
 use super::step::{Invariant, Step};
 
-/// See the module.
+/// Reports each adjacent pair of indexes that is out of order.
 pub struct LogOrder;
 
 impl Invariant for LogOrder {
@@ -13,7 +13,7 @@ impl Invariant for LogOrder {
         "log-order"
     }
 
-    fn check(&mut self, step: &Step<'_>, found: &mut Vec<String>) {
+    fn check(&mut self, step: &Step<'_>, violations: &mut Vec<String>) {
         for replica in step.alive() {
             let chain = [
                 ("purged", replica.purged),
@@ -24,7 +24,7 @@ impl Invariant for LogOrder {
             ];
             for pair in chain.windows(2).filter(|pair| pair[0].1 > pair[1].1) {
                 let [(low, a), (high, b)] = [pair[0], pair[1]];
-                found.push(format!("{}: {low} {a} is above {high} {b}", replica.id));
+                violations.push(format!("{}: {low} {a} is above {high} {b}", replica.id));
             }
         }
     }

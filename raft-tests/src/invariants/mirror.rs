@@ -1,45 +1,45 @@
-//! A replica's log as its changes tell it: which entries there are, and which of them survive a power cut.
+//! Reconstructs a replica's log from its reported changes, including which entries would survive a power cut.
 
 use std::collections::VecDeque;
 
 use super::view::{EntryMark, LogChange};
 
-/// The entries of one log, see the module.
+/// One replica's log, without payloads.
 #[derive(Debug, Clone, Default)]
-pub struct Mirror {
+pub struct LogMirror {
     purged: (u64, u64),
     entries: VecDeque<EntryMark>,
     durable: u64,
-    /// True from a damage until the log is found again.
+    /// True from an injected damage until the next recovery.
     is_damaged: bool,
-    /// The log before each damage. What it had acknowledged still counts towards the quorums of that time.
-    undamaged: Vec<Mirror>,
+    /// The log before each injected damage. Its acknowledged entries still count towards the quorums of that time.
+    undamaged: Vec<LogMirror>,
 }
 
-/// An entry that came into a log, and the term of the one before it (`None` if that is not known).
+/// An entry that was appended or recovered.
 #[derive(Debug, Clone, Copy)]
-pub struct Came {
+pub struct AppendedEntry {
     /// The entry.
     pub mark: EntryMark,
     /// Term of the entry before it; 0 before the first.
-    pub before: u64,
+    pub prev_term: u64,
 }
 
-/// What a change did beyond the mirror.
+/// What one step's changes did to a log, for the invariants to check.
 #[derive(Debug, Default)]
 pub struct Effects {
-    /// Entries that came.
-    pub came: Vec<Came>,
-    /// The lowest index that was dropped from the end.
+    /// The entries that were appended or recovered.
+    pub appended: Vec<AppendedEntry>,
+    /// The lowest truncated index.
     pub truncated: Option<u64>,
-    /// What was durable and is not there after a restart: the first such index.
+    /// The first durable index that is missing after a restart.
     pub lost: Option<u64>,
-    /// Why the change cannot be one of a log without holes.
+    /// Describes an impossible change, such as an append that leaves a gap.
     pub broken: Option<String>,
 }
 
-impl Mirror {
-    /// Index of the last entry, or of what was purged.
+impl LogMirror {
+    /// Returns the last index, or the purged index if the log is empty.
     pub fn last(&self) -> u64 {
         self.entries.back().map_or(self.purged.0, |last| last.index)
     }
@@ -64,19 +64,19 @@ impl Mirror {
         self.get(index).map(|mark| mark.term)
     }
 
-    /// True if the log has this entry, or a checkpoint has what it did.
+    /// True if the entry is in the log, or was purged into a checkpoint.
     pub fn covers(&self, mark: EntryMark) -> bool {
         mark.index <= self.purged.0 || self.get(mark.index) == Some(mark)
     }
 
-    /// True if it would still after a power cut.
+    /// Like [`Self::covers`], but counts only what would survive a power cut.
     pub fn covers_durably(&self, mark: EntryMark) -> bool {
         mark.index <= self.purged.0
             || (mark.index <= self.durable && self.get(mark.index) == Some(mark))
             || self.undamaged.iter().any(|before| before.covers_durably(mark))
     }
 
-    /// Takes a change in.
+    /// Applies a change, and adds its effects to `effects`.
     pub fn change(&mut self, change: &LogChange, effects: &mut Effects) {
         match change {
             LogChange::Appended(mark) => self.append(*mark, effects),
@@ -85,7 +85,7 @@ impl Mirror {
             LogChange::Purged { up_to, term } => self.purge(*up_to, *term),
             LogChange::Stopped => {}
             LogChange::Damaged => self.is_damaged = true,
-            LogChange::Found { purged, entries } => self.found(*purged, entries, effects),
+            LogChange::Found { purged, entries } => self.recover(*purged, entries, effects),
         }
     }
 
@@ -94,9 +94,9 @@ impl Mirror {
             effects.broken = Some(format!("entry {} appended after {}", mark.index, self.last()));
             return;
         }
-        let before = self.term_at(self.last()).unwrap_or(0);
+        let prev_term = self.term_at(self.last()).unwrap_or(0);
         self.entries.push_back(mark);
-        effects.came.push(Came { mark, before });
+        effects.appended.push(AppendedEntry { mark, prev_term });
     }
 
     fn truncate(&mut self, from: u64, effects: &mut Effects) {
@@ -125,21 +125,21 @@ impl Mirror {
         self.durable = self.durable.max(up_to);
     }
 
-    fn found(&mut self, purged: (u64, u64), entries: &[EntryMark], effects: &mut Effects) {
-        let mut was = std::mem::take(self);
-        self.undamaged = std::mem::take(&mut was.undamaged);
+    fn recover(&mut self, purged: (u64, u64), entries: &[EntryMark], effects: &mut Effects) {
+        let mut previous = std::mem::take(self);
+        self.undamaged = std::mem::take(&mut previous.undamaged);
         self.purged = purged;
         for mark in entries {
             self.append(*mark, effects);
         }
         self.durable = self.last();
-        if was.is_damaged {
-            return self.undamaged.push(was);
+        if previous.is_damaged {
+            return self.undamaged.push(previous);
         }
-        let kept = was.entries.iter().filter(|mark| mark.index <= was.durable);
+        let kept = previous.entries.iter().filter(|mark| mark.index <= previous.durable);
         effects.lost = kept.copied().find(|mark| !self.covers(*mark)).map(|mark| mark.index);
-        if purged.0 < was.purged.0 {
-            effects.lost = Some(was.purged.0);
+        if purged.0 < previous.purged.0 {
+            effects.lost = Some(previous.purged.0);
         }
     }
 }

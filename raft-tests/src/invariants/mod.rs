@@ -1,11 +1,11 @@
-//! What must hold after every step of a simulated cluster, one file an invariant, each with its source.
+//! Checks the safety invariants after every step of a simulated cluster. Each file states one invariant and its source.
 //!
 //! ```text
-//!  ClusterView (numbers, log changes) ──> Mirror of each log ──┐
+//!  ClusterView (indexes, log changes) ──> LogMirror per log ───┐
 //!                                    └──> Ledger of commits ───┴──> every invariant ──> Violations
 //! ```
-//! Everything is incremental: a step costs as much as what changed in it. "Committed" is what any replica ever knew
-//! to be committed; the ledger remembers the entry, and from then on nobody may have another one there.
+//! The checks are incremental, so a step costs only as much as what changed. An entry counts as committed once any
+//! replica's commit index has covered it.
 
 mod committed_immutable;
 mod committed_quorum;
@@ -35,13 +35,13 @@ use std::fmt;
 use std::time::Duration;
 
 use self::ledger::Ledger;
-use self::mirror::{Effects, Mirror};
-use self::step::{Changed, Invariant, Numbers, Step};
+use self::mirror::{Effects, LogMirror};
+use self::step::{Invariant, LastSeen, Step};
 
-/// So many violations of one invariant are reported; the first is the one that matters.
-const REPORTED: usize = 10;
+/// The most violations that are reported for one invariant. The first is usually the cause.
+const MAX_REPORTED: usize = 10;
 
-/// Something that must not be.
+/// A failure of an invariant or a checker.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct Violation {
     /// The invariant's name, or the checker's.
@@ -58,10 +58,10 @@ impl fmt::Display for Violation {
     }
 }
 
-/// Every invariant with what it remembers of the steps so far.
+/// All invariants, with their state from the previous steps.
 pub struct Invariants {
-    logs: BTreeMap<ReplicaId, Mirror>,
-    before: BTreeMap<ReplicaId, Numbers>,
+    logs: BTreeMap<ReplicaId, LogMirror>,
+    before: BTreeMap<ReplicaId, LastSeen>,
     ledger: Ledger,
     invariants: Vec<Box<dyn Invariant + Send>>,
     reported: BTreeMap<&'static str, usize>,
@@ -74,7 +74,7 @@ impl Default for Invariants {
 }
 
 impl Invariants {
-    /// Nothing seen yet. A cluster is followed from its first start on.
+    /// Creates the invariants. They must observe the cluster from its first start.
     pub fn new() -> Self {
         Self {
             logs: BTreeMap::new(),
@@ -105,9 +105,9 @@ impl Invariants {
         self.invariants.iter().map(|invariant| invariant.name()).collect()
     }
 
-    /// Looks at the cluster after a step: what is wrong now and was not reported before.
+    /// Checks the cluster after a step, and returns the violations found in it.
     pub fn check(&mut self, view: &ClusterView) -> Vec<Violation> {
-        let changed = self.take_changes(view);
+        let changed = self.apply_log_changes(view);
         let conflicts = self.ledger.follow(view, &self.logs);
         let step = Step {
             view,
@@ -117,18 +117,18 @@ impl Invariants {
             ledger: &self.ledger,
             conflicts: &conflicts,
         };
-        let mut found = Vec::new();
+        let mut violations = Vec::new();
         for invariant in &mut self.invariants {
             let name = invariant.name();
             let mut texts = Vec::new();
             invariant.check(&step, &mut texts);
-            let room = self.reported.entry(name).or_default();
-            texts.truncate(REPORTED - *room);
-            *room += texts.len();
-            found.extend(texts.into_iter().map(|text| Violation { name, at: view.at, text }));
+            let count = self.reported.entry(name).or_default();
+            texts.truncate(MAX_REPORTED - *count);
+            *count += texts.len();
+            violations.extend(texts.into_iter().map(|text| Violation { name, at: view.at, text }));
         }
         self.remember(view);
-        found
+        violations
     }
 
     /// When an entry was first known to be committed, in the time of the views.
@@ -136,21 +136,21 @@ impl Invariants {
         self.ledger.committed_at(index)
     }
 
-    fn take_changes(&mut self, view: &ClusterView) -> BTreeMap<ReplicaId, Changed> {
+    fn apply_log_changes(&mut self, view: &ClusterView) -> BTreeMap<ReplicaId, Effects> {
         let mut changed = BTreeMap::new();
         for replica in view.replicas.iter().filter(|replica| !replica.log_changes.is_empty()) {
             let log = self.logs.entry(replica.id).or_default();
             let mut effects = Effects::default();
             replica.log_changes.iter().for_each(|change| log.change(change, &mut effects));
-            changed.insert(replica.id, Changed { effects });
+            changed.insert(replica.id, effects);
         }
         changed
     }
 
     fn remember(&mut self, view: &ClusterView) {
         for replica in &view.replicas {
-            let numbers = self.before.entry(replica.id).or_default();
-            numbers.take(replica);
+            let last_seen = self.before.entry(replica.id).or_default();
+            last_seen.update(replica);
         }
     }
 }

@@ -1,10 +1,10 @@
-//! Numbers that never go back.
+//! Monotonicity: a replica's term, indexes, revision and lease time never decrease, with these exceptions.
 //!
-//! | number | may go back |
+//! | value | may decrease |
 //! |---|---|
-//! | term (with the vote) | never: on disk before anybody hears of it |
+//! | term (with the vote) | never, because it is persisted before it is sent |
 //! | purged | if the log was damaged |
-//! | committed, applied, revision, lease time | at a restart: read again from a checkpoint and the log |
+//! | committed, applied, revision, lease time | at a restart: they are rebuilt from a checkpoint and the log |
 //! | checkpoint | at a restart: a damaged generation falls back to the one before |
 //!
 //! Source: the Raft paper, figure 2 (currentTerm increases monotonically, commitIndex and lastApplied increase
@@ -12,7 +12,7 @@
 
 use super::step::{Invariant, Step};
 
-/// See the module.
+/// Compares each running replica with its last observed state.
 pub struct Monotonic;
 
 impl Invariant for Monotonic {
@@ -20,25 +20,25 @@ impl Invariant for Monotonic {
         "monotonic"
     }
 
-    fn check(&mut self, step: &Step<'_>, found: &mut Vec<String>) {
+    fn check(&mut self, step: &Step<'_>, violations: &mut Vec<String>) {
         for replica in step.alive() {
-            let mut rises = |what: &str, before: u64, now: u64| {
+            let mut check_monotonic = |what: &str, before: u64, now: u64| {
                 if now < before {
-                    found.push(format!("{}: {what} went back from {before} to {now}", replica.id));
+                    violations.push(format!("{}: {what} decreased from {before} to {now}", replica.id));
                 }
             };
             if let Some(before) = step.before.get(&replica.id) {
-                rises("term", before.term, replica.term);
+                check_monotonic("term", before.term, replica.term);
                 if before.damages == replica.damages {
-                    rises("purged", before.purged, replica.purged);
+                    check_monotonic("purged", before.purged, replica.purged);
                 }
             }
-            if let Some(before) = step.earlier(replica) {
-                rises("committed", before.committed, replica.committed);
-                rises("applied", before.applied, replica.applied);
-                rises("checkpoint", before.checkpoint, replica.checkpoint);
-                rises("revision", before.revision.unsigned_abs(), replica.revision.unsigned_abs());
-                rises("lease time", before.lease_time_ms, replica.lease_time_ms);
+            if let Some(before) = step.before_in_same_boot(replica) {
+                check_monotonic("committed", before.committed, replica.committed);
+                check_monotonic("applied", before.applied, replica.applied);
+                check_monotonic("checkpoint", before.checkpoint, replica.checkpoint);
+                check_monotonic("revision", before.revision.unsigned_abs(), replica.revision.unsigned_abs());
+                check_monotonic("lease time", before.lease_time_ms, replica.lease_time_ms);
             }
         }
     }

@@ -1,7 +1,7 @@
-//! Revisions are gapless: the store starts at 1 and an entry adds exactly the revisions it wrote.
+//! Gapless revisions: the store starts at revision 1, and each entry advances it by exactly the revisions that it
+//! wrote.
 //!
-//! Source: DESIGN section 5 ("each effective write takes exactly the next"); etcd's data model. Checked where states
-//! after consecutive entries are given.
+//! Source: etcd's data model. Checked only where the view has the states after consecutive entries.
 
 use std::collections::BTreeMap;
 
@@ -13,7 +13,7 @@ use super::view::ReplicaId;
 /// Revision of an empty store.
 const EMPTY: Revision = 1;
 
-/// The last state of each replica: boot, index, revision.
+/// Remembers each replica's last incarnation, applied index and revision.
 #[derive(Default)]
 pub struct Revisions {
     last: BTreeMap<ReplicaId, (u64, u64, Revision)>,
@@ -24,10 +24,10 @@ impl Invariant for Revisions {
         "revisions"
     }
 
-    fn check(&mut self, step: &Step<'_>, found: &mut Vec<String>) {
+    fn check(&mut self, step: &Step<'_>, violations: &mut Vec<String>) {
         for replica in step.alive() {
             if replica.revision < EMPTY {
-                found.push(format!("{} is at revision {}", replica.id, replica.revision));
+                violations.push(format!("{} is at revision {}", replica.id, replica.revision));
             }
             for mark in &replica.states {
                 let last = self.last.get(&replica.id).copied();
@@ -41,7 +41,7 @@ impl Invariant for Revisions {
                 };
                 let expected = before.map(|before| before + mark.written as Revision);
                 if expected.is_some_and(|expected| expected != mark.revision) {
-                    found.push(format!(
+                    violations.push(format!(
                         "{}: entry {} wrote {} revisions and went from {before:?} to {}",
                         replica.id, mark.index, mark.written, mark.revision
                     ));

@@ -1,75 +1,57 @@
-//! What an invariant is given: the view, the logs after it, the numbers before it.
+//! Defines the `Invariant` trait and its input: the cluster before and after one step.
 
 use std::collections::BTreeMap;
 
 use meta_types::Revision;
 
 use super::ledger::{Conflict, Ledger};
-use super::mirror::{Effects, Mirror};
+use super::mirror::{Effects, LogMirror};
 use super::view::{ClusterView, ReplicaId, ReplicaView};
 
-/// One invariant.
+/// A safety property that is checked after every step.
 pub trait Invariant {
     /// Its name, as violations carry it.
     fn name(&self) -> &'static str;
 
-    /// Looks at a step and says what is wrong.
-    fn check(&mut self, step: &Step<'_>, found: &mut Vec<String>);
+    /// Adds a message to `violations` for each violation in this step.
+    fn check(&mut self, step: &Step<'_>, violations: &mut Vec<String>);
 }
 
-/// One step.
+/// The cluster's state around one simulation step.
 pub struct Step<'a> {
-    /// The cluster after it.
+    /// The replicas after the step.
     pub view: &'a ClusterView,
-    /// The logs after it.
-    pub logs: &'a BTreeMap<ReplicaId, Mirror>,
-    /// Each replica's numbers when it was last seen alive.
-    pub before: &'a BTreeMap<ReplicaId, Numbers>,
-    /// What happened to the logs.
-    pub changed: &'a BTreeMap<ReplicaId, Changed>,
-    /// What was ever committed.
+    /// The logs after the step.
+    pub logs: &'a BTreeMap<ReplicaId, LogMirror>,
+    /// Each replica's state when it was last seen alive before the step.
+    pub before: &'a BTreeMap<ReplicaId, LastSeen>,
+    /// The effects on each log that changed in the step.
+    pub changed: &'a BTreeMap<ReplicaId, Effects>,
+    /// Every entry that was ever committed.
     pub ledger: &'a Ledger,
-    /// Where a replica takes another entry for committed.
+    /// Committed entries that differ from the ledger's.
     pub conflicts: &'a [Conflict],
 }
 
-/// What happened to one log in a step.
-#[derive(Debug, Default)]
-pub struct Changed {
-    /// All effects together.
-    pub effects: Effects,
-}
-
-/// A replica's numbers as last seen.
+/// The fields of a [`ReplicaView`] that are compared between steps.
 #[derive(Debug, Clone, Default)]
-pub struct Numbers {
-    /// Its boot.
+pub struct LastSeen {
     pub incarnation: u64,
-    /// Its term.
     pub term: u64,
-    /// Its vote.
     pub vote: Option<ReplicaId>,
-    /// True if it led in that term.
     pub is_leader: bool,
-    /// Known to be committed.
     pub committed: u64,
-    /// In the state.
     pub applied: u64,
-    /// Purged from the log.
     pub purged: u64,
-    /// How often its log was damaged on purpose.
     pub damages: u64,
-    /// The newest checkpoint.
     pub checkpoint: u64,
-    /// The revision.
     pub revision: Revision,
-    /// Lease time.
     pub lease_time_ms: u64,
 }
 
-impl Numbers {
-    /// Remembers what a replica shows; one that is down shows nothing, and leads nobody.
-    pub fn take(&mut self, replica: &ReplicaView) {
+impl LastSeen {
+    /// Copies a running replica's state. A replica that is down keeps its last state, but is no longer a leader.
+    pub fn update(&mut self, replica: &ReplicaView) {
         if !replica.alive {
             self.is_leader = false;
             return;
@@ -96,8 +78,8 @@ impl<'a> Step<'a> {
         self.view.replicas.iter().filter(|replica| replica.alive)
     }
 
-    /// A replica's numbers before, if it was seen before in this boot.
-    pub fn earlier(&self, replica: &ReplicaView) -> Option<&Numbers> {
-        self.before.get(&replica.id).filter(|numbers| numbers.incarnation == replica.incarnation)
+    /// Returns the replica's previous state, unless it has restarted since.
+    pub fn before_in_same_boot(&self, replica: &ReplicaView) -> Option<&LastSeen> {
+        self.before.get(&replica.id).filter(|last_seen| last_seen.incarnation == replica.incarnation)
     }
 }

@@ -1,12 +1,10 @@
-//! What the invariants look at: the cluster after one step, and what changed in each log since the step before.
+//! Defines the invariants' input: each replica's state after a step, and the changes to its log during that step.
 //!
-//! A view is cheap to make: numbers that each replica has at hand, and *changes*. Whoever fills it in reports each
-//! change of a replica's log exactly once, in order; the invariants keep mirrors of the logs from these changes and
-//! never walk a log again. A step in which nothing happened costs a few comparisons a replica.
+//! The producer must report each log change exactly once, in order. The invariants mirror the logs from these changes,
+//! and never scan a log.
 //!
-//! All of one view is of one moment: numbers that lag behind each other (a status that is published later than the
-//! state it tells of) are not mixed. What a view says of a replica that is down is what its disk would say; of its
-//! numbers only `voters` is then looked at.
+//! All values in a view must be from the same instant, so a status that is published late must not be mixed with newer
+//! state. A replica that is down is described by what is on its disk.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -23,8 +21,8 @@ pub struct ClusterView {
     pub at: Duration,
     /// Every replica that ever had a log, also those that are down.
     pub replicas: Vec<ReplicaView>,
-    /// The records at revisions not looked at before, ascending. The step from one to the next is checked only
-    /// where they are of consecutive revisions. May be left empty in most steps.
+    /// The records at new revisions, ascending. Transitions are checked only between consecutive revisions. May be
+    /// empty.
     pub records: Vec<records::View>,
 }
 
@@ -35,47 +33,47 @@ pub struct ReplicaView {
     pub id: ReplicaId,
     /// True while its process runs.
     pub alive: bool,
-    /// Counts its boots: what was only in memory may go back when this changes.
+    /// Its boot count. Volatile state may regress when this changes.
     pub incarnation: u64,
     /// How often its log was damaged on purpose.
     pub damages: u64,
-    /// The term of its vote.
+    /// Its current term.
     pub term: u64,
-    /// The term of the vote that its disk has; 0 = none.
+    /// The term that is persisted on its disk; 0 = none.
     pub durable_term: u64,
     /// Whom it voted for in that term, if it did.
     pub vote: Option<ReplicaId>,
-    /// True if it leads in `term`: it was elected and has not stepped down (not: it believes a metric that does).
+    /// True if it was elected in `term` and has not stepped down.
     pub is_leader: bool,
-    /// Whom it takes for the leader.
+    /// The leader that it knows of.
     pub leader: Option<ReplicaId>,
-    /// The voters it goes by: one set, or two while a change is under way. Every set has to agree.
+    /// Its effective configuration: one set of voters, or two during joint consensus. Each set needs a majority.
     pub voters: Vec<BTreeSet<ReplicaId>>,
-    /// Index of the last entry in its log, or of what was purged if that is all; 0 = none.
+    /// Its last log index, or the purged index if the log is empty; 0 = none.
     pub last_log: u64,
-    /// Index of the last entry it knows to be committed; 0 = none.
+    /// Its commit index; 0 = none.
     pub committed: u64,
-    /// Index of the last entry in its state; 0 = none.
+    /// Its applied index; 0 = none.
     pub applied: u64,
     /// Index of the last entry purged from its log; 0 = none.
     pub purged: u64,
-    /// Index of the newest checkpoint that counts; 0 = none.
+    /// Index of the newest installed checkpoint; 0 = none.
     pub checkpoint: u64,
     /// The state's revision.
     pub revision: Revision,
     /// The state's hash.
     pub state_hash: u64,
-    /// The state's lease time.
+    /// The replicated clock that expires leases.
     pub lease_time_ms: u64,
     /// Leases that were granted or renewed since the last step; may be left empty.
     pub leases: Vec<LeaseMark>,
     /// What happened to its log since the last step, in order.
     pub log_changes: Vec<LogChange>,
-    /// Its state after entries applied since the last step, ascending. Best: after each entry. Enough: the last one.
+    /// Its state after each entry applied since the last step, ascending. Entries may be skipped.
     pub states: Vec<StateMark>,
 }
 
-/// An entry of a log, without what it carries.
+/// Identifies a log entry, with a checksum in place of its payload.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct EntryMark {
     /// Its index, from 1.
@@ -106,7 +104,7 @@ pub struct LeaseMark {
     pub id: i64,
     /// Its time to live.
     pub ttl_ms: u64,
-    /// What is left of it.
+    /// The time until it expires.
     pub remaining_ms: u64,
 }
 
@@ -120,13 +118,13 @@ pub enum LogChange {
         /// The index.
         up_to: u64,
     },
-    /// Entries from this index on were dropped for those of another leader.
+    /// Entries from this index on were deleted, because they conflict with the leader's.
     Truncated {
         /// The index.
         from: u64,
     },
-    /// Entries up to this index were dropped: a durable checkpoint holds what they did, or a peer's checkpoint
-    /// replaced the log (then also entries after it may be gone: say so with `Truncated` first).
+    /// Entries up to this index were compacted into a durable checkpoint. If a peer's checkpoint also removed later
+    /// entries, report `Truncated` first.
     Purged {
         /// The index.
         up_to: u64,
@@ -137,7 +135,7 @@ pub enum LogChange {
     Stopped,
     /// Its files were damaged on purpose, so the [`Self::Found`] that follows may lack durable entries.
     Damaged,
-    /// It started again, and this is the whole log that it found on its disk, ascending.
+    /// The process restarted, and recovered this log from its disk.
     Found {
         /// Index and term of what was purged; 0, 0 = nothing.
         purged: (u64, u64),

@@ -1,12 +1,12 @@
-//! A story full of what is allowed: lost elections, conflicting tails, a crash, a purge, a checkpoint from a peer.
+//! Legal scenarios: lost elections, conflicting suffixes, a crash, a purge, and a checkpoint from a peer.
 
 use super::rig::{Rig, entry};
 
 #[test]
-fn a_story_without_a_fault_breaks_nothing() {
+fn a_legal_scenario_has_no_violations() {
     let mut rig = Rig::with_entries(3);
 
-    // The leader appends two entries that reach nobody, and is cut off.
+    // The leader appends two entries, and is partitioned before it replicates them.
     rig.append(1, entry(4, 1)).append(1, entry(5, 1)).durable(1, 4);
     assert_eq!(rig.step(), []);
 
@@ -32,9 +32,9 @@ fn a_story_without_a_fault_breaks_nothing() {
     rig.commit(3, 4).apply(3, 4);
     assert_eq!(rig.step(), []);
 
-    // A candidate of term 3 gets one vote and gives up; 2 is elected again, and hears so late that 3 knows more.
-    rig.r(3).term = 3;
-    rig.r(3).vote = Some(3);
+    // Replica 3 loses an election in term 3, and replica 2 is elected again in term 4.
+    rig.replica(3).term = 3;
+    rig.replica(3).vote = Some(3);
     rig.elect(2, 4, &[1, 2, 3]);
     assert_eq!(rig.step(), []);
 
@@ -45,15 +45,15 @@ fn a_story_without_a_fault_breaks_nothing() {
             rig.append(id, entry(index, 4)).durable(id, index).commit(id, index).apply(id, index);
         }
     }
-    rig.r(2).checkpoint = 6;
+    rig.replica(2).checkpoint = 6;
     rig.purge(2, 5, 4);
     assert_eq!(rig.step(), []);
     rig.start(1, 0, (1..=4).map(|index| entry(index, if index < 4 { 1 } else { 2 })).collect());
     rig.elect(2, 4, &[1, 2]);
     assert_eq!(rig.step(), []);
-    rig.r(1).checkpoint = 6;
+    rig.replica(1).checkpoint = 6;
     rig.purge(1, 6, 4).commit(1, 6);
-    let replica = rig.r(1);
+    let replica = rig.replica(1);
     (replica.applied, replica.revision, replica.state_hash) = (6, 7, 42);
     assert_eq!(rig.step(), []);
 
@@ -70,7 +70,7 @@ fn a_story_without_a_fault_breaks_nothing() {
 }
 
 #[test]
-fn a_quiet_step_costs_nothing_and_finds_nothing() {
+fn idle_steps_have_no_violations() {
     let mut rig = Rig::with_entries(2);
     for _ in 0..100 {
         assert_eq!(rig.step(), []);
@@ -78,9 +78,9 @@ fn a_quiet_step_costs_nothing_and_finds_nothing() {
 }
 
 #[test]
-fn what_is_committed_stays_so_when_a_voter_that_has_it_leaves() {
+fn an_entry_stays_committed_when_a_voter_that_has_it_leaves() {
     let mut rig = Rig::with_entries(1);
     rig.append(1, entry(2, 1)).append(3, entry(2, 1)).durable(1, 2).durable(3, 2).commit(1, 2);
-    rig.r(1).voters = vec![[1, 2].into()];
+    rig.replica(1).voters = vec![[1, 2].into()];
     assert_eq!(rig.step(), []);
 }

@@ -1,4 +1,4 @@
-//! Each invariant against a story that breaks it, and all of them against one that breaks nothing.
+//! Tests each invariant with a scenario that violates it, and all of them with legal scenarios.
 
 mod bad_logs;
 mod bad_states;

@@ -1,4 +1,4 @@
-//! A cluster made up by hand: a test tells what happens, the rig fills in the views.
+//! Builds cluster views from a scripted scenario, without running Raft.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -48,55 +48,55 @@ impl Rig {
         rig
     }
 
-    pub fn r(&mut self, id: ReplicaId) -> &mut ReplicaView {
+    pub fn replica(&mut self, id: ReplicaId) -> &mut ReplicaView {
         self.view.replicas.iter_mut().find(|replica| replica.id == id).expect("a replica of the rig")
     }
 
-    /// `voters` vote for `id`, which leads from now on; who hears of the term steps down.
+    /// Elects `id` in `term`. The `voters` adopt the term and step down.
     pub fn elect(&mut self, id: ReplicaId, term: u64, voters: &[ReplicaId]) -> &mut Self {
         for voter in voters {
-            let replica = self.r(*voter);
+            let replica = self.replica(*voter);
             (replica.term, replica.vote, replica.is_leader) = (term, Some(id), false);
             replica.leader = Some(id);
             replica.durable_term = term;
         }
-        self.r(id).is_leader = true;
+        self.replica(id).is_leader = true;
         self
     }
 
-    fn changes(&mut self, id: ReplicaId, change: LogChange) -> &mut Self {
-        self.r(id).log_changes.push(change);
+    fn push_change(&mut self, id: ReplicaId, change: LogChange) -> &mut Self {
+        self.replica(id).log_changes.push(change);
         self
     }
 
     pub fn append(&mut self, id: ReplicaId, mark: EntryMark) -> &mut Self {
-        self.r(id).last_log = mark.index;
-        self.changes(id, LogChange::Appended(mark))
+        self.replica(id).last_log = mark.index;
+        self.push_change(id, LogChange::Appended(mark))
     }
 
     pub fn durable(&mut self, id: ReplicaId, up_to: u64) -> &mut Self {
-        self.changes(id, LogChange::Durable { up_to })
+        self.push_change(id, LogChange::Durable { up_to })
     }
 
     pub fn truncate(&mut self, id: ReplicaId, from: u64) -> &mut Self {
-        self.r(id).last_log = from - 1;
-        self.changes(id, LogChange::Truncated { from })
+        self.replica(id).last_log = from - 1;
+        self.push_change(id, LogChange::Truncated { from })
     }
 
     pub fn purge(&mut self, id: ReplicaId, up_to: u64, term: u64) -> &mut Self {
-        self.r(id).purged = up_to;
-        self.r(id).last_log = self.r(id).last_log.max(up_to);
-        self.changes(id, LogChange::Purged { up_to, term })
+        self.replica(id).purged = up_to;
+        self.replica(id).last_log = self.replica(id).last_log.max(up_to);
+        self.push_change(id, LogChange::Purged { up_to, term })
     }
 
     pub fn commit(&mut self, id: ReplicaId, index: u64) -> &mut Self {
-        self.r(id).committed = index;
+        self.replica(id).committed = index;
         self
     }
 
     /// Applies the next entry, which writes one revision.
     pub fn apply(&mut self, id: ReplicaId, index: u64) -> &mut Self {
-        let replica = self.r(id);
+        let replica = self.replica(id);
         let mark = StateMark { index, revision: 1 + index as i64, written: 1, hash: 7 * index };
         (replica.applied, replica.revision, replica.state_hash) = (index, mark.revision, mark.hash);
         replica.states.push(mark);
@@ -104,14 +104,14 @@ impl Rig {
     }
 
     pub fn stop(&mut self, id: ReplicaId) -> &mut Self {
-        self.r(id).alive = false;
-        self.r(id).is_leader = false;
-        self.changes(id, LogChange::Stopped)
+        self.replica(id).alive = false;
+        self.replica(id).is_leader = false;
+        self.push_change(id, LogChange::Stopped)
     }
 
-    /// A new boot from a checkpoint at `checkpoint` finds these entries on its disk.
+    /// Restarts a replica from the checkpoint at index `checkpoint`, with these recovered entries.
     pub fn start(&mut self, id: ReplicaId, checkpoint: u64, entries: Vec<EntryMark>) -> &mut Self {
-        let replica = self.r(id);
+        let replica = self.replica(id);
         replica.alive = true;
         replica.incarnation += 1;
         replica.last_log = entries.last().map_or(replica.purged, |last| last.index);
@@ -119,10 +119,10 @@ impl Rig {
         (replica.revision, replica.state_hash) = (1 + checkpoint as i64, 7 * checkpoint);
         (replica.lease_time_ms, replica.leader) = (0, None);
         let purged = (replica.purged, u64::from(replica.purged > 0));
-        self.changes(id, LogChange::Found { purged, entries })
+        self.push_change(id, LogChange::Found { purged, entries })
     }
 
-    /// Ends the step: what is wrong in it.
+    /// Ends the step, and returns its violations.
     pub fn step(&mut self) -> Vec<Violation> {
         let found = self.invariants.check(&self.view);
         self.view.at += Duration::from_millis(10);
@@ -137,7 +137,7 @@ impl Rig {
 
     /// Ends the step and expects that exactly these invariants are broken by it.
     #[track_caller]
-    pub fn breaks(&mut self, names: &[&str]) {
+    pub fn assert_violates(&mut self, names: &[&str]) {
         let found = self.step();
         let broken: BTreeSet<&str> = found.iter().map(|violation| violation.name).collect();
         assert_eq!(broken, names.iter().copied().collect(), "{found:#?}");
