@@ -1,19 +1,17 @@
-//! The positive controls and what has to catch them: a net that lets one of them through is torn.
+//! Lists the injected bugs (mutation tests), and the checkers that must catch each of them.
 //!
-//! Each known bug sits at its real place (search for its name in `Control`), and is turned on for a whole process.
-//! `within` says within how many seeds, run one after the other from any first seed, at least one must be caught by
-//! one of the checkers named. It is measured over several first seeds and then doubled.
+//! Each bug is in the product's code (search for its `Control` variant), and is enabled for a whole process.
 
 use meta_types::controls::Control;
 
-/// One known bug and its judges.
+/// An injected bug and how it must be detected.
 #[derive(Debug, Clone, Copy)]
 pub struct Judged {
     /// The bug.
     pub control: Control,
-    /// Names of checkers and invariants that may catch it; at least one of them must.
+    /// At least one of these checkers and invariants must report it.
     pub by: &'static [&'static str],
-    /// Within so many seeds.
+    /// It must be caught within this many consecutive seeds: twice the number measured from several first seeds.
     pub within: u32,
 }
 
@@ -21,8 +19,8 @@ const fn judged(control: Control, within: u32, by: &'static [&'static str]) -> J
     Judged { control, by, within }
 }
 
-/// For the bugs that take many seeds, the one that caught each last. It is tried first, which only saves time.
-/// Update it when `cargo xtask prove --controls` needs more seeds for a bug.
+/// The seed that last caught each hard-to-hit bug. Trying it first only saves time. Update it when `cargo xtask prove
+/// --controls` needs more seeds for a bug.
 pub const LIKELY_SEEDS: [(Control, u32); 9] = [
     (Control::AlarmsWithoutReadIndex, 38),
     (Control::LeaseTimeWithoutLeader, 7),
@@ -35,11 +33,11 @@ pub const LIKELY_SEEDS: [(Control, u32); 9] = [
     (Control::WatchSkipsAtJump, 27),
 ];
 
-/// All of them.
+/// Every injected bug, in the order of `Control::ALL`.
 pub const JUDGED: [Judged; Control::ALL.len()] = [
     judged(Control::ReadWithoutReadIndex, 15, &["stale", "real-time", "linearizability"]),
     judged(Control::AckBeforeQuorum, 15, &["committed-quorum", "committed-immutable", "leader-completeness"]),
-    // A log with a hole in it is refused at the start, and the cluster never becomes whole again.
+    // A replica with a gap in its log refuses to start, so the cluster never heals.
     judged(Control::SkippedFsync, 15, &["durable-log", "committed-quorum", "lost", "heal"]),
     judged(Control::IndexApartFromData, 40, &["equal-state", "final-state", "seen-state", "revisions"]),
     judged(Control::DedupForgottenInCheckpoint, 30, &["equal-state", "final-state", "seen-state"]),
@@ -72,15 +70,15 @@ pub const JUDGED: [Judged; Control::ALL.len()] = [
     judged(Control::VoteAfterLostLog, 40, &["leader-completeness", "committed-immutable"]),
 ];
 
-/// Turns a known bug on, in a build that has them.
+/// Enables an injected bug. Panics if the build lacks the feature `positive-controls`.
 pub fn turn_on(control: Option<Control>) {
     #[cfg(feature = "positive-controls")]
     meta_types::controls::set(control);
     #[cfg(not(feature = "positive-controls"))]
-    assert!(control.is_none(), "this build has no known bugs in it");
+    assert!(control.is_none(), "this build has no injected bugs");
 }
 
-/// Turns it off; answers how often its place was passed.
+/// Disables the injected bug, and returns how often its code was reached.
 pub fn turn_off() -> u64 {
     #[cfg(feature = "positive-controls")]
     {
@@ -92,7 +90,7 @@ pub fn turn_off() -> u64 {
     0
 }
 
-/// The bug's judges.
+/// Returns the bug's entry in [`JUDGED`].
 pub fn judges_of(control: Control) -> &'static Judged {
     JUDGED.iter().find(|judged| judged.control == control).unwrap_or(&JUDGED[0])
 }
@@ -102,7 +100,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn every_control_is_judged_once() {
+    fn every_injected_bug_is_listed_once() {
         for (judged, control) in JUDGED.iter().zip(Control::ALL) {
             assert_eq!(judged.control, control, "in the order of `Control::ALL`");
             assert!(!judged.by.is_empty() && judged.within > 0);

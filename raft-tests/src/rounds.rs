@@ -1,8 +1,7 @@
-//! Rounds of runs under faults. In each round clients submit through random dispatchers, and try again until they have
-//! an answer, some once more after it, as if it had been lost, while one process is killed or stopped at a random
-//! moment: in half of the rounds about when they submit, else while their jobs start and run. Afterwards each trigger
-//! has exactly one job, that job has ended well, no two of its children ever lived at the same time, and nothing is
-//! stuck.
+//! Checks idempotent submission against real processes. In each round, clients submit runs through random dispatchers
+//! and retry until they succeed, while one process is killed or paused. In half of the rounds the fault races with the
+//! submissions; otherwise it hits while the jobs start and run. Afterwards each trigger must have exactly one job, that
+//! job must have finished, and no two of its processes may have overlapped.
 //!
 //! The lease of a killed dispatcher or node is released by its supervisor, by its restart, or by whichever of the two
 //! comes first.
@@ -16,26 +15,22 @@ use rand::{Rng, SeedableRng};
 use serde_json::Value;
 use testkit::{ClusterOptions, Rest, eventually_async};
 
-use crate::strike::{Blow, Victim, strike};
+use crate::strike::{ProcessFault, Victim, inject};
 use crate::{JobCluster, RECOVERY, job_of, job_reaches, run_request};
 
-/// How long one try of a client may take before it goes to another dispatcher.
-const ONE_TRY: Duration = Duration::from_secs(3);
-/// Pause before the next.
-const TRY_AGAIN: Duration = Duration::from_millis(200);
-/// A client gives up, and the round fails: longer than a stop and an election.
-const PATIENCE: Duration = Duration::from_secs(120);
-/// Latest moment of a blow after the submissions, in milliseconds.
-const BLOW_WITHIN_MS: u64 = 2500;
-/// Clients that submit about when the blow falls do it up to so long before and after it, in microseconds: a POST
-/// takes a few milliseconds.
-const ABOUT_THE_BLOW_US: (u64, u64) = (8_000, 40_000);
-/// Longest life of a child, in milliseconds.
-const LIFE_MS: u64 = 3000;
-/// Most runs of a round.
-const MOST_RUNS: u32 = 3;
+/// After this time, a client retries on a random dispatcher.
+const REQUEST_TIMEOUT: Duration = Duration::from_secs(3);
+const RETRY_BACKOFF: Duration = Duration::from_millis(200);
+/// The round fails if a submission takes longer. It exceeds the longest pause plus an election.
+const SUBMIT_TIMEOUT: Duration = Duration::from_secs(120);
+/// The latest time of the fault after the start of a round.
+const MAX_FAULT_DELAY_MS: u64 = 2500;
+/// How long before and after the fault a racing client may submit. A POST takes a few milliseconds.
+const RACE_WINDOW_US: (u64, u64) = (8_000, 40_000);
+const MAX_JOB_MS: u64 = 3000;
+const MAX_RUNS: u32 = 3;
 
-/// The least leases that are accepted: what a fault costs in time.
+/// Sets the shortest leases that the configuration accepts, so that failover is fast.
 pub fn short_leases(options: ClusterOptions) -> ClusterOptions {
     options.set("node.lease", "2s").set("node.keep-alive", "400ms").set("node.lease.margin", "500ms")
 }
@@ -50,60 +45,60 @@ pub fn steady_leases(options: ClusterOptions) -> ClusterOptions {
     options.set("node.lease", &lease).set("node.keep-alive", "400ms").set("node.lease.margin", "1s")
 }
 
-/// What the rounds did.
+/// Totals over all rounds.
 #[derive(Debug, Default)]
 pub struct Counts {
-    /// Rounds that ended well.
+    /// Rounds that passed.
     pub rounds: u32,
     /// Runs, each with one job.
     pub runs: usize,
-    /// Starts of main(); the surplus over the runs moved.
+    /// Starts of main(). Each start beyond `runs` is a failover.
     pub starts: usize,
     /// Submissions, retries included.
     pub tries: u32,
-    /// Those that were answered by an error or not at all.
+    /// Submissions that failed or timed out.
     pub unanswered: u32,
     /// Leases that the supervisor of a killed process released before they expired.
     pub released: usize,
-    /// Blows that hit, by whom and with what.
-    pub blows: BTreeMap<(Victim, &'static str), u32>,
+    /// Injected faults, by victim and by "kill" or "stop".
+    pub faults: BTreeMap<(Victim, &'static str), u32>,
 }
 
 impl Counts {
-    /// Kinds that no blow hit.
+    /// Returns the kinds of victims that no fault hit.
     pub fn never_hit(&self) -> Vec<Victim> {
-        Victim::ALL.into_iter().filter(|kind| !self.blows.keys().any(|(hit, _)| hit == kind)).collect()
+        Victim::ALL.into_iter().filter(|kind| !self.faults.keys().any(|(hit, _)| hit == kind)).collect()
     }
 }
 
-/// The cluster and the dice.
+/// A test cluster, and the state of its seeded rounds.
 pub struct Rounds {
     world: JobCluster,
-    random: StdRng,
+    rng: StdRng,
     victims: Vec<Victim>,
     jar: String,
     jobs: BTreeSet<String>,
     counts: Counts,
-    /// The token of the clients, who are submitters.
+    /// The clients' token, with the role `submitter`.
     token: String,
 }
 
 impl Rounds {
-    /// Three replicas, two dispatchers, two nodes.
+    /// Starts three replicas, two dispatchers and two nodes.
     pub async fn start(seed: u64) -> Self {
         let world = JobCluster::start(3, 2, 2, short_leases);
         Self {
             token: world.cluster.ctl().ok(&["token", "create", "rounds", "--role", "submitter"]),
             jar: world.upload().await,
             world,
-            random: StdRng::seed_from_u64(seed),
+            rng: StdRng::seed_from_u64(seed),
             victims: Vec::new(),
             jobs: BTreeSet::new(),
             counts: Counts::default(),
         }
     }
 
-    /// So many rounds. Panics with what was broken.
+    /// Runs the rounds, and panics at the first violation.
     pub async fn run(mut self, rounds: u32) -> Counts {
         for round in 0..rounds {
             self.round(round).await;
@@ -119,66 +114,68 @@ impl Rounds {
     }
 
     async fn round(&mut self, round: u32) {
-        let victim = Victim::draw(&mut self.victims, &mut self.random);
-        let blow = Blow::draw(&mut self.random);
-        let moment = Duration::from_millis(self.random.random_range(0..BLOW_WITHIN_MS));
+        let victim = Victim::draw(&mut self.victims, &mut self.rng);
+        let fault = ProcessFault::draw(&mut self.rng);
+        let fault_at = Duration::from_millis(self.rng.random_range(0..MAX_FAULT_DELAY_MS));
         let triggers: Vec<String> =
-            (0..self.random.random_range(1..=MOST_RUNS)).map(|n| format!("round-{round}-{n}")).collect();
+            (0..self.rng.random_range(1..=MAX_RUNS)).map(|n| format!("round-{round}-{n}")).collect();
         let began = Instant::now();
-        let starts_about_the_blow = self.random.random_bool(0.5);
-        // A guard lives as long as its job.
-        let least_ms = if victim == Victim::Guard { BLOW_WITHIN_MS } else { 0 };
+        let races_with_fault = self.rng.random_bool(0.5);
+        // A guard exits with its job, so the job must last until the fault.
+        let min_job_ms = if victim == Victim::Guard { MAX_FAULT_DELAY_MS } else { 0 };
         let mut clients = Vec::new();
         for trigger in &triggers {
-            let starts_after = match starts_about_the_blow {
-                true => self.about(moment),
+            let starts_after = match races_with_fault {
+                true => self.near(fault_at),
                 false => Duration::ZERO,
             };
-            clients.push(tokio::spawn(self.client(trigger, starts_after, least_ms)));
+            clients.push(tokio::spawn(self.client(trigger, starts_after, min_job_ms)));
         }
-        // The moment of the fault, not a wait for something.
-        tokio::time::sleep(moment).await;
-        let struck =
-            tokio::task::block_in_place(|| strike(&self.world.cluster, victim, blow, &mut self.random));
-        let what = match &struck {
-            Some(struck) => format!("{blow:?} of {:?} ({}) after {moment:?}", struck.victim, struck.name),
-            None => format!("no {victim:?} to be struck"),
+        // This sleep schedules the fault.
+        tokio::time::sleep(fault_at).await;
+        let injected =
+            tokio::task::block_in_place(|| inject(&self.world.cluster, victim, fault, &mut self.rng));
+        let what = match &injected {
+            Some(injected) => {
+                format!("{fault:?} of {:?} ({}) after {fault_at:?}", injected.victim, injected.name)
+            }
+            None => format!("no {victim:?} to inject a fault into"),
         };
         println!("round {round}: {} runs, {what}", triggers.len());
-        if let Some(struck) = struck {
-            let kind = if matches!(blow, Blow::Stop(_)) { "stop" } else { "kill" };
-            *self.counts.blows.entry((struck.victim, kind)).or_default() += 1;
-            struck.make_good(&mut self.world.cluster).await;
+        if let Some(injected) = injected {
+            let kind = if matches!(fault, ProcessFault::Stop(_)) { "stop" } else { "kill" };
+            *self.counts.faults.entry((injected.victim, kind)).or_default() += 1;
+            injected.heal(&mut self.world.cluster).await;
         }
         for client in join_all(clients).await {
-            let (tries, unanswered) = client.expect("a client gets an answer");
+            let (tries, unanswered) = client.expect("the client's run is accepted");
             self.counts.tries += tries;
             self.counts.unanswered += unanswered;
         }
         for trigger in &triggers {
-            self.ends_well(trigger).await;
+            self.assert_one_finished_job(trigger).await;
         }
-        self.nothing_else(&what).await;
+        self.assert_no_duplicates(&what).await;
         println!("round {round}: {:.1} s", began.elapsed().as_secs_f64());
     }
 
-    /// A moment shortly before or after this one.
-    fn about(&mut self, moment: Duration) -> Duration {
-        let (before, after) = ABOUT_THE_BLOW_US;
-        let shift = Duration::from_micros(self.random.random_range(0..before + after));
-        (moment + shift).saturating_sub(Duration::from_micros(before))
+    /// Draws a time within `RACE_WINDOW_US` of the fault.
+    fn near(&mut self, fault_at: Duration) -> Duration {
+        let (before, after) = RACE_WINDOW_US;
+        let shift = Duration::from_micros(self.rng.random_range(0..before + after));
+        (fault_at + shift).saturating_sub(Duration::from_micros(before))
     }
 
-    /// A client with one run: tries dispatchers at random until one takes it, one time in two asks once more, as if it
-    /// had not heard the answer; the number of its tries and of those without an answer.
+    /// Returns a client that submits one run to random dispatchers until it is accepted. Half of the clients then
+    /// submit it again, as if the response had been lost. The future yields the numbers of all and of failed requests.
     fn client(
         &mut self,
         trigger: &str,
         starts_after: Duration,
-        least_ms: u64,
+        min_job_ms: u64,
     ) -> impl Future<Output = (u32, u32)> + Send + use<> {
-        let mut random = StdRng::seed_from_u64(self.random.random());
-        let seconds = format!("{:.3}", random.random_range(least_ms..LIFE_MS) as f64 / 1000.0);
+        let mut rng = StdRng::seed_from_u64(self.rng.random());
+        let seconds = format!("{:.3}", rng.random_range(min_job_ms..MAX_JOB_MS) as f64 / 1000.0);
         let dir = self.world.scratch.path().display().to_string();
         let request = run_request(&self.jar, trigger, "Locked", &[&dir, &seconds]);
         let cluster = &self.world.cluster;
@@ -187,52 +184,57 @@ impl Rounds {
             .collect();
         let trigger = trigger.to_owned();
         async move {
-            // A part of the dice, not a wait for something.
+            // This sleep schedules the submission.
             tokio::time::sleep(starts_after).await;
-            let deadline = Instant::now() + PATIENCE;
-            let wanted = random.random_range(1..=2);
-            let (mut tries, mut answered) = (0, 0);
+            let deadline = Instant::now() + SUBMIT_TIMEOUT;
+            let wanted = rng.random_range(1..=2);
+            let (mut tries, mut accepted) = (0, 0);
             loop {
                 tries += 1;
-                let rest = &dispatchers[random.random_range(0..dispatchers.len())];
-                let last = match tokio::time::timeout(ONE_TRY, rest.post("/run-async", &request)).await {
+                let rest = &dispatchers[rng.random_range(0..dispatchers.len())];
+                let last = match tokio::time::timeout(REQUEST_TIMEOUT, rest.post("/run-async", &request))
+                    .await
+                {
                     Ok(Ok((200, body))) => {
                         assert_eq!(body["request-id"], trigger.as_str());
-                        answered += 1;
-                        if answered == wanted {
-                            return (tries, tries - answered);
+                        accepted += 1;
+                        if accepted == wanted {
+                            return (tries, tries - accepted);
                         }
                         continue;
                     }
-                    // Unknown or not now: the same request again is safe.
+                    // The outcome is unknown, or the server is overloaded. Retrying is safe.
                     Ok(Ok((status, body))) if status >= 500 || status == 429 => format!("{status} {body}"),
-                    Ok(Ok((status, body))) => panic!("{trigger} is refused: {status} {body}"),
+                    Ok(Ok((status, body))) => panic!("{trigger} was rejected: {status} {body}"),
                     Ok(Err(error)) => error.to_string(),
-                    Err(_) => format!("no answer within {ONE_TRY:?}"),
+                    Err(_) => format!("no response within {REQUEST_TIMEOUT:?}"),
                 };
-                assert!(Instant::now() < deadline, "{trigger} is not taken within {PATIENCE:?}: {last}");
-                tokio::time::sleep(TRY_AGAIN).await;
+                assert!(
+                    Instant::now() < deadline,
+                    "{trigger} was not accepted within {SUBMIT_TIMEOUT:?}: {last}"
+                );
+                tokio::time::sleep(RETRY_BACKOFF).await;
             }
         }
     }
 
-    /// Every dispatcher tells the same one job, and it ended well.
-    async fn ends_well(&mut self, trigger: &str) {
+    /// Both dispatchers must report the same job, which must finish and belong to no other trigger.
+    async fn assert_one_finished_job(&mut self, trigger: &str) {
         let job = job_of(&self.world.cluster.rest(0), trigger).await;
         assert_eq!(
             job_of(&self.world.cluster.rest(1), trigger).await,
             job,
-            "{trigger}: two dispatchers, two jobs"
+            "{trigger}: the dispatchers report different jobs"
         );
         job_reaches(&self.world.cluster.rest(1), &job, "FINISHED").await;
         assert!(self.jobs.insert(job.clone()), "{trigger}: job {job} has another trigger too");
     }
 
-    /// No other job, no attempt twice, no two children at once, nobody who owns what has ended.
-    async fn nothing_else(&mut self, what: &str) {
+    /// There must be no job without a trigger, no attempt that started twice, and no overlapping processes of a job.
+    async fn assert_no_duplicates(&mut self, what: &str) {
         let rest = self.world.cluster.rest(0);
-        let known: BTreeSet<String> = listed(&rest).await.into_iter().collect();
-        assert_eq!(known, self.jobs, "after {what}: the jobs of all triggers, and no other");
+        let known: BTreeSet<String> = list_jobs(&rest).await.into_iter().collect();
+        assert_eq!(known, self.jobs, "after {what}: the listed jobs differ from the triggers' jobs");
         let overlaps =
             std::fs::read_to_string(self.world.scratch.path().join("overlaps")).unwrap_or_default();
         assert!(overlaps.is_empty(), "after {what}: started while another child lived: {overlaps}");
@@ -243,7 +245,7 @@ impl Rounds {
     }
 }
 
-async fn listed(rest: &Rest) -> Vec<String> {
+async fn list_jobs(rest: &Rest) -> Vec<String> {
     eventually_async(RECOVERY, "the jobs are listed", || async {
         match rest.get("/jobs").await.map_err(|error| error.to_string())? {
             (200, body) => Ok(ids(&body)),

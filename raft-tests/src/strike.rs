@@ -1,5 +1,5 @@
-//! Blows to processes: SIGKILL, or SIGSTOP for a while; to a dispatcher, a node, a guard or the leader of
-//! the store.
+//! Injects faults into real processes: kills (SIGKILL) or pauses (SIGSTOP) a dispatcher, a node, a job guard or the
+//! store's leader.
 
 use std::time::{Duration, Instant};
 
@@ -9,7 +9,7 @@ use testkit::{Cluster, eventually};
 
 use crate::RECOVERY;
 
-/// Who is hit.
+/// The kind of process that a fault targets.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Victim {
     /// Any dispatcher.
@@ -18,43 +18,41 @@ pub enum Victim {
     JobMaster,
     /// The guard of a running job.
     Guard,
-    /// The replica that leads.
+    /// The store's current leader.
     Leader,
 }
 
-/// With what.
+/// The signals that the victim receives.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub enum Blow {
+pub enum ProcessFault {
     /// SIGKILL.
     Kill,
     /// SIGKILL, and the restart waits until the process's supervisor has finished.
     KillAndAwaitRelease,
     /// SIGKILL of the process's supervisor, and then of the process.
     KillWithSupervisor,
-    /// SIGSTOP, and SIGCONT after so long.
+    /// SIGSTOP, and SIGCONT after this duration.
     Stop(Duration),
 }
 
-/// Longest stop.
-const LONGEST_STOP: f64 = 30.0;
-/// How long a blow waits for somebody to be hit: a job to start, the store to elect.
-const SOMEBODY_WITHIN: Duration = Duration::from_secs(20);
-/// Pause between two looks for him.
-const LOOK: Duration = Duration::from_millis(5);
+const MAX_STOP_SECONDS: f64 = 30.0;
+/// How long a fault waits for a victim to exist, such as a job guard or an elected leader.
+const VICTIM_TIMEOUT: Duration = Duration::from_secs(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-impl Blow {
-    /// Half of them kill; stops last from 1 to 30 s, most of them a few.
-    pub fn draw(random: &mut impl Rng) -> Self {
-        if random.random_bool(0.5) {
-            return Self::draw_kill(random);
+impl ProcessFault {
+    /// Draws a kill or a pause with equal probability. Pauses last 1 to 30 s, and most are short.
+    pub fn draw(rng: &mut impl Rng) -> Self {
+        if rng.random_bool(0.5) {
+            return Self::draw_kill(rng);
         }
-        let seconds = 1.0 + (LONGEST_STOP - 1.0) * random.random::<f64>().powi(3);
+        let seconds = 1.0 + (MAX_STOP_SECONDS - 1.0) * rng.random::<f64>().powi(3);
         Self::Stop(Duration::from_secs_f64(seconds))
     }
 
     /// Draws a kill. They differ only for the processes that have a supervisor.
-    fn draw_kill(random: &mut impl Rng) -> Self {
-        match random.random_range(0..4) {
+    fn draw_kill(rng: &mut impl Rng) -> Self {
+        match rng.random_range(0..4) {
             0 => Self::Kill,
             1 => Self::KillWithSupervisor,
             _ => Self::KillAndAwaitRelease,
@@ -66,58 +64,62 @@ impl Victim {
     /// Every kind.
     pub const ALL: [Self; 4] = [Self::Dispatcher, Self::JobMaster, Self::Guard, Self::Leader];
 
-    /// Draws from a deck that has each kind once, a new one when it is empty: none is missed by chance.
-    pub fn draw(deck: &mut Vec<Self>, random: &mut impl Rng) -> Self {
+    /// Draws without replacement and refills `deck` when it is empty, so that even a short test hits every kind.
+    pub fn draw(deck: &mut Vec<Self>, rng: &mut impl Rng) -> Self {
         if deck.is_empty() {
             deck.extend(Self::ALL);
         }
-        deck.swap_remove(random.random_range(0..deck.len()))
+        deck.swap_remove(rng.random_range(0..deck.len()))
     }
 }
 
-/// A blow that was struck and is not made good yet.
+/// A fault that was injected and is not healed yet.
 #[derive(Debug)]
-pub struct Struck {
-    /// The process's name in the cluster; of a guard that of its node.
+pub struct ActiveFault {
+    /// The process's name in the cluster. A job guard has the name of its node.
     pub name: String,
-    /// Who it was.
+    /// The kind of the process.
     pub victim: Victim,
     pid: u32,
-    blow: Blow,
+    fault: ProcessFault,
 }
 
-/// Strikes, as soon as there is somebody to be hit: no guard lives before a job starts, nobody leads during an election.
-/// `None` if none came in time.
-pub fn strike(cluster: &Cluster, victim: Victim, blow: Blow, random: &mut impl Rng) -> Option<Struck> {
-    let give_up = Instant::now() + SOMEBODY_WITHIN;
+/// Injects the fault as soon as a victim exists. Returns `None` if none appears within `VICTIM_TIMEOUT`.
+pub fn inject(
+    cluster: &Cluster,
+    victim: Victim,
+    fault: ProcessFault,
+    rng: &mut impl Rng,
+) -> Option<ActiveFault> {
+    let deadline = Instant::now() + VICTIM_TIMEOUT;
     let (name, pid) = loop {
-        if let Some(found) = find(cluster, victim, random) {
+        if let Some(found) = find(cluster, victim, rng) {
             break found;
         }
-        if Instant::now() > give_up {
+        if Instant::now() > deadline {
             return None;
         }
-        std::thread::sleep(LOOK);
+        std::thread::sleep(POLL_INTERVAL);
     };
     if victim == Victim::Leader {
         cluster.faults().injects_outage();
     }
-    if blow == Blow::KillWithSupervisor {
+    if fault == ProcessFault::KillWithSupervisor {
         kill_supervisor(pid);
     }
-    send(pid, if matches!(blow, Blow::Stop(_)) { Signal::STOP } else { Signal::KILL });
-    Some(Struck { name, victim, pid, blow })
+    send(pid, if matches!(fault, ProcessFault::Stop(_)) { Signal::STOP } else { Signal::KILL });
+    Some(ActiveFault { name, victim, pid, fault })
 }
 
-fn find(cluster: &Cluster, victim: Victim, random: &mut impl Rng) -> Option<(String, u32)> {
+fn find(cluster: &Cluster, victim: Victim, rng: &mut impl Rng) -> Option<(String, u32)> {
     match victim {
-        Victim::Dispatcher => any(&processes(cluster, "dispatcher-"), random),
-        Victim::JobMaster => any(&processes(cluster, "jobmaster-"), random),
+        Victim::Dispatcher => pick(&processes(cluster, "dispatcher-"), rng),
+        Victim::JobMaster => pick(&processes(cluster, "jobmaster-"), rng),
         Victim::Guard => {
             let jobmasters = processes(cluster, "jobmaster-").into_iter();
             let guards = jobmasters
                 .flat_map(|(name, pid)| children(pid).into_iter().map(move |guard| (name.clone(), guard)));
-            any(&guards.collect::<Vec<_>>(), random)
+            pick(&guards.collect::<Vec<_>>(), rng)
         }
         Victim::Leader => {
             let name = leader(cluster)?;
@@ -127,21 +129,21 @@ fn find(cluster: &Cluster, victim: Victim, random: &mut impl Rng) -> Option<(Str
     }
 }
 
-impl Struck {
-    /// Waits for the end of a stop, and starts what was killed.
-    pub async fn make_good(self, cluster: &mut Cluster) {
-        match self.blow {
-            Blow::Stop(length) => {
-                // The length of the fault, not a wait for something.
-                tokio::time::sleep(length).await;
+impl ActiveFault {
+    /// Resumes a paused process when its pause ends, or restarts a killed one.
+    pub async fn heal(self, cluster: &mut Cluster) {
+        match self.fault {
+            ProcessFault::Stop(duration) => {
+                // This sleep is the fault's duration.
+                tokio::time::sleep(duration).await;
                 send(self.pid, Signal::CONT);
             }
             _ if self.victim == Victim::Guard => {}
-            blow => tokio::task::block_in_place(|| {
+            fault => tokio::task::block_in_place(|| {
                 // On a busy machine it dies a moment after the signal.
                 let gone = || if is_gone(self.pid) { Ok(()) } else { Err(self.name.clone()) };
-                eventually(RECOVERY, "what was killed is gone", gone);
-                if blow == Blow::KillAndAwaitRelease {
+                eventually(RECOVERY, "the killed process exits", gone);
+                if fault == ProcessFault::KillAndAwaitRelease {
                     until_supervisor_exits(self.pid);
                 }
                 cluster.restart(&self.name);
@@ -155,21 +157,21 @@ fn processes(cluster: &Cluster, prefix: &str) -> Vec<(String, u32)> {
     all.map(|(name, pid)| (name.clone(), *pid)).collect()
 }
 
-fn any(all: &[(String, u32)], random: &mut impl Rng) -> Option<(String, u32)> {
-    all.get(random.random_range(0..all.len().max(1))).cloned()
+fn pick(all: &[(String, u32)], rng: &mut impl Rng) -> Option<(String, u32)> {
+    all.get(rng.random_range(0..all.len().max(1))).cloned()
 }
 
-/// The name of the replica that says it leads.
+/// Returns the name of a replica that reports itself as the leader.
 pub fn leader(cluster: &Cluster) -> Option<String> {
-    let told = cluster.ctl().run(&["-o", "json", "endpoint", "status"]);
-    let told: serde_json::Value = serde_json::from_slice(&told.stdout).ok()?;
-    let leads = |row: &serde_json::Value| row["Status"]["leader"] == row["Status"]["header"]["member_id"];
-    let endpoint = told.as_array()?.iter().find(|row| leads(row))?["Endpoint"].as_str()?.to_owned();
+    let status = cluster.ctl().run(&["-o", "json", "endpoint", "status"]);
+    let status: serde_json::Value = serde_json::from_slice(&status.stdout).ok()?;
+    let is_leader = |row: &serde_json::Value| row["Status"]["leader"] == row["Status"]["header"]["member_id"];
+    let endpoint = status.as_array()?.iter().find(|row| is_leader(row))?["Endpoint"].as_str()?.to_owned();
     let number = cluster.endpoints.iter().position(|of| of == endpoint.trim_start_matches("https://"))? + 1;
     Some(format!("replica-{number}"))
 }
 
-/// Processes that this one started and that live: of a node the guards of its jobs.
+/// Returns a process's direct children. A node's children are its job guards.
 pub fn children(pid: u32) -> Vec<u32> {
     let tasks = std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
     let lists = tasks.filter_map(|task| std::fs::read_to_string(task.path().join("children")).ok());
@@ -178,7 +180,7 @@ pub fn children(pid: u32) -> Vec<u32> {
         .collect()
 }
 
-/// All that it started, and what those started, as far as they live.
+/// Returns a process's children, recursively.
 pub fn descendants(pid: u32) -> Vec<u32> {
     let own = children(pid);
     let below: Vec<u32> = own.iter().flat_map(|child| descendants(*child)).collect();
@@ -223,18 +225,18 @@ pub fn until_supervisor_exits(server: u32) {
     });
 }
 
-/// True if nothing of the process runs any more.
+/// True if the process has exited, even if it is still a zombie.
 pub fn is_gone(pid: u32) -> bool {
     std::fs::read(format!("/proc/{pid}/cmdline")).map_or(true, |line| line.is_empty())
 }
 
-/// What has no right to run any more is gone so long after its node's thaw.
+/// A fenced job's processes must exit within this time after their paused node resumes.
 pub const GONE_WITHIN: Duration = Duration::from_secs(1);
 
-/// When the process was last seen alive and when it was first seen gone, after `since`. Looked at by a thread of its own,
-/// each millisecond; where the machine is too busy for that, the first does not grow.
+/// Waits for a process to exit. Returns when it was last seen alive and first seen gone, both relative to `since`. A
+/// dedicated thread polls every millisecond; a busy machine can delay only the second value.
 pub async fn until_gone(pid: u32, since: Instant) -> (Duration, Duration) {
-    let look = move || {
+    let poll = move || {
         let mut alive_at = Duration::ZERO;
         loop {
             let now = since.elapsed();
@@ -242,19 +244,19 @@ pub async fn until_gone(pid: u32, since: Instant) -> (Duration, Duration) {
                 return (alive_at, since.elapsed());
             }
             alive_at = now;
-            assert!(now < RECOVERY, "process {pid} lives on");
+            assert!(now < RECOVERY, "process {pid} did not exit");
             std::thread::sleep(Duration::from_millis(1));
         }
     };
-    tokio::task::spawn_blocking(look).await.expect("it goes")
+    tokio::task::spawn_blocking(poll).await.expect("the process exits")
 }
 
-/// Processes that are stopped. Dropped, also by a test that fails, they go on, so that their cluster can be stopped.
+/// Paused processes. Dropping this resumes them, so that a failed test can still shut its cluster down.
 #[derive(Debug)]
 pub struct Stopped(Vec<u32>);
 
 impl Stopped {
-    /// Stops them, in this order.
+    /// Sends SIGSTOP to the processes in order.
     pub fn stop(pids: &[u32]) -> Self {
         pids.iter().for_each(|pid| send(*pid, Signal::STOP));
         Self(pids.to_vec())
@@ -267,7 +269,7 @@ impl Drop for Stopped {
     }
 }
 
-/// Sends a signal to a process that the cluster's scripts started, or to its child. It may be gone by now.
+/// Sends a signal to a process of the test cluster. A process that has already exited is ignored.
 pub fn send(pid: u32, signal: Signal) {
     let pid = i32::try_from(pid).ok().and_then(Pid::from_raw).expect("a process id");
     let _ = kill_process(pid, signal);
@@ -280,10 +282,10 @@ mod tests {
     use super::*;
 
     #[test]
-    fn in_as_many_rounds_as_there_are_kinds_each_is_drawn() {
-        let (mut random, mut deck) = (StdRng::seed_from_u64(7), Vec::new());
+    fn each_pass_through_the_deck_draws_every_victim() {
+        let (mut rng, mut deck) = (StdRng::seed_from_u64(7), Vec::new());
         for _ in 0..50 {
-            let mut drawn = Victim::ALL.map(|_| Victim::draw(&mut deck, &mut random));
+            let mut drawn = Victim::ALL.map(|_| Victim::draw(&mut deck, &mut rng));
             drawn.sort();
             assert_eq!(drawn, Victim::ALL);
         }
