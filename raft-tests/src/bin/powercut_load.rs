@@ -1,9 +1,9 @@
-//! The load and the check behind `raft-tests/powercut.sh`: a replica under writes whose power is cut.
+//! Writes to a replica while `raft-tests/powercut.sh` cuts its power, and then checks that no acknowledged write is lost.
 //!
-//! `powercut_load write|verify -- REPLICA COMMAND...` starts the replica as a child in its own process group.
-//! `write` puts values of 1 B to 1 MB for ever and appends each acknowledged one to `$POWERCUT_ACK`, after the
-//! acknowledgement came. `verify` waits until the replica serves and wants every slot at or above the counter that
-//! was last acknowledged, whole. `$POWERCUT_ENDPOINTS`: where to write and read.
+//! `powercut_load write|verify -- REPLICA COMMAND...` starts the replica as a child in this program's process group,
+//! and connects to `$POWERCUT_ENDPOINTS`. Each key (a *slot*) holds an increasing counter. `write` puts values of 1 B
+//! to 1 MB until it is killed, and appends each acknowledged slot and counter to `$POWERCUT_ACK`. `verify` requires
+//! that every slot has an intact value, whose counter is at least the last acknowledged one.
 
 use std::collections::BTreeMap;
 use std::io::Write;
@@ -17,14 +17,13 @@ use meta_client::{EtcdKv, EtcdOptions, Kv};
 use meta_types::{PutRequest, RangeRequest};
 use rand::Rng;
 
-/// Clients that write, each with slots of its own, one write in flight each.
+/// Concurrent writers. Each has its own slots and one write in flight.
 const CLIENTS: usize = 8;
-/// Slots of one client: bounds the live data.
+/// Slots per client, which bounds the live data.
 const SLOTS: usize = 16;
-/// Largest value, in bytes.
-const LARGEST: f64 = 1_000_000.0;
-/// Longest wait for the replica to serve after a cut.
-const START: Duration = Duration::from_secs(30);
+const MAX_VALUE_BYTES: f64 = 1_000_000.0;
+/// Timeout for the replica to serve reads after a power cut.
+const START_TIMEOUT: Duration = Duration::from_secs(30);
 
 #[tokio::main(flavor = "multi_thread", worker_threads = 2)]
 async fn main() -> Result<()> {
@@ -44,7 +43,7 @@ async fn main() -> Result<()> {
     let kv = Arc::new(EtcdKv::connect(&endpoints, EtcdOptions::default())?);
     wait_until_it_serves(&kv, &mut replica).await?;
     match mode {
-        "write" => write_for_ever(kv, &ack, acknowledged).await,
+        "write" => write_forever(kv, &ack, acknowledged).await,
         "verify" => {
             let result = verify(&kv, &acknowledged).await;
             replica.kill().context("stopping the replica")?;
@@ -67,25 +66,25 @@ fn read_acknowledged(path: &str) -> Result<BTreeMap<String, u64>> {
 }
 
 async fn wait_until_it_serves(kv: &EtcdKv, replica: &mut Child) -> Result<()> {
-    let deadline = std::time::Instant::now() + START;
+    let deadline = std::time::Instant::now() + START_TIMEOUT;
     loop {
         if let Some(status) = replica.try_wait()? {
-            bail!("the replica ended at start: {status}");
+            bail!("the replica exited at startup: {status}");
         }
         match kv.range(RangeRequest::get("pc/probe")).await {
             Ok(_) => return Ok(()),
             Err(error) => {
-                ensure!(std::time::Instant::now() < deadline, "not serving within {START:?}: {error}")
+                ensure!(std::time::Instant::now() < deadline, "not serving within {START_TIMEOUT:?}: {error}")
             }
         }
         tokio::time::sleep(Duration::from_millis(20)).await;
     }
 }
 
-async fn write_for_ever(kv: Arc<EtcdKv>, ack: &str, acknowledged: BTreeMap<String, u64>) -> Result<()> {
+async fn write_forever(kv: Arc<EtcdKv>, ack: &str, acknowledged: BTreeMap<String, u64>) -> Result<()> {
     let file = std::fs::OpenOptions::new().create(true).append(true).open(ack)?;
     let file = Arc::new(Mutex::new(file));
-    // Above every counter that an earlier cycle may have written without an answer.
+    // Start above every counter that an earlier cycle may have written without an acknowledgement.
     let base = acknowledged.values().max().copied().unwrap_or(0) + 1_000_000;
     let mut clients = tokio::task::JoinSet::new();
     for client in 0..CLIENTS {
@@ -94,14 +93,14 @@ async fn write_for_ever(kv: Arc<EtcdKv>, ack: &str, acknowledged: BTreeMap<Strin
             for counter in base.. {
                 // Each slot is written half as often as the one before, so that some values outlive many checkpoints.
                 let slot = format!("pc/{client}-{}", counter.trailing_zeros() as usize % SLOTS);
-                let size = LARGEST.powf(rand::rng().random_range(0.0..=1.0)) as usize;
+                let size = MAX_VALUE_BYTES.powf(rand::rng().random_range(0.0..=1.0)) as usize;
                 let put = PutRequest {
                     key: slot.clone().into(),
                     value: value_of(&slot, counter, size),
                     ..PutRequest::default()
                 };
                 kv.put(put).await?;
-                // One write a line: the kill must not leave half of one.
+                // Write the line with one system call, so that a kill cannot leave half of it.
                 let line = format!("{slot} {counter}\n");
                 file.lock().expect("no writer panics").write_all(line.as_bytes())?;
             }
@@ -114,7 +113,7 @@ async fn write_for_ever(kv: Arc<EtcdKv>, ack: &str, acknowledged: BTreeMap<Strin
     Ok(())
 }
 
-/// `counter size ` and then bytes that follow from the slot and the counter.
+/// Returns `counter size `, followed by `size` pseudo-random bytes that are derived from the slot and the counter.
 fn value_of(slot: &str, counter: u64, size: usize) -> Bytes {
     let mut value = format!("{counter} {size} ").into_bytes();
     let mut state = counter
@@ -137,10 +136,10 @@ async fn verify(kv: &EtcdKv, acknowledged: &BTreeMap<String, u64>) -> Result<()>
         let mut words = text.split(' ');
         let stored: u64 = words.next().unwrap_or_default().parse().context("the counter in the value")?;
         let size: usize = words.next().unwrap_or_default().parse().context("the size in the value")?;
-        ensure!(stored >= *counter, "{slot} went back to {stored}, acknowledged was {counter}");
+        ensure!(stored >= *counter, "{slot} has counter {stored}, but {counter} was acknowledged");
         ensure!(
             kv.value == value_of(slot, stored, size),
-            "{slot} at {stored} has other bytes than were written"
+            "{slot} at {stored} differs from the value that was written"
         );
     }
     println!("{} slots are at or above what was acknowledged", acknowledged.len());

@@ -1,5 +1,6 @@
-//! Writes a log and sled generations as fast as it can, and says what is durable; or checks that all of it is
-//! there. For a power cut between the two: `powercut_probe write|verify DATA_DIR ACKNOWLEDGED_FILE`.
+//! Tests the WAL and sled checkpoints across a power cut, without Raft: `powercut_probe write|verify DATA_DIR
+//! ACKNOWLEDGED_FILE`. `write` appends entries, builds checkpoint generations, and records each as acknowledged once it
+//! is durable. After the power cut, `verify` checks that they survived.
 
 use std::fs::OpenOptions;
 use std::io::{self, Write};
@@ -30,11 +31,11 @@ fn open(data: &Path) -> Result<(Wal, SledGenerations), Box<dyn std::error::Error
     Ok((wal, SledGenerations::open_dir(&data.join("checkpoints"))?))
 }
 
-/// Everything about entry `index` follows from its index: 1 byte to 100 KB, now and then.
+/// Derives an entry's payload from its index. Most have 1 to 3,000 bytes, and one in 32 has 100 KB.
 fn payload(index: u64) -> Vec<u8> {
     let mixed = index.wrapping_mul(0x9E37_79B9_7F4A_7C15);
     let len = if mixed >> 59 == 0 { 100_000 } else { 1 + (mixed >> 50) % 3000 };
-    (0..len).map(|at| (mixed >> (at % 8 * 8)) as u8).collect()
+    (0..len).map(|offset| (mixed >> (offset % 8 * 8)) as u8).collect()
 }
 
 fn write(data: &Path, acknowledged: &Path) -> Outcome {
@@ -66,8 +67,8 @@ fn entry(index: u64) -> LogEntry {
 fn verify(data: &Path, acknowledged: &Path) -> Outcome {
     let (wal, generations) = open(data)?;
     let text = std::fs::read_to_string(acknowledged)?;
-    let largest = |what: &str| {
-        text.lines().filter_map(|line| line.strip_prefix(what)?.trim().parse().ok()).max().unwrap_or(0u64)
+    let largest = |prefix: &str| {
+        text.lines().filter_map(|line| line.strip_prefix(prefix)?.trim().parse().ok()).max().unwrap_or(0u64)
     };
     let last = wal.last().map_or(0, |last| last.index);
     if last < largest("entry ") {
@@ -75,7 +76,7 @@ fn verify(data: &Path, acknowledged: &Path) -> Outcome {
     }
     for index in wal.first_index().unwrap_or(last + 1)..=last {
         if wal.read(index..index + 1)? != [entry(index)] {
-            return Err(format!("entry {index} is another").into());
+            return Err(format!("entry {index} differs from what was written").into());
         }
     }
     let mut newest = 0;
@@ -85,7 +86,7 @@ fn verify(data: &Path, acknowledged: &Path) -> Outcome {
         newest = newest.max(generation.number);
     }
     if newest < largest("generation ") {
-        return Err(format!("generation {} was acknowledged, not {newest}", largest("generation ")).into());
+        return Err(format!("generation {} is lost; newest: {newest}", largest("generation ")).into());
     }
     println!("entries {:?}..={last}, newest generation {newest}", wal.first_index());
     Ok(())

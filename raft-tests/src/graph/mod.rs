@@ -1,33 +1,33 @@
-//! Lines over time or over size, as an SVG file: one panel a figure, one line a process or server, from zero to the
-//! largest value.
+//! Draws line charts as SVG, with one panel for each metric and one line for each process or server. The y axis runs
+//! from zero to the largest value.
 
 pub mod results;
 
 use std::fmt::Write as _;
 
-/// Of all panels beside each other.
+/// Total width of the panels in one row.
 const WIDTH: f64 = 1200.0;
 const HEIGHT: f64 = 130.0;
-/// Around a panel, for text.
+/// Space for text around a panel.
 const MARGIN: f64 = 40.0;
 const COLOURS: [&str; 6] = ["#1f77b4", "#d62728", "#2ca02c", "#ff7f0e", "#9467bd", "#7f7f7f"];
 
-/// One figure.
+/// The chart of one metric.
 #[derive(Debug)]
 pub struct Panel {
-    /// What stands above it.
+    /// The text above the panel.
     pub title: String,
-    /// What stands below it: what `x` is.
+    /// The label of the x axis.
     pub over: String,
-    /// Lines of points, `x` and `y`, by the names in the legend. A name has the same colour everywhere.
+    /// Each line's name in the legend, and its `(x, y)` points. A name has the same colour in every panel.
     pub lines: Vec<(String, Vec<(f64, f64)>)>,
 }
 
-/// The whole picture, with so many panels in a row.
-pub fn draw(panels: &[Panel], in_a_row: usize) -> String {
-    let rows = panels.len().div_ceil(in_a_row);
+/// Returns an SVG document with the panels in a grid.
+pub fn draw(panels: &[Panel], columns: usize) -> String {
+    let rows = panels.len().div_ceil(columns);
     let height = (HEIGHT + 1.5 * MARGIN) * rows as f64 + 1.5 * MARGIN;
-    let width = WIDTH + MARGIN * (in_a_row + 1) as f64;
+    let width = WIDTH + MARGIN * (columns + 1) as f64;
     let mut names: Vec<&str> = Vec::new();
     for (name, _) in panels.iter().flat_map(|panel| &panel.lines) {
         if !names.contains(&name.as_str()) {
@@ -41,30 +41,30 @@ pub fn draw(panels: &[Panel], in_a_row: usize) -> String {
     for (number, name) in names.iter().enumerate() {
         text(&mut svg, MARGIN + 140.0 * number as f64, MARGIN / 2.0, colour(&names, name), name);
     }
-    let wide = WIDTH / in_a_row as f64;
+    let cell = WIDTH / columns as f64;
     for (number, panel) in panels.iter().enumerate() {
-        let (row, column) = (number / in_a_row, number % in_a_row);
-        let left = MARGIN + (wide + MARGIN) * column as f64;
-        panel.draw(&mut svg, (left, 1.5 * MARGIN + (HEIGHT + 1.5 * MARGIN) * row as f64), wide, &names);
+        let (row, column) = (number / columns, number % columns);
+        let left = MARGIN + (cell + MARGIN) * column as f64;
+        panel.draw(&mut svg, (left, 1.5 * MARGIN + (HEIGHT + 1.5 * MARGIN) * row as f64), cell, &names);
     }
     svg + "</svg>\n"
 }
 
 impl Panel {
-    fn draw(&self, svg: &mut String, (left, top): (f64, f64), wide: f64, names: &[&str]) {
+    fn draw(&self, svg: &mut String, (left, top): (f64, f64), width: f64, names: &[&str]) {
         let points = || self.lines.iter().flat_map(|(_, points)| points);
         let largest = points().map(|(_, y)| *y).fold(f64::MIN_POSITIVE, f64::max);
         let (first, last) =
             points().fold((f64::MAX, f64::MIN), |(first, last), (x, _)| (first.min(*x), last.max(*x)));
-        let title = format!("{}, up to {}", self.title, short(largest));
+        let title = format!("{}, up to {}", self.title, format_value(largest));
         text(svg, left, top - 6.0, "black", &title);
         text(svg, left, top + HEIGHT + 16.0, "gray", &self.over);
-        line(svg, &format!("{left},{top} {left},{0} {1},{0}", top + HEIGHT, left + wide), "gray");
+        line(svg, &format!("{left},{top} {left},{0} {1},{0}", top + HEIGHT, left + width), "gray");
         for (name, points) in &self.lines {
             let points: Vec<String> = points
                 .iter()
                 .map(|(x, y)| {
-                    let x = (x - first) / (last - first).max(f64::MIN_POSITIVE) * wide;
+                    let x = (x - first) / (last - first).max(f64::MIN_POSITIVE) * width;
                     format!("{:.1},{:.1}", left + x, top + HEIGHT - y / largest * HEIGHT)
                 })
                 .collect();
@@ -73,20 +73,19 @@ impl Panel {
     }
 }
 
-/// The colour of a name.
 fn colour(names: &[&str], name: &str) -> &'static str {
-    let place = names.iter().position(|one| *one == name).unwrap_or_default();
-    COLOURS[place % COLOURS.len()]
+    let index = names.iter().position(|other| *other == name).unwrap_or_default();
+    COLOURS[index % COLOURS.len()]
 }
 
-/// A number with two digits or more.
-fn short(number: f64) -> String {
+/// Formats a number with one decimal below 10, and with none otherwise.
+fn format_value(number: f64) -> String {
     let digits = if number < 10.0 { 1 } else { 0 };
     format!("{number:.digits$}")
 }
 
 fn line(svg: &mut String, points: &str, colour: &str) {
-    // Writing into a string cannot fail.
+    // Writing to a `String` cannot fail.
     let _ = writeln!(svg, "<polyline fill=\"none\" stroke=\"{colour}\" points=\"{points}\"/>");
 }
 
@@ -106,7 +105,7 @@ mod tests {
         assert!(!draw(&[panel("nothing", &[])], 2).contains("NaN"));
     }
 
-    /// Not everybody is in every panel.
+    /// A panel may lack some of the names.
     #[test]
     fn a_name_has_one_colour() {
         let svg = draw(&[panel("puts", &["floor", "r1"]), panel("gets", &["r1"])], 2);

@@ -1,4 +1,4 @@
-//! What each process holds, sample by sample, in memory and as a CSV file.
+//! Samples the resource usage of each process, and records it in memory and in a CSV file.
 
 use std::collections::BTreeMap;
 use std::fs::File;
@@ -11,49 +11,50 @@ use testkit::Cluster;
 
 use crate::graph::Panel;
 
-/// What is looked at, in the order of the columns.
+/// The sampled metrics, in column order.
 pub const FIGURES: [&str; 4] = ["resident KiB", "KiB on disk", "descriptors", "threads"];
 
-/// One look at one process: when, in seconds, and its figures.
+/// One sample of one process: the time in seconds, and the value of each metric.
 pub type Sample = (f64, [f64; FIGURES.len()]);
 
-/// All looks.
+/// The samples of all processes of a cluster.
 pub struct Samples {
-    /// By the name of the process, in the order of time.
+    /// Each process's samples in time order, by process name.
     pub of: BTreeMap<String, Vec<Sample>>,
     file: File,
 }
 
 impl Samples {
-    /// None yet; the file is made anew.
+    /// Creates or truncates the CSV file, and writes its header.
     pub fn new(path: &Path) -> Result<Self> {
-        let mut file = File::create(path).with_context(|| format!("making {}", path.display()))?;
+        let mut file = File::create(path).with_context(|| format!("creating {}", path.display()))?;
         writeln!(file, "seconds,process,resident_kib,disk_kib,descriptors,threads")?;
         Ok(Self { of: BTreeMap::new(), file })
     }
 
-    /// Looks at every process. One that is gone is an error.
-    pub fn look(&mut self, at: Duration, cluster: &Cluster) -> Result<()> {
+    /// Takes one sample of every process. Fails if a process has exited.
+    pub fn look(&mut self, time: Duration, cluster: &Cluster) -> Result<()> {
         for (name, pid) in &cluster.pids {
-            let figures = figures(*pid, &cluster.path().join(name))
+            let metrics = measure(*pid, &cluster.path().join(name))
                 .with_context(|| format!("{name} is gone, see {}", cluster.path().display()))?;
-            let seconds = at.as_secs_f64();
-            let [memory, disk, descriptors, threads] = figures;
+            let seconds = time.as_secs_f64();
+            let [memory, disk, descriptors, threads] = metrics;
             writeln!(self.file, "{seconds:.0},{name},{memory},{disk:.0},{descriptors},{threads}")?;
-            self.of.entry(name.clone()).or_default().push((seconds, figures));
+            self.of.entry(name.clone()).or_default().push((seconds, metrics));
         }
         Ok(())
     }
 
-    /// What is to be drawn.
+    /// Returns one panel for each metric, with a line for each process.
     pub fn panels(&self) -> Vec<Panel> {
         let line = |column: usize| {
-            let points = |of: &Vec<Sample>| of.iter().map(|(at, figures)| (*at, figures[column])).collect();
-            self.of.iter().map(|(name, of)| (name.clone(), points(of))).collect()
+            let points =
+                |series: &Vec<Sample>| series.iter().map(|(x, values)| (*x, values[column])).collect();
+            self.of.iter().map(|(name, samples)| (name.clone(), points(samples))).collect()
         };
-        let minutes = self.of.values().flatten().map(|(at, _)| at / 60.0).fold(0.0, f64::max);
-        let panel = |(column, figure): (usize, &&str)| Panel {
-            title: (*figure).to_owned(),
+        let minutes = self.of.values().flatten().map(|(time, _)| time / 60.0).fold(0.0, f64::max);
+        let panel = |(column, metric): (usize, &&str)| Panel {
+            title: (*metric).to_owned(),
             over: format!("{minutes:.0} minutes"),
             lines: line(column),
         };
@@ -61,7 +62,7 @@ impl Samples {
     }
 }
 
-fn figures(pid: u32, directory: &Path) -> Result<[f64; FIGURES.len()]> {
+fn measure(pid: u32, directory: &Path) -> Result<[f64; FIGURES.len()]> {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
     let field = |name: &str| -> Result<f64> {
         let line = status.lines().find_map(|line| line.strip_prefix(name));
@@ -72,7 +73,7 @@ fn figures(pid: u32, directory: &Path) -> Result<[f64; FIGURES.len()]> {
     Ok([field("VmRSS:")?, disk_bytes(directory) as f64 / 1024.0, descriptors as f64, field("Threads:")?])
 }
 
-/// Bytes of the files below a directory. What is deleted meanwhile counts as nothing.
+/// Returns the total size of the files under a directory. Files that are deleted during the scan count as 0.
 fn disk_bytes(directory: &Path) -> u64 {
     let entries = std::fs::read_dir(directory).into_iter().flatten().flatten();
     let bytes = entries.map(|entry| match entry.metadata() {
@@ -88,13 +89,13 @@ mod tests {
     use super::*;
 
     #[test]
-    fn this_process_holds_something() {
+    fn the_metrics_of_this_process_are_read() {
         let directory = tempfile::tempdir().unwrap();
         std::fs::create_dir(directory.path().join("below")).unwrap();
         std::fs::write(directory.path().join("below/file"), [0; 2048]).unwrap();
-        let [memory, disk, descriptors, threads] = figures(std::process::id(), directory.path()).unwrap();
+        let [memory, disk, descriptors, threads] = measure(std::process::id(), directory.path()).unwrap();
         assert!(memory > 100.0 && descriptors >= 3.0 && threads >= 1.0);
         assert_eq!(disk, 2.0);
-        assert!(figures(u32::MAX, directory.path()).is_err());
+        assert!(measure(u32::MAX, directory.path()).is_err());
     }
 }

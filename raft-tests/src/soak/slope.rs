@@ -1,52 +1,52 @@
-//! Whether a figure rises over the last three quarters of its samples.
+//! Detects leaks: a metric that grows over the last three quarters of its samples.
 
 use std::collections::BTreeMap;
 
 use super::samples::{FIGURES, Sample};
 
-/// What a figure may rise by, in percent of its mean an hour.
-const ALLOWED: f64 = 2.0;
+/// The most that a metric may grow, in percent of its mean per hour.
+const MAX_GROWTH_PERCENT: f64 = 2.0;
 
-/// Prints the slope of every figure of every process, and of all together; the figures that rise. All together are judged:
-/// when another one leads, some MiB and connections go from one to the other.
-pub fn judge(of: &BTreeMap<String, Vec<Sample>>) -> Vec<&'static str> {
+/// Prints the growth of each metric, for each process and in total, and returns the metrics whose total grows too fast.
+/// Only totals count, because a leader change moves memory and connections between processes.
+pub fn judge(by_process: &BTreeMap<String, Vec<Sample>>) -> Vec<&'static str> {
     println!("{:<12}{:<14}{:>10}{:>14}", "process", "figure", "mean", "% an hour");
-    for (name, samples) in of {
-        rising(name, samples);
+    for (name, samples) in by_process {
+        report_growth(name, samples);
     }
-    rising("all", &together(of))
+    report_growth("all", &totals(by_process))
 }
 
-fn rising(name: &str, samples: &[Sample]) -> Vec<&'static str> {
-    let settled = &samples[samples.len() / 4..];
-    let rises = |(column, figure): (usize, &&'static str)| {
-        let points: Vec<_> = settled.iter().map(|(at, figures)| (*at, figures[column])).collect();
-        let (mean, slope) = an_hour(&points);
-        println!("{name:<12}{figure:<14}{mean:>10.0}{slope:>+14.2}");
-        (slope > ALLOWED).then_some(*figure)
+fn report_growth(name: &str, samples: &[Sample]) -> Vec<&'static str> {
+    let after_warm_up = &samples[samples.len() / 4..];
+    let rises = |(column, metric): (usize, &&'static str)| {
+        let points: Vec<_> = after_warm_up.iter().map(|(time, metrics)| (*time, metrics[column])).collect();
+        let (mean, slope) = mean_and_growth(&points);
+        println!("{name:<12}{metric:<14}{mean:>10.0}{slope:>+14.2}");
+        (slope > MAX_GROWTH_PERCENT).then_some(*metric)
     };
     FIGURES.iter().enumerate().filter_map(rises).collect()
 }
 
-/// The sums over all processes, which are looked at in turn.
-fn together(of: &BTreeMap<String, Vec<Sample>>) -> Vec<Sample> {
+/// Sums the n-th samples of all processes, which are taken at the same time.
+fn totals(by_process: &BTreeMap<String, Vec<Sample>>) -> Vec<Sample> {
     let mut sums: Vec<Sample> = Vec::new();
-    for samples in of.values() {
+    for samples in by_process.values() {
         sums.resize(sums.len().max(samples.len()), Sample::default());
-        for (sum, (at, figures)) in sums.iter_mut().zip(samples) {
-            sum.0 = *at;
-            sum.1.iter_mut().zip(figures).for_each(|(sum, figure)| *sum += figure);
+        for (sum, (time, metrics)) in sums.iter_mut().zip(samples) {
+            sum.0 = *time;
+            sum.1.iter_mut().zip(metrics).for_each(|(sum, metric)| *sum += metric);
         }
     }
     sums
 }
 
-/// The mean, and how much it rises, in percent of the mean an hour: the median of the slopes between any two samples
-/// (Theil and Sen). Where a tooth or a peak of some minutes stands does not tilt it, as it does a line of least squares.
-fn an_hour(points: &[(f64, f64)]) -> (f64, f64) {
+/// Returns the mean, and the growth in percent of the mean per hour. The slope is the Theil-Sen estimator, the median
+/// slope over all pairs of samples. Unlike least squares, it is robust against sawtooth patterns and short peaks.
+fn mean_and_growth(points: &[(f64, f64)]) -> (f64, f64) {
     let mean = points.iter().map(|(_, value)| value).sum::<f64>() / points.len().max(1) as f64;
     let pairs =
-        points.iter().enumerate().flat_map(|(at, from)| points[at + 1..].iter().map(move |to| (from, to)));
+        points.iter().enumerate().flat_map(|(i, from)| points[i + 1..].iter().map(move |to| (from, to)));
     let mut slopes: Vec<f64> = pairs.map(|(from, to)| (to.1 - from.1) / (to.0 - from.0)).collect();
     slopes.sort_by(f64::total_cmp);
     match slopes.get(slopes.len() / 2) {
@@ -60,35 +60,35 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_has_its_slope_and_saw_teeth_have_none() {
+    fn a_line_has_its_slope_and_a_sawtooth_has_none() {
         let rising: Vec<_> = (0..100).map(|n| (f64::from(n) * 36.0, 95.0 + f64::from(n) * 0.1)).collect();
-        let (mean, slope) = an_hour(&rising);
+        let (mean, slope) = mean_and_growth(&rising);
         assert!((mean - 99.95).abs() < 0.01 && (slope - 10.0).abs() < 0.1, "{mean} {slope}");
         let teeth: Vec<_> = (0..=360).map(|n| (f64::from(n) * 10.0, 100.0 + f64::from(n % 6))).collect();
-        assert!(an_hour(&teeth).1.abs() < ALLOWED / 10.0);
-        assert_eq!(an_hour(&[]), (0.0, 0.0));
+        assert!(mean_and_growth(&teeth).1.abs() < MAX_GROWTH_PERCENT / 10.0);
+        assert_eq!(mean_and_growth(&[]), (0.0, 0.0));
     }
 
     #[test]
-    fn what_goes_from_one_to_another_does_not_rise_and_what_one_gains_does() {
-        let looks = |at: &dyn Fn(f64) -> f64| -> Vec<Sample> {
-            (0..360).map(|n| (f64::from(n) * 10.0, [at(f64::from(n)), 1.0, 1.0, 1.0])).collect()
+    fn a_leak_is_growth_but_a_shift_between_processes_is_not() {
+        let series = |value_at: &dyn Fn(f64) -> f64| -> Vec<Sample> {
+            (0..360).map(|n| (f64::from(n) * 10.0, [value_at(f64::from(n)), 1.0, 1.0, 1.0])).collect()
         };
-        let changed = |before: f64, after: f64| looks(&|n| if n < 200.0 { before } else { after });
-        let leads = [("a".to_owned(), changed(56.0, 50.0)), ("b".to_owned(), changed(50.0, 56.0))];
-        assert!(judge(&leads.into()).is_empty());
-        let leaks = [("a".to_owned(), looks(&|_| 50.0)), ("b".to_owned(), looks(&|n| 50.0 + n / 100.0))];
+        let changed = |before: f64, after: f64| series(&|n| if n < 200.0 { before } else { after });
+        let leader_change = [("a".to_owned(), changed(56.0, 50.0)), ("b".to_owned(), changed(50.0, 56.0))];
+        assert!(judge(&leader_change.into()).is_empty());
+        let leaks = [("a".to_owned(), series(&|_| 50.0)), ("b".to_owned(), series(&|n| 50.0 + n / 100.0))];
         assert_eq!(judge(&leaks.into()), ["resident KiB"]);
     }
 
-    /// As a log's next segment, which is there before the last one goes.
+    /// Such peaks occur when a WAL segment is allocated before the previous one is deleted.
     #[test]
-    fn peaks_do_not_tilt_it_but_hide_nothing() {
+    fn peaks_neither_cause_nor_hide_growth() {
         let disk = |rise: f64| -> Vec<(f64, f64)> {
             let peak = |n: u32| if n % 84 >= 72 { 64.0 } else { 0.0 };
             (0..270).map(|n| (f64::from(n) * 10.0, 145.0 + peak(n) + f64::from(n) * rise)).collect()
         };
-        assert!(an_hour(&disk(0.0)).1.abs() < 0.01);
-        assert!(an_hour(&disk(0.02)).1 > ALLOWED);
+        assert!(mean_and_growth(&disk(0.0)).1.abs() < 0.01);
+        assert!(mean_and_growth(&disk(0.02)).1 > MAX_GROWTH_PERCENT);
     }
 }

@@ -1,4 +1,4 @@
-//! One point: the scene is laid, somebody dies at the step, and it is judged what became of it.
+//! Runs one crash point: prepares the package, kills a process at the step, and checks the outcome.
 
 use std::time::{Duration, Instant};
 
@@ -15,35 +15,35 @@ use crate::points::Operation::{
 use crate::points::Outcome::{Either, Everywhere, Undone};
 use crate::points::Who::{First, Leader, Second};
 use crate::points::{Outcome, Point, points};
-use crate::summary::Ended;
+use crate::summary::PointResult;
 use crate::trap::When::After;
 use crate::world::{NODES, World};
 use crate::{client, wishes};
 
-/// Pause before a write that the store did not take is tried again.
-const AGAIN: Duration = Duration::from_millis(100);
+/// Delay before a failed write is retried.
+const RETRY_DELAY: Duration = Duration::from_millis(100);
 
-/// Runs the point over `world`, which is started if there is none.
-pub async fn crash(world: &mut Option<World>, point: Point) -> Ended {
-    let began = Instant::now();
-    let outcome = match in_world(world, point).await {
-        Ok(became) => Ok(became),
-        Err(why) => Err(format!("{why:#}{}", keep_logs(world.as_ref(), point))),
+/// Runs the point on the cluster in `world`, and starts a cluster if there is none.
+pub async fn crash(world: &mut Option<World>, point: Point) -> PointResult {
+    let started = Instant::now();
+    let outcome = match run_point(world, point).await {
+        Ok(outcome) => Ok(outcome),
+        Err(error) => Err(format!("{error:#}{}", keep_logs(world.as_ref(), point))),
     };
-    Ended { point: Some(point), outcome, took: began.elapsed() }
+    PointResult { point: Some(point), outcome, duration: started.elapsed() }
 }
 
-async fn in_world(world: &mut Option<World>, point: Point) -> Result<Outcome> {
+async fn run_point(world: &mut Option<World>, point: Point) -> Result<Outcome> {
     if world.is_none() {
         *world = Some(World::start().await?);
     }
-    let world = world.as_mut().context("a world was started")?;
-    let place = points().iter().position(|other| *other == point).context("a point of the table")?;
-    let app = UnitId::new(&format!("app-{place}"), "1.0.0").map_err(|refusal| anyhow!("{refusal}"))?;
-    Crash { world, app, place, point }.run().await
+    let world = world.as_mut().context("the cluster was started")?;
+    let index = points().iter().position(|other| *other == point).context("the point is not in the table")?;
+    let app = UnitId::new(&format!("app-{index}"), "1.0.0").map_err(|rejection| anyhow!("{rejection}"))?;
+    Crash { world, app, index, point }.run().await
 }
 
-/// The logs of a world that is given up stay below the programs' directory; where.
+/// Copies the logs of a failed cluster to the binaries' directory, and returns a line that says where they are.
 fn keep_logs(world: Option<&World>, point: Point) -> String {
     let Some(world) = world else { return String::new() };
     let name = format!("{point:?}").replace(|c: char| !c.is_alphanumeric(), "");
@@ -65,42 +65,42 @@ fn keep_logs(world: Option<&World>, point: Point) -> String {
 struct Crash<'a> {
     world: &'a mut World,
     app: UnitId,
-    place: usize,
+    index: usize,
     point: Point,
 }
 
 impl Crash<'_> {
     async fn run(mut self) -> Result<Outcome> {
-        let (operation, _, _, _, dies, _) = self.point;
-        self.lay(operation).await?;
-        let killed = self.stop_at().await?;
-        // The survivors come to an end of it first, or the dead one comes back at once: each half of the points.
+        let (operation, _, _, _, victim, _) = self.point;
+        self.prepare(operation).await?;
+        let killed = self.pause_and_kill().await?;
+        // At `After` points, the survivors settle the operation before the restart. At the others, it is immediate.
         if self.point.3 == After && operation != OnDemand {
-            self.world.until("over", |view| judge::is_settled(view, &self.app)).await?;
+            self.world.wait_until("settled", |view| judge::is_settled(view, &self.app)).await?;
         }
-        match dies {
-            First => self.world.first = self.world.restarted(NODES[0]).await?,
-            Second => self.world.second = self.world.restarted(NODES[1]).await?,
+        match victim {
+            First => self.world.first = self.world.restart_node(NODES[0]).await?,
+            Second => self.world.second = self.world.restart_node(NODES[1]).await?,
             Leader => self.world.cluster.restart(&killed),
         }
-        if operation == OnDemand && dies != Leader {
+        if operation == OnDemand && victim != Leader {
             self.pull();
         }
-        let became = self.judge().await?;
-        if became == Undone && operation != RegisterUnequal && operation != Register {
+        let outcome = self.check_outcome().await?;
+        if outcome == Undone && operation != RegisterUnequal && operation != Register {
             let next = client::create_again(&self.app, &self.world.first.target()).await;
-            next.map_err(|why| anyhow!(why))?;
+            next.map_err(|error| anyhow!(error))?;
             let (app, disks) = (&self.app, self.world.disks());
-            let is = |view: &_| judge::is_everywhere(view, app, &disks);
-            self.world.until("READY by the next try", is).await?;
+            let is_ready = |view: &_| judge::is_everywhere(view, app, &disks);
+            self.world.wait_until("READY after a retry", is_ready).await?;
         }
         self.world.doctor()?;
-        self.clean().await.context("removed after the point")?;
-        Ok(became)
+        self.clean().await.context("failed to remove the package afterwards")?;
+        Ok(outcome)
     }
 
-    /// What must be there before the operation.
-    async fn lay(&self, operation: Operation) -> Result<()> {
+    /// Creates the files or the package that the operation requires.
+    async fn prepare(&self, operation: Operation) -> Result<()> {
         let (app, world) = (&self.app, &self.world);
         let created = match operation {
             Create | CreateListed => return Ok(()),
@@ -116,36 +116,37 @@ impl Crash<'_> {
             Remove | RemovePinned | RemoveByForce => client::create(app.clone(), world.first.target()).await,
             OnDemand => client::create_on(app.clone(), world.first.target(), NODES[0]).await,
         };
-        ensure!(created == Some(200), "the create before it is answered {created:?}");
+        ensure!(created == Some(200), "the preparatory create returned {created:?}");
         Ok(())
     }
 
-    /// Whoever comes to the step is stopped there, and somebody is killed; a replica's name if it was one.
-    async fn stop_at(&mut self) -> Result<String> {
-        let (operation, at, _, _, dies, _) = self.point;
-        let trapped = if at == First { &mut self.world.first } else { &mut self.world.second };
-        trapped.set_trap(self.place).await?;
-        let pinned = self.ask(operation).await?;
-        let trapped = if at == First { &mut self.world.first } else { &mut self.world.second };
-        trapped.sprung().await?;
+    /// Starts the operation, pauses a node at the step, and kills the point's victim. Returns the replica's name if the
+    /// victim was the leader, and an empty string otherwise.
+    async fn pause_and_kill(&mut self) -> Result<String> {
+        let (operation, paused, _, _, victim, _) = self.point;
+        let trapped = if paused == First { &mut self.world.first } else { &mut self.world.second };
+        trapped.set_trap(self.index).await?;
+        let pinned = self.start_operation(operation).await?;
+        let trapped = if paused == First { &mut self.world.first } else { &mut self.world.second };
+        trapped.wait_until_paused().await?;
         let mut killed = String::new();
-        match dies {
+        match victim {
             First => self.world.first.kill().await?,
             Second => self.world.second.kill().await?,
             Leader => killed = self.world.kill_leader()?,
         }
-        if at != dies {
-            let trapped = if at == First { &mut self.world.first } else { &mut self.world.second };
-            trapped.go_on().await?;
+        if paused != victim {
+            let trapped = if paused == First { &mut self.world.first } else { &mut self.world.second };
+            trapped.resume().await?;
         }
         if let Some(job) = pinned {
-            self.insist(async || wishes::cancel(&*self.world.kv, &job).await).await?;
+            self.retry_write(async || wishes::cancel(&*self.world.kv, &job).await).await?;
         }
         Ok(killed)
     }
 
-    /// Asks for the operation; whoever answers, or not. A job that pins the package and waits, if it takes one.
-    async fn ask(&self, operation: Operation) -> Result<Option<JobId>> {
+    /// Starts the operation without waiting for its result. For `RemovePinned`, returns the job that pins the package.
+    async fn start_operation(&self, operation: Operation) -> Result<Option<JobId>> {
         let (app, kv, node) = (self.app.clone(), &*self.world.kv, self.world.first.target());
         match operation {
             Create => drop(tokio::spawn(client::create(app, node))),
@@ -157,8 +158,8 @@ impl Crash<'_> {
             Remove => wishes::remove(kv, &app, false).await?,
             RemoveByForce => wishes::remove(kv, &app, true).await?,
             RemovePinned => {
-                let op = self.unit_op().await?.context("it is there")?;
-                // No node has so many slots: the job waits, and may start here as long as it waits.
+                let op = self.unit_op().await?.context("the package does not exist")?;
+                // No node has 1,000 slots, so the job stays pending and keeps the package pinned.
                 let mut spec = wishes::spec(&PackageRef { unit: app.clone(), op }, "finish", &[]);
                 spec.parallelism = 1000;
                 let job = wishes::admit(kv, &self.world.dispatcher, self.world.lease, &spec).await?;
@@ -171,46 +172,46 @@ impl Crash<'_> {
 
     async fn unit_op(&self) -> Result<Option<String>> {
         let view = self.world.view().await?;
-        let found = view.get(&UnitKey::new(&self.app)).map_err(|refusal| anyhow!("{refusal}"))?;
+        let found = view.get(&UnitKey::new(&self.app)).map_err(|rejection| anyhow!("{rejection}"))?;
         Ok(found.map(|found| found.op.clone()))
     }
 
-    /// The second node is asked to have it.
+    /// Asks the second node to fetch the package.
     fn pull(&self) {
         drop(tokio::spawn(client::post(self.app.clone(), self.world.second.target(), "/pull")));
     }
 
-    /// What became of it, as the table says.
-    async fn judge(&self) -> Result<Outcome> {
-        let (operation, .., wanted) = self.point;
+    /// Waits for the outcome that the table expects, and returns the one that occurred.
+    async fn check_outcome(&self) -> Result<Outcome> {
+        let (operation, .., expected) = self.point;
         let (app, disks) = (&self.app, self.world.disks());
         let is_everywhere = |view: &_| judge::is_everywhere(view, app, &disks);
         let is_nowhere = |view: &_| judge::is_nowhere(view, operation, &disks);
         self.world
-            .until(&format!("{wanted:?}"), |view| match wanted {
+            .wait_until(&format!("{expected:?}"), |view| match expected {
                 Everywhere => is_everywhere(view),
                 Undone => is_nowhere(view),
                 Either => is_everywhere(view) || is_nowhere(view),
             })
             .await?;
-        if wanted != Either {
-            return Ok(wanted);
+        if expected != Either {
+            return Ok(expected);
         }
         Ok(if is_everywhere(&self.world.view().await?) { Everywhere } else { Undone })
     }
 
-    /// The package is removed, and nothing of it may be left for the next point.
+    /// Removes the package, and waits until no record or file is left for the next point.
     async fn clean(&self) -> Result<()> {
         if self.unit_op().await?.is_some() {
-            self.insist(async || wishes::remove(&*self.world.kv, &self.app, true).await).await?;
+            self.retry_write(async || wishes::remove(&*self.world.kv, &self.app, true).await).await?;
         }
         let disks = self.world.disks();
         let is_clean = |view: &_| {
             judge::records_left(view) == 0 && disks.iter().all(|disk| disk.left_over(0).is_empty())
         };
-        self.world.until("gone", is_clean).await?;
+        self.world.wait_until("gone", is_clean).await?;
         for disk in disks {
-            // What the scene laid there, and what nodes make to look at it.
+            // Remove the files that `prepare` wrote, and the directories that nodes created to inspect them.
             match std::fs::remove_dir_all(disk.work_dir.join("icp").join(&self.app.name)) {
                 Err(error) if error.kind() != std::io::ErrorKind::NotFound => return Err(error.into()),
                 Err(_) | Ok(()) => {}
@@ -219,17 +220,17 @@ impl Crash<'_> {
         Ok(())
     }
 
-    /// Writes until the store has a leader that takes it.
-    async fn insist(&self, write: impl AsyncFn() -> Result<(), Failure>) -> Result<()> {
-        let trying = async {
+    /// Retries a write until it is committed, for example across an election.
+    async fn retry_write(&self, write: impl AsyncFn() -> Result<(), Failure>) -> Result<()> {
+        let retries = async {
             loop {
                 match write().await {
                     Ok(()) => return Ok(()),
-                    Err(Failure::Refused(refusal)) => return Err(anyhow!("{refusal}")),
-                    Err(Failure::Store(_) | Failure::Contended) => sleep(AGAIN).await,
+                    Err(Failure::Refused(rejection)) => return Err(anyhow!("{rejection}")),
+                    Err(Failure::Store(_) | Failure::Contended) => sleep(RETRY_DELAY).await,
                 }
             }
         };
-        timeout(BOUND, trying).await.context("the store does not take a write")?
+        timeout(BOUND, retries).await.context("timed out retrying a write")?
     }
 }

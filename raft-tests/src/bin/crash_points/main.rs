@@ -1,13 +1,14 @@
-//! A crash at every numbered step of every operation on packages, once each, by a real SIGKILL.
+//! Kills a process with SIGKILL at each step of each package operation, and checks that the operation is atomic.
 //!
-//!     crash_points             all points of the table; CRASH_POINT=TEXT: those that are printed with this text
-//!     crash_points node ...    one node, told what to do on stdin; what the first form starts
+//!     crash_points             runs all crash points, or with CRASH_POINT=TEXT those whose description contains TEXT
+//!     crash_points node ...    runs one node, which takes commands on stdin; the first form starts it
 //!
-//! The table is that of the crashes in process (`crates/jobmaster/tests/node/crashes`), and so is the judgement. Here a
-//! store of three replicas, a dispatcher and two nodes are processes. A node that comes to the step stands still
-//! there; the coordinator, the target or the store's leader is killed; the node goes on if it was not that one. Then:
-//! READY everywhere or undone everywhere, no record, file or temporary directory left, `metactl doctor` clean.
-//! Run with `cargo run -p raft-tests --features tools --bin crash_points`; exit code 1 if a point fails or is not run.
+//! The table of crash points and the checks are shared with the in-process tests in `crates/jobmaster/tests/node/crashes`. Here
+//! three replicas, a dispatcher and two nodes are real processes. A node pauses at the step, and the coordinator, the target or the
+//! store's leader is killed. The paused node resumes if it survived. The package must then be READY everywhere or rolled back
+//! everywhere, with no leftover record or file, and `metactl doctor` must be clean.
+//!
+//! Run `cargo run -p raft-tests --features tools --bin crash_points`. It exits with 1 if a point fails or is not run.
 
 #[path = "../../../../crates/jobmaster/tests/node/crashes/client.rs"]
 mod client;
@@ -19,7 +20,7 @@ mod party;
 #[path = "../../../../crates/jobmaster/tests/node/crashes/points.rs"]
 mod points;
 mod summary;
-// Here nodes die by SIGKILL and nothing else.
+// The trap's simulated crash is unused, because nodes die by SIGKILL here.
 #[allow(dead_code)]
 #[path = "../../../../crates/jobmaster/tests/node/crashes/trap.rs"]
 mod trap;
@@ -33,11 +34,11 @@ use std::sync::Mutex;
 use std::sync::mpsc::channel;
 
 use points::Point;
-use summary::{Ended, Summary};
+use summary::{PointResult, Summary};
 use tokio::runtime::{Builder, Handle};
 
-/// Clusters at a time: they wait more than they work.
-const LANES: usize = 2;
+/// Clusters that run concurrently. They mostly wait, so they need little CPU.
+const WORKERS: usize = 2;
 
 fn main() -> anyhow::Result<ExitCode> {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
@@ -51,33 +52,35 @@ fn main() -> anyhow::Result<ExitCode> {
     println!("{} points", chosen.len());
     let mut summary = Summary::of(&chosen);
     let queue = Mutex::new(VecDeque::from(chosen));
-    let (ended, results) = channel();
+    let (report, results) = channel();
     std::thread::scope(|scope| {
-        for _ in 0..LANES {
-            let (ended, queue, runtime) = (ended.clone(), &queue, runtime.handle());
-            scope.spawn(move || lane(runtime, queue, |result| ended.send(result).expect("they are counted")));
+        for _ in 0..WORKERS {
+            let (report, queue, runtime) = (report.clone(), &queue, runtime.handle());
+            scope.spawn(move || {
+                worker(runtime, queue, |result| report.send(result).expect("receiver is alive"))
+            });
         }
-        drop(ended);
+        drop(report);
         results.iter().for_each(|result| summary.add(result));
     });
     summary.print();
-    Ok(ExitCode::from(u8::from(!summary.is_good())))
+    Ok(ExitCode::from(u8::from(!summary.passed())))
 }
 
-/// Points one after the other over one cluster, and over a new one after a failure.
-fn lane(runtime: &Handle, queue: &Mutex<VecDeque<Point>>, ended: impl Fn(Ended)) {
-    let next = || queue.lock().expect("no panic while this is held").pop_front();
+/// Runs queued points in sequence on one cluster, which is replaced after a failure.
+fn worker(runtime: &Handle, queue: &Mutex<VecDeque<Point>>, report: impl Fn(PointResult)) {
+    let next = || queue.lock().expect("the lock is not poisoned").pop_front();
     let mut world = None;
     while let Some(point) = next() {
         let result = runtime.block_on(crash::crash(&mut world, point));
         if result.outcome.is_err() {
             world = None;
         }
-        ended(result);
+        report(result);
     }
     if let Some(world) = world
-        && let Err(why) = runtime.block_on(world.until_no_blob_is_left())
+        && let Err(error) = runtime.block_on(world.wait_for_blob_collection())
     {
-        ended(Ended::after_all(why));
+        report(PointResult::final_check_failed(error));
     }
 }

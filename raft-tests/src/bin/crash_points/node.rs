@@ -1,12 +1,11 @@
-//! One node in a process of its own. It says on stdout what happens to it, a line each, and is told on stdin what
-//! to do:
+//! Runs one node as a child process, which reads commands from stdin and reports events on stdout, one per line:
 //!
-//!     registered ADDRESS       once, at the start
-//!     trap POINT  -> armed     whoever comes to the step of this point (its place in the table) is held there
-//!                    sprung    somebody came
-//!     go                       the held one goes on
+//!     registered ADDRESS       printed once, at startup
+//!     trap POINT  -> armed     the node will pause at the step of the point with this index in the table
+//!                    sprung    the node has paused at the step
+//!     go                       resumes the node
 //!
-//! It ends with its stdin: nothing is left when the program that started it dies.
+//! The node exits when stdin closes, so it does not outlive its parent.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -25,10 +24,10 @@ use crate::points::{Point, points};
 use crate::trap::When::After;
 use crate::trap::{Fate, Trap, TrapKv};
 
-/// The lease of a node: dead ones are noticed soon.
+/// The TTL of a node's lease. It is short, so that a dead node is detected soon.
 pub const LEASE: Duration = Duration::from_secs(3);
 
-/// NAME ENDPOINTS WORK-DIR JAVA CERTIFICATES
+/// Runs the node until stdin closes.
 pub async fn run(arguments: &[String]) -> Result<()> {
     let [name, endpoints, work_dir, java, files] = arguments else {
         bail!("usage: node NAME ENDPOINTS WORK-DIR JAVA CERTIFICATES")
@@ -66,19 +65,19 @@ pub async fn run(arguments: &[String]) -> Result<()> {
     let node = Node::start(kv.clone(), options, Shutdown::new()).await?;
     node.session().wait_for(Option::is_some).await?;
     println!("registered {}", node.address());
-    let mut told = BufReader::new(tokio::io::stdin()).lines();
-    while let Some(line) = told.next_line().await? {
+    let mut commands = BufReader::new(tokio::io::stdin()).lines();
+    while let Some(line) = commands.next_line().await? {
         match line.split_once(' ') {
-            Some(("trap", place)) => set_trap(kv.clone(), place)?,
+            Some(("trap", index)) => set_trap(kv.clone(), index)?,
             None if line == "go" => kv.go_on(),
-            _ => bail!("{line:?} is no order"),
+            _ => bail!("unknown command {line:?}"),
         }
     }
     Ok(())
 }
 
-fn set_trap(kv: Arc<TrapKv>, place: &str) -> Result<()> {
-    let point = points().get(place.parse::<usize>()?).copied().context("no such point")?;
+fn set_trap(kv: Arc<TrapKv>, index: &str) -> Result<()> {
+    let point = points().get(index.parse::<usize>()?).copied().context("no such point")?;
     kv.set(trap_of(point));
     println!("armed");
     tokio::spawn(async move {
@@ -88,8 +87,8 @@ fn set_trap(kv: Arc<TrapKv>, place: &str) -> Result<()> {
     Ok(())
 }
 
-/// A write that was carried out before the leader died is not answered; all other is as it comes.
-fn trap_of((_, _, step, when, dies, _): Point) -> Trap {
-    let fate = if dies == Leader && when == After { Fate::Unanswered { away: 0 } } else { Fate::Held };
+/// If the leader dies after the write was applied, the node loses the response. Otherwise the node only pauses.
+fn trap_of((_, _, step, when, victim, _): Point) -> Trap {
+    let fate = if victim == Leader && when == After { Fate::Unanswered { away: 0 } } else { Fate::Held };
     Trap { step, when, fate }
 }

@@ -1,4 +1,4 @@
-//! A node as the process that it is.
+//! Starts and controls a node's child process. [`crate::node`] is the other end of the protocol.
 
 use std::path::PathBuf;
 use std::process::Stdio;
@@ -14,18 +14,18 @@ use tokio::time::timeout;
 use crate::client::Target;
 use crate::judge::{BOUND, Disk};
 
-/// Dropped, it is killed.
-pub struct Party {
+/// A running node. Dropping it kills the process.
+pub struct NodeProcess {
     name: String,
     work_dir: PathBuf,
     target: Target,
     process: Child,
-    tell: ChildStdin,
-    says: Lines<BufReader<ChildStdout>>,
+    stdin: ChildStdin,
+    stdout: Lines<BufReader<ChildStdout>>,
 }
 
-impl Party {
-    /// Starts the node `name` with the directory and the certificate of the cluster's node of that name, and returns when it is registered.
+impl NodeProcess {
+    /// Starts a node with the directory and certificate of the cluster's node `name`, and waits until it has registered.
     pub async fn start(name: &str, cluster: &Cluster) -> Result<Self> {
         let dir = cluster.path();
         let urls: Vec<_> = cluster.endpoints.iter().map(|endpoint| cluster.url(endpoint)).collect();
@@ -40,14 +40,14 @@ impl Party {
             .stderr(log)
             .kill_on_drop(true)
             .spawn()?;
-        let tell = process.stdin.take().context("stdin is piped")?;
-        let says = BufReader::new(process.stdout.take().context("stdout is piped")?).lines();
+        let stdin = process.stdin.take().context("stdin is piped")?;
+        let stdout = BufReader::new(process.stdout.take().context("stdout is piped")?).lines();
         // Only a dispatcher or a node may call a node.
         let transport = Transport::new(connector_of(&cluster.files_of("dispatcher-1"), true), true);
         let target = Target { transport, address: String::new() };
-        let mut party = Self { name: name.to_owned(), work_dir, target, process, tell, says };
-        party.target.address = party.line("registered").await?;
-        Ok(party)
+        let mut node = Self { name: name.to_owned(), work_dir, target, process, stdin, stdout };
+        node.target.address = node.expect_line("registered").await?;
+        Ok(node)
     }
 
     pub fn target(&self) -> Target {
@@ -58,35 +58,33 @@ impl Party {
         Disk { node: &self.name, work_dir: &self.work_dir }
     }
 
-    /// Whoever comes to the step of the point in this place of the table is held there.
-    pub async fn set_trap(&mut self, place: usize) -> Result<()> {
-        self.tell.write_all(format!("trap {place}\n").as_bytes()).await?;
-        self.line("armed").await.map(drop)
+    /// Makes the node pause at the step of the point with this index in the table.
+    pub async fn set_trap(&mut self, index: usize) -> Result<()> {
+        self.stdin.write_all(format!("trap {index}\n").as_bytes()).await?;
+        self.expect_line("armed").await.map(drop)
     }
 
-    /// Somebody came to the step.
-    pub async fn sprung(&mut self) -> Result<()> {
-        self.line("sprung").await.map(drop)
+    pub async fn wait_until_paused(&mut self) -> Result<()> {
+        self.expect_line("sprung").await.map(drop)
     }
 
-    /// Whoever is held goes on.
-    pub async fn go_on(&mut self) -> Result<()> {
-        Ok(self.tell.write_all(b"go\n").await?)
+    pub async fn resume(&mut self) -> Result<()> {
+        Ok(self.stdin.write_all(b"go\n").await?)
     }
 
-    /// SIGKILL; returns when the process is gone.
+    /// Sends SIGKILL and waits for the exit.
     pub async fn kill(&mut self) -> Result<()> {
-        ensure!(self.process.try_wait()?.is_none(), "node {} ended before it was killed", self.name);
+        ensure!(self.process.try_wait()?.is_none(), "node {} exited before it was killed", self.name);
         Ok(self.process.kill().await?)
     }
 
-    /// The rest of the next line, which must begin with `word`.
-    async fn line(&mut self, word: &str) -> Result<String> {
-        let line = timeout(BOUND, self.says.next_line()).await;
-        let line = line.with_context(|| format!("node {} is not {word} within {BOUND:?}", self.name))??;
+    /// Reads the next line, which must start with `word`, and returns the rest of it.
+    async fn expect_line(&mut self, word: &str) -> Result<String> {
+        let line = timeout(BOUND, self.stdout.next_line()).await;
+        let line = line.with_context(|| format!("node {} printed no {word} in {BOUND:?}", self.name))??;
         match line.as_deref().and_then(|line| line.strip_prefix(word)) {
             Some(rest) => Ok(rest.trim().to_owned()),
-            None => bail!("node {} says {line:?} instead of {word}", self.name),
+            None => bail!("node {} printed {line:?} instead of {word}", self.name),
         }
     }
 }

@@ -1,82 +1,86 @@
-//! What became of the points, one a line as they end, and counted.
+//! Prints each crash point's result as it arrives, and a table of totals at the end.
 
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
 use crate::points::{Outcome, Point};
 
-/// A point that was run.
-pub struct Ended {
-    /// `None`: what was looked at after all points of a cluster.
+pub struct PointResult {
+    /// `None` for the final check of a cluster, after its last point.
     pub point: Option<Point>,
-    /// What became of the package, or what is wrong.
+    /// The package's outcome, or the failure.
     pub outcome: Result<Outcome, String>,
-    pub took: Duration,
+    pub duration: Duration,
 }
 
-impl Ended {
-    /// Something was left when a cluster's points were over.
-    pub fn after_all(why: anyhow::Error) -> Self {
-        Self { point: None, outcome: Err(format!("{why:#}")), took: Duration::ZERO }
+impl PointResult {
+    /// Reports that blobs were left after a cluster's last point.
+    pub fn final_check_failed(error: anyhow::Error) -> Self {
+        Self { point: None, outcome: Err(format!("{error:#}")), duration: Duration::ZERO }
     }
 }
 
-/// The run.
 pub struct Summary {
-    began: Instant,
-    asked: usize,
+    started: Instant,
+    planned: usize,
     run: usize,
-    /// By operation and who died: READY everywhere, undone everywhere, wrong.
+    /// Counts for each operation and victim: READY everywhere, rolled back everywhere, failed.
     rows: BTreeMap<String, [usize; 3]>,
-    wrong: Vec<String>,
+    errors: Vec<String>,
 }
 
 impl Summary {
     pub fn of(chosen: &[Point]) -> Self {
-        Self { began: Instant::now(), asked: chosen.len(), run: 0, rows: BTreeMap::new(), wrong: Vec::new() }
+        Self {
+            started: Instant::now(),
+            planned: chosen.len(),
+            run: 0,
+            rows: BTreeMap::new(),
+            errors: Vec::new(),
+        }
     }
 
-    /// Counts it and says so.
-    pub fn add(&mut self, ended: Ended) {
-        let Some(point) = ended.point else {
-            self.wrong.extend(ended.outcome.err());
+    /// Counts the result and prints it.
+    pub fn add(&mut self, result: PointResult) {
+        let Some(point) = result.point else {
+            self.errors.extend(result.outcome.err());
             return;
         };
         self.run += 1;
-        let (operation, at, step, when, dies, wanted) = point;
-        let column = match &ended.outcome {
+        let (operation, at, step, when, victim, expected) = point;
+        let column = match &result.outcome {
             Ok(Outcome::Everywhere) => 0,
             Ok(Outcome::Undone | Outcome::Either) => 1,
             Err(_) => 2,
         };
-        self.rows.entry(format!("{operation:?} | {dies:?}")).or_default()[column] += 1;
-        let became = match &ended.outcome {
+        self.rows.entry(format!("{operation:?} | {victim:?}")).or_default()[column] += 1;
+        let description = match &result.outcome {
             Ok(outcome) => format!("{outcome:?}"),
-            Err(why) => format!("WRONG: {why}"),
+            Err(error) => format!("FAILED: {error}"),
         };
-        let seconds = ended.took.as_secs_f64();
+        let seconds = result.duration.as_secs_f64();
         println!(
-            "{:>3} {seconds:5.1} s  {operation:?} {at:?} {step:?} {when:?}, dies {dies:?}, wanted {wanted:?}: {became}",
+            "{:>3} {seconds:5.1} s  {operation:?} {at:?} {step:?} {when:?}, killed {victim:?}, expected {expected:?}: {description}",
             self.run
         );
-        if let Err(why) = ended.outcome {
-            self.wrong.push(format!("{point:?}: {why}"));
+        if let Err(error) = result.outcome {
+            self.errors.push(format!("{point:?}: {error}"));
         }
     }
 
-    pub fn is_good(&self) -> bool {
-        self.wrong.is_empty() && self.run == self.asked && self.asked > 0
+    pub fn passed(&self) -> bool {
+        self.errors.is_empty() && self.run == self.planned && self.planned > 0
     }
 
     pub fn print(&self) {
         println!(
-            "\n| operation | killed | READY everywhere | undone everywhere | wrong |\n|---|---|---|---|---|"
+            "\n| operation | killed | READY everywhere | rolled back everywhere | failed |\n|---|---|---|---|---|"
         );
-        for (row, [ready, undone, wrong]) in &self.rows {
-            println!("| {row} | {ready} | {undone} | {wrong} |");
+        for (row, [ready, rolled_back, failed]) in &self.rows {
+            println!("| {row} | {ready} | {rolled_back} | {failed} |");
         }
-        let (seconds, not_run) = (self.began.elapsed().as_secs(), self.asked - self.run);
-        println!("\n{} points run in {seconds} s, {not_run} not run, {} wrong", self.run, self.wrong.len());
-        self.wrong.iter().for_each(|why| println!("\n{why}"));
+        let (seconds, not_run) = (self.started.elapsed().as_secs(), self.planned - self.run);
+        println!("\n{} points run in {seconds} s, {not_run} not run, {} errors", self.run, self.errors.len());
+        self.errors.iter().for_each(|error| println!("\n{error}"));
     }
 }

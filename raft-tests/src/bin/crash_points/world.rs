@@ -1,4 +1,4 @@
-//! A secured cluster: a store of three replicas, a dispatcher, two nodes: all processes.
+//! Runs a secured cluster of real processes: three replicas, a dispatcher and two nodes.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -14,29 +14,28 @@ use testkit::{Cluster, ClusterOptions};
 use tokio::time::{sleep, timeout};
 
 use crate::judge::{self, BOUND, Disk};
-use crate::party::Party;
+use crate::party::NodeProcess;
 use crate::wishes;
 
-/// The first node and the second.
+/// The coordinator and the target.
 pub const NODES: [&str; 2] = ["jobmaster-1", "jobmaster-2"];
-/// How long a dispatcher waits before it gives up what dead nodes left: long enough that a node which can go on with a
-/// create of a dead coordinator has done so.
+/// How long the dispatcher waits before it rolls back a dead coordinator's create. It is long enough for a surviving
+/// node to complete the create first.
 const GRACE: &str = "2s";
-/// The lease of the dispatcher on paper: longer than any run.
-const HOURS: Duration = Duration::from_secs(6 * 3600);
-/// Pause between two looks.
-const LOOK: Duration = Duration::from_millis(50);
-/// Nodes look for blobs of no package once a minute.
-const BLOBS_GONE: Duration = Duration::from_secs(180);
+/// The lease TTL of [`World::dispatcher`]. It is never renewed, so it must outlast the test.
+const DISPATCHER_TTL: Duration = Duration::from_secs(6 * 3600);
+const POLL_INTERVAL: Duration = Duration::from_millis(50);
+/// Nodes collect unreferenced blobs once a minute.
+const GC_TIMEOUT: Duration = Duration::from_secs(180);
 
-/// Dropped, all of it is stopped.
+/// The cluster under test. Dropping it stops all processes.
 pub struct World {
     pub kv: Arc<dyn Kv>,
-    /// Runs are admitted in its name.
+    /// A dispatcher that exists only as a record. The test admits runs in its name.
     pub dispatcher: NodeRef,
     pub lease: i64,
-    pub first: Party,
-    pub second: Party,
+    pub first: NodeProcess,
+    pub second: NodeProcess,
     pub cluster: Cluster,
 }
 
@@ -44,7 +43,7 @@ impl World {
     pub async fn start() -> Result<Self> {
         // The dispatcher places jobs and reconciles, and is no target of a package.
         let cluster = Cluster::start(&ClusterOptions::new(3, 1, NODES.len()).set("icp.grace", GRACE));
-        // Nodes that can be held at a step take the place of the cluster's own.
+        // Replace the cluster's own nodes with nodes that can pause at a step.
         for pid in NODES.map(|name| cluster.pids[name]) {
             send(pid, Signal::TERM);
             until_gone(pid, Instant::now()).await;
@@ -52,70 +51,69 @@ impl World {
         cluster.faults().runs_without_sandbox("this program cannot act as a job guard");
         testkit::fake_java::write(cluster.path());
         let kv = Arc::new(store_client(&cluster, &cluster.endpoints, EtcdOptions::default()));
-        let lease = kv.lease_grant(0, HOURS).await?.id;
+        let lease = kv.lease_grant(0, DISPATCHER_TTL).await?.id;
         let dispatcher = wishes::register_dispatcher(&*kv, lease).await?;
-        let first = Party::start(NODES[0], &cluster).await?;
-        let second = Party::start(NODES[1], &cluster).await?;
+        let first = NodeProcess::start(NODES[0], &cluster).await?;
+        let second = NodeProcess::start(NODES[1], &cluster).await?;
         Ok(Self { kv, dispatcher, lease, first, second, cluster })
     }
 
-    /// The node `name` once more.
-    pub async fn restarted(&self, name: &str) -> Result<Party> {
-        Party::start(name, &self.cluster).await
+    pub async fn restart_node(&self, name: &str) -> Result<NodeProcess> {
+        NodeProcess::start(name, &self.cluster).await
     }
 
-    /// Kills the store's leader; the replica's name.
+    /// Kills the store's leader, and returns the replica's name.
     pub fn kill_leader(&self) -> Result<String> {
         let endpoint = self.cluster.kill_leader();
-        match self.cluster.endpoints.iter().position(|at| *at == endpoint) {
-            Some(place) => Ok(format!("replica-{}", place + 1)),
+        match self.cluster.endpoints.iter().position(|address| *address == endpoint) {
+            Some(index) => Ok(format!("replica-{}", index + 1)),
             None => bail!("{endpoint} is none of {:?}", self.cluster.endpoints),
         }
     }
 
     pub fn disks(&self) -> [Disk<'_>; 2] {
-        [&self.first, &self.second].map(Party::disk)
+        [&self.first, &self.second].map(NodeProcess::disk)
     }
 
-    /// All records; an error while the store has no leader.
+    /// Loads all records. Fails while the store has no leader.
     pub async fn view(&self) -> Result<View> {
         Ok(View::load(&*self.kv, Scope::everything().and_indexes()).await?)
     }
 
-    /// Looks until `is` says so.
-    pub async fn until(&self, what: &str, is: impl Fn(&View) -> bool) -> Result<()> {
-        let look = async {
+    /// Polls the records until `condition` holds.
+    pub async fn wait_until(&self, what: &str, condition: impl Fn(&View) -> bool) -> Result<()> {
+        let poll = async {
             loop {
-                // What cannot be read now is read by the next look.
-                if self.view().await.is_ok_and(|view| is(&view)) {
+                // The next poll retries a failed read.
+                if self.view().await.is_ok_and(|view| condition(&view)) {
                     return;
                 }
-                sleep(LOOK).await;
+                sleep(POLL_INTERVAL).await;
             }
         };
-        if timeout(BOUND, look).await.is_err() {
+        if timeout(BOUND, poll).await.is_err() {
             bail!("not {what} within {BOUND:?}:\n{}", judge::told(&self.view().await?, &self.disks()));
         }
         Ok(())
     }
 
-    /// `metactl doctor` finds nothing.
+    /// Fails if `metactl doctor` finds a problem.
     pub fn doctor(&self) -> Result<()> {
-        let said = self.cluster.ctl().run(&["doctor"]);
-        let text = String::from_utf8_lossy(&said.stdout);
-        ensure!(said.status.success(), "metactl doctor: {text}{}", String::from_utf8_lossy(&said.stderr));
+        let output = self.cluster.ctl().run(&["doctor"]);
+        let text = String::from_utf8_lossy(&output.stdout);
+        ensure!(output.status.success(), "metactl doctor: {text}{}", String::from_utf8_lossy(&output.stderr));
         Ok(())
     }
 
-    /// The nodes have collected what belongs to no package.
-    pub async fn until_no_blob_is_left(&self) -> Result<()> {
+    /// Waits until the nodes have deleted all blobs.
+    pub async fn wait_for_blob_collection(&self) -> Result<()> {
         let blobs = || self.disks().map(|disk| judge::tree(&disk.work_dir.join("icp-store/blobs"))).concat();
-        let look = async {
+        let poll = async {
             while !blobs().is_empty() {
-                sleep(LOOK).await;
+                sleep(POLL_INTERVAL).await;
             }
         };
-        ensure!(timeout(BLOBS_GONE, look).await.is_ok(), "left after {BLOBS_GONE:?}: {:?}", blobs());
+        ensure!(timeout(GC_TIMEOUT, poll).await.is_ok(), "blobs left after {GC_TIMEOUT:?}: {:?}", blobs());
         Ok(())
     }
 }

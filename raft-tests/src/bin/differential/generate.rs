@@ -1,4 +1,4 @@
-//! Calls by chance, from one seed: few keys, so that they meet, and now and then a field out of its range.
+//! Generates random calls from a seed. They share a few keys, so that they conflict, and some have an invalid field.
 
 use std::collections::VecDeque;
 
@@ -10,54 +10,51 @@ use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 
 use crate::laxer;
-use crate::server::{Answer, Call, Reply};
+use crate::server::{Call, CallResult, Reply};
 
-/// Keys there are; a range covers some of them. etcd sorts more than twelve keys of equal value in any order.
+/// Number of keys. It is small because etcd's sort is unstable above twelve keys.
 const KEYS: u8 = 10;
-/// A key that a watch of each stream is on, so that there is always one.
+/// Every stream watches this key, so that it always has a watch and gets progress notifications.
 pub const ANCHOR: &str = "~anchor";
-/// Leases there are.
+/// Number of lease ids.
 const LEASES: i64 = 8;
-/// Long enough to outlive the run: when a lease ends is no matter of an answer.
+/// Outlasts the run, because the two stores would expire a lease at different times.
 const TTL_S: i64 = 100_000;
-/// One field in so many is out of its range.
-const ODD: f64 = 0.01;
-/// How deep transactions go.
-const DEEPEST: u32 = 3;
+/// Probability that a field gets a boundary or invalid value.
+const EDGE_CASE_PROBABILITY: f64 = 0.01;
+const MAX_TXN_DEPTH: u32 = 3;
 
-/// Makes the calls.
 pub struct Generator {
     rng: StdRng,
-    /// Calls that have to follow.
-    next: VecDeque<Call>,
-    /// The store's revision, from the last answer.
+    /// Follow-up calls, which are sent before any new random call.
+    queued: VecDeque<Call>,
+    /// The store's revision in the last response.
     revision: i64,
     watching: bool,
-    /// Where the watches begin that begin latest. Until then etcd says nothing of progress.
-    latest_watch: i64,
+    /// The highest start revision of a watch. etcd sends no progress notification until the store reaches it.
+    max_start_revision: i64,
 }
 
 impl Generator {
     pub fn new(seed: u64) -> Self {
         Self {
             rng: StdRng::seed_from_u64(seed),
-            next: VecDeque::new(),
+            queued: VecDeque::new(),
             revision: 1,
             watching: false,
-            latest_watch: 0,
+            max_start_revision: 0,
         }
     }
 
-    /// Takes note of where the store is.
-    pub fn learn(&mut self, answer: &Answer) {
-        if let Some(revision) = answer.as_ref().ok().and_then(Reply::revision) {
+    /// Records the store's revision from a response.
+    pub fn observe(&mut self, response: &CallResult) {
+        if let Some(revision) = response.as_ref().ok().and_then(Reply::revision) {
             self.revision = revision;
         }
     }
 
-    /// The next call.
     pub fn next_call(&mut self) -> Call {
-        if let Some(call) = self.next.pop_front() {
+        if let Some(call) = self.queued.pop_front() {
             return call;
         }
         match self.rng.random_range(0..1000) {
@@ -77,16 +74,16 @@ impl Generator {
                 }
             },
             800..820 => {
-                let revision = self.past();
+                let revision = self.past_revision();
                 Call::Compact(pb::CompactionRequest { revision, physical: self.rng.random_bool(0.1) })
             }
             820..900 => self.lease_call(),
-            900..910 => Call::HashKv(pb::HashKvRequest { revision: self.past() }),
+            900..910 => Call::HashKv(pb::HashKvRequest { revision: self.past_revision() }),
             910..915 => Call::Members(self.rng.random()),
             915..920 => Call::Status,
             920..925 => Call::Alarm(pb::AlarmRequest { action: 0, ..Default::default() }),
             925 => self.large_values(),
-            926 => Call::Txn(self.odd_compare()),
+            926 => Call::Txn(self.invalid_compare()),
             _ => self.watch_call(),
         }
     }
@@ -95,14 +92,14 @@ impl Generator {
         let id = self.lease();
         match self.rng.random_range(0..10) {
             0..3 => {
-                let ttl = self.or_odd(TTL_S);
+                let ttl = self.or_edge_case(TTL_S);
                 if ttl < TTL_S {
-                    // Gone before it can end by itself.
-                    self.next.push_back(Call::Revoke(pb::LeaseRevokeRequest { id }));
+                    // Revoke the lease before it can expire.
+                    self.queued.push_back(Call::Revoke(pb::LeaseRevokeRequest { id }));
                 }
                 Call::Grant(pb::LeaseGrantRequest { ttl, id: if id == 0 { 1 } else { id } })
             }
-            3 => Call::GrantChosen(self.or_odd(TTL_S)),
+            3 => Call::GrantChosen(self.or_edge_case(TTL_S)),
             4 => Call::KeepAlive(pb::LeaseKeepAliveRequest { id }),
             5 | 6 => Call::Revoke(pb::LeaseRevokeRequest { id }),
             7 | 8 => Call::TimeToLive(pb::LeaseTimeToLiveRequest { id, keys: self.rng.random() }),
@@ -113,25 +110,25 @@ impl Generator {
     fn watch_call(&mut self) -> Call {
         if !self.watching || self.rng.random_bool(0.05) {
             self.watching = true;
-            self.latest_watch = 0;
+            self.max_start_revision = 0;
             return Call::WatchStream;
         }
         match self.rng.random_range(0..10) {
-            4 if self.revision >= self.latest_watch => Call::CancelWatch(self.rng.random_range(0..9)),
-            5.. if self.revision >= self.latest_watch => Call::Watched,
+            4 if self.revision >= self.max_start_revision => Call::CancelWatch(self.rng.random_range(0..9)),
+            5.. if self.revision >= self.max_start_revision => Call::Watched,
             _ => Call::Watch(self.watch()),
         }
     }
 
-    /// A few values that together are more than one answer of a watch holds, seen by a watch, then deleted.
+    /// Queues puts that together exceed the size of one watch response, a watch that reads them, and their deletion.
     fn large_values(&mut self) -> Call {
-        if !self.watching || self.latest_watch > self.revision {
+        if !self.watching || self.max_start_revision > self.revision {
             return Call::Status;
         }
         let start_revision = self.revision + 1;
         for key in ["large1", "large2", "large3"] {
             let value = Bytes::from(vec![b'x'; 900_000]);
-            self.next.push_back(Call::Put(pb::PutRequest { key: key.into(), value, ..Default::default() }));
+            self.queued.push_back(Call::Put(pb::PutRequest { key: key.into(), value, ..Default::default() }));
         }
         let watch = pb::WatchCreateRequest {
             key: "large".into(),
@@ -142,24 +139,24 @@ impl Generator {
         };
         let delete =
             pb::DeleteRangeRequest { key: "large".into(), range_end: "largf".into(), prev_kv: false };
-        self.next.extend([Call::Watch(watch), Call::Watched, Call::DeleteRange(delete)]);
+        self.queued.extend([Call::Watch(watch), Call::Watched, Call::DeleteRange(delete)]);
         Call::Watched
     }
 
     fn watch(&mut self) -> pb::WatchCreateRequest {
-        let (key, range_end) = self.span();
+        let (key, range_end) = self.key_range();
         let start_revision = match self.rng.random_range(0..4) {
             0 | 1 => 0,
-            // Read at once: whether a compaction comes before or after the history is chance.
-            2 if self.latest_watch <= self.revision => {
-                // The write tells progress from here on apart from what was told before.
+            // Read the events at once. Otherwise a later compaction would race with the watch's catch-up.
+            2 if self.max_start_revision <= self.revision => {
+                // The write advances the revision, so that a new progress notification differs from earlier ones.
                 let write = pb::PutRequest { key: ANCHOR.into(), ..Default::default() };
-                self.next.extend([Call::Put(write), Call::Watched]);
-                self.recent()
+                self.queued.extend([Call::Put(write), Call::Watched]);
+                self.recent_revision()
             }
             _ => self.revision + self.rng.random_range(1..10),
         };
-        self.latest_watch = self.latest_watch.max(start_revision);
+        self.max_start_revision = self.max_start_revision.max(start_revision);
         pb::WatchCreateRequest {
             key,
             range_end,
@@ -186,10 +183,10 @@ impl Generator {
     }
 
     fn range(&mut self) -> pb::RangeRequest {
-        let (key, range_end) = self.span();
+        let (key, range_end) = self.key_range();
         let bounded = self.rng.random_bool(0.2);
         let bound = |generator: &mut Self| {
-            if bounded && generator.rng.random_bool(0.3) { generator.past() } else { 0 }
+            if bounded && generator.rng.random_bool(0.3) { generator.past_revision() } else { 0 }
         };
         pb::RangeRequest {
             key,
@@ -198,10 +195,10 @@ impl Generator {
             max_mod_revision: bound(self),
             min_create_revision: bound(self),
             max_create_revision: bound(self),
-            limit: if self.rng.random() { 0 } else { self.or_odd(3) },
-            revision: if self.rng.random_bool(0.7) { 0 } else { self.past() },
-            sort_order: self.choice(3),
-            sort_target: if self.rng.random() { 0 } else { self.choice(5) },
+            limit: if self.rng.random() { 0 } else { self.or_edge_case(3) },
+            revision: if self.rng.random_bool(0.7) { 0 } else { self.past_revision() },
+            sort_order: self.enum_value(3),
+            sort_target: if self.rng.random() { 0 } else { self.enum_value(5) },
             serializable: self.rng.random(),
             keys_only: self.rng.random_bool(0.2),
             count_only: self.rng.random_bool(0.1),
@@ -209,7 +206,7 @@ impl Generator {
     }
 
     fn delete(&mut self) -> pb::DeleteRangeRequest {
-        let (key, mut range_end) = self.span();
+        let (key, mut range_end) = self.key_range();
         if self.rng.random_bool(0.7) {
             range_end = Bytes::new();
         }
@@ -223,8 +220,8 @@ impl Generator {
     }
 
     fn branch(&mut self, depth: u32) -> Vec<pb::RequestOp> {
-        let most = if self.rng.random_bool(0.002) { 140 } else { 4 };
-        let count = self.rng.random_range(0..most);
+        let max_ops = if self.rng.random_bool(0.002) { 140 } else { 4 };
+        let count = self.rng.random_range(0..max_ops);
         (0..count).map(|_| pb::RequestOp { request: self.op(depth) }).collect()
     }
 
@@ -234,20 +231,20 @@ impl Generator {
             1..70 => Request::RequestRange(self.range()),
             70..140 => Request::RequestPut(self.put()),
             140..175 => Request::RequestDeleteRange(self.delete()),
-            _ if depth < DEEPEST => Request::RequestTxn(self.txn(depth + 1)),
+            _ if depth < MAX_TXN_DEPTH => Request::RequestTxn(self.txn(depth + 1)),
             _ => Request::RequestPut(self.put()),
         })
     }
 
     fn compare(&mut self) -> pb::Compare {
-        let (key, range_end) = self.span();
+        let (key, range_end) = self.key_range();
         let target = self.rng.random_range(0..5);
-        // Now and then of another kind than the target.
+        // Sometimes the operand's type does not match the target.
         let given = if self.rng.random_bool(0.97) { target } else { self.rng.random_range(0..5) };
         let target_union = match given {
             0 => TargetUnion::Version(self.rng.random_range(0..4)),
-            1 => TargetUnion::CreateRevision(self.past()),
-            2 => TargetUnion::ModRevision(self.past()),
+            1 => TargetUnion::CreateRevision(self.past_revision()),
+            2 => TargetUnion::ModRevision(self.past_revision()),
             3 => TargetUnion::Value(self.value()),
             _ => TargetUnion::Lease(self.lease()),
         };
@@ -256,20 +253,20 @@ impl Generator {
         pb::Compare { result: self.rng.random_range(0..4), target, key, range_end, target_union }
     }
 
-    /// A comparison that does not exist, with nothing that depends on it: the two sides take it differently.
-    fn odd_compare(&mut self) -> pb::TxnRequest {
+    /// Returns a transaction with an invalid comparison. Its branches are empty, because the stores treat it differently.
+    fn invalid_compare(&mut self) -> pb::TxnRequest {
         let mut compare = pb::Compare { key: "k".into(), ..Default::default() };
-        let odd = [-1, 9, i32::MAX][self.rng.random_range(0..3)];
+        let unusual = [-1, 9, i32::MAX][self.rng.random_range(0..3)];
         if self.rng.random() {
-            compare.result = odd
+            compare.result = unusual
         } else {
-            compare.target = odd
+            compare.target = unusual
         }
         pb::TxnRequest { compare: vec![compare], ..Default::default() }
     }
 
-    /// A key and the end of a range: one key, some, all from it on, or none.
-    fn span(&mut self) -> (Bytes, Bytes) {
+    /// Returns a key and a range end that select one key, several keys, all keys from the first on, or none.
+    fn key_range(&mut self) -> (Bytes, Bytes) {
         let key = self.key();
         let end = match self.rng.random_range(0..10) {
             0..4 => Bytes::new(),
@@ -299,32 +296,32 @@ impl Generator {
 
     fn lease(&mut self) -> i64 {
         let id = self.rng.random_range(1..=LEASES);
-        self.or_odd(id)
+        self.or_edge_case(id)
     }
 
-    /// A revision not long ago, or any number.
-    fn past(&mut self) -> i64 {
-        let revision = self.recent();
-        self.or_odd(revision)
+    /// Returns a recent revision or, rarely, an edge case.
+    fn past_revision(&mut self) -> i64 {
+        let revision = self.recent_revision();
+        self.or_edge_case(revision)
     }
 
-    fn recent(&mut self) -> i64 {
+    fn recent_revision(&mut self) -> i64 {
         self.revision - self.rng.random_range(0..60)
     }
 
-    /// One of an enum's numbers.
-    fn choice(&mut self, count: i32) -> i32 {
-        if self.rng.random_bool(ODD / 4.0) {
+    /// Returns one of an enum's `count` values or, rarely, an invalid one.
+    fn enum_value(&mut self, count: i32) -> i32 {
+        if self.rng.random_bool(EDGE_CASE_PROBABILITY / 4.0) {
             return [-1, count, 99, i32::MAX][self.rng.random_range(0..4)];
         }
         self.rng.random_range(0..count)
     }
 
-    fn or_odd(&mut self, value: i64) -> i64 {
-        if !self.rng.random_bool(ODD) {
+    fn or_edge_case(&mut self, value: i64) -> i64 {
+        if !self.rng.random_bool(EDGE_CASE_PROBABILITY) {
             return value;
         }
-        let odd = [0, 1, -1, i64::MIN, i64::MAX, i64::from(i32::MAX) + 1, self.revision + 1, -value];
-        odd[self.rng.random_range(0..odd.len())]
+        let unusual = [0, 1, -1, i64::MIN, i64::MAX, i64::from(i32::MAX) + 1, self.revision + 1, -value];
+        unusual[self.rng.random_range(0..unusual.len())]
     }
 }

@@ -1,36 +1,27 @@
-//! What is meant to differ from etcd 3.7.3: one table, a reason each. `docs/reference/etcd-compat.md` says the same to users.
+//! Lists the intended differences from etcd 3.7.3, each with its reason. `docs/reference/etcd-compat.md` documents them for users.
 
 use meta_api::pb::etcdserverpb as pb;
 use pb::response_op::Response;
 use tonic::Code;
 
-use crate::server::{Answer, Call, Reply};
+use crate::server::{Call, CallResult, Reply};
 use crate::watching::Seen;
 
-/// Makes etcd's answer what ours is meant to be, and leaves all else as it is.
-type Amend = fn(&Call, &mut Answer, &Answer);
+/// Rewrites etcd's response (the second argument) to remove one intended difference from ours (the third).
+type Amend = fn(&Call, &mut CallResult, &CallResult);
 
 const INTENDED: &[(&str, Amend)] = &[
-    (
-        "keys without values carry their lease too; etcd leaves it out, except when it sorts by value",
-        leases_of_keys,
-    ),
-    (
-        "the hash is of other bytes than etcd's database has, and beside it stands the compact revision of now",
-        other_hash,
-    ),
-    ("hashes of compacted revisions are not remembered; etcd knows those of its last compactions", old_hash),
-    (
-        "an event keeps the version before it; etcd reads it when it sends, and a compaction may be faster",
-        prev_kvs,
-    ),
-    ("a watch that comes too late is told of the compaction of then; etcd looks a moment later", late_watch),
-    ("a comparison that does not exist is refused; etcd takes it for true or compares with 0", odd_compare),
-    ("a second passed between the two answers", seconds_left),
+    ("a keys-only range includes leases; etcd omits them unless it sorts by value", keys_only_leases),
+    ("HashKV hashes other bytes than etcd, and reports the current compact revision", other_hash),
+    ("HashKV rejects a compacted revision; etcd caches the hashes of its last compactions", compacted_hash),
+    ("an event stores its prev_kv; etcd reads it later, and may lose it to a compaction", prev_kvs),
+    ("a compacted watch gets the current compact revision; etcd may send a later one", compacted_watch),
+    ("an invalid comparison is rejected; etcd treats it as true or compares with 0", invalid_compare),
+    ("a second passed between the two responses", seconds_left),
 ];
 
-/// Why the answers differ: nothing if they do not, and `None` if no row of the table explains it.
-pub fn explain(call: &Call, theirs: &Answer, ours: &Answer) -> Option<Vec<&'static str>> {
+/// Returns the reasons why the responses differ, which are empty if they are equal. `None` is an unexplained difference.
+pub fn explain(call: &Call, theirs: &CallResult, ours: &CallResult) -> Option<Vec<&'static str>> {
     if theirs == ours {
         return Some(Vec::new());
     }
@@ -46,7 +37,7 @@ pub fn explain(call: &Call, theirs: &Answer, ours: &Answer) -> Option<Vec<&'stat
     (amended == *ours).then_some(reasons)
 }
 
-fn leases_of_keys(_: &Call, theirs: &mut Answer, ours: &Answer) {
+fn keys_only_leases(_: &Call, theirs: &mut CallResult, ours: &CallResult) {
     match (theirs, ours) {
         (Ok(Reply::Range(theirs)), Ok(Reply::Range(ours))) => fill_leases(theirs, ours),
         (Ok(Reply::Txn(theirs)), Ok(Reply::Txn(ours))) => fill_leases_in(theirs, ours),
@@ -74,13 +65,13 @@ fn fill_leases(theirs: &mut pb::RangeResponse, ours: &pb::RangeResponse) {
     without_value.for_each(|(theirs, ours)| theirs.lease = ours.lease);
 }
 
-fn other_hash(_: &Call, theirs: &mut Answer, ours: &Answer) {
+fn other_hash(_: &Call, theirs: &mut CallResult, ours: &CallResult) {
     if let (Ok(Reply::HashKv(theirs)), Ok(Reply::HashKv(ours))) = (theirs, ours) {
         *theirs = pb::HashKvResponse { header: theirs.header, ..*ours };
     }
 }
 
-fn seconds_left(_: &Call, theirs: &mut Answer, ours: &Answer) {
+fn seconds_left(_: &Call, theirs: &mut CallResult, ours: &CallResult) {
     if let (Ok(Reply::TimeToLive(theirs)), Ok(Reply::TimeToLive(ours))) = (theirs, ours)
         && (theirs.ttl - ours.ttl).abs() <= 1
     {
@@ -88,7 +79,7 @@ fn seconds_left(_: &Call, theirs: &mut Answer, ours: &Answer) {
     }
 }
 
-fn old_hash(call: &Call, theirs: &mut Answer, ours: &Answer) {
+fn compacted_hash(call: &Call, theirs: &mut CallResult, ours: &CallResult) {
     if let (Call::HashKv(_), Ok(_), Err((Code::OutOfRange, text))) = (call, &*theirs, ours)
         && text.ends_with("required revision has been compacted")
     {
@@ -96,7 +87,7 @@ fn old_hash(call: &Call, theirs: &mut Answer, ours: &Answer) {
     }
 }
 
-fn prev_kvs(_: &Call, theirs: &mut Answer, ours: &Answer) {
+fn prev_kvs(_: &Call, theirs: &mut CallResult, ours: &CallResult) {
     let (Ok(Reply::Watched(theirs)), Ok(Reply::Watched(ours))) = (theirs, ours) else { return };
     for (theirs, ours) in theirs.values_mut().flatten().zip(ours.values().flatten()) {
         if let (Seen::Event(theirs), Seen::Event(ours)) = (theirs, ours)
@@ -107,7 +98,7 @@ fn prev_kvs(_: &Call, theirs: &mut Answer, ours: &Answer) {
     }
 }
 
-fn late_watch(_: &Call, theirs: &mut Answer, ours: &Answer) {
+fn compacted_watch(_: &Call, theirs: &mut CallResult, ours: &CallResult) {
     let (Ok(Reply::Watched(theirs)), Ok(Reply::Watched(ours))) = (theirs, ours) else { return };
     for (theirs, ours) in theirs.values_mut().flatten().zip(ours.values().flatten()) {
         if let (Seen::Canceled(theirs, _), Seen::Canceled(ours, _)) = (theirs, ours)
@@ -118,10 +109,10 @@ fn late_watch(_: &Call, theirs: &mut Answer, ours: &Answer) {
     }
 }
 
-fn odd_compare(call: &Call, theirs: &mut Answer, ours: &Answer) {
-    let odd = |compare: &pb::Compare| !(0..4).contains(&compare.result) || !(0..5).contains(&compare.target);
+fn invalid_compare(call: &Call, theirs: &mut CallResult, ours: &CallResult) {
+    let bad = |compare: &pb::Compare| !(0..4).contains(&compare.result) || !(0..5).contains(&compare.target);
     if let (Call::Txn(txn), Err((Code::InvalidArgument, _))) = (call, ours)
-        && txn.compare.iter().any(odd)
+        && txn.compare.iter().any(bad)
     {
         theirs.clone_from(ours);
     }

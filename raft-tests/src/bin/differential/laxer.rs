@@ -1,14 +1,14 @@
-//! Transactions that etcd takes and we refuse, because they write a key twice in one revision. They are not sent: the
-//! two stores would differ from then on.
+//! Detects transactions that write a key twice, which Metastore rejects but etcd accepts. The generator skips them,
+//! because the stores would diverge.
 //!
-//! etcd does not see that a put and a delete meet if the delete is of everything from a key on, or if both are in nested
-//! transactions and the delete is in the later one.
+//! etcd misses the overlap of a put and a delete in two cases: the delete covers all keys from some key on, or both are
+//! in nested transactions and the delete is in the later one.
 
 use bytes::Bytes;
 use meta_api::pb::etcdserverpb as pb;
 use pb::request_op::Request;
 
-/// What some operations may write, whichever branches run.
+/// The puts and deletes of a list of operations, in both branches of nested transactions.
 #[derive(Default)]
 struct Writes<'a> {
     puts: Vec<&'a Bytes>,

@@ -1,8 +1,8 @@
-//! The same random calls to a real etcd and to a replica of ours: both have to answer alike.
+//! Sends the same random calls to etcd and to Metastore, and compares the responses (differential testing).
 //!
-//! `differential ETCD METASTORE SEED OPERATIONS`: the first two are HOST:PORT of clusters of one member, empty. Calls
-//! are made one after another, so that both sides see the same history. What is meant to differ is in [`intended`].
-//! Prints the first difference that is not, with its request, and the numbers; exit code 1 if there was one.
+//! `differential ETCD METASTORE SEED OPERATIONS`: the first two are the HOST:PORT of empty single-member clusters.
+//! Calls are sequential, so both stores see the same history. [`intended`] lists the intended differences. Any other
+//! difference is printed with its request, and makes the exit code 1.
 
 mod generate;
 mod intended;
@@ -16,12 +16,12 @@ use std::process::ExitCode;
 use anyhow::{Context as _, Result, bail};
 
 use generate::Generator;
-use server::{Answer, Call, Reply, Server};
+use server::{Call, CallResult, Reply, Server};
 
-/// Differences that are printed; the rest is counted.
-const PRINTED: usize = 10;
-/// Characters of a request or an answer that are printed.
-const SHOWN: usize = 1500;
+/// Further differences are only counted.
+const MAX_PRINTED_DIFFERENCES: usize = 10;
+/// A printed request or response is truncated to this length.
+const MAX_PRINTED_CHARS: usize = 1500;
 
 #[tokio::main]
 async fn main() -> Result<ExitCode> {
@@ -32,17 +32,17 @@ async fn main() -> Result<ExitCode> {
     let (seed, operations) = (seed.parse().context("SEED")?, operations.parse().context("OPERATIONS")?);
     let mut sides = (Server::connect(etcd).await?, Server::connect(ours).await?);
     let mut generator = Generator::new(seed);
-    let (mut unexplained, mut explained, mut refused) = (0, BTreeMap::<_, usize>::new(), 0);
+    let (mut unexplained, mut explained, mut rejected) = (0, BTreeMap::<_, usize>::new(), 0);
     for number in 0..operations {
         let call = generator.next_call();
         let (theirs, ours) = tokio::join!(sides.0.call(&call), sides.1.call(&call));
-        refused += usize::from(theirs.is_err());
-        generator.learn(&theirs);
+        rejected += usize::from(theirs.is_err());
+        generator.observe(&theirs);
         match intended::explain(&call, &theirs, &ours) {
             Some(reasons) => reasons.iter().for_each(|reason| *explained.entry(*reason).or_default() += 1),
             None => {
                 unexplained += 1;
-                if unexplained <= PRINTED {
+                if unexplained <= MAX_PRINTED_DIFFERENCES {
                     print_difference(number, &call, &theirs, &ours);
                 }
                 if revision(&theirs) != revision(&ours) {
@@ -53,7 +53,7 @@ async fn main() -> Result<ExitCode> {
         }
     }
     println!(
-        "seed {seed}: {operations} calls, {refused} of them refused by etcd, {unexplained} unexplained differences"
+        "seed {seed}: {operations} calls, {rejected} of them rejected by etcd, {unexplained} unexplained differences"
     );
     for (reason, count) in explained {
         println!("  intended, {count} times: {reason}");
@@ -61,24 +61,24 @@ async fn main() -> Result<ExitCode> {
     Ok(if unexplained == 0 { ExitCode::SUCCESS } else { ExitCode::FAILURE })
 }
 
-fn revision(answer: &Answer) -> Option<i64> {
-    answer.as_ref().ok().and_then(Reply::revision)
+fn revision(response: &CallResult) -> Option<i64> {
+    response.as_ref().ok().and_then(Reply::revision)
 }
 
-fn print_difference(number: usize, call: &Call, theirs: &Answer, ours: &Answer) {
+fn print_difference(number: usize, call: &Call, theirs: &CallResult, ours: &CallResult) {
     let (mut theirs, mut ours) = (theirs.clone(), ours.clone());
     if let (Ok(Reply::Watched(theirs)), Ok(Reply::Watched(ours))) = (&mut theirs, &mut ours) {
         let all = theirs.clone();
         theirs.retain(|id, seen| ours.get(id) != Some(seen));
         ours.retain(|id, seen| all.get(id) != Some(seen));
     }
-    println!("call {number}: {}", short(call));
-    println!("  etcd:      {}", short(&theirs));
-    println!("  metastore: {}", short(&ours));
+    println!("call {number}: {}", truncated(call));
+    println!("  etcd:      {}", truncated(&theirs));
+    println!("  metastore: {}", truncated(&ours));
 }
 
-fn short(what: &impl std::fmt::Debug) -> String {
-    let text = format!("{what:?}");
-    let cut = text.chars().take(SHOWN).collect::<String>();
+fn truncated(value: &impl std::fmt::Debug) -> String {
+    let text = format!("{value:?}");
+    let cut = text.chars().take(MAX_PRINTED_CHARS).collect::<String>();
     if cut.len() < text.len() { format!("{cut}... ({} bytes)", text.len()) } else { cut }
 }

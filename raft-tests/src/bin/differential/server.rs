@@ -1,4 +1,4 @@
-//! One side of the comparison: makes a call and returns what is comparable of its answer.
+//! Sends a call to one of the two stores, and normalizes the response for comparison.
 
 use std::time::Duration;
 
@@ -14,10 +14,9 @@ use tonic::transport::{Channel, Endpoint};
 
 use crate::watching::{Watched, Watching};
 
-/// Longer than any call here may take.
-const DEADLINE: Duration = Duration::from_secs(20);
+const CALL_TIMEOUT: Duration = Duration::from_secs(20);
 
-/// What is asked of both sides.
+/// A request that is sent to both stores.
 #[derive(Debug, Clone)]
 pub enum Call {
     Range(pb::RangeRequest),
@@ -37,15 +36,15 @@ pub enum Call {
     Members(bool),
     Status,
     Alarm(pb::AlarmRequest),
-    /// A new stream of watches in place of the last one.
+    /// Replaces the watch stream with a new one.
     WatchStream,
     Watch(pb::WatchCreateRequest),
     CancelWatch(i64),
-    /// Everything the watches delivered since the last time.
+    /// Collects what the watches have delivered since the last collection.
     Watched,
 }
 
-/// An answer without what belongs to one server alone: ids, terms, times.
+/// A response without its server-specific fields: ids, terms and times.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Reply {
     Range(pb::RangeResponse),
@@ -60,13 +59,13 @@ pub enum Reply {
     Leases(pb::LeaseLeasesResponse),
     HashKv(pb::HashKvResponse),
     Alarm(pb::AlarmResponse),
-    /// A description and the revision.
+    /// A text summary of the response, and its revision.
     Described(String, i64),
     Watched(Watched),
 }
 
 impl Reply {
-    /// The store's revision as the header says it.
+    /// Returns the revision in the response's header.
     pub fn revision(&self) -> Option<i64> {
         let header = match self {
             Self::Range(r) => &r.header,
@@ -88,10 +87,10 @@ impl Reply {
     }
 }
 
-/// An answer, or the code and text of a refusal.
-pub type Answer = Result<Reply, (tonic::Code, String)>;
+/// A response, or an error's gRPC code and message.
+pub type CallResult = Result<Reply, (tonic::Code, String)>;
 
-/// A server and the clients to it.
+/// The gRPC clients of one store.
 pub struct Server {
     kv: KvClient<Channel>,
     lease: LeaseClient<Channel>,
@@ -100,16 +99,16 @@ pub struct Server {
     watching: Watching,
 }
 
-/// Makes a call of one answer, and strips the header of it.
-macro_rules! ask {
+/// Makes a unary call, and keeps only the revision in the response's header.
+macro_rules! unary {
     ($client:expr, $method:ident, $request:expr) => {{
         let mut reply = $client.$method($request.clone()).await?.into_inner();
-        strip(&mut reply.header);
+        normalize_header(&mut reply.header);
         reply
     }};
 }
 
-fn strip(header: &mut Option<pb::ResponseHeader>) {
+fn normalize_header(header: &mut Option<pb::ResponseHeader>) {
     if let Some(header) = header {
         *header = pb::ResponseHeader { revision: header.revision, ..Default::default() };
     }
@@ -129,43 +128,44 @@ impl Server {
         })
     }
 
-    /// Makes the call.
-    pub async fn call(&mut self, call: &Call) -> Answer {
-        let answer = tokio::time::timeout(DEADLINE, self.ask(call)).await;
-        let answer = answer.unwrap_or_else(|_| Err(Status::unknown(format!("no answer in {DEADLINE:?}"))));
-        if let Some(revision) = answer.as_ref().ok().and_then(Reply::revision) {
+    /// Sends the call. A timeout is returned as an error.
+    pub async fn call(&mut self, call: &Call) -> CallResult {
+        let response = tokio::time::timeout(CALL_TIMEOUT, self.send(call)).await;
+        let response =
+            response.unwrap_or_else(|_| Err(Status::unknown(format!("no response in {CALL_TIMEOUT:?}"))));
+        if let Some(revision) = response.as_ref().ok().and_then(Reply::revision) {
             self.watching.revision = revision;
         }
-        answer.map_err(|status| (status.code(), status.message().to_owned()))
+        response.map_err(|status| (status.code(), status.message().to_owned()))
     }
 
-    async fn ask(&mut self, call: &Call) -> Result<Reply, Status> {
+    async fn send(&mut self, call: &Call) -> Result<Reply, Status> {
         Ok(match call {
-            Call::Range(r) => Reply::Range(ask!(self.kv, range, r)),
+            Call::Range(r) => Reply::Range(unary!(self.kv, range, r)),
             Call::RangeStream(r) => Reply::Range(self.range_stream(r).await?),
-            Call::Put(r) => Reply::Put(ask!(self.kv, put, r)),
-            Call::DeleteRange(r) => Reply::DeleteRange(ask!(self.kv, delete_range, r)),
-            Call::Txn(r) => Reply::Txn(ask!(self.kv, txn, r)),
-            Call::Compact(r) => Reply::Compact(ask!(self.kv, compact, r)),
-            Call::Grant(r) => Reply::Grant(ask!(self.lease, lease_grant, r)),
+            Call::Put(r) => Reply::Put(unary!(self.kv, put, r)),
+            Call::DeleteRange(r) => Reply::DeleteRange(unary!(self.kv, delete_range, r)),
+            Call::Txn(r) => Reply::Txn(unary!(self.kv, txn, r)),
+            Call::Compact(r) => Reply::Compact(unary!(self.kv, compact, r)),
+            Call::Grant(r) => Reply::Grant(unary!(self.lease, lease_grant, r)),
             Call::GrantChosen(ttl) => self.grant_chosen(*ttl).await?,
             Call::KeepAlive(r) => Reply::KeepAlive(self.keep_alive(r).await?),
-            Call::Revoke(r) => Reply::Revoke(ask!(self.lease, lease_revoke, r)),
+            Call::Revoke(r) => Reply::Revoke(unary!(self.lease, lease_revoke, r)),
             Call::TimeToLive(r) => {
-                let mut reply = ask!(self.lease, lease_time_to_live, r);
-                // In etcd from a map, in any order.
+                let mut reply = unary!(self.lease, lease_time_to_live, r);
+                // etcd returns the keys in map order.
                 reply.keys.sort();
                 Reply::TimeToLive(reply)
             }
             Call::Leases => {
-                let mut reply = ask!(self.lease, lease_leases, pb::LeaseLeasesRequest {});
+                let mut reply = unary!(self.lease, lease_leases, pb::LeaseLeasesRequest {});
                 reply.leases.sort_by_key(|lease| lease.id);
                 Reply::Leases(reply)
             }
-            Call::HashKv(r) => Reply::HashKv(ask!(self.maintenance, hash_kv, r)),
+            Call::HashKv(r) => Reply::HashKv(unary!(self.maintenance, hash_kv, r)),
             Call::Members(linearizable) => self.members(*linearizable).await?,
             Call::Status => self.status().await?,
-            Call::Alarm(r) => Reply::Alarm(ask!(self.maintenance, alarm, r)),
+            Call::Alarm(r) => Reply::Alarm(unary!(self.maintenance, alarm, r)),
             Call::WatchStream => Reply::Watched(self.watching.open().await?),
             Call::Watch(r) => Reply::Watched(self.watching.create(r).await?),
             Call::CancelWatch(id) => Reply::Watched(self.watching.cancel(*id).await?),
@@ -175,18 +175,18 @@ impl Server {
 
     async fn range_stream(&mut self, request: &pb::RangeRequest) -> Result<pb::RangeResponse, Status> {
         let mut chunks = self.kv.range_stream(request.clone()).await?.into_inner();
-        let mut whole = pb::RangeResponse::default();
+        let mut merged = pb::RangeResponse::default();
         while let Some(chunk) = chunks.next().await {
             let mut chunk = chunk?.range_response.unwrap_or_default();
-            whole.kvs.append(&mut chunk.kvs);
-            whole = pb::RangeResponse { kvs: whole.kvs, ..chunk };
+            merged.kvs.append(&mut chunk.kvs);
+            merged = pb::RangeResponse { kvs: merged.kvs, ..chunk };
         }
-        strip(&mut whole.header);
-        Ok(whole)
+        normalize_header(&mut merged.header);
+        Ok(merged)
     }
 
     async fn grant_chosen(&mut self, ttl: i64) -> Result<Reply, Status> {
-        let mut granted = ask!(self.lease, lease_grant, pb::LeaseGrantRequest { ttl, id: 0 });
+        let mut granted = unary!(self.lease, lease_grant, pb::LeaseGrantRequest { ttl, id: 0 });
         self.lease.lease_revoke(pb::LeaseRevokeRequest { id: granted.id }).await?;
         granted.id = granted.id.signum();
         Ok(Reply::Grant(granted))
@@ -197,14 +197,14 @@ impl Server {
         request: &pb::LeaseKeepAliveRequest,
     ) -> Result<Option<pb::LeaseKeepAliveResponse>, Status> {
         let requests = futures_util::stream::iter([*request]);
-        let mut answers = self.lease.lease_keep_alive(requests).await?.into_inner();
-        let mut answer = answers.message().await?;
-        answer.iter_mut().for_each(|answer| strip(&mut answer.header));
-        Ok(answer)
+        let mut responses = self.lease.lease_keep_alive(requests).await?.into_inner();
+        let mut response = responses.message().await?;
+        response.iter_mut().for_each(|response| normalize_header(&mut response.header));
+        Ok(response)
     }
 
     async fn members(&mut self, linearizable: bool) -> Result<Reply, Status> {
-        let list = ask!(self.cluster, member_list, pb::MemberListRequest { linearizable });
+        let list = unary!(self.cluster, member_list, pb::MemberListRequest { linearizable });
         let members = list.members.iter().map(|member| {
             let urls = (member.peer_ur_ls.len(), member.client_ur_ls.len());
             format!("{} id {} urls {urls:?} learner {}", member.name, member.id != 0, member.is_learner)
@@ -222,7 +222,7 @@ impl Server {
             (1..=status.raft_index).contains(&status.raft_applied_index),
             status.is_learner,
             status.errors,
-            // An etcd without a key has pages in use.
+            // Compare only the bounds, because even an empty etcd has pages in use.
             (0..=status.db_size).contains(&status.db_size_in_use),
         );
         Ok(Reply::Described(text, header.revision))

@@ -1,8 +1,8 @@
-//! A stream of watches, read up to a point that is the same on both sides.
+//! Reads a watch stream up to a revision that is the same on both stores.
 //!
-//! How many events an answer holds depends on when they are sent. So what is compared is each watch's events in order,
-//! and each answer is held against the rules for itself: no revision is split without `fragment`, and no event comes
-//! after the progress that covers it.
+//! How events are batched into responses depends on timing, so only each watch's sequence of events is compared. Each
+//! response is also checked against two rules: a revision is not split without `fragment`, and no event follows a
+//! progress notification that covers it.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -18,44 +18,45 @@ use tonic::{Status, Streaming};
 
 use crate::generate::ANCHOR;
 
-/// Progress is asked for again after this long: etcd drops the request while a watch still reads history.
-const ASK_AGAIN: Duration = Duration::from_millis(50);
-/// The id that progress of all watches comes under.
-const ALL: i64 = -1;
+/// Interval between progress requests. etcd drops the request while a watch is still catching up.
+const PROGRESS_RETRY_INTERVAL: Duration = Duration::from_millis(50);
+/// The watch id of a progress notification for the whole stream.
+const ALL_WATCHES: i64 = -1;
 
-/// What came for each watch, in order.
+/// What each watch has delivered, in order, by watch id.
 pub type Watched = BTreeMap<i64, Vec<Seen>>;
 
-/// One thing that a watch's owner sees.
+/// One item that a watch delivers to its client.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Seen {
-    /// The watch was made at this revision, or refused for the reason.
+    /// The revision at which the watch was created, and the reason if it was rejected.
     Created(i64, String),
-    /// It ended: the compact revision, and the reason.
+    /// The compact revision and the reason of a cancellation.
     Canceled(i64, String),
     Event(Event),
-    /// A rule that every answer has to keep is broken.
-    Broken(String),
+    /// A response violated one of the module's two rules.
+    Violation(String),
 }
 
-/// One stream of watches.
+/// The client of one watch stream.
 pub struct Watching {
     client: WatchClient<Channel>,
     stream: Option<(mpsc::Sender<pb::WatchRequest>, Streaming<pb::WatchResponse>)>,
     seen: Watched,
-    /// By watch: the newest revision delivered in whole, and that of the last answer if it may go on.
-    places: BTreeMap<i64, Place>,
-    /// Watches that the server ended and that are to be cancelled.
-    forget: Vec<i64>,
+    /// The position of each open watch.
+    positions: BTreeMap<i64, Position>,
+    /// Watches that the server ended because of a compaction, and that the client must still cancel.
+    to_cancel: Vec<i64>,
     /// The store's revision, as far as this client knows.
     pub revision: i64,
 }
 
 #[derive(Default)]
-struct Place {
-    covered: i64,
-    /// The last event's revision, unless its answer said that more of it follows.
-    closed: i64,
+struct Position {
+    /// The revision of the last progress notification.
+    progress: i64,
+    /// The last revision whose events are complete. A fragment leaves its last revision incomplete.
+    complete: i64,
 }
 
 impl Watching {
@@ -65,63 +66,64 @@ impl Watching {
             client,
             stream: None,
             seen: Watched::new(),
-            places: BTreeMap::new(),
-            forget: Vec::new(),
+            positions: BTreeMap::new(),
+            to_cancel: Vec::new(),
             revision: 1,
         }
     }
 
-    /// Begins anew, with one watch that keeps progress coming.
+    /// Opens a new stream with one watch, so that progress requests get a response.
     pub async fn open(&mut self) -> Result<Watched, Status> {
         let (sender, receiver) = mpsc::channel(1);
         let anchor = pb::WatchCreateRequest { key: ANCHOR.into(), ..Default::default() };
-        // The call answers with the first message only.
+        // The call returns only after the server's first response, so queue the request before it.
         let first = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(anchor)) };
-        sender.try_send(first).map_err(|_| Status::internal("the queue is new"))?;
-        let answers = self.client.watch(ReceiverStream::new(receiver)).await?.into_inner();
-        self.stream = Some((sender, answers));
+        sender.try_send(first).map_err(|_| Status::internal("a new channel has capacity"))?;
+        let responses = self.client.watch(ReceiverStream::new(receiver)).await?.into_inner();
+        self.stream = Some((sender, responses));
         self.seen.clear();
-        self.places.clear();
-        self.forget.clear();
-        self.read_until(|answer| answer.created).await?;
+        self.positions.clear();
+        self.to_cancel.clear();
+        self.read_until(|response| response.created).await?;
         Ok(std::mem::take(&mut self.seen))
     }
 
-    /// Makes a watch. Returns once it was made or refused, so that both sides begin at the same revision.
+    /// Creates a watch, and waits for the response, so that the watch starts at the same revision on both stores.
     pub async fn create(&mut self, request: &pb::WatchCreateRequest) -> Result<Watched, Status> {
         self.send(RequestUnion::CreateRequest(request.clone())).await?;
-        self.read_until(|answer| answer.created).await?;
+        self.read_until(|response| response.created).await?;
         Ok(Watched::new())
     }
 
-    /// Ends a watch, after everything before it was read.
+    /// Reads all pending events, and then cancels the watch.
     pub async fn cancel(&mut self, id: i64) -> Result<Watched, Status> {
         let before = self.settle().await?;
-        let known = self.places.contains_key(&id);
+        let known = self.positions.contains_key(&id);
         self.send(RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id: id })).await?;
         if known {
-            self.read_until(|answer| answer.canceled && answer.watch_id == id).await?;
+            self.read_until(|response| response.canceled && response.watch_id == id).await?;
         }
         Ok(before)
     }
 
-    /// Reads until the server says that all watches are up to date.
+    /// Reads until a progress notification shows that all watches have caught up, and returns what they delivered.
     pub async fn settle(&mut self) -> Result<Watched, Status> {
         loop {
             self.cancel_ended().await?;
             self.send(RequestUnion::ProgressRequest(pb::WatchProgressRequest {})).await?;
-            // An answer to an earlier request may still be on its way.
+            // The response to an earlier progress request may still be in flight.
             let now = self.revision;
             let covers =
-                |answer: &pb::WatchResponse| answer.header.as_ref().is_some_and(|h| h.revision >= now);
-            let progress =
-                self.read_until(|answer| answer.watch_id == ALL && is_progress(answer) && covers(answer));
-            match tokio::time::timeout(ASK_AGAIN, progress).await {
+                |response: &pb::WatchResponse| response.header.as_ref().is_some_and(|h| h.revision >= now);
+            let progress = self.read_until(|response| {
+                response.watch_id == ALL_WATCHES && is_progress(response) && covers(response)
+            });
+            match tokio::time::timeout(PROGRESS_RETRY_INTERVAL, progress).await {
                 Ok(read) => {
                     read?;
-                    // Before another watch takes its id.
+                    // Cancel ended watches before a new watch reuses an id.
                     self.cancel_ended().await?;
-                    // The second end of a watch, which may come before this answer or after it, says nothing.
+                    // A watch's second cancellation leaves an empty entry, at a time that varies. Ignore it.
                     self.seen.retain(|_, seen| !seen.is_empty());
                     return Ok(std::mem::take(&mut self.seen));
                 }
@@ -131,7 +133,7 @@ impl Watching {
     }
 
     async fn cancel_ended(&mut self) -> Result<(), Status> {
-        for watch_id in std::mem::take(&mut self.forget) {
+        for watch_id in std::mem::take(&mut self.to_cancel) {
             self.send(RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id })).await?;
         }
         Ok(())
@@ -140,65 +142,66 @@ impl Watching {
     async fn send(&mut self, request: RequestUnion) -> Result<(), Status> {
         let (sender, _) = self.stream.as_ref().ok_or_else(|| Status::internal("no stream is open"))?;
         let request = pb::WatchRequest { request_union: Some(request) };
-        sender.send(request).await.map_err(|_| Status::unavailable("the stream of watches ended"))
+        sender.send(request).await.map_err(|_| Status::unavailable("the watch stream ended"))
     }
 
     async fn read_until(&mut self, done: impl Fn(&pb::WatchResponse) -> bool) -> Result<(), Status> {
         loop {
-            let (_, answers) = self.stream.as_mut().ok_or_else(|| Status::internal("no stream is open"))?;
-            let answer = answers.message().await?;
-            let answer = answer.ok_or_else(|| Status::unavailable("the stream of watches ended"))?;
-            let last = done(&answer);
-            self.keep(answer);
+            let (_, responses) = self.stream.as_mut().ok_or_else(|| Status::internal("no stream is open"))?;
+            let response = responses.message().await?;
+            let response = response.ok_or_else(|| Status::unavailable("the watch stream ended"))?;
+            let last = done(&response);
+            self.record(response);
             if last {
                 return Ok(());
             }
         }
     }
 
-    fn keep(&mut self, answer: pb::WatchResponse) {
-        let revision = answer.header.as_ref().map_or(0, |header| header.revision);
-        if is_progress(&answer) {
-            let all = answer.watch_id == ALL;
-            let covered = self.places.iter_mut().filter(|(id, _)| all || **id == answer.watch_id);
-            covered.for_each(|(_, place)| place.covered = place.covered.max(revision));
+    fn record(&mut self, response: pb::WatchResponse) {
+        let revision = response.header.as_ref().map_or(0, |header| header.revision);
+        if is_progress(&response) {
+            let all = response.watch_id == ALL_WATCHES;
+            let covered = self.positions.iter_mut().filter(|(id, _)| all || **id == response.watch_id);
+            covered.for_each(|(_, position)| position.progress = position.progress.max(revision));
             return;
         }
-        let seen = self.seen.entry(answer.watch_id).or_default();
-        if answer.created {
-            seen.push(Seen::Created(revision, answer.cancel_reason.clone()));
-            if !answer.canceled {
-                self.places.insert(answer.watch_id, Place::default());
+        let seen = self.seen.entry(response.watch_id).or_default();
+        if response.created {
+            seen.push(Seen::Created(revision, response.cancel_reason.clone()));
+            if !response.canceled {
+                self.positions.insert(response.watch_id, Position::default());
             }
-        } else if answer.canceled && self.places.remove(&answer.watch_id).is_some() {
-            seen.push(Seen::Canceled(answer.compact_revision, answer.cancel_reason));
-            if answer.compact_revision > 0 {
-                // As etcd's clients do: until then it says nothing of progress. It ends the watch a second time.
-                self.forget.push(answer.watch_id);
+        } else if response.canceled && self.positions.remove(&response.watch_id).is_some() {
+            seen.push(Seen::Canceled(response.compact_revision, response.cancel_reason));
+            if response.compact_revision > 0 {
+                // Cancel the watch, as etcd's clients do: etcd sends no progress until then. It responds with a second
+                // cancellation.
+                self.to_cancel.push(response.watch_id);
             }
         }
-        if answer.events.is_empty() {
+        if response.events.is_empty() {
             return;
         }
-        let place = self.places.entry(answer.watch_id).or_default();
-        for event in answer.events {
-            let at = event.kv.as_ref().map_or(0, |kv| kv.mod_revision);
-            if at <= place.covered.max(place.closed) || at > revision {
+        let position = self.positions.entry(response.watch_id).or_default();
+        for event in response.events {
+            let mod_revision = event.kv.as_ref().map_or(0, |kv| kv.mod_revision);
+            if mod_revision <= position.progress.max(position.complete) || mod_revision > revision {
                 let rule = format!(
-                    "revision {at} after {} and {} in an answer at {revision}",
-                    place.covered, place.closed
+                    "revision {mod_revision} after {} and {} in a response at {revision}",
+                    position.progress, position.complete
                 );
-                seen.push(Seen::Broken(rule));
+                seen.push(Seen::Violation(rule));
             }
             seen.push(Seen::Event(event));
         }
         if let Some(Seen::Event(Event { kv: Some(kv), .. })) = seen.last() {
-            place.closed = if answer.fragment { kv.mod_revision - 1 } else { kv.mod_revision };
+            position.complete = if response.fragment { kv.mod_revision - 1 } else { kv.mod_revision };
         }
     }
 }
 
-/// Neither events nor the beginning or end of a watch.
-fn is_progress(answer: &pb::WatchResponse) -> bool {
-    answer.events.is_empty() && !answer.created && !answer.canceled
+/// A progress notification has no events, and neither creates nor cancels a watch.
+fn is_progress(response: &pb::WatchResponse) -> bool {
+    response.events.is_empty() && !response.created && !response.canceled
 }

@@ -1,7 +1,7 @@
-//! Three replicas of an older version become ones of this version, one by one, while a client writes all the time.
+//! Tests a rolling upgrade of three replicas, from an older release to this version, while a client writes.
 //!
 //! ```text
-//! mixed OLD NEW DIR     folders with both versions' binaries, and one for data and logs, which is emptied
+//! mixed OLD NEW DIR     directories with each version's binaries, and one for data and logs, which is emptied
 //! ```
 //!
 //! At each stage the leader changes, all replicas hold the same keys, and the feature level stays where it was until the
@@ -24,12 +24,11 @@ use replica::Replica;
 use store::Store;
 use writer::Writer;
 
-/// Replicas.
 const REPLICAS: usize = 3;
-/// A leader asks every 5 s whether all members know a newer feature level.
-const LONGER_THAN_IT_ASKS: Duration = Duration::from_secs(7);
-/// An old leader hands over to one of two, so that all of these miss the new one once in a million runs.
-const HAND_OVERS: usize = 20;
+/// Longer than the 5 s between a leader's checks whether all members support a newer feature level.
+const LEVEL_CHECK_WAIT: Duration = Duration::from_secs(7);
+/// A stopping leader picks one of two successors, so 20 handovers all miss a new replica once in a million runs.
+const MAX_HANDOVERS: usize = 20;
 
 #[tokio::main]
 async fn main() -> anyhow::Result<()> {
@@ -43,10 +42,10 @@ async fn main() -> anyhow::Result<()> {
         replica.start(old)?;
     }
     let store = Store::new(&replicas)?;
-    store.all_serve(&mut replicas).await?;
+    store.wait_until_all_serve(&mut replicas).await?;
     let writer = Writer::start(&store).await?;
-    let mut written = store.all_agree(&writer).await?;
-    store.is_read_by(new)?;
+    let mut written = store.check_consistency(&writer).await?;
+    store.check_metactl(new)?;
     // Replicas of level 1 report no level.
     let old_level = store.highest_level_within(REPLICAS, Duration::from_secs(1)).await?.max(1);
     println!("{REPLICAS} old replicas: {written} keys, the same everywhere");
@@ -55,19 +54,19 @@ async fn main() -> anyhow::Result<()> {
         let replica = &mut replicas[upgraded - 1];
         replica.stop().await?;
         replica.start(new)?;
-        store.all_serve(&mut replicas).await?;
-        let now = store.all_agree(&writer).await?;
+        store.wait_until_all_serve(&mut replicas).await?;
+        let now = store.check_consistency(&writer).await?;
         ensure!(now > written, "nothing was written while replica {upgraded} was replaced");
         written = now;
         println!("{upgraded} of {REPLICAS} replaced: {written} keys, the same everywhere");
         if upgraded < REPLICAS {
-            // Only a new one would raise it.
+            // Only an upgraded leader could raise the feature level too early, so make one the leader.
             if old_level > 1 {
                 store.move_leader(0).await?;
             } else {
-                be_led_by_a_new_one(&store, &mut replicas, upgraded, old).await?;
+                elect_upgraded_leader(&store, &mut replicas, upgraded, old).await?;
             }
-            let level = store.highest_level_within(upgraded, LONGER_THAN_IT_ASKS).await?;
+            let level = store.highest_level_within(upgraded, LEVEL_CHECK_WAIT).await?;
             ensure!(level == old_level, "feature level {level} with {} old replicas", REPLICAS - upgraded);
             if old_level > 1 {
                 let binaries = |replica| if replica < upgraded { new } else { old }.as_path();
@@ -75,19 +74,19 @@ async fn main() -> anyhow::Result<()> {
             }
         }
     }
-    store.rises_to(FEATURE_LEVEL).await?;
-    store.is_read_by(old)?;
+    store.wait_for_level(FEATURE_LEVEL).await?;
+    store.check_metactl(old)?;
     println!("feature level {FEATURE_LEVEL}, now that all are new");
 
     if old_level < FEATURE_LEVEL {
         let last = &mut replicas[REPLICAS - 1];
         last.stop().await?;
-        let said = last.is_refused(old, old_level).await?;
-        println!("the old version refuses the newer data: {said}");
+        let output = last.expect_data_rejected(old, old_level).await?;
+        println!("the old version rejects the newer data: {output}");
         last.start(new)?;
-        store.all_serve(&mut replicas).await?;
+        store.wait_until_all_serve(&mut replicas).await?;
     }
-    store.all_agree(&writer).await?;
+    store.check_consistency(&writer).await?;
     let written = writer.stop(&store).await?;
     println!("{written} writes acknowledged, none lost");
     for replica in &mut replicas {
@@ -111,29 +110,30 @@ async fn rotate_and_kill_leaders<'a>(
         writer.next_acknowledged().await?;
         store.fill_log((replica + 1) % REPLICAS).await?;
         replicas[replica].start(binaries(replica))?;
-        store.all_serve(replicas).await?;
-        store.all_agree(writer).await?;
+        store.wait_until_all_serve(replicas).await?;
+        store.check_consistency(writer).await?;
     }
     writer.allow_retries(false);
     println!("each replica was made leader, killed and restarted");
     Ok(())
 }
 
-/// A version of level 1 does not know how to move leadership by hand, only how to hand it over when it stops: to whom is open.
-async fn be_led_by_a_new_one(
+/// Restarts old leaders until an upgraded replica leads. Feature level 1 has no `MoveLeader`: a leader hands over only
+/// when it stops, to a successor of its own choice.
+async fn elect_upgraded_leader(
     store: &Store,
     replicas: &mut [Replica],
     upgraded: usize,
     old: &Path,
 ) -> anyhow::Result<()> {
-    for _ in 0..HAND_OVERS {
+    for _ in 0..MAX_HANDOVERS {
         let leader = store.leader().await?;
         if leader < upgraded {
             return Ok(());
         }
         replicas[leader].stop().await?;
         replicas[leader].start(old)?;
-        store.all_serve(replicas).await?;
+        store.wait_until_all_serve(replicas).await?;
     }
-    bail!("after {HAND_OVERS} hand-overs no new replica leads")
+    bail!("no upgraded replica leads after {MAX_HANDOVERS} handovers")
 }

@@ -1,4 +1,4 @@
-//! One replica's process, of either version, on one data directory and the same ports all along.
+//! Runs one replica with the binaries of either version. Its data directory and ports stay the same across restarts.
 
 use std::fs::File;
 use std::net::TcpListener;
@@ -10,14 +10,13 @@ use anyhow::{Context as _, bail, ensure};
 use meta_types::limits::FEATURE_LEVEL;
 use rustix::process::{Pid, Signal, kill_process};
 
-/// How long a process may take to end.
-const PATIENCE: Duration = Duration::from_secs(60);
-const LOOK_AGAIN: Duration = Duration::from_millis(20);
+/// Timeout for a process to exit.
+const TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// See the module.
 pub struct Replica {
     name: String,
-    /// Where clients reach it.
+    /// The client address, as HOST:PORT.
     pub client: String,
     peer: String,
     initial: String,
@@ -28,7 +27,7 @@ pub struct Replica {
 impl Drop for Replica {
     fn drop(&mut self) {
         if let Some(process) = &mut self.process {
-            // Both only fail if it has ended already.
+            // Both calls fail only if the process has already exited.
             let _ = process.kill();
             let _ = process.wait();
         }
@@ -36,9 +35,9 @@ impl Drop for Replica {
 }
 
 impl Replica {
-    /// The members of a cluster in `dir`, not started yet.
+    /// Configures the members of a cluster in `dir`, without starting them.
     pub fn cluster(count: usize, dir: &Path) -> anyhow::Result<Vec<Self>> {
-        // All are held until all are chosen.
+        // Keep all listeners open until every port is chosen, so that the ports differ.
         let ports =
             (0..2 * count).map(|_| TcpListener::bind("127.0.0.1:0")).collect::<Result<Vec<_>, _>>()?;
         let ports = ports
@@ -63,7 +62,7 @@ impl Replica {
         self.dir.join(format!("{}.log", self.name))
     }
 
-    /// Starts it with the `metastored` in a folder.
+    /// Starts the `metastored` in the directory `binaries`.
     pub fn start(&mut self, binaries: &Path) -> anyhow::Result<()> {
         let log = File::options().create(true).append(true).open(self.log())?;
         let mut command = Command::new(binaries.join("metastored"));
@@ -74,7 +73,7 @@ impl Replica {
             ("cluster.initial", &self.initial),
             ("listen.client", &self.client),
             ("listen.peer", &self.peer),
-            // Small, so that checkpoints are written and purged logs make replicas ask each other for them.
+            // Small, so that logs are purged often and lagging replicas need a checkpoint transfer.
             ("checkpoint.min-log-bytes", &"16KiB".to_owned()),
         ] {
             command.args(["--set", &format!("{key}={value}")]);
@@ -84,58 +83,59 @@ impl Replica {
         Ok(())
     }
 
-    /// An error if it has ended by itself.
-    pub fn lives(&mut self) -> anyhow::Result<()> {
-        let ended = self.process.as_mut().map(Child::try_wait).transpose()?.flatten();
-        ended
-            .map_or(Ok(()), |status| bail!("{} ended with {status}: see {}", self.name, self.log().display()))
+    /// Fails if the process has exited unexpectedly.
+    pub fn ensure_running(&mut self) -> anyhow::Result<()> {
+        let exit = self.process.as_mut().map(Child::try_wait).transpose()?.flatten();
+        exit.map_or(Ok(()), |status| {
+            bail!("{} exited with {status}: see {}", self.name, self.log().display())
+        })
     }
 
-    /// Tells it to end, as a service manager does.
+    /// Sends SIGTERM, and requires a clean exit.
     pub async fn stop(&mut self) -> anyhow::Result<()> {
-        self.lives()?;
-        let process = self.process.as_ref().context("it runs")?;
+        self.ensure_running()?;
+        let process = self.process.as_ref().context("the replica was not started")?;
         kill_process(Pid::from_child(process), Signal::TERM)?;
-        let status = self.ended().await?;
-        ensure!(status.success(), "{} ended with {status}: see {}", self.name, self.log().display());
+        let status = self.wait_for_exit().await?;
+        ensure!(status.success(), "{} exited with {status}: see {}", self.name, self.log().display());
         Ok(())
     }
 
     /// Sends SIGKILL and waits for the exit.
     pub fn kill(&mut self) -> anyhow::Result<()> {
-        self.lives()?;
-        let mut process = self.process.take().context("it runs")?;
+        self.ensure_running()?;
+        let mut process = self.process.take().context("the replica was not started")?;
         process.kill()?;
         process.wait()?;
         Ok(())
     }
 
-    async fn ended(&mut self) -> anyhow::Result<ExitStatus> {
-        let end = Instant::now() + PATIENCE;
-        let mut process = self.process.take().context("it runs")?;
-        while Instant::now() < end {
+    async fn wait_for_exit(&mut self) -> anyhow::Result<ExitStatus> {
+        let deadline = Instant::now() + TIMEOUT;
+        let mut process = self.process.take().context("the replica was not started")?;
+        while Instant::now() < deadline {
             if let Some(status) = process.try_wait()? {
                 return Ok(status);
             }
-            tokio::time::sleep(LOOK_AGAIN).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         process.kill()?;
         process.wait()?;
-        bail!("{} does not end within {PATIENCE:?}: see {}", self.name, self.log().display())
+        bail!("{} did not exit within {TIMEOUT:?}: see {}", self.name, self.log().display())
     }
 
-    /// Starts a version that has to refuse the data and to name both numbers; what it said.
-    pub async fn is_refused(&mut self, binaries: &Path, level: u32) -> anyhow::Result<String> {
+    /// Starts an old version, which must reject the data and name both feature levels. Returns its error message.
+    pub async fn expect_data_rejected(&mut self, binaries: &Path, level: u32) -> anyhow::Result<String> {
         let before = std::fs::read(self.log())?.len();
         self.start(binaries)?;
-        let status = self.ended().await?;
+        let status = self.wait_for_exit().await?;
         let log = std::fs::read(self.log())?;
-        let said = String::from_utf8_lossy(&log[before..]).trim().to_owned();
-        ensure!(!status.success(), "{} started on newer data and ended with {status}: {said}", self.name);
-        let last = said.lines().last().unwrap_or_default().to_owned();
-        let numbers =
+        let output = String::from_utf8_lossy(&log[before..]).trim().to_owned();
+        ensure!(!status.success(), "{} started on newer data and exited with {status}: {output}", self.name);
+        let last = output.lines().last().unwrap_or_default().to_owned();
+        let names_both =
             last.contains(&format!("version {FEATURE_LEVEL}")) && last.contains(&format!("reads {level}"));
-        ensure!(numbers, "{} ended with {status} and did not name both versions: {last}", self.name);
+        ensure!(names_both, "{} exited with {status} without naming both levels: {last}", self.name);
         Ok(last)
     }
 }

@@ -1,4 +1,4 @@
-//! The cluster as clients of this version see it: all of it, and each replica on its own.
+//! Queries and checks the cluster with this version's client.
 
 use std::path::Path;
 use std::process::Command;
@@ -13,71 +13,66 @@ use meta_types::{PutRequest, RangeRequest, Revision};
 use crate::replica::Replica;
 use crate::writer::{PREFIX, Writer};
 
-/// How long anything may take.
-const PATIENCE: Duration = Duration::from_secs(60);
-const LOOK_AGAIN: Duration = Duration::from_millis(100);
+/// The timeout of every wait.
+const TIMEOUT: Duration = Duration::from_secs(60);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// See the module.
+/// One client for each replica.
 pub struct Store {
     addresses: Vec<String>,
     replicas: Vec<EtcdKv>,
 }
 
 impl Store {
-    /// Clients of these replicas.
     pub fn new(replicas: &[Replica]) -> anyhow::Result<Self> {
         let addresses: Vec<String> = replicas.iter().map(|replica| replica.client.clone()).collect();
-        let one = |address| EtcdKv::connect([address], EtcdOptions::default());
-        let replicas = addresses.iter().map(one).collect::<Result<_, _>>()?;
+        let connect = |address| EtcdKv::connect([address], EtcdOptions::default());
+        let replicas = addresses.iter().map(connect).collect::<Result<_, _>>()?;
         Ok(Self { addresses, replicas })
     }
 
-    /// A client that knows all of them.
+    /// Returns a client that fails over between all replicas.
     pub fn client(&self) -> anyhow::Result<EtcdKv> {
         // Longer than an election on a busy machine.
-        let options = EtcdOptions { call_timeout: PATIENCE / 2, ..EtcdOptions::default() };
+        let options = EtcdOptions { call_timeout: TIMEOUT / 2, ..EtcdOptions::default() };
         Ok(EtcdKv::connect(&self.addresses, options)?)
     }
 
-    /// Waits until each replica carries out a linearizable read.
-    pub async fn all_serve(&self, processes: &mut [Replica]) -> anyhow::Result<()> {
-        let end = Instant::now() + PATIENCE;
+    /// Waits until each replica serves a linearizable read.
+    pub async fn wait_until_all_serve(&self, processes: &mut [Replica]) -> anyhow::Result<()> {
+        let deadline = Instant::now() + TIMEOUT;
         for (replica, process) in self.replicas.iter().zip(processes) {
             while let Err(error) = replica.range(RangeRequest::get("any")).await {
-                process.lives()?;
-                ensure!(Instant::now() < end, "{} does not serve: {error}", process.client);
-                tokio::time::sleep(LOOK_AGAIN).await;
+                process.ensure_running()?;
+                ensure!(Instant::now() < deadline, "{} does not serve: {error}", process.client);
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         }
         Ok(())
     }
 
-    /// All keys of the writer at one revision, by each replica's own state: equal, and all that was acknowledged. How
-    /// many there are.
-    pub async fn all_agree(&self, writer: &Writer) -> anyhow::Result<usize> {
+    /// Checks that all replicas have the same keys at one revision, and at least as many as the writer had
+    /// acknowledged. Returns the number of keys.
+    pub async fn check_consistency(&self, writer: &Writer) -> anyhow::Result<usize> {
         let acknowledged = writer.next_acknowledged().await?;
         let newest = self.replicas[0].range(RangeRequest::get("any")).await?.revision;
         let mut first = None;
         for (replica, address) in self.replicas.iter().zip(&self.addresses) {
             let read = read_at(replica, newest).await.with_context(|| address.clone())?;
             let first = first.get_or_insert_with(|| read.clone());
-            ensure!(
-                read == *first,
-                "{address} has other keys at revision {newest} than {}",
-                self.addresses[0]
-            );
+            ensure!(read == *first, "{address} differs at revision {newest} from {}", self.addresses[0]);
         }
         let keys = first.context("there are replicas")?;
         ensure!(
             keys.len() >= acknowledged,
-            "{acknowledged} writes were acknowledged, {} are there",
+            "{acknowledged} writes were acknowledged, but only {} keys exist",
             keys.len()
         );
         Ok(keys.len())
     }
 
-    /// An operator's tool of a version reads what its replicas have.
-    pub fn is_read_by(&self, binaries: &Path) -> anyhow::Result<()> {
+    /// Checks that the `metactl` in `binaries` can read from the cluster.
+    pub fn check_metactl(&self, binaries: &Path) -> anyhow::Result<()> {
         let mut command = Command::new(binaries.join("metactl"));
         command.args(["--endpoints", &self.addresses.join(","), "get", "--prefix", PREFIX, "--limit", "1"]);
         let output = command.output().with_context(|| format!("starting {command:?}"))?;
@@ -91,19 +86,19 @@ impl Store {
         Ok(client.status(pb::StatusRequest {}).await?.into_inner())
     }
 
-    /// Number of the replica that leads, once all have heard of it.
+    /// Waits until the first replica knows a leader, and returns the leader's index.
     pub async fn leader(&self) -> anyhow::Result<usize> {
-        let end = Instant::now() + PATIENCE;
-        while Instant::now() < end {
+        let deadline = Instant::now() + TIMEOUT;
+        while Instant::now() < deadline {
             let first = self.status(0).await?;
             for replica in 0..self.replicas.len() {
                 if self.status(replica).await?.header.unwrap_or_default().member_id == first.leader {
                     return Ok(replica);
                 }
             }
-            tokio::time::sleep(LOOK_AGAIN).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
-        bail!("no replica leads within {PATIENCE:?}")
+        bail!("no replica leads within {TIMEOUT:?}")
     }
 
     /// Writes many times the size of the state to the log, so that the running replicas checkpoint and purge it.
@@ -126,47 +121,49 @@ impl Store {
         Ok(())
     }
 
-    /// The highest feature level that the first `new` replicas tell while `time` passes.
+    /// Polls the first `new` replicas for `time`, and returns the highest feature level that they report.
     pub async fn highest_level_within(&self, new: usize, time: Duration) -> anyhow::Result<u32> {
-        let (end, mut highest) = (Instant::now() + time, 0);
-        while Instant::now() < end {
+        let (deadline, mut highest) = (Instant::now() + time, 0);
+        while Instant::now() < deadline {
             for replica in 0..new {
                 highest = highest.max(self.status(replica).await?.feature_level);
             }
-            tokio::time::sleep(LOOK_AGAIN).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         Ok(highest)
     }
 
-    /// Waits until all replicas tell this feature level.
-    pub async fn rises_to(&self, level: u32) -> anyhow::Result<()> {
-        let end = Instant::now() + PATIENCE;
+    /// Waits until all replicas report this feature level.
+    pub async fn wait_for_level(&self, level: u32) -> anyhow::Result<()> {
+        let deadline = Instant::now() + TIMEOUT;
         for replica in 0..self.replicas.len() {
             loop {
-                let is = self.status(replica).await?.feature_level;
-                if is == level {
+                let reported = self.status(replica).await?.feature_level;
+                if reported == level {
                     break;
                 }
-                ensure!(Instant::now() < end, "{} stays at feature level {is}", self.addresses[replica]);
-                tokio::time::sleep(LOOK_AGAIN).await;
+                ensure!(Instant::now() < deadline, "{} stays at level {reported}", self.addresses[replica]);
+                tokio::time::sleep(POLL_INTERVAL).await;
             }
         }
         Ok(())
     }
 }
 
-/// The writer's keys and values at a revision, by the replica's own state once it is there.
+/// Reads the writer's keys and values from the replica's local state, once it has reached `revision`.
 async fn read_at(replica: &EtcdKv, revision: Revision) -> anyhow::Result<Vec<(bytes::Bytes, bytes::Bytes)>> {
-    let end = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     let request = RangeRequest { revision, serializable: true, ..RangeRequest::prefix(PREFIX) };
     loop {
         match replica.range(request.clone()).await {
             Ok(reply) => {
                 return Ok(reply.value.kvs.iter().map(|kv| (kv.key.clone(), kv.value.clone())).collect());
             }
-            // It may be behind.
-            Err(error) => ensure!(Instant::now() < end, "cannot be read at revision {revision}: {error}"),
+            // The replica may not have applied the revision yet.
+            Err(error) => {
+                ensure!(Instant::now() < deadline, "cannot read revision {revision}: {error}")
+            }
         }
-        tokio::time::sleep(LOOK_AGAIN).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

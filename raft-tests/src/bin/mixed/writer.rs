@@ -1,5 +1,5 @@
-//! A client that writes all the time, each key once, and keeps a lease alive. No request may fail,
-//! except while replicas are being killed: then it is retried.
+//! Writes new keys continuously, and keeps a lease alive. A failed request fails the test, except while replicas are
+//! being killed, when it is retried.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -12,29 +12,28 @@ use tokio::task::JoinHandle;
 
 use crate::store::Store;
 
-/// Where the keys are.
 pub const PREFIX: &str = "mixed/";
-/// The key on the lease.
+/// The key that is attached to the lease.
 const LEASED: &str = "leased";
 const LEASE: i64 = 77;
 const TTL: Duration = Duration::from_secs(10);
 /// Writes between two renewals.
 const RENEWED_EVERY: usize = 20;
-/// Pause between two writes: the client is to go on, not to burden the machine.
+/// Pause between two writes, which keeps the load low.
 const PAUSE: Duration = Duration::from_millis(5);
-/// How long a write may take in all.
-const PATIENCE: Duration = Duration::from_secs(60);
+/// Timeout of a write, including its retries.
+const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// See the module.
+/// The handle of the writing task.
 pub struct Writer {
     acknowledged: Arc<AtomicUsize>,
     stop: Arc<AtomicBool>,
     retry: Arc<AtomicBool>,
-    work: JoinHandle<anyhow::Result<()>>,
+    task: JoinHandle<anyhow::Result<()>>,
 }
 
 impl Writer {
-    /// Begins to write.
+    /// Grants the lease and spawns the task.
     pub async fn start(store: &Store) -> anyhow::Result<Self> {
         let client = store.client()?;
         client.lease_grant(LEASE, TTL).await?;
@@ -42,8 +41,8 @@ impl Writer {
         client.put(key).await?;
         let (acknowledged, stop) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicBool::new(false)));
         let retry = Arc::new(AtomicBool::new(false));
-        let work = tokio::spawn(write(client, acknowledged.clone(), stop.clone(), retry.clone()));
-        Ok(Self { acknowledged, stop, retry, work })
+        let task = tokio::spawn(write(client, acknowledged.clone(), stop.clone(), retry.clone()));
+        Ok(Self { acknowledged, stop, retry, task })
     }
 
     /// Sets whether a request that gets no response is retried.
@@ -51,32 +50,33 @@ impl Writer {
         self.retry.store(allow, Ordering::SeqCst);
     }
 
-    /// Waits until one more write is acknowledged; how many are.
+    /// Waits for the next acknowledged write, and returns the total.
     pub async fn next_acknowledged(&self) -> anyhow::Result<usize> {
-        let (before, end) = (self.acknowledged.load(Ordering::SeqCst), Instant::now() + PATIENCE);
+        let (before, deadline) = (self.acknowledged.load(Ordering::SeqCst), Instant::now() + TIMEOUT);
         loop {
             let now = self.acknowledged.load(Ordering::SeqCst);
             if now > before {
                 return Ok(now);
             }
-            ensure!(!self.work.is_finished(), "the client has ended: a write failed");
-            ensure!(Instant::now() < end, "nothing is written any more");
+            ensure!(!self.task.is_finished(), "the writer exited because a request failed");
+            ensure!(Instant::now() < deadline, "timed out waiting for an acknowledged write");
             tokio::time::sleep(PAUSE).await;
         }
     }
 
-    /// Ends, and looks whether everything is there; how many writes there were.
+    /// Stops writing, and checks that each acknowledged write was applied exactly once and that the lease survived.
+    /// Returns the number of writes.
     pub async fn stop(self, store: &Store) -> anyhow::Result<usize> {
         self.stop.store(true, Ordering::SeqCst);
-        self.work.await??;
+        self.task.await??;
         let acknowledged = self.acknowledged.load(Ordering::SeqCst);
         let client = store.client()?;
         let found = client.range(RangeRequest::prefix(PREFIX)).await?.value;
-        ensure!(found.kvs.len() == acknowledged, "{acknowledged} acknowledged, {} there", found.kvs.len());
+        ensure!(found.kvs.len() == acknowledged, "{acknowledged} acknowledged, {} stored", found.kvs.len());
         for (number, kv) in found.kvs.iter().enumerate() {
             ensure!(
                 kv.key == key(number) && kv.value == value(number) && kv.version == 1,
-                "another value: {kv:?}"
+                "unexpected key, value or version: {kv:?}"
             );
         }
         let leased = client.range(RangeRequest::get(LEASED)).await?.value.count;
@@ -106,7 +106,7 @@ async fn write(
         if number.is_multiple_of(RENEWED_EVERY) {
             call(&retry, || client.lease_keep_alive(LEASE))
                 .await?
-                .context("the lease ended though it was renewed")?;
+                .context("the lease expired although it was renewed")?;
         }
         tokio::time::sleep(PAUSE).await;
     }
@@ -117,7 +117,7 @@ async fn call<T, F>(retry: &AtomicBool, request: impl Fn() -> F) -> Result<T, Kv
 where
     F: Future<Output = Result<T, KvError>>,
 {
-    let deadline = Instant::now() + PATIENCE;
+    let deadline = Instant::now() + TIMEOUT;
     loop {
         match request().await {
             Err(KvError::Unknown(_) | KvError::NotSent(_))

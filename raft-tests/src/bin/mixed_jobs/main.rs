@@ -44,7 +44,7 @@ async fn main() -> anyhow::Result<()> {
         processes.check_indexes();
         println!("{processes}: {} jobs as expected", workload.jobs());
     }
-    // The first release takes the owner key of a running job, which now has no lease, for a violation of I10.
+    // The first release's `doctor` reports a running job's owner key as a violation, because the key has no lease.
     if processes.run_ctl(Old, &["cluster", "init", "--help"]).is_err() {
         workload.cancel_running(&processes.cluster.rest(0)).await;
         workload.check_lists(&processes).await;

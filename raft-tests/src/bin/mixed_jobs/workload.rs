@@ -7,7 +7,7 @@ use testkit::{Rest, eventually_async};
 
 use crate::processes::{DISPATCHERS, NODES, Processes, TIMEOUT, Version};
 
-/// The jobs so far.
+/// The submitted jobs and their expected states.
 pub struct Workload {
     jar: String,
     /// The expected state of each job, by its id. The id is also its run's trigger id.

@@ -1,6 +1,5 @@
-//! Runs one seed of the simulation in a process of its own, and prints its report as one line of JSON. `cargo xtask
-//! prove` starts many. A process a seed, because libraries keep counters for the life of a process (tokio's seeds
-//! among them): in a second run they would go on where the first one left them.
+//! Runs one seed of the simulator, and prints its report as one line of JSON. `cargo xtask prove` starts one process for each seed,
+//! because libraries keep process-wide state, such as tokio's seed counter, that would affect a second run.
 
 mod simulated_libc;
 
@@ -15,7 +14,7 @@ use raft_tests::sim::{self, Options};
 #[global_allocator]
 static ALLOCATOR: tikv_jemallocator::Jemalloc = tikv_jemallocator::Jemalloc;
 
-/// Panics seen; the one of a task ends only that task.
+/// Collects panics as violations, because a panic in a task ends only that task.
 static PANICS: Mutex<Vec<String>> = Mutex::new(Vec::new());
 
 fn main() -> ExitCode {
@@ -26,7 +25,7 @@ fn main() -> ExitCode {
     let mut arguments = arguments.into_iter();
     let Some(seed) = arguments.next().and_then(|seed| seed.parse().ok()) else {
         eprintln!(
-            "usage: prove SEED [EVENT-LOG]   (PROVE_CONTROL=NAME: with that known bug)   prove --controls"
+            "usage: prove SEED [EVENT-LOG]   (PROVE_CONTROL=NAME: injects that bug)   prove --controls"
         );
         return ExitCode::from(2);
     };
@@ -34,24 +33,24 @@ fn main() -> ExitCode {
         Err(_) => None,
         Ok(Some(control)) if BUILT_IN => Some(control),
         Ok(_) => {
-            eprintln!("PROVE_CONTROL names no known bug of this build");
+            eprintln!("PROVE_CONTROL does not name an injected bug of this build");
             return ExitCode::from(2);
         }
     };
     let log = arguments.next().map(Into::into);
     let options = Options { log, tell_time: simulated_libc::set_time, control };
-    logs();
+    init_logging();
     std::panic::set_hook(Box::new(|panic| {
         let backtrace = std::backtrace::Backtrace::capture();
         eprintln!("{panic}\n{backtrace}");
-        PANICS.lock().expect("no panic while this is held").push(panic.to_string());
+        PANICS.lock().expect("the lock is not poisoned").push(panic.to_string());
     }));
     simulated_libc::begin(seed);
-    // A thread of its own: it has not drawn from any random source yet.
+    // Use a new thread, whose thread-local random generators have not been seeded yet.
     let run = std::thread::Builder::new().name("seed".into()).stack_size(16 << 20);
     let run = run.spawn(move || sim::run(seed, &options)).expect("a thread can be started");
     let report = run.join();
-    let panics = std::mem::take(&mut *PANICS.lock().expect("no panic while this is held"));
+    let panics = std::mem::take(&mut *PANICS.lock().expect("the lock is not poisoned"));
     let mut report = report.unwrap_or_default();
     report.seed = seed;
     report.violations.extend(panics.into_iter().map(|panic| format!("panic: {panic}")));
@@ -59,10 +58,10 @@ fn main() -> ExitCode {
     ExitCode::from(u8::from(!report.violations.is_empty()))
 }
 
-/// The known bugs, one a line of JSON: name, judges, within how many seeds.
+/// Prints one line of JSON for each injected bug: its name, the checkers that may catch it, and its seed budget.
 fn list_controls() -> ExitCode {
     for Judged { control, by, within } in JUDGED {
-        let likely = LIKELY_SEEDS.iter().find(|(of, _)| *of == control).map(|(_, seed)| seed);
+        let likely = LIKELY_SEEDS.iter().find(|(bug, _)| *bug == control).map(|(_, seed)| seed);
         println!(
             "{}",
             serde_json::json!({ "name": control.name(), "by": by, "within": within, "likely": likely })
@@ -71,8 +70,8 @@ fn list_controls() -> ExitCode {
     ExitCode::SUCCESS
 }
 
-/// Logs of the replicas, to stderr, as `RUST_LOG` says.
-fn logs() {
+/// Sends the replicas' logs to stderr, filtered by `RUST_LOG`.
+fn init_logging() {
     use tracing_subscriber::EnvFilter;
     if let Ok(filter) = EnvFilter::try_from_default_env() {
         tracing_subscriber::fmt()

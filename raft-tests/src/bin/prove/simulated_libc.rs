@@ -1,52 +1,52 @@
-//! libc's chance and time, simulated: the linker takes these instead of libc's. With them the order of hash maps,
-//! the choices of `select!` and every `Instant` are functions of the seed. In this binary only.
+//! Overrides libc's `getrandom` and `clock_gettime` in this binary, so that the seed determines the order of hash maps,
+//! the choices of `select!` and every `Instant`.
 
 use std::sync::atomic::{AtomicU64, Ordering};
 use std::time::Duration;
 
-/// State of the generator behind `getrandom`.
-static CHANCE: AtomicU64 = AtomicU64::new(0);
-/// Virtual nanoseconds.
+/// State of the SplitMix64 generator behind `getrandom`.
+static RNG_STATE: AtomicU64 = AtomicU64::new(0);
+/// Virtual time in nanoseconds.
 static NOW: AtomicU64 = AtomicU64::new(0);
-/// Every clock stands here when a seed begins: late enough for whoever subtracts from it.
+/// The initial value of every clock. It is large, so that subtracting a duration does not underflow.
 const START: Duration = Duration::from_secs(1_700_000_000);
 
-/// A seed begins.
+/// Seeds the generator and resets the clock.
 pub fn begin(seed: u64) {
-    CHANCE.store(seed, Ordering::Relaxed);
+    RNG_STATE.store(seed, Ordering::Relaxed);
     set_time(Duration::ZERO);
 }
 
-/// Virtual time goes on.
+/// Sets the virtual time that has elapsed since the start of the run.
 pub fn set_time(now: Duration) {
     NOW.store((START + now).as_nanos() as u64, Ordering::Relaxed);
 }
 
 fn next() -> u64 {
-    let mut z = CHANCE.fetch_add(0x9e37_79b9_7f4a_7c15, Ordering::Relaxed);
+    let mut z = RNG_STATE.fetch_add(0x9e37_79b9_7f4a_7c15, Ordering::Relaxed);
     z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
     z ^ (z >> 31)
 }
 
 /// # Safety
-/// As libc's: `buffer` has room for `length` bytes.
+/// `buffer` must be valid for writes of `length` bytes.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn getrandom(buffer: *mut u8, length: usize, _flags: u32) -> isize {
-    for at in 0..length {
-        // SAFETY: the caller says that there is room.
-        unsafe { buffer.add(at).write(next() as u8) };
+    for offset in 0..length {
+        // SAFETY: the caller guarantees that `buffer` holds `length` bytes.
+        unsafe { buffer.add(offset).write(next() as u8) };
     }
     length as isize
 }
 
 /// # Safety
-/// As libc's: `time` is a valid place.
+/// `time` must be valid for writes.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn clock_gettime(_clock: libc::clockid_t, time: *mut libc::timespec) -> libc::c_int {
     let now = Duration::from_nanos(NOW.load(Ordering::Relaxed));
     let now = libc::timespec { tv_sec: now.as_secs() as libc::time_t, tv_nsec: now.subsec_nanos().into() };
-    // SAFETY: the caller says that it is a valid place.
+    // SAFETY: the caller guarantees that `time` is valid for writes.
     unsafe { time.write(now) };
     0
 }
