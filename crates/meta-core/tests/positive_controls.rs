@@ -1,4 +1,4 @@
-//! That the known bugs which sit in this crate break what they are said to break, and only while they are on.
+//! Checks that this crate's injected bugs have their intended effect, and only while they are enabled.
 
 #[path = "suite/rig.rs"]
 #[expect(dead_code, reason = "the suite uses more of it")]
@@ -11,17 +11,17 @@ use meta_types::controls::{Control, passed, set};
 use meta_types::{Command, PutRequest};
 use rig::Rig;
 
-/// The switch is of the process: one test at a time.
-static ONE: Mutex<()> = Mutex::new(());
+/// Serializes the tests, because an injected bug affects the whole process.
+static SERIAL: Mutex<()> = Mutex::new(());
 
-/// What `look` says without the bug and with it. The bug's place has to be passed.
-fn without_and_with<T>(control: Control, look: impl Fn() -> T) -> (T, T) {
-    let _one = ONE.lock().expect("no test panics with the switch");
+/// Returns the results of `scenario` without and with the bug. Panics if the scenario does not reach the bug.
+fn without_and_with<T>(control: Control, scenario: impl Fn() -> T) -> (T, T) {
+    let _guard = SERIAL.lock().expect("the lock is not poisoned");
     set(None);
-    let without = look();
+    let without = scenario();
     set(Some(control));
-    let with = look();
-    assert!(passed() > 0, "{control}: its place was not passed");
+    let with = scenario();
+    assert!(passed() > 0, "{control}: the scenario did not reach the bug");
     set(None);
     (without, with)
 }
@@ -31,33 +31,33 @@ fn put(key: &'static str, lease: i64) -> Command {
 }
 
 #[test]
-fn dedup_forgotten_in_a_checkpoint_executes_a_second_copy() {
-    let revision_after_a_copy = || {
+fn a_checkpoint_without_dedup_state_executes_a_duplicate() {
+    let revision_after_duplicate = || {
         let mut rig = Rig::new();
         let batch = rig.batch(vec![put("k", 0)], None);
         rig.apply(batch.clone());
         let mut frozen = rig.core.freeze();
         let steps = std::iter::from_fn(|| Some(frozen.step(1 << 20)).filter(|step| !step.is_empty()));
-        let mut core = Core::import(steps.flatten()).expect("the checkpoint is whole");
+        let mut core = Core::import(steps.flatten()).expect("the checkpoint is complete");
         core.apply(rig.next_position(), batch);
         core.revision()
     };
-    assert_eq!(without_and_with(Control::DedupForgottenInCheckpoint, revision_after_a_copy), (2, 3));
+    assert_eq!(without_and_with(Control::DedupForgottenInCheckpoint, revision_after_duplicate), (2, 3));
 }
 
 #[test]
-fn a_revocation_without_its_conditions_takes_a_lease_that_was_renewed() {
-    let stands = || {
+fn an_unconditional_expiry_revokes_a_renewed_lease() {
+    let lease_survives = || {
         let mut rig = Rig::new();
-        rig.ask(Command::LeaseGrant { id: 7, ttl: 5 }).expect("granted");
-        rig.stamp(6_000);
-        rig.ask(Command::LeaseKeepAlive { ids: vec![7] }).expect("renewed");
-        rig.ask(Command::LeaseExpire { term: 1, ids: vec![7] }).expect("done");
+        rig.run(Command::LeaseGrant { id: 7, ttl: 5 }).expect("granted");
+        rig.set_lease_time(6_000);
+        rig.run(Command::LeaseKeepAlive { ids: vec![7] }).expect("renewed");
+        rig.run(Command::LeaseExpire { term: 1, ids: vec![7] }).expect("done");
         let renewed = rig.core.lease(7).is_some();
-        rig.stamp(60_000);
-        rig.ask(Command::LeaseExpire { term: 0, ids: vec![7] }).expect("done");
+        rig.set_lease_time(60_000);
+        rig.run(Command::LeaseExpire { term: 0, ids: vec![7] }).expect("done");
         (renewed, rig.core.lease(7).is_some())
     };
-    let (without, with) = without_and_with(Control::RevokeByDeposedLeader, stands);
+    let (without, with) = without_and_with(Control::RevokeByDeposedLeader, lease_survives);
     assert_eq!((without, with), ((true, true), (false, false)));
 }

@@ -1,4 +1,4 @@
-//! The keys of the naive model: every version ever written, in one map; every question answered by looking at all.
+//! Models the MVCC keyspace. It keeps every version ever written, and serves reads by scanning them.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -15,7 +15,7 @@ use super::writing::Write;
 /// Every version of every key. A compaction only rejects reads, and removes nothing.
 #[derive(Debug, Clone)]
 pub struct Keyspace {
-    /// By key, oldest first; a deletion is a version 0.
+    /// The versions of each key, oldest first. A tombstone has version 0.
     pub(super) versions: BTreeMap<Bytes, Vec<Arc<KeyValue>>>,
     /// The events of every revision, oldest first.
     pub(super) events: Vec<RevisionEvents>,
@@ -40,7 +40,7 @@ impl Keyspace {
         self.revision
     }
 
-    /// The last compaction.
+    /// The revision of the last compaction, if there was one.
     pub fn compacted(&self) -> Option<Revision> {
         self.compacted
     }
@@ -49,13 +49,13 @@ impl Keyspace {
         Write::new(self)
     }
 
-    /// What a key was at a revision.
+    /// Returns the key's version at a revision, or `None` if the key did not exist then.
     pub fn at(&self, key: &[u8], revision: Revision) -> Option<&Arc<KeyValue>> {
         let versions = self.versions.get(key)?;
         versions.iter().rev().find(|kv| kv.mod_revision <= revision).filter(|kv| kv.version > 0)
     }
 
-    /// The keys of a range at a revision, by key.
+    /// Returns the live keys of a range at a revision, in key order.
     pub fn live(&self, range: &KeyRange, revision: Revision) -> Vec<Arc<KeyValue>> {
         if range.end.is_empty() {
             return self.at(&range.key, revision).into_iter().cloned().collect();
@@ -91,16 +91,16 @@ impl Keyspace {
         keys.cloned().collect()
     }
 
-    /// Answers a range at its own revision, or else at `now`.
+    /// Serves a range request at its revision, or at `now` if it names none.
     pub fn range(&self, request: &RangeRequest, now: Revision) -> RangeReply {
         let at = if request.revision > 0 { request.revision } else { now };
         let mut kvs = self.live(&request.range, at);
         let count = kvs.len() as i64;
-        let is_filtered = kvs_filter(&mut kvs, request);
+        let is_filtered = filter_by_revision(&mut kvs, request);
         let limit = if request.limit > 0 { request.limit as usize } else { usize::MAX };
-        // etcd's peculiarity: with a target but neither an order nor a filter, the first keys by key are taken.
-        let takes_first = request.sort_order == SortOrder::None && !is_filtered;
-        if takes_first {
+        // Without a sort order or a filter, etcd applies the limit in key order before it sorts by the target.
+        let limits_before_sort = request.sort_order == SortOrder::None && !is_filtered;
+        if limits_before_sort {
             kvs.truncate(limit.saturating_add(1));
         }
         sort(&mut kvs, request);
@@ -110,13 +110,13 @@ impl Keyspace {
             (kvs, more) = (Vec::new(), false);
         }
         if request.keys_only {
-            let bare = |kv: &Arc<KeyValue>| Arc::new(KeyValue { value: Bytes::new(), ..(**kv).clone() });
-            kvs = kvs.iter().map(bare).collect();
+            let key_only = |kv: &Arc<KeyValue>| Arc::new(KeyValue { value: Bytes::new(), ..(**kv).clone() });
+            kvs = kvs.iter().map(key_only).collect();
         }
         RangeReply { kvs, more, count }
     }
 
-    /// Refuses a range whose revision is gone or not there yet.
+    /// Rejects a range request for a compacted or future revision.
     pub fn check_range(&self, request: &RangeRequest) -> Result<(), Rejection> {
         if request.revision > self.revision {
             return Err(Rejection::FutureRevision);
@@ -162,7 +162,7 @@ impl Keyspace {
         Ok(())
     }
 
-    /// True if a condition holds at a revision.
+    /// Evaluates a comparison at a revision. It must hold for every key in its range.
     pub fn holds(&self, compare: &Compare, revision: Revision) -> bool {
         let kvs = self.live(&compare.range, revision);
         if kvs.is_empty() {
@@ -181,8 +181,8 @@ pub(super) fn in_range(range: &KeyRange, key: &[u8]) -> bool {
     }
 }
 
-/// True if there was a filter.
-fn kvs_filter(kvs: &mut Vec<Arc<KeyValue>>, request: &RangeRequest) -> bool {
+/// Applies the request's revision filters, and returns whether it has any.
+fn filter_by_revision(kvs: &mut Vec<Arc<KeyValue>>, request: &RangeRequest) -> bool {
     let bounds = [
         (request.min_mod_revision, request.max_mod_revision),
         (request.min_create_revision, request.max_create_revision),
@@ -210,7 +210,7 @@ fn sort(kvs: &mut [Arc<KeyValue>], request: &RangeRequest) {
     });
 }
 
-/// A condition on one key, or on one that is not there.
+/// Evaluates a comparison on one key. `None` is a missing key, for which every value comparison is false.
 pub fn holds(kv: Option<&KeyValue>, compare: &Compare) -> bool {
     let zero = KeyValue::default();
     let stored = kv.unwrap_or(&zero);

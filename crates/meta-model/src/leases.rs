@@ -1,17 +1,17 @@
-//! Leases of the naive model.
+//! Models leases. They expire in *lease time*, a replicated clock that leaders advance through the log.
 
 use std::collections::BTreeMap;
 
 use meta_types::limits::{MAX_LEASE_TTL_S, MIN_LEASE_TTL_S};
 use meta_types::{LeaseId, Rejection};
 
-/// A lease that exists.
+/// A lease that was granted, and has been neither revoked nor expired.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 #[non_exhaustive]
 pub struct Lease {
-    /// Seconds granted.
+    /// The granted TTL in seconds.
     pub ttl_s: i64,
-    /// Lease time at which it is due.
+    /// The lease time from which the lease may be expired.
     pub due_ms: u64,
 }
 
@@ -23,7 +23,7 @@ pub struct Leases {
 }
 
 impl Leases {
-    /// Lease time.
+    /// Returns the current lease time.
     pub fn now_ms(&self) -> u64 {
         self.now_ms
     }
@@ -38,7 +38,7 @@ impl Leases {
         self.granted.keys().copied().collect()
     }
 
-    pub(super) fn pass(&mut self, to_ms: u64) {
+    pub(super) fn advance_to(&mut self, to_ms: u64) {
         if to_ms > self.now_ms {
             self.now_ms = to_ms;
         }
@@ -59,7 +59,7 @@ impl Leases {
         Ok(ttl_s)
     }
 
-    /// The seconds it lives from now on; 0 if there is no such lease.
+    /// Renews a lease and returns its TTL in seconds, or 0 if the lease does not exist.
     pub(super) fn renew(&mut self, id: LeaseId) -> i64 {
         match self.granted.get_mut(&id) {
             Some(lease) => {

@@ -1,6 +1,6 @@
 //! Implements the store's state machine naively, as the reference for tests. It is not offered to other programs.
 //!
-//! It keeps every version and every applied command number, and answers a request by scanning them. It shares no code with
+//! It keeps every version and every applied sequence number, and serves a request by scanning them. It shares no code with
 //! `meta-core`, so that a bug there shows as a difference. That crate's property test and the simulator both use it.
 
 mod keyspace;
@@ -19,7 +19,7 @@ pub use self::leases::{Lease, Leases};
 use self::origins::Origins;
 use self::writing::{check_command, run_txn};
 
-/// The whole state.
+/// The state of the reference state machine.
 #[derive(Debug, Clone, Default)]
 pub struct Model {
     /// Every version of every key.
@@ -35,33 +35,33 @@ pub struct Model {
     origins: Origins,
 }
 
-/// What one command of a batch did. A duplicate does nothing and is not told of.
+/// The result of one command of a batch. A duplicate command has none.
 #[derive(Debug, Clone)]
 #[non_exhaustive]
-pub struct Done {
-    /// The command's number.
+pub struct CommandResult {
+    /// The command's sequence number.
     pub seq: u64,
-    /// Its outcome.
+    /// The response or rejection, and the store's revision after the command.
     pub outcome: Outcome,
-    /// The revisions it wrote.
+    /// The events of each revision that the command wrote.
     pub events: Vec<RevisionEvents>,
 }
 
 type Effect = Result<(Response, Vec<RevisionEvents>), Rejection>;
 
 impl Model {
-    /// Applies the entry of a term.
-    pub fn apply(&mut self, term: u64, batch: &Batch) -> Vec<Done> {
+    /// Applies a batch that was committed in an entry of `term`, and returns the results of its new commands.
+    pub fn apply(&mut self, term: u64, batch: &Batch) -> Vec<CommandResult> {
         if let Some(stamp) = batch.stamp
             && stamp.term == term
         {
-            self.leases.pass(stamp.lease_time_ms);
+            self.leases.advance_to(stamp.lease_time_ms);
         }
         self.origins.settle(batch.origin, batch.low_water);
         batch.commands.iter().filter_map(|sequenced| self.apply_one(term, batch, sequenced)).collect()
     }
 
-    fn apply_one(&mut self, term: u64, batch: &Batch, sequenced: &Sequenced) -> Option<Done> {
+    fn apply_one(&mut self, term: u64, batch: &Batch, sequenced: &Sequenced) -> Option<CommandResult> {
         let Sequenced { seq, command } = sequenced;
         let registered = match command {
             Command::RegisterOrigin => self.origins.register(batch.origin, batch.low_water),
@@ -71,13 +71,13 @@ impl Model {
         let effect = match admitted {
             Ok(false) => return None,
             Ok(true) => self.execute(term, command),
-            Err(refusal) => Err(refusal),
+            Err(rejection) => Err(rejection),
         };
         let (result, events) = match effect {
             Ok((response, events)) => (Ok(response), events),
-            Err(refusal) => (Err(refusal), Vec::new()),
+            Err(rejection) => (Err(rejection), Vec::new()),
         };
-        Some(Done { seq: *seq, outcome: Outcome { revision: self.keys.revision(), result }, events })
+        Some(CommandResult { seq: *seq, outcome: Outcome { revision: self.keys.revision(), result }, events })
     }
 
     fn execute(&mut self, term: u64, command: &Command) -> Effect {
@@ -103,18 +103,18 @@ impl Model {
             }
             Command::LeaseRevoke { id } => {
                 self.leases.get(*id).ok_or(Rejection::LeaseNotFound)?;
-                Ok((Response::Done, self.drop_lease(*id)))
+                Ok((Response::Done, self.revoke_lease(*id)))
             }
             Command::LeaseKeepAlive { ids } => {
                 let ttls = ids.iter().map(|id| self.leases.renew(*id)).collect();
                 Ok((Response::LeaseKeepAlive { ttls }, Vec::new()))
             }
-            Command::LeaseExpire { term: found_in, ids } => {
-                let is_due = |model: &Self, id| *found_in == term && model.leases.is_due(id);
+            Command::LeaseExpire { term: proposed_in, ids } => {
+                let is_due = |model: &Self, id| *proposed_in == term && model.leases.is_due(id);
                 let mut events = Vec::new();
                 for id in ids {
                     if is_due(self, *id) {
-                        events.extend(self.drop_lease(*id));
+                        events.extend(self.revoke_lease(*id));
                     }
                 }
                 Ok((Response::Done, events))
@@ -146,7 +146,7 @@ impl Model {
         Ok((Response::Done, Vec::new()))
     }
 
-    fn drop_lease(&mut self, id: LeaseId) -> Vec<RevisionEvents> {
+    fn revoke_lease(&mut self, id: LeaseId) -> Vec<RevisionEvents> {
         self.leases.remove(id);
         let keys = self.keys.on_lease(id);
         let mut write = self.keys.begin();

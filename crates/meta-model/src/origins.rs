@@ -1,14 +1,15 @@
-//! Which command numbers were applied, in the naive model: all of them, for ever.
+//! Models the deduplication of commands, by remembering every applied sequence number forever. An *origin* is one boot
+//! of one member, and numbers its own commands.
 
 use std::collections::{BTreeMap, BTreeSet};
 
 use meta_types::{Origin, Rejection};
 
-/// The boots of members and the numbers they used.
+/// Each member's boots in order, and each origin's low-water mark and applied sequence numbers.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Origins {
     boots: BTreeMap<u64, Vec<u64>>,
-    settled: BTreeMap<Origin, u64>,
+    low_water_marks: BTreeMap<Origin, u64>,
     applied: BTreeSet<(Origin, u64)>,
 }
 
@@ -17,35 +18,35 @@ impl Origins {
         self.boots.get(&origin.member).and_then(|boots| boots.last()) == Some(&origin.boot)
     }
 
-    /// Numbers below the mark are settled.
-    pub(super) fn settle(&mut self, origin: Origin, below: u64) {
+    /// Raises the origin's low-water mark. Commands below it are rejected from now on.
+    pub(super) fn settle(&mut self, origin: Origin, low_water: u64) {
         if self.is_current(origin) {
-            let mark = self.settled.entry(origin).or_default();
-            *mark = below.max(*mark);
+            let mark = self.low_water_marks.entry(origin).or_default();
+            *mark = low_water.max(*mark);
         }
     }
 
-    /// The origin's boot is the member's current one from now on, unless a later boot retired it.
-    pub(super) fn register(&mut self, origin: Origin, below: u64) -> Result<(), Rejection> {
+    /// Makes the origin its member's current boot. Fails if a later boot has retired it.
+    pub(super) fn register(&mut self, origin: Origin, low_water: u64) -> Result<(), Rejection> {
         let boots = self.boots.entry(origin.member).or_default();
         match boots.iter().position(|boot| *boot == origin.boot) {
-            Some(at) if at + 1 == boots.len() => Ok(()),
+            Some(index) if index + 1 == boots.len() => Ok(()),
             Some(_) => Err(Rejection::OriginRetired),
             None => {
                 boots.push(origin.boot);
-                self.settled.insert(origin, below);
+                self.low_water_marks.insert(origin, low_water);
                 Ok(())
             }
         }
     }
 
-    /// True if the number is new, false if it was applied before.
+    /// Records a sequence number. Returns true if it is new, and false for a duplicate.
     pub(super) fn admit(&mut self, origin: Origin, seq: u64) -> Result<bool, Rejection> {
         if !self.is_current(origin) {
             return Err(Rejection::OriginRetired);
         }
-        let is_settled = seq < self.settled.get(&origin).copied().unwrap_or(0);
-        if is_settled {
+        let is_below_mark = seq < self.low_water_marks.get(&origin).copied().unwrap_or(0);
+        if is_below_mark {
             return Err(Rejection::BelowLowWater);
         }
         Ok(self.applied.insert((origin, seq)))

@@ -1,4 +1,4 @@
-//! Writing one revision of the naive model, and what is refused before anything is written.
+//! Validates commands, and applies puts, deletes and transactions to the model's keyspace.
 
 use std::sync::Arc;
 
@@ -13,7 +13,7 @@ use super::Effect;
 use super::keyspace::{Keyspace, NEWEST, in_range};
 use super::leases::Leases;
 
-/// One revision in the making.
+/// Collects the writes of one revision.
 pub(super) struct Write<'a> {
     keys: &'a mut Keyspace,
     events: Vec<Event>,
@@ -55,7 +55,7 @@ impl<'a> Write<'a> {
         PutReply { prev_kv: prev.filter(|_| request.prev_kv) }
     }
 
-    /// Deletes a key if it is there.
+    /// Deletes a key if it exists.
     pub(super) fn delete(&mut self, key: &Bytes) {
         if let Some(prev) = self.keys.at(key, NEWEST).cloned() {
             let mod_revision = self.keys.revision + 1;
@@ -71,7 +71,7 @@ impl<'a> Write<'a> {
         DeleteRangeReply { deleted, prev_kvs: if request.prev_kv { kvs } else { Vec::new() } }
     }
 
-    /// The revision is taken if anything was written.
+    /// Advances the store's revision if anything was written, and returns the events.
     pub(super) fn finish(self) -> Vec<RevisionEvents> {
         if self.events.is_empty() {
             return Vec::new();
@@ -83,27 +83,27 @@ impl<'a> Write<'a> {
     }
 }
 
-/// All or nothing: what could be refused is looked at before anything is written.
+/// Runs a transaction atomically: every check that could reject it comes before its first write.
 pub(super) fn run_txn(keys: &mut Keyspace, leases: &Leases, txn: &Txn) -> Effect {
-    check_chosen(keys, leases, txn)?;
+    check_branch(keys, leases, txn)?;
     let before = keys.revision;
     let mut write = keys.begin();
-    let reply = run_chosen(&mut write, txn, before);
+    let reply = run_branch(&mut write, txn, before);
     Ok((Response::Txn(reply), write.finish()))
 }
 
-fn check_chosen(keys: &Keyspace, leases: &Leases, txn: &Txn) -> Result<(), Rejection> {
+fn check_branch(keys: &Keyspace, leases: &Leases, txn: &Txn) -> Result<(), Rejection> {
     let succeeded = txn.compare.iter().all(|compare| keys.holds(compare, NEWEST));
     txn.branch(succeeded).iter().try_for_each(|op| match op {
         Op::Range(request) => keys.check_range_in_txn(request),
         Op::Put(request) => keys.check_put(request, leases),
         Op::DeleteRange(_) => Ok(()),
-        Op::Txn(inner) => check_chosen(keys, leases, inner),
+        Op::Txn(inner) => check_branch(keys, leases, inner),
     })
 }
 
-/// Every compare looks at the revision before the transaction.
-fn run_chosen(write: &mut Write<'_>, txn: &Txn, before: Revision) -> TxnReply {
+/// Runs the branch that the comparisons select. Nested comparisons also see the state before the transaction.
+fn run_branch(write: &mut Write<'_>, txn: &Txn, before: Revision) -> TxnReply {
     let succeeded = txn.compare.iter().all(|compare| write.keys.holds(compare, before));
     let mut replies = Vec::new();
     for op in txn.branch(succeeded) {
@@ -111,13 +111,13 @@ fn run_chosen(write: &mut Write<'_>, txn: &Txn, before: Revision) -> TxnReply {
             Op::Range(request) => OpReply::Range(write.keys.range(request, NEWEST)),
             Op::Put(request) => OpReply::Put(write.put(request)),
             Op::DeleteRange(request) => OpReply::DeleteRange(write.delete_range(request)),
-            Op::Txn(inner) => OpReply::Txn(run_chosen(write, inner, before)),
+            Op::Txn(inner) => OpReply::Txn(run_branch(write, inner, before)),
         });
     }
     TxnReply { succeeded, replies }
 }
 
-/// What is wrong with a command whatever the state is.
+/// Rejects a command that is invalid in any state.
 pub(super) fn check_command(command: &Command) -> Result<(), Rejection> {
     match command {
         Command::Put(put) => check_put(put),
@@ -158,13 +158,14 @@ fn check_txn(txn: &Txn) -> Result<(), Rejection> {
     })
 }
 
-/// No key is put twice, or put and deleted, by two operations that can both run.
+/// Rejects a transaction in which two operations that can both run put the same key, or put and delete it.
 fn check_leaves(leaves: &[Leaf<'_>]) -> Result<(), Rejection> {
-    let clashes = |one: &Leaf<'_>, other: &Leaf<'_>| match (one.op, other.op) {
+    let conflicts = |one: &Leaf<'_>, other: &Leaf<'_>| match (one.op, other.op) {
         (Op::Put(one), Op::Put(other)) => one.key == other.key,
         (Op::Put(put), Op::DeleteRange(delete)) => in_range(&delete.range, &put.key),
         _ => false,
     };
-    let twice = |one: &Leaf<'_>| leaves.iter().any(|other| one.runs_with(other) && clashes(one, other));
-    if leaves.iter().any(twice) { Err(Rejection::DuplicateKey) } else { Ok(()) }
+    let has_conflict =
+        |one: &Leaf<'_>| leaves.iter().any(|other| one.runs_with(other) && conflicts(one, other));
+    if leaves.iter().any(has_conflict) { Err(Rejection::DuplicateKey) } else { Ok(()) }
 }

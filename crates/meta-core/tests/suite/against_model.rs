@@ -1,5 +1,5 @@
-//! Random sequences of everything, compared with the naive model step by step; checkpoints taken in between are
-//! read back, fed the rest of the log, and must have become the same state.
+//! Runs random steps on the state machine and on the reference model, and compares them after each step. A checkpoint
+//! that is loaded and then given the rest of the log must reach the same state.
 
 use bytes::Bytes;
 use meta_core::{ClusterInfo, Core, Frozen, KeyChanges, Record};
@@ -16,20 +16,20 @@ use crate::strategies::{command, lease, range_request, reading_txn};
 
 #[derive(Debug, Clone)]
 enum Step {
-    /// Fresh commands, with lease time moved on by so much.
+    /// Proposes new commands, and optionally advances lease time by some milliseconds.
     Propose(Vec<Command>, Option<u64>),
-    /// A stamp of another term must be ignored.
-    ForeignStamp(u64),
-    /// The n-th batch from the end is proposed again.
-    Again(usize),
-    /// Everything is settled up to so many numbers back.
-    Settle(u64),
-    /// The member boots anew.
+    /// Proposes a lease time from an earlier term, which must be ignored.
+    StaleStamp(u64),
+    /// Proposes the n-th batch from the end again.
+    Duplicate(usize),
+    /// Raises the low-water mark to n below the next sequence number.
+    RaiseLowWater(u64),
+    /// Restarts the member, which registers a new origin.
     Reboot,
-    /// Its boot before the last one is heard of once more.
-    Late(bool),
-    Elect,
-    Skip,
+    /// Delivers a delayed command from the member's previous boot: a registration if true, otherwise a lease tick.
+    FromPreviousBoot(bool),
+    NewTerm,
+    EmptyEntry,
     Range(RangeRequest),
     ReadTxn(Txn),
     History(i64, usize),
@@ -50,13 +50,13 @@ fn step() -> impl Strategy<Value = Step> {
     let commands = proptest::collection::vec(command(), 1..4);
     prop_oneof![
         30 => (commands, prop::option::of(0..2500u64)).prop_map(|(c, t)| Step::Propose(c, t)),
-        1 => (0..9_000u64).prop_map(Step::ForeignStamp),
-        3 => (0..6usize).prop_map(Step::Again),
-        2 => (0..5u64).prop_map(Step::Settle),
+        1 => (0..9_000u64).prop_map(Step::StaleStamp),
+        3 => (0..6usize).prop_map(Step::Duplicate),
+        2 => (0..5u64).prop_map(Step::RaiseLowWater),
         1 => Just(Step::Reboot),
-        1 => any::<bool>().prop_map(Step::Late),
-        1 => Just(Step::Elect),
-        1 => Just(Step::Skip),
+        1 => any::<bool>().prop_map(Step::FromPreviousBoot),
+        1 => Just(Step::NewTerm),
+        1 => Just(Step::EmptyEntry),
         20 => range_request().prop_map(Step::Range),
         4 => reading_txn().prop_map(Step::ReadTxn),
         4 => (0..30i64, 1..8usize).prop_map(|(from, max)| Step::History(from, max)),
@@ -72,14 +72,14 @@ fn step() -> impl Strategy<Value = Step> {
     ]
 }
 
-/// A pin, what the model was then, and the records that are out.
+/// A checkpoint in progress: the frozen state, the model at that time, and the records exported so far.
 struct Pinned {
     frozen: Frozen,
     model: Model,
     records: Vec<Record>,
 }
 
-struct Pair {
+struct Harness {
     rig: Rig,
     model: Model,
     time_ms: u64,
@@ -89,54 +89,54 @@ struct Pair {
     saved: Saved,
 }
 
-impl Pair {
+impl Harness {
     fn new() -> Self {
         let rig = Rig::new();
         let mut model = Model::default();
-        if let (at, Some(batch)) = &rig.log[0] {
-            model.apply(at.term, batch);
+        if let (position, Some(batch)) = &rig.log[0] {
+            model.apply(position.term, batch);
         }
         Self { rig, model, time_ms: 0, boots: 100, pinned: None, increment: None, saved: Saved::default() }
     }
 
-    /// Revisions come counted back from the head.
+    /// Converts a generated offset to a revision: 1 is the current revision, 0 the next, and `i64::MAX` means unset.
     fn revision(&self, back: i64) -> i64 {
         if back == i64::MAX { 0 } else { self.model.keys.revision() + 1 - back }
     }
 
-    fn turn(&self, mut request: RangeRequest) -> RangeRequest {
+    fn resolve_range(&self, mut request: RangeRequest) -> RangeRequest {
         request.revision = self.revision(request.revision);
         request
     }
 
-    fn turn_txn(&self, mut txn: Txn) -> Txn {
+    fn resolve_txn(&self, mut txn: Txn) -> Txn {
         for op in txn.success.iter_mut().chain(&mut txn.failure) {
             match op {
-                Op::Range(request) => *request = self.turn(request.clone()),
-                Op::Txn(inner) => *inner = self.turn_txn(std::mem::take(inner)),
+                Op::Range(request) => *request = self.resolve_range(request.clone()),
+                Op::Txn(inner) => *inner = self.resolve_txn(std::mem::take(inner)),
                 Op::Put(_) | Op::DeleteRange(_) => {}
             }
         }
         txn
     }
 
-    fn turn_command(&self, command: Command) -> Command {
+    fn resolve_command(&self, command: Command) -> Command {
         match command {
             Command::Compact(back) => Command::Compact(self.revision(back)),
-            Command::Txn(txn) => Command::Txn(self.turn_txn(txn)),
+            Command::Txn(txn) => Command::Txn(self.resolve_txn(txn)),
             Command::LeaseExpire { term, ids } => Command::LeaseExpire { term: self.rig.term - term, ids },
             other => other,
         }
     }
 
     fn apply(&mut self, batch: Batch) {
-        let at = self.rig.next_position();
-        // What is applied went through the codec, as in the log.
+        let position = self.rig.next_position();
+        // The batch must survive the log's codec.
         let bytes = codec::encode(1, &batch).unwrap();
         assert_eq!(codec::decode::<Batch>(1, &bytes).unwrap(), batch);
-        let expected = self.model.apply(at.term, &batch);
+        let expected = self.model.apply(position.term, &batch);
         let applied = self.rig.apply(batch);
-        let outcomes: Vec<_> = expected.iter().map(|done| (done.seq, done.outcome.clone())).collect();
+        let outcomes: Vec<_> = expected.iter().map(|result| (result.seq, result.outcome.clone())).collect();
         assert_eq!(applied.outcomes, outcomes);
         assert_eq!(applied.events(), expected.into_iter().flat_map(|done| done.events).collect::<Vec<_>>());
     }
@@ -145,20 +145,20 @@ impl Pair {
         match step {
             Step::Propose(commands, advance) => {
                 self.time_ms += advance.unwrap_or(0);
-                let commands = commands.into_iter().map(|command| self.turn_command(command)).collect();
+                let commands = commands.into_iter().map(|command| self.resolve_command(command)).collect();
                 let batch = self.rig.batch(commands, advance.map(|_| self.time_ms));
                 self.apply(batch);
             }
-            Step::ForeignStamp(ms) => {
+            Step::StaleStamp(ms) => {
                 let mut batch = self.rig.batch(vec![Command::LeaseTick], None);
                 batch.stamp = Some(LeaseStamp { term: self.rig.term - 1, lease_time_ms: self.time_ms + ms });
                 self.apply(batch);
             }
-            Step::Again(back) => {
+            Step::Duplicate(back) => {
                 let before = self.rig.log.iter().rev().filter_map(|(_, batch)| batch.clone()).nth(back);
                 before.into_iter().for_each(|batch| self.apply(batch));
             }
-            Step::Settle(back) => {
+            Step::RaiseLowWater(back) => {
                 self.rig.low_water = self.rig.low_water.max(self.rig.next_seq.saturating_sub(back));
             }
             Step::Reboot => {
@@ -168,9 +168,9 @@ impl Pair {
                 let batch = self.rig.batch(vec![Command::RegisterOrigin], None);
                 self.apply(batch);
             }
-            Step::Late(registers) => self.late(registers),
-            Step::Elect => self.rig.term += 1,
-            Step::Skip => self.rig.skip(),
+            Step::FromPreviousBoot(registers) => self.deliver_from_previous_boot(registers),
+            Step::NewTerm => self.rig.term += 1,
+            Step::EmptyEntry => self.rig.skip(),
             Step::ExpireDue => {
                 let ids = self.rig.core.due_leases(10);
                 let term = self.rig.term;
@@ -202,11 +202,11 @@ impl Pair {
         }
     }
 
-    fn late(&mut self, registers: bool) {
+    fn deliver_from_previous_boot(&mut self, registers: bool) {
         let origin = Origin { member: 1, boot: self.boots.saturating_sub(1).max(99) };
         let command = if registers { Command::RegisterOrigin } else { Command::LeaseTick };
         let commands = vec![Sequenced { seq: 1, command }];
-        // Boot 99 never registered: it may only be heard of, or it would take over.
+        // Boot 99 never registered. Skip its registration, which would retire the current boot.
         if origin.boot > 99 || !registers {
             self.apply(Batch { origin, low_water: 1, stamp: None, commands });
         }
@@ -217,7 +217,7 @@ impl Pair {
         let Model { keys, leases, .. } = &self.model;
         match step {
             Step::Range(request) => {
-                let request = self.turn(request);
+                let request = self.resolve_range(request);
                 let expected = if request.range.key.is_empty() {
                     Err(Rejection::EmptyKey)
                 } else {
@@ -226,9 +226,9 @@ impl Pair {
                 assert_eq!(core.range(&request), expected, "{request:?}");
             }
             Step::ReadTxn(txn) => {
-                let txn = self.turn_txn(txn);
+                let txn = self.resolve_txn(txn);
                 let command = Command::Txn(txn.clone());
-                let mut origins = self.model.clone();
+                let mut scratch_model = self.model.clone();
                 let seq = self.rig.next_seq;
                 let batch = Batch {
                     origin: self.rig.origin,
@@ -236,7 +236,7 @@ impl Pair {
                     stamp: None,
                     commands: vec![Sequenced { seq, command }],
                 };
-                let applied = origins.apply(self.rig.term, &batch);
+                let applied = scratch_model.apply(self.rig.term, &batch);
                 let expected = applied[0].outcome.result.clone();
                 assert_eq!(core.read_txn(&txn).map(meta_types::Response::Txn), expected, "{txn:?}");
             }
@@ -276,7 +276,7 @@ impl Pair {
         }
         assert_eq!(pinned.frozen.is_sound(), Some(true));
         let restored = Core::import(pinned.records.iter().cloned()).unwrap();
-        same(&restored, &pinned.model);
+        assert_matches_model(&restored, &pinned.model);
         assert_eq!(restored.state_hash(), pinned.frozen.state_hash());
         self.continue_with(restored);
     }
@@ -288,8 +288,8 @@ impl Pair {
     }
 }
 
-/// Everything that can be asked about the state as a whole.
-fn same(core: &Core, model: &Model) {
+/// Asserts that the whole observable state equals the model's.
+fn assert_matches_model(core: &Core, model: &Model) {
     let keys = &model.keys;
     let compacted = keys.compacted().unwrap_or(0);
     let everything = KeyRange::prefix(Bytes::new());
@@ -318,18 +318,18 @@ fn size(kv: &KeyValue) -> u64 {
     (kv.key.len() + kv.value.len()) as u64
 }
 
-/// What old versions, tombstones and events take, told from the model.
+/// Computes from the model how many bytes old versions, tombstones and events occupy.
 fn history_bytes(model: &Model) -> u64 {
     let compacted = model.keys.compacted().unwrap_or(0);
     let mut bytes = 0;
     for versions in model.keys.versions() {
         for (n, kv) in versions.iter().enumerate() {
             let readable = versions.get(n + 1).is_some_and(|next| next.mod_revision > compacted);
-            let remembered = kv.mod_revision >= compacted;
-            if kv.version == 0 && remembered || kv.version > 0 && readable {
+            let in_history = kv.mod_revision >= compacted;
+            if kv.version == 0 && in_history || kv.version > 0 && readable {
                 bytes += size(kv) + 160;
             }
-            bytes += if remembered { 96 } else { 0 };
+            bytes += if in_history { 96 } else { 0 };
         }
     }
     bytes
@@ -339,35 +339,35 @@ proptest! {
     #![proptest_config(ProptestConfig { cases: 250, max_shrink_iters: 4000, ..ProptestConfig::default() })]
 
     #[test]
-    fn the_core_does_what_the_model_does(steps in proptest::collection::vec(step(), 1..140)) {
-        let mut pair = Pair::new();
+    fn the_state_machine_matches_the_model(steps in proptest::collection::vec(step(), 1..140)) {
+        let mut harness = Harness::new();
         for step in steps {
-            pair.step(step);
-            prop_assert_eq!(pair.rig.core.state_hash(), pair.rig.core.recompute_hash());
+            harness.step(step);
+            prop_assert_eq!(harness.rig.core.state_hash(), harness.rig.core.recompute_hash());
         }
-        same(&pair.rig.core, &pair.model);
-        while !pair.rig.core.sweep(3) {}
-        same(&pair.rig.core, &pair.model);
-        prop_assert_eq!(pair.rig.core.history_bytes(), history_bytes(&pair.model));
+        assert_matches_model(&harness.rig.core, &harness.model);
+        while !harness.rig.core.sweep(3) {}
+        assert_matches_model(&harness.rig.core, &harness.model);
+        prop_assert_eq!(harness.rig.core.history_bytes(), history_bytes(&harness.model));
 
         // Incremental checkpoints leave no compacted version behind.
-        pair.step(Step::BeginIncrement);
-        pair.step(Step::FinishIncrement);
-        same(&pair.saved.load().unwrap(), &pair.model);
-        let retained = pair.rig.core.freeze().step(usize::MAX).iter().filter(|(key, _)| key[0] == 0x13).count();
-        prop_assert_eq!(pair.saved.versions(), retained);
+        harness.step(Step::BeginIncrement);
+        harness.step(Step::FinishIncrement);
+        assert_matches_model(&harness.saved.load().unwrap(), &harness.model);
+        let retained = harness.rig.core.freeze().step(usize::MAX).iter().filter(|(key, _)| key[0] == 0x13).count();
+        prop_assert_eq!(harness.saved.versions(), retained);
 
-        // Another replica that is fed the whole log is the same.
+        // A replica that applies the whole log reaches the same state.
         let mut other = Core::new();
-        replay(&mut other, &pair.rig.log);
-        prop_assert_eq!(other.state_hash(), pair.rig.core.state_hash());
-        prop_assert_eq!(other.applied(), pair.rig.core.applied());
+        replay(&mut other, &harness.rig.log);
+        prop_assert_eq!(other.state_hash(), harness.rig.core.state_hash());
+        prop_assert_eq!(other.applied(), harness.rig.core.applied());
 
-        // And so is one that starts from a checkpoint of the end.
+        // So does a replica that loads a checkpoint of the final state.
         let mut frozen = other.freeze();
         let records: Vec<Record> = std::iter::from_fn(|| Some(frozen.step(64)).filter(|out| !out.is_empty())).flatten().collect();
         let restored = Core::import(records.into_iter()).unwrap();
-        same(&restored, &pair.model);
+        assert_matches_model(&restored, &harness.model);
         while !other.sweep(1000) {}
         prop_assert_eq!(restored.history_bytes(), other.history_bytes());
     }

@@ -1,4 +1,4 @@
-//! Checkpoints: old bytes load for ever, bad ones are refused, and pins do not move.
+//! Tests checkpoints: old formats still load, corrupt ones are rejected, and later writes do not change a frozen state.
 
 use std::fs;
 use std::path::PathBuf;
@@ -21,11 +21,11 @@ fn delete(key: &'static str) -> Command {
     Command::DeleteRange(DeleteRangeRequest { range: KeyRange::one(key), prev_kv: false })
 }
 
-/// A bit of everything.
+/// Returns the state of the golden checkpoints: keys, history, a compaction, leases and two boots.
 pub fn sample() -> Rig {
     let mut rig = Rig::new();
     rig.skip();
-    rig.stamp(1_500);
+    rig.set_lease_time(1_500);
     let txn = Txn { success: vec![Op::put("t2", "x"), Op::put("t1", "y")], ..Txn::default() };
     for command in [
         Command::SetCluster { cluster_id: 42, name: "golden".into(), feature_level: 1 },
@@ -42,13 +42,13 @@ pub fn sample() -> Rig {
         Command::Compact(8),
         put(b"a", "3", 7),
     ] {
-        rig.ask(command).unwrap();
+        rig.run(command).unwrap();
     }
     rig.origin.boot = 101;
-    rig.ask(Command::RegisterOrigin).unwrap();
+    rig.run(Command::RegisterOrigin).unwrap();
     rig.low_water = rig.next_seq + 1;
     rig.next_seq += 3;
-    rig.ask(put(b"last", "one", 0)).unwrap();
+    rig.run(put(b"last", "one", 0)).unwrap();
     rig
 }
 
@@ -69,7 +69,7 @@ pub fn hex(bytes: &[u8]) -> String {
 }
 
 pub fn unhex(text: &str) -> Vec<u8> {
-    (0..text.len()).step_by(2).map(|at| u8::from_str_radix(&text[at..at + 2], 16).unwrap()).collect()
+    (0..text.len()).step_by(2).map(|i| u8::from_str_radix(&text[i..i + 2], 16).unwrap()).collect()
 }
 
 #[test]
@@ -96,36 +96,36 @@ fn version_1_is_written_byte_for_byte_and_loads() {
 }
 
 #[test]
-fn steps_are_bounded_and_sum_up_to_the_same_records() {
+fn the_export_step_size_does_not_change_the_records() {
     let rig = sample();
-    let whole = records(&rig.core, usize::MAX);
-    assert_eq!(records(&rig.core, 1), whole);
-    assert!(whole.is_sorted_by(|a, b| a.0 < b.0));
+    let complete = records(&rig.core, usize::MAX);
+    assert_eq!(records(&rig.core, 1), complete);
+    assert!(complete.is_sorted_by(|a, b| a.0 < b.0));
     let mut frozen = rig.core.freeze();
     assert_eq!(frozen.step(1).len(), 1);
 }
 
 #[test]
-fn what_is_cut_short_reordered_or_changed_is_refused() {
+fn missing_reordered_or_corrupt_records_are_rejected() {
     let rig = sample();
-    let whole = records(&rig.core, usize::MAX);
-    for missing in 0..whole.len() {
-        let mut some = whole.clone();
-        some.remove(missing);
-        assert!(Core::import(some.into_iter()).is_err(), "record {missing} is missing");
+    let complete = records(&rig.core, usize::MAX);
+    for missing in 0..complete.len() {
+        let mut incomplete = complete.clone();
+        incomplete.remove(missing);
+        assert!(Core::import(incomplete.into_iter()).is_err(), "record {missing} is missing");
     }
-    for at in 1..whole.len() - 1 {
-        let mut swapped = whole.clone();
-        swapped.swap(at, at + 1);
+    for position in 1..complete.len() - 1 {
+        let mut swapped = complete.clone();
+        swapped.swap(position, position + 1);
         assert_eq!(
             Core::import(swapped.into_iter()).err(),
             Some(ImportError::Broken("records out of order"))
         );
     }
-    for (at, record) in whole.iter().enumerate() {
+    for (position, record) in complete.iter().enumerate() {
         for bit in 0..record.1.len() * 8 {
-            let mut changed = whole.clone();
-            changed[at].1[bit / 8] ^= 1 << (bit % 8);
+            let mut changed = complete.clone();
+            changed[position].1[bit / 8] ^= 1 << (bit % 8);
             match Core::import(changed.into_iter()) {
                 Err(_) => {}
                 // The hash covers the current state; older versions are covered by their container's checksum.
@@ -136,18 +136,18 @@ fn what_is_cut_short_reordered_or_changed_is_refused() {
 }
 
 #[test]
-fn a_pin_stays_where_it_is() {
+fn later_writes_do_not_change_a_frozen_state() {
     let mut rig = sample();
     let expected = records(&rig.core, usize::MAX);
     let mut frozen = rig.core.freeze();
     let mut found = rig.core.export_step(&mut frozen, 100);
     for n in 0..200 {
         let key = Bytes::from(format!("later/{n}"));
-        rig.ask(Command::Put(PutRequest { key, ..PutRequest::default() })).unwrap();
-        rig.ask(Command::LeaseKeepAlive { ids: vec![7, -7] }).unwrap();
+        rig.run(Command::Put(PutRequest { key, ..PutRequest::default() })).unwrap();
+        rig.run(Command::LeaseKeepAlive { ids: vec![7, -7] }).unwrap();
     }
-    rig.ask(Command::LeaseRevoke { id: 7 }).unwrap();
-    rig.ask(Command::Compact(rig.core.revision())).unwrap();
+    rig.run(Command::LeaseRevoke { id: 7 }).unwrap();
+    rig.run(Command::Compact(rig.core.revision())).unwrap();
     rig.core.sweep(usize::MAX);
     loop {
         let step = rig.core.export_step(&mut frozen, 100);
@@ -161,50 +161,50 @@ fn a_pin_stays_where_it_is() {
 }
 
 #[test]
-fn a_restored_replica_still_knows_what_was_applied() {
+fn deduplication_survives_a_checkpoint() {
     let rig = sample();
     let core = Core::import(records(&rig.core, 50).into_iter()).unwrap();
     let mut restored = Rig { core, ..sample() };
     let mut batch = restored.batch(vec![put(b"new", "1", 0)], None);
     batch.commands.push(Sequenced { seq: restored.next_seq - 2, command: put(b"twice", "1", 0) });
     let applied = restored.apply(batch);
-    assert_eq!(applied.outcomes.len(), 1, "the second number was applied before the checkpoint");
+    assert_eq!(applied.outcomes.len(), 1, "the second sequence number was applied before the checkpoint");
     assert!(matches!(applied.outcomes[0].1.result, Ok(Response::Put(_))));
     assert_eq!(restored.core.range(&RangeRequest::get("twice")).unwrap().count, 0);
 }
 
-/// A store without alarms is written as before there were any, so that a binary that knows none can read it.
+/// A checkpoint without alarms has no alarm record, so that a release without alarms can read it.
 #[test]
 fn an_alarm_is_a_record_of_its_own() {
     let mut rig = sample();
     let before = records(&rig.core, usize::MAX);
     let alarm = Alarm { member: 0x0102, kind: AlarmKind::Corrupt };
-    rig.ask(Command::SetAlarm { alarm, raised: true }).unwrap();
+    rig.run(Command::SetAlarm { alarm, raised: true }).unwrap();
     let with_alarm = records(&rig.core, usize::MAX);
     let of_alarm: Vec<_> = with_alarm.iter().filter(|(key, _)| key[0] == 0x14).collect();
     assert_eq!(of_alarm, [&(vec![0x14, 0, 0, 0, 0, 0, 0, 1, 2, 2], vec![])]);
     assert_eq!(with_alarm.len(), before.len() + 1);
     let loaded = Core::import(with_alarm.into_iter()).unwrap();
     assert_eq!((loaded.alarms(), loaded.state_hash()), (rig.core.alarms(), rig.core.state_hash()));
-    rig.ask(Command::SetAlarm { alarm, raised: false }).unwrap();
+    rig.run(Command::SetAlarm { alarm, raised: false }).unwrap();
     assert_eq!(records(&rig.core, usize::MAX).len(), before.len());
 }
 
 #[test]
-fn replicas_hash_the_same_history_alike_whatever_they_have_swept() {
+fn the_hash_of_a_revision_does_not_depend_on_the_sweep() {
     let mut rig = sample();
     let revision = rig.core.revision();
-    let at = |core: &Core, revision| core.snapshot().hash_at(revision).unwrap();
-    let then = at(&rig.core, revision);
-    rig.ask(put(b"later", "1", 0)).unwrap();
-    assert_eq!(at(&rig.core, revision), then, "what came later does not count");
-    assert_ne!(at(&rig.core, 0), then);
+    let hash_at = |core: &Core, revision| core.snapshot().hash_at(revision).unwrap();
+    let original_hash = hash_at(&rig.core, revision);
+    rig.run(put(b"later", "1", 0)).unwrap();
+    assert_eq!(hash_at(&rig.core, revision), original_hash, "later writes do not change the hash");
+    assert_ne!(hash_at(&rig.core, 0), original_hash);
     let other = Core::import(records(&rig.core, usize::MAX).into_iter()).unwrap();
-    assert_eq!(at(&other, revision), then);
-    rig.ask(Command::Compact(revision)).unwrap();
-    let unswept = at(&rig.core, revision);
+    assert_eq!(hash_at(&other, revision), original_hash);
+    rig.run(Command::Compact(revision)).unwrap();
+    let unswept = hash_at(&rig.core, revision);
     rig.core.sweep(usize::MAX);
-    assert_eq!(at(&rig.core, revision), unswept);
+    assert_eq!(hash_at(&rig.core, revision), unswept);
     assert!(rig.core.snapshot().hash_at(revision - 1).is_err());
     assert!(rig.core.snapshot().hash_at(revision + 2).is_err());
 }
@@ -213,11 +213,11 @@ fn replicas_hash_the_same_history_alike_whatever_they_have_swept() {
 fn hash_kv_includes_the_history_only_while_older_members_may_exist() {
     let mut rig = sample();
     for value in ["1", "2"] {
-        rig.ask(put(b"overwritten", value, 0)).unwrap();
+        rig.run(put(b"overwritten", value, 0)).unwrap();
     }
     let revision = rig.core.revision();
     let before = rig.core.snapshot();
-    rig.ask(Command::Compact(revision)).unwrap();
+    rig.run(Command::Compact(revision)).unwrap();
     let after = rig.core.snapshot();
     assert_eq!(before.hash_kv(revision, 5).unwrap(), after.hash_kv(revision, 5).unwrap());
     assert_ne!(before.hash_kv(revision, 4), after.hash_kv(revision, 4));
@@ -225,18 +225,18 @@ fn hash_kv_includes_the_history_only_while_older_members_may_exist() {
 }
 
 #[test]
-fn a_restored_state_goes_on_far_above_and_keeps_leases() {
+fn a_restore_bumps_the_revision_and_keeps_leases() {
     let rig = sample();
     let cluster = ClusterInfo { cluster_id: 43, name: "again".into(), feature_level: 2 };
-    let at = EntryPosition { index: 1, term: 1 };
+    let start = EntryPosition { index: 1, term: 1 };
     let (before, lease) = (rig.core.range(&RangeRequest::prefix("")).unwrap(), rig.core.lease(7));
     let old = rig.core.revision();
-    let restored = Core::import(records(&rig.core, 99).into_iter()).unwrap().restored(cluster, at, 1_000);
+    let restored = Core::import(records(&rig.core, 99).into_iter()).unwrap().restored(cluster, start, 1_000);
     assert_eq!(restored.state_hash(), restored.recompute_hash());
-    // Its first checkpoint reads back, and it goes on.
+    // The restored state's first checkpoint loads, and accepts writes.
     let core = Core::import(records(&restored, 99).into_iter()).unwrap();
     assert_eq!(core.state_hash(), restored.state_hash());
-    let mut rig = Rig { core, next_seq: 1, low_water: 1, log: vec![(at, None)], ..rig };
+    let mut rig = Rig { core, next_seq: 1, low_water: 1, log: vec![(start, None)], ..rig };
     assert_eq!(rig.core.range(&RangeRequest::prefix("")).unwrap(), before);
     assert_eq!(
         (rig.core.revision(), rig.core.compact_revision(), rig.core.lease(7)),
@@ -244,16 +244,16 @@ fn a_restored_state_goes_on_far_above_and_keeps_leases() {
     );
     assert_eq!(rig.core.history(old, 9).err(), Some(Rejection::Compacted { compact_revision: old + 1_000 }));
     assert_eq!(rig.core.history(old + 1_000, 9), Ok(vec![]));
-    rig.ask(Command::RegisterOrigin).unwrap();
+    rig.run(Command::RegisterOrigin).unwrap();
     assert_eq!(rig.outcome(put(b"a", "new", 0)).revision, old + 1_001);
     assert_eq!(rig.core.history(old + 1_000, 9).unwrap().len(), 1);
-    rig.ask(Command::Compact(old + 1_001)).unwrap();
+    rig.run(Command::Compact(old + 1_001)).unwrap();
     rig.core.sweep(usize::MAX);
     assert_eq!(rig.core.state_hash(), rig.core.recompute_hash());
 }
 
 #[test]
-fn an_empty_store_survives_too() {
+fn an_empty_store_survives_a_checkpoint() {
     let core = Core::import(records(&Core::new(), 1).into_iter()).unwrap();
     assert_eq!((core.revision(), core.applied(), core.cluster()), (1, None, None));
     assert_eq!(core.state_hash(), Core::new().state_hash());
@@ -264,10 +264,10 @@ fn an_empty_store_survives_too() {
 }
 
 #[test]
-fn a_checkpoint_in_the_middle_of_a_sweep_is_that_of_its_end() {
+fn a_checkpoint_during_a_sweep_equals_one_after_it() {
     let mut rig = Rig::new();
     for batch in 0..40 {
-        // One busy key first, whose events use up the step of an entry; then 1,000 keys put twice.
+        // First write one key many times, so that its events use up one entry's sweep budget. Then put 1,000 keys twice.
         let key = |n| {
             if batch < 20 { "busy".into() } else { Bytes::from(format!("k{}", (batch * 100 + n) % 1_000)) }
         };
@@ -275,26 +275,26 @@ fn a_checkpoint_in_the_middle_of_a_sweep_is_that_of_its_end() {
         let batch = rig.batch(puts.collect(), None);
         rig.apply(batch);
     }
-    rig.ask(Command::Compact(4_000)).unwrap();
+    rig.run(Command::Compact(4_000)).unwrap();
     assert!(!rig.core.sweep(0), "one entry does not sweep 4,000 events");
     let (before, bytes) = (records(&rig.core, 1_000), rig.core.history_bytes());
-    assert_eq!(rig.core.compaction_for(0), None, "one at a time");
+    assert_eq!(rig.core.compaction_for(0), None, "no compaction starts during a sweep");
     assert!(rig.core.sweep(usize::MAX));
     assert_eq!(records(&rig.core, 1_000), before);
     assert!(rig.core.history_bytes() < bytes / 100);
 }
 
 #[test]
-fn a_compaction_for_a_size_reaches_it_and_keeps_what_it_can() {
+fn a_compaction_to_a_size_removes_no_more_than_needed() {
     let mut rig = Rig::new();
     for n in 0..200u8 {
         let request = PutRequest { key: "k".into(), value: vec![n; 500].into(), ..PutRequest::default() };
-        rig.ask(Command::Put(request)).unwrap();
+        rig.run(Command::Put(request)).unwrap();
     }
     let bytes = rig.core.history_bytes();
     assert_eq!(rig.core.compaction_for(bytes), None);
     let revision = rig.core.compaction_for(bytes / 2).unwrap();
-    rig.ask(Command::Compact(revision)).unwrap();
+    rig.run(Command::Compact(revision)).unwrap();
     assert!(rig.core.sweep(usize::MAX));
     let left = rig.core.history_bytes();
     assert!(left <= bytes / 2 && left > bytes / 2 - 2_000, "{left} of {bytes}");

@@ -1,4 +1,4 @@
-//! Answers recorded from a real etcd, and faults that users of such systems reported.
+//! Checks the state machine against responses recorded from etcd, and against bugs that users of similar systems reported.
 
 use bytes::Bytes;
 use meta_core::Core;
@@ -30,15 +30,15 @@ fn from_key(key: &'static str) -> KeyRange {
     KeyRange::between(key, "\0")
 }
 
-fn just(success: Vec<Op>) -> Txn {
+fn txn_of(success: Vec<Op>) -> Txn {
     Txn { success, ..Txn::default() }
 }
 
-/// A store with these commands done, each of which must succeed.
+/// Returns a store that has applied these commands. Each must succeed.
 fn store(commands: impl IntoIterator<Item = Command>) -> Rig {
     let mut rig = Rig::new();
     for command in commands {
-        rig.ask(command).unwrap();
+        rig.run(command).unwrap();
     }
     rig
 }
@@ -52,7 +52,7 @@ fn compacted(compact_revision: i64) -> Rejection {
 }
 
 #[test]
-fn an_empty_store_answers_at_one_and_the_first_write_is_two() {
+fn an_empty_store_is_at_revision_1_and_the_first_write_at_2() {
     let mut rig = Rig::new();
     assert_eq!(rig.core.revision(), 1);
     assert_eq!(rig.outcome(put("a", "")).revision, 2);
@@ -62,9 +62,9 @@ fn an_empty_store_answers_at_one_and_the_first_write_is_two() {
 }
 
 #[test]
-fn an_empty_key_is_refused_everywhere() {
+fn an_empty_key_is_rejected_everywhere() {
     let mut rig = Rig::new();
-    let txn = |op: Op| Command::Txn(just(vec![op]));
+    let txn = |op: Op| Command::Txn(txn_of(vec![op]));
     let empty = RangeRequest::get("");
     for command in [
         put("", "v"),
@@ -75,44 +75,44 @@ fn an_empty_key_is_refused_everywhere() {
         Command::Txn(Txn { compare: vec![Compare::absent("")], ..Txn::default() }),
     ] {
         assert_eq!(validate(&command), Err(Rejection::EmptyKey));
-        assert_eq!(rig.ask(command), Err(Rejection::EmptyKey));
+        assert_eq!(rig.run(command), Err(Rejection::EmptyKey));
     }
     assert_eq!(rig.core.range(&empty), Err(Rejection::EmptyKey));
     assert_eq!(rig.core.revision(), 1);
 }
 
 #[test]
-fn revisions_ahead_and_behind_are_refused() {
+fn future_and_compacted_revisions_are_rejected() {
     let mut rig = store([put("a", "1"), put("a", "2"), put("a", "3"), Command::Compact(3)]);
     let at = |revision| RangeRequest { revision, ..RangeRequest::get("a") };
     assert_eq!(rig.core.range(&at(1_000_000_000)), Err(Rejection::FutureRevision));
     assert_eq!(rig.core.range(&at(2)), Err(compacted(3)));
     assert_eq!(rig.core.range(&at(3)).unwrap().kvs[0].value, "2");
     assert_eq!(rig.core.range(&at(-5)).unwrap().kvs[0].value, "3");
-    assert_eq!(rig.ask(Command::Compact(1_000_000_000)), Err(Rejection::FutureRevision));
+    assert_eq!(rig.run(Command::Compact(1_000_000_000)), Err(Rejection::FutureRevision));
     for revision in [3, 2, 0, -1] {
-        assert_eq!(rig.ask(Command::Compact(revision)), Err(compacted(3)));
+        assert_eq!(rig.run(Command::Compact(revision)), Err(compacted(3)));
     }
     assert_eq!(rig.core.history(2, 10), Err(compacted(3)));
 }
 
-/// Outside of a transaction a revision below 0 is the newest.
+/// Outside a transaction, a negative revision reads the newest state.
 #[test]
 fn a_revision_below_zero_is_compacted_in_a_transaction() {
     let mut rig = store([put("a", "1")]);
-    let read = |revision| just(vec![Op::Range(RangeRequest { revision, ..RangeRequest::get("a") })]);
+    let read = |revision| txn_of(vec![Op::Range(RangeRequest { revision, ..RangeRequest::get("a") })]);
     let write =
         |revision| Txn { success: [read(revision).success, vec![Op::put("b", "1")]].concat(), ..read(0) };
     assert!(
         rig.core.read_txn(&read(-1)).is_ok(),
-        "nothing is compacted before the first compaction but what is below -1"
+        "before the first compaction, only revisions below -1 count as compacted"
     );
     for txn in [read(-2), write(-2)] {
-        assert_eq!(rig.ask(Command::Txn(txn)), Err(compacted(0)));
+        assert_eq!(rig.run(Command::Txn(txn)), Err(compacted(0)));
     }
-    rig.ask(Command::Compact(2)).unwrap();
+    rig.run(Command::Compact(2)).unwrap();
     assert_eq!(rig.core.read_txn(&read(-1)), Err(compacted(2)));
-    assert_eq!(rig.ask(Command::Txn(write(-1))), Err(compacted(2)));
+    assert_eq!(rig.run(Command::Txn(write(-1))), Err(compacted(2)));
 }
 
 #[test]
@@ -122,44 +122,44 @@ fn ignore_value_and_ignore_lease_need_the_key_and_nothing_else() {
         PutRequest { key: "a".into(), value: "w".into(), ignore_lease: true, ..PutRequest::default() };
     let mut rig = Rig::new();
     for request in [&ignore_value, &ignore_lease] {
-        assert_eq!(rig.ask(Command::Put(request.clone())), Err(Rejection::KeyNotFound));
-        let txn = just(vec![Op::put("b", "1"), Op::Put(request.clone())]);
-        assert_eq!(rig.ask(Command::Txn(txn)), Err(Rejection::KeyNotFound));
+        assert_eq!(rig.run(Command::Put(request.clone())), Err(Rejection::KeyNotFound));
+        let txn = txn_of(vec![Op::put("b", "1"), Op::Put(request.clone())]);
+        assert_eq!(rig.run(Command::Txn(txn)), Err(Rejection::KeyNotFound));
     }
-    // Without key and without lease: the lease is looked for first.
+    // If both the key and the lease are missing, the lease is checked first.
     let neither = PutRequest { lease: 5, ..ignore_value.clone() };
-    assert_eq!(rig.ask(Command::Put(neither.clone())), Err(Rejection::LeaseNotFound));
-    assert_eq!(rig.ask(Command::Txn(just(vec![Op::Put(neither)]))), Err(Rejection::LeaseNotFound));
-    assert_eq!(rig.core.revision(), 1, "a refused transaction leaves nothing");
+    assert_eq!(rig.run(Command::Put(neither.clone())), Err(Rejection::LeaseNotFound));
+    assert_eq!(rig.run(Command::Txn(txn_of(vec![Op::Put(neither)]))), Err(Rejection::LeaseNotFound));
+    assert_eq!(rig.core.revision(), 1, "a rejected transaction writes nothing");
     let with_value = PutRequest { value: "x".into(), ..ignore_value.clone() };
     assert_eq!(validate(&Command::Put(with_value.clone())), Err(Rejection::ValueProvided));
-    assert_eq!(rig.ask(Command::Put(with_value)), Err(Rejection::ValueProvided));
+    assert_eq!(rig.run(Command::Put(with_value)), Err(Rejection::ValueProvided));
     let with_lease = PutRequest { lease: 5, ..ignore_lease.clone() };
-    assert_eq!(rig.ask(Command::Put(with_lease)), Err(Rejection::LeaseProvided));
+    assert_eq!(rig.run(Command::Put(with_lease)), Err(Rejection::LeaseProvided));
 
-    rig.ask(put("a", "v")).unwrap();
-    rig.ask(Command::Put(ignore_value)).unwrap();
+    rig.run(put("a", "v")).unwrap();
+    rig.run(Command::Put(ignore_value)).unwrap();
     assert_eq!(rig.core.range(&RangeRequest::get("a")).unwrap().kvs[0].value, "v");
     assert_eq!(rig.core.range(&RangeRequest::get("a")).unwrap().kvs[0].version, 2);
 }
 
 #[test]
-fn sizes_are_refused_before_the_log() {
+fn validation_rejects_oversized_requests() {
     let ops = vec![Op::get("a"); MAX_TXN_OPS + 1];
     let compare = vec![Compare::absent("a"); MAX_TXN_OPS + 1];
     for txn in
-        [just(ops.clone()), Txn { failure: ops[1..].to_vec(), compare: compare.clone(), ..Txn::default() }]
+        [txn_of(ops.clone()), Txn { failure: ops[1..].to_vec(), compare: compare.clone(), ..Txn::default() }]
     {
         assert_eq!(validate(&Command::Txn(txn.clone())), Err(Rejection::TooManyOps));
         assert_eq!(Core::new().read_txn(&txn), Err(Rejection::TooManyOps));
     }
-    assert_eq!(validate(&Command::Txn(just(ops[1..].to_vec()))), Ok(()));
+    assert_eq!(validate(&Command::Txn(txn_of(ops[1..].to_vec()))), Ok(()));
     let value = Bytes::from(vec![7; MAX_REQUEST_BYTES]);
     let large = PutRequest { key: "k".into(), value: value.clone(), ..PutRequest::default() };
     assert_eq!(validate(&Command::Put(large)), Err(Rejection::RequestTooLarge));
     let half = Op::put("k", value.slice(..MAX_REQUEST_BYTES / 2));
     let other = Op::put("l", value.slice(..MAX_REQUEST_BYTES / 2));
-    assert_eq!(validate(&Command::Txn(just(vec![half, other]))), Err(Rejection::RequestTooLarge));
+    assert_eq!(validate(&Command::Txn(txn_of(vec![half, other]))), Err(Rejection::RequestTooLarge));
 }
 
 #[test]
@@ -174,29 +174,29 @@ fn a_key_is_written_once_in_a_transaction() {
         vec![delete_op(from_key("a")), Op::put("a", "2")],
         vec![delete_op(KeyRange::one("a")), Op::put("a", "2")],
         vec![delete_op(KeyRange::prefix("")), Op::put("z", "2")],
-        // Nor does it hide in a nested transaction.
-        vec![Op::Txn(just(vec![delete_op(from_key("cfg/"))])), Op::put("cfg/a", "2")],
-        vec![Op::put("cfg/a", "2"), Op::Txn(just(vec![delete_op(from_key("cfg/"))]))],
+        // An overlap with a nested transaction is also detected.
+        vec![Op::Txn(txn_of(vec![delete_op(from_key("cfg/"))])), Op::put("cfg/a", "2")],
+        vec![Op::put("cfg/a", "2"), Op::Txn(txn_of(vec![delete_op(from_key("cfg/"))]))],
     ] {
         let other = Txn { failure: branch.clone(), ..Txn::default() };
-        for txn in [just(branch), other] {
+        for txn in [txn_of(branch), other] {
             assert_eq!(validate(&Command::Txn(txn.clone())), Err(Rejection::DuplicateKey), "{txn:?}");
-            assert_eq!(rig.ask(Command::Txn(txn)), Err(Rejection::DuplicateKey));
+            assert_eq!(rig.run(Command::Txn(txn)), Err(Rejection::DuplicateKey));
         }
     }
     assert_eq!(rig.core.revision(), 3);
     // "\0\1" is an end like any other, here an empty range.
-    let empty = just(vec![delete_op(KeyRange::between("a", "\0\x01")), Op::put("b", "2")]);
-    assert!(rig.ask(Command::Txn(empty)).is_ok());
+    let empty = txn_of(vec![delete_op(KeyRange::between("a", "\0\x01")), Op::put("b", "2")]);
+    assert!(rig.run(Command::Txn(empty)).is_ok());
     // The same key in both branches is fine.
     let both = Txn { compare: vec![], success: vec![Op::put("k", "1")], failure: vec![Op::put("k", "2")] };
-    assert!(rig.ask(Command::Txn(both)).is_ok());
+    assert!(rig.run(Command::Txn(both)).is_ok());
 }
 
 #[test]
 fn the_same_key_deleted_twice_is_accepted_and_counts_once() {
     let mut rig = store([put("a", "1")]);
-    let reply = rig.ask(Command::Txn(just(vec![Op::delete("a"), Op::delete("a")]))).unwrap();
+    let reply = rig.run(Command::Txn(txn_of(vec![Op::delete("a"), Op::delete("a")]))).unwrap();
     let Response::Txn(TxnReply { replies, .. }) = reply else { panic!("{reply:?}") };
     let deleted = replies.iter().map(|reply| match reply {
         OpReply::DeleteRange(reply) => reply.deleted,
@@ -206,12 +206,12 @@ fn the_same_key_deleted_twice_is_accepted_and_counts_once() {
 }
 
 #[test]
-fn what_changes_nothing_takes_no_revision() {
+fn a_command_that_changes_no_key_keeps_the_revision() {
     let mut rig = store([put("a", "1"), Command::LeaseGrant { id: 5, ttl: 10 }]);
     let failing =
         Txn { compare: vec![Compare::absent("a")], success: vec![Op::put("b", "")], failure: vec![] };
     for command in [
-        Command::Txn(just(vec![Op::get("a")])),
+        Command::Txn(txn_of(vec![Op::get("a")])),
         Command::Txn(failing),
         delete(KeyRange::one("nothing")),
         delete(KeyRange::between("x", "b")),
@@ -269,7 +269,7 @@ fn later_operations_see_earlier_writes_under_one_revision() {
     let mut rig = store([put("a", "1"), put("b", "1")]);
     let old = Op::Range(RangeRequest { revision: 3, ..RangeRequest::prefix("") });
     let branch = vec![Op::put("c", "1"), Op::delete("a"), Op::Range(RangeRequest::prefix("")), old];
-    let outcome = rig.outcome(Command::Txn(just(branch)));
+    let outcome = rig.outcome(Command::Txn(txn_of(branch)));
     assert_eq!(outcome.revision, 4);
     let Ok(Response::Txn(reply)) = outcome.result else { panic!("{outcome:?}") };
     let [_, _, OpReply::Range(now), OpReply::Range(before)] = &reply.replies[..] else { panic!("{reply:?}") };
@@ -282,7 +282,7 @@ fn later_operations_see_earlier_writes_under_one_revision() {
 }
 
 #[test]
-fn a_read_refuses_a_transaction_that_could_write() {
+fn a_read_rejects_a_transaction_that_could_write() {
     let txn = Txn { failure: vec![Op::put("a", "1")], ..Txn::default() };
     assert_eq!(Core::new().read_txn(&txn), Err(Rejection::NotReadOnly));
 }
@@ -290,14 +290,14 @@ fn a_read_refuses_a_transaction_that_could_write() {
 #[test]
 fn a1_a_watch_at_the_compact_revision_gets_its_delete() {
     let mut rig = store([put("k1", "v2"), put("k1", "v3"), put("k1", "v4")]);
-    rig.ask(delete(KeyRange::one("k1"))).unwrap();
-    rig.ask(put("k1", "v6")).unwrap();
-    rig.ask(Command::Compact(5)).unwrap();
+    rig.run(delete(KeyRange::one("k1"))).unwrap();
+    rig.run(put("k1", "v6")).unwrap();
+    rig.run(Command::Compact(5)).unwrap();
     for restarted in [false, true] {
         let history = rig.core.history(5, 10).unwrap();
         let seen: Vec<_> = history.iter().map(|h| (h.revision, h.events[0].kind)).collect();
         assert_eq!(seen, [(5, EventKind::Delete), (6, EventKind::Put)], "restarted: {restarted}");
-        assert_eq!(history[0].events[0].prev, None, "what was before it is compacted");
+        assert_eq!(history[0].events[0].prev, None, "the previous version is compacted");
         assert!(rig.core.sweep(1000));
         let records = rig.core.freeze().step(usize::MAX);
         rig.core = Core::import(records.into_iter()).unwrap();
@@ -307,8 +307,8 @@ fn a1_a_watch_at_the_compact_revision_gets_its_delete() {
 #[test]
 fn a3_the_revision_never_goes_down() {
     let mut rig = store([put("foo", "bar")]);
-    rig.ask(delete(KeyRange::one("foo"))).unwrap();
-    rig.ask(Command::Compact(3)).unwrap();
+    rig.run(delete(KeyRange::one("foo"))).unwrap();
+    rig.run(Command::Compact(3)).unwrap();
     rig.core.sweep(1000);
     let records = rig.core.freeze().step(usize::MAX);
     rig.core = Core::import(records.into_iter()).unwrap();
@@ -318,15 +318,15 @@ fn a3_the_revision_never_goes_down() {
 }
 
 #[test]
-fn a6_a_range_at_a_compacted_revision_refuses_the_whole_transaction() {
+fn a_range_at_a_compacted_revision_fails_the_whole_transaction() {
     let mut rig = store((0..10).map(|_| put("k", "v")));
-    rig.ask(Command::Compact(8)).unwrap();
+    rig.run(Command::Compact(8)).unwrap();
     let old = Op::Range(RangeRequest { revision: 3, ..RangeRequest::get("k") });
-    let outcome = rig.outcome(Command::Txn(just(vec![Op::put("q", "1"), old])));
+    let outcome = rig.outcome(Command::Txn(txn_of(vec![Op::put("q", "1"), old])));
     assert_eq!(outcome.result, Err(compacted(8)));
     assert_eq!((outcome.revision, rig.core.range(&RangeRequest::get("q")).unwrap().count), (11, 0));
     let ahead = Op::Range(RangeRequest { revision: 12, ..RangeRequest::get("k") });
-    let outcome = rig.outcome(Command::Txn(just(vec![Op::put("q", "1"), ahead])));
+    let outcome = rig.outcome(Command::Txn(txn_of(vec![Op::put("q", "1"), ahead])));
     assert_eq!(outcome.result, Err(Rejection::FutureRevision));
 }
 
@@ -363,8 +363,8 @@ fn sorting_comes_before_the_limit() {
     assert_eq!(sorted(SortTarget::Create, Descend, false), pair("c", "x"));
     assert_eq!(sorted(SortTarget::Mod, Descend, false), pair("a", "zz"));
     assert_eq!(sorted(SortTarget::Version, Descend, false), pair("a", "zz"));
-    assert_eq!(sorted(SortTarget::Value, Ascend, true), pair("c", ""), "sorted by the value it leaves out");
-    // etcd's exception: no order given, so only `limit` + 1 keys are looked at.
+    assert_eq!(sorted(SortTarget::Value, Ascend, true), pair("c", ""), "keys_only still sorts by value");
+    // As in etcd, only the first `limit` + 1 keys are sorted if no order is given.
     assert_eq!(sorted(SortTarget::Value, None, false), pair("b", "y"));
 }
 
@@ -372,11 +372,15 @@ fn sorting_comes_before_the_limit() {
 fn keys_only_keeps_revisions_and_lease() {
     let mut rig = store([Command::LeaseGrant { id: 7, ttl: 60 }]);
     let request = PutRequest { key: "k".into(), value: "v".into(), lease: 7, ..PutRequest::default() };
-    rig.ask(Command::Put(request)).unwrap();
+    rig.run(Command::Put(request)).unwrap();
     let reply = rig.core.range(&RangeRequest { keys_only: true, ..RangeRequest::get("k") }).unwrap();
     let kv = &reply.kvs[0];
     assert_eq!((kv.lease, kv.version, kv.mod_revision, kv.value.len()), (7, 1, 2, 0));
-    assert_eq!(rig.core.range(&RangeRequest::get("k")).unwrap().kvs[0].value, "v", "the stored one keeps it");
+    assert_eq!(
+        rig.core.range(&RangeRequest::get("k")).unwrap().kvs[0].value,
+        "v",
+        "the value is still stored"
+    );
 }
 
 #[test]
@@ -385,34 +389,34 @@ fn a_key_put_again_after_its_delete_is_a_new_one() {
     let kv = rig.core.range(&RangeRequest::get("k")).unwrap().kvs[0].clone();
     assert_eq!((kv.create_revision, kv.version), (5, 1));
     let prev = PutRequest { key: "k".into(), prev_kv: true, ..PutRequest::default() };
-    let Ok(Response::Put(reply)) = rig.ask(Command::Put(prev)) else { panic!() };
+    let Ok(Response::Put(reply)) = rig.run(Command::Put(prev)) else { panic!() };
     assert_eq!(reply.prev_kv, Some(kv));
 }
 
 #[test]
-fn lease_answers_are_etcds() {
+fn lease_responses_match_etcd() {
     let mut rig = Rig::new();
     let grant = |id, ttl| Command::LeaseGrant { id, ttl };
-    assert_eq!(rig.ask(grant(1, 0)), Ok(Response::LeaseGrant { id: 1, ttl: 2 }));
-    assert_eq!(rig.ask(grant(2, -5)), Ok(Response::LeaseGrant { id: 2, ttl: 2 }));
-    assert_eq!(rig.ask(grant(-3, 10)), Ok(Response::LeaseGrant { id: -3, ttl: 10 }));
-    assert_eq!(rig.ask(grant(4, MAX_LEASE_TTL_S + 1)), Err(Rejection::LeaseTtlTooLarge));
-    assert_eq!(rig.ask(grant(4, MAX_LEASE_TTL_S)), Ok(Response::LeaseGrant { id: 4, ttl: MAX_LEASE_TTL_S }));
-    assert_eq!(rig.ask(grant(1, 10)), Err(Rejection::LeaseExists));
-    assert_eq!(rig.ask(Command::LeaseRevoke { id: 99 }), Err(Rejection::LeaseNotFound));
+    assert_eq!(rig.run(grant(1, 0)), Ok(Response::LeaseGrant { id: 1, ttl: 2 }));
+    assert_eq!(rig.run(grant(2, -5)), Ok(Response::LeaseGrant { id: 2, ttl: 2 }));
+    assert_eq!(rig.run(grant(-3, 10)), Ok(Response::LeaseGrant { id: -3, ttl: 10 }));
+    assert_eq!(rig.run(grant(4, MAX_LEASE_TTL_S + 1)), Err(Rejection::LeaseTtlTooLarge));
+    assert_eq!(rig.run(grant(4, MAX_LEASE_TTL_S)), Ok(Response::LeaseGrant { id: 4, ttl: MAX_LEASE_TTL_S }));
+    assert_eq!(rig.run(grant(1, 10)), Err(Rejection::LeaseExists));
+    assert_eq!(rig.run(Command::LeaseRevoke { id: 99 }), Err(Rejection::LeaseNotFound));
     let request = PutRequest { key: "k".into(), lease: 99, ..PutRequest::default() };
-    assert_eq!(rig.ask(Command::Put(request)), Err(Rejection::LeaseNotFound));
+    assert_eq!(rig.run(Command::Put(request)), Err(Rejection::LeaseNotFound));
     let ttls = vec![0, 10];
-    assert_eq!(rig.ask(Command::LeaseKeepAlive { ids: vec![99, -3] }), Ok(Response::LeaseKeepAlive { ttls }));
+    assert_eq!(rig.run(Command::LeaseKeepAlive { ids: vec![99, -3] }), Ok(Response::LeaseKeepAlive { ttls }));
     assert_eq!(rig.core.lease(99), None);
 }
 
-/// Kubernetes lists page by page at the revision of the first, and each page counts all that follows.
+/// Kubernetes reads every page of a list at the first page's revision, and each response counts all remaining keys.
 #[test]
-fn a_limit_makes_a_read_short_only_where_it_ends_the_walk() {
+fn a_limit_reduces_the_keys_visited_only_if_the_scan_can_stop_early() {
     let mut rig = Rig::new();
     for key in ["a", "b", "c", "d", "e"] {
-        rig.ask(put(key, "")).unwrap();
+        rig.run(put(key, "")).unwrap();
     }
     let now = rig.core.snapshot();
     let page = || RangeRequest { range: from_key("a"), limit: 1, ..RangeRequest::default() };

@@ -97,13 +97,13 @@ fn version_2_is_written_byte_for_byte_and_loads() {
     let versions = versions.into_iter().map(|(_, bytes)| Version::decode(&unhex(bytes)).unwrap()).collect();
     let loaded = Core::import_incremental(&records, versions, Some(Arc::new(saved.values))).unwrap();
     assert_eq!(loaded.state_hash(), sample().core.state_hash());
-    assert!(Core::import(records.into_iter()).is_err(), "it must not pass for a store without keys");
+    assert!(Core::import(records.into_iter()).is_err(), "it must not load as an empty store");
 }
 
 #[test]
 fn an_unreadable_value_is_an_error_and_never_empty() {
     let mut rig = Rig::new();
-    rig.ask(Command::Put(PutRequest { key: "k".into(), value: "v".into(), ..PutRequest::default() }))
+    rig.run(Command::Put(PutRequest { key: "k".into(), value: "v".into(), ..PutRequest::default() }))
         .unwrap();
     save(&mut rig.core);
     rig.core.mark_saved(Some(Arc::new(Values::default())));
@@ -131,7 +131,7 @@ fn an_unreadable_value_is_an_error_and_never_empty() {
 pub fn restored_by_an_earlier_release(keys: &[&'static str]) -> Core {
     let mut rig = Rig::new();
     let success = keys.iter().map(|key| Op::put(*key, *key)).collect();
-    rig.ask(Command::Txn(Txn { success, ..Txn::default() })).unwrap();
+    rig.run(Command::Txn(Txn { success, ..Txn::default() })).unwrap();
     let cluster = meta_core::ClusterInfo { cluster_id: 1, name: "c".into(), feature_level: 4 };
     let at = rig.next_position();
     let mut records = rig.core.restored(cluster, at, 10).freeze().step(usize::MAX);

@@ -1,4 +1,4 @@
-//! The state machine from outside: against a naive model, against etcd's recorded answers, and its checkpoints.
+//! Tests the state machine through its public API: against the reference model, etcd's recorded responses and golden checkpoints.
 
 mod against_model;
 mod auth;

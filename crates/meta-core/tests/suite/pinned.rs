@@ -54,7 +54,7 @@ fn restored_versions_of_one_revision_get_distinct_indexes() {
 fn leases_are_in_unsigned_order() {
     let mut rig = Rig::new();
     for id in [-1, i64::MAX, 7, i64::MIN] {
-        rig.ask(Command::LeaseGrant { id, ttl: 60 }).unwrap();
+        rig.run(Command::LeaseGrant { id, ttl: 60 }).unwrap();
     }
     assert_eq!(rig.core.pin().leases().collect::<Vec<_>>(), [7, i64::MAX, i64::MIN, -1].map(|id| (id, 60)));
 }

@@ -1,9 +1,9 @@
-//! Drives the state machine: numbers commands and entries as a proposer and a log would.
+//! Drives the state machine without Raft. It assigns sequence numbers as a proposer does, and indexes as the log does.
 
 use meta_core::{Applied, Core, EntryPosition};
 use meta_types::{Batch, Command, LeaseStamp, Origin, Outcome, Rejection, Response, Sequenced};
 
-/// A core with a log before it.
+/// A state machine, the log that it has applied, and the proposer's state.
 pub struct Rig {
     pub core: Core,
     pub log: Vec<(EntryPosition, Option<Batch>)>,
@@ -18,11 +18,11 @@ impl Rig {
     pub fn new() -> Self {
         let origin = Origin { member: 1, boot: 100 };
         let mut rig = Self { core: Core::new(), log: Vec::new(), origin, next_seq: 1, low_water: 1, term: 1 };
-        assert_eq!(rig.ask(Command::RegisterOrigin), Ok(Response::Done));
+        assert_eq!(rig.run(Command::RegisterOrigin), Ok(Response::Done));
         rig
     }
 
-    /// A batch of fresh commands under the next numbers.
+    /// Builds a batch of new commands with the next sequence numbers.
     pub fn batch(&mut self, commands: Vec<Command>, lease_time_ms: Option<u64>) -> Batch {
         let first = self.next_seq;
         self.next_seq += commands.len() as u64;
@@ -35,7 +35,6 @@ impl Rig {
         EntryPosition { index: self.log.len() as u64 + 1, term: self.term }
     }
 
-    /// Appends and applies a batch.
     pub fn apply(&mut self, batch: Batch) -> Applied {
         let at = self.next_position();
         let applied = self.core.apply(at, batch.clone());
@@ -50,7 +49,7 @@ impl Rig {
         self.log.push((at, None));
     }
 
-    /// Applies one command and gives its outcome.
+    /// Applies one command, and returns its result with the store's revision.
     pub fn outcome(&mut self, command: Command) -> Outcome {
         let batch = self.batch(vec![command], None);
         let mut applied = self.apply(batch);
@@ -58,19 +57,19 @@ impl Rig {
         applied.outcomes.remove(0).1
     }
 
-    /// Applies one command and gives its answer.
-    pub fn ask(&mut self, command: Command) -> Result<Response, Rejection> {
+    /// Applies one command, and returns its response or rejection.
+    pub fn run(&mut self, command: Command) -> Result<Response, Rejection> {
         self.outcome(command).result
     }
 
-    /// Lets lease time be `ms`.
-    pub fn stamp(&mut self, ms: u64) {
+    /// Applies an entry that is stamped with lease time `ms`. Lease time never decreases.
+    pub fn set_lease_time(&mut self, ms: u64) {
         let batch = self.batch(vec![Command::LeaseTick], Some(ms));
         self.apply(batch);
     }
 }
 
-/// Feeds the rest of a log to a core.
+/// Applies the entries of `log` that `core` has not applied yet.
 pub fn replay(core: &mut Core, log: &[(EntryPosition, Option<Batch>)]) {
     let applied = core.applied();
     for (at, batch) in log.iter().filter(|(at, _)| applied.is_none_or(|applied| at.index > applied.index)) {

@@ -1,4 +1,4 @@
-//! Random commands and requests over a few keys and leases, so that they meet.
+//! Generates random commands and requests. They share a few keys and leases, so that they conflict.
 
 use bytes::Bytes;
 use meta_types::{
@@ -53,7 +53,7 @@ fn delete() -> impl Strategy<Value = DeleteRangeRequest> {
     (range(), any::<bool>()).prop_map(|(range, prev_kv)| DeleteRangeRequest { range, prev_kv })
 }
 
-/// Revisions are counted back from the head: 1 is the head, 0 the next one; the rig turns them round.
+/// The revision is an offset, which `against_model` resolves: 1 is the current revision, and 0 the next.
 pub fn range_request() -> impl Strategy<Value = RangeRequest> {
     let bound = || prop_oneof![4 => Just(0i64), 1 => 1..40i64];
     let order = prop_oneof![Just(SortOrder::None), Just(SortOrder::Ascend), Just(SortOrder::Descend)];
@@ -106,7 +106,7 @@ fn read() -> impl Strategy<Value = Op> {
     range_request().prop_map(Op::Range)
 }
 
-fn flat() -> impl Strategy<Value = Op> {
+fn leaf_op() -> impl Strategy<Value = Op> {
     prop_oneof![2 => read(), 3 => put().prop_map(Op::Put), 1 => delete().prop_map(Op::DeleteRange)]
 }
 
@@ -121,13 +121,13 @@ pub fn reading_txn() -> impl Strategy<Value = Txn> {
     txn_of(read().boxed())
 }
 
-/// A transaction, with others inside it now and then.
+/// A transaction that may contain nested ones.
 pub fn txn() -> impl Strategy<Value = Txn> {
-    let op = flat().boxed().prop_recursive(
+    let op = leaf_op().boxed().prop_recursive(
         2,
         8,
         4,
-        |inner| prop_oneof![3 => flat(), 1 => txn_of(inner).prop_map(Op::Txn)],
+        |inner| prop_oneof![3 => leaf_op(), 1 => txn_of(inner).prop_map(Op::Txn)],
     );
     txn_of(op)
 }
@@ -137,14 +137,14 @@ fn alarm() -> impl Strategy<Value = Alarm> {
     (1..3u64, kind).prop_map(|(member, kind)| Alarm { member, kind })
 }
 
-/// A command, asked for by a user now and then.
+/// A command. One in ten is sent on behalf of a user.
 pub fn command() -> impl Strategy<Value = Command> {
     let who = || Identity { user: "u".into(), since: 2 };
-    let of_user = move |command| Command::AsUser { who: who(), command: Box::new(command) };
-    prop_oneof![9 => plain(), 1 => plain().prop_map(of_user)]
+    let as_user = move |command| Command::AsUser { who: who(), command: Box::new(command) };
+    prop_oneof![9 => anonymous_command(), 1 => anonymous_command().prop_map(as_user)]
 }
 
-fn plain() -> impl Strategy<Value = Command> {
+fn anonymous_command() -> impl Strategy<Value = Command> {
     let ids = || proptest::collection::vec(lease(), 0..4);
     prop_oneof![
         12 => put().prop_map(Command::Put),
