@@ -1,6 +1,8 @@
-//! The proof: real processes under faults. What the scenarios share.
+//! Tests Metastore under faults, in a deterministic simulator and with real processes. Start with
+//! `raft-tests/README.md`, which maps each property to its checker.
 //!
-//! Jobs here are shell scripts (`testkit::fake_java`), so that no JVM is needed; `deploy/demo.sh` runs a real one.
+//! This file has the helpers for tests with real processes. Their jobs are shell scripts (`testkit::fake_java`), so
+//! they need no JVM.
 
 pub mod checkers;
 pub mod controls;
@@ -22,19 +24,19 @@ use meta_client::{EtcdKv, EtcdOptions};
 use serde_json::{Value, json};
 use testkit::{Cluster, ClusterOptions, Rest, eventually_async};
 
-/// Longest wait for something that a fault delays: an election, a lease that runs out, a job that moves.
+/// Timeout for recovery from a fault: an election, a lease expiry or a job's failover.
 pub const RECOVERY: Duration = Duration::from_secs(60);
 
 /// A cluster whose `java` is the shell script of `testkit::fake_java`.
 pub struct JobCluster {
-    /// The processes.
+    /// The replicas, dispatchers and nodes.
     pub cluster: Cluster,
-    /// Folder for the files that jobs write.
+    /// Directory for the files that jobs write.
     pub scratch: tempfile::TempDir,
 }
 
 impl JobCluster {
-    /// Starts it; `configure` may add configuration.
+    /// Starts the cluster. `configure` can change its options.
     pub fn start(
         replicas: usize,
         dispatchers: usize,
@@ -48,30 +50,30 @@ impl JobCluster {
         Self { cluster: Cluster::start(&configure(options)), scratch }
     }
 
-    /// Uploads a JAR that the script does not look into; its id.
+    /// Uploads a placeholder JAR, which the script never opens, and returns its id.
     pub async fn upload(&self) -> String {
         self.cluster.rest(0).upload("app.jar", b"PK\x05\x06 stands in for a jar".to_vec()).await
     }
 
-    /// The lines that `Once` and `OnceForever` jobs have written, `JOBID ATTEMPT` each.
+    /// Returns one line, `JOBID ATTEMPT`, for each start of a `Once` or `OnceForever` job.
     pub fn starts(&self) -> Vec<String> {
         let text = std::fs::read_to_string(self.starts_file()).unwrap_or_default();
         text.lines().map(str::to_owned).collect()
     }
 
-    /// The same of one job.
+    /// Returns the lines of [`Self::starts`] that belong to one job.
     pub fn starts_of(&self, job: &str) -> Vec<String> {
         self.starts().into_iter().filter(|line| line.starts_with(job)).collect()
     }
 
-    /// Panics if a `Locked` child was started while another of its job lived.
+    /// Panics if two attempts of a `Locked` job ran at the same time.
     pub fn no_overlap(&self) {
-        let at = self.scratch.path().join("overlaps");
-        let overlaps = std::fs::read_to_string(at).unwrap_or_default();
-        assert!(overlaps.is_empty(), "started while the first child lived: {overlaps}");
+        let path = self.scratch.path().join("overlaps");
+        let overlaps = std::fs::read_to_string(path).unwrap_or_default();
+        assert!(overlaps.is_empty(), "two attempts of a job overlapped: {overlaps}");
     }
 
-    /// The file they write to.
+    /// Returns the path of the file in which jobs record their starts.
     pub fn starts_file(&self) -> String {
         self.scratch.path().join("starts").display().to_string()
     }
@@ -83,12 +85,12 @@ pub fn store_client(cluster: &Cluster, endpoints: &[String], options: EtcdOption
     EtcdKv::connect_with(urls, options, cluster.connector()).expect("the endpoints are valid")
 }
 
-/// The body of a `POST /run-async`.
+/// Builds the body of a `POST /run-async`.
 pub fn run_request(jar: &str, trigger: &str, class: &str, args: &[&str]) -> Value {
     json!({"jarId": jar, "triggerId": trigger, "entryClass": class, "programArgsList": args, "parallelism": 1})
 }
 
-/// Waits until the run is COMPLETED; its job id. A failure-cause fails the test.
+/// Waits until the run is COMPLETED, and returns its job id. Panics if the run failed.
 pub async fn job_of(rest: &Rest, trigger: &str) -> String {
     let path = format!("/run-async/{trigger}");
     eventually_async(RECOVERY, &format!("run {trigger} completes"), || async {
@@ -104,7 +106,7 @@ pub async fn job_of(rest: &Rest, trigger: &str) -> String {
     .await
 }
 
-/// Waits until a node owns the run's job; its name.
+/// Waits until a node owns the run's job, and returns the node's name.
 pub async fn owner_of(rest: &Rest, trigger: &str) -> String {
     let path = format!("/run-async/{trigger}");
     eventually_async(RECOVERY, "the job has an owner", || async {
@@ -124,7 +126,7 @@ pub async fn job_reaches(rest: &Rest, job: &str, state: &str) {
     .await;
 }
 
-/// The ids in `GET /jobs`.
+/// Returns the ids that `GET /jobs` lists.
 pub async fn job_ids(rest: &Rest) -> Vec<String> {
     let body = rest.get_ok("/jobs").await;
     let jobs = body["jobs"].as_array().unwrap_or_else(|| panic!("no jobs in {body}"));
