@@ -18,7 +18,7 @@ use parking_lot::Mutex;
 use tokio::sync::Notify;
 
 use super::env::Chance;
-use crate::checkers::LogEntry;
+use crate::checkers::{FinalState, LogEntry};
 use crate::history::Clock;
 
 const ORIGIN: Origin = Origin { member: 1, boot: 1 };
@@ -52,6 +52,8 @@ struct State {
     chance: Chance,
     /// A fault is injected into one in this many writes, or into none if it is 0.
     write_fault_one_in: usize,
+    /// The same for linearizable and serializable reads.
+    read_fault_one_in: usize,
     recent: VecDeque<Snapshot>,
     records: Vec<records::View>,
 }
@@ -70,11 +72,26 @@ impl OneCore {
     pub fn new(clock: Clock, chance: Chance, write_fault_one_in: usize) -> Self {
         let core = Core::new();
         let recent = VecDeque::from([core.snapshot()]);
-        let state = State { core, log: vec![], seq: 0, chance, write_fault_one_in, recent, records: vec![] };
+        let state = State {
+            core,
+            log: vec![],
+            seq: 0,
+            chance,
+            write_fault_one_in,
+            read_fault_one_in: 0,
+            recent,
+            records: vec![],
+        };
         let store = Self { state: Arc::new(Mutex::new(state)), written: Arc::default(), clock };
         let registered = store.apply(Command::RegisterOrigin);
         debug_assert!(registered.is_ok(), "the first command of an origin registers it");
         store
+    }
+
+    /// Also fails one in `one_in` reads.
+    pub fn with_read_faults(self, one_in: usize) -> Self {
+        self.state.lock().read_fault_one_in = one_in;
+        self
     }
 
     /// Advances lease time and expires leases, as a leader does. Never returns.
@@ -98,6 +115,13 @@ impl OneCore {
     /// Returns a copy of the committed log.
     pub fn log(&self) -> Vec<LogEntry> {
         self.state.lock().log.clone()
+    }
+
+    /// Returns the current revision and hashes, for comparison with a replay of the log.
+    pub fn final_state(&self) -> FinalState {
+        let state = self.state.lock();
+        let (hash, recomputed) = (state.core.state_hash(), state.core.recompute_hash());
+        FinalState { replica: 1, applied: state.seq, revision: state.core.revision(), hash, recomputed }
     }
 
     /// Takes the views of the run, job and package records. There is one for each write that changed them.
@@ -152,6 +176,14 @@ impl OneCore {
         }
     }
 
+    fn draw_read_fault(&self) -> Result<(), KvError> {
+        let state = &mut *self.state.lock();
+        if state.read_fault_one_in == 0 || !state.chance.one_in(state.read_fault_one_in) {
+            return Ok(());
+        }
+        Err(if state.chance.one_in(4) { KvError::NotSent("no leader".into()) } else { unknown_outcome() })
+    }
+
     async fn write(&self, command: Command) -> Result<(Revision, Response), KvError> {
         let latency = self.latency();
         let delivery = self.draw_delivery();
@@ -190,11 +222,12 @@ impl OneCore {
         }
     }
 
-    async fn read<T>(&self, read: impl FnOnce(&Core) -> T) -> T {
+    async fn read<T>(&self, read: impl FnOnce(&Core) -> T) -> Result<T, KvError> {
         tokio::time::sleep(self.latency()).await;
+        self.draw_read_fault()?;
         let response = read(&self.state.lock().core);
         tokio::time::sleep(self.latency()).await;
-        response
+        Ok(response)
     }
 }
 
@@ -227,6 +260,7 @@ impl Kv for OneCore {
     async fn range(&self, request: RangeRequest) -> Result<Revisioned<RangeReply>, KvError> {
         if request.serializable {
             tokio::time::sleep(self.latency()).await;
+            self.draw_read_fault()?;
             let snapshot = {
                 let state = &mut *self.state.lock();
                 let index = state.chance.below(state.recent.len());
@@ -235,7 +269,7 @@ impl Kv for OneCore {
             let value = snapshot.range(&request).map_err(rejected)?;
             return Ok(Revisioned { revision: snapshot.revision(), value });
         }
-        let (revision, reply) = self.read(|core| (core.revision(), core.range(&request))).await;
+        let (revision, reply) = self.read(|core| (core.revision(), core.range(&request))).await?;
         Ok(Revisioned { revision, value: reply.map_err(rejected)? })
     }
 
@@ -258,7 +292,7 @@ impl Kv for OneCore {
 
     async fn txn(&self, txn: Txn) -> Result<Revisioned<TxnReply>, KvError> {
         if txn.is_read_only() {
-            let (revision, reply) = self.read(|core| (core.revision(), core.read_txn(&txn))).await;
+            let (revision, reply) = self.read(|core| (core.revision(), core.read_txn(&txn))).await?;
             return Ok(Revisioned { revision, value: reply.map_err(rejected)? });
         }
         match self.write(Command::Txn(txn)).await? {
@@ -301,7 +335,7 @@ impl Kv for OneCore {
     async fn lease_time_to_live(&self, id: LeaseId) -> Result<Option<Duration>, KvError> {
         // etcd reports whole seconds.
         let left = |core: &Core| core.lease(id).map(|lease| Duration::from_secs(lease.remaining_ms / 1000));
-        Ok(self.read(left).await)
+        self.read(left).await
     }
 
     async fn watch(&self, request: WatchRequest) -> Result<Watcher, KvError> {

@@ -1,30 +1,28 @@
-//! The whole workload over a correct store in one process, in virtual time: what the checkers say of a history that
-//! has everything in it, and no fault.
-
-mod logged_kv;
+//! Tests that the checkers report no false positives. The workload runs on a correct store whose reads and writes fail at
+//! random. Commit times are exact there, so leases are checked without slack.
 
 use std::sync::Arc;
 use std::time::Duration;
 
 use meta_client::Kv;
-use raft_tests::checkers::{Evidence, FinalState, LeaseRules, Limits, Recorded, check_all};
+use raft_tests::checkers::{Evidence, LeaseRules, Limits, Recorded, Replay, check_all, final_state};
 use raft_tests::history::{Clock, Recorder};
-use raft_tests::workload::{Connect, Env, Options, Stage, Truth, run};
+use raft_tests::workload::one_core::OneCore;
+use raft_tests::workload::{Chance, Env, Options, Stage, Truth, run};
 use tokio::sync::watch;
 
-use self::logged_kv::LoggedKv;
+const WRITE_FAULT_ONE_IN: usize = 25;
+const READ_FAULT_ONE_IN: usize = 15;
 
-/// Runs a seed's workload for some seconds of virtual time and checks it; how much there was of each kind.
-async fn checked(seed: u64) -> [u64; 7] {
+/// Runs and checks one seed. Returns the counts that show whether the checkers had anything to check.
+async fn check_seed(seed: u64) -> [u64; 7] {
     let clock = Clock::start();
     let recorder = Recorder::new();
     let (stage, stages) = watch::channel(Stage::Storm);
-    let nobody: Connect = Arc::new(|_| -> Arc<dyn Kv> { unreachable!("nobody connects yet") });
-    let chance = Env::new(nobody, recorder.clone(), clock, stages.clone(), seed).chance(u64::MAX);
-    let kv = LoggedKv::new(clock, chance);
-    let door = kv.clone();
-    let connect: Connect = Arc::new(move |_| -> Arc<dyn Kv> { Arc::new(door.clone()) });
-    let env = Env::new(connect, recorder.clone(), clock, stages, seed);
+    let store =
+        OneCore::new(clock, Chance::new(seed), WRITE_FAULT_ONE_IN).with_read_faults(READ_FAULT_ONE_IN);
+    let kv: Arc<dyn Kv> = Arc::new(store.clone());
+    let env = Env::new(Arc::new(move |_| kv.clone()), recorder.clone(), clock, stages, seed);
     let truth = Truth::default();
 
     let stages = async {
@@ -35,13 +33,12 @@ async fn checked(seed: u64) -> [u64; 7] {
     };
     tokio::select! {
         _ = async { tokio::join!(run(&env, &truth, Options::default(), 1), stages) } => {}
-        () = kv.expire_leases() => {}
+        () = store.lease_duty() => {}
     }
     assert_eq!(truth.findings(), Vec::<String>::new(), "seed {seed}");
 
-    let (log, revision, hash) = kv.log();
-    let applied = log.len() as u64;
-    // The watches were left in the middle of what they were to deliver: no final state is claimed for them.
+    let log = store.log();
+    // With `finals`, the watches would have to be complete, but they were stopped mid-stream.
     let (figures, found) = check_all(&Evidence {
         log: &log,
         history: &recorder.history(),
@@ -53,9 +50,7 @@ async fn checked(seed: u64) -> [u64; 7] {
     let found: Vec<String> = found.iter().map(ToString::to_string).collect();
     assert_eq!(found, Vec::<String>::new(), "seed {seed}: {figures:#?}");
 
-    let state = FinalState { replica: 1, applied, revision, hash, recomputed: hash };
-    let replay = raft_tests::checkers::Replay::of(&log);
-    assert_eq!(raft_tests::checkers::final_state(&replay, &[state]), []);
+    assert_eq!(final_state(&Replay::of(&log), &[store.final_state()]), []);
     let counts = [
         figures.ok,
         figures.unknown,
@@ -73,8 +68,8 @@ async fn checked(seed: u64) -> [u64; 7] {
 async fn campaign_a_correct_store_has_no_findings() {
     let mut counts = [0; 7];
     for seed in 1..=testkit::campaign_size(2, 8) {
-        let of_seed = checked(seed).await;
-        counts.iter_mut().zip(of_seed).for_each(|(sum, count)| *sum += count);
+        let seed_counts = check_seed(seed).await;
+        counts.iter_mut().zip(seed_counts).for_each(|(sum, count)| *sum += count);
     }
-    assert!(counts.iter().all(|count| *count > 0), "the seeds were too quiet: {counts:?}");
+    assert!(counts.iter().all(|count| *count > 0), "a kind of event never occurred: {counts:?}");
 }
