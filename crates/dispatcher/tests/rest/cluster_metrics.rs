@@ -2,6 +2,7 @@
 
 use std::sync::Arc;
 
+use meta_client::testing::faulty::Faulty;
 use meta_client::{Kv as _, TypedKey as _};
 use meta_types::PutRequest;
 use records::index::Facet;
@@ -9,7 +10,6 @@ use records::keys::FrozenKey;
 use records::record::JobState;
 use serde_json::json;
 
-use crate::faults::{Loss, Lossy};
 use crate::support::{Cluster, PATIENCE};
 
 /// Returns a dispatcher's cluster-wide samples, without the prefix of their names.
@@ -107,17 +107,17 @@ async fn every_dispatcher_counts_each_ended_job_once_and_no_repaired_index_entry
 #[tokio::test]
 async fn a_dispatcher_without_the_store_exports_no_stale_gauges() {
     let mut cluster = Cluster::start(0).await;
-    let store = Lossy::new(cluster.kv.clone(), Loss::Request);
-    cluster.add_dispatcher(Arc::new(store.clone())).await;
+    let store = Arc::new(Faulty::new(cluster.kv.clone(), []));
+    cluster.add_dispatcher(store.clone()).await;
     until_exported(&cluster, &["frozen 0"]).await;
 
-    store.away.send_replace(true);
+    store.set_unreachable(true);
     let is_counter = |line: &String| line.starts_with("jobs_ended_total");
     cluster.until(|| async { samples(&cluster, 0).await.iter().all(is_counter).then_some(()) }).await;
 
     let marker = r#"{"v":1,"since_ms":0,"snapshot_revision":1}"#;
     put(&cluster, FrozenKey::new(&"1f".to_owned()).encode(), marker).await;
-    store.away.send_replace(false);
+    store.set_unreachable(false);
     until_exported(&cluster, &["frozen 1"]).await;
     cluster.stop().await;
 }

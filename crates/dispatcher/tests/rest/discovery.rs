@@ -6,10 +6,10 @@ use std::sync::Arc;
 use std::time::{Duration, SystemTime};
 
 use meta_client::Kv as _;
+use meta_client::testing::faulty::Faulty;
 use meta_types::PutRequest;
 use serde_json::{Value, json};
 
-use crate::faults::{Loss, Lossy};
 use crate::support::{Answer, Cluster, PATIENCE};
 
 const JOB: &str = "0123456789abcdef0123456789abcdef";
@@ -109,8 +109,8 @@ fn group(variables: &Value, name: &str, value: &str) -> Value {
 #[tokio::test]
 async fn a_lost_node_stays_listed_and_an_outage_is_an_error() {
     let mut cluster = Cluster::start(0).await;
-    let store = Lossy::new(cluster.kv.clone(), Loss::Request);
-    cluster.add_dispatcher(Arc::new(store.clone())).await;
+    let store = Arc::new(Faulty::new(cluster.kv.clone(), []));
+    cluster.add_dispatcher(store.clone()).await;
     cluster.node("n1", 1).await.die();
     cluster.node("n2", 1).await;
     assert_eq!(names(&cluster).await, ["dispatcher d1", "node n1", "node n2"]);
@@ -119,9 +119,9 @@ async fn a_lost_node_stays_listed_and_an_outage_is_an_error() {
     put(&cluster, "/node-seen/n1".into(), seen.to_string()).await;
     assert_eq!(names(&cluster).await, ["dispatcher d1", "node n2"]);
 
-    store.away.send_replace(true);
+    store.set_unreachable(true);
     assert_eq!(cluster.get(0, "/metrics/targets").await.status, 503);
-    store.away.send_replace(false);
+    store.set_unreachable(false);
     let frozen = r#"{"v":1,"since_ms":0,"snapshot_revision":1}"#;
     put(&cluster, "/cluster-frozen/1f".into(), frozen.into()).await;
     let response = cluster.get(0, "/metrics/targets").await;

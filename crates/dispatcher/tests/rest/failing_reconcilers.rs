@@ -3,17 +3,17 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use meta_client::testing::faulty::{Fault, Faulty};
 use serde_json::json;
 
 use crate::access::secured::{Secured, assert_response};
-use crate::faults::{Loss, Lossy};
 
 /// Starts a dispatcher that may not put keys with this prefix.
-async fn denying(prefix: &'static str) -> (Secured, Lossy) {
+async fn denying(prefix: &'static str) -> (Secured, Arc<Faulty>) {
     let mut site = Secured::new().await;
-    let store = Lossy::new(site.kv.clone(), Loss::Denied(prefix));
-    store.lose(u32::MAX);
-    site.add(Arc::new(store.clone()), |options| options.single_enable = false).await;
+    let store = Arc::new(Faulty::new(site.kv.clone(), []));
+    store.fail_writes(prefix, Fault::Denied, u32::MAX);
+    site.add(store.clone(), |options| options.single_enable = false).await;
     (site, store)
 }
 
@@ -39,7 +39,7 @@ async fn a_run_names_the_reconciler_that_it_waits_for_until_that_recovers() {
     let routes = ["/run-async/t", "/ui/runs/t", "/ui/"];
     until_named(&site, "applications", &routes, true).await;
     assert_response(&site.call("admin", "GET /reconcilers?local=true").await, 200, "permission denied");
-    store.lose(0);
+    store.stop_failing_writes();
     until_named(&site, "applications", &routes, false).await;
     site.stop().await;
 }

@@ -1,142 +1,30 @@
 //! Lost answers, lost dispatchers, lost nodes: what was accepted happens once, and nothing waits for ever.
 
 use std::sync::Arc;
-use std::sync::atomic::{AtomicU32, Ordering};
 use std::time::Duration;
 
-use async_trait::async_trait;
-use futures_util::StreamExt;
-use meta_client::mem::MemKv;
-use meta_client::{Kv, KvError, LeaseGranted, Revisioned, WatchRequest, Watcher};
-use meta_types::{
-    DeleteRangeReply, DeleteRangeRequest, LeaseId, PutReply, PutRequest, RangeReply, RangeRequest, Revision,
-    Txn, TxnReply,
-};
+use meta_client::testing::faulty::{Fault, Faulty};
 use serde_json::json;
-use tokio::sync::watch;
 
 use crate::support::Cluster;
 
-/// What happens to the answer of a transaction that writes.
-#[derive(Clone, Copy, PartialEq)]
-pub enum Loss {
-    /// Carried out, the answer is lost.
-    Answer,
-    /// Never sent.
-    Request,
-    /// Rejected, because the quota is full. This affects every write, not only admissions.
-    NoSpace,
-    /// Rejected for lack of a permission. This affects the writes that put a key with this prefix.
-    Denied(&'static str),
-}
-
-/// A store whose next answers to writing transactions on `/run/` are lost.
-#[derive(Clone)]
-pub struct Lossy {
-    kv: MemKv,
-    loss: Loss,
-    left: Arc<AtomicU32>,
-    /// True while nothing of the store can be reached.
-    pub away: watch::Sender<bool>,
-}
-
-impl Lossy {
-    pub fn new(kv: MemKv, loss: Loss) -> Self {
-        Self { kv, loss, left: Arc::default(), away: watch::Sender::new(false) }
-    }
-
-    fn reach(&self) -> Result<&MemKv, KvError> {
-        if *self.away.borrow() { Err(KvError::NotSent("connection refused".into())) } else { Ok(&self.kv) }
-    }
-
-    pub fn lose(&self, answers: u32) {
-        self.left.store(answers, Ordering::SeqCst);
-    }
-
-    fn is_lost(&self, txn: &Txn) -> bool {
-        let prefix = if let Loss::Denied(prefix) = self.loss { prefix } else { "/run/" };
-        let is_affected = txn
-            .success
-            .iter()
-            .any(|op| matches!(op, meta_types::Op::Put(put) if put.key.starts_with(prefix.as_bytes())));
-        (is_affected || (self.loss == Loss::NoSpace && !txn.is_read_only()))
-            && self.left.fetch_update(Ordering::SeqCst, Ordering::SeqCst, |left| left.checked_sub(1)).is_ok()
-    }
-}
-
-#[async_trait]
-impl Kv for Lossy {
-    async fn range(&self, request: RangeRequest) -> Result<Revisioned<RangeReply>, KvError> {
-        self.reach()?.range(request).await
-    }
-    async fn put(&self, request: PutRequest) -> Result<Revisioned<PutReply>, KvError> {
-        self.kv.put(request).await
-    }
-    async fn delete_range(
-        &self,
-        request: DeleteRangeRequest,
-    ) -> Result<Revisioned<DeleteRangeReply>, KvError> {
-        self.kv.delete_range(request).await
-    }
-    async fn txn(&self, txn: Txn) -> Result<Revisioned<TxnReply>, KvError> {
-        if !self.is_lost(&txn) {
-            return self.reach()?.txn(txn).await;
-        }
-        match self.loss {
-            Loss::Answer => {
-                self.kv.txn(txn).await?;
-                Err(KvError::Unknown("the answer was lost".into()))
-            }
-            Loss::Request => Err(KvError::NotSent("no leader".into())),
-            Loss::Denied(_) => {
-                Err(KvError::Rejected { code: 7, message: "etcdserver: permission denied".into() })
-            }
-            Loss::NoSpace => {
-                Err(KvError::Rejected { code: 8, message: meta_types::Rejection::NoSpace.to_string() })
-            }
-        }
-    }
-    async fn compact(&self, revision: Revision) -> Result<(), KvError> {
-        self.kv.compact(revision).await
-    }
-    async fn lease_grant(&self, id: LeaseId, ttl: Duration) -> Result<LeaseGranted, KvError> {
-        self.reach()?.lease_grant(id, ttl).await
-    }
-    async fn lease_keep_alive(&self, id: LeaseId) -> Result<Option<Duration>, KvError> {
-        self.reach()?.lease_keep_alive(id).await
-    }
-    async fn lease_revoke(&self, id: LeaseId) -> Result<(), KvError> {
-        self.kv.lease_revoke(id).await
-    }
-    async fn lease_time_to_live(&self, id: LeaseId) -> Result<Option<Duration>, KvError> {
-        self.kv.lease_time_to_live(id).await
-    }
-    async fn watch(&self, request: WatchRequest) -> Result<Watcher, KvError> {
-        let mut watcher = self.reach()?.watch(request).await?;
-        let mut away = self.away.subscribe();
-        let lost = async move { drop(away.wait_for(|away| *away).await) };
-        watcher.batches = watcher.batches.take_until(Box::pin(lost)).boxed();
-        Ok(watcher)
-    }
-}
-
-/// Two dispatchers: the first sees the store through a lossy wire.
-async fn lossy_cluster(loss: Loss) -> (Cluster, Lossy) {
+/// Starts two dispatchers. Faults can be injected between the first and the store.
+async fn faulty_cluster() -> (Cluster, Arc<Faulty>) {
     let mut cluster = Cluster::start(0).await;
-    let lossy = Lossy::new(cluster.kv.clone(), loss);
-    cluster.add_dispatcher(Arc::new(lossy.clone())).await;
+    let store = Arc::new(Faulty::new(cluster.kv.clone(), []));
+    cluster.add_dispatcher(store.clone()).await;
     let clear = cluster.kv.clone();
     cluster.add_dispatcher(Arc::new(clear)).await;
-    (cluster, lossy)
+    (cluster, store)
 }
 
 #[tokio::test]
 async fn a_lost_answer_of_the_admission_is_found_by_reading_back() {
-    let (cluster, lossy) = lossy_cluster(Loss::Answer).await;
+    let (cluster, store) = faulty_cluster().await;
     let node = cluster.node("n1", 2).await;
     let jar = cluster.upload().await;
     let body = json!({ "triggerId": "T1", "jarId": jar }).to_string();
-    lossy.lose(1);
+    store.fail_writes("/run/", Fault::AnswerLost, 1);
     let answer = cluster.post(0, "/run-async", &body).await;
     assert_eq!((answer.status, answer.text.as_str()), (200, r#"{"request-id":"T1"}"#));
     cluster.completed(1, "T1").await;
@@ -146,16 +34,16 @@ async fn a_lost_answer_of_the_admission_is_found_by_reading_back() {
 
 #[tokio::test]
 async fn an_outcome_nobody_can_find_is_said_to_be_unknown() {
-    let (cluster, lossy) = lossy_cluster(Loss::Answer).await;
+    let (cluster, store) = faulty_cluster().await;
     let node = cluster.node("n1", 2).await;
     let jar = cluster.upload().await;
     let body = json!({ "triggerId": "T1", "jarId": jar }).to_string();
-    lossy.lose(u32::MAX);
+    store.fail_writes("/run/", Fault::AnswerLost, u32::MAX);
     let answer = cluster.post(0, "/run-async", &body).await;
     assert_eq!(answer.status, 503);
     assert!(answer.error().contains("may have been accepted; check GET /run-async/T1"), "{}", answer.text);
     assert!(answer.headers.contains_key("retry-after"));
-    lossy.lose(0);
+    store.stop_failing_writes();
     // It was accepted, as asking tells; a retry anywhere gets the answer and makes no second job.
     assert_eq!(cluster.get(0, "/run-async/T1").await.status, 200);
     assert_eq!(cluster.post(1, "/run-async", &body).await.text, r#"{"request-id":"T1"}"#);
@@ -166,10 +54,10 @@ async fn an_outcome_nobody_can_find_is_said_to_be_unknown() {
 
 #[tokio::test]
 async fn a_store_without_a_leader_is_503_and_nothing_was_done() {
-    let (cluster, lossy) = lossy_cluster(Loss::Request).await;
+    let (cluster, store) = faulty_cluster().await;
     cluster.node("n1", 2).await;
     let jar = cluster.upload().await;
-    lossy.lose(u32::MAX);
+    store.fail_writes("/run/", Fault::NotSent, u32::MAX);
     let answer = cluster.post(0, "/run-async", &json!({ "triggerId": "T1", "jarId": jar }).to_string()).await;
     assert_eq!(answer.status, 503);
     assert!(!answer.error().contains("may have been"), "{}", answer.text);
@@ -180,7 +68,7 @@ async fn a_store_without_a_leader_is_503_and_nothing_was_done() {
 /// Its registration outlives the store's absence for a while, and says nothing of it.
 #[tokio::test]
 async fn a_dispatcher_is_not_ready_while_the_store_is_away() {
-    let (cluster, lossy) = lossy_cluster(Loss::Request).await;
+    let (cluster, store) = faulty_cluster().await;
     let is = async |status: u16, says: &str| {
         let seen = || async {
             let answer = cluster.get(0, "/readyz").await;
@@ -189,10 +77,10 @@ async fn a_dispatcher_is_not_ready_while_the_store_is_away() {
         cluster.until(seen).await;
     };
     is(200, "ok").await;
-    lossy.away.send_replace(true);
+    store.set_unreachable(true);
     is(503, "not ready: store: ").await;
     assert!(cluster.dispatchers[0].session.borrow().is_some(), "it is registered all the time");
-    lossy.away.send_replace(false);
+    store.set_unreachable(false);
     is(200, "ok").await;
     cluster.stop().await;
 }

@@ -10,10 +10,10 @@ use axum::extract::State;
 use axum::response::IntoResponse;
 use axum::response::Json;
 use http::{Method, StatusCode, Uri};
+use meta_client::testing::faulty::Faulty;
 use parking_lot::Mutex;
 use serde_json::{Value, json};
 
-use crate::faults::{Loss, Lossy};
 use crate::support;
 use crate::support::Cluster;
 
@@ -186,15 +186,15 @@ async fn an_ended_job_keeps_its_engine_although_it_is_not_cached() {
 #[tokio::test]
 async fn without_the_store_flink_serves_its_jobs_and_no_other_is_reported_missing() {
     let (mut cluster, flink) = scene().await;
-    let store = Lossy::new(cluster.kv.clone(), Loss::Request);
+    let store = Arc::new(Faulty::new(cluster.kv.clone(), []));
     let address = flink.address.lock().clone();
-    cluster.add_flink_proxy(Arc::new(store.clone()), address).await;
+    cluster.add_flink_proxy(store.clone(), address).await;
     let other = format!("/jobs/{}", "c".repeat(32));
     assert_eq!(cluster.get(1, &other).await.status, 404);
-    store.away.send_replace(true);
+    store.set_unreachable(true);
     assert_eq!(cluster.get(1, &format!("/jobs/{THEIRS}")).await.status, 200);
     assert_eq!(cluster.get(1, &other).await.status, 503);
-    store.away.send_replace(false);
+    store.set_unreachable(false);
     cluster.stop().await;
 }
 

@@ -1,4 +1,4 @@
-//! Wraps a store to inject scripted faults into transactions, and to delay writes and watches.
+//! Wraps a store to inject faults into transactions, to delay writes and watches, and to make it unreachable.
 
 use std::collections::VecDeque;
 use std::time::Duration;
@@ -7,7 +7,7 @@ use async_trait::async_trait;
 use futures_util::StreamExt;
 use meta_types::{
     DeleteRangeReply, DeleteRangeRequest, LeaseId, Op, PutReply, PutRequest, RangeReply, RangeRequest,
-    Revision, Txn, TxnReply,
+    Rejection, Revision, Txn, TxnReply,
 };
 use parking_lot::Mutex;
 use tokio::sync::watch;
@@ -28,12 +28,25 @@ pub enum Fault {
     RequestLost,
     /// The client sees an unknown outcome, and the request is applied later by [`Faulty::arrive`].
     Late,
+    /// The transaction is rejected, because the quota is full.
+    NoSpace,
+    /// The transaction is rejected for lack of a permission.
+    Denied,
+}
+
+/// The arguments of [`Faulty::fail_writes`], with the number of faults that remain.
+struct Rule {
+    prefix: &'static str,
+    fault: Fault,
+    remaining: u32,
 }
 
 /// A [`MemKv`] with fault injection.
 pub struct Faulty {
     inner: MemKv,
     script: Mutex<VecDeque<Fault>>,
+    rule: Mutex<Option<Rule>>,
+    unreachable: watch::Sender<bool>,
     late: Mutex<Vec<Txn>>,
     held: watch::Sender<bool>,
     write_time: Mutex<Duration>,
@@ -47,11 +60,46 @@ impl Faulty {
         Self {
             inner,
             script: Mutex::new(script.into_iter().collect()),
+            rule: Mutex::default(),
+            unreachable: watch::Sender::new(false),
             late: Mutex::default(),
             held: watch::Sender::new(false),
             write_time: Mutex::default(),
             requests: Mutex::default(),
         }
+    }
+
+    /// Injects `fault` into the next `count` transactions that put a key with `prefix`, and replaces the previous rule.
+    /// An empty prefix matches every write transaction.
+    pub fn fail_writes(&self, prefix: &'static str, fault: Fault, count: u32) {
+        *self.rule.lock() = Some(Rule { prefix, fault, remaining: count });
+    }
+
+    /// Removes the rule of [`Self::fail_writes`].
+    pub fn stop_failing_writes(&self) {
+        *self.rule.lock() = None;
+    }
+
+    fn next_fault(&self, txn: &Txn) -> Fault {
+        let puts = |prefix: &str| {
+            txn.success.iter().any(|op| matches!(op, Op::Put(put) if put.key.starts_with(prefix.as_bytes())))
+        };
+        match &mut *self.rule.lock() {
+            Some(rule) if rule.remaining > 0 && (rule.prefix.is_empty() || puts(rule.prefix)) => {
+                rule.remaining -= 1;
+                rule.fault
+            }
+            _ => self.script.lock().pop_front().unwrap_or(Fault::None),
+        }
+    }
+
+    /// While the store is unreachable, watches end, and reads, transactions, lease grants and renewals are not sent.
+    pub fn set_unreachable(&self, unreachable: bool) {
+        self.unreachable.send_replace(unreachable);
+    }
+
+    fn check_reachable(&self) -> Result<(), KvError> {
+        if *self.unreachable.borrow() { Err(KvError::NotSent("connection refused".into())) } else { Ok(()) }
     }
 
     /// Pauses or resumes watch delivery. Events from the pause are delivered afterwards.
@@ -97,16 +145,20 @@ fn unknown_outcome() -> KvError {
 #[async_trait]
 impl Kv for Faulty {
     async fn txn(&self, txn: Txn) -> Result<Revisioned<TxnReply>, KvError> {
+        self.check_reachable()?;
         self.record(&txn);
         if txn.is_read_only() {
             return self.inner.txn(txn).await;
         }
         self.delay_write().await;
-        let accident = self.script.lock().pop_front().unwrap_or(Fault::None);
-        match accident {
+        match self.next_fault(&txn) {
             Fault::None => self.inner.txn(txn).await,
             Fault::NotSent => Err(KvError::NotSent("no leader".into())),
             Fault::RequestLost => Err(unknown_outcome()),
+            Fault::NoSpace => Err(KvError::Rejected { code: 8, message: Rejection::NoSpace.to_string() }),
+            Fault::Denied => {
+                Err(KvError::Rejected { code: 7, message: "etcdserver: permission denied".into() })
+            }
             Fault::AnswerLost => {
                 let _ = self.inner.txn(txn).await;
                 Err(unknown_outcome())
@@ -119,6 +171,7 @@ impl Kv for Faulty {
     }
 
     async fn range(&self, request: RangeRequest) -> Result<Revisioned<RangeReply>, KvError> {
+        self.check_reachable()?;
         self.record(&Txn { success: vec![Op::Range(request.clone())], ..Txn::default() });
         self.inner.range(request).await
     }
@@ -135,10 +188,12 @@ impl Kv for Faulty {
         self.inner.compact(revision).await
     }
     async fn lease_grant(&self, id: LeaseId, ttl: Duration) -> Result<LeaseGranted, KvError> {
+        self.check_reachable()?;
         self.delay_write().await;
         self.inner.lease_grant(id, ttl).await
     }
     async fn lease_keep_alive(&self, id: LeaseId) -> Result<Option<Duration>, KvError> {
+        self.check_reachable()?;
         self.delay_write().await;
         self.inner.lease_keep_alive(id).await
     }
@@ -149,6 +204,7 @@ impl Kv for Faulty {
         self.inner.lease_time_to_live(id).await
     }
     async fn watch(&self, request: WatchRequest) -> Result<Watcher, KvError> {
+        self.check_reachable()?;
         let mut watcher = self.inner.watch(request).await?;
         let held = self.held.subscribe();
         let let_go = move |batch| {
@@ -158,7 +214,13 @@ impl Kv for Faulty {
                 batch
             }
         };
-        watcher.batches = watcher.batches.then(let_go).boxed();
+        // The future owns a sender, so that dropping the store does not end the watch.
+        let unreachable = self.unreachable.clone();
+        let disconnected = async move {
+            let mut changes = unreachable.subscribe();
+            let _ = changes.wait_for(|unreachable| *unreachable).await;
+        };
+        watcher.batches = watcher.batches.then(let_go).take_until(Box::pin(disconnected)).boxed();
         Ok(watcher)
     }
 }

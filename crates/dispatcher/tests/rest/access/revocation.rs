@@ -5,13 +5,13 @@ use std::time::Duration;
 
 use axum::body::Body;
 use futures_util::stream::{self, StreamExt as _};
+use meta_client::testing::faulty::Faulty;
 use serde_json::json;
 use tokio::sync::oneshot;
 use tokio::time::{sleep, timeout};
 use tower::ServiceExt as _;
 
 use super::secured::{Secured, assert_response};
-use crate::faults::{Loss, Lossy};
 use crate::support::http::answer;
 
 /// The promised bound. Waiting longer, as on a busy machine, cannot fail a test.
@@ -21,9 +21,9 @@ const DEADLINE: Duration = Duration::from_secs(15);
 #[tokio::test]
 async fn a_revocation_holds_within_a_second_even_without_the_store() {
     let mut site = Secured::new().await;
-    let link = Lossy::new(site.kv.clone(), Loss::Request);
+    let link = Arc::new(Faulty::new(site.kv.clone(), []));
     site.add(Arc::new(site.kv.clone()), |_| ()).await;
-    site.add(Arc::new(link.clone()), |_| ()).await;
+    site.add(link.clone(), |_| ()).await;
     // This route does not read the store itself.
     let statuses = async |user: &str| {
         let mut statuses = Vec::new();
@@ -34,11 +34,11 @@ async fn a_revocation_holds_within_a_second_even_without_the_store() {
         statuses
     };
     assert_eq!((statuses("alice").await, statuses("bob").await), (vec![200, 200], vec![200, 200]));
-    link.away.send_replace(true);
+    link.set_unreachable(true);
     site.revoke("alice").await;
     sleep(REVOCATION_BOUND).await;
     assert_eq!((statuses("alice").await, statuses("bob").await), (vec![401, 503], vec![200, 503]));
-    link.away.send_replace(false);
+    link.set_unreachable(false);
     assert_eq!((statuses("alice").await, statuses("bob").await), (vec![401, 401], vec![200, 200]));
     site.stop().await;
 }
@@ -85,17 +85,17 @@ async fn a_revocation_ends_a_wait_a_stream_and_an_upload() {
 #[tokio::test]
 async fn a_membership_is_not_used_by_a_dispatcher_that_cannot_confirm_it() {
     let mut site = Secured::new().await;
-    let link = Lossy::new(site.kv.clone(), Loss::Request);
-    site.add(Arc::new(link.clone()), |_| ()).await;
+    let link = Arc::new(Faulty::new(site.kv.clone(), []));
+    site.add(link.clone(), |_| ()).await;
     site.create_team("pay", true, &["carol=viewer"]).await;
     let status = async |name| {
         let peer = site.peer_with(name, Some(tls_kit::Role::Viewer));
         site.send(site.request("", "GET /jobmanager/log").extension(peer), ()).await.status
     };
     assert_eq!(status("carol").await, 200);
-    link.away.send_replace(true);
+    link.set_unreachable(true);
     sleep(REVOCATION_BOUND).await;
     assert_eq!((status("carol").await, status("dave").await), (503, 200));
-    link.away.send_replace(false);
+    link.set_unreachable(false);
     site.stop().await;
 }

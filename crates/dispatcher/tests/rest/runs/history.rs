@@ -3,13 +3,13 @@
 use std::sync::Arc;
 use std::time::Duration;
 
+use meta_client::testing::faulty::{Fault, Faulty};
 use records::history::with_output;
 use records::jobs::{Ending, ended};
 use records::record::{Exit, JobState, OutputTail, StreamTail};
 use records::{JobId, Scope, View, carry_out};
 use serde_json::{Value, json};
 
-use crate::faults::{Loss, Lossy};
 use crate::support::Cluster;
 
 fn kinds(timeline: &Value) -> Vec<&str> {
@@ -67,16 +67,16 @@ async fn the_timeline_is_served_until_the_job_expires() {
 #[tokio::test]
 async fn a_repeated_request_succeeds_at_a_full_quota() {
     let mut cluster = Cluster::start(1).await;
-    let full = Lossy::new(cluster.kv.clone(), Loss::NoSpace);
-    cluster.add_dispatcher(Arc::new(full.clone())).await;
+    let full = Arc::new(Faulty::new(cluster.kv.clone(), []));
+    cluster.add_dispatcher(full.clone()).await;
     cluster.node("n1", 1).await;
     let body = json!({ "triggerId": "T1", "jarId": cluster.upload().await }).to_string();
     assert_eq!(cluster.post(0, "/run-async", &body).await.status, 200);
-    full.lose(u32::MAX);
+    full.fail_writes("", Fault::NoSpace, u32::MAX);
     let again = cluster.post(1, "/run-async", &body).await;
     assert_eq!((again.status, again.header("idempotency-replayed")), (200, Some("true")), "{}", again.text);
     assert_eq!(cluster.count("/job-repeat/"), 0);
-    full.lose(0);
+    full.stop_failing_writes();
     cluster.stop().await;
 }
 
