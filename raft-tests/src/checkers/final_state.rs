@@ -1,22 +1,22 @@
-//! After everything is healed and has settled: all replicas hold the same, and it is what the log makes.
+//! Checks convergence: after recovery, every replica has the same state, which equals the replay of the committed log.
 
 use meta_types::Revision;
 
 use super::replay::Replay;
 use super::{Finding, Findings};
 
-/// A replica at the end.
+/// A replica's state after recovery.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct FinalState {
-    /// The replica.
+    /// The replica's id.
     pub replica: u64,
-    /// Index of the last entry in its state.
+    /// Index of the last applied entry.
     pub applied: u64,
     /// The state's revision.
     pub revision: Revision,
-    /// The state's hash, as it runs along.
+    /// The incrementally maintained state hash.
     pub hash: u64,
-    /// The hash made anew by a walk over the state.
+    /// The state hash, recomputed from scratch.
     pub recomputed: u64,
 }
 
@@ -25,15 +25,15 @@ pub fn final_state(replay: &Replay, finals: &[FinalState]) -> Vec<Finding> {
     let mut findings = Findings::of("final-state");
     for state in finals {
         if state.hash != state.recomputed {
-            findings.add(None, format!("{}: the running hash is not that of the state", state.replica));
+            findings.add(None, format!("{}: incremental and recomputed hash differ", state.replica));
         }
-        let made = state.applied.checked_sub(1).and_then(|at| replay.hashes.get(at as usize));
-        match made {
-            Some(made) if *made != (state.revision, state.hash) => findings.add(
+        let expected = state.applied.checked_sub(1).and_then(|index| replay.hashes.get(index as usize));
+        match expected {
+            Some(expected) if *expected != (state.revision, state.hash) => findings.add(
                 None,
                 format!(
-                    "{} has revision {} and hash {:016x} after entry {}, the log makes {} and {:016x}",
-                    state.replica, state.revision, state.hash, state.applied, made.0, made.1
+                    "{} has revision {} and hash {:016x} after entry {}, the replay has {} and {:016x}",
+                    state.replica, state.revision, state.hash, state.applied, expected.0, expected.1
                 ),
             ),
             Some(_) => {}

@@ -1,17 +1,16 @@
-//! Leases: what a keep-alive promised is kept, and a lease that nobody renews goes.
+//! Checks that a lease never expires before its TTL, and does expire once it is no longer renewed.
 //!
-//! | name | broken when |
+//! | finding | violation |
 //! |---|---|
-//! | lease-shortened | a lease ran out, or has less left, before (call of an answered renewal) + TTL |
-//! | lease-outage | a lease ran out before its holder had a whole TTL in which the store could commit a renewal |
-//! | lease-lost | a lease is answered to be gone, and the log has it standing |
-//! | lease-ghost | a lease is answered to stand, and the log had it gone before the call |
-//! | lease-overdue | a lease stood longer than TTL + outage + 1 s after its last renewal (1 s more for each new leader) |
-//! | lease-deposed | a lease ran out by the word of a leader of another term than the entry's, or before it was due |
+//! | lease-shortened | a lease expired, or reported less time left, before (call time of an acknowledged renewal) + TTL |
+//! | lease-outage | a lease expired before the store had been available for a whole TTL since the last renewal |
+//! | lease-lost | a response reports a lease as gone, but it is alive in the log |
+//! | lease-ghost | a response reports a lease as alive that ended before the call, or with more time left than its TTL |
+//! | lease-overdue | a lease outlived its last renewal by more than TTL + outage + 1 s (+ 1 s per leader change) |
+//! | lease-deposed | a lease was expired by a deposed leader, or before its deadline |
 //!
-//! Source: DESIGN section 5 "Lease time": a TTL is never shortened, and lengthened by at most the outage + 1 s; a
-//! deposed leader revokes nothing. An outage is time in which nothing was committed for longer than lease time is
-//! stamped. Times of the log are those at which an entry was first known to be committed.
+//! An outage is a gap between commits that is longer than the interval at which the leader commits lease time. The time
+//! of a log entry is the time at which it was first observed as committed.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -22,23 +21,23 @@ use super::replay::{Executed, LogEntry, Replay};
 use super::{Finding, Findings};
 use crate::history::{History, Input, Operation, Outcome, Reply};
 
-/// While leases exist something is committed at least so often, unless there is an outage.
-const COMMITS_EVERY: Duration = Duration::from_millis(600);
-/// What a lease may be lengthened by beside the outage.
-const LENGTHENED: Duration = Duration::from_secs(1);
+/// The longest gap between commits while leases exist. A longer gap is an outage.
+const MAX_COMMIT_GAP: Duration = Duration::from_millis(600);
+/// How late a lease may expire, not counting outages. Each leader change adds the same again.
+const EXPIRY_GRACE: Duration = Duration::from_secs(1);
 /// The part of an outage that may count against a lease, because a leader cannot notice an outage at once.
-const OUTAGE_COUNTS: Duration = Duration::from_secs(1);
-/// Answers are in whole seconds.
+const OUTAGE_DETECTION: Duration = Duration::from_secs(1);
+/// Responses report TTLs in whole seconds.
 const ROUNDING: Duration = Duration::from_secs(1);
-/// A clock may be wrong by one part in so many.
+/// Clocks drift by at most 1/N.
 const DRIFT: u32 = 100;
 
-/// What is allowed for, and how long leases were watched.
+/// The time bounds of the lease checker.
 #[derive(Debug, Clone, Copy)]
 pub struct LeaseRules {
-    /// An entry may be known to be committed so much later than it was.
+    /// The longest delay between an entry's commit and its observation.
     pub slack: Duration,
-    /// When the seed ended; `None` = leases may be left standing.
+    /// When the run ended. With `None`, leases that are still alive are not checked for being overdue.
     pub end: Option<Duration>,
 }
 
@@ -50,7 +49,7 @@ impl Default for LeaseRules {
 
 /// A lease from its grant to its end.
 #[derive(Debug, Clone)]
-struct Life {
+struct Lifetime {
     ttl: Duration,
     granted: Option<Duration>,
     renewed: Option<Duration>,
@@ -60,29 +59,29 @@ struct Life {
 #[derive(Debug, Clone, Copy)]
 struct End {
     at: Option<Duration>,
-    ran_out: bool,
+    expired: bool,
 }
 
-/// Checks every call about a lease, and every lease.
+/// Checks every lease operation in the history, and every lease in the log.
 pub fn leases(replay: &Replay, log: &[LogEntry], history: &History, rules: &LeaseRules) -> Vec<Finding> {
     let mut findings = Findings::of("lease");
     let lives = lives(replay, &mut findings);
     let renewals = renewals(history);
     for operation in &history.operations {
-        answered(&lives, operation, rules, &mut findings);
-        left(&renewals, operation, &mut findings);
+        check_response(&lives, operation, rules, &mut findings);
+        check_remaining_ttl(&renewals, operation, &mut findings);
     }
     let outages = Outages::of(log, rules.end);
     for (id, life) in lives.iter().flat_map(|(id, lives)| lives.iter().map(move |life| (id, life))) {
-        overdue(*id, life, &outages, rules, &mut findings);
-        lost_to_outage(*id, life, &renewals, &outages, &mut findings);
+        check_late(*id, life, &outages, rules, &mut findings);
+        check_outage(*id, life, &renewals, &outages, &mut findings);
     }
     findings.into_vec()
 }
 
-/// The lives of each lease id, from the log alone.
-fn lives(replay: &Replay, findings: &mut Findings) -> BTreeMap<LeaseId, Vec<Life>> {
-    let mut lives: BTreeMap<LeaseId, Vec<Life>> = BTreeMap::new();
+/// Derives the lifetimes of each lease id from the log. An id can be granted again after its lease has ended.
+fn lives(replay: &Replay, findings: &mut Findings) -> BTreeMap<LeaseId, Vec<Lifetime>> {
+    let mut lives: BTreeMap<LeaseId, Vec<Lifetime>> = BTreeMap::new();
     let mut due: BTreeMap<LeaseId, u64> = BTreeMap::new();
     for executed in &replay.executed {
         let Ok(response) = &executed.outcome.result else { continue };
@@ -91,7 +90,7 @@ fn lives(replay: &Replay, findings: &mut Findings) -> BTreeMap<LeaseId, Vec<Life
             (Command::LeaseGrant { id, .. }, Response::LeaseGrant { ttl, .. }) => {
                 let ttl = Duration::from_secs(ttl.unsigned_abs());
                 due.insert(*id, now + ttl.as_millis() as u64);
-                let life = Life { ttl, granted: at, renewed: at, ended: None };
+                let life = Lifetime { ttl, granted: at, renewed: at, ended: None };
                 lives.entry(*id).or_default().push(life);
             }
             (Command::LeaseKeepAlive { ids }, _) => {
@@ -105,7 +104,7 @@ fn lives(replay: &Replay, findings: &mut Findings) -> BTreeMap<LeaseId, Vec<Life
             }
             (Command::LeaseRevoke { id }, _) => {
                 due.remove(id);
-                end(&mut lives, *id, End { at, ran_out: false });
+                end(&mut lives, *id, End { at, expired: false });
             }
             (Command::LeaseExpire { term, ids }, _) => {
                 let mut gone = Vec::new();
@@ -114,10 +113,10 @@ fn lives(replay: &Replay, findings: &mut Findings) -> BTreeMap<LeaseId, Vec<Life
                         gone.push(*id);
                     }
                 }
-                deposed(executed, &gone, findings);
+                check_expiry(executed, &gone, findings);
                 for id in gone {
                     due.remove(&id);
-                    end(&mut lives, id, End { at, ran_out: true });
+                    end(&mut lives, id, End { at, expired: true });
                 }
             }
             _ => {}
@@ -126,52 +125,51 @@ fn lives(replay: &Replay, findings: &mut Findings) -> BTreeMap<LeaseId, Vec<Life
     lives
 }
 
-fn end(lives: &mut BTreeMap<LeaseId, Vec<Life>>, id: LeaseId, end: End) {
+fn end(lives: &mut BTreeMap<LeaseId, Vec<Lifetime>>, id: LeaseId, end: End) {
     if let Some(life) = lives.get_mut(&id).and_then(|lives| lives.last_mut()) {
         life.ended.get_or_insert(end);
     }
 }
 
-/// Only keys of leases that may go go.
-fn deposed(executed: &Executed, gone: &[LeaseId], findings: &mut Findings) {
+/// An expiry deletes only the keys of leases in `gone`, which were due and were expired by the current leader.
+fn check_expiry(executed: &Executed, gone: &[LeaseId], findings: &mut Findings) {
     for event in executed.events.iter().flat_map(|events| events.events.iter()) {
         let lease = event.prev.as_ref().map_or(0, |prev| prev.lease);
         if !gone.contains(&lease) {
-            let text = format!("entry {} of term {} took {event:?}", executed.index, executed.term);
+            let text = format!("entry {} of term {} deleted {event:?}", executed.index, executed.term);
             findings.add_as("lease-deposed", executed.at, text);
         }
     }
 }
 
-fn answered(
-    lives: &BTreeMap<LeaseId, Vec<Life>>,
+fn check_response(
+    lives: &BTreeMap<LeaseId, Vec<Lifetime>>,
     operation: &Operation,
     rules: &LeaseRules,
     findings: &mut Findings,
 ) {
     let (Outcome::Ok { reply, .. }, Some(ret)) = (&operation.outcome, operation.ret) else { return };
     let none = Vec::new();
-    let of = |id: &LeaseId| lives.get(id).unwrap_or(&none);
+    let lives_of = |id: &LeaseId| lives.get(id).unwrap_or(&none);
     let call = operation.call;
     match (&operation.input, reply) {
         (Input::LeaseGrant { .. }, Reply::LeaseGrant { id, ttl })
         | (Input::LeaseKeepAlive(id), Reply::LeaseKeepAlive(Some(ttl))) => {
-            stands(*id, of(id), call, ret, findings);
-            kept(*id, of(id), call, ret, *ttl, rules, findings);
+            check_alive(*id, lives_of(id), call, ret, findings);
+            check_ttl_honoured(*id, lives_of(id), call, ret, *ttl, rules, findings);
         }
         (Input::LeaseTimeToLive(id), Reply::LeaseTimeToLive(Some(left))) => {
-            stands(*id, of(id), call, ret, findings);
-            if of(id).iter().all(|life| *left > life.ttl) {
+            check_alive(*id, lives_of(id), call, ret, findings);
+            if lives_of(id).iter().all(|life| *left > life.ttl) {
                 let text = format!("lease {id} has {left:?} left, more than was granted");
                 findings.add_as("lease-ghost", Some(ret), text);
             }
         }
         (Input::LeaseKeepAlive(id), Reply::LeaseKeepAlive(None))
         | (Input::LeaseTimeToLive(id), Reply::LeaseTimeToLive(None)) => {
-            let stood = of(id).iter().find(|life| life.stood_through(call, ret + rules.slack));
-            if let Some(life) = stood {
-                let text =
-                    format!("{} was told that lease {id} is gone, it stands: {life:?}", operation.client);
+            let alive = lives_of(id).iter().find(|life| life.was_alive_throughout(call, ret + rules.slack));
+            if let Some(life) = alive {
+                let text = format!("{} got \"not found\" for live lease {id}: {life:?}", operation.client);
                 findings.add_as("lease-lost", Some(ret), text);
             }
         }
@@ -179,56 +177,56 @@ fn answered(
     }
 }
 
-impl Life {
-    /// True if it certainly stood from one time to another.
-    fn stood_through(&self, from: Duration, to: Duration) -> bool {
+impl Lifetime {
+    /// True if the lease was certainly alive for the whole interval.
+    fn was_alive_throughout(&self, from: Duration, to: Duration) -> bool {
         let began = self.granted.is_some_and(|granted| granted < from);
         began && self.ended.is_none_or(|end| end.at.is_some_and(|at| at > to))
     }
 
-    /// True if it may have stood at some time between.
-    fn may_have_stood(&self, from: Duration) -> bool {
+    /// True if the lease may have been alive at or after `from`.
+    fn may_be_alive_at(&self, from: Duration) -> bool {
         self.ended.is_none_or(|end| end.at.is_none_or(|at| at >= from))
     }
 }
 
-fn stands(id: LeaseId, lives: &[Life], call: Duration, ret: Duration, findings: &mut Findings) {
-    if !lives.iter().any(|life| life.may_have_stood(call)) {
-        let text = format!("lease {id} was answered to stand, called at {call:?}; the log has {lives:?}");
+fn check_alive(id: LeaseId, lives: &[Lifetime], call: Duration, ret: Duration, findings: &mut Findings) {
+    if !lives.iter().any(|life| life.may_be_alive_at(call)) {
+        let text = format!("lease {id} was reported alive to a call at {call:?}; the log has {lives:?}");
         findings.add_as("lease-ghost", Some(ret), text);
     }
 }
 
-/// An answered renewal: the lease stands its TTL from the call on.
-fn kept(
+/// After an acknowledged renewal, the lease lives for its TTL, counted from the call.
+fn check_ttl_honoured(
     id: LeaseId,
-    lives: &[Life],
+    lives: &[Lifetime],
     call: Duration,
     ret: Duration,
     ttl: Duration,
     rules: &LeaseRules,
     findings: &mut Findings,
 ) {
-    // The life that was renewed: the last that began before the answer.
-    let began = |life: &&Life| life.granted.is_none_or(|granted| granted <= ret + rules.slack);
+    // The renewal applies to the last lifetime that began before the response.
+    let began = |life: &&Lifetime| life.granted.is_none_or(|granted| granted <= ret + rules.slack);
     let Some(life) = lives.iter().rfind(began) else { return };
     if life.ttl != ttl {
-        let text = format!("lease {id} was granted {:?} and answered with {ttl:?}", life.ttl);
+        let text = format!("lease {id} was granted {:?} but the response has TTL {ttl:?}", life.ttl);
         findings.add_as("lease-shortened", Some(ret), text);
     }
-    let Some(End { at: Some(at), ran_out: true }) = life.ended else { return };
-    // A clock that runs fast makes a lease shorter by as much.
+    let Some(End { at: Some(at), expired: true }) = life.ended else { return };
+    // A fast clock shortens the lease by its drift.
     if at >= call && at < call + ttl - ttl / DRIFT {
-        let text = format!("lease {id} was renewed at {call:?} for {ttl:?} and ran out at {at:?}");
+        let text = format!("lease {id} was renewed at {call:?} for {ttl:?} and expired at {at:?}");
         findings.add_as("lease-shortened", Some(at), text);
     }
 }
 
-/// An answered grant or renewal: when it was called, when it returned, and for how long.
-type Renewal = (Duration, Duration, Duration);
+/// The acknowledged grants and renewals of each lease: call time, return time and TTL.
+type Renewals = BTreeMap<LeaseId, Vec<(Duration, Duration, Duration)>>;
 
-fn renewals(history: &History) -> BTreeMap<LeaseId, Vec<Renewal>> {
-    let mut renewals: BTreeMap<LeaseId, Vec<Renewal>> = BTreeMap::new();
+fn renewals(history: &History) -> Renewals {
+    let mut renewals: Renewals = BTreeMap::new();
     for operation in &history.operations {
         let (Outcome::Ok { reply, .. }, Some(ret)) = (&operation.outcome, operation.ret) else { continue };
         let (id, ttl) = match (&operation.input, reply) {
@@ -241,21 +239,21 @@ fn renewals(history: &History) -> BTreeMap<LeaseId, Vec<Renewal>> {
     renewals
 }
 
-/// What is left of a lease is not less than its last answered renewal allows.
-fn left(renewals: &BTreeMap<LeaseId, Vec<Renewal>>, operation: &Operation, findings: &mut Findings) {
+/// The reported remaining TTL is at least what the last acknowledged renewal guarantees.
+fn check_remaining_ttl(renewals: &Renewals, operation: &Operation, findings: &mut Findings) {
     let Input::LeaseTimeToLive(id) = &operation.input else { return };
     let Outcome::Ok { reply: Reply::LeaseTimeToLive(Some(left)), .. } = &operation.outcome else { return };
     let (Some(renewals), Some(ret)) = (renewals.get(id), operation.ret) else { return };
     let before = renewals.iter().filter(|(_, returned, _)| *returned < operation.call);
     let Some((call, _, ttl)) = before.max() else { return };
-    let least = ttl.saturating_sub(ret - *call + *ttl / DRIFT + ROUNDING);
-    if *left < least {
+    let min_left = ttl.saturating_sub(ret - *call + *ttl / DRIFT + ROUNDING);
+    if *left < min_left {
         let text = format!("lease {id} was renewed at {call:?} for {ttl:?} and has {left:?} left");
         findings.add_as("lease-shortened", Some(ret), text);
     }
 }
 
-/// When nothing was committed, and when leaders changed.
+/// The time and term of every commit, which reveal outages and leader changes.
 struct Outages {
     commits: Vec<(Duration, u64)>,
     end: Option<Duration>,
@@ -270,62 +268,62 @@ impl Outages {
     fn available(&self, from: Duration, to: Duration) -> Duration {
         let commits = self.commits.iter().map(|(at, _)| *at).filter(|at| (from..to).contains(at));
         let times: Vec<_> = [from].into_iter().chain(commits).chain([to]).collect();
-        times.windows(2).map(|pair| pair[1].saturating_sub(pair[0]).min(OUTAGE_COUNTS)).sum()
+        times.windows(2).map(|pair| pair[1].saturating_sub(pair[0]).min(OUTAGE_DETECTION)).sum()
     }
 
-    /// What a lease that is renewed at `from` may be lengthened by if it stands until `to`.
-    fn lengthened(&self, from: Duration, to: Duration) -> Duration {
+    /// Returns how late a lease may expire that was renewed at `from` and is alive until `to`.
+    fn allowed_delay(&self, from: Duration, to: Duration) -> Duration {
         let mut last = (from, None);
-        let mut more = LENGTHENED;
+        let mut delay = EXPIRY_GRACE;
         let within = self.commits.iter().filter(|(at, _)| (from..=to).contains(at));
         for (at, term) in within.map(|(at, term)| (*at, Some(*term))).chain([(to, None)]) {
             let gap = at.saturating_sub(last.0);
-            if gap > COMMITS_EVERY {
-                more += gap;
+            if gap > MAX_COMMIT_GAP {
+                delay += gap;
             }
             if last.1.is_some() && term.is_some() && term != last.1 {
-                more += LENGTHENED;
+                delay += EXPIRY_GRACE;
             }
             last = (at, term.or(last.1));
         }
-        more
+        delay
     }
 }
 
-/// A holder that keeps trying renews its lease as soon as the store commits again, so only such time may count.
-fn lost_to_outage(
+/// A holder cannot renew during an outage, so only the time in which the store was available counts against the TTL.
+fn check_outage(
     id: LeaseId,
-    life: &Life,
-    renewals: &BTreeMap<LeaseId, Vec<Renewal>>,
+    life: &Lifetime,
+    renewals: &Renewals,
     outages: &Outages,
     findings: &mut Findings,
 ) {
-    let Some(End { at: Some(end), ran_out: true }) = life.ended else { return };
+    let Some(End { at: Some(end), expired: true }) = life.ended else { return };
     let answered = renewals.get(&id).into_iter().flatten().filter(|(_, returned, _)| *returned < end);
     let Some((renewed, ..)) = answered.max() else { return };
     let available = outages.available(*renewed, end);
     let had_outage = available < end - *renewed;
     if had_outage && available < life.ttl - life.ttl / DRIFT {
         let text = format!(
-            "lease {id} of {:?} was renewed at {renewed:?} and ran out at {end:?}, but the store was available for only {available:?}",
+            "lease {id} of {:?} was renewed at {renewed:?} and expired at {end:?}, but the store was available for only {available:?}",
             life.ttl
         );
         findings.add_as("lease-outage", Some(end), text);
     }
 }
 
-fn overdue(id: LeaseId, life: &Life, outages: &Outages, rules: &LeaseRules, findings: &mut Findings) {
+fn check_late(id: LeaseId, life: &Lifetime, outages: &Outages, rules: &LeaseRules, findings: &mut Findings) {
     let Some(renewed) = life.renewed else { return };
-    let stood_until = match life.ended {
-        Some(End { ran_out: false, .. }) => return,
+    let alive_until = match life.ended {
+        Some(End { expired: false, .. }) => return,
         Some(End { at, .. }) => at,
         None => outages.end,
     };
-    let Some(until) = stood_until else { return };
-    let most = life.ttl + life.ttl / DRIFT + outages.lengthened(renewed, until) + rules.slack;
-    if until > renewed + most {
+    let Some(until) = alive_until else { return };
+    let max_lifetime = life.ttl + life.ttl / DRIFT + outages.allowed_delay(renewed, until) + rules.slack;
+    if until > renewed + max_lifetime {
         let text =
-            format!("lease {id} of {:?} was last renewed at {renewed:?} and stood until {until:?}", life.ttl);
+            format!("lease {id} of {:?} was last renewed at {renewed:?} and lived until {until:?}", life.ttl);
         findings.add_as("lease-overdue", Some(until), text);
     }
 }

@@ -1,9 +1,8 @@
-//! Which call is which command of the committed log.
+//! Matches the operations of the history to the commands of the committed log, and checks exactly-once execution.
 //!
-//! An acknowledged write has to be there exactly once, with its revision. A write of unknown outcome is there or
-//! not, which settles it. A failed one is not there. A command that nobody asked for must not be there. Commands are
-//! told apart by what they say, so workloads write unique values; where several are alike (two deletes of one key),
-//! the earlier call is the earlier command.
+//! An acknowledged write is in the log exactly once, at the acknowledged revision. A write with unknown outcome is
+//! there at most once. A failed write is not there, nor is a command that no client sent. Commands are identified by
+//! content, so workloads write unique values. Identical commands, such as two deletes of a key, are matched in order.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -15,45 +14,45 @@ use super::replay::{Executed, Replay};
 use super::{Finding, Findings};
 use crate::history::{Failure, History, Input, Operation, Outcome, Reply};
 
-/// Keys that the store's own Lock and Election write for their callers.
+/// The key prefix of the Lock and Election queues, which the server writes on behalf of its clients.
 pub const LINES: &str = "line/";
 
-/// Whether the history has the calls of everybody who writes.
+/// Whether the history covers every writer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum Recorded {
-    /// It has.
+    /// Every writer was recorded, so an unmatched command is a phantom.
     All,
-    /// Others wrote too (a dispatcher): what nobody in the history asked for may be theirs.
+    /// Unrecorded clients, such as a dispatcher, also wrote, so unmatched commands are allowed.
     Some,
 }
 
-/// Calls and commands, see the module.
+/// A one-to-one mapping between operations of the history and executed commands.
 pub struct Matching {
     of_operation: Vec<Option<usize>>,
     of_executed: Vec<Option<usize>>,
-    /// What is lost, doubled, made up, or not as it was acknowledged.
+    /// Writes that were lost, duplicated, never sent, executed despite a failure, or acknowledged at a wrong revision.
     pub findings: Vec<Finding>,
 }
 
-/// Calls and commands that say the same.
+/// Operations and commands with identical content.
 #[derive(Default)]
-struct Alike {
+struct SameContent {
     operations: Vec<usize>,
     executed: Vec<usize>,
 }
 
 impl Matching {
-    /// Finds each call's command.
+    /// Matches each operation to its command.
     pub fn of(replay: &Replay, history: &History, recorded: Recorded) -> Self {
-        let mut groups: BTreeMap<Vec<u8>, Alike> = BTreeMap::new();
-        for (at, operation) in history.operations.iter().enumerate() {
+        let mut groups: BTreeMap<Vec<u8>, SameContent> = BTreeMap::new();
+        for (index, operation) in history.operations.iter().enumerate() {
             if let Some(command) = command_of(operation) {
-                groups.entry(says(&command)).or_default().operations.push(at);
+                groups.entry(content_key(&command)).or_default().operations.push(index);
             }
         }
-        for (at, executed) in replay.executed.iter().enumerate() {
-            if is_clients(&executed.command) {
-                groups.entry(says(&executed.command)).or_default().executed.push(at);
+        for (index, executed) in replay.executed.iter().enumerate() {
+            if is_client_command(&executed.command) {
+                groups.entry(content_key(&executed.command)).or_default().executed.push(index);
             }
         }
         let mut matcher = Matcher {
@@ -65,18 +64,18 @@ impl Matching {
             unnamed: Vec::new(),
             findings: Findings::of("committed-once"),
         };
-        groups.values().for_each(|alike| matcher.settle(alike));
-        matcher.settle_unnamed();
+        groups.values().for_each(|group| matcher.match_group(group));
+        matcher.match_unnamed_grants();
         let Matcher { of_operation, of_executed, findings, .. } = matcher;
         Self { of_operation, of_executed, findings: findings.into_vec() }
     }
 
-    /// The command of a call, as an index of [`Replay::executed`].
+    /// Returns an operation's command, as an index into [`Replay::executed`].
     pub fn executed(&self, operation: usize) -> Option<usize> {
         self.of_operation.get(operation).copied().flatten()
     }
 
-    /// The call of a command, as an index of the history's operations.
+    /// Returns a command's operation, as an index into [`History::operations`].
     pub fn operation(&self, executed: usize) -> Option<usize> {
         self.of_executed.get(executed).copied().flatten()
     }
@@ -88,39 +87,41 @@ struct Matcher<'a> {
     recorded: Recorded,
     of_operation: Vec<Option<usize>>,
     of_executed: Vec<Option<usize>>,
-    /// Grants of ids that no call names.
+    /// Lease grants whose id appears in no operation.
     unnamed: Vec<usize>,
     findings: Findings,
 }
 
 impl Matcher<'_> {
-    /// Gives each command, in the order of the log, the call that has to return first of those it can be of; a call
-    /// of unknown outcome only if there is no other.
-    fn settle(&mut self, alike: &Alike) {
-        for executed in alike.executed.iter().copied() {
+    /// Matches each command, in log order, to the eligible operation that returned first. An operation with unknown
+    /// outcome is chosen only if there is no other.
+    fn match_group(&mut self, group: &SameContent) {
+        for executed in group.executed.iter().copied() {
             let step = &self.replay.executed[executed];
             let operations = &self.history.operations;
-            let is_free = |at: &usize| {
-                self.of_operation[*at].is_none() && step.at.is_none_or(|known| operations[*at].call <= known)
+            let is_free = |index: &usize| {
+                self.of_operation[*index].is_none()
+                    && step.at.is_none_or(|known| operations[*index].call <= known)
             };
-            let free = || alike.operations.iter().copied().filter(is_free);
-            let answered = free().filter(|at| is_answered_by(&operations[*at], step));
-            let unknown = || free().filter(|at| operations[*at].is_unknown() && step.outcome.result.is_ok());
-            let chosen = answered
-                .min_by_key(|at| operations[*at].ret)
-                .or_else(|| unknown().min_by_key(|at| operations[*at].call));
+            let free = || group.operations.iter().copied().filter(is_free);
+            let acknowledged = free().filter(|index| has_response_of(&operations[*index], step));
+            let unknown =
+                || free().filter(|index| operations[*index].is_unknown() && step.outcome.result.is_ok());
+            let chosen = acknowledged
+                .min_by_key(|index| operations[*index].ret)
+                .or_else(|| unknown().min_by_key(|index| operations[*index].call));
             if let Some(operation) = chosen {
                 self.pair(operation, executed);
             }
         }
-        for at in alike.operations.iter().copied() {
-            if self.of_operation[at].is_none() && self.history.operations[at].is_ok() {
-                self.not_as_acknowledged(at, &alike.executed);
+        for index in group.operations.iter().copied() {
+            if self.of_operation[index].is_none() && self.history.operations[index].is_ok() {
+                self.report_mismatch(index, &group.executed);
             }
         }
-        for executed in alike.executed.iter().copied() {
+        for executed in group.executed.iter().copied() {
             if self.of_executed[executed].is_none() && self.replay.executed[executed].outcome.result.is_ok() {
-                self.unasked(executed, alike);
+                self.report_unmatched(executed, group);
             }
         }
     }
@@ -130,123 +131,122 @@ impl Matcher<'_> {
         self.of_executed[executed] = Some(operation);
     }
 
-    /// An acknowledged call for which there is no command that answers it as it was answered. One that says the same
-    /// is taken for it nevertheless, so that what differs is told, and told once.
-    fn not_as_acknowledged(&mut self, at: usize, among: &[usize]) {
-        let operation = &self.history.operations[at];
+    /// Handles an acknowledged operation whose response matches no command. It is still paired with a command of the
+    /// same content, if there is one, so that the difference is reported only once.
+    fn report_mismatch(&mut self, index: usize, among: &[usize]) {
+        let operation = &self.history.operations[index];
         let revision = operation.revision();
         let is_free = |executed: &&usize| {
             self.of_executed[**executed].is_none() && self.replay.executed[**executed].outcome.result.is_ok()
         };
         let at_revision =
             |executed: &&usize| Some(self.replay.executed[**executed].outcome.revision) == revision;
-        let said =
+        let claim =
             format!("{} acknowledged {:?} at revision {revision:?}", operation.client, operation.input);
         let free = || among.iter().filter(is_free);
         if let Some(executed) = free().find(at_revision).copied() {
-            self.pair(at, executed);
+            self.pair(index, executed);
         } else if let Some(executed) = free().next().copied() {
-            let is = self.replay.executed[executed].outcome.revision;
-            self.findings.add_as("wrong-revision", operation.ret, format!("{said}, the log has it at {is}"));
-            self.pair(at, executed);
+            let actual = self.replay.executed[executed].outcome.revision;
+            let text = format!("{claim}, the log has it at {actual}");
+            self.findings.add_as("wrong-revision", operation.ret, text);
+            self.pair(index, executed);
         } else {
             let instead = revision.and_then(|revision| self.replay.writer(revision));
             let instead = instead.map(|writer| &self.replay.executed[writer].command);
-            let text = format!("{said}, which the log does not have; there it has {instead:?}");
+            let text = format!("{claim}, but the log lacks it; that revision is {instead:?}");
             self.findings.add_as("lost", operation.ret, text);
         }
     }
 
-    /// A committed command that no acknowledged or unknown call accounts for.
-    fn unasked(&mut self, executed: usize, alike: &Alike) {
+    /// Reports a committed command that no acknowledged or unknown operation accounts for.
+    fn report_unmatched(&mut self, executed: usize, group: &SameContent) {
         let step = &self.replay.executed[executed];
         let operations = &self.history.operations;
-        let denied = alike.operations.iter().find(|at| {
-            matches!(operations[**at].outcome, Outcome::Failed(_)) && self.of_operation[**at].is_none()
+        let denied = group.operations.iter().find(|index| {
+            matches!(operations[**index].outcome, Outcome::Failed(_)) && self.of_operation[**index].is_none()
         });
         let (name, why) = match denied {
-            Some(at) => {
-                ("denied", format!("{} was told that it was not carried out", operations[*at].client))
-            }
-            None if self.is_repeated_grant(alike) => return,
-            None if !alike.operations.is_empty() => ("duplicated", "more often than it was asked for".into()),
+            Some(index) => ("denied", format!("{} was told that it failed", operations[*index].client)),
+            None if self.is_repeated_grant(group) => return,
+            None if !group.operations.is_empty() => ("duplicated", "more often than it was sent".into()),
             None if matches!(step.command, Command::LeaseGrant { .. }) => return self.unnamed.push(executed),
-            None => return self.phantom(executed),
+            None => return self.report_phantom(executed),
         };
         let text = format!("{name}: entry {} executed {:?}: {why}", step.index, step.command);
         self.findings.add_as(name, step.at, text);
     }
 
-    /// A command that no call says.
-    fn phantom(&mut self, executed: usize) {
+    /// Reports a command that no client sent.
+    fn report_phantom(&mut self, executed: usize) {
         let step = &self.replay.executed[executed];
         if self.recorded == Recorded::All && !matches!(step.command, Command::Compact(_)) {
             let text =
-                format!("phantom: entry {} executed {:?}: nobody asked for it", step.index, step.command);
+                format!("phantom: entry {} executed {:?}: no client sent it", step.index, step.command);
             self.findings.add_as("phantom", step.at, text);
         }
     }
 
-    /// Finds the calls of grants whose ids the store chose, once all other commands have theirs.
-    fn settle_unnamed(&mut self) {
+    /// Matches the grants that requested id 0. Runs after all other commands are matched.
+    fn match_unnamed_grants(&mut self) {
         let mut unnamed = std::mem::take(&mut self.unnamed);
         unnamed.sort_unstable();
-        for (place, executed) in unnamed.iter().copied().enumerate() {
+        for (position, executed) in unnamed.iter().copied().enumerate() {
             let command = &self.replay.executed[executed].command;
             let is_same = |other: &usize| {
                 self.of_executed[*other].is_some() && self.replay.executed[*other].command == *command
             };
-            // As in `is_repeated_grant`: one call, whose first lease had ended.
-            let is_repeated = unnamed[..place].iter().any(is_same);
-            if !is_repeated && !self.takes_unnamed_grant(executed) {
-                self.phantom(executed);
+            // See `is_repeated_grant`: one operation was retried after its first lease had ended.
+            let is_repeated = unnamed[..position].iter().any(is_same);
+            if !is_repeated && !self.match_unnamed_grant(executed) {
+                self.report_phantom(executed);
             }
         }
     }
 
-    /// When a command was in the log at the latest: it was seen there, or one after it was answered.
-    fn known_by(&self, executed: usize) -> Option<Duration> {
-        let later = self.of_executed[executed + 1..].iter().flatten().map(|at| &self.history.operations[*at]);
-        let answered = later.filter(|operation| operation.is_ok()).filter_map(|operation| operation.ret);
-        answered.chain(self.replay.executed[executed].at).min()
+    /// Returns an upper bound of a command's commit time: it was observed in the log, or a later one was acknowledged.
+    fn committed_by(&self, executed: usize) -> Option<Duration> {
+        let later =
+            self.of_executed[executed + 1..].iter().flatten().map(|index| &self.history.operations[*index]);
+        let acknowledged = later.filter(|operation| operation.is_ok()).filter_map(|operation| operation.ret);
+        acknowledged.chain(self.replay.executed[executed].at).min()
     }
 
-    /// A grant that was asked again because nobody answered, after the lease of the first try had ended: a client
-    /// that leaves the id to chance takes one id for all its tries, and a lease that stands refuses the next try. Of
-    /// an ended lease that was never told to anyone nothing can be seen.
-    fn is_repeated_grant(&self, alike: &Alike) -> bool {
-        let operations = alike.executed.iter().filter_map(|executed| self.of_executed[*executed]);
+    /// True if the duplicate is a harmless retry of a grant with id 0. The client picks one id for all its retries, so
+    /// a retry succeeds only after the first lease has ended, and no caller ever saw that lease.
+    fn is_repeated_grant(&self, group: &SameContent) -> bool {
+        let operations = group.executed.iter().filter_map(|executed| self.of_executed[*executed]);
         operations
             .map(|operation| &self.history.operations[operation].input)
             .any(|input| matches!(input, Input::LeaseGrant { id: 0, .. }))
     }
 
-    /// A grant whose id the store chose and whose answer never came. Of those called before it was committed the
-    /// last one, so that those called earlier are left for commands that are earlier.
-    fn takes_unnamed_grant(&mut self, executed: usize) -> bool {
-        let known = self.known_by(executed);
-        let unnamed = |at: &usize| {
-            let operation = &self.history.operations[*at];
-            let asked = matches!(operation.input, Input::LeaseGrant { id: 0, .. });
+    /// Matches a grant to an operation with id 0 and unknown outcome. Picks the last one called before the commit,
+    /// which leaves the earlier operations for earlier commands.
+    fn match_unnamed_grant(&mut self, executed: usize) -> bool {
+        let known = self.committed_by(executed);
+        let unnamed = |index: &usize| {
+            let operation = &self.history.operations[*index];
+            let requested = matches!(operation.input, Input::LeaseGrant { id: 0, .. });
             let before = known.is_none_or(|known| operation.call <= known);
-            asked && before && operation.is_unknown() && self.of_operation[*at].is_none()
+            requested && before && operation.is_unknown() && self.of_operation[*index].is_none()
         };
         let unnamed = (0..self.history.operations.len()).filter(unnamed);
-        let last = unnamed.max_by_key(|at| self.history.operations[*at].call);
+        let last = unnamed.max_by_key(|index| self.history.operations[*index].call);
         let Some(operation) = last else { return false };
         self.pair(operation, executed);
         true
     }
 }
 
-/// True if a command gave a call the answer it got.
-fn is_answered_by(operation: &Operation, step: &Executed) -> bool {
+/// True if the command's result is the response that the operation received.
+fn has_response_of(operation: &Operation, step: &Executed) -> bool {
     match (&operation.outcome, &step.outcome.result) {
         (Outcome::Ok { revision, reply }, Ok(response)) => {
             revision.is_none_or(|revision| revision == step.outcome.revision) && is_reply(reply, response)
         }
         (Outcome::Failed(Failure::Rejected { .. } | Failure::Compacted { .. }), Err(_)) => true,
-        // A client that asked again takes "no such lease" for success: gone is what it wanted.
+        // A client that retries a revocation treats "lease not found" as success.
         (Outcome::Ok { .. }, Err(error)) => {
             *error == Rejection::LeaseNotFound && matches!(step.command, Command::LeaseRevoke { .. })
         }
@@ -254,16 +254,16 @@ fn is_answered_by(operation: &Operation, step: &Executed) -> bool {
     }
 }
 
-/// True for commands that clients ask for one by one. Renewals of many are put together by the server, and places in a line
-/// are taken and left by it.
-fn is_clients(command: &Command) -> bool {
-    let in_line = |key: &[u8]| key.starts_with(LINES.as_bytes());
+/// True for commands that correspond to one client operation. The server batches keep-alives, and writes the Lock and
+/// Election queues itself.
+fn is_client_command(command: &Command) -> bool {
+    let is_queue_key = |key: &[u8]| key.starts_with(LINES.as_bytes());
     match command {
-        Command::DeleteRange(request) => !in_line(&request.range.key),
+        Command::DeleteRange(request) => !is_queue_key(&request.range.key),
         Command::Txn(txn) => !txn.ops().all(|op| match op {
-            Op::Range(request) => in_line(&request.range.key),
-            Op::Put(request) => in_line(&request.key),
-            Op::DeleteRange(request) => in_line(&request.range.key),
+            Op::Range(request) => is_queue_key(&request.range.key),
+            Op::Put(request) => is_queue_key(&request.key),
+            Op::DeleteRange(request) => is_queue_key(&request.range.key),
             Op::Txn(_) => false,
         }),
         Command::Put(_) | Command::Compact(_) | Command::LeaseGrant { .. } | Command::LeaseRevoke { .. } => {
@@ -276,11 +276,11 @@ fn is_clients(command: &Command) -> bool {
         | Command::SetCluster { .. }
         | Command::SetAlarm { .. }
         | Command::Auth(_) => false,
-        Command::AsUser { command, .. } => is_clients(command),
+        Command::AsUser { command, .. } => is_client_command(command),
     }
 }
 
-/// The command that a call becomes in the log, if it becomes one that can be told.
+/// Returns the command that an operation becomes in the log, if it can be identified.
 fn command_of(operation: &Operation) -> Option<Command> {
     match &operation.input {
         Input::Put(request) => Some(Command::Put(request.clone())),
@@ -293,28 +293,28 @@ fn command_of(operation: &Operation) -> Option<Command> {
     }
 }
 
-fn granted(operation: &Operation, asked: LeaseId) -> Option<LeaseId> {
+fn granted(operation: &Operation, requested: LeaseId) -> Option<LeaseId> {
     match &operation.outcome {
         Outcome::Ok { reply: Reply::LeaseGrant { id, .. }, .. } => Some(*id),
-        _ => (asked != 0).then_some(asked),
+        _ => (requested != 0).then_some(requested),
     }
 }
 
-/// What a command says, so that equal ones can be found. A lease is told by its id: its TTL may have been raised.
-fn says(command: &Command) -> Vec<u8> {
-    let told = match command {
+/// Encodes a command for comparison. A grant is identified by its id alone, because the server may raise its TTL.
+fn content_key(command: &Command) -> Vec<u8> {
+    let normalized = match command {
         Command::LeaseGrant { id, .. } => Command::LeaseGrant { id: *id, ttl: 0 },
         other => other.clone(),
     };
-    encode_body(&told).expect("a command can be encoded")
+    encode_body(&normalized).expect("a command can be encoded")
 }
 
-/// True if a reply is what the model answered.
+/// True if a client's reply equals the model's response.
 pub(super) fn is_reply(reply: &Reply, response: &Response) -> bool {
     match (reply, response) {
-        (Reply::Put(is), Response::Put(expected)) => is == expected,
-        (Reply::DeleteRange(is), Response::DeleteRange(expected)) => is == expected,
-        (Reply::Txn(is), Response::Txn(expected)) => is == expected,
+        (Reply::Put(actual), Response::Put(expected)) => actual == expected,
+        (Reply::DeleteRange(actual), Response::DeleteRange(expected)) => actual == expected,
+        (Reply::Txn(actual), Response::Txn(expected)) => actual == expected,
         (Reply::LeaseGrant { id, ttl }, Response::LeaseGrant { id: expected, ttl: expected_s }) => {
             id == expected && i64::try_from(ttl.as_secs()) == Ok(*expected_s)
         }

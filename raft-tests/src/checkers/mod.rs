@@ -1,12 +1,12 @@
-//! What is checked once a seed is over: the history of the clients against the committed log.
+//! Checks the clients' history against the committed log, after a run has ended.
 //!
 //! ```text
-//!  committed log ──> Replay (meta_core and a naive model) ──┐
-//!                                                           ├──> Matching: which call is which command
-//!  History ─────────────────────────────────────────────────┘            │
-//!       witness · linearizability · watches · leases · runs · final state <┘
+//!  committed log ──> Replay (meta_core and the reference model) ──┐
+//!                                                                 ├──> Matching of operations to commands
+//!  History ───────────────────────────────────────────────────────┘            │
+//!       witness · linearizability · watches · leases · runs · final state <────┘
 //! ```
-//! A checker gives findings; none is a pass. A checker that could not finish says so as a finding.
+//! A checker returns findings, and passes if there are none. A checker that cannot finish reports that as a finding.
 
 mod final_state;
 mod leases;
@@ -35,8 +35,8 @@ use std::time::Duration;
 use crate::history::History;
 pub use crate::invariants::Violation as Finding;
 
-/// How many findings of one checker are kept.
-const KEPT: usize = 20;
+/// Further findings of a checker are dropped.
+const MAX_FINDINGS: usize = 20;
 
 /// Collects the findings of one checker.
 pub(crate) struct Findings {
@@ -53,9 +53,9 @@ impl Findings {
         self.add_as(self.name, at, text);
     }
 
-    /// A finding under another name than the checker's.
+    /// Adds a finding under the name of a specific property instead of the checker's name.
     pub(crate) fn add_as(&mut self, name: &'static str, at: Option<Duration>, text: String) {
-        if self.found.len() < KEPT {
+        if self.found.len() < MAX_FINDINGS {
             self.found.push(Finding { name, at: at.unwrap_or_default(), text });
         }
     }
@@ -65,44 +65,44 @@ impl Findings {
     }
 }
 
-/// What a seed has to be judged by.
+/// The input of the checkers for one run.
 pub struct Evidence<'a> {
     /// The committed log, from its first entry on.
     pub log: &'a [LogEntry],
-    /// What clients and nodes saw.
+    /// The recorded operations and events.
     pub history: &'a History,
-    /// The replicas at the end, after everything was healed and has settled; empty if that was not waited for.
+    /// The replicas' states after recovery. If empty, convergence and the completeness of watches are not checked.
     pub finals: &'a [FinalState],
-    /// Whether every client's calls are in the history: then a command that nobody asked for is a finding.
+    /// Whether the history covers every writer.
     pub recorded: Recorded,
-    /// Time tolerance and bounds of leases.
+    /// The time bounds of the lease checker.
     pub lease_rules: LeaseRules,
     /// Bounds of the search for a linearization.
     pub limits: Limits,
 }
 
-/// What was looked at: figures for the report.
+/// Counts of what was checked, for the report.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
 pub struct Figures {
-    /// Calls of the store.
+    /// Operations on the store.
     pub operations: usize,
-    /// Of them, answered.
+    /// Operations that succeeded.
     pub ok: usize,
-    /// Of them, certainly not carried out.
+    /// Operations that definitely failed.
     pub failed: usize,
-    /// Of them, unknown.
+    /// Operations with unknown outcome.
     pub unknown: usize,
-    /// Of the unknown ones that write: found in the committed log.
+    /// Writes with unknown outcome that are in the committed log.
     pub unknown_committed: usize,
     /// Committed commands.
     pub commands: usize,
     /// Revisions written.
     pub revisions: usize,
-    /// Watches.
+    /// Watch streams.
     pub watches: usize,
-    /// Events they delivered.
+    /// Events that watches delivered.
     pub watch_events: usize,
-    /// Calls about runs.
+    /// Requests to the run API.
     pub run_calls: usize,
     /// Starts of job processes.
     pub job_starts: usize,
@@ -113,7 +113,7 @@ pub fn check_all(evidence: &Evidence<'_>) -> (Figures, Vec<Finding>) {
     let history = evidence.history;
     let replay = Replay::of(evidence.log);
     let matching = Matching::of(&replay, history, evidence.recorded);
-    let watch_rules = WatchRules { has_all: !evidence.finals.is_empty() };
+    let watch_rules = WatchRules { expect_complete: !evidence.finals.is_empty() };
     let mut found = replay.findings.clone();
     found.extend(matching.findings.iter().cloned());
     found.extend(witness(&replay, history, &matching));
@@ -127,14 +127,14 @@ pub fn check_all(evidence: &Evidence<'_>) -> (Figures, Vec<Finding>) {
 
 fn figures(replay: &Replay, history: &History, matching: &Matching) -> Figures {
     let operations = &history.operations;
-    let unknown: Vec<usize> = (0..operations.len()).filter(|at| operations[*at].is_unknown()).collect();
+    let unknown: Vec<usize> = (0..operations.len()).filter(|index| operations[*index].is_unknown()).collect();
     let ok = operations.iter().filter(|operation| operation.is_ok()).count();
     Figures {
         operations: operations.len(),
         ok,
         failed: operations.len() - ok - unknown.len(),
         unknown: unknown.len(),
-        unknown_committed: unknown.iter().filter(|at| matching.executed(**at).is_some()).count(),
+        unknown_committed: unknown.iter().filter(|index| matching.executed(**index).is_some()).count(),
         commands: replay.executed.len(),
         revisions: usize::try_from(replay.revision() - 1).unwrap_or(0),
         watches: history.watches.len(),

@@ -1,12 +1,11 @@
-//! What single replicas told operators, against the committed log.
+//! Checks the responses of the maintenance and cluster APIs against the committed log.
 //!
-//! * A snapshot is whole, says how long it is, and makes the very state that the log makes up to its entry; its keys are
-//!   those of the naive model.
-//! * A hash is that of the keys at its revision, and some entry of the log left the store at the response's revision and
-//!   compact revision: so replicas that are asked for one revision agree.
-//! * Alarms are those after an entry between the call and the answer.
-//! * Who is said to lead by request led in one of the terms meanwhile.
-//! * A member that only one operator adds and removes is listed exactly as long as it was added.
+//! * Snapshot: the file is complete, and restores to the state of the replay and the reference model at its index.
+//! * HashKV: the hash equals the replay's at the requested revision, and the store was at the response's revision and
+//!   compact revision after some entry. So replicas agree on the hash of a revision.
+//! * Alarms: the list equals the store's alarms at some point between the call and the response.
+//! * MoveLeader: the target was the leader in one of the terms between the call and the response.
+//! * MemberList: a member that a single operator adds and removes is listed exactly while it is a member.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -23,7 +22,7 @@ use crate::history::{OperatorWord, Told};
 const NO_SPACE: i32 = 1;
 const CORRUPT: i32 = 2;
 
-/// Checks every answer. `leaders` are those of each term, `grain` is by how much clocks may differ.
+/// Checks every response. `leaders` maps each term to its leader, and `grain` is the maximum clock skew.
 pub fn operators(
     replay: &Replay,
     log: &[LogEntry],
@@ -35,49 +34,51 @@ pub fn operators(
     if told.is_empty() {
         return Vec::new();
     }
-    let past = Past::of(log);
-    for one in told {
-        let (name, checked) = match &one.word {
+    let states = StateHistory::of(log);
+    for record in told {
+        let (name, checked) = match &record.word {
             OperatorWord::Snapshot { revision, chunks } => ("snapshot", snapshot(replay, *revision, chunks)),
-            OperatorWord::HashKv { .. } => ("hash-kv", past.hash_kv(&one.word)),
-            OperatorWord::Alarms(alarms) => ("alarms", past.alarms(alarms, one.call, one.ret + grain)),
+            OperatorWord::HashKv { .. } => ("hash-kv", states.hash_kv(&record.word)),
+            OperatorWord::Alarms(alarms) => {
+                ("alarms", states.alarms(alarms, record.call, record.ret + grain))
+            }
             OperatorWord::Leads { member, from_term, to_term } => {
                 let led =
                     leaders.range(*from_term.min(to_term)..=*to_term).any(|(_, leader)| leader == member);
-                let wrong = || format!("{member:x} leads, in none of the terms {from_term} to {to_term}");
+                let wrong = || format!("{member:x} was not the leader in terms {from_term} to {to_term}");
                 ("move-leader", led.then_some(()).ok_or_else(wrong))
             }
             OperatorWord::Listed { member, is, should } => {
-                let wrong = || format!("{member:x} is listed: {is}, and has to be: {should}");
+                let wrong = || format!("{member:x} is listed: {is}, expected: {should}");
                 ("members", (is == should).then_some(()).ok_or_else(wrong))
             }
         };
         if let Err(why) = checked {
-            findings.add_as(name, Some(one.ret), format!("{} told an operator: {why}", one.replica));
+            findings.add_as(name, Some(record.ret), format!("{} responded: {why}", record.replica));
         }
     }
     findings.into_vec()
 }
 
-/// The store after an entry.
-struct Moment {
+/// An entry's commit time, and the alarms after it.
+struct AfterEntry {
     at: Option<Duration>,
     alarms: BTreeSet<(u64, i32)>,
 }
 
-/// What the log made, entry by entry.
-struct Past {
-    moments: Vec<Moment>,
-    /// Revisions and compact revisions that the store was at together, and its feature levels then.
-    stood: BTreeMap<(Revision, Revision), BTreeSet<u32>>,
+/// The store's intermediate states, from a replay of the log.
+struct StateHistory {
+    moments: Vec<AfterEntry>,
+    /// The feature levels at each pair of (revision, compact revision) that the store passed through.
+    levels: BTreeMap<(Revision, Revision), BTreeSet<u32>>,
     /// The last state of each compact revision.
     compacted: BTreeMap<Revision, Snapshot>,
 }
 
-impl Past {
+impl StateHistory {
     fn of(log: &[LogEntry]) -> Self {
         let mut core = Core::new();
-        let mut past = Self { moments: Vec::new(), stood: BTreeMap::new(), compacted: BTreeMap::new() };
+        let mut states = Self { moments: Vec::new(), levels: BTreeMap::new(), compacted: BTreeMap::new() };
         for entry in log {
             let position = EntryPosition { index: entry.index, term: entry.term };
             match &entry.batch {
@@ -86,12 +87,12 @@ impl Past {
             }
             let on_wire = |kind| if kind == AlarmKind::Corrupt { CORRUPT } else { NO_SPACE };
             let alarms = core.alarms().iter().map(|alarm| (alarm.member, on_wire(alarm.kind))).collect();
-            past.moments.push(Moment { at: entry.at, alarms });
+            states.moments.push(AfterEntry { at: entry.at, alarms });
             let level = core.cluster().map_or(0, |cluster| cluster.feature_level);
-            past.stood.entry((core.revision(), core.compact_revision())).or_default().insert(level);
-            past.compacted.insert(core.compact_revision(), core.snapshot());
+            states.levels.entry((core.revision(), core.compact_revision())).or_default().insert(level);
+            states.compacted.insert(core.compact_revision(), core.snapshot());
         }
-        past
+        states
     }
 
     fn hash_kv(&self, word: &OperatorWord) -> Result<(), String> {
@@ -101,13 +102,13 @@ impl Past {
         if *asked > 0 && asked != hash_revision {
             return Err(format!("asked for revision {asked}: {word:?}"));
         }
-        let Some(levels) = self.stood.get(&(*revision, *compact_revision)) else {
-            return Err(format!("the log never left the store at both revisions: {word:?}"));
+        let Some(levels) = self.levels.get(&(*revision, *compact_revision)) else {
+            return Err(format!("the store never had this pair of revisions: {word:?}"));
         };
         let state = &self.compacted[compact_revision];
-        let made: Vec<_> =
+        let expected: Vec<_> =
             levels.iter().map(|level| state.hash_kv(*hash_revision, *level).map(fold)).collect();
-        if made.contains(&Ok(*hash)) { Ok(()) } else { Err(format!("the log makes {made:?}: {word:?}")) }
+        if expected.contains(&Ok(*hash)) { Ok(()) } else { Err(format!("expected {expected:?}: {word:?}")) }
     }
 
     fn alarms(&self, told: &BTreeSet<(u64, i32)>, call: Duration, ret: Duration) -> Result<(), String> {
@@ -117,21 +118,21 @@ impl Past {
         if possible.any(|alarms| alarms == told) {
             return Ok(());
         }
-        Err(format!("alarms {told:?}, which no entry from {before} to {until} left"))
+        Err(format!("alarms {told:?}, which match no entry from {before} to {until}"))
     }
 }
 
-/// 64 bits as the 32 that the protocol has room for.
+/// Folds a hash into the 32 bits of the protocol's field.
 fn fold(hash: u64) -> u32 {
     (hash ^ (hash >> 32)) as u32
 }
 
 fn snapshot(replay: &Replay, revision: Revision, chunks: &[(Vec<u8>, u64)]) -> Result<(), String> {
     let mut rest: u64 = chunks.iter().map(|(chunk, _)| chunk.len() as u64).sum();
-    for (chunk, said) in chunks {
+    for (chunk, declared) in chunks {
         rest -= chunk.len() as u64;
-        if rest != *said {
-            return Err(format!("a snapshot of which {said} bytes were to come, and {rest} came"));
+        if rest != *declared {
+            return Err(format!("a snapshot announced {declared} remaining bytes, but {rest} followed"));
         }
     }
     let file: Vec<u8> = chunks.iter().flat_map(|(chunk, _)| chunk).copied().collect();
@@ -142,12 +143,12 @@ fn snapshot(replay: &Replay, revision: Revision, chunks: &[(Vec<u8>, u64)]) -> R
     }
     let summary = reader.finish().map_err(|error| error.to_string())?;
     let core = Core::import(records.into_iter()).map_err(|error| error.to_string())?;
-    // Entries are counted from 1 here.
+    // Raft indexes start at 0, and `LogEntry` indexes at 1.
     let entries = core.applied().map_or(0, |at| at.index as usize + 1);
-    let made = entries.checked_sub(1).and_then(|at| replay.hashes.get(at));
-    let is = (core.revision(), core.recompute_hash());
-    if made != Some(&is) {
-        return Err(format!("a snapshot after entry {entries} that makes {is:?}, the log makes {made:?}"));
+    let expected = entries.checked_sub(1).and_then(|at| replay.hashes.get(at));
+    let actual = (core.revision(), core.recompute_hash());
+    if expected != Some(&actual) {
+        return Err(format!("a snapshot after entry {entries} has {actual:?}, expected {expected:?}"));
     }
     // Many entries take no revision, so the index reveals a header and a body from different moments more often.
     if summary.index != core.applied().map_or(0, |at| at.index) {
@@ -157,13 +158,13 @@ fn snapshot(replay: &Replay, revision: Revision, chunks: &[(Vec<u8>, u64)]) -> R
             core.applied()
         ));
     }
-    let said = (summary.revision, summary.compact_revision, summary.keys, revision);
-    let has = (core.revision(), core.compact_revision(), core.key_count(), core.revision());
-    if said != has {
-        return Err(format!("a snapshot that says it has {said:?} and has {has:?}"));
+    let declared = (summary.revision, summary.compact_revision, summary.keys, revision);
+    let restored = (core.revision(), core.compact_revision(), core.key_count(), core.revision());
+    if declared != restored {
+        return Err(format!("a snapshot's header has {declared:?}, but its state has {restored:?}"));
     }
     let everything = RangeRequest { range: KeyRange::between("\0", "\0"), ..RangeRequest::default() };
-    let keys = core.range(&everything).map_err(|refusal| refusal.to_string())?;
+    let keys = core.range(&everything).map_err(|rejection| rejection.to_string())?;
     if keys == replay.model.keys.range(&everything, revision) {
         Ok(())
     } else {

@@ -1,5 +1,5 @@
-//! The committed log, replayed twice: by the real `meta_core` and by the naive model. What the two disagree on is
-//! itself a finding; everything else is checked against the naive one.
+//! Replays the committed log on both `meta_core` and the reference model. Any disagreement between them is a finding.
+//! The other checkers compare the history with the model.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -13,28 +13,28 @@ use super::{Finding, Findings};
 /// One committed entry.
 #[derive(Debug, Clone)]
 pub struct LogEntry {
-    /// Its index, from 1 on without gaps.
+    /// The index. Starts at 1 and has no gaps.
     pub index: u64,
     /// The term it was appended in.
     pub term: u64,
     /// When it was first known to be committed ([`crate::invariants::Invariants::committed_at`]).
     pub at: Option<Duration>,
-    /// What it carries; `None` for a blank entry or a membership.
+    /// The payload; `None` for a blank or membership entry.
     pub batch: Option<Batch>,
 }
 
-/// One command that the log executed or refused (a duplicate is neither).
+/// A command that the state machine executed or rejected. Deduplicated retries are not included.
 #[derive(Debug, Clone)]
 pub struct Executed {
-    /// Its entry.
+    /// The index of its entry.
     pub index: u64,
     /// Its entry's term.
     pub term: u64,
     /// When its entry was first known to be committed.
     pub at: Option<Duration>,
-    /// Who numbered it.
+    /// The proposer.
     pub origin: Origin,
-    /// Its number.
+    /// The proposer's sequence number.
     pub seq: u64,
     /// The command.
     pub command: Command,
@@ -46,21 +46,21 @@ pub struct Executed {
     pub lease_time_ms: u64,
 }
 
-/// The log, replayed.
+/// The result of replaying a log.
 pub struct Replay {
-    /// The log's last entry.
+    /// The index of the last entry.
     pub last_index: u64,
-    /// Every command that did something or was refused, in order.
+    /// Every executed or rejected command, in log order.
     pub executed: Vec<Executed>,
-    /// The naive state at the end, with every version there ever was.
+    /// The reference model's final state, which retains every version.
     pub model: Model,
-    /// The real state at the end.
+    /// The final state of the real state machine.
     pub core: Core,
-    /// Hash of the real state after each entry, by index - 1.
+    /// Revision and state hash of `core` after each entry, at position `index - 1`.
     pub hashes: Vec<(Revision, u64)>,
-    /// What the two disagree on, and what is wrong with the log itself.
+    /// Disagreements between `core` and `model`, and gaps in the log.
     pub findings: Vec<Finding>,
-    /// The events of revision r at r - 2, with the command that wrote them.
+    /// Each revision's writer (an index into `executed`) and events, at position `revision - 2`.
     written: Vec<(usize, RevisionEvents)>,
 }
 
@@ -84,11 +84,11 @@ impl Replay {
                 break;
             }
             replay.last_index = entry.index;
-            replay.take(entry, &mut findings);
+            replay.apply(entry, &mut findings);
             replay.hashes.push((replay.core.revision(), replay.core.state_hash()));
         }
         if replay.core.state_hash() != replay.core.recompute_hash() {
-            findings.add(None, "the running hash is not that of the state".into());
+            findings.add(None, "incremental and recomputed hash differ".into());
         }
         replay.findings = findings.into_vec();
         replay
@@ -101,15 +101,15 @@ impl Replay {
 
     /// What was written at a revision.
     pub fn events(&self, revision: Revision) -> Option<&RevisionEvents> {
-        self.at(revision).map(|(_, events)| events)
+        self.written_at(revision).map(|(_, events)| events)
     }
 
     /// The command that wrote a revision, as an index of `executed`.
     pub fn writer(&self, revision: Revision) -> Option<usize> {
-        self.at(revision).map(|(executed, _)| *executed)
+        self.written_at(revision).map(|(executed, _)| *executed)
     }
 
-    fn at(&self, revision: Revision) -> Option<&(usize, RevisionEvents)> {
+    fn written_at(&self, revision: Revision) -> Option<&(usize, RevisionEvents)> {
         self.written.get(usize::try_from(revision.checked_sub(2)?).ok()?)
     }
 
@@ -119,38 +119,38 @@ impl Replay {
         self.written.iter().skip(skip).map(|(_, events)| events)
     }
 
-    /// The highest revision below which history was ever compacted away; 0 if never.
+    /// The final compact revision; 0 if the store was never compacted.
     pub fn compacted(&self) -> Revision {
         self.model.keys.compacted().unwrap_or(0)
     }
 
-    fn take(&mut self, entry: &LogEntry, findings: &mut Findings) {
+    fn apply(&mut self, entry: &LogEntry, findings: &mut Findings) {
         let position = EntryPosition { index: entry.index, term: entry.term };
         let Some(batch) = &entry.batch else {
             self.core.skip(position);
             return;
         };
         let real = self.core.apply(position, batch.clone());
-        let naive = self.model.apply(entry.term, batch);
+        let modelled = self.model.apply(entry.term, batch);
         let commands: BTreeMap<u64, &Command> = batch.commands.iter().map(|s| (s.seq, &s.command)).collect();
         let mut disagree = |text: String| findings.add(entry.at, format!("entry {}: {text}", entry.index));
         let seqs: Vec<u64> = real.outcomes.iter().map(|(seq, _)| *seq).collect();
-        if seqs != naive.iter().map(|done| done.seq).collect::<Vec<_>>() {
-            disagree(format!("meta_core settled the commands {seqs:?}, the model {:?}", naive.len()));
+        if seqs != modelled.iter().map(|done| done.seq).collect::<Vec<_>>() {
+            disagree(format!("meta_core executed the commands {seqs:?}, the model {:?}", modelled.len()));
         }
-        for ((seq, outcome), done) in real.outcomes.iter().zip(&naive) {
+        for ((seq, outcome), done) in real.outcomes.iter().zip(&modelled) {
             if *outcome != done.outcome {
                 disagree(format!("command {seq}: meta_core says {outcome:?}, the model {:?}", done.outcome));
             }
         }
-        let events: Vec<RevisionEvents> = naive.iter().flat_map(|done| done.events.clone()).collect();
+        let events: Vec<RevisionEvents> = modelled.iter().flat_map(|done| done.events.clone()).collect();
         if events != real.events() {
             disagree(format!("meta_core wrote {:?}, the model {events:?}", real.written));
         }
         if self.core.lease_time_ms() != self.model.leases.now_ms() {
             disagree("meta_core and the model differ in lease time".into());
         }
-        for done in naive {
+        for done in modelled {
             let Some(command) = commands.get(&done.seq) else { continue };
             for events in &done.events {
                 self.written.push((self.executed.len(), events.clone()));

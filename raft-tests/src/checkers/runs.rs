@@ -1,15 +1,15 @@
-//! Runs, jobs and packages, as clients and nodes saw them.
+//! Checks the guarantees for runs, jobs and packages against what clients and nodes observed.
 //!
-//! | name | broken when | promise |
-//! |---|---|---|
-//! | one-job | a trigger made two jobs, or a job without an accepted request | P3 |
-//! | one-request | two requests that differ were accepted under one trigger, or equal ones called different | P3 |
-//! | lost-run | an accepted run is not found, or what was completed is not any more | P3 |
-//! | two-attempts | two processes of a job ran at once, an attempt started twice, or one under an older epoch | P5 |
-//! | start-after-delete | something of a run that had made no job runs after its DELETE was answered with 200 | P3 |
-//! | package-bytes | a package is READY and a node that is said to have it has other bytes | P4 |
+//! | finding | violation |
+//! |---|---|
+//! | one-job | a trigger created two jobs, or a job without an accepted request |
+//! | one-request | one trigger accepted two different requests, or rejected an identical request as different |
+//! | lost-run | an accepted run is not found, a completed run changes its result, or a deleted run reappears |
+//! | two-attempts | two processes of a job overlapped, an attempt started twice, or one started under an old epoch |
+//! | start-after-delete | a process of a run without a job is alive after the run's DELETE returned 200 |
+//! | package-bytes | a package is READY, but a copy that is recorded as present is missing or has other content |
 //!
-//! Source: DESIGN sections 1 and 7. A DELETE of a run that made its job leaves the job alone, so such jobs may run on.
+//! Deleting a run that has already created its job does not stop that job.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -19,7 +19,7 @@ use crate::history::{
     Answer, History, JobEvent, JobEventKind, PackageSeen, RunInput, RunOperation, RunOutcome,
 };
 
-/// Everything about one trigger.
+/// The requests and job events of one trigger id.
 #[derive(Default)]
 struct Trigger<'a> {
     calls: Vec<&'a RunOperation>,
@@ -41,9 +41,9 @@ pub fn runs(history: &History) -> Vec<Finding> {
         trigger.events.sort_by_key(|event| event.at);
         one_job(name, trigger, &mut findings);
         one_request(name, trigger, &mut findings);
-        found_again(name, trigger, &mut findings);
-        after_delete(name, trigger, &mut findings);
-        attempts(trigger, &mut findings);
+        run_is_durable(name, trigger, &mut findings);
+        no_start_after_delete(name, trigger, &mut findings);
+        one_attempt_at_a_time(trigger, &mut findings);
     }
     history.packages.iter().for_each(|seen| package_bytes(seen, &mut findings));
     findings.into_vec()
@@ -60,12 +60,12 @@ impl<'a> Trigger<'a> {
     /// True if a deletion may have taken effect before `until`.
     fn may_be_deleted(&self, until: Duration) -> bool {
         self.calls.iter().any(|call| {
-            let may = match &call.outcome {
+            let may_have_applied = match &call.outcome {
                 RunOutcome::Unknown => true,
                 RunOutcome::Ok(answer) => matches!(answer, Answer::Deleted | Answer::Cancelling),
                 RunOutcome::Failed(_) => false,
             };
-            call.input == RunInput::Delete && may && call.call <= until
+            call.input == RunInput::Delete && may_have_applied && call.call <= until
         })
     }
 }
@@ -81,7 +81,7 @@ fn one_job(name: &str, trigger: &Trigger<'_>, findings: &mut Findings) {
         _ => None,
     }));
     if jobs.len() > 1 {
-        findings.add_as("one-job", None, format!("trigger {name} made the jobs {jobs:?}"));
+        findings.add_as("one-job", None, format!("trigger {name} created the jobs {jobs:?}"));
     }
     let may_run = |(call, _): (&RunOperation, _)| is_accepted(call) || call.outcome == RunOutcome::Unknown;
     if let (Some(first), false) = (trigger.events.first(), trigger.posts().any(may_run)) {
@@ -100,28 +100,28 @@ fn one_request(name: &str, trigger: &Trigger<'_>, findings: &mut Findings) {
         let others = trigger.posts().any(|(_, other)| other != fingerprint);
         if call.outcome == RunOutcome::Ok(Answer::OtherRequest) && (!others || accepted.contains(fingerprint))
         {
-            let text = format!("trigger {name}: {fingerprint} was refused as another request than itself");
+            let text = format!("trigger {name}: {fingerprint} was wrongly rejected as a different request");
             findings.add_as("one-request", call.ret, text);
         }
     }
 }
 
-fn found_again(name: &str, trigger: &Trigger<'_>, findings: &mut Findings) {
+fn run_is_durable(name: &str, trigger: &Trigger<'_>, findings: &mut Findings) {
     let gets = || trigger.calls.iter().filter(|call| call.input == RunInput::Get);
     for (earlier, ret) in trigger.calls.iter().filter_map(|call| Some((call, call.ret?))) {
         let RunOutcome::Ok(answer) = &earlier.outcome else { continue };
         for get in gets().filter(|get| get.call > ret) {
             let RunOutcome::Ok(now) = &get.outcome else { continue };
-            let was_there = matches!(
+            let existed = matches!(
                 answer,
                 Answer::Accepted | Answer::InProgress | Answer::Completed { .. } | Answer::RunFailed { .. }
             );
-            let is_over = matches!(answer, Answer::Completed { .. } | Answer::RunFailed { .. });
+            let is_completed = matches!(answer, Answer::Completed { .. } | Answer::RunFailed { .. });
             let deleted = get.ret.is_none_or(|ret| trigger.may_be_deleted(ret));
-            let lost = was_there && *now == Answer::NotFound && !deleted;
-            let went_back = is_over && now != answer && *now != Answer::NotFound;
-            let came_back = *answer == Answer::Deleted && *now != Answer::NotFound;
-            if lost || went_back || came_back {
+            let lost = existed && *now == Answer::NotFound && !deleted;
+            let result_changed = is_completed && now != answer && *now != Answer::NotFound;
+            let reappeared = *answer == Answer::Deleted && *now != Answer::NotFound;
+            if lost || result_changed || reappeared {
                 let text = format!("trigger {name} was {answer:?} at {ret:?} and is {now:?}");
                 findings.add_as("lost-run", get.ret, text);
             }
@@ -129,7 +129,7 @@ fn found_again(name: &str, trigger: &Trigger<'_>, findings: &mut Findings) {
     }
 }
 
-fn after_delete(name: &str, trigger: &Trigger<'_>, findings: &mut Findings) {
+fn no_start_after_delete(name: &str, trigger: &Trigger<'_>, findings: &mut Findings) {
     let deleted = trigger.calls.iter().filter(|call| call.outcome == RunOutcome::Ok(Answer::Deleted));
     let Some(ret) = deleted.filter_map(|call| call.ret).min() else { return };
     let until = |event: &&&JobEvent| event.at <= ret;
@@ -157,8 +157,8 @@ fn after_delete(name: &str, trigger: &Trigger<'_>, findings: &mut Findings) {
     }
 }
 
-fn attempts(trigger: &Trigger<'_>, findings: &mut Findings) {
-    // The processes of each job that run, and the last attempt with its epoch.
+fn one_attempt_at_a_time(trigger: &Trigger<'_>, findings: &mut Findings) {
+    // Per job: the live processes, and the last attempt with its epoch.
     let mut running: BTreeMap<&str, BTreeSet<(&str, u32)>> = BTreeMap::new();
     let mut last: BTreeMap<&str, (u32, i64)> = BTreeMap::new();
     for event in &trigger.events {

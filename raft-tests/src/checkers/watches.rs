@@ -1,22 +1,20 @@
-//! What a watch promises, for every watch and against the replay.
+//! Checks every watch against the replay of the committed log.
 //!
-//! Source: etcd, "KV API guarantees" (ordered, unique, reliable, atomic, resumable, bookmarkable) and the watch
-//! validation of its robustness tests, which adds that events are filtered and carry the right previous version and
-//! the right mark of creation. Each promise is a finding of its own:
+//! The properties are those of etcd's "KV API guarantees" and of the watch validation in its robustness tests.
 //!
-//! | name | broken when |
+//! | finding | violation |
 //! |---|---|
-//! | filterable | an event is of a key outside of the range |
-//! | ordered | an event is of a lower revision than one before it |
-//! | unique | a key's event of a revision comes twice |
-//! | atomic | a revision is spread over several responses |
-//! | reliable | an event in between is left out, made up or changed |
-//! | resumable | an event is of a revision before the first asked for, or the first asked for is left out |
-//! | bookmarkable | a response says "all up to r" while an event up to r has not come |
-//! | prev-kv | the previous version is not the one before, or was not asked for |
-//! | is-create | an event looks like a creation and is not, or the reverse |
-//! | watch-compacted | a watch ends as compacted although the history it needs is there |
-//! | watch-complete | at the end, with everything healed, an event has not come |
+//! | filterable | an event's key is outside the watched range |
+//! | ordered | an event has a lower revision than an earlier one |
+//! | unique | an event is delivered twice |
+//! | atomic | a revision is split over several responses |
+//! | reliable | an event is skipped, altered, or never happened |
+//! | resumable | an event precedes the start revision, or the first event is skipped |
+//! | bookmarkable | a response claims progress to a revision whose events were not all delivered |
+//! | prev-kv | the previous version is wrong, or was not requested |
+//! | is-create | an update is reported as a creation, or the reverse |
+//! | watch-compacted | a watch is cancelled as compacted although the revisions that it needs exist |
+//! | watch-complete | an event is still undelivered after recovery |
 
 use std::time::Duration;
 
@@ -24,13 +22,13 @@ use meta_types::{Event, EventKind, KeyRange, Revision};
 
 use super::replay::Replay;
 use super::{Finding, Findings};
-use crate::history::{History, WatchHistory, WatchWord};
+use crate::history::{History, WatchHistory, WatchMessage};
 
-/// What is known of the end of the seed.
+/// What the watch checker may assume about the end of the run.
 #[derive(Debug, Clone, Copy, Default)]
 pub struct WatchRules {
-    /// True if watches that did not end had the time to deliver everything.
-    pub has_all: bool,
+    /// True if the watches that are still open had time to deliver every event.
+    pub expect_complete: bool,
 }
 
 /// Checks every watch.
@@ -38,7 +36,7 @@ pub fn watches(replay: &Replay, history: &History, rules: WatchRules) -> Vec<Fin
     let mut findings = Findings::of("watch");
     for watch in &history.watches {
         let Some(first) = watch.first_revision() else { continue };
-        let mut follow = Follow {
+        let mut checker = WatchChecker {
             replay,
             watch,
             findings: &mut findings,
@@ -47,134 +45,133 @@ pub fn watches(replay: &Replay, history: &History, rules: WatchRules) -> Vec<Fin
             position: first - 1,
             last: None,
         };
-        follow.run(rules);
+        checker.run(rules);
     }
     findings.into_vec()
 }
 
-/// What a watch has to deliver from a revision on.
+/// Returns the events that a watch must deliver, starting at revision `first`.
 fn expected<'a>(replay: &'a Replay, range: &KeyRange, first: Revision) -> Vec<&'a Event> {
     let events = replay.events_from(first).flat_map(|events| events.events.iter());
     events.filter(|event| range.contains(&event.kv.key)).collect()
 }
 
-/// One watch being followed.
-struct Follow<'a, 'b> {
+/// The state of checking one watch.
+struct WatchChecker<'a, 'b> {
     replay: &'a Replay,
     watch: &'a WatchHistory,
     findings: &'b mut Findings,
-    /// Everything to be delivered.
     due: Vec<&'a Event>,
-    /// How much of it has been.
+    /// The position in `due` of the next expected event.
     next: usize,
-    /// Everything up to here has been delivered, says the watch.
+    /// The revision up to which the watch claims to have delivered everything.
     position: Revision,
-    /// The last event's revision, and the number of the response it came in.
+    /// The highest delivered revision, and the index of the last response with an event.
     last: Option<(Revision, usize)>,
 }
 
-impl Follow<'_, '_> {
+impl WatchChecker<'_, '_> {
     fn run(&mut self, rules: WatchRules) {
         let mut ended = false;
         for (number, response) in self.watch.responses.iter().enumerate() {
             match &response.word {
-                WatchWord::Events { revision, events } => {
+                WatchMessage::Events { revision, events } => {
                     for event in events {
                         self.event(event, number, response.at);
                     }
                     self.bookmark(*revision, response.at);
                 }
-                WatchWord::Progress { revision } => self.bookmark(*revision, response.at),
-                WatchWord::Compacted { compact_revision } => {
+                WatchMessage::Progress { revision } => self.bookmark(*revision, response.at),
+                WatchMessage::Compacted { compact_revision } => {
                     self.compacted(*compact_revision, response.at);
                     ended = true;
                 }
-                WatchWord::Ended(_) => ended = true,
+                WatchMessage::Ended(_) => ended = true,
             }
         }
-        if rules.has_all && !ended && self.watch.created.is_some() && self.next < self.due.len() {
+        if rules.expect_complete && !ended && self.watch.created.is_some() && self.next < self.due.len() {
             let text = format!(
-                "{} of {} events never came, first {:?}",
+                "{} of {} events were never delivered, first {:?}",
                 self.due.len() - self.next,
                 self.due.len(),
                 self.due[self.next]
             );
-            self.note("watch-complete", None, text);
+            self.report("watch-complete", None, text);
         }
     }
 
-    fn note(&mut self, name: &'static str, at: Option<Duration>, text: String) {
+    fn report(&mut self, name: &'static str, at: Option<Duration>, text: String) {
         let WatchHistory { client, asked, request, .. } = self.watch;
-        let text = format!("watch of {client}, asked at {asked:?} for {request:?}: {text}");
+        let text = format!("watch of {client}, requested at {asked:?} for {request:?}: {text}");
         self.findings.add_as(name, at, text);
     }
 
     fn event(&mut self, event: &Event, number: usize, at: Duration) {
         let revision = event.kv.mod_revision;
         if !self.watch.request.range.contains(&event.kv.key) {
-            self.note("filterable", Some(at), format!("{event:?} is of another key"));
+            self.report("filterable", Some(at), format!("{event:?} is outside the range"));
             return;
         }
         if self.watch.first_revision().is_some_and(|first| revision < first) {
-            self.note("resumable", Some(at), format!("{event:?} is before what was asked for"));
+            self.report("resumable", Some(at), format!("{event:?} precedes the start revision"));
             return;
         }
         match self.last {
             Some((last, _)) if revision < last => {
-                self.note("ordered", Some(at), format!("{event:?} came after revision {last}"));
+                self.report("ordered", Some(at), format!("{event:?} came after revision {last}"));
             }
             Some((last, response)) if revision == last && response != number => {
-                self.note("atomic", Some(at), format!("revision {revision} is spread over responses"));
+                self.report("atomic", Some(at), format!("revision {revision} is spread over responses"));
             }
             _ => {}
         }
         self.last = Some((self.last.map_or(revision, |(last, _)| last.max(revision)), number));
-        self.take(event, at);
+        self.check_sequence(event, at);
     }
 
-    /// Finds the event among those that are due.
-    fn take(&mut self, event: &Event, at: Duration) {
+    /// Checks that the event is the next expected one.
+    fn check_sequence(&mut self, event: &Event, at: Duration) {
         let revision = event.kv.mod_revision;
         let from = self.due.partition_point(|due| due.kv.mod_revision < revision);
-        let mut alike =
-            (from..self.due.len()).take_while(|place| self.due[*place].kv.mod_revision == revision);
-        let Some(place) = alike.find(|place| self.due[*place].kv.key == event.kv.key) else {
-            self.note("reliable", Some(at), format!("{event:?} never happened"));
+        let mut same_revision =
+            (from..self.due.len()).take_while(|index| self.due[*index].kv.mod_revision == revision);
+        let Some(index) = same_revision.find(|index| self.due[*index].kv.key == event.kv.key) else {
+            self.report("reliable", Some(at), format!("{event:?} never happened"));
             return;
         };
-        let due = self.due[place];
-        if place < self.next {
-            self.note("unique", Some(at), format!("{event:?} came before"));
-        } else if place > self.next {
+        let due = self.due[index];
+        if index < self.next {
+            self.report("unique", Some(at), format!("{event:?} is a duplicate"));
+        } else if index > self.next {
             let name = if self.next == 0 { "resumable" } else { "reliable" };
-            self.note(name, Some(at), format!("{event:?} came without {:?}", self.due[self.next]));
+            self.report(name, Some(at), format!("{event:?} skipped {:?}", self.due[self.next]));
         }
-        self.next = self.next.max(place + 1);
-        self.content(event, due, at);
+        self.next = self.next.max(index + 1);
+        self.check_content(event, due, at);
     }
 
-    fn content(&mut self, event: &Event, due: &Event, at: Duration) {
+    fn check_content(&mut self, event: &Event, due: &Event, at: Duration) {
         let is_create =
             |event: &Event| event.kind == EventKind::Put && event.kv.create_revision == event.kv.mod_revision;
         if is_create(event) != is_create(due) || event.kv.version != due.kv.version {
-            self.note("is-create", Some(at), format!("{event:?}, it was {due:?}"));
+            self.report("is-create", Some(at), format!("{event:?}, expected {due:?}"));
         } else if event.kind != due.kind || event.kv != due.kv {
-            self.note("reliable", Some(at), format!("{event:?}, it was {due:?}"));
+            self.report("reliable", Some(at), format!("{event:?}, expected {due:?}"));
         }
         let wanted = due.prev.as_ref().filter(|_| self.watch.request.prev_kv);
-        // A compaction to the event's revision or above takes what was before it.
-        let may_be_gone = self.replay.compacted() >= event.kv.mod_revision && event.prev.is_none();
-        if event.prev.as_ref() != wanted && !may_be_gone {
-            self.note("prev-kv", Some(at), format!("{event:?}, before it was {wanted:?}"));
+        // A compaction at or above the event's revision removes the previous version.
+        let may_be_compacted = self.replay.compacted() >= event.kv.mod_revision && event.prev.is_none();
+        if event.prev.as_ref() != wanted && !may_be_compacted {
+            self.report("prev-kv", Some(at), format!("{event:?}, expected prev {wanted:?}"));
         }
     }
 
     fn bookmark(&mut self, revision: Revision, at: Duration) {
         if let Some(missing) = self.due.get(self.next).filter(|due| due.kv.mod_revision <= revision) {
-            self.note("bookmarkable", Some(at), format!("all up to {revision}, but without {missing:?}"));
+            self.report("bookmarkable", Some(at), format!("progress to {revision} skipped {missing:?}"));
         }
         if self.last.is_some_and(|(last, _)| revision < last) || revision > self.replay.revision() {
-            self.note(
+            self.report(
                 "bookmarkable",
                 Some(at),
                 format!("position {revision} after events of {:?}", self.last),
@@ -185,11 +182,11 @@ impl Follow<'_, '_> {
 
     fn compacted(&mut self, compact_revision: Revision, at: Duration) {
         if compact_revision > self.replay.compacted() {
-            let text = format!("ended as compacted to {compact_revision}, to which nobody compacted");
-            self.note("watch-compacted", Some(at), text);
+            let text = format!("ended as compacted to {compact_revision}, which never happened");
+            self.report("watch-compacted", Some(at), text);
         } else if self.position + 1 >= compact_revision {
             let text = format!("ended as compacted to {compact_revision} having reached {}", self.position);
-            self.note("watch-compacted", Some(at), text);
+            self.report("watch-compacted", Some(at), text);
         }
     }
 }

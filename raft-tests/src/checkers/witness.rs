@@ -1,13 +1,12 @@
-//! The revision witness: since every answer carries the store's revision, linearizability can be checked by looking
-//! once at each call instead of searching for an order.
+//! Checks linearizability in one pass, using the revision in each response as a witness of the order.
 //!
-//! 1. An answer's revision exists, and what it says is what the committed log makes of it: a read equals the replay
-//!    at its revision, a write's answer equals the model's.
-//! 2. If A returned before B was called, B's revision is not below A's, and above it if B wrote. Serializable reads
-//!    may lag, but what they and watches have shown is seen by all later linearizable calls.
-//! 3. If A returned before B was called, A's command is before B's in the log.
-//! 4. After a compaction was acknowledged nothing below it is read; a revision is refused as a future one only
-//!    while nobody has seen it.
+//! 1. Correct responses: a response's revision exists. A read equals the replay at that revision, and the response to a
+//!    write equals the model's.
+//! 2. No stale reads: if A returned before B was called, B's revision is at least A's, and greater if B wrote.
+//!    Serializable reads may lag, but every later linearizable operation sees what they or a watch have seen.
+//! 3. Real-time order: if A returned before B was called, A's command precedes B's in the log.
+//! 4. Historical reads: no read below an acknowledged compaction succeeds, and a revision that a client has seen is
+//!    never rejected as a future revision.
 
 use std::time::Duration;
 
@@ -16,13 +15,13 @@ use meta_types::{Op, OpReply, Rejection, Revision, Txn, TxnReply};
 use super::matching::{Matching, is_reply};
 use super::replay::Replay;
 use super::{Finding, Findings};
-use crate::history::{Failure, History, Input, Operation, Outcome, Reply, WatchWord};
+use crate::history::{Failure, History, Input, Operation, Outcome, Reply, WatchMessage};
 
-/// Checks every call, see the module.
+/// Checks the four rules for every operation.
 pub fn witness(replay: &Replay, history: &History, matching: &Matching) -> Vec<Finding> {
     let mut findings = Findings::of("witness");
-    for (at, operation) in history.operations.iter().enumerate() {
-        answers(replay, operation, matching.executed(at), &mut findings);
+    for (index, operation) in history.operations.iter().enumerate() {
+        check_response(replay, operation, matching.executed(index), &mut findings);
     }
     let mut sweep = Sweep {
         replay,
@@ -32,41 +31,41 @@ pub fn witness(replay: &Replay, history: &History, matching: &Matching) -> Vec<F
         seen: 1,
         seen_at: Duration::ZERO,
         compacted: 0,
-        log: None,
+        last_command: None,
     };
     sweep.run();
     sweep.findings.into_vec()
 }
 
-/// Rule 1.
-fn answers(replay: &Replay, operation: &Operation, executed: Option<usize>, findings: &mut Findings) {
+/// Rule 1: correct responses.
+fn check_response(replay: &Replay, operation: &Operation, executed: Option<usize>, findings: &mut Findings) {
     let Outcome::Ok { revision, reply } = &operation.outcome else { return };
     if let Some(revision) = revision.filter(|revision| !(1..=replay.revision()).contains(revision)) {
-        let text = format!("{} was answered at revision {revision}, which does not exist", operation.client);
+        let text = format!("{} got revision {revision}, which does not exist", operation.client);
         findings.add_as("phantom", operation.ret, text);
         return;
     }
-    let is_right = match (&operation.input, reply, revision, executed) {
+    let is_correct = match (&operation.input, reply, revision, executed) {
         (_, reply, _, Some(executed)) => match &replay.executed[executed].outcome.result {
             Ok(response) => is_reply(reply, response),
-            // Asked again, "no such lease" is what was wanted.
+            // A client that retries a revocation treats "lease not found" as success.
             Err(error) => {
                 *error == Rejection::LeaseNotFound && matches!(operation.input, Input::LeaseRevoke(_))
             }
         },
-        (Input::Range(request), Reply::Range(is), Some(revision), None) => {
-            request.revision <= *revision && *is == replay.model.keys.range(request, *revision)
+        (Input::Range(request), Reply::Range(actual), Some(revision), None) => {
+            request.revision <= *revision && *actual == replay.model.keys.range(request, *revision)
         }
-        (Input::Txn(txn), Reply::Txn(is), Some(revision), None) if txn.is_read_only() => {
-            *is == read_txn(replay, txn, *revision)
+        (Input::Txn(txn), Reply::Txn(actual), Some(revision), None) if txn.is_read_only() => {
+            *actual == read_txn(replay, txn, *revision)
         }
-        // Leases have checks of their own; what is not matched was found lost already.
+        // The lease checker covers lease operations, and `Matching` has reported unmatched writes.
         _ => true,
     };
-    if !is_right {
+    if !is_correct {
         let expected = expected(replay, operation, executed);
         let text = format!(
-            "{} asked {:?} and was answered {reply:?} at revision {revision:?}, the log says {expected}",
+            "{} sent {:?} and got {reply:?} at revision {revision:?}, expected {expected}",
             operation.client, operation.input
         );
         findings.add_as("wrong-answer", operation.ret, text);
@@ -89,66 +88,68 @@ fn expected(replay: &Replay, operation: &Operation, executed: Option<usize>) -> 
         (_, Some(executed)) => format!("{:?}", replay.executed[executed].outcome),
         (Input::Range(request), None) => format!("{:?}", replay.model.keys.range(request, revision)),
         (Input::Txn(txn), None) => format!("{:?}", read_txn(replay, txn, revision)),
-        _ => "otherwise".into(),
+        _ => "another response".into(),
     }
 }
 
-/// True if the call promises to see everything that was acknowledged before it.
+/// True if the operation must observe everything that was acknowledged before its call.
 fn is_linearizable(input: &Input) -> bool {
     match input {
         Input::Range(request) => !request.serializable,
         Input::Txn(txn) => {
-            let is_stale = |op: &Op| matches!(op, Op::Range(request) if request.serializable);
+            let is_serializable = |op: &Op| matches!(op, Op::Range(request) if request.serializable);
             let mut ops = txn.ops().peekable();
-            ops.peek().is_none() || !ops.all(is_stale)
+            ops.peek().is_none() || !ops.all(is_serializable)
         }
         _ => true,
     }
 }
 
-/// Moments in order: what returned at a time was seen before what is called later, not before what is called then.
+/// An event of the sweep. Calls sort first, so a return and a call at the same time are concurrent.
 enum Moment {
     Called(usize),
     Returned(usize),
-    Shown(Revision),
+    Watched(Revision),
 }
 
-/// Goes through time once, remembering the most that anybody has seen.
+/// Walks through the history in time order, and tracks the newest state that any client has observed.
 struct Sweep<'a> {
     replay: &'a Replay,
     history: &'a History,
     matching: &'a Matching,
     findings: Findings,
-    /// The highest revision seen by a call that returned, or by a watch.
+    /// The highest revision in any response or watch so far.
     seen: Revision,
     /// When it was seen first.
     seen_at: Duration,
     /// The highest acknowledged compaction.
     compacted: Revision,
-    /// The last command in the log of a call that returned.
-    log: Option<usize>,
+    /// The last command, in log order, among the operations that have succeeded so far.
+    last_command: Option<usize>,
 }
 
 impl Sweep<'_> {
     fn run(&mut self) {
         let mut moments: Vec<(Duration, u8, Moment)> = Vec::new();
-        for (at, operation) in self.history.operations.iter().enumerate() {
-            moments.push((operation.call, 0, Moment::Called(at)));
+        for (index, operation) in self.history.operations.iter().enumerate() {
+            moments.push((operation.call, 0, Moment::Called(index)));
             if let Some(ret) = operation.ret {
-                moments.push((ret, 1, Moment::Returned(at)));
+                moments.push((ret, 1, Moment::Returned(index)));
             }
         }
         for response in self.history.watches.iter().flat_map(|watch| &watch.responses) {
-            if let WatchWord::Events { revision, .. } | WatchWord::Progress { revision } = &response.word {
-                moments.push((response.at, 1, Moment::Shown(*revision)));
+            if let WatchMessage::Events { revision, .. } | WatchMessage::Progress { revision } =
+                &response.word
+            {
+                moments.push((response.at, 1, Moment::Watched(*revision)));
             }
         }
-        moments.sort_by_key(|(at, order, _)| (*at, *order));
+        moments.sort_by_key(|(time, order, _)| (*time, *order));
         for (now, _, moment) in moments {
             match moment {
-                Moment::Called(at) => self.called(at),
-                Moment::Returned(at) => self.returned(at),
-                Moment::Shown(revision) => self.saw(revision, now),
+                Moment::Called(index) => self.called(index),
+                Moment::Returned(index) => self.returned(index),
+                Moment::Watched(revision) => self.saw(revision, now),
             }
         }
     }
@@ -159,31 +160,31 @@ impl Sweep<'_> {
         }
     }
 
-    fn called(&mut self, at: usize) {
-        let operation = &self.history.operations[at];
-        let executed = self.matching.executed(at);
-        self.revision_is_newer(operation, executed);
-        if let (Some(executed), Some(log)) = (executed, self.log)
-            && executed < log
+    fn called(&mut self, index: usize) {
+        let operation = &self.history.operations[index];
+        let executed = self.matching.executed(index);
+        self.check_not_stale(operation, executed);
+        if let (Some(executed), Some(last_command)) = (executed, self.last_command)
+            && executed < last_command
         {
             let text = format!(
                 "{:?} was called after {:?} had returned, but is before it in the log",
-                operation.input, self.replay.executed[log].command
+                operation.input, self.replay.executed[last_command].command
             );
             self.findings.add_as("real-time", operation.ret, text);
         }
-        self.history_is_there(operation);
+        self.check_historical_read(operation);
     }
 
-    /// Rule 2.
-    fn revision_is_newer(&mut self, operation: &Operation, executed: Option<usize>) {
+    /// Rule 2: no stale reads.
+    fn check_not_stale(&mut self, operation: &Operation, executed: Option<usize>) {
         if !is_linearizable(&operation.input) {
             return;
         }
         let wrote = executed.is_some_and(|executed| !self.replay.executed[executed].events.is_empty());
-        let of_log =
+        let logged_revision =
             executed.filter(|_| wrote).map(|executed| self.replay.executed[executed].outcome.revision);
-        let Some(revision) = operation.revision().or(of_log) else { return };
+        let Some(revision) = operation.revision().or(logged_revision) else { return };
         if revision < self.seen || (wrote && revision == self.seen) {
             let text = format!(
                 "{} got revision {revision} at {:?}, after revision {} was seen at {:?}: {:?}",
@@ -193,8 +194,8 @@ impl Sweep<'_> {
         }
     }
 
-    /// Rule 4.
-    fn history_is_there(&mut self, operation: &Operation) {
+    /// Rule 4: historical reads.
+    fn check_historical_read(&mut self, operation: &Operation) {
         let Input::Range(request) = &operation.input else { return };
         if request.serializable || request.revision <= 0 {
             return;
@@ -205,27 +206,27 @@ impl Sweep<'_> {
                 format!("revision {asked} was read after a compaction to {}", self.compacted)
             }
             Outcome::Failed(Failure::Compacted { compact_revision }) if asked >= *compact_revision => {
-                format!("revision {asked} was refused as compacted to {compact_revision}")
+                format!("revision {asked} was rejected as compacted to {compact_revision}")
             }
             Outcome::Failed(Failure::Compacted { compact_revision })
                 if *compact_revision > self.replay.compacted() =>
             {
                 format!(
-                    "revision {asked} was refused as compacted, but nobody compacts to {compact_revision}"
+                    "revision {asked} was rejected as compacted, but no compaction reached {compact_revision}"
                 )
             }
             Outcome::Failed(Failure::Rejected { message, .. })
                 if *message == Rejection::FutureRevision.to_string() && asked <= self.seen =>
             {
-                format!("revision {asked} was refused as a future one after revision {} was seen", self.seen)
+                format!("revision {asked} was rejected as future, but {} was already seen", self.seen)
             }
             _ => return,
         };
         self.findings.add_as("history", operation.ret, text);
     }
 
-    fn returned(&mut self, at: usize) {
-        let operation = &self.history.operations[at];
+    fn returned(&mut self, index: usize) {
+        let operation = &self.history.operations[index];
         if let Some(revision) = operation.revision() {
             self.saw(revision, operation.ret.unwrap_or_default());
         }
@@ -234,8 +235,8 @@ impl Sweep<'_> {
             (_, Outcome::Ok { .. }) => {}
             (_, Outcome::Failed(_) | Outcome::Unknown) => return,
         }
-        if let Some(executed) = self.matching.executed(at) {
-            self.log = self.log.max(Some(executed));
+        if let Some(executed) = self.matching.executed(index) {
+            self.last_command = self.last_command.max(Some(executed));
         }
     }
 }

@@ -1,4 +1,4 @@
-//! A call of the store: what was asked, when, and what came of it.
+//! Defines an operation on the store: its request, its call and return times, and its outcome.
 
 use std::time::Duration;
 
@@ -10,22 +10,22 @@ use meta_types::{
 
 use super::At;
 
-/// One call.
+/// One invocation and its completion.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Operation {
-    /// Who called. A client does one thing at a time or not: nothing is concluded from it but the text of findings.
+    /// The client's id. It only appears in the text of findings, so a client may have concurrent operations.
     pub client: u64,
     /// When the call was made.
     pub call: At,
     /// When it returned; `None` if it never did.
     pub ret: Option<At>,
-    /// What was asked.
+    /// The request.
     pub input: Input,
-    /// What came of it.
+    /// The result, as the client saw it.
     pub outcome: Outcome,
 }
 
-/// What was asked. Ranges carry `serializable` and `revision` in their request.
+/// A request to the store.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Input {
     /// A read.
@@ -34,83 +34,83 @@ pub enum Input {
     Put(PutRequest),
     /// A delete.
     DeleteRange(DeleteRangeRequest),
-    /// A transaction, also one that only reads.
+    /// A transaction, which may be read-only.
     Txn(Txn),
     /// A compaction.
     Compact(Revision),
     /// A new lease; id 0 lets the store choose.
     LeaseGrant {
-        /// The id asked for.
+        /// The requested id.
         id: LeaseId,
-        /// The time to live asked for.
+        /// The requested TTL.
         ttl: Duration,
     },
     /// A renewal.
     LeaseKeepAlive(LeaseId),
     /// A revocation.
     LeaseRevoke(LeaseId),
-    /// The question what is left of a lease.
+    /// A query of a lease's remaining TTL.
     LeaseTimeToLive(LeaseId),
 }
 
-/// What came of a call.
+/// How an operation completed. The variants are Jepsen's `ok`, `fail` and `info`.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Outcome {
-    /// It was answered.
+    /// The operation succeeded.
     Ok {
-        /// The revision in the answer's header; `None` where the `Kv` trait does not hand it on (leases, compact).
+        /// The revision in the response header; `None` for leases and compactions, where `Kv` does not expose it.
         revision: Option<Revision>,
-        /// The answer.
+        /// The response body.
         reply: Reply,
     },
-    /// It was not carried out, and never will be.
+    /// The operation did not take effect, and never will.
     Failed(Failure),
-    /// It may have been carried out, or may still be.
+    /// The operation may have taken effect, or may still do so.
     Unknown,
 }
 
-/// Why a call was certainly not carried out.
+/// Why an operation definitely did not take effect.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Failure {
-    /// It never left, or the store said that it did nothing (no leader, overload).
+    /// The request was never sent, or the store did not process it (no leader, overload).
     NotSent,
-    /// The store refused it for what it is: the model has to agree.
+    /// The store rejected the request as invalid. The model must reject it too.
     Rejected {
         /// gRPC code.
         code: i32,
-        /// The store's words.
+        /// The error message.
         message: String,
     },
-    /// It needed history that is compacted away.
+    /// The requested revision is compacted.
     Compacted {
         /// The compact revision.
         compact_revision: Revision,
     },
 }
 
-/// An answer.
+/// The body of a successful response.
 #[derive(Debug, Clone, PartialEq)]
 pub enum Reply {
-    /// Of a range.
+    /// The response to a range.
     Range(RangeReply),
-    /// Of a put.
+    /// The response to a put.
     Put(PutReply),
-    /// Of a delete.
+    /// The response to a delete.
     DeleteRange(DeleteRangeReply),
-    /// Of a transaction.
+    /// The response to a transaction.
     Txn(TxnReply),
-    /// Of a compaction or a revocation: done.
+    /// The empty response to a compaction or a revocation.
     Done,
-    /// Of a grant.
+    /// The response to a grant.
     LeaseGrant {
-        /// The lease.
+        /// The granted id.
         id: LeaseId,
-        /// Its time to live.
+        /// The granted TTL.
         ttl: Duration,
     },
-    /// Of a keep-alive: the time to live from the renewal on; `None` if the lease is gone.
+    /// The TTL after a renewal; `None` if the lease does not exist.
     LeaseKeepAlive(Option<Duration>),
-    /// Of a time-to-live: what is left; `None` if the lease is gone.
+    /// The remaining TTL; `None` if the lease does not exist.
     LeaseTimeToLive(Option<Duration>),
 }
 
@@ -131,7 +131,7 @@ impl Input {
 }
 
 impl Outcome {
-    /// The outcome that a client's error stands for.
+    /// Classifies a client error as a definite failure or an unknown outcome.
     pub fn of_error(error: &KvError) -> Self {
         match error {
             KvError::Rejected { code, message } => {
@@ -147,17 +147,17 @@ impl Outcome {
 }
 
 impl Operation {
-    /// True if it was answered.
+    /// True if the operation succeeded.
     pub fn is_ok(&self) -> bool {
         matches!(self.outcome, Outcome::Ok { .. })
     }
 
-    /// True if nobody knows whether it was carried out.
+    /// True if the operation may or may not have taken effect.
     pub fn is_unknown(&self) -> bool {
         matches!(self.outcome, Outcome::Unknown)
     }
 
-    /// The revision in the answer's header.
+    /// The revision in the response header.
     pub fn revision(&self) -> Option<Revision> {
         match &self.outcome {
             Outcome::Ok { revision, .. } => *revision,

@@ -1,8 +1,7 @@
-//! What clients saw: calls with their times and outcomes, watches, runs and job processes. Checkers read it.
+//! Records the history that the checkers read: operations with their times and outcomes, watches, runs and jobs.
 //!
-//! Times are [`Duration`]s since the start of the seed (virtual in a simulation). A call that never returned has no
-//! return time and an unknown outcome. [`RecordingKv`] records every call through a `Kv` by itself; what is not a
-//! call of the store (runs, job processes) is handed to the [`Recorder`] by whoever does it.
+//! An operation that never returned has no return time and an unknown outcome. [`RecordingKv`] records every call to a
+//! `Kv`. The workload passes other events, such as runs and job processes, to the [`Recorder`] itself.
 
 mod kv;
 mod operators;
@@ -18,9 +17,9 @@ pub use self::recording_kv::RecordingKv;
 pub use self::runs::{
     Answer, CopyOnNode, JobEvent, JobEventKind, PackageSeen, RunInput, RunOperation, RunOutcome,
 };
-pub use self::watch::{WatchHistory, WatchResponse, WatchWord};
+pub use self::watch::{WatchHistory, WatchMessage, WatchResponse};
 
 use std::time::Duration;
 
-/// A time, since the start of the seed.
+/// The time since the start of the run. It is virtual in a simulation.
 pub type At = Duration;

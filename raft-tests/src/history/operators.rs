@@ -1,4 +1,4 @@
-//! What single replicas told operators: snapshots, hashes, alarms, who leads, who is a member.
+//! Defines the recorded responses of the maintenance and cluster APIs.
 
 use std::collections::BTreeSet;
 
@@ -6,66 +6,66 @@ use meta_types::Revision;
 
 use super::At;
 
-/// An answer to an operator.
+/// One replica's response to an operator's request.
 #[derive(Debug, Clone, PartialEq)]
 pub struct Told {
-    /// The replica that was asked.
+    /// The replica that received the request.
     pub replica: String,
-    /// When.
+    /// When the request was sent.
     pub call: At,
-    /// When the answer was complete.
+    /// When the response was complete.
     pub ret: At,
-    /// What it said.
+    /// The response body.
     pub word: OperatorWord,
 }
 
-/// What an operator was told.
+/// The body of a maintenance or cluster response.
 #[derive(Debug, Clone, PartialEq)]
 pub enum OperatorWord {
-    /// A snapshot, to its end.
+    /// A snapshot that was streamed to its end.
     Snapshot {
         /// The revision in the headers.
         revision: Revision,
-        /// The file, and after each of its chunks how many bytes were said to follow.
+        /// Each chunk of the file, with the number of bytes that it announced as remaining.
         chunks: Vec<(Vec<u8>, u64)>,
     },
     /// A hash of the keys.
     HashKv {
         /// The revision in the header.
         revision: Revision,
-        /// The revision asked for.
+        /// The requested revision.
         asked: Revision,
-        /// The revision it is said to be of.
+        /// The revision that the replica reports to have hashed.
         hash_revision: Revision,
-        /// Where the replica is compacted to.
+        /// The replica's compact revision.
         compact_revision: Revision,
         /// The hash.
         hash: u32,
     },
-    /// The alarms: members, each with the number of the kind on the wire.
+    /// The active alarms, as pairs of member id and protobuf alarm type.
     Alarms(BTreeSet<(u64, i32)>),
-    /// A member leads, as was asked.
+    /// A successful leadership transfer.
     Leads {
-        /// The member.
+        /// The target of the transfer.
         member: u64,
-        /// The term before it was asked for.
+        /// The term before the request.
         from_term: u64,
-        /// The term in the answer.
+        /// The term in the response.
         to_term: u64,
     },
-    /// Whether a member is in the list, whom nobody else adds or removes.
+    /// Whether the member list contains a member that only this operator adds and removes.
     Listed {
-        /// The member.
+        /// The member's id.
         member: u64,
-        /// It is.
+        /// Whether the member is listed.
         is: bool,
-        /// It has to be.
+        /// Whether the member must be listed.
         should: bool,
     },
 }
 
 impl OperatorWord {
-    /// What a report counts it as.
+    /// The name under which the report counts the response.
     pub fn name(&self) -> &'static str {
         match self {
             Self::Snapshot { .. } => "Snapshot",

@@ -1,4 +1,4 @@
-//! Collects what is seen. Cheap to clone; every clone writes into one history.
+//! Collects the history of a run from all its clients.
 
 use std::sync::Arc;
 
@@ -7,24 +7,24 @@ use meta_types::Revision;
 use parking_lot::Mutex;
 
 use super::{
-    At, Input, JobEvent, Operation, Outcome, PackageSeen, RunOperation, Told, WatchHistory, WatchResponse,
-    WatchWord,
+    At, Input, JobEvent, Operation, Outcome, PackageSeen, RunOperation, Told, WatchHistory, WatchMessage,
+    WatchResponse,
 };
 
-/// Everything that was seen, in order of the calls.
+/// Everything that clients and nodes observed in one run.
 #[derive(Debug, Clone, Default)]
 pub struct History {
-    /// Calls of the store.
+    /// Operations on the store, in the order of their calls.
     pub operations: Vec<Operation>,
-    /// Watches.
+    /// Watch streams.
     pub watches: Vec<WatchHistory>,
-    /// Calls about runs.
+    /// Requests to the run API.
     pub runs: Vec<RunOperation>,
-    /// Job processes.
+    /// Starts and exits of job processes.
     pub jobs: Vec<JobEvent>,
-    /// Packages.
+    /// Observations of packages.
     pub packages: Vec<PackageSeen>,
-    /// What operators were told.
+    /// Responses of the maintenance and cluster APIs.
     pub told: Vec<Told>,
 }
 
@@ -50,23 +50,23 @@ impl Clock {
         Self::with_grain(At::ZERO)
     }
 
-    /// The same where the clocks of two clients may differ by up to `grain`, as within a step of a simulation.
+    /// A clock for clients whose times may differ by up to `grain`, as they do within one step of a simulation.
     pub fn with_grain(grain: At) -> Self {
         Self { start: tokio::time::Instant::now(), grain }
     }
 
-    /// The time since then.
+    /// The time since the clock started.
     pub fn now(&self) -> At {
         self.start.elapsed()
     }
 
-    /// The time to note for a call that begins: what returned before it, by whichever clock, did so before it.
+    /// The call time to record: backdated by the skew, so that concurrent operations never appear ordered.
     pub fn called(&self) -> At {
         self.now().saturating_sub(self.grain)
     }
 }
 
-/// Collects a history, see the module.
+/// A handle that appends to a history. Clones share the history.
 #[derive(Debug, Clone, Default)]
 pub struct Recorder {
     history: Arc<Mutex<History>>,
@@ -83,58 +83,58 @@ impl Recorder {
         self.history.lock().clone()
     }
 
-    /// What was recorded, leaving nothing behind.
+    /// Returns the history and clears it.
     pub fn take(&self) -> History {
         std::mem::take(&mut *self.history.lock())
     }
 
-    /// A call is made. Until its return is recorded, its outcome is unknown.
+    /// Records an invocation. Its outcome is unknown until its return is recorded.
     pub fn call(&self, client: u64, call: At, input: Input) -> Pending {
         let operations = &mut self.history.lock().operations;
         operations.push(Operation { client, call, ret: None, input, outcome: Outcome::Unknown });
         Pending(operations.len() - 1)
     }
 
-    /// It returned.
+    /// Records an operation's completion.
     pub fn returned(&self, pending: Pending, ret: At, outcome: Outcome) {
         let operation = &mut self.history.lock().operations[pending.0];
         operation.ret = Some(ret);
         operation.outcome = outcome;
     }
 
-    /// A watch is asked for.
+    /// Records a watch request.
     pub fn watch(&self, client: u64, asked: At, request: WatchRequest) -> WatchId {
         let watches = &mut self.history.lock().watches;
         watches.push(WatchHistory { client, asked, request, created: None, responses: Vec::new() });
         WatchId(watches.len() - 1)
     }
 
-    /// It was created.
+    /// Records that the store confirmed a watch at `revision`.
     pub fn watch_created(&self, id: WatchId, at: At, revision: Revision) {
         self.history.lock().watches[id.0].created = Some((at, revision));
     }
 
-    /// Something came.
-    pub fn watch_response(&self, id: WatchId, at: At, word: WatchWord) {
+    /// Records a response on a watch stream.
+    pub fn watch_response(&self, id: WatchId, at: At, word: WatchMessage) {
         self.history.lock().watches[id.0].responses.push(WatchResponse { at, word });
     }
 
-    /// A call about a run, once its outcome is known (or is known to stay unknown).
+    /// Records a request to the run API, after it has completed or was abandoned.
     pub fn run(&self, operation: RunOperation) {
         self.history.lock().runs.push(operation);
     }
 
-    /// A job's process started or ended.
+    /// Records an event of a job's process.
     pub fn job(&self, event: JobEvent) {
         self.history.lock().jobs.push(event);
     }
 
-    /// A package was looked at.
+    /// Records an observation of a package.
     pub fn package(&self, seen: PackageSeen) {
         self.history.lock().packages.push(seen);
     }
 
-    /// An operator was told something.
+    /// Records a maintenance or cluster response.
     pub fn told(&self, told: Told) {
         self.history.lock().told.push(told);
     }

@@ -1,4 +1,4 @@
-//! A `Kv` that records every call and every watch through it.
+//! Wraps a `Kv` and records every operation and watch response.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,9 +11,9 @@ use meta_types::{
     Txn, TxnReply,
 };
 
-use super::{Clock, Input, Outcome, Recorder, Reply, WatchId, WatchWord};
+use super::{Clock, Input, Outcome, Recorder, Reply, WatchId, WatchMessage};
 
-/// Records for one client what goes through to the `Kv` behind it.
+/// One client's recording connection to the store.
 #[derive(Clone)]
 pub struct RecordingKv {
     inner: Arc<dyn Kv>,
@@ -32,13 +32,13 @@ impl RecordingKv {
         &self,
         input: Input,
         call: impl Future<Output = Result<T, KvError>>,
-        answer: impl FnOnce(&T) -> (Option<Revision>, Reply),
+        to_reply: impl FnOnce(&T) -> (Option<Revision>, Reply),
     ) -> Result<T, KvError> {
         let pending = self.recorder.call(self.client, self.clock.called(), input);
         let result = call.await;
         let outcome = match &result {
             Ok(value) => {
-                let (revision, reply) = answer(value);
+                let (revision, reply) = to_reply(value);
                 Outcome::Ok { revision, reply }
             }
             Err(error) => Outcome::of_error(error),
@@ -47,18 +47,18 @@ impl RecordingKv {
         result
     }
 
-    fn saw(&self, id: WatchId, batch: &Result<WatchBatch, KvError>) {
+    fn record_batch(&self, id: WatchId, batch: &Result<WatchBatch, KvError>) {
         let word = match batch {
             Ok(WatchBatch { revision, events }) if events.is_empty() => {
-                WatchWord::Progress { revision: *revision }
+                WatchMessage::Progress { revision: *revision }
             }
             Ok(WatchBatch { revision, events }) => {
-                WatchWord::Events { revision: *revision, events: events.clone() }
+                WatchMessage::Events { revision: *revision, events: events.clone() }
             }
             Err(KvError::Compacted { compact_revision }) => {
-                WatchWord::Compacted { compact_revision: *compact_revision }
+                WatchMessage::Compacted { compact_revision: *compact_revision }
             }
-            Err(error) => WatchWord::Ended(error.to_string()),
+            Err(error) => WatchMessage::Ended(error.to_string()),
         };
         self.recorder.watch_response(id, self.clock.now(), word);
     }
@@ -67,7 +67,7 @@ impl RecordingKv {
 fn revisioned<T: Clone>(
     wrap: impl Fn(T) -> Reply,
 ) -> impl FnOnce(&Revisioned<T>) -> (Option<Revision>, Reply) {
-    move |answer| (Some(answer.revision), wrap(answer.value.clone()))
+    move |response| (Some(response.revision), wrap(response.value.clone()))
 }
 
 #[async_trait]
@@ -100,13 +100,14 @@ impl Kv for RecordingKv {
     }
 
     async fn lease_grant(&self, id: LeaseId, ttl: Duration) -> Result<LeaseGranted, KvError> {
-        let answer = |granted: &LeaseGranted| (None, Reply::LeaseGrant { id: granted.id, ttl: granted.ttl });
-        self.record(Input::LeaseGrant { id, ttl }, self.inner.lease_grant(id, ttl), answer).await
+        let to_reply =
+            |granted: &LeaseGranted| (None, Reply::LeaseGrant { id: granted.id, ttl: granted.ttl });
+        self.record(Input::LeaseGrant { id, ttl }, self.inner.lease_grant(id, ttl), to_reply).await
     }
 
     async fn lease_keep_alive(&self, id: LeaseId) -> Result<Option<Duration>, KvError> {
-        let answer = |left: &Option<Duration>| (None, Reply::LeaseKeepAlive(*left));
-        self.record(Input::LeaseKeepAlive(id), self.inner.lease_keep_alive(id), answer).await
+        let to_reply = |left: &Option<Duration>| (None, Reply::LeaseKeepAlive(*left));
+        self.record(Input::LeaseKeepAlive(id), self.inner.lease_keep_alive(id), to_reply).await
     }
 
     async fn lease_revoke(&self, id: LeaseId) -> Result<(), KvError> {
@@ -114,8 +115,8 @@ impl Kv for RecordingKv {
     }
 
     async fn lease_time_to_live(&self, id: LeaseId) -> Result<Option<Duration>, KvError> {
-        let answer = |left: &Option<Duration>| (None, Reply::LeaseTimeToLive(*left));
-        self.record(Input::LeaseTimeToLive(id), self.inner.lease_time_to_live(id), answer).await
+        let to_reply = |left: &Option<Duration>| (None, Reply::LeaseTimeToLive(*left));
+        self.record(Input::LeaseTimeToLive(id), self.inner.lease_time_to_live(id), to_reply).await
     }
 
     async fn watch(&self, request: WatchRequest) -> Result<Watcher, KvError> {
@@ -123,13 +124,13 @@ impl Kv for RecordingKv {
         let watcher = match self.inner.watch(request).await {
             Ok(watcher) => watcher,
             Err(error) => {
-                self.saw(id, &Err(error.clone()));
+                self.record_batch(id, &Err(error.clone()));
                 return Err(error);
             }
         };
         self.recorder.watch_created(id, self.clock.now(), watcher.created_at);
         let recording = self.clone();
-        let batches = watcher.batches.inspect(move |batch| recording.saw(id, batch)).boxed();
+        let batches = watcher.batches.inspect(move |batch| recording.record_batch(id, batch)).boxed();
         Ok(Watcher { batches, ..watcher })
     }
 }

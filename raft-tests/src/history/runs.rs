@@ -1,13 +1,13 @@
-//! The domain as clients and nodes saw it: runs over REST, job processes that started and ended, packages.
+//! Defines the recorded events of the job layer: requests to the run API, job processes and packages.
 
 use meta_types::Revision;
 
 use super::At;
 
-/// One call about a run.
+/// One request to the run API.
 #[derive(Debug, Clone, PartialEq)]
 pub struct RunOperation {
-    /// Who called.
+    /// The client's id.
     pub client: u64,
     /// When the call was made.
     pub call: At,
@@ -15,53 +15,53 @@ pub struct RunOperation {
     pub ret: Option<At>,
     /// The trigger id.
     pub trigger: String,
-    /// What was asked.
+    /// The request.
     pub input: RunInput,
-    /// What came of it.
+    /// The result, as the client saw it.
     pub outcome: RunOutcome,
 }
 
-/// What was asked about a run.
+/// The method of a request to the run API.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RunInput {
-    /// Submit it. Two requests with one fingerprint are equal in what they state.
+    /// Submits the run.
     Post {
-        /// Stands for all that the request states.
+        /// Identifies the request's content: requests with equal fingerprints are identical.
         fingerprint: String,
     },
-    /// What became of it?
+    /// Reads the run's status.
     Get,
-    /// Delete it, cancelling what runs.
+    /// Deletes the run, and cancels it if it has not created its job yet.
     Delete,
 }
 
-/// What came of a call about a run.
+/// How a request to the run API completed.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RunOutcome {
-    /// It was answered.
+    /// A response arrived.
     Ok(Answer),
-    /// It certainly did nothing (503, not sent).
+    /// The request definitely had no effect (503, or not sent).
     Failed(String),
-    /// It may have been carried out.
+    /// The request may have taken effect.
     Unknown,
 }
 
-/// An answer about a run.
+/// A response of the run API.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum Answer {
     /// POST: 200, accepted now or before.
     Accepted,
-    /// POST: 409, the trigger belongs to a request that states other things.
+    /// POST: 409, the trigger belongs to a different request.
     OtherRequest,
     /// POST: 409, the run was deleted.
     WasDeleted,
-    /// POST: refused for what it names (no such package, not ready, bad request): no record stays.
+    /// POST: rejected (no such package, package not ready, bad request). Nothing is stored.
     Refused(String),
-    /// GET: there, not completed.
+    /// GET: the run exists and has not completed.
     InProgress,
     /// GET: completed with this job.
     Completed {
-        /// The job.
+        /// The job's id.
         job: String,
     },
     /// GET: completed without a job.
@@ -71,22 +71,22 @@ pub enum Answer {
     },
     /// GET, DELETE: 404.
     NotFound,
-    /// DELETE: 200, and nothing of it runs any more.
+    /// DELETE: 200, and no cancelled process is still alive.
     Deleted,
-    /// DELETE: 202, what runs is being cancelled; the run itself is deleted.
+    /// DELETE: 202, the run is deleted and its process is being cancelled.
     Cancelling,
 }
 
 /// A job's process started or ended on a node. Recorded by the (simulated) node at the moment it happens.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct JobEvent {
-    /// When.
+    /// When the event happened.
     pub at: At,
     /// The node.
     pub node: String,
-    /// The trigger whose run made the job.
+    /// The trigger whose run created the job.
     pub trigger: String,
-    /// The job.
+    /// The job's id.
     pub job: String,
     /// The attempt, from 1.
     pub attempt: u32,
@@ -101,16 +101,16 @@ pub struct JobEvent {
 pub enum JobEventKind {
     /// main() was started.
     Started,
-    /// It counts as a job from now on, so that its run may complete: told before the node reports it to the store.
+    /// The job exists, so its run may complete. Recorded before the node reports that to the store.
     Created,
-    /// It is gone: it ended by itself, was killed by its guard, or its machine died. From now on it does nothing.
+    /// The process is dead: it exited, its job guard killed it, or its host crashed.
     Ended,
 }
 
-/// A package as somebody saw it: the record at one revision, and what is on the nodes' disks at that moment.
+/// An observation of a package: its record at one revision, and the nodes' disks at the same time.
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct PackageSeen {
-    /// When.
+    /// When the disks were read.
     pub at: At,
     /// `name:version`.
     pub unit: String,
@@ -129,6 +129,6 @@ pub struct CopyOnNode {
     pub node: String,
     /// True if the store says PRESENT for the node's current incarnation.
     pub present: bool,
-    /// Digest of the bytes published on its disk; `None` if nothing is.
+    /// Digest of the files on the node's disk; `None` if it has none.
     pub on_disk: Option<String>,
 }

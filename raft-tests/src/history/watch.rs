@@ -1,4 +1,4 @@
-//! A watch: what was asked for and everything that came, in order.
+//! Defines the record of a watch: its request and all its responses.
 
 use meta_client::WatchRequest;
 use meta_types::{Event, Revision};
@@ -8,57 +8,57 @@ use super::At;
 /// One watch stream.
 #[derive(Debug, Clone)]
 pub struct WatchHistory {
-    /// Who watched.
+    /// The client's id.
     pub client: u64,
-    /// When it was asked for.
+    /// When the request was sent.
     pub asked: At,
-    /// What was asked for. `start_revision` 0 = from now on.
+    /// The request. A `start_revision` of 0 starts after the current revision.
     pub request: WatchRequest,
     /// When it was created, and the store's revision then; `None` if it never was.
     pub created: Option<(At, Revision)>,
-    /// What came, in order of arrival.
+    /// The responses, in order of arrival.
     pub responses: Vec<WatchResponse>,
 }
 
-/// One response.
+/// One response on a watch stream.
 #[derive(Debug, Clone)]
 pub struct WatchResponse {
-    /// When it came.
+    /// When the response arrived.
     pub at: At,
-    /// What it says.
-    pub word: WatchWord,
+    /// The response body.
+    pub word: WatchMessage,
 }
 
-/// What a response says.
+/// The body of a watch response.
 #[derive(Debug, Clone)]
-pub enum WatchWord {
-    /// Changes; everything up to `revision` that was asked for has now been delivered.
+pub enum WatchMessage {
+    /// Events. Every event up to `revision` has now been delivered.
     Events {
         /// The header's revision.
         revision: Revision,
         /// The changes, in order.
         events: Vec<Event>,
     },
-    /// Nothing new up to `revision`.
+    /// A progress notification.
     Progress {
         /// Everything up to here has been delivered.
         revision: Revision,
     },
-    /// The watch ended: the history it needs is compacted away.
+    /// The store cancelled the watch, because the revisions that it needs are compacted.
     Compacted {
         /// The compact revision.
         compact_revision: Revision,
     },
-    /// The watch ended for another reason: the client left, or the stream broke for good.
+    /// The watch ended for another reason: the client closed it, or the stream failed permanently.
     Ended(String),
 }
 
 impl WatchHistory {
-    /// Every event that came, in order.
+    /// Every delivered event, in order.
     pub fn events(&self) -> impl Iterator<Item = &Event> {
         self.responses.iter().flat_map(|response| match &response.word {
-            WatchWord::Events { events, .. } => events.as_slice(),
-            WatchWord::Progress { .. } | WatchWord::Compacted { .. } | WatchWord::Ended(_) => &[],
+            WatchMessage::Events { events, .. } => events.as_slice(),
+            WatchMessage::Progress { .. } | WatchMessage::Compacted { .. } | WatchMessage::Ended(_) => &[],
         })
     }
 

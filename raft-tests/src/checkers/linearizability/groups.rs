@@ -1,4 +1,4 @@
-//! Keys that are tied together by transactions, and their actions.
+//! Partitions actions into groups that share no key, so that each group can be checked on its own.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -6,16 +6,14 @@ use bytes::Bytes;
 
 use super::actions::Action;
 
-/// Keys that have to be searched together.
+/// Keys that transactions connect, and the actions on them.
 #[derive(Debug, Default)]
 pub struct Group {
-    /// The keys.
     pub keys: BTreeSet<Bytes>,
-    /// What happened to them.
     pub actions: Vec<Action>,
 }
 
-/// Puts actions with a common key, directly or by way of others, into one group.
+/// Groups actions that share a key, directly or transitively, using union-find.
 pub fn of(actions: Vec<Action>) -> Vec<Group> {
     let mut numbers: BTreeMap<Bytes, usize> = BTreeMap::new();
     let mut parents: Vec<usize> = Vec::new();
@@ -35,7 +33,7 @@ pub fn of(actions: Vec<Action>) -> Vec<Group> {
     }
     let mut groups: BTreeMap<usize, Group> = BTreeMap::new();
     for action in actions {
-        // An action without a key has nothing to say.
+        // An action without keys constrains nothing.
         let Some(number) = action.keys.first().map(|key| numbers[key]) else { continue };
         let group = groups.entry(root(&mut parents, number)).or_default();
         group.keys.extend(action.keys.iter().cloned());

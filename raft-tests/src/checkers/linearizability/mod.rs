@@ -1,16 +1,14 @@
-//! Linearizability of the calls, found by search, without trusting revisions to tell the order.
+//! Checks linearizability by searching for a valid order of the operations, as Porcupine and Knossos do.
 //!
-//! The state is what each key holds. Calls are cut into *actions* on few keys: a range becomes one read of each key
-//! it says something about, a lease that ends becomes one drop on each key (linearizability is local: what each
-//! key sees of an atomic call is atomic there too); a transaction stays whole and ties its keys together. Groups of
-//! keys that are tied are searched one by one.
+//! Operations are split into *actions*: a range becomes one read per key, and the end of a lease one delete per key. A
+//! transaction stays whole and connects its keys. Linearizability is a local property, so each group of connected keys
+//! is searched on its own.
 //!
-//! Unknown writes are settled from the committed log first: those it does not have never were. A revision is used
-//! as a *name* of a version only: two versions are equal if all their numbers are.
+//! The committed log resolves writes with unknown outcome first: a write that is not in the log never happened.
+//! Revisions identify versions and suggest which action to try first, but the verdict does not trust their order.
 //!
-//! The search is that of Wing and Gong with Lowe's cache of (calls taken, state); what only looks is taken as soon as
-//! it fits, and revisions tell where to try first. It is bounded by steps, so that a seed's
-//! verdict does not hang on the machine's speed. A search that ends at its bound is a finding, not a pass.
+//! The algorithm is Wing and Gong's, with Lowe's cache of (linearized actions, state). It is bounded by steps instead
+//! of time, so the verdict does not depend on the machine. Reaching the bound is a finding, not a pass.
 
 mod actions;
 mod groups;
@@ -27,7 +25,7 @@ use self::search::SearchOutcome;
 /// Bounds of the search.
 #[derive(Debug, Clone, Copy)]
 pub struct Limits {
-    /// Steps of one group's search: about a million a second in a release build, a tenth of it in a debug build.
+    /// Maximum steps per group. A release build takes about a million a second, a debug build a tenth of that.
     pub steps: u64,
 }
 
@@ -37,7 +35,7 @@ impl Default for Limits {
     }
 }
 
-/// Searches an order for the calls of each group of keys.
+/// Searches for a linearization of each group of keys.
 pub fn linearizability(
     replay: &Replay,
     history: &History,
@@ -51,7 +49,7 @@ pub fn linearizability(
             SearchOutcome::Linearizable => {}
             SearchOutcome::Illegal { stuck } => {
                 let keys = group.keys.len();
-                let text = format!("no order explains {stuck} (a group of {keys} keys)");
+                let text = format!("cannot linearize {stuck} (a group of {keys} keys)");
                 findings.add(Some(stuck.call), text);
             }
             SearchOutcome::GaveUp => {

@@ -1,4 +1,4 @@
-//! The search for an order, and what each action does to the state.
+//! Searches for a linearization of one group's actions, depth first with backtracking.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -7,20 +7,17 @@ use super::actions::Action;
 use super::groups::Group;
 use super::state::State;
 
-/// What the search found.
 pub enum SearchOutcome<'a> {
-    /// There is an order.
     Linearizable,
-    /// There is none. In the longest attempt this action had to come next and could not.
+    /// No linearization exists. `stuck` had to follow the longest linearizable prefix, and could not.
     Illegal {
-        /// It.
         stuck: &'a Action,
     },
-    /// The steps did not suffice.
+    /// The search reached its step limit.
     GaveUp,
 }
 
-/// A call or a return in the list of what is not taken yet.
+/// The call or the return of an action that is not linearized yet.
 #[derive(Debug, Clone, Copy)]
 struct Node {
     action: usize,
@@ -29,88 +26,88 @@ struct Node {
     next: usize,
 }
 
-/// The head of the list, and "no node" for actions that never return.
+/// The sentinel node at the head of the list.
 const HEAD: usize = 0;
 const NONE: usize = usize::MAX;
 
-/// Calls and returns in order of time, as a list that nodes are taken out of and put back into.
+/// Calls and returns in time order, as a doubly linked list that can undo a removal.
 struct Timeline {
     nodes: Vec<Node>,
-    /// The return of each action.
+    /// The return node of each action, or `NONE` if it never returned.
     returns: Vec<usize>,
 }
 
 impl Timeline {
     fn new(actions: &[Action]) -> Self {
         let mut moments: Vec<(Duration, bool, usize)> = Vec::new();
-        for (at, action) in actions.iter().enumerate() {
-            moments.push((action.call, false, at));
+        for (index, action) in actions.iter().enumerate() {
+            moments.push((action.call, false, index));
             if let Some(ret) = action.ret {
-                // Bounds that contradict each other leave a moment.
-                moments.push((ret.max(action.call), true, at));
+                // Contradictory bounds collapse to an instant.
+                moments.push((ret.max(action.call), true, index));
             }
         }
-        // Calls first: what returns at a moment overlaps with what is called then.
+        // Calls sort first, so a return and a call at the same time are concurrent.
         moments.sort();
         let mut nodes = vec![Node { action: NONE, is_call: false, prev: NONE, next: NONE }];
         let mut returns = vec![NONE; actions.len()];
         for (_, is_return, action) in moments {
-            let at = nodes.len();
-            nodes[at - 1].next = at;
-            nodes.push(Node { action, is_call: !is_return, prev: at - 1, next: NONE });
+            let index = nodes.len();
+            nodes[index - 1].next = index;
+            nodes.push(Node { action, is_call: !is_return, prev: index - 1, next: NONE });
             if is_return {
-                returns[action] = at;
+                returns[action] = index;
             }
         }
         Self { nodes, returns }
     }
 
-    fn unlink(&mut self, at: usize) {
-        let Node { prev, next, .. } = self.nodes[at];
+    fn unlink(&mut self, index: usize) {
+        let Node { prev, next, .. } = self.nodes[index];
         self.nodes[prev].next = next;
         if next != NONE {
             self.nodes[next].prev = prev;
         }
     }
 
-    fn relink(&mut self, at: usize) {
-        let Node { prev, next, .. } = self.nodes[at];
-        self.nodes[prev].next = at;
+    fn relink(&mut self, index: usize) {
+        let Node { prev, next, .. } = self.nodes[index];
+        self.nodes[prev].next = index;
         if next != NONE {
-            self.nodes[next].prev = at;
+            self.nodes[next].prev = index;
         }
     }
 
-    /// The calls that may come next, the likeliest first: all before the first return. One that only looks, and saw
-    /// what is there, is the only choice: whatever order there is, there is one in which it comes now.
+    /// Returns the calls that precede the first return, the likeliest first. A read that matches the state is the only
+    /// candidate: it changes nothing, so if any linearization exists, one starts with that read.
     fn candidates(&self, actions: &[Action], state: &State) -> Vec<usize> {
         let mut calls = Vec::new();
-        let mut at = self.nodes[HEAD].next;
-        while at != NONE && self.nodes[at].is_call {
-            let action = &actions[self.nodes[at].action];
-            if state.shows(action) {
-                return vec![at];
+        let mut index = self.nodes[HEAD].next;
+        while index != NONE && self.nodes[index].is_call {
+            let action = &actions[self.nodes[index].action];
+            if state.satisfies_read(action) {
+                return vec![index];
             }
-            calls.push(at);
-            at = self.nodes[at].next;
+            calls.push(index);
+            index = self.nodes[index].next;
         }
         calls.sort_by_key(|call| actions[self.nodes[*call].action].hint);
         calls
     }
 
-    /// Whose return comes first.
+    /// Returns the pending action that returns first.
     fn first_return(&self) -> Option<usize> {
-        let mut at = self.nodes[HEAD].next;
-        while at != NONE {
-            if !self.nodes[at].is_call {
-                return Some(self.nodes[at].action);
+        let mut index = self.nodes[HEAD].next;
+        while index != NONE {
+            if !self.nodes[index].is_call {
+                return Some(self.nodes[index].action);
             }
-            at = self.nodes[at].next;
+            index = self.nodes[index].next;
         }
         None
     }
 
-    /// Takes a call and its return out.
+    /// Removes a call and its return from the list.
     fn lift(&mut self, call: usize) {
         self.unlink(call);
         let ret = self.returns[self.nodes[call].action];
@@ -119,7 +116,7 @@ impl Timeline {
         }
     }
 
-    /// Puts them back, in the reverse order.
+    /// Undoes `lift`.
     fn unlift(&mut self, call: usize) {
         let ret = self.returns[self.nodes[call].action];
         if ret != NONE {
@@ -129,14 +126,13 @@ impl Timeline {
     }
 }
 
-/// Which actions were taken: a sum that each of them moves by a number of its own, so that it costs the same however
-/// many there are.
+/// A hash of the set of linearized actions: the sum of their hashes, so that an update takes constant time.
 #[derive(Debug, Default, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
-struct Taken(u64);
+struct Linearized(u64);
 
-impl Taken {
-    fn number(action: usize) -> u64 {
-        // Mixed as splitmix64 does it.
+impl Linearized {
+    fn hash(action: usize) -> u64 {
+        // splitmix64.
         let mut mixed = (action as u64 + 1).wrapping_mul(0x9e37_79b9_7f4a_7c15);
         mixed = (mixed ^ (mixed >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         mixed = (mixed ^ (mixed >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
@@ -144,37 +140,37 @@ impl Taken {
     }
 
     fn add(&mut self, action: usize) {
-        self.0 = self.0.wrapping_add(Self::number(action));
+        self.0 = self.0.wrapping_add(Self::hash(action));
     }
 
     fn remove(&mut self, action: usize) {
-        self.0 = self.0.wrapping_sub(Self::number(action));
+        self.0 = self.0.wrapping_sub(Self::hash(action));
     }
 }
 
-/// The pairs of (actions taken, state) that were looked at, by their sums of 64 bits each.
-type Cache = BTreeSet<(Taken, u64)>;
+/// The visited pairs of (linearized actions, state), as 64-bit hashes.
+type Cache = BTreeSet<(Linearized, u64)>;
 
-/// A choice that was made, and those that are left.
-struct Level {
+/// A frame of the backtracking stack: the chosen call, and the candidates that remain.
+struct Frame {
     candidates: Vec<usize>,
     next: usize,
     taken: usize,
     before: State,
 }
 
-/// Looks for an order of a group's actions in which each does what it did.
+/// Searches for an order that respects real time and reproduces every observed result.
 pub fn search(group: &Group, mut steps: u64) -> SearchOutcome<'_> {
     let actions = &group.actions;
     let mut timeline = Timeline::new(actions);
-    let mut left = timeline.returns.iter().filter(|ret| **ret != NONE).count();
-    let mut taken = Taken::default();
+    let mut remaining = timeline.returns.iter().filter(|ret| **ret != NONE).count();
+    let mut taken = Linearized::default();
     let mut cache = Cache::default();
     let mut state = State::default();
-    let mut levels: Vec<Level> = Vec::new();
+    let mut stack: Vec<Frame> = Vec::new();
     let mut stuck = (usize::MAX, None);
     let (mut candidates, mut next) = (timeline.candidates(actions, &state), 0);
-    while left > 0 {
+    while remaining > 0 {
         if steps == 0 {
             return SearchOutcome::GaveUp;
         }
@@ -189,25 +185,25 @@ pub fn search(group: &Group, mut steps: u64) -> SearchOutcome<'_> {
                 continue;
             }
             timeline.lift(call);
-            left -= usize::from(timeline.returns[action] != NONE);
+            remaining -= usize::from(timeline.returns[action] != NONE);
             let before = std::mem::replace(&mut state, after);
-            levels.push(Level { candidates, next, taken: call, before });
+            stack.push(Frame { candidates, next, taken: call, before });
             (candidates, next) = (timeline.candidates(actions, &state), 0);
             continue;
         }
-        // Whoever returns first has to be taken by now: go back to the last choice.
-        if left < stuck.0 {
-            stuck = (left, timeline.first_return());
+        // No candidate fits: backtrack.
+        if remaining < stuck.0 {
+            stuck = (remaining, timeline.first_return());
         }
-        let Some(level) = levels.pop() else {
+        let Some(frame) = stack.pop() else {
             let stuck = stuck.1.expect("an action that has to return is left");
             return SearchOutcome::Illegal { stuck: &actions[stuck] };
         };
-        let action = timeline.nodes[level.taken].action;
+        let action = timeline.nodes[frame.taken].action;
         taken.remove(action);
-        timeline.unlift(level.taken);
-        left += usize::from(timeline.returns[action] != NONE);
-        (state, candidates, next) = (level.before, level.candidates, level.next);
+        timeline.unlift(frame.taken);
+        remaining += usize::from(timeline.returns[action] != NONE);
+        (state, candidates, next) = (frame.before, frame.candidates, frame.next);
     }
     SearchOutcome::Linearizable
 }

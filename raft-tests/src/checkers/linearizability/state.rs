@@ -1,4 +1,4 @@
-//! What a group's keys hold, and what each action makes of it.
+//! Models the sequential key-value store against which the search validates each action.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};
@@ -11,16 +11,16 @@ use meta_types::{
     RangeReply, RangeRequest, Revision, Txn, TxnReply,
 };
 
-use super::actions::{Action, Does};
+use super::actions::{Action, Effect};
 
-/// The live keys, and a sum of their hashes that moves along.
+/// The live keys, and the incrementally maintained sum of their hashes.
 #[derive(Debug, Clone, Default)]
 pub struct State {
     keys: BTreeMap<Bytes, Arc<KeyValue>>,
     sum: u64,
 }
 
-/// Equal seeds are searched alike: the hasher has no random keys.
+/// `DefaultHasher::new` has fixed keys, so the search is deterministic.
 fn hash(kv: &KeyValue) -> u64 {
     let mut hasher = DefaultHasher::new();
     (&kv.key, &kv.value, kv.create_revision, kv.mod_revision, kv.version, kv.lease).hash(&mut hasher);
@@ -28,7 +28,7 @@ fn hash(kv: &KeyValue) -> u64 {
 }
 
 impl State {
-    /// Equal for equal states, and different for others but by the rarest chance.
+    /// Returns the state's hash. The search ignores the risk of a collision.
     pub fn sum(&self) -> u64 {
         self.sum
     }
@@ -45,20 +45,22 @@ impl State {
         }
     }
 
-    /// True if an action only looks, and this is what it saw.
-    pub fn shows(&self, action: &Action) -> bool {
-        match &action.does {
-            Does::Saw(key, seen) => self.keys.get(key) == seen.as_ref(),
-            Does::Delete { key, was_there: Some(false) } => !self.keys.contains_key(key),
-            Does::Delete { .. } | Does::Put { .. } | Does::DropLease { .. } | Does::Txn { .. } => false,
+    /// True if the action changes nothing and observed exactly this state.
+    pub fn satisfies_read(&self, action: &Action) -> bool {
+        match &action.effect {
+            Effect::Read(key, seen) => self.keys.get(key) == seen.as_ref(),
+            Effect::Delete { key, was_there: Some(false) } => !self.keys.contains_key(key),
+            Effect::Delete { .. } | Effect::Put { .. } | Effect::DropLease { .. } | Effect::Txn { .. } => {
+                false
+            }
         }
     }
 
-    /// The state after an action; `None` if the action cannot have happened here.
+    /// Returns the state after an action, or `None` if the action's observed result contradicts this state.
     pub fn after(&self, action: &Action) -> Option<Self> {
-        match &action.does {
-            Does::Saw(..) => self.shows(action).then(|| self.clone()),
-            Does::Put { request, revision, saw } => {
+        match &action.effect {
+            Effect::Read(..) => self.satisfies_read(action).then(|| self.clone()),
+            Effect::Put { request, revision, saw } => {
                 let before = self.keys.get(&request.key);
                 if saw.as_ref().is_some_and(|saw| saw.as_ref() != before) {
                     return None;
@@ -67,7 +69,7 @@ impl State {
                 after.put(request, *revision)?;
                 Some(after)
             }
-            Does::Delete { key, was_there } => {
+            Effect::Delete { key, was_there } => {
                 let is_there = self.keys.contains_key(key);
                 if was_there.is_some_and(|was_there| was_there != is_there) {
                     return None;
@@ -76,14 +78,14 @@ impl State {
                 after.remove(key);
                 Some(after)
             }
-            Does::DropLease { key, lease } => {
+            Effect::DropLease { key, lease } => {
                 let mut after = self.clone();
                 if after.keys.get(key).is_some_and(|kv| kv.lease == *lease) {
                     after.remove(key);
                 }
                 Some(after)
             }
-            Does::Txn { txn, revision, saw } => {
+            Effect::Txn { txn, revision, saw } => {
                 let mut after = self.clone();
                 let reply = after.run(txn, *revision)?;
                 saw.as_ref().is_none_or(|saw| is_same(saw, &reply, txn)).then_some(after)
@@ -114,18 +116,18 @@ impl State {
     }
 
     fn delete(&mut self, request: &DeleteRangeRequest) -> DeleteRangeReply {
-        let gone: Vec<Arc<KeyValue>> = self.within(&request.range).cloned().collect();
-        gone.iter().for_each(|kv| self.remove(&kv.key));
+        let removed: Vec<Arc<KeyValue>> = self.within(&request.range).cloned().collect();
+        removed.iter().for_each(|kv| self.remove(&kv.key));
         DeleteRangeReply {
-            deleted: gone.len() as i64,
-            prev_kvs: if request.prev_kv { gone } else { Vec::new() },
+            deleted: removed.len() as i64,
+            prev_kvs: if request.prev_kv { removed } else { Vec::new() },
         }
     }
 
-    /// Every key that a transaction looks at is in the group, so its answer can be told.
+    /// Executes a transaction. The group contains every key that it reads, so the reply is complete.
     fn run(&mut self, txn: &Txn, revision: Revision) -> Option<TxnReply> {
         let before = self.clone();
-        self.run_decided(txn, &before, revision)
+        self.run_branch(txn, &before, revision)
     }
 
     fn holds(&self, compare: &Compare) -> bool {
@@ -133,8 +135,8 @@ impl State {
         if kvs.peek().is_none() { holds(None, compare) } else { kvs.all(|kv| holds(Some(kv), compare)) }
     }
 
-    /// Every compare, nested ones too, looks at what was there before the transaction.
-    fn run_decided(&mut self, txn: &Txn, before: &Self, revision: Revision) -> Option<TxnReply> {
+    /// Every compare, including nested ones, is evaluated against the state before the transaction.
+    fn run_branch(&mut self, txn: &Txn, before: &Self, revision: Revision) -> Option<TxnReply> {
         let succeeded = txn.compare.iter().all(|compare| before.holds(compare));
         let mut replies = Vec::new();
         for op in txn.branch(succeeded) {
@@ -142,20 +144,20 @@ impl State {
                 Op::Range(request) => OpReply::Range(self.range(request)),
                 Op::Put(request) => OpReply::Put(self.put(request, revision)?),
                 Op::DeleteRange(request) => OpReply::DeleteRange(self.delete(request)),
-                Op::Txn(inner) => OpReply::Txn(self.run_decided(inner, before, revision)?),
+                Op::Txn(inner) => OpReply::Txn(self.run_branch(inner, before, revision)?),
             });
         }
         Some(TxnReply { succeeded, replies })
     }
 
-    /// All of a range, as a plain request asks for it.
+    /// Reads the whole range, ignoring the request's options.
     fn range(&self, request: &RangeRequest) -> RangeReply {
         let kvs: Vec<Arc<KeyValue>> = self.within(&request.range).cloned().collect();
         RangeReply { count: kvs.len() as i64, more: false, kvs }
     }
 }
 
-/// True if the answers are equal, those of ranges with options aside.
+/// True if the replies are equal. Ranges with options are skipped, because the model ignores options.
 fn is_same(saw: &TxnReply, reply: &TxnReply, txn: &Txn) -> bool {
     let is_plain = |request: &RangeRequest| {
         *request == RangeRequest { range: request.range.clone(), ..RangeRequest::default() }

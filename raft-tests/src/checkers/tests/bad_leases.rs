@@ -1,162 +1,162 @@
-//! Leases that end too early, too late, or by the wrong word.
+//! Tests that the checkers find leases that expire too early, too late, or under a deposed leader.
 
 use std::time::Duration;
 
 use meta_types::Command;
 
-use super::story::{Story, put_leased};
+use super::story::{Scenario, put_leased};
 use crate::checkers::{LeaseRules, Replay, leases};
 use crate::history::{Input, Outcome, Reply};
 
 const TTL: Duration = Duration::from_secs(3);
 
 /// A lease with a key, granted at about one second and not renewed since.
-fn granted() -> Story {
-    let mut story = Story::new();
-    story.does(1, Input::LeaseGrant { id: 1, ttl: TTL });
-    story.does(1, put_leased("l", "x", 1));
-    story
+fn granted() -> Scenario {
+    let mut scenario = Scenario::new();
+    scenario.complete(1, Input::LeaseGrant { id: 1, ttl: TTL });
+    scenario.complete(1, put_leased("l", "x", 1));
+    scenario
 }
 
-fn answer(reply: Reply) -> Outcome {
+fn ok(reply: Reply) -> Outcome {
     Outcome::Ok { revision: None, reply }
 }
 
 #[test]
-fn a_lease_that_runs_out_early() {
-    let mut story = granted();
-    story.live(4000);
-    story.is_fine();
-    // The log is as it was, but time was half as fast: lease time ran ahead.
-    for entry in &mut story.log {
-        entry.at = entry.at.map(|at| Duration::from_secs(1) + (at - Duration::from_secs(1)) / 2);
+fn a_lease_that_expires_early() {
+    let mut scenario = granted();
+    scenario.tick_leases(4000);
+    scenario.assert_passes();
+    // Halve the real time of every commit, so that lease time runs twice as fast.
+    for entry in &mut scenario.log {
+        entry.at = entry.at.map(|time| Duration::from_secs(1) + (time - Duration::from_secs(1)) / 2);
     }
-    story.is_found(&["lease-shortened"]);
+    scenario.assert_findings(&["lease-shortened"]);
 }
 
 #[test]
-fn a_renewal_that_did_not_count() {
-    let mut story = granted();
-    story.live(2000);
-    let at = story.call(1, Input::LeaseKeepAlive(1));
-    story.ret(at, answer(Reply::LeaseKeepAlive(Some(TTL))));
-    story.live(2000);
-    story.is_found(&["lease-shortened"]);
+fn a_lost_renewal() {
+    let mut scenario = granted();
+    scenario.tick_leases(2000);
+    let index = scenario.call(1, Input::LeaseKeepAlive(1));
+    scenario.ret(index, ok(Reply::LeaseKeepAlive(Some(TTL))));
+    scenario.tick_leases(2000);
+    scenario.assert_findings(&["lease-shortened"]);
 }
 
 #[test]
-fn a_renewal_for_another_time_than_granted() {
-    let mut story = granted();
-    let at = story.does(1, Input::LeaseKeepAlive(1));
-    story.operation(at).outcome = answer(Reply::LeaseKeepAlive(Some(TTL - Duration::from_secs(1))));
-    story.is_found(&["lease-shortened"]);
+fn a_renewal_with_a_wrong_ttl() {
+    let mut scenario = granted();
+    let index = scenario.complete(1, Input::LeaseKeepAlive(1));
+    scenario.operation(index).outcome = ok(Reply::LeaseKeepAlive(Some(TTL - Duration::from_secs(1))));
+    scenario.assert_findings(&["lease-shortened"]);
 }
 
 #[test]
-fn less_left_than_promised() {
-    let mut story = granted();
-    let at = story.does(1, Input::LeaseTimeToLive(1));
-    story.is_fine();
-    story.operation(at).outcome = answer(Reply::LeaseTimeToLive(Some(Duration::from_secs(1))));
-    story.is_found(&["lease-shortened"]);
+fn a_remaining_ttl_that_is_too_short() {
+    let mut scenario = granted();
+    let index = scenario.complete(1, Input::LeaseTimeToLive(1));
+    scenario.assert_passes();
+    scenario.operation(index).outcome = ok(Reply::LeaseTimeToLive(Some(Duration::from_secs(1))));
+    scenario.assert_findings(&["lease-shortened"]);
 }
 
 #[test]
-fn a_lease_that_is_said_to_be_gone() {
+fn a_live_lease_reported_as_gone() {
     for (input, reply) in [
         (Input::LeaseKeepAlive(1), Reply::LeaseKeepAlive(None)),
         (Input::LeaseTimeToLive(1), Reply::LeaseTimeToLive(None)),
     ] {
-        let mut story = granted();
-        let at = story.does(1, input);
-        story.operation(at).outcome = answer(reply);
-        story.is_found(&["lease-lost"]);
+        let mut scenario = granted();
+        let index = scenario.complete(1, input);
+        scenario.operation(index).outcome = ok(reply);
+        scenario.assert_findings(&["lease-lost"]);
     }
 }
 
 #[test]
-fn a_lease_that_is_said_to_stand() {
+fn a_revoked_lease_reported_as_alive() {
     for (input, reply) in [
         (Input::LeaseKeepAlive(1), Reply::LeaseKeepAlive(Some(TTL))),
         (Input::LeaseTimeToLive(1), Reply::LeaseTimeToLive(Some(Duration::from_secs(3)))),
     ] {
-        let mut story = granted();
-        story.does(1, Input::LeaseRevoke(1));
-        let at = story.does(1, input);
-        story.is_fine();
-        story.operation(at).outcome = answer(reply);
-        story.is_found(&["lease-ghost"]);
+        let mut scenario = granted();
+        scenario.complete(1, Input::LeaseRevoke(1));
+        let index = scenario.complete(1, input);
+        scenario.assert_passes();
+        scenario.operation(index).outcome = ok(reply);
+        scenario.assert_findings(&["lease-ghost"]);
     }
 }
 
 #[test]
-fn more_left_than_was_granted() {
-    let mut story = granted();
-    let at = story.does(1, Input::LeaseTimeToLive(1));
-    story.operation(at).outcome = answer(Reply::LeaseTimeToLive(Some(TTL * 2)));
-    story.is_found(&["lease-ghost"]);
+fn a_remaining_ttl_above_the_granted_ttl() {
+    let mut scenario = granted();
+    let index = scenario.complete(1, Input::LeaseTimeToLive(1));
+    scenario.operation(index).outcome = ok(Reply::LeaseTimeToLive(Some(TTL * 2)));
+    scenario.assert_findings(&["lease-ghost"]);
 }
 
-/// A store in which nobody takes due leases out.
-fn neglected(ms: u64, outage: Duration, elections: u64) -> Story {
-    let mut story = granted();
+/// A scenario in which the leader never expires the lease.
+fn never_expired(ms: u64, outage: Duration, elections: u64) -> Scenario {
+    let mut scenario = granted();
     for _ in 0..ms / 500 {
-        story.pass(500);
-        story.commit(Command::LeaseTick);
+        scenario.advance_ms(500);
+        scenario.commit(Command::LeaseTick);
     }
-    story.now += outage;
+    scenario.now += outage;
     for _ in 0..elections {
-        story.elect();
+        scenario.elect();
     }
-    story.commit(Command::LeaseTick);
-    story
+    scenario.commit(Command::LeaseTick);
+    scenario
 }
 
 #[test]
-fn a_lease_that_stands_too_long() {
-    neglected(3500, Duration::ZERO, 0).is_fine();
-    neglected(5000, Duration::ZERO, 0).is_found(&["lease-overdue"]);
-    // An outage lengthens it by as much, an election by a second.
-    neglected(3500, Duration::from_secs(10), 0).is_fine();
-    neglected(5000, Duration::from_secs(10), 0).is_found(&["lease-overdue"]);
-    neglected(5000, Duration::ZERO, 2).is_fine();
-    neglected(7000, Duration::ZERO, 2).is_found(&["lease-overdue"]);
+fn a_lease_that_expires_late() {
+    never_expired(3500, Duration::ZERO, 0).assert_passes();
+    never_expired(5000, Duration::ZERO, 0).assert_findings(&["lease-overdue"]);
+    // An outage extends the deadline by its duration, and an election by one second.
+    never_expired(3500, Duration::from_secs(10), 0).assert_passes();
+    never_expired(5000, Duration::from_secs(10), 0).assert_findings(&["lease-overdue"]);
+    never_expired(5000, Duration::ZERO, 2).assert_passes();
+    never_expired(7000, Duration::ZERO, 2).assert_findings(&["lease-overdue"]);
 }
 
 #[test]
-fn a_renewal_starts_the_time_anew() {
-    let mut story = granted();
-    story.live(2500);
-    let at = story.call(1, Input::LeaseKeepAlive(1));
-    story.carry_out(at);
+fn a_renewal_restarts_the_ttl() {
+    let mut scenario = granted();
+    scenario.tick_leases(2500);
+    let index = scenario.call(1, Input::LeaseKeepAlive(1));
+    scenario.execute(index);
     for _ in 0..6 {
-        story.pass(500);
-        story.commit(Command::LeaseTick);
+        scenario.advance_ms(500);
+        scenario.commit(Command::LeaseTick);
     }
-    story.is_fine();
+    scenario.assert_passes();
 }
 
 #[test]
-fn a_lease_taken_by_a_deposed_leader() {
-    let mut story = granted();
-    story.live(3000);
-    let mut replay = Replay::of(&story.log);
+fn a_lease_expired_by_a_deposed_leader() {
+    let mut scenario = granted();
+    scenario.tick_leases(3000);
+    let mut replay = Replay::of(&scenario.log);
     let rules = LeaseRules { slack: Duration::ZERO, end: None };
-    assert_eq!(leases(&replay, &story.log, &story.history, &rules), []);
-    // The state obeyed an entry that another term's leader had proposed.
+    assert_eq!(leases(&replay, &scenario.log, &scenario.history, &rules), []);
+    // Pretend that the state machine applied an expiry from the leader of another term.
     for executed in &mut replay.executed {
         if let Command::LeaseExpire { term, .. } = &mut executed.command {
             *term += 1;
         }
     }
-    let found = leases(&replay, &story.log, &story.history, &rules);
+    let found = leases(&replay, &scenario.log, &scenario.history, &rules);
     assert!(found.iter().any(|finding| finding.name == "lease-deposed"), "{found:#?}");
 }
 
 #[test]
-fn a_lease_that_an_outage_uses_up() {
-    let mut story = granted();
-    story.pass(10_000);
-    story.live(500);
-    story.is_found(&["lease-outage"]);
+fn a_lease_that_expires_because_of_an_outage() {
+    let mut scenario = granted();
+    scenario.advance_ms(10_000);
+    scenario.tick_leases(500);
+    scenario.assert_findings(&["lease-outage"]);
 }

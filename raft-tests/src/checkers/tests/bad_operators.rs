@@ -1,4 +1,4 @@
-//! What operators are told: right, and with one thing wrong.
+//! Tests the checker of the maintenance and cluster APIs on correct and corrupted responses.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -7,33 +7,33 @@ use meta_api::snapshot::{Checksum, Summary, head, push_record};
 use meta_core::{Core, EntryPosition};
 use meta_types::{Alarm, AlarmKind, Command};
 
-use super::story::{Story, delete, put};
+use super::story::{Scenario, delete, put};
 use crate::checkers::{Replay, operators};
 use crate::history::{Input, OperatorWord, Told};
 
 const ALARM: Alarm = Alarm { member: 7, kind: AlarmKind::NoSpace };
 
-/// A store with history, compacted once, and an alarm that was raised and lifted.
-fn story() -> Story {
-    let mut story = Story::new();
+/// A store with several revisions, one compaction, and an alarm that was raised and cleared.
+fn scenario() -> Scenario {
+    let mut scenario = Scenario::new();
     for value in ["one", "two", "three"] {
-        story.does(1, put("a", value));
-        story.does(1, put("b", value));
+        scenario.complete(1, put("a", value));
+        scenario.complete(1, put("b", value));
     }
-    story.does(1, delete("b"));
-    story.does(1, Input::Compact(4));
-    story.does(1, put("c", "four"));
+    scenario.complete(1, delete("b"));
+    scenario.complete(1, Input::Compact(4));
+    scenario.complete(1, put("c", "four"));
     for raised in [true, false] {
-        story.commit(Command::SetAlarm { alarm: ALARM, raised });
-        story.pass(10);
+        scenario.commit(Command::SetAlarm { alarm: ALARM, raised });
+        scenario.advance_ms(10);
     }
-    story
+    scenario
 }
 
-/// The state as a replica has it, which counts entries from 0.
-fn core(story: &Story) -> Core {
+/// Replays the log with a replica's indexes, which start at 0.
+fn core(scenario: &Scenario) -> Core {
     let mut core = Core::new();
-    for entry in &story.log {
+    for entry in &scenario.log {
         let position = EntryPosition { index: entry.index - 1, term: entry.term };
         match &entry.batch {
             Some(batch) => drop(core.apply(position, batch.clone())),
@@ -76,70 +76,70 @@ fn hash_kv(core: &Core) -> OperatorWord {
     }
 }
 
-/// What is found wrong with an answer that was given just now.
-fn found(story: &Story, word: OperatorWord) -> Vec<&'static str> {
-    let (replica, call, ret) = ("r1".to_owned(), story.now - Duration::from_millis(1), story.now);
+/// Returns the names of the findings for a response that has just arrived.
+fn found(scenario: &Scenario, word: OperatorWord) -> Vec<&'static str> {
+    let (replica, call, ret) = ("r1".to_owned(), scenario.now - Duration::from_millis(1), scenario.now);
     let told = [Told { replica, call, ret, word }];
     let leaders = BTreeMap::from([(1, 11), (2, 12), (3, 13)]);
-    let found = operators(&Replay::of(&story.log), &story.log, &told, &leaders, Duration::ZERO);
+    let found = operators(&Replay::of(&scenario.log), &scenario.log, &told, &leaders, Duration::ZERO);
     found.iter().map(|finding| finding.name).collect()
 }
 
-/// As they came: bytes, and how many were to follow.
+/// Each chunk, with the number of bytes that it announced as remaining.
 type Chunks = Vec<(Vec<u8>, u64)>;
 
 #[test]
 fn snapshots() {
-    let story = story();
-    let right = core(&story);
-    assert!(found(&story, snapshot(&right)).is_empty());
+    let scenario = scenario();
+    let correct = core(&scenario);
+    assert!(found(&scenario, snapshot(&correct)).is_empty());
 
-    let spoilt = |spoil: fn(&mut i64, &mut Chunks)| {
-        let OperatorWord::Snapshot { mut revision, mut chunks } = snapshot(&right) else { unreachable!() };
-        spoil(&mut revision, &mut chunks);
-        found(&story, OperatorWord::Snapshot { revision, chunks })
+    let corrupted = |corrupt: fn(&mut i64, &mut Chunks)| {
+        let OperatorWord::Snapshot { mut revision, mut chunks } = snapshot(&correct) else { unreachable!() };
+        corrupt(&mut revision, &mut chunks);
+        found(&scenario, OperatorWord::Snapshot { revision, chunks })
     };
-    assert_eq!(spoilt(|revision, _| *revision -= 1), ["snapshot"], "another revision in the header");
-    assert_eq!(spoilt(|_, chunks| chunks[0].1 += 1), ["snapshot"], "more was to come");
-    assert_eq!(spoilt(|_, chunks| chunks[0].0[200] ^= 1), ["snapshot"], "a changed byte");
-    assert_eq!(spoilt(|_, chunks| drop(chunks.pop())), ["snapshot"], "no end");
+    assert_eq!(corrupted(|revision, _| *revision -= 1), ["snapshot"], "another revision in the header");
+    assert_eq!(corrupted(|_, chunks| chunks[0].1 += 1), ["snapshot"], "wrong remaining bytes");
+    assert_eq!(corrupted(|_, chunks| chunks[0].0[200] ^= 1), ["snapshot"], "a changed byte");
+    assert_eq!(corrupted(|_, chunks| drop(chunks.pop())), ["snapshot"], "no checksum");
 
-    // Whole, and of a store that never was.
-    let mut other = story.clone();
+    // A well-formed snapshot of a state that the log never produced.
+    let mut other = scenario.clone();
     let last = other.log.iter_mut().rev().find_map(|entry| entry.batch.as_mut()).unwrap();
     last.commands[0].command = Command::SetAlarm { alarm: ALARM, raised: true };
-    assert_eq!(found(&story, snapshot(&core(&other))), ["snapshot"]);
+    assert_eq!(found(&scenario, snapshot(&core(&other))), ["snapshot"]);
 }
 
 #[test]
 fn hashes() {
-    let story = story();
-    let right = core(&story);
-    assert!(found(&story, hash_kv(&right)).is_empty());
-    let spoilt = |spoil: fn(&mut i64, &mut i64, &mut i64, &mut u32)| {
-        let mut word = hash_kv(&right);
+    let scenario = scenario();
+    let correct = core(&scenario);
+    assert!(found(&scenario, hash_kv(&correct)).is_empty());
+    let corrupted = |corrupt: fn(&mut i64, &mut i64, &mut i64, &mut u32)| {
+        let mut word = hash_kv(&correct);
         if let OperatorWord::HashKv { revision, hash_revision, compact_revision, hash, .. } = &mut word {
-            spoil(revision, hash_revision, compact_revision, hash);
+            corrupt(revision, hash_revision, compact_revision, hash);
         }
-        found(&story, word)
+        found(&scenario, word)
     };
-    assert_eq!(spoilt(|_, _, _, hash| *hash ^= 1), ["hash-kv"]);
-    assert_eq!(spoilt(|_, of, _, _| *of -= 1), ["hash-kv"], "of another revision than asked for");
-    assert_eq!(spoilt(|_, _, compacted, _| *compacted = 0), ["hash-kv"], "it was compacted then");
+    assert_eq!(corrupted(|_, _, _, hash| *hash ^= 1), ["hash-kv"]);
+    assert_eq!(corrupted(|_, of, _, _| *of -= 1), ["hash-kv"], "not the requested revision");
+    assert_eq!(corrupted(|_, _, compacted, _| *compacted = 0), ["hash-kv"], "wrong compact revision");
 }
 
 #[test]
 fn alarms_leaders_and_members() {
-    let story = story();
+    let scenario = scenario();
     let alarms = |alarms: &[(u64, i32)]| OperatorWord::Alarms(BTreeSet::from_iter(alarms.iter().copied()));
-    assert!(found(&story, alarms(&[])).is_empty());
-    assert_eq!(found(&story, alarms(&[(7, 1)])), ["alarms"], "it was lifted");
+    assert!(found(&scenario, alarms(&[])).is_empty());
+    assert_eq!(found(&scenario, alarms(&[(7, 1)])), ["alarms"], "the alarm was cleared");
 
     let leads = |member| OperatorWord::Leads { member, from_term: 1, to_term: 2 };
-    assert!(found(&story, leads(12)).is_empty());
-    assert_eq!(found(&story, leads(13)), ["move-leader"], "only later");
+    assert!(found(&scenario, leads(12)).is_empty());
+    assert_eq!(found(&scenario, leads(13)), ["move-leader"], "leader of a later term");
 
     let listed = |is| OperatorWord::Listed { member: 5, is, should: true };
-    assert!(found(&story, listed(true)).is_empty());
-    assert_eq!(found(&story, listed(false)), ["members"]);
+    assert!(found(&scenario, listed(true)).is_empty());
+    assert_eq!(found(&scenario, listed(false)), ["members"]);
 }

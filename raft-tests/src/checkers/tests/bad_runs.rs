@@ -1,4 +1,4 @@
-//! Runs, jobs and packages with one thing wrong.
+//! Tests the checker of runs, jobs and packages on histories with one anomaly.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -8,14 +8,14 @@ use crate::history::{
     Answer, CopyOnNode, History, JobEvent, JobEventKind, PackageSeen, RunInput, RunOperation, RunOutcome,
 };
 
-/// One trigger's story, a second a step.
+/// The history of one trigger. Each step takes a second.
 #[derive(Default)]
-struct Story {
+struct Scenario {
     now: u64,
     history: History,
 }
 
-impl Story {
+impl Scenario {
     fn call(&mut self, input: RunInput, outcome: RunOutcome) -> &mut Self {
         let (call, ret) = (Duration::from_secs(self.now), Duration::from_millis(self.now * 1000 + 500));
         let trigger = "t".to_owned();
@@ -63,7 +63,7 @@ impl Story {
     }
 
     #[track_caller]
-    fn is_found(&self, names: &[&str]) {
+    fn assert_findings(&self, names: &[&str]) {
         let found = runs(&self.history);
         let found_names: BTreeSet<&str> = found.iter().map(|finding| finding.name).collect();
         assert_eq!(found_names, names.iter().copied().collect(), "{found:#?}");
@@ -74,135 +74,135 @@ fn completed(job: &str) -> Answer {
     Answer::Completed { job: job.into() }
 }
 
-/// Accepted, answered again, failed over, completed, still there.
-fn run() -> Story {
-    let mut story = Story::default();
-    story.call(RunInput::Post { fingerprint: "f".into() }, RunOutcome::Unknown);
-    story.post("f", Answer::Accepted).post("f", Answer::Accepted).post("g", Answer::OtherRequest);
-    story.get(Answer::InProgress).started("n1", 1).ended("n1", 1).started("n2", 2).created("n2", 2);
-    story.get(completed("j")).get(completed("j"));
-    story
+/// A valid run that is submitted repeatedly, fails over, and completes.
+fn run() -> Scenario {
+    let mut scenario = Scenario::default();
+    scenario.call(RunInput::Post { fingerprint: "f".into() }, RunOutcome::Unknown);
+    scenario.post("f", Answer::Accepted).post("f", Answer::Accepted).post("g", Answer::OtherRequest);
+    scenario.get(Answer::InProgress).started("n1", 1).ended("n1", 1).started("n2", 2).created("n2", 2);
+    scenario.get(completed("j")).get(completed("j"));
+    scenario
 }
 
 #[test]
-fn a_run_that_fails_over_and_is_deleted_is_no_fault() {
-    let mut story = run();
-    // It made its job, which runs on and moves once more after the run was deleted.
-    story.delete(Answer::Deleted).get(Answer::NotFound).post("f", Answer::WasDeleted);
-    story.ended("n2", 2).started("n3", 3);
-    story.is_found(&[]);
+fn a_run_that_fails_over_and_is_deleted_is_valid() {
+    let mut scenario = run();
+    // The job already exists, so it keeps running and may fail over after the run is deleted.
+    scenario.delete(Answer::Deleted).get(Answer::NotFound).post("f", Answer::WasDeleted);
+    scenario.ended("n2", 2).started("n3", 3);
+    scenario.assert_findings(&[]);
 }
 
 #[test]
-fn a_run_deleted_before_it_made_a_job_is_no_fault() {
-    let mut story = Story::default();
-    story.post("f", Answer::Accepted).started("n1", 1);
-    // The first deletion is still on its way; something may even start until the second is answered.
-    story.delete(Answer::Cancelling).ended("n1", 1).delete(Answer::Deleted).get(Answer::NotFound);
-    story.is_found(&[]);
+fn a_run_deleted_before_it_created_a_job_is_valid() {
+    let mut scenario = Scenario::default();
+    scenario.post("f", Answer::Accepted).started("n1", 1);
+    // The first DELETE returns 202, so the process may live until the second returns 200.
+    scenario.delete(Answer::Cancelling).ended("n1", 1).delete(Answer::Deleted).get(Answer::NotFound);
+    scenario.assert_findings(&[]);
 }
 
 #[test]
-fn refused_requests_are_no_fault() {
-    let mut story = Story::default();
-    story.post("f", Answer::Refused("no such package".into())).get(Answer::NotFound);
-    story.call(RunInput::Get, RunOutcome::Failed("no dispatcher".into()));
-    story.is_found(&[]);
+fn rejected_requests_are_valid() {
+    let mut scenario = Scenario::default();
+    scenario.post("f", Answer::Refused("no such package".into())).get(Answer::NotFound);
+    scenario.call(RunInput::Get, RunOutcome::Failed("no dispatcher".into()));
+    scenario.assert_findings(&[]);
 }
 
 #[test]
 fn two_jobs_of_one_trigger() {
-    let mut story = run();
-    story.ended("n2", 2).job("other", "n1", 1, JobEventKind::Started);
-    story.is_found(&["one-job"]);
-    let mut story = run();
-    story.history.runs.last_mut().expect("a GET").outcome = RunOutcome::Ok(completed("other"));
-    story.is_found(&["one-job", "lost-run"]);
+    let mut scenario = run();
+    scenario.ended("n2", 2).job("other", "n1", 1, JobEventKind::Started);
+    scenario.assert_findings(&["one-job"]);
+    let mut scenario = run();
+    scenario.history.runs.last_mut().expect("a GET").outcome = RunOutcome::Ok(completed("other"));
+    scenario.assert_findings(&["one-job", "lost-run"]);
 }
 
 #[test]
-fn a_job_of_a_refused_request() {
-    let mut story = Story::default();
-    story.post("f", Answer::Refused("not ready".into())).started("n1", 1);
-    story.is_found(&["one-job"]);
+fn a_job_of_a_rejected_request() {
+    let mut scenario = Scenario::default();
+    scenario.post("f", Answer::Refused("not ready".into())).started("n1", 1);
+    scenario.assert_findings(&["one-job"]);
 }
 
 #[test]
 fn two_requests_accepted() {
-    let mut story = run();
-    story.post("g", Answer::Accepted);
-    story.is_found(&["one-request"]);
+    let mut scenario = run();
+    scenario.post("g", Answer::Accepted);
+    scenario.assert_findings(&["one-request"]);
 }
 
 #[test]
-fn an_equal_request_refused_as_another() {
-    let mut story = run();
-    story.post("f", Answer::OtherRequest);
-    story.is_found(&["one-request"]);
-    let mut story = Story::default();
-    story.post("f", Answer::OtherRequest);
-    story.is_found(&["one-request"]);
+fn an_identical_request_rejected_as_different() {
+    let mut scenario = run();
+    scenario.post("f", Answer::OtherRequest);
+    scenario.assert_findings(&["one-request"]);
+    let mut scenario = Scenario::default();
+    scenario.post("f", Answer::OtherRequest);
+    scenario.assert_findings(&["one-request"]);
 }
 
 #[test]
 fn an_accepted_run_not_found() {
-    let mut story = Story::default();
-    story.post("f", Answer::Accepted).get(Answer::NotFound);
-    story.is_found(&["lost-run"]);
-    // Unless somebody may have deleted it.
-    let mut story = Story::default();
-    story.post("f", Answer::Accepted).call(RunInput::Delete, RunOutcome::Unknown).get(Answer::NotFound);
-    story.is_found(&[]);
+    let mut scenario = Scenario::default();
+    scenario.post("f", Answer::Accepted).get(Answer::NotFound);
+    scenario.assert_findings(&["lost-run"]);
+    // A DELETE with unknown outcome explains the 404.
+    let mut scenario = Scenario::default();
+    scenario.post("f", Answer::Accepted).call(RunInput::Delete, RunOutcome::Unknown).get(Answer::NotFound);
+    scenario.assert_findings(&[]);
 }
 
 #[test]
-fn a_result_taken_back() {
-    let mut story = run();
-    story.get(Answer::InProgress);
-    story.is_found(&["lost-run"]);
+fn a_completed_run_that_is_in_progress_again() {
+    let mut scenario = run();
+    scenario.get(Answer::InProgress);
+    scenario.assert_findings(&["lost-run"]);
 }
 
 #[test]
 fn a_deleted_run_that_comes_back() {
-    let mut story = run();
-    story.delete(Answer::Deleted).get(completed("j"));
-    story.is_found(&["lost-run"]);
+    let mut scenario = run();
+    scenario.delete(Answer::Deleted).get(completed("j"));
+    scenario.assert_findings(&["lost-run"]);
 }
 
 #[test]
 fn two_attempts_at_once() {
-    let mut story = run();
-    story.started("n3", 3);
-    story.is_found(&["two-attempts"]);
+    let mut scenario = run();
+    scenario.started("n3", 3);
+    scenario.assert_findings(&["two-attempts"]);
 }
 
 #[test]
 fn one_attempt_twice() {
-    let mut story = run();
-    story.ended("n2", 2).started("n3", 2);
-    story.is_found(&["two-attempts"]);
+    let mut scenario = run();
+    scenario.ended("n2", 2).started("n3", 2);
+    scenario.assert_findings(&["two-attempts"]);
 }
 
 #[test]
 fn an_attempt_under_an_old_epoch() {
-    let mut story = run();
-    story.ended("n2", 2).started("n3", 3);
-    story.history.jobs.last_mut().expect("a start").epoch = 15;
-    story.is_found(&["two-attempts"]);
+    let mut scenario = run();
+    scenario.ended("n2", 2).started("n3", 3);
+    scenario.history.jobs.last_mut().expect("a start").epoch = 15;
+    scenario.assert_findings(&["two-attempts"]);
 }
 
 #[test]
 fn a_start_after_the_deletion() {
-    let mut story = Story::default();
-    story.post("f", Answer::Accepted).delete(Answer::Deleted).started("n1", 1);
-    story.is_found(&["start-after-delete"]);
+    let mut scenario = Scenario::default();
+    scenario.post("f", Answer::Accepted).delete(Answer::Deleted).started("n1", 1);
+    scenario.assert_findings(&["start-after-delete"]);
 }
 
 #[test]
-fn something_runs_when_the_deletion_is_answered() {
-    let mut story = Story::default();
-    story.post("f", Answer::Accepted).started("n1", 1).delete(Answer::Deleted).ended("n1", 1);
-    story.is_found(&["start-after-delete"]);
+fn a_process_alive_after_the_deletion() {
+    let mut scenario = Scenario::default();
+    scenario.post("f", Answer::Accepted).started("n1", 1).delete(Answer::Deleted).ended("n1", 1);
+    scenario.assert_findings(&["start-after-delete"]);
 }
 
 #[test]

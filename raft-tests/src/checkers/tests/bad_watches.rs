@@ -1,50 +1,51 @@
-//! Each promise of a watch, broken.
+//! Tests that the checkers find a violation of each watch guarantee.
 
 use meta_types::{Event, KeyRange};
 
-use super::story::{Story, change, delete, put};
-use crate::history::{Input, WatchHistory, WatchResponse, WatchWord};
+use super::story::{Scenario, change, delete, put};
+use crate::history::{Input, WatchHistory, WatchMessage, WatchResponse};
 
-/// One watch from revision 3 on that saw five revisions, one of them of two keys; revision 2 was before it.
-fn watched() -> (Story, usize) {
-    let mut story = Story::new();
-    story.does(1, put("a/1", "0"));
-    story.does(1, put("a/1", "1"));
-    story.does(1, put("a/2", "1"));
+/// A watch from revision 3 that received five revisions, one of which changed two keys.
+fn watched() -> (Scenario, usize) {
+    let mut scenario = Scenario::new();
+    scenario.complete(1, put("a/1", "0"));
+    scenario.complete(1, put("a/1", "1"));
+    scenario.complete(1, put("a/2", "1"));
     let both = [meta_types::Op::put("a/1", "2"), meta_types::Op::put("a/2", "2")];
-    story.does(1, Input::Txn(meta_types::Txn { success: both.to_vec(), ..meta_types::Txn::default() }));
-    story.does(1, put("b/1", "1"));
-    story.does(1, delete("a/1"));
-    story.does(1, put("a/1", "3"));
-    let watch = story.watch(9, "a/", 3);
-    story.pass(5);
-    story.deliver(watch);
-    story.is_fine();
-    (story, watch)
+    scenario
+        .complete(1, Input::Txn(meta_types::Txn { success: both.to_vec(), ..meta_types::Txn::default() }));
+    scenario.complete(1, put("b/1", "1"));
+    scenario.complete(1, delete("a/1"));
+    scenario.complete(1, put("a/1", "3"));
+    let watch = scenario.watch(9, "a/", 3);
+    scenario.advance_ms(5);
+    scenario.deliver(watch);
+    scenario.assert_passes();
+    (scenario, watch)
 }
 
 fn events(watch: &mut WatchHistory, at: usize) -> &mut Vec<Event> {
     match &mut watch.responses[at].word {
-        WatchWord::Events { events, .. } => events,
+        WatchMessage::Events { events, .. } => events,
         other => panic!("not events: {other:?}"),
     }
 }
 
 #[track_caller]
-fn spoilt(how: impl FnOnce(&mut WatchHistory), names: &[&str]) {
-    let (mut story, watch) = watched();
-    how(&mut story.history.watches[watch]);
-    story.is_found(names);
+fn assert_finds(how: impl FnOnce(&mut WatchHistory), names: &[&str]) {
+    let (mut scenario, watch) = watched();
+    how(&mut scenario.history.watches[watch]);
+    scenario.assert_findings(names);
 }
 
 #[test]
 fn an_event_of_another_key() {
-    spoilt(|watch| watch.request.range = KeyRange::prefix("a/1"), &["filterable"]);
+    assert_finds(|watch| watch.request.range = KeyRange::prefix("a/1"), &["filterable"]);
 }
 
 #[test]
 fn events_in_the_wrong_order() {
-    spoilt(|watch| watch.responses.swap(0, 1), &["ordered", "resumable", "unique", "bookmarkable"]);
+    assert_finds(|watch| watch.responses.swap(0, 1), &["ordered", "resumable", "unique", "bookmarkable"]);
 }
 
 #[test]
@@ -53,7 +54,7 @@ fn an_event_twice() {
         let again = events(watch, 0)[0].clone();
         events(watch, 0).push(again);
     };
-    spoilt(twice, &["unique"]);
+    assert_finds(twice, &["unique"]);
 }
 
 #[test]
@@ -61,117 +62,118 @@ fn a_revision_in_two_responses() {
     let split = |watch: &mut WatchHistory| {
         let second = events(watch, 2).pop().expect("two keys");
         let WatchResponse { at, .. } = watch.responses[2];
-        let word = WatchWord::Events { revision: 5, events: vec![second] };
+        let word = WatchMessage::Events { revision: 5, events: vec![second] };
         watch.responses.insert(3, WatchResponse { at, word });
-        let WatchWord::Events { revision, .. } = &mut watch.responses[2].word else { panic!("events") };
+        let WatchMessage::Events { revision, .. } = &mut watch.responses[2].word else { panic!("events") };
         *revision = 4;
     };
-    spoilt(split, &["atomic", "bookmarkable"]);
+    assert_finds(split, &["atomic", "bookmarkable"]);
 }
 
 #[test]
 fn an_event_left_out() {
-    spoilt(|watch| drop(watch.responses.remove(1)), &["reliable"]);
+    assert_finds(|watch| drop(watch.responses.remove(1)), &["reliable"]);
 }
 
 #[test]
 fn an_event_left_out_of_its_revision() {
-    spoilt(|watch| drop(events(watch, 2).remove(0)), &["reliable"]);
+    assert_finds(|watch| drop(events(watch, 2).remove(0)), &["reliable"]);
 }
 
 #[test]
-fn an_event_that_never_was() {
+fn a_phantom_event() {
     let made_up = |watch: &mut WatchHistory| {
         change(&mut events(watch, 1)[0].kv, |kv| kv.key = "a/9".into());
     };
-    spoilt(made_up, &["reliable", "bookmarkable"]);
+    assert_finds(made_up, &["reliable", "bookmarkable"]);
 }
 
 #[test]
 fn an_event_with_another_value() {
-    spoilt(|watch| change(&mut events(watch, 1)[0].kv, |kv| kv.value = "9".into()), &["reliable"]);
+    assert_finds(|watch| change(&mut events(watch, 1)[0].kv, |kv| kv.value = "9".into()), &["reliable"]);
 }
 
 #[test]
 fn an_event_from_before_the_start() {
-    spoilt(|watch| watch.request.start_revision = 4, &["resumable"]);
+    assert_finds(|watch| watch.request.start_revision = 4, &["resumable"]);
 }
 
 #[test]
 fn a_first_event_left_out() {
-    spoilt(|watch| drop(watch.responses.remove(0)), &["resumable"]);
-    spoilt(|watch| watch.request.start_revision = 2, &["resumable"]);
+    assert_finds(|watch| drop(watch.responses.remove(0)), &["resumable"]);
+    assert_finds(|watch| watch.request.start_revision = 2, &["resumable"]);
 }
 
 #[test]
 fn progress_before_the_events() {
     let early = |watch: &mut WatchHistory| {
-        let progress = watch.responses.pop().expect("the word of progress");
+        let progress = watch.responses.pop().expect("a progress notification");
         watch.responses.insert(1, progress);
     };
-    spoilt(early, &["bookmarkable"]);
+    assert_finds(early, &["bookmarkable"]);
 }
 
 #[test]
-fn progress_that_nobody_reached() {
+fn progress_beyond_the_last_revision() {
     let beyond = |watch: &mut WatchHistory| {
-        let Some(WatchResponse { word: WatchWord::Progress { revision }, .. }) = watch.responses.last_mut()
+        let Some(WatchResponse { word: WatchMessage::Progress { revision }, .. }) =
+            watch.responses.last_mut()
         else {
-            panic!("the word of progress")
+            panic!("a progress notification")
         };
         *revision += 1;
     };
-    spoilt(beyond, &["bookmarkable"]);
+    assert_finds(beyond, &["bookmarkable"]);
 }
 
 #[test]
 fn the_wrong_previous_version() {
     let none = |watch: &mut WatchHistory| events(watch, 0)[0].prev = None;
-    spoilt(none, &["prev-kv"]);
+    assert_finds(none, &["prev-kv"]);
     let other = |watch: &mut WatchHistory| {
         change(events(watch, 0)[0].prev.as_mut().expect("a version before"), |kv| kv.value = "9".into());
     };
-    spoilt(other, &["prev-kv"]);
-    spoilt(|watch| watch.request.prev_kv = false, &["prev-kv"]);
+    assert_finds(other, &["prev-kv"]);
+    assert_finds(|watch| watch.request.prev_kv = false, &["prev-kv"]);
 }
 
 #[test]
-fn a_creation_that_is_none() {
+fn an_update_reported_as_a_creation_and_the_reverse() {
     let looks_new = |watch: &mut WatchHistory| {
         change(&mut events(watch, 0)[0].kv, |kv| (kv.create_revision, kv.version) = (kv.mod_revision, 1));
     };
-    spoilt(looks_new, &["is-create"]);
+    assert_finds(looks_new, &["is-create"]);
     let looks_old = |watch: &mut WatchHistory| {
         change(&mut events(watch, 1)[0].kv, |kv| kv.create_revision = 2);
     };
-    spoilt(looks_old, &["is-create"]);
+    assert_finds(looks_old, &["is-create"]);
 }
 
 #[test]
-fn an_end_that_nothing_asked_for() {
+fn a_watch_wrongly_cancelled_as_compacted() {
     let compacted = |compact_revision| {
         move |watch: &mut WatchHistory| {
-            let word = WatchWord::Compacted { compact_revision };
+            let word = WatchMessage::Compacted { compact_revision };
             watch.responses.push(WatchResponse { at: watch.responses[0].at, word });
         }
     };
-    spoilt(compacted(5), &["watch-compacted"]);
-    // There was a compaction, but the watch was beyond it.
-    let (mut story, watch) = watched();
-    story.does(1, Input::Compact(5));
-    compacted(5)(&mut story.history.watches[watch]);
-    story.is_found(&["watch-compacted"]);
+    assert_finds(compacted(5), &["watch-compacted"]);
+    // The compaction happened, but the watch had already passed it.
+    let (mut scenario, watch) = watched();
+    scenario.complete(1, Input::Compact(5));
+    compacted(5)(&mut scenario.history.watches[watch]);
+    scenario.assert_findings(&["watch-compacted"]);
 }
 
 #[test]
-fn events_that_never_come() {
+fn events_that_are_never_delivered() {
     let short = |watch: &mut WatchHistory| watch.responses.truncate(2);
-    spoilt(short, &["watch-complete"]);
-    // A client that left is owed nothing.
+    assert_finds(short, &["watch-complete"]);
+    // A watch that its client closed need not be complete.
     let left = |watch: &mut WatchHistory| {
         watch.responses.truncate(2);
         let at = watch.responses[0].at;
-        watch.responses.push(WatchResponse { at, word: WatchWord::Ended("the client left".into()) });
+        watch.responses.push(WatchResponse { at, word: WatchMessage::Ended("the client left".into()) });
     };
-    spoilt(left, &[]);
+    assert_finds(left, &[]);
 }

@@ -1,4 +1,4 @@
-//! Histories without a fault, with everything in them that a checker could take for one.
+//! Tests that the checkers report no false positives on valid but unusual histories.
 
 use std::time::Duration;
 
@@ -6,68 +6,68 @@ use meta_types::{
     Command, Compare, DeleteRangeRequest, KeyRange, Op, RangeRequest, SortOrder, SortTarget, Txn,
 };
 
-use super::story::{Story, delete, get, list, put, put_leased, swap};
+use super::story::{Scenario, delete, get, list, put, put_leased, swap};
 use crate::history::{Failure, Input, Outcome, Reply};
 
 #[test]
-fn concurrent_calls_and_unknown_outcomes_are_no_fault() {
-    let mut story = Story::new();
-    let all = story.watch(9, "", 0);
-    story.does(1, put("a", "1"));
-    let late = story.watch(9, "a", 2);
+fn concurrent_calls_and_unknown_outcomes_are_valid() {
+    let mut scenario = Scenario::new();
+    let all = scenario.watch(9, "", 0);
+    scenario.complete(1, put("a", "1"));
+    let late = scenario.watch(9, "a", 2);
 
     // Two writes overlap with two reads; one read sees neither, the other both.
-    let first = story.call(1, put("a", "2"));
-    let second = story.call(2, put("a", "3"));
-    let early = story.call(3, get("a"));
-    let both = story.call(4, get("a"));
-    story.pass(1);
-    let saw = story.carry_out(early);
-    let wrote = story.carry_out(second);
-    let over = story.carry_out(first);
-    let saw_both = story.carry_out(both);
-    story.pass(1);
-    for (at, outcome) in [(both, saw_both), (first, over), (second, wrote), (early, saw)] {
-        story.ret(at, outcome);
+    let first = scenario.call(1, put("a", "2"));
+    let second = scenario.call(2, put("a", "3"));
+    let early = scenario.call(3, get("a"));
+    let both = scenario.call(4, get("a"));
+    scenario.advance_ms(1);
+    let saw = scenario.execute(early);
+    let wrote = scenario.execute(second);
+    let over = scenario.execute(first);
+    let saw_both = scenario.execute(both);
+    scenario.advance_ms(1);
+    for (index, outcome) in [(both, saw_both), (first, over), (second, wrote), (early, saw)] {
+        scenario.ret(index, outcome);
     }
 
-    // Unknown: one that is never carried out, one that is, one that is long after its client gave up.
-    story.call(1, put("a", "never"));
-    let done = story.call(1, put("b", "done"));
-    story.carry_out(done);
-    let later = story.call(1, put("c", "later"));
-    story.pass(1);
-    story.ret(later, Outcome::Unknown);
-    story.does(2, get("c"));
-    story.carry_out(later);
-    story.does(2, get("c"));
+    // Unknown outcomes: one write is never executed, one is, and one is executed after its client gave up.
+    scenario.call(1, put("a", "never"));
+    let done = scenario.call(1, put("b", "done"));
+    scenario.execute(done);
+    let later = scenario.call(1, put("c", "later"));
+    scenario.advance_ms(1);
+    scenario.ret(later, Outcome::Unknown);
+    scenario.complete(2, get("c"));
+    scenario.execute(later);
+    scenario.complete(2, get("c"));
 
-    // What is refused or does nothing takes no revision. Two deletes of one key, one of them unknown.
-    story.does(3, swap("a", 99, "no"));
-    let deleted = story.call(3, delete("b"));
-    story.carry_out(deleted);
-    story.does(4, delete("b"));
-    story.does(4, delete("b"));
-    story.does(5, put_leased("d", "1", 77));
-    let refused = story.call(5, put("e", "1"));
-    story.ret(refused, Outcome::Failed(Failure::NotSent));
+    // Rejected and no-op writes take no revision. The deletes are identical, and one has an unknown outcome.
+    scenario.complete(3, swap("a", 99, "no"));
+    let deleted = scenario.call(3, delete("b"));
+    scenario.execute(deleted);
+    scenario.complete(4, delete("b"));
+    scenario.complete(4, delete("b"));
+    scenario.complete(5, put_leased("d", "1", 77));
+    let rejected = scenario.call(5, put("e", "1"));
+    scenario.ret(rejected, Outcome::Failed(Failure::NotSent));
 
-    story.pass(5);
-    story.deliver(all);
-    story.deliver(late);
-    let figures = story.is_fine();
+    scenario.advance_ms(5);
+    scenario.deliver(all);
+    scenario.deliver(late);
+    let figures = scenario.assert_passes();
     assert_eq!((figures.unknown, figures.unknown_committed), (4, 3));
     assert_eq!((figures.failed, figures.watches), (2, 2));
     assert!(figures.watch_events > 6);
 }
 
 #[test]
-fn transactions_ranges_and_compactions_are_no_fault() {
-    let mut story = Story::new();
+fn transactions_ranges_and_compactions_are_valid() {
+    let mut scenario = Scenario::new();
     for (key, value) in [("k/1", "c"), ("k/2", "b"), ("k/3", "a"), ("other", "x")] {
-        story.does(1, put(key, value));
+        scenario.complete(1, put(key, value));
     }
-    story.does(1, list("k/"));
+    scenario.complete(1, list("k/"));
     let prefix = KeyRange::prefix("k/");
     for (order, target) in [
         (SortOrder::Descend, SortTarget::Key),
@@ -81,11 +81,11 @@ fn transactions_ranges_and_compactions_are_no_fault() {
             sort_target: target,
             ..RangeRequest::default()
         };
-        story.does(2, Input::Range(request));
+        scenario.complete(2, Input::Range(request));
     }
-    story.does(2, Input::Range(RangeRequest { count_only: true, ..RangeRequest::prefix("") }));
-    story.does(2, Input::Range(RangeRequest { keys_only: true, ..RangeRequest::prefix("") }));
-    story.does(2, Input::Range(RangeRequest { revision: 3, ..RangeRequest::prefix("k/") }));
+    scenario.complete(2, Input::Range(RangeRequest { count_only: true, ..RangeRequest::prefix("") }));
+    scenario.complete(2, Input::Range(RangeRequest { keys_only: true, ..RangeRequest::prefix("") }));
+    scenario.complete(2, Input::Range(RangeRequest { revision: 3, ..RangeRequest::prefix("k/") }));
 
     let txn = Txn {
         compare: vec![Compare::exists("k/1"), Compare::empty_prefix("none/")],
@@ -96,127 +96,127 @@ fn transactions_ranges_and_compactions_are_no_fault() {
         ],
         failure: vec![],
     };
-    story.does(1, Input::Txn(txn));
-    story.does(3, swap("k/2", 3, "bb"));
-    story.does(3, swap("k/2", 3, "bbb"));
-    story.does(3, Input::DeleteRange(DeleteRangeRequest { range: prefix, prev_kv: true }));
+    scenario.complete(1, Input::Txn(txn));
+    scenario.complete(3, swap("k/2", 3, "bb"));
+    scenario.complete(3, swap("k/2", 3, "bbb"));
+    scenario.complete(3, Input::DeleteRange(DeleteRangeRequest { range: prefix, prev_kv: true }));
 
-    // A watch behind the compaction ends; reads below it are refused.
-    let watch = story.watch(9, "k/", 2);
-    story.does(1, Input::Compact(4));
-    let word = crate::history::WatchWord::Compacted { compact_revision: 4 };
-    let response = crate::history::WatchResponse { at: story.now, word };
-    story.history.watches[watch].responses.push(response);
-    let old = story.call(2, Input::Range(RangeRequest { revision: 2, ..RangeRequest::get("k/1") }));
-    story.ret(old, Outcome::Failed(Failure::Compacted { compact_revision: 4 }));
-    story.does(2, Input::Compact(2));
-    story.is_fine();
+    // A compaction cancels a watch that lags behind it, and reads below it are rejected.
+    let watch = scenario.watch(9, "k/", 2);
+    scenario.complete(1, Input::Compact(4));
+    let word = crate::history::WatchMessage::Compacted { compact_revision: 4 };
+    let response = crate::history::WatchResponse { at: scenario.now, word };
+    scenario.history.watches[watch].responses.push(response);
+    let old = scenario.call(2, Input::Range(RangeRequest { revision: 2, ..RangeRequest::get("k/1") }));
+    scenario.ret(old, Outcome::Failed(Failure::Compacted { compact_revision: 4 }));
+    scenario.complete(2, Input::Compact(2));
+    scenario.assert_passes();
 }
 
-/// A client that was not answered asks again, and what it wanted gone ran out meanwhile.
+/// A client retries a revocation, and the lease has expired in the meantime.
 #[test]
-fn a_revoke_of_what_ran_out_may_be_told_done() {
-    let mut story = Story::new();
-    story.does(1, Input::LeaseGrant { id: 1, ttl: Duration::from_secs(2) });
-    story.live(8000);
-    let at = story.call(1, Input::LeaseRevoke(1));
-    let refused = story.carry_out(at);
-    assert!(matches!(refused, Outcome::Failed(Failure::Rejected { .. })));
-    story.pass(1);
-    story.ret(at, Outcome::Ok { revision: None, reply: Reply::Done });
-    story.is_fine();
+fn revoking_an_expired_lease_may_succeed() {
+    let mut scenario = Scenario::new();
+    scenario.complete(1, Input::LeaseGrant { id: 1, ttl: Duration::from_secs(2) });
+    scenario.tick_leases(8000);
+    let index = scenario.call(1, Input::LeaseRevoke(1));
+    let rejected = scenario.execute(index);
+    assert!(matches!(rejected, Outcome::Failed(Failure::Rejected { .. })));
+    scenario.advance_ms(1);
+    scenario.ret(index, Outcome::Ok { revision: None, reply: Reply::Done });
+    scenario.assert_passes();
 }
 
-/// A client that leaves the id of a lease to chance takes one for all its tries. The first lease ran out unseen.
+/// A client that requests id 0 uses one id for all its retries. The first lease expired before any caller saw it.
 #[test]
-fn a_grant_may_be_asked_again_when_its_first_lease_ran_out() {
+fn a_grant_may_be_retried_after_its_first_lease_expired() {
     let ttl = Duration::from_secs(2);
     for answered in [true, false] {
-        let mut story = Story::new();
-        let at = story.call(1, Input::LeaseGrant { id: 0, ttl });
-        story.commit(Command::LeaseGrant { id: 7, ttl: 2 });
-        story.live(8000);
-        story.commit(Command::LeaseGrant { id: 7, ttl: 2 });
-        story.pass(1);
+        let mut scenario = Scenario::new();
+        let index = scenario.call(1, Input::LeaseGrant { id: 0, ttl });
+        scenario.commit(Command::LeaseGrant { id: 7, ttl: 2 });
+        scenario.tick_leases(8000);
+        scenario.commit(Command::LeaseGrant { id: 7, ttl: 2 });
+        scenario.advance_ms(1);
         if answered {
-            story.ret(at, Outcome::Ok { revision: None, reply: Reply::LeaseGrant { id: 7, ttl } });
+            scenario.ret(index, Outcome::Ok { revision: None, reply: Reply::LeaseGrant { id: 7, ttl } });
         }
-        story.is_fine();
+        scenario.assert_passes();
     }
 }
 
-/// What is committed may be seen late, after others have asked for the same.
+/// A commit may be observed late, after another client has sent an identical request.
 #[test]
-fn a_grant_that_nobody_names_is_of_a_call_from_before_what_followed_it() {
+fn an_unnamed_grant_matches_a_call_from_before_its_commit() {
     let grant = || Input::LeaseGrant { id: 0, ttl: Duration::from_secs(60) };
-    let mut story = Story::new();
-    story.call(1, grant());
-    story.pass(1);
-    story.commit(Command::LeaseGrant { id: 7, ttl: 60 });
-    story.does(2, put("a", "1"));
-    story.call(3, grant());
-    story.pass(1);
-    let late = story.now;
-    story.log.iter_mut().for_each(|entry| entry.at = Some(late));
-    story.is_fine();
+    let mut scenario = Scenario::new();
+    scenario.call(1, grant());
+    scenario.advance_ms(1);
+    scenario.commit(Command::LeaseGrant { id: 7, ttl: 60 });
+    scenario.complete(2, put("a", "1"));
+    scenario.call(3, grant());
+    scenario.advance_ms(1);
+    let late = scenario.now;
+    scenario.log.iter_mut().for_each(|entry| entry.at = Some(late));
+    scenario.assert_passes();
 }
 
 #[test]
-fn stale_reads_may_be_stale() {
-    let mut story = Story::new();
-    story.does(1, put("a", "1"));
+fn serializable_reads_may_be_stale() {
+    let mut scenario = Scenario::new();
+    scenario.complete(1, put("a", "1"));
     let stale = RangeRequest { serializable: true, ..RangeRequest::get("a") };
-    let at = story.call(2, Input::Range(stale));
-    let seen = story.carry_out(at);
-    story.does(1, put("a", "2"));
-    story.operation(at).call = story.now;
-    story.pass(1);
-    story.ret(at, seen);
-    story.is_fine();
+    let index = scenario.call(2, Input::Range(stale));
+    let seen = scenario.execute(index);
+    scenario.complete(1, put("a", "2"));
+    scenario.operation(index).call = scenario.now;
+    scenario.advance_ms(1);
+    scenario.ret(index, seen);
+    scenario.assert_passes();
 }
 
 #[test]
-fn leases_that_run_out_in_time_are_no_fault() {
-    let mut story = Story::new();
+fn leases_that_expire_on_time_are_valid() {
+    let mut scenario = Scenario::new();
     let ttl = Duration::from_secs(3);
-    let watch = story.watch(9, "", 0);
+    let watch = scenario.watch(9, "", 0);
     for id in 1..=3 {
-        story.does(1, Input::LeaseGrant { id, ttl });
-        story.does(1, put_leased(&format!("l/{id}"), "x", id));
+        scenario.complete(1, Input::LeaseGrant { id, ttl });
+        scenario.complete(1, put_leased(&format!("l/{id}"), "x", id));
     }
-    story.live(2000);
-    story.does(1, Input::LeaseKeepAlive(1));
-    story.does(1, Input::LeaseTimeToLive(1));
-    story.does(1, Input::LeaseRevoke(3));
-    story.live(2000);
-    story.does(1, list("l/"));
-    story.does(1, Input::LeaseKeepAlive(2));
-    story.does(1, Input::LeaseTimeToLive(2));
-    story.does(1, Input::LeaseTimeToLive(1));
+    scenario.tick_leases(2000);
+    scenario.complete(1, Input::LeaseKeepAlive(1));
+    scenario.complete(1, Input::LeaseTimeToLive(1));
+    scenario.complete(1, Input::LeaseRevoke(3));
+    scenario.tick_leases(2000);
+    scenario.complete(1, list("l/"));
+    scenario.complete(1, Input::LeaseKeepAlive(2));
+    scenario.complete(1, Input::LeaseTimeToLive(2));
+    scenario.complete(1, Input::LeaseTimeToLive(1));
 
-    // An outage: lease time stands still, and the next leader counts on from where it stood.
-    let stood = story.now;
-    story.pass(20_000);
-    let woke = story.now;
-    story.now = stood;
-    story.elect();
-    for entry in story.log.iter_mut().rev().take(1) {
-        entry.at = Some(woke);
+    // During an outage lease time stops, and the next leader resumes it from there.
+    let outage_start = scenario.now;
+    scenario.advance_ms(20_000);
+    let outage_end = scenario.now;
+    scenario.now = outage_start;
+    scenario.elect();
+    for entry in scenario.log.iter_mut().rev().take(1) {
+        entry.at = Some(outage_end);
     }
-    story.live(2000);
-    for entry in story.log.iter_mut().filter(|entry| entry.term == 2).skip(1) {
-        entry.at = entry.at.map(|at| at + (woke - stood));
+    scenario.tick_leases(2000);
+    for entry in scenario.log.iter_mut().filter(|entry| entry.term == 2).skip(1) {
+        entry.at = entry.at.map(|time| time + (outage_end - outage_start));
     }
-    story.now += woke - stood;
-    story.does(1, list("l/"));
-    story.does(1, Input::LeaseTimeToLive(1));
+    scenario.now += outage_end - outage_start;
+    scenario.complete(1, list("l/"));
+    scenario.complete(1, Input::LeaseTimeToLive(1));
 
-    // The word of a leader that was deposed counts for nothing, nor does one that is early.
-    story.does(1, Input::LeaseGrant { id: 5, ttl });
-    story.does(1, put_leased("l/5", "x", 5));
-    story.commit(Command::LeaseExpire { term: 1, ids: vec![5] });
-    story.commit(Command::LeaseExpire { term: 2, ids: vec![5] });
-    story.does(1, list("l/"));
-    story.deliver(watch);
-    story.is_fine();
+    // An expiry has no effect if a deposed leader proposed it, or if the lease is not due.
+    scenario.complete(1, Input::LeaseGrant { id: 5, ttl });
+    scenario.complete(1, put_leased("l/5", "x", 5));
+    scenario.commit(Command::LeaseExpire { term: 1, ids: vec![5] });
+    scenario.commit(Command::LeaseExpire { term: 2, ids: vec![5] });
+    scenario.complete(1, list("l/"));
+    scenario.deliver(watch);
+    scenario.assert_passes();
 }

@@ -1,4 +1,4 @@
-//! Each checker against histories with one fault, and against ones without: by hand and at random.
+//! Tests each checker on valid histories and on histories with one anomaly, both scripted and random.
 
 mod bad_calls;
 mod bad_leases;

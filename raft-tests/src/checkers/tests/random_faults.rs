@@ -1,4 +1,4 @@
-//! Random histories with one fault each: every kind is found, wherever it happens to be.
+//! Injects one anomaly at a time into random histories, and tests that the checkers find it at any position.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -8,23 +8,23 @@ use proptest::strategy::{Strategy, ValueTree};
 use proptest::test_runner::TestRunner;
 
 use super::random;
-use super::story::{Story, change, header, range_reply};
-use crate::history::{Failure, Input, Operation, Outcome, Reply, WatchWord};
+use super::story::{Scenario, change, header, range_reply};
+use crate::history::{Failure, Input, Operation, Outcome, Reply, WatchMessage};
 
-/// Spoils a story at one of the places where it can be, picked by the number; false if there is none.
-type Spoil = fn(&mut Story, usize) -> bool;
+/// Injects an anomaly at the eligible position that the number selects. Returns false if there is none.
+type Inject = fn(&mut Scenario, usize) -> bool;
 
-/// Each fault, and the names of which at least one has to be found.
-const FAULTS: &[(&str, Spoil, &[&str])] = &[
+/// Each anomaly, with the findings of which at least one must be reported.
+const FAULTS: &[(&str, Inject, &[&str])] = &[
     ("an acknowledged write is lost", lose, &["lost"]),
-    ("a write is executed twice", double, &["duplicated"]),
-    ("a write nobody asked for", make_up, &["phantom"]),
-    ("a write that was denied", deny, &["denied"]),
-    ("a write acknowledged at another revision", misnumber, &["wrong-revision"]),
-    ("a read of the past", go_back, &["stale"]),
-    ("a read of the past under today's revision", go_back_and_lie, &["wrong-answer"]),
-    ("a read of a value that never was", mangle, &["wrong-answer"]),
-    ("a write that was over and comes later", delay, &["stale", "real-time"]),
+    ("a write is executed twice", duplicate, &["duplicated"]),
+    ("a phantom write", add_phantom, &["phantom"]),
+    ("a failed write is executed", deny, &["denied"]),
+    ("a write acknowledged at another revision", change_revision, &["wrong-revision"]),
+    ("a stale read", stale_read, &["stale"]),
+    ("a stale read with a current header", stale_read_with_current_header, &["wrong-answer"]),
+    ("a read of a value never written", mangle, &["wrong-answer"]),
+    ("a write against real-time order", delay, &["stale", "real-time"]),
     ("a watch without an event", skip_event, &["reliable", "resumable", "watch-complete", "bookmarkable"]),
     ("a watch with an event twice", repeat_event, &["unique"]),
     ("a watch out of order", swap_responses, &["ordered"]),
@@ -36,32 +36,33 @@ const FAULTS: &[(&str, Spoil, &[&str])] = &[
 #[test]
 fn every_fault_is_found_wherever_it_is() {
     let mut runner = TestRunner::deterministic();
-    let mut spoilt: BTreeMap<&str, usize> = BTreeMap::new();
+    let mut injected: BTreeMap<&str, usize> = BTreeMap::new();
     for round in 0..30_usize {
         let drawn = random::drawn().new_tree(&mut runner).expect("a vector can be drawn").current();
-        let story = random::story(&drawn);
-        for (fault, spoil, names) in FAULTS {
-            let mut story = story.clone();
-            story.limits.steps = 20_000;
-            if !spoil(&mut story, round * 7919) {
+        let scenario = random::scenario(&drawn);
+        for (fault, inject, names) in FAULTS {
+            let mut scenario = scenario.clone();
+            scenario.limits.steps = 20_000;
+            if !inject(&mut scenario, round * 7919) {
                 continue;
             }
-            *spoilt.entry(fault).or_default() += 1;
-            let (_, found) = story.check();
-            let is_found = found.iter().any(|finding| names.contains(&finding.name));
-            assert!(is_found, "round {round}, {fault}: {found:#?}");
+            *injected.entry(fault).or_default() += 1;
+            let (_, found) = scenario.check();
+            let is_reported = found.iter().any(|finding| names.contains(&finding.name));
+            assert!(is_reported, "round {round}, {fault}: {found:#?}");
         }
     }
     for (fault, ..) in FAULTS {
-        assert!(spoilt.get(fault).is_some_and(|times| *times >= 3), "{fault}: {spoilt:?}");
+        assert!(injected.get(fault).is_some_and(|times| *times >= 3), "{fault}: {injected:?}");
     }
 }
 
-/// The operations that a fault can spoil.
-fn pick(story: &Story, at: usize, suits: impl Fn(&Operation) -> bool) -> Option<usize> {
-    let suitable: Vec<usize> =
-        (0..story.history.operations.len()).filter(|at| suits(&story.history.operations[*at])).collect();
-    suitable.get(at.checked_rem(suitable.len())?).copied()
+/// Selects one of the operations that satisfy `suits`.
+fn pick(scenario: &Scenario, index: usize, suits: impl Fn(&Operation) -> bool) -> Option<usize> {
+    let suitable: Vec<usize> = (0..scenario.history.operations.len())
+        .filter(|index| suits(&scenario.history.operations[*index]))
+        .collect();
+    suitable.get(index.checked_rem(suitable.len())?).copied()
 }
 
 fn plain_put(operation: &Operation) -> Option<&PutRequest> {
@@ -71,25 +72,25 @@ fn plain_put(operation: &Operation) -> Option<&PutRequest> {
     }
 }
 
-fn lose(story: &mut Story, at: usize) -> bool {
-    let Some(at) = pick(story, at, |operation| plain_put(operation).is_some()) else { return false };
-    let lost = Command::Put(plain_put(&story.history.operations[at]).expect("it was picked").clone());
-    let batches = story.log.iter_mut().filter_map(|entry| entry.batch.as_mut());
+fn lose(scenario: &mut Scenario, index: usize) -> bool {
+    let Some(index) = pick(scenario, index, |operation| plain_put(operation).is_some()) else { return false };
+    let lost = Command::Put(plain_put(&scenario.history.operations[index]).expect("it was picked").clone());
+    let batches = scenario.log.iter_mut().filter_map(|entry| entry.batch.as_mut());
     for command in batches.flat_map(|batch| &mut batch.commands).filter(|command| command.command == lost) {
         command.command = Command::LeaseTick;
     }
     true
 }
 
-fn double(story: &mut Story, at: usize) -> bool {
-    let Some(at) = pick(story, at, |operation| plain_put(operation).is_some()) else { return false };
-    let again = plain_put(&story.history.operations[at]).expect("it was picked").clone();
-    story.commit(Command::Put(again));
+fn duplicate(scenario: &mut Scenario, index: usize) -> bool {
+    let Some(index) = pick(scenario, index, |operation| plain_put(operation).is_some()) else { return false };
+    let again = plain_put(&scenario.history.operations[index]).expect("it was picked").clone();
+    scenario.commit(Command::Put(again));
     true
 }
 
-fn make_up(story: &mut Story, _: usize) -> bool {
-    story.commit(Command::Put(PutRequest {
+fn add_phantom(scenario: &mut Scenario, _: usize) -> bool {
+    scenario.commit(Command::Put(PutRequest {
         key: "k/0".into(),
         value: "made up".into(),
         ..PutRequest::default()
@@ -97,134 +98,137 @@ fn make_up(story: &mut Story, _: usize) -> bool {
     true
 }
 
-fn deny(story: &mut Story, at: usize) -> bool {
-    let Some(at) = pick(story, at, |operation| plain_put(operation).is_some()) else { return false };
-    story.operation(at).outcome = Outcome::Failed(Failure::NotSent);
+fn deny(scenario: &mut Scenario, index: usize) -> bool {
+    let Some(index) = pick(scenario, index, |operation| plain_put(operation).is_some()) else { return false };
+    scenario.operation(index).outcome = Outcome::Failed(Failure::NotSent);
     true
 }
 
-fn misnumber(story: &mut Story, at: usize) -> bool {
-    let Some(at) = pick(story, at, |operation| plain_put(operation).is_some()) else { return false };
-    *header(story.operation(at)) -= 1;
+fn change_revision(scenario: &mut Scenario, index: usize) -> bool {
+    let Some(index) = pick(scenario, index, |operation| plain_put(operation).is_some()) else { return false };
+    *header(scenario.operation(index)) -= 1;
     true
 }
 
-/// Answers a linearizable read of one key from before what was seen when it was called.
-fn read_before(story: &mut Story, at: usize, lies: bool) -> bool {
-    let spoilt = |operation: &Operation| {
+/// Makes a linearizable read return stale data. With `keep_header`, the response still claims the current revision.
+fn make_read_stale(scenario: &mut Scenario, index: usize, keep_header: bool) -> bool {
+    let stale_reply = |operation: &Operation| {
         let Input::Range(request) = &operation.input else { return None };
         if request.serializable || !operation.is_ok() {
             return None;
         }
-        let before = story.history.operations.iter().filter(|other| other.ret < Some(operation.call));
+        let before = scenario.history.operations.iter().filter(|other| other.ret < Some(operation.call));
         let seen = before.filter_map(Operation::revision).max()?;
-        let then = story.model.keys.range(request, seen - 1);
-        let now = story.model.keys.range(request, operation.revision()?);
-        (seen > 1 && (!lies || then != now)).then_some((seen - 1, then))
+        let then = scenario.model.keys.range(request, seen - 1);
+        let now = scenario.model.keys.range(request, operation.revision()?);
+        (seen > 1 && (!keep_header || then != now)).then_some((seen - 1, then))
     };
-    let Some(at) = pick(story, at, |operation| spoilt(operation).is_some()) else { return false };
-    let (revision, reply) = spoilt(&story.history.operations[at]).expect("it was picked");
-    *range_reply(story.operation(at)) = reply;
-    if !lies {
-        *header(story.operation(at)) = revision;
+    let Some(index) = pick(scenario, index, |operation| stale_reply(operation).is_some()) else {
+        return false;
+    };
+    let (revision, reply) = stale_reply(&scenario.history.operations[index]).expect("it was picked");
+    *range_reply(scenario.operation(index)) = reply;
+    if !keep_header {
+        *header(scenario.operation(index)) = revision;
     }
     true
 }
 
-fn go_back(story: &mut Story, at: usize) -> bool {
-    read_before(story, at, false)
+fn stale_read(scenario: &mut Scenario, index: usize) -> bool {
+    make_read_stale(scenario, index, false)
 }
 
-fn go_back_and_lie(story: &mut Story, at: usize) -> bool {
-    read_before(story, at, true)
+fn stale_read_with_current_header(scenario: &mut Scenario, index: usize) -> bool {
+    make_read_stale(scenario, index, true)
 }
 
-fn mangle(story: &mut Story, at: usize) -> bool {
-    let shows = |operation: &Operation| match &operation.outcome {
+fn mangle(scenario: &mut Scenario, index: usize) -> bool {
+    let has_keys = |operation: &Operation| match &operation.outcome {
         Outcome::Ok { reply: Reply::Range(reply), .. } => !reply.kvs.is_empty(),
         _ => false,
     };
-    let Some(at) = pick(story, at, shows) else { return false };
-    change(&mut range_reply(story.operation(at)).kvs[0], |kv| kv.value = "never was".into());
+    let Some(index) = pick(scenario, index, has_keys) else { return false };
+    change(&mut range_reply(scenario.operation(index)).kvs[0], |kv| kv.value = "never was".into());
     true
 }
 
-/// A write that is said to be called after everything else was over.
-fn delay(story: &mut Story, at: usize) -> bool {
-    let last = story.revision();
+/// Moves a write's call and return to the end of the history, against its position in the log.
+fn delay(scenario: &mut Scenario, index: usize) -> bool {
+    let last = scenario.revision();
     let suits = |operation: &Operation| {
         plain_put(operation).is_some() && operation.revision().is_some_and(|revision| revision < last)
     };
-    let Some(at) = pick(story, at, suits) else { return false };
-    story.pass(1);
-    let now = story.now;
-    let operation = story.operation(at);
+    let Some(index) = pick(scenario, index, suits) else { return false };
+    scenario.advance_ms(1);
+    let now = scenario.now;
+    let operation = scenario.operation(index);
     (operation.call, operation.ret) = (now, Some(now + Duration::from_millis(1)));
     true
 }
 
-/// Places of the events of all watches: watch, response, event.
-fn places(story: &Story, suits: impl Fn(&Event) -> bool) -> Vec<(usize, usize, usize)> {
-    let mut places = Vec::new();
-    for (watch, history) in story.history.watches.iter().enumerate() {
-        for (response, came) in history.responses.iter().enumerate() {
-            let WatchWord::Events { events, .. } = &came.word else { continue };
+/// Returns the positions of the matching events, as indexes of (watch, response, event).
+fn positions(scenario: &Scenario, suits: impl Fn(&Event) -> bool) -> Vec<(usize, usize, usize)> {
+    let mut positions = Vec::new();
+    for (watch, history) in scenario.history.watches.iter().enumerate() {
+        for (response, received) in history.responses.iter().enumerate() {
+            let WatchMessage::Events { events, .. } = &received.word else { continue };
             let suitable = (0..events.len()).filter(|event| suits(&events[*event]));
-            places.extend(suitable.map(|event| (watch, response, event)));
+            positions.extend(suitable.map(|event| (watch, response, event)));
         }
     }
-    places
+    positions
 }
 
-fn spoil_event(
-    story: &mut Story,
-    at: usize,
+fn corrupt_event(
+    scenario: &mut Scenario,
+    index: usize,
     suits: impl Fn(&Event) -> bool,
     how: impl FnOnce(&mut Vec<Event>, usize),
 ) -> bool {
-    let places = places(story, suits);
-    let Some(place) = at.checked_rem(places.len()) else { return false };
-    let (watch, response, event) = places[place];
-    let WatchWord::Events { events, .. } = &mut story.history.watches[watch].responses[response].word else {
+    let positions = positions(scenario, suits);
+    let Some(position) = index.checked_rem(positions.len()) else { return false };
+    let (watch, response, event) = positions[position];
+    let WatchMessage::Events { events, .. } = &mut scenario.history.watches[watch].responses[response].word
+    else {
         return false;
     };
     how(events, event);
     true
 }
 
-fn skip_event(story: &mut Story, at: usize) -> bool {
-    spoil_event(story, at, |_| true, |events, event| drop(events.remove(event)))
+fn skip_event(scenario: &mut Scenario, index: usize) -> bool {
+    corrupt_event(scenario, index, |_| true, |events, event| drop(events.remove(event)))
 }
 
-fn repeat_event(story: &mut Story, at: usize) -> bool {
-    spoil_event(story, at, |_| true, |events, event| events.insert(event, events[event].clone()))
+fn repeat_event(scenario: &mut Scenario, index: usize) -> bool {
+    corrupt_event(scenario, index, |_| true, |events, event| events.insert(event, events[event].clone()))
 }
 
-fn drop_prev(story: &mut Story, at: usize) -> bool {
-    spoil_event(story, at, |event| event.prev.is_some(), |events, event| events[event].prev = None)
+fn drop_prev(scenario: &mut Scenario, index: usize) -> bool {
+    corrupt_event(scenario, index, |event| event.prev.is_some(), |events, event| events[event].prev = None)
 }
 
-fn mark_created(story: &mut Story, at: usize) -> bool {
-    let renewed = |event: &Event| event.kv.version > 1;
-    spoil_event(story, at, renewed, |events, event| {
+fn mark_created(scenario: &mut Scenario, index: usize) -> bool {
+    let is_update = |event: &Event| event.kv.version > 1;
+    corrupt_event(scenario, index, is_update, |events, event| {
         change(&mut events[event].kv, |kv| kv.create_revision = kv.mod_revision);
     })
 }
 
-fn swap_responses(story: &mut Story, at: usize) -> bool {
-    let responses = &mut story.history.watches[0].responses;
-    // The last one is a word of progress.
+fn swap_responses(scenario: &mut Scenario, index: usize) -> bool {
+    let responses = &mut scenario.history.watches[0].responses;
+    // The last response is a progress notification.
     let Some(pairs) = responses.len().checked_sub(2).filter(|pairs| *pairs > 0) else { return false };
-    responses.swap(at % pairs, at % pairs + 1);
+    responses.swap(index % pairs, index % pairs + 1);
     true
 }
 
-fn stretch_lease(story: &mut Story, at: usize) -> bool {
-    let tells = |operation: &Operation| {
+fn stretch_lease(scenario: &mut Scenario, index: usize) -> bool {
+    let reports_ttl = |operation: &Operation| {
         matches!(operation.outcome, Outcome::Ok { reply: Reply::LeaseTimeToLive(Some(_)), .. })
     };
-    let Some(at) = pick(story, at, tells) else { return false };
+    let Some(index) = pick(scenario, index, reports_ttl) else { return false };
     let reply = Reply::LeaseTimeToLive(Some(Duration::from_secs(60)));
-    story.operation(at).outcome = Outcome::Ok { revision: None, reply };
+    scenario.operation(index).outcome = Outcome::Ok { revision: None, reply };
     true
 }

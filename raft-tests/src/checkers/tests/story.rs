@@ -1,5 +1,4 @@
-//! A correct store made up by hand, and the history that its clients have of it. A test tells what happens, and then
-//! spoils the log or the history.
+//! Builds a valid log and history on the reference model. A test scripts a scenario, and then corrupts either of them.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -16,14 +15,14 @@ use crate::checkers::{
     Evidence, Figures, FinalState, Finding, LeaseRules, Limits, LogEntry, Recorded, Replay, check_all,
 };
 use crate::history::{
-    Failure, History, Input, Operation, Outcome, Reply, WatchHistory, WatchResponse, WatchWord,
+    Failure, History, Input, Operation, Outcome, Reply, WatchHistory, WatchMessage, WatchResponse,
 };
 
 const ORIGIN: Origin = Origin { member: 1, boot: 11 };
 
-/// The store and its clients.
+/// A model store with its log, its clients' history and a manual clock.
 #[derive(Clone)]
-pub struct Story {
+pub struct Scenario {
     pub log: Vec<LogEntry>,
     pub history: History,
     pub now: Duration,
@@ -58,7 +57,7 @@ pub fn delete(key: &str) -> Input {
     Input::DeleteRange(DeleteRangeRequest { range: KeyRange::one(key.to_owned()), prev_kv: false })
 }
 
-/// Puts `value` if the key was last written at `revision`, else reads it.
+/// A compare-and-set: puts `value` if the key was last written at `revision`, and otherwise reads the key.
 pub fn swap(key: &str, revision: Revision, value: &str) -> Input {
     Input::Txn(Txn {
         compare: vec![meta_types::Compare::unchanged(key.to_owned(), revision)],
@@ -67,9 +66,9 @@ pub fn swap(key: &str, revision: Revision, value: &str) -> Input {
     })
 }
 
-impl Story {
+impl Scenario {
     pub fn new() -> Self {
-        let mut story = Self {
+        let mut scenario = Self {
             log: Vec::new(),
             history: History::default(),
             now: Duration::from_secs(1),
@@ -78,12 +77,12 @@ impl Story {
             limits: Limits::default(),
             seq: 0,
         };
-        story.append(None);
-        story.commit(Command::RegisterOrigin);
-        story
+        scenario.append(None);
+        scenario.commit(Command::RegisterOrigin);
+        scenario
     }
 
-    pub fn pass(&mut self, ms: u64) {
+    pub fn advance_ms(&mut self, ms: u64) {
         self.now += Duration::from_millis(ms);
     }
 
@@ -103,16 +102,16 @@ impl Story {
         done.into_iter().next().expect("a new number is executed").outcome
     }
 
-    /// Another leader takes over.
+    /// Starts a new term.
     pub fn elect(&mut self) {
         self.term += 1;
         self.append(None);
     }
 
-    /// Time passes as in a store with leases: something is committed every half second, and what is due goes.
-    pub fn live(&mut self, ms: u64) {
+    /// Advances time as a leader does: commits a lease tick every 500 ms, and expires the leases that are due.
+    pub fn tick_leases(&mut self, ms: u64) {
         for _ in 0..ms / 500 {
-            self.pass(500);
+            self.advance_ms(500);
             self.commit(Command::LeaseTick);
             let ids = (1..=9).filter(|id| {
                 self.model.leases.get(*id).is_some_and(|lease| lease.due_ms <= self.model.leases.now_ms())
@@ -128,16 +127,16 @@ impl Story {
         self.model.keys.revision()
     }
 
-    /// A call that has not returned: unknown, unless its return is told.
+    /// Invokes an operation and returns its index. Its outcome is unknown until `ret` is called.
     pub fn call(&mut self, client: u64, input: Input) -> usize {
         let operation = Operation { client, call: self.now, ret: None, input, outcome: Outcome::Unknown };
         self.history.operations.push(operation);
         self.history.operations.len() - 1
     }
 
-    /// The store does what a call asks for, now.
-    pub fn carry_out(&mut self, at: usize) -> Outcome {
-        let input = self.history.operations[at].input.clone();
+    /// Executes an invoked operation now. This is its linearization point.
+    pub fn execute(&mut self, index: usize) -> Outcome {
+        let input = self.history.operations[index].input.clone();
         let command = match input {
             Input::Range(request) => {
                 let reply = Reply::Range(self.model.keys.range(&request, self.revision()));
@@ -157,7 +156,7 @@ impl Story {
             Input::LeaseKeepAlive(id) => Command::LeaseKeepAlive { ids: vec![id] },
             Input::LeaseRevoke(id) => Command::LeaseRevoke { id },
         };
-        let told = matches!(command, Command::Put(_) | Command::DeleteRange(_) | Command::Txn(_));
+        let has_revision = matches!(command, Command::Put(_) | Command::DeleteRange(_) | Command::Txn(_));
         let outcome = self.commit(command.clone());
         let reply = match outcome.result {
             Ok(Response::Done) => Reply::Done,
@@ -173,31 +172,31 @@ impl Story {
             Err(Rejection::Compacted { compact_revision }) => {
                 return Outcome::Failed(Failure::Compacted { compact_revision });
             }
-            Err(refusal) => {
-                return Outcome::Failed(Failure::Rejected { code: 5, message: refusal.to_string() });
+            Err(rejection) => {
+                return Outcome::Failed(Failure::Rejected { code: 5, message: rejection.to_string() });
             }
         };
-        Outcome::Ok { revision: told.then_some(outcome.revision), reply }
+        Outcome::Ok { revision: has_revision.then_some(outcome.revision), reply }
     }
 
-    /// A call returns, now.
-    pub fn ret(&mut self, at: usize, outcome: Outcome) {
-        let operation = &mut self.history.operations[at];
+    /// Records an operation's return at the current time.
+    pub fn ret(&mut self, index: usize, outcome: Outcome) {
+        let operation = &mut self.history.operations[index];
         (operation.ret, operation.outcome) = (Some(self.now), outcome);
     }
 
-    /// A whole call: a millisecond each until it is carried out, until it returns, and after it.
-    pub fn does(&mut self, client: u64, input: Input) -> usize {
-        let at = self.call(client, input);
-        self.pass(1);
-        let outcome = self.carry_out(at);
-        self.pass(1);
-        self.ret(at, outcome);
-        self.pass(1);
-        at
+    /// Invokes, executes and returns an operation, advancing 1 ms after each step.
+    pub fn complete(&mut self, client: u64, input: Input) -> usize {
+        let index = self.call(client, input);
+        self.advance_ms(1);
+        let outcome = self.execute(index);
+        self.advance_ms(1);
+        self.ret(index, outcome);
+        self.advance_ms(1);
+        index
     }
 
-    /// A watch that is created now; its events come with [`Story::deliver`].
+    /// Creates a watch. It receives nothing until `deliver` is called.
     pub fn watch(&mut self, client: u64, prefix: &str, start_revision: Revision) -> usize {
         let range = KeyRange::prefix(prefix.to_owned());
         let request = WatchRequest { range, start_revision, prev_kv: true };
@@ -212,29 +211,28 @@ impl Story {
         self.history.watches.len() - 1
     }
 
-    /// Everything comes, a response for each revision, and a word of progress.
-    pub fn deliver(&mut self, at: usize) {
+    /// Delivers all events, one response per revision, followed by a progress notification.
+    pub fn deliver(&mut self, index: usize) {
         let replay = Replay::of(&self.log);
         let revision = self.revision();
-        let watch = &mut self.history.watches[at];
+        let watch = &mut self.history.watches[index];
         let first = watch.first_revision().expect("the watch was created");
         for written in replay.events_from(first) {
             let events = written.events.iter().filter(|event| watch.request.range.contains(&event.kv.key));
             let events: Vec<Event> = events.cloned().collect();
             if !events.is_empty() {
-                let word = WatchWord::Events { revision: written.revision, events };
+                let word = WatchMessage::Events { revision: written.revision, events };
                 watch.responses.push(WatchResponse { at: self.now, word });
             }
         }
-        watch.responses.push(WatchResponse { at: self.now, word: WatchWord::Progress { revision } });
+        watch.responses.push(WatchResponse { at: self.now, word: WatchMessage::Progress { revision } });
     }
 
-    /// The operation, to be spoilt.
-    pub fn operation(&mut self, at: usize) -> &mut Operation {
-        &mut self.history.operations[at]
+    pub fn operation(&mut self, index: usize) -> &mut Operation {
+        &mut self.history.operations[index]
     }
 
-    /// What every replica holds at the end.
+    /// Returns the final states of three replicas that have converged.
     pub fn finals(&self) -> Vec<FinalState> {
         let replay = Replay::of(&self.log);
         let (revision, hash) = *replay.hashes.last().expect("the log is not empty");
@@ -256,30 +254,29 @@ impl Story {
     }
 
     #[track_caller]
-    pub fn is_fine(&self) -> Figures {
+    pub fn assert_passes(&self) -> Figures {
         let (figures, found) = self.check();
         assert_eq!(found, []);
         figures
     }
 
-    /// Expects a finding of each of these names and none of another.
+    /// Asserts that the findings have exactly these names.
     #[track_caller]
-    pub fn is_found(&self, names: &[&str]) {
+    pub fn assert_findings(&self, names: &[&str]) {
         let (_, found) = self.check();
         let found_names: BTreeSet<&str> = found.iter().map(|finding| finding.name).collect();
         assert_eq!(found_names, names.iter().copied().collect(), "{found:#?}");
     }
 }
 
-/// The reply of a range, to be spoilt.
 pub fn range_reply(operation: &mut Operation) -> &mut meta_types::RangeReply {
     match &mut operation.outcome {
         Outcome::Ok { reply: Reply::Range(reply), .. } => reply,
-        other => panic!("not the answer of a range: {other:?}"),
+        other => panic!("not a range response: {other:?}"),
     }
 }
 
-/// The header's revision, to be spoilt.
+/// Returns the revision in the response header.
 pub fn header(operation: &mut Operation) -> &mut Revision {
     match &mut operation.outcome {
         Outcome::Ok { revision: Some(revision), .. } => revision,
@@ -287,7 +284,7 @@ pub fn header(operation: &mut Operation) -> &mut Revision {
     }
 }
 
-/// Changes one key-value.
+/// Modifies a shared key-value by replacing it with a copy.
 pub fn change(kv: &mut Arc<meta_types::KeyValue>, how: impl FnOnce(&mut meta_types::KeyValue)) {
     let mut changed = (**kv).clone();
     how(&mut changed);
