@@ -1,4 +1,4 @@
-//! What every client of the workload has: its own door to the store, its own chance, the stage, the tally.
+//! Provides what the workload's clients need: connections, seeded randomness, the current stage and counters.
 
 use std::collections::BTreeMap;
 use std::fmt;
@@ -15,37 +15,36 @@ use tokio::sync::watch;
 
 use crate::history::{Clock, Recorder, RecordingKv};
 
-/// How far the workload is. It only moves on.
+/// The phase of a run. It only advances.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Stage {
-    /// Everything happens, processes of the domain die.
+    /// The fault phase: all clients are active, and the job layer's processes crash.
     Storm,
-    /// Clients of the store go on; in the domain nobody dies any more, nothing new is asked for, and what is in
-    /// progress comes to an end.
+    /// The recovery phase: store clients continue, while the job layer stops crashing, takes no new work, and drains.
     Calm,
-    /// Everybody stops at once; a call under way stays without an answer.
+    /// All clients stop at once. Operations in flight keep an unknown outcome.
     Over,
 }
 
-/// Opens the store for a client, by the client's number: where a simulation decides which replicas it talks to.
+/// Connects the client with the given id to the store. A simulation chooses the client's replicas here.
 pub type Connect = Arc<dyn Fn(u64) -> Arc<dyn Kv> + Send + Sync>;
 
-/// What happened how often, by name.
+/// Named event counters. Clones share them.
 #[derive(Debug, Clone, Default)]
 pub struct Tally(Arc<Mutex<BTreeMap<&'static str, u64>>>);
 
 impl Tally {
-    /// It happened once more.
+    /// Increments a counter.
     pub fn count(&self, what: &'static str) {
         *self.0.lock().entry(what).or_default() += 1;
     }
 
-    /// All of it.
+    /// Returns all counters.
     pub fn counts(&self) -> BTreeMap<&'static str, u64> {
         self.0.lock().clone()
     }
 
-    /// How often one thing happened.
+    /// Returns one counter, or 0 if its event never happened.
     pub fn of(&self, what: &str) -> u64 {
         self.0.lock().get(what).copied().unwrap_or(0)
     }
@@ -55,14 +54,14 @@ impl Tally {
 #[derive(Clone)]
 pub struct Env {
     connect: Connect,
-    /// Where histories go.
+    /// Collects the history.
     pub recorder: Recorder,
-    /// The time of histories.
+    /// Timestamps the history.
     pub clock: Clock,
-    /// What happened how often.
+    /// Counts the workload's events.
     pub tally: Tally,
     stage: watch::Receiver<Stage>,
-    /// The newest revision that any client heard of.
+    /// The highest revision that any client has observed.
     newest: Arc<AtomicI64>,
     seed: u64,
 }
@@ -91,18 +90,17 @@ impl Env {
         *self.stage.borrow()
     }
 
-    /// True while everything is allowed to happen.
+    /// True during the fault phase.
     pub fn is_storm(&self) -> bool {
         self.stage() == Stage::Storm
     }
 
-    /// Waits for a stage, or a later one. If nobody moves the stage any more, everything is over.
+    /// Waits for `stage` or a later one. Also returns if the sender of stages is dropped.
     pub async fn reached(&self, stage: Stage) {
-        // An error means the same: the sender is gone.
         let _ = self.stage.clone().wait_for(|now| *now >= stage).await;
     }
 
-    /// Runs `work` until it ends or everything is over.
+    /// Runs `work` until it completes or the run is over.
     pub async fn until_over(&self, work: impl Future<Output = ()>) {
         tokio::select! {
             biased;
@@ -111,40 +109,40 @@ impl Env {
         }
     }
 
-    /// The newest revision that any client heard of.
+    /// The highest revision that any client has observed.
     pub fn newest(&self) -> Revision {
         self.newest.load(Ordering::Relaxed).max(1)
     }
 
-    /// A client heard of a revision.
-    pub fn heard_of(&self, revision: Revision) {
+    /// Records that a client has observed `revision`.
+    pub fn observe_revision(&self, revision: Revision) {
         self.newest.fetch_max(revision, Ordering::Relaxed);
     }
 
-    /// Chance of its own for `who`: what one client draws does not depend on when others draw.
+    /// Returns an independent random stream for `who`, so that one client's draws do not affect another's.
     pub fn chance(&self, who: u64) -> Chance {
-        // Any mixing will do that keeps neighbours apart.
+        // Decorrelate consecutive ids.
         let mixed = (self.seed ^ who.wrapping_mul(0x9e37_79b9_7f4a_7c15)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         Chance::new(mixed ^ (mixed >> 31))
     }
 
-    /// A client: the store through a recording door, and chance of its own.
+    /// Creates a client with its own recording connection and random stream.
     pub fn client(&self, id: u64) -> Client {
         Client { id, kv: Arc::new(self.door(id)), chance: self.chance(id), env: self.clone() }
     }
 
-    /// The store as client `id`.
+    /// Opens a recording connection to the store for client `id`.
     pub fn door(&self, id: u64) -> RecordingKv {
         RecordingKv::new((self.connect)(id), self.recorder.clone(), self.clock, id)
     }
 }
 
-/// Chance out of the seed.
+/// A seeded random number generator.
 #[derive(Debug, Clone)]
 pub struct Chance(StdRng);
 
 impl Chance {
-    /// Chance from a seed.
+    /// Creates the generator for a seed.
     pub fn new(seed: u64) -> Self {
         Self(StdRng::seed_from_u64(seed))
     }
@@ -154,54 +152,54 @@ impl Chance {
         if bound == 0 { 0 } else { self.0.random_range(0..bound) }
     }
 
-    /// True once in so many.
-    pub fn one_in(&mut self, many: usize) -> bool {
-        self.below(many) == 0
+    /// True with probability `1 / n`.
+    pub fn one_in(&mut self, n: usize) -> bool {
+        self.below(n) == 0
     }
 
-    /// One of these.
+    /// A random element; `None` if the slice is empty.
     pub fn pick<'a, T>(&mut self, from: &'a [T]) -> Option<&'a T> {
         from.get(self.below(from.len()))
     }
 
-    /// A time between the two.
-    pub fn between(&mut self, least: Duration, most: Duration) -> Duration {
-        let span = most.saturating_sub(least).as_micros() as u64;
-        least + Duration::from_micros(if span == 0 { 0 } else { self.0.random_range(0..=span) })
+    /// A uniformly distributed duration in `min..=max`.
+    pub fn between(&mut self, min: Duration, max: Duration) -> Duration {
+        let span = max.saturating_sub(min).as_micros() as u64;
+        min + Duration::from_micros(if span == 0 { 0 } else { self.0.random_range(0..=span) })
     }
 
-    /// 128 bits.
+    /// 128 random bits.
     pub fn bits(&mut self) -> u128 {
         self.0.random()
     }
 }
 
-/// One client.
+/// A client's connection, randomness and shared environment.
 pub struct Client {
-    /// Its number in the history.
+    /// The client's id in the history.
     pub id: u64,
-    /// The store, recorded.
+    /// The recording connection to the store.
     pub kv: Arc<RecordingKv>,
-    /// Its chance.
+    /// The client's own random stream.
     pub chance: Chance,
-    /// What it shares with the others.
+    /// The state that all clients share.
     pub env: Env,
 }
 
 impl Client {
-    /// Waits about `mean`.
+    /// Sleeps for a random time with the given mean.
     pub async fn pause(&mut self, mean: Duration) {
         let pause = self.chance.between(mean / 4, mean * 7 / 4);
         tokio::time::sleep(pause).await;
     }
 
-    /// Waits between the two.
-    pub async fn sleep(&mut self, least: Duration, most: Duration) {
-        let pause = self.chance.between(least, most);
+    /// Sleeps for a random time in `min..=max`.
+    pub async fn sleep(&mut self, min: Duration, max: Duration) {
+        let pause = self.chance.between(min, max);
         tokio::time::sleep(pause).await;
     }
 
-    /// Counts.
+    /// Increments a counter of the [`Tally`].
     pub fn count(&self, what: &'static str) {
         self.env.tally.count(what);
     }

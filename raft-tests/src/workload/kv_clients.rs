@@ -1,8 +1,7 @@
-//! Clients that put, delete, read and compare-and-set a few hot keys.
+//! Runs clients that put, delete, read and compare-and-set a few hot keys.
 //!
-//! Every value that is written is written by one call only, so that whoever reads it knows which call that was. A
-//! call whose answer is lost is never sent again as it was: a compare-and-set goes again under the same guard and
-//! with a value of its own, so that at most one of the two takes place; anything else is left alone.
+//! Every written value is unique, so a read identifies its write. Only a compare-and-set is retried after a lost
+//! response. The retry has the same compare and a new value, so at most one of the attempts succeeds.
 
 use std::time::Duration;
 
@@ -15,23 +14,22 @@ use meta_types::{
 
 use super::env::Client;
 
-/// Where the keys are.
 pub const PREFIX: &str = "k/";
-/// How often a compare-and-set whose answer was lost goes again.
-const RETRIES: usize = 3;
-/// Longest value; most are short.
+/// Maximum attempts of a compare-and-set whose responses are lost.
+const MAX_ATTEMPTS: usize = 3;
+/// Maximum padding of an occasional large value, in bytes.
 const LONG_VALUE: usize = 6_000;
 
-/// How the clients go about it.
+/// Settings of the key-value clients.
 #[derive(Debug, Clone, Copy)]
 pub struct KvOptions {
-    /// Keys: few, so that they are hot.
+    /// Number of keys. Fewer keys cause more conflicts.
     pub keys: usize,
     /// Mean pause between two calls of a client.
     pub pause: Duration,
 }
 
-/// A client of the keys.
+/// Sends random key-value operations, one at a time.
 pub struct KvClient {
     client: Client,
     options: KvOptions,
@@ -39,12 +37,12 @@ pub struct KvClient {
 }
 
 impl KvClient {
-    /// A client that has not begun.
+    /// Creates an idle client.
     pub fn new(client: Client, options: KvOptions) -> Self {
         Self { client, options, written: 0 }
     }
 
-    /// Calls until everything is over.
+    /// Sends operations until the run is over.
     pub async fn run(mut self) {
         let env = self.client.env.clone();
         env.until_over(async {
@@ -61,10 +59,10 @@ impl KvClient {
             0..20 => self.put().await,
             20..28 => self.delete().await,
             28..55 => self.read().await,
-            55..62 => self.read_old().await,
+            55..62 => self.read_at_revision().await,
             62..82 => self.compare_and_set().await,
-            82..92 => self.change_several().await,
-            _ => self.read_several().await,
+            82..92 => self.write_txn().await,
+            _ => self.read_txn().await,
         }
     }
 
@@ -91,7 +89,7 @@ impl KvClient {
         };
         self.client.count("put");
         if let Ok(reply) = self.client.kv.put(request).await {
-            self.client.env.heard_of(reply.revision);
+            self.client.env.observe_revision(reply.revision);
         }
     }
 
@@ -104,13 +102,13 @@ impl KvClient {
         self.client.count("delete");
         let request = DeleteRangeRequest { range, prev_kv: self.client.chance.one_in(2) };
         if let Ok(reply) = self.client.kv.delete_range(request).await {
-            self.client.env.heard_of(reply.revision);
+            self.client.env.observe_revision(reply.revision);
         }
     }
 
     async fn range(&mut self, request: RangeRequest) -> Option<Revisioned<RangeReply>> {
         let reply = self.client.kv.range(request).await.ok()?;
-        self.client.env.heard_of(reply.revision);
+        self.client.env.observe_revision(reply.revision);
         Some(reply)
     }
 
@@ -129,8 +127,8 @@ impl KvClient {
         self.range(request).await;
     }
 
-    /// A read at a revision a little behind the newest, at it, or one that may not be there yet.
-    async fn read_old(&mut self) {
+    /// Reads at a recent revision, or at the next one, which may not exist yet.
+    async fn read_at_revision(&mut self) {
         let back = self.client.chance.below(40) as Revision - 1;
         let request = RangeRequest {
             revision: (self.client.env.newest() - back).max(1),
@@ -141,18 +139,18 @@ impl KvClient {
         self.range(request).await;
     }
 
-    /// Reads a key, then writes it if it is still as it was read.
+    /// Reads a key, then writes it if it is unchanged.
     async fn compare_and_set(&mut self) {
         let key = self.key();
         let Some(read) = self.range(RangeRequest::get(key.clone())).await else { return };
-        let guard = match read.value.kvs.first() {
+        let precondition = match read.value.kvs.first() {
             Some(found) => Compare::unchanged(key.clone(), found.mod_revision),
             None => Compare::absent(key.clone()),
         };
-        for attempt in 0..RETRIES {
+        for attempt in 0..MAX_ATTEMPTS {
             self.client.count(if attempt == 0 { "compare-and-set" } else { "compare-and-set again" });
             let txn = Txn {
-                compare: vec![guard.clone()],
+                compare: vec![precondition.clone()],
                 success: vec![Op::put(key.clone(), self.value())],
                 failure: vec![Op::get(key.clone())],
             };
@@ -167,12 +165,12 @@ impl KvClient {
 
     async fn txn(&mut self, txn: Txn) -> Result<Revisioned<TxnReply>, KvError> {
         let reply = self.client.kv.txn(txn).await?;
-        self.client.env.heard_of(reply.revision);
+        self.client.env.observe_revision(reply.revision);
         Ok(reply)
     }
 
-    /// A transaction over several keys: moves what is under one key to another, or gives a third one a value.
-    async fn change_several(&mut self) {
+    /// Runs a transaction that reads, puts and deletes several keys in either branch.
+    async fn write_txn(&mut self) {
         let (from, to) = (self.key(), self.key());
         let other: Bytes = format!("{PREFIX}{}", self.options.keys).into();
         if from == to {
@@ -198,11 +196,11 @@ impl KvClient {
         };
         let txn = if self.client.chance.one_in(4) { self.nested(txn) } else { txn };
         self.client.count("txn");
-        // Whatever came of it is in the history.
+        // The history records the outcome.
         let _ = self.txn(txn).await;
     }
 
-    /// The transaction inside another one that writes before it and after it.
+    /// Wraps a transaction in another one that writes before and after it.
     fn nested(&mut self, inner: Txn) -> Txn {
         self.client.count("nested txn");
         let (before, after) = (self.value(), self.value());
@@ -221,18 +219,18 @@ impl KvClient {
         Compare { range: KeyRange::one(key), result: CompareResult::Less, target }
     }
 
-    async fn read_several(&mut self) {
+    async fn read_txn(&mut self) {
         let serializable = self.client.chance.one_in(4);
         let ranges = [RangeRequest::get(self.key()), RangeRequest::prefix(PREFIX)];
         let success = ranges.into_iter().map(|range| Op::Range(RangeRequest { serializable, ..range }));
         let txn = Txn { success: success.collect(), ..Txn::default() };
         self.client.count("txn that reads");
-        // Whatever came of it is in the history.
+        // The history records the outcome.
         let _ = self.txn(txn).await;
     }
 }
 
-/// Compacts now and then, mostly a little behind the newest revision.
+/// Compacts periodically, usually a little behind the newest revision.
 pub async fn compact(mut client: Client, every: Duration) {
     let env = client.env.clone();
     env.until_over(async {
@@ -241,7 +239,7 @@ pub async fn compact(mut client: Client, every: Duration) {
             let back = [0, 5, 20, 60][client.chance.below(4)];
             let revision = (client.env.newest() - back).max(1);
             client.count("compact");
-            // Refusals are fine: somebody asked for a later one.
+            // A rejection is expected if the store is already compacted further.
             let _ = client.kv.compact(revision).await;
         }
     })

@@ -1,5 +1,4 @@
-//! Clients that live on leases: grant, hang keys on them, renew them in good time or at the last moment, revoke
-//! them, or let them run out and look until the keys are gone.
+//! Runs clients that grant leases, attach keys, renew on time or late, and then revoke the lease or let it expire.
 
 use std::time::Duration;
 
@@ -10,70 +9,68 @@ use tokio::time::Instant;
 
 use super::env::Client;
 
-/// Where keys on leases are.
+/// The prefix of keys that are attached to leases.
 pub const PREFIX: &str = "l/";
 /// Keys that all lease clients share, so that they move from lease to lease.
 const SHARED_KEYS: usize = 3;
-/// Shortest and longest time to live asked for. The store's minimum may be above.
+/// Range of the requested TTL in seconds. The store may raise it to its minimum.
 const TTL_S: (usize, usize) = (1, 3);
-/// How long after its end a lease is waited for.
-const WAIT_FOR_END: Duration = Duration::from_secs(8);
-/// How late a late renewal is at most: a leader looks four times a second.
-const LATE: Duration = Duration::from_millis(300);
-/// Pause between two looks.
-const LOOK: Duration = Duration::from_millis(250);
+/// How long after its TTL a client waits for a lease to expire.
+const EXPIRY_TIMEOUT: Duration = Duration::from_secs(8);
+/// Maximum delay of a late renewal. The leader checks for expired leases four times a second.
+const MAX_LATENESS: Duration = Duration::from_millis(300);
+const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
-/// A client of leases.
+/// Holds one lease at a time.
 pub struct LeaseClient {
     client: Client,
     pause: Duration,
     written: u64,
 }
 
-/// A lease of this client.
 #[derive(Clone, Copy)]
-struct Held {
+struct Lease {
     id: LeaseId,
     ttl: Duration,
 }
 
 impl LeaseClient {
-    /// A client that has not begun.
+    /// Creates an idle client.
     pub fn new(client: Client, pause: Duration) -> Self {
         Self { client, pause, written: 0 }
     }
 
-    /// Lives one lease after the other until everything is over.
+    /// Takes one lease after another through its life cycle, until the run is over.
     pub async fn run(mut self) {
         let env = self.client.env.clone();
         env.until_over(async {
             loop {
                 self.client.pause(self.pause).await;
                 if let Some(lease) = self.grant().await {
-                    self.live(lease).await;
+                    self.exercise(lease).await;
                 }
             }
         })
         .await;
     }
 
-    async fn grant(&mut self) -> Option<Held> {
+    async fn grant(&mut self) -> Option<Lease> {
         let ttl = TTL_S.0 + self.client.chance.below(TTL_S.1 - TTL_S.0 + 1);
-        // An id of our own shows after a lost answer whether there is a lease; 0 lets the store choose.
+        // An explicit id lets the client look the lease up after a lost response. With 0, the store chooses.
         let chosen = (self.client.chance.bits() as i64).unsigned_abs() as LeaseId;
         let id = if self.client.chance.one_in(2) { chosen.max(1) } else { 0 };
         self.client.count("lease grant");
         match self.client.kv.lease_grant(id, Duration::from_secs(ttl as u64)).await {
-            Ok(granted) => Some(Held { id: granted.id, ttl: granted.ttl }),
+            Ok(granted) => Some(Lease { id: granted.id, ttl: granted.ttl }),
             Err(KvError::Unknown(_)) if id != 0 => {
                 let left = self.client.kv.lease_time_to_live(id).await.ok().flatten()?;
-                Some(Held { id, ttl: left })
+                Some(Lease { id, ttl: left })
             }
             Err(_) => None,
         }
     }
 
-    async fn live(&mut self, lease: Held) {
+    async fn exercise(&mut self, lease: Lease) {
         for _ in 0..1 + self.client.chance.below(3) {
             self.attach(lease).await;
         }
@@ -83,7 +80,7 @@ impl LeaseClient {
         }
         match self.client.chance.below(3) {
             0 => self.revoke(lease).await,
-            _ => self.run_out(lease).await,
+            _ => self.await_expiry(lease).await,
         }
     }
 
@@ -97,18 +94,18 @@ impl LeaseClient {
         name.into()
     }
 
-    async fn attach(&mut self, lease: Held) {
+    async fn attach(&mut self, lease: Lease) {
         self.written += 1;
         let value = format!("{}.{}", self.client.id, self.written).into();
         let request = PutRequest { key: self.key(), value, lease: lease.id, ..PutRequest::default() };
         self.client.count("put on a lease");
         if let Ok(reply) = self.client.kv.put(request).await {
-            self.client.env.heard_of(reply.revision);
+            self.client.env.observe_revision(reply.revision);
         }
     }
 
-    /// True if it stands, or if nobody knows.
-    async fn renew(&mut self, lease: Held) -> bool {
+    /// Returns false only if the store reports that the lease is gone.
+    async fn renew(&mut self, lease: Lease) -> bool {
         self.client.count("lease keep-alive");
         match self.client.kv.lease_keep_alive(lease.id).await {
             Ok(None) => {
@@ -119,7 +116,7 @@ impl LeaseClient {
         }
     }
 
-    async fn renew_in_time(&mut self, lease: Held) {
+    async fn renew_in_time(&mut self, lease: Lease) {
         for _ in 0..2 + self.client.chance.below(6) {
             self.client.sleep(lease.ttl / 5, lease.ttl / 2).await;
             if !self.renew(lease).await {
@@ -131,47 +128,47 @@ impl LeaseClient {
         }
     }
 
-    /// Renews just after the lease ran out, when its revocation is on its way: the log decides which came first.
-    async fn renew_late(&mut self, lease: Held) {
+    /// Renews just after the TTL has elapsed, so that the renewal races with the expiry.
+    async fn renew_late(&mut self, lease: Lease) {
         for _ in 0..2 + self.client.chance.below(6) {
-            self.client.sleep(lease.ttl, lease.ttl + LATE).await;
+            self.client.sleep(lease.ttl, lease.ttl + MAX_LATENESS).await;
             if !self.renew(lease).await {
                 return;
             }
             if self.client.chance.one_in(3) {
                 self.attach(lease).await;
             }
-            self.look(lease).await;
+            self.poll(lease).await;
         }
     }
 
-    async fn revoke(&mut self, lease: Held) {
+    async fn revoke(&mut self, lease: Lease) {
         self.client.count("lease revoke");
-        // A refusal is an answer too: it ran out before.
+        // A rejection is expected if the lease has already expired.
         let _ = self.client.kv.lease_revoke(lease.id).await;
-        self.look(lease).await;
+        self.poll(lease).await;
     }
 
-    /// Looks at the lease and at the keys.
-    async fn look(&mut self, lease: Held) -> Option<Option<Duration>> {
+    /// Reads the remaining TTL and the leased keys. Returns `Some(None)` if the lease is gone.
+    async fn poll(&mut self, lease: Lease) -> Option<Option<Duration>> {
         self.client.count("lease time-to-live");
         let left = self.client.kv.lease_time_to_live(lease.id).await.ok();
         if let Ok(reply) = self.client.kv.range(RangeRequest::prefix(PREFIX)).await {
-            self.client.env.heard_of(reply.revision);
+            self.client.env.observe_revision(reply.revision);
         }
         left
     }
 
-    /// Looks until the lease is gone, for a bounded time, and tries to hang a key on what is gone.
-    async fn run_out(&mut self, lease: Held) {
+    /// Polls until the lease has expired, for a bounded time, and then tries to attach a key to it.
+    async fn await_expiry(&mut self, lease: Lease) {
         self.client.sleep(lease.ttl / 2, lease.ttl).await;
-        let end = Instant::now() + lease.ttl + WAIT_FOR_END;
+        let end = Instant::now() + lease.ttl + EXPIRY_TIMEOUT;
         while Instant::now() < end {
-            if self.look(lease).await == Some(None) {
+            if self.poll(lease).await == Some(None) {
                 self.client.count("lease ran out");
                 return self.attach(lease).await;
             }
-            self.client.pause(LOOK).await;
+            self.client.pause(POLL_INTERVAL).await;
         }
     }
 }

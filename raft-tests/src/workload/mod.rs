@@ -1,14 +1,14 @@
-//! The workload: seeded clients of a store, against the trait `Kv`, that record what they see.
+//! Runs seeded clients against a `Kv` and records their history.
 //!
-//! ```text
-//!  seed -> chance of each client          KV clients, compactor      hot keys, conflicts, lost answers
-//!  connect(number) -> Kv  (recorded)      watchers                   from now, before, later; resumed
-//!  Stage: Storm -> Calm -> Over           lease clients              renewed in time, late, revoked, run out
-//!                                         domain: nodes, dispatchers, users, through the planners of `records`
-//! ```
-//! It knows no clock but `tokio::time` and no chance but the seed's, so the same seed on the same store does the
-//! same. A call that was not answered is recorded as unknown and is never sent again without a guard. How strong it
-//! is counts more than how large it is: the keys are few, conflicts many.
+//! | clients | what they do |
+//! |---|---|
+//! | key-value clients, compactor | read, write and compare-and-set a few hot keys, to maximize conflicts |
+//! | watchers | watch from current, past and future revisions, and resume |
+//! | lease clients | renew leases on time or late, revoke them, or let them expire |
+//! | [`domain`] | simulate nodes, dispatchers and users with the real planners of `records` |
+//!
+//! All time comes from `tokio::time` and all randomness from the seed, so a seed is reproducible. A write without a
+//! response is recorded as unknown, and is only retried under a precondition.
 
 pub mod domain;
 mod env;
@@ -30,20 +30,20 @@ use self::kv_clients::KvClient;
 pub use self::kv_clients::KvOptions;
 use self::lease_clients::LeaseClient;
 
-/// How much of what there is.
+/// The size and mix of the workload.
 #[derive(Debug, Clone, Copy)]
 pub struct Options {
-    /// Clients of the hot keys.
+    /// Number of key-value clients.
     pub kv_clients: usize,
-    /// How they go about it.
+    /// Their keys and their pace.
     pub kv: KvOptions,
     /// Mean time between two compactions; none if absent.
     pub compact_every: Option<Duration>,
-    /// Clients that watch.
+    /// Number of watch clients.
     pub watchers: usize,
-    /// Clients of leases.
+    /// Number of lease clients.
     pub lease_clients: usize,
-    /// The domain, if it is to be there.
+    /// The simulated job layer; `None` leaves it out.
     pub domain: Option<DomainOptions>,
 }
 
@@ -67,12 +67,12 @@ impl Default for Options {
     }
 }
 
-/// Runs everything until [`Stage::Over`]. What must not be and shows in the domain's own world is in `truth`; the
-/// rest is in the history. Clients are numbered from `first` on: whoever runs it on several hosts gives each numbers
-/// of its own, and the domain to one of them only.
+/// Runs all clients until [`Stage::Over`]. The job layer reports violations outside the store to `truth`.
+///
+/// Client ids start at `first`. With several hosts, give each host its own ids, and run the job layer on only one.
 pub async fn run(env: &Env, truth: &Truth, options: Options, first: u64) {
     let mut ids = first..;
-    let mut client = || env.client(ids.next().expect("there is always a next number"));
+    let mut client = || env.client(ids.next().expect("the id range is unbounded"));
     let mut all: FuturesUnordered<BoxFuture<'_, ()>> = FuturesUnordered::new();
     for _ in 0..options.kv_clients {
         all.push(Box::pin(KvClient::new(client(), options.kv).run()));

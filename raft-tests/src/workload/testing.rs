@@ -1,4 +1,4 @@
-//! Runs the workload of one seed on [`OneCore`] in virtual time, and judges what was seen.
+//! Runs the workload of one seed on [`OneCore`] in virtual time, and checks its history.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,50 +13,49 @@ use crate::checkers::{self, Evidence, LeaseRules, Limits, LogEntry, Recorded};
 use crate::history::{Clock, History, Recorder};
 use crate::invariants::{ClusterView, Invariants};
 
-/// One write in so many goes wrong on its way.
-const ACCIDENTS: usize = 25;
-/// Virtual time in which everything in progress must come to an end, once nobody dies any more.
-const CALM: Duration = Duration::from_secs(30);
-/// Pause between two looks whether it has.
-const LOOK: Duration = Duration::from_millis(500);
+/// One write in N meets an injected fault.
+const FAULT_ONE_IN: usize = 25;
+/// Virtual time in which all work in progress must finish after the fault phase.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(30);
+const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
-/// What a seed showed.
+/// The result of running one seed.
 pub struct Seen {
     /// The committed log.
     pub log: Vec<LogEntry>,
-    /// What clients and nodes saw.
+    /// The recorded operations and events.
     pub history: History,
-    /// The records after each change of them.
+    /// The job layer's records after each change.
     pub records: Vec<records::View>,
-    /// What happened how often.
+    /// The workload's event counters.
     pub counts: BTreeMap<&'static str, u64>,
-    /// What the domain's own world found wrong.
+    /// Violations that the job layer observed outside the store.
     pub findings: Vec<String>,
     /// What was still in progress at the end.
     pub unsettled: Vec<String>,
-    /// When it ended.
+    /// When the run ended.
     pub end: Duration,
 }
 
-/// Runs one seed with so many virtual seconds of storm, then the calm.
+/// Runs one seed: `storm_s` virtual seconds of faults, then the recovery phase.
 pub fn run(seed: u64, storm_s: u64) -> Seen {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
     let runtime = runtime.expect("a runtime can be made");
-    runtime.block_on(run_here(seed, Duration::from_secs(storm_s)))
+    runtime.block_on(run_async(seed, Duration::from_secs(storm_s)))
 }
 
-async fn run_here(seed: u64, storm: Duration) -> Seen {
+async fn run_async(seed: u64, storm: Duration) -> Seen {
     let (clock, recorder, truth) = (Clock::start(), Recorder::new(), Truth::default());
     let (stage, stages) = watch::channel(Stage::Storm);
-    let store = OneCore::new(clock, Chance::new(seed), ACCIDENTS);
-    let door: Arc<dyn Kv> = Arc::new(store.clone());
-    let env = Env::new(Arc::new(move |_| door.clone()), recorder.clone(), clock, stages, seed);
-    let direct = async {
+    let store = OneCore::new(clock, Chance::new(seed), FAULT_ONE_IN);
+    let kv: Arc<dyn Kv> = Arc::new(store.clone());
+    let env = Env::new(Arc::new(move |_| kv.clone()), recorder.clone(), clock, stages, seed);
+    let advance_stages = async {
         tokio::time::sleep(storm).await;
         stage.send_replace(Stage::Calm);
-        let end = tokio::time::Instant::now() + CALM;
+        let end = tokio::time::Instant::now() + RECOVERY_TIMEOUT;
         while tokio::time::Instant::now() < end && !unsettled(&store.records()).is_empty() {
-            tokio::time::sleep(LOOK).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         let left = unsettled(&store.records());
         stage.send_replace(Stage::Over);
@@ -66,7 +65,7 @@ async fn run_here(seed: u64, storm: Duration) -> Seen {
     let unsettled = tokio::select! {
         biased;
         () = store.lease_duty() => Vec::new(),
-        (left, ()) = async { tokio::join!(direct, workload) } => left,
+        (left, ()) = async { tokio::join!(advance_stages, workload) } => left,
     };
     Seen {
         log: store.log(),
@@ -79,7 +78,7 @@ async fn run_here(seed: u64, storm: Duration) -> Seen {
     }
 }
 
-/// Everything that is wrong with what was seen, a line each.
+/// Runs the checkers and invariants, and returns one line per violation.
 pub fn check(seen: &Seen) -> Vec<String> {
     let evidence = Evidence {
         log: &seen.log,
@@ -90,9 +89,9 @@ pub fn check(seen: &Seen) -> Vec<String> {
         limits: Limits::default(),
     };
     let (_, found) = checkers::check_all(&evidence);
-    let mut wrong: Vec<String> = found.iter().map(ToString::to_string).collect();
+    let mut violations: Vec<String> = found.iter().map(ToString::to_string).collect();
     let view = ClusterView { at: seen.end, records: seen.records.clone(), ..ClusterView::default() };
-    wrong.extend(Invariants::new().check(&view).iter().map(ToString::to_string));
-    wrong.extend(seen.findings.iter().cloned());
-    wrong
+    violations.extend(Invariants::new().check(&view).iter().map(ToString::to_string));
+    violations.extend(seen.findings.iter().cloned());
+    violations
 }

@@ -1,8 +1,7 @@
-//! Clients that watch: from now, from revisions that are behind or still to come, one key, a prefix or everything.
+//! Runs clients that watch a key, a prefix or all keys, from the current, a past or a future revision.
 //!
-//! A watch is followed for a while, then the client leaves and goes on behind the last thing it saw, as a new watch,
-//! or turns to something else. That the client library resumes one watch over the loss of a replica is seen by
-//! watches that outlive the loss.
+//! A client follows a watch for a while and closes it. It then resumes after the last revision that it saw, or starts
+//! another watch. Watches that outlive their replica also exercise the client library's own resumption.
 
 use std::time::Duration;
 
@@ -12,25 +11,24 @@ use meta_types::{KeyRange, Revision};
 
 use super::env::Client;
 
-/// Pause after a watch that could not be made.
+/// Backoff after a failed watch.
 const RETRY: Duration = Duration::from_millis(150);
-/// Shortest and longest time that a watch is followed.
-const FOLLOWED: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(8));
+/// Range of the time for which a client follows a watch.
+const WATCH_DURATION: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(8));
 
-/// Shortest and longest time between two questions of how far the store is.
-const ASKS: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
+/// Range of the interval between progress requests.
+const PROGRESS: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
 
-/// How a watch that was followed ended.
-enum Left {
-    /// The client left; everything up to the revision was delivered, if anything was.
+enum WatchEnd {
+    /// The client closed the watch, after receiving everything up to this revision.
     ByClient(Option<Revision>),
-    /// It needs history that is gone.
+    /// The revisions that the watch needs are compacted.
     Compacted,
-    /// It ended or was never made.
+    /// The watch failed, or could not be created.
     Broken,
 }
 
-/// Watches until everything is over.
+/// Opens one watch after another until the run is over.
 pub async fn watch(mut client: Client) {
     let env = client.env.clone();
     env.until_over(async {
@@ -41,24 +39,23 @@ pub async fn watch(mut client: Client) {
                     client.count("watch resumed");
                     WatchRequest { start_revision: seen + 1, ..request }
                 }
-                None => fresh(&mut client),
+                None => random_request(&mut client),
             };
             match follow(&mut client, request.clone()).await {
-                Left::ByClient(Some(seen)) if !client.chance.one_in(4) => {
+                WatchEnd::ByClient(Some(seen)) if !client.chance.one_in(4) => {
                     client.sleep(Duration::ZERO, RETRY * 4).await;
                     resume = Some((request, seen));
                 }
-                Left::ByClient(_) => {}
-                Left::Compacted => client.count("watch compacted"),
-                Left::Broken => client.pause(RETRY).await,
+                WatchEnd::ByClient(_) => {}
+                WatchEnd::Compacted => client.count("watch compacted"),
+                WatchEnd::Broken => client.pause(RETRY).await,
             }
         }
     })
     .await;
 }
 
-/// A watch out of nothing.
-fn fresh(client: &mut Client) -> WatchRequest {
+fn random_request(client: &mut Client) -> WatchRequest {
     let newest = client.env.newest();
     let (start_revision, what) = match client.chance.below(10) {
         0..4 => (0, "watch from now"),
@@ -76,35 +73,38 @@ fn fresh(client: &mut Client) -> WatchRequest {
     WatchRequest { range, start_revision, prev_kv: client.chance.one_in(2) }
 }
 
-async fn follow(client: &mut Client, request: WatchRequest) -> Left {
+async fn follow(client: &mut Client, request: WatchRequest) -> WatchEnd {
     let mut watcher = match client.kv.watch(request).await {
         Ok(watcher) => watcher,
-        Err(KvError::Compacted { .. }) => return Left::Compacted,
-        Err(_) => return Left::Broken,
+        Err(KvError::Compacted { .. }) => return WatchEnd::Compacted,
+        Err(_) => return WatchEnd::Broken,
     };
-    client.env.heard_of(watcher.created_at);
-    let end = tokio::time::Instant::now() + client.chance.between(FOLLOWED.0, FOLLOWED.1);
-    // Some never ask how far the store is.
-    let asks_after =
-        if client.chance.one_in(2) { client.chance.between(ASKS.0, ASKS.1) } else { ASKS.1 * 100 };
-    let mut ask = tokio::time::Instant::now() + asks_after;
+    client.env.observe_revision(watcher.created_at);
+    let end = tokio::time::Instant::now() + client.chance.between(WATCH_DURATION.0, WATCH_DURATION.1);
+    // Half of the watches never request progress.
+    let progress_interval = if client.chance.one_in(2) {
+        client.chance.between(PROGRESS.0, PROGRESS.1)
+    } else {
+        PROGRESS.1 * 100
+    };
+    let mut next_progress = tokio::time::Instant::now() + progress_interval;
     let mut seen = None;
     loop {
-        match tokio::time::timeout_at(ask.min(end), watcher.batches.next()).await {
-            Err(_) if ask < end => {
+        match tokio::time::timeout_at(next_progress.min(end), watcher.batches.next()).await {
+            Err(_) if next_progress < end => {
                 watcher.progress.ask();
                 client.env.tally.count("watch asked how far");
-                ask += asks_after;
+                next_progress += progress_interval;
             }
-            Err(_) => return Left::ByClient(seen),
+            Err(_) => return WatchEnd::ByClient(seen),
             Ok(Some(Ok(batch))) => {
-                client.env.heard_of(batch.revision);
-                let word = if batch.events.is_empty() { "watch told how far" } else { "watch batch" };
-                client.env.tally.count(word);
+                client.env.observe_revision(batch.revision);
+                let counter = if batch.events.is_empty() { "watch told how far" } else { "watch batch" };
+                client.env.tally.count(counter);
                 seen = Some(batch.revision);
             }
-            Ok(Some(Err(KvError::Compacted { .. }))) => return Left::Compacted,
-            Ok(Some(Err(_)) | None) => return Left::Broken,
+            Ok(Some(Err(KvError::Compacted { .. }))) => return WatchEnd::Compacted,
+            Ok(Some(Err(_)) | None) => return WatchEnd::Broken,
         }
     }
 }

@@ -1,5 +1,5 @@
-//! The coordinator of a create: reserve, announce, wait for the copies, READY or undone. Sometimes it is paused
-//! between its look and its write, as a real one may be.
+//! Simulates the coordinator of a package create: reserve, announce, wait for the copies, then mark READY or roll back.
+//! It sometimes pauses between reading and writing, as a real process can.
 
 use std::time::Duration;
 
@@ -12,43 +12,43 @@ use super::process::Session;
 use super::truth::Truth;
 use crate::workload::env::Chance;
 
-/// How long a create may take before its coordinator gives it up.
-pub const PATIENCE: Duration = Duration::from_secs(7);
-/// Pause between two looks.
-pub const LOOK: Duration = Duration::from_millis(120);
-/// Longest pause between look and write.
-const PAUSED: Duration = Duration::from_millis(900);
+/// The coordinator aborts a create that takes longer.
+pub const CREATE_TIMEOUT: Duration = Duration::from_secs(7);
+/// Interval at which the coordinator reads the create's progress.
+pub const POLL_INTERVAL: Duration = Duration::from_millis(120);
+/// Longest injected pause between the read and the write.
+const MAX_PAUSE: Duration = Duration::from_millis(900);
 
-/// What a client asks a node for.
+/// A client's request to create a package.
 #[derive(Debug, Clone)]
 pub struct Create {
     /// The package.
     pub unit: UnitId,
-    /// The operation.
+    /// The operation's id.
     pub op: String,
-    /// Names the content.
+    /// A label from which the manifest and its digest are derived.
     pub content: String,
     /// When the content becomes known.
     pub content_known: ContentKnown,
-    /// Which nodes are to hold it.
+    /// The nodes that should hold a copy.
     pub targets: Targets,
-    /// How many of them must.
+    /// How many copies the package needs to become READY.
     pub policy: Policy,
-    /// The client's request.
+    /// The client's idempotency key.
     pub request: Option<String>,
 }
 
 /// When the content of a package becomes known.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ContentKnown {
-    /// With the reservation, its bytes too.
+    /// The manifest and the files arrive with the reservation.
     Reserved,
-    /// Its list with the reservation, its bytes later.
+    /// The manifest arrives with the reservation, and the files later.
     Listed,
-    /// After the reservation.
+    /// Both arrive after the reservation.
     Received,
-    /// Its files lie on the nodes: a register.
-    Laid,
+    /// The files are already on the nodes, and only need to be registered.
+    Preinstalled,
 }
 
 /// A manifest of one file and its digest.
@@ -57,9 +57,9 @@ pub fn manifest(content: &str) -> (String, Manifest) {
     (format!("digest-{content}"), Manifest { files: vec![file], holders: vec![], extra: Default::default() })
 }
 
-/// Carries one create, from the reservation on.
+/// Coordinates one create, starting with the reservation.
 pub async fn create(session: &Session, truth: &Truth, mut chance: Chance, create: Create) {
-    if create.content_known == ContentKnown::Laid {
+    if create.content_known == ContentKnown::Preinstalled {
         return super::register::register(session, truth, chance, create).await;
     }
     let (digest, content) = manifest(&create.content);
@@ -80,23 +80,23 @@ pub async fn create(session: &Session, truth: &Truth, mut chance: Chance, create
         .and_manifest(&digest)
         .and_request(create.request.as_deref().unwrap_or("none"));
     let reserved =
-        session.carry("package reserved", &scope, |view| packages::reserve_package(view, &intent)).await;
+        session.execute("package reserved", &scope, |view| packages::reserve_package(view, &intent)).await;
     let Ok(Reserved::Started { .. }) = reserved else { return };
-    let mine = PackageRef { unit: create.unit.clone(), op: create.op.clone() };
-    truth.publish(&session.me.node, &mine, &digest);
-    session.may_die(&mut chance, 5).await;
+    let package = PackageRef { unit: create.unit.clone(), op: create.op.clone() };
+    truth.publish(&session.me.node, &package, &digest);
+    session.maybe_crash(&mut chance, 5).await;
     if create.content_known != ContentKnown::Reserved {
-        let announced = session.carry("package announced", &scope, |view| {
+        let announced = session.execute("package announced", &scope, |view| {
             packages::announce(view, &create.unit, &create.op, 1, &digest, &content)
         });
-        // Taken over or removed by force meanwhile: found out below.
+        // `drive_create` detects a takeover or a forced removal.
         let _ = announced.await;
     }
-    bring_about(session, truth, &mut chance, &mine, 1).await;
+    drive_create(session, truth, &mut chance, &package, 1).await;
 }
 
-/// Goes on with a create, as its coordinator of this epoch, until it is READY, undone, or somebody else's.
-pub async fn bring_about(
+/// Drives a create as the coordinator of `epoch`, until it is READY, rolled back or taken over.
+pub async fn drive_create(
     session: &Session,
     truth: &Truth,
     chance: &mut Chance,
@@ -104,27 +104,27 @@ pub async fn bring_about(
     epoch: u64,
 ) {
     let PackageRef { unit, op } = package;
-    let end = Instant::now() + PATIENCE;
+    let end = Instant::now() + CREATE_TIMEOUT;
     loop {
-        let view = session.see(scope_of(session, package).await).await;
-        // Refused: gone, or another operation's.
+        let view = session.load(scope_of(session, package).await).await;
+        // A rejection means that the package is gone or belongs to another operation.
         let Ok(progress) = packages::progress(&view, unit, op) else { return };
         let reason = match progress {
             Progress::Enough => {
                 if chance.one_in(2) {
                     truth.pause(unit, true);
-                    tokio::time::sleep(chance.between(Duration::ZERO, PAUSED)).await;
+                    tokio::time::sleep(chance.between(Duration::ZERO, MAX_PAUSE)).await;
                     truth.pause(unit, false);
                 }
                 let plan = packages::ready(&view, unit, op, epoch);
-                let refused = plan.is_err();
-                if session.act("package ready", &view, plan).await.is_some() || refused {
+                let rejected = plan.is_err();
+                if session.commit("package ready", &view, plan).await.is_some() || rejected {
                     return;
                 }
                 continue;
             }
             Progress::Waiting { .. } if Instant::now() < end => {
-                tokio::time::sleep(LOOK).await;
+                tokio::time::sleep(POLL_INTERVAL).await;
                 continue;
             }
             Progress::Waiting { .. } => "it took too long".to_owned(),
@@ -132,16 +132,16 @@ pub async fn bring_about(
             Progress::NobodyLeft => "no target lives".to_owned(),
         };
         let plan = packages::abort(&view, unit, op, epoch, &reason);
-        let refused = plan.is_err();
-        if session.act("package aborted", &view, plan).await.is_some() || refused {
+        let rejected = plan.is_err();
+        if session.commit("package aborted", &view, plan).await.is_some() || rejected {
             return;
         }
     }
 }
 
-/// The package and the outcome of its request.
+/// Returns the scope that covers the package and the outcome of its request.
 async fn scope_of(session: &Session, package: &PackageRef) -> Scope {
-    let view: View = session.see(Scope::package(&package.unit)).await;
+    let view: View = session.load(Scope::package(&package.unit)).await;
     let found = view.get(&records::keys::UnitKey::new(&package.unit)).ok().flatten();
     let request = found.and_then(|found| found.request.clone());
     let scope = Scope::package(&package.unit);

@@ -1,5 +1,5 @@
-//! A dispatcher: answers requests about runs, and reconciles: adopts runs, takes them on, places jobs, cleans up
-//! after packages and the dead. What it decides on may be a moment old; the guards of the plans have to hold.
+//! Simulates a dispatcher: serves the run API, adopts and advances runs, places jobs, and cleans up packages. It plans
+//! on views that may be stale, so safety depends on the plans' preconditions.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -23,18 +23,16 @@ use super::truth::Truth;
 use crate::history::{Answer, RunOutcome};
 use crate::workload::env::{Chance, Env};
 
-/// How often a dispatcher looks.
-const RECONCILE: Duration = Duration::from_millis(180);
-/// A placement that is not claimed in this time is given up.
-const UNCLAIMED: Duration = Duration::from_millis(1_500);
-/// How long a lost coordinator is waited for.
+const RECONCILE_INTERVAL: Duration = Duration::from_millis(180);
+/// A placement is abandoned if its node does not claim the job within this time.
+const CLAIM_TIMEOUT: Duration = Duration::from_millis(1_500);
+/// How long a create may be without a coordinator before it is rolled back.
 const COORDINATOR_GRACE: Duration = Duration::from_millis(1_500);
-/// How long a DELETE waits for what runs.
-const SETTLES: Duration = Duration::from_secs(2);
-/// Pause between two looks of it.
-const LOOK: Duration = Duration::from_millis(100);
+/// How long a DELETE waits for the run's process to stop.
+const DELETE_TIMEOUT: Duration = Duration::from_secs(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(100);
 
-/// Strategies of the jobs: few restarts and short pauses, so that budgets are used up.
+/// Restart strategies with few attempts and short delays, so that jobs exhaust their budgets.
 const STRATEGIES: [RestartStrategy; 4] = [
     RestartStrategy::None,
     RestartStrategy::OnContainerLoss,
@@ -49,34 +47,31 @@ const STRATEGIES: [RestartStrategy; 4] = [
     }),
 ];
 
-/// One boot of a dispatcher.
+/// One incarnation of a dispatcher.
 #[derive(Clone)]
 pub struct Dispatcher {
-    /// Its session.
     pub session: Session,
-    /// The world outside of the store.
     pub truth: Truth,
-    /// What it shares with everybody.
     pub env: Env,
 }
 
 impl Dispatcher {
-    /// Does what a dispatcher does, until it is dropped.
+    /// Runs the reconcile loop until the future is dropped.
     pub async fn work(self) {
         let _open = self.truth.open_dispatcher(self.session.clone());
         let mut chance = self.env.chance(self.session.me.incarnation as u64 ^ 0xd15_9a7c);
         let mut seen: BTreeMap<JobId, (Revision, Instant)> = BTreeMap::new();
         let mut lost: BTreeMap<String, Instant> = BTreeMap::new();
         loop {
-            tokio::time::sleep(chance.between(RECONCILE / 2, RECONCILE * 3 / 2)).await;
-            let view = self.session.see(Scope::everything().and_all::<IndexStatusKey>()).await;
-            // Every simulated process maintains the entries, so they are complete from the start and I19 applies.
+            tokio::time::sleep(chance.between(RECONCILE_INTERVAL / 2, RECONCILE_INTERVAL * 3 / 2)).await;
+            let view = self.session.load(Scope::everything().and_all::<IndexStatusKey>()).await;
+            // Every simulated process maintains the indexes, so they are complete from the start and can be checked.
             if !index::is_trusted(&view).unwrap_or(true) {
-                self.session.act("indexes trusted", &view, index::publish(&view, view.revision())).await;
+                self.session.commit("indexes trusted", &view, index::publish(&view, view.revision())).await;
             }
             self.drive_runs(&view, &mut chance).await;
             self.drive_jobs(&view, &mut seen).await;
-            self.tend_packages(&view, &mut chance, &mut lost).await;
+            self.clean_packages(&view, &mut chance, &mut lost).await;
         }
     }
 
@@ -84,15 +79,15 @@ impl Dispatcher {
         let Session { me, lease, .. } = &self.session;
         let orphans = runs::orphans(view).unwrap_or_default();
         if let Some(trigger) = chance.pick(&orphans) {
-            self.session.act("run adopted", view, runs::adopt(view, trigger, me, *lease)).await;
+            self.session.commit("run adopted", view, runs::adopt(view, trigger, me, *lease)).await;
         }
         for (trigger, _, epoch) in runs::mine(view, me).unwrap_or_default() {
             let step = Advance { trigger, epoch, run_retention: 0, token_retention: 0, now_ms: 0 };
-            self.session.act("run advanced", view, runs::advance(view, &step)).await;
+            self.session.commit("run advanced", view, runs::advance(view, &step)).await;
         }
     }
 
-    /// Claims and pauses are counted by this process's own clock, from when it sees a job as it is.
+    /// Claim timeouts and restart delays run on this process's clock, from when it first saw the job's revision.
     async fn drive_jobs(&self, view: &View, seen: &mut BTreeMap<JobId, (Revision, Instant)>) {
         let ownerless = jobs::ownerless(view).unwrap_or_default();
         seen.retain(|job, (revision, _)| {
@@ -104,19 +99,19 @@ impl Dispatcher {
                 .as_ref()
                 .map(|at| NodeRef { node: at.node.clone(), incarnation: at.incarnation });
             let (_, since) = *seen.entry(job.clone()).or_insert((found.mod_revision, Instant::now()));
-            let give_up_on = on.filter(|_| since.elapsed() > UNCLAIMED);
+            let give_up_on = on.filter(|_| since.elapsed() > CLAIM_TIMEOUT);
             let waited_ms = since.elapsed().as_millis() as u64;
-            let wish = Drive { job, waited_ms, give_up_on, retention: 0, now_ms: 0 };
-            self.session.act("job driven", view, jobs::drive(view, &wish)).await;
+            let request = Drive { job, waited_ms, give_up_on, retention: 0, now_ms: 0 };
+            self.session.commit("job driven", view, jobs::drive(view, &request)).await;
         }
     }
 
-    async fn tend_packages(&self, view: &View, chance: &mut Chance, lost: &mut BTreeMap<String, Instant>) {
+    async fn clean_packages(&self, view: &View, chance: &mut Chance, lost: &mut BTreeMap<String, Instant>) {
         for (key, found) in view.all::<UnitKey>().unwrap_or_default() {
             let unit = &key.unit;
             for (row, _) in view.under::<CopyKey>(&copies_of(unit)).unwrap_or_default() {
                 let plan = packages::dead_copy(view, unit, &row.node);
-                self.session.act("dead copy removed", view, plan).await;
+                self.session.commit("dead copy removed", view, plan).await;
             }
             match found.state {
                 UnitState::Creating => {
@@ -125,19 +120,19 @@ impl Dispatcher {
                     if plan.is_err() {
                         lost.remove(&found.op);
                     } else if since.elapsed() > COORDINATOR_GRACE || chance.one_in(8) {
-                        self.session.act("create without coordinator undone", view, plan).await;
+                        self.session.commit("create without coordinator undone", view, plan).await;
                     }
                 }
                 UnitState::Removing | UnitState::Purging => {
                     let Some(digest) = found.manifest.clone() else {
                         let plan = packages::finish(view, unit, &found.op);
-                        self.session.act("package gone", view, plan).await;
+                        self.session.commit("package gone", view, plan).await;
                         continue;
                     };
                     let scope = Scope::package(unit).and_manifest(&digest);
-                    let fresh = self.session.see(scope).await;
+                    let fresh = self.session.load(scope).await;
                     let plan = packages::finish(&fresh, unit, &found.op);
-                    self.session.act("package gone", &fresh, plan).await;
+                    self.session.commit("package gone", &fresh, plan).await;
                 }
                 UnitState::Ready => {}
             }
@@ -149,41 +144,40 @@ fn copies_of(unit: &UnitId) -> String {
     records::keys::below(<CopyKey as meta_client::TypedKey>::PREFIX, unit)
 }
 
-/// A POST as a dispatcher carries it out.
+/// A request to submit a run.
 pub struct Post {
-    /// The run's id.
     pub trigger: TriggerId,
-    /// Stands for what it states.
+    /// Identifies the request's content.
     pub fingerprint: String,
     /// The package it runs.
     pub program: UnitId,
 }
 
-/// Carries a POST out.
-pub async fn post(session: &Session, chance: &mut Chance, wish: &Post) -> RunOutcome {
-    match try_post(session, chance, wish).await {
+/// Handles a POST.
+pub async fn post(session: &Session, chance: &mut Chance, request: &Post) -> RunOutcome {
+    match try_post(session, chance, request).await {
         Ok(answer) => RunOutcome::Ok(answer),
         Err(outcome) => outcome,
     }
 }
 
-async fn try_post(session: &Session, chance: &mut Chance, wish: &Post) -> Result<Answer, RunOutcome> {
+async fn try_post(session: &Session, chance: &mut Chance, request: &Post) -> Result<Answer, RunOutcome> {
     let stated = StatedRequest {
         jar_digest: Some("d".into()),
-        entry_class: Some(wish.fingerprint.clone()),
+        entry_class: Some(request.fingerprint.clone()),
         ..StatedRequest::default()
     };
-    let view = look(session, Scope::run(&wish.trigger)).await?;
+    let view = load_view(session, Scope::run(&request.trigger)).await?;
     let (options, actor) = (Default::default(), records::ownership::Actor::ANONYMOUS);
-    match runs::find_admitted(&view, runs::Lookup::new(&wish.trigger, &stated, &options, &actor)) {
+    match runs::find_admitted(&view, runs::Lookup::new(&request.trigger, &stated, &options, &actor)) {
         Ok(None) => {}
         Ok(Some(_)) => return Ok(Answer::Accepted),
-        Err(refusal) => return refused(refusal),
+        Err(rejection) => return of_rejection(rejection),
     }
-    let view = look(session, Scope::default().and_key(&UnitKey::new(&wish.program))).await?;
-    let program = match packages::ready_package(&view, &wish.program) {
+    let view = load_view(session, Scope::default().and_key(&UnitKey::new(&request.program))).await?;
+    let program = match packages::ready_package(&view, &request.program) {
         Ok(program) => program,
-        Err(refusal) => return refused(refusal),
+        Err(rejection) => return of_rejection(rejection),
     };
     let restart = STRATEGIES[chance.below(STRATEGIES.len())];
     let spec = JobSpec {
@@ -203,12 +197,12 @@ async fn try_post(session: &Session, chance: &mut Chance, wish: &Post) -> Result
         on_lost_store: if chance.one_in(2) { OnLostStore::Keep } else { OnLostStore::Kill },
     };
     let job = JobId::from_random(chance.bits());
-    let admit = Admission::new(wish.trigger.clone(), stated, job, spec, session.me.clone(), session.lease);
-    let scope = Scope::run(&wish.trigger).and_job(&admit.job).and_nodes();
-    let scope = scope.and_key(&UnitKey::new(&wish.program));
+    let admit = Admission::new(request.trigger.clone(), stated, job, spec, session.me.clone(), session.lease);
+    let scope = Scope::run(&request.trigger).and_job(&admit.job).and_nodes();
+    let scope = scope.and_key(&UnitKey::new(&request.program));
     match carry_out(&*session.kv, &scope, |view| runs::admit_run(view, &admit)).await {
         Ok(done) => {
-            session.may_die(chance, 12).await;
+            session.maybe_crash(chance, 12).await;
             session.env.tally.count(if done.answer.new { "run admitted" } else { "run admitted before" });
             Ok(Answer::Accepted)
         }
@@ -216,33 +210,33 @@ async fn try_post(session: &Session, chance: &mut Chance, wish: &Post) -> Result
     }
 }
 
-async fn look(session: &Session, scope: Scope) -> Result<View, RunOutcome> {
-    // A read that is not answered has done nothing.
+async fn load_view(session: &Session, scope: Scope) -> Result<View, RunOutcome> {
+    // A failed read has no effect, so the outcome is a definite failure.
     View::load(&*session.kv, scope).await.map_err(|error| RunOutcome::Failed(error.to_string()))
 }
 
-fn refused(refusal: Rejection) -> Result<Answer, RunOutcome> {
-    match refusal.class {
+fn of_rejection(rejection: Rejection) -> Result<Answer, RunOutcome> {
+    match rejection.class {
         Class::Different => Ok(Answer::OtherRequest),
         Class::Deleted => Ok(Answer::WasDeleted),
         Class::NotFound | Class::UnitNotReady | Class::BadRequest | Class::JobIdInUse => {
-            Ok(Answer::Refused(refusal.text))
+            Ok(Answer::Refused(rejection.text))
         }
-        _ => Err(RunOutcome::Failed(refusal.text)),
+        _ => Err(RunOutcome::Failed(rejection.text)),
     }
 }
 
 fn of_failure(failure: Failure) -> Result<Answer, RunOutcome> {
     match failure {
-        Failure::Refused(refusal) => refused(refusal),
+        Failure::Refused(rejection) => of_rejection(rejection),
         Failure::Store(KvError::Unknown(_)) | Failure::Contended => Err(RunOutcome::Unknown),
         Failure::Store(error) => Err(RunOutcome::Failed(error.to_string())),
     }
 }
 
-/// Carries a GET out.
+/// Handles a GET.
 pub async fn get(session: &Session, trigger: &TriggerId) -> RunOutcome {
-    let view = match look(session, Scope::run(trigger)).await {
+    let view = match load_view(session, Scope::run(trigger)).await {
         Ok(view) => view,
         Err(outcome) => return outcome,
     };
@@ -266,7 +260,7 @@ pub async fn get(session: &Session, trigger: &TriggerId) -> RunOutcome {
     })
 }
 
-/// Carries a DELETE out, and waits a while for what runs.
+/// Handles a DELETE, and waits a bounded time for the run's process to stop.
 pub async fn delete(session: &Session, trigger: &TriggerId) -> RunOutcome {
     match try_delete(session, trigger).await {
         Ok(answer) => RunOutcome::Ok(answer),
@@ -275,40 +269,42 @@ pub async fn delete(session: &Session, trigger: &TriggerId) -> RunOutcome {
 }
 
 async fn try_delete(session: &Session, trigger: &TriggerId) -> Result<Answer, RunOutcome> {
-    let view = look(session, Scope::run(trigger)).await?;
+    let view = load_view(session, Scope::run(trigger)).await?;
     let found = runs::run(&view, trigger).ok().flatten().map(|found| found.run.job.clone());
     let token = view.get(&RunTokenKey::new(trigger)).ok().flatten().map(|token| token.job.clone());
     let Some(job) = found.or(token) else { return Ok(Answer::NotFound) };
-    let wish = Delete { trigger: trigger.clone(), token_retention: 0, job_retention: 0, now_ms: 0 };
+    let request = Delete { trigger: trigger.clone(), token_retention: 0, job_retention: 0, now_ms: 0 };
     let scope = Scope::run(trigger).and_job(&job);
-    let deleted = match carry_out(&*session.kv, &scope, |view| runs::delete(view, &wish)).await {
+    let deleted = match carry_out(&*session.kv, &scope, |view| runs::delete(view, &request)).await {
         Ok(done) => done.answer,
-        Err(Failure::Refused(refusal)) if refusal.class == Class::NotFound => return Ok(Answer::NotFound),
+        Err(Failure::Refused(rejection)) if rejection.class == Class::NotFound => {
+            return Ok(Answer::NotFound);
+        }
         Err(failure) => return of_failure(failure),
     };
     session.env.tally.count("run deleted");
-    let end = Instant::now() + SETTLES;
+    let end = Instant::now() + DELETE_TIMEOUT;
     let mut settled = deleted.settled;
     while !settled && Instant::now() < end {
-        tokio::time::sleep(LOOK).await;
-        let view = look(session, Scope::default().and_job(&deleted.job)).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
+        let view = load_view(session, Scope::default().and_job(&deleted.job)).await;
         settled = view.is_ok_and(|view| runs::is_settled(&view, &deleted.job).unwrap_or(false));
     }
     Ok(if settled { Answer::Deleted } else { Answer::Cancelling })
 }
 
-/// Asks for a cancellation; whether it was carried out shows in the records.
+/// Requests a job's cancellation. The result shows only in the records.
 pub async fn cancel(session: &Session, job: &JobId) {
-    let wish = jobs::Cancel { job: job.clone(), reason: "cancel".into(), retention: 0, now_ms: 0 };
+    let request = jobs::Cancel { job: job.clone(), reason: "cancel".into(), retention: 0, now_ms: 0 };
     let Ok(view) = View::load(&*session.kv, Scope::default().and_job(job)).await else { return };
-    let Ok(plan) = jobs::request_cancel(&view, &wish) else { return };
+    let Ok(plan) = jobs::request_cancel(&view, &request) else { return };
     if let Ok(Commit::Done(_)) = commit(&*session.kv, plan.txn(), view.revision()).await {
         session.env.tally.count("job cancel asked");
     }
 }
 
-/// Cancels a job that waits for a node that is away.
+/// Cancels a job without waiting for its unreachable node.
 pub async fn cancel_by_force(session: &Session, view: &View, job: &JobId) {
-    let wish = jobs::Cancel { job: job.clone(), reason: "cancel".into(), retention: 0, now_ms: 0 };
-    session.act("job cancelled by force", view, jobs::cancel_by_force(view, &wish)).await;
+    let request = jobs::Cancel { job: job.clone(), reason: "cancel".into(), retention: 0, now_ms: 0 };
+    session.commit("job cancelled by force", view, jobs::cancel_by_force(view, &request)).await;
 }

@@ -1,4 +1,4 @@
-//! main() of jobs on a node, and what of them outlives the node's lease (`on-lost-store: keep`).
+//! Tracks a node's running attempts, and those that outlive the node's lease (`on-lost-store: keep`).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -9,65 +9,60 @@ use records::JobId;
 use records::record::PackageRef;
 use tokio::time::Instant;
 
-use super::job::Left;
+use super::job::Exit;
 use super::process::Session;
 use super::truth::Main;
 
-/// An attempt that was started, and what its node knows of it.
+/// A started attempt, as its node sees it.
 pub struct Running {
-    /// The job.
     pub job: JobId,
-    /// What it runs on.
     pub packages: Vec<PackageRef>,
     /// The owner's epoch.
     pub epoch: Revision,
-    /// Whether it lives on when the lease is lost.
+    /// Whether the attempt survives the loss of the node's lease.
     pub is_kept: bool,
-    /// While it runs.
+    /// `None` once main() has exited.
     pub main: Option<Main>,
-    /// Since when.
     pub started_at: Instant,
-    /// How long it will still run, if nobody ends it.
-    pub rest: Duration,
-    /// Whether the store was told that it made its job.
-    pub made: bool,
-    /// How it left, if the store was not told yet.
-    pub left: Option<Left>,
+    /// The remaining run time, unless the attempt is stopped.
+    pub remaining: Duration,
+    /// Whether the store has recorded that main() created the job.
+    pub is_created: bool,
+    /// The exit that has yet to be reported to the store.
+    pub exit: Option<Exit>,
 }
 
-/// What an earlier boot of a node's process left. Clones share it.
+/// The attempts that one incarnation of a node passes to the next. Clones share the list.
 #[derive(Clone, Default)]
 pub struct Kept(Arc<Mutex<Vec<Running>>>);
 
 impl Kept {
-    /// Takes all of it.
+    /// Removes and returns all attempts.
     pub fn take(&self) -> Vec<Running> {
         std::mem::take(&mut *self.0.lock())
     }
 }
 
-/// Holds what runs: dropped with a process that dies, it ends; with one that only lost its lease, it is left to the next
-/// boot if it is kept.
-pub struct Hold<'a> {
-    /// What runs.
+/// Ends its attempt when dropped. If the node has only lost its lease, a kept attempt moves to [`Kept`] instead.
+pub struct AttemptGuard<'a> {
     pub running: Option<Running>,
     session: &'a Session,
     kept: &'a Kept,
 }
 
-impl<'a> Hold<'a> {
-    /// In a process of this session.
+impl<'a> AttemptGuard<'a> {
+    /// Guards an attempt that runs under `session`.
     pub fn new(running: Running, session: &'a Session, kept: &'a Kept) -> Self {
         Self { running: Some(running), session, kept }
     }
 
-    /// Nothing of it is to be told any more.
+    /// Discards the attempt, so that it is not passed on.
     pub fn end(mut self) {
         self.running = None;
     }
 }
 
-impl Drop for Hold<'_> {
+impl Drop for AttemptGuard<'_> {
     fn drop(&mut self) {
         if let Some(running) = self.running.take().filter(|running| running.is_kept)
             && self.session.is_cut_off()

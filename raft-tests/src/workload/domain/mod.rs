@@ -1,7 +1,7 @@
-//! The domain through the real planners of `records`: simulated nodes, dispatchers and users.
+//! Simulates the job layer (the "domain"): nodes, dispatchers and users that run the real planners of `records`.
 //!
-//! There is no disk, no HTTP and no process here: a node's disk is a map, a request is a call, a process is a future
-//! that the seed's plan drops. What is real are the planners, their guards, and the store they meet in.
+//! Only the planners, their preconditions and the store are real. A disk is a map, an HTTP request is a function call,
+//! and a process is a future that is dropped to simulate a crash.
 
 mod coordinator;
 mod dispatcher;
@@ -30,16 +30,16 @@ pub use self::truth::Truth;
 use self::users::RunUser;
 use super::env::Env;
 
-/// How large the domain is.
+/// The size of the simulated job layer.
 #[derive(Debug, Clone, Copy)]
 pub struct DomainOptions {
-    /// Nodes.
+    /// Number of nodes.
     pub nodes: usize,
-    /// Dispatchers.
+    /// Number of dispatchers.
     pub dispatchers: usize,
-    /// Users of runs.
+    /// Number of users that submit runs.
     pub run_users: usize,
-    /// Users of packages.
+    /// Number of users that create and remove packages.
     pub deployers: usize,
     /// Mean pause between two requests of a user.
     pub pause: Duration,
@@ -48,10 +48,10 @@ pub struct DomainOptions {
 /// Jobs a node can run at a time.
 const SLOTS: u32 = 3;
 
-/// Runs the domain until everything is over. Its clients are numbered from `first` on.
+/// Runs the job layer until the run is over. Client ids start at `first`.
 pub async fn run(env: &Env, truth: &Truth, options: DomainOptions, first: u64) {
     let mut ids = first..;
-    let mut client = || env.client(ids.next().expect("there is always a next number"));
+    let mut client = || env.client(ids.next().expect("the id range is unbounded"));
     let mut all: FuturesUnordered<BoxFuture<'_, ()>> = FuturesUnordered::new();
     for number in 1..=options.nodes {
         let process = Process { name: format!("n{number}"), role: Role::Jobmaster, slots: SLOTS };

@@ -1,9 +1,8 @@
-//! A process of the domain: it registers under a lease, renews that, and dies, by the seed's plan or because it
-//! could not renew. Whatever it does is one future, so a death takes everything with it in one moment; without a lease
-//! only main() of jobs that are kept lives on.
+//! Simulates a process's life cycle: register under a lease, renew it, crash or lose the lease, and restart. All its
+//! work is one future, so a crash stops everything at once. Only kept jobs survive the loss of the lease.
 //!
-//! Like the real ones it trusts its lease only up to the last renewal that was answered, counted from when that was
-//! sent: at that moment at the latest everything of it is dead.
+//! Like a real process, it trusts its lease for one TTL from when it sent the last acknowledged renewal, and then
+//! stops.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
@@ -21,57 +20,54 @@ use tokio::time::Instant;
 use crate::history::RecordingKv;
 use crate::workload::env::{Chance, Client, Env, Stage};
 
-/// Time to live of a process.
+/// The TTL of a process's lease.
 const TTL: Duration = Duration::from_secs(3);
-/// A lease is renewed so many times within it.
-const RENEWALS: u32 = 5;
-/// Pause after something that did not work at the store.
+const RENEWALS_PER_TTL: u32 = 5;
+/// Backoff after a failed store operation.
 pub const RETRY: Duration = Duration::from_millis(150);
-/// How long a process lives in a storm.
-const LIFE: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(16));
-/// A process that is stopped between its look and its write goes on so many lives of its lease later, at most.
-const FROZEN_LEASES: u32 = 3;
-/// One of so many writes in a storm meets that.
+/// Range of a process's uptime during the fault phase.
+const UPTIME: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(16));
+/// A frozen process resumes after at most this many TTLs.
+const MAX_FROZEN_TTLS: u32 = 3;
+/// One write in N freezes its process during the fault phase.
 const FROZEN_ONCE_IN: u64 = 60;
-/// How long it is away then: sometimes back before its lease has run out.
-const AWAY: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
+/// Range of the downtime after a crash. A short one restarts the process before its old lease has expired.
+const DOWNTIME: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
 
-/// What a process is.
+/// The configuration of a node or dispatcher.
 #[derive(Debug, Clone)]
 pub struct Process {
-    /// Its name.
     pub name: String,
-    /// What it does.
     pub role: Role,
-    /// Jobs it can run.
+    /// The number of jobs that it can run at a time.
     pub slots: u32,
 }
 
-/// A boot of a process.
+/// One incarnation of a process.
 #[derive(Clone)]
 pub struct Session {
     /// Name and incarnation.
     pub me: NodeRef,
-    /// Its lease.
+    /// The lease of the registration; 0 for a user.
     pub lease: LeaseId,
-    /// The store.
+    /// The recording connection to the store.
     pub kv: Arc<RecordingKv>,
-    /// What it shares with everybody.
+    /// The state that all clients share.
     pub env: Env,
     death: Arc<Notify>,
     cut_off: Arc<AtomicBool>,
 }
 
 impl Process {
-    /// Lives again and again, doing `work`, until everything is over.
+    /// Runs `work` in one incarnation after another, until the run is over.
     pub async fn run<F: Future<Output = ()>>(self, mut client: Client, work: impl Fn(Session) -> F) {
         let env = client.env.clone();
         env.until_over(async {
             loop {
                 let (session, until) = self.boot(&mut client).await;
-                let life = client.chance.between(LIFE.0, LIFE.1);
+                let uptime = client.chance.between(UPTIME.0, UPTIME.1);
                 let killed = async {
-                    tokio::time::sleep(life).await;
+                    tokio::time::sleep(uptime).await;
                     if !env.is_storm() {
                         std::future::pending::<()>().await;
                     }
@@ -87,25 +83,25 @@ impl Process {
                         let how = if session.is_cut_off() { "process cut off" } else { "process died in the middle" };
                         env.tally.count(how);
                     }
-                    () = session.loses_its_lease(until) => env.tally.count("process lost its lease"),
+                    () = session.hold_lease(until) => env.tally.count("process lost its lease"),
                     () = work(session.clone()) => {}
                 }
                 // Its supervisor releases the lease, unless the whole host has failed.
                 if is_killed && client.chance.one_in(2) && client.kv.lease_revoke(session.lease).await.is_ok() {
                     env.tally.count("lease released by the supervisor");
                 }
-                let away = client.chance.between(AWAY.0, AWAY.1);
+                let downtime = client.chance.between(DOWNTIME.0, DOWNTIME.1);
                 tokio::select! {
                     biased;
                     () = env.reached(Stage::Calm) => client.pause(RETRY).await,
-                    () = tokio::time::sleep(away) => {}
+                    () = tokio::time::sleep(downtime) => {}
                 }
             }
         })
         .await;
     }
 
-    /// Registers; answers the session and until when its lease may be trusted.
+    /// Registers the process. Returns the session and the deadline up to which its lease can be trusted.
     async fn boot(&self, client: &mut Client) -> (Session, Instant) {
         loop {
             let sent = Instant::now();
@@ -113,8 +109,8 @@ impl Process {
                 client.pause(RETRY).await;
                 continue;
             };
-            let wish = Register { name: self.name.clone(), node: self.node(client), lease: lease.id };
-            match carry_out(&*client.kv, &Scope::registration(), |view| register(view, &wish)).await {
+            let request = Register { name: self.name.clone(), node: self.node(client), lease: lease.id };
+            match carry_out(&*client.kv, &Scope::registration(), |view| register(view, &request)).await {
                 Ok(done) => {
                     client.count("process registered");
                     return (Session::of(client, done.answer, lease.id), sent + lease.ttl);
@@ -122,7 +118,7 @@ impl Process {
                 Err(Failure::Refused(_)) => client.count("process waits for its predecessor"),
                 Err(_) => {}
             }
-            // Not ours: the registration that may hang on it must go with it.
+            // The registration may have committed despite the error. Revoking the lease removes it.
             let _ = client.kv.lease_revoke(lease.id).await;
             client.pause(RETRY * 2).await;
         }
@@ -150,9 +146,9 @@ impl Process {
     }
 }
 
-/// Renews until the lease may not be trusted any more.
-async fn keep(session: &Session, mut until: Instant) {
-    let every = TTL / RENEWALS;
+/// Renews the lease, and returns once it can no longer be trusted.
+async fn keep_alive(session: &Session, mut until: Instant) {
+    let every = TTL / RENEWALS_PER_TTL;
     loop {
         let next = Instant::now() + every;
         if next >= until {
@@ -162,7 +158,7 @@ async fn keep(session: &Session, mut until: Instant) {
         let sent = Instant::now();
         match tokio::time::timeout_at(until, session.kv.lease_keep_alive(session.lease)).await {
             Ok(Ok(Some(ttl))) => until = until.max(sent + ttl),
-            // The store says that it is gone.
+            // The lease is gone, or its deadline has passed.
             Ok(Ok(None)) | Err(_) => return,
             Ok(Err(_)) => {}
         }
@@ -170,33 +166,33 @@ async fn keep(session: &Session, mut until: Instant) {
 }
 
 impl Session {
-    /// A session of a boot.
+    /// Creates a session on the client's connection.
     pub fn of(client: &Client, me: NodeRef, lease: LeaseId) -> Self {
         let (kv, env) = (client.kv.clone(), client.env.clone());
         Self { me, lease, kv, env, death: Arc::default(), cut_off: Arc::default() }
     }
 
-    /// Returns when the lease may not be trusted any more: the process lives on without one.
-    async fn loses_its_lease(&self, until: Instant) {
-        keep(self, until).await;
+    /// Keeps the lease alive. Once that fails, marks the process as cut off and returns.
+    async fn hold_lease(&self, until: Instant) {
+        keep_alive(self, until).await;
         self.cut_off.store(true, Ordering::Relaxed);
     }
 
-    /// True once only the lease is gone, not the process.
+    /// True if the process has lost its lease without crashing.
     pub fn is_cut_off(&self) -> bool {
         self.cut_off.load(Ordering::Relaxed)
     }
 
-    /// In a storm the process dies here, once in so many times: in the middle of what it does is where it hurts.
-    pub async fn may_die(&self, chance: &mut Chance, once_in: usize) {
+    /// A crash point: during the fault phase, crashes the process with probability `1 / once_in`.
+    pub async fn maybe_crash(&self, chance: &mut Chance, once_in: usize) {
         if chance.one_in(once_in) && self.env.is_storm() {
             self.death.notify_one();
             std::future::pending::<()>().await;
         }
     }
 
-    /// In a storm the process is cut off from the store here, once in so many times, and lives on without a lease.
-    pub async fn may_be_cut_off(&self, chance: &mut Chance, once_in: usize) {
+    /// During the fault phase, cuts the process off from the store with probability `1 / once_in`.
+    pub async fn maybe_cut_off(&self, chance: &mut Chance, once_in: usize) {
         if chance.one_in(once_in) && self.env.is_storm() {
             self.cut_off.store(true, Ordering::Relaxed);
             self.death.notify_one();
@@ -204,27 +200,27 @@ impl Session {
         }
     }
 
-    /// In a storm the process is stopped here once in a while; for how long.
-    fn freezes(&self, what: &str) -> Option<Duration> {
-        // Chance that follows from what is done: the same in each run of a seed.
-        let mut dice = DefaultHasher::new();
-        (what, &self.me.node, self.env.newest()).hash(&mut dice);
-        let dice = dice.finish();
-        // Users, who have no lease, are no process of this host.
-        let hit = dice.is_multiple_of(FROZEN_ONCE_IN) && self.env.is_storm() && self.lease != 0;
-        hit.then(|| TTL + TTL * (dice / FROZEN_ONCE_IN % u64::from(FROZEN_LEASES)) as u32)
+    /// Decides whether the process freezes before this write, and for how long.
+    fn freeze_duration(&self, what: &str) -> Option<Duration> {
+        // A hash replaces a random draw, and is just as reproducible.
+        let mut hasher = DefaultHasher::new();
+        (what, &self.me.node, self.env.newest()).hash(&mut hasher);
+        let hash = hasher.finish();
+        // Users have no lease, and never freeze.
+        let hit = hash.is_multiple_of(FROZEN_ONCE_IN) && self.env.is_storm() && self.lease != 0;
+        hit.then(|| TTL + TTL * (hash / FROZEN_ONCE_IN % u64::from(MAX_FROZEN_TTLS)) as u32)
     }
 
-    /// The process is stopped between its look and its write, for longer than its lease. What a guard watches is dead
-    /// then, and a successor may be there; thawed, it writes before it learns of either. Never returns.
-    async fn freeze(&self, length: Duration, txn: &Txn, looked_at: Revision) {
+    /// Simulates a pause between read and write that outlasts the lease. The process then commits its stale plan,
+    /// unaware of any successor, so only the plan's preconditions can fence it. Never returns.
+    async fn freeze(&self, length: Duration, txn: &Txn, read_revision: Revision) {
         self.env.tally.count("process frozen");
         let (this, txn) = (self.clone(), txn.clone());
         tokio::spawn(async move {
             let env = this.env.clone();
             env.until_over(async {
                 tokio::time::sleep(length).await;
-                match commit(&*this.kv, &txn, looked_at).await {
+                match commit(&*this.kv, &txn, read_revision).await {
                     Ok(Commit::Done(_)) => this.env.tally.count("thawed process wrote"),
                     Ok(Commit::Conflict) => this.env.tally.count("thawed process was refused"),
                     Err(_) => {}
@@ -236,8 +232,8 @@ impl Session {
         std::future::pending::<()>().await;
     }
 
-    /// Looks at a part of the store, until it can be read.
-    pub async fn see(&self, scope: Scope) -> View {
+    /// Loads a view of `scope`, retrying until the read succeeds.
+    pub async fn load(&self, scope: Scope) -> View {
         loop {
             match View::load(&*self.kv, scope.clone()).await {
                 Ok(view) => return view,
@@ -246,8 +242,8 @@ impl Session {
         }
     }
 
-    /// Commits a plan that was made on `view`, however old that is by now. The answer if it took place.
-    pub async fn act<T>(
+    /// Tries once to commit a plan made on `view`, however stale that is. Returns the plan's result if it committed.
+    pub async fn commit<T>(
         &self,
         what: &'static str,
         view: &View,
@@ -257,7 +253,7 @@ impl Session {
         if plan.is_empty() {
             return Some(plan.answer(view.revision()));
         }
-        if let Some(length) = self.freezes(what) {
+        if let Some(length) = self.freeze_duration(what) {
             self.freeze(length, plan.txn(), view.revision()).await;
         }
         match commit(&*self.kv, plan.txn(), view.revision()).await {
@@ -273,15 +269,15 @@ impl Session {
         }
     }
 
-    /// Loads, plans and commits until the store has decided. A refusal is an answer.
-    pub async fn carry<T: Send>(
+    /// Loads, plans and commits, retrying until the plan commits or the planner rejects the request.
+    pub async fn execute<T: Send>(
         &self,
         what: &'static str,
         scope: &Scope,
         planner: impl Fn(&View) -> Result<Plan<T>, Rejection> + Send + Sync,
     ) -> Result<T, Rejection> {
-        if let Some(length) = self.freezes(what) {
-            let view = self.see(scope.clone()).await;
+        if let Some(length) = self.freeze_duration(what) {
+            let view = self.load(scope.clone()).await;
             let plan = planner(&view)?;
             if !plan.is_empty() {
                 self.freeze(length, plan.txn(), view.revision()).await;
@@ -295,7 +291,7 @@ impl Session {
                     }
                     return Ok(done.answer);
                 }
-                Err(Failure::Refused(refusal)) => return Err(refusal),
+                Err(Failure::Refused(rejection)) => return Err(rejection),
                 Err(Failure::Store(_) | Failure::Contended) => tokio::time::sleep(RETRY).await,
             }
         }

@@ -1,36 +1,36 @@
-//! What is still in progress: once nobody dies and nothing new is asked for, all of it must come to an end.
+//! Checks liveness: once faults and new requests stop, all work in progress must finish.
 
 use meta_client::TypedKey;
 use records::View;
 use records::keys::{JobCancelKey, JobKey, JobOwnerKey, PinKey, RunKey, RunOwnerKey, UnitKey, UseKey};
 use records::record::{Phase, UnitState};
 
-/// What is in progress, in words. Scope: everything.
+/// Describes each unfinished run, job and package, and each leftover key. `view` must cover all records.
 pub fn unsettled(view: &View) -> Vec<String> {
-    let mut left = Vec::new();
+    let mut unfinished = Vec::new();
     for (key, run) in view.all::<RunKey>().unwrap_or_default() {
         if run.phase != Phase::Completed {
-            left.push(format!("{} is {:?}", key.encode(), run.phase));
+            unfinished.push(format!("{} is {:?}", key.encode(), run.phase));
         }
     }
     for (key, job) in view.all::<JobKey>().unwrap_or_default() {
         if !job.state.is_terminal() {
-            left.push(format!("{} is {}", key.encode(), job.state.as_str()));
+            unfinished.push(format!("{} is {}", key.encode(), job.state.as_str()));
         }
     }
     for (key, unit) in view.all::<UnitKey>().unwrap_or_default() {
         if unit.state != UnitState::Ready {
-            left.push(format!("{} is {:?}", key.encode(), unit.state));
+            unfinished.push(format!("{} is {:?}", key.encode(), unit.state));
         }
     }
-    keys::<PinKey>(view, &mut left);
-    keys::<UseKey>(view, &mut left);
-    keys::<JobOwnerKey>(view, &mut left);
-    keys::<JobCancelKey>(view, &mut left);
-    keys::<RunOwnerKey>(view, &mut left);
-    left
+    keys::<PinKey>(view, &mut unfinished);
+    keys::<UseKey>(view, &mut unfinished);
+    keys::<JobOwnerKey>(view, &mut unfinished);
+    keys::<JobCancelKey>(view, &mut unfinished);
+    keys::<RunOwnerKey>(view, &mut unfinished);
+    unfinished
 }
 
-fn keys<K: TypedKey>(view: &View, left: &mut Vec<String>) {
-    left.extend(view.all::<K>().unwrap_or_default().into_iter().map(|(key, _)| key.encode()));
+fn keys<K: TypedKey>(view: &View, unfinished: &mut Vec<String>) {
+    unfinished.extend(view.all::<K>().unwrap_or_default().into_iter().map(|(key, _)| key.encode()));
 }

@@ -1,4 +1,4 @@
-//! What is outside of the store: which node has which files, which processes can be reached, what must not be.
+//! Holds the simulated world outside the store: the nodes' disks, the reachable processes, and observed violations.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -13,40 +13,40 @@ use super::process::Session;
 use crate::history::{JobEvent, JobEventKind};
 use crate::workload::env::{Chance, Env};
 
-/// A package of one operation on one node.
+/// A node's name, and a package on its disk.
 type OnDisk = (String, PackageRef);
 
-/// The world outside of the store. Clones share it.
+/// The ground truth outside the store: disks and reachable processes. Clones share it.
 #[derive(Clone, Default)]
 pub struct Truth(Arc<Mutex<State>>);
 
 #[derive(Default)]
 struct State {
     disks: BTreeMap<OnDisk, String>,
-    laid: BTreeMap<(String, UnitId), String>,
-    dispatchers: BTreeMap<String, DispatcherDoor>,
+    preinstalled: BTreeMap<(String, UnitId), String>,
+    dispatchers: BTreeMap<String, DispatcherHandle>,
     coordinators: BTreeMap<String, mpsc::UnboundedSender<Create>>,
     paused: BTreeSet<UnitId>,
     findings: Vec<String>,
 }
 
-/// How a live dispatcher is reached.
+/// A connection to a live dispatcher.
 #[derive(Clone)]
-pub struct DispatcherDoor {
-    /// Its session.
+pub struct DispatcherHandle {
+    /// The dispatcher's session, in which requests run.
     pub session: Session,
-    /// Closed when it dies: whoever waits for its answer waits in vain.
-    pub lives: watch::Receiver<()>,
+    /// Closes when the dispatcher dies, which leaves its requests without a response.
+    pub liveness: watch::Receiver<()>,
 }
 
 impl Truth {
-    /// What must not be and was seen, in words.
+    /// Returns the reported violations.
     pub fn findings(&self) -> Vec<String> {
         self.0.lock().findings.clone()
     }
 
-    /// Something was seen that must not be.
-    pub fn found(&self, what: String) {
+    /// Reports a violation.
+    pub fn report(&self, what: String) {
         self.0.lock().findings.push(what);
     }
 
@@ -55,31 +55,31 @@ impl Truth {
         self.0.lock().disks.get(&(node.to_owned(), package.clone())).cloned()
     }
 
-    /// A node publishes files.
+    /// Writes a package's files to a node's disk.
     pub fn publish(&self, node: &str, package: &PackageRef, digest: &str) {
         self.0.lock().disks.insert((node.to_owned(), package.clone()), digest.to_owned());
     }
 
-    /// The digest of what a user has laid where the package belongs.
-    pub fn laid(&self, node: &str, unit: &UnitId) -> Option<String> {
-        self.0.lock().laid.get(&(node.to_owned(), unit.clone())).cloned()
+    /// The digest of the files that a user has preinstalled on a node for a register.
+    pub fn preinstalled(&self, node: &str, unit: &UnitId) -> Option<String> {
+        self.0.lock().preinstalled.get(&(node.to_owned(), unit.clone())).cloned()
     }
 
-    /// A user lays files on every node that lives; on one of them others or none, if `unequal`.
-    pub fn lay(&self, unit: &UnitId, digest: &str, unequal: Option<Option<&str>>) {
+    /// Preinstalls files on every live node. `unequal` gives the first node another digest, or no files.
+    pub fn preinstall(&self, unit: &UnitId, digest: &str, unequal: Option<Option<&str>>) {
         let mut state = self.0.lock();
         let nodes: Vec<String> = state.coordinators.keys().cloned().collect();
         for (at, node) in nodes.into_iter().enumerate() {
             let content = if at == 0 { unequal.unwrap_or(Some(digest)) } else { Some(digest) };
-            let place = (node, unit.clone());
+            let key = (node, unit.clone());
             match content {
-                Some(content) => state.laid.insert(place, content.to_owned()),
-                None => state.laid.remove(&place),
+                Some(content) => state.preinstalled.insert(key, content.to_owned()),
+                None => state.preinstalled.remove(&key),
             };
         }
     }
 
-    /// A node deletes files.
+    /// Deletes a package's files from a node's disk.
     pub fn delete(&self, node: &str, package: &PackageRef) {
         self.0.lock().disks.remove(&(node.to_owned(), package.clone()));
     }
@@ -97,8 +97,8 @@ impl Truth {
         held.map(|((node, _), digest)| (node.clone(), digest.clone())).collect()
     }
 
-    /// A live dispatcher, and another one if there is one.
-    pub fn two_dispatchers(&self, chance: &mut Chance) -> Option<(DispatcherDoor, DispatcherDoor)> {
+    /// Picks two live dispatchers, which are the same one if only one is alive.
+    pub fn two_dispatchers(&self, chance: &mut Chance) -> Option<(DispatcherHandle, DispatcherHandle)> {
         let live: Vec<_> = self.0.lock().dispatchers.values().cloned().collect();
         let first = chance.below(live.len());
         let one = live.get(first)?.clone();
@@ -106,7 +106,7 @@ impl Truth {
         Some((one, other))
     }
 
-    /// A coordinator is paused between its look at the package and its write, or goes on.
+    /// Records whether a package's coordinator is paused between its read and its write.
     pub fn pause(&self, unit: &UnitId, paused: bool) {
         let state = &mut self.0.lock().paused;
         if paused {
@@ -116,40 +116,40 @@ impl Truth {
         };
     }
 
-    /// A package whose coordinator is paused: now is the moment to take it away.
+    /// Returns a package whose coordinator is paused, so that a removal can race with the pending write.
     pub fn paused(&self) -> Option<UnitId> {
         self.0.lock().paused.first().cloned()
     }
 
-    /// Sends a create to a live node chosen by chance; false if there is none.
+    /// Sends a create to a random live node. Returns false if there is none.
     pub fn create(&self, chance: &mut Chance, create: Create) -> bool {
         let live: Vec<_> = self.0.lock().coordinators.values().cloned().collect();
         chance.pick(&live).is_some_and(|node| node.send(create).is_ok())
     }
 
-    /// A dispatcher can be reached until what this returns is dropped.
-    pub fn open_dispatcher(&self, session: Session) -> Open {
-        let (alive, lives) = watch::channel(());
+    /// Makes a dispatcher reachable until the result is dropped.
+    pub fn open_dispatcher(&self, session: Session) -> Registration {
+        let (alive, liveness) = watch::channel(());
         let name = session.me.node.clone();
-        self.0.lock().dispatchers.insert(name.clone(), DispatcherDoor { session, lives });
-        Open { truth: self.clone(), name, _alive: Some(alive) }
+        self.0.lock().dispatchers.insert(name.clone(), DispatcherHandle { session, liveness });
+        Registration { truth: self.clone(), name, _alive: Some(alive) }
     }
 
-    /// A node's coordinator can be reached until what this returns is dropped.
-    pub fn open_coordinator(&self, name: &str, door: mpsc::UnboundedSender<Create>) -> Open {
-        self.0.lock().coordinators.insert(name.to_owned(), door);
-        Open { truth: self.clone(), name: name.to_owned(), _alive: None }
+    /// Makes a node's coordinator reachable until the result is dropped.
+    pub fn open_coordinator(&self, name: &str, sender: mpsc::UnboundedSender<Create>) -> Registration {
+        self.0.lock().coordinators.insert(name.to_owned(), sender);
+        Registration { truth: self.clone(), name: name.to_owned(), _alive: None }
     }
 }
 
-/// A process that can be reached.
-pub struct Open {
+/// Makes its process unreachable when dropped.
+pub struct Registration {
     truth: Truth,
     name: String,
     _alive: Option<watch::Sender<()>>,
 }
 
-impl Drop for Open {
+impl Drop for Registration {
     fn drop(&mut self) {
         let mut state = self.truth.0.lock();
         state.dispatchers.remove(&self.name);
@@ -157,7 +157,7 @@ impl Drop for Open {
     }
 }
 
-/// main() of a job while it runs. It ends when this is dropped, with its node or before it.
+/// A job's running main(). Dropping it records the exit.
 pub struct Main {
     env: Env,
     event: JobEvent,
@@ -165,7 +165,7 @@ pub struct Main {
 }
 
 impl Main {
-    /// Starts main().
+    /// Records the start of main().
     pub fn start(
         env: &Env,
         node: &NodeRef,
@@ -187,7 +187,7 @@ impl Main {
         Self { env: env.clone(), event, is_created: false }
     }
 
-    /// It counts as a job from now on.
+    /// Records, once, that main() has created the job.
     pub fn created(&mut self) {
         if std::mem::replace(&mut self.is_created, true) {
             return;

@@ -1,5 +1,5 @@
-//! Users of the domain: they POST runs to two dispatchers at once, ask, delete, cancel; they create packages and
-//! remove them, safely or by force; and one only looks whether what the records say of packages is on the disks.
+//! Simulates users. Run users submit, read, delete and cancel runs, and drain nodes. Deployers create and remove
+//! packages. An inspector compares the package records with the disks.
 
 use std::time::Duration;
 
@@ -14,69 +14,68 @@ use records::{Scope, TriggerId, UnitId, View};
 use super::coordinator::{ContentKnown, Create};
 use super::dispatcher::{self, Post};
 use super::process::Session;
-use super::truth::{DispatcherDoor, Truth};
+use super::truth::{DispatcherHandle, Truth};
 use crate::history::{Answer, CopyOnNode, PackageSeen, RunInput, RunOperation, RunOutcome};
 use crate::workload::env::{Client, Stage};
 
-/// Packages there are: few, so that operations meet.
+/// Few packages, so that operations on them conflict.
 const UNITS: [(&str, &str); 3] = [("app", "1"), ("app", "2"), ("lib", "1")];
-/// Runs that users turn to: the newest ones.
+/// Users pick among this many of the newest triggers.
 const RECENT: usize = 5;
 
 fn unit_of(at: usize) -> UnitId {
     let (name, version) = UNITS[at % UNITS.len()];
-    UnitId::new(name, version).expect("a good name and version")
+    UnitId::new(name, version).expect("a valid name and version")
 }
 
-/// A user of runs.
+/// Sends random requests about runs, jobs and drains.
 pub struct RunUser {
     client: Client,
     truth: Truth,
     pause: Duration,
 }
 
-/// What a request is about.
-enum Ask {
+enum RunRequest {
     Post(Post),
     Get,
     Delete,
 }
 
 impl RunUser {
-    /// A user that has not begun.
+    /// Creates an idle user.
     pub fn new(client: Client, truth: Truth, pause: Duration) -> Self {
         Self { client, truth, pause }
     }
 
-    /// Asks until everything is over; in the calm only for what became of the runs.
+    /// Sends requests until the run is over. During recovery, only ends drains and reads runs.
     pub async fn run(mut self) {
         let env = self.client.env.clone();
         env.until_over(async {
-            let mut made = 0;
+            let mut next_trigger = 0;
             loop {
                 self.client.pause(self.pause).await;
                 if env.is_storm() {
-                    self.step(&mut made).await;
+                    self.step(&mut next_trigger).await;
                 } else {
                     self.end_drains().await;
-                    let trigger = trigger_of(self.client.chance.below(made + RECENT));
-                    self.ask(&trigger, || Ask::Get, 0).await;
+                    let trigger = trigger_of(self.client.chance.below(next_trigger + RECENT));
+                    self.send(&trigger, || RunRequest::Get, 0).await;
                 }
             }
         })
         .await;
     }
 
-    async fn step(&mut self, made: &mut usize) {
+    async fn step(&mut self, next_trigger: &mut usize) {
         if self.client.chance.one_in(3) {
-            *made += 1;
+            *next_trigger += 1;
         }
-        // Users count on their own, so they meet at the same runs and at new ones.
-        let trigger = trigger_of(*made + self.client.chance.below(RECENT));
+        // Each user counts on its own, so users both collide on triggers and reach new ones.
+        let trigger = trigger_of(*next_trigger + self.client.chance.below(RECENT));
         match self.client.chance.below(15) {
             0..6 => self.post(&trigger).await,
-            6..9 => self.ask(&trigger, || Ask::Get, 0).await,
-            9..11 => self.ask(&trigger, || Ask::Delete, 0).await,
+            6..9 => self.send(&trigger, || RunRequest::Get, 0).await,
+            9..11 => self.send(&trigger, || RunRequest::Delete, 0).await,
             11 => self.cancel().await,
             12 | 13 => self.cancel_waiting().await,
             _ => self.drain().await,
@@ -88,20 +87,20 @@ impl RunUser {
         let Ok(view) = View::load(&*self.client.kv, Scope::jobs()).await else { return };
         let drained: Vec<NodeDrainKey> = view.keys().unwrap_or_default();
         if let Some(NodeDrainKey { node }) = self.client.chance.pick(&drained) {
-            self.operator().act("drain ended", &view, nodes::cancel_drain(&view, node)).await;
+            self.operator().commit("drain ended", &view, nodes::cancel_drain(&view, node)).await;
             return;
         }
         let owned = view.all::<JobOwnerKey>().unwrap_or_default();
         if let Some((_, owner)) = self.client.chance.pick(&owned) {
-            self.operator().act("node drained", &view, nodes::drain(&view, &owner.node, 0)).await;
+            self.operator().commit("node drained", &view, nodes::drain(&view, &owner.node, 0)).await;
         }
     }
 
-    /// In the calm nobody drains: what waits for a node gets one.
+    /// Ends all drains, so that waiting jobs can be placed during recovery.
     async fn end_drains(&self) {
         let Ok(view) = View::load(&*self.client.kv, Scope::nodes()).await else { return };
         for NodeDrainKey { node } in view.keys().unwrap_or_default() {
-            self.operator().act("drain ended", &view, nodes::cancel_drain(&view, &node)).await;
+            self.operator().commit("drain ended", &view, nodes::cancel_drain(&view, &node)).await;
         }
     }
 
@@ -109,7 +108,7 @@ impl RunUser {
         Session::of(&self.client, NodeRef { node: "user".into(), incarnation: 0 }, 0)
     }
 
-    /// The same trigger to two dispatchers at once, mostly the same request; again if an answer is lost.
+    /// Submits a run to one dispatcher or to two at once. Sometimes the request conflicts with the trigger's usual one.
     async fn post(&mut self, trigger: &TriggerId) {
         let program = unit_of(self.client.chance.below(UNITS.len()));
         let mut fingerprint = format!("f{}", trigger.as_str());
@@ -119,17 +118,17 @@ impl RunUser {
         let intent =
             || Post { trigger: trigger.clone(), fingerprint: fingerprint.clone(), program: program.clone() };
         let at_once = 1 + self.client.chance.below(2);
-        self.ask(trigger, || Ask::Post(intent()), at_once - 1).await;
+        self.send(trigger, || RunRequest::Post(intent()), at_once - 1).await;
     }
 
-    /// Asks a dispatcher, and `others` more at the same time.
-    async fn ask(&mut self, trigger: &TriggerId, intent: impl Fn() -> Ask, others: usize) {
+    /// Sends a request to one dispatcher, and concurrently to a second one if `others` is not 0.
+    async fn send(&mut self, trigger: &TriggerId, intent: impl Fn() -> RunRequest, others: usize) {
         let Some((one, other)) = self.truth.two_dispatchers(&mut self.client.chance) else { return };
         if others == 0 {
-            self.ask_one(&one, trigger, intent()).await;
+            self.send_to(&one, trigger, intent()).await;
             return;
         }
-        let second = Self {
+        let mut second = Self {
             client: Client {
                 id: self.client.id,
                 kv: self.client.kv.clone(),
@@ -139,34 +138,33 @@ impl RunUser {
             truth: self.truth.clone(),
             pause: self.pause,
         };
-        let mut second = second;
         tokio::join!(
-            Box::pin(self.ask_one(&one, trigger, intent())),
-            Box::pin(second.ask_one(&other, trigger, intent())),
+            Box::pin(self.send_to(&one, trigger, intent())),
+            Box::pin(second.send_to(&other, trigger, intent())),
         );
     }
 
-    /// One request; a dispatcher that dies meanwhile leaves its user without an answer.
-    async fn ask_one(&mut self, door: &DispatcherDoor, trigger: &TriggerId, ask: Ask) {
+    /// Sends and records one request. The outcome is unknown if the dispatcher dies in the meantime.
+    async fn send_to(&mut self, handle: &DispatcherHandle, trigger: &TriggerId, request: RunRequest) {
         let call = self.client.env.clock.called();
-        let input = match &ask {
-            Ask::Post(post) => RunInput::Post { fingerprint: post.fingerprint.clone() },
-            Ask::Get => RunInput::Get,
-            Ask::Delete => RunInput::Delete,
+        let input = match &request {
+            RunRequest::Post(post) => RunInput::Post { fingerprint: post.fingerprint.clone() },
+            RunRequest::Get => RunInput::Get,
+            RunRequest::Delete => RunInput::Delete,
         };
-        let mut lives = door.lives.clone();
+        let mut liveness = handle.liveness.clone();
         let chance = &mut self.client.chance;
-        let answered = async {
-            match &ask {
-                Ask::Post(post) => dispatcher::post(&door.session, chance, post).await,
-                Ask::Get => dispatcher::get(&door.session, trigger).await,
-                Ask::Delete => dispatcher::delete(&door.session, trigger).await,
+        let response = async {
+            match &request {
+                RunRequest::Post(post) => dispatcher::post(&handle.session, chance, post).await,
+                RunRequest::Get => dispatcher::get(&handle.session, trigger).await,
+                RunRequest::Delete => dispatcher::delete(&handle.session, trigger).await,
             }
         };
         let outcome = tokio::select! {
             biased;
-            _ = lives.changed() => RunOutcome::Unknown,
-            outcome = answered => outcome,
+            _ = liveness.changed() => RunOutcome::Unknown,
+            outcome = response => outcome,
         };
         self.client.count(match (&input, &outcome) {
             (RunInput::Post { .. }, RunOutcome::Unknown) => "run POST unanswered",
@@ -192,8 +190,8 @@ impl RunUser {
         }
     }
 
-    /// Does not wait for a node that is away. Only of a job that main() has made: a DELETE of any other may be answered
-    /// then while it runs, which nobody promises not to happen.
+    /// Force-cancels a job whose node is unreachable. Only created jobs qualify: otherwise a DELETE could return 200
+    /// while the process is alive, which a forced cancel permits but the checker would report.
     async fn cancel_waiting(&mut self) {
         let Some((one, _)) = self.truth.two_dispatchers(&mut self.client.chance) else { return };
         let Ok(view) = View::load(&*self.client.kv, Scope::jobs()).await else { return };
@@ -207,7 +205,7 @@ impl RunUser {
 }
 
 fn trigger_of(number: usize) -> TriggerId {
-    format!("t{number}").parse().expect("a good trigger")
+    format!("t{number}").parse().expect("a valid trigger")
 }
 
 /// Creates packages, and removes them.
@@ -252,12 +250,13 @@ fn create(client: &mut Client, truth: &Truth, unit: UnitId) {
     let chance = &mut client.chance;
     let op = format!("{:032x}", chance.bits());
     let targets = [Targets::Live, Targets::Some(2), Targets::Some(1)][chance.below(3)].clone();
-    let known = [ContentKnown::Reserved, ContentKnown::Listed, ContentKnown::Received, ContentKnown::Laid];
+    let known =
+        [ContentKnown::Reserved, ContentKnown::Listed, ContentKnown::Received, ContentKnown::Preinstalled];
     let content_known = known[chance.below(known.len())];
     let content = format!("c{}", chance.below(2));
-    if content_known == ContentKnown::Laid {
+    if content_known == ContentKnown::Preinstalled {
         let unequal = [None, None, Some(Some("digest-other")), Some(None)][chance.below(4)];
-        truth.lay(&unit, &format!("digest-{content}"), unequal);
+        truth.preinstall(&unit, &format!("digest-{content}"), unequal);
     }
     let create = Create {
         unit,
@@ -274,24 +273,24 @@ fn create(client: &mut Client, truth: &Truth, unit: UnitId) {
 }
 
 async fn remove(client: &Client, view: &View, unit: UnitId, forced: bool) {
-    let nobody = NodeRef { node: "user".into(), incarnation: 0 };
-    let session = Session::of(client, nobody, 0);
+    let user = NodeRef { node: "user".into(), incarnation: 0 };
+    let session = Session::of(client, user, 0);
     let intent = Remove { unit, op: None, reason: "removed".into() };
     if forced {
         session
-            .act(
+            .commit(
                 "package removed by force",
                 view,
                 packages::force_remove_as(view, &intent, &records::ownership::Actor::ANONYMOUS),
             )
             .await;
     } else {
-        session.act("package removed", view, packages::remove(view, &intent)).await;
+        session.commit("package removed", view, packages::remove(view, &intent)).await;
     }
 }
 
-/// Looks at packages and disks. Only what did not change between two looks counts: then the records and the disks in
-/// between are of one moment.
+/// Records each package's copies and disks. The disks are read between two reads of the store, and a package counts
+/// only if its records did not change, so the observation is consistent.
 pub async fn inspect(mut client: Client, truth: Truth, pause: Duration) {
     let env = client.env.clone();
     env.until_over(async {
@@ -336,7 +335,7 @@ pub async fn inspect(mut client: Client, truth: Truth, pause: Duration) {
     .await;
 }
 
-/// The rows of a package: node, whether its current boot says PRESENT, revision.
+/// Returns each copy's node, whether the node's current incarnation reports it PRESENT, and its revision.
 fn rows(view: &View, package: &PackageRef) -> Vec<(String, bool, i64)> {
     let prefix = records::keys::below(CopyKey::PREFIX, &package.unit);
     let rows = view.under::<CopyKey>(&prefix).unwrap_or_default();
