@@ -31,4 +31,4 @@ pub use rest::Rest;
 pub use rustix::process::Signal;
 pub use signal::send_signal;
 pub use skip::{Missing, lacks_namespaces, lacks_program, skip};
-pub use wait::{eventually, eventually_async};
+pub use wait::{eventually, eventually_async, eventually_true};

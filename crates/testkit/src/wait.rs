@@ -1,12 +1,11 @@
-//! Waiting on conditions with a bound, never on time alone.
+//! Polls a condition until it holds, with a timeout.
 
-use std::future::Future;
+use std::future::{Future, ready};
 use std::time::{Duration, Instant};
 
-/// Pause between two looks at a condition.
-const LOOK_AGAIN: Duration = Duration::from_millis(20);
+const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
-/// Calls `condition` until it gives a value; panics with `what` and the last complaint after `within`.
+/// Calls `condition` until it returns `Ok`. After `within`, panics with `what` and the last error.
 pub fn eventually<T>(within: Duration, what: &str, mut condition: impl FnMut() -> Result<T, String>) -> T {
     let deadline = Instant::now() + within;
     loop {
@@ -14,7 +13,7 @@ pub fn eventually<T>(within: Duration, what: &str, mut condition: impl FnMut() -
             Ok(value) => return value,
             Err(last) => assert!(Instant::now() < deadline, "{what}: not within {within:?}; last: {last}"),
         }
-        std::thread::sleep(LOOK_AGAIN);
+        std::thread::sleep(POLL_INTERVAL);
     }
 }
 
@@ -29,6 +28,12 @@ where
             Ok(value) => return value,
             Err(last) => assert!(Instant::now() < deadline, "{what}: not within {within:?}; last: {last}"),
         }
-        tokio::time::sleep(LOOK_AGAIN).await;
+        tokio::time::sleep(POLL_INTERVAL).await;
     }
+}
+
+/// Like [`eventually_async`], for a condition that has neither a value nor an error to report.
+pub async fn eventually_true(within: Duration, what: &str, mut condition: impl FnMut() -> bool) {
+    eventually_async(within, what, || ready(if condition() { Ok(()) } else { Err("false".to_owned()) }))
+        .await;
 }

@@ -10,20 +10,16 @@ use jobmaster::guard::spec::{AttemptDir, Isolation};
 use jobmaster::guard::tree::{children, descendants};
 use records::record::{JobState, RestartStrategy};
 use rustix::process::{Pid, Signal, getpid, kill_process};
-use tokio::time::{Instant, sleep};
+use testkit::eventually_async;
 
 use crate::common::{BOUND, Cluster, deploy, spec};
 
 async fn pid_in(file: &Path) -> Pid {
-    let give_up = Instant::now() + BOUND;
-    loop {
+    eventually_async(BOUND, "the program writes its child's pid", || async {
         let text = std::fs::read_to_string(file).unwrap_or_default();
-        if let Some(pid) = text.trim().parse().ok().and_then(Pid::from_raw) {
-            return pid;
-        }
-        assert!(Instant::now() < give_up, "the program starts nothing");
-        sleep(std::time::Duration::from_millis(10)).await;
-    }
+        text.trim().parse().ok().and_then(Pid::from_raw).ok_or(text)
+    })
+    .await
 }
 
 /// Does not outlive its test.

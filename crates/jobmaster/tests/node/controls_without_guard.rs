@@ -114,11 +114,7 @@ fn pids() -> impl Iterator<Item = Pid> {
 }
 
 fn until(what: &str, mut condition: impl FnMut() -> bool) {
-    let give_up = Instant::now() + BOUND;
-    while !condition() {
-        assert!(Instant::now() < give_up, "waited {BOUND:?} for {what}");
-        std::thread::sleep(Duration::from_millis(5));
-    }
+    testkit::eventually(BOUND, what, || if condition() { Ok(()) } else { Err("not yet".to_owned()) });
 }
 
 /// The process that was started as the guard of an attempt.

@@ -18,7 +18,6 @@ use crate::common::{BOUND, Cluster, TestNode, deploy, spec, until_guard_is_gone}
 
 /// The shortest lease that fits its renewals.
 const LEASE: Duration = Duration::from_millis(1500);
-const LOOK: Duration = Duration::from_millis(5);
 
 fn options(cluster: &Cluster, name: &str, slots: u32) -> NodeOptions {
     let mut options = NodeOptions { slots, lease: LEASE, ..cluster.options(name) };
@@ -70,11 +69,7 @@ impl Scene {
 
     /// Until nothing of what is kept runs any more.
     async fn until_over_here(&self) {
-        let give_up = Instant::now() + BOUND;
-        while self.lives(&self.keep) {
-            assert!(Instant::now() < give_up, "it lives on");
-            tokio::time::sleep(LOOK).await;
-        }
+        testkit::eventually_true(BOUND, "the kept job is killed", || !self.lives(&self.keep)).await;
     }
 
     fn guard(&self, job: &JobId) -> i32 {

@@ -5,7 +5,7 @@ use std::path::{Path, PathBuf};
 use icp_store::Digest;
 use icp_store::peer;
 use serde_json::{Value, json};
-use tokio::time::{Instant, sleep};
+use testkit::eventually_async;
 
 use crate::common::{BOUND, Cluster, TestNode, deploy, unit};
 
@@ -31,11 +31,10 @@ fn leave_blob(node: &TestNode, bytes: &[u8]) -> PathBuf {
 }
 
 async fn until_gone(paths: &[&Path]) {
-    let give_up = Instant::now() + BOUND;
-    while let Some(left) = paths.iter().find(|path| path.exists()) {
-        assert!(Instant::now() < give_up, "{} is still there", left.display());
-        sleep(std::time::Duration::from_millis(20)).await;
-    }
+    eventually_async(BOUND, "the leftovers are deleted", || async {
+        paths.iter().find(|path| path.exists()).map_or(Ok(()), |left| Err(left.display().to_string()))
+    })
+    .await;
 }
 
 async fn counted(node: &TestNode) -> Value {
@@ -75,11 +74,12 @@ async fn what_no_operation_needs_goes_without_a_restart() {
     cluster.remove(&going.unit, false).await;
     cluster.until_absent(&going.unit).await;
     until_gone(&[&staged, &trashed, &orphan]).await;
-    let give_up = Instant::now() + BOUND;
-    while counted(&a).await != json!({ "blobs-collected": 1, "operations-cleared": 2 }) {
-        assert!(Instant::now() < give_up, "{}", counted(&a).await);
-        sleep(std::time::Duration::from_millis(20)).await;
-    }
+    eventually_async(BOUND, "the collection is counted", || async {
+        let counts = counted(&a).await;
+        let expected = json!({ "blobs-collected": 1, "operations-cleared": 2 });
+        if counts == expected { Ok(()) } else { Err(counts.to_string()) }
+    })
+    .await;
     assert!(known.exists() && strange.exists() && note.exists());
     assert!(a.has(&kept.unit, "app.jar") && blob_path(&a, b"not read").exists());
     let upload = a.work_dir.join("icp-store/staging").join(slow_op);

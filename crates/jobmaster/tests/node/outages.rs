@@ -6,14 +6,10 @@ use std::time::Duration;
 
 use jobmaster::guard::spec::AttemptDir;
 use records::record::JobState;
-use testkit::eventually_async;
+use testkit::eventually_true;
 
 use crate::common::flaky::FlakyKv;
 use crate::common::{BOUND, Cluster, deploy, spec};
-
-async fn until(what: &str, is_so: impl Fn() -> bool) {
-    eventually_async(BOUND, what, || async { if is_so() { Ok(()) } else { Err(String::new()) } }).await;
-}
 
 /// ray#65025, ray#65608: main() ends with 0 while every call to the store fails. That is told once it is back, within
 /// the lease, under the same attempt; no call that fails makes a job FAILED, or starts it again.
@@ -36,10 +32,10 @@ async fn a_main_that_ends_well_while_the_store_is_away_has_finished() {
     kv.down.store(true, Ordering::SeqCst);
     std::fs::write(&go, "").unwrap();
     let dir = AttemptDir::at(a.work_dir.join("jobs").join(job.as_str()).join("1"));
-    until("no exit status", || dir.path().join("exit.json").exists()).await;
+    eventually_true(BOUND, "no exit status", || dir.path().join("exit.json").exists()).await;
     // Several calls fail after it: nobody has heard of its end yet.
     let before = kv.cut_off.load(Ordering::SeqCst);
-    until("no further call", || kv.cut_off.load(Ordering::SeqCst) >= before + 3).await;
+    eventually_true(BOUND, "no further call", || kv.cut_off.load(Ordering::SeqCst) >= before + 3).await;
     assert_eq!(cluster.job(&job).await.state, JobState::Running);
     kv.blind.store(false, Ordering::SeqCst);
     kv.down.store(false, Ordering::SeqCst);

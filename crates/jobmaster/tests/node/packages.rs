@@ -201,11 +201,10 @@ async fn files_that_the_cluster_forgot_go_and_strangers_stay() {
     assert!(a.has(&program.unit, "app.jar"));
 
     let again = cluster.node("a").await;
-    let give_up = tokio::time::Instant::now() + common::BOUND;
-    while again.has(&program.unit, "app.jar") {
-        assert!(tokio::time::Instant::now() < give_up, "the forgotten package is still there");
-        tokio::time::sleep(std::time::Duration::from_millis(10)).await;
-    }
+    testkit::eventually_true(BOUND, "the forgotten package is deleted", || {
+        !again.has(&program.unit, "app.jar")
+    })
+    .await;
     let (_, listed) = again.get("/packages").await;
     assert!(listed.contains("by-hand") && listed.contains("UNREGISTERED"), "{listed}");
     assert!(std::fs::metadata(stranger.join("x.jar")).unwrap().size() == 1);

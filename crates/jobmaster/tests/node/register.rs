@@ -13,6 +13,7 @@ use records::packages::{coordinator_lost, dead_copy, ready, take_over};
 use records::record::{CopyState, JobState, NodeRef, PackageRef, UnitState};
 use records::{Scope, View, carry_out};
 use serde_json::Value;
+use testkit::eventually_true;
 
 use crate::common::flaky::{Fate, FlakyKv};
 use crate::common::{BOUND, Cluster, Picture, TestNode, picture, spec, unit};
@@ -82,14 +83,6 @@ async fn assert_untouched(cluster: &Cluster, nodes: &[(&TestNode, &Picture)]) {
     }
 }
 
-async fn until(what: &str, mut is: impl FnMut() -> bool) {
-    let give_up = tokio::time::Instant::now() + BOUND;
-    while !is() {
-        assert!(tokio::time::Instant::now() < give_up, "waited {BOUND:?} for {what}");
-        tokio::time::sleep(std::time::Duration::from_millis(10)).await;
-    }
-}
-
 #[tokio::test(flavor = "multi_thread", worker_threads = 2)]
 async fn what_is_equal_on_three_nodes_is_ready_runs_and_is_removed_like_any_package() {
     let cluster = Cluster::new().await;
@@ -127,7 +120,7 @@ async fn what_is_equal_on_three_nodes_is_ready_runs_and_is_removed_like_any_pack
     cluster.until_absent(&unit("app")).await;
     for node in nodes.iter().chain([&late]) {
         assert!(!root(node).exists(), "{}", node.name);
-        until("an empty trash", || {
+        eventually_true(BOUND, "an empty trash", || {
             fs::read_dir(node.work_dir.join("icp-store/trash")).unwrap().next().is_none()
         })
         .await;
@@ -294,7 +287,7 @@ async fn a_coordinator_lost_after_the_files_were_taken_over_is_undone_and_every_
     assert!(is_read_only(&root(&a)));
     *store.fate.lock() = Fate::Fine;
     store.down.store(false, Ordering::SeqCst);
-    until("the files of a", || descriptors(&a).is_empty()).await;
+    eventually_true(BOUND, "the files of a", || descriptors(&a).is_empty()).await;
     assert_untouched(&cluster, &[(&a, &before[0]), (&b, &before[1])]).await;
 }
 
@@ -316,7 +309,7 @@ async fn a_coordinator_lost_after_the_files_were_taken_over_can_be_followed_by_a
     store.down.store(false, Ordering::SeqCst);
     // Both know that it was READY: the files are the package's now.
     for node in [&a, &b] {
-        until("the confirmation", || {
+        eventually_true(BOUND, "the confirmation", || {
             descriptors(node).iter().all(|text| text.contains("\"tentative\":false"))
         })
         .await;
@@ -408,7 +401,10 @@ async fn a_damaged_copy_that_was_not_confirmed_yet_is_replaced() {
     let (status, body) = register(&a, "nodes=a,b").await;
     assert_eq!(status, 200, "{body}");
     let (app, scope) = (unit("app"), Scope::package(&unit("app")));
-    until("b's descriptor confirmed", || descriptors(&b).iter().all(|text| !text.contains(":true"))).await;
+    eventually_true(BOUND, "b's descriptor confirmed", || {
+        descriptors(&b).iter().all(|text| !text.contains(":true"))
+    })
+    .await;
     b.stop().await;
     let descriptor = fs::read_dir(b.work_dir.join("icp-store/descriptors")).unwrap().next().unwrap().unwrap();
     let mut there: Value = serde_json::from_slice(&fs::read(descriptor.path()).unwrap()).unwrap();

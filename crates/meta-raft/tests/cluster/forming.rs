@@ -35,15 +35,11 @@ async fn three_form_one_cluster_and_each_takes_writes() {
         (info.cluster_id, &info.name[..], info.feature_level),
         (status.cluster_id, &b"test"[..], FEATURE_LEVEL)
     );
-    let marked = async {
-        for node in &cluster.nodes {
-            // The version of the file, behind a byte that is always the same.
-            while u32::from(std::fs::read(node.path("identity")).unwrap()[1]) != FEATURE_LEVEL {
-                tokio::time::sleep(Duration::from_millis(10)).await;
-            }
-        }
-    };
-    tokio::time::timeout(SOON, marked).await.expect("each directory tells the feature level");
+    for node in &cluster.nodes {
+        // The file's version follows a constant first byte.
+        let is_marked = || u32::from(std::fs::read(node.path("identity")).unwrap()[1]) == FEATURE_LEVEL;
+        testkit::eventually_true(SOON, "the directory records the feature level", is_marked).await;
+    }
     cluster.stop().await;
 }
 

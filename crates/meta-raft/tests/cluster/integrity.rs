@@ -64,13 +64,8 @@ async fn without_a_majority_everything_stops() {
     // Each of the two misses another entry.
     lose_an_entry(&cluster, 1).await;
     lose_an_entry(&cluster, 2).await;
-    let alarmed = async {
-        let corrupt = |i| cluster.at(i).core().read().alarms().iter().any(|it| it.kind == AlarmKind::Corrupt);
-        while !(0..3).all(corrupt) {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    tokio::time::timeout(SOON, alarmed).await.expect("an alarm");
+    let corrupt = |i| cluster.at(i).core().read().alarms().iter().any(|it| it.kind == AlarmKind::Corrupt);
+    testkit::eventually_true(SOON, "an alarm", || (0..3).all(corrupt)).await;
     cluster.stop().await;
 }
 

@@ -214,12 +214,8 @@ async fn round_trips_are_measured_while_a_large_entry_is_in_transit() {
         reports.map(|peers| peers.iter().find(|peer| peer.id == id).unwrap().round_trips.count)
     };
     let before = probes();
-    let measured = async {
-        while probes().iter().zip(&before).any(|(now, before)| now == before) {
-            tokio::time::sleep(Duration::from_millis(50)).await;
-        }
-    };
-    tokio::time::timeout(SOON, measured).await.expect("both other members complete a probe");
+    let measured = || probes().iter().zip(&before).all(|(now, before)| now != before);
+    testkit::eventually_true(SOON, "both other members complete a probe", measured).await;
     assert!(!receiver.borrow().serving, "the entry is still in transit");
     cluster.stop().await;
 }

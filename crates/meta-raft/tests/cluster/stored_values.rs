@@ -1,7 +1,6 @@
 //! Values on disk: what checkpoints write and free, and what a transfer sends.
 
 use std::path::PathBuf;
-use std::time::Duration;
 
 use meta_raft::{CheckpointKind, RaftHandle, RaftOptions};
 use meta_types::{Command, DeleteRangeRequest, KeyRange, PutRequest, RangeRequest};
@@ -26,12 +25,7 @@ pub fn value(key: usize) -> String {
 }
 
 pub async fn until(what: &str, holds: impl Fn() -> bool) {
-    let polled = async {
-        while !holds() {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    tokio::time::timeout(SOON * 2, polled).await.expect(what);
+    testkit::eventually_true(SOON * 2, what, holds).await;
 }
 
 /// Starts a cluster whose replicas all have [`KEYS`] values on disk, and no log of them.

@@ -1,7 +1,5 @@
 //! Tests what clients and operators see of a value that has no intact copy.
 
-use std::time::Duration;
-
 use meta_api::pb::etcdserverpb as pb;
 use meta_api::pb::etcdserverpb::maintenance_client::MaintenanceClient;
 use meta_api::status::{member_damage, member_problem};
@@ -9,13 +7,12 @@ use meta_replica::Replica;
 use tonic::Code;
 
 use crate::disk::gauge;
-use crate::rig::{Lone, get, range, within};
+use crate::rig::{Lone, PATIENCE, get, range};
 
 async fn until_unrepaired(replica: &Replica, records: u64) {
-    within("the number of unrepaired records", async {
-        while gauge(replica, "metastore_unrepaired_records").await != records {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
+    testkit::eventually_async(PATIENCE, "the number of unrepaired records", || async {
+        let unrepaired = gauge(replica, "metastore_unrepaired_records").await;
+        if unrepaired == records { Ok(()) } else { Err(unrepaired.to_string()) }
     })
     .await;
 }

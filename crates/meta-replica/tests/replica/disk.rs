@@ -20,7 +20,7 @@ use tonic::Code;
 use tonic::transport::Channel;
 
 use crate::http::http;
-use crate::rig::{channel, get, options, put, range, within};
+use crate::rig::{PATIENCE, channel, get, options, put, range, within};
 
 const SEGMENT: u64 = 128 << 10;
 /// Holds five log segments, as a disk of 330 MiB does with the default segment size.
@@ -126,12 +126,8 @@ pub async fn gauge(replica: &Replica, series: &str) -> u64 {
 }
 
 async fn until_set(replica: &Replica, series: &'static str) {
-    within(series, async {
-        while gauge(replica, series).await == 0 {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    })
-    .await;
+    let is_set = || async { if gauge(replica, series).await > 0 { Ok(()) } else { Err("0".to_owned()) } };
+    testkit::eventually_async(PATIENCE, series, is_set).await;
 }
 
 fn limit(disk: &MemDisk, bytes: u64) {

@@ -12,7 +12,7 @@ use tokio::net::{TcpSocket, TcpStream};
 use tonic::transport::Channel;
 use tonic::{Code, Request};
 
-use crate::rig::{Lone, get, range, within};
+use crate::rig::{Lone, PATIENCE, get, range, within};
 
 /// A replica with `count` values of 1 MiB under `v/`. Each large response takes its whole budget.
 async fn filled(count: usize) -> (Lone, KvClient<Channel>) {
@@ -101,12 +101,8 @@ async fn an_unread_http_page_or_delete_response_holds_the_budget() {
     let mut narrow = narrow.max_decoding_message_size(64 << 20);
     let unread = tokio::spawn(async move { narrow.delete_range(delete("v/", "v0")).await.map(drop) });
     let handled = "metastore_rpc_seconds_count{method=\"DeleteRange\"} 1";
-    within("the delete", async {
-        while !lone.replica.metrics().text().contains(handled) {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    })
-    .await;
+    testkit::eventually_true(PATIENCE, "the delete", || lone.replica.metrics().text().contains(handled))
+        .await;
     assert_budget_is_held(&mut kv).await;
     unread.abort();
     assert_eq!(get(&mut kv, "held").await.count, 1);

@@ -1,7 +1,5 @@
 //! Tests that every call returns values that are on disk, and that a read which hangs delays no other request.
 
-use std::time::Duration;
-
 use bytes::Bytes;
 use futures_util::TryStreamExt as _;
 use meta_api::convert::txn_to_wire;
@@ -16,7 +14,7 @@ use process_kit::ByteSize;
 use tonic::Code;
 
 use crate::http::http;
-use crate::rig::{Lone, Watching, get, on, options, put, range, within};
+use crate::rig::{Lone, PATIENCE, Watching, get, on, options, put, range};
 
 const KEYS: usize = 20;
 /// Together the values make a large response, which is read in parts.
@@ -38,12 +36,7 @@ async fn with_values_on_disk() -> Lone {
     }
     let core = lone.replica.raft().core();
     let stored = || core.read().lookup(&RangeRequest::prefix("k")).unwrap().stored_bytes() as usize;
-    within("a checkpoint", async {
-        while stored() < KEYS * VALUE_BYTES {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    })
-    .await;
+    testkit::eventually_true(PATIENCE, "a checkpoint", || stored() >= KEYS * VALUE_BYTES).await;
     lone
 }
 

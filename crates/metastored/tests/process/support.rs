@@ -11,7 +11,7 @@ use std::{
 };
 
 use tempfile::TempDir;
-use testkit::{OwnFaults, Signal, own_faults::logs_in, send_signal};
+use testkit::{OwnFaults, Signal, eventually, own_faults::logs_in, send_signal};
 
 /// How long anything may take.
 pub const PATIENCE: Duration = Duration::from_secs(60);
@@ -93,14 +93,7 @@ impl Standalone {
 /// SIGTERM, and how the process ended.
 pub fn terminate(child: &mut Child) -> ExitStatus {
     send_signal(child.id(), Signal::TERM);
-    let start = Instant::now();
-    loop {
-        if let Some(status) = child.try_wait().unwrap() {
-            return status;
-        }
-        assert!(start.elapsed() < PATIENCE, "it ignores SIGTERM");
-        std::thread::sleep(Duration::from_millis(20));
-    }
+    eventually(PATIENCE, "the exit after SIGTERM", || child.try_wait().unwrap().ok_or("it runs".to_owned()))
 }
 
 impl Drop for Standalone {
@@ -130,15 +123,10 @@ pub fn ask(address: &str, method: &str, path: &str, accept: &str) -> (String, St
 
 /// Asks until the answer is 200, bounded.
 pub fn wait_until_ok(address: &str, path: &str) -> String {
-    let start = Instant::now();
-    loop {
-        let (status, body) = get(address, path);
-        if status == 200 {
-            return body;
-        }
-        assert!(start.elapsed() < PATIENCE, "{path}: {status} {body}");
-        std::thread::sleep(Duration::from_millis(50));
-    }
+    eventually(PATIENCE, path, || match get(address, path) {
+        (200, body) => Ok(body),
+        (status, body) => Err(format!("{status} {body}")),
+    })
 }
 
 /// Runs the named test again in its own mount and network namespaces. True in that process, which runs the body of the

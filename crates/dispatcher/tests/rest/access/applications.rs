@@ -107,20 +107,11 @@ async fn with_hostile_job_manager() -> Secured {
     site.kv.put(PutRequest { key, value, ..PutRequest::default() }).await.unwrap();
     // Without its credentials, the dispatcher does not use TLS.
     let range = KeyRange::prefix("/run-secret/");
-    let deleted = async {
-        while site
-            .kv
-            .delete_range(DeleteRangeRequest { range: range.clone(), prev_kv: false })
-            .await
-            .unwrap()
-            .value
-            .deleted
-            == 0
-        {
-            tokio::time::sleep(Duration::from_millis(20)).await;
-        }
-    };
-    tokio::time::timeout(crate::support::PATIENCE, deleted).await.unwrap();
+    testkit::eventually_async(crate::support::PATIENCE, "a secret is deleted", || async {
+        let reply = site.kv.delete_range(DeleteRangeRequest { range: range.clone(), prev_kv: false }).await;
+        if reply.unwrap().value.deleted > 0 { Ok(()) } else { Err("no secret exists".to_owned()) }
+    })
+    .await;
     site
 }
 

@@ -16,12 +16,11 @@ use crate::support::{Answer, PATIENCE, hello_jar, multipart};
 const SCHEDULE: &str = "/run-schedule/s";
 
 async fn until(site: &Secured, key: &str, field: &str, expected: Value) {
-    let found = async {
-        while record(site, key).await[field] != expected {
-            tokio::time::sleep(Duration::from_millis(10)).await;
-        }
-    };
-    assert!(tokio::time::timeout(PATIENCE, found).await.is_ok(), "{}", record(site, key).await);
+    testkit::eventually_async(PATIENCE, &format!("{field} of {key} is {expected}"), || async {
+        let found = record(site, key).await;
+        if found[field] == expected { Ok(()) } else { Err(found.to_string()) }
+    })
+    .await;
 }
 
 fn schedule(mut run: Value) -> Value {

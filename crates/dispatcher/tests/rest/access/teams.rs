@@ -58,15 +58,12 @@ pub(super) async fn make_adoptable(site: &Secured, job: &str) {
 
 /// Waits until the deployment `d` has another job than `before`.
 async fn next_job(site: &Secured, before: &str) -> String {
-    let found = async {
-        loop {
-            match site.call("admin", "GET /deployments/d").await.json["job"].as_str() {
-                Some(job) if job != before => return job.to_owned(),
-                _ => tokio::time::sleep(std::time::Duration::from_millis(20)).await,
-            }
-        }
-    };
-    tokio::time::timeout(PATIENCE, found).await.unwrap()
+    testkit::eventually_async(PATIENCE, "the deployment has a new job", || async {
+        let response = site.call("admin", "GET /deployments/d").await;
+        let job = response.json["job"].as_str().filter(|job| *job != before).map(str::to_owned);
+        job.ok_or(response.text)
+    })
+    .await
 }
 
 #[tokio::test]

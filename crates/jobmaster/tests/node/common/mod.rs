@@ -276,11 +276,7 @@ pub fn picture(at: &Path) -> Picture {
 
 /// Returns when the guard of a started attempt is gone: it holds the lock as long as it lives.
 pub async fn until_guard_is_gone(dir: &AttemptDir) {
-    let give_up = Instant::now() + BOUND;
-    while dir.lock().is_err() {
-        assert!(Instant::now() < give_up, "the guard does not end");
-        sleep(LOOK).await;
-    }
+    testkit::eventually_true(BOUND, "the guard exits", || dir.lock().is_ok()).await;
 }
 
 pub fn unit(name: &str) -> UnitId {
