@@ -1,4 +1,7 @@
-//! Sizes long test campaigns: small in plain `cargo test`, full in CI and `cargo xtask check`.
+//! Sizes long test campaigns: small in plain `cargo test`, full in CI and `cargo xtask check`. `ROUNDS` and `SEED` override
+//! a campaign's length and seed.
+
+use std::str::FromStr;
 
 /// Set to `full` to run campaigns at their full size.
 const SIZE: &str = "METASTORE_CAMPAIGNS";
@@ -18,4 +21,19 @@ pub fn campaign_size<T>(quick: T, full: T) -> T {
         "full" => full,
         other => panic!("{SIZE} is {other:?}: set it to full, or unset it"),
     }
+}
+
+/// Returns the number of rounds, seeds or faults that a test should run: `ROUNDS` if it is set, and otherwise `default`.
+pub fn rounds<T: FromStr>(default: T) -> T {
+    number("ROUNDS").unwrap_or(default)
+}
+
+/// Returns the seed to repeat, if `SEED` is set.
+pub fn seed() -> Option<u64> {
+    number("SEED")
+}
+
+fn number<T: FromStr>(name: &str) -> Option<T> {
+    let text = std::env::var(name).ok()?;
+    Some(text.parse().unwrap_or_else(|_| panic!("{name} is {text:?}: set it to a number, or unset it")))
 }

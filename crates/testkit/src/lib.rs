@@ -19,7 +19,7 @@ mod signal;
 mod skip;
 pub mod wait;
 
-pub use campaign::campaign_size;
+pub use campaign::{campaign_size, rounds, seed};
 pub use cleanup::Cleanup;
 pub use clock::pace_clock;
 pub use cluster::{Cluster, ClusterOptions};

@@ -112,9 +112,8 @@ fn assert_no_violations(seed: u64, seen: &Seen) {
 #[test]
 fn campaign_histories_are_accepted_and_every_kind_of_operation_occurs() {
     let mut counts: BTreeMap<&str, u64> = BTreeMap::new();
-    // `WORKLOAD_SEED=N` runs only that seed. The quick campaign runs only seed 1.
-    let only_seed = std::env::var("WORKLOAD_SEED").ok().and_then(|seed| seed.parse().ok());
-    let only_seed = only_seed.or(testkit::campaign_size(Some(1), None));
+    // `SEED=N` runs only that seed. The quick campaign runs only seed 1.
+    let only_seed = testkit::seed().or(testkit::campaign_size(Some(1), None));
     let mut missing: Vec<_> = EXPECTED.to_vec();
     for seed in only_seed.map_or(1..MAX_SEEDS + 1, |seed| seed..seed + 1) {
         if seed > MIN_SEEDS && missing.is_empty() {

@@ -1,6 +1,6 @@
 //! Tests fencing (P5) while nodes and job guards are paused, killed or cut off. The first attempt must be dead before the
 //! second starts, and a former owner's writes must be rejected.
-//! For more rounds, run `FROZEN_ROUNDS=20 cargo test --test system frozen:: -- --nocapture`.
+//! For more rounds, run `ROUNDS=20 cargo test --test system frozen:: -- --nocapture`.
 
 use meta_client::{Commit, EtcdKv, EtcdOptions, commit};
 use meta_types::Revision;
@@ -79,8 +79,7 @@ impl Scenario {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn campaign_a_job_moves_when_its_node_is_paused_beyond_its_lease() {
-    let rounds = std::env::var("FROZEN_ROUNDS")
-        .map_or(testkit::campaign_size(1, 3), |text| text.parse().expect("a number"));
+    let rounds = testkit::rounds(testkit::campaign_size(1, 3));
     let mut scenario = Scenario::start("Locked").await;
     let jar = scenario.world.upload().await;
     for round in 0..rounds {

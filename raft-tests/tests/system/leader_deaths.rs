@@ -1,6 +1,6 @@
 //! Kills and stops leaders while 64 clients write. Writes to surviving replicas must succeed, no write may be applied
 //! twice, no acknowledged write may be lost, and renewed leases must not expire.
-//! `LEADER_DEATHS=30 cargo test --test system leader_deaths:: -- --nocapture` prints the counts.
+//! `ROUNDS=30 cargo test --test system leader_deaths:: -- --nocapture` prints the counts.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -156,16 +156,11 @@ async fn versions(kv: &EtcdKv) -> BTreeMap<String, i64> {
     }
 }
 
-/// How often the leader is restarted, unless `LEADER_DEATHS` says otherwise.
-fn deaths(default: usize) -> usize {
-    std::env::var("LEADER_DEATHS").map_or(default, |text| text.parse().expect("a number"))
-}
-
 async fn write_during_leader_restarts(signal: Signal) -> (usize, usize) {
     let mut cluster = Cluster::start(&ClusterOptions::new(3, 0, 0));
     let writers = Writers::start(&cluster);
     let mut downtimes = Vec::new();
-    for _ in 0..deaths(testkit::campaign_size(1, 3)) {
+    for _ in 0..testkit::rounds(testkit::campaign_size(1, 3)) {
         writers.until_progress().await;
         downtimes.push(tokio::task::block_in_place(|| restart_leader(&mut cluster, signal)));
     }
@@ -214,7 +209,7 @@ async fn leases_that_are_renewed_outlive_every_leader() {
             (id, last)
         });
     }
-    for number in 0..deaths(3) {
+    for number in 0..testkit::rounds(3) {
         let signal = if number % 2 == 0 { Signal::KILL } else { Signal::TERM };
         tokio::task::block_in_place(|| restart_leader(&mut cluster, signal));
     }

@@ -1,24 +1,15 @@
 //! Submits runs while random processes are killed and paused. For a longer campaign, run
-//! `ROUNDS=200 cargo test --test system rounds:: -- --nocapture`. `ROUNDS_SEED=N` repeats one.
+//! `ROUNDS=200 cargo test --test system rounds:: -- --nocapture`. `SEED=N` repeats one.
 
 use raft_tests::rounds::{Counts, Rounds};
 use raft_tests::strike::Victim;
 
-fn number<T: std::str::FromStr>(name: &str) -> Option<T> {
-    let text = std::env::var(name).ok()?;
-    Some(text.parse().unwrap_or_else(|_| panic!("{name}={text} is no number")))
-}
-
-fn seed() -> u64 {
-    let seed = number("ROUNDS_SEED").unwrap_or_else(rand::random);
-    println!("ROUNDS_SEED={seed}");
-    seed
-}
-
 #[tokio::test(flavor = "multi_thread")]
 async fn campaign_every_run_has_one_job_that_ends_whatever_dies() {
-    let rounds = number("ROUNDS").unwrap_or(testkit::campaign_size(2, 20));
-    check(&Rounds::start(seed()).await.run(rounds).await);
+    let rounds = testkit::rounds(testkit::campaign_size(2, 20));
+    let seed = testkit::seed().unwrap_or_else(rand::random);
+    println!("SEED={seed}");
+    check(&Rounds::start(seed).await.run(rounds).await);
 }
 
 fn check(counts: &Counts) {

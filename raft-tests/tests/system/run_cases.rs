@@ -210,11 +210,10 @@ async fn a_refused_duplicate_leaves_the_running_job_recoverable() {
 }
 
 /// An acknowledged run is durable. The leader is killed right after each response, and the other dispatcher must still
-/// find the run. `LEADER_ROUNDS` sets the number of kills.
+/// find the run. `ROUNDS` sets the number of kills.
 #[tokio::test(flavor = "multi_thread")]
 async fn campaign_a_leader_killed_right_after_each_answer_has_lost_none() {
-    let rounds = std::env::var("LEADER_ROUNDS")
-        .map_or(testkit::campaign_size(1, 5), |text| text.parse().expect("a number"));
+    let rounds = testkit::rounds(testkit::campaign_size(1, 5));
     let mut world = JobCluster::start(3, 2, 2, |o| o);
     let jar = world.upload().await;
     for round in 0..rounds {

@@ -1,5 +1,5 @@
 //! Tests that acknowledged writes survive the kill of all replicas, also during a checkpoint (P1), and that a paused
-//! leader serves no stale read (P2). `KILLS=60 STOPS=50` injects more faults.
+//! leader serves no stale read (P2). `ROUNDS=60` sets the number of kills and pauses.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
@@ -12,11 +12,6 @@ use raft_tests::strike::{Stopped, leader};
 use raft_tests::{RECOVERY, store_client};
 use testkit::{Cluster, ClusterOptions, eventually, eventually_async};
 use tokio::task::{JoinSet, block_in_place};
-
-/// A number from the environment.
-fn times(name: &str, default: u32) -> u32 {
-    std::env::var(name).map_or(default, |text| text.parse().expect("a number"))
-}
 
 fn client(cluster: &Cluster, endpoint: &str) -> EtcdKv {
     store_client(cluster, &[endpoint.to_owned()], EtcdOptions::default())
@@ -69,7 +64,7 @@ async fn campaign_a_replica_that_is_killed_again_and_again_opens_every_time() {
     let options = ClusterOptions::new(1, 0, 0).set("checkpoint.min-log-bytes", "64KiB");
     let mut cluster = Cluster::start(&options);
     let acknowledged: Arc<Mutex<Vec<String>>> = Arc::default();
-    for kill in 0..times("KILLS", testkit::campaign_size(2, 6)) {
+    for kill in 0..testkit::rounds(testkit::campaign_size(2, 6)) {
         let mut writing = JoinSet::new();
         for writer in 0..8 {
             let (kv, acknowledged) = (client(&cluster, &cluster.endpoints[0]), acknowledged.clone());
@@ -130,7 +125,7 @@ async fn nothing_old_is_read_though_the_leader_stands_still() {
             });
         }
     }
-    for stop in 0..times("STOPS", 2) {
+    for stop in 0..testkit::rounds(2) {
         let find_leader = || leader(&cluster).ok_or_else(|| "no leader".to_owned());
         let name = block_in_place(|| eventually(RECOVERY, "a leader", find_leader));
         let before = acknowledged.load(Ordering::SeqCst);

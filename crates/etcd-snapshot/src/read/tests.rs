@@ -172,12 +172,12 @@ fn unknown_formats_and_gaps_in_the_history_are_rejected() {
     assert_rejected(&changed(b"CompactRev\0\0\0\0\0\0\0\x07", b"CompactRev\0\0\0\0\0\0\0\x05"), "has a gap");
 }
 
-/// Mutates the used parts of databases and of a WAL. `FUZZ_ROUNDS` and `FUZZ_SEED` select a longer or another run.
+/// Mutates the used parts of databases and of a WAL. `ROUNDS` and `SEED` select a longer or another run.
 #[test]
 fn fuzzed_files_cause_no_panic_and_yield_no_more_than_they_hold() {
     let setting =
         |name: &str, default: u64| std::env::var(name).map_or(default, |text| text.parse().unwrap());
-    let seed = setting("FUZZ_SEED", 1);
+    let seed = setting("SEED", 1);
     let mut state = seed.wrapping_mul(0x9e37_79b9_7f4a_7c15) | 1;
     let mut below = |bound: usize| {
         state ^= state << 13;
@@ -191,7 +191,7 @@ fn fuzzed_files_cause_no_panic_and_yield_no_more_than_they_hold() {
     let targets =
         inputs.each_ref().map(|it| (0..it.len()).filter(|at| is_structure(it, *at)).collect::<Vec<_>>());
     let wal = tempfile::tempdir().unwrap();
-    let (rounds, mut rejected) = (setting("FUZZ_ROUNDS", 1_000), 0);
+    let (rounds, mut rejected) = (setting("ROUNDS", 1_000), 0);
     for round in 0..rounds {
         let input = below(inputs.len());
         let mut bytes = inputs[input].clone();

@@ -71,9 +71,7 @@ fn follow(dir: &Path, all: &[u8], at: usize, limit: usize) -> (usize, usize) {
 
 #[test]
 fn campaign_output_is_bounded_recent_and_cut_between_lines() {
-    let seeds = std::env::var("SEED").map_or(0..testkit::campaign_size(150, 600), |seed| {
-        seed.parse().map(|seed: u64| seed..seed + 1).unwrap()
-    });
+    let seeds = testkit::seed().map_or(0..testkit::campaign_size(150, 600), |seed| seed..seed + 1);
     for seed in seeds {
         println!("repeat with SEED={seed}");
         let (dir, mut rng) = (tempfile::tempdir().unwrap(), StdRng::seed_from_u64(seed));

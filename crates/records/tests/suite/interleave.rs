@@ -1,4 +1,4 @@
-//! Random interleavings. A failing seed is printed; `SIM_SEED=N` runs that one alone, `SIM_SEEDS=N` so many.
+//! Random interleavings. A failing seed is printed; `SEED=N` runs that one alone, and `ROUNDS=N` runs N seeds.
 
 use std::collections::BTreeMap;
 
@@ -8,15 +8,11 @@ const STEPS: usize = 150;
 /// From so many seeds on each planner must have been reached: even the rarest several times on the average.
 const MANY: usize = 40;
 
-pub fn number(name: &str) -> Option<u64> {
-    std::env::var(name).ok().and_then(|text| text.parse().ok())
-}
-
 #[test]
 fn campaign_random_interleavings_keep_every_invariant_and_come_to_an_end() {
-    let seeds = match number("SIM_SEED") {
+    let seeds = match testkit::seed() {
         Some(seed) => seed..seed + 1,
-        None => 0..number("SIM_SEEDS").unwrap_or(testkit::campaign_size(1, 4)),
+        None => 0..testkit::rounds(testkit::campaign_size(1, 4)),
     };
     let many = seeds.clone().count() >= MANY;
     let mut carried: BTreeMap<&'static str, u32> = BTreeMap::new();
@@ -29,7 +25,7 @@ fn campaign_random_interleavings_keep_every_invariant_and_come_to_an_end() {
             sim.calm_down();
         });
         if let Err(panic) = std::panic::catch_unwind(run) {
-            eprintln!("repeat with: SIM_SEED={seed} cargo test -p records --test suite interleav");
+            eprintln!("repeat with: SEED={seed} cargo test -p records --test suite interleav");
             std::panic::resume_unwind(panic);
         }
         for (what, count) in sim.carried {

@@ -1,13 +1,12 @@
 //! The planners of packages under a seeded scheduler: two dispatchers, three nodes, every operation on two packages
 //! and the jobs that run on them; each schedule ends in a calm after which nothing may be left behind. A failing
-//! schedule is named; `PACKAGE_SCHEDULE=N` runs that one alone, `PACKAGE_SCHEDULES=N` runs N (TESTING.md).
+//! schedule is named; `SEED=N` runs that one alone, `ROUNDS=N` runs N (TESTING.md).
 
 use std::collections::BTreeMap;
 use std::panic::{AssertUnwindSafe, catch_unwind, resume_unwind};
 use std::sync::Mutex;
 use std::sync::atomic::{AtomicU64, Ordering};
 
-use crate::interleave::number;
 use crate::sim::Sim;
 use crate::sim_literal::Literal;
 
@@ -52,9 +51,7 @@ fn run(seeds: std::ops::Range<u64>) -> Carried {
                     }
                 }
                 Err(panic) => {
-                    eprintln!(
-                        "repeat with: PACKAGE_SCHEDULE={seed} cargo test -p records --test suite schedules"
-                    );
+                    eprintln!("repeat with: SEED={seed} cargo test -p records --test suite schedules");
                     resume_unwind(panic);
                 }
             }
@@ -72,10 +69,10 @@ fn run(seeds: std::ops::Range<u64>) -> Carried {
 
 #[test]
 fn campaign_every_schedule_keeps_the_promises_about_packages_and_leaves_nothing() {
-    if let Some(seed) = number("PACKAGE_SCHEDULE") {
+    if let Some(seed) = testkit::seed() {
         return drop(run(seed..seed + 1));
     }
-    let schedules = number("PACKAGE_SCHEDULES").unwrap_or(testkit::campaign_size(4, 100));
+    let schedules = testkit::rounds(testkit::campaign_size(4, 100));
     let carried = run(0..schedules);
     println!("{schedules} schedules: {carried:?}");
     // They must reach every planner, or they prove nothing about it.
