@@ -213,7 +213,8 @@ impl InFlight {
     /// Removes a command whose caller stopped waiting. Returns true if it may have been applied, or still may be.
     pub(crate) fn abandon(&mut self, seq: u64) -> bool {
         self.completions.remove(&seq);
-        self.remove(seq).is_some_and(|pending| pending.maybe_appended || pending.batch.is_some())
+        // Another thread may have settled the command since the caller's timeout.
+        self.remove(seq).is_none_or(|pending| pending.maybe_appended || pending.batch.is_some())
     }
 
     /// Requeues the commands of a failed batch. `maybe_appended` is false only if the batch certainly entered no log.
@@ -327,6 +328,19 @@ mod tests {
         in_flight.settle(REGISTRATION, done());
         let second = in_flight.take().unwrap();
         assert_eq!((seqs(&second), second.low_water), (vec![seq], seq));
+    }
+
+    #[test]
+    fn a_command_that_is_settled_just_after_its_timeout_is_not_reported_as_unsent() {
+        let mut in_flight = in_flight(1);
+        in_flight.take();
+        in_flight.settle(REGISTRATION, done());
+        let (applied, _response) = in_flight.add(Bytes::from_static(b"a")).unwrap();
+        in_flight.take();
+        let (queued, _response) = in_flight.add(Bytes::from_static(b"b")).unwrap();
+        in_flight.settle(applied, done());
+        assert!(in_flight.abandon(applied));
+        assert!(!in_flight.abandon(queued));
     }
 
     #[test]
