@@ -6,7 +6,7 @@ use meta_types::controls::Control;
 
 /// An injected bug and how it must be detected.
 #[derive(Debug, Clone, Copy)]
-pub struct Judged {
+pub struct BugDetection {
     /// The bug.
     pub control: Control,
     /// At least one of these checkers and invariants must report it.
@@ -15,8 +15,8 @@ pub struct Judged {
     pub within: u32,
 }
 
-const fn judged(control: Control, within: u32, by: &'static [&'static str]) -> Judged {
-    Judged { control, by, within }
+const fn judged(control: Control, within: u32, by: &'static [&'static str]) -> BugDetection {
+    BugDetection { control, by, within }
 }
 
 /// The seed that last caught each hard-to-hit bug. Trying it first only saves time. Update it when `cargo xtask prove
@@ -34,7 +34,7 @@ pub const LIKELY_SEEDS: [(Control, u32); 9] = [
 ];
 
 /// Every injected bug, in the order of `Control::ALL`.
-pub const JUDGED: [Judged; Control::ALL.len()] = [
+pub const BUG_DETECTIONS: [BugDetection; Control::ALL.len()] = [
     judged(Control::ReadWithoutReadIndex, 15, &["stale", "real-time", "linearizability"]),
     judged(Control::AckBeforeQuorum, 15, &["committed-quorum", "committed-immutable", "leader-completeness"]),
     // A replica with a gap in its log refuses to start, so the cluster never heals.
@@ -90,9 +90,9 @@ pub fn turn_off() -> u64 {
     0
 }
 
-/// Returns the bug's entry in [`JUDGED`].
-pub fn judges_of(control: Control) -> &'static Judged {
-    JUDGED.iter().find(|judged| judged.control == control).unwrap_or(&JUDGED[0])
+/// Returns the bug's entry in [`BUG_DETECTIONS`].
+pub fn judges_of(control: Control) -> &'static BugDetection {
+    BUG_DETECTIONS.iter().find(|judged| judged.control == control).unwrap_or(&BUG_DETECTIONS[0])
 }
 
 #[cfg(test)]
@@ -101,7 +101,7 @@ mod tests {
 
     #[test]
     fn every_injected_bug_is_listed_once() {
-        for (judged, control) in JUDGED.iter().zip(Control::ALL) {
+        for (judged, control) in BUG_DETECTIONS.iter().zip(Control::ALL) {
             assert_eq!(judged.control, control, "in the order of `Control::ALL`");
             assert!(!judged.by.is_empty() && judged.within > 0);
             assert_eq!(judges_of(control).control, control);

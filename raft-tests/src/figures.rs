@@ -4,9 +4,9 @@ use std::time::Duration;
 
 /// Latency samples of one operation.
 #[derive(Debug, Default)]
-pub struct Lengths(Vec<Duration>);
+pub struct Latencies(Vec<Duration>);
 
-impl Lengths {
+impl Latencies {
     /// Records a sample.
     pub fn push(&mut self, duration: Duration) {
         self.0.push(duration);
@@ -31,13 +31,13 @@ impl Lengths {
     }
 }
 
-impl Extend<Duration> for Lengths {
+impl Extend<Duration> for Latencies {
     fn extend<T: IntoIterator<Item = Duration>>(&mut self, samples: T) {
         self.0.extend(samples);
     }
 }
 
-impl IntoIterator for Lengths {
+impl IntoIterator for Latencies {
     type Item = Duration;
     type IntoIter = std::vec::IntoIter<Duration>;
 
@@ -125,7 +125,7 @@ mod tests {
 
     #[test]
     fn percentiles_use_the_nearest_rank() {
-        let mut samples = Lengths::default();
+        let mut samples = Latencies::default();
         assert_eq!(samples.percentile(99), Duration::ZERO);
         samples.extend((1..=200).rev().map(Duration::from_millis));
         let of = |percent| samples.percentile(percent).as_millis();

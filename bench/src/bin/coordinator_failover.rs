@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use clap::Parser;
-use raft_tests::figures::{Lengths, ms};
+use raft_tests::figures::{Latencies, ms};
 use rand::RngCore as _;
 use testkit::{Cluster, ClusterOptions, binaries};
 
@@ -39,7 +39,7 @@ async fn main() -> Result<()> {
     write_random(&file, args.mib)?;
     for verb in ["create", "register"] {
         let (mut plain, mut replaced, mut disturbed) =
-            (Lengths::default(), Lengths::default(), Lengths::default());
+            (Latencies::default(), Latencies::default(), Latencies::default());
         for round in 0..args.rounds {
             let (child, _) = begin(&cluster, verb, &file).await?;
             let took = finish(child, Instant::now())?;
@@ -63,7 +63,7 @@ async fn main() -> Result<()> {
         let lost = disturbed.percentile(100).saturating_sub(plain.percentile(50));
         println!("  time lost, at most: {}", ms(lost));
     }
-    let mut freed = Lengths::default();
+    let mut freed = Latencies::default();
     for _ in 0..args.rounds {
         let (mut child, _) = begin(&cluster, "create", &file).await?;
         let interrupted = Instant::now();
@@ -137,6 +137,6 @@ fn remove(cluster: &mut Cluster, killed: Option<&str>) {
     cluster.ctl().ok(&["icp", "remove", PACKAGE, "--wait"]);
 }
 
-fn print(what: &str, times: &Lengths) {
+fn print(what: &str, times: &Latencies) {
     println!("  {what:<45} median {}, longest {}", ms(times.percentile(50)), ms(times.percentile(100)));
 }

@@ -15,7 +15,7 @@ use super::{Finding, Findings};
 use crate::history::{Failure, History, Input, Operation, Outcome, Reply};
 
 /// The key prefix of the Lock and Election queues, which the server writes on behalf of its clients.
-pub const LINES: &str = "line/";
+pub const LOCK_QUEUES: &str = "line/";
 
 /// Whether the history covers every writer.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
@@ -257,7 +257,7 @@ fn has_response_of(operation: &Operation, step: &Executed) -> bool {
 /// True for commands that correspond to one client operation. The server batches keep-alives, and writes the Lock and
 /// Election queues itself.
 fn is_client_command(command: &Command) -> bool {
-    let is_queue_key = |key: &[u8]| key.starts_with(LINES.as_bytes());
+    let is_queue_key = |key: &[u8]| key.starts_with(LOCK_QUEUES.as_bytes());
     match command {
         Command::DeleteRange(request) => !is_queue_key(&request.range.key),
         Command::Txn(txn) => !txn.ops().all(|op| match op {

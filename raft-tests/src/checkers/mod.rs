@@ -23,7 +23,7 @@ mod witness;
 pub use self::final_state::{FinalState, final_state};
 pub use self::leases::{LeaseRules, leases};
 pub use self::linearizability::{Limits, linearizability};
-pub use self::matching::{LINES, Matching, Recorded};
+pub use self::matching::{LOCK_QUEUES, Matching, Recorded};
 pub use self::operators::operators;
 pub use self::replay::{Executed, LogEntry, Replay};
 pub use self::runs::runs;
@@ -83,7 +83,7 @@ pub struct Evidence<'a> {
 
 /// Counts of what was checked, for the report.
 #[derive(Debug, Clone, Default, PartialEq, Eq)]
-pub struct Figures {
+pub struct CheckCounts {
     /// Operations on the store.
     pub operations: usize,
     /// Operations that succeeded.
@@ -109,7 +109,7 @@ pub struct Figures {
 }
 
 /// Runs every checker.
-pub fn check_all(evidence: &Evidence<'_>) -> (Figures, Vec<Finding>) {
+pub fn check_all(evidence: &Evidence<'_>) -> (CheckCounts, Vec<Finding>) {
     let history = evidence.history;
     let replay = Replay::of(evidence.log);
     let matching = Matching::of(&replay, history, evidence.recorded);
@@ -125,11 +125,11 @@ pub fn check_all(evidence: &Evidence<'_>) -> (Figures, Vec<Finding>) {
     (figures(&replay, history, &matching), found)
 }
 
-fn figures(replay: &Replay, history: &History, matching: &Matching) -> Figures {
+fn figures(replay: &Replay, history: &History, matching: &Matching) -> CheckCounts {
     let operations = &history.operations;
     let unknown: Vec<usize> = (0..operations.len()).filter(|index| operations[*index].is_unknown()).collect();
     let ok = operations.iter().filter(|operation| operation.is_ok()).count();
-    Figures {
+    CheckCounts {
         operations: operations.len(),
         ok,
         failed: operations.len() - ok - unknown.len(),

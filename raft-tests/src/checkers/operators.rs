@@ -16,7 +16,7 @@ use meta_types::{AlarmKind, KeyRange, RangeRequest, Revision};
 
 use super::replay::{LogEntry, Replay};
 use super::{Finding, Findings};
-use crate::history::{OperatorWord, Told};
+use crate::history::{MemberResponse, OperatorResponse};
 
 /// NOSPACE and CORRUPT on the wire.
 const NO_SPACE: i32 = 1;
@@ -26,7 +26,7 @@ const CORRUPT: i32 = 2;
 pub fn operators(
     replay: &Replay,
     log: &[LogEntry],
-    told: &[Told],
+    told: &[MemberResponse],
     leaders: &BTreeMap<u64, u64>,
     grain: Duration,
 ) -> Vec<Finding> {
@@ -37,18 +37,20 @@ pub fn operators(
     let states = StateHistory::of(log);
     for record in told {
         let (name, checked) = match &record.word {
-            OperatorWord::Snapshot { revision, chunks } => ("snapshot", snapshot(replay, *revision, chunks)),
-            OperatorWord::HashKv { .. } => ("hash-kv", states.hash_kv(&record.word)),
-            OperatorWord::Alarms(alarms) => {
+            OperatorResponse::Snapshot { revision, chunks } => {
+                ("snapshot", snapshot(replay, *revision, chunks))
+            }
+            OperatorResponse::HashKv { .. } => ("hash-kv", states.hash_kv(&record.word)),
+            OperatorResponse::Alarms(alarms) => {
                 ("alarms", states.alarms(alarms, record.call, record.ret + grain))
             }
-            OperatorWord::Leads { member, from_term, to_term } => {
+            OperatorResponse::Leads { member, from_term, to_term } => {
                 let led =
                     leaders.range(*from_term.min(to_term)..=*to_term).any(|(_, leader)| leader == member);
                 let wrong = || format!("{member:x} was not the leader in terms {from_term} to {to_term}");
                 ("move-leader", led.then_some(()).ok_or_else(wrong))
             }
-            OperatorWord::Listed { member, is, should } => {
+            OperatorResponse::Listed { member, is, should } => {
                 let wrong = || format!("{member:x} is listed: {is}, expected: {should}");
                 ("members", (is == should).then_some(()).ok_or_else(wrong))
             }
@@ -95,8 +97,8 @@ impl StateHistory {
         states
     }
 
-    fn hash_kv(&self, word: &OperatorWord) -> Result<(), String> {
-        let OperatorWord::HashKv { revision, asked, hash_revision, compact_revision, hash } = word else {
+    fn hash_kv(&self, word: &OperatorResponse) -> Result<(), String> {
+        let OperatorResponse::HashKv { revision, asked, hash_revision, compact_revision, hash } = word else {
             return Ok(());
         };
         if *asked > 0 && asked != hash_revision {

@@ -11,7 +11,7 @@ mod runs;
 mod watch;
 
 pub use self::kv::{Failure, Input, Operation, Outcome, Reply};
-pub use self::operators::{OperatorWord, Told};
+pub use self::operators::{MemberResponse, OperatorResponse};
 pub use self::recorder::{Clock, History, Pending, Recorder, WatchId};
 pub use self::recording_kv::RecordingKv;
 pub use self::runs::{

@@ -8,7 +8,7 @@ use super::At;
 
 /// One replica's response to an operator's request.
 #[derive(Debug, Clone, PartialEq)]
-pub struct Told {
+pub struct MemberResponse {
     /// The replica that received the request.
     pub replica: String,
     /// When the request was sent.
@@ -16,12 +16,12 @@ pub struct Told {
     /// When the response was complete.
     pub ret: At,
     /// The response body.
-    pub word: OperatorWord,
+    pub word: OperatorResponse,
 }
 
 /// The body of a maintenance or cluster response.
 #[derive(Debug, Clone, PartialEq)]
-pub enum OperatorWord {
+pub enum OperatorResponse {
     /// A snapshot that was streamed to its end.
     Snapshot {
         /// The revision in the headers.
@@ -64,7 +64,7 @@ pub enum OperatorWord {
     },
 }
 
-impl OperatorWord {
+impl OperatorResponse {
     /// The name under which the report counts the response.
     pub fn name(&self) -> &'static str {
         match self {

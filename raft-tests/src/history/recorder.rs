@@ -7,8 +7,8 @@ use meta_types::Revision;
 use parking_lot::Mutex;
 
 use super::{
-    At, Input, JobEvent, Operation, Outcome, PackageSeen, RunOperation, Told, WatchHistory, WatchMessage,
-    WatchResponse,
+    At, Input, JobEvent, MemberResponse, Operation, Outcome, PackageSeen, RunOperation, WatchHistory,
+    WatchMessage, WatchResponse,
 };
 
 /// Everything that clients and nodes observed in one run.
@@ -25,7 +25,7 @@ pub struct History {
     /// Observations of packages.
     pub packages: Vec<PackageSeen>,
     /// Responses of the maintenance and cluster APIs.
-    pub told: Vec<Told>,
+    pub told: Vec<MemberResponse>,
 }
 
 /// A call whose return is not recorded yet. Dropping it leaves the outcome unknown.
@@ -47,11 +47,11 @@ pub struct Clock {
 impl Clock {
     /// A clock that starts now.
     pub fn start() -> Self {
-        Self::with_grain(At::ZERO)
+        Self::with_skew(At::ZERO)
     }
 
     /// A clock for clients whose times may differ by up to `grain`, as they do within one step of a simulation.
-    pub fn with_grain(grain: At) -> Self {
+    pub fn with_skew(grain: At) -> Self {
         Self { start: tokio::time::Instant::now(), grain }
     }
 
@@ -135,7 +135,7 @@ impl Recorder {
     }
 
     /// Records a maintenance or cluster response.
-    pub fn told(&self, told: Told) {
+    pub fn told(&self, told: MemberResponse) {
         self.history.lock().told.push(told);
     }
 }

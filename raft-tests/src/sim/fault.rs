@@ -1,9 +1,9 @@
 //! Defines the faults, and draws their parameters. The `Debug` output of these types is part of the trace hash.
 
 use super::bandwidth::Limit;
-use super::chance::SimRng;
 use super::clock::NOMINAL_RATE;
 use super::log_damage::LogDamage;
+use super::rng::SimRng;
 
 /// The categories under which the report counts faults.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord, Hash)]

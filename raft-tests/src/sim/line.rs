@@ -16,7 +16,7 @@ use meta_types::{Compare, LeaseId, Op, RangeRequest, Txn};
 use tonic::transport::Channel;
 
 use super::operator::{with_deadline, with_timeout};
-use crate::checkers::LINES;
+use crate::checkers::LOCK_QUEUES;
 use crate::workload::Client;
 
 /// Mean pause between two acquisitions.
@@ -98,7 +98,7 @@ impl LockWorker {
     /// Waits for the lock or the leadership, and returns the key that holds it.
     async fn acquire(&mut self, service: Service, lease: LeaseId) -> Option<LeaderKey> {
         let (_, channel) = self.client.chance.pick(&self.replicas)?.clone();
-        let name = Bytes::from(format!("{LINES}{}", service.name()));
+        let name = Bytes::from(format!("{LOCK_QUEUES}{}", service.name()));
         match service {
             Service::Lock => {
                 let mut lock = LockClient::new(channel);

@@ -6,10 +6,10 @@
 
 use std::time::Duration;
 
-use super::chance::SimRng;
 use super::fault::Kind;
 use super::inject::Faults;
 use super::load::Load;
+use super::rng::SimRng;
 use super::world::World;
 
 /// How long the core may take to serve. Connections that a fault has broken time out first, and a replica that

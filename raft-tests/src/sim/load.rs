@@ -11,14 +11,14 @@ use meta_types::{PutRequest, RangeRequest};
 use records::{Scope, View};
 use tokio::sync::watch;
 
-use super::chance::SimRng;
 use super::line::{CounterWrites, LockWorker};
 use super::net;
 use super::operator::Operator;
 use super::plan::Plan;
+use super::rng::SimRng;
 use super::world::World;
 use crate::history::{Clock, History, Recorder, RecordingKv};
-use crate::workload::{self, Connect, DomainOptions, Env, KvOptions, Options, Stage, Tally, Truth};
+use crate::workload::{self, Connect, Counters, DomainOptions, Env, KvOptions, Options, Stage, Truth};
 
 /// The size of each host's range of client ids.
 const IDS_PER_HOST: u64 = 100_000;
@@ -46,7 +46,7 @@ struct Shared {
     unsettled: RefCell<Vec<String>>,
     truth: Truth,
     counter_writes: Rc<CounterWrites>,
-    tally: RefCell<Vec<Tally>>,
+    tally: RefCell<Vec<Counters>>,
 }
 
 #[derive(Clone, Copy, Default)]
@@ -73,7 +73,7 @@ struct Host {
 impl Load {
     /// Creates the client hosts, which start at the next step.
     pub fn start(world: &mut World, plan: &Plan, clients: &[String], rng: &SimRng) -> Self {
-        let (stage, stages) = watch::channel(Stage::Storm);
+        let (stage, stages) = watch::channel(Stage::Faults);
         let load = Self { recorder: Recorder::default(), stage, shared: Rc::default() };
         load.shared.running.set(clients.len() as u64);
         load.shared.served.replace(vec![Duration::ZERO; clients.len()]);
@@ -180,7 +180,7 @@ fn options(number: usize, domain: bool) -> Options {
 
 impl Host {
     async fn run(self) {
-        let clock = Clock::with_grain(self.tick);
+        let clock = Clock::with_skew(self.tick);
         let stages = self.stages.clone();
         let env = Env::new(self.connect(), self.recorder.clone(), clock, stages, self.seed);
         self.shared.tally.borrow_mut().push(env.tally.clone());
@@ -287,7 +287,7 @@ impl Host {
             return;
         }
         self.shared.unsettled.replace(vec!["the records have not been read yet".into()]);
-        env.reached(Stage::Calm).await;
+        env.reached(Stage::Recovery).await;
         let kv = (self.connect())(0);
         loop {
             if let Ok(view) = View::load(&*kv, Scope::everything()).await {

@@ -5,7 +5,7 @@ use std::time::Duration;
 
 use meta_store::{Disk, MemDisk};
 
-use super::chance::SimRng;
+use super::rng::SimRng;
 use super::world::World;
 
 const LOG_DIR: &str = "/data/log";

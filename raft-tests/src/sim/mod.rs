@@ -14,7 +14,6 @@
 //! `bin/prove`).
 
 mod bandwidth;
-mod chance;
 mod clock;
 mod delay;
 mod fault;
@@ -34,6 +33,7 @@ mod plan;
 mod relocate;
 mod replace;
 mod report;
+mod rng;
 mod run;
 mod trace;
 mod verdict;

@@ -13,10 +13,10 @@ use process_kit::Shutdown;
 use tokio::sync::mpsc;
 
 use super::bandwidth::LimitedNet;
-use super::chance::SimRng;
 use super::clock::SimClock;
 use super::net::{CLIENT_PORT, PEER_PORT, SimNet};
 use super::plan::Setting;
+use super::rng::SimRng;
 use super::workers::{DiskSpeed, SimWorkers};
 
 /// Where a replica's files are, on its own disk.

@@ -16,7 +16,7 @@ use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 
 use super::load::CALL_TIMEOUT;
-use crate::history::{At, Clock, Input, OperatorWord, Outcome, Recorder, Reply, Told};
+use crate::history::{At, Clock, Input, MemberResponse, OperatorResponse, Outcome, Recorder, Reply};
 use crate::workload::Client;
 
 /// Mean pause between two calls.
@@ -69,7 +69,7 @@ impl Operator {
     }
 
     async fn step(&mut self) -> CallResult {
-        if !self.client.env.is_storm() {
+        if !self.client.env.is_fault_phase() {
             self.clear_alarms().await?;
         }
         match self.client.chance.below(100) {
@@ -77,7 +77,7 @@ impl Operator {
             20..50 => self.hashes().await,
             50..70 => self.stream().await,
             70..75 => self.move_leader().await,
-            75..82 if self.client.env.is_storm() => self.alarm().await,
+            75..82 if self.client.env.is_fault_phase() => self.alarm().await,
             75..85 => self.read_alarms().await.map(drop),
             _ => self.members().await,
         }
@@ -87,8 +87,8 @@ impl Operator {
         self.client.chance.pick(&self.replicas).expect("there are replicas").clone()
     }
 
-    fn record(&self, replica: &str, call: At, word: OperatorWord) {
-        let told = Told { replica: replica.to_owned(), call, ret: self.clock.now(), word };
+    fn record(&self, replica: &str, call: At, word: OperatorResponse) {
+        let told = MemberResponse { replica: replica.to_owned(), call, ret: self.clock.now(), word };
         self.recorder.told(told);
     }
 
@@ -110,7 +110,7 @@ impl Operator {
                 revision = part.header.unwrap_or_default().revision;
                 chunks.push((part.blob.to_vec(), part.remaining_bytes));
             }
-            Ok(OperatorWord::Snapshot { revision, chunks })
+            Ok(OperatorResponse::Snapshot { revision, chunks })
         };
         let word = with_timeout(work).await?;
         self.record(&replica, call, word);
@@ -132,7 +132,7 @@ impl Operator {
             self.record(
                 &replica,
                 call,
-                OperatorWord::HashKv { revision, asked, hash_revision, compact_revision, hash },
+                OperatorResponse::HashKv { revision, asked, hash_revision, compact_revision, hash },
             );
         }
         Ok(())
@@ -189,7 +189,7 @@ impl Operator {
             let request = with_deadline(pb::MoveLeaderRequest { target_id: member });
             let moved = with_timeout(MaintenanceClient::new(channel).move_leader(request)).await?;
             let to_term = moved.into_inner().header.unwrap_or_default().raft_term;
-            self.record(&replica, call, OperatorWord::Leads { member, from_term, to_term });
+            self.record(&replica, call, OperatorResponse::Leads { member, from_term, to_term });
             return Ok(());
         }
         Ok(())
@@ -229,7 +229,7 @@ impl Operator {
         let response = with_timeout(MaintenanceClient::new(channel).alarm(with_deadline(request))).await?;
         let alarms =
             response.into_inner().alarms.iter().map(|alarm| (alarm.member_id, alarm.alarm)).collect();
-        self.record(&replica, call, OperatorWord::Alarms(BTreeSet::clone(&alarms)));
+        self.record(&replica, call, OperatorResponse::Alarms(BTreeSet::clone(&alarms)));
         Ok(alarms)
     }
 
@@ -280,7 +280,7 @@ impl Operator {
         let checks = this.replicas.iter().map(|(replica, channel)| async move {
             let call = this.clock.called();
             let is = list_members(channel.clone()).await?.iter().any(|listed| listed.id == member);
-            this.record(replica, call, OperatorWord::Listed { member, is, should });
+            this.record(replica, call, OperatorResponse::Listed { member, is, should });
             Ok(())
         });
         futures_util::future::join_all(checks).await.into_iter().collect()

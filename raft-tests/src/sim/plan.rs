@@ -7,9 +7,9 @@ use std::time::Duration;
 
 use meta_raft::Timing;
 
-use super::chance::SimRng;
 use super::fault::{Fault, Kind};
 use super::liveness::Liveness;
+use super::rng::SimRng;
 
 /// The cluster's configuration. Its `Debug` output is part of the trace hash.
 #[derive(Debug, Clone)]

@@ -13,11 +13,11 @@ use std::time::Duration;
 
 use meta_types::controls::Control;
 
-use super::chance::SimRng;
 use super::inject::Faults;
 use super::load::Load;
 use super::plan::Plan;
 use super::report::Report;
+use super::rng::SimRng;
 use super::trace::Trace;
 use super::verdict;
 use super::world::World;
@@ -44,7 +44,7 @@ pub struct Options {
     /// Where the event log goes.
     pub log: Option<PathBuf>,
     /// Called with the virtual time after each step.
-    pub tell_time: fn(Duration),
+    pub set_system_time: fn(Duration),
     /// The injected bug to enable. It needs the feature `positive-controls`.
     pub control: Option<Control>,
 }
@@ -61,7 +61,7 @@ fn run_plan(seed: u64, plan: &Plan, options: &Options) -> Report {
     let log = options.log.as_ref().map(std::fs::File::create).transpose();
     let trace = Trace::new(log.expect("the event log can be written"));
     let clients = vec!["c1".to_owned(), "c2".to_owned()];
-    let mut world = World::new(plan, &clients, &rng, trace, options.tell_time);
+    let mut world = World::new(plan, &clients, &rng, trace, options.set_system_time);
     let load = Load::start(&mut world, plan, &clients, &rng);
     world.trace.note(Duration::ZERO, format_args!("seed {seed} {:?}", plan.setting));
     controls::turn_on(options.control);
@@ -121,7 +121,7 @@ fn phases(world: &mut World, plan: &Plan, load: &Load) -> Option<()> {
     }
     world.trace.note(world.now(), "faults end");
     faults.end(world);
-    load.stage(Stage::Calm);
+    load.stage(Stage::Recovery);
     if !world.step_until(CONVERGE_TIMEOUT, |world| load.serves(world.now()) && world.nodes_up()) {
         world.stuck("heal", "the cluster does not serve again");
         return None;
@@ -172,7 +172,7 @@ mod tests {
         plan.liveness = None;
         // No log grows so large that it is checkpointed.
         plan.setting.checkpoint_bytes = 1 << 30;
-        run_plan(1, &plan, &Options { log: None, tell_time: |_| (), control: None })
+        run_plan(1, &plan, &Options { log: None, set_system_time: |_| (), control: None })
     }
 
     #[test]

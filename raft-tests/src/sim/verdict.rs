@@ -10,8 +10,8 @@ use super::observer::one_based;
 use super::report::Report;
 use super::world::World;
 use crate::checkers::{
-    Evidence, Figures, FinalState, LeaseRules, Limits, LogEntry, Recorded, Replay, check_all, final_state,
-    operators,
+    CheckCounts, Evidence, FinalState, LeaseRules, Limits, LogEntry, Recorded, Replay, check_all,
+    final_state, operators,
 };
 use crate::history::History;
 
@@ -137,7 +137,7 @@ fn record_violations(replay: &Replay) -> Vec<String> {
 }
 
 impl Report {
-    fn add_history_counts(&mut self, figures: &Figures) {
+    fn add_history_counts(&mut self, figures: &CheckCounts) {
         let figure = |figure: usize| figure as u64;
         self.ok = figure(figures.ok);
         self.failed = figure(figures.failed);

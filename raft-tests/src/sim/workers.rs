@@ -7,7 +7,7 @@ use std::time::Duration;
 
 use meta_raft::{BoxFuture, Priority, Workers};
 
-use super::chance::SimRng;
+use super::rng::SimRng;
 
 /// The latency range of a disk. Clones share it, so that a fault can slow a running replica.
 #[derive(Debug, Clone)]

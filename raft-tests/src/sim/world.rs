@@ -6,7 +6,6 @@ use std::time::Duration;
 
 use turmoil::Sim;
 
-use super::chance::SimRng;
 use super::fault::Kind;
 use super::links::Links;
 use super::node::{Node, Process};
@@ -14,6 +13,7 @@ use super::observer::Observer;
 use super::plan::Plan;
 use super::relocate::Relocation;
 use super::replace::Replacement;
+use super::rng::SimRng;
 use super::trace::Trace;
 use crate::invariants::{Invariants, Violation};
 
@@ -43,12 +43,18 @@ pub struct World {
     /// Steps so far.
     pub steps: u64,
     /// Called with the virtual time after each step.
-    tell_time: fn(Duration),
+    set_system_time: fn(Duration),
 }
 
 impl World {
     /// Creates replicas with empty disks. They start at the first step.
-    pub fn new(plan: &Plan, clients: &[String], rng: &SimRng, trace: Trace, tell_time: fn(Duration)) -> Self {
+    pub fn new(
+        plan: &Plan,
+        clients: &[String],
+        rng: &SimRng,
+        trace: Trace,
+        set_system_time: fn(Duration),
+    ) -> Self {
         let setting = Rc::new(plan.setting.clone());
         let mut builder = turmoil::Builder::new();
         builder
@@ -94,7 +100,7 @@ impl World {
             violations: Vec::new(),
             tick: plan.setting.tick,
             steps: 0,
-            tell_time,
+            set_system_time,
         }
     }
 
@@ -122,7 +128,7 @@ impl World {
         }
         self.steps += 1;
         let now = self.now();
-        (self.tell_time)(now);
+        (self.set_system_time)(now);
         let view = self.observer.observe(now, &self.nodes, &mut self.trace);
         self.violations.extend(self.invariants.check(&view));
         for replica in 0..self.nodes.len() {

@@ -19,9 +19,9 @@ use crate::history::{Clock, Recorder, RecordingKv};
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Stage {
     /// The fault phase: all clients are active, and the job layer's processes crash.
-    Storm,
+    Faults,
     /// The recovery phase: store clients continue, while the job layer stops crashing, takes no new work, and drains.
-    Calm,
+    Recovery,
     /// All clients stop at once. Operations in flight keep an unknown outcome.
     Over,
 }
@@ -31,9 +31,9 @@ pub type Connect = Arc<dyn Fn(u64) -> Arc<dyn Kv> + Send + Sync>;
 
 /// Named event counters. Clones share them.
 #[derive(Debug, Clone, Default)]
-pub struct Tally(Arc<Mutex<BTreeMap<&'static str, u64>>>);
+pub struct Counters(Arc<Mutex<BTreeMap<&'static str, u64>>>);
 
-impl Tally {
+impl Counters {
     /// Increments a counter.
     pub fn count(&self, what: &'static str) {
         *self.0.lock().entry(what).or_default() += 1;
@@ -59,7 +59,7 @@ pub struct Env {
     /// Timestamps the history.
     pub clock: Clock,
     /// Counts the workload's events.
-    pub tally: Tally,
+    pub tally: Counters,
     stage: watch::Receiver<Stage>,
     /// The highest revision that any client has observed.
     newest: Arc<AtomicI64>,
@@ -81,7 +81,7 @@ impl Env {
         stage: watch::Receiver<Stage>,
         seed: u64,
     ) -> Self {
-        let tally = Tally::default();
+        let tally = Counters::default();
         Self { connect, recorder, clock, tally, stage, newest: Arc::default(), seed }
     }
 
@@ -91,8 +91,8 @@ impl Env {
     }
 
     /// True during the fault phase.
-    pub fn is_storm(&self) -> bool {
-        self.stage() == Stage::Storm
+    pub fn is_fault_phase(&self) -> bool {
+        self.stage() == Stage::Faults
     }
 
     /// Waits for `stage` or a later one. Also returns if the sender of stages is dropped.
@@ -120,10 +120,10 @@ impl Env {
     }
 
     /// Returns an independent random stream for `who`, so that one client's draws do not affect another's.
-    pub fn chance(&self, who: u64) -> Chance {
+    pub fn chance(&self, who: u64) -> WorkloadRng {
         // Decorrelate consecutive ids.
         let mixed = (self.seed ^ who.wrapping_mul(0x9e37_79b9_7f4a_7c15)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
-        Chance::new(mixed ^ (mixed >> 31))
+        WorkloadRng::new(mixed ^ (mixed >> 31))
     }
 
     /// Creates a client with its own recording connection and random stream.
@@ -139,9 +139,9 @@ impl Env {
 
 /// A seeded random number generator.
 #[derive(Debug, Clone)]
-pub struct Chance(StdRng);
+pub struct WorkloadRng(StdRng);
 
-impl Chance {
+impl WorkloadRng {
     /// Creates the generator for a seed.
     pub fn new(seed: u64) -> Self {
         Self(StdRng::seed_from_u64(seed))
@@ -181,7 +181,7 @@ pub struct Client {
     /// The recording connection to the store.
     pub kv: Arc<RecordingKv>,
     /// The client's own random stream.
-    pub chance: Chance,
+    pub chance: WorkloadRng,
     /// The state that all clients share.
     pub env: Env,
 }
@@ -199,7 +199,7 @@ impl Client {
         tokio::time::sleep(pause).await;
     }
 
-    /// Increments a counter of the [`Tally`].
+    /// Increments a counter of the [`Counters`].
     pub fn count(&self, what: &'static str) {
         self.env.tally.count(what);
     }

@@ -25,7 +25,7 @@ use futures_util::future::BoxFuture;
 use futures_util::stream::FuturesUnordered;
 
 pub use self::domain::{DomainOptions, Truth, unsettled};
-pub use self::env::{Chance, Client, Connect, Env, Stage, Tally};
+pub use self::env::{Client, Connect, Counters, Env, Stage, WorkloadRng};
 use self::kv_clients::KvClient;
 pub use self::kv_clients::KvOptions;
 use self::lease_clients::LeaseClient;

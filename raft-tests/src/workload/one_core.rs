@@ -17,7 +17,7 @@ use meta_types::{
 use parking_lot::Mutex;
 use tokio::sync::Notify;
 
-use super::env::Chance;
+use super::env::WorkloadRng;
 use crate::checkers::{FinalState, LogEntry};
 use crate::history::Clock;
 
@@ -49,7 +49,7 @@ struct State {
     core: Core,
     log: Vec<LogEntry>,
     seq: u64,
-    chance: Chance,
+    chance: WorkloadRng,
     /// A fault is injected into one in this many writes, or into none if it is 0.
     write_fault_one_in: usize,
     /// The same for linearizable and serializable reads.
@@ -69,7 +69,7 @@ enum Delivery {
 
 impl OneCore {
     /// Creates an empty store that injects a fault into one in `write_fault_one_in` writes, or into none if that is 0.
-    pub fn new(clock: Clock, chance: Chance, write_fault_one_in: usize) -> Self {
+    pub fn new(clock: Clock, chance: WorkloadRng, write_fault_one_in: usize) -> Self {
         let core = Core::new();
         let recent = VecDeque::from([core.snapshot()]);
         let state = State {
@@ -95,7 +95,7 @@ impl OneCore {
     }
 
     /// Advances lease time and expires leases, as a leader does. Never returns.
-    pub async fn lease_duty(&self) {
+    pub async fn expire_leases(&self) {
         loop {
             tokio::time::sleep(LEASE_CHECK_INTERVAL).await;
             let (has_leases, ids) = {

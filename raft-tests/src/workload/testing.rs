@@ -8,7 +8,7 @@ use meta_client::Kv;
 use tokio::sync::watch;
 
 use super::one_core::OneCore;
-use super::{Chance, Env, Options, Stage, Truth, run as run_workload, unsettled};
+use super::{Env, Options, Stage, Truth, WorkloadRng, run as run_workload, unsettled};
 use crate::checkers::{self, Evidence, LeaseRules, Limits, LogEntry, Recorded};
 use crate::history::{Clock, History, Recorder};
 use crate::invariants::{ClusterView, Invariants};
@@ -46,13 +46,13 @@ pub fn run(seed: u64, storm_s: u64) -> Seen {
 
 async fn run_async(seed: u64, storm: Duration) -> Seen {
     let (clock, recorder, truth) = (Clock::start(), Recorder::new(), Truth::default());
-    let (stage, stages) = watch::channel(Stage::Storm);
-    let store = OneCore::new(clock, Chance::new(seed), FAULT_ONE_IN);
+    let (stage, stages) = watch::channel(Stage::Faults);
+    let store = OneCore::new(clock, WorkloadRng::new(seed), FAULT_ONE_IN);
     let kv: Arc<dyn Kv> = Arc::new(store.clone());
     let env = Env::new(Arc::new(move |_| kv.clone()), recorder.clone(), clock, stages, seed);
     let advance_stages = async {
         tokio::time::sleep(storm).await;
-        stage.send_replace(Stage::Calm);
+        stage.send_replace(Stage::Recovery);
         let end = tokio::time::Instant::now() + RECOVERY_TIMEOUT;
         while tokio::time::Instant::now() < end && !unsettled(&store.records()).is_empty() {
             tokio::time::sleep(POLL_INTERVAL).await;
@@ -64,7 +64,7 @@ async fn run_async(seed: u64, storm: Duration) -> Seen {
     let workload = Box::pin(run_workload(&env, &truth, Options::default(), 1));
     let unsettled = tokio::select! {
         biased;
-        () = store.lease_duty() => Vec::new(),
+        () = store.expire_leases() => Vec::new(),
         (left, ()) = async { tokio::join!(advance_stages, workload) } => left,
     };
     Seen {

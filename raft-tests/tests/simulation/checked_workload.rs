@@ -8,7 +8,7 @@ use meta_client::Kv;
 use raft_tests::checkers::{Evidence, LeaseRules, Limits, Recorded, Replay, check_all, final_state};
 use raft_tests::history::{Clock, Recorder};
 use raft_tests::workload::one_core::OneCore;
-use raft_tests::workload::{Chance, Env, Options, Stage, Truth, run};
+use raft_tests::workload::{Env, Options, Stage, Truth, WorkloadRng, run};
 use tokio::sync::watch;
 
 const WRITE_FAULT_ONE_IN: usize = 25;
@@ -18,22 +18,22 @@ const READ_FAULT_ONE_IN: usize = 15;
 async fn check_seed(seed: u64) -> [u64; 7] {
     let clock = Clock::start();
     let recorder = Recorder::new();
-    let (stage, stages) = watch::channel(Stage::Storm);
+    let (stage, stages) = watch::channel(Stage::Faults);
     let store =
-        OneCore::new(clock, Chance::new(seed), WRITE_FAULT_ONE_IN).with_read_faults(READ_FAULT_ONE_IN);
+        OneCore::new(clock, WorkloadRng::new(seed), WRITE_FAULT_ONE_IN).with_read_faults(READ_FAULT_ONE_IN);
     let kv: Arc<dyn Kv> = Arc::new(store.clone());
     let env = Env::new(Arc::new(move |_| kv.clone()), recorder.clone(), clock, stages, seed);
     let truth = Truth::default();
 
     let stages = async {
         tokio::time::sleep(Duration::from_secs(8)).await;
-        stage.send_replace(Stage::Calm);
+        stage.send_replace(Stage::Recovery);
         tokio::time::sleep(Duration::from_secs(8)).await;
         stage.send_replace(Stage::Over);
     };
     tokio::select! {
         _ = async { tokio::join!(run(&env, &truth, Options::default(), 1), stages) } => {}
-        () = store.lease_duty() => {}
+        () = store.expire_leases() => {}
     }
     assert_eq!(truth.findings(), Vec::<String>::new(), "seed {seed}");
 

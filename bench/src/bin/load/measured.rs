@@ -3,7 +3,7 @@
 use std::collections::BTreeMap;
 use std::time::{Duration, Instant};
 
-use raft_tests::figures::{self, Lengths};
+use raft_tests::figures::{self, Latencies};
 use serde_json::{Value, json};
 
 use crate::options::Options;
@@ -12,7 +12,7 @@ use crate::options::Options;
 #[derive(Debug, Default)]
 pub struct Outcomes {
     /// The latency of each successful operation.
-    pub latencies: Lengths,
+    pub latencies: Latencies,
     /// The count of each error message.
     pub errors: BTreeMap<String, u64>,
 }

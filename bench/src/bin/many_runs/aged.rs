@@ -11,7 +11,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use meta_client::{EtcdKv, EtcdOptions, Kv as _};
 use meta_types::RangeRequest;
-use raft_tests::figures::{Lengths, rss_mib};
+use raft_tests::figures::{Latencies, rss_mib};
 use raft_tests::strike::{is_gone, processes_of, send};
 use raft_tests::{job_of, job_reaches};
 use rustix::process::Signal;
@@ -270,7 +270,7 @@ fn install(from: &Path, to: &Path) -> Result<()> {
 }
 
 async fn median(rounds: usize, mut measure: impl AsyncFnMut() -> Result<Duration>) -> Result<f64> {
-    let mut times = Lengths::default();
+    let mut times = Latencies::default();
     for _ in 0..rounds {
         times.push(measure().await?);
     }

@@ -12,7 +12,7 @@ use http_body_util::{BodyExt as _, Full};
 use hyper::client::conn::http1::{SendRequest, handshake};
 use hyper::{HeaderMap, Method, Request};
 use hyper_util::rt::TokioIo;
-use raft_tests::figures::Lengths;
+use raft_tests::figures::Latencies;
 use tls_kit::Connector;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
@@ -30,7 +30,7 @@ pub async fn measure<C>(
     count: usize,
     request: impl AsyncFn(&mut C, usize) -> Result<()>,
 ) -> Result<Throughput> {
-    let (next, latencies, started) = (Cell::new(0), RefCell::new(Lengths::default()), Instant::now());
+    let (next, latencies, started) = (Cell::new(0), RefCell::new(Latencies::default()), Instant::now());
     let run = async |client: &mut C| {
         while next.get() < count {
             let sent = Instant::now();

@@ -9,7 +9,7 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, ensure};
 use meta_client::{EtcdKv, EtcdOptions, Kv as _};
 use meta_types::{Op, RangeRequest, Txn};
-use raft_tests::figures::Lengths;
+use raft_tests::figures::Latencies;
 use serde_json::Value;
 
 use crate::history::{self, REAL};
@@ -70,7 +70,7 @@ async fn times(http: &reqwest::Client, urls: &[String]) -> Result<Vec<Times>> {
     ensure!(output.status.success(), "load-time.js failed: {}", String::from_utf8_lossy(&output.stderr));
     let mut times = Vec::new();
     for (url, drawn) in urls.iter().zip(String::from_utf8(output.stdout)?.lines()) {
-        let mut latencies = Lengths::default();
+        let mut latencies = Latencies::default();
         for _ in 0..REQUESTS {
             let started = Instant::now();
             http.get(url).send().await?.error_for_status()?.bytes().await?;

@@ -12,7 +12,7 @@ use anyhow::{Context as _, Result, ensure};
 use meta_client::{EtcdKv, EtcdOptions, Kv as _, Stored};
 use meta_types::limits::MAX_TXN_OPS;
 use meta_types::{KeyValue, Op, RangeRequest, Txn};
-use raft_tests::figures::{Lengths, rss_mib};
+use raft_tests::figures::{Latencies, rss_mib};
 use records::record::Run;
 
 use crate::load::{TRIGGER, Target};
@@ -68,7 +68,7 @@ async fn figures(target: &Target) -> Result<Vec<(String, &'static str, f64)>> {
     tokio::time::sleep(SETTLE).await;
     let mut figures = Vec::new();
     for path in PAGES.into_iter().chain(["/overview"]) {
-        let mut latencies = Lengths::default();
+        let mut latencies = Latencies::default();
         for _ in 0..REQUESTS {
             let started = Instant::now();
             let (rows, _) = target.rest.page(path).await?;

@@ -8,7 +8,7 @@ use serde_json::Value;
 use testkit::{Cluster, ClusterOptions, Rest};
 
 use crate::trial;
-use raft_tests::figures::{Lengths, ms};
+use raft_tests::figures::{Latencies, ms};
 
 const BLOCKED: usize = 20;
 const SAMPLES: usize = 1000;
@@ -60,8 +60,8 @@ async fn post(rest: &Rest, jar: &str, trigger: &str, args: &[&str]) -> Result<()
     Ok(())
 }
 
-async fn overviews(rest: &Rest) -> Result<Lengths> {
-    let mut latencies = Lengths::default();
+async fn overviews(rest: &Rest) -> Result<Latencies> {
+    let mut latencies = Latencies::default();
     for _ in 0..SAMPLES {
         let begun = Instant::now();
         rest.get_ok("/overview").await;

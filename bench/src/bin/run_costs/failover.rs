@@ -4,7 +4,7 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use raft_tests::figures::{Lengths, ms, pss_mib};
+use raft_tests::figures::{Latencies, ms, pss_mib};
 use raft_tests::strike::supervisor_of;
 use raft_tests::{RECOVERY, job_of, owner_of, run_request};
 use serde_json::json;
@@ -39,7 +39,7 @@ async fn kill_nodes(cluster: &mut Cluster, jar: &str, stamps: &Path) -> Result<(
     let request = run_request(jar, "moves", trial::CLASS, &["stamp-attempt", &stamps.display().to_string()]);
     ensure!(rest.post("/run-async", &request).await?.0 == 200, "the run was rejected");
     let job = job_of(&rest, "moves").await;
-    let mut moved = Lengths::default();
+    let mut moved = Latencies::default();
     for attempt in 2..ROUNDS + 2 {
         let owner = owner_of(&rest, "moves").await;
         let killed = now();
@@ -58,7 +58,7 @@ async fn kill_dispatchers(cluster: &mut Cluster, jar: &str) -> Result<()> {
     // No node has that many slots.
     request["parallelism"] = json!(10_000);
     ensure!(cluster.rest(0).post("/run-async", &request).await?.0 == 200, "the run was rejected");
-    let (mut adopted, mut served) = (Lengths::default(), Lengths::default());
+    let (mut adopted, mut served) = (Latencies::default(), Latencies::default());
     for round in 0..ROUNDS {
         let (owner, other) = (round % 2, (round + 1) % 2);
         let name = |index: usize| format!("dispatcher-{}", index + 1);
@@ -84,7 +84,7 @@ async fn until_owned(rest: Rest, owner: String, since: Instant) -> Duration {
     .await
 }
 
-fn print(what: &str, times: &Lengths) {
+fn print(what: &str, times: &Latencies) {
     println!(
         "  {what:<45} median {}, longest {} (of {ROUNDS})",
         ms(times.percentile(50)),

@@ -9,7 +9,7 @@ use raft_tests::run_request;
 use testkit::{Cluster, ClusterOptions};
 
 use crate::trial;
-use raft_tests::figures::{Lengths, ms, ratio};
+use raft_tests::figures::{Latencies, ms, ratio};
 
 const ROUNDS: usize = 40;
 /// The longest wait for main() to start.
@@ -25,7 +25,7 @@ pub async fn measure() -> Result<()> {
         Cluster::start(&ClusterOptions::new(3, 2, 2).unsecured("the figures are of the loopback default"));
     let rest = cluster.rest(0);
     let id = rest.upload("trial.jar", std::fs::read(&jar)?).await;
-    let (mut bare, mut ours) = (Lengths::default(), Lengths::default());
+    let (mut bare, mut ours) = (Latencies::default(), Latencies::default());
     for round in 0..ROUNDS {
         let file = scratch.path().join(format!("bare-{round}"));
         let sent = now();

@@ -12,7 +12,7 @@ use records::record::JobState;
 use records::{Scope, View};
 use testkit::{Rest, eventually_async};
 
-use raft_tests::figures::{Lengths, cpu, ms, rss_mib};
+use raft_tests::figures::{Latencies, cpu, ms, rss_mib};
 
 const RUNS: usize = 10_000;
 const SLEEPING: usize = 500;
@@ -104,8 +104,8 @@ pub async fn wait_until_quiescent(endpoints: &[String]) -> Result<()> {
 }
 
 /// Pages through all runs three times, and returns the latency of each page.
-async fn pages(rest: &Rest) -> Result<Lengths> {
-    let mut latencies = Lengths::default();
+async fn pages(rest: &Rest) -> Result<Latencies> {
+    let mut latencies = Latencies::default();
     for _ in 0..3 {
         let mut path = "/run-async?limit=100".to_owned();
         let mut seen = 0;
@@ -124,8 +124,8 @@ async fn pages(rest: &Rest) -> Result<Lengths> {
     Ok(latencies)
 }
 
-async fn sample(rest: &Rest, path: impl Fn(usize) -> String, times: usize) -> Lengths {
-    let mut latencies = Lengths::default();
+async fn sample(rest: &Rest, path: impl Fn(usize) -> String, times: usize) -> Latencies {
+    let mut latencies = Latencies::default();
     for number in 0..times {
         let path = path(number);
         let begun = Instant::now();

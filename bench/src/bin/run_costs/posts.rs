@@ -7,7 +7,7 @@ use meta_client::{EtcdKv, EtcdOptions, Kv};
 use meta_types::{Compare, Op, PutRequest, Txn};
 use raft_tests::{JobCluster, run_request};
 
-use raft_tests::figures::{Lengths, ratio};
+use raft_tests::figures::{Latencies, ratio};
 
 const ROUNDS: usize = 1000;
 /// The approximate size of the records of a run and its job.
@@ -24,7 +24,7 @@ pub async fn measure() -> Result<()> {
     ensure!(rest.post("/run-async", &busy).await?.0 == 200);
     let job = raft_tests::job_of(&rest, "busy").await;
     raft_tests::job_reaches(&rest, &job, "RUNNING").await;
-    let (mut txns, mut posts) = (Lengths::default(), Lengths::default());
+    let (mut txns, mut posts) = (Latencies::default(), Latencies::default());
     for round in 0..ROUNDS {
         let key = format!("costs/{round}");
         let txn = Txn {

@@ -151,7 +151,7 @@ async fn the_job_of_the_only_node_waits_for_another_and_says_so() {
     };
     cluster.post(0, "/run-async", &body("T1")).await;
     cluster.completed(0, "T1").await;
-    // C5: duplicates that are refused take nothing of what it needs to start again.
+    // Rejected duplicates remove nothing that the run needs to start again.
     for dispatcher in [0, 1] {
         assert_eq!(cluster.post(dispatcher, "/run-async", &body("T2")).await.status, 409);
         assert_eq!(cluster.post(dispatcher, &format!("/jars/{jar}/run"), &body("T1")).await.status, 400);

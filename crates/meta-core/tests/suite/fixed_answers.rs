@@ -288,7 +288,7 @@ fn a_read_rejects_a_transaction_that_could_write() {
 }
 
 #[test]
-fn a1_a_watch_at_the_compact_revision_gets_its_delete() {
+fn a_watch_at_the_compact_revision_gets_its_delete() {
     let mut rig = store([put("k1", "v2"), put("k1", "v3"), put("k1", "v4")]);
     rig.run(delete(KeyRange::one("k1"))).unwrap();
     rig.run(put("k1", "v6")).unwrap();
@@ -305,7 +305,7 @@ fn a1_a_watch_at_the_compact_revision_gets_its_delete() {
 }
 
 #[test]
-fn a3_the_revision_never_goes_down() {
+fn the_revision_never_decreases() {
     let mut rig = store([put("foo", "bar")]);
     rig.run(delete(KeyRange::one("foo"))).unwrap();
     rig.run(Command::Compact(3)).unwrap();
@@ -331,7 +331,7 @@ fn a_range_at_a_compacted_revision_fails_the_whole_transaction() {
 }
 
 #[test]
-fn a8_count_is_that_of_the_whole_range() {
+fn count_covers_the_whole_range() {
     let rig = store(["key1", "key2", "key3", "key4", "key5"].map(|key| put(key, "v")));
     let between = RangeRequest { range: KeyRange::between("key1", "key5"), limit: 2, ..Default::default() };
     let reply = rig.core.range(&between).unwrap();

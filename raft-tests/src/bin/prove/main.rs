@@ -7,7 +7,7 @@ use std::process::ExitCode;
 use std::sync::Mutex;
 
 use meta_types::controls::{BUILT_IN, Control};
-use raft_tests::controls::{JUDGED, Judged, LIKELY_SEEDS};
+use raft_tests::controls::{BUG_DETECTIONS, BugDetection, LIKELY_SEEDS};
 use raft_tests::sim::{self, Options};
 
 /// A seed makes millions of small allocations, which take less time with jemalloc than with glibc.
@@ -38,7 +38,7 @@ fn main() -> ExitCode {
         }
     };
     let log = arguments.next().map(Into::into);
-    let options = Options { log, tell_time: simulated_libc::set_time, control };
+    let options = Options { log, set_system_time: simulated_libc::set_time, control };
     init_logging();
     std::panic::set_hook(Box::new(|panic| {
         let backtrace = std::backtrace::Backtrace::capture();
@@ -60,7 +60,7 @@ fn main() -> ExitCode {
 
 /// Prints one line of JSON for each injected bug: its name, the checkers that may catch it, and its seed budget.
 fn list_controls() -> ExitCode {
-    for Judged { control, by, within } in JUDGED {
+    for BugDetection { control, by, within } in BUG_DETECTIONS {
         let likely = LIKELY_SEEDS.iter().find(|(bug, _)| *bug == control).map(|(_, seed)| seed);
         println!(
             "{}",

@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use meta_types::{Command, PutRequest};
 
-use super::story::{Scenario, change, delete, get, header, list, put, put_leased, range_reply, swap};
+use super::scenario::{Scenario, change, delete, get, header, list, put, put_leased, range_reply, swap};
 use crate::checkers::Replay;
 use crate::history::{Failure, Input, Outcome, Reply};
 

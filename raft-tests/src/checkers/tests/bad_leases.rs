@@ -4,7 +4,7 @@ use std::time::Duration;
 
 use meta_types::Command;
 
-use super::story::{Scenario, put_leased};
+use super::scenario::{Scenario, put_leased};
 use crate::checkers::{LeaseRules, Replay, leases};
 use crate::history::{Input, Outcome, Reply};
 

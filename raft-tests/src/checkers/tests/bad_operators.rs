@@ -7,9 +7,9 @@ use meta_api::snapshot::{Checksum, Summary, head, push_record};
 use meta_core::{Core, EntryPosition};
 use meta_types::{Alarm, AlarmKind, Command};
 
-use super::story::{Scenario, delete, put};
+use super::scenario::{Scenario, delete, put};
 use crate::checkers::{Replay, operators};
-use crate::history::{Input, OperatorWord, Told};
+use crate::history::{Input, MemberResponse, OperatorResponse};
 
 const ALARM: Alarm = Alarm { member: 7, kind: AlarmKind::NoSpace };
 
@@ -44,7 +44,7 @@ fn core(scenario: &Scenario) -> Core {
 }
 
 /// A snapshot in two chunks.
-fn snapshot(core: &Core) -> OperatorWord {
+fn snapshot(core: &Core) -> OperatorResponse {
     let summary = Summary {
         revision: core.revision(),
         compact_revision: core.compact_revision(),
@@ -62,12 +62,12 @@ fn snapshot(core: &Core) -> OperatorWord {
     let mut checksum = Checksum::default();
     checksum.add(&file);
     let end = checksum.end().to_vec();
-    OperatorWord::Snapshot { revision: core.revision(), chunks: vec![(file, end.len() as u64), (end, 0)] }
+    OperatorResponse::Snapshot { revision: core.revision(), chunks: vec![(file, end.len() as u64), (end, 0)] }
 }
 
-fn hash_kv(core: &Core) -> OperatorWord {
+fn hash_kv(core: &Core) -> OperatorResponse {
     let hash = core.snapshot().hash_at(6).unwrap();
-    OperatorWord::HashKv {
+    OperatorResponse::HashKv {
         revision: core.revision(),
         asked: 6,
         hash_revision: 6,
@@ -77,9 +77,9 @@ fn hash_kv(core: &Core) -> OperatorWord {
 }
 
 /// Returns the names of the findings for a response that has just arrived.
-fn found(scenario: &Scenario, word: OperatorWord) -> Vec<&'static str> {
+fn found(scenario: &Scenario, word: OperatorResponse) -> Vec<&'static str> {
     let (replica, call, ret) = ("r1".to_owned(), scenario.now - Duration::from_millis(1), scenario.now);
-    let told = [Told { replica, call, ret, word }];
+    let told = [MemberResponse { replica, call, ret, word }];
     let leaders = BTreeMap::from([(1, 11), (2, 12), (3, 13)]);
     let found = operators(&Replay::of(&scenario.log), &scenario.log, &told, &leaders, Duration::ZERO);
     found.iter().map(|finding| finding.name).collect()
@@ -95,9 +95,11 @@ fn snapshots() {
     assert!(found(&scenario, snapshot(&correct)).is_empty());
 
     let corrupted = |corrupt: fn(&mut i64, &mut Chunks)| {
-        let OperatorWord::Snapshot { mut revision, mut chunks } = snapshot(&correct) else { unreachable!() };
+        let OperatorResponse::Snapshot { mut revision, mut chunks } = snapshot(&correct) else {
+            unreachable!()
+        };
         corrupt(&mut revision, &mut chunks);
-        found(&scenario, OperatorWord::Snapshot { revision, chunks })
+        found(&scenario, OperatorResponse::Snapshot { revision, chunks })
     };
     assert_eq!(corrupted(|revision, _| *revision -= 1), ["snapshot"], "another revision in the header");
     assert_eq!(corrupted(|_, chunks| chunks[0].1 += 1), ["snapshot"], "wrong remaining bytes");
@@ -118,7 +120,7 @@ fn hashes() {
     assert!(found(&scenario, hash_kv(&correct)).is_empty());
     let corrupted = |corrupt: fn(&mut i64, &mut i64, &mut i64, &mut u32)| {
         let mut word = hash_kv(&correct);
-        if let OperatorWord::HashKv { revision, hash_revision, compact_revision, hash, .. } = &mut word {
+        if let OperatorResponse::HashKv { revision, hash_revision, compact_revision, hash, .. } = &mut word {
             corrupt(revision, hash_revision, compact_revision, hash);
         }
         found(&scenario, word)
@@ -131,15 +133,16 @@ fn hashes() {
 #[test]
 fn alarms_leaders_and_members() {
     let scenario = scenario();
-    let alarms = |alarms: &[(u64, i32)]| OperatorWord::Alarms(BTreeSet::from_iter(alarms.iter().copied()));
+    let alarms =
+        |alarms: &[(u64, i32)]| OperatorResponse::Alarms(BTreeSet::from_iter(alarms.iter().copied()));
     assert!(found(&scenario, alarms(&[])).is_empty());
     assert_eq!(found(&scenario, alarms(&[(7, 1)])), ["alarms"], "the alarm was cleared");
 
-    let leads = |member| OperatorWord::Leads { member, from_term: 1, to_term: 2 };
+    let leads = |member| OperatorResponse::Leads { member, from_term: 1, to_term: 2 };
     assert!(found(&scenario, leads(12)).is_empty());
     assert_eq!(found(&scenario, leads(13)), ["move-leader"], "leader of a later term");
 
-    let listed = |is| OperatorWord::Listed { member: 5, is, should: true };
+    let listed = |is| OperatorResponse::Listed { member: 5, is, should: true };
     assert!(found(&scenario, listed(true)).is_empty());
     assert_eq!(found(&scenario, listed(false)), ["members"]);
 }

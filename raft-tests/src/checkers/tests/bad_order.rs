@@ -2,7 +2,7 @@
 
 use meta_types::RangeRequest;
 
-use super::story::{Scenario, get, list, put, swap};
+use super::scenario::{Scenario, get, list, put, swap};
 use crate::checkers::{Limits, Matching, Recorded, Replay, linearizability, witness};
 use crate::history::{Failure, Input, Outcome};
 
@@ -28,7 +28,7 @@ fn a_stale_read() {
 fn a_stale_read_that_lies_about_its_revision() {
     let mut scenario = stale();
     let index = scenario.history.operations.iter().position(|op| op.client == 2).expect("the read");
-    *super::story::header(scenario.operation(index)) = scenario.revision();
+    *super::scenario::header(scenario.operation(index)) = scenario.revision();
     scenario.assert_findings(&["wrong-answer", "linearizability"]);
 }
 

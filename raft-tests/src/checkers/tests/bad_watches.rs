@@ -2,7 +2,7 @@
 
 use meta_types::{Event, KeyRange};
 
-use super::story::{Scenario, change, delete, put};
+use super::scenario::{Scenario, change, delete, put};
 use crate::history::{Input, WatchHistory, WatchMessage, WatchResponse};
 
 /// A watch from revision 3 that received five revisions, one of which changed two keys.

@@ -6,7 +6,7 @@ use meta_types::{
     Command, Compare, DeleteRangeRequest, KeyRange, Op, RangeRequest, SortOrder, SortTarget, Txn,
 };
 
-use super::story::{Scenario, delete, get, list, put, put_leased, swap};
+use super::scenario::{Scenario, delete, get, list, put, put_leased, swap};
 use crate::history::{Failure, Input, Outcome, Reply};
 
 #[test]

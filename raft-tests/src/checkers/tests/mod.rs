@@ -10,4 +10,4 @@ mod good;
 mod random;
 mod random_faults;
 
-mod story;
+mod scenario;

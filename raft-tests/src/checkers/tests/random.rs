@@ -5,7 +5,7 @@ use std::time::Duration;
 use meta_types::{Compare, DeleteRangeRequest, KeyRange, Op, PutRequest, RangeRequest, Txn};
 use proptest::prelude::*;
 
-use super::story::{Scenario, get, list, put, swap};
+use super::scenario::{Scenario, get, list, put, swap};
 use crate::history::{Input, Outcome};
 
 /// A finite sequence of random choices. The scenario ends when it is exhausted.

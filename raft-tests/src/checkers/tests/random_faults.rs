@@ -8,7 +8,7 @@ use proptest::strategy::{Strategy, ValueTree};
 use proptest::test_runner::TestRunner;
 
 use super::random;
-use super::story::{Scenario, change, header, range_reply};
+use super::scenario::{Scenario, change, header, range_reply};
 use crate::history::{Failure, Input, Operation, Outcome, Reply, WatchMessage};
 
 /// Injects an anomaly at the eligible position that the number selects. Returns false if there is none.

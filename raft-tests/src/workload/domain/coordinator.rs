@@ -10,7 +10,7 @@ use tokio::time::Instant;
 
 use super::process::Session;
 use super::truth::Truth;
-use crate::workload::env::Chance;
+use crate::workload::env::WorkloadRng;
 
 /// The coordinator aborts a create that takes longer.
 pub const CREATE_TIMEOUT: Duration = Duration::from_secs(7);
@@ -58,7 +58,7 @@ pub fn manifest(content: &str) -> (String, Manifest) {
 }
 
 /// Coordinates one create, starting with the reservation.
-pub async fn create(session: &Session, truth: &Truth, mut chance: Chance, create: Create) {
+pub async fn create(session: &Session, truth: &Truth, mut chance: WorkloadRng, create: Create) {
     if create.content_known == ContentKnown::Preinstalled {
         return super::register::register(session, truth, chance, create).await;
     }
@@ -99,7 +99,7 @@ pub async fn create(session: &Session, truth: &Truth, mut chance: Chance, create
 pub async fn drive_create(
     session: &Session,
     truth: &Truth,
-    chance: &mut Chance,
+    chance: &mut WorkloadRng,
     package: &PackageRef,
     epoch: u64,
 ) {

@@ -21,7 +21,7 @@ use tokio::time::Instant;
 use super::process::Session;
 use super::truth::Truth;
 use crate::history::{Answer, RunOutcome};
-use crate::workload::env::{Chance, Env};
+use crate::workload::env::{Env, WorkloadRng};
 
 const RECONCILE_INTERVAL: Duration = Duration::from_millis(180);
 /// A placement is abandoned if its node does not claim the job within this time.
@@ -75,7 +75,7 @@ impl Dispatcher {
         }
     }
 
-    async fn drive_runs(&self, view: &View, chance: &mut Chance) {
+    async fn drive_runs(&self, view: &View, chance: &mut WorkloadRng) {
         let Session { me, lease, .. } = &self.session;
         let orphans = runs::orphans(view).unwrap_or_default();
         if let Some(trigger) = chance.pick(&orphans) {
@@ -106,7 +106,12 @@ impl Dispatcher {
         }
     }
 
-    async fn clean_packages(&self, view: &View, chance: &mut Chance, lost: &mut BTreeMap<String, Instant>) {
+    async fn clean_packages(
+        &self,
+        view: &View,
+        chance: &mut WorkloadRng,
+        lost: &mut BTreeMap<String, Instant>,
+    ) {
         for (key, found) in view.all::<UnitKey>().unwrap_or_default() {
             let unit = &key.unit;
             for (row, _) in view.under::<CopyKey>(&copies_of(unit)).unwrap_or_default() {
@@ -154,14 +159,14 @@ pub struct Post {
 }
 
 /// Handles a POST.
-pub async fn post(session: &Session, chance: &mut Chance, request: &Post) -> RunOutcome {
+pub async fn post(session: &Session, chance: &mut WorkloadRng, request: &Post) -> RunOutcome {
     match try_post(session, chance, request).await {
         Ok(answer) => RunOutcome::Ok(answer),
         Err(outcome) => outcome,
     }
 }
 
-async fn try_post(session: &Session, chance: &mut Chance, request: &Post) -> Result<Answer, RunOutcome> {
+async fn try_post(session: &Session, chance: &mut WorkloadRng, request: &Post) -> Result<Answer, RunOutcome> {
     let stated = StatedRequest {
         jar_digest: Some("d".into()),
         entry_class: Some(request.fingerprint.clone()),

@@ -15,7 +15,7 @@ use tokio::time::Instant;
 use super::kept::{AttemptGuard, Running};
 use super::node::Node;
 use super::truth::Main;
-use crate::workload::env::Chance;
+use crate::workload::env::WorkloadRng;
 
 /// Range of main()'s run time.
 const RUN_TIME: (Duration, Duration) = (Duration::from_millis(50), Duration::from_millis(2_500));
@@ -48,7 +48,7 @@ pub enum Exit {
 }
 
 /// Runs one attempt of a job that the node has claimed under `epoch`.
-pub async fn own(node: &Node, mut chance: Chance, job: JobId, epoch: Revision) {
+pub async fn own(node: &Node, mut chance: WorkloadRng, job: JobId, epoch: Revision) {
     let session = &node.session;
     let scope = Scope::default().and_job(&job);
     match prepare(node, &mut chance, &job, epoch).await {
@@ -93,7 +93,7 @@ pub async fn own(node: &Node, mut chance: Chance, job: JobId, epoch: Revision) {
 }
 
 /// Reattaches to an attempt that an earlier incarnation kept, if its epoch is still current. main() does not restart.
-pub async fn reattach(node: &Node, mut chance: Chance, running: Running) {
+pub async fn reattach(node: &Node, mut chance: WorkloadRng, running: Running) {
     let (session, job, epoch) = (&node.session, running.job.clone(), running.epoch);
     let mut hold = AttemptGuard::new(running, session, &node.kept);
     let view = session.load(Scope::default().and_job(&job)).await;
@@ -127,7 +127,7 @@ pub async fn reattach(node: &Node, mut chance: Chance, running: Running) {
 }
 
 /// Waits for main() to exit, and reports the exit to the store.
-async fn supervise(node: &Node, chance: &mut Chance, mut hold: AttemptGuard<'_>) {
+async fn supervise(node: &Node, chance: &mut WorkloadRng, mut hold: AttemptGuard<'_>) {
     let Some(running) = &mut hold.running else { return };
     let exit = match running.exit {
         Some(exit) => exit,
@@ -163,7 +163,7 @@ async fn supervise(node: &Node, chance: &mut Chance, mut hold: AttemptGuard<'_>)
 }
 
 /// Checks that the attempt may start, and makes its packages available.
-async fn prepare(node: &Node, chance: &mut Chance, job: &JobId, epoch: Revision) -> Result<(), Abort> {
+async fn prepare(node: &Node, chance: &mut WorkloadRng, job: &JobId, epoch: Revision) -> Result<(), Abort> {
     let session = &node.session;
     let view = session.load(Scope::default().and_job(job)).await;
     let Ok(Some(found)) = jobs::job(&view, job) else { return Err(Abort::Over) };
@@ -197,7 +197,7 @@ async fn start_at_once(node: &Node, job: &JobId, record: &Job, epoch: Revision) 
 /// Fetches each package, and records its use by this incarnation.
 async fn use_packages(
     node: &Node,
-    chance: &mut Chance,
+    chance: &mut WorkloadRng,
     job: &JobId,
     record: &Job,
     epoch: Revision,
@@ -223,7 +223,12 @@ async fn use_packages(
     Ok(())
 }
 
-async fn fetch(node: &Node, chance: &mut Chance, job: &JobId, package: &PackageRef) -> Result<(), Abort> {
+async fn fetch(
+    node: &Node,
+    chance: &mut WorkloadRng,
+    job: &JobId,
+    package: &PackageRef,
+) -> Result<(), Abort> {
     let session = &node.session;
     let report = CopyReport {
         unit: package.unit.clone(),
@@ -246,7 +251,7 @@ async fn fetch(node: &Node, chance: &mut Chance, job: &JobId, package: &PackageR
 }
 
 /// Runs main() to its end.
-async fn run(node: &Node, chance: &mut Chance, running: &mut Running) -> Exit {
+async fn run(node: &Node, chance: &mut WorkloadRng, running: &mut Running) -> Exit {
     let (session, epoch, job) = (&node.session, running.epoch, running.job.clone());
     let (scope, job) = (Scope::default().and_job(&job).and_nodes(), &job);
     if !running.is_created && chance.one_in(6) {

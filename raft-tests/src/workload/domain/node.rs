@@ -23,7 +23,7 @@ use super::kept::{Kept, Running};
 use super::process::Session;
 use super::register;
 use super::truth::Truth;
-use crate::workload::env::{Chance, Env};
+use crate::workload::env::{Env, WorkloadRng};
 
 const PACKAGE_INTERVAL: Duration = Duration::from_millis(200);
 const CLAIM_INTERVAL: Duration = Duration::from_millis(120);
@@ -97,7 +97,11 @@ impl Node {
         self.local.lock().owned.get(job).is_some_and(|owned| owned.killed)
     }
 
-    async fn coordinate_creates(&self, mut chance: Chance, mut requests: mpsc::UnboundedReceiver<Create>) {
+    async fn coordinate_creates(
+        &self,
+        mut chance: WorkloadRng,
+        mut requests: mpsc::UnboundedReceiver<Create>,
+    ) {
         let mut in_flight: FuturesUnordered<BoxFuture<'_, ()>> = FuturesUnordered::new();
         loop {
             tokio::select! {
@@ -119,9 +123,9 @@ impl Node {
 
     /// Takes ownership of the kept attempts before any loop starts, so that their packages are not deleted. Sometimes
     /// drops them instead, to simulate a crash while the node had no lease.
-    fn take_kept(&self, chance: &mut Chance, owning: &mpsc::UnboundedSender<ToOwn>) {
+    fn take_kept(&self, chance: &mut WorkloadRng, owning: &mpsc::UnboundedSender<ToOwn>) {
         let left = self.kept.take();
-        if !left.is_empty() && self.env.is_storm() && chance.one_in(3) {
+        if !left.is_empty() && self.env.is_fault_phase() && chance.one_in(3) {
             self.env.tally.count("process died without a lease");
             return;
         }
@@ -134,7 +138,7 @@ impl Node {
         }
     }
 
-    async fn own(&self, mut chance: Chance, mut claimed: mpsc::UnboundedReceiver<ToOwn>) {
+    async fn own(&self, mut chance: WorkloadRng, mut claimed: mpsc::UnboundedReceiver<ToOwn>) {
         let mut in_flight: FuturesUnordered<BoxFuture<'_, JobId>> = FuturesUnordered::new();
         loop {
             tokio::select! {
@@ -162,7 +166,7 @@ impl Node {
     }
 
     /// Claims one job at a time. Also picks up claims that committed although their response was lost.
-    async fn claim(&self, mut chance: Chance, owning: mpsc::UnboundedSender<ToOwn>) {
+    async fn claim(&self, mut chance: WorkloadRng, owning: mpsc::UnboundedSender<ToOwn>) {
         let me = &self.session.me;
         loop {
             tokio::time::sleep(chance.between(CLAIM_INTERVAL / 2, CLAIM_INTERVAL * 2)).await;
@@ -211,7 +215,7 @@ impl Node {
     }
 
     /// Fetches the packages that target this node, and drops those that are being removed.
-    async fn reconcile_packages(&self, mut chance: Chance) {
+    async fn reconcile_packages(&self, mut chance: WorkloadRng) {
         loop {
             tokio::time::sleep(chance.between(PACKAGE_INTERVAL / 2, PACKAGE_INTERVAL * 3 / 2)).await;
             let view = self.session.load(Scope::packages()).await;
@@ -238,7 +242,7 @@ impl Node {
         CopyReport { unit: unit.clone(), op: op.to_owned(), me: self.session.me.clone(), for_job: None }
     }
 
-    async fn ensure_copy(&self, view: &View, chance: &mut Chance, unit: &UnitId, found: &Stored<Unit>) {
+    async fn ensure_copy(&self, view: &View, chance: &mut WorkloadRng, unit: &UnitId, found: &Stored<Unit>) {
         let me = &self.session.me;
         let is_target = found.targets.contains(&me.node);
         let is_there = view.get(&CopyKey::new(unit, &me.node)).ok().flatten().is_some_and(|row| {
@@ -272,7 +276,7 @@ impl Node {
     }
 
     /// Takes over a create whose coordinator has died.
-    async fn take_over(&self, view: &View, chance: &mut Chance, unit: &UnitId, found: &Stored<Unit>) {
+    async fn take_over(&self, view: &View, chance: &mut WorkloadRng, unit: &UnitId, found: &Stored<Unit>) {
         let package = PackageRef { unit: unit.clone(), op: found.op.clone() };
         if found.state != UnitState::Creating || found.coordinator == self.session.me || chance.one_in(4) {
             return;
@@ -298,7 +302,7 @@ impl Node {
         self.local.lock().coordinating.remove(&found.op);
     }
 
-    async fn drop_copy(&self, view: &View, chance: &mut Chance, unit: &UnitId, found: &Stored<Unit>) {
+    async fn drop_copy(&self, view: &View, chance: &mut WorkloadRng, unit: &UnitId, found: &Stored<Unit>) {
         let package = PackageRef { unit: unit.clone(), op: found.op.clone() };
         let forced = found.state == UnitState::Purging;
         let running = self.running_on(&package, forced);

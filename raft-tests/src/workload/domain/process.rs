@@ -18,7 +18,7 @@ use tokio::sync::Notify;
 use tokio::time::Instant;
 
 use crate::history::RecordingKv;
-use crate::workload::env::{Chance, Client, Env, Stage};
+use crate::workload::env::{Client, Env, Stage, WorkloadRng};
 
 /// The TTL of a process's lease.
 const TTL: Duration = Duration::from_secs(3);
@@ -68,7 +68,7 @@ impl Process {
                 let uptime = client.chance.between(UPTIME.0, UPTIME.1);
                 let killed = async {
                     tokio::time::sleep(uptime).await;
-                    if !env.is_storm() {
+                    if !env.is_fault_phase() {
                         std::future::pending::<()>().await;
                     }
                 };
@@ -93,7 +93,7 @@ impl Process {
                 let downtime = client.chance.between(DOWNTIME.0, DOWNTIME.1);
                 tokio::select! {
                     biased;
-                    () = env.reached(Stage::Calm) => client.pause(RETRY).await,
+                    () = env.reached(Stage::Recovery) => client.pause(RETRY).await,
                     () = tokio::time::sleep(downtime) => {}
                 }
             }
@@ -184,16 +184,16 @@ impl Session {
     }
 
     /// A crash point: during the fault phase, crashes the process with probability `1 / once_in`.
-    pub async fn maybe_crash(&self, chance: &mut Chance, once_in: usize) {
-        if chance.one_in(once_in) && self.env.is_storm() {
+    pub async fn maybe_crash(&self, chance: &mut WorkloadRng, once_in: usize) {
+        if chance.one_in(once_in) && self.env.is_fault_phase() {
             self.death.notify_one();
             std::future::pending::<()>().await;
         }
     }
 
     /// During the fault phase, cuts the process off from the store with probability `1 / once_in`.
-    pub async fn maybe_cut_off(&self, chance: &mut Chance, once_in: usize) {
-        if chance.one_in(once_in) && self.env.is_storm() {
+    pub async fn maybe_cut_off(&self, chance: &mut WorkloadRng, once_in: usize) {
+        if chance.one_in(once_in) && self.env.is_fault_phase() {
             self.cut_off.store(true, Ordering::Relaxed);
             self.death.notify_one();
             std::future::pending::<()>().await;
@@ -207,7 +207,7 @@ impl Session {
         (what, &self.me.node, self.env.newest()).hash(&mut hasher);
         let hash = hasher.finish();
         // Users have no lease, and never freeze.
-        let hit = hash.is_multiple_of(FROZEN_ONCE_IN) && self.env.is_storm() && self.lease != 0;
+        let hit = hash.is_multiple_of(FROZEN_ONCE_IN) && self.env.is_fault_phase() && self.lease != 0;
         hit.then(|| TTL + TTL * (hash / FROZEN_ONCE_IN % u64::from(MAX_FROZEN_TTLS)) as u32)
     }
 

@@ -12,10 +12,10 @@ use tokio::time::Instant;
 use super::coordinator::{CREATE_TIMEOUT, Create, POLL_INTERVAL, drive_create, manifest};
 use super::process::Session;
 use super::truth::Truth;
-use crate::workload::env::Chance;
+use crate::workload::env::WorkloadRng;
 
 /// Coordinates one register, starting with the reservation.
-pub async fn register(session: &Session, truth: &Truth, mut chance: Chance, create: Create) {
+pub async fn register(session: &Session, truth: &Truth, mut chance: WorkloadRng, create: Create) {
     let intent = Reserve {
         unit: create.unit.clone(),
         op: create.op.clone(),

@@ -11,7 +11,7 @@ use tokio::sync::{mpsc, watch};
 use super::coordinator::Create;
 use super::process::Session;
 use crate::history::{JobEvent, JobEventKind};
-use crate::workload::env::{Chance, Env};
+use crate::workload::env::{Env, WorkloadRng};
 
 /// A node's name, and a package on its disk.
 type OnDisk = (String, PackageRef);
@@ -98,7 +98,7 @@ impl Truth {
     }
 
     /// Picks two live dispatchers, which are the same one if only one is alive.
-    pub fn two_dispatchers(&self, chance: &mut Chance) -> Option<(DispatcherHandle, DispatcherHandle)> {
+    pub fn two_dispatchers(&self, chance: &mut WorkloadRng) -> Option<(DispatcherHandle, DispatcherHandle)> {
         let live: Vec<_> = self.0.lock().dispatchers.values().cloned().collect();
         let first = chance.below(live.len());
         let one = live.get(first)?.clone();
@@ -122,7 +122,7 @@ impl Truth {
     }
 
     /// Sends a create to a random live node. Returns false if there is none.
-    pub fn create(&self, chance: &mut Chance, create: Create) -> bool {
+    pub fn create(&self, chance: &mut WorkloadRng, create: Create) -> bool {
         let live: Vec<_> = self.0.lock().coordinators.values().cloned().collect();
         chance.pick(&live).is_some_and(|node| node.send(create).is_ok())
     }

@@ -54,7 +54,7 @@ impl RunUser {
             let mut next_trigger = 0;
             loop {
                 self.client.pause(self.pause).await;
-                if env.is_storm() {
+                if env.is_fault_phase() {
                     self.step(&mut next_trigger).await;
                 } else {
                     self.end_drains().await;
@@ -214,7 +214,7 @@ pub async fn deploy(mut client: Client, truth: Truth, pause: Duration) {
     env.until_over(async {
         loop {
             client.pause(pause).await;
-            if !env.is_storm() {
+            if !env.is_fault_phase() {
                 return env.reached(Stage::Over).await;
             }
             let Ok(view) = View::load(&*client.kv, Scope::packages()).await else { continue };

@@ -12,7 +12,7 @@ use meta_types::{
 };
 
 use crate::checkers::{
-    Evidence, Figures, FinalState, Finding, LeaseRules, Limits, LogEntry, Recorded, Replay, check_all,
+    CheckCounts, Evidence, FinalState, Finding, LeaseRules, Limits, LogEntry, Recorded, Replay, check_all,
 };
 use crate::history::{
     Failure, History, Input, Operation, Outcome, Reply, WatchHistory, WatchMessage, WatchResponse,
@@ -242,7 +242,7 @@ impl Scenario {
     }
 
     /// Runs every checker.
-    pub fn check(&self) -> (Figures, Vec<Finding>) {
+    pub fn check(&self) -> (CheckCounts, Vec<Finding>) {
         check_all(&Evidence {
             log: &self.log,
             history: &self.history,
@@ -254,7 +254,7 @@ impl Scenario {
     }
 
     #[track_caller]
-    pub fn assert_passes(&self) -> Figures {
+    pub fn assert_passes(&self) -> CheckCounts {
         let (figures, found) = self.check();
         assert_eq!(found, []);
         figures
