@@ -1,6 +1,7 @@
 """Sends HTTP requests, and never through a proxy of the environment."""
 import json
 import ssl
+from http.client import HTTPException
 from pathlib import Path
 from typing import Any
 from urllib.error import HTTPError
@@ -36,5 +37,5 @@ def http_request(url: str, method: str = "GET", body: bytes | None = None, conte
             return response.status, decode_body(response.read())
     except HTTPError as error:
         return error.code, decode_body(error.read())
-    except OSError:
+    except (OSError, HTTPException):
         return None, None

@@ -1,14 +1,17 @@
 package metastore.flink;
 
+import java.io.IOException;
 import java.lang.reflect.InvocationTargetException;
 import java.lang.reflect.Method;
 import java.lang.reflect.Modifier;
 import java.util.Arrays;
 import java.util.List;
 import java.util.Optional;
-import java.util.function.BooleanSupplier;
+import java.util.concurrent.CompletionException;
 import javax.annotation.Nullable;
+import org.apache.flink.api.common.JobID;
 import org.apache.flink.configuration.Configuration;
+import org.apache.flink.runtime.jobmaster.JobResult;
 import org.apache.flink.util.FlinkException;
 
 /**
@@ -19,8 +22,9 @@ public final class Program {
     /** The packages whose classes end the JVM after a fatal error, on any thread. */
     private static final List<String> FLINKS_OWN =
             List.of("org.apache.flink.runtime.", "org.apache.flink.core.", "org.apache.flink.util.", "org.apache.pekko.");
+    private static final long POLL_MILLIS = 50;
 
-    @Nullable private static volatile Election election;
+    @Nullable private static volatile Backend application;
     private static volatile String entryClass = "";
     private static volatile NodeFile reportFile = new NodeFile("");
 
@@ -29,13 +33,14 @@ public final class Program {
 
     /** Flink calls this again after each election. */
     public static void main(String[] args) throws Throwable {
-        if (election == null) {
+        Backend backend = application;
+        if (backend == null) {
             throw new IllegalStateException("only a node can start " + Program.class.getName());
         }
-        BooleanSupplier isLeader = election.term()::isActive;
+        Term term = backend.election.term();
         ClassLoader loader = Thread.currentThread().getContextClassLoader();
-        MainReport report = new MainReport(reportFile, isLeader);
-        SingleJob job = new SingleJob(report);
+        MainReport report = new MainReport(reportFile, term::isActive);
+        SingleJob job = new SingleJob(report, id -> awaitStoredResult(backend, term, id));
         report.running();
         // It stays after main() has returned, because a thread of the program may exit later.
         Runtime.getRuntime().addShutdownHook(new Thread(() -> {
@@ -66,9 +71,24 @@ public final class Program {
     static void prepare(Backend backend, Configuration configuration) {
         entryClass = configuration.get(Settings.MAIN_CLASS);
         if (!entryClass.isEmpty()) {
-            election = backend.election;
+            application = backend;
             reportFile = new NodeFile(configuration.get(Settings.MAIN_REPORT_FILE));
             new MainReport(reportFile, () -> true).running();
+        }
+    }
+
+    /** Flink reports the end of a job before it stores the result. Until then, a new JobManager would run the job again. */
+    private static void awaitStoredResult(Backend backend, Term term, JobID job) {
+        DirtyResults<JobResult> results = backend.results(backend.keys.jobResults());
+        try {
+            while (!results.has(job)) {
+                if (!term.isActive()) {
+                    throw new IOException("the JobManager has lost its leadership before it stored the job's result");
+                }
+                Thread.sleep(POLL_MILLIS);
+            }
+        } catch (IOException | InterruptedException e) {
+            throw new CompletionException(e);
         }
     }
 

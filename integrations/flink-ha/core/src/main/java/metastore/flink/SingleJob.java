@@ -4,7 +4,9 @@ import java.util.Optional;
 import java.util.concurrent.Callable;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ExecutionException;
+import java.util.function.Consumer;
 import javax.annotation.Nullable;
+import org.apache.flink.api.common.JobID;
 import org.apache.flink.core.execution.JobClient;
 import org.apache.flink.core.execution.PipelineExecutor;
 import org.apache.flink.core.execution.PipelineExecutorFactory;
@@ -32,13 +34,15 @@ final class SingleJob {
             + "INSERT statements in a statement set, or use a SQL script, one run for each job, or a session cluster";
 
     private final MainReport report;
+    private final Consumer<JobID> awaitStoredResult;
     private State state = State.NONE;
     private String failureTrace = "";
     @Nullable private JobClient client;
     @Nullable private FlinkRuntimeException rejection;
 
-    SingleJob(MainReport report) {
+    SingleJob(MainReport report, Consumer<JobID> awaitStoredResult) {
         this.report = report;
+        this.awaitStoredResult = awaitStoredResult;
     }
 
     /** Returns a loader whose executors submit through this object. */
@@ -121,6 +125,10 @@ final class SingleJob {
     private synchronized JobClient watch(JobClient jobClient) {
         client = jobClient;
         return Proxies.intercept(jobClient, "getJobExecutionResult", getResult -> ((CompletableFuture<?>) getResult.call())
+                .thenApplyAsync(result -> {
+                    awaitStoredResult.accept(jobClient.getJobID());
+                    return result;
+                }, task -> new Thread(task, "metastore-job-result").start())
                 .whenComplete((result, failure) -> observe(stateAfter(failure), failure)));
     }
 
