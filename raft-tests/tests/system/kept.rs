@@ -134,7 +134,7 @@ async fn an_outage_of_three_leases_kills_only_the_jobs_that_are_not_kept() {
     tokio::time::sleep((3 * LEASE + LEASE / 2).saturating_sub(stopped.elapsed())).await;
     assert!(!is_gone(kept.main), "killed by the outage");
     for job in [&kept, &moves, &once] {
-        s.started(job, 1);
+        s.assert_starts(job, 1);
     }
     drop(outage);
     job_reaches(&s.rest, &once.id, "FAILED").await;

@@ -6,14 +6,15 @@
 //! replica therefore never stops a cluster that can work without it.
 //!
 //! The hosts that a recovery has replaced may still be a majority of the old cluster, so one verified peer is enough to
-//! stop them. The replica records that in its directory, and never starts from it again. Three things must hold, of
-//! which no wrong or old file of that peer causes more than two:
+//! stop them. The replica records that in its directory, and never starts from it again. Four things must hold, and
+//! no wrong or old file of that peer causes all of them:
 //!
 //! | the peer | a peer that lacks only this |
 //! |---|---|
 //! | belongs to another cluster | has a wrong CRL, or is ahead in a rotation of certificates |
 //! | has revoked this replica's certificate | has a wrong data directory, or was restored by mistake |
 //! | has a higher revision | is a host of the old cluster, which was restored with older certificates |
+//! | has a quorum | is left over from a recovered cluster, which was then restored from an earlier backup |
 
 use std::sync::Arc;
 use std::time::Duration;

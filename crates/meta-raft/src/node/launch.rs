@@ -134,6 +134,7 @@ impl Launch {
             wal: self.disk.wal.clone(),
             handler: handler.clone(),
             members: members.clone(),
+            reads: self.parts.reads.clone(),
             checkpoints: self.parts.checkpoints.clone(),
             installer: Installer::new(
                 raft.clone(),

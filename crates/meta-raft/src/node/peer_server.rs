@@ -28,6 +28,7 @@ use crate::adapter::log_store::QUEUE_BYTES;
 use crate::bootstrap::discovery::{self, Discovery};
 use crate::checkpoint::store::Checkpoints;
 use crate::leader::handler::LeaderHandler;
+use crate::leader::read_index::ReadQueue;
 use crate::membership::admission;
 use crate::membership::forwarder::ChangeForwarder;
 use crate::monitor::suspicion::Suspicion;
@@ -66,6 +67,7 @@ pub(crate) struct Running {
     pub(crate) suspicion: Arc<Suspicion>,
     pub(crate) beacons: Beacons,
     pub(crate) callers: CallerCheck,
+    pub(crate) reads: Arc<ReadQueue>,
 }
 
 /// The server on the peer port.
@@ -113,7 +115,7 @@ impl PeerServer {
         let running = self.running.read().clone();
         let changes = self.discovery.subscribe();
         let mut rejection = match certificate.filter(|certificate| certificate.is_revoked()) {
-            Some(revoked) => Some(reject_revoked(revoked, &hello, running.as_deref())),
+            Some(revoked) => Some(reject_revoked(revoked, &hello, running.as_deref()).await),
             None => self.check_hello(&hello, running.as_deref()),
         };
         // Discovery is open to replicas that are not members; its requests are checked one by one.
@@ -231,15 +233,25 @@ impl PeerServer {
 }
 
 /// Returns the reason for the holder of a revoked certificate. [`crate::monitor::removal`] acts on it.
-fn reject_revoked(certificate: &dyn MemberCertificate, hello: &Hello, running: Option<&Running>) -> String {
+async fn reject_revoked(
+    certificate: &dyn MemberCertificate,
+    hello: &Hello,
+    running: Option<&Running>,
+) -> String {
     const REVOKED: &str = "the certificate is revoked";
     /// The caller has no right to follow the store's activity. A recovery raises the revision by far more than this.
     const REVISION_STEP: Revision = 1_000_000;
+    /// Below the time for which a replica that boots waits for the response.
+    const QUORUM_TIMEOUT: Duration = Duration::from_secs(1);
     certificate.log_rejection(REVOKED);
     let Some(running) = running.filter(|_| hello.cluster_id != 0) else { return REVOKED.to_owned() };
     if running.cluster_id != hello.cluster_id {
         certificate.report_replaced();
-        let revision = running.members.handler.state.core.read().revision();
+        let state = &running.members.handler.state;
+        if running.reads.read(state.applied(), QUORUM_TIMEOUT).await.is_err() {
+            return REVOKED.to_owned();
+        }
+        let revision = state.core.read().revision();
         return format!("{REPLACED}{}", revision - revision % REVISION_STEP);
     }
     let status = running.members.status.borrow().clone();

@@ -239,13 +239,32 @@ async fn only_a_newer_cluster_that_has_revoked_their_certificates_stops_a_majori
     // A mistaken restore.
     revoke(&[]);
     let single = restore_alone(single, &mut own, 1_000_000_000).await;
+    let majority = assert_undisturbed(majority, &others).await;
+    // A host that is left over from a newer cluster, and has no quorum.
+    change(&single, MemberChange::Add { id: 7, peer_addr: site.peers[3].to_string(), learner: false }).await;
+    let mut second_options = site.options(3, 4);
+    second_options.initial.drain(1..3);
+    let second = start(&second_options).await;
+    eventually_async(PATIENCE, "the new member votes", || async {
+        single
+            .status()
+            .borrow()
+            .members
+            .iter()
+            .all(|member| member.voter)
+            .then_some(())
+            .ok_or_else(String::new)
+    })
+    .await;
+    put(&single).await;
+    tokio::join!(single.shutdown(), second.shutdown());
+    revoke(&certificates);
+    let single = Replica::start(own.clone(), &Shutdown::new()).await.unwrap();
     let mut majority = assert_undisturbed(majority, &others).await;
 
     // One replica finds out while it runs, and the other when it starts.
     majority.pop().unwrap().shutdown().await;
-    single.shutdown().await;
-    revoke(&certificates);
-    let single = start(&own).await;
+    let _second = start(&second_options).await;
     let reason = within("the replica stops", majority[0].failed()).await;
     assert!(reason.contains("r1 was replaced in a recovery"), "{reason}");
     majority.pop().unwrap().shutdown().await;

@@ -142,6 +142,13 @@ fn no_command_deletes_the_last_copy_of_a_key_for_secrets() {
     assert!(read("secure/secrets.key.removed").contains(&first));
     assert!(!read("secrets/dispatcher-1/secrets.key").contains(&first) && kept().is_empty());
 
+    // The dispatcher's copy in the cluster directory is the last one there.
+    let current = read("secure/secrets.key").lines().last().unwrap().to_owned();
+    std::fs::remove_file(home.path("secure/secrets.key")).unwrap();
+    home.ok("metactl secret key add");
+    assert!(read("secure/secrets.key").contains(&current));
+    home.ok("metactl cluster push --no-wait");
+
     // The start script sends the files without a check.
     let second = lose_directory();
     assert!(home.run("start-cluster.sh").err.contains("keeps it in"));

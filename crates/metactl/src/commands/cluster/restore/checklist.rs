@@ -136,8 +136,8 @@ pub fn items(origin: &Origin<'_>, restored: &Restored, found: &Findings) -> Vec<
     });
     add(&Vec::from_iter(&found.undecryptable), &|secrets| {
         format!(
-            "the cluster directory lacks the key of the secrets {secrets}: put them again, or add the lines of the old \
-             {KEY_FILE} at the top of the directory's, and run metactl cluster cert renew and metactl cluster push"
+            "the cluster directory lacks the key of the secrets {secrets}: put them again, or add the lines of \
+             {KEY_FILE}.removed or of the old {KEY_FILE} at the top of the directory's {KEY_FILE}, and run metactl cluster cert renew and metactl cluster push"
         )
     });
     add(&Vec::from_iter(origin.lost_packages), &|packages| {

@@ -177,10 +177,18 @@ impl Issuer {
             // A revoked dispatcher may be in other hands, so it gets no new key.
             let trusted = self.state.of_kind(Kind::Dispatcher).filter(|it| !self.state.is_revoked(&it.name));
             let copies = trusted.map(|it| format!("processes/{}/{KEY_FILE}", it.name));
+            let paths = Vec::from_iter(copies.chain([KEY_FILE.to_owned()]));
+            // A dispatcher's copy may be the last one of a key. Such a key goes first, so that it encrypts nothing new.
+            let (mut keys, known) =
+                (KeyRing::default(), [self.secret_keys.ids(), self.removed_keys.ids()].concat());
+            for path in &paths {
+                keys.copy_from(&read_keys(&directory.path().join(path))?, |id| !known.contains(id));
+            }
+            keys.copy_from(&self.secret_keys, |_| true);
             // A host deletes a key only if the new file has its id.
             let removed = self.removed_keys.ids().into_iter().map(|id| format!("# removed: {id}\n"));
-            let text = removed.chain([self.secret_keys.to_file()]).collect::<String>();
-            for path in copies.chain([KEY_FILE.to_owned()]).collect::<Vec<_>>() {
+            let text = removed.chain([keys.to_file()]).collect::<String>();
+            for path in paths {
                 self.write(path, text.clone());
             }
         }

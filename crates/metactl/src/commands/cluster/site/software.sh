@@ -148,7 +148,7 @@ provide_java() {
   else
     set -- dnf install --assumeyes "$(rpm --query --recommends metastore || true)"
   fi
-  log=$("$@" < /dev/null 2>&1) || printf 'its installation has failed: %s\n' "$(printf '%s\n' "$log" | tail -n 1)"
+  log=$("$@" < /dev/null 2>&1) || printf 'its installation has failed: %s\n' "$(printf '%s\n' "$log" | tail -n 4 | tr -s '\n ' ' ')"
 }
 
 # Prints the directory with the JARs of Flink's plugin.

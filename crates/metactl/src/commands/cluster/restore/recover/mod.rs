@@ -37,6 +37,8 @@ use crate::commands::cluster::site::{RESTORE_FILE, Site, SiteFlags};
 use crate::exit::{CONFLICT, CommandResult, Failure};
 use crate::show::{self, one_line};
 
+const DEFAULT_BUMP: i64 = 1_000_000_000;
+
 const EXAMPLES: &str = "Examples:
   metactl cluster recover --dry-run
   metactl cluster recover --force
@@ -70,8 +72,8 @@ pub struct Recover {
     release: Option<PathBuf>,
     #[command(flatten)]
     flink: FlinkFlags,
-    /// Amount to add to the highest revision that the cluster is known to have had.
-    #[arg(long, value_name = "REVISIONS", default_value_t = 1_000_000_000, value_parser = clap::value_parser!(i64).range(1..1 << 60))]
+    /// Amount to add to the highest revision that the cluster is known to have had. With --replace, at least the default.
+    #[arg(long, value_name = "REVISIONS", default_value_t = DEFAULT_BUMP, value_parser = clap::value_parser!(i64).range(1..1 << 60))]
     bump_revision: i64,
     /// Discard an unfinished restore or change, and begin this recovery.
     #[arg(long)]

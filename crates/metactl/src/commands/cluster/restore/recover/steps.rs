@@ -239,7 +239,9 @@ impl Recovery<'_> {
         let highest = survivors.iter().map(|survivor| survivor.revision).fold(history.revision, i64::max);
         let survivor =
             if self.flags.from.is_some() { survivors.swap_remove(0) } else { newest(survivors, &history)? };
-        Ok(Choice { survivor, first_revision: highest.saturating_add(self.flags.bump_revision) })
+        // A replaced replica recognizes the new cluster by its revision, and may be far ahead of the survivors.
+        let least = if self.flags.replace.is_empty() { 1 } else { super::DEFAULT_BUMP };
+        Ok(Choice { survivor, first_revision: highest.saturating_add(self.flags.bump_revision.max(least)) })
     }
 
     /// Returns `None` for a replica without a state. Any other may have the newest log, so it is not passed over.
