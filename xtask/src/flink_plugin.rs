@@ -10,7 +10,7 @@ use crate::tools;
 
 /// The Maven project, from the workspace's root.
 pub const DIRECTORY: &str = "integrations/flink-ha";
-/// A release of each line of Flink that has a JAR. docs/operate/install.md lists them.
+/// A release of each line (minor version) of Flink that has a JAR. docs/operate/install.md lists them.
 pub const RELEASES: [&str; 6] = ["1.19.3", "1.20.5", "2.0.2", "2.1.3", "2.2.1", "2.3.0"];
 
 /// Maven, for that project.
@@ -36,7 +36,7 @@ pub fn compile(root: &Path, flink: &Path, scratch: &Path) -> anyhow::Result<Path
 
 /// Builds the JARs without tests, and returns their paths.
 pub fn build() -> anyhow::Result<Vec<PathBuf>> {
-    ensure!(tools::has("mvn"), "building the Flink plugin needs Maven and a JDK: apt-get install maven");
+    ensure!(tools::on_path("mvn"), "building the Flink plugin needs Maven and a JDK: apt-get install maven");
     // The caller's stdout is for its result.
     tools::run(maven(&["--quiet", "-Dmaven.test.skip", "package"]).stdout(std::io::stderr()))?;
     let jar = |line| format!("{DIRECTORY}/flink-{line}/target/metastore-flink-ha-{line}.jar");

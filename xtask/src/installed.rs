@@ -10,22 +10,22 @@ use crate::tools;
 
 /// Unpacks an archive into a temporary directory, and runs its demo, which starts a cluster and runs a job.
 pub fn check_archive(archive: &Path) -> anyhow::Result<()> {
-    let outside = tempfile::tempdir()?;
+    let work_dir = tempfile::tempdir()?;
     // The caller's stdout is for the archive's path.
     let run = |program: &Path, args: &[&str]| {
-        tools::run(user_command(program, args, outside.path()).stdout(std::io::stderr()))
+        tools::run(user_command(program, args, work_dir.path()).stdout(std::io::stderr()))
     };
     run(Path::new("tar"), &["--strip-components=1", "-xf", &archive.to_string_lossy()])?;
     run(Path::new("sha256sum"), &["--quiet", "--check", "SHA256SUMS"])?;
-    check_allocator(&outside.path().join("bin/metastored"))?;
-    run(&outside.path().join("bin/demo.sh"), &["--no-install"])
+    check_allocator(&work_dir.path().join("bin/metastored"))?;
+    run(&work_dir.path().join("bin/demo.sh"), &["--no-install"])
 }
 
 /// Returns a command that runs in `dir`, with no variable that could lead to the checkout or to a user's cluster.
 pub fn user_command(program: &Path, args: &[&str], dir: &Path) -> Command {
     let mut command = Command::new(program);
-    let kept = std::env::vars_os().filter(|(name, _)| name == "PATH" || name == "JAVA_HOME");
-    command.args(args).current_dir(dir).env_clear().envs(kept).env("HOME", dir);
+    let inherited = std::env::vars_os().filter(|(name, _)| name == "PATH" || name == "JAVA_HOME");
+    command.args(args).current_dir(dir).env_clear().envs(inherited).env("HOME", dir);
     command
 }
 

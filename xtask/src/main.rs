@@ -66,12 +66,12 @@ enum Xtask {
     Prove(prove::Prove),
     /// Test compatibility with etcd's and Flink's clients and test suites. Exits 3 if nothing could run.
     Conformance(conformance::Conformance),
-    /// Benchmark the store beside etcd and minimal baseline servers.
+    /// Benchmark the store against etcd and minimal baseline servers.
     Bench(bench::Bench),
 }
 
 fn main() -> ExitCode {
-    let done = match Xtask::parse() {
+    let result = match Xtask::parse() {
         Xtask::Check => check::run(),
         Xtask::RealTime { arguments } => real_time::run(&arguments, &[]),
         Xtask::Lint { without_compiler } => lint::run(without_compiler),
@@ -81,13 +81,13 @@ fn main() -> ExitCode {
         Xtask::Dist { out, binaries, archive_only } => dist::run(&out, binaries.as_deref(), archive_only),
         Xtask::Prove(prove) => prove::run(&prove),
         Xtask::Bench(bench) => bench::run(&bench),
-        Xtask::Conformance(args) => return code_of(conformance::run(&args)),
+        Xtask::Conformance(args) => return exit_code(conformance::run(&args)),
     };
-    code_of(done.map(|()| ExitCode::SUCCESS))
+    exit_code(result.map(|()| ExitCode::SUCCESS))
 }
 
-fn code_of(done: anyhow::Result<ExitCode>) -> ExitCode {
-    match done {
+fn exit_code(result: anyhow::Result<ExitCode>) -> ExitCode {
+    match result {
         Ok(code) => code,
         Err(error) => {
             eprintln!("xtask: {error:#}");

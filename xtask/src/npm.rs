@@ -18,18 +18,18 @@ pub fn script(name: &str) -> anyhow::Result<Command> {
 /// Installs the packages of the lock file, unless they are there.
 pub fn install() -> anyhow::Result<()> {
     ensure!(
-        tools::has("npm"),
+        tools::on_path("npm"),
         "npm is needed to check the console's scripts: install Node.js 20.11 or newer"
     );
     let directory = tools::root().join(DIRECTORY);
     // The linters and the browser test may start at the same time.
     let manifest = File::open(directory.join("package.json"))?;
     manifest.lock()?;
-    let (wanted, installed) =
+    let (lock_file, installed) =
         (directory.join("package-lock.json"), directory.join("node_modules/installed.json"));
-    if fs::read(&installed).ok() != Some(fs::read(&wanted)?) {
+    if fs::read(&installed).ok() != Some(fs::read(&lock_file)?) {
         tools::run(&mut npm(&["ci", "--no-audit", "--no-fund", "--ignore-scripts"]))?;
-        fs::copy(wanted, installed)?;
+        fs::copy(lock_file, installed)?;
     }
     Ok(())
 }

@@ -40,18 +40,18 @@ pub const DEPLOYMENTS: &str = "deployments";
 pub const PACKAGE: &str = "package";
 
 /// Git abbreviates a commit to at least this many digits.
-const SHORT_COMMIT: usize = 7;
+const SHORT_LEN: usize = 7;
 
 /// Abbreviates a commit.
 pub fn short(commit: &str) -> &str {
-    &commit[..SHORT_COMMIT]
+    &commit[..SHORT_LEN]
 }
 
 impl Release {
     /// Finds a release by its commit, which may be abbreviated.
     pub fn parse(commit: &str) -> Result<&'static Self, String> {
-        let is_named = |release: &&Self| commit.len() >= SHORT_COMMIT && release.commit.starts_with(commit);
-        ALL.iter().find(is_named).ok_or_else(|| {
+        let is_match = |release: &&Self| commit.len() >= SHORT_LEN && release.commit.starts_with(commit);
+        ALL.iter().find(is_match).ok_or_else(|| {
             let known = ALL.each_ref().map(|release| short(release.commit));
             format!("expected the commit of a release: {}", known.join(", "))
         })
@@ -69,7 +69,7 @@ impl Release {
             let printed = tools::output(Command::new(&binary).arg("--version"))?;
             let version = printed.split_whitespace().nth(1).context("a binary has printed no version")?;
             ensure!(
-                self.may_report(version),
+                self.matches_version(version),
                 "{} has version {version}, so it is not a build of {}",
                 binary.display(),
                 short(self.commit)
@@ -79,10 +79,10 @@ impl Release {
     }
 
     /// A version has no commit before 0.2.0, or if it was built outside a repository. Another commit must have the same code.
-    fn may_report(&self, version: &str) -> bool {
+    fn matches_version(&self, version: &str) -> bool {
         let (version, commit) = version.split_once('+').unwrap_or((version, ""));
-        let difference = ["diff", "--quiet", self.commit, commit, "--", "crates", "Cargo.toml", "Cargo.lock"];
-        let has_same_code = || tools::output(&mut tools::program("git", &difference)).is_ok();
+        let diff_args = ["diff", "--quiet", self.commit, commit, "--", "crates", "Cargo.toml", "Cargo.lock"];
+        let has_same_code = || tools::output(&mut tools::program("git", &diff_args)).is_ok();
         version == self.version && (self.commit.starts_with(commit) || has_same_code())
     }
 }
@@ -98,7 +98,7 @@ pub fn build(dir: &Path, optimized: bool) -> anyhow::Result<PathBuf> {
 
 /// Checks out a commit into `dir/source`, or returns what is missing for that.
 pub fn check_out(dir: &Path, commit: &str) -> Result<(), String> {
-    if !tools::has("git") {
+    if !tools::on_path("git") {
         return Err("no git, which is needed to check out the older version".into());
     }
     let git = |args: &[&str]| tools::output(&mut tools::program("git", args));
@@ -107,13 +107,13 @@ pub fn check_out(dir: &Path, commit: &str) -> Result<(), String> {
     }
     let source = dir.join("source");
     let path = source.to_string_lossy();
-    let failed = |error: anyhow::Error| format!("no worktree of {commit}: {error:#}");
+    let to_reason = |error: anyhow::Error| format!("no worktree of {commit}: {error:#}");
     if source.join("Cargo.toml").exists() {
-        return git(&["-C", &path, "checkout", "--quiet", "--detach", commit]).map(drop).map_err(failed);
+        return git(&["-C", &path, "checkout", "--quiet", "--detach", commit]).map(drop).map_err(to_reason);
     }
     // A worktree that was deleted without git may still be registered.
-    git(&["worktree", "prune"]).map_err(failed)?;
-    git(&["worktree", "add", "--quiet", "--detach", &path, commit]).map(drop).map_err(failed)
+    git(&["worktree", "prune"]).map_err(to_reason)?;
+    git(&["worktree", "add", "--quiet", "--detach", &path, commit]).map(drop).map_err(to_reason)
 }
 
 #[cfg(test)]
@@ -132,7 +132,7 @@ mod tests {
     #[test]
     fn a_build_of_another_commit_is_rejected() {
         let release = Release::parse("58bc8d1").unwrap();
-        assert!(release.may_report("0.2.0+58bc8d12") && release.may_report("0.2.0"));
-        assert!(!release.may_report("0.2.0+d537caa9") && !release.may_report("0.1.0"));
+        assert!(release.matches_version("0.2.0+58bc8d12") && release.matches_version("0.2.0"));
+        assert!(!release.matches_version("0.2.0+d537caa9") && !release.matches_version("0.1.0"));
     }
 }

@@ -21,12 +21,12 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 pub struct Servers {
     commands: Vec<Command>,
     processes: Vec<Child>,
-    serves: fn(&str) -> bool,
+    is_ready: fn(&str) -> bool,
     dir: PathBuf,
     /// HOST:PORT for clients, of each member.
     pub addresses: Vec<String>,
     /// The address of each member's health check, without TLS.
-    probes: Vec<String>,
+    health_addresses: Vec<String>,
     /// The directory of the certificates, if clients need mutual TLS.
     pub tls: Option<PathBuf>,
 }
@@ -69,17 +69,15 @@ impl Servers {
         let ports = free_addresses(3 * members)?;
         let (clients, others) = ports.split_at(members);
         let (peers, metrics) = others.split_at(members);
-        let (scheme, probes) = if tls.is_some() { ("https", metrics) } else { ("http", clients) };
+        let (scheme, health_addresses) = if tls.is_some() { ("https", metrics) } else { ("http", clients) };
         let advertised: Vec<String> =
             peers.iter().map(String::as_str).map(advertise).collect::<Result<_, _>>()?;
         let cluster: Vec<String> =
             advertised.iter().zip(1..).map(|(peer, number)| format!("n{number}={scheme}://{peer}")).collect();
         let with_flags = |member: usize| {
-            let (name, client, peer) = (
-                format!("n{}", member + 1),
-                format!("{scheme}://{}", clients[member]),
-                format!("{scheme}://{}", peers[member]),
-            );
+            let name = format!("n{}", member + 1);
+            let client = format!("{scheme}://{}", clients[member]);
+            let peer = format!("{scheme}://{}", peers[member]);
             let mut command = command();
             command.args(["--name", &name, "--data-dir"]).arg(dir.join(&name));
             command.args(["--listen-client-urls", &client, "--advertise-client-urls", &client]);
@@ -102,7 +100,7 @@ impl Servers {
             command
         };
         let mut servers =
-            Self::spawn((0..members).map(with_flags).collect(), probes.to_vec(), dir, is_healthy)?;
+            Self::spawn((0..members).map(with_flags).collect(), health_addresses.to_vec(), dir, is_healthy)?;
         (servers.addresses, servers.tls) = (clients.to_vec(), tls.map(Path::to_owned));
         Ok(servers)
     }
@@ -131,7 +129,7 @@ impl Servers {
             .flat_map(|dir| fs::read_dir(self.dir.join(dir)))
             .flatten()
             .flatten();
-        entries.any(|entry| entry.path().extension().is_some_and(|ending| ending == "building"))
+        entries.any(|entry| entry.path().extension().is_some_and(|extension| extension == "building"))
     }
 
     /// Kills the member at this index of the addresses.
@@ -150,19 +148,19 @@ impl Servers {
             process.kill()?;
             process.wait()?;
         }
-        let since = Instant::now();
+        let started = Instant::now();
         for (process, command) in self.processes.iter_mut().zip(&mut self.commands) {
             *process = command.spawn()?;
         }
-        self.await_all()?;
-        Ok(since.elapsed())
+        self.wait_until_ready()?;
+        Ok(started.elapsed())
     }
 
     fn spawn(
         commands: Vec<Command>,
         addresses: Vec<String>,
         dir: &Path,
-        serves: fn(&str) -> bool,
+        is_ready: fn(&str) -> bool,
     ) -> anyhow::Result<Self> {
         if dir.exists() {
             fs::remove_dir_all(dir)?;
@@ -172,9 +170,9 @@ impl Servers {
         let mut servers = Self {
             commands,
             processes,
-            serves,
+            is_ready,
             dir: dir.to_owned(),
-            probes: addresses.clone(),
+            health_addresses: addresses.clone(),
             addresses,
             tls: None,
         };
@@ -183,19 +181,19 @@ impl Servers {
             command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log.try_clone()?);
             servers.processes.push(command.spawn().with_context(|| format!("starting {command:?}"))?);
         }
-        servers.await_all()?;
+        servers.wait_until_ready()?;
         Ok(servers)
     }
 
-    fn await_all(&mut self) -> anyhow::Result<()> {
-        let end = Instant::now() + START_TIMEOUT;
-        while !self.probes.iter().all(|address| (self.serves)(address)) {
+    fn wait_until_ready(&mut self) -> anyhow::Result<()> {
+        let deadline = Instant::now() + START_TIMEOUT;
+        while !self.health_addresses.iter().all(|address| (self.is_ready)(address)) {
             for process in &mut self.processes {
                 if let Some(status) = process.try_wait()? {
                     bail!("a server ended with {status}: see {}", self.dir.join("log").display());
                 }
             }
-            if Instant::now() > end {
+            if Instant::now() > deadline {
                 bail!("not healthy after {START_TIMEOUT:?}: see {}", self.dir.join("log").display());
             }
             std::thread::sleep(POLL_INTERVAL);
@@ -230,7 +228,7 @@ pub fn free_addresses(count: usize) -> std::io::Result<Vec<String>> {
 }
 
 fn is_healthy(address: &str) -> bool {
-    let ask = || -> std::io::Result<String> {
+    let get_health = || -> std::io::Result<String> {
         let mut stream = TcpStream::connect(address)?;
         stream.set_read_timeout(Some(Duration::from_secs(5)))?;
         write!(stream, "GET /health HTTP/1.0\r\nHost: {address}\r\n\r\n")?;
@@ -238,5 +236,5 @@ fn is_healthy(address: &str) -> bool {
         stream.read_to_string(&mut response)?;
         Ok(response)
     };
-    ask().is_ok_and(|response| response.contains(r#""health":"true""#))
+    get_health().is_ok_and(|response| response.contains(r#""health":"true""#))
 }

@@ -24,10 +24,17 @@ pub fn build_benchmarks(programs: &[&str]) -> anyhow::Result<PathBuf> {
 
 /// Returns the directory that `METASTORE_BIN` names, or else builds them optimized.
 pub fn prebuilt_or_release() -> anyhow::Result<PathBuf> {
-    match std::env::var_os("METASTORE_BIN") {
-        Some(directory) => Ok(std::path::absolute(directory)?),
-        None => build_release(),
-    }
+    prebuilt()?.map_or_else(build_release, Ok)
+}
+
+/// Returns the directory that `METASTORE_BIN` names, or else makes a debug build.
+pub fn prebuilt_or_debug() -> anyhow::Result<PathBuf> {
+    prebuilt()?.map_or_else(build_debug, Ok)
+}
+
+/// Returns the directory that `METASTORE_BIN` names, if it is set.
+pub fn prebuilt() -> anyhow::Result<Option<PathBuf>> {
+    Ok(std::env::var_os("METASTORE_BIN").map(std::path::absolute).transpose()?)
 }
 
 /// Builds them as the tests and the demo do, with these environment variables, and returns their directory.

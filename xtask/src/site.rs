@@ -7,13 +7,13 @@ use crate::tools;
 
 /// Builds the site in `target/site`.
 pub fn run() -> anyhow::Result<()> {
-    ensure!(tools::has("mdbook"), "mdbook is not on PATH: install mdBook 0.5, for example from conda-forge");
+    ensure!(tools::on_path("mdbook"), "mdbook is not on PATH: install mdBook 0.5, such as conda-forge's");
     let site = tools::target().join("site");
     let mut mdbook = tools::program("mdbook", &["build", "--dest-dir"]);
-    let built = mdbook.arg(&site).env("MDBOOK_LOG", "warn").output().context("starting mdbook")?;
+    let output = mdbook.arg(&site).env("MDBOOK_LOG", "warn").output().context("starting mdbook")?;
     // mdBook only warns about text that it takes for an HTML tag, and then omits it.
-    let warnings = String::from_utf8_lossy(&built.stderr);
-    ensure!(built.status.success() && warnings.is_empty(), "mdbook reports:\n{}", warnings.trim_end());
+    let warnings = String::from_utf8_lossy(&output.stderr);
+    ensure!(output.status.success() && warnings.is_empty(), "mdbook reports:\n{}", warnings.trim_end());
 
     let files =
         tools::output(tools::program("find", &[]).arg(&site).args(["-type", "f", "-printf", "%P\n"]))?;

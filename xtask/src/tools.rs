@@ -59,7 +59,7 @@ pub fn output(command: &mut Command) -> anyhow::Result<String> {
 }
 
 /// Whether `PATH` has a program of this name.
-pub fn has(program: &str) -> bool {
+pub fn on_path(program: &str) -> bool {
     std::env::var_os("PATH")
         .is_some_and(|path| std::env::split_paths(&path).any(|dir| dir.join(program).is_file()))
 }
@@ -79,7 +79,7 @@ pub const ETCD: &str = "3.7.3";
 /// Returns the directory with `etcd` and `etcdctl` of a version, or the reason why they are unavailable.
 pub fn etcd(version: &str) -> Result<PathBuf, String> {
     let script = root().join("raft-tests/conformance/get-etcd.sh");
-    let place = root().join("target/conformance");
-    let built = output(program("bash", &[]).arg(script).arg(place).arg(version));
+    let cache_dir = root().join("target/conformance");
+    let built = output(program("bash", &[]).arg(script).arg(cache_dir).arg(version));
     built.map(|dir| dir.trim().into()).map_err(|error| format!("no etcd {version}: {error:#}"))
 }

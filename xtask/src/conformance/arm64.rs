@@ -4,20 +4,20 @@ use std::process::Stdio;
 
 use anyhow::Context as _;
 
-use super::{Ended, has, output_dir, scripts};
+use super::{Outcome, on_path, output_dir, scripts};
 use crate::tools;
 
-pub(super) fn run() -> anyhow::Result<Ended> {
+pub(super) fn run() -> anyhow::Result<Outcome> {
     let programs = ["aarch64-linux-gnu-gcc", "qemu-system-aarch64", "mmdebstrap", "mke2fs", "cpio"];
-    if let Some(program) = programs.iter().find(|name| !has(name)) {
-        return Ok(Ended::Lacks(format!("no {program}")));
+    if let Some(program) = programs.iter().find(|name| !on_path(name)) {
+        return Ok(Outcome::Skipped(format!("no {program}")));
     }
     let directory = output_dir().join("arm64");
     let mut build = tools::program("bash", &[]);
     build.arg(scripts().join("arm64/build.sh")).arg(&directory).stderr(Stdio::inherit());
     let binaries = tools::output(&mut build).context("failed to build for arm64")?;
 
-    let mut boot = tools::program("bash", &[]);
-    tools::run(boot.arg(scripts().join("arm64/boot.sh")).arg(binaries.trim()).arg(directory))?;
-    Ok(Ended::Passed)
+    let mut run_vm = tools::program("bash", &[]);
+    tools::run(run_vm.arg(scripts().join("arm64/boot.sh")).arg(binaries.trim()).arg(directory))?;
+    Ok(Outcome::Passed)
 }

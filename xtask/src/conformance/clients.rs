@@ -2,25 +2,25 @@
 
 use anyhow::bail;
 
-use super::{Ended, output_dir, scripts};
+use super::{Outcome, output_dir, scripts};
 use crate::tools::{self, etcd};
 
 /// The script's exit code if no client could run.
-const NO_CLIENT: i32 = 3;
+const EXIT_NO_CLIENT: i32 = 3;
 
 /// Runs each client that can be installed on this machine.
-pub fn run() -> anyhow::Result<Ended> {
+pub fn run() -> anyhow::Result<Outcome> {
     // Without etcd, the script skips etcdctl and reports that.
     let etcdctl = etcd(tools::ETCD).unwrap_or_default();
-    let mut tour = tools::program("bash", &[]);
-    let status = tour
+    let mut scenario = tools::program("bash", &[]);
+    let status = scenario
         .arg(scripts().join("clients/tour.sh"))
         .arg(output_dir().join("clients"))
         .arg(etcdctl)
         .status()?;
     match status.code() {
-        Some(0) => Ok(Ended::Passed),
-        Some(NO_CLIENT) => Ok(Ended::Lacks("no client could be installed".into())),
-        _ => bail!("a client's tour failed"),
+        Some(0) => Ok(Outcome::Passed),
+        Some(EXIT_NO_CLIENT) => Ok(Outcome::Skipped("no client could be installed".into())),
+        _ => bail!("a client's scenario failed"),
     }
 }

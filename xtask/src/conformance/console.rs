@@ -1,17 +1,14 @@
 //! Tests the web console in headless Chromium, against a secured cluster (`crates/dispatcher/console/tests`).
 
-use super::{Ended, has};
+use super::{Outcome, on_path};
 use crate::{npm, shipped, tools};
 
-pub fn run() -> anyhow::Result<Ended> {
+pub fn run() -> anyhow::Result<Outcome> {
     let browser = std::env::var_os("CHROMIUM").is_none().then_some("chromium");
-    if let Some(lacking) = ["npm", "javac", "jar"].into_iter().chain(browser).find(|program| !has(program)) {
-        return Ok(Ended::Lacks(format!("no {lacking}")));
+    if let Some(missing) = ["npm", "javac", "jar"].into_iter().chain(browser).find(|name| !on_path(name)) {
+        return Ok(Outcome::Skipped(format!("no {missing}")));
     }
-    let binaries = match std::env::var_os("METASTORE_BIN") {
-        Some(directory) => std::path::absolute(directory)?,
-        None => shipped::build_debug()?,
-    };
+    let binaries = shipped::prebuilt_or_debug()?;
     tools::run(npm::script("test")?.env("METASTORE_BIN", binaries))?;
-    Ok(Ended::Passed)
+    Ok(Outcome::Passed)
 }

@@ -2,30 +2,32 @@
 
 use std::time::UNIX_EPOCH;
 
-use super::{Conformance, Ended, PROGRESS, output_dir};
+use super::{Conformance, FAST_PROGRESS_FLAGS, Outcome, output_dir};
 use crate::{
     servers::Servers,
     shipped,
     tools::{self, etcd},
 };
 
-pub fn run(args: &Conformance) -> anyhow::Result<Ended> {
+pub fn run(args: &Conformance) -> anyhow::Result<Outcome> {
     let etcd = match etcd(tools::ETCD) {
         Ok(dir) => dir,
-        Err(lacking) => return Ok(Ended::Lacks(lacking)),
+        Err(reason) => return Ok(Outcome::Skipped(reason)),
     };
     shipped::build_debug()?;
     super::build_tool("differential")?;
     let reference = || {
         let mut command = tools::program(&etcd.join("etcd").to_string_lossy(), &["--log-level", "warn"]);
         // This test causes no power loss, so etcd needs no fsync.
-        command.arg("--unsafe-no-fsync").args(PROGRESS);
+        command.arg("--unsafe-no-fsync").args(FAST_PROGRESS_FLAGS);
         command
     };
     let reference = Servers::start(1, reference, &output_dir().join("differential/etcd"))?;
-    let ours = Servers::start(1, super::ours, &output_dir().join("differential/metastore"))?;
+    let metastore =
+        Servers::start(1, super::metastore_replica, &output_dir().join("differential/metastore"))?;
     let seed = args.seed.unwrap_or_else(|| UNIX_EPOCH.elapsed().map_or(0, |since| since.as_secs()));
-    let mut compare = super::built("differential", &[&reference.addresses[0], &ours.addresses[0]]);
+    let mut compare =
+        super::debug_binary("differential", &[&reference.addresses[0], &metastore.addresses[0]]);
     tools::run(compare.arg(seed.to_string()).arg(args.operations.to_string()))?;
-    Ok(Ended::Passed)
+    Ok(Outcome::Passed)
 }

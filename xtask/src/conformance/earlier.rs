@@ -1,4 +1,4 @@
-//! Provides the source and the binaries of the earlier version from which a part upgrades.
+//! Provides the source and the binaries of the earlier version from which a test upgrades.
 
 use std::path::PathBuf;
 
@@ -26,8 +26,8 @@ pub(super) struct Earlier {
     pub binaries: PathBuf,
 }
 
-/// The version, or what this machine lacks for it.
-pub(super) type Provided = Result<Earlier, String>;
+/// The earlier version, or the reason to skip the test.
+pub(super) type EarlierOrSkip = Result<Earlier, String>;
 
 impl EarlierFlags {
     pub fn release(&self) -> &'static Release {
@@ -40,7 +40,7 @@ impl EarlierFlags {
     }
 
     /// Checks out the release, and builds it unless its binaries were named.
-    pub fn provide(&self) -> anyhow::Result<Provided> {
+    pub fn prepare(&self) -> anyhow::Result<EarlierOrSkip> {
         let release = self.release();
         let Some(binaries) = &self.from_binaries else { return build(release.commit) };
         let (binaries, dir) = (std::path::absolute(binaries)?, directory(release.commit));
@@ -51,10 +51,10 @@ impl EarlierFlags {
 }
 
 /// Checks out a commit, and makes a debug build of it.
-pub(super) fn build(commit: &str) -> anyhow::Result<Provided> {
+pub(super) fn build(commit: &str) -> anyhow::Result<EarlierOrSkip> {
     let dir = directory(commit);
-    if let Err(lacking) = releases::check_out(&dir, commit) {
-        return Ok(Err(lacking));
+    if let Err(missing) = releases::check_out(&dir, commit) {
+        return Ok(Err(missing));
     }
     Ok(Ok(Earlier { source: dir.join("source"), binaries: releases::build(&dir, false)? }))
 }

@@ -2,29 +2,28 @@
 //! (`raft-tests/conformance/systest/campaigns/fencing`).
 
 use super::earlier::EarlierFlags;
-use super::flink::binaries;
-use super::{Ended, has, python_module};
-use crate::tools;
+use super::{Outcome, on_path, python_module};
+use crate::{shipped::prebuilt_or_debug, tools};
 
 /// With an earlier release, it passes only if the checker finds that release's overlaps.
-pub(super) fn run(is_short: bool, flags: &EarlierFlags) -> anyhow::Result<Ended> {
+pub(super) fn run(is_short: bool, flags: &EarlierFlags) -> anyhow::Result<Outcome> {
     if let Some(program) =
-        ["python3", "ip", "unshare", "nsenter", "mkfs.ext4", "fsfreeze"].iter().find(|name| !has(name))
+        ["python3", "ip", "unshare", "nsenter", "mkfs.ext4", "fsfreeze"].iter().find(|name| !on_path(name))
     {
-        return Ok(Ended::Lacks(format!("no {program}")));
+        return Ok(Outcome::Skipped(format!("no {program}")));
     }
     if tools::output(&mut tools::program("unshare", &["--net", "--mount", "losetup", "--find"])).is_err() {
-        return Ok(Ended::Lacks("no root with namespaces and loop devices".into()));
+        return Ok(Outcome::Skipped("no root with namespaces and loop devices".into()));
     }
     let mut script = python_module("campaigns.fencing");
     if flags.is_set() {
-        match flags.provide()? {
+        match flags.prepare()? {
             Ok(earlier) => script.arg(earlier.binaries).arg("--expect-overlaps"),
-            Err(lacking) => return Ok(Ended::Lacks(lacking)),
+            Err(reason) => return Ok(Outcome::Skipped(reason)),
         };
     } else {
-        script.arg(binaries()?).args(["--rounds", if is_short { "1" } else { "5" }]);
+        script.arg(prebuilt_or_debug()?).args(["--rounds", if is_short { "1" } else { "5" }]);
     }
     tools::run(&mut script)?;
-    Ok(Ended::Passed)
+    Ok(Outcome::Passed)
 }

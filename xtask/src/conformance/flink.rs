@@ -4,26 +4,27 @@ use std::path::{Path, PathBuf};
 
 use anyhow::Context as _;
 
-use super::{Conformance, Ended, clean_up, has, output_dir, python_module, scripts};
-use crate::{flink_plugin, shipped, tools};
+use super::{Conformance, Outcome, clean_up, on_path, output_dir, python_module, scripts};
+use crate::shipped::prebuilt_or_debug as binaries;
+use crate::{flink_plugin, tools};
 
 /// The releases on which all campaigns run: the newest of each major version.
 pub const VERSIONS: [&str; 2] = ["1.20.5", "2.3.0"];
 
 /// Rounds in which a process is killed; `rounds.py` says how to run more.
-const ROUNDS: &str = "8";
+const KILL_ROUNDS: &str = "8";
 
 /// Rounds with a random configuration, on each version.
 const RECOVERY_ROUNDS: &str = "8";
 
 /// Prunes of the state directory under kills, on each version.
-const PRUNES: &str = "20";
+const PRUNE_ROUNDS: &str = "20";
 
 /// Checks in a few seconds that the commands and files of the manual are still accepted.
 const MANUAL_DRY_RUN: (&str, &[&str]) = ("campaigns.flink.manual", &["dry-run"]);
 
 /// The scripts of the part `flink`, with their arguments.
-const RUNS: [(&str, &[&str]); 10] = [
+const SCRIPTS: [(&str, &[&str]); 10] = [
     ("tour.py", &[]),
     // Every feature of a deployment; then upgrades during which a process is killed.
     ("campaigns.flink.deployments", &["3"]),
@@ -39,31 +40,31 @@ const RUNS: [(&str, &[&str]); 10] = [
     // Compares the dispatcher's responses with those recorded from Flink.
     ("answers.py", &[]),
     // Kills a Metastore process in each round; with `--available`, the leading JobManager.
-    ("rounds.py", &[ROUNDS]),
-    ("rounds.py", &[ROUNDS, "--available"]),
+    ("rounds.py", &[KILL_ROUNDS]),
+    ("rounds.py", &[KILL_ROUNDS, "--available"]),
 ];
 
-/// Runs all of [`RUNS`] on each version. The short form runs the first two on the newest, which takes five minutes.
-pub(super) fn run(is_short: bool) -> anyhow::Result<Ended> {
-    if let Some(lacks) = lacking(&[]) {
-        return Ok(lacks);
+/// Runs all of [`SCRIPTS`] on each version. The short form runs the first two on the newest, which takes five minutes.
+pub(super) fn run(is_short: bool) -> anyhow::Result<Outcome> {
+    if let Some(skipped) = skip_without(&[]) {
+        return Ok(skipped);
     }
-    let short: [(&str, &[&str]); 2] = [RUNS[0], ("campaigns.flink.deployments", &["3", "--short"])];
-    on_versions(is_short, &binaries()?, if is_short { &short } else { &RUNS })
+    let short: [(&str, &[&str]); 2] = [SCRIPTS[0], ("campaigns.flink.deployments", &["3", "--short"])];
+    on_versions(is_short, &binaries()?, if is_short { &short } else { &SCRIPTS })
 }
 
-/// Runs the tests of the node's fake Flink on one release of each line, on `only`, or on the newest.
-pub(super) fn contract(is_short: bool, only: Option<&str>) -> anyhow::Result<Ended> {
-    if let Some(lacks) = lacking(&[]) {
-        return Ok(lacks);
+/// Runs the tests of the node's fake Flink on one release of each line (minor version), on `only_version`, or on the newest.
+pub(super) fn contract(is_short: bool, only_version: Option<&str>) -> anyhow::Result<Outcome> {
+    if let Some(skipped) = skip_without(&[]) {
+        return Ok(skipped);
     }
-    let only = only.or(is_short.then_some(VERSIONS[1]));
-    for version in only.map_or(supported_releases(), |version| vec![version]) {
+    let only_version = only_version.or(is_short.then_some(VERSIONS[1]));
+    for version in only_version.map_or(supported_releases(), |version| vec![version]) {
         eprintln!("Flink {version}");
         // The tests have their node in process, and need no binaries.
         script("campaigns.flink.contract", &fetch(version)?, Path::new(""), &[])?;
     }
-    Ok(Ended::Passed)
+    Ok(Outcome::Passed)
 }
 
 /// Returns one release of each line. The first has no plugin, and is supported only as a session cluster.
@@ -72,9 +73,9 @@ fn supported_releases() -> Vec<&'static str> {
 }
 
 /// Lints and tests the plugin with Maven. Then runs one failover on the newest version, or every fault on each.
-pub(super) fn high_availability(is_short: bool) -> anyhow::Result<Ended> {
-    if let Some(lacks) = lacking(&["mvn"]) {
-        return Ok(lacks);
+pub(super) fn high_availability(is_short: bool) -> anyhow::Result<Outcome> {
+    if let Some(skipped) = skip_without(&["mvn"]) {
+        return Ok(skipped);
     }
     let binaries = binaries()?;
     // These two modules have nearly all sources, and each further one downloads another Flink.
@@ -84,9 +85,9 @@ pub(super) fn high_availability(is_short: bool) -> anyhow::Result<Ended> {
 }
 
 /// Runs the life of one application and the manual's dry run on the newest version, or every part on each.
-pub(super) fn applications(is_short: bool) -> anyhow::Result<Ended> {
-    if let Some(lacks) = lacking(&["ip", "nsenter", "unshare", "prometheus", "promtool"]) {
-        return Ok(lacks);
+pub(super) fn applications(is_short: bool) -> anyhow::Result<Outcome> {
+    if let Some(skipped) = skip_without(&["ip", "nsenter", "unshare", "prometheus", "promtool"]) {
+        return Ok(skipped);
     }
     if !is_short {
         // An upgrade changes the version.
@@ -102,11 +103,11 @@ pub(super) fn applications(is_short: bool) -> anyhow::Result<Ended> {
 }
 
 /// Follows the manual's pages on the newest version, which they name. The short form starts no JVM.
-pub(super) fn manual(is_short: bool) -> anyhow::Result<Ended> {
+pub(super) fn manual(is_short: bool) -> anyhow::Result<Outcome> {
     let services = ["mvn", "minio", "kcat", "prometheus", "prometheus-alertmanager", "amtool"];
-    let needs = [&["ip", "unshare", "curl"][..], if is_short { &[] } else { &services }].concat();
-    if let Some(lacks) = lacking(&needs) {
-        return Ok(lacks);
+    let programs = [&["ip", "unshare", "curl"][..], if is_short { &[] } else { &services }].concat();
+    if let Some(skipped) = skip_without(&programs) {
+        return Ok(skipped);
     }
     on_versions(
         true,
@@ -117,22 +118,22 @@ pub(super) fn manual(is_short: bool) -> anyhow::Result<Ended> {
 
 /// Searches for secrets, reads a private team's application as an outsider, and compares SQL scripts with Flink's client, on
 /// each version. The short form runs the first two on the newest.
-pub(super) fn sql(is_short: bool) -> anyhow::Result<Ended> {
-    if let Some(lacks) = lacking(&["mvn"]) {
-        return Ok(lacks);
+pub(super) fn sql(is_short: bool) -> anyhow::Result<Outcome> {
+    if let Some(skipped) = skip_without(&["mvn"]) {
+        return Ok(skipped);
     }
-    let runs: [(&str, &[&str]); 3] = [
+    let campaigns: [(&str, &[&str]); 3] = [
         ("campaigns.flink.leaks", &[]),
         ("campaigns.flink.private_team", &[]),
         ("campaigns.flink.scripts", &[]),
     ];
-    on_versions(is_short, &binaries()?, if is_short { &runs[..2] } else { &runs })
+    on_versions(is_short, &binaries()?, if is_short { &campaigns[..2] } else { &campaigns })
 }
 
 /// Checks what a job that migrates to Metastore needs, on each version. The short form runs two parts on the newest.
-pub(super) fn moving(is_short: bool) -> anyhow::Result<Ended> {
-    if let Some(lacks) = lacking(if is_short { &[] } else { &["mvn", "krb5kdc", "kadmin.local"] }) {
-        return Ok(lacks);
+pub(super) fn migration(is_short: bool) -> anyhow::Result<Outcome> {
+    if let Some(skipped) = skip_without(if is_short { &[] } else { &["mvn", "krb5kdc", "kadmin.local"] }) {
+        return Ok(skipped);
     }
     let all: [(&str, &[&str]); 3] =
         [("campaigns.flink.pairs", &[]), ("campaigns.flink.moving", &[]), ("campaigns.flink.kerberos", &[])];
@@ -144,9 +145,9 @@ pub(super) fn moving(is_short: bool) -> anyhow::Result<Ended> {
 }
 
 /// Runs the jobs of other projects on each version, or only those that match `filter`.
-pub(super) fn third_party(filter: Option<&str>) -> anyhow::Result<Ended> {
-    if let Some(lacks) = lacking(&["mvn", "minio", "curl", "kcat", "micromamba"]) {
-        return Ok(lacks);
+pub(super) fn third_party(filter: Option<&str>) -> anyhow::Result<Outcome> {
+    if let Some(skipped) = skip_without(&["mvn", "minio", "curl", "kcat", "micromamba"]) {
+        return Ok(skipped);
     }
     let filter = filter.map(|filter| format!("--filter={filter}"));
     let flags: Vec<&str> = filter.as_deref().into_iter().collect();
@@ -154,20 +155,20 @@ pub(super) fn third_party(filter: Option<&str>) -> anyhow::Result<Ended> {
 }
 
 /// Runs the autoscaler on each version. Its short form is the part `scale` of [`applications`].
-pub(super) fn autoscaling() -> anyhow::Result<Ended> {
-    if let Some(lacks) = lacking(&["mvn"]) {
-        return Ok(lacks);
+pub(super) fn autoscaling() -> anyhow::Result<Outcome> {
+    if let Some(skipped) = skip_without(&["mvn"]) {
+        return Ok(skipped);
     }
     on_versions(false, &binaries()?, &[("campaigns.flink.autoscaling", &[])])
 }
 
-/// Runs a short check on one release of each line, or on `only`.
-pub(super) fn versions(only: Option<&str>) -> anyhow::Result<Ended> {
-    if let Some(lacks) = lacking(&["ip", "nsenter", "unshare", "prometheus", "promtool"]) {
-        return Ok(lacks);
+/// Runs a short check on one release of each line, or on `only_version`.
+pub(super) fn versions(only_version: Option<&str>) -> anyhow::Result<Outcome> {
+    if let Some(skipped) = skip_without(&["ip", "nsenter", "unshare", "prometheus", "promtool"]) {
+        return Ok(skipped);
     }
     let binaries = binaries()?;
-    for version in only.map_or(flink_plugin::RELEASES.to_vec(), |version| vec![version]) {
+    for version in only_version.map_or(flink_plugin::RELEASES.to_vec(), |version| vec![version]) {
         let home = fetch(version)?;
         eprintln!("Flink {version}");
         script("campaigns.flink.ha", &home, &binaries, &["tour"])?;
@@ -178,13 +179,13 @@ pub(super) fn versions(only: Option<&str>) -> anyhow::Result<Ended> {
             &["tour", "early_start", "upgrades", "local_recovery", "class_data", "sql", "scale"],
         )?;
     }
-    Ok(Ended::Passed)
+    Ok(Outcome::Passed)
 }
 
 /// Runs random rounds, the prunes and the Kafka pipeline on each version, and then the round with large state on the newest.
-pub(super) fn recovery(args: &Conformance) -> anyhow::Result<Ended> {
-    if let Some(lacks) = lacking(&["mvn", "minio", "curl"]) {
-        return Ok(lacks);
+pub(super) fn recovery(args: &Conformance) -> anyhow::Result<Outcome> {
+    if let Some(skipped) = skip_without(&["mvn", "minio", "curl"]) {
+        return Ok(skipped);
     }
     let binaries = binaries()?;
     if args.short {
@@ -197,7 +198,7 @@ pub(super) fn recovery(args: &Conformance) -> anyhow::Result<Ended> {
             &[("campaigns.flink.pipeline", &[]), ("campaigns.flink.takeovers", &[])],
         );
     }
-    let prunes: (&str, &[&str]) = ("campaigns.flink.recovery", &["--prunes", PRUNES]);
+    let prunes: (&str, &[&str]) = ("campaigns.flink.recovery", &["--prunes", PRUNE_ROUNDS]);
     if args.prunes {
         return on_versions(true, &binaries, &[prunes]);
     }
@@ -217,37 +218,31 @@ pub(super) fn recovery(args: &Conformance) -> anyhow::Result<Ended> {
     on_versions(true, &binaries, &[("campaigns.flink.recovery", &["--large", &args.state_mib.to_string()])])
 }
 
-fn lacking(more: &[&str]) -> Option<Ended> {
-    let mut programs = ["python3", "javac", "jar"].iter().chain(more);
-    programs.find(|program| !has(program)).map(|program| Ended::Lacks(format!("no {program}")))
+fn skip_without(extra_programs: &[&str]) -> Option<Outcome> {
+    let mut programs = ["python3", "javac", "jar"].iter().chain(extra_programs);
+    programs.find(|program| !on_path(program)).map(|program| Outcome::Skipped(format!("no {program}")))
 }
 
-pub(super) fn binaries() -> anyhow::Result<PathBuf> {
-    match std::env::var_os("METASTORE_BIN") {
-        Some(directory) => Ok(std::path::absolute(directory)?),
-        None => shipped::build_debug(),
-    }
-}
-
-fn on_versions(only_newest: bool, binaries: &Path, runs: &[(&str, &[&str])]) -> anyhow::Result<Ended> {
+/// Runs each script with its arguments, on every release of [`VERSIONS`] or only on the newest.
+fn on_versions(only_newest: bool, binaries: &Path, campaigns: &[(&str, &[&str])]) -> anyhow::Result<Outcome> {
     for version in &VERSIONS[usize::from(only_newest)..] {
         let home = fetch(version)?;
         eprintln!("Flink {version}");
-        runs.iter().try_for_each(|(name, more)| script(name, &home, binaries, more))?;
+        campaigns.iter().try_for_each(|(name, args)| script(name, &home, binaries, args))?;
     }
-    Ok(Ended::Passed)
+    Ok(Outcome::Passed)
 }
 
 /// Returns the directory of a Flink installation, which it downloads once.
 pub fn fetch(version: &str) -> anyhow::Result<PathBuf> {
-    let mut get = tools::program("bash", &[]);
-    get.arg(tools::root().join("deploy/get-flink.sh")).arg(output_dir()).arg(version);
-    let home = tools::output(&mut get).with_context(|| format!("failed to download Flink {version}"))?;
+    let mut download = tools::program("bash", &[]);
+    download.arg(tools::root().join("deploy/get-flink.sh")).arg(output_dir()).arg(version);
+    let home = tools::output(&mut download).with_context(|| format!("failed to download Flink {version}"))?;
     Ok(home.trim().into())
 }
 
 /// Runs a module of `systest`, or a `.py` file of `flink/`, with that installation. Its logs and data stay only after a failure.
-pub fn script(name: &str, home: &Path, binaries: &Path, more: &[&str]) -> anyhow::Result<()> {
+pub fn script(name: &str, home: &Path, binaries: &Path, args: &[&str]) -> anyhow::Result<()> {
     // Each script has its own directory, so that several can run at once.
     let flink = home.file_name().unwrap_or_default().display();
     let short_name =
@@ -261,7 +256,7 @@ pub fn script(name: &str, home: &Path, binaries: &Path, more: &[&str]) -> anyhow
     };
     // Some scripts run tests of the second tier with cargo.
     program.envs(tools::OPTIMIZED).arg(home).arg(binaries.join("metastored"));
-    tools::run(program.arg(&scratch).args(more))?;
+    tools::run(program.arg(&scratch).args(args))?;
     clean_up(&scratch);
     Ok(())
 }

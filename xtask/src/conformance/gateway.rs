@@ -5,7 +5,7 @@ use std::{collections::HashMap, fs, path::Path};
 
 use anyhow::{Context as _, bail};
 
-use super::{Ended, has, output_dir, scripts};
+use super::{Outcome, on_path, output_dir, scripts};
 use crate::{
     servers::{Servers, issue_certificates},
     shipped,
@@ -24,13 +24,13 @@ const CAPTURED: [&str; 4] = ["token", "member_id", "key", "rev"];
 const SHOWN_CHARS: usize = 1000;
 
 /// Compares plain HTTP/1.1, and then HTTP/2 with mutual TLS.
-pub fn run() -> anyhow::Result<Ended> {
-    if let Some(missing) = ["curl", "openssl"].into_iter().find(|program| !has(program)) {
-        return Ok(Ended::Lacks(format!("no {missing}")));
+pub fn run() -> anyhow::Result<Outcome> {
+    if let Some(missing) = ["curl", "openssl"].into_iter().find(|program| !on_path(program)) {
+        return Ok(Outcome::Skipped(format!("no {missing}")));
     }
     let etcd = match etcd(tools::ETCD) {
         Ok(dir) => dir.join("etcd"),
-        Err(lacking) => return Ok(Ended::Lacks(lacking)),
+        Err(reason) => return Ok(Outcome::Skipped(reason)),
     };
     let binaries =
         std::env::var_os("METASTORE_BIN").map_or_else(shipped::build_debug, |dir| Ok(dir.into()))?;
@@ -44,26 +44,26 @@ pub fn run() -> anyhow::Result<Ended> {
             let servers = Servers::start_with(1, command, &dir.join(name), tls)?;
             anyhow::Ok(Client { servers, captured: HashMap::new() })
         };
-        let mut theirs = start("etcd", &etcd, &[])?;
-        let mut ours = start("metastore", &binaries.join("metastored"), &["etcd"])?;
-        differences += compare(file, &mut theirs, &mut ours)?;
+        let mut etcd_client = start("etcd", &etcd, &[])?;
+        let mut our_client = start("metastore", &binaries.join("metastored"), &["etcd"])?;
+        differences += compare(file, &mut etcd_client, &mut our_client)?;
     }
     if differences > 0 {
         bail!("{differences} responses differ from etcd's");
     }
-    Ok(Ended::Passed)
+    Ok(Outcome::Passed)
 }
 
 /// Sends the requests of `file` to both servers. Prints and counts the unintended differences.
-fn compare(file: &str, theirs: &mut Client, ours: &mut Client) -> anyhow::Result<usize> {
+fn compare(file: &str, etcd_client: &mut Client, our_client: &mut Client) -> anyhow::Result<usize> {
     let text = fs::read_to_string(scripts().join("gateway").join(file))?;
-    let (mut equal, mut same_code, mut intended, mut wrong) = (0, 0, 0, 0);
+    let (mut equal, mut same_code, mut intended, mut unexpected) = (0, 0, 0, 0);
     for line in text.lines().filter(|line| !line.is_empty() && !line.starts_with('#')) {
-        let (check, request) =
+        let (expectation, request) =
             line.split_once(" | ").with_context(|| format!("{file}: no path in {line:?}"))?;
-        let (expected, actual) = (theirs.send(request)?, ours.send(request)?);
+        let (expected, actual) = (etcd_client.send(request)?, our_client.send(request)?);
         let code = |response: &Response| field(&response.body, "code").map(str::to_owned);
-        match check {
+        match expectation {
             "=" if expected.head == actual.head && expected.body == actual.body => equal += 1,
             "code" if expected.head == actual.head && code(&expected) == code(&actual) => same_code += 1,
             status if actual.head.starts_with(status) && !expected.head.starts_with(status) => intended += 1,
@@ -72,14 +72,14 @@ fn compare(file: &str, theirs: &mut Client, ours: &mut Client) -> anyhow::Result
                 for (name, Response { head, body }) in [("etcd", expected), ("metastore", actual)] {
                     println!("  {name:9} {head} {body:.SHOWN_CHARS$}");
                 }
-                wrong += 1;
+                unexpected += 1;
             }
         }
     }
     println!(
-        "{file}: {equal} equal, {same_code} with the same code, {intended} intended differences, {wrong} others"
+        "{file}: {equal} equal, {same_code} with the same code, {intended} intended differences, {unexpected} others"
     );
-    Ok(wrong)
+    Ok(unexpected)
 }
 
 /// One server, and the values that its responses had.

@@ -4,11 +4,11 @@ use std::{collections::BTreeMap, fs, path::Path};
 
 use anyhow::{Context as _, bail};
 
-use super::{Ended, has, output_dir, scripts};
+use super::{Outcome, on_path, output_dir, scripts};
 use crate::{servers::Servers, shipped, tools};
 
 /// The intended differences: the prefix of the cases' names, and the reason.
-const INTENDED: &[(&str, &str)] = &[
+const INTENDED_DIFFERENCES: &[(&str, &str)] = &[
     ("snapshot", "a snapshot has other pages and chunks than etcd's"),
     (
         "watch: progress right after create at old revision",
@@ -17,18 +17,18 @@ const INTENDED: &[(&str, &str)] = &[
 ];
 
 /// Runs the cases against a new replica.
-pub fn run() -> anyhow::Result<Ended> {
-    if !has("python3") {
-        return Ok(Ended::Lacks("no python3".into()));
+pub fn run() -> anyhow::Result<Outcome> {
+    if !on_path("python3") {
+        return Ok(Outcome::Skipped("no python3".into()));
     }
     let output_dir = output_dir();
     if let Err(error) =
         tools::output(tools::program("bash", &[]).arg(scripts().join("get-python.sh")).arg(&output_dir))
     {
-        return Ok(Ended::Lacks(format!("no gRPC for Python: {error:#}")));
+        return Ok(Outcome::Skipped(format!("no gRPC for Python: {error:#}")));
     }
     shipped::build_debug()?;
-    let ours = Servers::start(1, super::ours, &output_dir.join("golden"))?;
+    let ours = Servers::start(1, super::metastore_replica, &output_dir.join("golden"))?;
     let script = scripts().join("golden/golden.sh");
     tools::run(tools::program("bash", &[]).arg(script).arg(&output_dir).arg(&ours.addresses[0]))?;
     compare(&read(&scripts().join("golden/etcd-3.7.3.txt"))?, &read(&output_dir.join("answers.txt"))?)
@@ -42,25 +42,25 @@ fn read(file: &Path) -> anyhow::Result<BTreeMap<String, String>> {
     Ok(lines.map(|(name, response)| (name.to_owned(), response.to_owned())).collect())
 }
 
-fn compare(recorded: &BTreeMap<String, String>, ours: &BTreeMap<String, String>) -> anyhow::Result<Ended> {
-    let (mut intended, mut wrong) = (BTreeMap::<&str, usize>::new(), 0);
+fn compare(recorded: &BTreeMap<String, String>, ours: &BTreeMap<String, String>) -> anyhow::Result<Outcome> {
+    let (mut intended, mut unexplained) = (BTreeMap::<&str, usize>::new(), 0);
     for (name, expected) in recorded {
-        let got = ours.get(name).map_or("nothing", String::as_str);
-        if got == expected {
+        let actual = ours.get(name).map_or("nothing", String::as_str);
+        if actual == expected {
             continue;
         }
-        if let Some((_, reason)) = INTENDED.iter().find(|(begin, _)| name.starts_with(begin)) {
+        if let Some((_, reason)) = INTENDED_DIFFERENCES.iter().find(|(prefix, _)| name.starts_with(prefix)) {
             *intended.entry(reason).or_default() += 1;
         } else {
-            println!("{name}\n  etcd:      {expected}\n  metastore: {got}");
-            wrong += 1;
+            println!("{name}\n  etcd:      {expected}\n  metastore: {actual}");
+            unexplained += 1;
         }
     }
-    let differ = wrong + intended.values().sum::<usize>();
-    println!("{} cases, {} equal, {wrong} unexplained differences", recorded.len(), recorded.len() - differ);
+    let equal = recorded.len() - unexplained - intended.values().sum::<usize>();
+    println!("{} cases, {equal} equal, {unexplained} unexplained differences", recorded.len());
     intended.iter().for_each(|(reason, count)| println!("  intended, {count} times: {reason}"));
-    if wrong > 0 {
-        bail!("{wrong} responses differ from etcd's");
+    if unexplained > 0 {
+        bail!("{unexplained} responses differ from etcd's");
     }
-    Ok(Ended::Passed)
+    Ok(Outcome::Passed)
 }

@@ -1,5 +1,5 @@
 //! Implements `cargo xtask conformance`, which tests Metastore with etcd's clients and test suites, with older releases and with
-//! real Flink clusters. A part may need Go, Python, Node, a JDK or the network, and is skipped with a message if one is missing.
+//! real Flink clusters. Each suite is called a part. A part that needs Go, Python, Node, a JDK or the network is skipped without it.
 //! `cargo xtask check` does not run it.
 
 mod arm64;
@@ -33,10 +33,10 @@ use std::{
 
 use clap::{Args, ValueEnum};
 
-use crate::tools::{self, has};
+use crate::tools::{self, on_path};
 
 /// The exit code if every part was skipped.
-const LACKING: u8 = 3;
+const EXIT_SKIPPED: u8 = 3;
 
 /// Runs one part or all of them.
 #[derive(Debug, Args)]
@@ -174,10 +174,10 @@ enum Part {
 }
 
 /// The outcome of a part that did not fail.
-enum Ended {
+enum Outcome {
     Passed,
-    /// The part was skipped, because the machine lacks what the text names.
-    Lacks(String),
+    /// The text gives the reason, usually a program or a permission that this machine lacks.
+    Skipped(String),
 }
 
 /// Runs the selected parts. The exit code is 3 if all of them were skipped.
@@ -187,7 +187,7 @@ pub fn run(args: &Conformance) -> anyhow::Result<ExitCode> {
     for part in parts {
         let name = part.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default();
         eprintln!("== {name}");
-        let ended = match part {
+        let outcome = match part {
             Part::Chart => deployment::chart::run(args.short),
             Part::ApiServer => deployment::api_server::run(),
             Part::Image => deployment::image::run(),
@@ -220,16 +220,16 @@ pub fn run(args: &Conformance) -> anyhow::Result<ExitCode> {
             Part::FlinkRecovery => flink::recovery(args),
             Part::FlinkAutoscaling => flink::autoscaling(),
             Part::FlinkSql => flink::sql(args.short),
-            Part::FlinkMoving => flink::moving(args.short),
+            Part::FlinkMoving => flink::migration(args.short),
             Part::FlinkThirdParty => flink::third_party(args.filter.as_deref()),
             Part::FlinkManual => flink::manual(args.short),
             Part::FlinkVersions => flink::versions(args.flink.as_deref()),
             Part::FlinkContract => flink::contract(args.short, args.flink.as_deref()),
             Part::FlinkHa => flink::high_availability(args.short),
         };
-        match ended {
-            Ok(Ended::Passed) => passed += 1,
-            Ok(Ended::Lacks(what)) => eprintln!("== {name} left out: {what}"),
+        match outcome {
+            Ok(Outcome::Passed) => passed += 1,
+            Ok(Outcome::Skipped(reason)) => eprintln!("== {name} left out: {reason}"),
             Err(error) => {
                 eprintln!("== {name} failed: {error:#}");
                 failed += 1;
@@ -238,7 +238,7 @@ pub fn run(args: &Conformance) -> anyhow::Result<ExitCode> {
     }
     Ok(match (passed, failed) {
         (_, 1..) => ExitCode::FAILURE,
-        (0, 0) => ExitCode::from(LACKING),
+        (0, 0) => ExitCode::from(EXIT_SKIPPED),
         _ => ExitCode::SUCCESS,
     })
 }
@@ -278,7 +278,7 @@ fn clean_up(dir: &Path) {
 }
 
 /// Flags that shorten the wait for a watch's progress notification.
-const PROGRESS: [&str; 2] = ["--watch-progress-notify-interval", "100ms"];
+const FAST_PROGRESS_FLAGS: [&str; 2] = ["--watch-progress-notify-interval", "100ms"];
 
 /// Builds one of the programs of `raft-tests` that `cargo test` leaves out.
 fn build_tool(name: &str) -> anyhow::Result<()> {
@@ -287,13 +287,13 @@ fn build_tool(name: &str) -> anyhow::Result<()> {
 }
 
 /// Returns the command for a program of the debug build.
-fn built(name: &str, args: &[&str]) -> Command {
+fn debug_binary(name: &str, args: &[&str]) -> Command {
     tools::program(&tools::target().join("debug").join(name).to_string_lossy(), args)
 }
 
 /// Returns the command for a replica that takes etcd's flags.
-fn ours() -> Command {
-    let mut command = built("metastored", &["etcd", "--log-level", "warn"]);
-    command.args(PROGRESS);
+fn metastore_replica() -> Command {
+    let mut command = debug_binary("metastored", &["etcd", "--log-level", "warn"]);
+    command.args(FAST_PROGRESS_FLAGS);
     command
 }

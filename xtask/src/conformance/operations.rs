@@ -8,51 +8,52 @@ use std::process::Command;
 use anyhow::ensure;
 
 use super::earlier::{Earlier, EarlierFlags};
-use super::flink::{VERSIONS, binaries, fetch};
-use super::{Ended, clean_up, has, output_dir, python_module};
+use super::flink::{VERSIONS, fetch};
+use super::{Outcome, clean_up, on_path, output_dir, python_module};
 use crate::dist::{self, packages};
 use crate::releases::{self, Release};
+use crate::shipped::prebuilt_or_debug;
 use crate::{flink_plugin, tools};
 
 /// Starts each kind of installation on an earlier release, and one from the package. The short form has no earlier release.
-pub(super) fn run(is_short: bool, flags: &EarlierFlags) -> anyhow::Result<Ended> {
-    check_is_recent(flags.release())?;
-    if let Some(lacking) = lacking(&[&["/usr/sbin/needrestart"], &packages::PROGRAMS[..]].concat())? {
-        return Ok(Ended::Lacks(lacking));
+pub(super) fn run(is_short: bool, flags: &EarlierFlags) -> anyhow::Result<Outcome> {
+    check_has_deployments(flags.release())?;
+    if let Some(reason) = skip_reason(&[&["/usr/sbin/needrestart"], &packages::PROGRAMS[..]].concat())? {
+        return Ok(Outcome::Skipped(reason));
     }
     let campaign = Campaign::new("operations")?;
-    let release = campaign.write_archive("release", &tools::root(), &binaries()?)?;
+    let release = campaign.write_archive("release", &tools::root(), &prebuilt_or_debug()?)?;
     packages::write(&release.join(ARCHIVE), &release, packages::Compression::Fast)?;
     let mut script = campaign.script("campaigns.operations", &release);
     if !is_short {
-        match flags.provide()? {
+        match flags.prepare()? {
             Ok(old) => script.arg("--old").arg(campaign.write_archive("old", &old.source, &old.binaries)?),
-            Err(lacking) => return Ok(Ended::Lacks(lacking)),
+            Err(reason) => return Ok(Outcome::Skipped(reason)),
         };
     }
     tools::run(&mut script)?;
     clean_up(&campaign.scratch);
-    Ok(Ended::Passed)
+    Ok(Outcome::Passed)
 }
 
 /// Upgrades a secured cluster of an earlier release to this version's package, while it runs jobs.
-pub(super) fn upgrade(is_short: bool, flags: &EarlierFlags) -> anyhow::Result<Ended> {
+pub(super) fn upgrade(is_short: bool, flags: &EarlierFlags) -> anyhow::Result<Outcome> {
     if is_short {
-        return Ok(Ended::Lacks(
+        return Ok(Outcome::Skipped(
             "it has no short form; that of operations upgrades to the same package".into(),
         ));
     }
     let from = flags.release();
-    check_is_recent(from)?;
-    if let Some(lacking) = lacking(&["openssl", "jar", "dpkg-deb", "readelf", "strip"])? {
-        return Ok(Ended::Lacks(lacking));
+    check_has_deployments(from)?;
+    if let Some(reason) = skip_reason(&["openssl", "jar", "dpkg-deb", "readelf", "strip"])? {
+        return Ok(Outcome::Skipped(reason));
     }
-    let Earlier { source, binaries: old_binaries } = match flags.provide()? {
+    let Earlier { source, binaries: old_binaries } = match flags.prepare()? {
         Ok(earlier) => earlier,
-        Err(lacking) => return Ok(Ended::Lacks(lacking)),
+        Err(reason) => return Ok(Outcome::Skipped(reason)),
     };
     let campaign = Campaign::new(&format!("upgrade-from-{}", releases::short(from.commit)))?;
-    let release = campaign.write_archive("release", &tools::root(), &binaries()?)?;
+    let release = campaign.write_archive("release", &tools::root(), &prebuilt_or_debug()?)?;
     packages::write_unchecked_deb(&packages::Source::current(), &release.join(ARCHIVE), &release)?;
     let old = campaign.write_archive("old", &source, &old_binaries)?;
     if from.features().contains(&releases::PACKAGE) {
@@ -62,28 +63,28 @@ pub(super) fn upgrade(is_short: bool, flags: &EarlierFlags) -> anyhow::Result<En
     let mut script = campaign.script("campaigns.operations.upgrade", &release);
     tools::run(script.arg("--old").arg(old).arg("--old-features").args(from.features()))?;
     clean_up(&campaign.scratch);
-    Ok(Ended::Passed)
+    Ok(Outcome::Passed)
 }
 
 /// Restores and recovers a cluster that has lost all or most of its hosts.
-pub(super) fn disasters(is_short: bool) -> anyhow::Result<Ended> {
+pub(super) fn disasters(is_short: bool) -> anyhow::Result<Outcome> {
     if is_short {
-        return Ok(Ended::Lacks(
+        return Ok(Outcome::Skipped(
             "it has no short form; cargo xtask real-time follows the same procedures without Flink".into(),
         ));
     }
-    if let Some(lacking) = lacking(&["nft", "jar", "dpkg-deb", "readelf", "strip"])? {
-        return Ok(Ended::Lacks(lacking));
+    if let Some(reason) = skip_reason(&["nft", "jar", "dpkg-deb", "readelf", "strip"])? {
+        return Ok(Outcome::Skipped(reason));
     }
     let campaign = Campaign::new("disasters")?;
-    let release = campaign.write_archive("release", &tools::root(), &binaries()?)?;
+    let release = campaign.write_archive("release", &tools::root(), &prebuilt_or_debug()?)?;
     packages::write_unchecked_deb(&packages::Source::current(), &release.join(ARCHIVE), &release)?;
     tools::run(&mut campaign.script("campaigns.operations.disasters", &release))?;
     clean_up(&campaign.scratch);
-    Ok(Ended::Passed)
+    Ok(Outcome::Passed)
 }
 
-fn check_is_recent(release: &Release) -> anyhow::Result<()> {
+fn check_has_deployments(release: &Release) -> anyhow::Result<()> {
     let name = releases::short(release.commit);
     ensure!(
         release.features().contains(&releases::DEPLOYMENTS),
@@ -93,18 +94,19 @@ fn check_is_recent(release: &Release) -> anyhow::Result<()> {
 }
 
 /// Names the first thing that this machine lacks: one of `programs`, or what every campaign on hosts needs.
-fn lacking(programs: &[&str]) -> anyhow::Result<Option<String>> {
+fn skip_reason(programs: &[&str]) -> anyhow::Result<Option<String>> {
     let mut programs = ["python3", "javac"].iter().chain(programs);
-    if let Some(program) = programs.find(|program| !has(program) && !Path::new(program).exists()) {
+    if let Some(program) = programs.find(|program| !on_path(program) && !Path::new(program).exists()) {
         return Ok(Some(format!("no {program}")));
     }
-    let lacking = tools::output(&mut tools::program("raft-tests/hosts/hosts.sh", &["lacking"]))?;
-    Ok((!lacking.trim().is_empty()).then(|| format!("no {}", lacking.trim())))
+    let missing = tools::output(&mut tools::program("raft-tests/hosts/hosts.sh", &["lacking"]))?;
+    Ok((!missing.trim().is_empty()).then(|| format!("no {}", missing.trim())))
 }
 
-/// The unpacked archive in a release's directory. The packages are beside it.
+/// The unpacked archive in a release's directory. The packages are in the same directory.
 const ARCHIVE: &str = "archive";
 
+/// The scratch directory and the Flink installation of one test.
 struct Campaign {
     scratch: PathBuf,
     flink: PathBuf,

@@ -6,11 +6,11 @@ use std::{path::Path, process::Command};
 use anyhow::bail;
 use clap::ValueEnum;
 
-use super::{Conformance, Ended, has, output_dir, scripts};
+use super::{Conformance, Outcome, on_path, output_dir, scripts};
 use crate::{shipped, tools};
 
 /// The suite's exit code if a round had too few operations, or its check timed out.
-const INCONCLUSIVE: i32 = 3;
+const EXIT_INCONCLUSIVE: i32 = 3;
 
 /// The fault that is injected during a round.
 #[derive(Debug, Clone, Copy, PartialEq, ValueEnum)]
@@ -24,9 +24,9 @@ pub enum Fault {
 }
 
 /// Runs the selected fault, or each in turn.
-pub fn run(args: &Conformance) -> anyhow::Result<Ended> {
-    if !has("go") {
-        return Ok(Ended::Lacks("no Go".into()));
+pub fn run(args: &Conformance) -> anyhow::Result<Outcome> {
+    if !on_path("go") {
+        return Ok(Outcome::Skipped("no Go".into()));
     }
     let tester = output_dir().join("etcd-robustness");
     let build = tools::program("go", &["build", "-o"])
@@ -35,34 +35,34 @@ pub fn run(args: &Conformance) -> anyhow::Result<Ended> {
         .arg("./robustness")
         .output()?;
     if !build.status.success() {
-        let why = String::from_utf8_lossy(&build.stderr);
-        return Ok(Ended::Lacks(format!("Go modules: {}", why.lines().last().unwrap_or_default())));
+        let stderr = String::from_utf8_lossy(&build.stderr);
+        return Ok(Outcome::Skipped(format!("Go modules: {}", stderr.lines().last().unwrap_or_default())));
     }
     let binaries = shipped::prebuilt_or_release()?;
     let faults = args.fault.map_or_else(|| Fault::value_variants().to_vec(), |fault| vec![fault]);
     let (mut failed, mut inconclusive, mut ran) = (0, 0, 0);
     for fault in faults {
-        if fault == Fault::Cut && !(is_root() && has("ip")) {
+        if fault == Fault::Cut && !(is_root() && on_path("ip")) {
             eprintln!("cut left out: network namespaces need root and iproute2");
             continue;
         }
         ran += 1;
-        match rounds(args, fault, &tester, &binaries)? {
+        match run_rounds(args, fault, &tester, &binaries)? {
             Some(0) => {}
-            Some(INCONCLUSIVE) => inconclusive += 1,
+            Some(EXIT_INCONCLUSIVE) => inconclusive += 1,
             _ => failed += 1,
         }
     }
     match (failed, inconclusive, ran) {
         (1.., ..) => bail!("etcd's validators found bugs: see {}", output_dir().join("robustness").display()),
         (0, 1.., _) => bail!("some rounds were inconclusive: use a quieter machine or raise --seconds"),
-        (0, 0, 0) => Ok(Ended::Lacks("root for --fault cut".into())),
-        _ => Ok(Ended::Passed),
+        (0, 0, 0) => Ok(Outcome::Skipped("root for --fault cut".into())),
+        _ => Ok(Outcome::Passed),
     }
 }
 
 /// Runs `--rounds` rounds of each profile under one fault. Returns the suite's exit code.
-fn rounds(args: &Conformance, fault: Fault, tester: &Path, binaries: &Path) -> anyhow::Result<Option<i32>> {
+fn run_rounds(args: &Conformance, fault: Fault, tester: &Path, bin: &Path) -> anyhow::Result<Option<i32>> {
     let name = fault.to_possible_value().map(|value| value.get_name().to_owned()).unwrap_or_default();
     let out = output_dir().join("robustness").join(&name);
     let cluster = format!(
@@ -72,7 +72,7 @@ fn rounds(args: &Conformance, fault: Fault, tester: &Path, binaries: &Path) -> a
     );
     println!("fault {name}");
     let mut suite = Command::new(tester);
-    suite.env("METASTORED", binaries.join("metastored"));
+    suite.env("METASTORED", bin.join("metastored"));
     let mut endpoints = "127.0.0.1:23792,127.0.0.1:23794,127.0.0.1:23796";
     if fault == Fault::Cut {
         suite.env("NAMESPACES", "yes");

@@ -10,7 +10,7 @@ use std::{
 
 use anyhow::{Context as _, ensure};
 
-use super::{Ended, output_dir};
+use super::{Outcome, output_dir};
 use crate::{
     servers::{Servers, free_addresses},
     shipped, tools,
@@ -22,13 +22,12 @@ const CASES: [&str; 6] = ["empty", "large-values", "many-levels", "many-users", 
 const POLL_INTERVAL: Duration = Duration::from_millis(10);
 
 /// Runs every case, the last with `mib` MiB of live values.
-pub fn run(mib: u64) -> anyhow::Result<Ended> {
+pub fn run(mib: u64) -> anyhow::Result<Outcome> {
     let etcd = match tools::etcd(tools::ETCD) {
         Ok(dir) => dir,
-        Err(lacking) => return Ok(Ended::Lacks(lacking)),
+        Err(reason) => return Ok(Outcome::Skipped(reason)),
     };
-    let prebuilt = std::env::var_os("METASTORE_BIN").map(std::path::absolute).transpose()?;
-    let ours = prebuilt.map_or_else(shipped::build_debug, Ok)?;
+    let metastore = shipped::prebuilt_or_debug()?;
     super::build_tool("round_trip")?;
     for case in CASES {
         let dir = output_dir().join("round-trip").join(case);
@@ -38,59 +37,59 @@ pub fn run(mib: u64) -> anyhow::Result<Ended> {
         fs::create_dir_all(&dir)?;
         println!("{case}");
         let [client, peer] = <[String; 2]>::try_from(free_addresses(2)?).expect("two addresses");
-        let trip = Trip { etcd: &etcd, ours: &ours, dir, client, peer, mib };
+        let trip = RoundTrip { etcd_bin: &etcd, metastore_bin: &metastore, dir, client, peer, mib };
         trip.run(case).with_context(|| format!("case {case}, whose files are in {}", trip.dir.display()))?;
         fs::remove_dir_all(&trip.dir)?;
     }
-    Ok(Ended::Passed)
+    Ok(Outcome::Passed)
 }
 
 /// One case. Its servers run one after another on the same addresses.
-struct Trip<'a> {
-    etcd: &'a Path,
-    ours: &'a Path,
+struct RoundTrip<'a> {
+    etcd_bin: &'a Path,
+    metastore_bin: &'a Path,
     dir: PathBuf,
     client: String,
     peer: String,
     mib: u64,
 }
 
-impl Trip<'_> {
+impl RoundTrip<'_> {
     fn run(&self, case: &str) -> anyhow::Result<()> {
         let server = self.start(self.etcd("etcd", "--unsafe-no-fsync"), "first")?;
-        self.step("load etcd", self.client("load").args([case, &self.mib.to_string()]))?;
-        let mut expected = tools::output(&mut self.client("describe"))?;
+        self.step("load etcd", self.test_client("load").args([case, &self.mib.to_string()]))?;
+        let mut expected = tools::output(&mut self.test_client("describe"))?;
         self.save(&server, "etcd.db")?;
         drop(server);
 
-        let mut server = self.move_in("etcd.db", "ours")?;
+        let mut server = self.restore_into_metastore("etcd.db", "ours")?;
         self.compare(&expected, "Metastore")?;
         if case == "restored" {
             // A native restore leaves a state that writes cannot produce: no version has the current revision.
             let save = format!("--endpoints {} snapshot save native.snap", self.client);
-            self.step("metactl snapshot save", &mut self.ours("metactl", &save))?;
+            self.step("metactl snapshot save", &mut self.metastore("metactl", &save))?;
             drop(server);
-            server = self.move_in("native.snap", "bumped")?;
-            expected = tools::output(&mut self.client("describe"))?;
+            server = self.restore_into_metastore("native.snap", "bumped")?;
+            expected = tools::output(&mut self.test_client("describe"))?;
         }
         self.save(&server, "ours.db")?;
         drop(server);
-        self.check("ours.db", &expected)?;
+        self.check_snapshot("ours.db", &expected)?;
 
-        let restore = format!("snapshot restore ours.db --data-dir back {}", self.member());
+        let restore = format!("snapshot restore ours.db --data-dir back {}", self.member_flags());
         self.step("etcdutl snapshot restore", &mut self.etcd("etcdutl", &restore))?;
         let server = self.start(self.etcd("etcd", "--unsafe-no-fsync"), "back")?;
         self.compare(&expected, "the restored etcd")?;
         // etcd must also be able to change the trees that Metastore wrote.
-        self.step("clear etcd", &mut self.client("clear"))?;
-        let cleared = tools::output(&mut self.client("describe"))?;
+        self.step("clear etcd", &mut self.test_client("clear"))?;
+        let cleared = tools::output(&mut self.test_client("describe"))?;
         self.save(&server, "cleared.db")?;
-        self.check("cleared.db", &cleared)?;
+        self.check_snapshot("cleared.db", &cleared)?;
         expected.lines().for_each(|line| println!("  equal {line}"));
         Ok(())
     }
 
-    fn move_in(&self, file: &str, data_dir: &str) -> anyhow::Result<Servers> {
+    fn restore_into_metastore(&self, file: &str, data_dir: &str) -> anyhow::Result<Servers> {
         let Self { client, peer, .. } = self;
         let restore = format!(
             "restore {file} --set data-dir={data_dir} --set node.name=a --set cluster.name=etcd-cluster \
@@ -98,8 +97,8 @@ impl Trip<'_> {
              --set quota={}",
             self.quota()
         );
-        self.step("metastored restore", &mut self.ours("metastored", &restore))?;
-        self.start(self.ours("metastored", "etcd"), data_dir)
+        self.step("metastored restore", &mut self.metastore("metastored", &restore))?;
+        self.start(self.metastore("metastored", "etcd"), data_dir)
     }
 
     fn start(&self, mut command: Command, data_dir: &str) -> anyhow::Result<Servers> {
@@ -107,14 +106,14 @@ impl Trip<'_> {
         let flags = format!(
             "--data-dir {data_dir} {} --listen-peer-urls http://{peer} --listen-client-urls http://{client} \
              --advertise-client-urls http://{client} --quota-backend-bytes {} --bcrypt-cost 4",
-            self.member(),
+            self.member_flags(),
             self.quota()
         );
         command.args(flags.split_whitespace());
         let name = Path::new(command.get_program()).file_name().unwrap_or_default().display().to_string();
-        let began = Instant::now();
+        let started_at = Instant::now();
         let server = Servers::start_at(command, client, &self.dir.join(format!("{data_dir}-log")))?;
-        report(&format!("start {name}"), began, memory_mib(&server.pids()[0], "VmHWM"));
+        report(&format!("start {name}"), started_at, memory_mib(&server.pids()[0], "VmHWM"));
         Ok(server)
     }
 
@@ -135,7 +134,7 @@ impl Trip<'_> {
     }
 
     /// Runs bbolt's consistency check, and compares etcdutl's summary with the description of the store.
-    fn check(&self, file: &str, description: &str) -> anyhow::Result<()> {
+    fn check_snapshot(&self, file: &str, description: &str) -> anyhow::Result<()> {
         let mut status = self.etcd("etcdutl", &format!("snapshot status {file} -w json"));
         let status: serde_json::Value =
             serde_json::from_str(&self.step("etcdutl snapshot status", &mut status)?)?;
@@ -151,7 +150,7 @@ impl Trip<'_> {
     }
 
     fn compare(&self, expected: &str, store: &str) -> anyhow::Result<()> {
-        let found = self.step("read everything", &mut self.client("describe"))?;
+        let found = self.step("read everything", &mut self.test_client("describe"))?;
         ensure!(found == expected, "{store} has\n{found}instead of\n{expected}");
         Ok(())
     }
@@ -160,7 +159,7 @@ impl Trip<'_> {
     fn step(&self, name: &str, command: &mut Command) -> anyhow::Result<String> {
         let (stdout, stderr) = (self.dir.join("stdout"), self.dir.join("stderr"));
         command.stdout(File::create(&stdout)?).stderr(File::create(&stderr)?);
-        let (began, mut peak) = (Instant::now(), 0);
+        let (started_at, mut peak) = (Instant::now(), 0);
         let mut child = command.spawn().with_context(|| format!("starting {command:?}"))?;
         let status = loop {
             peak = peak.max(memory_mib(&child.id().to_string(), "VmHWM"));
@@ -170,29 +169,29 @@ impl Trip<'_> {
             }
         };
         ensure!(status.success(), "{command:?} ended with {status}: {}", fs::read_to_string(stderr)?.trim());
-        report(name, began, peak);
+        report(name, started_at, peak);
         Ok(fs::read_to_string(stdout)?)
     }
 
-    fn member(&self) -> String {
+    fn member_flags(&self) -> String {
         format!("--name a --initial-cluster a=http://{0} --initial-advertise-peer-urls http://{0}", self.peer)
     }
 
-    /// Leaves room for etcd's partly filled pages.
+    /// In bytes, with spare capacity for etcd's partly filled pages.
     fn quota(&self) -> u64 {
         (2048 + 3 * self.mib) << 20
     }
 
-    fn client(&self, verb: &str) -> Command {
-        super::built("round_trip", &[verb, &self.client])
+    fn test_client(&self, verb: &str) -> Command {
+        super::debug_binary("round_trip", &[verb, &self.client])
     }
 
     fn etcd(&self, name: &str, args: &str) -> Command {
-        self.command(&self.etcd.join(name), args)
+        self.command(&self.etcd_bin.join(name), args)
     }
 
-    fn ours(&self, name: &str, args: &str) -> Command {
-        self.command(&self.ours.join(name), args)
+    fn metastore(&self, name: &str, args: &str) -> Command {
+        self.command(&self.metastore_bin.join(name), args)
     }
 
     fn command(&self, program: &Path, args: &str) -> Command {
@@ -202,8 +201,8 @@ impl Trip<'_> {
     }
 }
 
-fn report(step: &str, began: Instant, peak_mib: u64) {
-    println!("  {step:<26} {:>7.2} s {peak_mib:>6} MiB", began.elapsed().as_secs_f64());
+fn report(step: &str, started_at: Instant, peak_mib: u64) {
+    println!("  {step:<26} {:>7.2} s {peak_mib:>6} MiB", started_at.elapsed().as_secs_f64());
 }
 
 /// Reads a field of a process's status, such as `VmHWM`. It is 0 once the process has exited.

@@ -1,18 +1,17 @@
 //! Runs jobs on a cluster whose disks are all slow (`raft-tests/conformance/systest/campaigns/slow_syncs.py`).
 
-use super::flink::binaries;
-use super::{Ended, has, python_module};
-use crate::tools;
+use super::{Outcome, on_path, python_module};
+use crate::{shipped::prebuilt_or_debug, tools};
 
-pub(super) fn run(short: bool) -> anyhow::Result<Ended> {
-    if let Some(program) = ["python3", "cc"].iter().find(|name| !has(name)) {
-        return Ok(Ended::Lacks(format!("no {program}")));
+pub(super) fn run(is_short: bool) -> anyhow::Result<Outcome> {
+    if let Some(program) = ["python3", "cc"].iter().find(|name| !on_path(name)) {
+        return Ok(Outcome::Skipped(format!("no {program}")));
     }
     let mut script = python_module("campaigns.slow_syncs");
-    script.arg(binaries()?.join("metastored"));
-    if short {
+    script.arg(prebuilt_or_debug()?.join("metastored"));
+    if is_short {
         script.arg("--seconds=60");
     }
     tools::run(&mut script)?;
-    Ok(Ended::Passed)
+    Ok(Outcome::Passed)
 }

@@ -1,27 +1,26 @@
 //! Submits runs through a load balancer while hosts fail (`raft-tests/conformance/systest/campaigns/submissions`).
 
 use super::earlier::EarlierFlags;
-use super::flink::binaries;
-use super::{Ended, has, python_module};
-use crate::tools;
+use super::{Outcome, on_path, python_module};
+use crate::{shipped::prebuilt_or_debug, tools};
 
 /// The short form leaves out the upgrade, which needs the build of an earlier release.
-pub(super) fn run(is_short: bool, flags: &EarlierFlags) -> anyhow::Result<Ended> {
+pub(super) fn run(is_short: bool, flags: &EarlierFlags) -> anyhow::Result<Outcome> {
     let programs = ["python3", "ip", "unshare", "nsenter", "openssl", "haproxy", "nginx"];
-    if let Some(program) = programs.iter().find(|name| !has(name)) {
-        return Ok(Ended::Lacks(format!("no {program}")));
+    if let Some(program) = programs.iter().find(|name| !on_path(name)) {
+        return Ok(Outcome::Skipped(format!("no {program}")));
     }
     if tools::output(&mut tools::program("unshare", &["--net", "--mount", "true"])).is_err() {
-        return Ok(Ended::Lacks("no root with namespaces".into()));
+        return Ok(Outcome::Skipped("no root with namespaces".into()));
     }
     let mut script = python_module("campaigns.submissions");
-    script.arg(binaries()?);
+    script.arg(prebuilt_or_debug()?);
     if !is_short {
-        match flags.provide()? {
+        match flags.prepare()? {
             Ok(earlier) => script.arg("--earlier").arg(earlier.binaries),
-            Err(lacking) => return Ok(Ended::Lacks(lacking)),
+            Err(reason) => return Ok(Outcome::Skipped(reason)),
         };
     }
     tools::run(&mut script)?;
-    Ok(Ended::Passed)
+    Ok(Outcome::Passed)
 }

@@ -14,11 +14,12 @@ use crate::shipped::{self, BINARIES};
 use crate::{flink_plugin, installed, tidy, tools};
 
 /// The marker that `meta_types::controls` leaves in a binary that contains the injected bugs.
-const MARK: &[u8] = concat!("known bugs are ", "built in").as_bytes();
+const INJECTED_BUGS_MARKER: &[u8] = concat!("known bugs are ", "built in").as_bytes();
 
 /// Builds and writes `metastore-VERSION-linux-ARCH.tar.gz` into `out`, and then the packages with its content.
 pub fn run(out: &Path, prebuilt: Option<&Path>, is_archive_only: bool) -> anyhow::Result<()> {
-    if let Some(program) = packages::PROGRAMS.iter().find(|program| !is_archive_only && !tools::has(program))
+    if let Some(program) =
+        packages::PROGRAMS.iter().find(|program| !is_archive_only && !tools::on_path(program))
     {
         bail!(
             "the packages need {program}: apt-get install binutils dpkg lintian rpm, or pass --archive-only"
@@ -42,9 +43,9 @@ pub fn run(out: &Path, prebuilt: Option<&Path>, is_archive_only: bool) -> anyhow
 /// only after it has passed its check.
 pub fn write(out: &Path, prebuilt: Option<&Path>) -> anyhow::Result<PathBuf> {
     let root = tools::root();
-    let built = prebuilt.map_or_else(shipped::build_release, |dir| Ok(dir.to_owned()))?;
+    let binaries = prebuilt.map_or_else(shipped::build_release, |dir| Ok(dir.to_owned()))?;
     for binary in BINARIES {
-        reject_injected_bugs(&built.join(binary))?;
+        reject_injected_bugs(&binaries.join(binary))?;
     }
     let name = format!("metastore-{}-linux-{}", env!("CARGO_PKG_VERSION"), std::env::consts::ARCH);
     let out = root.join(out);
@@ -52,8 +53,8 @@ pub fn write(out: &Path, prebuilt: Option<&Path>) -> anyhow::Result<PathBuf> {
     if tree.exists() {
         fs::remove_dir_all(&tree)?;
     }
-    lay_out(&root, &built, &flink_plugin::build()?, &tree)?;
-    write_sums(&tree)?;
+    lay_out(&root, &binaries, &flink_plugin::build()?, &tree)?;
+    write_checksums(&tree)?;
     let archive = out.join(format!("{name}.tar.gz"));
     let unchecked = out.join(format!("{name}.unchecked"));
     // An earlier archive must not pass for this one.
@@ -71,7 +72,7 @@ pub fn write(out: &Path, prebuilt: Option<&Path>) -> anyhow::Result<PathBuf> {
 /// Fails if a binary contains the injected bugs.
 fn reject_injected_bugs(binary: &Path) -> anyhow::Result<()> {
     let bytes = fs::read(binary).with_context(|| format!("reading {}", binary.display()))?;
-    if has_mark(&bytes) {
+    if has_marker(&bytes) {
         bail!(
             "{} was built with the feature {}: it does not ship",
             binary.display(),
@@ -81,16 +82,16 @@ fn reject_injected_bugs(binary: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn has_mark(bytes: &[u8]) -> bool {
-    bytes.windows(MARK.len()).any(|window| window == MARK)
+fn has_marker(bytes: &[u8]) -> bool {
+    bytes.windows(INJECTED_BUGS_MARKER.len()).any(|window| window == INJECTED_BUGS_MARKER)
 }
 
 /// Writes the content of the archive into `tree`.
-pub fn lay_out(root: &Path, built: &Path, plugin_jars: &[PathBuf], tree: &Path) -> anyhow::Result<()> {
+pub fn lay_out(root: &Path, binaries: &Path, plugin_jars: &[PathBuf], tree: &Path) -> anyhow::Result<()> {
     let bin = tree.join("bin");
     fs::create_dir_all(&bin)?;
     for binary in BINARIES {
-        copy(&built.join(binary), &bin.join(binary))?;
+        copy(&binaries.join(binary), &bin.join(binary))?;
     }
     for script in
         list(&root.join("deploy"))?.iter().filter(|path| path.extension().is_some_and(|e| e == "sh"))
@@ -154,7 +155,7 @@ fn copy(from: &Path, to: &Path) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn write_sums(tree: &Path) -> anyhow::Result<()> {
+fn write_checksums(tree: &Path) -> anyhow::Result<()> {
     let script = "find . -type f | sed 's|^./||' | LC_ALL=C sort | xargs -d '\\n' sha256sum";
     let sums = tools::output(tools::program("bash", &["-c", script]).current_dir(tree))?;
     fs::write(tree.join("SHA256SUMS"), sums)?;
@@ -163,18 +164,9 @@ fn write_sums(tree: &Path) -> anyhow::Result<()> {
 
 fn pack(out: &Path, name: &str, archive: &Path) -> anyhow::Result<()> {
     let archive = archive.to_str().context("the path of the archive is not UTF-8")?;
-    let args = [
-        "--sort=name",
-        "--owner=0",
-        "--group=0",
-        "--numeric-owner",
-        "--mtime=@0",
-        "--use-compress-program=gzip -n",
-        "-cf",
-        archive,
-        name,
-    ];
-    tools::run(tools::program("tar", &args).current_dir(out))
+    let reproducible = ["--sort=name", "--owner=0", "--group=0", "--numeric-owner", "--mtime=@0"];
+    let output = ["--use-compress-program=gzip -n", "-cf", archive, name];
+    tools::run(tools::program("tar", &reproducible).args(output).current_dir(out))
 }
 
 #[cfg(test)]
@@ -183,26 +175,26 @@ mod tests {
 
     #[test]
     fn a_binary_with_injected_bugs_is_detected() {
-        let marked = [b"\x7fELF...".as_slice(), MARK, b"..."].concat();
-        assert!(has_mark(&marked));
-        assert!(!has_mark(b"\x7fELF... known bugs are fixed"));
+        let marked = [b"\x7fELF...".as_slice(), INJECTED_BUGS_MARKER, b"..."].concat();
+        assert!(has_marker(&marked));
+        assert!(!has_marker(b"\x7fELF... known bugs are fixed"));
     }
 
     /// The start scripts must find their files at the expected paths.
     #[test]
     fn the_archive_has_the_scripts_and_their_lists() {
         let dir = tempfile::tempdir().unwrap();
-        let built = dir.path().join("built");
-        fs::create_dir(&built).unwrap();
+        let binaries = dir.path().join("built");
+        fs::create_dir(&binaries).unwrap();
         for binary in BINARIES {
-            let file = built.join(binary);
+            let file = binaries.join(binary);
             fs::write(&file, "").unwrap();
             fs::set_permissions(&file, fs::Permissions::from_mode(0o755)).unwrap();
         }
         let tree = dir.path().join("tree");
         let jar = dir.path().join("plugin.jar");
         fs::write(&jar, "").unwrap();
-        lay_out(&tools::root(), &built, &[jar], &tree).unwrap();
+        lay_out(&tools::root(), &binaries, &[jar], &tree).unwrap();
         let is_executable = |file: &str| {
             let file = tree.join(file);
             let found = fs::metadata(&file).unwrap_or_else(|error| panic!("{}: {error}", file.display()));

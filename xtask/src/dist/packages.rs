@@ -13,16 +13,26 @@ use crate::tools;
 pub const PROGRAMS: [&str; 5] = ["dpkg-deb", "lintian", "rpmbuild", "readelf", "strip"];
 
 /// The newest glibc that the binaries may need. RHEL 9 has it; Ubuntu 22.04 and Debian 12 have newer ones.
-const GLIBC: (u32, u32) = (2, 34);
+const MAX_GLIBC: (u32, u32) = (2, 34);
 /// The libraries that the packages depend on.
-const LIBRARIES: [&str; 4] = ["libc.so.6", "libm.so.6", "libgcc_s.so.1", "ld-linux"];
+const ALLOWED_LIBS: [&str; 4] = ["libc.so.6", "libm.so.6", "libgcc_s.so.1", "ld-linux"];
 const VERSION: &str = env!("CARGO_PKG_VERSION");
 const COMPLETIONS: [(&str, &str); 3] = [
     ("bash", "bash-completion/completions/metactl"),
     ("fish", "fish/vendor_completions.d/metactl.fish"),
     ("zsh", "zsh/vendor-completions/_metactl"),
 ];
-const NEEDRESTART: &str = "etc/needrestart/conf.d/metastore.conf";
+const DOCUMENTS: [&str; 8] = [
+    "docs",
+    "README.md",
+    "CHANGELOG.md",
+    "UPGRADING.md",
+    "SECURITY.md",
+    "DESIGN.md",
+    "DECISIONS.md",
+    "TESTING.md",
+];
+const NEEDRESTART_CONF: &str = "etc/needrestart/conf.d/metastore.conf";
 
 #[derive(Clone, Copy)]
 pub enum Compression {
@@ -64,21 +74,21 @@ fn stage(source: &Source, archive: &Path) -> anyhow::Result<TempDir> {
     let scratch = tempfile::tempdir()?;
     let (tree, scripts) = (scratch.path().join("tree"), scratch.path().join("DEBIAN"));
     lay_out(archive, &tree)?;
-    let fill = template(source, &tree)?;
-    put(&scripts.join("control"), &fill("control")?)?;
-    put(&scripts.join("conffiles"), &format!("/{NEEDRESTART}\n"))?;
+    let render = template(source, &tree)?;
+    write_file(&scripts.join("control"), &render("control")?)?;
+    write_file(&scripts.join("conffiles"), &format!("/{NEEDRESTART_CONF}\n"))?;
     copy(&archive.join("systemd/prepare-host.sh"), &scripts.join("postinst"))?;
     copy(&source.root.join("deploy/package/before-removal.sh"), &scripts.join("prerm"))?;
-    put(&tree.join("usr/share/doc/metastore/changelog"), &fill("changelog")?)?;
-    put(&tree.join("usr/share/doc/metastore/copyright"), &fill("copyright")?)?;
-    put(&scratch.path().join("metastore.spec"), &fill("metastore.spec")?)?;
+    write_file(&tree.join("usr/share/doc/metastore/changelog"), &render("changelog")?)?;
+    write_file(&tree.join("usr/share/doc/metastore/copyright"), &render("copyright")?)?;
+    write_file(&scratch.path().join("metastore.spec"), &render("metastore.spec")?)?;
     let finish = "gzip -9n tree/usr/share/doc/metastore/changelog && cd tree &&
         find usr -type f -print0 | LC_ALL=C sort -z | xargs -0 md5sum > ../DEBIAN/md5sums && chmod -R u=rwX,go=rX ..";
     tools::run(tools::program("sh", &["-c", finish]).current_dir(&scratch))?;
     Ok(scratch)
 }
 
-fn put(path: &Path, text: &str) -> anyhow::Result<()> {
+fn write_file(path: &Path, text: &str) -> anyhow::Result<()> {
     fs::create_dir_all(path.parent().context("a file has a directory")?)?;
     fs::write(path, text).with_context(|| format!("writing {}", path.display()))
 }
@@ -95,9 +105,9 @@ fn lay_out(archive: &Path, tree: &Path) -> anyhow::Result<()> {
         let text = fs::read_to_string(&unit)?.replace("/opt/metastore/bin", "/usr/bin");
         let text = text.replace("/opt/metastore", "/usr/share/doc/metastore");
         match &*name {
-            "needrestart.conf" => put(&tree.join(NEEDRESTART), &text)?,
+            "needrestart.conf" => write_file(&tree.join(NEEDRESTART_CONF), &text)?,
             _ if name.starts_with("metastore-") => {
-                put(&tree.join("usr/lib/systemd/system").join(&*name), &text)?
+                write_file(&tree.join("usr/lib/systemd/system").join(&*name), &text)?
             }
             _ => {}
         }
@@ -105,25 +115,16 @@ fn lay_out(archive: &Path, tree: &Path) -> anyhow::Result<()> {
     for (shell, file) in COMPLETIONS {
         let script =
             tools::output(std::process::Command::new(bin.join("metactl")).args(["completion", shell]))?;
-        put(&share.join(file), &script)?;
+        write_file(&share.join(file), &script)?;
     }
     for part in ["conf", "examples", "integrations", "monitoring"] {
         copy_tree(&archive.join(part), &share.join("metastore").join(part))?;
     }
     copy(&archive.join("bin/get-flink.sh"), &share.join("metastore/get-flink.sh"))?;
-    [
-        "docs",
-        "README.md",
-        "CHANGELOG.md",
-        "UPGRADING.md",
-        "SECURITY.md",
-        "DESIGN.md",
-        "DECISIONS.md",
-        "TESTING.md",
-    ]
-    .iter()
-    .filter(|part| archive.join(part).exists())
-    .try_for_each(|part| copy_tree(&archive.join(part), &share.join("doc/metastore").join(part)))
+    DOCUMENTS
+        .iter()
+        .filter(|part| archive.join(part).exists())
+        .try_for_each(|part| copy_tree(&archive.join(part), &share.join("doc/metastore").join(part)))
 }
 
 fn debian_architecture() -> anyhow::Result<String> {
@@ -142,7 +143,7 @@ fn template(source: &Source, tree: &Path) -> anyhow::Result<impl Fn(&str) -> any
             maintainer.unwrap_or_else(|_| "Metastore maintainers <metastore@example.org>".to_owned()),
         ),
         ("@KIB@", size.split_whitespace().next().unwrap_or_default().to_owned()),
-        ("@GLIBC@", format!("{}.{}", GLIBC.0, GLIBC.1)),
+        ("@GLIBC@", format!("{}.{}", MAX_GLIBC.0, MAX_GLIBC.1)),
         ("@DATE@", tools::output(&mut tools::program("date", &["--rfc-email", "--utc"]))?.trim().to_owned()),
     ];
     let templates = source.root.join("deploy/package");
@@ -182,9 +183,9 @@ fn build_rpm(scratch: &Path, out: &Path, compression: Compression) -> anyhow::Re
         Compression::Fast => "w1.gzdio",
     };
     let mut build = tools::program("rpmbuild", &["-bb", "--quiet"]);
-    for (name, below) in [("_topdir", "rpm"), ("_dbpath", "rpm/db"), ("tree", "tree"), ("scripts", "DEBIAN")]
+    for (name, subdir) in [("_topdir", "rpm"), ("_dbpath", "rpm/db"), ("tree", "tree"), ("scripts", "DEBIAN")]
     {
-        build.arg("--define").arg(format!("{name} {}", scratch.join(below).display()));
+        build.arg("--define").arg(format!("{name} {}", scratch.join(subdir).display()));
     }
     for definition in [
         format!("_rpmdir {}", out.display()),
@@ -208,8 +209,8 @@ fn check_libraries(binary: &Path) -> anyhow::Result<()> {
 
 fn check_report(report: &str) -> anyhow::Result<()> {
     let mut needed = report.split("Shared library: [").skip(1).filter_map(|rest| rest.split(']').next());
-    if let Some(library) = needed.find(|library| !LIBRARIES.iter().any(|known| library.starts_with(known))) {
-        bail!("it needs {library}");
+    if let Some(lib) = needed.find(|lib| !ALLOWED_LIBS.iter().any(|known| lib.starts_with(known))) {
+        bail!("it needs {lib}");
     }
     let version = |rest: &str| {
         let mut numbers = rest.split_whitespace().next()?.split('.').map(|number| number.parse().ok());
@@ -218,7 +219,7 @@ fn check_report(report: &str) -> anyhow::Result<()> {
     let newest: (u32, u32) =
         report.split("Name: GLIBC_").skip(1).filter_map(version).max().context("it needs no glibc")?;
     ensure!(
-        newest <= GLIBC,
+        newest <= MAX_GLIBC,
         "it needs glibc {}.{}; build it on Debian 12, Ubuntu 22.04 or RHEL 9",
         newest.0,
         newest.1

@@ -2,7 +2,7 @@
 
 use std::collections::BTreeMap;
 
-use super::{inline, list, stdout};
+use super::{list, one_line, stdout};
 
 /// Commands whose help is free text. The manual documents them on another page.
 const DOCUMENTED_ELSEWHERE: [(&str, &str); 1] =
@@ -17,47 +17,47 @@ struct Help {
 }
 
 /// The first command that has each argument, by the argument's name and description.
-type Described = BTreeMap<(String, String), String>;
+type FirstUses = BTreeMap<(String, String), String>;
 
-/// Returns the page of a binary, with `head` after its description. Examples are left to `--help`.
-pub fn page(binary: &str, head: &str) -> anyhow::Result<String> {
+/// Returns the page of a binary, with `intro` after its description. Examples are left to `--help`.
+pub fn page(binary: &str, intro: &str) -> anyhow::Result<String> {
     let help = parse(&stdout(binary, &["--help"])?);
     let links: Vec<_> =
         help.commands.iter().map(|(name, _)| link(name, &format!("{binary} {name}"))).collect();
     let mut page =
-        format!("# {binary}\n\n{} {head}\n\nCommands: {}.\n\n", sentence(&help.about), links.join(", "));
-    let mut described = Described::new();
-    let global = options(binary, help.options, &mut described);
+        format!("# {binary}\n\n{} {intro}\n\nCommands: {}.\n\n", sentence(&help.about), links.join(", "));
+    let mut first_uses = FirstUses::new();
+    let global = options(binary, help.options, &mut first_uses);
     if !global.is_empty() {
         page += &format!("## Global options\n\n{global}");
     }
     for (name, _) in &help.commands {
-        page += &section(binary, &[name], &mut described)?;
+        page += &section(binary, &[name], &mut first_uses)?;
     }
     Ok(page.trim_end().to_owned() + "\n")
 }
 
-fn section(binary: &str, path: &[&str], described: &mut Described) -> anyhow::Result<String> {
+fn section(binary: &str, path: &[&str], first_uses: &mut FirstUses) -> anyhow::Result<String> {
     let title = [&[binary], path].concat().join(" ");
     let mut text = format!("{} {}\n\n", "#".repeat(path.len() + 1), title);
     if let Some((_, about)) = DOCUMENTED_ELSEWHERE.iter().find(|(command, _)| *command == title) {
         return Ok(format!("{text}{about}\n\n"));
     }
     let help = parse(&stdout(binary, &[path, &["--help"]].concat())?);
-    text += &format!("{}\n\n{}", sentence(&help.about), options(&title, help.options, described));
+    text += &format!("{}\n\n{}", sentence(&help.about), options(&title, help.options, first_uses));
     for (name, _) in &help.commands {
-        text += &section(binary, &[path, &[name.as_str()]].concat(), described)?;
+        text += &section(binary, &[path, &[name.as_str()]].concat(), first_uses)?;
     }
     Ok(text)
 }
 
 /// Lists a command's arguments. An option that an earlier command has too links to that one.
-fn options(title: &str, all: Vec<(String, String)>, described: &mut Described) -> String {
+fn options(title: &str, arguments: Vec<(String, String)>, first_uses: &mut FirstUses) -> String {
     let mut items: Vec<(String, String)> = Vec::new();
     for (name, text) in
-        all.into_iter().filter(|(name, _)| !name.ends_with("--help") && !name.ends_with("--version"))
+        arguments.into_iter().filter(|(name, _)| !name.ends_with("--help") && !name.ends_with("--version"))
     {
-        let first = described.entry((name.clone(), text.clone())).or_insert_with(|| title.to_owned());
+        let first = first_uses.entry((name.clone(), text.clone())).or_insert_with(|| title.to_owned());
         if first == title || !name.starts_with('-') {
             items.push((format!("`{name}`"), text));
             continue;
@@ -78,7 +78,7 @@ fn link(text: &str, title: &str) -> String {
 
 /// clap removes the period from the end of a description.
 fn sentence(text: &str) -> String {
-    format!("{}.", inline(text).trim_end_matches('.'))
+    format!("{}.", one_line(text).trim_end_matches('.'))
 }
 
 fn parse(text: &str) -> Help {
@@ -96,6 +96,7 @@ fn parse(text: &str) -> Help {
             0 if content.starts_with("Global options (") => break,
             0 if lines.get(index + 1).is_some_and(|next| is_option(next)) => entries = &mut help.options,
             0 => break,
+            // An indent of up to six starts an entry, and a deeper one continues its description.
             1..=6 => {
                 let (name, text) = content.split_once("  ").unwrap_or((content, ""));
                 entries.push((name.to_owned(), text.trim().replace("=]", "]")));
@@ -137,8 +138,8 @@ mod tests {
     fn a_repeated_option_links_to_its_first_description() {
         let help = "Get\n\nUsage: ctl get\n\nOptions:\n  --rev <N>  Revision\n  --all  All keys\n  -h, --help  Help\n\n\
                     Global options (see ctl --help):\n      --user\n";
-        let mut described = Described::new();
-        let mut list = |title| options(title, parse(help).options, &mut described);
+        let mut first_uses = FirstUses::new();
+        let mut list = |title| options(title, parse(help).options, &mut first_uses);
         assert_eq!(list("ctl get"), "- `--rev <N>`: Revision\n- `--all`: All keys\n\n");
         assert_eq!(list("ctl del"), "- `--rev`, `--all`: as in [`get`](#ctl-get)\n\n");
     }

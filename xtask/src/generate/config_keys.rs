@@ -15,7 +15,7 @@ pub struct Role {
     pub defaults: String,
 }
 
-const HEAD: &str = "# Configuration keys
+const INTRO: &str = "# Configuration keys
 
 [Configuration](configuration.md) describes how to set a key, and the syntax of values. `metastored ROLE --print-config` shows the
 values in effect. The default follows each key in parentheses, unless it is empty or unset.
@@ -34,7 +34,7 @@ pub fn page(roles: &[Role]) -> anyhow::Result<String> {
     for (row, names) in roles_by_row {
         sections.entry((roles.len() - names.len(), names)).or_default().push(row);
     }
-    let mut page = HEAD.to_owned();
+    let mut page = INTRO.to_owned();
     for ((_, names), rows) in sections {
         let items = rows.into_iter().map(|[key, default, text]| match default.as_str() {
             "" | "\"\"" | "[]" => (format!("`{key}`"), text),
@@ -65,9 +65,9 @@ mod tests {
 
     #[test]
     fn shared_keys_are_listed_once_with_their_real_default() {
-        let role = |name, own: &str| Role {
+        let role = |name, extra_keys: &str| Role {
             name,
-            annotated: format!("# Head.\n\n# The data\n# directory.\ndir = \"/example\"\n{own}"),
+            annotated: format!("# Head.\n\n# The data\n# directory.\ndir = \"/example\"\n{extra_keys}"),
             defaults: "dir = \"data\"  # default\n#port =  # default\n".to_owned(),
         };
         let page = page(&[role("a", ""), role("b", "\n# The port.\n#port =\n")]).unwrap();

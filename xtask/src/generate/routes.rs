@@ -4,7 +4,7 @@ use serde_json::Value;
 
 use super::table;
 
-const HEAD: &str = "# REST routes
+const INTRO: &str = "# REST routes
 
 These are the dispatcher's own routes, and Flink's for uploading a JAR and cancelling a job.
 The [OpenAPI document](../openapi.json), which every dispatcher serves at
@@ -24,7 +24,7 @@ pub fn page(document: &Value) -> String {
             [format!("`{} {path}`", method.to_uppercase()), text("x-required-role"), text("summary")]
         })
     });
-    format!("{HEAD}{}\n", table(["route", "role", "summary"], rows).trim_end())
+    format!("{INTRO}{}\n", table(["route", "role", "summary"], rows).trim_end())
 }
 
 fn entries(object: &Value) -> impl Iterator<Item = (&String, &Value)> {

@@ -25,7 +25,7 @@ pub fn run(without_compiler: bool) -> anyhow::Result<()> {
 
 /// Advisories are left out: they need the network, and a new one would fail an unchanged commit.
 fn dependencies() -> anyhow::Result<()> {
-    anyhow::ensure!(tools::has("cargo-deny"), "cargo-deny is needed: cargo install --locked cargo-deny");
+    anyhow::ensure!(tools::on_path("cargo-deny"), "cargo-deny is needed: cargo install --locked cargo-deny");
     tools::run(&mut tools::program("cargo-deny", &["--locked", "check", "licenses", "sources"]))
 }
 

@@ -15,12 +15,12 @@ enum Language {
 
 impl Language {
     /// By extension or, failing that, by the interpreter in the first line.
-    fn of(file: &str, text: &str) -> Option<Self> {
+    fn detect(file: &str, text: &str) -> Option<Self> {
         let shebang = text.lines().next().and_then(|line| line.strip_prefix("#!")).unwrap_or_default();
-        let runs = |names: &[&str]| shebang.split([' ', '/']).any(|word| names.contains(&word));
-        if file.ends_with(".sh") || runs(&["sh", "bash"]) {
+        let run_by = |names: &[&str]| shebang.split([' ', '/']).any(|word| names.contains(&word));
+        if file.ends_with(".sh") || run_by(&["sh", "bash"]) {
             Some(Self::Shell)
-        } else if file.ends_with(".py") || runs(&["python", "python3"]) {
+        } else if file.ends_with(".py") || run_by(&["python", "python3"]) {
             Some(Self::Python)
         } else {
             None
@@ -46,7 +46,7 @@ pub fn check() -> anyhow::Result<()> {
         let files = to_lint(&scripts, language);
         if !files.is_empty() {
             let (linter, args, install) = language.linter();
-            ensure!(tools::has(linter), "{linter} is needed to lint {}: {install}", files.join(", "));
+            ensure!(tools::on_path(linter), "{linter} is needed to lint {}: {install}", files.join(", "));
             tools::run(tools::program(linter, args).args(files))?;
         }
     }
@@ -56,13 +56,13 @@ pub fn check() -> anyhow::Result<()> {
 fn scripts() -> anyhow::Result<Vec<(Language, String)>> {
     let classify = |file: String| {
         let text = std::fs::read_to_string(tools::root().join(&file)).unwrap_or_default();
-        Some((Language::of(&file, &text)?, file))
+        Some((Language::detect(&file, &text)?, file))
     };
     Ok(tidy::files()?.into_iter().filter_map(classify).collect())
 }
 
 fn to_lint(scripts: &[(Language, String)], language: Language) -> Vec<&str> {
-    let files = scripts.iter().filter(|(of, _)| *of == language).map(|(_, file)| file.as_str());
+    let files = scripts.iter().filter(|(detected, _)| *detected == language).map(|(_, file)| file.as_str());
     files.filter(|file| !EXEMPT.lines().any(|exempt| exempt == *file)).collect()
 }
 
@@ -72,12 +72,12 @@ mod tests {
 
     #[test]
     fn a_script_is_recognized_by_its_extension_or_its_interpreter() {
-        assert_eq!(Language::of("a/lib.sh", "# sourced"), Some(Language::Shell));
-        assert_eq!(Language::of("a/run", "#!/usr/bin/env bash\n"), Some(Language::Shell));
-        assert_eq!(Language::of("a/run", "#!/bin/sh -e\n"), Some(Language::Shell));
-        assert_eq!(Language::of("a/tour.py", ""), Some(Language::Python));
-        assert_eq!(Language::of("a/tour", "#!/usr/bin/env python3\n"), Some(Language::Python));
-        assert_eq!(Language::of("a/lib.rs", "#![allow(unused)]\n"), None);
+        assert_eq!(Language::detect("a/lib.sh", "# sourced"), Some(Language::Shell));
+        assert_eq!(Language::detect("a/run", "#!/usr/bin/env bash\n"), Some(Language::Shell));
+        assert_eq!(Language::detect("a/run", "#!/bin/sh -e\n"), Some(Language::Shell));
+        assert_eq!(Language::detect("a/tour.py", ""), Some(Language::Python));
+        assert_eq!(Language::detect("a/tour", "#!/usr/bin/env python3\n"), Some(Language::Python));
+        assert_eq!(Language::detect("a/lib.rs", "#![allow(unused)]\n"), None);
     }
 
     #[test]

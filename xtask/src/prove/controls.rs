@@ -9,7 +9,7 @@ use std::time::Instant;
 use anyhow::{Context as _, bail};
 use serde_json::Value;
 
-use super::{seed, short};
+use super::{seed, table_cell};
 use crate::tools;
 
 /// An injected bug, as the simulator lists it.
@@ -23,15 +23,14 @@ struct InjectedBug {
 
 /// The first detection of a bug.
 struct Caught {
-    /// The number of seeds that were tried.
-    seeds: u64,
+    seeds_tried: u64,
     seed: u64,
     violation: String,
 }
 
-/// Tests every bug, or `only` one, `jobs` at a time and from seed `first`. Returns their number, or fails if one is not caught.
-pub fn run(binary: &Path, first: u64, only: Option<&str>, jobs: usize) -> anyhow::Result<usize> {
-    let mut bugs = list(binary)?;
+/// Tests every bug, or `only` one, `jobs` at a time and from seed `first_seed`. Returns their number, or fails if one is not caught.
+pub fn run(binary: &Path, first_seed: u64, only: Option<&str>, jobs: usize) -> anyhow::Result<usize> {
+    let mut bugs = list_bugs(binary)?;
     bugs.retain(|bug| only.is_none_or(|only| bug.name == only));
     if bugs.is_empty() {
         bail!("no injected bug has that name");
@@ -45,12 +44,12 @@ pub fn run(binary: &Path, first: u64, only: Option<&str>, jobs: usize) -> anyhow
             scope.spawn(|| {
                 while let Some(bug) = bugs.get(next.fetch_add(1, Ordering::Relaxed)) {
                     let InjectedBug { name, max_seeds, .. } = bug;
-                    match catch(binary, first, bug) {
-                        Ok(Caught { seeds, seed, violation }) => {
-                            println!("| {name} | {seed} | {seeds}, {max_seeds} | {violation} |");
+                    match find_violation(binary, first_seed, bug) {
+                        Ok(Caught { seeds_tried, seed, violation }) => {
+                            println!("| {name} | {seed} | {seeds_tried}, {max_seeds} | {violation} |");
                         }
-                        Err(why) => {
-                            println!("| {name} | not caught | {max_seeds} | {why} |");
+                        Err(reason) => {
+                            println!("| {name} | not caught | {max_seeds} | {reason} |");
                             missed.lock().expect("no worker panicked").push(name.as_str());
                         }
                     }
@@ -67,7 +66,7 @@ pub fn run(binary: &Path, first: u64, only: Option<&str>, jobs: usize) -> anyhow
     Ok(caught)
 }
 
-fn list(binary: &Path) -> anyhow::Result<Vec<InjectedBug>> {
+fn list_bugs(binary: &Path) -> anyhow::Result<Vec<InjectedBug>> {
     let text = tools::output(std::process::Command::new(binary).arg("--controls"))?;
     text.lines().map(parse_bug).collect()
 }
@@ -83,16 +82,16 @@ fn parse_bug(line: &str) -> anyhow::Result<InjectedBug> {
     })
 }
 
-fn catch(binary: &Path, first: u64, bug: &InjectedBug) -> Result<Caught, String> {
+fn find_violation(binary: &Path, first_seed: u64, bug: &InjectedBug) -> Result<Caught, String> {
     let mut hits = 0;
-    let mut others = Vec::new();
-    let mut order: Vec<u64> = (first..first + bug.max_seeds).collect();
+    let mut failures = Vec::new();
+    let mut order: Vec<u64> = (first_seed..first_seed + bug.max_seeds).collect();
     order.sort_by_key(|seed| Some(*seed) != bug.likely_seed);
-    for (seeds, seed) in (1..).zip(order) {
+    for (seeds_tried, seed) in (1..).zip(order) {
         let report = match seed::run_with(binary, seed, None, Some(&bug.name)) {
             Ok(report) => report,
-            Err(why) => {
-                others.push(format!("seed {seed}: {why}"));
+            Err(reason) => {
+                failures.push(format!("seed {seed}: {reason}"));
                 continue;
             }
         };
@@ -100,12 +99,15 @@ fn catch(binary: &Path, first: u64, bug: &InjectedBug) -> Result<Caught, String>
         let violations = seed::violations(&report);
         if let Some(violation) = violations.iter().find(|violation| is_reported_by(violation, &bug.checkers))
         {
-            return Ok(Caught { seeds, seed, violation: short(violation) });
+            return Ok(Caught { seeds_tried, seed, violation: table_cell(violation) });
         }
-        others.extend(violations.into_iter().map(|violation| format!("seed {seed}: {violation}")));
+        failures.extend(violations.into_iter().map(|violation| format!("seed {seed}: {violation}")));
     }
-    let first = others.first().map_or_else(String::new, |text| short(text));
-    Err(format!("the injection point was reached {hits} times; other failures: {} ({first})", others.len()))
+    let example = failures.first().map_or_else(String::new, |text| table_cell(text));
+    Err(format!(
+        "the injection point was reached {hits} times; other failures: {} ({example})",
+        failures.len()
+    ))
 }
 
 /// A violation has the form `CHECKER at TIME: TEXT`.

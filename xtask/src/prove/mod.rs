@@ -3,7 +3,7 @@
 
 mod controls;
 mod seed;
-mod table;
+mod totals;
 
 use std::ops::Range;
 use std::path::{Path, PathBuf};
@@ -15,10 +15,11 @@ use anyhow::Context as _;
 use serde_json::Value;
 
 use crate::tools;
-use table::Table;
+use totals::Totals;
 
 /// The number of violations that are printed per seed. The event log has the rest.
-const PRINTED: usize = 5;
+const MAX_PRINTED: usize = 5;
+const MAX_CELL_CHARS: usize = 200;
 /// The default number of seeds, which `cargo xtask check` runs.
 const DEFAULT_SEEDS: u64 = 300;
 
@@ -84,47 +85,47 @@ pub fn run(prove: &Prove) -> anyhow::Result<()> {
         summary.push(format!("known bugs caught: {caught} of {caught}"));
     }
     if !prove.controls {
-        let table = run_seeds(prove, &binary, invoked_at)?;
-        summary.push(format!("seeds that failed: 0 of {}", table.seeds()));
+        let totals = run_seeds(prove, &binary, invoked_at)?;
+        summary.push(format!("seeds that failed: 0 of {}", totals.seeds()));
     }
     println!("{}; {:.0} s", summary.join(", "), started.elapsed().as_secs_f64());
     Ok(())
 }
 
 /// Runs the seeds without an injected bug. The limit of `--minutes` counts from `invoked_at`.
-fn run_seeds(prove: &Prove, binary: &Path, invoked_at: Instant) -> anyhow::Result<Table> {
+fn run_seeds(prove: &Prove, binary: &Path, invoked_at: Instant) -> anyhow::Result<Totals> {
     let logs = tools::root().join("target/prove");
     std::fs::create_dir_all(&logs).with_context(|| format!("making {}", logs.display()))?;
-    let seeds = Seeds::new(prove, invoked_at);
-    let table = Mutex::new(Table::default());
-    let began = Instant::now();
+    let seeds = SeedQueue::new(prove, invoked_at);
+    let totals = Mutex::new(Totals::default());
+    let started = Instant::now();
     std::thread::scope(|scope| {
         for _ in 0..prove.jobs() {
             scope.spawn(|| {
                 while let Some(seed) = seeds.next() {
                     let report = run_seed(binary, &logs, seed);
-                    let mut table = table.lock().expect("no worker panicked");
-                    table.add(seed, report);
-                    table.progress(began.elapsed());
+                    let mut totals = totals.lock().expect("no worker panicked");
+                    totals.add(seed, report);
+                    totals.print_progress(started.elapsed());
                 }
             });
         }
     });
-    let table = table.into_inner().expect("no worker panicked");
-    println!("{}", table.render(began.elapsed()));
-    table.verdict()?;
-    Ok(table)
+    let totals = totals.into_inner().expect("no worker panicked");
+    println!("{}", totals.render(started.elapsed()));
+    totals.verdict()?;
+    Ok(totals)
 }
 
 /// Hands out seeds to the workers until the range or the time is exhausted.
-struct Seeds {
+struct SeedQueue {
     next: AtomicU64,
     first: u64,
     end: u64,
     deadline: Option<Instant>,
 }
 
-impl Seeds {
+impl SeedQueue {
     fn new(prove: &Prove, invoked_at: Instant) -> Self {
         let Range { start: first, end } = prove.range();
         let deadline = prove.minutes.map(|minutes| invoked_at + Duration::from_secs(60 * minutes));
@@ -168,11 +169,12 @@ fn run_seed(binary: &Path, logs: &Path, seed: u64) -> Result<Value, String> {
         eprintln!("  again: cargo xtask prove --seed {seed}");
         match &report {
             Ok(report) => {
-                seed::violations(report).iter().take(PRINTED).for_each(|text| eprintln!("  {}", short(text)));
+                let violations = seed::violations(report);
+                violations.iter().take(MAX_PRINTED).for_each(|text| eprintln!("  {}", table_cell(text)));
             }
-            Err(why) => eprintln!("  {why}"),
+            Err(reason) => eprintln!("  {reason}"),
         }
-        if seed::trace(&replay) != seed::trace(&report) {
+        if seed::trace_hash(&replay) != seed::trace_hash(&report) {
             eprintln!("  the replay produced a different trace: the simulation is not deterministic");
         }
     }
@@ -180,8 +182,8 @@ fn run_seed(binary: &Path, logs: &Path, seed: u64) -> Result<Value, String> {
 }
 
 /// Truncates and escapes a violation for a cell of a Markdown table.
-fn short(text: &str) -> String {
-    text.chars().take(200).collect::<String>().replace(['|', '\n'], "/")
+fn table_cell(text: &str) -> String {
+    text.chars().take(MAX_CELL_CHARS).collect::<String>().replace(['|', '\n'], "/")
 }
 
 #[cfg(test)]
@@ -191,12 +193,12 @@ mod tests {
     #[test]
     fn one_seed_runs_even_after_the_deadline() {
         let invoked_at = Instant::now();
-        let given = |minutes, invoked_at| {
-            let seeds = Seeds::new(&Prove { minutes, seeds: Some(3), ..Prove::default() }, invoked_at);
+        let seeds_run = |minutes, invoked_at| {
+            let seeds = SeedQueue::new(&Prove { minutes, seeds: Some(3), ..Prove::default() }, invoked_at);
             std::iter::from_fn(|| seeds.next()).collect::<Vec<_>>()
         };
-        assert_eq!(given(None, invoked_at), [1, 2, 3]);
-        assert_eq!(given(Some(1), invoked_at), [1, 2, 3]);
-        assert_eq!(given(Some(0), invoked_at), [1], "the build used up the time");
+        assert_eq!(seeds_run(None, invoked_at), [1, 2, 3]);
+        assert_eq!(seeds_run(Some(1), invoked_at), [1, 2, 3]);
+        assert_eq!(seeds_run(Some(0), invoked_at), [1], "the build used up the time");
     }
 }

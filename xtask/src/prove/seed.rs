@@ -8,7 +8,7 @@ use std::time::{Duration, Instant};
 use serde_json::Value;
 
 /// A seed counts as hung after this much real time, excluding its waits for a CPU.
-const HANGS_AFTER: Duration = Duration::from_secs(180);
+const HANG_TIMEOUT: Duration = Duration::from_secs(180);
 
 /// Returns the seed's report, or the reason why there is none.
 pub fn run(binary: &Path, seed: u64, log: Option<&Path>) -> Result<Value, String> {
@@ -25,18 +25,19 @@ pub fn run_with(
     let mut command = Command::new(binary);
     command.envs(control.map(|control| ("PROVE_CONTROL", control)));
     command.arg(seed.to_string()).args(log).stdout(Stdio::piped()).stderr(Stdio::null());
-    let mut child = command.spawn().map_err(|e| format!("{} cannot be started: {e}", binary.display()))?;
+    let mut child =
+        command.spawn().map_err(|error| format!("{} cannot be started: {error}", binary.display()))?;
     let mut stdout = child.stdout.take().expect("it is piped");
     let reader = std::thread::spawn(move || {
         let mut text = String::new();
         stdout.read_to_string(&mut text).map(|_| text)
     });
     let started = Instant::now();
-    let mut limit = HANGS_AFTER;
+    let mut limit = HANG_TIMEOUT;
     let status = loop {
         let elapsed = started.elapsed();
         if elapsed >= limit {
-            limit = limit.max(HANGS_AFTER + wait_for_cpu(child.id()));
+            limit = limit.max(HANG_TIMEOUT + longest_cpu_wait(child.id()));
         }
         match child.try_wait() {
             Ok(Some(status)) => break status,
@@ -44,19 +45,19 @@ pub fn run_with(
             Ok(None) => {
                 let _ = child.kill();
                 let _ = child.wait();
-                return Err(format!("hangs: no end after {HANGS_AFTER:?}"));
+                return Err(format!("hangs: no end after {HANG_TIMEOUT:?}"));
             }
-            Err(e) => return Err(e.to_string()),
+            Err(error) => return Err(error.to_string()),
         }
     };
     let text = reader.join().map_err(|_| "its output cannot be read".to_owned())?;
-    let text = text.map_err(|e| e.to_string())?;
+    let text = text.map_err(|error| error.to_string())?;
     serde_json::from_str(text.trim()).map_err(|_| format!("ended with {status} and no report"))
 }
 
 /// Returns the longest time that a thread of the process has waited for a CPU, or zero if the kernel does not report it.
 /// CI runs the simulation at the lowest priority, where a seed can starve for minutes.
-fn wait_for_cpu(pid: u32) -> Duration {
+fn longest_cpu_wait(pid: u32) -> Duration {
     let threads = std::fs::read_dir(format!("/proc/{pid}/task")).into_iter().flatten().flatten();
     let waits = threads.filter_map(|thread| {
         let statistics = std::fs::read_to_string(thread.path().join("schedstat")).ok()?;
@@ -72,6 +73,6 @@ pub fn violations(report: &Value) -> Vec<String> {
 }
 
 /// Returns the hash of the run's trace, which is equal for all runs of one seed.
-pub fn trace(report: &Result<Value, String>) -> Option<String> {
+pub fn trace_hash(report: &Result<Value, String>) -> Option<String> {
     report.as_ref().ok().and_then(|report| report["trace"].as_str().map(str::to_owned))
 }

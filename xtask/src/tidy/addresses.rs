@@ -6,7 +6,7 @@ use super::links;
 use crate::tools;
 
 /// The folders of the manual. Other paths with `docs/` belong to other projects.
-const PARTS: [&str; 4] = ["docs/learn/", "docs/jobs/", "docs/operate/", "docs/reference/"];
+const MANUAL_DIRS: [&str; 4] = ["docs/learn/", "docs/jobs/", "docs/operate/", "docs/reference/"];
 /// The tests in this folder name pages that do not exist.
 const EXEMPT: &str = "xtask/src/tidy/";
 
@@ -30,7 +30,7 @@ fn addresses(text: &str) -> Vec<&str> {
     text.match_indices("docs/")
         .filter_map(|(start, _)| text[start..].split(ends_address).next())
         .map(|path| path.trim_end_matches('.'))
-        .filter(|path| path.contains(".md") && PARTS.iter().any(|part| path.starts_with(part)))
+        .filter(|path| path.contains(".md") && MANUAL_DIRS.iter().any(|dir| path.starts_with(dir)))
         .collect()
 }
 

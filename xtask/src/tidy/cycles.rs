@@ -29,7 +29,7 @@ type Graph<'a> = BTreeMap<&'a str, BTreeMap<&'a str, String>>;
 
 /// Returns one message for each cycle found.
 pub fn check(files: &[String]) -> anyhow::Result<Vec<String>> {
-    let mut broken = Vec::new();
+    let mut violations = Vec::new();
     for name in CRATES {
         let src = format!("crates/{name}/src/");
         let mut texts = Vec::new();
@@ -39,9 +39,10 @@ pub fn check(files: &[String]) -> anyhow::Result<Vec<String>> {
             texts.push((relative, text.with_context(|| format!("failed to read {file}"))?));
         }
         let sources: Vec<_> = texts.iter().map(|(file, text)| Source::parse(file, text)).collect();
-        broken.extend(cycles(&graph(&sources)).iter().map(|cycle| format!("{name}: import cycle: {cycle}")));
+        violations
+            .extend(cycles(&graph(&sources)).iter().map(|cycle| format!("{name}: import cycle: {cycle}")));
     }
-    Ok(broken)
+    Ok(violations)
 }
 
 fn graph<'a>(sources: &[Source<'a>]) -> Graph<'a> {
@@ -63,8 +64,8 @@ fn graph<'a>(sources: &[Source<'a>]) -> Graph<'a> {
                 first => first.copied().into_iter().collect(),
             };
             for to in used.iter().filter_map(|name| names.get(name)).filter(|to| **to != from) {
-                let at = || format!("{}:{}", source.file, path.line);
-                graph.entry(from).or_default().entry(to).or_insert_with(at);
+                let location = || format!("{}:{}", source.file, path.line);
+                graph.entry(from).or_default().entry(to).or_insert_with(location);
             }
         }
     }
@@ -75,7 +76,9 @@ fn graph<'a>(sources: &[Source<'a>]) -> Graph<'a> {
 fn root_names<'a>(sources: &[Source<'a>], modules: &BTreeSet<&'a str>) -> BTreeMap<&'a str, &'a str> {
     let mut names = BTreeMap::new();
     for path in sources.iter().filter(|source| source.module.is_empty()).flat_map(|root| &root.paths) {
-        let Some(top) = path.segments.first().filter(|top| modules.contains(*top)) else { continue };
+        let Some(top) = path.segments.first().filter(|top| modules.contains(*top)) else {
+            continue;
+        };
         match (path.binds, path.segments.split_last()) {
             (Some("*"), Some((_, module))) => {
                 let globbed = sources.iter().filter(|source| source.module == module);

@@ -7,16 +7,16 @@ use crate::tools;
 /// Returns one line for each such example.
 pub fn check(files: &[String]) -> anyhow::Result<Vec<String>> {
     let read = |file: &str| std::fs::read_to_string(tools::root().join(file));
-    let mut broken = Vec::new();
+    let mut violations = Vec::new();
     for file in files.iter().filter(|file| file.ends_with(".rs")) {
         let Some((package, _)) = file.split_once("/src/") else { continue };
         if has_example(&read(file)?) && read(&format!("{package}/Cargo.toml"))?.contains("doctest = false") {
-            broken.push(format!(
+            violations.push(format!(
                 "{file}: its example is not tested; remove doctest = false from {package}/Cargo.toml"
             ));
         }
     }
-    Ok(broken)
+    Ok(violations)
 }
 
 fn has_example(source: &str) -> bool {

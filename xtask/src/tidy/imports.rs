@@ -5,7 +5,7 @@
 use std::collections::BTreeSet;
 
 /// Keywords that are followed by the name of the item that they declare.
-const DECLARES: &[&str] = &["const", "enum", "fn", "mod", "static", "struct", "trait", "type"];
+const ITEM_KEYWORDS: &[&str] = &["const", "enum", "fn", "mod", "static", "struct", "trait", "type"];
 
 /// A path named in a file.
 pub struct Path<'a> {
@@ -42,7 +42,7 @@ impl<'a> Source<'a> {
             module.pop();
         }
         let mut source = Self { file, module, ..Self::default() };
-        source.scan(&mut Tokens { tokens: tokenize(text), at: 0 }, &source.module.clone());
+        source.scan(&mut Tokens { tokens: tokenize(text), position: 0 }, &source.module.clone());
         source
     }
 
@@ -55,7 +55,7 @@ impl<'a> Source<'a> {
                 self.read_paths(tokens, module, false);
                 continue;
             }
-            tokens.at += 1;
+            tokens.position += 1;
             match token {
                 "" | "}" => return,
                 "{" => self.scan(tokens, module),
@@ -65,11 +65,11 @@ impl<'a> Source<'a> {
                     self.exports.extend(bound.into_iter().filter(|_| is_pub));
                 }
                 "mod" if tokens.peek(1) == "{" => {
-                    tokens.at += 2;
+                    tokens.position += 2;
                     self.scan(tokens, &[module, &[next]].concat());
                 }
-                "::" | "." if is_word(next) => tokens.at += 1,
-                _ if is_pub && DECLARES.contains(&token) => self.exports.extend([next]),
+                "::" | "." if is_word(next) => tokens.position += 1,
+                _ if is_pub && ITEM_KEYWORDS.contains(&token) => self.exports.extend([next]),
                 _ if next == "::" || token.starts_with(char::is_uppercase) => {
                     self.unqualified.extend([token])
                 }
@@ -81,8 +81,8 @@ impl<'a> Source<'a> {
 
     /// Records a path or a group of paths, and returns the names that it binds.
     fn read_paths(&mut self, tokens: &mut Tokens<'a>, module: &[&'a str], is_use: bool) -> Vec<&'a str> {
-        let line = tokens.tokens.get(tokens.at).map_or(0, |(_, line)| *line);
-        let leaves = tokens.tree(Vec::new());
+        let line = tokens.tokens.get(tokens.position).map_or(0, |(_, line)| *line);
+        let leaves = tokens.read_use_tree(Vec::new());
         for (written, name) in &leaves {
             if let Some(segments) = resolve(module, written) {
                 self.paths.push(Path { segments, binds: is_use.then_some(*name), line });
@@ -106,9 +106,9 @@ impl<'a> Source<'a> {
                 "(" | "[" | "{" => depth += 1,
                 ")" | "]" | "}" => depth -= 1,
                 "mod" if depth == 0 => self.test_modules.push([module, &[tokens.peek(1)]].concat()),
-                _ => is_item |= token == "impl" || DECLARES.contains(&token),
+                _ => is_item |= token == "impl" || ITEM_KEYWORDS.contains(&token),
             }
-            tokens.at += 1;
+            tokens.position += 1;
             if depth == 0 && (matches!(token, ";" | "}") || (token == "," && !is_item)) {
                 return;
             }
@@ -136,18 +136,18 @@ fn resolve<'a>(module: &[&'a str], written: &[&'a str]) -> Option<Vec<&'a str>> 
 /// A cursor over tokens and their line numbers.
 struct Tokens<'a> {
     tokens: Vec<(&'a str, usize)>,
-    at: usize,
+    position: usize,
 }
 
 impl<'a> Tokens<'a> {
     /// Returns the empty string past the end of the file.
     fn peek(&self, ahead: usize) -> &'a str {
-        self.tokens.get(self.at + ahead).map_or("", |(token, _)| *token)
+        self.tokens.get(self.position + ahead).map_or("", |(token, _)| *token)
     }
 
     fn eat(&mut self, token: &str) -> bool {
         let found = self.peek(0) == token;
-        self.at += usize::from(found);
+        self.position += usize::from(found);
         found
     }
 
@@ -159,19 +159,19 @@ impl<'a> Tokens<'a> {
     }
 
     /// Reads a use tree and returns each of its paths with the name that it binds.
-    fn tree(&mut self, mut path: Vec<&'a str>) -> Vec<(Vec<&'a str>, &'a str)> {
+    fn read_use_tree(&mut self, mut path: Vec<&'a str>) -> Vec<(Vec<&'a str>, &'a str)> {
         loop {
             if self.eat("{") {
-                let mut leaves = self.tree(path.clone());
+                let mut leaves = self.read_use_tree(path.clone());
                 while self.eat(",") && self.peek(0) != "}" {
-                    leaves.extend(self.tree(path.clone()));
+                    leaves.extend(self.read_use_tree(path.clone()));
                 }
                 self.eat("}");
                 return leaves;
             }
             if is_word(self.peek(0)) || self.peek(0) == "*" {
                 path.push(self.peek(0));
-                self.at += 1;
+                self.position += 1;
             }
             if !self.eat("::") {
                 break;
@@ -180,7 +180,7 @@ impl<'a> Tokens<'a> {
         let mut name = path.iter().rfind(|segment| **segment != "self").copied().unwrap_or_default();
         if self.peek(0) == "as" && !matches!(self.peek(1), "crate" | "super") {
             name = self.peek(1);
-            self.at += 2;
+            self.position += 2;
         }
         vec![(path, name)]
     }
@@ -241,9 +241,9 @@ fn literal_len(text: &str) -> Option<usize> {
     if is_lifetime {
         return None;
     }
-    while let Some((at, c)) = chars.next() {
+    while let Some((offset, c)) = chars.next() {
         if c == quote {
-            return Some(at + 1);
+            return Some(offset + 1);
         }
         if c == '\\' {
             chars.next();

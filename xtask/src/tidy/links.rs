@@ -28,7 +28,7 @@ pub fn check(root: &Path, files: &[String], syntax: &Syntax) -> anyhow::Result<V
     let mut anchors: BTreeMap<PathBuf, BTreeSet<String>> = BTreeMap::new();
     let mut broken = Vec::new();
     for page in
-        files.iter().filter(|file| Path::new(file).extension().is_some_and(|it| it == syntax.extension))
+        files.iter().filter(|file| Path::new(file).extension().is_some_and(|ext| ext == syntax.extension))
     {
         let path = root.join(page);
         let text = std::fs::read_to_string(&path).with_context(|| format!("reading {page}"))?;
@@ -71,7 +71,7 @@ pub fn links(text: &str) -> Vec<&str> {
 pub fn anchors(text: &str) -> BTreeSet<String> {
     let anchor = |heading: &str| {
         let title = heading.trim_start_matches('#').trim().to_lowercase().replace(' ', "-");
-        title.chars().filter(|it| it.is_alphanumeric() || ['-', '_'].contains(it)).collect()
+        title.chars().filter(|c| c.is_alphanumeric() || ['-', '_'].contains(c)).collect()
     };
     prose(text).filter(|line| line.starts_with('#')).map(anchor).collect()
 }
@@ -98,7 +98,8 @@ mod tests {
         let links = targets.map(|target| format!("<a href=\"{target}\">x</a>")).concat();
         std::fs::write(site.join("a.html"), format!("<h1 id=\"top\"><code> href=\"text\"</code>{links}"))
             .unwrap();
-        let expected: Vec<_> = targets[3..].iter().map(|it| format!("a.html: broken link to {it}")).collect();
+        let expected: Vec<_> =
+            targets[3..].iter().map(|link| format!("a.html: broken link to {link}")).collect();
         assert_eq!(check(&site, &["a.html".to_owned()], &HTML).unwrap(), expected);
     }
 }

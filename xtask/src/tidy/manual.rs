@@ -46,20 +46,20 @@ fn unlisted(pages: &[Page<'_>], summary: &str) -> Vec<String> {
 }
 
 fn too_long(pages: &[Page<'_>]) -> Vec<String> {
-    let mut broken = Vec::new();
+    let mut violations = Vec::new();
     let mut total = 0;
     for Page { path, text } in pages.iter().filter(|page| !page.text.starts_with(generate::PAGE_MARKER)) {
         let words = text.split_whitespace().count();
         total += words;
         if words > MAX_TASK_WORDS && !path.starts_with(REFERENCE) {
-            broken.push(format!("docs/{path}: {words} words, {MAX_TASK_WORDS} is the limit; {REMEDY}"));
+            violations.push(format!("docs/{path}: {words} words, {MAX_TASK_WORDS} is the limit; {REMEDY}"));
         }
     }
     if total > MAX_WORDS {
-        broken
+        violations
             .push(format!("docs: {total} words that are not generated, {MAX_WORDS} is the limit; {REMEDY}"));
     }
-    broken
+    violations
 }
 
 #[cfg(test)]
@@ -71,19 +71,19 @@ mod tests {
     }
 
     #[test]
-    fn an_unlisted_page_is_seen() {
+    fn an_unlisted_page_is_reported() {
         let pages = [page(SUMMARY, 1), page("a.md", 1), page("b.md", 1)];
         assert_eq!(unlisted(&pages, "- [A](a.md)"), ["docs/b.md: add it to docs/SUMMARY.md"]);
     }
 
     #[test]
     fn only_a_task_page_has_a_limit_of_its_own() {
-        let broken = too_long(&[
+        let violations = too_long(&[
             page("jobs/full.md", MAX_TASK_WORDS),
             page("jobs/long.md", MAX_TASK_WORDS + 1),
             page("reference/long.md", MAX_TASK_WORDS + 1),
         ]);
-        assert_eq!(broken, [format!("docs/jobs/long.md: 2001 words, 2000 is the limit; {REMEDY}")]);
+        assert_eq!(violations, [format!("docs/jobs/long.md: 2001 words, 2000 is the limit; {REMEDY}")]);
     }
 
     #[test]

@@ -1,9 +1,9 @@
 //! Implements `cargo xtask tidy`, which checks conventions that the compiler cannot.
 
 mod addresses;
-mod arrows;
 pub mod controls;
 mod cycles;
+mod dependencies;
 mod doctests;
 mod imports;
 pub mod links;
@@ -18,22 +18,22 @@ use crate::tools;
 
 /// Checks every rule, and prints all violations.
 pub fn run() -> anyhow::Result<()> {
-    let mut broken = arrows::check()?;
-    broken.extend(reasons::check()?);
-    broken.extend(controls::check()?);
-    broken.extend(named_tests::check()?);
+    let mut violations = dependencies::check()?;
+    violations.extend(reasons::check()?);
+    violations.extend(controls::check()?);
+    violations.extend(named_tests::check()?);
     let files = files()?;
-    broken.extend(text::check(&files)?);
-    broken.extend(links::check(&tools::root(), &files, &links::MARKDOWN)?);
-    broken.extend(manual::check(&files)?);
-    broken.extend(addresses::check(&files));
-    broken.extend(cycles::check(&files)?);
-    broken.extend(doctests::check(&files)?);
-    for line in &broken {
+    violations.extend(text::check(&files)?);
+    violations.extend(links::check(&tools::root(), &files, &links::MARKDOWN)?);
+    violations.extend(manual::check(&files)?);
+    violations.extend(addresses::check(&files));
+    violations.extend(cycles::check(&files)?);
+    violations.extend(doctests::check(&files)?);
+    for line in &violations {
         eprintln!("tidy: {line}");
     }
-    if !broken.is_empty() {
-        bail!("tidy: {} rules broken", broken.len());
+    if !violations.is_empty() {
+        bail!("tidy: {} rules broken", violations.len());
     }
     Ok(())
 }

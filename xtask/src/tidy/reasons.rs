@@ -10,11 +10,11 @@ pub fn check() -> anyhow::Result<Vec<String>> {
         |file: &str| std::fs::read_to_string(tools::root().join(file)).with_context(|| file.to_owned());
     let manifest: toml::Table = toml::from_str(&read("Cargo.toml")?)?;
     let listed =
-        manifest.get("workspace").and_then(|it| it.get("dependencies")).and_then(toml::Value::as_table);
+        manifest.get("workspace").and_then(|table| table.get("dependencies")).and_then(toml::Value::as_table);
     let listed = listed.context("Cargo.toml has no workspace dependencies")?;
-    let outside =
+    let external =
         listed.iter().filter(|(_, value)| value.get("path").is_none()).map(|(name, _)| name.as_str());
-    Ok(missing(outside, &read("CONTRIBUTING.md")?))
+    Ok(missing(external, &read("CONTRIBUTING.md")?))
 }
 
 fn missing<'a>(names: impl Iterator<Item = &'a str>, page: &str) -> Vec<String> {
@@ -29,7 +29,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_crate_without_a_reason_is_seen() {
+    fn a_crate_without_a_reason_is_reported() {
         let page = "| crate | why |\n|---|---|\n| serde, toml | data |\n";
         assert!(missing(["serde", "toml"].into_iter(), page).is_empty());
         assert_eq!(missing(["sled"].into_iter(), page).len(), 1);

@@ -55,10 +55,11 @@ fn packages_outside_the_default_members_have_no_tests() {
         .verbose(true)
         .exec()
         .unwrap();
-    let outside: Vec<_> =
-        metadata.packages.iter().filter(|it| !metadata.workspace_default_members.contains(&it.id)).collect();
-    assert!(outside.iter().any(|package| package.name.as_str() == "bench"), "bench is built by default");
-    for package in outside {
+    let defaults = &metadata.workspace_default_members;
+    let non_default: Vec<_> =
+        metadata.packages.iter().filter(|package| !defaults.contains(&package.id)).collect();
+    assert!(non_default.iter().any(|package| package.name.as_str() == "bench"), "bench is built by default");
+    for package in non_default {
         let mut grep = Command::new("grep");
         grep.args(["-rlE", r"#\[(tokio::)?test", "--include=*.rs"])
             .arg(package.manifest_path.parent().unwrap());

@@ -4,7 +4,7 @@ use std::{path::Path, process::Command};
 
 /// A SIGTERM from systemd would end a job before its JobMaster knows about the shutdown, so the job would fail instead of moving.
 #[test]
-fn only_the_process_itself_is_told_to_stop() {
+fn only_the_main_process_gets_the_stop_signal() {
     let units = Path::new(env!("CARGO_MANIFEST_DIR")).parent().unwrap().join("deploy/systemd");
     for role in ["jobmaster", "dispatcher"] {
         let text = std::fs::read_to_string(units.join(format!("metastore-{role}.service"))).unwrap();
@@ -47,8 +47,8 @@ fn systemd_accepts_the_units() {
         verify.arg(copy);
     }
     let output = verify.output().unwrap();
-    let said = String::from_utf8_lossy(&output.stderr);
-    assert!(output.status.success() && !said.contains("metastore-"), "{said}");
+    let stderr = String::from_utf8_lossy(&output.stderr);
+    assert!(output.status.success() && !stderr.contains("metastore-"), "{stderr}");
 }
 
 /// Runs `prepare-host.sh` on a directory in place of `/`, as a host with these versions of systemd in turn.

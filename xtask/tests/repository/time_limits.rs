@@ -5,7 +5,7 @@ use std::process::Command;
 use testkit::binaries::root;
 
 /// Makes [`a_test_that_hangs_is_named`] hang, and [`a_failure_before_a_hang_keeps_its_log`] fail.
-const HANG: &str = "TIME_LIMITS_HANG";
+const HANG_VARIABLE: &str = "TIME_LIMITS_HANG";
 
 /// Runs a command, and returns its exit code with both of its streams.
 fn run(command: &mut Command) -> (Option<i32>, String) {
@@ -26,7 +26,7 @@ fn assert_times_out(expected: &[&str], with_limit: impl Fn(&str) -> Command) {
     for seconds in ["1", "8", "60"] {
         let (code, output) = run(&mut with_limit(seconds));
         println!("{output}");
-        assert_eq!(code, Some(124));
+        assert_eq!(code, Some(124), "expected the exit code of timeout(1)");
         if expected.iter().all(|text| output.contains(text)) {
             return;
         }
@@ -36,7 +36,7 @@ fn assert_times_out(expected: &[&str], with_limit: impl Fn(&str) -> Command) {
 
 #[test]
 fn a_test_that_hangs_is_named() {
-    if std::env::var_os(HANG).is_some() {
+    if std::env::var_os(HANG_VARIABLE).is_some() {
         println!("waiting for a leader");
         // This child holds the output open, unless the runner ends it too.
         Command::new("sleep").arg("600").status().unwrap();
@@ -45,18 +45,18 @@ fn a_test_that_hangs_is_named() {
     let name = "time_limits::a_test_that_hangs_is_named";
     assert_times_out(&[&format!("timed out: {name}"), "waiting for a leader"], |seconds| {
         let mut runner = runner(&["--test-threads=1", name]);
-        runner.env(HANG, "1").env("METASTORE_TEST_TIMEOUT", seconds);
+        runner.env(HANG_VARIABLE, "1").env("METASTORE_TEST_TIMEOUT", seconds);
         runner
     });
 }
 
 #[test]
 fn a_failure_before_a_hang_keeps_its_log() {
-    assert!(std::env::var_os(HANG).is_none(), "the replica lost a write");
+    assert!(std::env::var_os(HANG_VARIABLE).is_none(), "the replica lost a write");
     let tests = ["a_failure_before_a_hang_keeps_its_log", "a_test_that_hangs_is_named"];
     assert_times_out(&["the replica lost a write", "waiting for a leader"], |seconds| {
         let mut runner = runner(&["--test-threads=1"]);
-        runner.args(tests).env(HANG, "1").env("METASTORE_TEST_TIMEOUT", seconds);
+        runner.args(tests).env(HANG_VARIABLE, "1").env("METASTORE_TEST_TIMEOUT", seconds);
         runner
     });
 }

@@ -8,14 +8,14 @@ pub struct Exclusion {
     /// The full name of a test or subtest, as Go prints it.
     pub test: String,
     /// The test's output contains one of these texts.
-    pub evidence: &'static [&'static str],
+    pub symptoms: &'static [&'static str],
 }
 
 /// Every exclusion. Line numbers refer to the version of the suite in `raft-tests/conformance/go.mod`.
 pub fn all() -> Vec<Exclusion> {
     // Overwrites one key until the quota is full. The test's deadline passes in that loop.
-    let alarm = Exclusion { test: "TestAlarm".into(), evidence: &["alarm_test.go:50", "alarm_test.go:51"] };
-    [alarm].into_iter().chain(early_membership_changes()).chain(authorities()).collect()
+    let alarm = Exclusion { test: "TestAlarm".into(), symptoms: &["alarm_test.go:50", "alarm_test.go:51"] };
+    [alarm].into_iter().chain(early_membership_changes()).chain(authority_header_tests()).collect()
 }
 
 /// These expect a healthy cluster to reject membership changes for its first five seconds.
@@ -23,13 +23,13 @@ fn early_membership_changes() -> impl Iterator<Item = Exclusion> {
     ["TestMemberAdd/NotLearner", "TestMemberAdd/Learner", "TestMemberRemove"].into_iter().flat_map(|test| {
         ["PeerTLS_and_ClientTLS", "PeerAutoTLS_and_ClientAutoTLS"].map(|cluster| Exclusion {
             test: format!("{test}/StrictReconfigCheck/NoWaitForQuorum/{cluster}"),
-            evidence: &["An error is expected but got nil."],
+            symptoms: &["An error is expected but got nil."],
         })
     })
 }
 
 /// These wait for a debug line of Go's HTTP/2 library. They get there only after 100 successful puts.
-fn authorities() -> impl Iterator<Item = Exclusion> {
+fn authority_header_tests() -> impl Iterator<Item = Exclusion> {
     let urls = [
         "unix:path",
         "unix://absolute_path",
@@ -45,18 +45,18 @@ fn authorities() -> impl Iterator<Item = Exclusion> {
     urls.into_iter().flat_map(|url| {
         [1, 3].map(|size| Exclusion {
             test: format!("TestAuthority/Size:_{size},_Scenario:_\"{url}\""),
-            evidence: &["grpc_test.go:162"],
+            symptoms: &["grpc_test.go:162"],
         })
     })
 }
 
 /// Returns true if the suite skips `test` with any server. Any other skip means that a feature is missing.
 pub fn is_always_skipped(test: &str) -> bool {
-    let unwritten = ["TestDowngradeWith", "TestMoveLeaderWith", "TestSnapshotWith"];
+    let stub_tests = ["TestDowngradeWith", "TestMoveLeaderWith", "TestSnapshotWith"];
     let needs_several_members = test.starts_with("TestVerifyHashKV") && test.ends_with("/NoTLS");
     // Single requests with options that etcd's RangeStream rejects, but not a whole cluster.
     let unsupported_options = test.starts_with("TestKVGetStream/") && test.matches('/').count() > 1;
-    unwritten.iter().any(|prefix| test.starts_with(prefix)) || needs_several_members || unsupported_options
+    stub_tests.iter().any(|prefix| test.starts_with(prefix)) || needs_several_members || unsupported_options
 }
 
 #[cfg(test)]

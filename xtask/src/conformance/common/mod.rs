@@ -18,31 +18,31 @@ use anyhow::{Context as _, ensure};
 
 use self::shard::Shard;
 use self::verdict::SuiteVerdict;
-use super::{Conformance, Ended, has, output_dir, scripts};
+use super::{Conformance, Outcome, on_path, output_dir, scripts};
 use crate::{shipped, tools};
 
 const PACKAGE: &str = "go.etcd.io/etcd/tests/v3/common";
-/// The longest time that one shard may take. The slowest takes about two minutes.
+/// The time limit of a shard, the tests of one process. The slowest takes about two minutes.
 const SHARD_TIMEOUT: &str = "15m";
-/// The suite starts its servers with an almost empty environment, so the script finds the binary beside itself.
+/// The suite starts its servers with an almost empty environment, so the script finds the binary in its own directory.
 const ETCD_SCRIPT: &str = "#!/bin/sh\nexec \"${0%/*}/metastored\" etcd \"$@\"\n";
 
 /// Runs the tests whose name contains `--filter`.
-pub fn run(args: &Conformance) -> anyhow::Result<Ended> {
-    if let Some(program) = ["go", "ip", "unshare"].into_iter().find(|program| !has(program)) {
-        return Ok(Ended::Lacks(format!("no {program}")));
+pub fn run(args: &Conformance) -> anyhow::Result<Outcome> {
+    if let Some(program) = ["go", "ip", "unshare"].into_iter().find(|program| !on_path(program)) {
+        return Ok(Outcome::Skipped(format!("no {program}")));
     }
-    let can_isolate = |as_root: &bool| tools::output(isolated(*as_root).arg("true")).is_ok();
+    let can_isolate = |as_root: &bool| tools::output(in_namespaces(*as_root).arg("true")).is_ok();
     let Some(as_root) = [true, false].into_iter().find(can_isolate) else {
-        return Ok(Ended::Lacks("no permission to create namespaces".into()));
+        return Ok(Outcome::Skipped("no permission to create namespaces".into()));
     };
     let sources = match tools::output(&mut go(&["list", "-f", "{{.Dir}}"])) {
         Ok(directory) => PathBuf::from(directory.trim()),
-        Err(error) => return Ok(Ended::Lacks(format!("Go modules: {error:#}"))),
+        Err(error) => return Ok(Outcome::Skipped(format!("Go modules: {error:#}"))),
     };
     let etcd = match tools::etcd(tools::ETCD) {
         Ok(directory) => directory,
-        Err(what) => return Ok(Ended::Lacks(what)),
+        Err(reason) => return Ok(Outcome::Skipped(reason)),
     };
     let suite = Suite::build(sources, &etcd, as_root)?;
     let filter = args.filter.as_deref().unwrap_or_default();
@@ -59,7 +59,7 @@ pub fn run(args: &Conformance) -> anyhow::Result<Ended> {
     );
     problems.iter().for_each(|problem| println!("  {problem}"));
     ensure!(problems.is_empty(), "repeat a test with `cargo xtask conformance common --filter NAME`");
-    Ok(Ended::Passed)
+    Ok(Outcome::Passed)
 }
 
 /// A Go command on the suite's package, with the dependencies of `raft-tests/conformance/go.mod`.
@@ -72,7 +72,7 @@ fn go(args: &[&str]) -> Command {
 /// A command that runs its arguments with a loopback interface of their own.
 ///
 /// The PID namespace ends the servers of a test that crashed. A user namespace is needed only without root.
-fn isolated(as_root: bool) -> Command {
+fn in_namespaces(as_root: bool) -> Command {
     let mut command = tools::program("unshare", &["--net", "--pid", "--kill-child", "--mount-proc"]);
     command.args((!as_root).then_some("--map-root-user"));
     command.args(["sh", "-c", "ip link set lo up && exec \"$@\"", "sh"]);
@@ -119,10 +119,10 @@ impl Suite {
 
     /// Runs `jobs` shards at a time, and prints a line for each.
     fn run_all(&self, shards: &[Shard], jobs: usize) -> SuiteVerdict {
-        let next = AtomicUsize::new(0);
+        let next_shard = AtomicUsize::new(0);
         let worker = || {
-            let taken = std::iter::from_fn(|| shards.get(next.fetch_add(1, Ordering::Relaxed)));
-            taken.map(|shard| self.run_and_report(shard)).sum::<SuiteVerdict>()
+            let claimed = std::iter::from_fn(|| shards.get(next_shard.fetch_add(1, Ordering::Relaxed)));
+            claimed.map(|shard| self.run_and_report(shard)).sum::<SuiteVerdict>()
         };
         thread::scope(|scope| {
             let workers: Vec<_> = (0..jobs.min(shards.len())).map(|_| scope.spawn(worker)).collect();
@@ -136,7 +136,7 @@ impl Suite {
         let mut verdict = self
             .run(shard, &log)
             .unwrap_or_else(|error| SuiteVerdict::problem(format!("{} did not run: {error:#}", shard.test)));
-        println!("{:8} {:4.0} s  {}", verdict.word(), started.elapsed().as_secs_f64(), shard.test);
+        println!("{:8} {:4.0} s  {}", verdict.label(), started.elapsed().as_secs_f64(), shard.test);
         verdict.problems.iter_mut().for_each(|problem| *problem += &format!("\n    {}", log.display()));
         verdict
     }
@@ -144,13 +144,13 @@ impl Suite {
     fn run(&self, shard: &Shard, log: &Path) -> anyhow::Result<SuiteVerdict> {
         let data = tempfile::tempdir()?;
         let output = File::create(log).with_context(|| format!("creating {}", log.display()))?;
-        let mut command = isolated(self.as_root);
+        let mut command = in_namespaces(self.as_root);
         command.arg(&self.program).arg("-bin-dir").arg(&self.binaries);
-        command.args(["-test.v", "-test.timeout", SHARD_TIMEOUT]).args(shard.selection());
+        command.args(["-test.v", "-test.timeout", SHARD_TIMEOUT]).args(shard.selection_flags());
         // The suite would pass on ETCD_ and ETCDCTL_ variables, and E2E_TEST_MINIMAL would drop tests.
         command.env_clear().envs(std::env::var_os("PATH").map(|path| ("PATH", path)));
         command.env("TMPDIR", data.path()).current_dir(&self.sources);
         let status = command.stdin(Stdio::null()).stdout(output.try_clone()?).stderr(output).status()?;
-        Ok(verdict::judge(shard, &String::from_utf8_lossy(&fs::read(log)?), status.success()))
+        Ok(verdict::evaluate(shard, &String::from_utf8_lossy(&fs::read(log)?), status.success()))
     }
 }

@@ -10,7 +10,7 @@ pub struct Shard {
     /// The full name of a test, which runs with its subtests.
     pub test: String,
     /// Subtests that are left to shards of their own.
-    pub without: Vec<String>,
+    pub skipped_subtests: Vec<String>,
     /// For an excluded test, the texts that identify its expected failure.
     pub expected_failure: Option<&'static [&'static str]>,
 }
@@ -20,13 +20,13 @@ pub fn plan(tests: &[String], exclusions: &[Exclusion]) -> Vec<Shard> {
     let excluded = || exclusions.iter().map(|exclusion| &exclusion.test);
     let regular = tests.iter().filter(|test| excluded().all(|name| name != *test)).map(|test| Shard {
         test: test.clone(),
-        without: excluded().filter(|name| is_subtest(name, test)).cloned().collect(),
+        skipped_subtests: excluded().filter(|name| is_subtest(name, test)).cloned().collect(),
         expected_failure: None,
     });
     let failing = exclusions.iter().map(|exclusion| Shard {
         test: exclusion.test.clone(),
-        without: Vec::new(),
-        expected_failure: Some(exclusion.evidence),
+        skipped_subtests: Vec::new(),
+        expected_failure: Some(exclusion.symptoms),
     });
     regular.chain(failing).collect()
 }
@@ -38,9 +38,9 @@ pub fn is_subtest(name: &str, parent: &str) -> bool {
 
 impl Shard {
     /// The flags of a Go test binary that select exactly this shard.
-    pub fn selection(&self) -> [String; 2] {
-        let without: Vec<_> = self.without.iter().map(|name| pattern(name)).collect();
-        [format!("-test.run={}", pattern(&self.test)), format!("-test.skip={}", without.join("|"))]
+    pub fn selection_flags(&self) -> [String; 2] {
+        let skipped_subtests: Vec<_> = self.skipped_subtests.iter().map(|name| pattern(name)).collect();
+        [format!("-test.run={}", pattern(&self.test)), format!("-test.skip={}", skipped_subtests.join("|"))]
     }
 
     /// The name of the file that keeps the shard's output.
@@ -65,9 +65,9 @@ mod tests {
 
     #[test]
     fn every_test_is_in_exactly_one_shard() {
-        let exclusions = ["TestA", "TestB/x[1]"].map(|test| Exclusion { test: test.into(), evidence: &[] });
+        let exclusions = ["TestA", "TestB/x[1]"].map(|test| Exclusion { test: test.into(), symptoms: &[] });
         let shards = plan(&["TestA", "TestB", "TestBB"].map(String::from), &exclusions);
-        let selections: Vec<_> = shards.iter().map(|shard| shard.selection().join(" ")).collect();
+        let selections: Vec<_> = shards.iter().map(|shard| shard.selection_flags().join(" ")).collect();
         let expected = [
             r"-test.run=^TestB$ -test.skip=^TestB$/^x\[1\]$",
             "-test.run=^TestBB$ -test.skip=",

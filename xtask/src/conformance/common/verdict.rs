@@ -1,4 +1,4 @@
-//! Compares the verbose output of a Go test binary with what its shard expects.
+//! Compares the verbose output of a Go test binary with what its shard (the tests of one process) expects.
 
 use std::collections::BTreeMap;
 use std::iter::Sum;
@@ -23,7 +23,7 @@ impl SuiteVerdict {
     }
 
     /// Summarizes one shard for the progress output.
-    pub fn word(&self) -> &'static str {
+    pub fn label(&self) -> &'static str {
         match (self.problems.len(), self.excluded, self.passed) {
             (1.., ..) => "FAILED",
             (0, 1.., _) => "excluded",
@@ -46,7 +46,7 @@ impl Sum for SuiteVerdict {
 }
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-enum Outcome {
+enum TestResult {
     /// The test started, but the process ended before it reported a result.
     Unfinished,
     Passed,
@@ -54,41 +54,42 @@ enum Outcome {
     Skipped,
 }
 
-/// Judges a shard by its output and by whether its process exited with 0.
-pub fn judge(shard: &Shard, output: &str, succeeded: bool) -> SuiteVerdict {
-    let outcomes = outcomes(output);
+/// Evaluates a shard by its output and by whether its process exited with 0.
+pub fn evaluate(shard: &Shard, output: &str, succeeded: bool) -> SuiteVerdict {
+    let results = parse_results(output);
     let test = &shard.test;
-    match (shard.expected_failure, outcomes.get(test.as_str())) {
+    match (shard.expected_failure, results.get(test.as_str())) {
         (None, None) => SuiteVerdict::problem(format!("{test} did not run")),
-        (None, Some(_)) => count(shard, &outcomes, succeeded),
+        (None, Some(_)) => count_results(shard, &results, succeeded),
         (Some(_), None) => SuiteVerdict::problem(format!("{test} is excluded, but did not run")),
-        (Some(_), Some(Outcome::Passed | Outcome::Skipped)) => {
+        (Some(_), Some(TestResult::Passed | TestResult::Skipped)) => {
             SuiteVerdict::problem(format!("{test} is excluded, but does not fail: remove the exclusion"))
         }
         // After a timeout, the test's goroutine can crash the process before the result is printed.
-        (Some(evidence), Some(Outcome::Failed | Outcome::Unfinished)) => {
-            if evidence.iter().any(|text| output.contains(text)) {
+        (Some(symptoms), Some(TestResult::Failed | TestResult::Unfinished)) => {
+            if symptoms.iter().any(|text| output.contains(text)) {
                 SuiteVerdict { excluded: 1, ..SuiteVerdict::default() }
             } else {
-                SuiteVerdict::problem(format!("{test} is excluded, but failed without any of {evidence:?}"))
+                SuiteVerdict::problem(format!("{test} is excluded, but failed without any of {symptoms:?}"))
             }
         }
     }
 }
 
-fn count(shard: &Shard, outcomes: &BTreeMap<&str, Outcome>, succeeded: bool) -> SuiteVerdict {
+fn count_results(shard: &Shard, results: &BTreeMap<&str, TestResult>, succeeded: bool) -> SuiteVerdict {
     let mut verdict = SuiteVerdict::default();
-    for (test, outcome) in outcomes {
-        let subtests: Vec<_> = outcomes.iter().filter(|(name, _)| is_subtest(name, test)).collect();
-        let is_parent = !subtests.is_empty() || shard.without.iter().any(|name| is_subtest(name, test));
-        let inherited = subtests.iter().any(|(_, of_subtest)| *of_subtest == outcome);
-        match outcome {
-            Outcome::Passed => verdict.passed += usize::from(!is_parent),
-            Outcome::Skipped if is_always_skipped(test) => verdict.skipped += 1,
-            Outcome::Skipped => verdict.problems.push(format!("{test} was skipped")),
-            Outcome::Failed | Outcome::Unfinished if inherited => {}
-            Outcome::Failed => verdict.problems.push(format!("{test} failed")),
-            Outcome::Unfinished => verdict.problems.push(format!("{test} did not finish")),
+    for (test, result) in results {
+        let subtests: Vec<_> = results.iter().filter(|(name, _)| is_subtest(name, test)).collect();
+        let is_parent =
+            !subtests.is_empty() || shard.skipped_subtests.iter().any(|sub| is_subtest(sub, test));
+        let caused_by_subtest = subtests.iter().any(|(_, subtest_result)| *subtest_result == result);
+        match result {
+            TestResult::Passed => verdict.passed += usize::from(!is_parent),
+            TestResult::Skipped if is_always_skipped(test) => verdict.skipped += 1,
+            TestResult::Skipped => verdict.problems.push(format!("{test} was skipped")),
+            TestResult::Failed | TestResult::Unfinished if caused_by_subtest => {}
+            TestResult::Failed => verdict.problems.push(format!("{test} failed")),
+            TestResult::Unfinished => verdict.problems.push(format!("{test} did not finish")),
         }
     }
     if !succeeded && verdict.problems.is_empty() {
@@ -97,24 +98,24 @@ fn count(shard: &Shard, outcomes: &BTreeMap<&str, Outcome>, succeeded: bool) -> 
     verdict
 }
 
-/// Returns the outcome of every test that started.
-fn outcomes(output: &str) -> BTreeMap<&str, Outcome> {
+/// Returns the result of every test that started.
+fn parse_results(output: &str) -> BTreeMap<&str, TestResult> {
     let markers = [
-        ("=== RUN ", Outcome::Unfinished),
-        ("--- PASS: ", Outcome::Passed),
-        ("--- FAIL: ", Outcome::Failed),
-        ("--- SKIP: ", Outcome::Skipped),
+        ("=== RUN ", TestResult::Unfinished),
+        ("--- PASS: ", TestResult::Passed),
+        ("--- FAIL: ", TestResult::Failed),
+        ("--- SKIP: ", TestResult::Skipped),
     ];
-    let mut outcomes = BTreeMap::new();
+    let mut results = BTreeMap::new();
     for line in output.lines().map(str::trim_start) {
-        for (marker, outcome) in markers {
+        for (marker, result) in markers {
             // Go replaces the spaces in a test's name.
             if let Some(test) = line.strip_prefix(marker).and_then(|rest| rest.split_whitespace().next()) {
-                outcomes.insert(test, outcome);
+                results.insert(test, result);
             }
         }
     }
-    outcomes
+    results
 }
 
 #[cfg(test)]
@@ -122,14 +123,14 @@ mod tests {
     use super::*;
 
     fn shard(test: &str, expected_failure: Option<&'static [&'static str]>) -> Shard {
-        Shard { test: test.into(), without: Vec::new(), expected_failure }
+        Shard { test: test.into(), skipped_subtests: Vec::new(), expected_failure }
     }
 
     /// The output of `test` with one subtest.
-    fn output(test: &str, of_test: &str, subtest: &str, of_subtest: &str) -> String {
+    fn output(test: &str, test_result: &str, subtest: &str, subtest_result: &str) -> String {
         format!(
-            "=== RUN   {test}\n=== RUN   {test}/{subtest}\n    a_test.go:7: boom\n--- {of_test}: {test} (1.00s)\n    \
-             --- {of_subtest}: {test}/{subtest} (1.00s)\n"
+            "=== RUN   {test}\n=== RUN   {test}/{subtest}\n    a_test.go:7: boom\n--- {test_result}: {test} (1.00s)\n    \
+             --- {subtest_result}: {test}/{subtest} (1.00s)\n"
         )
     }
 
@@ -137,7 +138,7 @@ mod tests {
     fn only_a_finished_test_passes() {
         let passing = output("TestA", "PASS", "x", "PASS");
         assert_eq!(
-            judge(&shard("TestA", None), &passing, true),
+            evaluate(&shard("TestA", None), &passing, true),
             SuiteVerdict { passed: 1, ..SuiteVerdict::default() }
         );
         for (output, succeeded, problem) in [
@@ -148,24 +149,25 @@ mod tests {
             ("testing: warning: no tests to run\nPASS\n".into(), true, "TestA did not run"),
             (passing, false, "the process of TestA failed after its tests"),
         ] {
-            assert_eq!(judge(&shard("TestA", None), &output, succeeded).problems, [problem]);
+            assert_eq!(evaluate(&shard("TestA", None), &output, succeeded).problems, [problem]);
         }
     }
 
     #[test]
     fn a_skip_for_a_missing_feature_is_a_problem() {
         let test = "TestKVGetStream";
-        let word = |subtest| judge(&shard(test, None), &output(test, "PASS", subtest, "SKIP"), true).word();
-        assert_eq!((word("NoTLS/sorted"), word("NoTLS")), ("skipped", "FAILED"));
+        let label =
+            |subtest| evaluate(&shard(test, None), &output(test, "PASS", subtest, "SKIP"), true).label();
+        assert_eq!((label("NoTLS/sorted"), label("NoTLS")), ("skipped", "FAILED"));
     }
 
     #[test]
     fn an_excluded_test_must_fail_in_the_expected_way() {
         let (failing, passing) = (output("TestA", "FAIL", "x", "FAIL"), output("TestA", "PASS", "x", "PASS"));
-        let word = |test, evidence, output| judge(&shard(test, Some(evidence)), output, false).word();
-        assert_eq!(word("TestA/x", &["boom"], &failing), "excluded");
-        assert_eq!(word("TestA/x", &["timeout"], &failing), "FAILED");
-        assert_eq!(word("TestA/x", &["boom"], &passing), "FAILED");
-        assert_eq!(word("TestA/renamed", &["boom"], &failing), "FAILED");
+        let label = |test, symptoms, output| evaluate(&shard(test, Some(symptoms)), output, false).label();
+        assert_eq!(label("TestA/x", &["boom"], &failing), "excluded");
+        assert_eq!(label("TestA/x", &["timeout"], &failing), "FAILED");
+        assert_eq!(label("TestA/x", &["boom"], &passing), "FAILED");
+        assert_eq!(label("TestA/renamed", &["boom"], &failing), "FAILED");
     }
 }

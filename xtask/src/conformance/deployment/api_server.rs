@@ -6,16 +6,17 @@ use std::path::Path;
 use anyhow::{Context as _, ensure};
 
 use super::control_plane::ControlPlane;
-use super::manifests::{CHART, EVERYTHING, NAMESPACE, RELEASE};
-use super::{Ended, binaries, certificates, containers};
+use super::manifests::{ALL_OPTIONS, CHART, NAMESPACE, RELEASE};
+use super::{Outcome, certificates, containers};
+use crate::shipped::prebuilt_or_debug;
 use crate::tools::{self, step};
 
 /// Submits each variant of the chart, then installs and upgrades a release.
-pub fn run() -> anyhow::Result<Ended> {
-    if let Some(lacks) = containers::unavailable(&["helm", "kube-apiserver", "kubectl", "openssl"]) {
-        return Ok(lacks);
+pub fn run() -> anyhow::Result<Outcome> {
+    if let Some(skipped) = containers::skip_reason(&["helm", "kube-apiserver", "kubectl", "openssl"]) {
+        return Ok(skipped);
     }
-    let binaries = binaries()?;
+    let binaries = prebuilt_or_debug()?;
     let server = ControlPlane::without_controllers(&binaries, "api-server")?;
     step("strict validation and Pod Security Standards", || {
         for (values, standard) in [
@@ -23,7 +24,7 @@ pub fn run() -> anyhow::Result<Ended> {
             ("node.sandbox=user,tls.source=secrets", "baseline"),
             ("tls.source=none,backup.enabled=true", "restricted"),
             ("backup.enabled=true,restore.enabled=true", "restricted"),
-            (EVERYTHING, "restricted"),
+            (ALL_OPTIONS, "restricted"),
             ("", "restricted"),
         ] {
             validate(&server, values, standard).with_context(|| format!("values {values:?}"))?;
@@ -36,12 +37,12 @@ pub fn run() -> anyhow::Result<Ended> {
         Ok(())
     })?;
     step("helm install and upgrade", || install(&server, &binaries))?;
-    Ok(Ended::Passed)
+    Ok(Outcome::Passed)
 }
 
 fn install(server: &ControlPlane, binaries: &Path) -> anyhow::Result<()> {
     let secrets = server.dir.join("secrets.yaml");
-    fs::write(&secrets, certificates::script_output(binaries, &server.dir.join("secure"), 3)?)?;
+    fs::write(&secrets, certificates::run_secrets_script(binaries, &server.dir.join("secure"), 3)?)?;
     as_root(server, &["kubectl", "apply", "--server-side", "--filename", &secrets.to_string_lossy()])?;
     let helm = |verb: &str, values: &str| {
         let values = format!("tls.source=secrets,backup.enabled=true,{values}");
@@ -49,13 +50,11 @@ fn install(server: &ControlPlane, binaries: &Path) -> anyhow::Result<()> {
     };
     let uninstall = || as_root(server, &["helm", "uninstall", RELEASE, "--namespace", NAMESPACE]);
     helm("install", "replica.count=3")?;
-    let key = || {
-        as_root(
-            server,
-            &["kubectl", "get", "secret", &format!("{RELEASE}-secrets-key"), "--output=jsonpath={.data}"],
-        )
+    let secrets_key = || {
+        let name = format!("{RELEASE}-secrets-key");
+        as_root(server, &["kubectl", "get", "secret", &name, "--output=jsonpath={.data}"])
     };
-    let first_key = key()?;
+    let first_key = secrets_key()?;
     // The server rejects a change of a StatefulSet's immutable fields.
     helm("upgrade", "replica.count=5,node.count=4,image.tag=next,replica.config.quota=4GiB")?;
     ensure!(helm("upgrade", "restore.enabled=true").is_err(), "a restore replaced a running cluster");
@@ -63,7 +62,7 @@ fn install(server: &ControlPlane, binaries: &Path) -> anyhow::Result<()> {
     helm("install", "restore.enabled=true")?;
     helm("upgrade", "restore.enabled=false")?;
     uninstall()?;
-    ensure!(key()? == first_key, "an upgrade or a new installation replaced the key for secrets");
+    ensure!(secrets_key()? == first_key, "an upgrade or a new installation replaced the key for secrets");
     let claims = as_root(server, &["kubectl", "get", "persistentvolumeclaims", "--output=name"])?;
     ensure!(claims.lines().count() == 3, "the backup's and the restored claims must remain: {claims}");
     Ok(())

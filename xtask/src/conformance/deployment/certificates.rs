@@ -14,7 +14,7 @@ use crate::tools;
 /// Issues each `Certificate` that has no directory in `secrets` yet, with the fields that it requests.
 pub fn issue(objects: &[Value], secrets: &Path) -> anyhow::Result<()> {
     let mut specs: Vec<_> =
-        objects.iter().filter(|it| it["kind"] == "Certificate").map(|it| &it["spec"]).collect();
+        objects.iter().filter(|obj| obj["kind"] == "Certificate").map(|obj| &obj["spec"]).collect();
     specs.sort_by_key(|spec| spec["isCA"] != true);
     for spec in specs {
         let dir = secrets.join(text(&spec["secretName"]));
@@ -28,10 +28,10 @@ pub fn issue(objects: &[Value], secrets: &Path) -> anyhow::Result<()> {
         openssl
             .current_dir(&dir)
             .args(["-subj", &subject, "-days", "365", "-keyout", "tls.key", "-out", "tls.crt"]);
-        let size = &spec["privateKey"]["size"];
+        let bits = &spec["privateKey"]["size"];
         match text(&spec["privateKey"]["algorithm"]) {
-            "RSA" => openssl.args(["-newkey", &format!("rsa:{size}")]),
-            "ECDSA" => openssl.args(["-newkey", "ec", "-pkeyopt", &format!("ec_paramgen_curve:P-{size}")]),
+            "RSA" => openssl.args(["-newkey", &format!("rsa:{bits}")]),
+            "ECDSA" => openssl.args(["-newkey", "ec", "-pkeyopt", &format!("ec_paramgen_curve:P-{bits}")]),
             other => bail!("unknown key algorithm {other:?}"),
         };
         for extension in extensions(spec) {
@@ -52,8 +52,8 @@ fn extensions(spec: &Value) -> Vec<String> {
     if spec["isCA"] == true {
         return vec!["basicConstraints=critical,CA:TRUE".into(), "keyUsage=critical,keyCertSign".into()];
     }
-    let usages = |known: &[(&str, &str)]| {
-        let requested = known.iter().filter(|(name, _)| items(&spec["usages"]).any(|usage| usage == name));
+    let usages = |mapping: &[(&str, &str)]| {
+        let requested = mapping.iter().filter(|(name, _)| items(&spec["usages"]).any(|usage| usage == name));
         requested.map(|(_, name)| *name).collect::<Vec<_>>().join(",")
     };
     let names: Vec<_> = items(&spec["dnsNames"]).map(|name| format!("DNS:{}", text(name))).collect();
@@ -67,7 +67,7 @@ fn extensions(spec: &Value) -> Vec<String> {
 }
 
 /// Returns the output of `secrets.sh` for the cluster directory `cluster`.
-pub fn script_output(binaries: &Path, cluster: &Path, replicas: u32) -> anyhow::Result<String> {
+pub fn run_secrets_script(binaries: &Path, cluster: &Path, replicas: u32) -> anyhow::Result<String> {
     let path = format!("{}:{}", binaries.display(), std::env::var("PATH")?);
     let args =
         ["deploy/helm/secrets.sh", "--namespace", NAMESPACE, "--replicas", &replicas.to_string(), "--dir"];
@@ -75,7 +75,7 @@ pub fn script_output(binaries: &Path, cluster: &Path, replicas: u32) -> anyhow::
 }
 
 /// Writes each Secret of a manifest to its directory in `secrets`.
-pub fn store(manifest: &str, secrets: &Path) -> anyhow::Result<()> {
+pub fn write_secrets(manifest: &str, secrets: &Path) -> anyhow::Result<()> {
     for secret in parse(manifest)? {
         let dir = secrets.join(text(&secret["metadata"]["name"]));
         fs::create_dir_all(&dir)?;

@@ -12,7 +12,7 @@ use std::process::{Child, Command, ExitStatus, Stdio};
 
 use anyhow::{Context as _, bail};
 
-use super::{Ended, eventually, lacking};
+use super::{Outcome, eventually, skip_without};
 use crate::conformance::scripts;
 use crate::tools;
 
@@ -21,11 +21,11 @@ pub const SUBNET: &str = "10.77.0";
 const IMAGE_PATH: &str = "/usr/local/bin:/usr/sbin:/usr/bin:/sbin:/bin";
 
 /// Returns why this machine cannot run containers with these further programs, if it cannot.
-pub fn unavailable(programs: &[&str]) -> Option<Ended> {
-    let tried = || tools::output(&mut tools::program("unshare", &["--net", "--mount", "true"]));
-    lacking(&["curl", "ip", "nsenter", "setpriv", "unshare"])
-        .or_else(|| lacking(programs))
-        .or_else(|| tried().err().map(|_| Ended::Lacks("no permission to create namespaces".into())))
+pub fn skip_reason(programs: &[&str]) -> Option<Outcome> {
+    let try_unshare = || tools::output(&mut tools::program("unshare", &["--net", "--mount", "true"]));
+    skip_without(&[&["curl", "ip", "nsenter", "setpriv", "unshare"][..], programs].concat()).or_else(|| {
+        try_unshare().err().map(|_| Outcome::Skipped("no permission to create namespaces".into()))
+    })
 }
 
 /// A child process that is killed when this value is dropped.
@@ -41,7 +41,7 @@ impl Drop for Process {
 
 impl Process {
     /// Starts `command`, and appends its output to `log`.
-    pub fn logged(command: &mut Command, log: &Path) -> anyhow::Result<Self> {
+    pub fn start(command: &mut Command, log: &Path) -> anyhow::Result<Self> {
         let log = File::options().create(true).append(true).open(log)?;
         let child = command.stdin(Stdio::null()).stdout(log.try_clone()?).stderr(log).spawn();
         Ok(Self(child.with_context(|| format!("starting {command:?}"))?))
@@ -96,16 +96,16 @@ pub struct Spec {
 
 impl Spec {
     /// The prefix of a command line that takes on the container's user and environment.
-    fn confinement(&self) -> Vec<String> {
-        let kept: String =
+    fn command_prefix(&self) -> Vec<String> {
+        let capabilities: String =
             self.capabilities.iter().map(|name| [",+", &name.to_lowercase()].concat()).collect();
         let (uid, gid) = (self.uid, self.gid);
-        let words = format!(
-            "setpriv --reuid={uid} --regid={gid} --groups={gid} --bounding-set=-all{kept} --inh-caps=-all \
+        let setpriv = format!(
+            "setpriv --reuid={uid} --regid={gid} --groups={gid} --bounding-set=-all{capabilities} --inh-caps=-all \
              --no-new-privs --pdeathsig=KILL env --ignore-environment PATH={IMAGE_PATH}"
         );
         let variables = self.env.iter().map(|(name, value)| format!("{name}={value}"));
-        words.split(' ').map(String::from).chain(variables).collect()
+        setpriv.split(' ').map(String::from).chain(variables).collect()
     }
 }
 
@@ -114,8 +114,9 @@ pub struct Network {
     dir: PathBuf,
     /// The root file system of every container.
     image: PathBuf,
+    /// The namespace that holds the bridge.
     pub hub: Namespace,
-    links: u32,
+    veth_count: u32,
 }
 
 impl Network {
@@ -124,7 +125,7 @@ impl Network {
         let hub = Namespace::new()?;
         hub.shell(&format!("ip link add name hub up type bridge; ip address add {SUBNET}.1/24 dev hub"))?;
         fs::create_dir_all(dir.join("staging"))?;
-        let network = Self { dir: dir.to_owned(), image: image.to_owned(), hub, links: 0 };
+        let network = Self { dir: dir.to_owned(), image: image.to_owned(), hub, veth_count: 0 };
         network.publish([])?;
         Ok(network)
     }
@@ -141,11 +142,11 @@ impl Network {
     /// Starts a container at the address that ends in `host`.
     pub fn start(&mut self, name: &str, host: u8, spec: Spec) -> anyhow::Result<Container> {
         let namespace = Namespace::new()?;
-        self.links += 1;
-        let (link, holder) = (self.links, namespace.0.0.id());
+        self.veth_count += 1;
+        let (link, namespace_pid) = (self.veth_count, namespace.0.0.id());
         // An address keeps its MAC address, so that no neighbor cache has to expire when the address is reused.
         self.hub.shell(&format!(
-            "ip link add name v{link} up master hub type veth peer name eth0 address 02:00:00:00:00:{host:02x} netns {holder}"
+            "ip link add name v{link} up master hub type veth peer name eth0 address 02:00:00:00:00:{host:02x} netns {namespace_pid}"
         ))?;
         namespace.shell(&format!("ip address add {SUBNET}.{host}/24 dev eth0; ip link set eth0 up"))?;
         let mut command = namespace.command(&["unshare", "--mount", "--pid", "--kill-child", "bash"]);
@@ -155,9 +156,9 @@ impl Network {
         for mount in &spec.mounts {
             command.arg(if mount.is_writable { "rw" } else { "ro" }).arg(&mount.source).arg(&mount.target);
         }
-        command.arg("--").args(spec.confinement()).args(&spec.command);
+        command.arg("--").args(spec.command_prefix()).args(&spec.command);
         let log = self.dir.join(format!("{name}.log"));
-        let process = Process::logged(&mut command, &log)?;
+        let process = Process::start(&mut command, &log)?;
         Ok(Container { process, namespace, host, spec, log })
     }
 
@@ -172,29 +173,30 @@ pub struct Container {
     /// The parent of the container's PID 1.
     process: Process,
     namespace: Namespace,
+    /// The last byte of the address.
     pub host: u8,
     spec: Spec,
     log: PathBuf,
 }
 
 impl Container {
-    fn init(&self) -> String {
+    fn init_pid(&self) -> String {
         let pid = self.process.0.id();
         fs::read_to_string(format!("/proc/{pid}/task/{pid}/children")).unwrap_or_default().trim().to_owned()
     }
 
     /// Returns a command that runs inside, as with `kubectl exec`.
     pub fn exec(&self, program: &str, args: &[&str]) -> Command {
-        let target = format!("--target={}", self.init());
+        let target = format!("--target={}", self.init_pid());
         let mut command =
             tools::program("nsenter", &[&target, "--net", "--mount", "--pid", "--root", "--wd"]);
-        command.args(self.spec.confinement()).args(["timeout", "120", program]).args(args);
+        command.args(self.spec.command_prefix()).args(["timeout", "120", program]).args(args);
         command
     }
 
     /// Sends a signal, such as `TERM`, to PID 1.
     pub fn signal(&self, signal: &str) -> anyhow::Result<()> {
-        tools::run(&mut tools::program("sh", &["-c", &format!("kill -{signal} {}", self.init())]))
+        tools::run(&mut tools::program("sh", &["-c", &format!("kill -{signal} {}", self.init_pid())]))
     }
 
     /// Disconnects and kills it, so that its peers see no connection close.
@@ -206,13 +208,13 @@ impl Container {
 
     /// Fails with the end of its log if it has exited.
     pub fn check_running(&mut self) -> anyhow::Result<()> {
-        self.process.0.try_wait()?.map_or(Ok(()), |status| self.failed(status))
+        self.process.0.try_wait()?.map_or(Ok(()), |status| self.exit_error(status))
     }
 
     /// Waits until it exits, which must be with code 0.
     pub fn wait(mut self) -> anyhow::Result<()> {
         let status = self.exit_status()?;
-        if status.success() { Ok(()) } else { self.failed(status) }
+        if status.success() { Ok(()) } else { self.exit_error(status) }
     }
 
     fn exit_status(&mut self) -> anyhow::Result<ExitStatus> {
@@ -221,7 +223,7 @@ impl Container {
         })
     }
 
-    fn failed(&self, status: ExitStatus) -> anyhow::Result<()> {
+    fn exit_error(&self, status: ExitStatus) -> anyhow::Result<()> {
         let log = fs::read_to_string(&self.log)?;
         bail!("{} ends with {status}: {}", self.log.display(), log.lines().last().unwrap_or_default())
     }

@@ -92,7 +92,7 @@ impl ControlPlane {
 
     fn spawn(&mut self, name: &str, args: &[&str]) -> anyhow::Result<()> {
         let log = self.dir.join(format!("{name}.log"));
-        self.processes.push(Process::logged(self.command(args).current_dir(&self.dir), &log)?);
+        self.processes.push(Process::start(self.command(args).current_dir(&self.dir), &log)?);
         Ok(())
     }
 

@@ -9,24 +9,24 @@ use anyhow::{Context as _, ensure};
 use serde_json::Value;
 
 use super::containers::{self, Container, Mount, Network, Spec};
-use super::{Ended, HELLO, binaries, eventually, expect_hidden_from_jobs, items, run_hello, scratch, text};
+use super::{HELLO_JAR, Outcome, eventually, expect_hidden_from_jobs, items, run_hello, scratch, text};
 use crate::flink_plugin;
-use crate::shipped::BINARIES;
+use crate::shipped::{BINARIES, prebuilt_or_debug};
 use crate::tools::{self, step};
 
 const TAG: &str = "localhost/metastore-conformance";
 
 /// Builds the last stage around binaries of this machine. The base image must be in Buildah's storage.
-pub fn run() -> anyhow::Result<Ended> {
-    if let Some(lacks) = containers::unavailable(&["buildah", "docker-compose", "mvn"]) {
-        return Ok(lacks);
+pub fn run() -> anyhow::Result<Outcome> {
+    if let Some(skipped) = containers::skip_reason(&["buildah", "docker-compose", "mvn"]) {
+        return Ok(skipped);
     }
     let dockerfile = fs::read_to_string(tools::root().join("Dockerfile"))?;
     let base = dockerfile.lines().rev().find_map(|line| line.strip_prefix("FROM ")).context("no FROM")?;
     if buildah(&["inspect", "--type=image", base]).is_err() {
-        return Ok(Ended::Lacks(format!("no base image: run buildah pull {base}")));
+        return Ok(Outcome::Skipped(format!("no base image: run buildah pull {base}")));
     }
-    let (dir, binaries) = (scratch("image")?, binaries()?);
+    let (dir, binaries) = (scratch("image")?, prebuilt_or_debug()?);
     step("buildah build", || {
         fs::create_dir(dir.join("binaries"))?;
         for name in BINARIES {
@@ -38,29 +38,21 @@ pub fn run() -> anyhow::Result<Ended> {
             fs::copy(&jar, dir.join("plugin").join(jar.file_name().context("a JAR has a name")?))?;
         }
         let plugin = format!("--build-context=flink-plugin={}", dir.join("plugin").display());
-        buildah(&[
-            "build",
-            "--layers",
-            "--pull-never",
-            "--isolation=chroot",
-            &context,
-            &plugin,
-            "--tag",
-            TAG,
-            ".",
-        ])
-        .map(drop)
+        let build =
+            ["build", "--layers", "--pull-never", "--isolation=chroot", &context, &plugin, "--tag", TAG, "."];
+        buildah(&build).map(drop)
     })?;
     let image: Value = serde_json::from_str(&buildah(&["inspect", "--type=image", TAG])?)?;
-    let mounted = Mounted(buildah(&["from", "--pull-never", TAG])?);
-    let root = buildah(&["mount", &mounted.0])?;
-    let model = ["--file", "deploy/compose.yaml", "--profile", "tools", "config", "--format", "json"];
-    let model: Value = serde_json::from_str(&tools::output(&mut tools::program("docker-compose", &model))?)?;
+    let container = WorkingContainer(buildah(&["from", "--pull-never", TAG])?);
+    let root = buildah(&["mount", &container.0])?;
+    let compose = ["--file", "deploy/compose.yaml", "--profile", "tools", "config", "--format", "json"];
+    let compose: Value =
+        serde_json::from_str(&tools::output(&mut tools::program("docker-compose", &compose))?)?;
     let network = Network::new(&dir, Path::new(&root))?;
-    let (services, image) = (model["services"].clone(), image["OCIv1"]["config"].clone());
-    let mut project = Project { services, image, dir, network, last_host: 1 };
+    let (services, image) = (compose["services"].clone(), image["OCIv1"]["config"].clone());
+    let mut project = ComposeProject { services, image, dir, network, last_host: 1 };
     step("the compose file's services", || project.run())?;
-    Ok(Ended::Passed)
+    Ok(Outcome::Passed)
 }
 
 fn buildah(args: &[&str]) -> anyhow::Result<String> {
@@ -68,15 +60,15 @@ fn buildah(args: &[&str]) -> anyhow::Result<String> {
 }
 
 /// A working container of Buildah, which is removed when this value is dropped.
-struct Mounted(String);
+struct WorkingContainer(String);
 
-impl Drop for Mounted {
+impl Drop for WorkingContainer {
     fn drop(&mut self) {
         let _ = buildah(&["rm", &self.0]);
     }
 }
 
-struct Project {
+struct ComposeProject {
     services: Value,
     /// The image's configuration.
     image: Value,
@@ -85,7 +77,7 @@ struct Project {
     last_host: u8,
 }
 
-impl Project {
+impl ComposeProject {
     /// Starts the project twice on the same volumes, with a job each time.
     fn run(&mut self) -> anyhow::Result<()> {
         let mut jobs = Vec::new();
@@ -98,8 +90,8 @@ impl Project {
             eventually("the cluster is healthy", || {
                 tools::output(&mut metactl(&["cluster", "status", "--check"]))
             })?;
-            jobs.push(run_hello(&metactl, Path::new(HELLO), "first")?);
-            run_hello(&metactl, Path::new(HELLO), trigger)?;
+            jobs.push(run_hello(&metactl, Path::new(HELLO_JAR), "first")?);
+            run_hello(&metactl, Path::new(HELLO_JAR), trigger)?;
             // Unlike the key, this file has the same path on every node.
             expect_hidden_from_jobs(&metactl, "/var/lib/metastore/config.toml")?;
             // All at once, as when the host shuts down.
@@ -119,10 +111,10 @@ impl Project {
         }
         self.network.publish(servers.iter().map(|(name, server)| (name.clone(), server.host)))?;
         for (name, server) in &mut servers {
-            let test: Vec<_> = items(&services[name]["healthcheck"]["test"]).map(text).collect();
+            let probe: Vec<_> = items(&services[name]["healthcheck"]["test"]).map(text).collect();
             eventually(&format!("{name} is healthy"), || {
                 server.check_running()?;
-                tools::output(&mut server.exec(test[1], &test[2..]))
+                tools::output(&mut server.exec(probe[1], &probe[2..]))
             })?;
         }
         Ok(servers)
@@ -145,16 +137,17 @@ impl Project {
             "{name} has too many rights"
         );
         spec.capabilities = items(&service["cap_add"]).map(|name| text(name).to_owned()).collect();
-        let words = items(or_image("entrypoint", "Entrypoint")).chain(items(&service["command"]));
-        // The model keeps `$` escaped.
-        spec.command = words.map(|word| text(word).replace("$$", "$")).collect();
+        let argv = items(or_image("entrypoint", "Entrypoint")).chain(items(&service["command"]));
+        // `docker-compose config` keeps `$` escaped.
+        spec.command = argv.map(|arg| text(arg).replace("$$", "$")).collect();
         let inherited = items(&self.image["Env"]).filter_map(|entry| text(entry).split_once('='));
-        let own = service["environment"]
+        let overrides = service["environment"]
             .as_object()
             .into_iter()
             .flatten()
             .map(|(name, value)| (name.as_str(), text(value)));
-        spec.env = inherited.chain(own).map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
+        spec.env =
+            inherited.chain(overrides).map(|(name, value)| (name.to_owned(), value.to_owned())).collect();
         let mut mount = |source: PathBuf, mode: Option<u32>, target: &str, is_writable: bool| {
             fs::create_dir_all(&source)?;
             mode.map_or(Ok(()), |mode| fs::set_permissions(&source, Permissions::from_mode(mode)))?;

@@ -6,29 +6,30 @@ use std::path::{Path, PathBuf};
 use anyhow::{Context as _, ensure};
 
 use super::containers::Process;
-use super::{Ended, eventually, lacking, prebuilt, run_hello};
+use super::{Outcome, eventually, run_hello, skip_without};
 use crate::conformance::output_dir;
 use crate::installed::{check_allocator, user_command};
-use crate::shipped::BINARIES;
+use crate::shipped::{BINARIES, prebuilt};
 use crate::{dist, tools};
 
 /// Installs the checkout's last commit into `target/conformance/installed`, and runs a job with the result.
 /// `METASTORE_BIN` skips the installation.
-pub fn from_git() -> anyhow::Result<Ended> {
-    if let Some(lacks) = lacking(&["git", "java"]) {
-        return Ok(lacks);
+pub fn from_git() -> anyhow::Result<Outcome> {
+    if let Some(skipped) = skip_without(&["git", "java"]) {
+        return Ok(skipped);
     }
-    let outside = tempfile::tempdir()?;
-    let installed = prebuilt()?.map_or_else(|| cargo_install(outside.path()), Ok)?;
+    let work_dir = tempfile::tempdir()?;
+    let installed = prebuilt()?.map_or_else(|| cargo_install(work_dir.path()), Ok)?;
     for name in BINARIES {
-        fs::copy(installed.join(name), outside.path().join(name))?;
+        fs::copy(installed.join(name), work_dir.path().join(name))?;
     }
-    fs::copy(tools::root().join("examples/hello.jar"), outside.path().join("hello.jar"))?;
-    check_allocator(&outside.path().join("metastored"))?;
+    fs::copy(tools::root().join("examples/hello.jar"), work_dir.path().join("hello.jar"))?;
+    check_allocator(&work_dir.path().join("metastored"))?;
 
-    let program = |name: &str, args: &[&str]| user_command(&outside.path().join(name), args, outside.path());
-    let log = outside.path().join("standalone.log");
-    let _server = Process::logged(&mut program("metastored", &["standalone", "--ports", "free"]), &log)?;
+    let program =
+        |name: &str, args: &[&str]| user_command(&work_dir.path().join(name), args, work_dir.path());
+    let log = work_dir.path().join("standalone.log");
+    let _server = Process::start(&mut program("metastored", &["standalone", "--ports", "free"]), &log)?;
     let endpoint = eventually("metastored is ready", || {
         let log = fs::read_to_string(&log)?;
         let ready = log.split_once("ready standalone client=").and_then(|(_, rest)| rest.split_once(' '));
@@ -38,10 +39,10 @@ pub fn from_git() -> anyhow::Result<Ended> {
     let submit = || run_hello(&metactl, Path::new("hello.jar"), "first");
     ensure!(submit()? == submit()?, "one trigger id made two jobs");
     eprintln!("the binaries in {} ran the job", installed.display());
-    Ok(Ended::Passed)
+    Ok(Outcome::Passed)
 }
 
-fn cargo_install(outside: &Path) -> anyhow::Result<PathBuf> {
+fn cargo_install(work_dir: &Path) -> anyhow::Result<PathBuf> {
     let (url, root) = (format!("file://{}", tools::root().display()), output_dir().join("installed"));
     let mut cargo = tools::cargo(&["install", "--locked", "--force", "--git", &url]);
     cargo.args(BINARIES).arg("--root").arg(&root).arg("--target-dir").arg(output_dir().join("install-build"));
@@ -50,15 +51,15 @@ fn cargo_install(outside: &Path) -> anyhow::Result<PathBuf> {
     for name in config.get("env").and_then(toml::Value::as_table).into_iter().flat_map(toml::Table::keys) {
         cargo.env_remove(name);
     }
-    tools::run(cargo.current_dir(outside))?;
+    tools::run(cargo.current_dir(work_dir))?;
     Ok(root.join("bin"))
 }
 
 /// Writes and checks the archive, as `cargo xtask dist` does. `METASTORE_BIN` names the binaries to pack.
-pub fn from_archive() -> anyhow::Result<Ended> {
-    if let Some(lacks) = lacking(&["java", "mvn"]) {
-        return Ok(lacks);
+pub fn from_archive() -> anyhow::Result<Outcome> {
+    if let Some(skipped) = skip_without(&["java", "mvn"]) {
+        return Ok(skipped);
     }
     dist::write(&output_dir().join("dist"), prebuilt()?.as_deref())?;
-    Ok(Ended::Passed)
+    Ok(Outcome::Passed)
 }

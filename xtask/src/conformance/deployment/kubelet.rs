@@ -11,7 +11,7 @@ use serde_json::{Value, json};
 
 use super::containers::{Container, Mount, Network, SUBNET, Spec};
 use super::manifests::{NAMESPACE, RELEASE, find, render};
-use super::{HELLO, certificates, eventually, items, scratch, text};
+use super::{HELLO_JAR, certificates, eventually, items, scratch, text};
 use crate::shipped::BINARIES;
 use crate::tools;
 
@@ -29,6 +29,7 @@ pub struct Cluster {
     pods: BTreeMap<String, Pod>,
     pub running: BTreeMap<String, Container>,
     network: Network,
+    /// The last byte of the address that was assigned most recently.
     last_host: u8,
 }
 
@@ -68,7 +69,7 @@ impl Cluster {
 
     /// Starts a pod at the address that ends in `host`.
     pub fn start_at(&mut self, name: &str, host: u8) -> anyhow::Result<()> {
-        let spec = self.container(name).with_context(|| format!("preparing pod {name}"))?;
+        let spec = self.container_spec(name).with_context(|| format!("preparing pod {name}"))?;
         self.running.insert(name.to_owned(), self.network.start(name, host, spec)?);
         Ok(())
     }
@@ -88,9 +89,9 @@ impl Cluster {
         for name in stopped.map(|(name, _)| name.clone()).collect::<Vec<_>>() {
             self.start(&name)?;
         }
-        self.until_all_pass("startupProbe")?;
+        self.wait_for_probe("startupProbe")?;
         self.publish_names()?;
-        self.until_all_pass("readinessProbe")
+        self.wait_for_probe("readinessProbe")
     }
 
     /// Makes DNS current.
@@ -132,7 +133,7 @@ impl Cluster {
 
     /// Waits until every running pod passes this probe. A pod that exits is an error: Kubernetes would restart it, but
     /// only after a backoff.
-    pub fn until_all_pass(&mut self, kind: &str) -> anyhow::Result<()> {
+    pub fn wait_for_probe(&mut self, kind: &str) -> anyhow::Result<()> {
         for name in self.running.keys().cloned().collect::<Vec<_>>() {
             eventually(&format!("{name} passes its {kind}"), || {
                 match self.running.values_mut().try_for_each(Container::check_running) {
@@ -149,20 +150,24 @@ impl Cluster {
         self.running["replica-0"].exec("metactl", args)
     }
 
-    fn container(&self, name: &str) -> anyhow::Result<Spec> {
+    fn container_spec(&self, name: &str) -> anyhow::Result<Spec> {
         let pod = &self.pods.get(name).context("the chart has no such pod")?.spec;
-        let (container, security) = (&pod["containers"][0], &pod["securityContext"]);
-        let rights = &container["securityContext"];
-        ensure!(rights["readOnlyRootFilesystem"] == true && rights["capabilities"]["drop"] == json!(["ALL"]));
+        let (container, pod_security) = (&pod["containers"][0], &pod["securityContext"]);
+        let security = &container["securityContext"];
+        ensure!(
+            security["readOnlyRootFilesystem"] == true && security["capabilities"]["drop"] == json!(["ALL"])
+        );
         let id = |field: &str| {
-            u32::try_from(security[field].as_u64().with_context(|| format!("no {field}"))?).context("an id")
+            u32::try_from(pod_security[field].as_u64().with_context(|| format!("no {field}"))?)
+                .context("an id")
         };
         let mut spec = Spec { uid: id("runAsUser")?, gid: id("runAsGroup")?, ..Spec::default() };
-        spec.capabilities = items(&rights["capabilities"]["add"]).map(|name| text(name).to_owned()).collect();
-        spec.allows_user_namespaces = security["seccompProfile"]["type"] == "Unconfined";
+        spec.capabilities =
+            items(&security["capabilities"]["add"]).map(|name| text(name).to_owned()).collect();
+        spec.allows_user_namespaces = pod_security["seccompProfile"]["type"] == "Unconfined";
         for source in items(&container["envFrom"]) {
             let secret = json!({ "secret": { "secretName": source["secretRef"]["name"] } });
-            for (name, value) in self.files(&secret)? {
+            for (name, value) in self.volume_files(&secret)? {
                 spec.env.insert(name, String::from_utf8(value)?);
             }
         }
@@ -172,10 +177,10 @@ impl Cluster {
                 if is_pod_name { format!("{RELEASE}-{name}") } else { text(&variable["value"]).to_owned() };
             spec.env.insert(text(&variable["name"]).to_owned(), value);
         }
-        let expand = |word: &Value| {
+        let expand = |arg: &Value| {
             spec.env
                 .iter()
-                .fold(text(word).to_owned(), |word, (name, value)| word.replace(&format!("$({name})"), value))
+                .fold(text(arg).to_owned(), |arg, (name, value)| arg.replace(&format!("$({name})"), value))
         };
         spec.command = items(&container["command"]).chain(items(&container["args"])).map(expand).collect();
         spec.mounts = self.image_files();
@@ -187,7 +192,7 @@ impl Cluster {
         for mount in items(&container["volumeMounts"]) {
             let volume = items(&pod["volumes"]).find(|volume| volume["name"] == mount["name"]);
             let volume = volume.with_context(|| format!("no volume {}", mount["name"]))?;
-            let source = self.volume(volume, &volumes.join(text(&mount["name"])), id("fsGroup")?)?;
+            let source = self.prepare_volume(volume, &volumes.join(text(&mount["name"])), id("fsGroup")?)?;
             let target = text(&mount["mountPath"]).to_owned();
             spec.mounts.push(Mount { source, target, is_writable: mount["readOnly"] != true });
         }
@@ -197,12 +202,13 @@ impl Cluster {
     /// The files that the Dockerfile adds. The rest of the image, with Java, is the host's root file system.
     fn image_files(&self) -> Vec<Mount> {
         let binaries = BINARIES.map(|name| (self.binaries.join(name), format!("/usr/local/bin/{name}")));
-        let all = binaries.into_iter().chain([(tools::root().join("examples/hello.jar"), HELLO.to_owned())]);
+        let all =
+            binaries.into_iter().chain([(tools::root().join("examples/hello.jar"), HELLO_JAR.to_owned())]);
         all.map(|(source, target)| Mount { source, target, is_writable: false }).collect()
     }
 
     /// Prepares a volume, in `dir` unless it is a claim, and returns its directory.
-    fn volume(&self, volume: &Value, dir: &Path, group: u32) -> anyhow::Result<PathBuf> {
+    fn prepare_volume(&self, volume: &Value, dir: &Path, group: u32) -> anyhow::Result<PathBuf> {
         let claim = volume["persistentVolumeClaim"]["claimName"].as_str();
         let dir = claim.map_or(dir.to_owned(), |claim| self.dir.join("claims").join(claim));
         fs::create_dir_all(&dir)?;
@@ -217,7 +223,7 @@ impl Cluster {
         // The parser reads YAML's octal 0440 as a decimal number.
         let mode = ["secret", "projected"].iter().find_map(|kind| volume[kind]["defaultMode"].as_u64());
         let mode = u32::from_str_radix(&mode.unwrap_or(644).to_string(), 8)?;
-        for (name, content) in self.files(volume)? {
+        for (name, content) in self.volume_files(volume)? {
             fs::write(dir.join("..1").join(&name), content)?;
             set_group_and_mode(&dir.join("..1").join(&name), group, mode | 0o440)?;
             symlink(Path::new("..data").join(&name), dir.join(&name))?;
@@ -225,7 +231,7 @@ impl Cluster {
         Ok(dir)
     }
 
-    fn files(&self, volume: &Value) -> anyhow::Result<Vec<(String, Vec<u8>)>> {
+    fn volume_files(&self, volume: &Value) -> anyhow::Result<Vec<(String, Vec<u8>)>> {
         let secret = |name: &Value| self.dir.join("secrets").join(text(name));
         let mut files = Vec::new();
         if let Some(map) = volume.get("configMap") {

@@ -14,7 +14,7 @@ pub const RELEASE: &str = "metastore";
 pub const NAMESPACE: &str = "jobs";
 
 /// Values that enable every optional object.
-pub const EVERYTHING: &str = "replica.count=5,backup.enabled=true,monitoring.podMonitor=true,monitoring.rules=true,\
+pub const ALL_OPTIONS: &str = "replica.count=5,backup.enabled=true,monitoring.podMonitor=true,monitoring.rules=true,\
     networkPolicy.metricsFrom[0].namespaceSelector.matchLabels.team=monitoring,\
     networkPolicy.jobEgress[0].to[0].ipBlock.cidr=192.0.2.0/24,image.pullSecrets[0]=registry,\
     replica.storage.className=ssd,replica.nodeSelector.disk=ssd,node.tolerations[0].operator=Exists,\

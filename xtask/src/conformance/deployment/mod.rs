@@ -20,28 +20,19 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, ensure};
 use serde_json::Value;
 
-use super::{Ended, output_dir};
-use crate::{shipped, tools};
+use super::{Outcome, output_dir};
+use crate::tools;
 
 /// The longest wait for a condition. It is generous, because other checks may load the machine.
-const DEADLINE: Duration = Duration::from_secs(120);
+const WAIT_TIMEOUT: Duration = Duration::from_secs(120);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// The example job in the image.
-const HELLO: &str = "/opt/metastore/examples/hello.jar";
+const HELLO_JAR: &str = "/opt/metastore/examples/hello.jar";
 
 /// Returns the outcome of a check that cannot run without one of these programs.
-fn lacking(programs: &[&str]) -> Option<Ended> {
-    programs.iter().find(|program| !tools::has(program)).map(|program| Ended::Lacks(format!("no {program}")))
-}
-
-/// Returns the directory that `METASTORE_BIN` names, if it is set.
-fn prebuilt() -> anyhow::Result<Option<PathBuf>> {
-    Ok(std::env::var_os("METASTORE_BIN").map(std::path::absolute).transpose()?)
-}
-
-fn binaries() -> anyhow::Result<PathBuf> {
-    prebuilt()?.map_or_else(shipped::build_debug, Ok)
+fn skip_without(programs: &[&str]) -> Option<Outcome> {
+    programs.iter().find(|name| !tools::on_path(name)).map(|name| Outcome::Skipped(format!("no {name}")))
 }
 
 /// Returns an empty directory for a check's data and logs, which stay there after it.
@@ -55,13 +46,13 @@ fn scratch(name: &str) -> anyhow::Result<PathBuf> {
 }
 
 /// Repeats `attempt` until it succeeds. At the deadline, returns its last error.
-fn eventually<T>(what: &str, mut attempt: impl FnMut() -> anyhow::Result<T>) -> anyhow::Result<T> {
+fn eventually<T>(condition: &str, mut attempt: impl FnMut() -> anyhow::Result<T>) -> anyhow::Result<T> {
     let start = Instant::now();
     loop {
         match attempt() {
             Ok(value) => return Ok(value),
-            Err(error) if start.elapsed() > DEADLINE => {
-                return Err(error.context(format!("timed out waiting until {what}")));
+            Err(error) if start.elapsed() > WAIT_TIMEOUT => {
+                return Err(error.context(format!("timed out waiting until {condition}")));
             }
             Err(_) => std::thread::sleep(POLL_INTERVAL),
         }
@@ -83,7 +74,7 @@ fn run_hello(metactl: &dyn Fn(&[&str]) -> Command, jar: &Path, trigger: &str) ->
 fn expect_hidden_from_jobs(metactl: &dyn Fn(&[&str]) -> Command, key: &str) -> anyhow::Result<()> {
     // The JVM reports whether it could open this file, so the check needs no program of its own.
     let option = format!("env.java.opts.all=-XX:VMOptionsFile={key}");
-    let output = metactl(&["run", "submit", "-D", &option, "--follow", HELLO]).output()?;
+    let output = metactl(&["run", "submit", "-D", &option, "--follow", HELLO_JAR]).output()?;
     let text = String::from_utf8_lossy(&output.stdout) + String::from_utf8_lossy(&output.stderr);
     ensure!(text.contains("Could not open options file"), "a job was not denied {key}: {text}");
     Ok(())

@@ -1,4 +1,4 @@
-//! Runs a cluster on loopback with `deploy/local-cluster.sh`, and a backup schedule beside it.
+//! Runs a cluster on loopback with `deploy/local-cluster.sh`, together with a backup schedule.
 
 use std::fs::{self, File};
 use std::net::TcpListener;
@@ -23,7 +23,7 @@ pub struct Cluster {
     binaries: PathBuf,
     pub dir: PathBuf,
     /// The `KEY=VALUE` lines in which the script describes the cluster.
-    facts: String,
+    description: String,
     /// The backup schedule and the address of its metrics.
     schedule: Option<(Child, String)>,
 }
@@ -31,10 +31,11 @@ pub struct Cluster {
 impl Cluster {
     /// Starts a cluster in `dir`. `flags` are those of `local-cluster.sh start`.
     pub fn start(binaries: &Path, dir: PathBuf, flags: &str) -> anyhow::Result<Self> {
-        let mut cluster = Self { binaries: binaries.to_owned(), dir, facts: String::new(), schedule: None };
+        let mut cluster =
+            Self { binaries: binaries.to_owned(), dir, description: String::new(), schedule: None };
         let mut start = cluster.script(&["start"]);
         start.args(flags.split(' ')).args(SETTINGS.iter().flat_map(|setting| ["--set", setting]));
-        cluster.facts = tools::output(&mut start)?;
+        cluster.description = tools::output(&mut start)?;
         Ok(cluster)
     }
 
@@ -73,9 +74,10 @@ impl Cluster {
 
     /// Returns metactl for this cluster, with arguments that are separated by spaces.
     pub fn metactl(&self, arguments: &str) -> Command {
-        let fact = |key| self.facts.lines().find_map(|line| line.strip_prefix(key)).unwrap_or_default();
+        let value_of =
+            |key| self.description.lines().find_map(|line| line.strip_prefix(key)).unwrap_or_default();
         let mut command = tools::program(&self.binaries.join("metactl").to_string_lossy(), &[]);
-        command.env("METACTL_CONTEXT", fact("context=")).env("METACTL_ENDPOINTS", fact("endpoints="));
+        command.env("METACTL_CONTEXT", value_of("context=")).env("METACTL_ENDPOINTS", value_of("endpoints="));
         command.env_remove("METACTL_DISPATCHER").env("METASTORE_SECURE_DIR", self.dir.join("secure"));
         command.args(arguments.split(' '));
         command
@@ -90,10 +92,10 @@ impl Cluster {
         tools::output(&mut self.script(&["kill", name])).map(drop)
     }
 
-    /// Fails if a process was denied a request, or a reconciler failed with an error that matches none of `injected`.
-    pub fn check_logs(&self, injected: &[&str]) -> anyhow::Result<()> {
+    /// Fails if a process was denied a request, or a reconciler failed with an error that matches none of `expected_errors`.
+    pub fn check_logs(&self, expected_errors: &[&str]) -> anyhow::Result<()> {
         let mut check = tools::program("python3", &["raft-tests/conformance/flink/own_faults.py"]);
-        tools::run(check.arg(&self.dir).args(injected))
+        tools::run(check.arg(&self.dir).args(expected_errors))
     }
 
     /// Reads the names from the directory, where they are also after a start that failed halfway.

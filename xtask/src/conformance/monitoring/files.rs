@@ -63,15 +63,16 @@ pub fn items(array: &Value) -> impl Iterator<Item = &Value> {
 
 /// Returns each metric that a text names, with its label matchers if it has any.
 pub fn selectors(text: &str) -> Vec<&str> {
-    let is_word = |it: char| it.is_ascii_alphanumeric() || it == '_';
+    let is_name_char = |c: char| c.is_ascii_alphanumeric() || c == '_';
     let (mut found, mut rest) = (Vec::new(), text);
-    while let Some(start) = rest.find(is_word) {
+    while let Some(start) = rest.find(is_name_char) {
         rest = &rest[start..];
-        let (word, after) = rest.split_at(rest.find(|it| !is_word(it)).unwrap_or(rest.len()));
-        let matchers = after.find('}').filter(|_| after.starts_with('{')).map_or(0, |end| end + 1);
-        let has_prefix = ["metastore_", "etcd_", "grpc_", "process_"].iter().any(|it| word.starts_with(it));
-        let (selector, remainder) = rest.split_at(word.len() + matchers);
-        if matchers > 0 || (has_prefix && !TARGET_LABELS.contains(&word)) {
+        let (name, after) = rest.split_at(rest.find(|c| !is_name_char(c)).unwrap_or(rest.len()));
+        let matchers_len = after.find('}').filter(|_| after.starts_with('{')).map_or(0, |end| end + 1);
+        let has_prefix =
+            ["metastore_", "etcd_", "grpc_", "process_"].iter().any(|prefix| name.starts_with(prefix));
+        let (selector, remainder) = rest.split_at(name.len() + matchers_len);
+        if matchers_len > 0 || (has_prefix && !TARGET_LABELS.contains(&name)) {
             found.push(selector);
         }
         rest = remainder;
@@ -118,7 +119,7 @@ mod tests {
     }
 
     #[test]
-    fn selectors_are_told_from_labels_and_functions() {
+    fn labels_and_functions_are_not_selectors() {
         let query =
             r#"max by (metastore_cluster) (rate(etcd_a_total{b="c"}[5m])) unless up{d!=""} or metastore_e"#;
         assert_eq!(selectors(query), [r#"etcd_a_total{b="c"}"#, r#"up{d!=""}"#, "metastore_e"]);

@@ -12,17 +12,18 @@ use serde_json::{Value, json};
 
 use super::files::{self, items};
 use super::prometheus::Prometheus;
-use super::{binaries, has_data, remove, until};
-use crate::conformance::{Ended, output_dir};
+use super::{has_data, remove, wait_until};
+use crate::conformance::{Outcome, output_dir};
 use crate::servers::Servers;
-use crate::tools::{self, has};
+use crate::shipped::prebuilt_or_debug;
+use crate::tools::{self, on_path};
 
-/// The job that scrapes all members.
-const ALL: &str = "etcd";
+/// The Prometheus job that scrapes all members.
+const ALL_JOB: &str = "etcd";
 /// The job that omits the member that fails first. Only the peer metrics of the others can reveal that failure to it.
-const SURVIVORS: &str = "etcd-survivors";
+const SURVIVORS_JOB: &str = "etcd-survivors";
 /// These alerts describe the machine, which may be overloaded.
-const ABOUT_THE_MACHINE: [&str; 5] = [
+const LOAD_DEPENDENT_ALERTS: [&str; 5] = [
     "etcdGRPCRequestsSlow",
     "etcdHighCommitDurations",
     "etcdHighFsyncDurations",
@@ -32,14 +33,14 @@ const ABOUT_THE_MACHINE: [&str; 5] = [
 
 const QUOTA_MIB: usize = 112;
 /// The fragmentation alert ignores a store below 100 MiB.
-const KEYS: usize = 101;
+const KEY_COUNT: usize = 101;
 
 /// The dashboard for Grafana 10 is built with Grafonnet. This stands in for the two functions that its queries use.
-const GRAFONNET: (&str, &str) = (
+const GRAFONNET_STUB: (&str, &str) = (
     "github.com/grafana/grafonnet/gen/grafonnet-v10.0.0",
     "{ query: { prometheus: { new(source, expr): { expr: expr }, withLegendFormat(format): {} } } }",
 );
-const RENDER: &str = "
+const RENDER_SCRIPT: &str = "
     local mixin = import 'mixin.libsonnet';
     {
         rules: mixin.prometheusAlerts,
@@ -50,35 +51,35 @@ const RENDER: &str = "
     }";
 
 /// Needs Go, `jsonnet` and `prometheus`. After a failure, the logs and data stay in `target/conformance/mixin`.
-pub fn run() -> anyhow::Result<Ended> {
-    if let Some(lacking) = ["go", "jsonnet", "prometheus"].into_iter().find(|program| !has(program)) {
-        return Ok(Ended::Lacks(format!("no {lacking}")));
+pub fn run() -> anyhow::Result<Outcome> {
+    if let Some(missing) = ["go", "jsonnet", "prometheus"].into_iter().find(|program| !on_path(program)) {
+        return Ok(Outcome::Skipped(format!("no {missing}")));
     }
     let dir = output_dir().join("mixin");
     remove(&dir)?;
     fs::create_dir_all(&dir)?;
     let source = match download(&dir) {
         Ok(source) => source,
-        Err(error) => return Ok(Ended::Lacks(format!("etcd's Go module: {error:#}"))),
+        Err(error) => return Ok(Outcome::Skipped(format!("etcd's Go module: {error:#}"))),
     };
-    check(&render(&source, &dir)?, &binaries()?, &dir)?;
+    check(&render(&source, &dir)?, &prebuilt_or_debug()?, &dir)?;
     remove(&dir)?;
-    Ok(Ended::Passed)
+    Ok(Outcome::Passed)
 }
 
 /// Returns the mixin's directory in Go's module cache.
 fn download(dir: &Path) -> anyhow::Result<PathBuf> {
     let module = format!("go.etcd.io/etcd/v3@v{}", tools::ETCD);
-    let found = tools::output(tools::program("go", &["mod", "download", "-json", &module]).current_dir(dir))?;
-    let found: Value = serde_json::from_str(&found)?;
-    Ok(Path::new(found["Dir"].as_str().context("go reported no directory")?).join("contrib/mixin"))
+    let info = tools::output(tools::program("go", &["mod", "download", "-json", &module]).current_dir(dir))?;
+    let info: Value = serde_json::from_str(&info)?;
+    Ok(Path::new(info["Dir"].as_str().context("go reported no directory")?).join("contrib/mixin"))
 }
 
 fn render(source: &Path, dir: &Path) -> anyhow::Result<Value> {
-    let (library, text) = GRAFONNET;
+    let (library, text) = GRAFONNET_STUB;
     fs::create_dir_all(dir.join(library))?;
     fs::write(dir.join(library).join("main.libsonnet"), text)?;
-    let mut jsonnet = tools::program("jsonnet", &["-e", RENDER]);
+    let mut jsonnet = tools::program("jsonnet", &["-e", RENDER_SCRIPT]);
     Ok(serde_json::from_str(&tools::output(jsonnet.arg("-J").arg(source).arg("-J").arg(dir))?)?)
 }
 
@@ -103,40 +104,42 @@ fn check(mixin: &Value, binaries: &Path, dir: &Path) -> anyhow::Result<()> {
     let client = Client { binaries, endpoint: servers.addresses[0].clone(), value: dir.join("value") };
     fs::write(&client.value, vec![b'v'; 1 << 20])?;
     // Before the first scrape, because any growth in a short series predicts a full quota.
-    tools::step("fill 90% of the quota", || client.put(0..KEYS))?;
+    tools::step("fill 90% of the quota", || client.put(0..KEY_COUNT))?;
     let prometheus = start_prometheus(mixin, &servers.addresses, dir)?;
-    until("all members are scraped", || has_data(&prometheus, "count(up == 1) == 5"))?;
+    wait_until("all members are scraped", || has_data(&prometheus, "count(up == 1) == 5"))?;
 
     let streams = client.open_streams()?;
-    until("a watch and a keep-alive are open", || {
+    wait_until("a watch and a keep-alive are open", || {
         has_data(
             &prometheus,
             r#"count(grpc_server_started_total{job="etcd",grpc_type="bidi_stream"} > 0) == 2"#,
         )
     })?;
     drop(streams);
-    tools::step("write more history than live data", || client.put((0..KEYS).chain(0..4)))?;
-    until("the history is scraped", || {
+    tools::step("write more history than live data", || client.put((0..KEY_COUNT).chain(0..4)))?;
+    wait_until("the history is scraped", || {
         has_data(&prometheus, "count(metastore_history_bytes > metastore_live_bytes) == 5")
     })?;
-    until("every selector matches and every panel has data", || check_queries(mixin, &prometheus))?;
-    until("a healthy cluster fires nothing", || check_alerts(&prometheus, &[]))?;
+    wait_until("every selector matches and every panel has data", || check_queries(mixin, &prometheus))?;
+    wait_until("a healthy cluster fires nothing", || check_alerts(&prometheus, &[]))?;
     report_latencies(&prometheus)?;
 
-    client.put(KEYS..QUOTA_MIB - 4)?;
-    let mut expected = vec![("etcdDatabaseQuotaLowSpace", ALL), ("etcdDatabaseQuotaLowSpace", SURVIVORS)];
-    expected.extend([("etcdExcessiveDatabaseGrowth", ALL), ("etcdExcessiveDatabaseGrowth", SURVIVORS)]);
-    until("96% of the quota fires", || check_alerts(&prometheus, &expected))?;
+    client.put(KEY_COUNT..QUOTA_MIB - 4)?;
+    let mut expected =
+        vec![("etcdDatabaseQuotaLowSpace", ALL_JOB), ("etcdDatabaseQuotaLowSpace", SURVIVORS_JOB)];
+    expected
+        .extend([("etcdExcessiveDatabaseGrowth", ALL_JOB), ("etcdExcessiveDatabaseGrowth", SURVIVORS_JOB)]);
+    wait_until("96% of the quota fires", || check_alerts(&prometheus, &expected))?;
 
     servers.kill(2)?;
-    expected.extend([("etcdMembersDown", ALL), ("etcdMembersDown", SURVIVORS)]);
-    until("a killed member fires", || check_alerts(&prometheus, &expected))?;
+    expected.extend([("etcdMembersDown", ALL_JOB), ("etcdMembersDown", SURVIVORS_JOB)]);
+    wait_until("a killed member fires", || check_alerts(&prometheus, &expected))?;
 
     servers.kill(1)?;
     for name in ["etcdInsufficientMembers", "etcdNoLeader"] {
-        expected.extend([(name, ALL), (name, SURVIVORS)]);
+        expected.extend([(name, ALL_JOB), (name, SURVIVORS_JOB)]);
     }
-    until("a lost quorum fires", || check_alerts(&prometheus, &expected))
+    wait_until("a lost quorum fires", || check_alerts(&prometheus, &expected))
 }
 
 fn start_prometheus(mixin: &Value, members: &[String], dir: &Path) -> anyhow::Result<Prometheus> {
@@ -148,10 +151,10 @@ fn start_prometheus(mixin: &Value, members: &[String], dir: &Path) -> anyhow::Re
         json!({ "name": group["name"], "rules": rules })
     });
     let rules = json!({ "groups": groups.collect::<Vec<_>>() });
-    let all = json!({ "job_name": ALL, "static_configs": [{ "targets": members }] });
+    let all = json!({ "job_name": ALL_JOB, "static_configs": [{ "targets": members }] });
     // `etcdMembersDown` is `up ... or failures ...`, so it ignores failures that have the same labels as `up`.
     let survivors = json!({
-        "job_name": SURVIVORS,
+        "job_name": SURVIVORS_JOB,
         "static_configs": [{ "targets": &members[..2] }],
         "metric_relabel_configs": [{ "target_label": "endpoint", "replacement": "client" }],
     });
@@ -162,14 +165,14 @@ fn check_queries(mixin: &Value, prometheus: &Prometheus) -> anyhow::Result<()> {
     let rules = expressions(&mixin["rules"]);
     ensure!(!rules.is_empty() && rules.len() == prometheus.rules()?.len(), "not all rules are loaded");
     // Every selector of the mixin has matchers, unlike a label such as `grpc_type`.
-    for selector in rules.into_iter().flat_map(files::selectors).filter(|it| it.contains('{')) {
+    for selector in rules.into_iter().flat_map(files::selectors).filter(|selector| selector.contains('{')) {
         has_data(prometheus, selector)?;
     }
     for dashboard in items(&mixin["dashboards"]) {
         let queries = expressions(dashboard);
         ensure!(!queries.is_empty(), "a dashboard has no queries");
         for query in queries {
-            let query = query.replace("$cluster", ALL).replace("$__rate_interval", "30m");
+            let query = query.replace("$cluster", ALL_JOB).replace("$__rate_interval", "30m");
             // The comparison drops NaN, which is the quantile of a histogram without samples.
             has_data(prometheus, &format!("({query}) >= 0"))?;
         }
@@ -183,7 +186,7 @@ fn check_alerts(prometheus: &Prometheus, expected: &[(&str, &str)]) -> anyhow::R
     for rule in &rules {
         ensure!(rule["health"] == "ok", "a rule was not evaluated: {rule}");
         let name = rule["name"].as_str().unwrap_or_default();
-        if !ABOUT_THE_MACHINE.contains(&name) {
+        if !LOAD_DEPENDENT_ALERTS.contains(&name) {
             let jobs = items(&rule["alerts"]).filter_map(|alert| alert["labels"]["job"].as_str());
             firing.extend(jobs.map(|job| (name, job)));
         }
@@ -193,7 +196,7 @@ fn check_alerts(prometheus: &Prometheus, expected: &[(&str, &str)]) -> anyhow::R
     Ok(())
 }
 
-/// Prints the latencies that the alerts [`ABOUT_THE_MACHINE`] judge.
+/// Prints the latencies that the alerts [`LOAD_DEPENDENT_ALERTS`] are based on.
 fn report_latencies(prometheus: &Prometheus) -> anyhow::Result<()> {
     for name in ["disk_wal_fsync_duration", "disk_backend_commit_duration", "network_peer_round_trip_time"] {
         let query = format!("max(histogram_quantile(0.99, rate(etcd_{name}_seconds_bucket[30m])))");

@@ -11,7 +11,7 @@ mod prometheus;
 
 use std::collections::BTreeSet;
 use std::fs::{self, File};
-use std::path::{Path, PathBuf};
+use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, ensure};
@@ -19,11 +19,11 @@ use anyhow::{Context as _, ensure};
 use self::cluster::Cluster;
 use self::files::items;
 use self::prometheus::Prometheus;
-use super::{Ended, has, output_dir, remove};
-use crate::{shipped, tools};
+use super::{Outcome, on_path, output_dir, remove};
+use crate::{shipped::prebuilt_or_debug, tools};
 
 /// The value of `metastore_cluster` in `prometheus-secured.yml`.
-const SECURED: &str = "production";
+const SECURED_CLUSTER: &str = "production";
 /// The role and the name of each process of that cluster.
 const PROCESSES: [(&str, &str); 6] = [
     ("dispatcher", "dispatcher-1"),
@@ -34,36 +34,29 @@ const PROCESSES: [(&str, &str); 6] = [
     ("replica", "replica-3"),
 ];
 /// These alerts describe the machine, which may be overloaded or short of disk space.
-const ABOUT_THE_MACHINE: [&str; 3] = ["SlowDisk", "DiskAlmostFull", "FrequentLeaderChanges"];
+const LOAD_DEPENDENT_ALERTS: [&str; 3] = ["SlowDisk", "DiskAlmostFull", "FrequentLeaderChanges"];
 /// A killed replica can fail a reconciler's round, which counts for five minutes.
-const SIDE_EFFECT: &str = "ReconcilerFailing";
-const DEADLINE: Duration = Duration::from_secs(60);
+const SIDE_EFFECT_ALERT: &str = "ReconcilerFailing";
+const WAIT_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Needs `prometheus` and `promtool`. After a failure, the logs and data stay in `target/conformance/monitoring`.
-pub fn run() -> anyhow::Result<Ended> {
+pub fn run() -> anyhow::Result<Outcome> {
     files::check_runbooks()?;
-    if let Some(lacking) = ["prometheus", "promtool"].into_iter().find(|program| !has(program)) {
-        return Ok(Ended::Lacks(format!("no {lacking}")));
+    if let Some(missing) = ["prometheus", "promtool"].into_iter().find(|program| !on_path(program)) {
+        return Ok(Outcome::Skipped(format!("no {missing}")));
     }
-    let binaries = binaries()?;
+    let binaries = prebuilt_or_debug()?;
     let dir = output_dir().join("monitoring");
     remove(&dir)?;
-    // Much of the live check is waiting, so promtool runs beside it.
+    // Much of the live check is waiting, so promtool runs concurrently.
     std::thread::scope(|scope| {
         let offline = scope.spawn(check_offline);
         let live = check_live(&binaries, &dir);
         offline.join().expect("promtool's thread panicked").and(live)
     })?;
     remove(&dir)?;
-    Ok(Ended::Passed)
-}
-
-fn binaries() -> anyhow::Result<PathBuf> {
-    match std::env::var_os("METASTORE_BIN") {
-        Some(directory) => Ok(std::path::absolute(directory)?),
-        None => shipped::build_debug(),
-    }
+    Ok(Outcome::Passed)
 }
 
 fn check_offline() -> anyhow::Result<()> {
@@ -89,13 +82,13 @@ fn check_live(binaries: &Path, dir: &Path) -> anyhow::Result<()> {
     let prometheus =
         Prometheus::start(dir, [("prometheus.yml", &plain), ("prometheus-secured.yml", &secured)])?;
     let has_backup = "metastore_backup_last_success_timestamp_seconds > 0";
-    until("the first backup is saved", || has_data(&prometheus, has_backup))?;
+    wait_until("the first backup is saved", || has_data(&prometheus, has_backup))?;
     // One failure is no alert, and creates the series of attempts.
     fail_a_job(&secured)?;
 
-    until("discovery finds every process", || check_targets(&prometheus, &[]))?;
-    until("every selector matches and every panel has data", || check_queries(&prometheus))?;
-    until("healthy clusters fire nothing", || check_alerts(&prometheus, &[]))?;
+    wait_until("discovery finds every process", || check_targets(&prometheus, &[]))?;
+    wait_until("every selector matches and every panel has data", || check_queries(&prometheus))?;
+    wait_until("healthy clusters fire nothing", || check_alerts(&prometheus, &[]))?;
     cause_faults(&mut secured, &prometheus)?;
     plain.check_logs(&[])?;
     secured.check_logs(&["database space exceeded"])
@@ -114,8 +107,9 @@ fn has_data(prometheus: &Prometheus, query: &str) -> anyhow::Result<()> {
 
 /// Fails unless each process of the secured cluster is a target, and exactly those in `down` are down.
 fn check_targets(prometheus: &Prometheus, down: &[&str]) -> anyhow::Result<()> {
-    let series =
-        prometheus.query(&format!(r#"up{{job="metastore-{SECURED}", metastore_cluster="{SECURED}"}}"#))?;
+    let series = prometheus.query(&format!(
+        r#"up{{job="metastore-{SECURED_CLUSTER}", metastore_cluster="{SECURED_CLUSTER}"}}"#
+    ))?;
     let describe = |up: &serde_json::Value| {
         let fields = [&up["metric"]["metastore_role"], &up["metric"]["instance"], &up["value"][1]];
         fields.map(|field| field.as_str().unwrap_or_default()).join(" ")
@@ -134,13 +128,14 @@ fn check_queries(prometheus: &Prometheus) -> anyhow::Result<()> {
     ensure!(!rules.is_empty(), "no rule is loaded");
     for rule in &rules {
         let selectors = files::selectors(rule["query"].as_str().unwrap_or_default());
-        selectors.into_iter().filter(|it| !named::selects_by_name(it)).try_for_each(has_data)?;
+        selectors.into_iter().filter(|selector| !named::selects_by_name(selector)).try_for_each(has_data)?;
     }
     for query in files::dashboard_queries(files::CLUSTER_DASHBOARD)? {
-        let query = query.replace("$cluster", SECURED).replace("$__rate_interval", "1m");
+        let query = query.replace("$cluster", SECURED_CLUSTER).replace("$__rate_interval", "1m");
         has_data(&query)?;
         // A healthy cluster has no series of alerts.
-        files::selectors(&query).into_iter().filter(|it| !it.starts_with("ALERTS")).try_for_each(has_data)?;
+        let selectors = files::selectors(&query).into_iter();
+        selectors.filter(|name| !name.starts_with("ALERTS")).try_for_each(has_data)?;
     }
     Ok(())
 }
@@ -151,13 +146,13 @@ fn check_alerts(prometheus: &Prometheus, expected: &[&str]) -> anyhow::Result<()
     for rule in prometheus.rules()? {
         ensure!(rule["health"] == "ok", "a rule was not evaluated: {rule}");
         let name = rule["name"].as_str().unwrap_or_default().trim_start_matches("Metastore");
-        if ABOUT_THE_MACHINE.contains(&name) || (name == SIDE_EFFECT && !expected.is_empty()) {
+        if LOAD_DEPENDENT_ALERTS.contains(&name) || (name == SIDE_EFFECT_ALERT && !expected.is_empty()) {
             continue;
         }
         for alert in items(&rule["alerts"]) {
             // A summary that failed to render is an error message instead.
             let summary = alert["annotations"]["summary"].as_str().unwrap_or_default();
-            ensure!(summary.starts_with(SECURED), "unexpected alert {alert}");
+            ensure!(summary.starts_with(SECURED_CLUSTER), "unexpected alert {alert}");
             firing.insert(name.to_owned());
         }
     }
@@ -173,41 +168,42 @@ fn cause_faults(cluster: &mut Cluster, prometheus: &Prometheus) -> anyhow::Resul
     cluster.run("run submit --parallelism 9999 examples/hello.jar")?;
     cluster.kill("jobmaster-1")?;
     cluster.kill("replica-3")?;
-    // These need no dispatcher that can read the store.
-    let lasting = ["CertificateExpiring", "CertificateExpiryImminent", "RunsFailing", "ProcessDown"];
+    // These keep firing without a quorum, because they need no dispatcher that can read the store.
+    let always_firing = ["CertificateExpiring", "CertificateExpiryImminent", "RunsFailing", "ProcessDown"];
     let degraded = ["NodeLost", "NoServerNode", "PackageLost", "ReplicaUnavailable", "QuorumAtRisk"];
-    let mut expected = [&lasting[..], &degraded].concat();
-    until("a short-lived certificate, failed jobs, a killed node and a killed replica fire", || {
+    let mut expected = [&always_firing[..], &degraded].concat();
+    wait_until("a short-lived certificate, failed jobs, a killed node and a killed replica fire", || {
         // MetastoreRunsWaiting needs 15 minutes of this.
-        let waits = prometheus.query("metastore_cluster_longest_run_wait_seconds > 0")?;
-        ensure!(waits.len() == 2, "not both dispatchers report the waiting run: {waits:?}");
+        let waiting_runs = prometheus.query("metastore_cluster_longest_run_wait_seconds > 0")?;
+        ensure!(waiting_runs.len() == 2, "not both dispatchers report the waiting run: {waiting_runs:?}");
         check_alerts(prometheus, &expected)
     })?;
 
     let value = cluster.dir.join("value");
     fs::write(&value, vec![b'v'; 1100 << 10])?;
     tools::output(cluster.metactl("put large").stdin(File::open(value)?))?;
-    let full = ["QuotaAlmostFull", "WritesRejected"];
-    expected.extend(full);
-    until("a full quota fires", || check_alerts(prometheus, &expected))?;
-    until("killed processes are down", || check_targets(prometheus, &["jobmaster-1", "replica-3"]))?;
+    let quota_alerts = ["QuotaAlmostFull", "WritesRejected"];
+    expected.extend(quota_alerts);
+    wait_until("a full quota fires", || check_alerts(prometheus, &expected))?;
+    wait_until("killed processes are down", || check_targets(prometheus, &["jobmaster-1", "replica-3"]))?;
 
     cluster.kill("replica-2")?;
     cluster.schedule_backups("--every 1s --command-timeout 1s")?;
-    let expected = [&lasting[..], &full, &["NoQuorum", "BackupFailing", "BackupTooOld"]].concat();
-    until("a lost quorum and the failing backups fire", || check_alerts(prometheus, &expected))?;
+    let expected =
+        [&always_firing[..], &quota_alerts, &["NoQuorum", "BackupFailing", "BackupTooOld"]].concat();
+    wait_until("a lost quorum and the failing backups fire", || check_alerts(prometheus, &expected))?;
     let down = ["jobmaster-1", "replica-2", "replica-3"];
-    until("the targets outlast the outage", || check_targets(prometheus, &down))
+    wait_until("the targets outlast the outage", || check_targets(prometheus, &down))
 }
 
-/// Repeats `check` until it succeeds, and returns its last error after [`DEADLINE`].
-fn until(what: &str, check: impl Fn() -> anyhow::Result<()>) -> anyhow::Result<()> {
-    tools::step(what, || {
-        let end = Instant::now() + DEADLINE;
+/// Repeats `check` until it succeeds, and returns its last error after [`WAIT_TIMEOUT`].
+fn wait_until(condition: &str, check: impl Fn() -> anyhow::Result<()>) -> anyhow::Result<()> {
+    tools::step(condition, || {
+        let deadline = Instant::now() + WAIT_TIMEOUT;
         loop {
             match check() {
-                Err(_) if Instant::now() < end => std::thread::sleep(POLL_INTERVAL),
-                result => return result.with_context(|| format!("waiting until {what}")),
+                Err(_) if Instant::now() < deadline => std::thread::sleep(POLL_INTERVAL),
+                result => return result.with_context(|| format!("waiting until {condition}")),
             }
         }
     })

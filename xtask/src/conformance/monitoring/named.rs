@@ -7,7 +7,7 @@ use anyhow::ensure;
 
 use super::cluster::Cluster;
 use super::prometheus::Prometheus;
-use super::{SECURED, files, has_data, until};
+use super::{SECURED_CLUSTER, files, has_data, wait_until};
 use crate::tools;
 
 /// True for a selector whose series exist only for a deployment or a schedule, and often only while it has a problem.
@@ -30,29 +30,29 @@ pub fn check(cluster: &Cluster, prometheus: &Prometheus) -> anyhow::Result<()> {
         r#"ALERTS{alertname="MetastoreDeploymentRestarting", deployment="prices"}"#,
         r#"ALERTS{alertname="MetastoreScheduleFailing", schedule="nightly"}"#,
     ];
-    let firing = |expected: usize| {
+    let expect_firing = |expected: usize| {
         alerts.iter().try_for_each(|alert| {
             ensure!(count(alert)? == expected, "{alert} does not have {expected} series");
             Ok(())
         })
     };
-    until("a failing deployment and schedule fire one alert each, by name", || firing(1))?;
+    wait_until("a failing deployment and schedule fire one alert each, by name", || expect_firing(1))?;
     ensure!(
         count(r#"metastore_schedule_overlap_skips{schedule="nightly"}"#)? == 2,
         "a dispatcher lacks the schedule"
     );
-    until("the dashboard of deployments has data", || check_dashboard(prometheus))?;
+    wait_until("the dashboard of deployments has data", || check_dashboard(prometheus))?;
     cluster.run("deployment suspend prices")?;
     cluster.run("schedule pause nightly")?;
-    until("their alerts end", || firing(0))
+    wait_until("their alerts end", || expect_firing(0))
 }
 
-/// These clusters run no Flink, so a query of samples only has to be valid. A unit test checks the names in it.
+/// These clusters run no Flink, so a query of Flink's metrics only has to be valid. A unit test checks the names in it.
 fn check_dashboard(prometheus: &Prometheus) -> anyhow::Result<()> {
-    let of_samples = ["_checkpoint_", "_records", "_watermark_", "_ratio", "_slots"];
+    let flink_metrics = ["_checkpoint_", "_records", "_watermark_", "_ratio", "_slots"];
     for query in files::dashboard_queries(files::DEPLOYMENTS_DASHBOARD)? {
-        let query = query.replace("$cluster", SECURED).replace("$deployment", "prices");
-        match of_samples.iter().any(|part| query.contains(part)) {
+        let query = query.replace("$cluster", SECURED_CLUSTER).replace("$deployment", "prices");
+        match flink_metrics.iter().any(|part| query.contains(part)) {
             true => drop(prometheus.query(&query)?),
             false => has_data(prometheus, &query)?,
         }

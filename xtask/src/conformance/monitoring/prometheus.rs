@@ -42,12 +42,8 @@ impl Prometheus {
         fs::write(dir.join("alerts.yml"), rules)?;
         let address = TcpListener::bind("127.0.0.1:0")?.local_addr()?.to_string();
         let mut command = Command::new("prometheus");
-        command.args([
-            "--config.file=prometheus.yml",
-            "--storage.tsdb.path=data",
-            "--web.listen-address",
-            &address,
-        ]);
+        command.args(["--config.file=prometheus.yml", "--storage.tsdb.path=data"]);
+        command.args(["--web.listen-address", &address]);
         command.current_dir(dir).stderr(File::create(dir.join("prometheus.log"))?);
         Ok(Self { process: command.spawn().context("starting prometheus")?, address })
     }

@@ -6,25 +6,26 @@ mod releases;
 mod rollout;
 mod s3;
 
-use super::{Ended, binaries, containers, lacking};
+use super::{Outcome, containers, skip_without};
+use crate::shipped::prebuilt_or_debug;
 use crate::tools::step;
 
 /// Runs every check. The short form needs no control plane, and runs only the default installation's pods.
-pub fn run(is_short: bool) -> anyhow::Result<Ended> {
-    if let Some(lacks) = containers::unavailable(&["helm", "java", "openssl"]) {
-        return Ok(lacks);
+pub fn run(is_short: bool) -> anyhow::Result<Outcome> {
+    if let Some(skipped) = containers::skip_reason(&["helm", "java", "openssl"]) {
+        return Ok(skipped);
     }
-    if let Some(lacks) = lacking(&["minio"]).filter(|_| !is_short) {
-        return Ok(lacks);
+    if let Some(skipped) = skip_without(&["minio"]).filter(|_| !is_short) {
+        return Ok(skipped);
     }
-    let binaries = binaries()?;
+    let binaries = prebuilt_or_debug()?;
     step("helm lint", objects::lint)?;
     step("the rendered objects", || objects::check(&binaries))?;
-    step("which pod a rollout replaces", rollout::check_choices)?;
-    let lacks = lacking(&["git", "kube-apiserver", "kube-controller-manager"]).filter(|_| !is_short);
-    if !is_short && lacks.is_none() {
+    step("which pod a rollout replaces", rollout::check_decisions)?;
+    let skipped = skip_without(&["git", "kube-apiserver", "kube-controller-manager"]).filter(|_| !is_short);
+    if !is_short && skipped.is_none() {
         releases::run(&binaries)?;
     }
     pods::run(&binaries, is_short)?;
-    Ok(lacks.unwrap_or(Ended::Passed))
+    Ok(skipped.unwrap_or(Outcome::Passed))
 }

@@ -7,14 +7,14 @@ use anyhow::{Context as _, ensure};
 use serde_json::{Value, json};
 
 use crate::conformance::deployment::manifests::{
-    CHART, EVERYTHING, NAMESPACE, RELEASE, S3, find, helm, render,
+    ALL_OPTIONS, CHART, NAMESPACE, RELEASE, S3, find, helm, render,
 };
 use crate::conformance::deployment::{certificates, items, scratch, text};
 use crate::tools;
 
 /// Runs `helm lint`, and checks that each invalid value is rejected with its cause.
 pub fn lint() -> anyhow::Result<()> {
-    for values in ["", EVERYTHING] {
+    for values in ["", ALL_OPTIONS] {
         tools::output(&mut helm(&["lint", "--strict", CHART], values))?;
     }
     for (values, cause) in [
@@ -31,7 +31,7 @@ pub fn lint() -> anyhow::Result<()> {
         let message = error.split_once("Error:").unwrap_or_default().1;
         ensure!(message.contains(cause), "the error for {values} does not name {cause}: {error}");
     }
-    let objects = render(EVERYTHING)?;
+    let objects = render(ALL_OPTIONS)?;
     let rules = find(&objects, "PrometheusRule", &RELEASE.into())?;
     ensure!(items(&rules["spec"]["groups"]).count() > 0, "the PrometheusRule has no rules");
     Ok(())
@@ -41,33 +41,34 @@ pub fn lint() -> anyhow::Result<()> {
 pub fn check(binaries: &Path) -> anyhow::Result<()> {
     let objects = render("networkPolicy.jobEgress[0].to[0].ipBlock.cidr=192.0.2.0/24")?;
     let results = [
-        holds_back_restarts(&objects),
+        restarts_only_on_delete(&objects),
         rejects_rollback_to_restore(),
         backs_up_to_s3(),
         requires_user_namespaces(),
-        states_landlock(),
+        notes_mention_landlock(),
         leaves_user_to_platform(),
         admits_openshift_dns(&objects),
         requests_short_names(&objects),
         script_issues_short_names(binaries),
     ];
-    let failures: Vec<_> = results.into_iter().filter_map(Result::err).map(|it| format!("{it:#}")).collect();
+    let failures: Vec<_> =
+        results.into_iter().filter_map(Result::err).map(|error| format!("{error:#}")).collect();
     ensure!(failures.is_empty(), "{}", failures.join("\n"));
     Ok(())
 }
 
-fn named<'a>(objects: &'a [Value], kind: &str, suffix: &str) -> anyhow::Result<&'a Value> {
+fn rendered<'a>(objects: &'a [Value], kind: &str, suffix: &str) -> anyhow::Result<&'a Value> {
     find(objects, kind, &format!("{RELEASE}-{suffix}").into())
 }
 
-fn holds_back_restarts(objects: &[Value]) -> anyhow::Result<()> {
+fn restarts_only_on_delete(objects: &[Value]) -> anyhow::Result<()> {
     for role in ["replica", "dispatcher"] {
-        let strategy = &named(objects, "StatefulSet", role)?["spec"]["updateStrategy"];
+        let strategy = &rendered(objects, "StatefulSet", role)?["spec"]["updateStrategy"];
         ensure!(strategy["type"] == "OnDelete", "Kubernetes would restart a {role} while another is down");
     }
-    for rule in items(&named(objects, "Role", "rollout")?["rules"]) {
+    for rule in items(&rendered(objects, "Role", "rollout")?["rules"]) {
         let is_narrow =
-            items(&rule["resourceNames"]).count() > 0 && items(&rule["verbs"]).all(|it| it != "patch");
+            items(&rule["resourceNames"]).count() > 0 && items(&rule["verbs"]).all(|verb| verb != "patch");
         ensure!(is_narrow, "the rollout pod may do too much: {rule}");
     }
     Ok(())
@@ -75,11 +76,11 @@ fn holds_back_restarts(objects: &[Value]) -> anyhow::Result<()> {
 
 fn rejects_rollback_to_restore() -> anyhow::Result<()> {
     let objects = render("backup.enabled=true,restore.enabled=true")?;
-    let hook = objects.iter().find(|it| it["metadata"]["annotations"]["helm.sh/hook"] == "pre-rollback");
+    let hook = objects.iter().find(|obj| obj["metadata"]["annotations"]["helm.sh/hook"] == "pre-rollback");
     let hook = hook.context("a rollback to a restore's revision would delete the StatefulSets")?;
     let container = &hook["spec"]["template"]["spec"]["containers"][0];
-    let words: Vec<_> = items(&container["command"]).chain(items(&container["args"])).map(text).collect();
-    let (program, args) = words.split_first().context("the hook has no command")?;
+    let argv: Vec<_> = items(&container["command"]).chain(items(&container["args"])).map(text).collect();
+    let (program, args) = argv.split_first().context("the hook has no command")?;
     let output = tools::program(program, args).output()?;
     ensure!(
         !output.status.success() && output.stderr.starts_with(b"rollback rejected"),
@@ -91,12 +92,15 @@ fn rejects_rollback_to_restore() -> anyhow::Result<()> {
 fn backs_up_to_s3() -> anyhow::Result<()> {
     for (kind, role) in [("Deployment", "backup"), ("Job", "restore")] {
         let objects = render(&format!("{S3},restore.enabled={}", role == "restore"))?;
-        ensure!(named(&objects, "PersistentVolumeClaim", "backup").is_err(), "backups in S3 have a volume");
-        let pod = &named(&objects, kind, role)?["spec"]["template"]["spec"];
+        ensure!(
+            rendered(&objects, "PersistentVolumeClaim", "backup").is_err(),
+            "backups in S3 have a volume"
+        );
+        let pod = &rendered(&objects, kind, role)?["spec"]["template"]["spec"];
         let container = &pod["containers"][0];
         let is_configured = container["args"][0] == "s3://backups/site"
             && container["envFrom"][0]["secretRef"]["name"] == "aws"
-            && items(&container["env"]).any(|it| it["name"] == "AWS_REGION")
+            && items(&container["env"]).any(|var| var["name"] == "AWS_REGION")
             && pod["serviceAccountName"] == "backup";
         ensure!(is_configured, "the {role} pod lacks a setting for S3: {pod}");
         ensure!(
@@ -121,7 +125,7 @@ fn requires_user_namespaces() -> anyhow::Result<()> {
     render_for("v1.33.0-gke.1", "").map(drop)
 }
 
-fn states_landlock() -> anyhow::Result<()> {
+fn notes_mention_landlock() -> anyhow::Result<()> {
     let notes = fs::read_to_string(tools::root().join(CHART).join("templates/NOTES.txt"))?;
     ensure!(notes.contains("Landlock"), "the installation's notes do not say that nodes need Landlock");
     Ok(())
@@ -130,7 +134,7 @@ fn states_landlock() -> anyhow::Result<()> {
 fn leaves_user_to_platform() -> anyhow::Result<()> {
     for is_restore in [false, true] {
         let objects = render(&format!("podUser=platform,backup.enabled=true,restore.enabled={is_restore}"))?;
-        for object in objects.iter().filter(|it| it["spec"]["template"].is_object()) {
+        for object in objects.iter().filter(|object| object["spec"]["template"].is_object()) {
             let (name, pod) = (&object["metadata"]["name"], &object["spec"]["template"]["spec"]);
             ensure!(pod["securityContext"]["runAsNonRoot"] == true, "{name} could run as root");
             for field in ["runAsUser", "runAsGroup", "fsGroup"] {
@@ -139,22 +143,22 @@ fn leaves_user_to_platform() -> anyhow::Result<()> {
         }
     }
     let as_root = render("podUser=platform,node.sandbox=user");
-    ensure!(as_root.is_err_and(|it| it.to_string().contains("as root")), "node.sandbox=user needs no root");
+    ensure!(as_root.is_err_and(|err| err.to_string().contains("as root")), "node.sandbox=user needs no root");
     Ok(())
 }
 
 fn admits_openshift_dns(objects: &[Value]) -> anyhow::Result<()> {
-    let rules = items(&named(objects, "NetworkPolicy", "node")?["spec"]["egress"]);
+    let rules = items(&rendered(objects, "NetworkPolicy", "node")?["spec"]["egress"]);
     let mut ports = rules.flat_map(|rule| items(&rule["ports"]));
     ensure!(
-        ports.any(|it| *it == json!({"port": 5353, "protocol": "UDP"})),
+        ports.any(|port| *port == json!({"port": 5353, "protocol": "UDP"})),
         "jobEgress blocks OpenShift's DNS"
     );
     Ok(())
 }
 
 /// Returns the names under which a pod finds `name`.
-fn search_path(name: &str) -> [String; 4] {
+fn dns_names_of(name: &str) -> [String; 4] {
     let qualified = format!("{name}.{NAMESPACE}");
     [name.to_owned(), format!("{qualified}.svc"), format!("{qualified}.svc.cluster.local"), qualified]
 }
@@ -162,9 +166,9 @@ fn search_path(name: &str) -> [String; 4] {
 fn requests_short_names(objects: &[Value]) -> anyhow::Result<()> {
     let replica = format!("{RELEASE}-replica-1.{RELEASE}-replica");
     for (certificate, name) in [("dispatcher", RELEASE), ("replica-1", &replica)] {
-        let names = &named(objects, "Certificate", certificate)?["spec"]["dnsNames"];
-        for name in search_path(name) {
-            ensure!(items(names).any(|it| *it == name), "the certificate of {certificate} lacks {name}");
+        let names = &rendered(objects, "Certificate", certificate)?["spec"]["dnsNames"];
+        for name in dns_names_of(name) {
+            ensure!(items(names).any(|dns| *dns == name), "the certificate of {certificate} lacks {name}");
         }
     }
     Ok(())
@@ -172,12 +176,12 @@ fn requests_short_names(objects: &[Value]) -> anyhow::Result<()> {
 
 fn script_issues_short_names(binaries: &Path) -> anyhow::Result<()> {
     let dir = scratch("chart-names")?;
-    certificates::store(&certificates::script_output(binaries, &dir.join("secure"), 3)?, &dir)?;
+    certificates::write_secrets(&certificates::run_secrets_script(binaries, &dir.join("secure"), 3)?, &dir)?;
     let file = dir.join(format!("{RELEASE}-dispatcher-tls/{RELEASE}-dispatcher-0.crt"));
     let mut openssl = tools::program("openssl", &["x509", "-noout", "-ext", "subjectAltName", "-in"]);
     let names = tools::output(openssl.arg(file))?;
-    for name in search_path(RELEASE) {
-        let has_name = names.split([',', ' ', '\n']).any(|it| it.strip_prefix("DNS:") == Some(&name));
+    for name in dns_names_of(RELEASE) {
+        let has_name = names.split([',', ' ', '\n']).any(|entry| entry.strip_prefix("DNS:") == Some(&name));
         ensure!(has_name, "the dispatcher's certificate from secrets.sh lacks {name}");
     }
     Ok(())

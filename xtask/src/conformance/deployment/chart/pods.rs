@@ -10,7 +10,7 @@ use super::s3;
 use crate::conformance::deployment::kubelet::Cluster;
 use crate::conformance::deployment::manifests::{NAMESPACE, RELEASE, S3};
 use crate::conformance::deployment::{
-    HELLO, certificates, eventually, expect_hidden_from_jobs, items, run_hello, text,
+    HELLO_JAR, certificates, eventually, expect_hidden_from_jobs, items, run_hello, text,
 };
 use crate::tools::{self, step};
 
@@ -25,7 +25,7 @@ pub fn run(binaries: &Path, is_short: bool) -> anyhow::Result<()> {
     if !is_short {
         step("the nodes' host vanishes", || lose_nodes(&mut cluster))?;
         step("all pods lose power and swap addresses", || swap_addresses(&mut cluster))?;
-        tools::output(&mut cluster.metactl(&["icp", "create", "lib:1.0", HELLO]))?;
+        tools::output(&mut cluster.metactl(&["icp", "create", "lib:1.0", HELLO_JAR]))?;
         step("backup and restore", || backup_and_restore(&mut cluster, "backup.enabled=true"))?;
         step("an encrypted backup in S3, and its restore", || {
             let _server = s3::start(&mut cluster)?;
@@ -40,12 +40,12 @@ pub fn run(binaries: &Path, is_short: bool) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn hello(cluster: &Cluster, trigger: &str) -> anyhow::Result<String> {
-    run_hello(&|args| cluster.metactl(args), Path::new(HELLO), trigger)
+fn submit_hello(cluster: &Cluster, trigger: &str) -> anyhow::Result<String> {
+    run_hello(&|args| cluster.metactl(args), Path::new(HELLO_JAR), trigger)
 }
 
 /// Waits until the verdict is "healthy", and returns the status.
-fn healthy(cluster: &Cluster) -> anyhow::Result<Value> {
+fn wait_healthy(cluster: &Cluster) -> anyhow::Result<Value> {
     let check = ["cluster", "status", "--check", "-o", "json"];
     let status = eventually("the cluster is healthy", || tools::output(&mut cluster.metactl(&check)))?;
     Ok(serde_json::from_str(&status)?)
@@ -53,10 +53,10 @@ fn healthy(cluster: &Cluster) -> anyhow::Result<Value> {
 
 /// Checks that the first run's trigger id still makes no second job, and that a new run works.
 fn expect_intact(cluster: &Cluster, trigger: &str) -> anyhow::Result<()> {
-    let jobs = healthy(cluster)?["counts"]["jobs"].clone();
-    hello(cluster, "first")?;
-    ensure!(healthy(cluster)?["counts"]["jobs"] == jobs, "a used trigger id made a second job");
-    hello(cluster, trigger).map(drop)
+    let jobs = wait_healthy(cluster)?["counts"]["jobs"].clone();
+    submit_hello(cluster, "first")?;
+    ensure!(wait_healthy(cluster)?["counts"]["jobs"] == jobs, "a used trigger id made a second job");
+    submit_hello(cluster, trigger).map(drop)
 }
 
 fn first_start(cluster: &mut Cluster) -> anyhow::Result<()> {
@@ -65,14 +65,14 @@ fn first_start(cluster: &mut Cluster) -> anyhow::Result<()> {
     // 32 bytes in Base64, as the chart creates them.
     fs::write(keys.join("secrets.key"), format!("{}=\n", "A".repeat(43)))?;
     cluster.apply("dispatcher.keySecret=keys")?;
-    let early = ["node-1", "dispatcher-0", "replica-2"];
-    early.iter().try_for_each(|name| cluster.start(name))?;
-    cluster.until_all_pass("livenessProbe")?;
-    for name in early {
+    let first_pods = ["node-1", "dispatcher-0", "replica-2"];
+    first_pods.iter().try_for_each(|name| cluster.start(name))?;
+    cluster.wait_for_probe("livenessProbe")?;
+    for name in first_pods {
         ensure!(cluster.probe(name, "readinessProbe").is_err(), "{name} is ready without a store");
     }
     cluster.start_servers()?;
-    let status = healthy(cluster)?;
+    let status = wait_healthy(cluster)?;
     ensure!(status["security"]["secured"] == true, "the default is not secured: {status}");
     let output = cluster.metactl(&["member", "list"]).output()?;
     ensure!(output.stderr.is_empty(), "metactl warns in a pod: {}", String::from_utf8_lossy(&output.stderr));
@@ -81,7 +81,7 @@ fn first_start(cluster: &mut Cluster) -> anyhow::Result<()> {
         anonymous.is_err_and(|error| error.to_string().contains("error: 401")),
         "/jobs needs no credential"
     );
-    hello(cluster, "first")?;
+    submit_hello(cluster, "first")?;
     tools::output(&mut cluster.metactl(&["secret", "reencrypt"])).context("the dispatchers have no key")?;
     expect_hidden_from_jobs(&|args| cluster.metactl(args), NODE_KEY)
 }
@@ -100,8 +100,8 @@ fn observe_from_rollout(cluster: &mut Cluster) -> anyhow::Result<()> {
         Ok(())
     })?;
     eventually("the rollout pod sees the servers' states", || {
-        let seen = tools::output(&mut pod.exec("bash", &["-c", script]))?;
-        ensure!(seen == "3\nready\nready\nunready\nunready\ndown\n", "it sees {seen:?}");
+        let states = tools::output(&mut pod.exec("bash", &["-c", script]))?;
+        ensure!(states == "3\nready\nready\nunready\nunready\ndown\n", "it sees {states:?}");
         Ok(())
     })?;
     pod.signal("TERM")?;
@@ -119,11 +119,11 @@ fn replace_pods(cluster: &mut Cluster) -> anyhow::Result<()> {
 
 /// The dispatchers' connections to the nodes stay open, and lead nowhere.
 fn lose_nodes(cluster: &mut Cluster) -> anyhow::Result<()> {
-    healthy(cluster)?;
+    wait_healthy(cluster)?;
     ["node-0", "node-1"].iter().try_for_each(|name| cluster.take(name)?.power_off())?;
     cluster.start_servers()?;
     // First, because a status request would use up the dead connections.
-    tools::output(&mut cluster.metactl(&["icp", "create", "after:1.0", HELLO]))?;
+    tools::output(&mut cluster.metactl(&["icp", "create", "after:1.0", HELLO_JAR]))?;
     expect_intact(cluster, "vanished")
 }
 
@@ -142,15 +142,15 @@ fn swap_addresses(cluster: &mut Cluster) -> anyhow::Result<()> {
 fn backup_and_restore(cluster: &mut Cluster, values: &str) -> anyhow::Result<()> {
     cluster.apply(values)?;
     cluster.start("backup")?;
-    cluster.until_all_pass("livenessProbe")?;
-    cluster.until_all_pass("readinessProbe")?;
+    cluster.wait_for_probe("livenessProbe")?;
+    cluster.wait_for_probe("readinessProbe")?;
     eventually("a backup succeeds", || {
         let metrics =
             cluster.get("backup", &json!({"scheme": "http", "port": "metrics", "path": "/metrics"}))?;
-        let last = metrics
+        let last_success = metrics
             .lines()
             .find_map(|line| line.strip_prefix("metastore_backup_last_success_timestamp_seconds "));
-        ensure!(last.context("no metric")?.parse::<f64>()? > 0.0, "see backup.log");
+        ensure!(last_success.context("no metric")?.parse::<f64>()? > 0.0, "see backup.log");
         Ok(())
     })?;
     delete_all(cluster)?;
@@ -167,23 +167,15 @@ fn backup_and_restore(cluster: &mut Cluster, values: &str) -> anyhow::Result<()>
     for name in ["replica-2", "replica-1", "node-1", "node-0", "dispatcher-0", "replica-0"] {
         cluster.start(name)?;
     }
-    cluster.until_all_pass("startupProbe")?;
+    cluster.wait_for_probe("startupProbe")?;
     cluster.publish_names()?;
     eventually("the store is unfrozen", || tools::output(&mut cluster.metactl(&["cluster", "unfreeze"])))?;
     cluster.start_servers()?;
-    let jobs = healthy(cluster)?["counts"]["jobs"].clone();
-    tools::output(&mut cluster.metactl(&[
-        "run",
-        "submit",
-        "--trigger-id",
-        "first",
-        "--wait",
-        HELLO,
-        "1",
-        "1",
-    ]))?;
-    ensure!(healthy(cluster)?["counts"]["jobs"] == jobs, "a used trigger id made a second job");
-    tools::output(&mut cluster.metactl(&["run", "submit", "-C", "lib:1.0", "--wait", HELLO, "1", "1"]))
+    let jobs = wait_healthy(cluster)?["counts"]["jobs"].clone();
+    let resubmit = ["run", "submit", "--trigger-id", "first", "--wait", HELLO_JAR, "1", "1"];
+    tools::output(&mut cluster.metactl(&resubmit))?;
+    ensure!(wait_healthy(cluster)?["counts"]["jobs"] == jobs, "a used trigger id made a second job");
+    tools::output(&mut cluster.metactl(&["run", "submit", "-C", "lib:1.0", "--wait", HELLO_JAR, "1", "1"]))
         .map(drop)
 }
 
@@ -194,15 +186,15 @@ fn delete_all(cluster: &mut Cluster) -> anyhow::Result<()> {
 fn grow_with_secrets(binaries: &Path) -> anyhow::Result<()> {
     let mut cluster = Cluster::new("chart-secrets", binaries)?;
     let apply = |cluster: &mut Cluster, replicas: u32| {
-        let secrets = certificates::script_output(binaries, &cluster.dir.join("secure"), replicas)?;
-        certificates::store(&secrets, &cluster.dir.join("secrets"))?;
+        let secrets = certificates::run_secrets_script(binaries, &cluster.dir.join("secure"), replicas)?;
+        certificates::write_secrets(&secrets, &cluster.dir.join("secrets"))?;
         cluster.apply(&format!("tls.source=secrets,node.sandbox=namespaces,replica.count={replicas}"))
     };
     apply(&mut cluster, 3)?;
     cluster.start_servers()?;
-    let status = healthy(&cluster)?;
+    let status = wait_healthy(&cluster)?;
     ensure!(status["warnings"] == json!([]), "the full sandbox has warnings: {}", status["warnings"]);
-    hello(&cluster, "first")?;
+    submit_hello(&cluster, "first")?;
     expect_hidden_from_jobs(&|args| cluster.metactl(args), "/etc/metastore/tls/metastore-node-0.key")?;
     for name in ["replica-3", "replica-4"].map(|name| format!("{RELEASE}-{name}")) {
         let peer = format!("{name}.{RELEASE}-replica.{NAMESPACE}.svc.cluster.local:2380");
@@ -215,8 +207,9 @@ fn grow_with_secrets(binaries: &Path) -> anyhow::Result<()> {
         cluster.delete(name)?;
         cluster.start_servers()?;
     }
-    let status = healthy(&cluster)?;
-    let voters = items(&status["replicas"]).filter(|it| ["leader", "follower"].contains(&text(&it["state"])));
+    let status = wait_healthy(&cluster)?;
+    let voters = items(&status["replicas"])
+        .filter(|replica| ["leader", "follower"].contains(&text(&replica["state"])));
     ensure!(voters.count() == 5, "expected five voters: {}", status["replicas"]);
     expect_intact(&cluster, "grown")
 }
@@ -226,8 +219,8 @@ fn run_job_with(binaries: &Path, values: &str) -> anyhow::Result<()> {
     let mut cluster = Cluster::new(&format!("chart-{}", values.replace(['.', '='], "-")), binaries)?;
     cluster.apply(&format!("{values},replica.count=5,node.count=1,dispatcher.count=1"))?;
     cluster.start_servers()?;
-    hello(&cluster, "first")?;
-    if healthy(&cluster)?["security"]["secured"] == true {
+    submit_hello(&cluster, "first")?;
+    if wait_healthy(&cluster)?["security"]["secured"] == true {
         expect_hidden_from_jobs(&|args| cluster.metactl(args), NODE_KEY)?;
     }
     delete_all(&mut cluster)

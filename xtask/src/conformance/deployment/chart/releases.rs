@@ -1,6 +1,6 @@
 //! Upgrades and rolls back a release under Kubernetes' own controllers, and checks which pods are replaced.
 //!
-//! `rollout.sh` runs one pass at a time, with the token and the variables of its pod. The servers are stand-ins.
+//! `rollout.sh` runs one pass at a time, with the token and the variables of its pod. The servers are faked.
 
 use std::collections::BTreeMap;
 use std::fs;
@@ -17,17 +17,17 @@ use crate::conformance::deployment::{eventually, items, text};
 use crate::tools::{self, step};
 
 /// The commit of the first released chart, whose StatefulSets have Kubernetes' default strategy.
-const RELEASED: &str = crate::releases::FIRST_WITH_CHART.commit;
-const APPS: &str = "apis/apps/v1";
+const FIRST_CHART_COMMIT: &str = crate::releases::FIRST_WITH_CHART.commit;
+const APPS_API: &str = "apis/apps/v1";
 /// The pods that `rollout.sh` replaces, in its order.
 const SERVERS: [&str; 5] = ["replica-2", "replica-1", "replica-0", "dispatcher-1", "dispatcher-0"];
 /// Replaces the script's requests to servers. Those in `SILENT` do not respond.
-const STAND_INS: &str =
+const FAKE_SERVERS: &str =
     r#"request() { [[ ${SILENT-} != *"$1-$2"* ]] && printf '\nmetastore_raft_voters %s\n' "${VOTERS-3}"; }"#;
 /// More passes than the script needs before it replaces a pod: one may only switch the strategy.
 const IDLE_PASSES: usize = 3;
 
-type Variables<'a> = &'a [(&'a str, &'a str)];
+type EnvVars<'a> = &'a [(&'a str, &'a str)];
 
 /// Runs the scenarios on one release, each from the state that the last one left.
 pub fn run(binaries: &Path) -> anyhow::Result<()> {
@@ -42,10 +42,10 @@ pub fn run(binaries: &Path) -> anyhow::Result<()> {
 
 fn upgrade_released(release: &mut Release) -> anyhow::Result<()> {
     let dir = release.plane.dir.display();
-    let unpack = format!("git archive {RELEASED} deploy/helm deploy/monitoring | tar -xC '{dir}'");
+    let unpack = format!("git archive {FIRST_CHART_COMMIT} deploy/helm deploy/monitoring | tar -xC '{dir}'");
     tools::output(&mut tools::program("sh", &["-c", &unpack]))?;
     release.plane.helm("install", &[&format!("{dir}/{CHART}"), "--set", "tls.source=none"])?;
-    release.replaced()?;
+    release.replaced_pods()?;
     SERVERS.iter().try_for_each(|pod| release.set_ready(pod, *pod != "replica-0"))?;
     release.upgrade("image.tag=next")?;
     release.expect_next(&[], "replica-0")?;
@@ -57,7 +57,7 @@ fn upgrade_released(release: &mut Release) -> anyhow::Result<()> {
     for pod in ["replica-2", "replica-1", "dispatcher-1", "dispatcher-0"] {
         release.expect_next(&[], pod)?;
         release.expect_idle(&[("SILENT", pod)], "the last pod has not started")?;
-        ensure!(!release.pass(&[])?, "the rollout is complete before {pod} is ready");
+        ensure!(!release.run_pass(&[])?, "the rollout is complete before {pod} is ready");
         release.set_ready(pod, true)?;
     }
     release.expect_complete()
@@ -81,8 +81,8 @@ fn repair(release: &mut Release) -> anyhow::Result<()> {
     replicas.iter().try_for_each(|pod| release.set_ready(pod, false))?;
     release.upgrade("replica.imageTag=repaired")?;
     release.expect_idle(&[], "the replicas run without a quorum")?;
-    for (done, pod) in replicas.iter().enumerate() {
-        release.expect_next(&[("SILENT", &replicas[done..].join(" "))], pod)?;
+    for (repaired, pod) in replicas.iter().enumerate() {
+        release.expect_next(&[("SILENT", &replicas[repaired..].join(" "))], pod)?;
     }
     replicas.iter().try_for_each(|pod| release.set_ready(pod, true))?;
     release.expect_complete()
@@ -91,7 +91,7 @@ fn repair(release: &mut Release) -> anyhow::Result<()> {
 /// Without the rollout pod, a StatefulSet that kept `OnDelete` would never be updated.
 fn return_to_rolling_update(plane: &ControlPlane) -> anyhow::Result<()> {
     let expect_rolling = || {
-        for set in plane.list(APPS, "statefulsets")? {
+        for set in plane.list(APPS_API, "statefulsets")? {
             let strategy = &set["spec"]["updateStrategy"];
             let partition = strategy["rollingUpdate"]["partition"].as_u64().unwrap_or(0);
             ensure!(strategy["type"] == "RollingUpdate" && partition == 0, "the strategy is {strategy}");
@@ -102,8 +102,8 @@ fn return_to_rolling_update(plane: &ControlPlane) -> anyhow::Result<()> {
     expect_rolling()?;
     plane.helm("upgrade", &[CHART, "--reuse-values"])?;
     eventually("the strategy is OnDelete", || {
-        pass(plane, &[])?;
-        let set = plane.get(&path(APPS, &format!("statefulsets/{RELEASE}-replica")))?;
+        run_pass(plane, &[])?;
+        let set = plane.get(&path(APPS_API, &format!("statefulsets/{RELEASE}-replica")))?;
         ensure!(set["spec"]["updateStrategy"]["type"] == "OnDelete", "see rollout.log");
         Ok(())
     })?;
@@ -122,7 +122,7 @@ fn roll_back_restore(plane: &ControlPlane) -> anyhow::Result<()> {
     plane.helm("install", &[CHART, "--set", values, "--set", "restore.enabled=true"])?;
     plane.helm("upgrade", &[CHART, "--set", values])?;
     let rollback = plane.helm("rollback", &[]);
-    ensure!(plane.list(APPS, "statefulsets")?.len() == 3, "the rollback deleted StatefulSets");
+    ensure!(plane.list(APPS_API, "statefulsets")?.len() == 3, "the rollback deleted StatefulSets");
     ensure!(plane.list("apis/batch/v1", "jobs")?.is_empty(), "the rollback left a Job");
     ensure!(
         rollback.as_ref().is_err_and(|error| error.to_string().contains("rollback-rejected")),
@@ -142,7 +142,7 @@ fn keep_sandbox_fields(plane: &ControlPlane) -> anyhow::Result<()> {
         ensure!(error.to_string().contains("needs Kubernetes 1.33"), "{error}");
         return Ok(());
     }
-    let pod = &plane.get(&path(APPS, "statefulsets/restored-node"))?["spec"]["template"]["spec"];
+    let pod = &plane.get(&path(APPS_API, "statefulsets/restored-node"))?["spec"]["template"]["spec"];
     let proc_mount = &pod["containers"][0]["securityContext"]["procMount"];
     ensure!(
         pod["hostUsers"] == false && proc_mount == "Unmasked",
@@ -152,16 +152,16 @@ fn keep_sandbox_fields(plane: &ControlPlane) -> anyhow::Result<()> {
 }
 
 /// Runs one pass of the script, appends its output to `rollout.log`, and returns true if the rollout is complete.
-fn pass(plane: &ControlPlane, variables: Variables<'_>) -> anyhow::Result<bool> {
-    let deployment = plane.get(&path(APPS, &format!("deployments/{RELEASE}-rollout")))?;
+fn run_pass(plane: &ControlPlane, env: EnvVars<'_>) -> anyhow::Result<bool> {
+    let deployment = plane.get(&path(APPS_API, &format!("deployments/{RELEASE}-rollout")))?;
     let pod = &deployment["spec"]["template"]["spec"];
     let account = path("api/v1", &format!("serviceaccounts/{}/token", text(&pod["serviceAccountName"])));
     fs::write(plane.dir.join("token"), text(&plane.send("POST", &account, &json!({}))?["status"]["token"]))?;
-    let program = with_functions(&format!("{STAND_INS}\npass >> \"$ACCOUNT_DIR/rollout.log\" 2>&1"));
+    let program = with_functions(&format!("{FAKE_SERVERS}\npass >> \"$ACCOUNT_DIR/rollout.log\" 2>&1"));
     let mut bash = plane.command(&["bash", "-c", &program]);
-    bash.envs(items(&pod["containers"][0]["env"]).map(|it| (text(&it["name"]), text(&it["value"]))));
+    bash.envs(items(&pod["containers"][0]["env"]).map(|var| (text(&var["name"]), text(&var["value"]))));
     bash.env("KUBERNETES_SERVICE_HOST", format!("{SUBNET}.1")).env("KUBERNETES_SERVICE_PORT", PORT);
-    Ok(bash.env("ACCOUNT_DIR", &plane.dir).envs(variables.iter().copied()).status()?.success())
+    Ok(bash.env("ACCOUNT_DIR", &plane.dir).envs(env.iter().copied()).status()?.success())
 }
 
 struct Release {
@@ -171,14 +171,14 @@ struct Release {
 }
 
 impl Release {
-    fn pass(&self, variables: Variables<'_>) -> anyhow::Result<bool> {
-        pass(&self.plane, variables)
+    fn run_pass(&self, env: EnvVars<'_>) -> anyhow::Result<bool> {
+        run_pass(&self.plane, env)
     }
 
     /// Waits until the controller has seen every StatefulSet, and returns the pods that are new since the last call.
-    fn replaced(&mut self) -> anyhow::Result<Vec<&'static str>> {
+    fn replaced_pods(&mut self) -> anyhow::Result<Vec<&'static str>> {
         let uids = eventually("the controller has created all pods", || {
-            for set in self.plane.list(APPS, "statefulsets")? {
+            for set in self.plane.list(APPS_API, "statefulsets")? {
                 ensure!(
                     set["status"]["observedGeneration"] == set["metadata"]["generation"],
                     "a status is stale"
@@ -207,29 +207,31 @@ impl Release {
     /// Upgrades the release, which by itself must replace no pod.
     fn upgrade(&mut self, values: &str) -> anyhow::Result<()> {
         self.plane.helm("upgrade", &[CHART, "--reuse-values", "--set", values])?;
-        let replaced = self.replaced()?;
+        let replaced = self.replaced_pods()?;
         ensure!(replaced.is_empty(), "Kubernetes replaced {replaced:?} without regard to the other pods");
         Ok(())
     }
 
-    fn expect_next(&mut self, variables: Variables<'_>, pod: &str) -> anyhow::Result<()> {
+    fn expect_next(&mut self, env: EnvVars<'_>, pod: &str) -> anyhow::Result<()> {
         let replaced = eventually(&format!("{pod} is replaced"), || {
-            self.pass(variables)?;
-            Some(self.replaced()?).filter(|pods| !pods.is_empty()).context("see rollout.log")
+            self.run_pass(env)?;
+            Some(self.replaced_pods()?).filter(|pods| !pods.is_empty()).context("see rollout.log")
         })?;
         ensure!(replaced == [pod], "expected {pod} to be replaced, not {replaced:?}");
         Ok(())
     }
 
-    fn expect_idle(&mut self, variables: Variables<'_>, reason: &str) -> anyhow::Result<()> {
-        (0..IDLE_PASSES).try_for_each(|_| self.pass(variables).map(drop))?;
-        let replaced = self.replaced()?;
+    fn expect_idle(&mut self, env: EnvVars<'_>, reason: &str) -> anyhow::Result<()> {
+        (0..IDLE_PASSES).try_for_each(|_| self.run_pass(env).map(drop))?;
+        let replaced = self.replaced_pods()?;
         ensure!(replaced.is_empty(), "{replaced:?} was replaced although {reason}");
         Ok(())
     }
 
     fn expect_complete(&mut self) -> anyhow::Result<()> {
-        eventually("the rollout is complete", || self.pass(&[])?.then_some(()).context("see rollout.log"))?;
+        eventually("the rollout is complete", || {
+            self.run_pass(&[])?.then_some(()).context("see rollout.log")
+        })?;
         self.expect_idle(&[], "none is outdated")
     }
 }

@@ -6,7 +6,7 @@ use crate::conformance::deployment::manifests::CHART;
 use crate::tools;
 
 /// The states of a role's pods, by ordinal, and what the script must do.
-const CHOICES: [(&str, &str); 13] = [
+const DECISIONS: [(&str, &str); 13] = [
     ("old:ready old:ready old:ready", "evict 2"),
     ("old:ready old:ready new:ready", "evict 1"),
     // The pod that is unavailable anyway goes first.
@@ -30,9 +30,9 @@ pub fn with_functions(commands: &str) -> String {
     format!("source {CHART}/files/rollout.sh\n{commands}")
 }
 
-/// Checks the script's decision for each row of [`CHOICES`].
-pub fn check_choices() -> anyhow::Result<()> {
-    for (states, expected) in CHOICES {
+/// Checks the script's decision for each row of [`DECISIONS`].
+pub fn check_decisions() -> anyhow::Result<()> {
+    for (states, expected) in DECISIONS {
         let program = with_functions(&format!("choose {states}"));
         let choice = tools::output(&mut tools::program("bash", &["-c", &program]))?;
         ensure!(choice.trim() == expected, "for {states}, expected {expected:?} but got {choice:?}");

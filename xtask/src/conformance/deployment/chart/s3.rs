@@ -9,7 +9,7 @@ use crate::conformance::deployment::kubelet::Cluster;
 use crate::tools;
 
 /// The last byte of the server's address, above those of the pods.
-const HOST: u8 = 250;
+const HOST_OCTET: u8 = 250;
 const USER: &str = "operator";
 const PASSWORD: &str = "not-a-real-secret";
 
@@ -19,7 +19,7 @@ pub fn start(cluster: &mut Cluster) -> anyhow::Result<Container> {
     for (secret, key, value) in [
         ("aws", "AWS_ACCESS_KEY_ID", USER),
         ("aws", "AWS_SECRET_ACCESS_KEY", PASSWORD),
-        ("aws", "AWS_ENDPOINT_URL", &format!("http://{SUBNET}.{HOST}:9000")),
+        ("aws", "AWS_ENDPOINT_URL", &format!("http://{SUBNET}.{HOST_OCTET}:9000")),
         ("age-key", "identity", &identity),
     ] {
         let dir = cluster.dir.join("secrets").join(secret);
@@ -47,5 +47,5 @@ pub fn start(cluster: &mut Cluster) -> anyhow::Result<Container> {
         ],
         ..Spec::default()
     };
-    cluster.start_other("minio", HOST, spec)
+    cluster.start_other("minio", HOST_OCTET, spec)
 }

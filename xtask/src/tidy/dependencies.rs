@@ -171,37 +171,37 @@ const RESTRICTED: &[(&str, &[&str])] = &[
     ("prometheus-client", &["process-kit", "meta-replica", "dispatcher", "jobmaster", "metactl"]),
 ];
 
-/// The crates without I/O, clocks, threads or randomness, and the dependencies that they must not have.
-const PURE: (&[&str], &[&str]) =
-    (&["meta-types", "meta-core"], &["tokio", "rand", "rustix", "libc", "reqwest", "axum", "tonic"]);
+/// The crates without I/O, clocks, threads or randomness.
+const PURE_CRATES: &[&str] = &["meta-types", "meta-core"];
+const IMPURE_DEPENDENCIES: &[&str] = &["tokio", "rand", "rustix", "libc", "reqwest", "axum", "tonic"];
 
 /// Returns one line for each forbidden dependency.
 pub fn check() -> anyhow::Result<Vec<String>> {
     let metadata = MetadataCommand::new().manifest_path(tools::root().join("Cargo.toml")).no_deps().exec()?;
-    Ok(metadata.packages.iter().flat_map(|package| broken_by(package, &metadata)).collect())
+    Ok(metadata.packages.iter().flat_map(|package| violations_of(package, &metadata)).collect())
 }
 
-fn broken_by(package: &Package, metadata: &Metadata) -> Vec<String> {
+fn violations_of(package: &Package, metadata: &Metadata) -> Vec<String> {
     let name = package.name.as_str();
     let entry = ALLOWED_DEPENDENCIES.iter().find(|(from, _)| *from == name).map(|(_, to)| *to);
     let Some(allowed) = entry else {
         return vec![format!("{name}: add it to ALLOWED_DEPENDENCIES")];
     };
-    let is_ours = |other: &str| metadata.packages.iter().any(|package| package.name.as_str() == other);
-    let mut broken = Vec::new();
-    for dependency in package.dependencies.iter().filter(|it| it.kind != DependencyKind::Development) {
-        let other = dependency.name.as_str();
-        if is_ours(other) && !allowed.contains(&other) {
-            broken.push(format!("{name} must not use {other}: see ALLOWED_DEPENDENCIES"));
+    let in_workspace = |used: &str| metadata.packages.iter().any(|package| package.name.as_str() == used);
+    let mut violations = Vec::new();
+    for dependency in package.dependencies.iter().filter(|dep| dep.kind != DependencyKind::Development) {
+        let used = dependency.name.as_str();
+        if in_workspace(used) && !allowed.contains(&used) {
+            violations.push(format!("{name} must not use {used}: see ALLOWED_DEPENDENCIES"));
         }
-        if let Some((_, users)) = RESTRICTED.iter().find(|(restricted, _)| *restricted == other)
+        if let Some((_, users)) = RESTRICTED.iter().find(|(restricted, _)| *restricted == used)
             && !users.contains(&name)
         {
-            broken.push(format!("{name} must not depend on {other}: only {} may", users.join(", ")));
+            violations.push(format!("{name} must not depend on {used}: only {} may", users.join(", ")));
         }
-        if PURE.0.contains(&name) && PURE.1.contains(&other) {
-            broken.push(format!("{name} is pure and must not use {other}"));
+        if PURE_CRATES.contains(&name) && IMPURE_DEPENDENCIES.contains(&used) {
+            violations.push(format!("{name} is pure and must not use {used}"));
         }
     }
-    broken
+    violations
 }

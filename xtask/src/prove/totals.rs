@@ -7,10 +7,10 @@ use std::time::Duration;
 use anyhow::bail;
 use serde_json::Value;
 
-use super::{seed, short};
+use super::{seed, table_cell};
 
 /// The report fields that are summed, with their labels.
-const SUMS: [(&str, &str); 9] = [
+const SUMMED_FIELDS: [(&str, &str); 9] = [
     ("ok", "operations answered"),
     ("failed", "operations rejected"),
     ("unknown", "operations with unknown outcome"),
@@ -26,34 +26,35 @@ const SUMS: [(&str, &str); 9] = [
 /// or more seeds.
 const FAULT_KINDS: usize = 27;
 const COVERAGE_MIN_SEEDS: u64 = 100;
+const SEEDS_PER_PROGRESS_LINE: u64 = 20;
 /// The number of kinds of responses to the simulated operator. Each must occur in such a run too.
 const OPERATOR_RESPONSE_KINDS: usize = 5;
 
 /// The totals and the failures of the seeds so far.
 #[derive(Default)]
-pub struct Table {
+pub struct Totals {
     seeds: u64,
     sums: BTreeMap<&'static str, u64>,
     faults: BTreeMap<String, u64>,
-    responses: BTreeMap<String, u64>,
+    operator_responses: BTreeMap<String, u64>,
     failures: BTreeMap<u64, Vec<String>>,
 }
 
-impl Table {
+impl Totals {
     /// Adds a seed's report.
     pub fn add(&mut self, number: u64, report: Result<Value, String>) {
         self.seeds += 1;
         let report = match report {
             Ok(report) => report,
-            Err(why) => {
-                self.failures.insert(number, vec![why]);
+            Err(reason) => {
+                self.failures.insert(number, vec![reason]);
                 return;
             }
         };
-        for (key, _) in SUMS {
+        for (key, _) in SUMMED_FIELDS {
             *self.sums.entry(key).or_default() += report[key].as_u64().unwrap_or(0);
         }
-        for (counts, key) in [(&mut self.faults, "faults"), (&mut self.responses, "told")] {
+        for (counts, key) in [(&mut self.faults, "faults"), (&mut self.operator_responses, "told")] {
             for (kind, count) in report[key].as_object().into_iter().flatten() {
                 *counts.entry(kind.clone()).or_default() += count.as_u64().unwrap_or(0);
             }
@@ -67,9 +68,8 @@ impl Table {
         }
     }
 
-    /// Prints a line after every 20 seeds.
-    pub fn progress(&self, elapsed: Duration) {
-        if self.seeds.is_multiple_of(20) {
+    pub fn print_progress(&self, elapsed: Duration) {
+        if self.seeds.is_multiple_of(SEEDS_PER_PROGRESS_LINE) {
             let failed = self.failures.len();
             eprintln!("{} seeds, {failed} failed, {:.0} s", self.seeds, elapsed.as_secs_f64());
         }
@@ -92,8 +92,8 @@ impl Table {
         if self.seeds >= COVERAGE_MIN_SEEDS && self.faults.len() < FAULT_KINDS {
             bail!("only {} kinds of faults took effect in {} seeds", self.faults.len(), self.seeds);
         }
-        if self.seeds >= COVERAGE_MIN_SEEDS && self.responses.len() < OPERATOR_RESPONSE_KINDS {
-            bail!("the only operator responses were {:?} in {} seeds", self.responses, self.seeds);
+        if self.seeds >= COVERAGE_MIN_SEEDS && self.operator_responses.len() < OPERATOR_RESPONSE_KINDS {
+            bail!("the only operator responses were {:?} in {} seeds", self.operator_responses, self.seeds);
         }
         Ok(())
     }
@@ -104,22 +104,19 @@ impl Table {
         let minutes = elapsed.as_secs_f64() / 60.0;
         let _ = writeln!(out, "| seeds | {} |", self.seeds);
         let _ = writeln!(out, "| seeds a minute | {:.0} |", self.seeds as f64 / minutes);
-        for (key, label) in SUMS {
+        for (key, label) in SUMMED_FIELDS {
             let _ = writeln!(out, "| {label} | {} |", self.sums.get(key).unwrap_or(&0));
         }
-        for (response, count) in &self.responses {
+        for (response, count) in &self.operator_responses {
             let _ = writeln!(out, "| operators told: {response} | {count} |");
         }
         for (kind, count) in &self.faults {
             let _ = writeln!(out, "| fault {kind} | {count} |");
         }
         let _ = writeln!(out, "| seeds that failed | {} |", self.failures.len());
-        for (seed, texts) in &self.failures {
-            let _ = writeln!(
-                out,
-                "| seed {seed} | {} |",
-                texts.first().map_or_else(String::new, |text| short(text))
-            );
+        for (seed, violations) in &self.failures {
+            let first = violations.first().map_or_else(String::new, |text| table_cell(text));
+            let _ = writeln!(out, "| seed {seed} | {first} |");
         }
         out
     }
@@ -136,11 +133,11 @@ mod tests {
     }
 
     fn verdict_of(reports: Vec<Result<Value, String>>) -> Result<(), String> {
-        let mut table = Table::default();
+        let mut totals = Totals::default();
         for (number, report) in (1..).zip(reports) {
-            table.add(number, report);
+            totals.add(number, report);
         }
-        table.verdict().map_err(|error| error.to_string())
+        totals.verdict().map_err(|error| error.to_string())
     }
 
     #[test]
