@@ -1,5 +1,5 @@
-//! Measures what the loss of a coordinator costs `icp create` and `icp register`, and how soon Ctrl-C frees a name.
-//!
+//! Measures what the loss of the coordinator, the process that drives a package operation, costs `icp create` and `icp register`.
+//! Also measures how soon Ctrl-C frees the package's name.
 //! Run with `cargo run --release -p bench --bin coordinator_failover` on an idle machine. It uses default settings.
 
 use std::io::Write as _;
@@ -9,11 +9,12 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use clap::Parser;
-use raft_tests::figures::{Latencies, ms};
+use raft_tests::measurements::{Latencies, ms};
 use rand::RngCore as _;
 use testkit::{Cluster, ClusterOptions, binaries};
 
 const NODES: usize = 3;
+const EXIT_SIGINT: i32 = 130;
 const PACKAGE: &str = "big:1";
 const STATUS_PATH: &str = "/icp/big/1";
 /// How long a command may take to reserve its package.
@@ -38,42 +39,42 @@ async fn main() -> Result<()> {
     let file = cluster.path().join("big.bin");
     write_random(&file, args.mib)?;
     for verb in ["create", "register"] {
-        let (mut plain, mut replaced, mut disturbed) =
+        let (mut undisturbed, mut takeovers, mut with_kill) =
             (Latencies::default(), Latencies::default(), Latencies::default());
         for round in 0..args.rounds {
-            let (child, _) = begin(&cluster, verb, &file).await?;
-            let took = finish(child, Instant::now())?;
-            plain.push(took);
+            let (child, _) = start_command(&cluster, verb, &file).await?;
+            let duration = wait_for_exit(child, Instant::now())?;
+            undisturbed.push(duration);
             remove(&mut cluster, None);
 
-            let (child, coordinator) = begin(&cluster, verb, &file).await?;
-            let reserved = Instant::now();
+            let (child, coordinator) = start_command(&cluster, verb, &file).await?;
+            let reserved_at = Instant::now();
             // The kills are spread over the first half of the operation.
-            tokio::time::sleep(took * round / (2 * args.rounds)).await;
-            let killed = Instant::now();
+            tokio::time::sleep(duration * round / (2 * args.rounds)).await;
+            let killed_at = Instant::now();
             cluster.kill(&coordinator);
-            replaced.push(until_replaced(&cluster, &coordinator, killed).await?);
-            disturbed.push(finish(child, reserved)?);
+            takeovers.push(until_replaced(&cluster, &coordinator, killed_at).await?);
+            with_kill.push(wait_for_exit(child, reserved_at)?);
             remove(&mut cluster, Some(&coordinator));
         }
         println!("icp {verb} of {} MiB on {NODES} nodes", args.mib);
-        print("from the reservation to the exit", &plain);
-        print("the same with the coordinator killed", &disturbed);
-        print("from the kill to the next coordinator", &replaced);
-        let lost = disturbed.percentile(100).saturating_sub(plain.percentile(50));
-        println!("  time lost, at most: {}", ms(lost));
+        print_times("from the reservation to the exit", &undisturbed);
+        print_times("the same with the coordinator killed", &with_kill);
+        print_times("from the kill to the next coordinator", &takeovers);
+        let time_lost = with_kill.percentile(100).saturating_sub(undisturbed.percentile(50));
+        println!("  time lost, at most: {}", ms(time_lost));
     }
-    let mut freed = Latencies::default();
+    let mut cancellations = Latencies::default();
     for _ in 0..args.rounds {
-        let (mut child, _) = begin(&cluster, "create", &file).await?;
-        let interrupted = Instant::now();
+        let (mut child, _) = start_command(&cluster, "create", &file).await?;
+        let interrupted_at = Instant::now();
         Command::new("sh").args(["-c", "kill -INT $0", &child.id().to_string()]).status()?;
-        ensure!(child.wait()?.code() == Some(130), "the create was not interrupted: raise --mib");
-        freed.push(interrupted.elapsed());
+        ensure!(child.wait()?.code() == Some(EXIT_SIGINT), "the create was not interrupted: raise --mib");
+        cancellations.push(interrupted_at.elapsed());
         ensure!(cluster.rest(0).get(STATUS_PATH).await?.0 == 404, "the name is still reserved");
     }
     println!("icp create");
-    print("from SIGINT to the exit, with the name free", &freed);
+    print_times("from SIGINT to the exit, with the name free", &cancellations);
     Ok(())
 }
 
@@ -87,7 +88,7 @@ fn write_random(path: &Path, mib: usize) -> Result<()> {
 }
 
 /// Starts the command, and returns it with the name of its coordinator once the package is reserved.
-async fn begin(cluster: &Cluster, verb: &str, file: &Path) -> Result<(Child, String)> {
+async fn start_command(cluster: &Cluster, verb: &str, file: &Path) -> Result<(Child, String)> {
     let mut command = Command::new(binaries::path("metactl"));
     command.args(["--endpoints", &cluster.endpoints.join(","), "icp", verb, PACKAGE]);
     if verb == "create" {
@@ -110,11 +111,11 @@ async fn begin(cluster: &Cluster, verb: &str, file: &Path) -> Result<(Child, Str
     }
 }
 
-async fn until_replaced(cluster: &Cluster, lost: &str, since: Instant) -> Result<Duration> {
+async fn until_replaced(cluster: &Cluster, old_coordinator: &str, since: Instant) -> Result<Duration> {
     let rest = cluster.rest(0);
     loop {
         let (_, status) = rest.get(STATUS_PATH).await?;
-        if status["coordinator"].as_str().context("the operation was rolled back")? != lost {
+        if status["coordinator"].as_str().context("the operation was rolled back")? != old_coordinator {
             return Ok(since.elapsed());
         }
         ensure!(status["status"] == "CREATING", "the operation ended before the kill: raise --mib");
@@ -122,7 +123,7 @@ async fn until_replaced(cluster: &Cluster, lost: &str, since: Instant) -> Result
     }
 }
 
-fn finish(child: Child, since: Instant) -> Result<Duration> {
+fn wait_for_exit(child: Child, since: Instant) -> Result<Duration> {
     let output = child.wait_with_output()?;
     ensure!(output.status.success(), "{}", String::from_utf8_lossy(&output.stderr));
     Ok(since.elapsed())
@@ -137,6 +138,6 @@ fn remove(cluster: &mut Cluster, killed: Option<&str>) {
     cluster.ctl().ok(&["icp", "remove", PACKAGE, "--wait"]);
 }
 
-fn print(what: &str, times: &Latencies) {
-    println!("  {what:<45} median {}, longest {}", ms(times.percentile(50)), ms(times.percentile(100)));
+fn print_times(label: &str, times: &Latencies) {
+    println!("  {label:<45} median {}, longest {}", ms(times.percentile(50)), ms(times.percentile(100)));
 }

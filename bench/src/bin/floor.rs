@@ -26,10 +26,11 @@ const QUEUE_CAPACITY: usize = 4096;
 /// The size of the value that every read returns.
 const VALUE_BYTES: usize = 256;
 
-type Queued = (Vec<u8>, oneshot::Sender<()>);
+/// The bytes to append, and the channel that acknowledges their sync.
+type QueuedPut = (Vec<u8>, oneshot::Sender<()>);
 
 struct Floor {
-    disk: Option<mpsc::Sender<Queued>>,
+    disk: Option<mpsc::Sender<QueuedPut>>,
 }
 
 #[tonic::async_trait]
@@ -45,9 +46,9 @@ impl Kv for Floor {
     async fn put(&self, request: Request<PutRequest>) -> Result<Response<PutResponse>, Status> {
         if let Some(disk) = &self.disk {
             let put = request.into_inner();
-            let (done, acknowledged) = oneshot::channel();
+            let (ack, acknowledged) = oneshot::channel();
             let record = [put.key.as_ref(), put.value.as_ref()].concat();
-            disk.send((record, done)).await.map_err(|_| Status::internal("the disk thread ended"))?;
+            disk.send((record, ack)).await.map_err(|_| Status::internal("the disk thread ended"))?;
             acknowledged.await.map_err(|_| Status::internal("the disk thread ended"))?;
         }
         Ok(Response::new(PutResponse { header: header(), ..PutResponse::default() }))
@@ -82,22 +83,22 @@ fn header() -> Option<ResponseHeader> {
 }
 
 /// Group commit: appends all queued records, syncs once, and acknowledges them all.
-fn commit_groups(mut file: File, mut queue: mpsc::Receiver<Queued>) -> Result<()> {
+fn commit_groups(mut file: File, mut queue: mpsc::Receiver<QueuedPut>) -> Result<()> {
     let mut bytes = Vec::new();
-    let mut waiting = Vec::new();
+    let mut acks = Vec::new();
     while let Some(first) = queue.blocking_recv() {
         let mut next = Some(first);
-        while let Some((record, done)) = next {
+        while let Some((record, ack)) = next {
             bytes.extend_from_slice(&record);
-            waiting.push(done);
+            acks.push(ack);
             next = queue.try_recv().ok();
         }
         file.write_all(&bytes)?;
         file.sync_data()?;
         bytes.clear();
-        for done in waiting.drain(..) {
+        for ack in acks.drain(..) {
             // Fails only if the client has disconnected.
-            let _ = done.send(());
+            let _ = ack.send(());
         }
     }
     Ok(())
@@ -107,16 +108,17 @@ fn commit_groups(mut file: File, mut queue: mpsc::Receiver<Queued>) -> Result<()
 async fn main() -> Result<()> {
     let args: Vec<String> = std::env::args().skip(1).collect();
     let value = |flag: &str| {
-        let at = args.iter().position(|a| a == flag).with_context(|| format!("{flag} is missing"))?;
-        args.get(at + 1).cloned().with_context(|| format!("{flag} needs a value"))
+        let position =
+            args.iter().position(|arg| arg == flag).with_context(|| format!("{flag} is missing"))?;
+        args.get(position + 1).cloned().with_context(|| format!("{flag} needs a value"))
     };
     let disk = match args.first().map(String::as_str) {
         Some("bare") => None,
         Some("group-commit") => {
             let file = File::options().create(true).append(true).open(value("--file")?)?;
-            let (send, receive) = mpsc::channel(QUEUE_CAPACITY);
-            std::thread::spawn(move || commit_groups(file, receive));
-            Some(send)
+            let (sender, receiver) = mpsc::channel(QUEUE_CAPACITY);
+            std::thread::spawn(move || commit_groups(file, receiver));
+            Some(sender)
         }
         _ => bail!("usage: floor bare|group-commit --listen HOST:PORT [--file FILE]"),
     };

@@ -17,7 +17,7 @@ pub const KIND: &str = "frozen-leader";
 const SETTLE: Duration = Duration::from_secs(2);
 /// A put that was forwarded to the frozen leader never returns.
 const PUT_TIMEOUT: Duration = Duration::from_millis(150);
-const RETRY: Duration = Duration::from_millis(5);
+const RETRY_INTERVAL: Duration = Duration::from_millis(5);
 const TIMEOUT: Duration = Duration::from_secs(30);
 
 pub fn measure(servers: &Servers) -> anyhow::Result<Value> {
@@ -29,12 +29,12 @@ pub fn measure(servers: &Servers) -> anyhow::Result<Value> {
     let leader = servers.addresses.iter().position(is_leader).context("no member leads")?;
     let follower = &servers.addresses[(leader + 1) % servers.addresses.len()];
     tools::output(&mut tools::program("sh", &["-c", "kill -STOP $0", &servers.pids()[leader]]))?;
-    let began = Instant::now();
+    let started = Instant::now();
     while let Err(error) = call(follower, "kv/put", r#"{"key": "aw=="}"#, PUT_TIMEOUT) {
-        ensure!(began.elapsed() < TIMEOUT, "no write has succeeded within {TIMEOUT:?}: {error:#}");
-        sleep(RETRY);
+        ensure!(started.elapsed() < TIMEOUT, "no write has succeeded within {TIMEOUT:?}: {error:#}");
+        sleep(RETRY_INTERVAL);
     }
-    Ok(json!({ "pause_ms": began.elapsed().as_secs_f64() * 1000.0 }))
+    Ok(json!({ "pause_ms": started.elapsed().as_secs_f64() * 1000.0 }))
 }
 
 /// Calls the JSON gateway.

@@ -7,10 +7,10 @@ use anyhow::Context as _;
 use serde_json::{Value, json};
 
 use super::{
-    judge::median,
     load,
     peers::Peer,
     quiet_load,
+    report::median,
     rounds::{self, Round},
 };
 use crate::servers::Servers;
@@ -23,33 +23,33 @@ const SETTLE_TIME: Duration = Duration::from_secs(20);
 
 /// One axis along which the store grows.
 struct Axis {
-    /// What `steps` counts.
-    over: &'static str,
+    /// What `sizes` counts, such as keys.
+    unit: &'static str,
     /// The operation whose cost is measured.
     operation: &'static str,
-    steps: &'static [u32],
-    cost: fn(&Peer, u32, &Measure<'_>) -> anyhow::Result<f64>,
+    sizes: &'static [u32],
+    cost: fn(&Peer, u32, &Settings<'_>) -> anyhow::Result<f64>,
 }
 
 const AXES: [Axis; 4] = [
-    Axis { over: "keys", operation: "a put", steps: &[10_000, 100_000, 1_000_000], cost: put_among_keys },
+    Axis { unit: "keys", operation: "a put", sizes: &[10_000, 100_000, 1_000_000], cost: put_among_keys },
     Axis {
-        over: "leases",
+        unit: "leases",
         operation: "a lease granted, used and revoked",
-        steps: &[1_000, 10_000, 100_000],
+        sizes: &[1_000, 10_000, 100_000],
         cost: lease_among_leases,
     },
     Axis {
-        over: "watchers",
+        unit: "watchers",
         operation: "an event of one of them",
-        steps: &[1, 10, 100, 1_000, 10_000],
+        sizes: &[1, 10, 100, 1_000, 10_000],
         cost: event_among_watchers,
     },
-    Axis { over: "replicas", operation: "a put, each replica", steps: &[1, 3, 5], cost: put_of_replica },
+    Axis { unit: "replicas", operation: "a put, each replica", sizes: &[1, 3, 5], cost: put_per_replica },
 ];
 
 /// The settings that all measurements share.
-pub struct Measure<'a> {
+pub struct Settings<'a> {
     /// The number of rounds, whose median is reported.
     pub rounds: usize,
     /// The duration of one round.
@@ -59,95 +59,89 @@ pub struct Measure<'a> {
 }
 
 /// Measures every axis on each server. Returns the rows for a graph, and a Markdown table.
-pub fn run(peers: &[Peer], measure: &Measure<'_>) -> anyhow::Result<(Vec<Value>, String)> {
+pub fn run(peers: &[Peer], settings: &Settings<'_>) -> anyhow::Result<(Vec<Value>, String)> {
     let mut rows = Vec::new();
     let mut table = String::from("| | | server CPU, us | rises by | |\n|---|---|---|---|---|\n");
     for peer in peers.iter().filter(|peer| peer.supports_size(3)) {
         for axis in &AXES {
             let mut costs = Vec::new();
-            for step in axis.steps {
-                eprintln!("{}: {step} {}", peer.name, axis.over);
-                let cost = (axis.cost)(peer, *step, measure)
-                    .with_context(|| format!("{} with {step} {}", peer.name, axis.over))?;
+            for size in axis.sizes {
+                eprintln!("{}: {size} {}", peer.name, axis.unit);
+                let cost = (axis.cost)(peer, *size, settings)
+                    .with_context(|| format!("{} with {size} {}", peer.name, axis.unit))?;
                 rows.push(json!({
-                    "server": peer.name, "kind": axis.operation, "over": axis.over, axis.over: step, "cpu_us": cost,
+                    "server": peer.name, "kind": axis.operation, "over": axis.unit, axis.unit: size, "cpu_us": cost,
                 }));
                 costs.push(cost);
             }
-            line(&mut table, peer.name, axis, &costs);
+            append_row(&mut table, peer.name, axis, &costs);
         }
     }
     Ok((rows, table))
 }
 
-fn line(table: &mut String, server: &str, axis: &Axis, costs: &[f64]) {
-    let abbreviate = |step: &u32| match step {
-        1_000_000.. => format!("{} M", step / 1_000_000),
-        1_000.. => format!("{} k", step / 1_000),
-        _ => step.to_string(),
+fn append_row(table: &mut String, server: &str, axis: &Axis, costs: &[f64]) {
+    let abbreviate = |size: &u32| match size {
+        1_000_000.. => format!("{} M", size / 1_000_000),
+        1_000.. => format!("{} k", size / 1_000),
+        _ => size.to_string(),
     };
-    let steps: Vec<String> = axis.steps.iter().map(abbreviate).collect();
-    let cost_cells: Vec<String> = costs.iter().map(|cost| format!("{cost:.1}")).collect();
+    let Axis { operation, unit, .. } = axis;
+    let sizes = axis.sizes.iter().map(abbreviate).collect::<Vec<_>>().join(", ");
+    let cells = costs.iter().map(|cost| format!("{cost:.1}")).collect::<Vec<_>>().join(", ");
     let rise = rise(costs);
     let verdict = if rise <= MAX_RISE { "met" } else { "**not met**" };
     // Writing into a string cannot fail.
-    let _ = writeln!(
-        table,
-        "| {server}: {} | {} {} | {} | {rise:.2} | {verdict} |",
-        axis.operation,
-        steps.join(", "),
-        axis.over,
-        cost_cells.join(", ")
-    );
+    let _ = writeln!(table, "| {server}: {operation} | {sizes} {unit} | {cells} | {rise:.2} | {verdict} |");
 }
 
 /// Returns the largest ratio of a later cost to an earlier one. A falling cost, as fixed overhead is amortized, gives 1.
 fn rise(costs: &[f64]) -> f64 {
-    let pairs = costs.iter().enumerate().flat_map(|(at, few)| costs[at..].iter().map(move |many| many / few));
-    pairs.fold(1.0, f64::max)
+    let rises_from = |first: usize| costs[first..].iter().map(move |later| later / costs[first]);
+    (0..costs.len()).flat_map(rises_from).fold(1.0, f64::max)
 }
 
 /// Returns the median CPU time of all servers per operation of a workload.
-fn cpu_us(servers: &Servers, measure: &Measure<'_>, work: &str, flags: &[&str]) -> anyhow::Result<f64> {
-    let seconds = measure.seconds.to_string();
+fn cpu_us(servers: &Servers, settings: &Settings<'_>, workload: &str, flags: &[&str]) -> anyhow::Result<f64> {
+    let seconds = settings.seconds.to_string();
     let mut costs = Vec::new();
-    rounds::make(&[work], measure.rounds.max(1), |work, _| {
+    rounds::repeat(&[workload], settings.rounds.max(1), |workload, _| {
         let flags = [&["--seconds", &seconds], flags].concat();
-        let Some(row) = quiet_load(servers, work, &flags)? else { return Ok(Round::Disturbed) };
+        let Some(row) = quiet_load(servers, workload, &flags)? else { return Ok(Round::Disturbed) };
         costs.push(row["cpu_us"].as_f64().context("the report of load has no cpu_us")?);
         Ok(Round::Quiet)
     })?;
     median(costs).context("the machine was never quiet")
 }
 
-fn put_among_keys(peer: &Peer, keys: u32, measure: &Measure<'_>) -> anyhow::Result<f64> {
-    let servers = peer.start(1, measure.dir)?;
+fn put_among_keys(peer: &Peer, keys: u32, settings: &Settings<'_>) -> anyhow::Result<f64> {
+    let servers = peer.start(1, settings.dir)?;
     let keys = keys.to_string();
     load(&servers, "fill", &["--keys", &keys])?;
     sleep(SETTLE_TIME);
-    cpu_us(&servers, measure, "put", &["--keys", &keys])
+    cpu_us(&servers, settings, "put", &["--keys", &keys])
 }
 
-fn lease_among_leases(peer: &Peer, leases: u32, measure: &Measure<'_>) -> anyhow::Result<f64> {
-    let servers = peer.start(1, measure.dir)?;
+fn lease_among_leases(peer: &Peer, leases: u32, settings: &Settings<'_>) -> anyhow::Result<f64> {
+    let servers = peer.start(1, settings.dir)?;
     load(&servers, "grant", &["--leases", &leases.to_string()])?;
     sleep(SETTLE_TIME);
-    cpu_us(&servers, measure, "lease", &[])
+    cpu_us(&servers, settings, "lease", &[])
 }
 
 /// Lowers the put rate as watchers are added, so that the event rate stays constant. With few watchers, the put rate is capped.
-fn event_among_watchers(peer: &Peer, watchers: u32, measure: &Measure<'_>) -> anyhow::Result<f64> {
+fn event_among_watchers(peer: &Peer, watchers: u32, settings: &Settings<'_>) -> anyhow::Result<f64> {
     const EVENTS_PER_SECOND: u32 = 10_000;
     const MAX_PUTS_PER_SECOND: u32 = 1_000;
-    let servers = peer.start(1, measure.dir)?;
+    let servers = peer.start(1, settings.dir)?;
     let (rate, watchers) =
         ((EVENTS_PER_SECOND / watchers).min(MAX_PUTS_PER_SECOND).to_string(), watchers.to_string());
-    cpu_us(&servers, measure, "watch", &["--rate", &rate, "--clients", &watchers, "--connections", "16"])
+    cpu_us(&servers, settings, "watch", &["--rate", &rate, "--clients", &watchers, "--connections", "16"])
 }
 
-fn put_of_replica(peer: &Peer, replicas: u32, measure: &Measure<'_>) -> anyhow::Result<f64> {
-    let servers = peer.start(replicas as usize, measure.dir)?;
-    Ok(cpu_us(&servers, measure, "put", &[])? / f64::from(replicas))
+fn put_per_replica(peer: &Peer, replicas: u32, settings: &Settings<'_>) -> anyhow::Result<f64> {
+    let servers = peer.start(replicas as usize, settings.dir)?;
+    Ok(cpu_us(&servers, settings, "put", &[])? / f64::from(replicas))
 }
 
 #[cfg(test)]
@@ -158,7 +152,7 @@ mod tests {
     fn only_a_rising_cost_misses_the_target() {
         let table = |costs: &[f64]| {
             let mut table = String::new();
-            line(&mut table, "metastore", &AXES[0], costs);
+            append_row(&mut table, "metastore", &AXES[0], costs);
             table
         };
         let met = "| metastore: a put | 10 k, 100 k, 1 M keys | 90.0, 30.0, 36.0 | 1.20 | met |\n";

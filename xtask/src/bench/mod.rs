@@ -2,16 +2,16 @@
 //! `floor`, a minimal gRPC server. It needs an idle machine, so `cargo xtask check` does not run it.
 
 mod flink;
+mod foreign_cpu;
 mod frozen_leader;
 mod growth;
-mod judge;
-mod others;
 mod peers;
+mod report;
 mod rounds;
 mod runs;
-mod scenes;
+mod scenarios;
 mod slow;
-mod works;
+mod workloads;
 
 use std::{
     fs::{self, File},
@@ -32,16 +32,16 @@ use crate::{
 };
 use peers::Peer;
 use rounds::Round;
-use works::Workload;
+use workloads::Workload;
 
 /// The directory of the servers and of the benchmark programs.
-static BUILT: OnceLock<PathBuf> = OnceLock::new();
+static BIN_DIR: OnceLock<PathBuf> = OnceLock::new();
 /// A measurement is discarded if unrelated processes used this percentage of the machine's CPUs, or more.
 const MAX_FOREIGN_PERCENT: f64 = 5.0;
 /// Immediate attempts at a measurement. Longer disturbances usually last minutes, so the round is then repeated later.
-const TRIES: usize = 2;
+const MAX_ATTEMPTS: usize = 2;
 /// The pause between those attempts.
-const PAUSE: Duration = Duration::from_secs(2);
+const RETRY_PAUSE: Duration = Duration::from_secs(2);
 
 /// The flags of `cargo xtask bench`.
 #[derive(Debug, Args)]
@@ -101,12 +101,12 @@ pub fn run(bench: &Bench) -> anyhow::Result<()> {
     if bench.runs {
         return runs::run(bench.rounds, &bench.work, bench.baseline.as_deref());
     }
-    let mut works = works::all(bench.curves);
-    let names = works.iter().map(Workload::name).collect::<Vec<_>>().join(", ");
-    works.retain(|work| {
-        bench.work.is_empty() || bench.work.iter().any(|begin| work.name().starts_with(begin.as_str()))
+    let mut workloads = workloads::all(bench.curves);
+    let names = workloads.iter().map(Workload::name).collect::<Vec<_>>().join(", ");
+    workloads.retain(|workload| {
+        bench.work.is_empty() || bench.work.iter().any(|prefix| workload.name().starts_with(prefix.as_str()))
     });
-    if works.is_empty() {
+    if workloads.is_empty() {
         bail!("no workload starts with {}; there are {names}", bench.work.join(" or "));
     }
     let built = shipped::prebuilt_or_release()?;
@@ -114,12 +114,12 @@ pub fn run(bench: &Bench) -> anyhow::Result<()> {
     if built == tools::target().join("release") {
         shipped::build_benchmarks(&["load", "floor", "graph"])?;
     }
-    let mut peers = peers::all(&bench.server, BUILT.get_or_init(|| built))?;
+    let mut peers = peers::all(&bench.server, BIN_DIR.get_or_init(|| built))?;
     peers.extend(bench.baseline.as_deref().map(Peer::baseline));
     let out = tools::root().join(&bench.out);
     fs::create_dir_all(&out)?;
     if bench.scenes {
-        println!("{}", scenes::run(&peers, bench.rounds, &out)?);
+        println!("{}", scenarios::run(&peers, bench.rounds, &out)?);
         return Ok(());
     }
     if bench.slow {
@@ -127,42 +127,43 @@ pub fn run(bench: &Bench) -> anyhow::Result<()> {
         return if bench.sweep.has_curves() { graph(&out, "slow.jsonl", "slow.svg") } else { Ok(()) };
     }
     if bench.growth {
-        return grow(bench, &peers, &out);
+        return run_growth(bench, &peers, &out);
     }
     let mut results = Results { rows: Vec::new(), file: File::create(out.join("results.jsonl"))? };
     let certificates = out.join("certificates");
-    if works.iter().any(|work| work.tls) {
+    if workloads.iter().any(|workload| workload.tls) {
         issue_certificates(&certificates)?;
     }
-    let mut cases: Vec<_> =
-        bench.members.iter().flat_map(|members| works.iter().map(|work| (*members, work))).collect();
-    cases.retain(|(members, work)| work.kind != frozen_leader::KIND || *members >= 3);
-    rounds::make(&cases, bench.rounds, |&(members, work), round| {
-        eprintln!("round {round} of {}: {} with {members}", bench.rounds, work.name());
-        let (clients, seconds) = (work.clients.to_string(), bench.seconds.to_string());
+    let cases_of = |members: usize| workloads.iter().map(move |workload| (members, workload));
+    let mut cases: Vec<_> = bench.members.iter().copied().flat_map(cases_of).collect();
+    cases.retain(|(members, workload)| workload.kind != frozen_leader::KIND || *members >= 3);
+    rounds::repeat(&cases, bench.rounds, |&(members, workload), round| {
+        eprintln!("round {round} of {}: {} with {members}", bench.rounds, workload.name());
+        let (clients, seconds) = (workload.clients.to_string(), bench.seconds.to_string());
         let flags = ["--clients", &clients, "--seconds", &seconds];
         let mut rows = Vec::new();
         // The servers run back to back, because a shared machine may be half as fast a minute later.
-        for peer in peers.iter().filter(|peer| peer.supports_size(members) && peer.does(work)) {
+        for peer in peers.iter().filter(|peer| peer.supports_size(members) && peer.runs_workload(workload)) {
             let servers =
-                peer.start_with(members, &out.join("data"), work.tls.then_some(certificates.as_path()))?;
-            let row = if work.kind == frozen_leader::KIND {
+                peer.start_with(members, &out.join("data"), workload.tls.then_some(certificates.as_path()))?;
+            let row = if workload.kind == frozen_leader::KIND {
                 Some(frozen_leader::measure(&servers)?)
             } else {
-                quiet_load(&servers, work.kind, &flags)?
+                quiet_load(&servers, workload.kind, &flags)?
             };
             let Some(row) = row else { return Ok(Round::Disturbed) };
             rows.push((peer, row));
         }
         for (peer, row) in rows {
-            results.add(round, peer, members, work, row)?;
+            results.add(round, peer, members, workload, row)?;
         }
         Ok(Round::Quiet)
     })?;
     fs::remove_dir_all(out.join("data"))?;
-    let missing = cases.iter().filter_map(|(members, work)| judge::missing(&results.rows, work, *members));
+    let missing =
+        cases.iter().filter_map(|(members, workload)| report::missing(&results.rows, workload, *members));
     let table =
-        judge::table(&results.rows) + &missing.collect::<String>() + &judge::beside_baseline(&results.rows);
+        report::table(&results.rows) + &missing.collect::<String>() + &report::baseline_table(&results.rows);
     fs::write(out.join("table.md"), &table)?;
     println!("{table}");
     if bench.curves {
@@ -172,10 +173,10 @@ pub fn run(bench: &Bench) -> anyhow::Result<()> {
     Ok(())
 }
 
-fn grow(bench: &Bench, peers: &[Peer], out: &Path) -> anyhow::Result<()> {
+fn run_growth(bench: &Bench, peers: &[Peer], out: &Path) -> anyhow::Result<()> {
     let dir = out.join("data");
-    let measure = growth::Measure { rounds: bench.rounds, seconds: bench.seconds, dir: &dir };
-    let (rows, table) = growth::run(peers, &measure)?;
+    let settings = growth::Settings { rounds: bench.rounds, seconds: bench.seconds, dir: &dir };
+    let (rows, table) = growth::run(peers, &settings)?;
     fs::remove_dir_all(&dir)?;
     fs::write(out.join("growth.md"), &table)?;
     fs::write(out.join("growth.jsonl"), rows.iter().map(|row| format!("{row}\n")).collect::<String>())?;
@@ -183,8 +184,8 @@ fn grow(bench: &Bench, peers: &[Peer], out: &Path) -> anyhow::Result<()> {
     graph(out, "growth.jsonl", "growth.svg")
 }
 
-fn graph(out: &Path, rows: &str, to: &str) -> anyhow::Result<()> {
-    tools::run(built("graph")?.args([rows, to].map(|name| out.join(name))))
+fn graph(out: &Path, input: &str, output: &str) -> anyhow::Result<()> {
+    tools::run(built_program("graph")?.args([input, output].map(|name| out.join(name))))
 }
 
 struct Results {
@@ -198,39 +199,39 @@ impl Results {
         round: usize,
         peer: &Peer,
         members: usize,
-        work: &Workload,
+        workload: &Workload,
         mut row: Value,
     ) -> anyhow::Result<()> {
         row["round"] = round.into();
         row["server"] = peer.name.into();
         row["members"] = members.into();
-        row["work"] = work.name().into();
+        row["work"] = workload.name().into();
         // Graphs group by kind, and must not mix TLS with plain text.
-        row["kind"] = if work.tls { format!("tls-{}", work.kind) } else { work.kind.to_owned() }.into();
+        row["kind"] = format!("{}{}", if workload.tls { "tls-" } else { "" }, workload.kind).into();
         writeln!(self.file, "{row}")?;
         self.rows.push(row);
         Ok(())
     }
 }
 
-/// Returns the command for a program in [`BUILT`].
-fn built(name: &str) -> anyhow::Result<Command> {
-    let folder = BUILT.get().context("nothing was built yet")?;
+/// Returns the command for a program in [`BIN_DIR`].
+fn built_program(name: &str) -> anyhow::Result<Command> {
+    let folder = BIN_DIR.get().context("nothing was built yet")?;
     Ok(tools::program(&folder.join(name).display().to_string(), &[]))
 }
 
 /// Runs the load generator and returns its report. Fails if any operation failed.
-fn load(servers: &Servers, work: &str, flags: &[&str]) -> anyhow::Result<Value> {
-    let row = load_that_may_fail(servers, work, flags)?;
+fn load(servers: &Servers, workload: &str, flags: &[&str]) -> anyhow::Result<Value> {
+    let row = load_that_may_fail(servers, workload, flags)?;
     if has_failures(&row) {
-        bail!("{work}: {}", row["errors"]);
+        bail!("{workload}: {}", row["errors"]);
     }
     Ok(row)
 }
 
-fn load_that_may_fail(servers: &Servers, work: &str, flags: &[&str]) -> anyhow::Result<Value> {
-    let mut load = built("load")?;
-    load.args([work, "--endpoints", &servers.addresses.join(","), "--pids", &servers.pids().join(",")])
+fn load_that_may_fail(servers: &Servers, workload: &str, flags: &[&str]) -> anyhow::Result<Value> {
+    let mut load = built_program("load")?;
+    load.args([workload, "--endpoints", &servers.addresses.join(","), "--pids", &servers.pids().join(",")])
         .args(flags);
     if let Some(certificates) = &servers.tls {
         load.arg("--tls").arg(certificates);
@@ -243,16 +244,16 @@ fn has_failures(row: &Value) -> bool {
 }
 
 /// Like [`load`], but retries if other processes disturbed the measurement. Returns `None` if they disturbed every attempt.
-fn quiet_load(servers: &Servers, work: &str, flags: &[&str]) -> anyhow::Result<Option<Value>> {
-    for _ in 0..TRIES {
-        let row = load(servers, work, flags)?;
-        let foreign = row["foreign_percent"].as_f64().context("the report of load has no foreign_percent")?;
-        if foreign < MAX_FOREIGN_PERCENT {
+fn quiet_load(servers: &Servers, workload: &str, flags: &[&str]) -> anyhow::Result<Option<Value>> {
+    for _ in 0..MAX_ATTEMPTS {
+        let row = load(servers, workload, flags)?;
+        let percent = row["foreign_percent"].as_f64().context("the report of load has no foreign_percent")?;
+        if percent < MAX_FOREIGN_PERCENT {
             return Ok(Some(row));
         }
-        eprintln!("{work}: other processes used {foreign:.0} % of the CPUs");
-        std::thread::sleep(PAUSE);
+        eprintln!("{workload}: other processes used {percent:.0} % of the CPUs");
+        std::thread::sleep(RETRY_PAUSE);
     }
-    eprintln!("{work}: this round does not count");
+    eprintln!("{workload}: this round does not count");
     Ok(None)
 }

@@ -4,7 +4,7 @@ use std::{path::Path, process::Command};
 
 use anyhow::bail;
 
-use super::works::{Reference, Workload};
+use super::workloads::{Reference, Workload};
 use crate::{servers::Servers, tools};
 
 /// The name in the results of the reference etcd, whose version is [`tools::ETCD`].
@@ -12,7 +12,7 @@ pub const ETCD: &str = "etcd-3.7.3";
 /// The name in the results of the build that `--baseline` names.
 pub const BASELINE: &str = "baseline";
 
-/// One kind of server.
+/// One of the servers that are compared with each other; not a Raft peer.
 pub struct Peer {
     /// Its name in the results.
     pub name: &'static str,
@@ -26,30 +26,30 @@ enum Program {
     Floor(Reference),
 }
 
-/// Returns the servers in `named`, or all available ones if it is empty. `built` is the directory of `metastored`.
-pub fn all(named: &[String], built: &Path) -> anyhow::Result<Vec<Peer>> {
-    let wanted = |name: &str| named.is_empty() || named.iter().any(|one| one == name);
+/// Returns the servers in `names`, or all available ones if it is empty. `bin_dir` is the directory of `metastored`.
+pub fn all(names: &[String], bin_dir: &Path) -> anyhow::Result<Vec<Peer>> {
+    let is_selected = |name: &str| names.is_empty() || names.iter().any(|selected| selected == name);
     let mut peers = Vec::new();
-    if wanted("metastore") {
-        let ours = built.join("metastored").display().to_string();
+    if is_selected("metastore") {
+        let ours = bin_dir.join("metastored").display().to_string();
         peers.push(Peer { name: "metastore", program: Program::Etcd(ours, &["etcd"]) });
     }
-    if wanted(ETCD) {
+    if is_selected(ETCD) {
         match tools::etcd(tools::ETCD) {
             Ok(dir) => {
                 let path = dir.join("etcd").display().to_string();
                 peers.push(Peer { name: ETCD, program: Program::Etcd(path, &[]) });
             }
-            Err(lacking) => eprintln!("{ETCD} left out: {lacking}"),
+            Err(reason) => eprintln!("{ETCD} left out: {reason}"),
         }
     }
     for (name, mode) in [("bare", Reference::Bare), ("group-commit", Reference::GroupCommit)] {
-        if wanted(name) {
+        if is_selected(name) {
             peers.push(Peer { name, program: Program::Floor(mode) });
         }
     }
     if peers.is_empty() {
-        bail!("no server is called {}", named.join(" or "));
+        bail!("no server is called {}", names.join(" or "));
     }
     Ok(peers)
 }
@@ -57,10 +57,8 @@ pub fn all(named: &[String], built: &Path) -> anyhow::Result<Vec<Peer>> {
 impl Peer {
     /// Another build of the store.
     pub fn baseline(dir: &Path) -> Self {
-        Self {
-            name: BASELINE,
-            program: Program::Etcd(dir.join("metastored").display().to_string(), &["etcd"]),
-        }
+        let path = dir.join("metastored").display().to_string();
+        Self { name: BASELINE, program: Program::Etcd(path, &["etcd"]) }
     }
 
     /// Whether this server can form a cluster of that size. `floor` is a single process.
@@ -69,10 +67,10 @@ impl Peer {
     }
 
     /// Whether this server runs the workload. `floor` runs only those with a target relative to it.
-    pub fn does(&self, work: &Workload) -> bool {
+    pub fn runs_workload(&self, workload: &Workload) -> bool {
         match &self.program {
             Program::Etcd(..) => true,
-            Program::Floor(mode) => work.targets.iter().any(|target| target.reference == *mode),
+            Program::Floor(mode) => workload.targets.iter().any(|target| target.reference == *mode),
         }
     }
 
@@ -83,7 +81,7 @@ impl Peer {
 
     /// Like [`Self::start`], with mutual TLS if `tls` names a directory of certificates.
     pub fn start_with(&self, members: usize, dir: &Path, tls: Option<&Path>) -> anyhow::Result<Servers> {
-        self.start_behind(members, dir, tls, |peer| Ok(peer.to_owned()))
+        self.start_behind(members, dir, tls, |address| Ok(address.to_owned()))
     }
 
     /// Like [`Self::start_with`], with the peer ports behind proxies: see [`Servers::start_behind`].
@@ -95,16 +93,16 @@ impl Peer {
         advertise: impl FnMut(&str) -> anyhow::Result<String>,
     ) -> anyhow::Result<Servers> {
         match &self.program {
-            Program::Etcd(path, first) => {
+            Program::Etcd(path, leading_args) => {
                 let command = || {
                     let mut command = Command::new(path);
-                    command.args(*first).args(["--log-level", "warn"]);
+                    command.args(*leading_args).args(["--log-level", "warn"]);
                     command
                 };
                 Servers::start_behind(members, command, dir, tls, advertise)
             }
             Program::Floor(mode) => {
-                let mut command = super::built("floor")?;
+                let mut command = super::built_program("floor")?;
                 command.arg(self.name);
                 if *mode == Reference::GroupCommit {
                     command.arg("--file").arg(dir.join("log-of-puts"));

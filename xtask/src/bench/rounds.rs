@@ -19,15 +19,15 @@ struct Counts {
     failed: usize,
 }
 
-/// Measures the cases in turns until each has had `wanted` quiet rounds, which are numbered from 1.
-pub fn make<C>(
+/// Measures the cases in turns until each has had `required` quiet rounds, which are numbered from 1.
+pub fn repeat<C>(
     cases: &[C],
-    wanted: usize,
+    required: usize,
     mut measure: impl FnMut(&C, usize) -> anyhow::Result<Round>,
 ) -> anyhow::Result<()> {
     let mut by_case = vec![Counts::default(); cases.len()];
-    for _ in 0..wanted.saturating_mul(MAX_ATTEMPTS_PER_ROUND) {
-        for (case, counts) in cases.iter().zip(&mut by_case).filter(|(_, counts)| counts.quiet < wanted) {
+    for _ in 0..required.saturating_mul(MAX_ATTEMPTS_PER_ROUND) {
+        for (case, counts) in cases.iter().zip(&mut by_case).filter(|(_, counts)| counts.quiet < required) {
             match measure(case, counts.quiet + 1)? {
                 Round::Quiet => counts.quiet += 1,
                 Round::Disturbed => {}
@@ -35,21 +35,21 @@ pub fn make<C>(
             }
         }
     }
-    if let Some(shortfall) = shortfall(&by_case, wanted) {
+    if let Some(shortfall) = shortfall(&by_case, required) {
         eprintln!("{shortfall}");
     }
     Ok(())
 }
 
 /// Returns a warning with advice if some cases have too few quiet rounds.
-fn shortfall(by_case: &[Counts], wanted: usize) -> Option<String> {
-    let short: Vec<_> = by_case.iter().filter(|counts| counts.quiet < wanted).collect();
-    let advice = match short.iter().map(|counts| counts.failed).sum::<usize>() {
+fn shortfall(by_case: &[Counts], required: usize) -> Option<String> {
+    let incomplete: Vec<_> = by_case.iter().filter(|counts| counts.quiet < required).collect();
+    let advice = match incomplete.iter().map(|counts| counts.failed).sum::<usize>() {
         0 => "repeat it on a quieter machine".to_owned(),
         failed => format!("a server failed in {failed} of their rounds, see above"),
     };
-    let count = short.len();
-    (count > 0).then(|| format!("{count} of the measurements had fewer than {wanted} quiet rounds: {advice}"))
+    let count = incomplete.len();
+    (count > 0).then(|| format!("{count} measurements had fewer than {required} quiet rounds: {advice}"))
 }
 
 #[cfg(test)]
@@ -57,19 +57,19 @@ mod tests {
     use super::*;
 
     /// Returns the attempted rounds, when two are requested for each of the cases `a` and `b`.
-    fn tried(is_disturbed: impl Fn(usize) -> bool) -> Vec<String> {
-        let mut tried = Vec::new();
+    fn attempts(is_disturbed: impl Fn(usize) -> bool) -> Vec<String> {
+        let mut attempts = Vec::new();
         let measure = |case: &char, round| {
-            tried.push(format!("{case}{round}"));
-            Ok(if is_disturbed(tried.len()) { Round::Disturbed } else { Round::Quiet })
+            attempts.push(format!("{case}{round}"));
+            Ok(if is_disturbed(attempts.len()) { Round::Disturbed } else { Round::Quiet })
         };
-        make(&['a', 'b'], 2, measure).unwrap();
-        tried
+        repeat(&['a', 'b'], 2, measure).unwrap();
+        attempts
     }
 
     #[test]
     fn a_disturbed_round_is_repeated() {
-        assert_eq!(tried(|number| number == 2), ["a1", "b1", "a2", "b1", "b2"]);
+        assert_eq!(attempts(|number| number == 2), ["a1", "b1", "a2", "b1", "b2"]);
     }
 
     #[test]
@@ -83,6 +83,6 @@ mod tests {
 
     #[test]
     fn it_ends_on_a_machine_that_is_never_quiet() {
-        assert_eq!(tried(|_| true), ["a1", "b1"].repeat(2 * MAX_ATTEMPTS_PER_ROUND));
+        assert_eq!(attempts(|_| true), ["a1", "b1"].repeat(2 * MAX_ATTEMPTS_PER_ROUND));
     }
 }

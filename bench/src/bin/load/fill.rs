@@ -11,42 +11,42 @@ use tokio::task::JoinSet;
 
 use crate::client::{Client, put};
 use crate::options::Options;
-use crate::requests::operation;
+use crate::requests::txn_op;
 
 /// Puts per transaction. etcd's limit is 128.
-const BATCH: u32 = 100;
+const PUTS_PER_TXN: u32 = 100;
 /// The number of transactions in flight.
 const CONCURRENCY: usize = 8;
 
 /// Writes each key `--versions` times.
 pub async fn run(options: &Arc<Options>, clients: &[Client]) -> Result<()> {
-    let batches = options.keys.div_ceil(BATCH);
-    let next = Arc::new(AtomicU32::new(0));
+    let batches = options.keys.div_ceil(PUTS_PER_TXN);
+    let next_batch = Arc::new(AtomicU32::new(0));
     let mut tasks = JoinSet::new();
     for number in 0..CONCURRENCY {
-        let (options, next, mut client) =
-            (options.clone(), next.clone(), clients[number % clients.len()].clone());
+        let (options, next_batch, mut client) =
+            (options.clone(), next_batch.clone(), clients[number % clients.len()].clone());
         tasks.spawn(async move {
             loop {
-                let number = next.fetch_add(1, Ordering::Relaxed);
+                let number = next_batch.fetch_add(1, Ordering::Relaxed);
                 if number >= batches * options.versions {
                     return Ok::<(), tonic::Status>(());
                 }
-                let first = number % batches * BATCH;
-                let keys = first..(first + BATCH).min(options.keys);
-                let puts = keys.map(|key| put(options.key(key), value(options.value_bytes)));
-                let success = puts.map(|put| operation(Request::RequestPut(put))).collect();
+                let first = number % batches * PUTS_PER_TXN;
+                let keys = first..(first + PUTS_PER_TXN).min(options.keys);
+                let puts = keys.map(|key| put(options.key(key), random_value(options.value_bytes)));
+                let success = puts.map(|put| txn_op(Request::RequestPut(put))).collect();
                 client.kv.txn(TxnRequest { success, ..TxnRequest::default() }).await?;
             }
         });
     }
-    while let Some(ended) = tasks.join_next().await {
-        ended??;
+    while let Some(joined) = tasks.join_next().await {
+        joined??;
     }
     Ok(())
 }
 
-fn value(bytes: u32) -> Bytes {
+fn random_value(bytes: u32) -> Bytes {
     let mut value = vec![0; bytes as usize];
     rand::rng().fill_bytes(&mut value);
     value.into()

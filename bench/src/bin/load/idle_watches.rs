@@ -7,12 +7,12 @@ use meta_api::pb::etcdserverpb::{WatchCreateRequest, WatchRequest};
 use serde_json::Value;
 
 use crate::client::connect_watches;
-use crate::measured::{Outcomes, Usage, report};
+use crate::metrics::{Outcomes, Usage, report};
 use crate::options::Options;
 
 /// Spreads the watches evenly over `--clients` streams.
 pub async fn run(options: &Options) -> Result<Value> {
-    let (clients, before) = (connect_watches(options).await?, Usage::now(&options.pids));
+    let (clients, before) = (connect_watches(options).await?, Usage::sample(&options.pids));
     let mut streams = Vec::new();
     for number in 0..options.clients {
         let create = |key| {
@@ -24,14 +24,11 @@ pub async fn run(options: &Options) -> Result<Value> {
         let mut responses = client.watch(stream::iter(requests).chain(stream::pending())).await?.into_inner();
         for _ in 0..count {
             let response = responses.message().await?.context("a watch stream ended")?;
-            ensure!(
-                response.created && !response.canceled,
-                "a watch was rejected: {}",
-                response.cancel_reason
-            );
+            let is_accepted = response.created && !response.canceled;
+            ensure!(is_accepted, "a watch was rejected: {}", response.cancel_reason);
         }
         streams.push(responses);
     }
     tokio::time::sleep(std::time::Duration::from_secs(options.seconds.into())).await;
-    Ok(report(options, &Outcomes::default(), &before, &Usage::now(&options.pids)))
+    Ok(report(options, &Outcomes::default(), &before, &Usage::sample(&options.pids)))
 }

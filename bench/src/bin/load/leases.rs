@@ -17,36 +17,36 @@ const CONCURRENCY: u32 = 64;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The times at which the first grant started and the last one completed.
-pub struct Granted {
+pub struct GrantPeriod {
     pub first: Instant,
     pub last: Instant,
 }
 
-/// Grants `--leases` leases with a TTL of `seconds`, and attaches a key to each.
-pub async fn grant(options: &Arc<Options>, clients: &[Client], seconds: u32) -> Result<Granted> {
+/// Grants `--leases` leases with a TTL of `ttl_seconds`, and attaches a key to each.
+pub async fn grant(options: &Arc<Options>, clients: &[Client], ttl_seconds: u32) -> Result<GrantPeriod> {
     let first = Instant::now();
-    let next = Arc::new(AtomicU32::new(0));
+    let next_lease = Arc::new(AtomicU32::new(0));
     let mut tasks = JoinSet::new();
     for number in 0..CONCURRENCY as usize {
-        let (options, next, mut client) =
-            (options.clone(), next.clone(), clients[number % clients.len()].clone());
+        let (options, next_lease, mut client) =
+            (options.clone(), next_lease.clone(), clients[number % clients.len()].clone());
         tasks.spawn(async move {
             loop {
-                let number = next.fetch_add(1, Ordering::Relaxed);
+                let number = next_lease.fetch_add(1, Ordering::Relaxed);
                 if number >= options.leases {
                     return Ok::<(), tonic::Status>(());
                 }
-                let request = LeaseGrantRequest { ttl: seconds.into(), id: 0 };
+                let request = LeaseGrantRequest { ttl: ttl_seconds.into(), id: 0 };
                 let lease = client.lease.lease_grant(request).await?.into_inner().id;
                 let key = format!("leased/{number:09}").into();
                 client.kv.put(PutRequest { lease, ..put(key, Bytes::new()) }).await?;
             }
         });
     }
-    while let Some(ended) = tasks.join_next().await {
-        ended?.context("a lease was not granted")?;
+    while let Some(joined) = tasks.join_next().await {
+        joined?.context("a lease was not granted")?;
     }
-    Ok(Granted { first, last: Instant::now() })
+    Ok(GrantPeriod { first, last: Instant::now() })
 }
 
 /// Waits until all leased keys are deleted.

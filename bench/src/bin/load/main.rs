@@ -4,12 +4,12 @@
 //!
 //! `cargo xtask bench` runs it against Metastore and etcd. Run with `cargo run --release -p bench --bin load -- --help`.
 
-mod beside;
+mod background;
 mod client;
 mod fill;
 mod idle_watches;
 mod leases;
-mod measured;
+mod metrics;
 mod options;
 mod requests;
 mod watch;
@@ -19,7 +19,7 @@ use std::sync::Arc;
 use anyhow::Result;
 use clap::Parser as _;
 
-use measured::{Outcomes, Usage, report};
+use metrics::{Outcomes, Usage, report};
 use options::{Options, Workload};
 
 /// A TTL that outlasts every measurement.
@@ -29,18 +29,18 @@ const LONG_TTL_SECONDS: u32 = 24 * 60 * 60;
 async fn main() -> Result<()> {
     let options = Arc::new(Options::parse());
     let clients = client::connect(&options).await?;
-    let row = match options.work {
+    let row = match options.workload {
         Workload::Fill => {
-            let before = Usage::now(&options.pids);
+            let before = Usage::sample(&options.pids);
             fill::run(&options, &clients).await?;
-            let mut row = report(&options, &Outcomes::default(), &before, &Usage::now(&options.pids));
+            let mut row = report(&options, &Outcomes::default(), &before, &Usage::sample(&options.pids));
             row["operations"] = options.keys.into();
             row
         }
         Workload::Grant => {
-            let before = Usage::now(&options.pids);
+            let before = Usage::sample(&options.pids);
             leases::grant(&options, &clients, LONG_TTL_SECONDS).await?;
-            report(&options, &Outcomes::default(), &before, &Usage::now(&options.pids))
+            report(&options, &Outcomes::default(), &before, &Usage::sample(&options.pids))
         }
         Workload::Watch => watch::run(&options, &clients).await?,
         Workload::IdleWatches => idle_watches::run(&options).await?,

@@ -2,15 +2,15 @@
 
 use clap::{Parser, ValueEnum};
 
-use crate::beside::BackgroundOp;
+use crate::background::BackgroundOp;
 
 /// Generates load on any server with etcd's v3 API. Prints throughput, latency and the servers' resource usage as JSON.
 #[derive(Debug, Clone, Parser)]
 #[command(name = "load")]
 pub struct Options {
     /// The workload that each client runs.
-    #[arg(value_enum)]
-    pub work: Workload,
+    #[arg(value_enum, value_name = "WORK")]
+    pub workload: Workload,
     /// Comma-separated HOST:PORT of each member.
     #[arg(long, value_delimiter = ',', required = true)]
     pub endpoints: Vec<String>,
@@ -49,8 +49,8 @@ pub struct Options {
     #[arg(long)]
     pub filled: bool,
     /// Run this operation once during the load, and measure only until it completes, but for at least 3 seconds.
-    #[arg(long, value_enum)]
-    pub beside: Option<BackgroundOp>,
+    #[arg(long = "beside", value_name = "BESIDE", value_enum)]
+    pub background_op: Option<BackgroundOp>,
     /// The number of keys that `range` reads.
     #[arg(long, default_value_t = 1000, value_parser = clap::value_parser!(u32).range(1..=1_000_000))]
     pub limit: u32,

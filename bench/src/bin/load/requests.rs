@@ -16,14 +16,14 @@ use serde_json::Value;
 use tokio::task::JoinSet;
 use tonic::Status;
 
-use crate::beside::Window;
+use crate::background::Window;
 use crate::client::{Client, put};
-use crate::measured::{Outcomes, Usage, report};
+use crate::metrics::{Outcomes, Usage, report};
 use crate::options::{Options, Workload};
 
 /// The initial period that is not measured, in which connections and caches warm up.
 const WARM_UP: Duration = Duration::from_secs(1);
-/// The shortest measurement with `--beside`, because the server may continue the operation after its response.
+/// The shortest measurement of a background operation, because the server may continue the operation after its response.
 const MIN_WINDOW: Duration = Duration::from_secs(3);
 /// A TTL that outlasts any single operation.
 const LEASE_SECONDS: i64 = 60;
@@ -32,7 +32,7 @@ const LEASE_SECONDS: i64 = 60;
 pub async fn run(options: &Arc<Options>, clients: &[Client]) -> Result<Value> {
     let measure_from = Instant::now() + WARM_UP;
     let end = measure_from + Duration::from_secs(options.seconds.into());
-    let window = Arc::new(Window::new(options.beside));
+    let window = Arc::new(Window::new(options.background_op));
     let mut tasks = JoinSet::new();
     for number in 0..options.clients {
         let client = clients[number as usize % clients.len()].clone();
@@ -40,29 +40,29 @@ pub async fn run(options: &Arc<Options>, clients: &[Client]) -> Result<Value> {
     }
     tokio::time::sleep_until(measure_from.into()).await;
     let first_term = term(&clients[0]).await?;
-    let mut before = Usage::now(&options.pids);
-    let mut late = None;
-    match options.beside {
-        Some(beside) => {
-            let due = beside.prepare(options, clients).await?;
-            before = Usage::now(&options.pids);
+    let mut before = Usage::sample(&options.pids);
+    let mut background_op_ms = None;
+    match options.background_op {
+        Some(operation) => {
+            let earliest_completion = operation.prepare(options, clients).await?;
+            before = Usage::sample(&options.pids);
             window.begin();
-            let enough = Instant::now() + MIN_WINDOW;
-            let done = tokio::time::timeout_at(end.into(), beside.once(options)).await;
-            late = Some(due.elapsed().as_secs_f64() * 1e3);
-            tokio::time::sleep_until(enough.into()).await;
+            let min_window_end = Instant::now() + MIN_WINDOW;
+            let result = tokio::time::timeout_at(end.into(), operation.run(options)).await;
+            background_op_ms = Some(earliest_completion.elapsed().as_secs_f64() * 1e3);
+            tokio::time::sleep_until(min_window_end.into()).await;
             window.end();
-            done.context("the background operation did not complete: raise --seconds")??;
+            result.context("the background operation did not complete: raise --seconds")??;
         }
         None => tokio::time::sleep_until(end.into()).await,
     }
-    let after = Usage::now(&options.pids);
-    let mut done = Outcomes::default();
-    while let Some(one) = tasks.join_next().await {
-        done.merge(one?);
+    let after = Usage::sample(&options.pids);
+    let mut outcomes = Outcomes::default();
+    while let Some(joined) = tasks.join_next().await {
+        outcomes.merge(joined?);
     }
-    let mut row = report(options, &done, &before, &after);
-    row["beside_ms"] = late.into();
+    let mut row = report(options, &outcomes, &before, &after);
+    row["beside_ms"] = background_op_ms.into();
     row["elections"] = (term(&clients[0]).await? - first_term).into();
     Ok(row)
 }
@@ -93,74 +93,73 @@ impl Worker {
     }
 
     async fn run(mut self, measure_from: Instant, end: Instant, window: Arc<Window>) -> Outcomes {
-        let mut done = Outcomes::default();
+        let mut outcomes = Outcomes::default();
         let interval = self
             .options
             .rate
             .map(|rate| Duration::from_secs(1).mul_f64(f64::from(self.options.clients) / f64::from(rate)));
         // A random offset keeps the clients from sending in bursts.
-        let mut due = Instant::now() + interval.unwrap_or_default().mul_f64(self.rng.random());
-        while due < end && !window.is_over() {
+        let mut send_at = Instant::now() + interval.unwrap_or_default().mul_f64(self.rng.random());
+        while send_at < end && !window.is_over() {
             // To avoid coordinated omission, waiting for the previous response counts as latency. A late timer does not.
-            let mut since = due;
-            if due > Instant::now() {
-                tokio::time::sleep_until(due.into()).await;
-                since = Instant::now();
+            let mut timed_from = send_at;
+            if send_at > Instant::now() {
+                tokio::time::sleep_until(send_at.into()).await;
+                timed_from = Instant::now();
             }
-            let began_within = window.is_open();
-            let ended = self.once().await;
+            let began_in_window = window.is_open();
+            let result = self.send_request().await;
             // An operation that completes after `end` is dropped, because its CPU time is not measured either.
-            if due >= measure_from && Instant::now() < end && (began_within || window.is_open()) {
-                done.add(since, ended.map_err(|status| format!("{:?}: {}", status.code(), status.message())));
+            if send_at >= measure_from && Instant::now() < end && (began_in_window || window.is_open()) {
+                let describe = |status: Status| format!("{:?}: {}", status.code(), status.message());
+                outcomes.add(timed_from, result.map_err(describe));
             }
-            due = interval.map_or_else(Instant::now, |interval| due + interval);
+            send_at = interval.map_or_else(Instant::now, |interval| send_at + interval);
         }
-        done
+        outcomes
     }
 
-    async fn once(&mut self) -> Result<(), Status> {
-        match self.options.work {
+    async fn send_request(&mut self) -> Result<(), Status> {
+        match self.options.workload {
             Workload::Put => {
-                let request = put(self.any_key(), self.value.clone());
+                let request = put(self.random_key(), self.value.clone());
                 self.client.kv.put(request).await.map(drop)
             }
             Workload::Get => self.range(None, false).await,
             Workload::SerializableGet => self.range(None, true).await,
             Workload::Range => self.range(Some(self.options.limit), false).await,
             Workload::Txn => self.compare_and_put().await,
-            Workload::Lease => self.leased().await,
+            Workload::Lease => self.lease_cycle().await,
             Workload::Watch | Workload::IdleWatches | Workload::Fill | Workload::Grant => {
                 Err(Status::internal("not a request workload"))
             }
         }
     }
 
-    fn any_key(&mut self) -> Bytes {
+    fn random_key(&mut self) -> Bytes {
         let number = self.rng.random_range(0..self.options.keys);
         self.options.key(number)
     }
 
-    /// Reads one key, or a range of `many` keys.
-    async fn range(&mut self, many: Option<u32>, serializable: bool) -> Result<(), Status> {
-        let limit = many.unwrap_or(1);
+    /// Reads one key, or a range of `range_len` keys.
+    async fn range(&mut self, range_len: Option<u32>, serializable: bool) -> Result<(), Status> {
+        let limit = range_len.unwrap_or(1);
         let last = self.options.keys.saturating_sub(limit);
         let first = self.rng.random_range(0..=last.min(self.options.keys - 1));
         let mut request =
             RangeRequest { key: self.options.key(first), serializable, ..RangeRequest::default() };
-        if many.is_some() {
+        if range_len.is_some() {
             request.range_end = self.options.key(self.options.keys);
             request.limit = limit.into();
         }
         let found = self.client.kv.range(request).await?.into_inner().kvs.len();
-        match found == limit.min(self.options.keys) as usize {
-            true => Ok(()),
-            false => Err(Status::internal(format!("{found} keys instead of {limit}"))),
-        }
+        let is_complete = found == limit.min(self.options.keys) as usize;
+        if is_complete { Ok(()) } else { Err(Status::internal(format!("{found} keys instead of {limit}"))) }
     }
 
     async fn compare_and_put(&mut self) -> Result<(), Status> {
-        let share = (self.options.keys / self.options.clients).max(1);
-        let number = self.number * share + self.rng.random_range(0..share);
+        let keys_per_client = (self.options.keys / self.options.clients).max(1);
+        let number = self.number * keys_per_client + self.rng.random_range(0..keys_per_client);
         let key = self.options.key(number);
         let expected = self.mod_revisions.get(&number).copied().unwrap_or(0);
         let request = TxnRequest {
@@ -171,29 +170,29 @@ impl Worker {
                 target_union: Some(compare::TargetUnion::ModRevision(expected)),
                 ..Compare::default()
             }],
-            success: vec![operation(Request::RequestPut(put(key.clone(), self.value.clone())))],
-            failure: vec![operation(Request::RequestRange(RangeRequest { key, ..RangeRequest::default() }))],
+            success: vec![txn_op(Request::RequestPut(put(key.clone(), self.value.clone())))],
+            failure: vec![txn_op(Request::RequestRange(RangeRequest { key, ..RangeRequest::default() }))],
         };
         let response = self.client.kv.txn(request).await?.into_inner();
         // The compare fails only on the first access to a key that an earlier run wrote.
-        let now = match response.responses.first().and_then(|first| first.response.as_ref()) {
+        let mod_revision = match response.responses.first().and_then(|first| first.response.as_ref()) {
             Some(Response::ResponseRange(found)) => found.kvs.first().map_or(0, |kv| kv.mod_revision),
             _ => response.header.map_or(0, |header| header.revision),
         };
-        self.mod_revisions.insert(number, now);
+        self.mod_revisions.insert(number, mod_revision);
         Ok(())
     }
 
-    async fn leased(&mut self) -> Result<(), Status> {
+    async fn lease_cycle(&mut self) -> Result<(), Status> {
         let grant = LeaseGrantRequest { ttl: LEASE_SECONDS, id: 0 };
         let lease = self.client.lease.lease_grant(grant).await?.into_inner().id;
-        let request = PutRequest { lease, ..put(self.any_key(), self.value.clone()) };
+        let request = PutRequest { lease, ..put(self.random_key(), self.value.clone()) };
         self.client.kv.put(request).await?;
         self.client.lease.lease_revoke(LeaseRevokeRequest { id: lease }).await.map(drop)
     }
 }
 
 /// Wraps a request as an operation of a transaction.
-pub fn operation(request: Request) -> RequestOp {
+pub fn txn_op(request: Request) -> RequestOp {
     RequestOp { request: Some(request) }
 }

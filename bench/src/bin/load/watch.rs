@@ -15,7 +15,7 @@ use tonic::Streaming;
 use tonic::transport::Channel;
 
 use crate::client::{Client, connect_watches, put};
-use crate::measured::{Outcomes, Usage, report};
+use crate::metrics::{Outcomes, Usage, report};
 use crate::options::Options;
 
 /// The default number of puts per second.
@@ -25,40 +25,40 @@ const WARM_UP: Duration = Duration::from_secs(1);
 /// The longest wait for the next event.
 const EVENT_TIMEOUT: Duration = Duration::from_secs(10);
 
-/// The send time of each put, in nanoseconds since `begun`. A put's value starts with its index in `at`.
-struct Sent {
-    begun: Instant,
-    at: Vec<AtomicU64>,
-    /// The index of the first put after the warm-up.
-    measured: usize,
+/// The send time of each put, in nanoseconds since `epoch`. A put's value starts with its index in `nanos`.
+struct SendTimes {
+    epoch: Instant,
+    nanos: Vec<AtomicU64>,
+    /// The number of initial puts that are not measured.
+    warm_up_puts: usize,
 }
 
 /// Opens the streams, sends the puts, and waits until each stream has received every event. A missing event is an error. The
 /// report also has the latency of the puts.
 pub async fn run(options: &Arc<Options>, clients: &[Client]) -> Result<Value> {
     let rate = options.rate.unwrap_or(DEFAULT_RATE);
-    let measured = (WARM_UP.as_secs_f64() * f64::from(rate)) as usize;
-    let puts = measured + (rate * options.seconds) as usize;
+    let warm_up_puts = (WARM_UP.as_secs_f64() * f64::from(rate)) as usize;
+    let puts = warm_up_puts + (rate * options.seconds) as usize;
     let watches = connect_watches(options).await?;
     let mut streams = Vec::new();
     for number in 0..options.clients as usize {
         let mut client = watches[number % watches.len()].clone();
         streams.push(open(&mut client, options).await?);
     }
-    let at = (0..puts).map(|_| AtomicU64::new(0)).collect();
-    let sent = Arc::new(Sent { begun: Instant::now(), at, measured });
+    let nanos = (0..puts).map(|_| AtomicU64::new(0)).collect();
+    let sent = Arc::new(SendTimes { epoch: Instant::now(), nanos, warm_up_puts });
     let mut receivers = JoinSet::new();
     for stream in streams {
         receivers.spawn(receive_events(stream, sent.clone()));
     }
-    let mut before = Usage::now(&options.pids);
+    let mut before = Usage::sample(&options.pids);
     let mut writes = JoinSet::new();
-    let mut written = Outcomes::default();
+    let mut put_outcomes = Outcomes::default();
     for number in 0..puts {
-        let due = sent.begun + Duration::from_secs(1).mul_f64(number as f64 / f64::from(rate));
-        tokio::time::sleep_until(due.into()).await;
-        if number == measured {
-            before = Usage::now(&options.pids);
+        let send_at = sent.epoch + Duration::from_secs(1).mul_f64(number as f64 / f64::from(rate));
+        tokio::time::sleep_until(send_at.into()).await;
+        if number == warm_up_puts {
+            before = Usage::sample(&options.pids);
         }
         let (options, sent, mut client) =
             (options.clone(), sent.clone(), clients[number % clients.len()].clone());
@@ -66,26 +66,26 @@ pub async fn run(options: &Arc<Options>, clients: &[Client]) -> Result<Value> {
             let mut value = vec![0; options.value_bytes as usize];
             value[..8].copy_from_slice(&(number as u64).to_le_bytes());
             let key = options.key(number as u32 % options.keys);
-            let since = Instant::now();
-            sent.at[number].store((since - sent.begun).as_nanos() as u64, Ordering::Relaxed);
+            let sent_at = Instant::now();
+            sent.nanos[number].store((sent_at - sent.epoch).as_nanos() as u64, Ordering::Relaxed);
             let response = client.kv.put(put(key, value.into())).await;
-            (number, since.elapsed(), response)
+            (number, sent_at.elapsed(), response)
         });
     }
     while let Some(write) = writes.join_next().await {
-        let (number, length, response) = write?;
+        let (number, latency, response) = write?;
         response.context("a put failed")?;
-        if number >= measured {
-            written.latencies.push(length);
+        if number >= warm_up_puts {
+            put_outcomes.latencies.push(latency);
         }
     }
     let mut events = Outcomes::default();
-    while let Some(one) = receivers.join_next().await {
-        events.merge(one??);
+    while let Some(joined) = receivers.join_next().await {
+        events.merge(joined??);
     }
-    let mut row = report(options, &events, &before, &Usage::now(&options.pids));
-    row["put_p50_us"] = (written.latencies.percentile(50).as_secs_f64() * 1e6).into();
-    row["put_p99_us"] = (written.latencies.percentile(99).as_secs_f64() * 1e6).into();
+    let mut row = report(options, &events, &before, &Usage::sample(&options.pids));
+    row["put_p50_us"] = (put_outcomes.latencies.percentile(50).as_secs_f64() * 1e6).into();
+    row["put_p99_us"] = (put_outcomes.latencies.percentile(99).as_secs_f64() * 1e6).into();
     Ok(row)
 }
 
@@ -105,22 +105,22 @@ async fn open(client: &mut WatchClient<Channel>, options: &Options) -> Result<St
 }
 
 /// Receives one event for each put, and records their latencies.
-async fn receive_events(mut stream: Streaming<WatchResponse>, sent: Arc<Sent>) -> Result<Outcomes> {
-    let (mut done, mut count) = (Outcomes::default(), 0);
-    while count < sent.at.len() {
+async fn receive_events(mut stream: Streaming<WatchResponse>, sent: Arc<SendTimes>) -> Result<Outcomes> {
+    let (mut outcomes, mut count) = (Outcomes::default(), 0);
+    while count < sent.nanos.len() {
         let next = tokio::time::timeout(EVENT_TIMEOUT, stream.message()).await;
-        let message = next.with_context(|| format!("only {count} of {} events came", sent.at.len()))??;
-        let now = sent.begun.elapsed();
+        let message = next.with_context(|| format!("only {count} of {} events came", sent.nanos.len()))??;
+        let received_at = sent.epoch.elapsed();
         for event in message.context("a watch ended")?.events {
             let value = event.kv.context("an event without a key")?.value;
             let number = value.get(..8).and_then(|bytes| bytes.try_into().ok()).map(u64::from_le_bytes);
             let number = number.context("an event is from another writer")? as usize;
             count += 1;
-            if number >= sent.measured {
-                let since = Duration::from_nanos(sent.at[number].load(Ordering::Relaxed));
-                done.latencies.push(now.saturating_sub(since));
+            if number >= sent.warm_up_puts {
+                let sent_at = Duration::from_nanos(sent.nanos[number].load(Ordering::Relaxed));
+                outcomes.latencies.push(received_at.saturating_sub(sent_at));
             }
         }
     }
-    Ok(done)
+    Ok(outcomes)
 }

@@ -1,6 +1,6 @@
 //! Compares the operations of an admin on a new secured cluster and on an aged one.
 //!
-//! In both, the dispatcher and the node are upgraded from the latest release while a job runs. The aged one has many ended
+//! In both, the dispatcher and the node are upgraded from the latest release while a job runs. The aged one has many finished
 //! runs with their directories, 1,000 suspended deployments, and one with 1,000 generations among them.
 
 use std::fs;
@@ -11,37 +11,37 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use meta_client::{EtcdKv, EtcdOptions, Kv as _};
 use meta_types::RangeRequest;
-use raft_tests::figures::{Latencies, rss_mib};
-use raft_tests::strike::{is_gone, processes_of, send};
+use raft_tests::measurements::{Latencies, rss_mib};
+use raft_tests::process_faults::{is_gone, processes_of, send};
 use raft_tests::{job_of, job_reaches};
 use rustix::process::Signal;
 use serde_json::json;
 use testkit::{Cluster, ClusterOptions, sandbox};
 
-use crate::history::{self, REAL};
+use crate::history::{self, REAL_RUNS};
 use crate::load::Target;
-use crate::submissions::Member;
+use crate::submissions::TeamMember;
 use crate::{report, report_median};
 
 const NODE: &str = "jobmaster-1";
 /// Stands in for `java`.
-const JAVA: &str = "#!/bin/sh\necho started\ncase $* in *forever) exec sleep 86400;; esac\n";
+const FAKE_JAVA: &str = "#!/bin/sh\necho started\ncase $* in *forever) exec sleep 86400;; esac\n";
 const DEPLOYMENTS: usize = 1_000;
 const GENERATIONS: usize = 1_000;
 const PAGES: [&str; 7] =
     ["", "runs", "runs/service", "deployments", "deployments/d0", "nodes", "nodes/jobmaster-1"];
-const POLL: Duration = Duration::from_millis(2);
+const POLL_INTERVAL: Duration = Duration::from_millis(2);
 const STEP_TIMEOUT: Duration = Duration::from_secs(60);
 const SUBMISSIONS: usize = 5_000;
 const REATTACHMENT: &str = "reattachment of a node, ms";
 
 /// Reports the figures of the aged cluster, with those of the new one as the baseline.
 pub async fn measure(released: &Path, bin: &Path, finished: usize, rounds: usize) -> Result<()> {
-    let mut new = Site::start(bin, None).await?;
-    let of_new = figures(&mut new, released, bin, None, rounds).await?;
-    let mut aged = Site::start(bin, Some(finished)).await?;
-    let of_aged = figures(&mut aged, released, bin, Some(finished), rounds).await?;
-    for ((name, new), (_, aged)) in of_new.into_iter().zip(of_aged) {
+    let mut new = Setup::start(bin, None).await?;
+    let new_metrics = measure_operations(&mut new, released, bin, None, rounds).await?;
+    let mut aged = Setup::start(bin, Some(finished)).await?;
+    let aged_metrics = measure_operations(&mut aged, released, bin, Some(finished), rounds).await?;
+    for ((name, new), (_, aged)) in new_metrics.into_iter().zip(aged_metrics) {
         report(&name, new, aged, if name == REATTACHMENT { "at most 1.5" } else { "" });
     }
     compare_replicas(&mut aged, released, bin, rounds).await?;
@@ -50,20 +50,20 @@ pub async fn measure(released: &Path, bin: &Path, finished: usize, rounds: usize
 }
 
 /// Starts the release's replica and ours in turn, on the same data.
-async fn compare_replicas(site: &mut Site, released: &Path, bin: &Path, rounds: usize) -> Result<()> {
+async fn compare_replicas(setup: &mut Setup, released: &Path, bin: &Path, rounds: usize) -> Result<()> {
     let (mut times, mut memory) = (Vec::new(), Vec::new());
     let mut restart = async |from: &Path| {
-        install(from, site.installed.path())?;
-        let time = millis(site.restart("replica-1").await?);
+        install(from, setup.bin_links.path())?;
+        let time = millis(setup.restart("replica-1").await?);
         tokio::time::sleep(history::SETTLE).await;
-        anyhow::Ok((time, rss_mib(site.target.cluster.pids["replica-1"])))
+        anyhow::Ok((time, rss_mib(setup.target.cluster.pids["replica-1"])))
     };
     for _ in 0..rounds {
-        let (old, new) = (restart(released).await?, restart(bin).await?);
-        times.push((old.0, new.0));
-        memory.push((old.1, new.1));
+        let ((old_ms, old_mib), (new_ms, new_mib)) = (restart(released).await?, restart(bin).await?);
+        times.push((old_ms, new_ms));
+        memory.push((old_mib, new_mib));
     }
-    report_median("restart of the aged replica, beside the release, ms", times, "at most 1");
+    report_median("restart of the aged replica, compared with the latest release, ms", times, "at most 1");
     report_median("its memory, MiB", memory, "at most 1");
     Ok(())
 }
@@ -71,17 +71,17 @@ async fn compare_replicas(site: &mut Site, released: &Path, bin: &Path, rounds: 
 async fn compare_doctor(target: &Target, bin: &Path, rounds: usize) -> Result<()> {
     let (directory, mut times) = (target.cluster.path().join("backup"), Vec::new());
     for _ in 0..rounds {
-        let backup = time_of(target, bin, &format!("backup save {}", directory.display())).await?;
+        let backup = metactl_ms(target, bin, &format!("backup save {}", directory.display())).await?;
         fs::remove_dir_all(&directory)?;
-        times.push((backup, time_of(target, bin, "doctor").await?));
+        times.push((backup, metactl_ms(target, bin, "doctor").await?));
     }
-    report_median("`doctor` on the aged cluster, beside its backup, ms", times, "at most 3");
+    report_median("`doctor` on the aged cluster, compared with its backup, ms", times, "at most 3");
     Ok(())
 }
 
-async fn compare_submissions(new: &Site, aged: &Site, bin: &Path, rounds: usize) -> Result<()> {
-    let members = (Member::create(&new.target, bin).await?, Member::create(&aged.target, bin).await?);
-    let rate_of = async |member: &Member<'_>| {
+async fn compare_submissions(new: &Setup, aged: &Setup, bin: &Path, rounds: usize) -> Result<()> {
+    let members = (TeamMember::create(&new.target, bin).await?, TeamMember::create(&aged.target, bin).await?);
+    let rate_of = async |member: &TeamMember<'_>| {
         // Lets the other cluster write the wait reasons of its last burst.
         tokio::time::sleep(history::SETTLE).await;
         anyhow::Ok(member.submit(SUBMISSIONS).await?.per_second)
@@ -90,46 +90,45 @@ async fn compare_submissions(new: &Site, aged: &Site, bin: &Path, rounds: usize)
     for _ in 0..rounds {
         rates.push((rate_of(&members.0).await?, rate_of(&members.1).await?));
     }
-    report_median("submissions per second to the aged cluster, beside the new one", rates, "at least 0.9");
+    let label = "submissions per second to the aged cluster, compared with the new one";
+    report_median(label, rates, "at least 0.9");
     Ok(())
 }
 
 /// Returns the milliseconds that a command of `metactl` takes.
-async fn time_of(target: &Target, bin: &Path, command: &str) -> Result<f64> {
+async fn metactl_ms(target: &Target, bin: &Path, command: &str) -> Result<f64> {
     let started = Instant::now();
     target.metactl(bin, command).await?;
     Ok(millis(started.elapsed()))
 }
 
-async fn figures(
-    site: &mut Site,
+async fn measure_operations(
+    setup: &mut Setup,
     released: &Path,
     bin: &Path,
     finished: Option<usize>,
     rounds: usize,
 ) -> Result<Vec<(String, f64)>> {
-    install(released, site.installed.path())?;
+    install(released, setup.bin_links.path())?;
     for name in ["dispatcher-1", NODE] {
-        site.restart(name).await?;
+        setup.restart(name).await?;
     }
     if let Some(finished) = finished {
-        copy_directories(&site.ended, finished / REAL)?;
+        copy_directories(&setup.job_dirs, finished / REAL_RUNS)?;
     }
-    site.start_job().await?;
-    let processes = processes_of(&site.job);
-    install(bin, site.installed.path())?;
-    let mut figures = Vec::new();
-    figures.push(("restart of the replica, ms".to_owned(), millis(site.restart("replica-1").await?)));
+    setup.start_job().await?;
+    let processes = processes_of(&setup.job);
+    install(bin, setup.bin_links.path())?;
+    let mut metrics = Vec::new();
+    metrics.push(("restart of the replica, ms".to_owned(), millis(setup.restart("replica-1").await?)));
     for name in ["dispatcher-1", NODE] {
-        figures.push((format!("upgrade of {name}, ms"), millis(site.restart(name).await?)));
+        metrics.push((format!("upgrade of {name}, ms"), millis(setup.restart(name).await?)));
     }
     tokio::time::sleep(history::SETTLE).await;
-    figures.push((REATTACHMENT.to_owned(), median(rounds * 3, async || site.restart(NODE).await).await?));
-    figures.push((
-        "restart of a dispatcher, ms".to_owned(),
-        median(rounds, async || site.restart("dispatcher-1").await).await?,
-    ));
-    let cluster = &site.target.cluster;
+    metrics.push((REATTACHMENT.to_owned(), median(rounds * 3, async || setup.restart(NODE).await).await?));
+    let restart_ms = median(rounds, async || setup.restart("dispatcher-1").await).await?;
+    metrics.push(("restart of a dispatcher, ms".to_owned(), restart_ms));
+    let cluster = &setup.target.cluster;
     for page in PAGES {
         let rest = cluster.rest(0);
         let load = async || {
@@ -137,82 +136,77 @@ async fn figures(
             rest.get_ok(&format!("/ui/{page}")).await;
             Ok(started.elapsed())
         };
-        figures.push((format!("`/ui/{page}` served, ms"), median(rounds * 3, load).await?));
+        metrics.push((format!("`/ui/{page}` served, ms"), median(rounds * 3, load).await?));
     }
     for command in ["cluster status", "job list", "deployment list", "deployment describe d0"] {
-        figures.push((format!("`metactl {command}`, ms"), time_of(&site.target, bin, command).await?));
+        metrics.push((format!("`metactl {command}`, ms"), metactl_ms(&setup.target, bin, command).await?));
     }
-    figures.push(("memory of the node, MiB".to_owned(), rss_mib(cluster.pids[NODE])));
-    ensure!(!processes.is_empty() && processes_of(&site.job) == processes, "the running job was restarted");
-    Ok(figures)
+    metrics.push(("memory of the node, MiB".to_owned(), rss_mib(cluster.pids[NODE])));
+    ensure!(!processes.is_empty() && processes_of(&setup.job) == processes, "the running job was restarted");
+    Ok(metrics)
 }
 
 /// A cluster of one replica, one dispatcher and one node.
-struct Site {
+struct Setup {
     target: Target,
     kv: EtcdKv,
     /// The directories of the real jobs whose records were copied.
-    ended: Vec<PathBuf>,
-    /// The id of the running job. It is empty until that has started.
+    job_dirs: Vec<PathBuf>,
+    /// The id of the running job. It is empty until [`Self::start_job`].
     job: String,
     /// Links to the binaries that the next process starts from.
-    installed: tempfile::TempDir,
+    bin_links: tempfile::TempDir,
 }
 
-impl Site {
+impl Setup {
     async fn start(bin: &Path, finished: Option<usize>) -> Result<Self> {
-        let installed = sandbox::readable_directory();
-        install(bin, installed.path())?;
+        let bin_links = sandbox::readable_directory();
+        install(bin, bin_links.path())?;
         let options =
-            ClusterOptions::new(1, 1, 1).java(JAVA).set("node.slots", "8").set("run.queue.max", "0");
-        let cluster = Cluster::start_from(installed.path(), &options);
+            ClusterOptions::new(1, 1, 1).java(FAKE_JAVA).set("node.slots", "8").set("run.queue.max", "0");
+        let cluster = Cluster::start_from(bin_links.path(), &options);
         cluster.faults().injects_outage();
-        let kv = EtcdKv::connect_with(
-            &[cluster.url(&cluster.endpoints[0])],
-            EtcdOptions::default(),
-            cluster.connector(),
-        )?;
+        let url = cluster.url(&cluster.endpoints[0]);
+        let kv = EtcdKv::connect_with(&[url], EtcdOptions::default(), cluster.connector())?;
         let target = Target::on(cluster).await?;
-        let ended = match finished {
+        let job_dirs = match finished {
             Some(finished) => age(&target, &kv, finished).await?,
             None => deploy(&target, 0, 1).await.map(|()| Vec::new())?,
         };
-        Ok(Self { target, kv, ended, job: String::new(), installed })
+        Ok(Self { target, kv, job_dirs, job: String::new(), bin_links })
     }
 
     async fn start_job(&mut self) -> Result<()> {
         let Target { rest, jar, .. } = &self.target;
-        rest.post(
-            "/run-async",
-            &json!({ "jarId": jar, "triggerId": "service", "programArgsList": ["forever"] }),
-        )
-        .await?;
+        let request = json!({ "jarId": jar, "triggerId": "service", "programArgsList": ["forever"] });
+        rest.post("/run-async", &request).await?;
         self.job = job_of(rest, "service").await;
         job_reaches(rest, &self.job, "RUNNING").await;
         tokio::time::sleep(history::SETTLE).await;
         Ok(())
     }
 
-    /// Returns the time from the old process's exit until the new one serves, and a node until it owns the job.
+    /// Returns the time from the old process's exit until the new one serves. For a node, until it owns the running job again.
     async fn restart(&mut self, name: &str) -> Result<Duration> {
         let pid = self.target.cluster.pids[name];
         send(pid, Signal::USR2);
         let stopping = Instant::now();
         while !is_gone(pid) {
             ensure!(stopping.elapsed() < STEP_TIMEOUT, "{name} does not exit");
-            tokio::time::sleep(POLL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         let owner = async |kv: &EtcdKv| {
             kv.range(RangeRequest::get(format!("/job-owner/{}", self.job))).await.map(|reply| reply.value.kvs)
         };
-        let before = if name == NODE && !self.job.is_empty() { Some(owner(&self.kv).await?) } else { None };
+        let old_owner =
+            if name == NODE && !self.job.is_empty() { Some(owner(&self.kv).await?) } else { None };
         let started = Instant::now();
         self.target.cluster.restart(name);
-        while let Some(before) = &before
-            && owner(&self.kv).await? == *before
+        while let Some(old_owner) = &old_owner
+            && owner(&self.kv).await? == *old_owner
         {
             ensure!(started.elapsed() < STEP_TIMEOUT, "{name} does not take its job over");
-            tokio::time::sleep(POLL).await;
+            tokio::time::sleep(POLL_INTERVAL).await;
         }
         Ok(started.elapsed())
     }
@@ -220,17 +214,17 @@ impl Site {
 
 /// Writes the records, and returns the directories of the real runs' jobs.
 async fn age(target: &Target, kv: &EtcdKv, finished: usize) -> Result<Vec<PathBuf>> {
-    target.run_all(0..REAL).await?;
-    history::multiply(target, kv, finished).await?;
+    target.run_all(0..REAL_RUNS).await?;
+    history::copy_runs(target, kv, finished).await?;
     let jobs = fs::read_dir(target.cluster.path().join(NODE).join("work/jobs"))?;
-    let ended = jobs.flatten().map(|job| job.path()).collect();
+    let job_dirs = jobs.flatten().map(|job| job.path()).collect();
     for number in 0..DEPLOYMENTS {
         deploy(target, number, 1).await?;
     }
     for generation in 2..=GENERATIONS {
         deploy(target, 0, generation).await?;
     }
-    Ok(ended)
+    Ok(job_dirs)
 }
 
 /// Gives each copy of a job the files of the real one, as hard links.

@@ -12,7 +12,7 @@ use http_body_util::{BodyExt as _, Full};
 use hyper::client::conn::http1::{SendRequest, handshake};
 use hyper::{HeaderMap, Method, Request};
 use hyper_util::rt::TokioIo;
-use raft_tests::figures::Latencies;
+use raft_tests::measurements::Latencies;
 use tls_kit::Connector;
 use tokio::io::{AsyncRead, AsyncWrite};
 use tokio::net::TcpStream;
@@ -24,7 +24,7 @@ pub struct Throughput {
     pub p99_ms: f64,
 }
 
-/// Lets the clients make `count` numbered requests in all.
+/// Sends `count` numbered requests in total, shared among the clients.
 pub async fn measure<C>(
     clients: &mut [C],
     count: usize,
@@ -33,9 +33,9 @@ pub async fn measure<C>(
     let (next, latencies, started) = (Cell::new(0), RefCell::new(Latencies::default()), Instant::now());
     let run = async |client: &mut C| {
         while next.get() < count {
-            let sent = Instant::now();
+            let sent_at = Instant::now();
             request(client, next.replace(next.get() + 1)).await?;
-            latencies.borrow_mut().push(sent.elapsed());
+            latencies.borrow_mut().push(sent_at.elapsed());
         }
         anyhow::Ok(())
     };
@@ -51,7 +51,7 @@ pub struct Client {
 
 impl Client {
     /// Connects all clients, to the addresses in turn. Each request has `headers`.
-    pub async fn all(
+    pub async fn connect_all(
         addresses: &[String],
         tls: Option<&Connector>,
         headers: &HeaderMap,
@@ -63,8 +63,8 @@ impl Client {
             let stream = TcpStream::connect(address).await?;
             stream.set_nodelay(true)?;
             let connection = match tls {
-                Some(tls) => start(tls.connect(host, &[], stream).await?).await?,
-                None => start(stream).await?,
+                Some(tls) => start_http(tls.connect(host, &[], stream).await?).await?,
+                None => start_http(stream).await?,
             };
             let mut headers = headers.clone();
             headers.insert("host", address.parse()?);
@@ -86,7 +86,7 @@ impl Client {
     }
 }
 
-async fn start(
+async fn start_http(
     stream: impl AsyncRead + AsyncWrite + Send + Unpin + 'static,
 ) -> Result<SendRequest<Full<Bytes>>> {
     let (sender, connection) = handshake(TokioIo::new(stream)).await?;

@@ -9,26 +9,26 @@ use std::time::{Duration, Instant};
 use anyhow::{Context as _, Result, ensure};
 use meta_client::{EtcdKv, EtcdOptions, Kv as _};
 use meta_types::{Op, RangeRequest, Txn};
-use raft_tests::figures::Latencies;
+use raft_tests::measurements::Latencies;
+use reqwest::multipart::{Form, Part};
 use serde_json::Value;
 
-use crate::history::{self, REAL};
+use crate::history::{self, REAL_RUNS};
 use crate::load::{TRIGGER, Target};
 use crate::report;
 
-const SOURCE: &str = "jobmaster-1";
+const SOURCE_NODE: &str = "jobmaster-1";
 const REQUESTS: usize = 50;
 
 /// Reports each page's time in the large cluster, with that in the small one as the baseline.
 pub async fn measure(bin: &Path, finished: usize) -> Result<()> {
     let mut target = Target::start(bin).await?;
     target.labelled = true;
-    target.run_all(0..REAL).await?;
+    target.run_all(0..REAL_RUNS).await?;
     let url = &target.cluster.dispatchers[0];
     let http = reqwest::Client::builder().no_proxy().build()?;
     for name in ["a", "b", "c"] {
-        let form = reqwest::multipart::Form::new()
-            .part("file", reqwest::multipart::Part::text(name).file_name(name));
+        let form = Form::new().part("file", Part::text(name).file_name(name));
         http.put(format!("{url}/icp/{name}/1.0.0")).multipart(form).send().await?.error_for_status()?;
     }
     let kv = EtcdKv::connect(&target.cluster.endpoints, EtcdOptions::default())?;
@@ -46,10 +46,10 @@ pub async fn measure(bin: &Path, finished: usize) -> Result<()> {
     let urls = pages.map(|page| format!("{url}/ui/{page}"));
 
     copy_node(&kv, 2..20).await?;
-    let small = times(&http, &urls).await?;
-    history::multiply(&target, &kv, finished).await?;
+    let small = page_times(&http, &urls).await?;
+    history::copy_runs(&target, &kv, finished).await?;
     copy_node(&kv, 20..200).await?;
-    let large = times(&http, &urls).await?;
+    let large = page_times(&http, &urls).await?;
     for (page, (small, large)) in pages.iter().zip(small.iter().zip(large)) {
         report(&format!("`/ui/{page}` drawn in Chromium, p50, ms"), small.drawn, large.drawn, "at most 2");
         report(&format!("`/ui/{page}` served, p50, ms"), small.served, large.served, "");
@@ -58,12 +58,12 @@ pub async fn measure(bin: &Path, finished: usize) -> Result<()> {
 }
 
 /// The median times of one page, in milliseconds.
-struct Times {
+struct PageTimes {
     served: f64,
     drawn: f64,
 }
 
-async fn times(http: &reqwest::Client, urls: &[String]) -> Result<Vec<Times>> {
+async fn page_times(http: &reqwest::Client, urls: &[String]) -> Result<Vec<PageTimes>> {
     tokio::time::sleep(history::SETTLE).await;
     let script = testkit::binaries::root().join("crates/dispatcher/console/tests/load-time.js");
     let output = tokio::process::Command::new("node").arg(script).args(urls).output().await?;
@@ -76,17 +76,18 @@ async fn times(http: &reqwest::Client, urls: &[String]) -> Result<Vec<Times>> {
             http.get(url).send().await?.error_for_status()?.bytes().await?;
             latencies.push(started.elapsed());
         }
-        times.push(Times { served: latencies.percentile(50).as_secs_f64() * 1e3, drawn: drawn.parse()? });
+        times.push(PageTimes { served: latencies.percentile(50).as_secs_f64() * 1e3, drawn: drawn.parse()? });
     }
     Ok(times)
 }
 
+/// Registers a copy of [`SOURCE_NODE`] for each number, with its package records.
 async fn copy_node(kv: &EtcdKv, numbers: Range<usize>) -> Result<()> {
     let lease = kv.lease_grant(0, Duration::from_secs(3600)).await?.id;
-    let mut found = kv.range(RangeRequest::get(format!("/node/{SOURCE}"))).await?.value.kvs;
+    let mut found = kv.range(RangeRequest::get(format!("/node/{SOURCE_NODE}"))).await?.value.kvs;
     let registration = found.pop().context("the node is not registered")?;
     let mut copies = kv.range(RangeRequest::prefix("/icp/node/")).await?.value.kvs;
-    copies.retain(|copy| copy.key.ends_with(SOURCE.as_bytes()));
+    copies.retain(|copy| copy.key.ends_with(SOURCE_NODE.as_bytes()));
     for name in numbers.map(|number| format!("extra-{number}")) {
         let put = Op::put_leased(format!("/node/{name}"), registration.value.clone(), lease);
         let incarnation = kv.txn(Txn { success: vec![put], ..Txn::default() }).await?.revision;
@@ -94,7 +95,7 @@ async fn copy_node(kv: &EtcdKv, numbers: Range<usize>) -> Result<()> {
         for copy in &copies {
             let mut record: Value = serde_json::from_slice(&copy.value)?;
             record["incarnation"] = incarnation.into();
-            let key = String::from_utf8_lossy(&copy.key).replace(SOURCE, &name);
+            let key = String::from_utf8_lossy(&copy.key).replace(SOURCE_NODE, &name);
             success.push(Op::put_leased(key, record.to_string(), 0));
         }
         kv.txn(Txn { success, ..Txn::default() }).await?;

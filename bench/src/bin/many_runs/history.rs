@@ -12,17 +12,18 @@ use anyhow::{Context as _, Result, ensure};
 use meta_client::{EtcdKv, EtcdOptions, Kv as _, Stored};
 use meta_types::limits::MAX_TXN_OPS;
 use meta_types::{KeyValue, Op, RangeRequest, Txn};
-use raft_tests::figures::{Latencies, rss_mib};
+use raft_tests::measurements::{Latencies, rss_mib};
 use records::record::Run;
 
 use crate::load::{TRIGGER, Target};
 use crate::report;
 
 /// The number of runs that really run.
-pub const REAL: usize = 2_000;
+pub const REAL_RUNS: usize = 2_000;
 /// Lets allocators return free memory, and background work end.
 pub const SETTLE: Duration = Duration::from_secs(15);
 const REQUESTS: usize = 100;
+const CONCURRENT_TXNS: usize = 8;
 const PAGES: [&str; 2] =
     ["/run-async?order=newest&label=team=a&limit=100", "/run-async?order=newest&state=FINISHED&limit=100"];
 
@@ -32,41 +33,42 @@ struct Template {
     keys: Vec<Arc<KeyValue>>,
 }
 
-/// Reports the figures at `finished` runs, with those at 2,000 as the baseline.
+/// Reports the metrics at `finished` runs, with those at 2,000 as the baseline.
 pub async fn measure(bin: &Path, finished: usize) -> Result<()> {
     let mut target = Target::start(bin).await?;
     target.labelled = true;
-    target.run_all(0..REAL).await?;
-    let small = figures(&target).await?;
+    target.run_all(0..REAL_RUNS).await?;
+    let small = measure_metrics(&target).await?;
 
     let kv = EtcdKv::connect(&target.cluster.endpoints, EtcdOptions::default())?;
-    let counted = multiply(&target, &kv, finished).await?;
-    let large = figures(&target).await?;
-    for ((name, goal, small), (_, _, large)) in small.iter().zip(&large) {
-        report(&format!("{name}: {REAL} and {counted} runs"), *small, *large, goal);
+    let total = copy_runs(&target, &kv, finished).await?;
+    let large = measure_metrics(&target).await?;
+    for ((name, bound, small), (_, _, large)) in small.iter().zip(&large) {
+        report(&format!("{name}: {REAL_RUNS} and {total} runs"), *small, *large, bound);
     }
     Ok(())
 }
 
 /// Copies the real runs until there are about `finished`, and returns their number.
-pub async fn multiply(target: &Target, kv: &EtcdKv, finished: usize) -> Result<usize> {
+pub async fn copy_runs(target: &Target, kv: &EtcdKv, finished: usize) -> Result<usize> {
     let templates = templates(kv).await?;
     let keys = templates.iter().flat_map(|template| &template.keys);
     let bytes: usize = keys.clone().map(|kv| kv.key.len() + kv.value.len()).sum();
-    println!("| store bytes per run, in {} keys | | {} | | |", keys.count() / REAL, bytes / REAL);
-    let copies = finished / REAL;
+    println!("| store bytes per run, in {} keys | | {} | | |", keys.count() / REAL_RUNS, bytes / REAL_RUNS);
+    let copies = finished / REAL_RUNS;
     for copy in 1..copies {
         write_copy(kv, &templates, copy).await?;
     }
-    let counted = target.rest.get_ok("/overview").await["jobs-finished"].clone();
-    ensure!(counted == copies * REAL, "/overview counts {counted} finished jobs, not {}", copies * REAL);
-    Ok(copies * REAL)
+    let total = copies * REAL_RUNS;
+    let reported = target.rest.get_ok("/overview").await["jobs-finished"].clone();
+    ensure!(reported == total, "/overview counts {reported} finished jobs, not {total}");
+    Ok(total)
 }
 
-/// Returns the name, target and value of each figure.
-async fn figures(target: &Target) -> Result<Vec<(String, &'static str, f64)>> {
+/// Returns the name, target and value of each metric.
+async fn measure_metrics(target: &Target) -> Result<Vec<(String, &'static str, f64)>> {
     tokio::time::sleep(SETTLE).await;
-    let mut figures = Vec::new();
+    let mut metrics = Vec::new();
     for path in PAGES.into_iter().chain(["/overview"]) {
         let mut latencies = Latencies::default();
         for _ in 0..REQUESTS {
@@ -75,17 +77,14 @@ async fn figures(target: &Target) -> Result<Vec<(String, &'static str, f64)>> {
             latencies.push(started.elapsed());
             ensure!(rows == 100 || !PAGES.contains(&path), "{path} returned {rows} rows");
         }
-        figures.push((
-            format!("`{path}`, p50, ms"),
-            "at most 2",
-            latencies.percentile(50).as_secs_f64() * 1e3,
-        ));
+        let p50_ms = latencies.percentile(50).as_secs_f64() * 1e3;
+        metrics.push((format!("`{path}`, p50, ms"), "at most 2", p50_ms));
     }
-    for (role, goal) in [("dispatcher", "at most 1.5"), ("jobmaster", "at most 1.5"), ("replica", "")] {
+    for (role, bound) in [("dispatcher", "at most 1.5"), ("jobmaster", "at most 1.5"), ("replica", "")] {
         let largest = target.pids(role).into_iter().map(rss_mib).fold(0.0, f64::max);
-        figures.push((format!("memory of a {role}, MiB"), goal, largest));
+        metrics.push((format!("memory of a {role}, MiB"), bound, largest));
     }
-    Ok(figures)
+    Ok(metrics)
 }
 
 /// Groups the keys of jobs and runs by the id in their last segment.
@@ -108,13 +107,14 @@ fn last_segment(kv: &KeyValue) -> String {
     String::from_utf8_lossy(&kv.key).rsplit('/').next().unwrap_or_default().to_owned()
 }
 
-/// Returns the job id that [`multiply`] gives to a copy of a real job.
+/// Returns the job id that [`copy_runs`] gives to a copy of a real job.
 pub fn id_of_copy(job: &str, copy: usize) -> String {
     format!("{copy:08x}{}", &job[8..])
 }
 
 async fn write_copy(kv: &EtcdKv, templates: &[Template], copy: usize) -> Result<()> {
-    let widest = templates.iter().map(|template| template.keys.len()).max().context("no run has finished")?;
+    let max_keys_per_run =
+        templates.iter().map(|template| template.keys.len()).max().context("no run has finished")?;
     // As in a real history, in which only the records of a few minutes share a lease.
     let lease = kv.lease_grant(0, Duration::from_secs(7 * 24 * 3600)).await?.id;
     let write = |batch: &[Template]| {
@@ -126,15 +126,15 @@ async fn write_copy(kv: &EtcdKv, templates: &[Template], copy: usize) -> Result<
                     .replace(job, &new_job)
                     .replace(TRIGGER, &format!("run-{copy:04}-"))
             };
-            success.extend(keys.iter().map(|it| {
-                Op::put_leased(rename(&it.key), rename(&it.value), if it.lease == 0 { 0 } else { lease })
+            success.extend(keys.iter().map(|old| {
+                Op::put_leased(rename(&old.key), rename(&old.value), if old.lease == 0 { 0 } else { lease })
             }));
         }
         kv.txn(Txn { success, ..Txn::default() })
     };
-    // A run's keys are written together, as its planners would.
-    let batches: Vec<_> = templates.chunks(MAX_TXN_OPS / widest).collect();
-    for concurrent in batches.chunks(8) {
+    // A run's keys are written together, as in a real run.
+    let batches: Vec<_> = templates.chunks(MAX_TXN_OPS / max_keys_per_run).collect();
+    for concurrent in batches.chunks(CONCURRENT_TXNS) {
         futures_util::future::try_join_all(concurrent.iter().copied().map(write)).await?;
     }
     Ok(())

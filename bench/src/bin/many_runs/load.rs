@@ -13,20 +13,20 @@ use testkit::rest::Rest;
 pub const CLIENTS: usize = 16;
 /// Replaces `java`.
 pub const NO_OP: &str = "/bin/true";
-/// The start of every trigger id.
+/// The prefix of every trigger id, which is the client's name for a run.
 pub const TRIGGER: &str = "run-0000-";
 
-/// A cluster of three replicas and two dispatchers, with an uploaded JAR.
+/// The cluster under test, with an uploaded JAR.
 pub struct Target {
     pub cluster: Cluster,
     pub rest: Rest,
     pub jar: String,
-    /// Whether runs get a label, which the release does not support.
+    /// Whether runs get a label, which the latest release does not support.
     pub labelled: bool,
 }
 
 impl Target {
-    /// Starts two nodes with two slots each.
+    /// Starts three replicas, two dispatchers, and two nodes with two slots each.
     pub async fn start(bin: &Path) -> Result<Self> {
         let options = Self::options().unsecured("the figures are compared with those of unsecured peers");
         Self::on(Cluster::start_from(bin, &options)).await

@@ -1,6 +1,6 @@
 //! Measures what runs cost as their number and the cluster grow. `cargo xtask bench --runs` builds and runs it.
 //!
-//! Except beside Nomad, jobs are `/bin/true`, so the figures are those of the job service and not of a JVM.
+//! Except in the comparison with Nomad, jobs are `/bin/true`, so the figures are those of the job service and not of a JVM.
 
 mod aged;
 mod clients;
@@ -22,9 +22,9 @@ use clap::{Parser, ValueEnum};
 
 #[derive(Debug, Clone, Copy, ValueEnum)]
 enum Part {
-    /// Submissions and status queries per second, beside the release and Nomad. It needs the right to create namespaces.
+    /// Submissions and status queries per second, compared with the latest release and Nomad. It needs the right to create namespaces.
     Submissions,
-    /// Runs per second, beside the release.
+    /// Runs per second, compared with the latest release.
     Rate,
     /// Memory and latency with 2,000 and with many finished runs.
     History,
@@ -36,7 +36,7 @@ enum Part {
     Placement,
     /// The cost of 10,000 idle schedules, and the rate at which 1,000 are admitted.
     Schedules,
-    /// Short JVM jobs per second, beside Nomad and xargs. It needs `java` and the right to create namespaces.
+    /// Short JVM jobs per second, compared with Nomad and xargs. It needs `java` and the right to create namespaces.
     Nomad,
     /// The console's pages in a small and in a large cluster. It needs Node.js and Chromium.
     Console,
@@ -49,7 +49,7 @@ struct Args {
     /// The directory with the `metastored` and `metactl` to measure.
     #[arg(long)]
     bin: PathBuf,
-    /// The same for the latest release.
+    /// The directory with the binaries of the latest release.
     #[arg(long)]
     released: PathBuf,
     /// Rounds of the rate measurement.
@@ -58,7 +58,7 @@ struct Args {
     /// The number of finished runs in the large history.
     #[arg(long, default_value_t = 200_000)]
     finished: usize,
-    /// The number of nodes in the wide cluster. Two cores carry the default.
+    /// The number of nodes in the wide cluster. Two cores suffice for the default.
     #[arg(long, default_value_t = 128)]
     nodes: usize,
     /// What to measure.
@@ -93,15 +93,15 @@ async fn main() -> Result<()> {
 }
 
 /// Prints one row of the result table.
-fn report(figure: &str, baseline: f64, measured: f64, target: &str) {
-    println!("| {figure} | {baseline:.1} | {measured:.1} | {:.2} | {target} |", measured / baseline);
+fn report(label: &str, baseline: f64, measured: f64, target: &str) {
+    println!("| {label} | {baseline:.1} | {measured:.1} | {:.2} | {target} |", measured / baseline);
 }
 
-/// Reports the round with the median ratio. Each round has its baseline first.
-fn report_median(figure: &str, mut rounds: Vec<(f64, f64)>, target: &str) {
-    eprintln!("{figure}: {rounds:.0?}");
+/// Reports the round with the median ratio. Each round is a pair of baseline and measured value.
+fn report_median(label: &str, mut rounds: Vec<(f64, f64)>, target: &str) {
+    eprintln!("{label}: {rounds:.0?}");
     rounds.sort_by(|a, b| (a.1 / a.0).total_cmp(&(b.1 / b.0)));
     if let Some((baseline, measured)) = rounds.get(rounds.len() / 2) {
-        report(figure, *baseline, *measured, target);
+        report(label, *baseline, *measured, target);
     }
 }

@@ -1,14 +1,14 @@
-//! Compares short JVM jobs per second on four slots with Nomad, and with `xargs -P`, which is the limit. Also measures
+//! Compares short JVM jobs per second on four slots with Nomad, and with `xargs -P`, which is the upper bound. Also measures
 //! Nomad's dispatches.
 //!
-//! For the jobs, both servers are single processes that keep their state on disk. Each job states 1 CPU and 512 MiB. Nomad
+//! For the jobs, both servers are single processes that keep their state on disk. Each job requests 1 CPU and 512 MiB. Nomad
 //! runs in a network namespace of its own, so it can reach no other address.
 
 use std::path::Path;
 use std::process::Stdio;
 use std::time::{Duration, Instant};
 
-use anyhow::{Context as _, Result, bail, ensure};
+use anyhow::{Context as _, Result, ensure};
 use hyper::{HeaderMap, Method};
 use serde_json::{Value, json};
 use testkit::Rest;
@@ -18,29 +18,30 @@ use crate::clients::{self, Client};
 use crate::report;
 
 const JOBS: usize = 200;
-/// What a node passes to the JVM of a job with these limits. The peers get them too, because they choose its collector.
+/// What a node passes to the JVM of a job with these limits. Nomad and xargs pass them too, because they choose its collector.
 const JVM_OPTIONS: [&str; 2] = ["-Xmx128m", "-XX:ActiveProcessorCount=1"];
-const DEADLINE: Duration = Duration::from_secs(600);
+const TIMEOUT: Duration = Duration::from_secs(600);
 /// Set in the process that runs inside the namespace.
-const ISOLATED: &str = "MANY_RUNS_ISOLATED";
+const ISOLATED_ENV: &str = "MANY_RUNS_ISOLATED";
 
-/// Reports the round with the median ratio to each peer.
+/// Reports the round with the median ratio to Nomad, and to xargs.
 pub async fn measure(bin: &Path, rounds: usize) -> Result<()> {
     let jar = testkit::binaries::root().join("examples/hello.jar");
     let has_nomad = is_installed().await;
     let mut rates = Vec::new();
     for _ in 0..rounds.max(1) {
-        let (limit, ours) = (xargs(&jar).await?, metastore(bin, &jar).await?);
-        let times = [limit, ours, if has_nomad { nomad(&jar).await? } else { Duration::MAX }];
-        let [limit, ours, peer] = times.map(|time| JOBS as f64 / time.as_secs_f64());
-        eprintln!("jobs per second: xargs {limit:.1}, this build {ours:.1}, Nomad {peer:.1}");
-        rates.push((ours, [peer, limit]));
+        let (xargs_time, our_time) = (time_xargs(&jar).await?, time_metastore(bin, &jar).await?);
+        let times = [xargs_time, our_time, if has_nomad { time_nomad(&jar).await? } else { Duration::MAX }];
+        let [xargs_rate, our_rate, nomad_rate] = times.map(|time| JOBS as f64 / time.as_secs_f64());
+        eprintln!("jobs per second: xargs {xargs_rate:.1}, this build {our_rate:.1}, Nomad {nomad_rate:.1}");
+        rates.push((our_rate, [nomad_rate, xargs_rate]));
     }
-    let peers = [("Nomad", "at least 6"), ("`xargs -P4`", "at least 0.9")];
-    for (peer, (name, target)) in peers.into_iter().enumerate().skip(usize::from(!has_nomad)) {
-        rates.sort_by(|a, b| (a.0 / a.1[peer]).total_cmp(&(b.0 / b.1[peer])));
-        let (ours, peers) = rates[rates.len() / 2];
-        report(&format!("short JVM jobs per second, beside {name}"), peers[peer], ours, target);
+    let baselines = [("Nomad", "at least 6"), ("`xargs -P4`", "at least 0.9")];
+    for (index, (name, target)) in baselines.into_iter().enumerate().skip(usize::from(!has_nomad)) {
+        rates.sort_by(|a, b| (a.0 / a.1[index]).total_cmp(&(b.0 / b.1[index])));
+        let (our_rate, baselines) = rates[rates.len() / 2];
+        let label = format!("short JVM jobs per second, compared with {name}");
+        report(&label, baselines[index], our_rate, target);
     }
     Ok(())
 }
@@ -54,7 +55,7 @@ pub async fn is_installed() -> bool {
 }
 
 pub fn is_isolated() -> bool {
-    std::env::var_os(ISOLATED).is_some()
+    std::env::var_os(ISOLATED_ENV).is_some()
 }
 
 /// Runs a part in a new network namespace, and prints its rows.
@@ -63,40 +64,29 @@ pub async fn isolate(part: &str, released: &Path, bin: &Path, rounds: usize) -> 
     unshare
         .args(["--net", "sh", "-c", r#"ip link set lo up && exec "$@""#, "sh"])
         .arg(std::env::current_exe()?);
-    unshare.arg("--bin").arg(bin).arg("--released").arg(released).args([
-        "--rounds",
-        &rounds.to_string(),
-        part,
-    ]);
-    let output = unshare.env(ISOLATED, "1").stdout(Stdio::piped()).spawn()?.wait_with_output().await?;
+    unshare.arg("--bin").arg(bin).arg("--released").arg(released);
+    unshare.args(["--rounds", &rounds.to_string(), part]);
+    let output = unshare.env(ISOLATED_ENV, "1").stdout(Stdio::piped()).spawn()?.wait_with_output().await?;
     ensure!(output.status.success(), "the comparison with Nomad failed");
     String::from_utf8(output.stdout)?.lines().skip(2).for_each(|row| println!("{row}"));
     Ok(())
 }
 
-async fn xargs(jar: &Path) -> Result<Duration> {
+async fn time_xargs(jar: &Path) -> Result<Duration> {
     let script = format!(r#"seq {JOBS} | xargs -P4 -I@ java {} -jar "$0" 0"#, JVM_OPTIONS.join(" "));
     let started = Instant::now();
-    ensure!(
-        Command::new("sh").arg("-c").arg(script).arg(jar).stdout(Stdio::null()).status().await?.success()
-    );
+    let status = Command::new("sh").arg("-c").arg(script).arg(jar).stdout(Stdio::null()).status().await?;
+    ensure!(status.success(), "xargs failed with {status}");
     Ok(started.elapsed())
 }
 
-async fn metastore(bin: &Path, jar: &Path) -> Result<Duration> {
+async fn time_metastore(bin: &Path, jar: &Path) -> Result<Duration> {
     let (dir, rest) = (tempfile::tempdir()?, Rest::new("http://127.0.0.1:8081"));
     let mut command = Command::new(bin.join("metastored"));
-    command.args([
-        "standalone",
-        "--set",
-        "dispatcher.slots=4",
-        "--set",
-        "node.cpus=4",
-        "--set",
-        "node.memory=4GiB",
-    ]);
+    command.args(["standalone", "--set", "dispatcher.slots=4"]);
+    command.args(["--set", "node.cpus=4", "--set", "node.memory=4GiB"]);
     let server = start(&mut command, dir.path())?;
-    until(&rest, "/overview", |overview| overview["slots-total"] == 4).await?;
+    poll_until(&rest, "/overview", |overview| overview["slots-total"] == 4).await?;
     let jar = rest.upload("hello.jar", std::fs::read(jar)?).await;
     let started = Instant::now();
     for number in 0..JOBS {
@@ -104,11 +94,11 @@ async fn metastore(bin: &Path, jar: &Path) -> Result<Duration> {
         let run = json!({ "jarId": jar, "triggerId": trigger, "programArgsList": ["0"], "cpus": 1, "memory": "512MiB" });
         ensure!(rest.post("/run-async", &run).await?.0 == 200, "run {trigger} was rejected");
     }
-    until(&rest, "/overview", |overview| overview["jobs-finished"] == JOBS).await?;
+    poll_until(&rest, "/overview", |overview| overview["jobs-finished"] == JOBS).await?;
     stop(server, started.elapsed()).await
 }
 
-async fn nomad(jar: &Path) -> Result<Duration> {
+async fn time_nomad(jar: &Path) -> Result<Duration> {
     let (dir, rest) = (tempfile::tempdir()?, Rest::new("http://127.0.0.1:4646/v1"));
     let options = json!({
         "fingerprint.denylist": "env_aws,env_gce,env_azure,env_digitalocean,consul,vault",
@@ -123,7 +113,7 @@ async fn nomad(jar: &Path) -> Result<Duration> {
         "plugin": [{ "raw_exec": { "config": { "enabled": true } } }],
     });
     let server = start_agent(config, dir.path())?;
-    until(&rest, "/nodes", |nodes| nodes[0]["Status"] == "ready").await?;
+    poll_until(&rest, "/nodes", |nodes| nodes[0]["Status"] == "ready").await?;
     let java = Command::new("sh").args(["-c", "command -v java"]).output().await?.stdout;
     let config = json!({ "command": String::from_utf8(java)?.trim(), "args": [JVM_OPTIONS[0], JVM_OPTIONS[1], "-jar", jar, "0"] });
     let task = json!({ "Name": "t", "Driver": "raw_exec", "Config": config, "Resources": { "CPU": 1000, "MemoryMB": 512 } });
@@ -133,8 +123,8 @@ async fn nomad(jar: &Path) -> Result<Duration> {
         ensure!(rest.post("/jobs", &json!({ "Job": job })).await?.0 == 200, "Nomad rejected a job");
     }
     let is_complete = |job: &&Value| job["JobSummary"]["Summary"]["g"]["Complete"] == 1;
-    until(&rest, "/jobs", |jobs| jobs.as_array().into_iter().flatten().filter(is_complete).count() == JOBS)
-        .await?;
+    let count_complete = |jobs: &Value| jobs.as_array().into_iter().flatten().filter(is_complete).count();
+    poll_until(&rest, "/jobs", |jobs| count_complete(jobs) == JOBS).await?;
     stop(server, started.elapsed()).await
 }
 
@@ -152,11 +142,11 @@ pub async fn dispatches(warm_up: usize, count: usize) -> Result<f64> {
         addresses.push(format!("127.0.0.1:{port}"));
     }
     let rest = Rest::new("http://127.0.0.1:4646/v1");
-    until(&rest, "/status/peers", |peers| peers[2].is_string()).await?;
+    poll_until(&rest, "/status/peers", |peers| peers[2].is_string()).await?;
     let task = json!({ "Name": "t", "Driver": "raw_exec", "Config": { "command": "/bin/true" } });
     let job = json!({ "ID": "t", "Type": "batch", "ParameterizedJob": {}, "TaskGroups": [{ "Name": "g", "Tasks": [task] }] });
     ensure!(rest.post("/jobs", &json!({ "Job": job })).await?.0 == 200, "Nomad rejected the job");
-    let mut clients = Client::all(&addresses, None, &HeaderMap::new()).await?;
+    let mut clients = Client::connect_all(&addresses, None, &HeaderMap::new()).await?;
     let dispatch =
         async |client: &mut Client, _| client.send(Method::POST, "/v1/job/t/dispatch", "{}".into()).await;
     clients::measure(&mut clients, warm_up, dispatch).await?;
@@ -190,12 +180,10 @@ async fn stop(mut server: Child, time: Duration) -> Result<Duration> {
     Ok(time)
 }
 
-async fn until(rest: &Rest, path: &str, holds: impl Fn(&Value) -> bool) -> Result<()> {
+async fn poll_until(rest: &Rest, path: &str, condition: impl Fn(&Value) -> bool) -> Result<()> {
     let started = Instant::now();
-    while !rest.get(path).await.is_ok_and(|(_, body)| holds(&body)) {
-        if started.elapsed() > DEADLINE {
-            bail!("timed out polling {path}");
-        }
+    while !rest.get(path).await.is_ok_and(|(_, body)| condition(&body)) {
+        ensure!(started.elapsed() <= TIMEOUT, "timed out polling {path}");
         tokio::time::sleep(Duration::from_millis(100)).await;
     }
     Ok(())

@@ -22,7 +22,7 @@ use crate::report;
 
 const SLOTS: usize = 4;
 const STEPS: usize = 2_000;
-/// Runs differ in their user and memory, which makes 24 lines in the queue.
+/// Runs differ in their user and memory, which makes 24 separate wait queues.
 const USERS: usize = 8;
 const MEMORY: [&str; 3] = ["512MiB", "1GiB", "2GiB"];
 
@@ -45,7 +45,7 @@ struct Simulation {
     running: VecDeque<JobId>,
     submitted: usize,
     now_ms: u64,
-    planning: Duration,
+    planning_time: Duration,
 }
 
 /// Reports the time in the large cluster, with that in the small one as the baseline.
@@ -62,17 +62,17 @@ fn micros_per_run(nodes: usize, waiting: usize) -> Result<f64> {
     (0..nodes * SLOTS + waiting).try_for_each(|_| cluster.submit())?;
     // The second time, the delay before the first wait reason has passed.
     for _ in 0..2 {
-        cluster.settle(1_000)?;
+        cluster.schedule_after(1_000)?;
     }
-    cluster.planning = Duration::ZERO;
+    cluster.planning_time = Duration::ZERO;
     for _ in 0..STEPS {
-        let ended = cluster.running.pop_front().context("no job runs")?;
-        cluster.apply(Steps::new().delete(&JobKey::new(&ended)).delete(&JobOwnerKey::new(&ended)))?;
+        let oldest = cluster.running.pop_front().context("no job runs")?;
+        cluster.apply(Steps::new().delete(&JobKey::new(&oldest)).delete(&JobOwnerKey::new(&oldest)))?;
         cluster.submit()?;
-        cluster.settle(10)?;
+        cluster.schedule_after(10)?;
         ensure!(cluster.running.len() == nodes * SLOTS, "the free slot was not filled");
     }
-    Ok(cluster.planning.as_secs_f64() * 1e6 / STEPS as f64)
+    Ok(cluster.planning_time.as_secs_f64() * 1e6 / STEPS as f64)
 }
 
 impl Simulation {
@@ -115,15 +115,15 @@ impl Simulation {
     }
 
     /// Advances the clock, and runs rounds until one has nothing to write. Nodes claim their jobs at once.
-    fn settle(&mut self, after_ms: u64) -> Result<()> {
-        self.now_ms += after_ms;
+    fn schedule_after(&mut self, delay_ms: u64) -> Result<()> {
+        self.now_ms += delay_ms;
         loop {
             let view = View::from(self.records.clone());
             let started = Instant::now();
             let scheduled =
                 self.scheduler.plan(&view, Round::new("dispatcher", self.now_ms, self.now_ms, &NoSecrets))?;
-            self.planning += started.elapsed();
-            if scheduled.steps.is_empty() && scheduled.next_due_ms.is_none_or(|at| at > self.now_ms) {
+            self.planning_time += started.elapsed();
+            if scheduled.steps.is_empty() && scheduled.next_due_ms.is_none_or(|due_ms| due_ms > self.now_ms) {
                 return Ok(());
             }
             for planned in scheduled.steps {

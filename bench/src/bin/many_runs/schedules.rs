@@ -1,4 +1,4 @@
-//! Measures what idle schedules cost a dispatcher, and how fast due ones are admitted beside plain submissions.
+//! Measures what idle schedules cost a dispatcher, and how fast it admits schedules that fire together.
 
 use std::path::Path;
 use std::time::{Duration, Instant, UNIX_EPOCH};
@@ -7,37 +7,34 @@ use anyhow::{Result, ensure};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
 use meta_client::{EtcdKv, EtcdOptions, Kv as _};
 use meta_types::RangeRequest;
-use raft_tests::figures::cpu;
+use raft_tests::measurements::cpu;
 use serde_json::{Value, json};
 use tokio::time::sleep;
 
 use crate::load::{CLIENTS, Target};
 use crate::report;
 
-const IDLE: usize = 10_000;
-const DUE: usize = 1_000;
+const IDLE_SCHEDULES: usize = 10_000;
+const ADMISSIONS: usize = 1_000;
 const IDLE_TIME: Duration = Duration::from_secs(20);
 
 pub async fn measure(bin: &Path, rounds: usize) -> Result<()> {
     let mut pairs = Vec::new();
     for _ in 0..rounds.max(1) {
-        let pair = (submitted(bin).await?, scheduled(bin).await?);
-        eprintln!("admissions per second: submitted {:.0}, scheduled {:.0}", pair.0, pair.1);
-        pairs.push(pair);
+        let (submitted, scheduled) = (submission_rate(bin).await?, schedule_rate(bin).await?);
+        eprintln!("admissions per second: submitted {submitted:.0}, scheduled {scheduled:.0}");
+        pairs.push((submitted, scheduled));
     }
     pairs.sort_by(|a, b| (a.1 / a.0).total_cmp(&(b.1 / b.0)));
-    let (plain, due) = pairs[pairs.len() / 2];
-    report("admissions per second of 1,000 due schedules, beside submissions", plain, due, "at least 1");
+    let (submitted, scheduled) = pairs[pairs.len() / 2];
+    let label = "admissions per second of 1,000 due schedules, compared with submissions";
+    report(label, submitted, scheduled, "at least 1");
 
     let target = Target::start(bin).await?;
-    let without = idle_permille(&target).await;
-    create(&target, IDLE, "@yearly").await?;
-    report(
-        "a dispatcher's CPU with 10,000 idle schedules, beside none, in 0.1%",
-        without,
-        idle_permille(&target).await,
-        "under 10",
-    );
+    let baseline = idle_permille(&target).await;
+    create(&target, IDLE_SCHEDULES, "@yearly").await?;
+    let label = "a dispatcher's CPU with 10,000 idle schedules, compared with none, in 0.1%";
+    report(label, baseline, idle_permille(&target).await, "under 10");
     Ok(())
 }
 
@@ -59,16 +56,16 @@ async fn create(target: &Target, count: usize, cron: &str) -> Result<()> {
 /// Returns the CPU time of the busier dispatcher, in thousandths of the time that has passed.
 async fn idle_permille(target: &Target) -> f64 {
     sleep(Duration::from_secs(5)).await;
-    let used = || target.pids("dispatcher").into_iter().map(cpu);
-    let before: Vec<_> = used().collect();
+    let cpu_times = || target.pids("dispatcher").into_iter().map(cpu);
+    let before: Vec<_> = cpu_times().collect();
     sleep(IDLE_TIME).await;
-    let most =
-        used().zip(before).map(|(after, before)| after.saturating_sub(before)).max().unwrap_or_default();
-    most.as_secs_f64() / IDLE_TIME.as_secs_f64() * 1e3
+    let max_cpu =
+        cpu_times().zip(before).map(|(after, before)| after.saturating_sub(before)).max().unwrap_or_default();
+    max_cpu.as_secs_f64() / IDLE_TIME.as_secs_f64() * 1e3
 }
 
 /// Submits through both dispatchers, which also share the schedules.
-async fn submitted(bin: &Path) -> Result<f64> {
+async fn submission_rate(bin: &Path) -> Result<f64> {
     let target = Target::start(bin).await?;
     let (run, dispatchers) = (&waiting_run(&target), &[target.cluster.rest(0), target.cluster.rest(1)]);
     let submit = |number: usize| async move {
@@ -77,26 +74,25 @@ async fn submitted(bin: &Path) -> Result<f64> {
         Ok(())
     };
     let started = Instant::now();
-    stream::iter(0..DUE).map(Ok).try_for_each_concurrent(CLIENTS, submit).await?;
-    Ok(DUE as f64 / started.elapsed().as_secs_f64())
+    stream::iter(0..ADMISSIONS).map(Ok).try_for_each_concurrent(CLIENTS, submit).await?;
+    Ok(ADMISSIONS as f64 / started.elapsed().as_secs_f64())
 }
 
 /// Measures from the due time until the store has every run.
-async fn scheduled(bin: &Path) -> Result<f64> {
+async fn schedule_rate(bin: &Path) -> Result<f64> {
     let target = Target::start(bin).await?;
     let kv = EtcdKv::connect(&target.cluster.endpoints, EtcdOptions::default())?;
+    // The first full minute that leaves at least 20 s to create the schedules.
     let minute = (UNIX_EPOCH.elapsed()?.as_secs() + 20) / 60 + 1;
-    create(&target, DUE, &format!("{} * * * *", minute % 60)).await?;
-    let due = UNIX_EPOCH + Duration::from_secs(minute * 60);
-    ensure!(due.elapsed().is_err(), "the schedules were due before all of them were created");
-    sleep(due.duration_since(std::time::SystemTime::now())?).await;
+    create(&target, ADMISSIONS, &format!("{} * * * *", minute % 60)).await?;
+    let due_at = UNIX_EPOCH + Duration::from_secs(minute * 60);
+    ensure!(due_at.elapsed().is_err(), "the schedules were due before all of them were created");
+    sleep(due_at.duration_since(std::time::SystemTime::now())?).await;
     let count = RangeRequest { count_only: true, ..RangeRequest::prefix("/run/") };
-    while kv.range(count.clone()).await?.value.count < DUE as i64 {
-        ensure!(
-            due.elapsed().unwrap_or_default() < Duration::from_secs(120),
-            "the schedules were not admitted"
-        );
+    while kv.range(count.clone()).await?.value.count < ADMISSIONS as i64 {
+        let waited = due_at.elapsed().unwrap_or_default();
+        ensure!(waited < Duration::from_secs(120), "the schedules were not admitted");
         sleep(Duration::from_millis(20)).await;
     }
-    Ok(DUE as f64 / due.elapsed()?.as_secs_f64())
+    Ok(ADMISSIONS as f64 / due_at.elapsed()?.as_secs_f64())
 }

@@ -1,4 +1,4 @@
-//! Compares submissions per second with the release and with Nomad, and queries of a run's status with gets.
+//! Compares submissions per second with the latest release and with Nomad. Also compares status queries with plain etcd gets.
 //!
 //! The cluster is secured, and the clients have the token of a team's member. No node fits the runs, so that only their
 //! admission counts.
@@ -11,7 +11,7 @@ use hyper::{HeaderMap, Method};
 use meta_api::pb::etcdserverpb::RangeRequest;
 use meta_api::pb::etcdserverpb::kv_client::KvClient;
 use meta_client::{EtcdOptions, etcd};
-use raft_tests::figures::cpu;
+use raft_tests::measurements::cpu;
 use serde_json::json;
 use testkit::cluster::{Cluster, ClusterOptions};
 use testkit::rest::connector_of;
@@ -25,7 +25,7 @@ const WARM_UP: usize = 500;
 const SUBMISSIONS: usize = 10_000;
 const QUERIES: usize = 20_000;
 /// The runs whose status is queried: first finished ones, and then running ones.
-const QUERIED: usize = 100;
+const QUERIED_RUNS: usize = 100;
 /// The gRPC connections to each replica.
 const CHANNELS: usize = 3;
 
@@ -39,40 +39,35 @@ struct Round {
 }
 
 pub async fn measure(released: &Path, bin: &Path, rounds: usize) -> Result<()> {
-    let (mut pairs, mut beside_nomad) = (Vec::new(), Vec::new());
+    let (mut pairs, mut versus_nomad) = (Vec::new(), Vec::new());
     let has_nomad = nomad::is_installed().await;
     for _ in 0..rounds.max(1) {
-        let (old, new) = (round(released).await?, round(bin).await?);
+        let (old, new) = (measure_build(released).await?, measure_build(bin).await?);
         if has_nomad {
-            beside_nomad.push((nomad::dispatches(WARM_UP, SUBMISSIONS).await?, new.submissions.per_second));
+            versus_nomad.push((nomad::dispatches(WARM_UP, SUBMISSIONS).await?, new.submissions.per_second));
         }
         pairs.push((old, new));
     }
-    let of = |figure: fn(&Round) -> f64| pairs.iter().map(|(old, new)| (figure(old), figure(new))).collect();
-    report_median(
-        "submissions per second, beside the release",
-        of(|it| it.submissions.per_second),
-        "at least 1",
-    );
-    report_median("their p99, ms", of(|it| it.submissions.p99_ms), "at most 1");
-    report_median("the servers' CPU per submission, µs", of(|it| it.cpu_micros), "");
-    report_median("submissions per second, beside Nomad's dispatches", beside_nomad, "at least 3");
-    report_median(
-        "status queries per second at the replicas, beside the release",
-        of(|it| it.queries_per_second),
-        "",
-    );
-    report_median("the same for running runs", of(|it| it.running_queries_per_second), "");
-    let beside_gets = pairs.iter().map(|(_, new)| (new.gets_per_second, new.queries_per_second)).collect();
-    report_median("status queries of finished runs, beside gets", beside_gets, "at least 0.5");
+    let old_and_new =
+        |metric: fn(&Round) -> f64| pairs.iter().map(|(old, new)| (metric(old), metric(new))).collect();
+    let label = "submissions per second, compared with the latest release";
+    report_median(label, old_and_new(|round| round.submissions.per_second), "at least 1");
+    report_median("their p99, ms", old_and_new(|round| round.submissions.p99_ms), "at most 1");
+    report_median("the servers' CPU per submission, µs", old_and_new(|round| round.cpu_micros), "");
+    report_median("submissions per second, compared with Nomad's dispatches", versus_nomad, "at least 3");
+    let label = "status queries per second at the replicas, compared with the latest release";
+    report_median(label, old_and_new(|round| round.queries_per_second), "");
+    report_median("the same for running runs", old_and_new(|round| round.running_queries_per_second), "");
+    let versus_gets = pairs.iter().map(|(_, new)| (new.gets_per_second, new.queries_per_second)).collect();
+    report_median("status queries of finished runs, compared with gets", versus_gets, "at least 0.5");
     Ok(())
 }
 
-async fn round(bin: &Path) -> Result<Round> {
+async fn measure_build(bin: &Path) -> Result<Round> {
     let target = Target::start_secured(bin).await?;
-    let member = Member::create(&target, bin).await?;
-    target.run_all(0..QUERIED).await?;
-    let (queries_per_second, gets_per_second) = (member.query().await?, gets(&target).await?);
+    let member = TeamMember::create(&target, bin).await?;
+    target.run_all(0..QUERIED_RUNS).await?;
+    let (queries_per_second, gets_per_second) = (member.query().await?, measure_gets(&target).await?);
     member.submit(WARM_UP).await?;
     let cpu_seconds = || target.cluster.pids.values().map(|pid| cpu(*pid).as_secs_f64()).sum::<f64>();
     let before = cpu_seconds();
@@ -86,31 +81,31 @@ async fn round(bin: &Path) -> Result<Round> {
 /// Returns the rate of status queries in a cluster of its own, whose jobs sleep.
 async fn query_running(bin: &Path) -> Result<f64> {
     let options = ClusterOptions::new(3, 2, 2).java("#!/bin/sh\nexec sleep 600\n");
-    let options = options.set("node.slots", QUERIED.to_string());
+    let options = options.set("node.slots", QUERIED_RUNS.to_string());
     let target = Target::on(Cluster::start_from(bin, &options)).await?;
-    for number in 0..QUERIED {
+    for number in 0..QUERIED_RUNS {
         let request = json!({ "jarId": target.jar, "triggerId": format!("{TRIGGER}{number}") });
         let (status, body) = target.rest.post("/run-async", &request).await?;
         ensure!(status == 200, "failed to submit a run: {body}");
     }
     for _ in 0..60 {
-        if target.rest.get_ok("/overview").await["jobs-running"] == QUERIED {
-            return Member::create(&target, bin).await?.query().await;
+        if target.rest.get_ok("/overview").await["jobs-running"] == QUERIED_RUNS {
+            return TeamMember::create(&target, bin).await?.query().await;
         }
         tokio::time::sleep(Duration::from_secs(1)).await;
     }
-    bail!("fewer than {QUERIED} jobs started within a minute")
+    bail!("fewer than {QUERIED_RUNS} jobs started within a minute")
 }
 
 /// Reads the records of the finished runs through etcd's API.
-async fn gets(target: &Target) -> Result<f64> {
+async fn measure_gets(target: &Target) -> Result<f64> {
     let (cluster, mut channels) = (&target.cluster, Vec::new());
     for endpoint in cluster.endpoints.iter().cycle().take(CHANNELS * cluster.endpoints.len()) {
         channels.push(etcd::channel(&cluster.url(endpoint), &EtcdOptions::default(), &cluster.connector())?);
     }
     let mut clients: Vec<_> = channels.into_iter().cycle().take(CLIENTS).map(KvClient::new).collect();
     let get = async |client: &mut KvClient<tonic::transport::Channel>, number: usize| {
-        let key = format!("/run/{TRIGGER}{}", number % QUERIED).into();
+        let key = format!("/run/{TRIGGER}{}", number % QUERIED_RUNS).into();
         let found = client.range(RangeRequest { key, ..RangeRequest::default() }).await?.into_inner().count;
         ensure!(found == 1, "the record of a run is missing");
         Ok(())
@@ -120,13 +115,13 @@ async fn gets(target: &Target) -> Result<f64> {
 }
 
 /// A user who may submit for one team.
-pub struct Member<'a> {
+pub struct TeamMember<'a> {
     target: &'a Target,
     tls: Connector,
     headers: HeaderMap,
 }
 
-impl<'a> Member<'a> {
+impl<'a> TeamMember<'a> {
     pub async fn create(target: &'a Target, bin: &Path) -> Result<Self> {
         let token = target.metactl(bin, "token create member --role viewer").await?;
         target.metactl(bin, "team create load").await?;
@@ -143,7 +138,7 @@ impl<'a> Member<'a> {
     /// Submits new runs through all dispatchers.
     pub async fn submit(&self, count: usize) -> Result<Throughput> {
         let mut clients =
-            Client::all(&self.target.cluster.dispatchers, Some(&self.tls), &self.headers).await?;
+            Client::connect_all(&self.target.cluster.dispatchers, Some(&self.tls), &self.headers).await?;
         let submit = async |client: &mut Client, _| {
             let (jar, trigger) = (&self.target.jar, rand::random::<u64>());
             let run = format!(r#"{{"jarId":"{jar}","triggerId":"{trigger:x}","require":{{"zone":"none"}}}}"#);
@@ -153,11 +148,11 @@ impl<'a> Member<'a> {
     }
 
     async fn query(&self) -> Result<f64> {
-        let mut clients = Client::all(&self.target.cluster.endpoints, Some(&self.tls), &self.headers).await?;
+        let mut clients =
+            Client::connect_all(&self.target.cluster.endpoints, Some(&self.tls), &self.headers).await?;
         let query = async |client: &mut Client, number: usize| {
-            client
-                .send(Method::GET, &format!("/run-async/{TRIGGER}{}", number % QUERIED), String::new())
-                .await
+            let path = format!("/run-async/{TRIGGER}{}", number % QUERIED_RUNS);
+            client.send(Method::GET, &path, String::new()).await
         };
         clients::measure(&mut clients, WARM_UP, query).await?;
         Ok(clients::measure(&mut clients, QUERIES, query).await?.per_second)

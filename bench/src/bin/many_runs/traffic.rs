@@ -22,7 +22,8 @@ use crate::load::{NO_OP, TRIGGER, Target};
 use crate::report;
 
 /// The nodes that [`Target::start`] starts itself.
-const OWN_NODES: usize = 2;
+const INITIAL_NODES: usize = 2;
+/// The nodes that connect through the counting proxy.
 const OBSERVED: usize = 8;
 const WINDOW: Duration = Duration::from_secs(30);
 /// The runs per node within [`WINDOW`].
@@ -43,26 +44,26 @@ struct Traffic {
 
 /// Reports the traffic with 200 nodes, with that of 10 as the baseline.
 pub async fn measure(bin: &Path) -> Result<()> {
-    let (few, many) = (traffic(bin, 10).await?, traffic(bin, 200).await?);
-    let row = |cause: &str, figure: fn(&Traffic) -> f64, target| {
+    let (few, many) = (measure_cluster(bin, 10).await?, measure_cluster(bin, 200).await?);
+    let report_row = |cause: &str, metric: fn(&Traffic) -> f64, target| {
         let name = format!("store traffic to one node, bytes per {cause}: 10 and 200 nodes");
-        report(&name, figure(&few), figure(&many), target);
+        report(&name, metric(&few), metric(&many), target);
     };
-    row("job that it ran", |it| it.per_job, "at most 2");
+    report_row("job that it ran", |traffic| traffic.per_job, "at most 2");
     // The record of such a package lists all nodes, and so does the search for a source.
-    row("create on all nodes", |it| it.per_create, "at most 20");
-    row("restart of another node", |it| it.per_restart, "at most 2");
-    row("removal from all nodes", |it| it.per_removal, "at most 20");
+    report_row("create on all nodes", |traffic| traffic.per_create, "at most 20");
+    report_row("restart of another node", |traffic| traffic.per_restart, "at most 2");
+    report_row("removal from all nodes", |traffic| traffic.per_removal, "at most 20");
     Ok(())
 }
 
-async fn traffic(bin: &Path, nodes: usize) -> Result<Traffic> {
+async fn measure_cluster(bin: &Path, nodes: usize) -> Result<Traffic> {
     let mut target = Target::start(bin).await?;
     let store = target.cluster.endpoints[0].clone();
     let received = Arc::new(AtomicU64::new(0));
     let proxy = start_proxy(store.parse()?, received.clone()).await?.to_string();
     let mut children = Vec::new();
-    for number in 0..nodes - OWN_NODES {
+    for number in 0..nodes - INITIAL_NODES {
         let endpoint = if number < OBSERVED { &proxy } else { &store };
         children.push(start_node(bin, target.cluster.path(), number, endpoint)?);
         sleep(Duration::from_millis(50)).await;
@@ -75,7 +76,7 @@ async fn traffic(bin: &Path, nodes: usize) -> Result<Traffic> {
     bytes_since_last().await;
 
     let (runs, started) = (RUNS_PER_NODE * nodes, tokio::time::Instant::now());
-    let paced = async |number: usize| {
+    let run_on_schedule = async |number: usize| {
         tokio::time::sleep_until(started + WINDOW.mul_f64((number + 1) as f64 / runs as f64)).await;
         match number % 3 {
             0 => target.run(number).await,
@@ -83,7 +84,7 @@ async fn traffic(bin: &Path, nodes: usize) -> Result<Traffic> {
             _ => run_with_file(&target, bin, number).await,
         }
     };
-    futures_util::future::try_join_all((0..runs).map(paced)).await?;
+    futures_util::future::try_join_all((0..runs).map(run_on_schedule)).await?;
     let bytes = bytes_since_last().await;
     let mut observed_runs = 0;
     for number in 0..OBSERVED {
@@ -182,7 +183,7 @@ async fn forward(mut node: TcpStream, store: SocketAddr, received: Arc<AtomicU64
         Ok(())
     };
     tokio::select! {
-        ended = downstream => ended,
-        ended = tokio::io::copy(&mut from_node, &mut to_store) => ended.map(drop),
+        result = downstream => result,
+        result = tokio::io::copy(&mut from_node, &mut to_store) => result.map(drop),
     }
 }

@@ -8,9 +8,9 @@ use serde_json::Value;
 use testkit::{Cluster, ClusterOptions, Rest};
 
 use crate::trial;
-use raft_tests::figures::{Latencies, ms};
+use raft_tests::measurements::{Latencies, ms};
 
-const BLOCKED: usize = 20;
+const BLOCKED_JOBS: usize = 20;
 const SAMPLES: usize = 1000;
 /// The limit on a job's processes and threads. A blocked JVM has a few dozen.
 const MAX_PROCESSES: usize = 200;
@@ -24,27 +24,27 @@ pub async fn measure() -> Result<()> {
         .set("node.slots", "32");
     let cluster = Cluster::start(&options.set("engine.process.limits.processes", MAX_PROCESSES.to_string()));
     let rest = cluster.rest(0);
-    let id = rest.upload("trial.jar", std::fs::read(&jar)?).await;
-    let before = overviews(&rest).await?;
+    let jar_id = rest.upload("trial.jar", std::fs::read(&jar)?).await;
+    let idle = overview_latencies(&rest).await?;
     let mut blocked = Vec::new();
-    for number in 0..BLOCKED {
-        blocked.push(submit(&rest, &id, &format!("block-{number}"), &["block"]).await?);
+    for number in 0..BLOCKED_JOBS {
+        blocked.push(submit(&rest, &jar_id, &format!("block-{number}"), &["block"]).await?);
     }
     // Neither run creates a job. Each reports a failure cause.
     for trigger in ["exit", "throw"] {
-        post(&rest, &id, trigger, &[trigger]).await?;
-        let ended = rest.get_ok(&format!("/run-async/{trigger}?wait=30s")).await;
-        ensure!(ended["operation"]["failure-cause"].is_object(), "{trigger}: {ended}");
+        post(&rest, &jar_id, trigger, &[trigger]).await?;
+        let response = rest.get_ok(&format!("/run-async/{trigger}?wait=30s")).await;
+        ensure!(response["operation"]["failure-cause"].is_object(), "{trigger}: {response}");
     }
-    let forks = submit(&rest, &id, "forks", &["fork", &(2 * MAX_PROCESSES).to_string()]).await?;
-    job_reaches(&rest, &forks, "RUNNING").await;
-    let meanwhile = overviews(&rest).await?;
+    let forking_job = submit(&rest, &jar_id, "forks", &["fork", &(2 * MAX_PROCESSES).to_string()]).await?;
+    job_reaches(&rest, &forking_job, "RUNNING").await;
+    let loaded = overview_latencies(&rest).await?;
     for job in &blocked {
         job_reaches(&rest, job, "RUNNING").await;
     }
-    println!("GET /overview, nothing running  {}", before.told());
-    println!("GET /overview meanwhile         {}", meanwhile.told());
-    println!("p99 meanwhile: {}, wanted under 50 ms", ms(meanwhile.percentile(99)));
+    println!("GET /overview, nothing running  {}", idle.summary());
+    println!("GET /overview meanwhile         {}", loaded.summary());
+    println!("p99 meanwhile: {}, wanted under 50 ms", ms(loaded.percentile(99)));
     Ok(())
 }
 
@@ -60,12 +60,12 @@ async fn post(rest: &Rest, jar: &str, trigger: &str, args: &[&str]) -> Result<()
     Ok(())
 }
 
-async fn overviews(rest: &Rest) -> Result<Latencies> {
+async fn overview_latencies(rest: &Rest) -> Result<Latencies> {
     let mut latencies = Latencies::default();
     for _ in 0..SAMPLES {
-        let begun = Instant::now();
+        let started = Instant::now();
         rest.get_ok("/overview").await;
-        latencies.push(begun.elapsed());
+        latencies.push(started.elapsed());
     }
     Ok(latencies)
 }

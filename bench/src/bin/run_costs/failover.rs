@@ -4,13 +4,13 @@ use std::path::Path;
 use std::time::{Duration, Instant};
 
 use anyhow::{Context, Result, ensure};
-use raft_tests::figures::{Latencies, ms, pss_mib};
-use raft_tests::strike::supervisor_of;
+use raft_tests::measurements::{Latencies, ms, pss_mib};
+use raft_tests::process_faults::supervisor_of;
 use raft_tests::{RECOVERY, job_of, owner_of, run_request};
 use serde_json::json;
 use testkit::{Cluster, ClusterOptions, Rest, eventually_async};
 
-use crate::first_line::{now, stamp_of};
+use crate::first_line::{unix_time, wait_for_timestamp};
 use crate::trial;
 
 const ROUNDS: usize = 10;
@@ -34,45 +34,47 @@ pub async fn measure() -> Result<()> {
 }
 
 /// Kills the owner of one job repeatedly. The times include the script that sends the signal.
-async fn kill_nodes(cluster: &mut Cluster, jar: &str, stamps: &Path) -> Result<()> {
+async fn kill_nodes(cluster: &mut Cluster, jar: &str, timestamp_dir: &Path) -> Result<()> {
     let rest = cluster.rest(0);
-    let request = run_request(jar, "moves", trial::CLASS, &["stamp-attempt", &stamps.display().to_string()]);
+    let request =
+        run_request(jar, "moves", trial::CLASS, &["stamp-attempt", &timestamp_dir.display().to_string()]);
     ensure!(rest.post("/run-async", &request).await?.0 == 200, "the run was rejected");
     let job = job_of(&rest, "moves").await;
-    let mut moved = Latencies::default();
+    let mut failovers = Latencies::default();
     for attempt in 2..ROUNDS + 2 {
         let owner = owner_of(&rest, "moves").await;
-        let killed = now();
+        let killed_at = unix_time();
         cluster.kill(&owner);
-        moved.push(stamp_of(&stamps.join(attempt.to_string())).await?.saturating_sub(killed));
+        let restarted_at = wait_for_timestamp(&timestamp_dir.join(attempt.to_string())).await?;
+        failovers.push(restarted_at.saturating_sub(killed_at));
         cluster.restart(&owner);
     }
     rest.patch(&format!("/jobs/{job}?mode=cancel")).await?;
-    print("node killed, until main() runs on another", &moved);
+    print_times("node killed, until main() runs on another", &failovers);
     Ok(())
 }
 
-/// Kills the owner of a run that stays in progress repeatedly, and restarts it.
+/// Repeatedly kills and restarts the dispatcher that owns a queued run, so that the other dispatcher adopts the run.
 async fn kill_dispatchers(cluster: &mut Cluster, jar: &str) -> Result<()> {
     let mut request = run_request(jar, "adopted", trial::CLASS, &["block"]);
     // No node has that many slots.
     request["parallelism"] = json!(10_000);
     ensure!(cluster.rest(0).post("/run-async", &request).await?.0 == 200, "the run was rejected");
-    let (mut adopted, mut served) = (Latencies::default(), Latencies::default());
+    let (mut adoptions, mut restarts) = (Latencies::default(), Latencies::default());
     for round in 0..ROUNDS {
         let (owner, other) = (round % 2, (round + 1) % 2);
         let name = |index: usize| format!("dispatcher-{}", index + 1);
-        let killed = Instant::now();
+        let killed_at = Instant::now();
         let rest = cluster.rest(other);
-        let adoption = tokio::spawn(until_owned(rest, name(other), killed));
+        let adoption = tokio::spawn(until_owned(rest, name(other), killed_at));
         cluster.kill(&name(owner));
-        adopted.push(adoption.await?);
+        adoptions.push(adoption.await?);
         let started = Instant::now();
         cluster.restart(&name(owner));
-        served.push(started.elapsed());
+        restarts.push(started.elapsed());
     }
-    print("dispatcher killed, until its run is adopted", &adopted);
-    print("dispatcher started again, until it is ready", &served);
+    print_times("dispatcher killed, until its run is adopted", &adoptions);
+    print_times("dispatcher started again, until it is ready", &restarts);
     Ok(())
 }
 
@@ -84,10 +86,7 @@ async fn until_owned(rest: Rest, owner: String, since: Instant) -> Duration {
     .await
 }
 
-fn print(what: &str, times: &Latencies) {
-    println!(
-        "  {what:<45} median {}, longest {} (of {ROUNDS})",
-        ms(times.percentile(50)),
-        ms(times.percentile(100))
-    );
+fn print_times(label: &str, times: &Latencies) {
+    let (median, longest) = (ms(times.percentile(50)), ms(times.percentile(100)));
+    println!("  {label:<45} median {median}, longest {longest} (of {ROUNDS})");
 }

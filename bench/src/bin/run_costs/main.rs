@@ -18,14 +18,14 @@ use anyhow::{Result, bail};
 #[tokio::main]
 async fn main() -> Result<()> {
     let parts = ["first-line", "posts", "blocked", "many", "split", "failover"];
-    let mut asked: Vec<String> = std::env::args().skip(1).collect();
-    if asked.is_empty() {
-        asked = parts.map(str::to_owned).to_vec();
+    let mut selected: Vec<String> = std::env::args().skip(1).collect();
+    if selected.is_empty() {
+        selected = parts.map(str::to_owned).to_vec();
     }
-    if let Some(unknown) = asked.iter().find(|part| !parts.contains(&part.as_str())) {
+    if let Some(unknown) = selected.iter().find(|part| !parts.contains(&part.as_str())) {
         bail!("{unknown:?} is not measured here; there are {}", parts.join(", "));
     }
-    for part in &asked {
+    for part in &selected {
         println!("== {part}");
         match part.as_str() {
             "first-line" => first_line::measure().await?,

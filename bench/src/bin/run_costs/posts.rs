@@ -7,7 +7,7 @@ use meta_client::{EtcdKv, EtcdOptions, Kv};
 use meta_types::{Compare, Op, PutRequest, Txn};
 use raft_tests::{JobCluster, run_request};
 
-use raft_tests::figures::{Latencies, ratio};
+use raft_tests::measurements::{Latencies, ratio};
 
 const ROUNDS: usize = 1000;
 /// The approximate size of the records of a run and its job.
@@ -15,11 +15,11 @@ const VALUE_BYTES: usize = 600;
 
 /// Prints both latencies and their ratio. The only slot is taken, so the runs stay queued and no main() starts.
 pub async fn measure() -> Result<()> {
-    let world = JobCluster::start(3, 2, 1, |o| {
+    let setup = JobCluster::start(3, 2, 1, |o| {
         o.unsecured("the figures are of the loopback default").set("node.slots", "1")
     });
-    let (rest, jar) = (world.cluster.rest(0), world.upload().await);
-    let kv = EtcdKv::connect(&world.cluster.endpoints, EtcdOptions::default())?;
+    let (rest, jar) = (setup.cluster.rest(0), setup.upload().await);
+    let kv = EtcdKv::connect(&setup.cluster.endpoints, EtcdOptions::default())?;
     let busy = run_request(&jar, "busy", "Forever", &[]);
     ensure!(rest.post("/run-async", &busy).await?.0 == 200);
     let job = raft_tests::job_of(&rest, "busy").await;
@@ -36,21 +36,21 @@ pub async fn measure() -> Result<()> {
             })],
             ..Txn::default()
         };
-        let begun = Instant::now();
+        let started = Instant::now();
         let reply = kv.txn(txn).await?;
-        txns.push(begun.elapsed());
+        txns.push(started.elapsed());
         ensure!(reply.value.succeeded);
         let request = run_request(&jar, &format!("post-{round}"), "Hello", &[]);
-        let begun = Instant::now();
+        let started = Instant::now();
         let (status, body) = rest.post("/run-async", &request).await?;
-        posts.push(begun.elapsed());
+        posts.push(started.elapsed());
         ensure!(status == 200, "{status} {body}");
         // Lets the scheduler handle the new run before the next transaction.
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
-    println!("guarded txn      {}", txns.told());
-    println!("POST /run-async  {}", posts.told());
-    let at = |percent| ratio(posts.percentile(percent), txns.percentile(percent));
-    println!("p50: {:.2}x; p99: {:.2}x, wanted under 3x", at(50), at(99));
+    println!("guarded txn      {}", txns.summary());
+    println!("POST /run-async  {}", posts.summary());
+    let ratio_at = |percent| ratio(posts.percentile(percent), txns.percentile(percent));
+    println!("p50: {:.2}x; p99: {:.2}x, wanted under 3x", ratio_at(50), ratio_at(99));
     Ok(())
 }

@@ -14,12 +14,8 @@ pub fn build(directory: &Path) -> Result<PathBuf> {
     std::fs::write(&source, include_str!("Trial.java"))?;
     run(Command::new("javac").arg("-d").arg(directory).arg(&source))?;
     let jar = directory.join("trial.jar");
-    run(Command::new("jar")
-        .args(["--create", "--file"])
-        .arg(&jar)
-        .arg("-C")
-        .arg(directory)
-        .arg("Trial.class"))?;
+    let mut archiver = Command::new("jar");
+    run(archiver.args(["--create", "--file"]).arg(&jar).arg("-C").arg(directory).arg("Trial.class"))?;
     Ok(jar)
 }
 

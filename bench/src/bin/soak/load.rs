@@ -22,7 +22,7 @@ const LARGEST_VALUE: usize = 400;
 /// The limit on operations and watches in flight. At the limit, the achieved rate falls below the requested one.
 const MAX_IN_FLIGHT: usize = 1000;
 /// Only this many of the newest leases are renewed. Older ones expire.
-const LEASES: usize = 100;
+const RENEWED_LEASES: usize = 100;
 const TTL: Duration = Duration::from_secs(10);
 /// The longest time that a watch stays open.
 const MAX_WATCH_MS: u64 = 20_000;
@@ -36,15 +36,15 @@ struct Shared {
     endpoints: Vec<String>,
     kv: EtcdKv,
     leases: Mutex<Vec<LeaseId>>,
-    done: AtomicU64,
+    succeeded: AtomicU64,
     failed: AtomicU64,
 }
 
 /// A handle to the running load.
 pub struct Load {
     shared: Arc<Shared>,
-    pace: JoinHandle<()>,
-    begun: Instant,
+    pacer: JoinHandle<()>,
+    started: Instant,
 }
 
 pub fn start(endpoints: &[String], ops_per_second: u32) -> Result<Load> {
@@ -53,24 +53,25 @@ pub fn start(endpoints: &[String], ops_per_second: u32) -> Result<Load> {
         endpoints: endpoints.to_vec(),
         kv,
         leases: Mutex::default(),
-        done: AtomicU64::new(0),
+        succeeded: AtomicU64::new(0),
         failed: AtomicU64::new(0),
     });
-    let pace = tokio::spawn(pace(shared.clone(), ops_per_second));
-    Ok(Load { shared, pace, begun: Instant::now() })
+    let pacer = tokio::spawn(pace(shared.clone(), ops_per_second));
+    Ok(Load { shared, pacer, started: Instant::now() })
 }
 
 impl Load {
     /// Stops the load and returns a summary. Fails if too many operations failed.
-    pub async fn end(self) -> Result<String> {
-        self.pace.abort();
+    pub async fn stop(self) -> Result<String> {
+        self.pacer.abort();
         // A panic of the task shows as a low rate in the summary.
-        let _ = self.pace.await;
-        let (done, failed) =
-            (self.shared.done.load(Ordering::Relaxed), self.shared.failed.load(Ordering::Relaxed));
-        let rate = done as f64 / self.begun.elapsed().as_secs_f64();
-        ensure!(failed * 1000 <= done * MAX_FAILURES_PER_MILLE, "{failed} operations failed, {done} did not");
-        Ok(format!("{done} operations, {rate:.0} a second, {failed} failed"))
+        let _ = self.pacer.await;
+        let (succeeded, failed) =
+            (self.shared.succeeded.load(Ordering::Relaxed), self.shared.failed.load(Ordering::Relaxed));
+        let rate = succeeded as f64 / self.started.elapsed().as_secs_f64();
+        let max_failures = succeeded * MAX_FAILURES_PER_MILLE / 1000;
+        ensure!(failed <= max_failures, "{failed} operations failed, {succeeded} succeeded");
+        Ok(format!("{succeeded} operations, {rate:.0} a second, {failed} failed"))
     }
 }
 
@@ -84,13 +85,13 @@ async fn pace(shared: Arc<Shared>, ops_per_second: u32) {
         let shared = shared.clone();
         tokio::spawn(async move {
             match shared.random_operation().await {
-                Ok(()) => shared.done.fetch_add(1, Ordering::Relaxed),
+                Ok(()) => shared.succeeded.fetch_add(1, Ordering::Relaxed),
                 Err(error) => {
-                    let before = shared.failed.fetch_add(1, Ordering::Relaxed);
-                    if before < MAX_PRINTED_FAILURES {
+                    let earlier_failures = shared.failed.fetch_add(1, Ordering::Relaxed);
+                    if earlier_failures < MAX_PRINTED_FAILURES {
                         eprintln!("{error}");
                     }
-                    before
+                    earlier_failures
                 }
             };
             drop(permit);
@@ -108,9 +109,9 @@ fn value() -> Vec<u8> {
 
 impl Shared {
     async fn random_operation(&self) -> Result<(), KvError> {
-        let kind = rand::rng().random_range(0..100);
-        match kind {
-            0..40 => self.put(0).await,
+        // The width of each range is the operation's share in percent.
+        match rand::rng().random_range(0..100) {
+            0..40 => self.put().await,
             40..45 => {
                 let range = KeyRange::one(key());
                 self.kv.delete_range(DeleteRangeRequest { range, prev_kv: false }).await.map(drop)
@@ -125,12 +126,12 @@ impl Shared {
             80..84 => self.grant().await,
             84..92 => self.renew().await,
             92..96 => watch(&self.kv).await,
-            _ => self.connection().await,
+            _ => self.use_new_connection().await,
         }
     }
 
-    async fn put(&self, lease: LeaseId) -> Result<(), KvError> {
-        let put = PutRequest { key: key().into(), value: value().into(), lease, ..PutRequest::default() };
+    async fn put(&self) -> Result<(), KvError> {
+        let put = PutRequest { key: key().into(), value: value().into(), ..PutRequest::default() };
         self.kv.put(put).await.map(drop)
     }
 
@@ -149,7 +150,7 @@ impl Shared {
         let lease = self.kv.lease_grant(0, TTL).await?.id;
         {
             let mut leases = self.leases.lock();
-            if leases.len() == LEASES {
+            if leases.len() == RENEWED_LEASES {
                 leases.remove(0);
             }
             leases.push(lease);
@@ -170,7 +171,7 @@ impl Shared {
     }
 
     /// Opens a new connection, reads and watches on it, and closes it.
-    async fn connection(&self) -> Result<(), KvError> {
+    async fn use_new_connection(&self) -> Result<(), KvError> {
         let kv = EtcdKv::connect(&self.endpoints, EtcdOptions::default())?;
         kv.range(RangeRequest::get(key())).await?;
         kv.watch(WatchRequest { range: KeyRange::prefix("soak/"), ..WatchRequest::default() }).await.map(drop)
@@ -182,12 +183,12 @@ async fn watch(kv: &EtcdKv) -> Result<(), KvError> {
     let prefix = format!("soak/{:02}", rand::rng().random_range(0..KEYS / 100));
     let range = KeyRange::prefix(prefix);
     let mut watcher = kv.watch(WatchRequest { range, ..WatchRequest::default() }).await?;
-    let length = Duration::from_millis(rand::rng().random_range(0..MAX_WATCH_MS));
-    let until = tokio::time::sleep(length);
-    tokio::pin!(until);
+    let duration = Duration::from_millis(rand::rng().random_range(0..MAX_WATCH_MS));
+    let deadline = tokio::time::sleep(duration);
+    tokio::pin!(deadline);
     loop {
         tokio::select! {
-            () = &mut until => return Ok(()),
+            () = &mut deadline => return Ok(()),
             batch = watcher.batches.next() => match batch {
                 Some(batch) => drop(batch?),
                 None => return Err(KvError::Unknown("a watch stream ended unexpectedly".into())),

@@ -32,19 +32,19 @@ async fn main() -> Result<()> {
     let cluster = Cluster::start(&options);
     let load = load::start(&cluster.endpoints, rate)?;
     let mut samples = Samples::new(&out.join("samples.csv"))?;
-    let (begun, end) = (Instant::now(), Duration::from_secs(minutes * 60));
+    let (started, duration) = (Instant::now(), Duration::from_secs(minutes * 60));
     let mut ticks = tokio::time::interval(SAMPLE_INTERVAL);
-    while begun.elapsed() < end {
+    while started.elapsed() < duration {
         ticks.tick().await;
-        samples.look(begun.elapsed(), &cluster)?;
+        samples.sample(started.elapsed(), &cluster)?;
     }
-    let done = load.end().await;
+    let summary = load.stop().await;
     std::fs::write(out.join("soak.svg"), graph::draw(&samples.panels(), 1))?;
-    let rising = soak::judge(&samples.of);
+    let rising = soak::find_leaks(&samples.by_process);
     println!("samples and graph: {}", out.display());
-    println!("{}", done?);
+    println!("{}", summary?);
     if minutes < MIN_CHECKED_MINUTES {
-        println!("not judged: {minutes} minutes are too short");
+        println!("slopes not checked: {minutes} minutes are too short");
         return Ok(());
     }
     ensure!(rising.is_empty(), "these metrics grow: {}", rising.join(", "));
@@ -60,9 +60,9 @@ struct Arguments {
 fn arguments() -> Result<Arguments> {
     let out = testkit::binaries::root().join("target/soak");
     let mut arguments = Arguments { minutes: 60, rate: load::DEFAULT_RATE, out };
-    let mut given = std::env::args().skip(1);
-    while let Some(flag) = given.next() {
-        let value = given.next().with_context(|| format!("{flag} needs a value"))?;
+    let mut args = std::env::args().skip(1);
+    while let Some(flag) = args.next() {
+        let value = args.next().with_context(|| format!("{flag} needs a value"))?;
         match flag.as_str() {
             "--minutes" => arguments.minutes = value.parse().with_context(|| format!("--minutes {value}"))?,
             "--rate" => arguments.rate = value.parse().with_context(|| format!("--rate {value}"))?,

@@ -63,8 +63,8 @@ fn hold_syncs(listener: &OwnedFd, delay: &Weak<OnceLock<Duration>>) {
     thread::scope(|scope| {
         let (sender, held) = mpsc::channel::<(Instant, u64)>();
         scope.spawn(move || {
-            for (due, id) in held {
-                sleep(due.saturating_duration_since(Instant::now()));
+            for (release_at, id) in held {
+                sleep(release_at.saturating_duration_since(Instant::now()));
                 let flags = libc::SECCOMP_USER_NOTIF_FLAG_CONTINUE as u32;
                 let mut response = libc::seccomp_notif_resp { id, val: 0, error: 0, flags };
                 // SAFETY: the argument has the request's type. The call fails only if the process was killed.

@@ -55,16 +55,16 @@ fn forward(mut from: TcpStream, mut to: TcpStream, round_trip: Duration) -> std:
     thread::spawn(move || {
         let mut buffer = [0; 16 * 1024];
         while let Ok(length @ 1..) = from.read(&mut buffer) {
-            let due = Instant::now().max(connected_at) + round_trip / 2;
-            if sender.send((due, buffer[..length].to_vec())).is_err() {
+            let deliver_at = Instant::now().max(connected_at) + round_trip / 2;
+            if sender.send((deliver_at, buffer[..length].to_vec())).is_err() {
                 return;
             }
         }
         sleep(round_trip * 3 / 2);
     });
     thread::spawn(move || {
-        let _ = chunks.iter().try_for_each(|(due, chunk)| {
-            sleep(due.saturating_duration_since(Instant::now()));
+        let _ = chunks.iter().try_for_each(|(deliver_at, chunk)| {
+            sleep(deliver_at.saturating_duration_since(Instant::now()));
             to.write_all(&chunk)
         });
         let _ = to.shutdown(Shutdown::Both);

@@ -15,8 +15,8 @@ use anyhow::ensure;
 use clap::{Args, ValueEnum};
 use serde_json::json;
 
-use super::judge::median;
 use super::peers::{ETCD, Peer};
+use super::report::median;
 use trial::{OUTAGE, Outcome};
 
 /// Our gap may be this many times etcd's.
@@ -134,7 +134,7 @@ pub fn run(sweep: &Sweep, peers: &[Peer], rounds: usize, out: &Path) -> anyhow::
 fn table(points: &[Point], outcomes: &[(Point, &str, Outcome)]) -> String {
     let line = |point: &Point| {
         let [ours, etcd] = ["metastore", ETCD].map(|server| {
-            let trials = outcomes.iter().filter(|(at, name, _)| at == point && *name == server);
+            let trials = outcomes.iter().filter(|(other, name, _)| other == point && *name == server);
             trials.map(|(.., outcome)| outcome).collect::<Vec<_>>()
         });
         let (fault, comparison) = (point.fault.name(), compare(&ours, &etcd));

@@ -22,7 +22,7 @@ use crate::{servers::Servers, tools};
 /// A store that acknowledges no write for this long does not serve.
 pub const OUTAGE: Duration = Duration::from_secs(30);
 const MEMBERS: usize = 3;
-/// Both stores give a request up after 7 s.
+/// Both stores time a request out after 7 s.
 const CALL_TIMEOUT: Duration = Duration::from_secs(8);
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
@@ -79,7 +79,7 @@ fn measure(peer: &Peer, point: Point, dir: &Path) -> anyhow::Result<Outcome> {
     latencies.sort();
     Ok(Outcome {
         gap: gap.unwrap_or(OUTAGE),
-        terms: term(&writer.targets())?.saturating_sub(first_term),
+        terms: term(&writer.live_addresses())?.saturating_sub(first_term),
         latency: latencies.get(latencies.len() / 2).copied().unwrap_or_default(),
     })
 }
@@ -99,16 +99,16 @@ fn fail_over(
         return Ok(None);
     }
     let leader = loop {
-        let leads =
-            |address: &String| status(address).is_some_and(|s| s["leader"] == s["header"]["member_id"]);
-        if let Some(leader) = servers.addresses.iter().position(leads) {
+        let reports_leading = |status: Value| status["leader"] == status["header"]["member_id"];
+        let is_leader = |address: &String| status(address).is_some_and(reports_leading);
+        if let Some(leader) = servers.addresses.iter().position(is_leader) {
             break leader;
         }
         if !writer.await_put(Instant::now()) {
             return Ok(None);
         }
     };
-    writer.excluded.store(leader, Ordering::SeqCst);
+    writer.signalled_member.store(leader, Ordering::SeqCst);
     let signalled_at = Instant::now();
     let pid = &servers.pids()[leader];
     tools::output(&mut tools::program("sh", &["-c", "kill -s $0 $1", point.fault.signal(), pid]))?;
@@ -147,9 +147,9 @@ struct Writer {
     addresses: Vec<String>,
     /// One sync and one round trip.
     delay: Duration,
-    began: Instant,
+    started: Instant,
     /// The index of the member that was signalled; out of range until then.
-    excluded: AtomicUsize,
+    signalled_member: AtomicUsize,
     is_done: AtomicBool,
     /// In the order of their acknowledgements.
     puts: Mutex<Vec<Put>>,
@@ -160,8 +160,8 @@ impl Writer {
         Self {
             addresses: addresses.to_vec(),
             delay,
-            began: Instant::now(),
-            excluded: AtomicUsize::new(usize::MAX),
+            started: Instant::now(),
+            signalled_member: AtomicUsize::new(usize::MAX),
             is_done: AtomicBool::new(false),
             puts: Mutex::default(),
         }
@@ -171,12 +171,10 @@ impl Writer {
         // The interval is the resolution of the gap. Slow points have long gaps, and can save CPU time.
         let interval = Duration::from_millis(25) + self.delay / 8;
         for number in (0..).take_while(|_| !self.is_done.load(Ordering::SeqCst)) {
-            let targets = self.targets();
+            let addresses = self.live_addresses();
             scope.spawn(move || {
-                let sent = Instant::now();
-                if call(&targets[number % targets.len()], "kv/put", r#"{"key": "aw=="}"#, CALL_TIMEOUT)
-                    .is_ok()
-                {
+                let (address, sent) = (&addresses[number % addresses.len()], Instant::now());
+                if call(address, "kv/put", r#"{"key": "aw=="}"#, CALL_TIMEOUT).is_ok() {
                     self.puts().push(Put { sent, acknowledged: Instant::now() });
                 }
             });
@@ -184,9 +182,9 @@ impl Writer {
         }
     }
 
-    fn targets(&self) -> Vec<String> {
-        let excluded = self.addresses.get(self.excluded.load(Ordering::SeqCst));
-        self.addresses.iter().filter(|address| Some(*address) != excluded).cloned().collect()
+    fn live_addresses(&self) -> Vec<String> {
+        let signalled_member = self.addresses.get(self.signalled_member.load(Ordering::SeqCst));
+        self.addresses.iter().filter(|address| Some(*address) != signalled_member).cloned().collect()
     }
 
     fn puts(&self) -> MutexGuard<'_, Vec<Put>> {
@@ -198,7 +196,7 @@ impl Writer {
         loop {
             sleep(POLL_INTERVAL);
             let puts = self.puts();
-            if puts.last().map_or(self.began, |put| put.acknowledged).elapsed() > OUTAGE {
+            if puts.last().map_or(self.started, |put| put.acknowledged).elapsed() > OUTAGE {
                 return false;
             }
             if puts.iter().any(|put| put.sent > since) {

@@ -14,10 +14,9 @@ use anyhow::{Context as _, ensure};
 use serde_json::{Value, json};
 
 use super::{
-    MAX_FOREIGN_PERCENT, has_failures,
-    judge::median,
-    load, load_that_may_fail, others,
+    MAX_FOREIGN_PERCENT, foreign_cpu, has_failures, load, load_that_may_fail,
     peers::Peer,
+    report::median,
     rounds::{self, Round},
 };
 use crate::servers::Servers;
@@ -31,26 +30,26 @@ const IDLE: Duration = Duration::from_secs(30);
 /// The target of a metric.
 enum Target {
     /// At most this fraction of etcd's value.
-    OfEtcd(f64),
+    FractionOfEtcd(f64),
     /// At most this multiple of the named metric of the same server.
-    Times(f64, &'static str),
+    TimesMetric(f64, &'static str),
     /// At most this value.
-    Below(f64),
+    AtMost(f64),
     /// No target: the metric is only a baseline for others.
-    Nothing,
+    NoTarget,
 }
 
-use Target::{Below, Nothing, OfEtcd, Times};
+use Target::{AtMost, FractionOfEtcd, NoTarget, TimesMetric};
 
 /// Which metrics a round measures. Most targets do not depend on etcd, so etcd measures their metrics only in the first round.
 #[derive(Clone, Copy)]
-enum Extent {
+enum Coverage {
     All,
     /// Only the metrics that are compared with etcd's, and the steps that change the state before them.
-    Compared,
+    VersusEtcd,
 }
 
-impl Extent {
+impl Coverage {
     /// Runs `measure`, or returns NaN for each metric if this round skips it.
     fn unless_skipped<const N: usize>(
         self,
@@ -58,58 +57,59 @@ impl Extent {
     ) -> anyhow::Result<[f64; N]> {
         match self {
             Self::All => measure(),
-            Self::Compared => Ok([f64::NAN; N]),
+            Self::VersusEtcd => Ok([f64::NAN; N]),
         }
     }
 }
 
 /// A light load of puts, which leaves the server capacity for a background operation.
-const PACED: [&str; 4] = ["--rate", "200", "--clients", "8"];
+const PACED_PUTS: [&str; 4] = ["--rate", "200", "--clients", "8"];
 /// A million puts over 10,000 keys.
 const FEW_KEYS: [&str; 4] = ["--keys", "10000", "--versions", "100"];
 /// The keys that are rewritten in each pass until a checkpoint starts, and the limit on passes.
-const REWRITTEN: &str = "50000";
+const REWRITTEN_KEYS: &str = "50000";
 const MAX_REWRITES: u32 = 60;
 /// The number of puts over which the written bytes are averaged. It spans three checkpoints.
-const LONG_RUN: f64 = 1e6;
+const OUR_PUTS: f64 = 1e6;
 /// The same for etcd, which commits its backend ten times a second, so that a short run gives the same average.
-const SHORT_RUN: f64 = 1e5;
+const ETCD_PUTS: f64 = 1e5;
 
 const NO_WATCHERS: &str = "put p50 at 10 a second, ms";
 const IDLE_P99: &str = "put p99 with 1 M keys, ms";
 
 /// The metrics and their targets, in the order of their measurement.
 const METRICS: [(&str, Target); 17] = [
-    (NO_WATCHERS, Nothing),
-    ("the same with 4,000 watchers, ms", Times(2.0, NO_WATCHERS)),
-    ("20,000 leases due together: the last is gone so late, ms", Below(1000.0)),
-    ("put p99 meanwhile, ms", Below(20.0)),
-    ("memory with 1 M keys, idle for 30 s, MiB", OfEtcd(0.5)),
-    (IDLE_P99, Nothing),
-    ("the same while a snapshot is saved, ms", Times(2.0, IDLE_P99)),
-    ("the same while all is read, ms", Times(2.0, IDLE_P99)),
-    ("the same while history is compacted, ms", Times(2.0, IDLE_P99)),
-    ("the same while the member defragments, ms", Times(2.0, IDLE_P99)),
-    ("the first of 1 M keys, ms", Below(1.0)),
-    ("SIGKILL, start to the first linearizable read, ms", OfEtcd(0.5)),
-    ("the same with the log at its longest, ms", OfEtcd(0.5)),
-    ("put p99 right after, while a checkpoint is written, ms", Times(2.0, IDLE_P99)),
-    ("bytes written a put, checkpoints included", OfEtcd(0.5)),
-    ("memory of three with 1 M puts over 10,000 keys, MiB", Nothing),
-    ("the same compacted, idle for 30 s, MiB", OfEtcd(1.0 / 3.0)),
+    (NO_WATCHERS, NoTarget),
+    ("the same with 4,000 watchers, ms", TimesMetric(2.0, NO_WATCHERS)),
+    ("20,000 leases expire together: delay until the last is revoked, ms", AtMost(1000.0)),
+    ("put p99 meanwhile, ms", AtMost(20.0)),
+    ("memory with 1 M keys, idle for 30 s, MiB", FractionOfEtcd(0.5)),
+    (IDLE_P99, NoTarget),
+    ("the same while a snapshot is saved, ms", TimesMetric(2.0, IDLE_P99)),
+    ("the same while all is read, ms", TimesMetric(2.0, IDLE_P99)),
+    ("the same while history is compacted, ms", TimesMetric(2.0, IDLE_P99)),
+    ("the same while the member defragments, ms", TimesMetric(2.0, IDLE_P99)),
+    ("the first of 1 M keys, ms", AtMost(1.0)),
+    ("SIGKILL, start to the first linearizable read, ms", FractionOfEtcd(0.5)),
+    ("the same with the log at its longest, ms", FractionOfEtcd(0.5)),
+    ("put p99 right after, while a checkpoint is written, ms", TimesMetric(2.0, IDLE_P99)),
+    ("bytes written a put, checkpoints included", FractionOfEtcd(0.5)),
+    ("memory of three with 1 M puts over 10,000 keys, MiB", NoTarget),
+    ("the same compacted, idle for 30 s, MiB", FractionOfEtcd(1.0 / 3.0)),
 ];
 
-/// Runs all scenarios on every server but `floor`, for `wanted` quiet rounds. Returns a Markdown table of the medians. That takes
+/// Runs all scenarios on every server but `floor`, for `required` quiet rounds. Returns a Markdown table of the medians. That takes
 /// more than an hour, so `scenes.jsonl` and `scenes.md` in `out` are written after each round.
-pub fn run(peers: &[Peer], wanted: usize, out: &Path) -> anyhow::Result<String> {
+pub fn run(peers: &[Peer], required: usize, out: &Path) -> anyhow::Result<String> {
     let peers: Vec<_> = peers.iter().filter(|peer| peer.supports_size(3)).enumerate().collect();
     let mut measured: Vec<_> = peers.iter().map(|(_, peer)| (peer.name, Vec::new())).collect();
     let (dir, mut rows) = (out.join("data"), File::create(out.join("scenes.jsonl"))?);
     let mut rewrites = 0;
-    rounds::make(&peers, wanted, |&(index, peer), round| {
-        eprintln!("round {round} of {wanted}: {}", peer.name);
-        let (metrics, foreign) = match others::during(|| measure_round(peer, round, &dir, &mut rewrites)) {
-            Ok(found) => found,
+    rounds::repeat(&peers, required, |&(index, peer), round| {
+        eprintln!("round {round} of {required}: {}", peer.name);
+        let result = foreign_cpu::during(|| measure_round(peer, round, &dir, &mut rewrites));
+        let (metrics, foreign) = match result {
+            Ok(measurement) => measurement,
             Err(error) if peer.name == OURS => return Err(error.context(OURS)),
             Err(error) => {
                 eprintln!("{} failed, this round does not count: {error:#}", peer.name);
@@ -133,8 +133,9 @@ pub fn run(peers: &[Peer], wanted: usize, out: &Path) -> anyhow::Result<String> 
 fn row(server: &str, round: usize, metrics: &[f64], foreign: f64) -> Value {
     let measured = METRICS.iter().zip(metrics).filter(|(_, value)| !value.is_nan());
     // JSON has no infinity, so an infinite p99 becomes null.
-    let named = measured
-        .map(|((what, _), value)| json!({"what": what, "value": value, "puts_failed": value.is_infinite()}));
+    let to_json =
+        |label: &str, value: f64| json!({"what": label, "value": value, "puts_failed": value.is_infinite()});
+    let named = measured.map(|((label, _), value)| to_json(label, *value));
     json!({"server": server, "round": round, "foreign_percent": foreign, "figures": named.collect::<Value>()})
 }
 
@@ -147,57 +148,57 @@ fn summary(measured: &[(&str, Vec<Vec<f64>>)]) -> String {
 }
 
 fn medians(rounds: &[Vec<f64>]) -> Vec<f64> {
-    let of = |number: usize| {
-        let measured = rounds.iter().map(|metrics| metrics[number]).filter(|figure| !figure.is_nan());
+    let median_at = |position: usize| {
+        let measured = rounds.iter().map(|metrics| metrics[position]).filter(|metric| !metric.is_nan());
         median(measured.collect()).unwrap_or(f64::NAN)
     };
-    (0..METRICS.len()).map(of).collect()
+    (0..METRICS.len()).map(median_at).collect()
 }
 
 /// Measures one round of one server. `rewrites` is the number of passes after which Metastore started a checkpoint, when its log
 /// is longest. The other servers then get the same number.
 fn measure_round(peer: &Peer, round: usize, dir: &Path, rewrites: &mut u32) -> anyhow::Result<Vec<f64>> {
-    let extent = if peer.name == OURS || round == 1 { Extent::All } else { Extent::Compared };
-    let mut metrics = Vec::from(extent.unless_skipped(|| watchers_and_leases(peer.start(1, dir)?))?);
+    let coverage = if peer.name == OURS || round == 1 { Coverage::All } else { Coverage::VersusEtcd };
+    let mut metrics = Vec::from(coverage.unless_skipped(|| watchers_and_leases(peer.start(1, dir)?))?);
     let mut servers = peer.start(1, dir)?;
-    metrics.extend(million_keys(&mut servers, extent)?);
+    metrics.extend(million_keys(&mut servers, coverage)?);
     if peer.name == OURS {
         *rewrites = 0;
         while !servers.writes_checkpoint() {
-            ensure!(*rewrites < MAX_REWRITES, "no checkpoint after {rewrites} times {REWRITTEN} puts");
-            load(&servers, "fill", &["--keys", REWRITTEN])?;
+            ensure!(*rewrites < MAX_REWRITES, "no checkpoint after {rewrites} times {REWRITTEN_KEYS} puts");
+            load(&servers, "fill", &["--keys", REWRITTEN_KEYS])?;
             *rewrites += 1;
         }
     } else if *rewrites > 0 {
-        load(&servers, "fill", &["--keys", REWRITTEN, "--versions", &rewrites.to_string()])?;
+        load(&servers, "fill", &["--keys", REWRITTEN_KEYS, "--versions", &rewrites.to_string()])?;
     }
     metrics.extend(longest_log(servers)?);
-    metrics.push(bytes_written(peer.start(1, dir)?, if peer.name == OURS { LONG_RUN } else { SHORT_RUN })?);
+    metrics.push(bytes_written(peer.start(1, dir)?, if peer.name == OURS { OUR_PUTS } else { ETCD_PUTS })?);
     metrics.extend(few_keys(peer.start(3, dir)?)?);
     Ok(metrics)
 }
 
 /// Measures watchers and lease expiry on an empty store.
 fn watchers_and_leases(servers: Servers) -> anyhow::Result<[f64; 4]> {
-    let few = load(&servers, "put", &["--rate", "10", "--clients", "4"])?;
+    let unwatched = load(&servers, "put", &["--rate", "10", "--clients", "4"])?;
     let watched = load(&servers, "watch", &["--rate", "10", "--clients", WATCHERS, "--connections", "16"])?;
-    let ending = beside(&servers, "expire", &[])?;
-    let late = ending["beside_ms"].as_f64().context("the report of load has no beside_ms")?;
-    Ok([ms(&few, "p50_us")?, ms(&watched, "put_p50_us")?, late, p99(&ending)?])
+    let expiry = puts_during(&servers, "expire", &[])?;
+    let expiry_delay_ms = expiry["beside_ms"].as_f64().context("the report of load has no beside_ms")?;
+    Ok([ms(&unwatched, "p50_us")?, ms(&watched, "put_p50_us")?, expiry_delay_ms, p99(&expiry)?])
 }
 
 /// Measures memory, maintenance operations and a restart with a million keys.
-fn million_keys(servers: &mut Servers, extent: Extent) -> anyhow::Result<Vec<f64>> {
+fn million_keys(servers: &mut Servers, coverage: Coverage) -> anyhow::Result<Vec<f64>> {
     load(servers, "fill", &["--keys", KEYS])?;
     let mut metrics = vec![idle_memory(servers)?];
-    let during = |operation| p99(&beside(servers, operation, &["--keys", KEYS])?);
-    metrics.extend(extent.unless_skipped(|| {
-        let idle = load(servers, "put", &[&PACED[..], &["--keys", KEYS, "--seconds", "10"]].concat())?;
+    let during = |operation| p99(&puts_during(servers, operation, &["--keys", KEYS])?);
+    metrics.extend(coverage.unless_skipped(|| {
+        let idle = load(servers, "put", &[&PACED_PUTS[..], &["--keys", KEYS, "--seconds", "10"]].concat())?;
         Ok([p99(&idle)?, during("snapshot")?, during("read")?])
     })?);
     metrics.extend([during("compact")?, during("defragment")?]);
     let first = ["--filled", "--keys", KEYS, "--limit", "1", "--clients", "1"];
-    metrics.extend(extent.unless_skipped(|| Ok([ms(&load(servers, "range", &first)?, "p50_us")?]))?);
+    metrics.extend(coverage.unless_skipped(|| Ok([ms(&load(servers, "range", &first)?, "p50_us")?]))?);
     metrics.push(servers.kill_and_start()?.as_secs_f64() * 1e3);
     Ok(metrics)
 }
@@ -205,18 +206,18 @@ fn million_keys(servers: &mut Servers, extent: Extent) -> anyhow::Result<Vec<f64
 /// Kills the server before its checkpoint is complete. The restart replays the log, and starts the checkpoint again.
 fn longest_log(mut servers: Servers) -> anyhow::Result<[f64; 2]> {
     let start = servers.kill_and_start()?;
-    let beside = load(&servers, "put", &[&PACED[..], &["--keys", KEYS, "--seconds", "2"]].concat())?;
-    Ok([start.as_secs_f64() * 1e3, ms(&beside, "p99_us")?])
+    let puts = load(&servers, "put", &[&PACED_PUTS[..], &["--keys", KEYS, "--seconds", "2"]].concat())?;
+    Ok([start.as_secs_f64() * 1e3, ms(&puts, "p99_us")?])
 }
 
 /// Returns the bytes written to disk per put, with 64 clients.
-fn bytes_written(servers: Servers, least_puts: f64) -> anyhow::Result<f64> {
+fn bytes_written(servers: Servers, min_puts: f64) -> anyhow::Result<f64> {
     let (mut puts, mut bytes) = (0.0, 0.0);
-    while puts < least_puts {
+    while puts < min_puts {
         let row = load(&servers, "put", &["--seconds", "20"])?;
-        let more = row["operations"].as_f64().filter(|more| *more > 0.0).context("no put succeeded")?;
-        puts += more;
-        bytes += more * row["written_bytes"].as_f64().context("the report of load has no written_bytes")?;
+        let count = row["operations"].as_f64().filter(|count| *count > 0.0).context("no put succeeded")?;
+        puts += count;
+        bytes += count * row["written_bytes"].as_f64().context("the report of load has no written_bytes")?;
     }
     Ok(bytes / puts)
 }
@@ -225,7 +226,7 @@ fn bytes_written(servers: Servers, least_puts: f64) -> anyhow::Result<f64> {
 fn few_keys(servers: Servers) -> anyhow::Result<Vec<f64>> {
     load(&servers, "fill", &FEW_KEYS)?;
     // No p99 is reported here that would reveal a failed put, so a failed put is an error.
-    let before = load(&servers, "put", &paced_beside("compact"))?;
+    let before = load(&servers, "put", &paced_flags("compact"))?;
     Ok(vec![memory(&before)?, idle_memory(&servers)?])
 }
 
@@ -236,12 +237,12 @@ fn idle_memory(servers: &Servers) -> anyhow::Result<f64> {
 }
 
 /// Sends paced puts during a background operation. Puts may fail, because they time out while etcd defragments.
-fn beside(servers: &Servers, operation: &str, flags: &[&str]) -> anyhow::Result<Value> {
-    load_that_may_fail(servers, "put", &[&paced_beside(operation), flags].concat())
+fn puts_during(servers: &Servers, operation: &str, flags: &[&str]) -> anyhow::Result<Value> {
+    load_that_may_fail(servers, "put", &[&paced_flags(operation), flags].concat())
 }
 
-fn paced_beside(operation: &str) -> Vec<&str> {
-    [&PACED[..], &["--seconds", "120", "--beside", operation]].concat()
+fn paced_flags(operation: &str) -> Vec<&str> {
+    [&PACED_PUTS[..], &["--seconds", "120", "--beside", operation]].concat()
 }
 
 /// Returns infinity if a put failed, because the latencies cover only the successful puts.
@@ -253,44 +254,44 @@ fn memory(row: &Value) -> anyhow::Result<f64> {
     row["rss_mib"].as_f64().context("the report of load has no rss_mib")
 }
 
-fn ms(row: &Value, figure: &str) -> anyhow::Result<f64> {
-    Ok(row[figure].as_f64().with_context(|| format!("the report of load has no {figure}"))? / 1e3)
+fn ms(row: &Value, metric: &str) -> anyhow::Result<f64> {
+    Ok(row[metric].as_f64().with_context(|| format!("the report of load has no {metric}"))? / 1e3)
 }
 
 fn table(columns: &[(&str, Vec<f64>)]) -> String {
     let names: Vec<&str> = columns.iter().map(|(name, _)| *name).collect();
     let mut table =
         format!("| | {} | wanted | |\n|---|{}---|---|\n", names.join(" | "), "---|".repeat(names.len()));
-    for (number, (what, target)) in METRICS.iter().enumerate() {
-        let values: Vec<f64> = columns.iter().map(|(_, metrics)| metrics[number]).collect();
+    for (position, (label, target)) in METRICS.iter().enumerate() {
+        let values: Vec<f64> = columns.iter().map(|(_, metrics)| metrics[position]).collect();
         let cells: Vec<String> = values.iter().map(|value| format!("{value:.1}")).collect();
-        let (word, verdict) = check_target(target, columns, number);
+        let (description, verdict) = check_target(target, columns, position);
         // Writing into a string cannot fail.
-        let _ = writeln!(table, "| {what} | {} | {word} | {verdict} |", cells.join(" | "));
+        let _ = writeln!(table, "| {label} | {} | {description} | {verdict} |", cells.join(" | "));
     }
     table
 }
 
 /// Returns the target's description, and whether Metastore meets it. The verdict is empty if a measurement is missing.
-fn check_target(target: &Target, columns: &[(&str, Vec<f64>)], number: usize) -> (String, &'static str) {
+fn check_target(target: &Target, columns: &[(&str, Vec<f64>)], position: usize) -> (String, &'static str) {
     let ours = columns.iter().find(|(name, _)| *name == OURS).map(|(_, metrics)| metrics);
     let etcd =
-        columns.iter().find(|(name, _)| *name == super::peers::ETCD).map(|(_, metrics)| metrics[number]);
-    let (word, bound) = match target {
-        OfEtcd(part) => (format!("{part:.2} of etcd's"), etcd.map(|etcd| etcd * part)),
-        Times(times, other) => {
+        columns.iter().find(|(name, _)| *name == super::peers::ETCD).map(|(_, metrics)| metrics[position]);
+    let (description, bound) = match target {
+        FractionOfEtcd(fraction) => (format!("{fraction:.2} of etcd's"), etcd.map(|etcd| etcd * fraction)),
+        TimesMetric(times, other) => {
             let index = METRICS.iter().position(|(name, _)| name == other);
             (format!("below {times} times"), index.and_then(|index| Some(ours?[index] * times)))
         }
-        Below(bound) => (format!("below {bound}"), Some(*bound)),
-        Nothing => return (String::new(), ""),
+        AtMost(bound) => (format!("below {bound}"), Some(*bound)),
+        NoTarget => return (String::new(), ""),
     };
     let verdict = match (ours, bound) {
-        (Some(ours), Some(bound)) if ours[number] <= bound => "met",
+        (Some(ours), Some(bound)) if ours[position] <= bound => "met",
         (Some(_), Some(_)) => "**not met**",
         _ => "",
     };
-    (word, verdict)
+    (description, verdict)
 }
 
 #[cfg(test)]
@@ -330,11 +331,8 @@ mod tests {
         .to_vec();
         let theirs = |factor: f64| ours.iter().map(|value| value * factor).collect::<Vec<_>>();
         let columns = [("metastore", ours.clone()), ("other", theirs(3.0)), ("etcd-3.7.3", theirs(1.5))];
-        let verdicts: Vec<&str> = METRICS
-            .iter()
-            .enumerate()
-            .map(|(number, (_, target))| check_target(target, &columns, number).1)
-            .collect();
+        let verdict = |position: usize| check_target(&METRICS[position].1, &columns, position).1;
+        let verdicts: Vec<&str> = (0..METRICS.len()).map(verdict).collect();
         let (yes, no) = ("met", "**not met**");
         assert_eq!(verdicts, ["", yes, yes, no, no, "", yes, no, yes, yes, yes, no, no, yes, no, "", no]);
     }

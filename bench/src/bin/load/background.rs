@@ -15,7 +15,7 @@ use crate::leases;
 use crate::options::Options;
 
 /// The page size of a full read, in keys.
-const PAGE: i64 = 50_000;
+const PAGE_KEYS: i64 = 50_000;
 /// The TTL of the leases that expire together. It must exceed the time needed to grant them all.
 const LEASE_SECONDS: u32 = 15;
 
@@ -41,31 +41,31 @@ impl BackgroundOp {
             return Ok(Instant::now());
         }
         let granted = leases::grant(options, clients, LEASE_SECONDS).await?;
-        let length = Duration::from_secs(LEASE_SECONDS.into());
-        tokio::time::sleep_until((granted.first + length).into()).await;
-        Ok(granted.last + length)
+        let ttl = Duration::from_secs(LEASE_SECONDS.into());
+        tokio::time::sleep_until((granted.first + ttl).into()).await;
+        Ok(granted.last + ttl)
     }
 
     /// Runs the operation on its own thread and connection, so that its large responses do not delay the measured clients.
-    pub async fn once(self, options: &Arc<Options>) -> Result<()> {
-        let (to, done) = oneshot::channel();
+    pub async fn run(self, options: &Arc<Options>) -> Result<()> {
+        let (sender, result) = oneshot::channel();
         let options = options.clone();
         std::thread::spawn(move || {
             let runtime = Builder::new_current_thread().enable_all().build().map_err(anyhow::Error::from);
             // Fails only if the caller has timed out.
-            let _ = to.send(runtime.and_then(|runtime| runtime.block_on(self.execute(&options))));
+            let _ = sender.send(runtime.and_then(|runtime| runtime.block_on(self.execute(&options))));
         });
-        done.await?
+        result.await?
     }
 
     async fn execute(self, options: &Options) -> Result<()> {
         let mut client = Client::connect(options, 0).await?;
         match self {
-            Self::Read => read(options, client).await?,
+            Self::Read => read_all_keys(options, client).await?,
             Self::Compact => {
-                let all = RangeRequest { key: options.key(0), ..RangeRequest::default() };
+                let request = RangeRequest { key: options.key(0), ..RangeRequest::default() };
                 let revision =
-                    client.kv.range(all).await?.into_inner().header.map_or(0, |header| header.revision);
+                    client.kv.range(request).await?.into_inner().header.map_or(0, |header| header.revision);
                 client.kv.compact(CompactionRequest { revision, physical: true }).await?;
             }
             Self::Defragment => drop(client.maintenance.defragment(DefragmentRequest {}).await?),
@@ -79,11 +79,11 @@ impl BackgroundOp {
     }
 }
 
-async fn read(options: &Options, mut client: Client) -> Result<()> {
+async fn read_all_keys(options: &Options, mut client: Client) -> Result<()> {
     let mut key = options.key(0);
     loop {
         let range_end = options.key(options.keys);
-        let request = RangeRequest { key, range_end, limit: PAGE, ..RangeRequest::default() };
+        let request = RangeRequest { key, range_end, limit: PAGE_KEYS, ..RangeRequest::default() };
         let response = client.kv.range(request).await?.into_inner();
         match response.kvs.last() {
             Some(last) if response.more => key = [&last.key[..], b"\0"].concat().into(),
@@ -102,8 +102,8 @@ const AFTER: u8 = 2;
 
 impl Window {
     /// The window starts open unless there is a background operation.
-    pub fn new(beside: Option<BackgroundOp>) -> Self {
-        Self(AtomicU8::new(if beside.is_some() { BEFORE } else { DURING }))
+    pub fn new(operation: Option<BackgroundOp>) -> Self {
+        Self(AtomicU8::new(if operation.is_some() { BEFORE } else { DURING }))
     }
 
     pub fn begin(&self) {

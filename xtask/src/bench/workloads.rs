@@ -14,7 +14,7 @@ pub struct Workload {
 pub struct Target {
     pub members: usize,
     /// A field of the report of `load`.
-    pub figure: &'static str,
+    pub metric: &'static str,
     pub reference: Reference,
     /// A lower bound for `a_second`, the throughput. An upper bound for every other metric.
     pub ratio: f64,
@@ -31,12 +31,12 @@ pub enum Reference {
     GroupCommit,
 }
 
-const fn target(members: usize, figure: &'static str, reference: Reference, ratio: f64) -> Target {
-    Target { members, figure, reference, ratio }
+const fn target(members: usize, metric: &'static str, reference: Reference, ratio: f64) -> Target {
+    Target { members, metric, reference, ratio }
 }
 
-const fn versus_etcd(members: usize, figure: &'static str, ratio: f64) -> Target {
-    target(members, figure, Reference::Etcd, ratio)
+const fn versus_etcd(members: usize, metric: &'static str, ratio: f64) -> Target {
+    target(members, metric, Reference::Etcd, ratio)
 }
 
 const PUT: &[Target] = &[
@@ -50,7 +50,7 @@ const PUT: &[Target] = &[
     versus_etcd(3, "written_bytes", 0.5),
 ];
 
-const fn work(kind: &'static str, clients: u32, targets: &'static [Target]) -> Workload {
+const fn workload(kind: &'static str, clients: u32, targets: &'static [Target]) -> Workload {
     Workload { kind, clients, targets, tls: false }
 }
 
@@ -61,19 +61,19 @@ const CURVE_CLIENTS: [u32; 5] = [1, 4, 16, 64, 256];
 /// Returns [`WORKLOADS`], and with `curves` also the further client counts for the plots.
 pub fn all(curves: bool) -> Vec<Workload> {
     let has_targets =
-        |kind, clients| WORKLOADS.iter().any(|work| work.kind == kind && work.clients == clients);
-    let more = CURVES.iter().flat_map(|kind| CURVE_CLIENTS.map(|clients| work(kind, clients, &[])));
-    let more = more.filter(|work| curves && !has_targets(work.kind, work.clients));
-    WORKLOADS.iter().cloned().chain(more).collect()
+        |kind, clients| WORKLOADS.iter().any(|listed| listed.kind == kind && listed.clients == clients);
+    let extra = CURVES.iter().flat_map(|kind| CURVE_CLIENTS.map(|clients| workload(kind, clients, &[])));
+    let extra = extra.filter(|workload| curves && !has_targets(workload.kind, workload.clients));
+    WORKLOADS.iter().cloned().chain(extra).collect()
 }
 
 /// The workloads that have targets.
 pub const WORKLOADS: &[Workload] = &[
-    work("put", 64, PUT),
-    work("put", 256, PUT),
-    Workload { tls: true, ..work("put", 64, &[versus_etcd(3, "cpu_us", 0.4)]) },
-    work("put", 1, &[versus_etcd(1, "p50_us", 1.0), versus_etcd(3, "p50_us", 0.7)]),
-    work(
+    workload("put", 64, PUT),
+    workload("put", 256, PUT),
+    Workload { tls: true, ..workload("put", 64, &[versus_etcd(3, "cpu_us", 0.4)]) },
+    workload("put", 1, &[versus_etcd(1, "p50_us", 1.0), versus_etcd(3, "p50_us", 0.7)]),
+    workload(
         "get",
         64,
         &[
@@ -82,16 +82,16 @@ pub const WORKLOADS: &[Workload] = &[
             versus_etcd(3, "a_second", 1.5),
         ],
     ),
-    work(
+    workload(
         "serializable-get",
         64,
         &[target(1, "cpu_us", Reference::Bare, 1.3), target(3, "cpu_us", Reference::Bare, 1.3)],
     ),
-    work("txn", 64, &[versus_etcd(3, "cpu_us", 1.0 / 3.0), versus_etcd(3, "a_second", 2.5)]),
-    work("lease", 64, &[versus_etcd(1, "cpu_us", 0.25), versus_etcd(3, "cpu_us", 0.2)]),
-    work(super::frozen_leader::KIND, 1, &[versus_etcd(3, "pause_ms", 0.6)]),
-    work("range", 4, &[versus_etcd(1, "cpu_us", 1.0 / 3.0), versus_etcd(3, "cpu_us", 1.0 / 3.0)]),
-    work(
+    workload("txn", 64, &[versus_etcd(3, "cpu_us", 1.0 / 3.0), versus_etcd(3, "a_second", 2.5)]),
+    workload("lease", 64, &[versus_etcd(1, "cpu_us", 0.25), versus_etcd(3, "cpu_us", 0.2)]),
+    workload(super::frozen_leader::KIND, 1, &[versus_etcd(3, "pause_ms", 0.6)]),
+    workload("range", 4, &[versus_etcd(1, "cpu_us", 1.0 / 3.0), versus_etcd(3, "cpu_us", 1.0 / 3.0)]),
+    workload(
         "watch",
         256,
         &[
@@ -104,7 +104,7 @@ pub const WORKLOADS: &[Workload] = &[
 ];
 
 impl Workload {
-    /// Its name in the results.
+    /// Returns the name in the results, such as `put-64` for puts from 64 clients.
     pub fn name(&self) -> String {
         format!("{}{}-{}", if self.tls { "tls-" } else { "" }, self.kind, self.clients)
     }

@@ -5,7 +5,7 @@ use std::{collections::BTreeMap, fmt::Write as _};
 use serde_json::Value;
 
 use super::peers::{BASELINE, ETCD};
-use super::works::{Reference, Target, WORKLOADS, Workload};
+use super::workloads::{Reference, Target, WORKLOADS, Workload};
 
 /// The JSON field of each metric, and its label in the table.
 const METRICS: [(&str, &str); 6] = [
@@ -20,12 +20,12 @@ const METRICS: [(&str, &str); 6] = [
 /// Returns a table with a line for each target that has measurements.
 pub fn table(rows: &[Value]) -> String {
     let mut table = String::from(
-        "| work | replicas | figure | metastore | beside | ratio | rounds | wanted | |\n|---|---|---|---|---|---|---|---|---|\n",
+        "| work | replicas | figure | metastore | reference | ratio | rounds | wanted | |\n|---|---|---|---|---|---|---|---|---|\n",
     );
-    for work in WORKLOADS {
-        for target in work.targets {
-            let rows = Rows { rows, work: work.name(), figure: target.figure };
-            if let Some(line) = line(&rows, target) {
+    for workload in WORKLOADS {
+        for target in workload.targets {
+            let rows = Series { rows, workload: workload.name(), metric: target.metric };
+            if let Some(line) = target_line(&rows, target) {
                 // Writing into a string cannot fail.
                 let _ = writeln!(table, "{line}");
             }
@@ -35,25 +35,22 @@ pub fn table(rows: &[Value]) -> String {
 }
 
 /// A table of the ratios to another build. Their range over the rounds shows the noise. It is empty without a baseline.
-pub fn beside_baseline(rows: &[Value]) -> String {
-    let line = |work: &Workload, target: &Target| {
-        let Target { members, figure, .. } = *target;
-        let rows = Rows { rows, work: work.name(), figure };
-        let ours = rows.of("metastore", members);
-        let mut all = ratios(&ours, &rows.of(BASELINE, members));
-        all.sort_by(f64::total_cmp);
-        let range = format!("{:.2} to {:.2}", all.first()?, all.last()?);
+pub fn baseline_table(rows: &[Value]) -> String {
+    let line = |workload: &Workload, target: &Target| {
+        let Target { members, metric, .. } = *target;
+        let rows = Series { rows, workload: workload.name(), metric };
+        let ours = rows.by_round("metastore", members);
+        let mut sorted_ratios = ratios(&ours, &rows.by_round(BASELINE, members));
+        sorted_ratios.sort_by(f64::total_cmp);
+        let range = format!("{:.2} to {:.2}", sorted_ratios.first()?, sorted_ratios.last()?);
         let ours = median(ours.into_values().collect())?;
-        Some(format!(
-            "| {} | {members} | {figure} | {ours:.0} | {:.2} | {range} |\n",
-            rows.work,
-            median(all)?
-        ))
+        let (name, ratio) = (&rows.workload, median(sorted_ratios)?);
+        Some(format!("| {name} | {members} | {metric} | {ours:.0} | {ratio:.2} | {range} |\n"))
     };
-    let mut lines: Vec<_> = WORKLOADS
-        .iter()
-        .flat_map(|work| work.targets.iter().filter_map(|target| line(work, target)))
-        .collect();
+    let lines_of = |workload: &Workload| {
+        workload.targets.iter().filter_map(|target| line(workload, target)).collect::<Vec<_>>()
+    };
+    let mut lines: Vec<_> = WORKLOADS.iter().flat_map(lines_of).collect();
     lines.dedup();
     if lines.is_empty() {
         return String::new();
@@ -65,53 +62,50 @@ pub fn beside_baseline(rows: &[Value]) -> String {
 }
 
 /// Returns a line for a requested workload that had no quiet round, so that its unchecked targets are visible.
-pub fn missing(rows: &[Value], work: &Workload, members: usize) -> Option<String> {
-    let name = work.name();
+pub fn missing(rows: &[Value], workload: &Workload, members: usize) -> Option<String> {
+    let name = workload.name();
     let is_measured = rows.iter().any(|row| row["work"] == *name && row["members"] == members);
     (!is_measured).then(|| format!("| {name} | {members} | | | | | 0 | | **no quiet round** |\n"))
 }
 
-fn line(rows: &Rows<'_>, target: &Target) -> Option<String> {
-    let ours = rows.of("metastore", target.members);
+fn target_line(rows: &Series<'_>, target: &Target) -> Option<String> {
+    let ours = rows.by_round("metastore", target.members);
     // `floor` is always one process, whatever the size of the cluster that it is compared with.
     let (name, members) = match target.reference {
         Reference::Etcd => (ETCD, target.members),
         Reference::Bare => ("bare", 1),
         Reference::GroupCommit => ("group-commit", 1),
     };
-    let theirs = rows.of(name, members);
+    let theirs = rows.by_round(name, members);
     let ratios = ratios(&ours, &theirs);
     let rounds = ratios.len();
     let (ratio, theirs) = (median(ratios)?, median(theirs.into_values().collect())?);
-    let higher_is_better = target.figure == "a_second";
-    let (word, met) = if higher_is_better {
-        ("at least", ratio >= target.ratio)
-    } else {
-        ("at most", ratio <= target.ratio)
-    };
-    let figure =
-        METRICS.iter().find(|(name, _)| *name == target.figure).map_or(target.figure, |(_, label)| label);
+    let higher_is_better = target.metric == "a_second";
+    let relation = if higher_is_better { "at least" } else { "at most" };
+    let met = if higher_is_better { ratio >= target.ratio } else { ratio <= target.ratio };
+    let metric =
+        METRICS.iter().find(|(name, _)| *name == target.metric).map_or(target.metric, |(_, label)| label);
     let (ours, members, bound) = (median(ours.into_values().collect())?, target.members, target.ratio);
-    let (work, verdict) = (&rows.work, if met { "met" } else { "**not met**" });
+    let (workload, verdict) = (&rows.workload, if met { "met" } else { "**not met**" });
     Some(format!(
-        "| {work} | {members} | {figure} | {ours:.0} | {name} {theirs:.0} | {ratio:.2} | {rounds} | {word} {bound:.2} | {verdict} |"
+        "| {workload} | {members} | {metric} | {ours:.0} | {name} {theirs:.0} | {ratio:.2} | {rounds} | {relation} {bound:.2} | {verdict} |"
     ))
 }
 
 /// The results of one metric of one workload.
-struct Rows<'a> {
+struct Series<'a> {
     rows: &'a [Value],
-    work: String,
-    figure: &'static str,
+    workload: String,
+    metric: &'static str,
 }
 
-impl Rows<'_> {
+impl Series<'_> {
     /// Returns a server's values by round.
-    fn of(&self, server: &str, members: usize) -> BTreeMap<u64, f64> {
-        let is_match =
-            |row: &&Value| row["work"] == *self.work && row["server"] == server && row["members"] == members;
-        let value = |row: &Value| Some((row["round"].as_u64()?, row[self.figure].as_f64()?));
-        self.rows.iter().filter(is_match).filter_map(value).collect()
+    fn by_round(&self, server: &str, members: usize) -> BTreeMap<u64, f64> {
+        let is_match = |row: &&Value| row["server"] == server && row["members"] == members;
+        let rows = self.rows.iter().filter(|row| row["work"] == *self.workload);
+        let value = |row: &Value| Some((row["round"].as_u64()?, row[self.metric].as_f64()?));
+        rows.filter(is_match).filter_map(value).collect()
     }
 }
 
@@ -133,11 +127,11 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_work_without_a_quiet_round_has_a_line_that_says_so() {
-        let work = &WORKLOADS[0];
-        let rows = [json!({"work": work.name(), "members": 1})];
-        assert_eq!(missing(&rows, work, 1), None);
-        assert!(missing(&rows, work, 3).unwrap().ends_with("| 0 | | **no quiet round** |\n"));
+    fn a_workload_without_a_quiet_round_has_a_line_that_says_so() {
+        let workload = &WORKLOADS[0];
+        let rows = [json!({"work": workload.name(), "members": 1})];
+        assert_eq!(missing(&rows, workload, 1), None);
+        assert!(missing(&rows, workload, 3).unwrap().ends_with("| 0 | | **no quiet round** |\n"));
     }
 
     /// The machine is ten times slower in the second round.
