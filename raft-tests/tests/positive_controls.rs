@@ -6,14 +6,14 @@ use raft_tests::workload::testing::{check, run};
 /// Length of the fault phase, in virtual seconds.
 const FAULT_SECONDS: u64 = 20;
 
-/// Tries `seeds` seeds from `first` on, and returns the first that catches the bug, with its violations.
-fn caught(control: Control, first: u64, seeds: u64) -> Option<(u64, Vec<String>)> {
-    (first..first + seeds).find_map(|seed| {
+/// Tries `seed_count` seeds from `first_seed` on, and returns the first that catches the bug, with its violations.
+fn first_detection(control: Control, first_seed: u64, seed_count: u64) -> Option<(u64, Vec<String>)> {
+    (first_seed..first_seed + seed_count).find_map(|seed| {
         set(Some(control));
-        let seen = run(seed, FAULT_SECONDS);
+        let recorded = run(seed, FAULT_SECONDS);
         let was_triggered = passed() > 0;
         set(None);
-        let violations = check(&seen);
+        let violations = check(&recorded);
         (was_triggered && !violations.is_empty()).then_some((seed, violations))
     })
 }
@@ -22,11 +22,11 @@ fn caught(control: Control, first: u64, seeds: u64) -> Option<(u64, Vec<String>)
 fn campaign_injected_planner_bugs_are_caught_within_a_few_seeds() {
     // An injected bug affects the whole process, so a single test tries them in turn.
     let controls = [(Control::TriggerOutsideTxn, 4), (Control::ReadyWithoutGuard, 8)];
-    for (control, seeds) in controls.into_iter().take(testkit::campaign_size(1, controls.len())) {
-        for first in testkit::campaign_size(vec![2], vec![1, 100]) {
-            let caught = caught(control, first, seeds);
+    for (control, seed_count) in controls.into_iter().take(testkit::campaign_size(1, controls.len())) {
+        for first_seed in testkit::campaign_size(vec![2], vec![1, 100]) {
+            let detection = first_detection(control, first_seed, seed_count);
             let (seed, violations) =
-                caught.unwrap_or_else(|| panic!("{control}: not caught in {seeds} seeds"));
+                detection.unwrap_or_else(|| panic!("{control}: not caught in {seed_count} seeds"));
             println!("{control}: seed {seed}: {}", violations[0]);
         }
     }

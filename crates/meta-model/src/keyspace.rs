@@ -50,7 +50,7 @@ impl Keyspace {
     }
 
     /// Returns the key's version at a revision, or `None` if the key did not exist then.
-    pub fn at(&self, key: &[u8], revision: Revision) -> Option<&Arc<KeyValue>> {
+    pub fn version_at(&self, key: &[u8], revision: Revision) -> Option<&Arc<KeyValue>> {
         let versions = self.versions.get(key)?;
         versions.iter().rev().find(|kv| kv.mod_revision <= revision).filter(|kv| kv.version > 0)
     }
@@ -58,10 +58,10 @@ impl Keyspace {
     /// Returns the live keys of a range at a revision, in key order.
     pub fn live(&self, range: &KeyRange, revision: Revision) -> Vec<Arc<KeyValue>> {
         if range.end.is_empty() {
-            return self.at(&range.key, revision).into_iter().cloned().collect();
+            return self.version_at(&range.key, revision).into_iter().cloned().collect();
         }
         let keys = self.versions.keys().filter(|key| in_range(range, key));
-        keys.filter_map(|key| self.at(key, revision)).cloned().collect()
+        keys.filter_map(|key| self.version_at(key, revision)).cloned().collect()
     }
 
     /// The versions of each key, oldest first. A deletion has version 0.
@@ -85,16 +85,18 @@ impl Keyspace {
     }
 
     /// The live keys that are attached to a lease.
-    pub fn on_lease(&self, lease: LeaseId) -> Vec<Bytes> {
-        let keys =
-            self.versions.keys().filter(|key| self.at(key, NEWEST).is_some_and(|kv| kv.lease == lease));
+    pub fn attached_to(&self, lease: LeaseId) -> Vec<Bytes> {
+        let keys = self
+            .versions
+            .keys()
+            .filter(|key| self.version_at(key, NEWEST).is_some_and(|kv| kv.lease == lease));
         keys.cloned().collect()
     }
 
-    /// Serves a range request at its revision, or at `now` if it names none.
-    pub fn range(&self, request: &RangeRequest, now: Revision) -> RangeReply {
-        let at = if request.revision > 0 { request.revision } else { now };
-        let mut kvs = self.live(&request.range, at);
+    /// Serves a range request at its revision, or at `default_revision` if it names none.
+    pub fn range(&self, request: &RangeRequest, default_revision: Revision) -> RangeReply {
+        let revision = if request.revision > 0 { request.revision } else { default_revision };
+        let mut kvs = self.live(&request.range, revision);
         let count = kvs.len() as i64;
         let is_filtered = filter_by_revision(&mut kvs, request);
         let limit = if request.limit > 0 { request.limit as usize } else { usize::MAX };
@@ -145,7 +147,7 @@ impl Keyspace {
         if request.lease != 0 && leases.get(request.lease).is_none() {
             return Err(Rejection::LeaseNotFound);
         }
-        if (request.ignore_value || request.ignore_lease) && self.at(&request.key, NEWEST).is_none() {
+        if (request.ignore_value || request.ignore_lease) && self.version_at(&request.key, NEWEST).is_none() {
             return Err(Rejection::KeyNotFound);
         }
         Ok(())
@@ -189,10 +191,10 @@ fn filter_by_revision(kvs: &mut Vec<Arc<KeyValue>>, request: &RangeRequest) -> b
     ];
     kvs.retain(|kv| {
         let values = [kv.mod_revision, kv.create_revision];
-        let fits = |((min, max), value): (&(Revision, Revision), Revision)| {
+        let is_within_bounds = |((min, max), value): (&(Revision, Revision), Revision)| {
             (*min == 0 || *min <= value) && (*max == 0 || value <= *max)
         };
-        bounds.iter().zip(values).all(fits)
+        bounds.iter().zip(values).all(is_within_bounds)
     });
     bounds.iter().any(|(min, max)| *min != 0 || *max != 0)
 }
@@ -212,15 +214,15 @@ fn sort(kvs: &mut [Arc<KeyValue>], request: &RangeRequest) {
 
 /// Evaluates a comparison on one key. `None` is a missing key, for which every value comparison is false.
 pub fn holds(kv: Option<&KeyValue>, compare: &Compare) -> bool {
-    let zero = KeyValue::default();
-    let stored = kv.unwrap_or(&zero);
+    let missing = KeyValue::default();
+    let stored = kv.unwrap_or(&missing);
     let order = match &compare.target {
-        CompareTarget::Value(given) if kv.is_some() => stored.value.cmp(given),
+        CompareTarget::Value(operand) if kv.is_some() => stored.value.cmp(operand),
         CompareTarget::Value(_) => return false,
-        CompareTarget::Version(given) => stored.version.cmp(given),
-        CompareTarget::CreateRevision(given) => stored.create_revision.cmp(given),
-        CompareTarget::ModRevision(given) => stored.mod_revision.cmp(given),
-        CompareTarget::Lease(given) => stored.lease.cmp(given),
+        CompareTarget::Version(operand) => stored.version.cmp(operand),
+        CompareTarget::CreateRevision(operand) => stored.create_revision.cmp(operand),
+        CompareTarget::ModRevision(operand) => stored.mod_revision.cmp(operand),
+        CompareTarget::Lease(operand) => stored.lease.cmp(operand),
     };
     match compare.result {
         CompareResult::Equal => order.is_eq(),

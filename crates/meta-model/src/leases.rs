@@ -12,7 +12,7 @@ pub struct Lease {
     /// The granted TTL in seconds.
     pub ttl_s: i64,
     /// The lease time from which the lease may be expired.
-    pub due_ms: u64,
+    pub expires_at_ms: u64,
 }
 
 /// Lease time and all leases.
@@ -55,7 +55,7 @@ impl Leases {
             return Err(Rejection::LeaseTtlTooLarge);
         }
         let ttl_s = if ttl_s < MIN_LEASE_TTL_S { MIN_LEASE_TTL_S } else { ttl_s };
-        self.granted.insert(id, Lease { ttl_s, due_ms: self.now_ms + 1000 * ttl_s as u64 });
+        self.granted.insert(id, Lease { ttl_s, expires_at_ms: self.now_ms + 1000 * ttl_s as u64 });
         Ok(ttl_s)
     }
 
@@ -63,15 +63,15 @@ impl Leases {
     pub(super) fn renew(&mut self, id: LeaseId) -> i64 {
         match self.granted.get_mut(&id) {
             Some(lease) => {
-                lease.due_ms = self.now_ms + 1000 * lease.ttl_s as u64;
+                lease.expires_at_ms = self.now_ms + 1000 * lease.ttl_s as u64;
                 lease.ttl_s
             }
             None => 0,
         }
     }
 
-    pub(super) fn is_due(&self, id: LeaseId) -> bool {
-        self.granted.get(&id).is_some_and(|lease| self.now_ms >= lease.due_ms)
+    pub(super) fn is_expired(&self, id: LeaseId) -> bool {
+        self.granted.get(&id).is_some_and(|lease| self.now_ms >= lease.expires_at_ms)
     }
 
     pub(super) fn remove(&mut self, id: LeaseId) {

@@ -1,4 +1,4 @@
-//! Implements the store's state machine naively, as the reference for tests. It is not offered to other programs.
+//! Implements the store's state machine naively, as the reference for tests. It is not a public API.
 //!
 //! It keeps every version and every applied sequence number, and serves a request by scanning them. It shares no code with
 //! `meta-core`, so that a bug there shows as a difference. That crate's property test and the simulator both use it.
@@ -32,6 +32,7 @@ pub struct Model {
     pub feature_level: u32,
     /// The alarms that are raised.
     pub alarms: BTreeSet<Alarm>,
+    /// The deduplication state.
     origins: Origins,
 }
 
@@ -57,7 +58,7 @@ impl Model {
         {
             self.leases.advance_to(stamp.lease_time_ms);
         }
-        self.origins.settle(batch.origin, batch.low_water);
+        self.origins.raise_low_water(batch.origin, batch.low_water);
         batch.commands.iter().filter_map(|sequenced| self.apply_one(term, batch, sequenced)).collect()
     }
 
@@ -67,8 +68,8 @@ impl Model {
             Command::RegisterOrigin => self.origins.register(batch.origin, batch.low_water),
             _ => Ok(()),
         };
-        let admitted = registered.and_then(|()| self.origins.admit(batch.origin, *seq));
-        let effect = match admitted {
+        let is_new = registered.and_then(|()| self.origins.admit(batch.origin, *seq));
+        let effect = match is_new {
             Ok(false) => return None,
             Ok(true) => self.execute(term, command),
             Err(rejection) => Err(rejection),
@@ -109,11 +110,11 @@ impl Model {
                 let ttls = ids.iter().map(|id| self.leases.renew(*id)).collect();
                 Ok((Response::LeaseKeepAlive { ttls }, Vec::new()))
             }
-            Command::LeaseExpire { term: proposed_in, ids } => {
-                let is_due = |model: &Self, id| *proposed_in == term && model.leases.is_due(id);
+            Command::LeaseExpire { term: proposed_term, ids } => {
+                let may_revoke = |model: &Self, id| *proposed_term == term && model.leases.is_expired(id);
                 let mut events = Vec::new();
                 for id in ids {
-                    if is_due(self, *id) {
+                    if may_revoke(self, *id) {
                         events.extend(self.revoke_lease(*id));
                     }
                 }
@@ -148,7 +149,7 @@ impl Model {
 
     fn revoke_lease(&mut self, id: LeaseId) -> Vec<RevisionEvents> {
         self.leases.remove(id);
-        let keys = self.keys.on_lease(id);
+        let keys = self.keys.attached_to(id);
         let mut write = self.keys.begin();
         keys.iter().for_each(|key| write.delete(key));
         write.finish()

@@ -1,5 +1,5 @@
-//! Models the deduplication of commands, by remembering every applied sequence number forever. An *origin* is one boot
-//! of one member, and numbers its own commands.
+//! Models the deduplication of commands, by remembering every applied sequence number forever. An *origin* is one start
+//! (*boot*) of one member, and numbers its own commands.
 
 use std::collections::{BTreeMap, BTreeSet};
 
@@ -19,7 +19,7 @@ impl Origins {
     }
 
     /// Raises the origin's low-water mark. Commands below it are rejected from now on.
-    pub(super) fn settle(&mut self, origin: Origin, low_water: u64) {
+    pub(super) fn raise_low_water(&mut self, origin: Origin, low_water: u64) {
         if self.is_current(origin) {
             let mark = self.low_water_marks.entry(origin).or_default();
             *mark = low_water.max(*mark);

@@ -32,7 +32,7 @@ impl<'a> Write<'a> {
 
     pub(super) fn put(&mut self, request: &PutRequest) -> PutReply {
         let revision = self.keys.revision + 1;
-        let prev = self.keys.at(&request.key, NEWEST).cloned();
+        let prev = self.keys.version_at(&request.key, NEWEST).cloned();
         let mut kv = KeyValue {
             key: request.key.clone(),
             value: request.value.clone(),
@@ -57,7 +57,7 @@ impl<'a> Write<'a> {
 
     /// Deletes a key if it exists.
     pub(super) fn delete(&mut self, key: &Bytes) {
-        if let Some(prev) = self.keys.at(key, NEWEST).cloned() {
+        if let Some(prev) = self.keys.version_at(key, NEWEST).cloned() {
             let mod_revision = self.keys.revision + 1;
             let kv = KeyValue { key: key.clone(), mod_revision, ..KeyValue::default() };
             self.add(EventKind::Delete, kv, Some(prev));
@@ -86,9 +86,9 @@ impl<'a> Write<'a> {
 /// Runs a transaction atomically: every check that could reject it comes before its first write.
 pub(super) fn run_txn(keys: &mut Keyspace, leases: &Leases, txn: &Txn) -> Effect {
     check_branch(keys, leases, txn)?;
-    let before = keys.revision;
+    let start_revision = keys.revision;
     let mut write = keys.begin();
-    let reply = run_branch(&mut write, txn, before);
+    let reply = run_branch(&mut write, txn, start_revision);
     Ok((Response::Txn(reply), write.finish()))
 }
 
@@ -103,15 +103,15 @@ fn check_branch(keys: &Keyspace, leases: &Leases, txn: &Txn) -> Result<(), Rejec
 }
 
 /// Runs the branch that the comparisons select. Nested comparisons also see the state before the transaction.
-fn run_branch(write: &mut Write<'_>, txn: &Txn, before: Revision) -> TxnReply {
-    let succeeded = txn.compare.iter().all(|compare| write.keys.holds(compare, before));
+fn run_branch(write: &mut Write<'_>, txn: &Txn, start_revision: Revision) -> TxnReply {
+    let succeeded = txn.compare.iter().all(|compare| write.keys.holds(compare, start_revision));
     let mut replies = Vec::new();
     for op in txn.branch(succeeded) {
         replies.push(match op {
             Op::Range(request) => OpReply::Range(write.keys.range(request, NEWEST)),
             Op::Put(request) => OpReply::Put(write.put(request)),
             Op::DeleteRange(request) => OpReply::DeleteRange(write.delete_range(request)),
-            Op::Txn(inner) => OpReply::Txn(run_branch(write, inner, before)),
+            Op::Txn(inner) => OpReply::Txn(run_branch(write, inner, start_revision)),
         });
     }
     TxnReply { succeeded, replies }
@@ -124,7 +124,7 @@ pub(super) fn check_command(command: &Command) -> Result<(), Rejection> {
         Command::DeleteRange(delete) => check_key(&delete.range),
         Command::Txn(txn) => {
             check_txn(txn)?;
-            check_leaves(&txn.leaves())
+            check_duplicate_keys(&txn.leaves())
         }
         Command::LeaseGrant { id, .. } if *id == 0 => Err(Rejection::LeaseNotFound),
         Command::LeaseGrant { ttl, .. } if *ttl > MAX_LEASE_TTL_S => Err(Rejection::LeaseTtlTooLarge),
@@ -159,7 +159,7 @@ fn check_txn(txn: &Txn) -> Result<(), Rejection> {
 }
 
 /// Rejects a transaction in which two operations that can both run put the same key, or put and delete it.
-fn check_leaves(leaves: &[Leaf<'_>]) -> Result<(), Rejection> {
+fn check_duplicate_keys(leaves: &[Leaf<'_>]) -> Result<(), Rejection> {
     let conflicts = |one: &Leaf<'_>, other: &Leaf<'_>| match (one.op, other.op) {
         (Op::Put(one), Op::Put(other)) => one.key == other.key,
         (Op::Put(put), Op::DeleteRange(delete)) => in_range(&delete.range, &put.key),

@@ -19,8 +19,8 @@ use rand::Rng;
 
 /// Concurrent writers. Each has its own slots and one write in flight.
 const CLIENTS: usize = 8;
-/// Slots per client, which bounds the live data.
-const SLOTS: usize = 16;
+/// Bounds the live data.
+const SLOTS_PER_CLIENT: usize = 16;
 const MAX_VALUE_BYTES: f64 = 1_000_000.0;
 /// Timeout for the replica to serve reads after a power cut.
 const START_TIMEOUT: Duration = Duration::from_secs(30);
@@ -34,16 +34,17 @@ async fn main() -> Result<()> {
         }
         _ => bail!("usage: powercut_load write|verify -- REPLICA COMMAND..."),
     };
-    let ack = std::env::var("POWERCUT_ACK").context("POWERCUT_ACK names the file of acknowledgements")?;
+    let ack_path =
+        std::env::var("POWERCUT_ACK").context("POWERCUT_ACK names the file of acknowledgements")?;
     let endpoints = std::env::var("POWERCUT_ENDPOINTS").context("POWERCUT_ENDPOINTS names the replicas")?;
-    let acknowledged = read_acknowledged(&ack)?;
+    let acknowledged = read_acknowledged(&ack_path)?;
     let mut replica =
         Command::new(&command[0]).args(&command[1..]).spawn().context("starting the replica")?;
     let endpoints: Vec<String> = endpoints.split(',').map(str::to_owned).collect();
     let kv = Arc::new(EtcdKv::connect(&endpoints, EtcdOptions::default())?);
     wait_until_it_serves(&kv, &mut replica).await?;
     match mode {
-        "write" => write_forever(kv, &ack, acknowledged).await,
+        "write" => write_forever(kv, &ack_path, acknowledged).await,
         "verify" => {
             let result = verify(&kv, &acknowledged).await;
             replica.kill().context("stopping the replica")?;
@@ -59,8 +60,8 @@ fn read_acknowledged(path: &str) -> Result<BTreeMap<String, u64>> {
     for line in std::fs::read_to_string(path).unwrap_or_default().lines() {
         let (slot, counter) = line.split_once(' ').with_context(|| format!("line {line:?} in {path}"))?;
         let counter: u64 = counter.parse()?;
-        let known = last.entry(slot.to_owned()).or_insert(counter);
-        *known = counter.max(*known);
+        let highest = last.entry(slot.to_owned()).or_insert(counter);
+        *highest = counter.max(*highest);
     }
     Ok(last)
 }
@@ -81,22 +82,22 @@ async fn wait_until_it_serves(kv: &EtcdKv, replica: &mut Child) -> Result<()> {
     }
 }
 
-async fn write_forever(kv: Arc<EtcdKv>, ack: &str, acknowledged: BTreeMap<String, u64>) -> Result<()> {
-    let file = std::fs::OpenOptions::new().create(true).append(true).open(ack)?;
+async fn write_forever(kv: Arc<EtcdKv>, ack_path: &str, acknowledged: BTreeMap<String, u64>) -> Result<()> {
+    let file = std::fs::OpenOptions::new().create(true).append(true).open(ack_path)?;
     let file = Arc::new(Mutex::new(file));
     // Start above every counter that an earlier cycle may have written without an acknowledgement.
-    let base = acknowledged.values().max().copied().unwrap_or(0) + 1_000_000;
+    let first_counter = acknowledged.values().max().copied().unwrap_or(0) + 1_000_000;
     let mut clients = tokio::task::JoinSet::new();
     for client in 0..CLIENTS {
         let (kv, file) = (kv.clone(), file.clone());
         clients.spawn(async move {
-            for counter in base.. {
+            for counter in first_counter.. {
                 // Each slot is written half as often as the one before, so that some values outlive many checkpoints.
-                let slot = format!("pc/{client}-{}", counter.trailing_zeros() as usize % SLOTS);
+                let slot = format!("pc/{client}-{}", counter.trailing_zeros() as usize % SLOTS_PER_CLIENT);
                 let size = MAX_VALUE_BYTES.powf(rand::rng().random_range(0.0..=1.0)) as usize;
                 let put = PutRequest {
                     key: slot.clone().into(),
-                    value: value_of(&slot, counter, size),
+                    value: expected_value(&slot, counter, size),
                     ..PutRequest::default()
                 };
                 kv.put(put).await?;
@@ -107,15 +108,16 @@ async fn write_forever(kv: Arc<EtcdKv>, ack: &str, acknowledged: BTreeMap<String
             anyhow::Ok(())
         });
     }
-    while let Some(done) = clients.join_next().await {
-        done??;
+    while let Some(result) = clients.join_next().await {
+        result??;
     }
     Ok(())
 }
 
 /// Returns `counter size `, followed by `size` pseudo-random bytes that are derived from the slot and the counter.
-fn value_of(slot: &str, counter: u64, size: usize) -> Bytes {
+fn expected_value(slot: &str, counter: u64, size: usize) -> Bytes {
     let mut value = format!("{counter} {size} ").into_bytes();
+    // The slot's FNV-1a hash seeds a linear congruential generator.
     let mut state = counter
         ^ slot.bytes().fold(0xcbf2_9ce4_8422_2325, |h, b| (h ^ u64::from(b)).wrapping_mul(0x100_0000_01b3));
     let end = value.len() + size;
@@ -133,12 +135,12 @@ async fn verify(kv: &EtcdKv, acknowledged: &BTreeMap<String, u64>) -> Result<()>
         let kv =
             found.value.kvs.first().with_context(|| format!("{slot} is gone, acknowledged at {counter}"))?;
         let text = String::from_utf8_lossy(&kv.value[..kv.value.len().min(40)]).into_owned();
-        let mut words = text.split(' ');
-        let stored: u64 = words.next().unwrap_or_default().parse().context("the counter in the value")?;
-        let size: usize = words.next().unwrap_or_default().parse().context("the size in the value")?;
+        let mut fields = text.split(' ');
+        let stored: u64 = fields.next().unwrap_or_default().parse().context("the counter in the value")?;
+        let size: usize = fields.next().unwrap_or_default().parse().context("the size in the value")?;
         ensure!(stored >= *counter, "{slot} has counter {stored}, but {counter} was acknowledged");
         ensure!(
-            kv.value == value_of(slot, stored, size),
+            kv.value == expected_value(slot, stored, size),
             "{slot} at {stored} differs from the value that was written"
         );
     }

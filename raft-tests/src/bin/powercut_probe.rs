@@ -15,37 +15,37 @@ const SYNCS_PER_GENERATION: u64 = 8;
 
 fn main() -> Outcome {
     let arguments: Vec<String> = std::env::args().collect();
-    let [_, mode, data, acknowledged] = &arguments[..] else {
+    let [_, mode, data_dir, ack_path] = &arguments[..] else {
         return Err("powercut_probe write|verify DATA_DIR ACKNOWLEDGED_FILE".into());
     };
-    let (data, acknowledged) = (Path::new(data), Path::new(acknowledged));
-    if mode == "write" { write(data, acknowledged) } else { verify(data, acknowledged) }
+    let (data_dir, ack_path) = (Path::new(data_dir), Path::new(ack_path));
+    if mode == "write" { write(data_dir, ack_path) } else { verify(data_dir, ack_path) }
 }
 
-fn open(data: &Path) -> Result<(Wal, SledGenerations), Box<dyn std::error::Error>> {
+fn open(data_dir: &Path) -> Result<(Wal, SledGenerations), Box<dyn std::error::Error>> {
     let options = WalOptions { segment_bytes: 1 << 20, ..WalOptions::default() };
-    let (wal, recovered) = Wal::open(Arc::new(RealDisk), &data.join("wal"), options)?;
+    let (wal, recovered) = Wal::open(Arc::new(RealDisk), &data_dir.join("wal"), options)?;
     if let Some((file, offset, bytes)) = recovered.torn_tail {
         println!("cut a torn tail of {bytes} bytes at {offset} of {}", file.display());
     }
-    Ok((wal, SledGenerations::open_dir(&data.join("checkpoints"))?))
+    Ok((wal, SledGenerations::open_dir(&data_dir.join("checkpoints"))?))
 }
 
 /// Derives an entry's payload from its index. Most have 1 to 3,000 bytes, and one in 32 has 100 KB.
 fn payload(index: u64) -> Vec<u8> {
-    let mixed = index.wrapping_mul(0x9E37_79B9_7F4A_7C15);
-    let len = if mixed >> 59 == 0 { 100_000 } else { 1 + (mixed >> 50) % 3000 };
-    (0..len).map(|offset| (mixed >> (offset % 8 * 8)) as u8).collect()
+    let hash = index.wrapping_mul(0x9E37_79B9_7F4A_7C15);
+    let len = if hash >> 59 == 0 { 100_000 } else { 1 + (hash >> 50) % 3000 };
+    (0..len).map(|offset| (hash >> (offset % 8 * 8)) as u8).collect()
 }
 
-fn write(data: &Path, acknowledged: &Path) -> Outcome {
-    let (wal, generations) = open(data)?;
-    let mut ack = OpenOptions::new().append(true).create(true).open(acknowledged)?;
+fn write(data_dir: &Path, ack_path: &Path) -> Outcome {
+    let (wal, generations) = open(data_dir)?;
+    let mut ack = OpenOptions::new().append(true).create(true).open(ack_path)?;
     let mut index = wal.last().map_or(1, |last| last.index + 1);
     for syncs in 1.. {
-        let until = index + 1 + index % 40;
-        wal.append((index..until).map(entry))?;
-        index = until;
+        let end_index = index + 1 + index % 40;
+        wal.append((index..end_index).map(entry))?;
+        index = end_index;
         wal.sync()?;
         writeln!(ack, "entry {}", index - 1)?;
         if syncs % SYNCS_PER_GENERATION == 0 {
@@ -64,15 +64,17 @@ fn entry(index: u64) -> LogEntry {
     LogEntry { position: Position { term: 1, index }, payload: payload(index).into() }
 }
 
-fn verify(data: &Path, acknowledged: &Path) -> Outcome {
-    let (wal, generations) = open(data)?;
-    let text = std::fs::read_to_string(acknowledged)?;
-    let largest = |prefix: &str| {
+fn verify(data_dir: &Path, ack_path: &Path) -> Outcome {
+    let (wal, generations) = open(data_dir)?;
+    let text = std::fs::read_to_string(ack_path)?;
+    let highest_acked = |prefix: &str| {
         text.lines().filter_map(|line| line.strip_prefix(prefix)?.trim().parse().ok()).max().unwrap_or(0u64)
     };
     let last = wal.last().map_or(0, |last| last.index);
-    if last < largest("entry ") {
-        return Err(format!("entry {} was acknowledged, the log ends at {last}", largest("entry ")).into());
+    if last < highest_acked("entry ") {
+        return Err(
+            format!("entry {} was acknowledged, the log ends at {last}", highest_acked("entry ")).into()
+        );
     }
     for index in wal.first_index().unwrap_or(last + 1)..=last {
         if wal.read(index..index + 1)? != [entry(index)] {
@@ -85,8 +87,8 @@ fn verify(data: &Path, acknowledged: &Path) -> Outcome {
         generations.verify(&generation)?;
         newest = newest.max(generation.number);
     }
-    if newest < largest("generation ") {
-        return Err(format!("generation {} is lost; newest: {newest}", largest("generation ")).into());
+    if newest < highest_acked("generation ") {
+        return Err(format!("generation {} is lost; newest: {newest}", highest_acked("generation ")).into());
     }
     println!("entries {:?}..={last}, newest generation {newest}", wal.first_index());
     Ok(())

@@ -6,8 +6,8 @@ pub mod results;
 use std::fmt::Write as _;
 
 /// Total width of the panels in one row.
-const WIDTH: f64 = 1200.0;
-const HEIGHT: f64 = 130.0;
+const ROW_WIDTH: f64 = 1200.0;
+const PANEL_HEIGHT: f64 = 130.0;
 /// Space for text around a panel.
 const MARGIN: f64 = 40.0;
 const COLOURS: [&str; 6] = ["#1f77b4", "#d62728", "#2ca02c", "#ff7f0e", "#9467bd", "#7f7f7f"];
@@ -17,8 +17,8 @@ const COLOURS: [&str; 6] = ["#1f77b4", "#d62728", "#2ca02c", "#ff7f0e", "#9467bd
 pub struct Panel {
     /// The text above the panel.
     pub title: String,
-    /// The label of the x axis.
-    pub over: String,
+    /// The text below the panel.
+    pub x_label: String,
     /// Each line's name in the legend, and its `(x, y)` points. A name has the same colour in every panel.
     pub lines: Vec<(String, Vec<(f64, f64)>)>,
 }
@@ -26,8 +26,8 @@ pub struct Panel {
 /// Returns an SVG document with the panels in a grid.
 pub fn draw(panels: &[Panel], columns: usize) -> String {
     let rows = panels.len().div_ceil(columns);
-    let height = (HEIGHT + 1.5 * MARGIN) * rows as f64 + 1.5 * MARGIN;
-    let width = WIDTH + MARGIN * (columns + 1) as f64;
+    let height = (PANEL_HEIGHT + 1.5 * MARGIN) * rows as f64 + 1.5 * MARGIN;
+    let width = ROW_WIDTH + MARGIN * (columns + 1) as f64;
     let mut names: Vec<&str> = Vec::new();
     for (name, _) in panels.iter().flat_map(|panel| &panel.lines) {
         if !names.contains(&name.as_str()) {
@@ -41,11 +41,16 @@ pub fn draw(panels: &[Panel], columns: usize) -> String {
     for (number, name) in names.iter().enumerate() {
         text(&mut svg, MARGIN + 140.0 * number as f64, MARGIN / 2.0, colour(&names, name), name);
     }
-    let cell = WIDTH / columns as f64;
+    let panel_width = ROW_WIDTH / columns as f64;
     for (number, panel) in panels.iter().enumerate() {
         let (row, column) = (number / columns, number % columns);
-        let left = MARGIN + (cell + MARGIN) * column as f64;
-        panel.draw(&mut svg, (left, 1.5 * MARGIN + (HEIGHT + 1.5 * MARGIN) * row as f64), cell, &names);
+        let left = MARGIN + (panel_width + MARGIN) * column as f64;
+        panel.draw(
+            &mut svg,
+            (left, 1.5 * MARGIN + (PANEL_HEIGHT + 1.5 * MARGIN) * row as f64),
+            panel_width,
+            &names,
+        );
     }
     svg + "</svg>\n"
 }
@@ -53,19 +58,19 @@ pub fn draw(panels: &[Panel], columns: usize) -> String {
 impl Panel {
     fn draw(&self, svg: &mut String, (left, top): (f64, f64), width: f64, names: &[&str]) {
         let points = || self.lines.iter().flat_map(|(_, points)| points);
-        let largest = points().map(|(_, y)| *y).fold(f64::MIN_POSITIVE, f64::max);
-        let (first, last) =
-            points().fold((f64::MAX, f64::MIN), |(first, last), (x, _)| (first.min(*x), last.max(*x)));
-        let title = format!("{}, up to {}", self.title, format_value(largest));
+        let max_y = points().map(|(_, y)| *y).fold(f64::MIN_POSITIVE, f64::max);
+        let (min_x, max_x) =
+            points().fold((f64::MAX, f64::MIN), |(min_x, max_x), (x, _)| (min_x.min(*x), max_x.max(*x)));
+        let title = format!("{}, up to {}", self.title, format_value(max_y));
         text(svg, left, top - 6.0, "black", &title);
-        text(svg, left, top + HEIGHT + 16.0, "gray", &self.over);
-        line(svg, &format!("{left},{top} {left},{0} {1},{0}", top + HEIGHT, left + width), "gray");
+        text(svg, left, top + PANEL_HEIGHT + 16.0, "gray", &self.x_label);
+        line(svg, &format!("{left},{top} {left},{0} {1},{0}", top + PANEL_HEIGHT, left + width), "gray");
         for (name, points) in &self.lines {
             let points: Vec<String> = points
                 .iter()
                 .map(|(x, y)| {
-                    let x = (x - first) / (last - first).max(f64::MIN_POSITIVE) * width;
-                    format!("{:.1},{:.1}", left + x, top + HEIGHT - y / largest * HEIGHT)
+                    let x = (x - min_x) / (max_x - min_x).max(f64::MIN_POSITIVE) * width;
+                    format!("{:.1},{:.1}", left + x, top + PANEL_HEIGHT - y / max_y * PANEL_HEIGHT)
                 })
                 .collect();
             line(svg, &points.join(" "), colour(names, name));
@@ -116,6 +121,6 @@ mod tests {
     fn panel(title: &str, names: &[&str]) -> Panel {
         let points = vec![(10.0, 1.0), (20.0, 4.0)];
         let lines = names.iter().map(|name| ((*name).to_owned(), points.clone())).collect();
-        Panel { title: title.into(), over: "seconds".into(), lines }
+        Panel { title: title.into(), x_label: "seconds".into(), lines }
     }
 }

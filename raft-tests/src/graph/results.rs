@@ -7,39 +7,40 @@ use serde_json::Value;
 use super::Panel;
 
 /// The measurements that are drawn: the field of a row, and its title.
-pub const FIGURES: [(&str, &str); 3] =
+pub const METRICS: [(&str, &str); 3] =
     [("a_second", "operations a second"), ("cpu_us", "server CPU an operation, us"), ("p99_us", "p99, us")];
 
 /// One server's measurements, grouped by their x value.
-type Line = BTreeMap<u64, Vec<f64>>;
+type Series = BTreeMap<u64, Vec<f64>>;
 
-/// Identifies a panel: the number of replicas, the workload, the field on the x axis, and the index in [`FIGURES`].
+/// Identifies a panel: the number of replicas, the workload, the field on the x axis, and the index in [`METRICS`].
 type PanelKey<'a> = (Option<u64>, &'a str, &'a str, usize);
 
 /// Returns a panel for each metric that was measured at two or more x values.
 pub fn panels(rows: &[Value]) -> Vec<Panel> {
-    let mut lines: BTreeMap<PanelKey<'_>, BTreeMap<&str, Line>> = BTreeMap::new();
+    let mut lines: BTreeMap<PanelKey<'_>, BTreeMap<&str, Series>> = BTreeMap::new();
     for row in rows {
         let text = |field: &str| row[field].as_str().unwrap_or_default();
-        let over = row["over"].as_str().unwrap_or("clients");
-        for (position, (metric, _)) in FIGURES.iter().enumerate() {
-            let (Some(x), Some(value)) = (row[over].as_u64(), row[*metric].as_f64()) else { continue };
-            let by_server = lines.entry((row["members"].as_u64(), text("kind"), over, position)).or_default();
+        let x_field = row["over"].as_str().unwrap_or("clients");
+        for (column, (metric, _)) in METRICS.iter().enumerate() {
+            let (Some(x), Some(value)) = (row[x_field].as_u64(), row[*metric].as_f64()) else { continue };
+            let by_server =
+                lines.entry((row["members"].as_u64(), text("kind"), x_field, column)).or_default();
             by_server.entry(text("server")).or_default().entry(x).or_default().push(value);
         }
     }
     let is_drawable =
-        |(_, by_server): &(_, BTreeMap<&str, Line>)| by_server.values().any(|line| line.len() > 1);
-    let panel = |((members, kind, over, position), by_server): (PanelKey<'_>, BTreeMap<&str, Line>)| {
-        let all = || by_server.values().flat_map(|line: &Line| line.keys());
-        let (min_x, max_x) = (all().min().unwrap_or(&0), all().max().unwrap_or(&0));
+        |(_, by_server): &(_, BTreeMap<&str, Series>)| by_server.values().any(|line| line.len() > 1);
+    let panel = |((members, kind, x_field, column), by_server): (PanelKey<'_>, BTreeMap<&str, Series>)| {
+        let x_values = || by_server.values().flat_map(|line: &Series| line.keys());
+        let (min_x, max_x) = (x_values().min().unwrap_or(&0), x_values().max().unwrap_or(&0));
         let members = members
             .map(|members| format!(", {members} {}", if members == 1 { "replica" } else { "replicas" }))
             .unwrap_or_default();
-        let (_, metric_title) = FIGURES[position];
+        let (_, metric_title) = METRICS[column];
         Panel {
             title: format!("{kind}{members}: {metric_title}"),
-            over: format!("{min_x} to {max_x} {over}, logarithmic"),
+            x_label: format!("{min_x} to {max_x} {x_field}, logarithmic"),
             lines: by_server.into_iter().map(|(server, line)| (server.to_owned(), points(line))).collect(),
         }
     };
@@ -47,10 +48,10 @@ pub fn panels(rows: &[Value]) -> Vec<Panel> {
 }
 
 /// Returns the median at each x value, on a logarithmic x axis.
-fn points(line: Line) -> Vec<(f64, f64)> {
-    let median = |(clients, mut values): (u64, Vec<f64>)| {
+fn points(line: Series) -> Vec<(f64, f64)> {
+    let median = |(x, mut values): (u64, Vec<f64>)| {
         values.sort_by(f64::total_cmp);
-        Some(((clients as f64).log2(), *values.get(values.len() / 2)?))
+        Some(((x as f64).log2(), *values.get(values.len() / 2)?))
     };
     line.into_iter().filter_map(median).collect()
 }
@@ -68,7 +69,7 @@ mod tests {
         let panels = panels(&rows);
         assert_eq!(panels[0].lines, [("metastore".to_owned(), vec![(0.0, 10.0), (6.0, 200.0)])]);
         assert_eq!(panels[0].title, "put, 3 replicas: operations a second");
-        assert_eq!(panels[0].over, "1 to 64 clients, logarithmic");
+        assert_eq!(panels[0].x_label, "1 to 64 clients, logarithmic");
         assert!(super::panels(&rows[1..]).is_empty(), "a single point gets no panel");
         let row = |keys: u64| json!({"kind": "a put", "server": "metastore", "over": "keys", "keys": keys, "cpu_us": 9.0});
         let panels = super::panels(&[row(1), row(8)]);

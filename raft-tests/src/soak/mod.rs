@@ -3,5 +3,5 @@
 mod samples;
 mod slope;
 
-pub use samples::{FIGURES, Sample, Samples};
-pub use slope::judge;
+pub use samples::{METRICS, Sample, Samples};
+pub use slope::find_leaks;

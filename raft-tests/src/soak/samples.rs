@@ -12,15 +12,15 @@ use testkit::Cluster;
 use crate::graph::Panel;
 
 /// The sampled metrics, in column order.
-pub const FIGURES: [&str; 4] = ["resident KiB", "KiB on disk", "descriptors", "threads"];
+pub const METRICS: [&str; 4] = ["resident KiB", "KiB on disk", "descriptors", "threads"];
 
 /// One sample of one process: the time in seconds, and the value of each metric.
-pub type Sample = (f64, [f64; FIGURES.len()]);
+pub type Sample = (f64, [f64; METRICS.len()]);
 
 /// The samples of all processes of a cluster.
 pub struct Samples {
     /// Each process's samples in time order, by process name.
-    pub of: BTreeMap<String, Vec<Sample>>,
+    pub by_process: BTreeMap<String, Vec<Sample>>,
     file: File,
 }
 
@@ -29,18 +29,18 @@ impl Samples {
     pub fn new(path: &Path) -> Result<Self> {
         let mut file = File::create(path).with_context(|| format!("creating {}", path.display()))?;
         writeln!(file, "seconds,process,resident_kib,disk_kib,descriptors,threads")?;
-        Ok(Self { of: BTreeMap::new(), file })
+        Ok(Self { by_process: BTreeMap::new(), file })
     }
 
     /// Takes one sample of every process. Fails if a process has exited.
-    pub fn look(&mut self, time: Duration, cluster: &Cluster) -> Result<()> {
+    pub fn sample(&mut self, time: Duration, cluster: &Cluster) -> Result<()> {
         for (name, pid) in &cluster.pids {
             let metrics = measure(*pid, &cluster.path().join(name))
                 .with_context(|| format!("{name} is gone, see {}", cluster.path().display()))?;
             let seconds = time.as_secs_f64();
             let [memory, disk, descriptors, threads] = metrics;
             writeln!(self.file, "{seconds:.0},{name},{memory},{disk:.0},{descriptors},{threads}")?;
-            self.of.entry(name.clone()).or_default().push((seconds, metrics));
+            self.by_process.entry(name.clone()).or_default().push((seconds, metrics));
         }
         Ok(())
     }
@@ -50,19 +50,19 @@ impl Samples {
         let line = |column: usize| {
             let points =
                 |series: &Vec<Sample>| series.iter().map(|(x, values)| (*x, values[column])).collect();
-            self.of.iter().map(|(name, samples)| (name.clone(), points(samples))).collect()
+            self.by_process.iter().map(|(name, samples)| (name.clone(), points(samples))).collect()
         };
-        let minutes = self.of.values().flatten().map(|(time, _)| time / 60.0).fold(0.0, f64::max);
+        let minutes = self.by_process.values().flatten().map(|(time, _)| time / 60.0).fold(0.0, f64::max);
         let panel = |(column, metric): (usize, &&str)| Panel {
             title: (*metric).to_owned(),
-            over: format!("{minutes:.0} minutes"),
+            x_label: format!("{minutes:.0} minutes"),
             lines: line(column),
         };
-        FIGURES.iter().enumerate().map(panel).collect()
+        METRICS.iter().enumerate().map(panel).collect()
     }
 }
 
-fn measure(pid: u32, directory: &Path) -> Result<[f64; FIGURES.len()]> {
+fn measure(pid: u32, directory: &Path) -> Result<[f64; METRICS.len()]> {
     let status = std::fs::read_to_string(format!("/proc/{pid}/status"))?;
     let field = |name: &str| -> Result<f64> {
         let line = status.lines().find_map(|line| line.strip_prefix(name));

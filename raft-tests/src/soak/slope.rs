@@ -2,14 +2,14 @@
 
 use std::collections::BTreeMap;
 
-use super::samples::{FIGURES, Sample};
+use super::samples::{METRICS, Sample};
 
 /// The most that a metric may grow, in percent of its mean per hour.
 const MAX_GROWTH_PERCENT: f64 = 2.0;
 
 /// Prints the growth of each metric, for each process and in total, and returns the metrics whose total grows too fast.
 /// Only totals count, because a leader change moves memory and connections between processes.
-pub fn judge(by_process: &BTreeMap<String, Vec<Sample>>) -> Vec<&'static str> {
+pub fn find_leaks(by_process: &BTreeMap<String, Vec<Sample>>) -> Vec<&'static str> {
     println!("{:<12}{:<14}{:>10}{:>14}", "process", "figure", "mean", "% an hour");
     for (name, samples) in by_process {
         report_growth(name, samples);
@@ -19,13 +19,13 @@ pub fn judge(by_process: &BTreeMap<String, Vec<Sample>>) -> Vec<&'static str> {
 
 fn report_growth(name: &str, samples: &[Sample]) -> Vec<&'static str> {
     let after_warm_up = &samples[samples.len() / 4..];
-    let rises = |(column, metric): (usize, &&'static str)| {
+    let leaking_metric = |(column, metric): (usize, &&'static str)| {
         let points: Vec<_> = after_warm_up.iter().map(|(time, metrics)| (*time, metrics[column])).collect();
         let (mean, slope) = mean_and_growth(&points);
         println!("{name:<12}{metric:<14}{mean:>10.0}{slope:>+14.2}");
         (slope > MAX_GROWTH_PERCENT).then_some(*metric)
     };
-    FIGURES.iter().enumerate().filter_map(rises).collect()
+    METRICS.iter().enumerate().filter_map(leaking_metric).collect()
 }
 
 /// Sums the n-th samples of all processes, which are taken at the same time.
@@ -64,8 +64,8 @@ mod tests {
         let rising: Vec<_> = (0..100).map(|n| (f64::from(n) * 36.0, 95.0 + f64::from(n) * 0.1)).collect();
         let (mean, slope) = mean_and_growth(&rising);
         assert!((mean - 99.95).abs() < 0.01 && (slope - 10.0).abs() < 0.1, "{mean} {slope}");
-        let teeth: Vec<_> = (0..=360).map(|n| (f64::from(n) * 10.0, 100.0 + f64::from(n % 6))).collect();
-        assert!(mean_and_growth(&teeth).1.abs() < MAX_GROWTH_PERCENT / 10.0);
+        let sawtooth: Vec<_> = (0..=360).map(|n| (f64::from(n) * 10.0, 100.0 + f64::from(n % 6))).collect();
+        assert!(mean_and_growth(&sawtooth).1.abs() < MAX_GROWTH_PERCENT / 10.0);
         assert_eq!(mean_and_growth(&[]), (0.0, 0.0));
     }
 
@@ -76,9 +76,9 @@ mod tests {
         };
         let changed = |before: f64, after: f64| series(&|n| if n < 200.0 { before } else { after });
         let leader_change = [("a".to_owned(), changed(56.0, 50.0)), ("b".to_owned(), changed(50.0, 56.0))];
-        assert!(judge(&leader_change.into()).is_empty());
+        assert!(find_leaks(&leader_change.into()).is_empty());
         let leaks = [("a".to_owned(), series(&|_| 50.0)), ("b".to_owned(), series(&|n| 50.0 + n / 100.0))];
-        assert_eq!(judge(&leaks.into()), ["resident KiB"]);
+        assert_eq!(find_leaks(&leaks.into()), ["resident KiB"]);
     }
 
     /// Such peaks occur when a WAL segment is allocated before the previous one is deleted.

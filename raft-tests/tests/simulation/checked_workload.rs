@@ -38,29 +38,29 @@ async fn check_seed(seed: u64) -> [u64; 7] {
     assert_eq!(truth.findings(), Vec::<String>::new(), "seed {seed}");
 
     let log = store.log();
-    // With `finals`, the watches would have to be complete, but they were stopped mid-stream.
-    let (figures, found) = check_all(&Evidence {
+    // With `final_states`, the watches would have to be complete, but they were stopped mid-stream.
+    let (stats, violations) = check_all(&Evidence {
         log: &log,
         history: &recorder.history(),
-        finals: &[],
+        final_states: &[],
         recorded: Recorded::All,
         lease_rules: LeaseRules { slack: Duration::ZERO, end: Some(clock.now()) },
         limits: Limits::default(),
     });
-    let found: Vec<String> = found.iter().map(ToString::to_string).collect();
-    assert_eq!(found, Vec::<String>::new(), "seed {seed}: {figures:#?}");
+    let violations: Vec<String> = violations.iter().map(ToString::to_string).collect();
+    assert_eq!(violations, Vec::<String>::new(), "seed {seed}: {stats:#?}");
 
-    assert_eq!(final_state(&Replay::of(&log), &[store.final_state()]), []);
+    assert_eq!(final_state(&Replay::new(&log), &[store.final_state()]), []);
     let counts = [
-        figures.ok,
-        figures.unknown,
-        figures.unknown_committed,
-        figures.revisions,
-        figures.watch_events,
-        figures.run_calls,
-        figures.job_starts,
+        stats.ok,
+        stats.unknown,
+        stats.unknown_committed,
+        stats.revisions,
+        stats.watch_events,
+        stats.run_calls,
+        stats.job_starts,
     ];
-    println!("seed {seed}: {figures:?}");
+    println!("seed {seed}: {stats:?}");
     counts.map(|count| count as u64)
 }
 

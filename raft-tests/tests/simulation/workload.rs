@@ -3,10 +3,10 @@
 
 use std::collections::BTreeMap;
 
-use raft_tests::workload::testing::{Seen, check, run};
+use raft_tests::workload::testing::{SeedResult, check, run};
 
 /// The coverage counters that at least one seed must increment.
-const EXPECTED: &[&str] = &[
+const EXPECTED_COUNTERS: &[&str] = &[
     "put",
     "delete",
     "read",
@@ -103,10 +103,10 @@ const MIN_SEEDS: u64 = 6;
 /// Coverage must be complete after this many seeds. Some operations are too rare to occur in every six.
 const MAX_SEEDS: u64 = 20;
 
-fn assert_no_violations(seed: u64, seen: &Seen) {
-    let violations = check(seen);
+fn assert_no_violations(seed: u64, recorded: &SeedResult) {
+    let violations = check(recorded);
     assert!(violations.is_empty(), "seed {seed}: {violations:#?}");
-    assert!(seen.unsettled.is_empty(), "seed {seed}: still in progress: {:#?}", seen.unsettled);
+    assert!(recorded.unsettled.is_empty(), "seed {seed}: still in progress: {:#?}", recorded.unsettled);
 }
 
 #[test]
@@ -114,17 +114,17 @@ fn campaign_histories_are_accepted_and_every_kind_of_operation_occurs() {
     let mut counts: BTreeMap<&str, u64> = BTreeMap::new();
     // `SEED=N` runs only that seed. The quick campaign runs only seed 1.
     let only_seed = testkit::seed().or(testkit::campaign_size(Some(1), None));
-    let mut missing: Vec<_> = EXPECTED.to_vec();
+    let mut missing: Vec<_> = EXPECTED_COUNTERS.to_vec();
     for seed in only_seed.map_or(1..MAX_SEEDS + 1, |seed| seed..seed + 1) {
         if seed > MIN_SEEDS && missing.is_empty() {
             break;
         }
         let start = std::time::Instant::now();
-        let seen = run(seed, FAULT_SECONDS);
-        println!("seed {seed}: {} calls in {:?}", seen.history.operations.len(), start.elapsed());
-        assert_no_violations(seed, &seen);
+        let recorded = run(seed, FAULT_SECONDS);
+        println!("seed {seed}: {} calls in {:?}", recorded.history.operations.len(), start.elapsed());
+        assert_no_violations(seed, &recorded);
         println!("seed {seed}: checked after {:?}", start.elapsed());
-        for (counter, count) in &seen.counts {
+        for (counter, count) in &recorded.counts {
             *counts.entry(counter).or_default() += count;
         }
         missing.retain(|counter| !counts.contains_key(counter));

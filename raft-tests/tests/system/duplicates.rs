@@ -1,5 +1,5 @@
 //! Submits each run several times at once while leaders and dispatchers are killed. Each trigger id must create exactly one
-//! job (P3), which every replica must know as soon as it is acknowledged (P2).
+//! job, which every replica must know as soon as it is acknowledged.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -10,8 +10,8 @@ use serde_json::{Value, json};
 use testkit::{Rest, eventually_async};
 
 /// The runs that are submitted together, so that they share transactions.
-const CONCURRENT: usize = 12;
-/// Leaves CPU time to the tests that run beside this one.
+const CONCURRENT_RUNS: usize = 12;
+/// Leaves CPU time to the tests that run concurrently.
 const PAUSE: Duration = Duration::from_millis(250);
 
 /// Sends a request to the servers in turn, from the one at `first`, until one succeeds. It may fail only as unavailable.
@@ -39,10 +39,13 @@ async fn campaign_duplicate_submissions_create_one_job_under_kills() {
     let mut world = JobCluster::start(3, 2, 1, |options| options.set("run.queue.max", "0"));
     let (jar, cluster) = (world.upload().await, &world.cluster);
     let dispatchers = [cluster.rest(0), cluster.rest(1)];
-    let admin = cluster.context().parent().unwrap();
-    let replicas: Vec<_> =
-        cluster.endpoints.iter().map(|endpoint| Rest::secured(&cluster.url(endpoint), admin, None)).collect();
-    let kills = tokio::task::spawn_blocking(move || {
+    let admin_cert_dir = cluster.context().parent().unwrap();
+    let replicas: Vec<_> = cluster
+        .endpoints
+        .iter()
+        .map(|endpoint| Rest::secured(&cluster.url(endpoint), admin_cert_dir, None))
+        .collect();
+    let fault_task = tokio::task::spawn_blocking(move || {
         for round in 0..rounds {
             let cluster = &mut world.cluster;
             let leader = cluster.kill_leader();
@@ -63,15 +66,15 @@ async fn campaign_duplicate_submissions_create_one_job_under_kills() {
         (number, status["run"]["jobid"].as_str().unwrap().to_owned())
     };
     let mut jobs = BTreeMap::new();
-    while !kills.is_finished() {
-        let copies = (jobs.len()..jobs.len() + CONCURRENT)
+    while !fault_task.is_finished() {
+        let copies = (jobs.len()..jobs.len() + CONCURRENT_RUNS)
             .flat_map(|number| [0, 1, 2].map(|copy| submit(number, copy)));
         for (number, job) in join_all(copies).await {
             assert_eq!(*jobs.entry(number).or_insert_with(|| job.clone()), job, "run t{number} has two jobs");
         }
         tokio::time::sleep(PAUSE).await;
     }
-    let world = kills.await.unwrap();
+    let world = fault_task.await.unwrap();
     println!("{} runs", jobs.len());
     assert_eq!(BTreeSet::from_iter(job_ids(&dispatchers[0]).await), jobs.into_values().collect());
     world.cluster.ctl().ok(&["doctor"]);

@@ -1,9 +1,10 @@
-//! Tests that the lease of a killed process is released, and only then. No lease expires within these tests.
+//! Tests that a supervisor releases the lease of a killed process, and only once it is dead. No lease expires in these tests.
+//! A *guard* is the process that runs one job. A *kept* job has `on-lost-store: keep`, and never moves to another node.
 
 use std::fs::File;
 use std::process::{Child, Command, Stdio};
 
-use raft_tests::strike::{
+use raft_tests::process_faults::{
     Stopped, children, is_gone, kill_supervisor, processes_of, send, supervisor_of, until_supervisor_exits,
 };
 use raft_tests::{JobCluster, RECOVERY, job_of, job_reaches, owner_of, run_request};
@@ -11,23 +12,23 @@ use rustix::process::Signal;
 use serde_json::json;
 use testkit::{Cluster, ClusterOptions, binaries, eventually, eventually_async};
 
-use crate::run_cases::no_lease_ends;
+use crate::run_cases::long_leases;
 
 fn state_of(cluster: &Cluster, node: &str) -> String {
     let list = cluster.ctl().ok(&["node", "list", "--all"]);
     let row = list.lines().find(|row| row.split_whitespace().next() == Some(node)).unwrap_or_default();
-    let state = row.split_whitespace().find(|word| ["alive", "lost", "stopped"].contains(word));
+    let state = row.split_whitespace().find(|field| ["alive", "lost", "stopped"].contains(field));
     state.unwrap_or(&list).to_owned()
 }
 
-fn until_state(cluster: &Cluster, node: &str, state: &str) {
+fn wait_for_state(cluster: &Cluster, node: &str, state: &str) {
     eventually(RECOVERY, &format!("{node} is {state}"), || match state_of(cluster, node) {
-        now if now == state => Ok(()),
-        now => Err(now),
+        actual if actual == state => Ok(()),
+        actual => Err(actual),
     });
 }
 
-fn until_starts(world: &JobCluster, job: &str, count: usize) {
+fn wait_for_starts(world: &JobCluster, job: &str, count: usize) {
     eventually(RECOVERY, "main() starts", || match world.starts_of(job) {
         starts if starts.len() == count => Ok(()),
         starts => Err(format!("{starts:?}")),
@@ -43,7 +44,7 @@ async fn start_job(world: &JobCluster, request: serde_json::Value) -> (String, S
 }
 
 /// Runs the command of the systemd units' `ExecStopPost`, and returns its exit code and stderr.
-fn release(cluster: &Cluster, role: &str) -> (Option<i32>, String) {
+fn run_release_command(cluster: &Cluster, role: &str) -> (Option<i32>, String) {
     let mut command = Command::new(binaries::path("metastored"));
     command.args(["release", role, "--config"]).arg(cluster.path().join(format!("{role}-1.toml")));
     let output = command.output().unwrap();
@@ -52,7 +53,7 @@ fn release(cluster: &Cluster, role: &str) -> (Option<i32>, String) {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_job_moves_only_after_its_processes_are_dead() {
-    let world = JobCluster::start(1, 1, 2, no_lease_ends);
+    let world = JobCluster::start(1, 1, 2, long_leases);
     let directory = world.scratch.path().display().to_string();
     let (job, owner) =
         start_job(&world, run_request(&world.upload().await, "t", "Locked", &[&directory, "600"])).await;
@@ -69,48 +70,48 @@ async fn a_job_moves_only_after_its_processes_are_dead() {
         !attempt.is_empty() && attempt.iter().all(|pid| is_gone(*pid)),
         "released before {attempt:?} died"
     );
-    until_starts(&world, &job, 2);
-    world.no_overlap();
+    wait_for_starts(&world, &job, 2);
+    world.assert_no_overlap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_job_that_had_exited_does_not_run_again_and_a_kept_job_waits_for_its_node() {
-    let mut world = JobCluster::start(1, 1, 1, |options| no_lease_ends(options).set("node.slots", "2"));
+    let mut world = JobCluster::start(1, 1, 1, |options| long_leases(options).set("node.slots", "2"));
     let (jar, directory) = (world.upload().await, world.scratch.path().display().to_string());
-    let go = world.scratch.path().join("go");
-    testkit::sandbox::make_fifo(&go);
-    let mut keep = run_request(&jar, "kept", "Locked", &[&directory, "600"]);
-    keep["flinkConfiguration"] = json!({ "on-lost-store": "keep" });
-    let ((exits, node), (kept, _)) = tokio::join!(
+    let exit_fifo = world.scratch.path().join("go");
+    testkit::sandbox::make_fifo(&exit_fifo);
+    let mut keep_request = run_request(&jar, "kept", "Locked", &[&directory, "600"]);
+    keep_request["flinkConfiguration"] = json!({ "on-lost-store": "keep" });
+    let ((exiting_job, node), (kept_job, _)) = tokio::join!(
         start_job(&world, run_request(&jar, "exits", "LockedUntil", &[&directory])),
-        start_job(&world, keep)
+        start_job(&world, keep_request)
     );
 
     // The node is paused, so only the guard records the exit.
     let pid = world.cluster.pids[&node];
     let _paused = Stopped::stop(&[pid]);
-    std::fs::write(go, "").unwrap();
-    let record = world.cluster.path().join(format!("{node}/work/jobs/{exits}/1/exit.json"));
+    std::fs::write(exit_fifo, "").unwrap();
+    let record = world.cluster.path().join(format!("{node}/work/jobs/{exiting_job}/1/exit.json"));
     eventually(RECOVERY, "the exit record", || std::fs::metadata(&record).map_err(|error| error.to_string()));
     world.cluster.kill(&node);
-    until_state(&world.cluster, &node, "lost");
+    wait_for_state(&world.cluster, &node, "lost");
 
     let rest = world.cluster.rest(0);
-    job_reaches(&rest, &exits, "FINISHED").await;
+    job_reaches(&rest, &exiting_job, "FINISHED").await;
     assert_eq!(rest.get_ok("/run-async/kept").await["run"]["job-node"], node);
     world.cluster.restart(&node);
-    until_starts(&world, &kept, 2);
-    assert_eq!(world.starts_of(&exits).len(), 1);
-    world.no_overlap();
+    wait_for_starts(&world, &kept_job, 2);
+    assert_eq!(world.starts_of(&exiting_job).len(), 1);
+    world.assert_no_overlap();
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn the_runs_of_a_killed_dispatcher_are_adopted() {
     for jobmasters in [1, 0] {
-        let world = JobCluster::start(1, 2, jobmasters, no_lease_ends);
-        let mut waits = run_request(&world.upload().await, "t", "Hello", &[]);
-        waits["parallelism"] = json!(10_000);
-        assert_eq!(world.cluster.rest(0).post("/run-async", &waits).await.unwrap().0, 200);
+        let world = JobCluster::start(1, 2, jobmasters, long_leases);
+        let mut queued_run = run_request(&world.upload().await, "t", "Hello", &[]);
+        queued_run["parallelism"] = json!(10_000);
+        assert_eq!(world.cluster.rest(0).post("/run-async", &queued_run).await.unwrap().0, 200);
         let rest = world.cluster.rest(1);
         assert_eq!(rest.get_ok("/run-async/t").await["run"]["owner"], "dispatcher-1");
         world.cluster.kill("dispatcher-1");
@@ -124,22 +125,22 @@ async fn the_runs_of_a_killed_dispatcher_are_adopted() {
 
 #[test]
 fn a_node_without_jobs_and_a_dispatcher_are_released() {
-    let cluster = Cluster::start(&no_lease_ends(ClusterOptions::new(1, 1, 1)));
+    let cluster = Cluster::start(&long_leases(ClusterOptions::new(1, 1, 1)));
     for name in ["jobmaster-1", "dispatcher-1"] {
         cluster.kill(name);
-        until_state(&cluster, name, "lost");
+        wait_for_state(&cluster, name, "lost");
     }
 }
 
 #[test]
 fn without_its_supervisor_a_process_is_released_by_its_restart_or_by_the_command() {
-    let mut cluster = Cluster::start(&no_lease_ends(ClusterOptions::new(1, 1, 1)));
+    let mut cluster = Cluster::start(&long_leases(ClusterOptions::new(1, 1, 1)));
     for role in ["dispatcher", "jobmaster"] {
         let name = format!("{role}-1");
         let pid = cluster.pids[&name];
         kill_supervisor(pid);
         let paused = Stopped::stop(&[pid]);
-        let (code, error) = release(&cluster, role);
+        let (code, error) = run_release_command(&cluster, role);
         assert!(code == Some(1) && error.contains(&format!("a running process (pid {pid})")), "{error}");
         drop(paused);
 
@@ -150,15 +151,15 @@ fn without_its_supervisor_a_process_is_released_by_its_restart_or_by_the_command
 
         kill_supervisor(cluster.pids[&name]);
         cluster.kill(&name);
-        assert_eq!(release(&cluster, role).0, Some(0));
+        assert_eq!(run_release_command(&cluster, role).0, Some(0));
         assert_eq!(state_of(&cluster, &name), "lost");
-        assert_eq!(release(&cluster, role).0, Some(0), "nothing is left to release");
+        assert_eq!(run_release_command(&cluster, role).0, Some(0), "nothing is left to release");
     }
 }
 
 #[test]
 fn a_clean_stop_dismisses_the_supervisor() {
-    let cluster = Cluster::start(&no_lease_ends(ClusterOptions::new(1, 0, 1)));
+    let cluster = Cluster::start(&long_leases(ClusterOptions::new(1, 0, 1)));
     let pid = cluster.pids["jobmaster-1"];
     eventually(RECOVERY, "the supervisor starts", || supervisor_of(pid).ok_or_else(String::new));
     send(pid, Signal::TERM);
@@ -184,11 +185,11 @@ impl Container {
         command.args(["--set", "node.lease=10m", "--set", "node.lease.margin=60s"]);
         command.stdout(Stdio::null()).stderr(File::options().append(true).open(file("log")).unwrap());
         let container = Self(command.spawn().unwrap());
-        until_state(cluster, Self::NODE, "alive");
+        wait_for_state(cluster, Self::NODE, "alive");
         container
     }
 
-    fn init(&self) -> u32 {
+    fn init_pid(&self) -> u32 {
         children(self.0.id())[0]
     }
 
@@ -219,14 +220,14 @@ fn as_pid_1_the_supervisor_is_the_parent() {
     cluster.faults().injects("jobs run as root, without capabilities");
 
     let mut container = Container::start(&cluster);
-    let servers = children(container.init());
+    let servers = children(container.init_pid());
     assert_eq!(servers.len(), 1, "the server starts no second supervisor");
     send(servers[0], Signal::KILL);
     assert_eq!(container.exit_code(), Some(137));
     assert_eq!(state_of(&cluster, Container::NODE), "lost");
 
     let mut container = Container::start(&cluster);
-    send(container.init(), Signal::TERM);
+    send(container.init_pid(), Signal::TERM);
     assert_eq!(container.exit_code(), Some(0));
     assert_eq!(state_of(&cluster, Container::NODE), "stopped");
 }

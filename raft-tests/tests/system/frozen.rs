@@ -1,11 +1,11 @@
-//! Tests fencing (P5) while nodes and job guards are paused, killed or cut off. The first attempt must be dead before the
-//! second starts, and a former owner's writes must be rejected.
+//! Tests fencing while nodes and job guards (the parents of jobs) are paused, killed or cut off. The first attempt must
+//! be dead before the second starts, and a former owner's writes must be rejected.
 //! For more rounds, run `ROUNDS=20 cargo test --test system frozen:: -- --nocapture`.
 
 use meta_client::{Commit, EtcdKv, EtcdOptions, commit};
 use meta_types::Revision;
+use raft_tests::process_faults::{Stopped, children, descendants, is_gone, send};
 use raft_tests::rounds::{STEADY_LEASE, steady_leases};
-use raft_tests::strike::{Stopped, children, descendants, is_gone, send};
 use raft_tests::{JobCluster, RECOVERY, job_of, job_reaches, owner_of, run_request, store_client};
 use records::jobs::{Ending, ended};
 use records::keys::JobOwnerKey;
@@ -42,7 +42,7 @@ impl Scenario {
         self.trigger = trigger.to_owned();
         self.job = job_of(&self.rest, trigger).await;
         job_reaches(&self.rest, &self.job, "RUNNING").await;
-        self.until_starts(1).await;
+        self.wait_for_starts(1).await;
     }
 
     /// The node that owns the job.
@@ -58,7 +58,7 @@ impl Scenario {
         self.world.starts_of(&self.job)
     }
 
-    async fn until_starts(&self, times: usize) {
+    async fn wait_for_starts(&self, times: usize) {
         eventually_async(RECOVERY, &format!("start {times} of main()"), || async {
             let starts = self.starts();
             if starts.len() == times { Ok(()) } else { Err(format!("{starts:?}")) }
@@ -83,13 +83,13 @@ async fn campaign_a_job_moves_when_its_node_is_paused_beyond_its_lease() {
     let mut scenario = Scenario::start("Locked").await;
     let jar = scenario.world.upload().await;
     for round in 0..rounds {
-        let (owner, first) = (scenario.owner().await, format!("{} 1", scenario.job));
+        let (owner, first_start) = (scenario.owner().await, format!("{} 1", scenario.job));
         send(scenario.pid(&owner), Signal::STOP);
-        scenario.until_starts(2).await;
-        scenario.world.no_overlap();
+        scenario.wait_for_starts(2).await;
+        scenario.world.assert_no_overlap();
         assert_ne!(scenario.owner().await, owner, "the job moved to another node");
         send(scenario.pid(&owner), Signal::CONT);
-        assert_eq!(scenario.starts()[0], first);
+        assert_eq!(scenario.starts()[0], first_start);
         scenario.cancel_second_attempt().await;
         println!("round {round}: {} moved from {owner}", scenario.job);
         scenario.submit(&jar, &format!("next-{round}"), "Locked").await;
@@ -97,13 +97,13 @@ async fn campaign_a_job_moves_when_its_node_is_paused_beyond_its_lease() {
 }
 
 /// Plans the write with which the current owner would finish the job. Returns its epoch, the revision read, and the plan.
-async fn planned_end(kv: &EtcdKv, job: &JobId) -> (Revision, Revision, Plan<JobState>) {
+async fn plan_finish(kv: &EtcdKv, job: &JobId) -> (Revision, Revision, Plan<JobState>) {
     let view = View::load(kv, Scope::default().and_job(job)).await.unwrap();
     let epoch = view.get(&JobOwnerKey::new(job)).unwrap().expect("an owner").create_revision;
-    (epoch, view.revision(), ended(&view, job, epoch, &ending()).expect("the owner may write"))
+    (epoch, view.revision(), ended(&view, job, epoch, &successful_exit()).expect("the owner may write"))
 }
 
-fn ending() -> Ending {
+fn successful_exit() -> Ending {
     let exit = Exit { code: Some(0), signal: None, class: None, text: String::new() };
     Ending { state: JobState::Finished, exit, created: true, retention: 0, now_ms: 0 }
 }
@@ -115,19 +115,23 @@ async fn a_node_paused_with_its_guard_and_job_is_fenced_when_it_resumes() {
     let kv = store_client(&scenario.world.cluster, &scenario.world.cluster.endpoints, EtcdOptions::default());
     let id: JobId = scenario.job.parse().unwrap();
     let pid = scenario.pid(&scenario.owner().await);
-    let all = [vec![pid], descendants(pid)].concat();
-    let [_, _guard, .., main] = all[..] else { panic!("process, guard and child: {all:?}") };
-    let frozen = Stopped::stop(&all);
-    let (epoch, read_at, end) = planned_end(&kv, &id).await;
-    scenario.until_starts(2).await;
+    let pids = [vec![pid], descendants(pid)].concat();
+    let [_, _guard, .., main] = pids[..] else { panic!("process, guard and child: {pids:?}") };
+    let paused = Stopped::stop(&pids);
+    let (epoch, read_revision, finish_plan) = plan_finish(&kv, &id).await;
+    scenario.wait_for_starts(2).await;
     assert!(is_gone(main), "the first attempt has outlived its deadline");
 
-    drop(frozen);
+    drop(paused);
     // Both the old owner's in-flight write and a newly planned one are rejected.
-    assert_eq!(commit(&kv, end.txn(), read_at).await.unwrap(), Commit::Conflict);
-    let again =
-        carry_out(&kv, &Scope::default().and_job(&id), |view| ended(view, &id, epoch, &ending())).await;
-    assert!(matches!(&again, Err(Failure::Refused(refusal)) if refusal.class == Class::Fenced), "{again:?}");
+    assert_eq!(commit(&kv, finish_plan.txn(), read_revision).await.unwrap(), Commit::Conflict);
+    let replanned =
+        carry_out(&kv, &Scope::default().and_job(&id), |view| ended(view, &id, epoch, &successful_exit()))
+            .await;
+    assert!(
+        matches!(&replanned, Err(Failure::Refused(rejection)) if rejection.class == Class::Fenced),
+        "{replanned:?}"
+    );
     scenario.cancel_second_attempt().await;
 }
 
@@ -144,8 +148,8 @@ async fn attempts_do_not_overlap_when_a_guard_is_killed_with_or_without_its_node
             send(pid, Signal::KILL);
         }
         send(guards[0], Signal::KILL);
-        scenario.until_starts(2).await;
-        scenario.world.no_overlap();
+        scenario.wait_for_starts(2).await;
+        scenario.world.assert_no_overlap();
         scenario.cancel_second_attempt().await;
     }
 }
@@ -161,15 +165,15 @@ async fn a_job_is_killed_while_the_store_and_the_dispatcher_are_paused_for_three
     let paused_dispatcher = Stopped::stop(&[scenario.pid("dispatcher-1")]);
     // Nothing renews the lease or promises to wait, so the child is dead before the lease ends.
     eventually_async(RECOVERY, "the child dies", || async {
-        let left: Vec<u32> =
+        let alive: Vec<u32> =
             children(scenario.pid(&owner)).into_iter().filter(|pid| guard.contains(pid)).collect();
-        if left.is_empty() { Ok(()) } else { Err(format!("{left:?}")) }
+        if alive.is_empty() { Ok(()) } else { Err(format!("{alive:?}")) }
     })
     .await;
     tokio::time::sleep(3 * STEADY_LEASE).await;
     assert_eq!(scenario.starts().len(), 1, "nothing starts without a store");
     drop((paused_replicas, paused_dispatcher));
-    scenario.until_starts(2).await;
-    scenario.world.no_overlap();
+    scenario.wait_for_starts(2).await;
+    scenario.world.assert_no_overlap();
     scenario.cancel_second_attempt().await;
 }

@@ -1,11 +1,11 @@
-//! Tests jobs with `on-lost-store: keep` (docs/jobs/restarts.md). They survive an outage that kills other jobs, and never
-//! get a second attempt. One that is force-cancelled while its node is paused dies when the node resumes.
+//! Tests *kept* jobs, those with `on-lost-store: keep` (docs/jobs/restarts.md). They survive an outage that kills other
+//! jobs, and never get a second attempt. One that is force-cancelled while its node is paused dies when the node resumes.
 //! For a longer pause, run `FROZEN_SECONDS=30 cargo test --test system kept:: -- --nocapture`.
 
 use std::time::{Duration, Instant};
 
+use raft_tests::process_faults::{GONE_WITHIN, Stopped, descendants, is_gone, processes_of, until_gone};
 use raft_tests::rounds::{STEADY_LEASE as LEASE, steady_leases};
-use raft_tests::strike::{GONE_WITHIN, Stopped, descendants, is_gone, processes_of, until_gone};
 use raft_tests::{JobCluster, RECOVERY, job_of, job_reaches, owner_of, run_request};
 use serde_json::{Value, json};
 use testkit::{Rest, eventually_async};
@@ -17,15 +17,14 @@ const JOB_NODE: &str = "jobmaster-1";
 const SPARE_NODE: &str = "jobmaster-2";
 
 /// How long a node stays paused after its lease has expired. After 30 s the store also closes the node's connections.
-fn frozen_for() -> Duration {
+fn pause_duration() -> Duration {
     std::env::var("FROZEN_SECONDS").map_or(LEASE, |text| Duration::from_secs(text.parse().expect("a number")))
 }
 
-/// A job, with the pid of its main().
 struct Job {
     trigger: String,
     id: String,
-    main: u32,
+    main_pid: u32,
 }
 
 /// Three replicas, a dispatcher and two nodes, of which the first runs all jobs.
@@ -37,7 +36,7 @@ struct Scenario {
 
 impl Scenario {
     async fn start() -> Self {
-        // Without promises, an outage kills the jobs that are not kept.
+        // With no outage timeout, an outage kills every job without `on-lost-store: keep`.
         let world = JobCluster::start(3, 1, 2, |options| {
             steady_leases(options).set("node.slots", SLOTS).set("node.outage-timeout", "0s")
         });
@@ -58,8 +57,10 @@ impl Scenario {
         let id = job_of(&self.rest, trigger).await;
         job_reaches(&self.rest, &id, "RUNNING").await;
         assert_eq!(owner_of(&self.rest, trigger).await, JOB_NODE);
-        let [main] = processes_of(&id)[..] else { panic!("expected one process: {:?}", processes_of(&id)) };
-        Job { trigger: trigger.to_owned(), id, main }
+        let [main_pid] = processes_of(&id)[..] else {
+            panic!("expected one process: {:?}", processes_of(&id))
+        };
+        Job { trigger: trigger.to_owned(), id, main_pid }
     }
 
     /// Ends the drain of the spare node, so that jobs can fail over to it.
@@ -82,29 +83,29 @@ impl Scenario {
     }
 
     /// Waits until the job's status says that it waits for its node, or until it no longer does.
-    async fn until_waiting(&self, job: &Job, waits: bool) {
-        eventually_async(RECOVERY, &format!("{} waits for its node: {waits}", job.trigger), || async {
+    async fn expect_waiting(&self, job: &Job, is_waiting: bool) {
+        eventually_async(RECOVERY, &format!("{} waits for its node: {is_waiting}", job.trigger), || async {
             let run = self.run_status(job).await;
-            if run["waiting"].is_string() == waits { Ok(()) } else { Err(run.to_string()) }
+            if run["waiting"].is_string() == is_waiting { Ok(()) } else { Err(run.to_string()) }
         })
         .await;
     }
 
     /// Asserts that the job still runs its first attempt, in the same process.
     async fn assert_untouched(&self, job: &Job, before: &Value) {
-        let now = self.run_status(job).await;
+        let current = self.run_status(job).await;
         for field in ["job-node", "job-epoch", "attempts", "job-state"] {
-            assert_eq!(now[field], before[field], "{field} of {}", job.trigger);
+            assert_eq!(current[field], before[field], "{field} of {}", job.trigger);
         }
-        assert_eq!(processes_of(&job.id), [job.main], "{}: another process", job.trigger);
+        assert_eq!(processes_of(&job.id), [job.main_pid], "{}: another process", job.trigger);
         self.assert_starts(job, 1);
     }
 
     /// Asserts that main() was started `times` times, and that no two attempts overlapped.
     fn assert_starts(&self, job: &Job, times: usize) {
-        let wanted: Vec<String> = (1..=times).map(|attempt| format!("{} {attempt}", job.id)).collect();
-        assert_eq!(self.world.starts_of(&job.id), wanted, "starts of {}", job.trigger);
-        self.world.no_overlap();
+        let expected: Vec<String> = (1..=times).map(|attempt| format!("{} {attempt}", job.id)).collect();
+        assert_eq!(self.world.starts_of(&job.id), expected, "starts of {}", job.trigger);
+        self.world.assert_no_overlap();
     }
 
     /// Lets every main() exit successfully.
@@ -115,84 +116,85 @@ impl Scenario {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn an_outage_of_three_leases_kills_only_the_jobs_that_are_not_kept() {
-    let s = Scenario::start().await;
-    let kept = s.submit("kept", json!({ "on-lost-store": "keep" })).await;
-    let moves = s.submit("moves", json!({})).await;
-    let once = s.submit("once", json!({ "restart-strategy.type": "none" })).await;
-    s.undrain_spare_node();
-    let before = s.run_status(&kept).await;
-    let replicas: Vec<u32> = (1..=3).map(|number| s.pid(&format!("replica-{number}"))).collect();
-    s.world.cluster.faults().injects_outage();
-    let stopped = Instant::now();
+    let scenario = Scenario::start().await;
+    let kept = scenario.submit("kept", json!({ "on-lost-store": "keep" })).await;
+    let restarting = scenario.submit("moves", json!({})).await;
+    let no_restart = scenario.submit("once", json!({ "restart-strategy.type": "none" })).await;
+    scenario.undrain_spare_node();
+    let before = scenario.run_status(&kept).await;
+    let replicas: Vec<u32> = (1..=3).map(|number| scenario.pid(&format!("replica-{number}"))).collect();
+    scenario.world.cluster.faults().injects_outage();
+    let paused_at = Instant::now();
     let outage = Stopped::stop(&replicas);
     // The last renewal preceded the outage, so the other jobs must be dead within one lease: they may be restarted then.
-    let gone = tokio::join!(until_gone(moves.main, stopped), until_gone(once.main, stopped));
-    for (job, (alive_at, gone)) in [(&moves, gone.0), (&once, gone.1)] {
+    let gone =
+        tokio::join!(until_gone(restarting.main_pid, paused_at), until_gone(no_restart.main_pid, paused_at));
+    for (job, (alive_for, gone)) in [(&restarting, gone.0), (&no_restart, gone.1)] {
         println!("{}: gone {gone:?} after the store was stopped, of a lease of {LEASE:?}", job.trigger);
-        assert!(alive_at < LEASE, "{} lived {alive_at:?} after the store was stopped", job.trigger);
+        assert!(alive_for < LEASE, "{} lived {alive_for:?} after the store was stopped", job.trigger);
     }
-    tokio::time::sleep((3 * LEASE + LEASE / 2).saturating_sub(stopped.elapsed())).await;
-    assert!(!is_gone(kept.main), "killed by the outage");
-    for job in [&kept, &moves, &once] {
-        s.assert_starts(job, 1);
+    tokio::time::sleep((3 * LEASE + LEASE / 2).saturating_sub(paused_at.elapsed())).await;
+    assert!(!is_gone(kept.main_pid), "killed by the outage");
+    for job in [&kept, &restarting, &no_restart] {
+        scenario.assert_starts(job, 1);
     }
     drop(outage);
-    job_reaches(&s.rest, &once.id, "FAILED").await;
+    job_reaches(&scenario.rest, &no_restart.id, "FAILED").await;
     eventually_async(RECOVERY, "the job that is not kept restarts", || async {
-        let starts = s.world.starts_of(&moves.id);
+        let starts = scenario.world.starts_of(&restarting.id);
         if starts.len() == 2 { Ok(()) } else { Err(format!("{starts:?}")) }
     })
     .await;
-    job_reaches(&s.rest, &moves.id, "RUNNING").await;
-    s.until_waiting(&kept, false).await;
-    s.assert_untouched(&kept, &before).await;
-    s.finish_jobs();
-    for job in [&kept, &moves] {
-        job_reaches(&s.rest, &job.id, "FINISHED").await;
+    job_reaches(&scenario.rest, &restarting.id, "RUNNING").await;
+    scenario.expect_waiting(&kept, false).await;
+    scenario.assert_untouched(&kept, &before).await;
+    scenario.finish_jobs();
+    for job in [&kept, &restarting] {
+        job_reaches(&scenario.rest, &job.id, "FINISHED").await;
     }
-    assert_eq!(s.run_status(&kept).await["attempts"], 1);
-    s.assert_starts(&kept, 1);
-    s.assert_starts(&moves, 2);
-    s.assert_starts(&once, 1);
-    s.world.cluster.ctl().ok(&["doctor"]);
+    assert_eq!(scenario.run_status(&kept).await["attempts"], 1);
+    scenario.assert_starts(&kept, 1);
+    scenario.assert_starts(&restarting, 2);
+    scenario.assert_starts(&no_restart, 1);
+    scenario.world.cluster.ctl().ok(&["doctor"]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn kept_jobs_wait_for_a_paused_node_and_a_cancelled_one_dies_when_it_resumes() {
-    let s = Scenario::start().await;
-    let forced = s.submit("forced", json!({ "on-lost-store": "keep" })).await;
+    let scenario = Scenario::start().await;
+    let forced = scenario.submit("forced", json!({ "on-lost-store": "keep" })).await;
     let restart = json!({
         "on-lost-store": "keep", "restart-strategy.type": "fixed-delay", "restart-strategy.fixed-delay.delay": "0 s",
         "restart-strategy.fixed-delay.attempts": "5"
     });
-    let waits = s.submit("waits", restart).await;
-    s.undrain_spare_node();
-    let before = s.run_status(&waits).await;
-    let node = s.pid(JOB_NODE);
-    let all = [vec![node], descendants(node)].concat();
-    assert!(all.contains(&forced.main) && all.contains(&waits.main), "{all:?}");
-    let frozen = Stopped::stop(&all);
-    s.until_waiting(&forced, true).await;
-    s.until_waiting(&waits, true).await;
-    s.world.cluster.ctl().ok(&["job", "cancel", &forced.id, "--force"]);
-    job_reaches(&s.rest, &forced.id, "CANCELED").await;
-    let cancelled = s.rest.get_ok(&format!("/jobs/{}", forced.id)).await;
+    let waiting = scenario.submit("waits", restart).await;
+    scenario.undrain_spare_node();
+    let before = scenario.run_status(&waiting).await;
+    let node = scenario.pid(JOB_NODE);
+    let pids = [vec![node], descendants(node)].concat();
+    assert!(pids.contains(&forced.main_pid) && pids.contains(&waiting.main_pid), "{pids:?}");
+    let paused = Stopped::stop(&pids);
+    scenario.expect_waiting(&forced, true).await;
+    scenario.expect_waiting(&waiting, true).await;
+    scenario.world.cluster.ctl().ok(&["job", "cancel", &forced.id, "--force"]);
+    job_reaches(&scenario.rest, &forced.id, "CANCELED").await;
+    let cancelled = scenario.rest.get_ok(&format!("/jobs/{}", forced.id)).await;
     // No second attempt may start during the pause, because the first may still be running.
-    tokio::time::sleep(frozen_for()).await;
-    s.assert_untouched(&waits, &before).await;
-    s.assert_starts(&forced, 1);
-    assert!(!is_gone(forced.main), "the paused node cannot have seen the cancellation");
-    let thawed = Instant::now();
-    drop(frozen);
-    let (alive_at, gone) = until_gone(forced.main, thawed).await;
-    println!("cancelled by force: gone {gone:?} after the thaw");
-    assert!(alive_at < GONE_WITHIN, "it lived {alive_at:?} after the thaw");
-    s.until_waiting(&waits, false).await;
-    s.assert_untouched(&waits, &before).await;
-    assert_eq!(s.rest.get_ok(&format!("/jobs/{}", forced.id)).await["state"], cancelled["state"]);
-    s.finish_jobs();
-    job_reaches(&s.rest, &waits.id, "FINISHED").await;
-    s.assert_starts(&forced, 1);
-    s.assert_starts(&waits, 1);
-    s.world.cluster.ctl().ok(&["doctor"]);
+    tokio::time::sleep(pause_duration()).await;
+    scenario.assert_untouched(&waiting, &before).await;
+    scenario.assert_starts(&forced, 1);
+    assert!(!is_gone(forced.main_pid), "the paused node cannot have seen the cancellation");
+    let resumed_at = Instant::now();
+    drop(paused);
+    let (alive_for, gone) = until_gone(forced.main_pid, resumed_at).await;
+    println!("cancelled by force: gone {gone:?} after the node resumed");
+    assert!(alive_for < GONE_WITHIN, "it lived {alive_for:?} after the node resumed");
+    scenario.expect_waiting(&waiting, false).await;
+    scenario.assert_untouched(&waiting, &before).await;
+    assert_eq!(scenario.rest.get_ok(&format!("/jobs/{}", forced.id)).await["state"], cancelled["state"]);
+    scenario.finish_jobs();
+    job_reaches(&scenario.rest, &waiting.id, "FINISHED").await;
+    scenario.assert_starts(&forced, 1);
+    scenario.assert_starts(&waiting, 1);
+    scenario.world.cluster.ctl().ok(&["doctor"]);
 }

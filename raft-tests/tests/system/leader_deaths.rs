@@ -10,7 +10,7 @@ use std::time::{Duration, Instant};
 use meta_client::{EtcdKv, EtcdOptions, Kv, KvError};
 use meta_types::{KeyRange, PutRequest, RangeRequest};
 use parking_lot::Mutex;
-use raft_tests::strike::{is_gone, leader, send};
+use raft_tests::process_faults::{is_gone, leader, send};
 use raft_tests::{RECOVERY, store_client};
 use rustix::process::Signal;
 use testkit::{Cluster, ClusterOptions, eventually, eventually_async};
@@ -20,32 +20,31 @@ const WRITERS: usize = 64;
 /// The share of writes to surviving replicas that must be acknowledged when a leader is killed.
 const ACKNOWLEDGED_PER_MILLE: usize = 990;
 
-/// Keys read at a time.
-const PAGE: i64 = 20_000;
+const PAGE_KEYS: i64 = 20_000;
 
 /// A write and its outcome.
 struct Write {
     key: String,
     replica: usize,
-    began: Instant,
-    ended: Instant,
+    invoked_at: Instant,
+    completed_at: Instant,
     outcome: Result<(), KvError>,
 }
 
-/// Clients that write until [`Self::end`] is called.
+/// Clients that write until [`Self::finish`] is called.
 struct Writers {
     stop: Arc<AtomicBool>,
-    done: Arc<Mutex<Vec<Write>>>,
+    writes: Arc<Mutex<Vec<Write>>>,
     tasks: tokio::task::JoinSet<()>,
 }
 
 impl Writers {
     fn start(cluster: &Cluster) -> Self {
-        let mut writers = Self { stop: Arc::default(), done: Arc::default(), tasks: Default::default() };
+        let mut writers = Self { stop: Arc::default(), writes: Arc::default(), tasks: Default::default() };
         for client in 0..WRITERS {
             let replica = client % cluster.endpoints.len();
             let kv = connect(cluster, &cluster.endpoints[replica..=replica]);
-            let (stop, done) = (writers.stop.clone(), writers.done.clone());
+            let (stop, writes) = (writers.stop.clone(), writers.writes.clone());
             writers.tasks.spawn(async move {
                 for number in 0.. {
                     if stop.load(Ordering::Relaxed) {
@@ -55,9 +54,15 @@ impl Writers {
                     let key = format!("w/{client:02}/{number:06}");
                     let request =
                         PutRequest { key: key.clone().into(), value: "v".into(), ..PutRequest::default() };
-                    let began = Instant::now();
+                    let invoked_at = Instant::now();
                     let outcome = kv.put(request).await.map(drop);
-                    done.lock().push(Write { key, replica, began, ended: Instant::now(), outcome });
+                    writes.lock().push(Write {
+                        key,
+                        replica,
+                        invoked_at,
+                        completed_at: Instant::now(),
+                        outcome,
+                    });
                 }
             });
         }
@@ -65,12 +70,12 @@ impl Writers {
     }
 
     /// Waits until each replica has acknowledged 50 more writes.
-    async fn until_progress(&self) {
-        let from = self.done.lock().len();
+    async fn wait_for_progress(&self) {
+        let from = self.writes.lock().len();
         eventually_async(RECOVERY, "writes through every replica", || async {
-            let done = self.done.lock();
+            let writes = self.writes.lock();
             let mut by_replica = [0; 3];
-            done[from..]
+            writes[from..]
                 .iter()
                 .filter(|write| write.outcome.is_ok())
                 .for_each(|write| by_replica[write.replica] += 1);
@@ -79,12 +84,12 @@ impl Writers {
         .await;
     }
 
-    async fn end(mut self) -> Vec<Write> {
+    async fn finish(mut self) -> Vec<Write> {
         self.stop.store(true, Ordering::Relaxed);
-        while let Some(done) = self.tasks.join_next().await {
-            done.expect("a writer panicked");
+        while let Some(result) = self.tasks.join_next().await {
+            result.expect("a writer panicked");
         }
-        std::mem::take(&mut *self.done.lock())
+        std::mem::take(&mut *self.writes.lock())
     }
 }
 
@@ -97,20 +102,20 @@ fn connect(cluster: &Cluster, endpoints: &[String]) -> EtcdKv {
 /// The interval from the signal to a replica until it served again.
 struct Downtime {
     replica: usize,
-    from: Instant,
-    until: Instant,
+    signalled_at: Instant,
+    recovered_at: Instant,
 }
 
 /// Sends `signal` to the leader, waits for its exit, and restarts it.
 fn restart_leader(cluster: &mut Cluster, signal: Signal) -> Downtime {
     let name = eventually(RECOVERY, "there is a leader", || leader(cluster).ok_or("none".to_owned()));
     let pid = cluster.pids[&name];
-    let from = Instant::now();
+    let signalled_at = Instant::now();
     send(pid, signal);
     eventually(RECOVERY, "the leader exits", || if is_gone(pid) { Ok(()) } else { Err(name.clone()) });
     cluster.restart(&name);
     let number: usize = name.trim_start_matches("replica-").parse().expect("replica-N");
-    Downtime { replica: number - 1, from, until: Instant::now() }
+    Downtime { replica: number - 1, signalled_at, recovered_at: Instant::now() }
 }
 
 /// Asserts that no write was lost or applied twice. Returns how many writes went to surviving replicas, and how many of
@@ -125,13 +130,19 @@ async fn check_writes(cluster: &Cluster, writes: &[Write], downtimes: &[Downtime
         let rejected = matches!(write.outcome, Err(KvError::NotSent(_) | KvError::Rejected { .. }));
         assert!(version == 0 || !rejected, "{} was rejected but applied: {:?}", write.key, write.outcome);
         let was_down = |down: &Downtime| {
-            down.replica == write.replica && write.began < down.until && write.ended > down.from
+            down.replica == write.replica
+                && write.invoked_at < down.recovered_at
+                && write.completed_at > down.signalled_at
         };
         if !downtimes.iter().any(was_down) {
             sent += 1;
             match &write.outcome {
                 Ok(()) => acknowledged += 1,
-                Err(error) => println!("{} failed after {:?}: {error}", write.key, write.ended - write.began),
+                Err(error) => println!(
+                    "{} failed after {:?}: {error}",
+                    write.key,
+                    write.completed_at - write.invoked_at
+                ),
             }
         }
     }
@@ -144,7 +155,7 @@ async fn versions(kv: &EtcdKv) -> BTreeMap<String, i64> {
     let mut from = "w/".to_owned();
     loop {
         let range = KeyRange::between(from.clone(), "w0");
-        let page = RangeRequest { range, limit: PAGE, keys_only: true, ..RangeRequest::default() };
+        let page = RangeRequest { range, limit: PAGE_KEYS, keys_only: true, ..RangeRequest::default() };
         let read = || async { kv.range(page.clone()).await.map_err(|error| error.to_string()) };
         let found = eventually_async(RECOVERY, "a page is read", read).await.value;
         let text = |key: &[u8]| String::from_utf8(key.to_vec()).expect("keys are UTF-8");
@@ -161,11 +172,11 @@ async fn write_during_leader_restarts(signal: Signal) -> (usize, usize) {
     let writers = Writers::start(&cluster);
     let mut downtimes = Vec::new();
     for _ in 0..testkit::rounds(testkit::campaign_size(1, 3)) {
-        writers.until_progress().await;
+        writers.wait_for_progress().await;
         downtimes.push(tokio::task::block_in_place(|| restart_leader(&mut cluster, signal)));
     }
-    writers.until_progress().await;
-    let writes = writers.end().await;
+    writers.wait_for_progress().await;
+    let writes = writers.finish().await;
     let (sent, acknowledged) = check_writes(&cluster, &writes, &downtimes).await;
     println!("{signal:?} x {}: {acknowledged} of {sent} writes to survivors acknowledged", downtimes.len());
     (sent, acknowledged)
@@ -189,24 +200,24 @@ async fn leases_that_are_renewed_outlive_every_leader() {
     let ttl = Duration::from_secs(10);
     let mut cluster = Cluster::start(&ClusterOptions::new(3, 0, 0));
     let kv = Arc::new(connect(&cluster, &cluster.endpoints));
-    let renewed = Arc::new(AtomicBool::new(true));
-    let mut keepers = tokio::task::JoinSet::new();
+    let is_renewing = Arc::new(AtomicBool::new(true));
+    let mut renewers = tokio::task::JoinSet::new();
     for id in 1..=LEASES {
         // Renewals start with each grant: on a busy machine, granting all leases takes longer than the TTL.
         kv.lease_grant(id, ttl).await.expect("granted");
         let key = format!("leased/{id:02}");
         kv.put(PutRequest { key: key.into(), lease: id, ..PutRequest::default() }).await.expect("put");
-        let (kv, renewed) = (kv.clone(), renewed.clone());
-        keepers.spawn(async move {
-            let mut last = Instant::now();
-            while renewed.load(Ordering::Relaxed) {
+        let (kv, is_renewing) = (kv.clone(), is_renewing.clone());
+        renewers.spawn(async move {
+            let mut last_renewal = Instant::now();
+            while is_renewing.load(Ordering::Relaxed) {
                 let sent = Instant::now();
-                if kv.lease_keep_alive(id).await.is_ok_and(|left| left.expect("not lost").as_secs() > 0) {
-                    last = sent;
+                if kv.lease_keep_alive(id).await.is_ok_and(|ttl| ttl.expect("not lost").as_secs() > 0) {
+                    last_renewal = sent;
                 }
                 tokio::time::sleep(ttl / 5).await;
             }
-            (id, last)
+            (id, last_renewal)
         });
     }
     for number in 0..testkit::rounds(3) {
@@ -215,17 +226,17 @@ async fn leases_that_are_renewed_outlive_every_leader() {
     }
     let count = || async { kv.range(RangeRequest::prefix("leased/")).await.map_err(|e| e.to_string()) };
     assert_eq!(eventually_async(RECOVERY, "keys are read", count).await.value.count, LEASES);
-    renewed.store(false, Ordering::Relaxed);
-    let mut earliest = Instant::now() + ttl;
-    while let Some(kept) = keepers.join_next().await {
-        earliest = earliest.min(kept.expect("no renewed lease expires").1 + ttl);
+    is_renewing.store(false, Ordering::Relaxed);
+    let mut earliest_expiry = Instant::now() + ttl;
+    while let Some(renewer) = renewers.join_next().await {
+        earliest_expiry = earliest_expiry.min(renewer.expect("no renewed lease expires").1 + ttl);
     }
     // Without renewals every lease expires, but none before its TTL.
-    let first_gone = eventually_async(RECOVERY, "a lease expires", || async {
+    let first_expiry = eventually_async(RECOVERY, "a lease expires", || async {
         if count().await?.value.count < LEASES { Ok(Instant::now()) } else { Err("all live".to_owned()) }
     })
     .await;
-    assert!(first_gone >= earliest, "{:?} too early", earliest - first_gone);
+    assert!(first_expiry >= earliest_expiry, "{:?} too early", earliest_expiry - first_expiry);
     eventually_async(RECOVERY, "all leases expire", || async {
         let left = count().await?.value.count;
         if left == 0 { Ok(()) } else { Err(format!("{left} live")) }

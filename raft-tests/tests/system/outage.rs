@@ -1,11 +1,15 @@
 //! Tests that an operator can see and kill jobs while the store is unavailable.
 
-use raft_tests::strike::processes_of;
+use raft_tests::process_faults::processes_of;
 use raft_tests::{JobCluster, RECOVERY, job_of, job_reaches, run_request};
 use serde_json::{Value, json};
 use testkit::eventually;
 
-/// Starts a job under the trigger id `forever`, and waits for its fence.
+const EXIT_UNAVAILABLE: i32 = 3;
+const EXIT_CONFLICT: i32 = 4;
+
+/// Starts a job under the trigger id `forever`, and waits until its owner key has a *fence*, which lists the
+/// dispatchers (*witnesses*) whose promises keep the job running during an outage.
 async fn running_job(replicas: usize) -> (JobCluster, String) {
     let world = JobCluster::start(replicas, 1, 1, |options| options.set("node.lease", "15s"));
     let request = run_request(&world.upload().await, "forever", "OnceForever", &[&world.starts_file()]);
@@ -32,12 +36,13 @@ fn metactl(world: &JobCluster, args: &[&str]) -> (Option<i32>, String, String) {
     (output.status.code(), stdout, stderr)
 }
 
-fn until_shown_as_stale(world: &JobCluster, args: &[&str], expected: &str) {
+fn wait_for_stale_output(world: &JobCluster, args: &[&str], expected: &str) {
     eventually(RECOVERY, &format!("{args:?} shows {expected}"), || {
         let (code, stdout, stderr) = metactl(world, args);
-        let is_marked =
-            code == Some(3) && stderr.contains("are at least") && stderr.contains("still run: 1;");
-        if is_marked && stdout.contains(expected) {
+        let is_marked_stale = code == Some(EXIT_UNAVAILABLE)
+            && stderr.contains("are at least")
+            && stderr.contains("still run: 1;");
+        if is_marked_stale && stdout.contains(expected) {
             Ok(())
         } else {
             Err(format!("{code:?}\n{stdout}\n{stderr}"))
@@ -57,8 +62,8 @@ async fn without_a_quorum_a_token_reads_the_last_known_status_and_nothing_newer(
     world.cluster.ctl_at(&world.cluster.endpoints[2]).ok(&["get", "any"]);
     world.cluster.kill("replica-1");
     world.cluster.kill("replica-2");
-    until_shown_as_stale(&world, &["run", "list"], "forever");
-    until_shown_as_stale(&world, &["run", "describe", "forever"], &job);
+    wait_for_stale_output(&world, &["run", "list"], "forever");
+    wait_for_stale_output(&world, &["run", "describe", "forever"], &job);
     let status: Value =
         serde_json::from_str(&metactl(&world, &["-o", "json", "cluster", "status"]).1).unwrap();
     let running = &status["outage"]["nodes"][0]["jobs"][0];
@@ -80,10 +85,10 @@ async fn without_a_quorum_a_token_reads_the_last_known_status_and_nothing_newer(
 #[tokio::test(flavor = "multi_thread")]
 async fn without_any_replica_an_admin_reads_and_kills_a_job_which_then_stays_cancelled() {
     let (mut world, job) = running_job(1).await;
-    assert_eq!(metactl(&world, &["job", "kill", &job]).0, Some(4), "the store is available");
+    assert_eq!(metactl(&world, &["job", "kill", &job]).0, Some(EXIT_CONFLICT), "the store is available");
     world.cluster.kill("replica-1");
-    until_shown_as_stale(&world, &["job", "list"], &job);
-    until_shown_as_stale(&world, &["job", "logs", &job[..8]], "OnceForever job=");
+    wait_for_stale_output(&world, &["job", "list"], &job);
+    wait_for_stale_output(&world, &["job", "logs", &job[..8]], "OnceForever job=");
 
     // A dispatcher that starts now knows the node only from its requests for promises.
     world.cluster.kill("dispatcher-1");

@@ -1,4 +1,4 @@
-//! Kills nodes during package operations. A package must end up READY on all nodes or rolled back, without leftovers (P4).
+//! Kills nodes during package operations. A package must end up READY on all nodes or rolled back, without leftovers.
 
 use std::path::PathBuf;
 
@@ -13,6 +13,8 @@ const PARTIAL_UPLOAD: &str = "PUT /packages/app/1.0.0?nodes=all HTTP/1.1\r\nHost
                     Content-Type: multipart/form-data; boundary=x\r\n\r\n--x\r\n\
                     Content-Disposition: form-data; name=\"f\"; filename=\"app.jar\"\r\n\r\nhalf of it";
 
+const EXIT_NOT_FOUND: i32 = 5;
+
 fn status_exit_code(ctl: &Ctl) -> Option<i32> {
     ctl.run(&["icp", "status", "app:1.0.0"]).status.code()
 }
@@ -20,8 +22,9 @@ fn status_exit_code(ctl: &Ctl) -> Option<i32> {
 /// Lists the package's files and the temporary files on a node. Ignores `icp-store/blobs`.
 fn package_files(world: &JobCluster, node: &str) -> Vec<PathBuf> {
     let work = world.cluster.path().join(node).join("work");
-    let list =
-        |dir: &str| std::fs::read_dir(work.join(dir)).into_iter().flatten().flatten().map(|e| e.path());
+    let list = |dir: &str| {
+        std::fs::read_dir(work.join(dir)).into_iter().flatten().flatten().map(|entry| entry.path())
+    };
     ["icp/app", "icp-store/staging", "icp-store/trash", "icp-store/descriptors"]
         .iter()
         .flat_map(|dir| list(dir))
@@ -30,14 +33,14 @@ fn package_files(world: &JobCluster, node: &str) -> Vec<PathBuf> {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_coordinator_killed_during_a_create_leaves_nothing_and_the_next_create_succeeds() {
-    let mut world = JobCluster::start(3, 1, 2, |o| o.set("icp.grace", "1s"));
+    let mut world = JobCluster::start(3, 1, 2, |options| options.set("icp.grace", "1s"));
     let ctl = world.cluster.ctl();
     let nodes = ctl.json(&["node", "list"]);
     let address = address_of(&nodes, "jobmaster-1");
     // Only a dispatcher or a node may call a node.
-    let dispatcher = testkit::rest::connector_of(&world.cluster.files_of("dispatcher-1"), true);
+    let connector = testkit::rest::connector_of(&world.cluster.files_of("dispatcher-1"), true);
     let socket = TcpStream::connect(&address).await.unwrap();
-    let mut socket = dispatcher.connect("127.0.0.1", &[], socket).await.unwrap();
+    let mut socket = connector.connect("127.0.0.1", &[], socket).await.unwrap();
     socket.write_all(PARTIAL_UPLOAD.as_bytes()).await.unwrap();
     socket.flush().await.unwrap();
     eventually(RECOVERY, "the create is reserved", || match status_exit_code(&ctl) {
@@ -47,7 +50,7 @@ async fn a_coordinator_killed_during_a_create_leaves_nothing_and_the_next_create
     world.cluster.kill("jobmaster-1");
     drop(socket);
     eventually(RECOVERY, "the create is rolled back", || match status_exit_code(&ctl) {
-        Some(5) => Ok(()),
+        Some(EXIT_NOT_FOUND) => Ok(()),
         other => Err(format!("icp status exits with {other:?}")),
     });
 
@@ -59,8 +62,8 @@ async fn a_coordinator_killed_during_a_create_leaves_nothing_and_the_next_create
     world.cluster.restart("jobmaster-1");
     for node in ["jobmaster-1", "jobmaster-2"] {
         eventually_async(RECOVERY, "the package's files are deleted", || async {
-            let left = package_files(&world, node);
-            if left.is_empty() { Ok(()) } else { Err(format!("{left:?}")) }
+            let leftovers = package_files(&world, node);
+            if leftovers.is_empty() { Ok(()) } else { Err(format!("{leftovers:?}")) }
         })
         .await;
     }
@@ -94,8 +97,8 @@ async fn a_package_is_removed_while_the_jobmaster_process_of_its_job_dies_and_co
     .await;
     job_reaches(&rest, &job, "RUNNING").await;
     let owner = rest.get_ok("/run-async/pins").await["run"]["job-node"].as_str().expect("a node").to_owned();
-    let here = world.cluster.path().join(&owner).join("work/icp/app/1.0.0/app.jar");
-    assert!(here.is_file(), "the job runs on {owner} with its package");
+    let installed_jar = world.cluster.path().join(&owner).join("work/icp/app/1.0.0/app.jar");
+    assert!(installed_jar.is_file(), "the job runs on {owner} with its package");
     request["triggerId"] = json!("late");
     let (status, body) = rest.post("/run-async", &request).await.unwrap();
     assert_eq!(status, 409, "a new run on the package is rejected: {body}");
@@ -103,7 +106,7 @@ async fn a_package_is_removed_while_the_jobmaster_process_of_its_job_dies_and_co
     assert_eq!(rest.patch(&format!("/jobs/{job}?mode=cancel")).await.unwrap().0, 202);
     job_reaches(&rest, &job, "CANCELED").await;
     eventually(RECOVERY, "the package is gone", || match status_exit_code(&ctl) {
-        Some(5) => Ok(()),
+        Some(EXIT_NOT_FOUND) => Ok(()),
         other => Err(format!("icp status exits with {other:?}")),
     });
     for node in ["jobmaster-1", "jobmaster-2"] {

@@ -1,7 +1,9 @@
 //! Tests that jobs outlive their node's process, and that an attempt which cannot be reattached dies before the next starts.
+//! A *guard* is the parent process of one job. A job's *fence* lists the dispatchers (*witnesses*) whose promises keep it
+//! running during an outage.
 
+use raft_tests::process_faults::{children, is_gone, kill_supervisor, processes_of, send};
 use raft_tests::rounds::steady_leases;
-use raft_tests::strike::{children, is_gone, kill_supervisor, processes_of, send};
 use raft_tests::{JobCluster, RECOVERY, job_of, job_reaches, run_request};
 use rustix::process::Signal;
 use serde_json::{Value, json};
@@ -14,7 +16,7 @@ struct Scenario {
     world: JobCluster,
     node: &'static str,
     job: String,
-    main: u32,
+    main_pid: u32,
 }
 
 impl Scenario {
@@ -36,48 +38,49 @@ impl Scenario {
         assert_eq!(rest.post("/run-async", &request).await.unwrap().0, 200);
         let job = job_of(&rest, "t").await;
         job_reaches(&rest, &job, "RUNNING").await;
-        let scenario = Self { main: processes_of(&job)[0], world, node, job };
+        let scenario = Self { main_pid: processes_of(&job)[0], world, node, job };
         if request["flinkConfiguration"]["on-lost-store"] != "keep" {
-            scenario.until("the owner key has a fence", || scenario.owner().contains("witnesses"));
+            scenario
+                .wait_until("the owner key has a fence", || scenario.owner_record().contains("witnesses"));
         }
         scenario
     }
 
-    fn until(&self, what: &str, holds: impl Fn() -> bool) {
-        eventually(RECOVERY, what, || if holds() { Ok(()) } else { Err(String::new()) });
+    fn wait_until(&self, what: &str, condition: impl Fn() -> bool) {
+        eventually(RECOVERY, what, || if condition() { Ok(()) } else { Err(String::new()) });
     }
 
-    fn owner(&self) -> String {
+    fn owner_record(&self) -> String {
         self.world.cluster.ctl().ok(&["get", &format!("/job-owner/{}", self.job), "--print-value-only"])
     }
 
-    fn pid(&self) -> u32 {
+    fn node_pid(&self) -> u32 {
         self.world.cluster.pids[self.node]
     }
 
-    fn stop(&self, signal: Signal) {
-        let pid = self.pid();
+    fn stop_node(&self, signal: Signal) {
+        let pid = self.node_pid();
         send(pid, signal);
-        self.until("the process has exited", || is_gone(pid));
+        self.wait_until("the process has exited", || is_gone(pid));
     }
 
     /// Restarts the node, and waits until its new incarnation owns the job.
-    fn restart(&mut self, signal: Signal) {
-        let before = self.owner();
-        self.stop(signal);
+    fn restart_node(&mut self, signal: Signal) {
+        let before = self.owner_record();
+        self.stop_node(signal);
         self.world.cluster.restart(self.node);
-        self.until("the attempt is resumed", || self.owner() != before);
+        self.wait_until("the attempt is resumed", || self.owner_record() != before);
     }
 
-    fn until_starts(&self, count: usize) {
-        self.until("main() starts", || self.world.starts_of(&self.job).len() == count);
-        self.world.no_overlap();
+    fn wait_for_starts(&self, count: usize) {
+        self.wait_until("main() starts", || self.world.starts_of(&self.job).len() == count);
+        self.world.assert_no_overlap();
     }
 
     async fn finish(&self, starts: usize) {
         std::fs::write(self.world.scratch.path().join("go"), "").unwrap();
         job_reaches(&self.world.cluster.rest(0), &self.job, "FINISHED").await;
-        self.until_starts(starts);
+        self.wait_for_starts(starts);
         self.world.cluster.ctl().ok(&["doctor"]);
     }
 
@@ -88,175 +91,181 @@ impl Scenario {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_job_outlives_restarts_and_crashes_of_a_node_and_of_a_hosting_dispatcher() {
-    let once = json!({ "restart-strategy.type": "none" });
+    let no_restart = json!({ "restart-strategy.type": "none" });
     for (node, configuration) in
-        [(NODE, once.clone()), ("dispatcher-1", once), (NODE, json!({ "on-lost-store": "keep" }))]
+        [(NODE, no_restart.clone()), ("dispatcher-1", no_restart), (NODE, json!({ "on-lost-store": "keep" }))]
     {
-        let mut s = Scenario::start(node, configuration).await;
+        let mut scenario = Scenario::start(node, configuration).await;
         for signal in [Signal::USR2, Signal::KILL] {
-            s.restart(signal);
-            assert_eq!(processes_of(&s.job), [s.main], "{node}, {signal:?}");
+            scenario.restart_node(signal);
+            assert_eq!(processes_of(&scenario.job), [scenario.main_pid], "{node}, {signal:?}");
         }
-        s.finish(1).await;
-        assert_eq!(std::fs::read_dir(s.work_dir().join("guards")).unwrap().count(), 0);
+        scenario.finish(1).await;
+        assert_eq!(std::fs::read_dir(scenario.work_dir().join("guards")).unwrap().count(), 0);
     }
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_job_that_ends_without_a_node_is_recorded_and_a_reattached_one_can_be_stopped() {
-    let mut s = Scenario::start(NODE, json!({})).await;
-    s.restart(Signal::USR2);
-    s.stop(Signal::TERM);
-    assert!(is_gone(s.main), "a node that shuts down stops its jobs");
-    let ctl = s.world.cluster.ctl();
+    let mut scenario = Scenario::start(NODE, json!({})).await;
+    scenario.restart_node(Signal::USR2);
+    scenario.stop_node(Signal::TERM);
+    assert!(is_gone(scenario.main_pid), "a node that shuts down stops its jobs");
+    let ctl = scenario.world.cluster.ctl();
     ctl.ok(&["node", "cordon", NODE]);
-    s.world.cluster.restart(NODE);
+    scenario.world.cluster.restart(NODE);
     assert!(ctl.ok(&["node", "list"]).contains("cordoned"), "a stopped node can be cordoned");
     ctl.ok(&["node", "uncordon", NODE]);
-    s.until_starts(2);
-    kill_supervisor(s.pid());
-    s.stop(Signal::KILL);
-    std::fs::write(s.world.scratch.path().join("go"), "").unwrap();
-    s.until("main() has exited", || processes_of(&s.job).is_empty());
-    s.world.cluster.restart(NODE);
-    job_reaches(&s.world.cluster.rest(0), &s.job, "FINISHED").await;
-    s.until_starts(2);
+    scenario.wait_for_starts(2);
+    kill_supervisor(scenario.node_pid());
+    scenario.stop_node(Signal::KILL);
+    std::fs::write(scenario.world.scratch.path().join("go"), "").unwrap();
+    scenario.wait_until("main() has exited", || processes_of(&scenario.job).is_empty());
+    scenario.world.cluster.restart(NODE);
+    job_reaches(&scenario.world.cluster.rest(0), &scenario.job, "FINISHED").await;
+    scenario.wait_for_starts(2);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_job_outlives_an_outage_in_which_its_node_restarts_but_not_the_loss_of_its_witness() {
     // Long enough for a restart on a busy machine.
-    let mut s = Scenario::start_with(NODE, json!({}), |it| steady_leases(it).set("node.lease", "10s")).await;
-    s.world.cluster.kill("replica-1");
-    s.stop(Signal::KILL);
-    s.world.cluster.restart(NODE);
+    let mut scenario =
+        Scenario::start_with(NODE, json!({}), |options| steady_leases(options).set("node.lease", "10s"))
+            .await;
+    scenario.world.cluster.kill("replica-1");
+    scenario.stop_node(Signal::KILL);
+    scenario.world.cluster.restart(NODE);
     // The fault outlasts the lease.
     tokio::time::sleep(std::time::Duration::from_secs(11)).await;
-    assert!(!is_gone(s.main), "killed by the outage");
-    s.world.cluster.kill("dispatcher-1");
-    eventually(RECOVERY, "the guard kills the job", || is_gone(s.main).then_some(()).ok_or(String::new()));
-    s.world.cluster.restart("replica-1");
-    s.world.cluster.restart("dispatcher-1");
-    s.until_starts(2);
-    s.finish(2).await;
+    assert!(!is_gone(scenario.main_pid), "killed by the outage");
+    scenario.world.cluster.kill("dispatcher-1");
+    eventually(RECOVERY, "the guard kills the job", || {
+        is_gone(scenario.main_pid).then_some(()).ok_or(String::new())
+    });
+    scenario.world.cluster.restart("replica-1");
+    scenario.world.cluster.restart("dispatcher-1");
+    scenario.wait_for_starts(2);
+    scenario.finish(2).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_start_that_fails_leaves_no_job_running_for_ever() {
-    let s = Scenario::start(NODE, json!({ "on-lost-store": "keep" })).await;
-    kill_supervisor(s.pid());
-    s.stop(Signal::KILL);
-    let store = s.work_dir().join("icp-store");
-    std::fs::rename(&store, s.work_dir().join("aside")).and_then(|()| std::fs::write(&store, "")).unwrap();
+    let scenario = Scenario::start(NODE, json!({ "on-lost-store": "keep" })).await;
+    kill_supervisor(scenario.node_pid());
+    scenario.stop_node(Signal::KILL);
+    let store = scenario.work_dir().join("icp-store");
+    std::fs::rename(&store, scenario.work_dir().join("aside"))
+        .and_then(|()| std::fs::write(&store, ""))
+        .unwrap();
     let mut start = std::process::Command::new(testkit::binaries::path("metastored"));
-    start.args(["jobmaster", "--config"]).arg(s.world.cluster.path().join(format!("{NODE}.toml")));
+    start.args(["jobmaster", "--config"]).arg(scenario.world.cluster.path().join(format!("{NODE}.toml")));
     assert!(!start.args(["--set", "node.reattach-timeout=1s"]).output().unwrap().status.success());
-    s.until("the job is killed", || is_gone(s.main));
+    scenario.wait_until("the job is killed", || is_gone(scenario.main_pid));
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_job_whose_node_and_witness_are_replaced_says_how_to_move_it() {
-    let mut s = Scenario::start_with("dispatcher-1", json!({}), |options| {
+    let mut scenario = Scenario::start_with("dispatcher-1", json!({}), |options| {
         steady_leases(options).set("dispatcher.slots", "2")
     })
     .await;
-    s.world.cluster.faults().injects(r#"reconciler="evictions" record="/job-owner/"#);
-    let (ctl, rest) = (s.world.cluster.ctl(), s.world.cluster.rest(0));
-    let run = json!({ "jarId": s.world.upload().await, "entryClass": "Forever", "flinkConfiguration": { "engine": "process" } });
+    scenario.world.cluster.faults().injects(r#"reconciler="evictions" record="/job-owner/"#);
+    let (ctl, rest) = (scenario.world.cluster.ctl(), scenario.world.cluster.rest(0));
+    let run = json!({ "jarId": scenario.world.upload().await, "entryClass": "Forever", "flinkConfiguration": { "engine": "process" } });
     let (status, body) =
         rest.put("/deployments/d", &json!({ "healthy-after": "1s", "run": run })).await.unwrap();
     assert!(status < 300, "{body}");
-    s.until("both jobs have a fence", || {
+    scenario.wait_until("both jobs have a fence", || {
         ctl.ok(&["get", "--prefix", "/job-owner/"]).matches("witnesses").count() == 2
     });
-    s.until("the deployment runs", || ctl.ok(&["deployment", "list"]).contains("running"));
-    let guards = children(s.pid());
-    kill_supervisor(s.pid());
-    s.stop(Signal::KILL);
+    scenario.wait_until("the deployment runs", || ctl.ok(&["deployment", "list"]).contains("running"));
+    let guards = children(scenario.node_pid());
+    kill_supervisor(scenario.node_pid());
+    scenario.stop_node(Signal::KILL);
     guards.into_iter().for_each(|guard| send(guard, Signal::KILL));
-    std::fs::remove_file(s.work_dir().join("id")).unwrap();
-    std::fs::remove_dir_all(s.work_dir().join("jobs")).unwrap();
-    s.world.cluster.restart(s.node);
+    std::fs::remove_file(scenario.work_dir().join("id")).unwrap();
+    std::fs::remove_dir_all(scenario.work_dir().join("jobs")).unwrap();
+    scenario.world.cluster.restart(scenario.node);
     for command in [&["job", "list"][..], &["doctor"]] {
         let names_remedy =
             || String::from_utf8_lossy(&ctl.run(command).stdout).contains("node declare-dead dispatcher-1");
-        s.until(&format!("{command:?} names the remedy"), names_remedy);
+        scenario.wait_until(&format!("{command:?} names the remedy"), names_remedy);
     }
-    s.until("the job counts as waiting", || {
+    scenario.wait_until("the job counts as waiting", || {
         ctl.ok(&["job", "list", "--state", "restarting"]).contains("moves in 30 min")
     });
-    s.until("the deployment counts as waiting", || {
+    scenario.wait_until("the deployment counts as waiting", || {
         let list = ctl.ok(&["deployment", "list"]);
         list.contains("restarting") && list.contains("moves in 30 min")
     });
-    let metrics = s.world.cluster.rest(0).text("/metrics").await;
+    let metrics = scenario.world.cluster.rest(0).text("/metrics").await;
     assert!(metrics.contains("metastore_cluster_stranded_jobs 2"), "{metrics}");
-    assert!(ctl.ok(&["node", "declare-dead", s.node]).contains(&s.job));
-    s.until_starts(2);
-    s.finish(2).await;
+    assert!(ctl.ok(&["node", "declare-dead", scenario.node]).contains(&scenario.job));
+    scenario.wait_for_starts(2);
+    scenario.finish(2).await;
 }
 
 /// Nomad's issue 1795: after a reboot, the node starts nothing from its own files while the store cannot be asked.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rebooted_node_starts_nothing_by_itself() {
-    let mut s = Scenario::start(NODE, json!({})).await;
-    let guards = children(s.pid());
-    kill_supervisor(s.pid());
-    s.stop(Signal::KILL);
+    let mut scenario = Scenario::start(NODE, json!({})).await;
+    let guards = children(scenario.node_pid());
+    kill_supervisor(scenario.node_pid());
+    scenario.stop_node(Signal::KILL);
     guards.into_iter().for_each(|guard| send(guard, Signal::KILL));
-    s.world.cluster.ctl().ok(&["job", "cancel", &s.job]);
-    s.world.cluster.kill("replica-1");
-    s.world.cluster.restart(NODE);
-    let pipes = s.work_dir().join("guards");
+    scenario.world.cluster.ctl().ok(&["job", "cancel", &scenario.job]);
+    scenario.world.cluster.kill("replica-1");
+    scenario.world.cluster.restart(NODE);
+    let pipes = scenario.work_dir().join("guards");
     eventually(RECOVERY, "the takeover", || {
         (pipes.read_dir().unwrap().count() == 0).then_some(()).ok_or(String::new())
     });
-    assert!(processes_of(&s.job).is_empty());
-    s.world.cluster.restart("replica-1");
-    job_reaches(&s.world.cluster.rest(0), &s.job, "CANCELED").await;
-    s.until_starts(1);
+    assert!(processes_of(&scenario.job).is_empty());
+    scenario.world.cluster.restart("replica-1");
+    job_reaches(&scenario.world.cluster.rest(0), &scenario.job, "CANCELED").await;
+    scenario.wait_for_starts(1);
 }
 
 /// Nomad's issue 17424: the job has lost its owner while the node was away, and the node's first view may not show that.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_reattached_attempt_whose_epoch_has_ended_is_killed_before_the_next_starts() {
-    let mut s = Scenario::start(NODE, json!({})).await;
-    kill_supervisor(s.pid());
-    s.stop(Signal::KILL);
-    s.world.cluster.ctl().ok(&["del", &format!("/job-owner/{}", s.job)]);
-    assert!(!is_gone(s.main));
-    s.world.cluster.restart(NODE);
-    s.until_starts(2);
-    assert!(is_gone(s.main));
-    s.finish(2).await;
+    let mut scenario = Scenario::start(NODE, json!({})).await;
+    kill_supervisor(scenario.node_pid());
+    scenario.stop_node(Signal::KILL);
+    scenario.world.cluster.ctl().ok(&["del", &format!("/job-owner/{}", scenario.job)]);
+    assert!(!is_gone(scenario.main_pid));
+    scenario.world.cluster.restart(NODE);
+    scenario.wait_for_starts(2);
+    assert!(is_gone(scenario.main_pid));
+    scenario.finish(2).await;
 }
 
 /// Nomad's issue 632: a failed reattachment leaves no process behind.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_attempt_that_cannot_be_reattached_is_killed() {
     use std::os::unix::fs::FileExt as _;
-    let mut s = Scenario::start(NODE, json!({})).await;
+    let mut scenario = Scenario::start(NODE, json!({})).await;
     for (damage, starts) in [("a later protocol", 2), ("no control pipe", 3)] {
-        let (guard, main) = (children(s.pid())[0], processes_of(&s.job)[0]);
-        kill_supervisor(s.pid());
-        s.stop(Signal::KILL);
+        let (guard, main_pid) = (children(scenario.node_pid())[0], processes_of(&scenario.job)[0]);
+        kill_supervisor(scenario.node_pid());
+        scenario.stop_node(Signal::KILL);
         if damage == "a later protocol" {
             let file = std::fs::File::options().write(true).open(format!("/proc/{guard}/fd/1")).unwrap();
             file.write_all_at(br#"{"protocol":9"#, 4096).unwrap();
         } else {
-            std::fs::remove_dir_all(s.work_dir().join("guards")).unwrap();
+            std::fs::remove_dir_all(scenario.work_dir().join("guards")).unwrap();
         }
-        s.world.cluster.restart(NODE);
-        assert!(is_gone(main), "{damage}: the node has registered");
-        s.until_starts(starts);
+        scenario.world.cluster.restart(NODE);
+        assert!(is_gone(main_pid), "{damage}: the node has registered");
+        scenario.wait_for_starts(starts);
     }
-    s.finish(3).await;
+    scenario.finish(3).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_cordon_and_the_deadline_of_a_drain_let_a_batch_job_finish() {
-    let s = Scenario::start(NODE, json!({})).await;
-    let (ctl, rest) = (s.world.cluster.ctl(), s.world.cluster.rest(0));
+    let scenario = Scenario::start(NODE, json!({})).await;
+    let (ctl, rest) = (scenario.world.cluster.ctl(), scenario.world.cluster.rest(0));
     ctl.ok(&["node", "cordon", NODE]);
     assert!(ctl.ok(&["node", "list"]).contains("cordoned"));
     let nodes = rest.get_ok("/nodes").await;
@@ -264,17 +273,17 @@ async fn a_cordon_and_the_deadline_of_a_drain_let_a_batch_job_finish() {
         (&nodes["nodes"][1]["cordoned"], &nodes["nodes"][1]["draining"]),
         (&json!(true), &json!(true))
     );
-    let began = std::time::Instant::now();
-    assert!(!is_gone(s.main));
+    let started_at = std::time::Instant::now();
+    assert!(!is_gone(scenario.main_pid));
     ctl.ok(&["node", "drain", NODE, "--deadline", "3s"]);
-    assert!(began.elapsed().as_secs() >= 3 && is_gone(s.main), "{:?}", began.elapsed());
+    assert!(started_at.elapsed().as_secs() >= 3 && is_gone(scenario.main_pid), "{:?}", started_at.elapsed());
     ctl.ok(&["node", "uncordon", NODE]);
-    s.until_starts(2);
+    scenario.wait_for_starts(2);
     std::thread::scope(|scope| {
         scope.spawn(|| ctl.ok(&["node", "drain", NODE, "--deadline", "3m"]));
-        s.until("the drain has begun", || ctl.ok(&["node", "list"]).contains("draining"));
-        std::fs::write(s.world.scratch.path().join("go"), "").unwrap();
+        scenario.wait_until("the drain has begun", || ctl.ok(&["node", "list"]).contains("draining"));
+        std::fs::write(scenario.world.scratch.path().join("go"), "").unwrap();
     });
-    job_reaches(&rest, &s.job, "FINISHED").await;
-    s.until_starts(2);
+    job_reaches(&rest, &scenario.job, "FINISHED").await;
+    scenario.wait_for_starts(2);
 }

@@ -1,8 +1,8 @@
 //! Submits runs while random processes are killed and paused. For a longer campaign, run
 //! `ROUNDS=200 cargo test --test system rounds:: -- --nocapture`. `SEED=N` repeats one.
 
+use raft_tests::process_faults::Victim;
 use raft_tests::rounds::{Counts, Rounds};
-use raft_tests::strike::Victim;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn campaign_every_run_has_one_job_that_ends_whatever_dies() {
@@ -15,9 +15,12 @@ async fn campaign_every_run_has_one_job_that_ends_whatever_dies() {
 fn check(counts: &Counts) {
     println!("{counts:?}");
     // In 100 rounds, at least one fault must have interrupted a submission.
-    assert!(counts.rounds < 100 || counts.unanswered > 0);
-    assert!(counts.rounds < 100 || counts.released > 0, "no supervisor released a lease");
+    assert!(counts.rounds < 100 || counts.failed_requests > 0);
+    assert!(counts.rounds < 100 || counts.released_leases > 0, "no supervisor released a lease");
     assert!(counts.runs >= counts.rounds as usize);
-    let never = counts.never_hit();
-    assert!(never.is_empty() || (counts.rounds as usize) < Victim::ALL.len(), "no fault hit {never:?}");
+    let never_hit = counts.never_hit();
+    assert!(
+        never_hit.is_empty() || (counts.rounds as usize) < Victim::ALL.len(),
+        "no fault hit {never_hit:?}"
+    );
 }

@@ -3,8 +3,8 @@
 
 use std::time::{Duration, Instant};
 
+use raft_tests::process_faults::{is_gone, processes_of, send};
 use raft_tests::rounds::steady_leases;
-use raft_tests::strike::{is_gone, processes_of, send};
 use raft_tests::{JobCluster, RECOVERY, job_ids, job_of, job_reaches, run_request};
 use rustix::process::Signal;
 use serde_json::json;
@@ -13,11 +13,11 @@ use testkit::{ClusterOptions, Rest, eventually_async};
 /// A lease that outlasts every test, so that work can move only by a handover.
 const LEASE: &str = "10m";
 
-pub fn no_lease_ends(options: ClusterOptions) -> ClusterOptions {
+pub fn long_leases(options: ClusterOptions) -> ClusterOptions {
     options.set("node.lease", LEASE).set("node.lease.margin", "60s").set("node.reattach-timeout", "200ms")
 }
 
-async fn until_gone(pid: u32) {
+async fn wait_for_exit(pid: u32) {
     eventually_async(RECOVERY, "the process ends", || async {
         if is_gone(pid) { Ok(()) } else { Err(format!("{pid} runs")) }
     })
@@ -25,54 +25,54 @@ async fn until_gone(pid: u32) {
 }
 
 /// Waits until the job's main() has started `wanted` times, and asserts that the attempts are numbered consecutively.
-async fn until_starts(world: &JobCluster, job: &str, wanted: usize) {
+async fn wait_for_starts(world: &JobCluster, job: &str, count: usize) {
     let starts = || world.starts_of(job);
     eventually_async(RECOVERY, "main() starts", || async {
-        if starts().len() >= wanted { Ok(()) } else { Err(format!("{:?}", starts())) }
+        if starts().len() >= count { Ok(()) } else { Err(format!("{:?}", starts())) }
     })
     .await;
-    let attempts: Vec<String> = (1..=wanted).map(|attempt| format!("{job} {attempt}")).collect();
+    let attempts: Vec<String> = (1..=count).map(|attempt| format!("{job} {attempt}")).collect();
     assert_eq!(starts(), attempts);
 }
 
 /// main() takes 20 s. The client times out after 1 s and retries five times through both dispatchers. Then the leader dies.
 #[tokio::test(flavor = "multi_thread")]
 async fn an_impatient_client_and_a_dead_leader_make_one_job() {
-    const MAIN: Duration = Duration::from_secs(20);
-    let world = JobCluster::start(3, 2, 2, |o| o);
+    const MAIN_DURATION: Duration = Duration::from_secs(20);
+    let world = JobCluster::start(3, 2, 2, |options| options);
     let jar = world.upload().await;
-    let seconds = MAIN.as_secs().to_string();
+    let seconds = MAIN_DURATION.as_secs().to_string();
     let mut request = run_request(&jar, "T1", "Slow", &[&world.starts_file(), &seconds]);
     request["flinkConfiguration"] = json!({ "engine.process.created": "signal" });
-    let begun = Instant::now();
+    let started_at = Instant::now();
     for attempt in 0..6 {
         let rest = world.cluster.rest(attempt % 2);
         // The run takes 20 s; every wait for its end times out.
-        let asked = async {
+        let submit_and_wait = async {
             let (status, body) = rest.post("/run-async", &request).await.unwrap();
             assert_eq!((status, body["request-id"].as_str()), (200, Some("T1")), "{body}");
             rest.get("/run-async/T1?wait=30s").await.map(|(status, _)| status)
         };
-        let lost = tokio::time::timeout(Duration::from_secs(1), asked).await;
-        assert!(lost.is_err(), "the run cannot be over after {:?}: {lost:?}", begun.elapsed());
+        let timed_out = tokio::time::timeout(Duration::from_secs(1), submit_and_wait).await;
+        assert!(timed_out.is_err(), "the run cannot be over after {:?}: {timed_out:?}", started_at.elapsed());
     }
     // Kill the leader halfway through main().
-    tokio::time::sleep((MAIN / 2).saturating_sub(begun.elapsed())).await;
+    tokio::time::sleep((MAIN_DURATION / 2).saturating_sub(started_at.elapsed())).await;
     world.cluster.kill_leader();
-    let (a, b) = (world.cluster.rest(0), world.cluster.rest(1));
-    let job = job_of(&b, "T1").await;
-    assert!(begun.elapsed() >= MAIN, "completed when main() made the job, not before");
-    assert_eq!(job_of(&a, "T1").await, job);
-    job_reaches(&a, &job, "FINISHED").await;
+    let (first, second) = (world.cluster.rest(0), world.cluster.rest(1));
+    let job = job_of(&second, "T1").await;
+    assert!(started_at.elapsed() >= MAIN_DURATION, "completed when main() made the job, not before");
+    assert_eq!(job_of(&first, "T1").await, job);
+    job_reaches(&first, &job, "FINISHED").await;
     assert_eq!(world.starts(), [format!("{job} 1")], "main() started once");
-    assert_eq!(job_ids(&b).await, [job]);
+    assert_eq!(job_ids(&second).await, [job]);
     world.cluster.ctl().ok(&["doctor"]);
 }
 
 /// A JAR stays usable after the dispatcher that received it is killed and the other's spool directory is deleted.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_jar_outlives_the_dispatcher_that_took_it() {
-    let world = JobCluster::start(3, 2, 2, |o| o);
+    let world = JobCluster::start(3, 2, 2, |options| options);
     let jar = world.upload().await;
     world.cluster.kill("dispatcher-1");
     let rest = world.cluster.rest(1);
@@ -91,20 +91,20 @@ async fn a_jar_outlives_the_dispatcher_that_took_it() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_jobmaster_process_that_is_told_to_stop_hands_its_jobs_over() {
-    let world = JobCluster::start(3, 1, 2, no_lease_ends);
+async fn a_node_hands_its_jobs_over_on_sigterm() {
+    let world = JobCluster::start(3, 1, 2, long_leases);
     let (rest, jar) = (world.cluster.rest(0), world.upload().await);
     let request = run_request(&jar, "moves", "OnceForever", &[&world.starts_file()]);
     assert_eq!(rest.post("/run-async", &request).await.unwrap().0, 200);
     let job = job_of(&rest, "moves").await;
-    until_starts(&world, &job, 1).await;
+    wait_for_starts(&world, &job, 1).await;
     let owner = rest.get_ok("/run-async/moves").await["run"]["job-node"].as_str().expect("a node").to_owned();
-    let before = processes_of(&job);
+    let old_pids = processes_of(&job);
     let pid = world.cluster.pids[&owner];
     send(pid, Signal::TERM);
-    until_starts(&world, &job, 2).await;
-    assert!(before.iter().all(|pid| is_gone(*pid)), "the first attempt is over before the second starts");
-    until_gone(pid).await;
+    wait_for_starts(&world, &job, 2).await;
+    assert!(old_pids.iter().all(|pid| is_gone(*pid)), "the first attempt is over before the second starts");
+    wait_for_exit(pid).await;
     assert_eq!(job_ids(&rest).await, [job]);
     world.cluster.ctl().ok(&["doctor"]);
 }
@@ -113,13 +113,13 @@ async fn a_jobmaster_process_that_is_told_to_stop_hands_its_jobs_over() {
 async fn stop_dispatcher_during_submissions(world: &JobCluster) {
     const CLIENTS: usize = 4;
     let jar = world.upload().await;
-    let (a, b) = (world.cluster.rest(0), world.cluster.rest(1));
+    let (first, second) = (world.cluster.rest(0), world.cluster.rest(1));
     let file = world.starts_file();
     let pid = world.cluster.pids["dispatcher-1"];
     let mut clients = tokio::task::JoinSet::new();
     for client in 0..CLIENTS {
-        let (a, jar, file) = (a.clone(), jar.clone(), file.clone());
-        clients.spawn(async move { submit_until_unavailable(&a, &jar, &file, client).await });
+        let (first, jar, file) = (first.clone(), jar.clone(), file.clone());
+        clients.spawn(async move { submit_until_unavailable(&first, &jar, &file, client).await });
     }
     eventually_async(RECOVERY, "runs start", || async {
         if world.starts().len() >= CLIENTS { Ok(()) } else { Err(format!("{:?}", world.starts())) }
@@ -127,14 +127,14 @@ async fn stop_dispatcher_during_submissions(world: &JobCluster) {
     .await;
     send(pid, Signal::TERM);
     let mut acknowledged = Vec::new();
-    while let Some(done) = clients.join_next().await {
-        acknowledged.extend(done.unwrap());
+    while let Some(result) = clients.join_next().await {
+        acknowledged.extend(result.unwrap());
     }
-    until_gone(pid).await;
+    wait_for_exit(pid).await;
     let mut jobs = Vec::new();
     for trigger in &acknowledged {
-        let job = job_of(&b, trigger).await;
-        job_reaches(&b, &job, "FINISHED").await;
+        let job = job_of(&second, trigger).await;
+        job_reaches(&second, &job, "FINISHED").await;
         jobs.push(job);
     }
     for job in &jobs {
@@ -164,34 +164,35 @@ async fn submit_until_unavailable(rest: &Rest, jar: &str, file: &str, client: us
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_dispatcher_that_is_told_to_stop_leaves_nothing_undone() {
-    stop_dispatcher_during_submissions(&JobCluster::start(3, 2, 1, no_lease_ends)).await;
+async fn acknowledged_runs_finish_after_their_dispatcher_shuts_down() {
+    stop_dispatcher_during_submissions(&JobCluster::start(3, 2, 1, long_leases)).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_dispatcher_that_hosts_jobmasters_leaves_nothing_undone() {
-    stop_dispatcher_during_submissions(&JobCluster::start(3, 2, 0, no_lease_ends)).await;
+async fn acknowledged_runs_finish_after_a_dispatcher_that_hosts_jobs_shuts_down() {
+    stop_dispatcher_during_submissions(&JobCluster::start(3, 2, 0, long_leases)).await;
 }
 
 /// A rejected duplicate does not affect the running job. After the leader and the job's node are killed, the job
 /// restarts from the JAR that the duplicates also named.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_refused_duplicate_leaves_the_running_job_recoverable() {
+async fn a_rejected_duplicate_leaves_the_running_job_recoverable() {
     let world = JobCluster::start(3, 2, 2, steady_leases);
-    let (a, b, jar) = (world.cluster.rest(0), world.cluster.rest(1), world.upload().await);
+    let (first, second, jar) = (world.cluster.rest(0), world.cluster.rest(1), world.upload().await);
     let id = format!("{:032x}", 0xc5);
-    let named = |trigger: &str| {
+    let request_for = |trigger: &str| {
         let mut request = run_request(&jar, trigger, "OnceForever", &[&world.starts_file()]);
         request["jobId"] = json!(id);
         request
     };
-    assert_eq!(a.post("/run-async", &named("first")).await.unwrap().0, 200);
-    let job = job_of(&a, "first").await;
+    assert_eq!(first.post("/run-async", &request_for("first")).await.unwrap().0, 200);
+    let job = job_of(&first, "first").await;
     assert_eq!(job, id);
-    until_starts(&world, &job, 1).await;
+    wait_for_starts(&world, &job, 1).await;
     for round in 0..5 {
-        for rest in [&a, &b] {
-            let (status, body) = rest.post("/run-async", &named(&format!("again-{round}"))).await.unwrap();
+        for rest in [&first, &second] {
+            let (status, body) =
+                rest.post("/run-async", &request_for(&format!("again-{round}"))).await.unwrap();
             assert_eq!(status, 409, "{body}");
             let sync = json!({ "jobId": id, "entryClass": "Hello" });
             let (status, body) = rest.post(&format!("/jars/{jar}/run"), &sync).await.unwrap();
@@ -199,40 +200,46 @@ async fn a_refused_duplicate_leaves_the_running_job_recoverable() {
         }
     }
     // Deleting the JAR does not affect the job either, although its restart needs the JAR.
-    assert_eq!(a.delete(&format!("/jars/{jar}")).await.unwrap().0, 200);
-    let owner = b.get_ok("/run-async/first").await["run"]["job-node"].as_str().expect("a node").to_owned();
+    assert_eq!(first.delete(&format!("/jars/{jar}")).await.unwrap().0, 200);
+    let owner =
+        second.get_ok("/run-async/first").await["run"]["job-node"].as_str().expect("a node").to_owned();
     world.cluster.kill_leader();
     world.cluster.kill(&owner);
-    until_starts(&world, &job, 2).await;
-    job_reaches(&b, &job, "RUNNING").await;
-    assert_eq!(job_ids(&a).await, [job]);
+    wait_for_starts(&world, &job, 2).await;
+    job_reaches(&second, &job, "RUNNING").await;
+    assert_eq!(job_ids(&first).await, [job]);
     world.cluster.ctl().ok(&["doctor"]);
 }
 
 /// An acknowledged run is durable. The leader is killed right after each response, and the other dispatcher must still
 /// find the run. `ROUNDS` sets the number of kills.
 #[tokio::test(flavor = "multi_thread")]
-async fn campaign_a_leader_killed_right_after_each_answer_has_lost_none() {
+async fn campaign_no_run_is_lost_when_the_leader_is_killed_after_each_response() {
     let rounds = testkit::rounds(testkit::campaign_size(1, 5));
-    let mut world = JobCluster::start(3, 2, 2, |o| o);
+    let mut world = JobCluster::start(3, 2, 2, |options| options);
     let jar = world.upload().await;
     for round in 0..rounds {
-        let (posted, asked) = (world.cluster.rest(round % 2), world.cluster.rest((round + 1) % 2));
+        let (writer, reader) = (world.cluster.rest(round % 2), world.cluster.rest((round + 1) % 2));
         let trigger = format!("r{round}");
         let request = run_request(&jar, &trigger, "Once", &[&world.starts_file()]);
-        let (status, body) = posted.post("/run-async", &request).await.unwrap();
-        let dead = world.cluster.kill_leader();
+        let (status, body) = writer.post("/run-async", &request).await.unwrap();
+        let killed_leader = world.cluster.kill_leader();
         assert_eq!((status, body["request-id"].as_str()), (200, Some(trigger.as_str())), "{body}");
-        let known = eventually_async(RECOVERY, "a response without the old leader", || async {
-            match asked.get(&format!("/run-async/{trigger}")).await {
+        let read_status = eventually_async(RECOVERY, "a response without the old leader", || async {
+            match reader.get(&format!("/run-async/{trigger}")).await {
                 Ok((503, body)) => Err(body.to_string()),
                 Ok((status, _)) => Ok(status),
                 Err(error) => Err(error.to_string()),
             }
         })
         .await;
-        assert_eq!(known, 200, "round {round}: acknowledged and then unknown");
-        let index = world.cluster.endpoints.iter().position(|endpoint| *endpoint == dead).expect("a replica");
+        assert_eq!(read_status, 200, "round {round}: acknowledged and then unknown");
+        let index = world
+            .cluster
+            .endpoints
+            .iter()
+            .position(|endpoint| *endpoint == killed_leader)
+            .expect("a replica");
         world.cluster.restart(&format!("replica-{}", index + 1));
     }
     let rest = world.cluster.rest(0);

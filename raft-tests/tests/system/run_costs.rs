@@ -16,24 +16,25 @@ async fn a_run_takes_six_transactions() {
     // A run whose node claims it late is placed again, so the cheapest run counts.
     eventually_async(RECOVERY, "a run takes six transactions", || async {
         let trigger = format!("run-{}", rand::random::<u32>());
-        let all = WatchRequest { range: KeyRange::prefix("/"), ..WatchRequest::default() };
-        let mut watcher = kv.watch(all).await.unwrap();
+        let request = WatchRequest { range: KeyRange::prefix("/"), ..WatchRequest::default() };
+        let mut watcher = kv.watch(request).await.unwrap();
         rest.post("/run-async", &run_request(&jar, &trigger, "Hello", &[])).await.unwrap();
         let job = job_of(&rest, &trigger).await;
         job_reaches(&rest, &job, "FINISHED").await;
-        let has =
-            |events: &[Event], prefix: &str| events.iter().any(|it| it.kv.key.starts_with(prefix.as_bytes()));
-        let is_own = |event: &Event| [&trigger, &job].iter().any(|id| event.kv.key.ends_with(id.as_bytes()));
+        let touches = |events: &[Event], prefix: &str| {
+            events.iter().any(|event| event.kv.key.starts_with(prefix.as_bytes()))
+        };
+        let is_ours = |event: &Event| [&trigger, &job].iter().any(|id| event.kv.key.ends_with(id.as_bytes()));
         let mut events = Vec::new();
-        while !(has(&events, "/job-index/") && has(&events, "/run-index/")) {
-            events.extend(watcher.batches.next().await.unwrap().unwrap().events.into_iter().filter(is_own));
+        while !(touches(&events, "/job-index/") && touches(&events, "/run-index/")) {
+            events.extend(watcher.batches.next().await.unwrap().unwrap().events.into_iter().filter(is_ours));
         }
         // Only a run that is slow reports its progress, in a write of one record.
-        let is_progress = |txn: &&[Event]| txn.len() == 1 && (has(txn, "/run/") || has(txn, "/job/"));
+        let is_progress = |txn: &&[Event]| txn.len() == 1 && (touches(txn, "/run/") || touches(txn, "/job/"));
         let txns = events.chunk_by(|a, b| a.kv.mod_revision == b.kv.mod_revision);
-        let steps: Vec<_> = txns.filter(|txn| !is_progress(txn)).flatten().map(|event| &event.kv).collect();
-        let count = BTreeSet::from_iter(steps.iter().map(|kv| kv.mod_revision)).len();
-        let bytes: usize = steps.iter().map(|kv| kv.key.len() + kv.value.len()).sum();
+        let written: Vec<_> = txns.filter(|txn| !is_progress(txn)).flatten().map(|event| &event.kv).collect();
+        let count = BTreeSet::from_iter(written.iter().map(|kv| kv.mod_revision)).len();
+        let bytes: usize = written.iter().map(|kv| kv.key.len() + kv.value.len()).sum();
         // The six transactions admit, place, claim, start and end the job, and complete the run.
         if count == 6 && bytes < 9_000 {
             Ok(())

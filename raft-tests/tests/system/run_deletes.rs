@@ -2,46 +2,46 @@
 
 use std::time::Duration;
 
-use raft_tests::strike::processes_of;
+use raft_tests::process_faults::processes_of;
 use raft_tests::{JobCluster, RECOVERY, run_request};
 use serde_json::json;
 use testkit::eventually_async;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_deleted_runs_main_is_gone_and_its_id_does_not_run_again() {
-    let world = JobCluster::start(1, 2, 1, |o| o);
+    let world = JobCluster::start(1, 2, 1, |options| options);
     let jar = world.upload().await;
-    let (a, b) = (world.cluster.rest(0), world.cluster.rest(1));
-    let file = world.starts_file();
+    let (first, second) = (world.cluster.rest(0), world.cluster.rest(1));
+    let starts_file = world.starts_file();
     // This main() never signals that it has created a job, so its run stays in progress.
-    let mut request = run_request(&jar, "T9", "OnceForever", &[&file]);
+    let mut request = run_request(&jar, "T9", "OnceForever", &[&starts_file]);
     request["flinkConfiguration"] = json!({ "engine.process.created": "signal" });
-    assert_eq!(a.post("/run-async", &request).await.unwrap().0, 200);
-    let job = b.get_ok("/run-async/T9").await["run"]["jobid"].as_str().expect("a job").to_owned();
+    assert_eq!(first.post("/run-async", &request).await.unwrap().0, 200);
+    let job = second.get_ok("/run-async/T9").await["run"]["jobid"].as_str().expect("a job").to_owned();
     eventually_async(RECOVERY, "main() runs", || async {
         if processes_of(&job).is_empty() { Err("the job has no process".to_owned()) } else { Ok(()) }
     })
     .await;
     // Longer than a job without `signal` takes to count as created.
-    let waited = b.get_ok("/run-async/T9?wait=1500ms").await;
+    let waited = second.get_ok("/run-async/T9?wait=1500ms").await;
     assert_eq!(
         (&waited["status"]["id"], &waited["run"]["phase"]),
         (&json!("IN_PROGRESS"), &json!("LAUNCHING"))
     );
-    let waiter = b.get("/run-async/T9?wait=60s");
+    let waiter = second.get("/run-async/T9?wait=60s");
     let deleted = async {
-        let deleted = a.delete("/run-async/T9").await.unwrap();
+        let deleted = first.delete("/run-async/T9").await.unwrap();
         // The response promises that the processes are dead, so check without waiting.
         (deleted, processes_of(&job))
     };
-    let (waiter, (deleted, left)) =
+    let (waiter, (deleted, survivors)) =
         tokio::time::timeout(Duration::from_secs(30), async { tokio::join!(waiter, deleted) })
             .await
             .expect("the wait and the delete return");
-    assert_eq!((deleted.0, left), (200, vec![]), "{}", deleted.1);
+    assert_eq!((deleted.0, survivors), (200, vec![]), "{}", deleted.1);
     assert_eq!(waiter.unwrap().0, 404, "the waiting client sees the deletion");
-    assert_eq!(b.get("/run-async/T9").await.unwrap().0, 404);
-    let (status, body) = b.post("/run-async", &request).await.unwrap();
+    assert_eq!(second.get("/run-async/T9").await.unwrap().0, 404);
+    let (status, body) = second.post("/run-async", &request).await.unwrap();
     assert_eq!(status, 409, "{body}");
     assert!(body["errors"][0].as_str().unwrap_or_default().contains("run T9 was deleted at 20"), "{body}");
     assert_eq!(world.starts(), [format!("{job} 1")], "main() started once");

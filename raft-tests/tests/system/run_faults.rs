@@ -1,31 +1,31 @@
-//! Kills replicas, dispatchers and nodes during runs. No run may be lost (P3), and no two attempts may overlap (P5).
+//! Kills replicas, dispatchers and nodes during runs. No run may be lost, and no two attempts may overlap.
 
 use std::time::Duration;
 
-use raft_tests::strike::{Stopped, processes_of};
+use raft_tests::process_faults::{Stopped, processes_of};
 use raft_tests::{JobCluster, RECOVERY, job_ids, job_of, job_reaches, run_request};
 use testkit::eventually_async;
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_leader_killed_during_a_run_loses_nothing() {
-    let world = JobCluster::start(3, 2, 2, |o| o);
+    let world = JobCluster::start(3, 2, 2, |options| options);
     let jar = world.upload().await;
-    let file = world.starts_file();
+    let starts_file = world.starts_file();
     let (status, body) = world
         .cluster
         .rest(0)
-        .post("/run-async", &run_request(&jar, "during", "Once", &[&file]))
+        .post("/run-async", &run_request(&jar, "during", "Once", &[&starts_file]))
         .await
         .unwrap();
     assert_eq!((status, body["request-id"].as_str()), (200, Some("during")), "{body}");
-    let dead = world.cluster.kill_leader();
+    let killed_leader = world.cluster.kill_leader();
     let rest = world.cluster.rest(1);
     let job = job_of(&rest, "during").await;
     job_reaches(&rest, &job, "FINISHED").await;
     assert_eq!(world.starts(), [format!("{job} 1")], "main() started once");
     assert_eq!(job_ids(&rest).await, std::slice::from_ref(&job));
     // Each surviving replica reports the same job.
-    for endpoint in world.cluster.endpoints.iter().filter(|e| **e != dead) {
+    for endpoint in world.cluster.endpoints.iter().filter(|endpoint| **endpoint != killed_leader) {
         let status = world.cluster.ctl_at(endpoint).json(&["run", "status", "during"]);
         assert!(status.to_string().contains(&job), "{endpoint} says {status}");
     }
@@ -34,10 +34,10 @@ async fn a_leader_killed_during_a_run_loses_nothing() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_dispatcher_killed_right_after_its_200_loses_nothing() {
-    let world = JobCluster::start(3, 2, 2, |o| o);
+    let world = JobCluster::start(3, 2, 2, |options| options);
     let jar = world.upload().await;
-    let file = world.starts_file();
-    let request = run_request(&jar, "orphan", "Once", &[&file]);
+    let starts_file = world.starts_file();
+    let request = run_request(&jar, "orphan", "Once", &[&starts_file]);
     let (status, _) = world.cluster.rest(0).post("/run-async", &request).await.unwrap();
     world.cluster.kill("dispatcher-1");
     assert_eq!(status, 200);
@@ -45,24 +45,24 @@ async fn a_dispatcher_killed_right_after_its_200_loses_nothing() {
     let job = job_of(&rest, "orphan").await;
     job_reaches(&rest, &job, "FINISHED").await;
     assert_eq!(world.starts(), [format!("{job} 1")]);
-    let (status, again) = rest.post("/run-async", &request).await.unwrap();
-    assert_eq!((status, again["request-id"].as_str()), (200, Some("orphan")), "an equal retry: {again}");
+    let (status, retried) = rest.post("/run-async", &request).await.unwrap();
+    assert_eq!((status, retried["request-id"].as_str()), (200, Some("orphan")), "an equal retry: {retried}");
     assert_eq!(job_ids(&rest).await, [job]);
 }
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_killed_jobmaster_process_hands_its_job_over() {
-    let world = JobCluster::start(3, 1, 2, |o| o);
+    let world = JobCluster::start(3, 1, 2, |options| options);
     let jar = world.upload().await;
-    let file = world.starts_file();
+    let starts_file = world.starts_file();
     let rest = world.cluster.rest(0);
-    let request = run_request(&jar, "moves", "OnceForever", &[&file]);
+    let request = run_request(&jar, "moves", "OnceForever", &[&starts_file]);
     assert_eq!(rest.post("/run-async", &request).await.unwrap().0, 200);
     let job = job_of(&rest, "moves").await;
     job_reaches(&rest, &job, "RUNNING").await;
     let owner = rest.get_ok("/run-async/moves").await["run"]["job-node"].as_str().expect("a node").to_owned();
-    let before = processes_of(&job);
-    assert!(!before.is_empty(), "the job's processes are marked with its id");
+    let old_pids = processes_of(&job);
+    assert!(!old_pids.is_empty(), "the job's processes are marked with its id");
     world.cluster.kill(&owner);
     eventually_async(RECOVERY, "a second attempt starts elsewhere", || async {
         if world.starts().len() == 2 { Ok(()) } else { Err(format!("{:?}", world.starts())) }
@@ -70,7 +70,7 @@ async fn a_killed_jobmaster_process_hands_its_job_over() {
     .await;
     assert_eq!(world.starts(), [format!("{job} 1"), format!("{job} 2")]);
     assert!(
-        before.iter().all(|pid| !processes_of(&job).contains(pid)),
+        old_pids.iter().all(|pid| !processes_of(&job).contains(pid)),
         "the first attempt's processes are gone"
     );
     job_reaches(&rest, &job, "RUNNING").await;
@@ -86,36 +86,37 @@ async fn a_killed_jobmaster_process_hands_its_job_over() {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn two_dispatchers_and_one_trigger_make_one_job_fifty_times() {
-    let world = JobCluster::start(3, 2, 2, |o| o);
+    let world = JobCluster::start(3, 2, 2, |options| options);
     let jar = world.upload().await;
-    let (a, b) = (world.cluster.rest(0), world.cluster.rest(1));
+    let (first, second) = (world.cluster.rest(0), world.cluster.rest(1));
     for round in 0..50 {
         let trigger = format!("both-{round}");
         let request = run_request(&jar, &trigger, "Hello", &[]);
-        let (left, right) = tokio::join!(a.post("/run-async", &request), b.post("/run-async", &request));
+        let (left, right) =
+            tokio::join!(first.post("/run-async", &request), second.post("/run-async", &request));
         let (left, right) = (left.unwrap(), right.unwrap());
         assert_eq!(left, right, "both get the same response");
         assert_eq!(left.0, 200, "{}", left.1);
     }
     let mut jobs = Vec::new();
     for round in 0..50 {
-        jobs.push(job_of(&b, &format!("both-{round}")).await);
+        jobs.push(job_of(&second, &format!("both-{round}")).await);
     }
     jobs.sort();
     jobs.dedup();
     assert_eq!(jobs.len(), 50, "one job per trigger id");
-    let mut listed = job_ids(&a).await;
+    let mut listed = job_ids(&first).await;
     listed.sort();
     assert_eq!(listed, jobs, "and no other job");
     world.cluster.ctl().ok(&["doctor"]);
 }
 
-/// Length of the outage. It matches the longest election on a busy machine, and exceeds a store call's default timeout.
-const WITHOUT_QUORUM: Duration = Duration::from_secs(6);
+/// Matches the longest election on a busy machine, and exceeds a store call's default timeout.
+const OUTAGE_DURATION: Duration = Duration::from_secs(6);
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_post_while_the_store_has_no_quorum_waits_for_it() {
-    let world = JobCluster::start(3, 1, 1, |o| o);
+    let world = JobCluster::start(3, 1, 1, |options| options);
     let jar = world.upload().await;
     let rest = world.cluster.rest(0);
     world.cluster.kill("replica-1");
@@ -123,7 +124,7 @@ async fn a_post_while_the_store_has_no_quorum_waits_for_it() {
     let paused = Stopped::stop(&[world.cluster.pids["replica-2"]]);
     let request = run_request(&jar, "waits", "Hello", &[]);
     let posted = tokio::spawn(async move { rest.post("/run-async", &request).await });
-    tokio::time::sleep(WITHOUT_QUORUM).await;
+    tokio::time::sleep(OUTAGE_DURATION).await;
     assert!(!posted.is_finished(), "responded without a quorum: {:?}", posted.await);
     drop(paused);
     let (status, body) = posted.await.unwrap().unwrap();

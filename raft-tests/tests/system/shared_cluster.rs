@@ -5,7 +5,7 @@ use std::io::{Seek as _, Write as _};
 use std::process::Output;
 
 use raft_tests::RECOVERY;
-use raft_tests::strike::{is_gone, processes_of, send};
+use raft_tests::process_faults::{is_gone, processes_of, send};
 use rustix::process::Signal;
 use serde_json::json;
 use testkit::{Cluster, ClusterOptions, Ctl, binaries, eventually};
@@ -17,23 +17,23 @@ for script; do :; done
 exec sh -c "$script"
 "#;
 
-struct Shared {
+struct TestEnv {
     cluster: Cluster,
     ctl: Ctl,
 }
 
-fn text(output: &Output) -> String {
+fn output_text(output: &Output) -> String {
     String::from_utf8_lossy(&[&output.stdout[..], &output.stderr].concat()).into_owned()
 }
 
-impl Shared {
+impl TestEnv {
     fn start(options: ClusterOptions) -> Self {
         let cluster = Cluster::start(&options.java(JAVA));
         Self { ctl: cluster.ctl(), cluster }
     }
 
-    fn ok(&self, line: &str) -> String {
-        self.ctl.ok(&line.split(' ').collect::<Vec<_>>())
+    fn ok(&self, command: &str) -> String {
+        self.ctl.ok(&command.split(' ').collect::<Vec<_>>())
     }
 
     /// Submits a run whose main() is a shell script.
@@ -52,9 +52,9 @@ impl Shared {
 
     /// Waits until the command prints `expected`, and returns its output.
     #[track_caller]
-    fn until(&self, line: &str, expected: &str) -> String {
-        eventually(RECOVERY, &format!("{line} prints {expected}"), || {
-            let printed = text(&self.ctl.run(&line.split(' ').collect::<Vec<_>>()));
+    fn wait_for(&self, command: &str, expected: &str) -> String {
+        eventually(RECOVERY, &format!("{command} prints {expected}"), || {
+            let printed = output_text(&self.ctl.run(&command.split(' ').collect::<Vec<_>>()));
             if printed.contains(expected) { Ok(printed) } else { Err(printed) }
         })
     }
@@ -63,85 +63,91 @@ impl Shared {
 #[test]
 fn resources_are_reserved_and_limited() {
     let options = ClusterOptions::new(1, 1, 1).set("node.slots", "4").set("node.labels", "zone=b");
-    let site = Shared::start(options.set("node.memory", "1280MiB").set("node.cpus", "4"));
-    site.submit("first", "--memory 768MiB --cpus 1.5 --require zone=b --priority 70", "exec sleep 600");
-    site.submit("second", "--memory 512MiB", "true");
-    site.until("run status second", "the nodes are busy");
-    let node = &site.ctl.json(&["node", "list", "--role", "jobmaster"])[0];
+    let env = TestEnv::start(options.set("node.memory", "1280MiB").set("node.cpus", "4"));
+    env.submit("first", "--memory 768MiB --cpus 1.5 --require zone=b --priority 70", "exec sleep 600");
+    env.submit("second", "--memory 512MiB", "true");
+    env.wait_for("run status second", "the nodes are busy");
+    let node = &env.ctl.json(&["node", "list", "--role", "jobmaster"])[0];
     assert_eq!((&node["memoryBytes"], &node["labels"]), (&json!(1 << 30), &json!({ "zone": "b" })));
     assert_eq!((&node["memoryBytesUsed"], &node["cpusUsed"]), (&json!(768 << 20), &json!(1.5)));
-    site.until("node list", "1.5/4");
+    env.wait_for("node list", "1.5/4");
 
-    site.ok("quota set --default --cpus 2");
-    site.ok("run cancel second");
-    site.submit("capped", "--cpus 1", "true");
-    site.until("run status capped", "the quota of user admin is reached");
-    site.until("quota list", "1.5/2");
-    site.ok("quota delete --default");
-    site.ok("run wait capped");
-    let attempt = &site.ctl.json(&["run", "describe", "capped"])["history"]["attempts"][0];
+    env.ok("quota set --default --cpus 2");
+    env.ok("run cancel second");
+    env.submit("capped", "--cpus 1", "true");
+    env.wait_for("run status capped", "the quota of user admin is reached");
+    env.wait_for("quota list", "1.5/2");
+    env.ok("quota delete --default");
+    env.ok("run wait capped");
+    let attempt = &env.ctl.json(&["run", "describe", "capped"])["history"]["attempts"][0];
     assert!(attempt["peak-memory-bytes"].as_u64() > Some(0) && attempt["cpu-time-ms"].is_u64(), "{attempt}");
 
-    site.submit("greedy", "--memory 32MiB", "x=$(yes | head -c 200000000); sleep 600");
-    site.until("run status greedy", "FAILED");
-    site.until("run describe greedy", "memory limit");
+    env.submit("greedy", "--memory 32MiB", "x=$(yes | head -c 200000000); sleep 600");
+    env.wait_for("run status greedy", "FAILED");
+    env.wait_for("run describe greedy", "memory limit");
 }
 
 #[test]
 fn a_time_limit_stops_the_job_gracefully_also_after_a_failover() {
-    let mut site = Shared::start(ClusterOptions::new(1, 1, 1));
+    let mut env = TestEnv::start(ClusterOptions::new(1, 1, 1));
     let script = "trap 'echo stopped; exit 0' TERM; echo up; sleep 600 & wait";
-    site.submit("moved", "--time-limit 12s", script);
-    site.until("run logs moved", "up");
-    site.cluster.kill("jobmaster-1");
-    site.cluster.restart("jobmaster-1");
-    site.submit("short", "--time-limit 2s", script);
+    env.submit("moved", "--time-limit 12s", script);
+    env.wait_for("run logs moved", "up");
+    env.cluster.kill("jobmaster-1");
+    env.cluster.restart("jobmaster-1");
+    env.submit("short", "--time-limit 2s", script);
     for trigger in ["short", "moved"] {
-        let waited = site.ctl.run(&["run", "wait", trigger, "--timeout", "90s"]);
-        assert!(waited.status.code() == Some(10) && text(&waited).contains("time limit"), "{waited:?}");
+        let waited = env.ctl.run(&["run", "wait", trigger, "--timeout", "90s"]);
+        assert!(
+            waited.status.code() == Some(10) && output_text(&waited).contains("time limit"),
+            "{waited:?}"
+        );
     }
-    site.until("run logs short", "stopped");
+    env.wait_for("run logs short", "stopped");
 }
 
 #[test]
 fn each_attempt_gets_the_current_secret_and_no_file_keeps_it() {
     let options = ClusterOptions::new(1, 1, 1).set("node.reattach-timeout", "0s");
-    let mut site = Shared::start(options);
+    let mut env = TestEnv::start(options);
     let script = r#"echo "[$DB] [$(cat db.txt)]" | tr a-z A-Z; [ "$JOB_ATTEMPT" != 1 ] || exec sleep 600"#;
-    site.submit("t", "--secret-env DB=db --secret-file db.txt=db", script);
-    site.until("run status t", "secret db does not exist");
-    assert_eq!(site.put_secret("db", "\n").status.code(), Some(2));
-    let misplaced = site.ctl.run(&["secret", "put", "db", "hunter-one"]);
-    assert!(misplaced.status.code() == Some(2) && !text(&misplaced).contains("hunter"), "{misplaced:?}");
-    assert!(site.put_secret("db", "hunter-one\n").status.success());
-    site.until("run logs t", "[HUNTER-ONE] [HUNTER-ONE]");
+    env.submit("t", "--secret-env DB=db --secret-file db.txt=db", script);
+    env.wait_for("run status t", "secret db does not exist");
+    assert_eq!(env.put_secret("db", "\n").status.code(), Some(2));
+    let misplaced = env.ctl.run(&["secret", "put", "db", "hunter-one"]);
+    assert!(
+        misplaced.status.code() == Some(2) && !output_text(&misplaced).contains("hunter"),
+        "{misplaced:?}"
+    );
+    assert!(env.put_secret("db", "hunter-one\n").status.success());
+    env.wait_for("run logs t", "[HUNTER-ONE] [HUNTER-ONE]");
 
-    assert!(site.put_secret("db", "hunter-two").status.success());
-    let keys = format!("--dir {}", site.cluster.path().join("secure").display());
-    let old = site.ctl.json(&["secret", "list"])[0]["key-id"].as_str().unwrap().to_owned();
-    site.until(&format!("secret key remove {old} {keys}"), "encrypts new values");
-    site.ok(&format!("secret key add {keys}"));
-    site.until("secret reencrypt", "encrypted 1 secret");
-    site.ok(&format!("secret key remove {old} {keys}"));
-    site.cluster.kill("jobmaster-1");
-    site.cluster.restart("jobmaster-1");
-    site.ok("run wait t");
-    site.until("run logs t", "[HUNTER-TWO] [HUNTER-TWO]");
-    assert!(!site.ok("doctor").contains("secret"));
+    assert!(env.put_secret("db", "hunter-two").status.success());
+    let dir_flag = format!("--dir {}", env.cluster.path().join("secure").display());
+    let old_key_id = env.ctl.json(&["secret", "list"])[0]["key-id"].as_str().unwrap().to_owned();
+    env.wait_for(&format!("secret key remove {old_key_id} {dir_flag}"), "encrypts new values");
+    env.ok(&format!("secret key add {dir_flag}"));
+    env.wait_for("secret reencrypt", "encrypted 1 secret");
+    env.ok(&format!("secret key remove {old_key_id} {dir_flag}"));
+    env.cluster.kill("jobmaster-1");
+    env.cluster.restart("jobmaster-1");
+    env.ok("run wait t");
+    env.wait_for("run logs t", "[HUNTER-TWO] [HUNTER-TWO]");
+    assert!(!env.ok("doctor").contains("secret"));
 
-    site.ok(&format!("snapshot save {}", site.cluster.path().join("snapshot").display()));
+    env.ok(&format!("snapshot save {}", env.cluster.path().join("snapshot").display()));
     eventually(RECOVERY, "no file has a value", || {
         let mut grep = std::process::Command::new("grep");
-        let found = grep.args(["-rlaE", "hunter-(one|two)"]).arg(site.cluster.path()).output().unwrap();
-        if found.stdout.is_empty() { Ok(()) } else { Err(text(&found)) }
+        let found = grep.args(["-rlaE", "hunter-(one|two)"]).arg(env.cluster.path()).output().unwrap();
+        if found.stdout.is_empty() { Ok(()) } else { Err(output_text(&found)) }
     });
 
-    let old = site.ctl.json(&["secret", "list"])[0]["key-id"].as_str().unwrap().to_owned();
-    site.ok(&format!("secret key add {keys}"));
-    site.ok(&format!("secret key remove {old} {keys}"));
-    site.until("doctor", &format!("such as db: add key {old}"));
-    site.until("secret reencrypt", "failed to decrypt secret db");
-    site.ok("secret delete db");
+    let old_key_id = env.ctl.json(&["secret", "list"])[0]["key-id"].as_str().unwrap().to_owned();
+    env.ok(&format!("secret key add {dir_flag}"));
+    env.ok(&format!("secret key remove {old_key_id} {dir_flag}"));
+    env.wait_for("doctor", &format!("such as db: add key {old_key_id}"));
+    env.wait_for("secret reencrypt", "failed to decrypt secret db");
+    env.ok("secret delete db");
 }
 
 #[test]
@@ -150,82 +156,83 @@ fn a_job_that_is_slow_to_stop_does_not_kill_another_when_their_node_restarts() {
         .set("node.slots", "2")
         .set("job.cancel.grace", "60s")
         .set("jobmaster.stop-timeout", "1s");
-    let mut site = Shared::start(options);
-    site.submit("slow", "--priority 50", "trap 'echo stopping' TERM; echo up; while :; do sleep 1; done");
-    site.submit("healthy", "--priority 50", "echo attempt $JOB_ATTEMPT; exec sleep 600");
-    site.until("run logs slow", "up");
-    site.until("run logs healthy", "attempt 1");
-    site.ok("job cancel slow");
-    site.until("run logs slow", "stopping");
-    let job = site.ctl.json(&["run", "describe", "healthy"])["job"].as_str().unwrap().to_owned();
-    let node = site.cluster.pids["jobmaster-1"];
+    let mut env = TestEnv::start(options);
+    env.submit("slow", "--priority 50", "trap 'echo stopping' TERM; echo up; while :; do sleep 1; done");
+    env.submit("healthy", "--priority 50", "echo attempt $JOB_ATTEMPT; exec sleep 600");
+    env.wait_for("run logs slow", "up");
+    env.wait_for("run logs healthy", "attempt 1");
+    env.ok("job cancel slow");
+    env.wait_for("run logs slow", "stopping");
+    let job = env.ctl.json(&["run", "describe", "healthy"])["job"].as_str().unwrap().to_owned();
+    let node = env.cluster.pids["jobmaster-1"];
     let [main] = processes_of(&job)[..] else { panic!("expected one process: {:?}", processes_of(&job)) };
     send(node, Signal::USR2);
     eventually(RECOVERY, "the node exits", || is_gone(node).then_some(()).ok_or(String::new()));
-    site.cluster.restart("jobmaster-1");
+    env.cluster.restart("jobmaster-1");
     assert!(!is_gone(main));
 }
 
 #[test]
 fn a_deployment_keeps_a_process_running_and_replaces_it() {
-    let site = Shared::start(ClusterOptions::new(1, 2, 1));
-    let (file, jar) = (site.cluster.path().join("service.yaml"), binaries::root().join("examples/hello.jar"));
-    let apply = |site: &Shared, script: &str| {
+    let env = TestEnv::start(ClusterOptions::new(1, 2, 1));
+    let (file, jar) = (env.cluster.path().join("service.yaml"), binaries::root().join("examples/hello.jar"));
+    let apply = |env: &TestEnv, script: &str| {
         let run = json!({ "jar": jar, "args": [script] });
         fs::write(&file, format!("name: service\nhealthy-after: 1s\nrun: {run}\n")).unwrap();
-        site.ctl.run(&["deployment", "apply", "--wait", "--timeout", "60s", "-f", file.to_str().unwrap()])
+        env.ctl.run(&["deployment", "apply", "--wait", "--timeout", "60s", "-f", file.to_str().unwrap()])
     };
-    assert!(apply(&site, "echo one; exec sleep 600").status.success());
-    site.cluster.kill("dispatcher-1");
-    assert!(apply(&site, "echo two; exec sleep 600").status.success());
-    let broken = apply(&site, "echo no luck >&2; exit 3");
-    assert!(broken.status.code() == Some(10) && text(&broken).contains("no luck"), "{broken:?}");
-    site.until("deployment list", "running");
-    site.until("deployment logs service", "two");
+    assert!(apply(&env, "echo one; exec sleep 600").status.success());
+    env.cluster.kill("dispatcher-1");
+    assert!(apply(&env, "echo two; exec sleep 600").status.success());
+    let broken = apply(&env, "echo no luck >&2; exit 3");
+    assert!(broken.status.code() == Some(10) && output_text(&broken).contains("no luck"), "{broken:?}");
+    env.wait_for("deployment list", "running");
+    env.wait_for("deployment logs service", "two");
 
-    let job = site.ctl.json(&["deployment", "describe", "service"])["job"].as_str().unwrap().to_owned();
-    site.ok(&format!("job cancel {job}"));
-    site.until("run list --label generation=2", "service-5-");
-    site.ok("deployment rollback service --wait --timeout 60s");
-    site.until("deployment logs service", "one");
-    site.ok("doctor");
-    site.ok("deployment delete service");
-    assert!(!site.ok("job list").contains("RUNNING"));
+    let job = env.ctl.json(&["deployment", "describe", "service"])["job"].as_str().unwrap().to_owned();
+    env.ok(&format!("job cancel {job}"));
+    env.wait_for("run list --label generation=2", "service-5-");
+    env.ok("deployment rollback service --wait --timeout 60s");
+    env.wait_for("deployment logs service", "one");
+    env.ok("doctor");
+    env.ok("deployment delete service");
+    assert!(!env.ok("job list").contains("RUNNING"));
 }
 
 #[test]
 fn a_schedule_starts_each_due_time_once_while_dispatchers_die_and_another_is_damaged() {
-    let mut site = Shared::start(ClusterOptions::new(1, 2, 1));
-    let (file, jar) = (site.cluster.path().join("tick.yaml"), binaries::root().join("examples/hello.jar"));
-    site.ok("put /run-schedule/damaged {");
+    let mut env = TestEnv::start(ClusterOptions::new(1, 2, 1));
+    let (file, jar) = (env.cluster.path().join("tick.yaml"), binaries::root().join("examples/hello.jar"));
+    env.ok("put /run-schedule/damaged {");
     let run = json!({ "jar": jar, "args": ["echo $JOB_SCHEDULE $JOB_SCHEDULED_TIME ${timestamp}"] });
     fs::write(
         &file,
         format!("name: tick\ncron: '@every 1s'\noverlap: allow\ncatch-up-runs: 100\nrun: {run}\n"),
     )
     .unwrap();
-    site.ok(&format!("schedule apply -f {}", file.display()));
+    env.ok(&format!("schedule apply -f {}", file.display()));
     for name in ["dispatcher-1", "dispatcher-2"] {
-        site.cluster.kill(name);
-        let now = records::time::rfc3339(std::time::UNIX_EPOCH.elapsed().unwrap().as_millis() as u64 + 1_000);
-        site.until("run list --label schedule=tick", &now.replace(['-', ':'], ""));
-        site.cluster.restart(name);
+        env.cluster.kill(name);
+        let next_second =
+            records::time::rfc3339(std::time::UNIX_EPOCH.elapsed().unwrap().as_millis() as u64 + 1_000);
+        env.wait_for("run list --label schedule=tick", &next_second.replace(['-', ':'], ""));
+        env.cluster.restart(name);
     }
-    site.ok("schedule pause tick");
+    env.ok("schedule pause tick");
 
-    let runs = site.ok("run list --label schedule=tick --limit 1000");
+    let runs = env.ok("run list --label schedule=tick --limit 1000");
     let mut triggers: Vec<_> =
         runs.lines().filter_map(|line| line.split(' ').next().filter(|id| id.starts_with("tick-"))).collect();
     triggers.sort_unstable();
-    site.until(&format!("run logs {}", triggers[0]), "tick 2");
-    let output = site.ok(&format!("run logs {}", triggers[0]));
+    env.wait_for(&format!("run logs {}", triggers[0]), "tick 2");
+    let output = env.ok(&format!("run logs {}", triggers[0]));
     let first: u64 = output.split_whitespace().last().unwrap().parse().unwrap();
     assert_eq!(output.trim(), format!("tick {} {first}", records::time::rfc3339(first * 1000)));
     let expected = (first..)
         .map(|second| format!("tick-{}", records::time::rfc3339(second * 1000).replace(['-', ':'], "")));
     assert_eq!(triggers, expected.take(triggers.len()).collect::<Vec<_>>());
 
-    assert!(text(&site.ctl.run(&["doctor"])).contains("/run-schedule/damaged"));
-    site.ok("schedule delete damaged");
-    site.ok("doctor");
+    assert!(output_text(&env.ctl.run(&["doctor"])).contains("/run-schedule/damaged"));
+    env.ok("schedule delete damaged");
+    env.ok("doctor");
 }

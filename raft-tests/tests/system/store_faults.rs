@@ -1,5 +1,5 @@
-//! Tests that acknowledged writes survive the kill of all replicas, also during a checkpoint (P1), and that a paused
-//! leader serves no stale read (P2). `ROUNDS=60` sets the number of kills and pauses.
+//! Tests that acknowledged writes survive the kill of all replicas, also during a checkpoint, and that a paused
+//! leader serves no stale read. `ROUNDS=60` sets the number of kills and pauses.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
@@ -8,7 +8,7 @@ use std::time::Duration;
 use meta_client::{EtcdKv, EtcdOptions, Kv};
 use meta_types::{PutRequest, RangeRequest, Revision};
 use parking_lot::Mutex;
-use raft_tests::strike::{Stopped, leader};
+use raft_tests::process_faults::{Stopped, leader};
 use raft_tests::{RECOVERY, store_client};
 use testkit::{Cluster, ClusterOptions, eventually, eventually_async};
 use tokio::task::{JoinSet, block_in_place};
@@ -36,8 +36,8 @@ async fn a_thousand_puts_survive_the_death_of_all_three_replicas() {
             }
         });
     }
-    while let Some(done) = puts.join_next().await {
-        done.unwrap();
+    while let Some(result) = puts.join_next().await {
+        result.unwrap();
     }
     for name in ["replica-1", "replica-2", "replica-3"] {
         cluster.kill(name);
@@ -64,13 +64,13 @@ async fn campaign_a_replica_that_is_killed_again_and_again_opens_every_time() {
     let options = ClusterOptions::new(1, 0, 0).set("checkpoint.min-log-bytes", "64KiB");
     let mut cluster = Cluster::start(&options);
     let acknowledged: Arc<Mutex<Vec<String>>> = Arc::default();
-    for kill in 0..testkit::rounds(testkit::campaign_size(2, 6)) {
-        let mut writing = JoinSet::new();
+    for round in 0..testkit::rounds(testkit::campaign_size(2, 6)) {
+        let mut writers = JoinSet::new();
         for writer in 0..8 {
             let (kv, acknowledged) = (client(&cluster, &cluster.endpoints[0]), acknowledged.clone());
-            writing.spawn(async move {
+            writers.spawn(async move {
                 for number in 0.. {
-                    let key = format!("killed/{kill}/{writer}/{number}");
+                    let key = format!("killed/{round}/{writer}/{number}");
                     if kv.put(put(key.clone(), "v".repeat(2_000))).await.is_err() {
                         return;
                     }
@@ -84,7 +84,7 @@ async fn campaign_a_replica_that_is_killed_again_and_again_opens_every_time() {
             cluster.kill("replica-1");
             cluster.restart("replica-1");
         });
-        writing.shutdown().await;
+        writers.shutdown().await;
     }
     let kv = client(&cluster, &cluster.endpoints[0]);
     let acknowledged = std::mem::take(&mut *acknowledged.lock());
@@ -97,7 +97,7 @@ async fn campaign_a_replica_that_is_killed_again_and_again_opens_every_time() {
 
 /// A deposed leader that resumes still receives heartbeat responses from before its pause. They must not confirm a read.
 #[tokio::test(flavor = "multi_thread")]
-async fn nothing_old_is_read_though_the_leader_stands_still() {
+async fn a_paused_leader_serves_no_stale_read() {
     let cluster = Cluster::start(&ClusterOptions::new(3, 0, 0));
     let acknowledged = Arc::new(AtomicI64::new(0));
     let done = Arc::new(AtomicBool::new(false));
@@ -116,30 +116,33 @@ async fn nothing_old_is_read_though_the_leader_stands_still() {
             let (kv, acknowledged, done) = (client(&cluster, endpoint), acknowledged.clone(), done.clone());
             clients.spawn(async move {
                 while !done.load(Ordering::SeqCst) {
-                    let floor: Revision = acknowledged.load(Ordering::SeqCst);
+                    let last_acked: Revision = acknowledged.load(Ordering::SeqCst);
                     if let Ok(read) = kv.range(RangeRequest::get("counter")).await {
-                        let seen = read.value.kvs.first().map_or(0, |kv| kv.mod_revision);
-                        assert!(seen >= floor, "{seen} was read after {floor} was acknowledged");
+                        let read_revision = read.value.kvs.first().map_or(0, |kv| kv.mod_revision);
+                        assert!(
+                            read_revision >= last_acked,
+                            "{read_revision} was read after {last_acked} was acknowledged"
+                        );
                     }
                 }
             });
         }
     }
-    for stop in 0..testkit::rounds(2) {
+    for round in 0..testkit::rounds(2) {
         let find_leader = || leader(&cluster).ok_or_else(|| "no leader".to_owned());
         let name = block_in_place(|| eventually(RECOVERY, "a leader", find_leader));
         let before = acknowledged.load(Ordering::SeqCst);
-        let stopped = Stopped::stop(&[cluster.pids[&name]]);
-        tokio::time::sleep(Duration::from_millis(if stop % 2 == 0 { 2_500 } else { 3_500 })).await;
-        drop(stopped);
+        let paused = Stopped::stop(&[cluster.pids[&name]]);
+        tokio::time::sleep(Duration::from_millis(if round % 2 == 0 { 2_500 } else { 3_500 })).await;
+        drop(paused);
         eventually_async(RECOVERY, "writes resume", || async {
-            let now = acknowledged.load(Ordering::SeqCst);
-            if now > before + 100 { Ok(()) } else { Err(format!("{now} after {before}")) }
+            let latest = acknowledged.load(Ordering::SeqCst);
+            if latest > before + 100 { Ok(()) } else { Err(format!("{latest} after {before}")) }
         })
         .await;
     }
     done.store(true, Ordering::SeqCst);
-    while let Some(ended) = clients.join_next().await {
-        ended.expect("no read was stale");
+    while let Some(result) = clients.join_next().await {
+        result.expect("no read was stale");
     }
 }

@@ -10,21 +10,26 @@ use meta_types::{
 };
 use proptest::prelude::*;
 
-use crate::increments::Saved;
-use crate::rig::{Rig, replay};
+use crate::increments::{SavedCheckpoint, VERSION_TAG};
+use crate::rig::{FIRST_BOOT, Rig, replay};
 use crate::strategies::{command, lease, range_request, reading_txn};
+
+/// What the state machine charges for an old version, in addition to its key and value, and for an event.
+const VERSION_OVERHEAD_BYTES: u64 = 160;
+const EVENT_OVERHEAD_BYTES: u64 = 96;
+const UNREGISTERED_BOOT: u64 = FIRST_BOOT - 1;
 
 #[derive(Debug, Clone)]
 enum Step {
     /// Proposes new commands, and optionally advances lease time by some milliseconds.
     Propose(Vec<Command>, Option<u64>),
     /// Proposes a lease time from an earlier term, which must be ignored.
-    StaleStamp(u64),
+    StaleLeaseTime(u64),
     /// Proposes the n-th batch from the end again.
     Duplicate(usize),
-    /// Raises the low-water mark to n below the next sequence number.
+    /// Raises the low-water mark, below which commands are rejected, to n below the next sequence number.
     RaiseLowWater(u64),
-    /// Restarts the member, which registers a new origin.
+    /// Restarts the member. Each start (a *boot*) registers as a new *origin*, which numbers its own commands.
     Reboot,
     /// Delivers a delayed command from the member's previous boot: a registration if true, otherwise a lease tick.
     FromPreviousBoot(bool),
@@ -33,24 +38,26 @@ enum Step {
     Range(RangeRequest),
     ReadTxn(Txn),
     History(i64, usize),
-    ExpireDue,
+    ExpireLeases,
     Lease(i64),
-    Freeze,
-    Export(usize),
-    Sweep(usize),
+    BeginFullCheckpoint,
+    /// Exports about n bytes of the full checkpoint, and loads it once it is complete.
+    ExportChunk(usize),
+    FreeCompacted(usize),
     /// Begins an incremental checkpoint, and abandons one that is in progress.
-    BeginIncrement,
-    FinishIncrement,
+    BeginIncremental,
+    FinishIncremental,
     /// Restarts from the last incremental checkpoint.
-    LoadIncrement,
-    MarkUnsaved,
+    LoadIncremental,
+    /// Makes the next incremental checkpoint save everything.
+    DiscardIncrementalState,
 }
 
 fn step() -> impl Strategy<Value = Step> {
     let commands = proptest::collection::vec(command(), 1..4);
     prop_oneof![
-        30 => (commands, prop::option::of(0..2500u64)).prop_map(|(c, t)| Step::Propose(c, t)),
-        1 => (0..9_000u64).prop_map(Step::StaleStamp),
+        30 => (commands, prop::option::of(0..2500u64)).prop_map(|(commands, ms)| Step::Propose(commands, ms)),
+        1 => (0..9_000u64).prop_map(Step::StaleLeaseTime),
         3 => (0..6usize).prop_map(Step::Duplicate),
         2 => (0..5u64).prop_map(Step::RaiseLowWater),
         1 => Just(Step::Reboot),
@@ -60,20 +67,20 @@ fn step() -> impl Strategy<Value = Step> {
         20 => range_request().prop_map(Step::Range),
         4 => reading_txn().prop_map(Step::ReadTxn),
         4 => (0..30i64, 1..8usize).prop_map(|(from, max)| Step::History(from, max)),
-        2 => Just(Step::ExpireDue),
+        2 => Just(Step::ExpireLeases),
         2 => lease().prop_map(Step::Lease),
-        2 => Just(Step::Freeze),
-        4 => (1..900usize).prop_map(Step::Export),
-        1 => (0..4usize).prop_map(Step::Sweep),
-        7 => Just(Step::BeginIncrement),
-        9 => Just(Step::FinishIncrement),
-        2 => Just(Step::LoadIncrement),
-        1 => Just(Step::MarkUnsaved),
+        2 => Just(Step::BeginFullCheckpoint),
+        4 => (1..900usize).prop_map(Step::ExportChunk),
+        1 => (0..4usize).prop_map(Step::FreeCompacted),
+        7 => Just(Step::BeginIncremental),
+        9 => Just(Step::FinishIncremental),
+        2 => Just(Step::LoadIncremental),
+        1 => Just(Step::DiscardIncrementalState),
     ]
 }
 
 /// A checkpoint in progress: the frozen state, the model at that time, and the records exported so far.
-struct Pinned {
+struct CheckpointInProgress {
     frozen: Frozen,
     model: Model,
     records: Vec<Record>,
@@ -82,11 +89,11 @@ struct Pinned {
 struct Harness {
     rig: Rig,
     model: Model,
-    time_ms: u64,
-    boots: u64,
-    pinned: Option<Pinned>,
+    lease_time_ms: u64,
+    current_boot: u64,
+    checkpoint: Option<CheckpointInProgress>,
     increment: Option<(Frozen, KeyChanges)>,
-    saved: Saved,
+    saved: SavedCheckpoint,
 }
 
 impl Harness {
@@ -96,16 +103,24 @@ impl Harness {
         if let (position, Some(batch)) = &rig.log[0] {
             model.apply(position.term, batch);
         }
-        Self { rig, model, time_ms: 0, boots: 100, pinned: None, increment: None, saved: Saved::default() }
+        Self {
+            rig,
+            model,
+            lease_time_ms: 0,
+            current_boot: FIRST_BOOT,
+            checkpoint: None,
+            increment: None,
+            saved: SavedCheckpoint::default(),
+        }
     }
 
     /// Converts a generated offset to a revision: 1 is the current revision, 0 the next, and `i64::MAX` means unset.
-    fn revision(&self, back: i64) -> i64 {
-        if back == i64::MAX { 0 } else { self.model.keys.revision() + 1 - back }
+    fn resolve_revision(&self, offset: i64) -> i64 {
+        if offset == i64::MAX { 0 } else { self.model.keys.revision() + 1 - offset }
     }
 
     fn resolve_range(&self, mut request: RangeRequest) -> RangeRequest {
-        request.revision = self.revision(request.revision);
+        request.revision = self.resolve_revision(request.revision);
         request
     }
 
@@ -122,7 +137,7 @@ impl Harness {
 
     fn resolve_command(&self, command: Command) -> Command {
         match command {
-            Command::Compact(back) => Command::Compact(self.revision(back)),
+            Command::Compact(offset) => Command::Compact(self.resolve_revision(offset)),
             Command::Txn(txn) => Command::Txn(self.resolve_txn(txn)),
             Command::LeaseExpire { term, ids } => Command::LeaseExpire { term: self.rig.term - term, ids },
             other => other,
@@ -138,63 +153,69 @@ impl Harness {
         let applied = self.rig.apply(batch);
         let outcomes: Vec<_> = expected.iter().map(|result| (result.seq, result.outcome.clone())).collect();
         assert_eq!(applied.outcomes, outcomes);
-        assert_eq!(applied.events(), expected.into_iter().flat_map(|done| done.events).collect::<Vec<_>>());
+        assert_eq!(
+            applied.events(),
+            expected.into_iter().flat_map(|result| result.events).collect::<Vec<_>>()
+        );
     }
 
     fn step(&mut self, step: Step) {
         match step {
             Step::Propose(commands, advance) => {
-                self.time_ms += advance.unwrap_or(0);
+                self.lease_time_ms += advance.unwrap_or(0);
                 let commands = commands.into_iter().map(|command| self.resolve_command(command)).collect();
-                let batch = self.rig.batch(commands, advance.map(|_| self.time_ms));
+                let batch = self.rig.batch(commands, advance.map(|_| self.lease_time_ms));
                 self.apply(batch);
             }
-            Step::StaleStamp(ms) => {
+            Step::StaleLeaseTime(ms) => {
                 let mut batch = self.rig.batch(vec![Command::LeaseTick], None);
-                batch.stamp = Some(LeaseStamp { term: self.rig.term - 1, lease_time_ms: self.time_ms + ms });
+                batch.stamp =
+                    Some(LeaseStamp { term: self.rig.term - 1, lease_time_ms: self.lease_time_ms + ms });
                 self.apply(batch);
             }
-            Step::Duplicate(back) => {
-                let before = self.rig.log.iter().rev().filter_map(|(_, batch)| batch.clone()).nth(back);
-                before.into_iter().for_each(|batch| self.apply(batch));
+            Step::Duplicate(offset) => {
+                let earlier_batch =
+                    self.rig.log.iter().rev().filter_map(|(_, batch)| batch.clone()).nth(offset);
+                earlier_batch.into_iter().for_each(|batch| self.apply(batch));
             }
-            Step::RaiseLowWater(back) => {
-                self.rig.low_water = self.rig.low_water.max(self.rig.next_seq.saturating_sub(back));
+            Step::RaiseLowWater(offset) => {
+                self.rig.low_water = self.rig.low_water.max(self.rig.next_seq.saturating_sub(offset));
             }
             Step::Reboot => {
-                self.boots += 1;
-                self.rig.origin.boot = self.boots;
+                self.current_boot += 1;
+                self.rig.origin.boot = self.current_boot;
                 (self.rig.next_seq, self.rig.low_water) = (1, 1);
                 let batch = self.rig.batch(vec![Command::RegisterOrigin], None);
                 self.apply(batch);
             }
-            Step::FromPreviousBoot(registers) => self.deliver_from_previous_boot(registers),
+            Step::FromPreviousBoot(is_registration) => self.deliver_from_previous_boot(is_registration),
             Step::NewTerm => self.rig.term += 1,
             Step::EmptyEntry => self.rig.skip(),
-            Step::ExpireDue => {
+            Step::ExpireLeases => {
                 let ids = self.rig.core.due_leases(10);
                 let term = self.rig.term;
-                let batch = self.rig.batch(vec![Command::LeaseExpire { term, ids }], Some(self.time_ms));
+                let batch =
+                    self.rig.batch(vec![Command::LeaseExpire { term, ids }], Some(self.lease_time_ms));
                 self.apply(batch);
             }
-            Step::Freeze if self.pinned.is_none() => {
+            Step::BeginFullCheckpoint if self.checkpoint.is_none() => {
                 let frozen = self.rig.core.freeze();
-                self.pinned = Some(Pinned { frozen, model: self.model.clone(), records: Vec::new() });
+                self.checkpoint =
+                    Some(CheckpointInProgress { frozen, model: self.model.clone(), records: Vec::new() });
             }
-            Step::Freeze => {}
-            Step::Export(bytes) => self.export(bytes),
-            Step::Sweep(budget) => {
+            Step::BeginFullCheckpoint => {}
+            Step::ExportChunk(bytes) => self.export_chunk(bytes),
+            Step::FreeCompacted(budget) => {
                 self.rig.core.sweep(budget);
             }
-            Step::BeginIncrement => self.increment = Some(self.rig.core.freeze_increment()),
-            Step::FinishIncrement => {
-                self.increment
-                    .take()
-                    .into_iter()
-                    .for_each(|begun| self.saved.save(&mut self.rig.core, begun));
+            Step::BeginIncremental => self.increment = Some(self.rig.core.freeze_increment()),
+            Step::FinishIncremental => {
+                if let Some(increment) = self.increment.take() {
+                    self.saved.save(&mut self.rig.core, increment);
+                }
             }
-            Step::LoadIncrement => self.saved.load().into_iter().for_each(|core| self.continue_with(core)),
-            Step::MarkUnsaved => {
+            Step::LoadIncremental => self.saved.load().into_iter().for_each(|core| self.continue_with(core)),
+            Step::DiscardIncrementalState => {
                 self.increment = None;
                 self.rig.core.mark_unsaved();
             }
@@ -202,12 +223,12 @@ impl Harness {
         }
     }
 
-    fn deliver_from_previous_boot(&mut self, registers: bool) {
-        let origin = Origin { member: 1, boot: self.boots.saturating_sub(1).max(99) };
-        let command = if registers { Command::RegisterOrigin } else { Command::LeaseTick };
+    fn deliver_from_previous_boot(&mut self, is_registration: bool) {
+        let origin = Origin { member: 1, boot: self.current_boot.saturating_sub(1).max(UNREGISTERED_BOOT) };
+        let command = if is_registration { Command::RegisterOrigin } else { Command::LeaseTick };
         let commands = vec![Sequenced { seq: 1, command }];
-        // Boot 99 never registered. Skip its registration, which would retire the current boot.
-        if origin.boot > 99 || !registers {
+        // Registering a new boot would retire the current one.
+        if origin.boot > UNREGISTERED_BOOT || !is_registration {
             self.apply(Batch { origin, low_water: 1, stamp: None, commands });
         }
     }
@@ -240,25 +261,25 @@ impl Harness {
                 let expected = applied[0].outcome.result.clone();
                 assert_eq!(core.read_txn(&txn).map(meta_types::Response::Txn), expected, "{txn:?}");
             }
-            Step::History(back, max) => {
-                let from = self.revision(back);
+            Step::History(offset, max) => {
+                let from = self.resolve_revision(offset);
                 let found = core.history(from, max);
-                let all = keys.history(from);
-                if let (Ok(found), Ok(all)) = (&found, &all) {
-                    assert_eq!(found[..], all[..found.len()]);
-                    assert_eq!(found.is_empty(), all.is_empty());
+                let expected = keys.history(from);
+                if let (Ok(found), Ok(expected)) = (&found, &expected) {
+                    assert_eq!(found[..], expected[..found.len()]);
+                    assert_eq!(found.is_empty(), expected.is_empty());
                     let events: usize = found.iter().map(|revision| revision.events.len()).sum();
                     assert!(found.len() <= 1 || events <= max);
                 } else {
-                    assert_eq!(found, all);
+                    assert_eq!(found, expected);
                 }
             }
             Step::Lease(id) => {
                 let expected = leases.get(id).map(|lease| meta_core::LeaseInfo {
                     id,
                     ttl_s: lease.ttl_s,
-                    remaining_ms: lease.due_ms.saturating_sub(leases.now_ms()),
-                    keys: keys.on_lease(id),
+                    remaining_ms: lease.expires_at_ms.saturating_sub(leases.now_ms()),
+                    keys: keys.attached_to(id),
                 });
                 assert_eq!(core.lease(id), expected);
             }
@@ -266,18 +287,18 @@ impl Harness {
         }
     }
 
-    fn export(&mut self, bytes: usize) {
-        let Some(mut pinned) = self.pinned.take() else { return };
-        let records = self.rig.core.export_step(&mut pinned.frozen, bytes);
+    fn export_chunk(&mut self, bytes: usize) {
+        let Some(mut checkpoint) = self.checkpoint.take() else { return };
+        let records = self.rig.core.export_step(&mut checkpoint.frozen, bytes);
         if !records.is_empty() {
-            pinned.records.extend(records);
-            self.pinned = Some(pinned);
+            checkpoint.records.extend(records);
+            self.checkpoint = Some(checkpoint);
             return;
         }
-        assert_eq!(pinned.frozen.is_sound(), Some(true));
-        let restored = Core::import(pinned.records.iter().cloned()).unwrap();
-        assert_matches_model(&restored, &pinned.model);
-        assert_eq!(restored.state_hash(), pinned.frozen.state_hash());
+        assert_eq!(checkpoint.frozen.is_sound(), Some(true));
+        let restored = Core::import(checkpoint.records.iter().cloned()).unwrap();
+        assert_matches_model(&restored, &checkpoint.model);
+        assert_eq!(restored.state_hash(), checkpoint.frozen.state_hash());
         self.continue_with(restored);
     }
 
@@ -298,7 +319,7 @@ fn assert_matches_model(core: &Core, model: &Model) {
     assert_eq!(core.state_hash(), core.recompute_hash());
     assert_eq!(
         core.live_bytes(),
-        keys.live(&everything, keys.revision()).iter().map(|kv| size(kv)).sum::<u64>()
+        keys.live(&everything, keys.revision()).iter().map(|kv| kv_bytes(kv)).sum::<u64>()
     );
     assert_eq!(core.lease_time_ms(), model.leases.now_ms());
     assert_eq!(core.leases(), model.leases.ids());
@@ -314,7 +335,7 @@ fn assert_matches_model(core: &Core, model: &Model) {
     assert_eq!(core.history(compacted, usize::MAX), keys.history(compacted));
 }
 
-fn size(kv: &KeyValue) -> u64 {
+fn kv_bytes(kv: &KeyValue) -> u64 {
     (kv.key.len() + kv.value.len()) as u64
 }
 
@@ -326,10 +347,11 @@ fn history_bytes(model: &Model) -> u64 {
         for (n, kv) in versions.iter().enumerate() {
             let readable = versions.get(n + 1).is_some_and(|next| next.mod_revision > compacted);
             let in_history = kv.mod_revision >= compacted;
-            if kv.version == 0 && in_history || kv.version > 0 && readable {
-                bytes += size(kv) + 160;
+            let is_tombstone = kv.version == 0;
+            if (is_tombstone && in_history) || (!is_tombstone && readable) {
+                bytes += kv_bytes(kv) + VERSION_OVERHEAD_BYTES;
             }
-            bytes += if in_history { 96 } else { 0 };
+            bytes += if in_history { EVENT_OVERHEAD_BYTES } else { 0 };
         }
     }
     bytes
@@ -351,24 +373,24 @@ proptest! {
         prop_assert_eq!(harness.rig.core.history_bytes(), history_bytes(&harness.model));
 
         // Incremental checkpoints leave no compacted version behind.
-        harness.step(Step::BeginIncrement);
-        harness.step(Step::FinishIncrement);
+        harness.step(Step::BeginIncremental);
+        harness.step(Step::FinishIncremental);
         assert_matches_model(&harness.saved.load().unwrap(), &harness.model);
-        let retained = harness.rig.core.freeze().step(usize::MAX).iter().filter(|(key, _)| key[0] == 0x13).count();
+        let retained = harness.rig.core.freeze().step(usize::MAX).iter().filter(|(key, _)| key[0] == VERSION_TAG).count();
         prop_assert_eq!(harness.saved.versions(), retained);
 
         // A replica that applies the whole log reaches the same state.
-        let mut other = Core::new();
-        replay(&mut other, &harness.rig.log);
-        prop_assert_eq!(other.state_hash(), harness.rig.core.state_hash());
-        prop_assert_eq!(other.applied(), harness.rig.core.applied());
+        let mut replica = Core::new();
+        replay(&mut replica, &harness.rig.log);
+        prop_assert_eq!(replica.state_hash(), harness.rig.core.state_hash());
+        prop_assert_eq!(replica.applied(), harness.rig.core.applied());
 
         // So does a replica that loads a checkpoint of the final state.
-        let mut frozen = other.freeze();
+        let mut frozen = replica.freeze();
         let records: Vec<Record> = std::iter::from_fn(|| Some(frozen.step(64)).filter(|out| !out.is_empty())).flatten().collect();
         let restored = Core::import(records.into_iter()).unwrap();
         assert_matches_model(&restored, &harness.model);
-        while !other.sweep(1000) {}
-        prop_assert_eq!(restored.history_bytes(), other.history_bytes());
+        while !replica.sweep(1000) {}
+        prop_assert_eq!(restored.history_bytes(), replica.history_bytes());
     }
 }

@@ -66,7 +66,7 @@ fn a_user_may_do_what_its_roles_allow_and_root_everything() {
     let (mut rig, root, user) = with_auth_enabled();
     let with_prev_kv = |put: PutRequest| PutRequest { prev_kv: true, ..put };
     let delete = |range| DeleteRangeRequest { range, prev_kv: false };
-    let guarded = Txn { compare: vec![Compare::absent("zz")], ..Txn::default() };
+    let with_compare = Txn { compare: vec![Compare::absent("zz")], ..Txn::default() };
     let in_failure_branch = Txn { failure: vec![Op::put("zz", "")], ..Txn::default() };
     let nested = Txn {
         success: vec![Op::Txn(Txn { success: vec![Op::get("wo")], ..Txn::default() })],
@@ -81,7 +81,7 @@ fn a_user_may_do_what_its_roles_allow_and_root_everything() {
         (Command::Put(with_prev_kv(put("wo"))), false),
         (Command::DeleteRange(delete(KeyRange::between("p", "q"))), true),
         (Command::DeleteRange(delete(KeyRange::between("p", "q\0"))), false),
-        (Command::Txn(guarded), false),
+        (Command::Txn(with_compare), false),
         (Command::Txn(in_failure_branch), false),
         (Command::Txn(nested), false),
         (Command::Compact(3), false),
@@ -120,8 +120,8 @@ fn only_internal_commands_run_without_a_user() {
 #[test]
 fn a_password_change_or_user_deletion_invalidates_tokens() {
     let (mut rig, root, user) = with_auth_enabled();
-    let stranger = Identity { user: "nobody".into(), since: 2 };
-    assert_eq!(run_as(&mut rig, &stranger, Command::Put(put("pa"))), rejected(AuthRejection::InvalidToken));
+    let unknown = Identity { user: "nobody".into(), since: 2 };
+    assert_eq!(run_as(&mut rig, &unknown, Command::Put(put("pa"))), rejected(AuthRejection::InvalidToken));
     let change = AuthChange::ChangePassword { name: "u".into(), password: "new".into() };
     assert_eq!(run_as(&mut rig, &root, Command::Auth(change)), DONE);
     assert_eq!(run_as(&mut rig, &user, Command::Put(put("pa"))), rejected(AuthRejection::InvalidToken));
@@ -176,11 +176,11 @@ fn authentication_requires_the_root_user_and_role() {
 
 #[test]
 fn users_and_roles_are_checkpointed_hashed_and_restored() {
-    let plain = Rig::new().core.state_hash();
+    let hash_without_auth = Rig::new().core.state_hash();
     let (mut rig, root, user) = with_auth_enabled();
     assert_eq!(rig.core.state_hash(), rig.core.recompute_hash());
-    assert_ne!(rig.core.state_hash(), plain);
-    let read = |core: &Core| {
+    assert_ne!(rig.core.state_hash(), hash_without_auth);
+    let export = |core: &Core| {
         let mut frozen = core.freeze();
         let mut records = Vec::new();
         while let step = frozen.step(64)
@@ -191,7 +191,7 @@ fn users_and_roles_are_checkpointed_hashed_and_restored() {
         assert_eq!(frozen.is_sound(), Some(true));
         records
     };
-    let records = read(&rig.core);
+    let records = export(&rig.core);
     let copy = Core::import(records.clone().into_iter()).unwrap();
     assert_eq!((copy.auth(), copy.state_hash()), (rig.core.auth(), rig.core.state_hash()));
     let without_a_user: Vec<_> = records.into_iter().filter(|(key, _)| !key.ends_with(b"u")).collect();

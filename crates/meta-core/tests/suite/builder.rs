@@ -8,14 +8,14 @@ use meta_types::{
 };
 
 fn apply(core: &mut Core, command: Command) {
-    let index = core.applied().map_or(1, |at| at.index + 1);
+    let index = core.applied().map_or(1, |position| position.index + 1);
     let commands = vec![Sequenced { seq: index, command }];
     let batch = Batch { origin: Origin { member: 1, boot: 1 }, low_water: 1, stamp: None, commands };
     assert!(core.apply(EntryPosition { index, term: 1 }, batch).outcomes[0].1.result.is_ok());
 }
 
 /// Returns a state with overwritten, deleted and recreated keys.
-fn written() -> Core {
+fn reference_state() -> Core {
     let mut core = Core::new();
     apply(&mut core, Command::RegisterOrigin);
     for round in 0..8 {
@@ -29,25 +29,25 @@ fn written() -> Core {
     core
 }
 
-fn built(compact_revision: Revision, history_max_bytes: u64) -> Core {
-    let (source, mut builder) = (written(), Builder::new(compact_revision, history_max_bytes));
+fn build_from_versions(compact_revision: Revision, history_max_bytes: u64) -> Core {
+    let (source, mut builder) = (reference_state(), Builder::new(compact_revision, history_max_bytes));
     for revision in source.history(1, usize::MAX).unwrap() {
         revision.events.iter().for_each(|event| builder.version((*event.kv).clone()).unwrap());
     }
     builder.finish(source.revision()).unwrap()
 }
 
-fn through_a_checkpoint(core: &Core) -> Core {
+fn checkpoint_and_load(core: &Core) -> Core {
     Core::import(core.freeze().step(usize::MAX).into_iter()).unwrap()
 }
 
-/// Checks `core` against the written state, compacted at the same revision.
+/// Checks `core` against the reference state, compacted at the same revision.
 fn assert_same_history(core: &Core) {
-    let mut expected = written();
+    let mut expected = reference_state();
     if core.compact_revision() > 0 {
         apply(&mut expected, Command::Compact(core.compact_revision()));
     }
-    for core in [core, &through_a_checkpoint(core)] {
+    for core in [core, &checkpoint_and_load(core)] {
         assert_eq!(
             (core.live_bytes(), core.history_bytes()),
             (expected.live_bytes(), expected.history_bytes())
@@ -62,8 +62,8 @@ fn assert_same_history(core: &Core) {
 
 #[test]
 fn an_unfinished_compaction_is_completed_at_every_revision() {
-    for compact_revision in 0..=written().revision() {
-        let core = built(compact_revision, 0);
+    for compact_revision in 0..=reference_state().revision() {
+        let core = build_from_versions(compact_revision, 0);
         assert_eq!(core.compact_revision(), compact_revision);
         assert_same_history(&core);
     }
@@ -72,7 +72,7 @@ fn an_unfinished_compaction_is_completed_at_every_revision() {
 #[test]
 fn history_above_the_limit_is_compacted() {
     for limit in [1, 1_000, 2_000] {
-        let core = built(0, limit);
+        let core = build_from_versions(0, limit);
         assert!(core.compact_revision() > 2 && (limit == 1 || core.history_bytes() <= limit));
         assert_same_history(&core);
     }
@@ -100,7 +100,7 @@ fn irregular_data_of_etcd_survives_a_checkpoint() {
     builder.lease(7, 60, 10);
     builder.user("root".into(), None, vec!["root".into()]);
     builder.auth(true, 1, [1; 32]);
-    let core = through_a_checkpoint(&builder.finish(3).unwrap());
+    let core = checkpoint_and_load(&builder.finish(3).unwrap());
     assert_eq!(core.key_count(), 2);
     let lease = core.lease(7).unwrap();
     assert_eq!((lease.ttl_s, lease.remaining_ms, lease.keys.len()), (60, 10_000, 1));

@@ -21,7 +21,7 @@ fn delete(key: &'static str) -> Command {
     Command::DeleteRange(DeleteRangeRequest { range: KeyRange::one(key), prev_kv: false })
 }
 
-/// Returns the state of the golden checkpoints: keys, history, a compaction, leases and two boots.
+/// Returns the state of the golden checkpoints: keys, history, a compaction, leases and two starts of a member.
 pub fn sample() -> Rig {
     let mut rig = Rig::new();
     rig.skip();
@@ -176,13 +176,14 @@ fn deduplication_survives_a_checkpoint() {
 /// A checkpoint without alarms has no alarm record, so that a release without alarms can read it.
 #[test]
 fn an_alarm_is_a_record_of_its_own() {
+    const ALARM_TAG: u8 = 0x14;
     let mut rig = sample();
     let before = records(&rig.core, usize::MAX);
     let alarm = Alarm { member: 0x0102, kind: AlarmKind::Corrupt };
     rig.run(Command::SetAlarm { alarm, raised: true }).unwrap();
     let with_alarm = records(&rig.core, usize::MAX);
-    let of_alarm: Vec<_> = with_alarm.iter().filter(|(key, _)| key[0] == 0x14).collect();
-    assert_eq!(of_alarm, [&(vec![0x14, 0, 0, 0, 0, 0, 0, 1, 2, 2], vec![])]);
+    let alarm_records: Vec<_> = with_alarm.iter().filter(|(key, _)| key[0] == ALARM_TAG).collect();
+    assert_eq!(alarm_records, [&(vec![ALARM_TAG, 0, 0, 0, 0, 0, 0, 1, 2, 2], vec![])]);
     assert_eq!(with_alarm.len(), before.len() + 1);
     let loaded = Core::import(with_alarm.into_iter()).unwrap();
     assert_eq!((loaded.alarms(), loaded.state_hash()), (rig.core.alarms(), rig.core.state_hash()));
@@ -191,7 +192,7 @@ fn an_alarm_is_a_record_of_its_own() {
 }
 
 #[test]
-fn the_hash_of_a_revision_does_not_depend_on_the_sweep() {
+fn the_hash_of_a_revision_does_not_depend_on_freeing_compacted_versions() {
     let mut rig = sample();
     let revision = rig.core.revision();
     let hash_at = |core: &Core, revision| core.snapshot().hash_at(revision).unwrap();
@@ -263,6 +264,7 @@ fn an_empty_store_survives_a_checkpoint() {
     );
 }
 
+/// A *sweep* frees compacted versions, a few with each entry.
 #[test]
 fn a_checkpoint_during_a_sweep_equals_one_after_it() {
     let mut rig = Rig::new();
@@ -296,8 +298,8 @@ fn a_compaction_to_a_size_removes_no_more_than_needed() {
     let revision = rig.core.compaction_for(bytes / 2).unwrap();
     rig.run(Command::Compact(revision)).unwrap();
     assert!(rig.core.sweep(usize::MAX));
-    let left = rig.core.history_bytes();
-    assert!(left <= bytes / 2 && left > bytes / 2 - 2_000, "{left} of {bytes}");
+    let remaining = rig.core.history_bytes();
+    assert!(remaining <= bytes / 2 && remaining > bytes / 2 - 2_000, "{remaining} of {bytes}");
     let all = rig.core.compaction_for(0).unwrap();
     assert_eq!(all, rig.core.revision());
 }

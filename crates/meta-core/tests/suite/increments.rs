@@ -9,11 +9,14 @@ use meta_types::{Command, Op, PutRequest, RangeRequest, Txn};
 use crate::checkpoints::{hex, sample, unhex};
 use crate::rig::Rig;
 
+/// The first key byte of a checkpoint record that holds a version of a key.
+pub const VERSION_TAG: u8 = 0x13;
+
 /// The stored values of one checkpoint. Those of every third revision count as cached.
 #[derive(Clone, Default)]
-struct Values(BTreeMap<VersionId, Vec<u8>>);
+struct StoredValues(BTreeMap<VersionId, Vec<u8>>);
 
-impl ValueSource for Values {
+impl ValueSource for StoredValues {
     fn cached(&self, stored: &Version) -> Option<Version> {
         self.load(stored, Access::Random).ok().filter(|_| stored.id().0 % 3 == 0)
     }
@@ -26,19 +29,21 @@ impl ValueSource for Values {
 
 /// An incremental checkpoint in which every value that is not empty is stored separately.
 #[derive(Default)]
-pub struct Saved {
+pub struct SavedCheckpoint {
     records: Vec<Record>,
     versions: BTreeMap<VersionId, Vec<u8>>,
-    values: Values,
+    values: StoredValues,
 }
 
-impl Saved {
+impl SavedCheckpoint {
     /// Completes the checkpoint that `core` began earlier, and evicts its values.
     pub fn save(&mut self, core: &mut Core, (mut frozen, changes): (Frozen, KeyChanges)) {
         let delta = changes.delta().unwrap();
         if delta.is_complete {
             self.versions.clear();
-            self.values.0.retain(|id, _| delta.added.iter().any(|kept| kept.is_stored() && kept.id() == *id));
+            self.values
+                .0
+                .retain(|id, _| delta.added.iter().any(|version| version.is_stored() && version.id() == *id));
         }
         for id in &delta.dropped {
             self.versions.remove(id);
@@ -71,8 +76,8 @@ impl Saved {
     }
 }
 
-fn save(core: &mut Core) -> Saved {
-    let (mut saved, frozen) = (Saved::default(), core.freeze_increment());
+fn save(core: &mut Core) -> SavedCheckpoint {
+    let (mut saved, frozen) = (SavedCheckpoint::default(), core.freeze_increment());
     saved.save(core, frozen);
     saved
 }
@@ -106,15 +111,15 @@ fn an_unreadable_value_is_an_error_and_never_empty() {
     rig.run(Command::Put(PutRequest { key: "k".into(), value: "v".into(), ..PutRequest::default() }))
         .unwrap();
     save(&mut rig.core);
-    rig.core.mark_saved(Some(Arc::new(Values::default())));
+    rig.core.mark_saved(Some(Arc::new(StoredValues::default())));
 
     assert!(rig.core.lookup(&RangeRequest::get("k")).unwrap().load().is_err());
     assert!(rig.core.freeze().try_step(usize::MAX).is_err());
     let keys_only = RangeRequest { keys_only: true, ..RangeRequest::get("k") };
     assert!(rig.core.lookup(&keys_only).unwrap().in_memory().is_ok());
 
-    let keep = PutRequest { key: "k".into(), ignore_value: true, ..PutRequest::default() };
-    let (batch, mut loaded) = (rig.batch(vec![Command::Put(keep)], None), Default::default());
+    let keep_value = PutRequest { key: "k".into(), ignore_value: true, ..PutRequest::default() };
+    let (batch, mut loaded) = (rig.batch(vec![Command::Put(keep_value)], None), Default::default());
     assert!(rig.core.needs(&batch, &mut loaded).unwrap().load(&mut loaded).is_err());
 
     // A value that is only returned does not hold up the entry.
@@ -133,9 +138,9 @@ pub fn restored_by_an_earlier_release(keys: &[&'static str]) -> Core {
     let success = keys.iter().map(|key| Op::put(*key, *key)).collect();
     rig.run(Command::Txn(Txn { success, ..Txn::default() })).unwrap();
     let cluster = meta_core::ClusterInfo { cluster_id: 1, name: "c".into(), feature_level: 4 };
-    let at = rig.next_position();
-    let mut records = rig.core.restored(cluster, at, 10).freeze().step(usize::MAX);
-    for (_, version) in records.iter_mut().filter(|(key, _)| key[0] == 0x13) {
+    let position = rig.next_position();
+    let mut records = rig.core.restored(cluster, position, 10).freeze().step(usize::MAX);
+    for (_, version) in records.iter_mut().filter(|(key, _)| key[0] == VERSION_TAG) {
         let index = version.len() - 4;
         version[index..].fill(0);
     }

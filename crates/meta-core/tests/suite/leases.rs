@@ -4,6 +4,9 @@ use meta_types::{Command, EventKind, LeaseId, LeaseStamp, PutRequest, RangeReque
 
 use crate::rig::Rig;
 
+/// More leases than any test grants.
+const LIMIT: usize = 9;
+
 fn put(key: &'static str, lease: LeaseId) -> Command {
     Command::Put(PutRequest { key: key.into(), value: "v".into(), lease, ..PutRequest::default() })
 }
@@ -17,7 +20,7 @@ fn with_lease(id: LeaseId, ttl: i64, keys: &[&'static str]) -> Rig {
     rig
 }
 
-fn count(rig: &Rig) -> i64 {
+fn key_count(rig: &Rig) -> i64 {
     rig.core.range(&RangeRequest::prefix("")).unwrap().count
 }
 
@@ -31,7 +34,7 @@ fn a_revoke_deletes_the_keys_in_order_in_one_revision() {
     assert_eq!(events.revision, 5);
     let keys: Vec<_> = events.events.iter().map(|event| (event.kind, &event.kv.key[..])).collect();
     assert_eq!(keys, [(EventKind::Delete, &b"a"[..]), (EventKind::Delete, b"b"), (EventKind::Delete, b"c")]);
-    assert_eq!((count(&rig), rig.core.lease(777)), (0, None));
+    assert_eq!((key_count(&rig), rig.core.lease(777)), (0, None));
 }
 
 #[test]
@@ -40,7 +43,7 @@ fn a_put_without_the_lease_detaches() {
     rig.run(put("lk", 0)).unwrap();
     assert!(rig.core.lease(777).unwrap().keys.is_empty());
     rig.run(Command::LeaseRevoke { id: 777 }).unwrap();
-    assert_eq!(count(&rig), 1);
+    assert_eq!(key_count(&rig), 1);
 }
 
 #[test]
@@ -52,9 +55,9 @@ fn ignore_lease_keeps_the_lease_and_a_put_can_replace_it() {
     rig.run(Command::LeaseGrant { id: 778, ttl: 60 }).unwrap();
     rig.run(put("lk", 778)).unwrap();
     rig.run(Command::LeaseRevoke { id: 777 }).unwrap();
-    assert_eq!(count(&rig), 1);
+    assert_eq!(key_count(&rig), 1);
     rig.run(Command::LeaseRevoke { id: 778 }).unwrap();
-    assert_eq!(count(&rig), 0);
+    assert_eq!(key_count(&rig), 0);
 }
 
 #[test]
@@ -75,37 +78,37 @@ fn a_lease_lives_its_full_ttl_from_grant_and_from_each_renewal() {
     rig.set_lease_time(1_000);
     rig.run(Command::LeaseGrant { id: 1, ttl: 10 }).unwrap();
     rig.set_lease_time(10_999);
-    assert_eq!(rig.core.due_leases(9), []);
+    assert_eq!(rig.core.due_leases(LIMIT), []);
     assert_eq!(rig.core.lease(1).unwrap().remaining_ms, 1);
-    // Stamp and renewal in one batch: the renewal counts from the stamp.
+    // One batch advances lease time and renews: the renewal counts from the new time.
     let batch = rig.batch(vec![Command::LeaseKeepAlive { ids: vec![1] }], Some(12_000));
     let applied = rig.apply(batch);
     assert_eq!(applied.outcomes[0].1.result, Ok(Response::LeaseKeepAlive { ttls: vec![10] }));
     rig.set_lease_time(21_999);
-    assert_eq!(rig.core.due_leases(9), []);
+    assert_eq!(rig.core.due_leases(LIMIT), []);
     rig.set_lease_time(22_000);
-    assert_eq!(rig.core.due_leases(9), [1]);
+    assert_eq!(rig.core.due_leases(LIMIT), [1]);
     assert_eq!(rig.core.lease(1).unwrap().remaining_ms, 0);
 }
 
 #[test]
-fn expiry_requires_a_due_lease_and_the_current_term() {
+fn expiry_requires_an_elapsed_ttl_and_the_current_term() {
     let mut rig = with_lease(1, 10, &["k"]);
     let expire = |term| Command::LeaseExpire { term, ids: vec![1, 2] };
     rig.set_lease_time(9_999);
     rig.run(expire(1)).unwrap();
-    assert_eq!(count(&rig), 1, "not due");
+    assert_eq!(key_count(&rig), 1, "the TTL has not elapsed");
     rig.set_lease_time(10_000);
     rig.term = 2;
     rig.run(expire(1)).unwrap();
-    assert_eq!(count(&rig), 1, "the leader that proposed it is deposed");
+    assert_eq!(key_count(&rig), 1, "the leader that proposed it is deposed");
     // A renewal that came first wins.
     rig.run(Command::LeaseKeepAlive { ids: vec![1] }).unwrap();
     rig.run(expire(2)).unwrap();
-    assert_eq!(count(&rig), 1, "renewed");
+    assert_eq!(key_count(&rig), 1, "renewed");
     rig.set_lease_time(20_000);
     let revision = rig.outcome(expire(2)).revision;
-    assert_eq!((count(&rig), revision), (0, 3));
+    assert_eq!((key_count(&rig), revision), (0, 3));
     assert_eq!(rig.core.lease(1), None);
     assert_eq!(rig.outcome(expire(2)).revision, 3, "a repeated expiry has no effect");
 }
@@ -118,11 +121,12 @@ fn each_expired_lease_has_a_revision_of_its_own_and_the_longest_overdue_comes_fi
     }
     rig.run(put("a", 2)).unwrap();
     rig.set_lease_time(20_000);
-    assert_eq!(rig.core.due_leases(9), [2, 3, 4, 1]);
+    assert_eq!(rig.core.due_leases(LIMIT), [2, 3, 4, 1]);
     assert_eq!(rig.core.due_leases(2), [2, 3]);
-    let batch = rig.batch(vec![Command::LeaseExpire { term: 1, ids: rig.core.due_leases(9) }], None);
+    let batch = rig.batch(vec![Command::LeaseExpire { term: 1, ids: rig.core.due_leases(LIMIT) }], None);
     let applied = rig.apply(batch);
-    let keys: Vec<_> = applied.events().iter().map(|h| (h.revision, h.events[0].kv.key.clone())).collect();
+    let keys: Vec<_> =
+        applied.events().iter().map(|write| (write.revision, write.events[0].kv.key.clone())).collect();
     assert_eq!(keys, [(4, "a".into()), (5, "b".into())]);
     assert!(rig.core.leases().is_empty());
 }

@@ -1,4 +1,5 @@
-//! A pinned state yields its versions in revision order, whatever the window and whatever is written meanwhile.
+//! Tests that a pinned state (a snapshot for export) yields its versions in revision order, for any window size and
+//! despite later writes.
 
 use meta_types::{Command, KeyValue};
 use proptest::prelude::*;
@@ -11,42 +12,46 @@ proptest! {
 
     #[test]
     fn versions_are_the_compacted_state_and_then_the_history(
-        before in prop::collection::vec(command(), 0..80),
-        after in prop::collection::vec(command(), 0..20),
+        commands_before in prop::collection::vec(command(), 0..80),
+        commands_after in prop::collection::vec(command(), 0..20),
         window in 1..20usize,
     ) {
         let mut rig = Rig::new();
-        before.into_iter().for_each(|command| drop(rig.outcome(command)));
+        commands_before.into_iter().for_each(|command| drop(rig.outcome(command)));
         let compacted = rig.core.compact_revision();
         let at_compaction = meta_types::RangeRequest {
             range: meta_types::KeyRange { key: "\0".into(), end: "\0".into() },
             revision: compacted.max(1),
             ..Default::default()
         };
-        let old = rig.core.range(&at_compaction).unwrap().kvs;
-        let mut old: Vec<KeyValue> =
-            old.iter().filter(|kv| kv.mod_revision < compacted).map(|kv| KeyValue::clone(kv)).collect();
+        let compacted_state = rig.core.range(&at_compaction).unwrap().kvs;
+        let mut compacted_state: Vec<KeyValue> =
+            compacted_state.iter().filter(|kv| kv.mod_revision < compacted).map(|kv| KeyValue::clone(kv)).collect();
         let history = rig.core.history(compacted, usize::MAX).unwrap();
         let events = history.iter().flat_map(|revision| revision.events.iter().zip(0..));
-        let events: Vec<(KeyValue, u64)> = events.map(|(event, sub)| (KeyValue::clone(&event.kv), sub)).collect();
+        let events: Vec<(KeyValue, u64)> = events.map(|(event, index)| (KeyValue::clone(&event.kv), index)).collect();
 
         let pinned = rig.core.pin();
-        after.into_iter().for_each(|command| drop(rig.outcome(command)));
+        commands_after.into_iter().for_each(|command| drop(rig.outcome(command)));
         let versions: Vec<_> = pinned.versions_in_windows(window).map(Result::unwrap).collect();
         prop_assert!(pinned.is_sound());
         prop_assert!(versions.is_sorted_by(|a, b| (a.0.mod_revision, a.1) < (b.0.mod_revision, b.1)));
-        prop_assert_eq!(&versions[old.len()..], &events[..]);
-        let mut found: Vec<_> = versions[..old.len()].iter().map(|(kv, _)| kv.clone()).collect();
-        [&mut old, &mut found].into_iter().for_each(|kvs| kvs.sort_by(|a, b| a.key.cmp(&b.key)));
-        prop_assert_eq!(found, old);
+        prop_assert_eq!(&versions[compacted_state.len()..], &events[..]);
+        let mut found: Vec<_> = versions[..compacted_state.len()].iter().map(|(kv, _)| kv.clone()).collect();
+        [&mut compacted_state, &mut found].into_iter().for_each(|kvs| kvs.sort_by(|a, b| a.key.cmp(&b.key)));
+        prop_assert_eq!(found, compacted_state);
     }
 }
 
 #[test]
 fn restored_versions_of_one_revision_get_distinct_indexes() {
     let restored = crate::increments::restored_by_an_earlier_release(&["c", "a", "b"]);
-    let found: Vec<_> =
-        restored.pin().versions_in_windows(1).map(Result::unwrap).map(|(kv, sub)| (kv.key, sub)).collect();
+    let found: Vec<_> = restored
+        .pin()
+        .versions_in_windows(1)
+        .map(Result::unwrap)
+        .map(|(kv, index)| (kv.key, index))
+        .collect();
     assert_eq!(found, [("a".into(), 0), ("b".into(), 1), ("c".into(), 2)]);
 }
 

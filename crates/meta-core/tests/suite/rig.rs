@@ -3,12 +3,17 @@
 use meta_core::{Applied, Core, EntryPosition};
 use meta_types::{Batch, Command, LeaseStamp, Origin, Outcome, Rejection, Response, Sequenced};
 
+/// The id of the member's first start.
+pub const FIRST_BOOT: u64 = 100;
+
 /// A state machine, the log that it has applied, and the proposer's state.
 pub struct Rig {
     pub core: Core,
     pub log: Vec<(EntryPosition, Option<Batch>)>,
+    /// The proposer: one start (*boot*) of one member.
     pub origin: Origin,
     pub next_seq: u64,
+    /// Sequence numbers below this mark are rejected.
     pub low_water: u64,
     pub term: u64,
 }
@@ -16,7 +21,7 @@ pub struct Rig {
 impl Rig {
     /// An empty store with a registered origin.
     pub fn new() -> Self {
-        let origin = Origin { member: 1, boot: 100 };
+        let origin = Origin { member: 1, boot: FIRST_BOOT };
         let mut rig = Self { core: Core::new(), log: Vec::new(), origin, next_seq: 1, low_water: 1, term: 1 };
         assert_eq!(rig.run(Command::RegisterOrigin), Ok(Response::Done));
         rig
@@ -36,17 +41,17 @@ impl Rig {
     }
 
     pub fn apply(&mut self, batch: Batch) -> Applied {
-        let at = self.next_position();
-        let applied = self.core.apply(at, batch.clone());
-        self.log.push((at, Some(batch)));
+        let position = self.next_position();
+        let applied = self.core.apply(position, batch.clone());
+        self.log.push((position, Some(batch)));
         applied
     }
 
     /// Appends an entry without commands.
     pub fn skip(&mut self) {
-        let at = self.next_position();
-        self.core.skip(at);
-        self.log.push((at, None));
+        let position = self.next_position();
+        self.core.skip(position);
+        self.log.push((position, None));
     }
 
     /// Applies one command, and returns its result with the store's revision.
@@ -72,12 +77,14 @@ impl Rig {
 /// Applies the entries of `log` that `core` has not applied yet.
 pub fn replay(core: &mut Core, log: &[(EntryPosition, Option<Batch>)]) {
     let applied = core.applied();
-    for (at, batch) in log.iter().filter(|(at, _)| applied.is_none_or(|applied| at.index > applied.index)) {
+    for (position, batch) in
+        log.iter().filter(|(position, _)| applied.is_none_or(|applied| position.index > applied.index))
+    {
         match batch {
             Some(batch) => {
-                core.apply(*at, batch.clone());
+                core.apply(*position, batch.clone());
             }
-            None => core.skip(*at),
+            None => core.skip(*position),
         }
     }
 }

@@ -68,15 +68,15 @@ pub fn range_request() -> impl Strategy<Value = RangeRequest> {
     let flags = (proptest::bool::weighted(0.1), proptest::bool::weighted(0.2));
     let filters = (bound(), bound(), bound(), bound());
     (range(), -1..5i64, revision, order, target, flags, filters).prop_map(
-        |(range, limit, revision, sort_order, sort_target, flags, filters)| RangeRequest {
+        |(range, limit, revision, sort_order, sort_target, (count_only, keys_only), filters)| RangeRequest {
             range,
             limit,
             revision,
             sort_order,
             sort_target,
             serializable: false,
-            count_only: flags.0,
-            keys_only: flags.1,
+            count_only,
+            keys_only,
             min_mod_revision: filters.0,
             max_mod_revision: filters.1,
             min_create_revision: filters.2,
@@ -139,8 +139,8 @@ fn alarm() -> impl Strategy<Value = Alarm> {
 
 /// A command. One in ten is sent on behalf of a user.
 pub fn command() -> impl Strategy<Value = Command> {
-    let who = || Identity { user: "u".into(), since: 2 };
-    let as_user = move |command| Command::AsUser { who: who(), command: Box::new(command) };
+    let identity = || Identity { user: "u".into(), since: 2 };
+    let as_user = move |command| Command::AsUser { who: identity(), command: Box::new(command) };
     prop_oneof![9 => anonymous_command(), 1 => anonymous_command().prop_map(as_user)]
 }
 

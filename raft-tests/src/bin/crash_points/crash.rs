@@ -47,55 +47,57 @@ async fn run_point(world: &mut Option<World>, point: Point) -> Result<Outcome> {
 fn keep_logs(world: Option<&World>, point: Point) -> String {
     let Some(world) = world else { return String::new() };
     let name = format!("{point:?}").replace(|c: char| !c.is_alphanumeric(), "");
-    let kept = testkit::binaries::directory().join("crash-points-logs").join(name);
-    let copied = std::fs::create_dir_all(&kept).and_then(|()| {
+    let log_dir = testkit::binaries::directory().join("crash-points-logs").join(name);
+    let copied = std::fs::create_dir_all(&log_dir).and_then(|()| {
         for entry in std::fs::read_dir(world.cluster.path())?.flatten() {
             if entry.path().extension().is_some_and(|extension| extension == "log") {
-                std::fs::copy(entry.path(), kept.join(entry.file_name()))?;
+                std::fs::copy(entry.path(), log_dir.join(entry.file_name()))?;
             }
         }
         Ok(())
     });
     match copied {
-        Ok(()) => format!("\nlogs: {}", kept.display()),
+        Ok(()) => format!("\nlogs: {}", log_dir.display()),
         Err(error) => format!("\nthe logs could not be kept: {error}"),
     }
 }
 
 struct Crash<'a> {
     world: &'a mut World,
+    /// The package under test.
     app: UnitId,
+    /// The index of `point` in the table.
     index: usize,
     point: Point,
 }
 
 impl Crash<'_> {
     async fn run(mut self) -> Result<Outcome> {
-        let (operation, _, _, _, victim, _) = self.point;
+        let (operation, _, _, when, victim, _) = self.point;
         self.prepare(operation).await?;
-        let killed = self.pause_and_kill().await?;
-        // At `After` points, the survivors settle the operation before the restart. At the others, it is immediate.
-        if self.point.3 == After && operation != OnDemand {
+        let killed_replica = self.pause_and_kill().await?;
+        // At `After` points, the survivors finish or roll back the operation before the victim restarts.
+        if when == After && operation != OnDemand {
             self.world.wait_until("settled", |view| judge::is_settled(view, &self.app)).await?;
         }
         match victim {
-            First => self.world.first = self.world.restart_node(NODES[0]).await?,
-            Second => self.world.second = self.world.restart_node(NODES[1]).await?,
-            Leader => self.world.cluster.restart(&killed),
+            First => self.world.coordinator = self.world.restart_node(NODES[0]).await?,
+            Second => self.world.target_node = self.world.restart_node(NODES[1]).await?,
+            Leader => self.world.cluster.restart(&killed_replica),
         }
         if operation == OnDemand && victim != Leader {
             self.pull();
         }
         let outcome = self.check_outcome().await?;
         if outcome == Undone && operation != RegisterUnequal && operation != Register {
-            let next = client::create_again(&self.app, &self.world.first.target()).await;
-            next.map_err(|error| anyhow!(error))?;
+            let retried = client::create_again(&self.app, &self.world.coordinator.target()).await;
+            retried.map_err(|error| anyhow!(error))?;
             let (app, disks) = (&self.app, self.world.disks());
             let is_ready = |view: &_| judge::is_everywhere(view, app, &disks);
             self.world.wait_until("READY after a retry", is_ready).await?;
         }
         self.world.doctor()?;
-        self.clean().await.context("failed to remove the package afterwards")?;
+        self.clean_up().await.context("failed to remove the package afterwards")?;
         Ok(outcome)
     }
 
@@ -109,12 +111,14 @@ impl Crash<'_> {
                 return Ok(());
             }
             RegisterUnequal => {
-                world.first.disk().lay(app, &FILES);
-                world.second.disk().lay(app, &FILES[..1]);
+                world.coordinator.disk().lay(app, &FILES);
+                world.target_node.disk().lay(app, &FILES[..1]);
                 return Ok(());
             }
-            Remove | RemovePinned | RemoveByForce => client::create(app.clone(), world.first.target()).await,
-            OnDemand => client::create_on(app.clone(), world.first.target(), NODES[0]).await,
+            Remove | RemovePinned | RemoveByForce => {
+                client::create(app.clone(), world.coordinator.target()).await
+            }
+            OnDemand => client::create_on(app.clone(), world.coordinator.target(), NODES[0]).await,
         };
         ensure!(created == Some(200), "the preparatory create returned {created:?}");
         Ok(())
@@ -124,30 +128,31 @@ impl Crash<'_> {
     /// victim was the leader, and an empty string otherwise.
     async fn pause_and_kill(&mut self) -> Result<String> {
         let (operation, paused, _, _, victim, _) = self.point;
-        let trapped = if paused == First { &mut self.world.first } else { &mut self.world.second };
-        trapped.set_trap(self.index).await?;
-        let pinned = self.start_operation(operation).await?;
-        let trapped = if paused == First { &mut self.world.first } else { &mut self.world.second };
-        trapped.wait_until_paused().await?;
-        let mut killed = String::new();
+        let node = if paused == First { &mut self.world.coordinator } else { &mut self.world.target_node };
+        node.set_trap(self.index).await?;
+        let pinning_job = self.start_operation(operation).await?;
+        let node = if paused == First { &mut self.world.coordinator } else { &mut self.world.target_node };
+        node.wait_until_paused().await?;
+        let mut killed_replica = String::new();
         match victim {
-            First => self.world.first.kill().await?,
-            Second => self.world.second.kill().await?,
-            Leader => killed = self.world.kill_leader()?,
+            First => self.world.coordinator.kill().await?,
+            Second => self.world.target_node.kill().await?,
+            Leader => killed_replica = self.world.kill_leader()?,
         }
         if paused != victim {
-            let trapped = if paused == First { &mut self.world.first } else { &mut self.world.second };
-            trapped.resume().await?;
+            let node =
+                if paused == First { &mut self.world.coordinator } else { &mut self.world.target_node };
+            node.resume().await?;
         }
-        if let Some(job) = pinned {
+        if let Some(job) = pinning_job {
             self.retry_write(async || wishes::cancel(&*self.world.kv, &job).await).await?;
         }
-        Ok(killed)
+        Ok(killed_replica)
     }
 
     /// Starts the operation without waiting for its result. For `RemovePinned`, returns the job that pins the package.
     async fn start_operation(&self, operation: Operation) -> Result<Option<JobId>> {
-        let (app, kv, node) = (self.app.clone(), &*self.world.kv, self.world.first.target());
+        let (app, kv, node) = (self.app.clone(), &*self.world.kv, self.world.coordinator.target());
         match operation {
             Create => drop(tokio::spawn(client::create(app, node))),
             CreateListed => drop(tokio::spawn(client::create_listed(app, node))),
@@ -158,11 +163,12 @@ impl Crash<'_> {
             Remove => wishes::remove(kv, &app, false).await?,
             RemoveByForce => wishes::remove(kv, &app, true).await?,
             RemovePinned => {
-                let op = self.unit_op().await?.context("the package does not exist")?;
+                let op = self.package_op_id().await?.context("the package does not exist")?;
                 // No node has 1,000 slots, so the job stays pending and keeps the package pinned.
                 let mut spec = wishes::spec(&PackageRef { unit: app.clone(), op }, "finish", &[]);
                 spec.parallelism = 1000;
-                let job = wishes::admit(kv, &self.world.dispatcher, self.world.lease, &spec).await?;
+                let job =
+                    wishes::admit(kv, &self.world.dispatcher, self.world.dispatcher_lease, &spec).await?;
                 wishes::remove(kv, &app, false).await?;
                 return Ok(Some(job));
             }
@@ -170,15 +176,16 @@ impl Crash<'_> {
         Ok(None)
     }
 
-    async fn unit_op(&self) -> Result<Option<String>> {
+    /// Returns the id of the operation that created the package, if the package exists.
+    async fn package_op_id(&self) -> Result<Option<String>> {
         let view = self.world.view().await?;
         let found = view.get(&UnitKey::new(&self.app)).map_err(|rejection| anyhow!("{rejection}"))?;
         Ok(found.map(|found| found.op.clone()))
     }
 
-    /// Asks the second node to fetch the package.
+    /// Asks the target node to fetch the package.
     fn pull(&self) {
-        drop(tokio::spawn(client::post(self.app.clone(), self.world.second.target(), "/pull")));
+        drop(tokio::spawn(client::post(self.app.clone(), self.world.target_node.target(), "/pull")));
     }
 
     /// Waits for the outcome that the table expects, and returns the one that occurred.
@@ -201,8 +208,8 @@ impl Crash<'_> {
     }
 
     /// Removes the package, and waits until no record or file is left for the next point.
-    async fn clean(&self) -> Result<()> {
-        if self.unit_op().await?.is_some() {
+    async fn clean_up(&self) -> Result<()> {
+        if self.package_op_id().await?.is_some() {
             self.retry_write(async || wishes::remove(&*self.world.kv, &self.app, true).await).await?;
         }
         let disks = self.world.disks();

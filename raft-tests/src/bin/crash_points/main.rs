@@ -16,7 +16,7 @@ mod crash;
 #[path = "../../../../crates/jobmaster/tests/node/crashes/judge.rs"]
 mod judge;
 mod node;
-mod party;
+mod node_process;
 #[path = "../../../../crates/jobmaster/tests/node/crashes/points.rs"]
 mod points;
 mod summary;
@@ -50,7 +50,7 @@ fn main() -> anyhow::Result<ExitCode> {
     anyhow::ensure!(arguments.is_empty(), "usage: crash_points   (CRASH_POINT=TEXT: some of the points)");
     let chosen = points::chosen();
     println!("{} points", chosen.len());
-    let mut summary = Summary::of(&chosen);
+    let mut summary = Summary::new(&chosen);
     let queue = Mutex::new(VecDeque::from(chosen));
     let (report, results) = channel();
     std::thread::scope(|scope| {

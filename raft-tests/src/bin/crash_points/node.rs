@@ -25,29 +25,30 @@ use crate::trap::When::After;
 use crate::trap::{Fate, Trap, TrapKv};
 
 /// The TTL of a node's lease. It is short, so that a dead node is detected soon.
-pub const LEASE: Duration = Duration::from_secs(3);
+pub const LEASE_TTL: Duration = Duration::from_secs(3);
 
 /// Runs the node until stdin closes.
 pub async fn run(arguments: &[String]) -> Result<()> {
-    let [name, endpoints, work_dir, java, files] = arguments else {
+    let [name, endpoints, work_dir, java, cert_dir] = arguments else {
         bail!("usage: node NAME ENDPOINTS WORK-DIR JAVA CERTIFICATES")
     };
     tracing_subscriber::fmt().with_writer(std::io::stderr).with_ansi(false).init();
-    let files = Path::new(files);
+    let cert_dir = Path::new(cert_dir);
     let security = SecurityOptions {
         enable: true,
         node_identity: true,
-        cert_file: files.join("tls.crt"),
-        key_file: files.join("tls.key"),
-        ca_file: files.join("ca.crt"),
+        cert_file: cert_dir.join("tls.crt"),
+        key_file: cert_dir.join("tls.key"),
+        ca_file: cert_dir.join("ca.crt"),
         ..SecurityOptions::default()
     };
-    let kv = EtcdKv::connect_with(endpoints.split(','), EtcdOptions::default(), connector_of(files, true))?;
+    let kv =
+        EtcdKv::connect_with(endpoints.split(','), EtcdOptions::default(), connector_of(cert_dir, true))?;
     let kv = Arc::new(TrapKv::new(Arc::new(kv)));
     let options = NodeOptions {
         name: name.clone(),
         slots: 4,
-        lease: LEASE,
+        lease: LEASE_TTL,
         host: HostConfig {
             security,
             sandbox: SandboxConfig { mode: "off".into(), ..SandboxConfig::default() },
@@ -55,8 +56,8 @@ pub async fn run(arguments: &[String]) -> Result<()> {
             listen_node: Some("127.0.0.1:0".parse()?),
             java: java.clone(),
             min_free: ByteSize(0),
-            keep_alive: LEASE / 4,
-            lease_margin: LEASE / 4,
+            keep_alive: LEASE_TTL / 4,
+            lease_margin: LEASE_TTL / 4,
             ..HostConfig::default()
         },
         ..NodeOptions::default()

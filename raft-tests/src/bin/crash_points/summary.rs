@@ -20,21 +20,28 @@ impl PointResult {
     }
 }
 
+#[derive(Default)]
+struct Counts {
+    ready: usize,
+    rolled_back: usize,
+    failed: usize,
+}
+
 pub struct Summary {
     started: Instant,
     planned: usize,
-    run: usize,
-    /// Counts for each operation and victim: READY everywhere, rolled back everywhere, failed.
-    rows: BTreeMap<String, [usize; 3]>,
+    completed: usize,
+    /// One row for each operation and victim.
+    rows: BTreeMap<String, Counts>,
     errors: Vec<String>,
 }
 
 impl Summary {
-    pub fn of(chosen: &[Point]) -> Self {
+    pub fn new(points: &[Point]) -> Self {
         Self {
             started: Instant::now(),
-            planned: chosen.len(),
-            run: 0,
+            planned: points.len(),
+            completed: 0,
             rows: BTreeMap::new(),
             errors: Vec::new(),
         }
@@ -46,22 +53,23 @@ impl Summary {
             self.errors.extend(result.outcome.err());
             return;
         };
-        self.run += 1;
-        let (operation, at, step, when, victim, expected) = point;
-        let column = match &result.outcome {
-            Ok(Outcome::Everywhere) => 0,
-            Ok(Outcome::Undone | Outcome::Either) => 1,
-            Err(_) => 2,
-        };
-        self.rows.entry(format!("{operation:?} | {victim:?}")).or_default()[column] += 1;
+        self.completed += 1;
+        let (operation, paused, step, when, victim, expected) = point;
+        let counts = self.rows.entry(format!("{operation:?} | {victim:?}")).or_default();
+        match &result.outcome {
+            Ok(Outcome::Everywhere) => counts.ready += 1,
+            // `Either` is only an expectation: `check_outcome` resolves it to the outcome that occurred.
+            Ok(Outcome::Undone | Outcome::Either) => counts.rolled_back += 1,
+            Err(_) => counts.failed += 1,
+        }
         let description = match &result.outcome {
             Ok(outcome) => format!("{outcome:?}"),
             Err(error) => format!("FAILED: {error}"),
         };
         let seconds = result.duration.as_secs_f64();
         println!(
-            "{:>3} {seconds:5.1} s  {operation:?} {at:?} {step:?} {when:?}, killed {victim:?}, expected {expected:?}: {description}",
-            self.run
+            "{:>3} {seconds:5.1} s  {operation:?} {paused:?} {step:?} {when:?}, killed {victim:?}, expected {expected:?}: {description}",
+            self.completed
         );
         if let Err(error) = result.outcome {
             self.errors.push(format!("{point:?}: {error}"));
@@ -69,18 +77,22 @@ impl Summary {
     }
 
     pub fn passed(&self) -> bool {
-        self.errors.is_empty() && self.run == self.planned && self.planned > 0
+        self.errors.is_empty() && self.completed == self.planned && self.planned > 0
     }
 
     pub fn print(&self) {
         println!(
             "\n| operation | killed | READY everywhere | rolled back everywhere | failed |\n|---|---|---|---|---|"
         );
-        for (row, [ready, rolled_back, failed]) in &self.rows {
+        for (row, Counts { ready, rolled_back, failed }) in &self.rows {
             println!("| {row} | {ready} | {rolled_back} | {failed} |");
         }
-        let (seconds, not_run) = (self.started.elapsed().as_secs(), self.planned - self.run);
-        println!("\n{} points run in {seconds} s, {not_run} not run, {} errors", self.run, self.errors.len());
+        let (seconds, not_run) = (self.started.elapsed().as_secs(), self.planned - self.completed);
+        println!(
+            "\n{} points run in {seconds} s, {not_run} not run, {} errors",
+            self.completed,
+            self.errors.len()
+        );
         self.errors.iter().for_each(|error| println!("\n{error}"));
     }
 }

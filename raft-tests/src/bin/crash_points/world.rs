@@ -5,8 +5,8 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Result, bail, ensure};
 use meta_client::{EtcdOptions, Kv};
+use raft_tests::process_faults::{send, until_gone};
 use raft_tests::store_client;
-use raft_tests::strike::{send, until_gone};
 use records::record::NodeRef;
 use records::{Scope, View};
 use rustix::process::Signal;
@@ -14,14 +14,14 @@ use testkit::{Cluster, ClusterOptions};
 use tokio::time::{sleep, timeout};
 
 use crate::judge::{self, BOUND, Disk};
-use crate::party::NodeProcess;
+use crate::node_process::NodeProcess;
 use crate::wishes;
 
 /// The coordinator and the target.
 pub const NODES: [&str; 2] = ["jobmaster-1", "jobmaster-2"];
 /// How long the dispatcher waits before it rolls back a dead coordinator's create. It is long enough for a surviving
 /// node to complete the create first.
-const GRACE: &str = "2s";
+const ROLLBACK_GRACE: &str = "2s";
 /// The lease TTL of [`World::dispatcher`]. It is never renewed, so it must outlast the test.
 const DISPATCHER_TTL: Duration = Duration::from_secs(6 * 3600);
 const POLL_INTERVAL: Duration = Duration::from_millis(50);
@@ -33,16 +33,17 @@ pub struct World {
     pub kv: Arc<dyn Kv>,
     /// A dispatcher that exists only as a record. The test admits runs in its name.
     pub dispatcher: NodeRef,
-    pub lease: i64,
-    pub first: NodeProcess,
-    pub second: NodeProcess,
+    pub dispatcher_lease: i64,
+    pub coordinator: NodeProcess,
+    pub target_node: NodeProcess,
     pub cluster: Cluster,
 }
 
 impl World {
     pub async fn start() -> Result<Self> {
         // The dispatcher places jobs and reconciles, and is no target of a package.
-        let cluster = Cluster::start(&ClusterOptions::new(3, 1, NODES.len()).set("icp.grace", GRACE));
+        let cluster =
+            Cluster::start(&ClusterOptions::new(3, 1, NODES.len()).set("icp.grace", ROLLBACK_GRACE));
         // Replace the cluster's own nodes with nodes that can pause at a step.
         for pid in NODES.map(|name| cluster.pids[name]) {
             send(pid, Signal::TERM);
@@ -51,11 +52,11 @@ impl World {
         cluster.faults().runs_without_sandbox("this program cannot act as a job guard");
         testkit::fake_java::write(cluster.path());
         let kv = Arc::new(store_client(&cluster, &cluster.endpoints, EtcdOptions::default()));
-        let lease = kv.lease_grant(0, DISPATCHER_TTL).await?.id;
-        let dispatcher = wishes::register_dispatcher(&*kv, lease).await?;
-        let first = NodeProcess::start(NODES[0], &cluster).await?;
-        let second = NodeProcess::start(NODES[1], &cluster).await?;
-        Ok(Self { kv, dispatcher, lease, first, second, cluster })
+        let dispatcher_lease = kv.lease_grant(0, DISPATCHER_TTL).await?.id;
+        let dispatcher = wishes::register_dispatcher(&*kv, dispatcher_lease).await?;
+        let coordinator = NodeProcess::start(NODES[0], &cluster).await?;
+        let target_node = NodeProcess::start(NODES[1], &cluster).await?;
+        Ok(Self { kv, dispatcher, dispatcher_lease, coordinator, target_node, cluster })
     }
 
     pub async fn restart_node(&self, name: &str) -> Result<NodeProcess> {
@@ -72,7 +73,7 @@ impl World {
     }
 
     pub fn disks(&self) -> [Disk<'_>; 2] {
-        [&self.first, &self.second].map(NodeProcess::disk)
+        [&self.coordinator, &self.target_node].map(NodeProcess::disk)
     }
 
     /// Loads all records. Fails while the store has no leader.

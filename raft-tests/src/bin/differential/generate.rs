@@ -9,13 +9,13 @@ use pb::request_op::Request;
 use rand::rngs::StdRng;
 use rand::{Rng as _, SeedableRng as _};
 
-use crate::laxer;
+use crate::double_writes;
 use crate::server::{Call, CallResult, Reply};
 
 /// Number of keys. It is small because etcd's sort is unstable above twelve keys.
 const KEYS: u8 = 10;
 /// Every stream watches this key, so that it always has a watch and gets progress notifications.
-pub const ANCHOR: &str = "~anchor";
+pub const ANCHOR_KEY: &str = "~anchor";
 /// Number of lease ids.
 const LEASES: i64 = 8;
 /// Outlasts the run, because the two stores would expire a lease at different times.
@@ -30,7 +30,7 @@ pub struct Generator {
     queued: VecDeque<Call>,
     /// The store's revision in the last response.
     revision: i64,
-    watching: bool,
+    has_watch_stream: bool,
     /// The highest start revision of a watch. etcd sends no progress notification until the store reaches it.
     max_start_revision: i64,
 }
@@ -41,7 +41,7 @@ impl Generator {
             rng: StdRng::seed_from_u64(seed),
             queued: VecDeque::new(),
             revision: 1,
-            watching: false,
+            has_watch_stream: false,
             max_start_revision: 0,
         }
     }
@@ -69,7 +69,7 @@ impl Generator {
             510..590 => Call::DeleteRange(self.delete()),
             590..800 => loop {
                 let txn = self.txn(0);
-                if !laxer::writes_twice(&txn) {
+                if !double_writes::writes_twice(&txn) {
                     return Call::Txn(txn);
                 }
             },
@@ -99,7 +99,7 @@ impl Generator {
                 }
                 Call::Grant(pb::LeaseGrantRequest { ttl, id: if id == 0 { 1 } else { id } })
             }
-            3 => Call::GrantChosen(self.or_edge_case(TTL_S)),
+            3 => Call::GrantWithServerId(self.or_edge_case(TTL_S)),
             4 => Call::KeepAlive(pb::LeaseKeepAliveRequest { id }),
             5 | 6 => Call::Revoke(pb::LeaseRevokeRequest { id }),
             7 | 8 => Call::TimeToLive(pb::LeaseTimeToLiveRequest { id, keys: self.rng.random() }),
@@ -108,21 +108,21 @@ impl Generator {
     }
 
     fn watch_call(&mut self) -> Call {
-        if !self.watching || self.rng.random_bool(0.05) {
-            self.watching = true;
+        if !self.has_watch_stream || self.rng.random_bool(0.05) {
+            self.has_watch_stream = true;
             self.max_start_revision = 0;
-            return Call::WatchStream;
+            return Call::OpenWatchStream;
         }
         match self.rng.random_range(0..10) {
             4 if self.revision >= self.max_start_revision => Call::CancelWatch(self.rng.random_range(0..9)),
-            5.. if self.revision >= self.max_start_revision => Call::Watched,
+            5.. if self.revision >= self.max_start_revision => Call::CollectEvents,
             _ => Call::Watch(self.watch()),
         }
     }
 
     /// Queues puts that together exceed the size of one watch response, a watch that reads them, and their deletion.
     fn large_values(&mut self) -> Call {
-        if !self.watching || self.max_start_revision > self.revision {
+        if !self.has_watch_stream || self.max_start_revision > self.revision {
             return Call::Status;
         }
         let start_revision = self.revision + 1;
@@ -139,8 +139,8 @@ impl Generator {
         };
         let delete =
             pb::DeleteRangeRequest { key: "large".into(), range_end: "largf".into(), prev_kv: false };
-        self.queued.extend([Call::Watch(watch), Call::Watched, Call::DeleteRange(delete)]);
-        Call::Watched
+        self.queued.extend([Call::Watch(watch), Call::CollectEvents, Call::DeleteRange(delete)]);
+        Call::CollectEvents
     }
 
     fn watch(&mut self) -> pb::WatchCreateRequest {
@@ -150,8 +150,8 @@ impl Generator {
             // Read the events at once. Otherwise a later compaction would race with the watch's catch-up.
             2 if self.max_start_revision <= self.revision => {
                 // The write advances the revision, so that a new progress notification differs from earlier ones.
-                let write = pb::PutRequest { key: ANCHOR.into(), ..Default::default() };
-                self.queued.extend([Call::Put(write), Call::Watched]);
+                let write = pb::PutRequest { key: ANCHOR_KEY.into(), ..Default::default() };
+                self.queued.extend([Call::Put(write), Call::CollectEvents]);
                 self.recent_revision()
             }
             _ => self.revision + self.rng.random_range(1..10),
@@ -170,15 +170,15 @@ impl Generator {
     }
 
     fn put(&mut self) -> pb::PutRequest {
-        let plain = self.rng.random_bool(0.9);
+        let is_plain_put = self.rng.random_bool(0.9);
         let value = self.value();
         pb::PutRequest {
             key: self.key(),
-            value: if plain || self.rng.random_bool(0.3) { value } else { Bytes::new() },
+            value: if is_plain_put || self.rng.random_bool(0.3) { value } else { Bytes::new() },
             lease: if self.rng.random_bool(0.8) { 0 } else { self.lease() },
             prev_kv: self.rng.random_bool(0.3),
-            ignore_value: !plain && self.rng.random(),
-            ignore_lease: !plain && self.rng.random(),
+            ignore_value: !is_plain_put && self.rng.random(),
+            ignore_lease: !is_plain_put && self.rng.random(),
         }
     }
 
@@ -240,8 +240,8 @@ impl Generator {
         let (key, range_end) = self.key_range();
         let target = self.rng.random_range(0..5);
         // Sometimes the operand's type does not match the target.
-        let given = if self.rng.random_bool(0.97) { target } else { self.rng.random_range(0..5) };
-        let target_union = match given {
+        let operand_type = if self.rng.random_bool(0.97) { target } else { self.rng.random_range(0..5) };
+        let target_union = match operand_type {
             0 => TargetUnion::Version(self.rng.random_range(0..4)),
             1 => TargetUnion::CreateRevision(self.past_revision()),
             2 => TargetUnion::ModRevision(self.past_revision()),
@@ -256,11 +256,11 @@ impl Generator {
     /// Returns a transaction with an invalid comparison. Its branches are empty, because the stores treat it differently.
     fn invalid_compare(&mut self) -> pb::TxnRequest {
         let mut compare = pb::Compare { key: "k".into(), ..Default::default() };
-        let unusual = [-1, 9, i32::MAX][self.rng.random_range(0..3)];
+        let invalid = [-1, 9, i32::MAX][self.rng.random_range(0..3)];
         if self.rng.random() {
-            compare.result = unusual
+            compare.result = invalid
         } else {
-            compare.target = unusual
+            compare.target = invalid
         }
         pb::TxnRequest { compare: vec![compare], ..Default::default() }
     }
@@ -321,7 +321,7 @@ impl Generator {
         if !self.rng.random_bool(EDGE_CASE_PROBABILITY) {
             return value;
         }
-        let unusual = [0, 1, -1, i64::MIN, i64::MAX, i64::from(i32::MAX) + 1, self.revision + 1, -value];
-        unusual[self.rng.random_range(0..unusual.len())]
+        let edge_cases = [0, 1, -1, i64::MIN, i64::MAX, i64::from(i32::MAX) + 1, self.revision + 1, -value];
+        edge_cases[self.rng.random_range(0..edge_cases.len())]
     }
 }

@@ -5,115 +5,116 @@ use pb::response_op::Response;
 use tonic::Code;
 
 use crate::server::{Call, CallResult, Reply};
-use crate::watching::Seen;
+use crate::watching::Delivery;
 
 /// Rewrites etcd's response (the second argument) to remove one intended difference from ours (the third).
-type Amend = fn(&Call, &mut CallResult, &CallResult);
+type Normalize = fn(&Call, &mut CallResult, &CallResult);
 
-const INTENDED: &[(&str, Amend)] = &[
+const INTENDED: &[(&str, Normalize)] = &[
     ("a keys-only range includes leases; etcd omits them unless it sorts by value", keys_only_leases),
-    ("HashKV hashes other bytes than etcd, and reports the current compact revision", other_hash),
+    ("HashKV hashes other bytes than etcd, and reports the current compact revision", hash_value),
     ("HashKV rejects a compacted revision; etcd caches the hashes of its last compactions", compacted_hash),
     ("an event stores its prev_kv; etcd reads it later, and may lose it to a compaction", prev_kvs),
     ("a compacted watch gets the current compact revision; etcd may send a later one", compacted_watch),
     ("an invalid comparison is rejected; etcd treats it as true or compares with 0", invalid_compare),
-    ("a second passed between the two responses", seconds_left),
+    ("a second passed between the two responses", remaining_ttl),
 ];
 
 /// Returns the reasons why the responses differ, which are empty if they are equal. `None` is an unexplained difference.
-pub fn explain(call: &Call, theirs: &CallResult, ours: &CallResult) -> Option<Vec<&'static str>> {
-    if theirs == ours {
+pub fn explain(call: &Call, etcd: &CallResult, ours: &CallResult) -> Option<Vec<&'static str>> {
+    if etcd == ours {
         return Some(Vec::new());
     }
-    let mut amended = theirs.clone();
+    let mut normalized = etcd.clone();
     let mut reasons = Vec::new();
-    for (reason, amend) in INTENDED {
-        let before = amended.clone();
-        amend(call, &mut amended, ours);
-        if amended != before {
+    for (reason, normalize) in INTENDED {
+        let before = normalized.clone();
+        normalize(call, &mut normalized, ours);
+        if normalized != before {
             reasons.push(*reason);
         }
     }
-    (amended == *ours).then_some(reasons)
+    (normalized == *ours).then_some(reasons)
 }
 
-fn keys_only_leases(_: &Call, theirs: &mut CallResult, ours: &CallResult) {
-    match (theirs, ours) {
-        (Ok(Reply::Range(theirs)), Ok(Reply::Range(ours))) => fill_leases(theirs, ours),
-        (Ok(Reply::Txn(theirs)), Ok(Reply::Txn(ours))) => fill_leases_in(theirs, ours),
+fn keys_only_leases(_: &Call, etcd: &mut CallResult, ours: &CallResult) {
+    match (etcd, ours) {
+        (Ok(Reply::Range(etcd)), Ok(Reply::Range(ours))) => fill_leases(etcd, ours),
+        (Ok(Reply::Txn(etcd)), Ok(Reply::Txn(ours))) => fill_leases_in_txn(etcd, ours),
         _ => {}
     }
 }
 
-fn fill_leases_in(theirs: &mut pb::TxnResponse, ours: &pb::TxnResponse) {
-    for (theirs, ours) in theirs.responses.iter_mut().zip(&ours.responses) {
-        match (&mut theirs.response, &ours.response) {
-            (Some(Response::ResponseRange(theirs)), Some(Response::ResponseRange(ours))) => {
-                fill_leases(theirs, ours)
+fn fill_leases_in_txn(etcd: &mut pb::TxnResponse, ours: &pb::TxnResponse) {
+    for (etcd, ours) in etcd.responses.iter_mut().zip(&ours.responses) {
+        match (&mut etcd.response, &ours.response) {
+            (Some(Response::ResponseRange(etcd)), Some(Response::ResponseRange(ours))) => {
+                fill_leases(etcd, ours)
             }
-            (Some(Response::ResponseTxn(theirs)), Some(Response::ResponseTxn(ours))) => {
-                fill_leases_in(theirs, ours)
+            (Some(Response::ResponseTxn(etcd)), Some(Response::ResponseTxn(ours))) => {
+                fill_leases_in_txn(etcd, ours)
             }
             _ => {}
         }
     }
 }
 
-fn fill_leases(theirs: &mut pb::RangeResponse, ours: &pb::RangeResponse) {
+fn fill_leases(etcd: &mut pb::RangeResponse, ours: &pb::RangeResponse) {
     let without_value =
-        theirs.kvs.iter_mut().zip(&ours.kvs).filter(|(kv, _)| kv.value.is_empty() && kv.lease == 0);
-    without_value.for_each(|(theirs, ours)| theirs.lease = ours.lease);
+        etcd.kvs.iter_mut().zip(&ours.kvs).filter(|(kv, _)| kv.value.is_empty() && kv.lease == 0);
+    without_value.for_each(|(etcd, ours)| etcd.lease = ours.lease);
 }
 
-fn other_hash(_: &Call, theirs: &mut CallResult, ours: &CallResult) {
-    if let (Ok(Reply::HashKv(theirs)), Ok(Reply::HashKv(ours))) = (theirs, ours) {
-        *theirs = pb::HashKvResponse { header: theirs.header, ..*ours };
+fn hash_value(_: &Call, etcd: &mut CallResult, ours: &CallResult) {
+    if let (Ok(Reply::HashKv(etcd)), Ok(Reply::HashKv(ours))) = (etcd, ours) {
+        *etcd = pb::HashKvResponse { header: etcd.header, ..*ours };
     }
 }
 
-fn seconds_left(_: &Call, theirs: &mut CallResult, ours: &CallResult) {
-    if let (Ok(Reply::TimeToLive(theirs)), Ok(Reply::TimeToLive(ours))) = (theirs, ours)
-        && (theirs.ttl - ours.ttl).abs() <= 1
+fn remaining_ttl(_: &Call, etcd: &mut CallResult, ours: &CallResult) {
+    if let (Ok(Reply::TimeToLive(etcd)), Ok(Reply::TimeToLive(ours))) = (etcd, ours)
+        && (etcd.ttl - ours.ttl).abs() <= 1
     {
-        theirs.ttl = ours.ttl;
+        etcd.ttl = ours.ttl;
     }
 }
 
-fn compacted_hash(call: &Call, theirs: &mut CallResult, ours: &CallResult) {
-    if let (Call::HashKv(_), Ok(_), Err((Code::OutOfRange, text))) = (call, &*theirs, ours)
+fn compacted_hash(call: &Call, etcd: &mut CallResult, ours: &CallResult) {
+    if let (Call::HashKv(_), Ok(_), Err((Code::OutOfRange, text))) = (call, &*etcd, ours)
         && text.ends_with("required revision has been compacted")
     {
-        theirs.clone_from(ours);
+        etcd.clone_from(ours);
     }
 }
 
-fn prev_kvs(_: &Call, theirs: &mut CallResult, ours: &CallResult) {
-    let (Ok(Reply::Watched(theirs)), Ok(Reply::Watched(ours))) = (theirs, ours) else { return };
-    for (theirs, ours) in theirs.values_mut().flatten().zip(ours.values().flatten()) {
-        if let (Seen::Event(theirs), Seen::Event(ours)) = (theirs, ours)
-            && theirs.prev_kv.is_none()
+fn prev_kvs(_: &Call, etcd: &mut CallResult, ours: &CallResult) {
+    let (Ok(Reply::Events(etcd)), Ok(Reply::Events(ours))) = (etcd, ours) else { return };
+    for (etcd, ours) in etcd.values_mut().flatten().zip(ours.values().flatten()) {
+        if let (Delivery::Event(etcd), Delivery::Event(ours)) = (etcd, ours)
+            && etcd.prev_kv.is_none()
         {
-            theirs.prev_kv.clone_from(&ours.prev_kv);
+            etcd.prev_kv.clone_from(&ours.prev_kv);
         }
     }
 }
 
-fn compacted_watch(_: &Call, theirs: &mut CallResult, ours: &CallResult) {
-    let (Ok(Reply::Watched(theirs)), Ok(Reply::Watched(ours))) = (theirs, ours) else { return };
-    for (theirs, ours) in theirs.values_mut().flatten().zip(ours.values().flatten()) {
-        if let (Seen::Canceled(theirs, _), Seen::Canceled(ours, _)) = (theirs, ours)
-            && (1..*theirs).contains(ours)
+fn compacted_watch(_: &Call, etcd: &mut CallResult, ours: &CallResult) {
+    let (Ok(Reply::Events(etcd)), Ok(Reply::Events(ours))) = (etcd, ours) else { return };
+    for (etcd, ours) in etcd.values_mut().flatten().zip(ours.values().flatten()) {
+        if let (Delivery::Canceled(etcd, _), Delivery::Canceled(ours, _)) = (etcd, ours)
+            && (1..*etcd).contains(ours)
         {
-            *theirs = *ours;
+            *etcd = *ours;
         }
     }
 }
 
-fn invalid_compare(call: &Call, theirs: &mut CallResult, ours: &CallResult) {
-    let bad = |compare: &pb::Compare| !(0..4).contains(&compare.result) || !(0..5).contains(&compare.target);
+fn invalid_compare(call: &Call, etcd: &mut CallResult, ours: &CallResult) {
+    let is_invalid =
+        |compare: &pb::Compare| !(0..4).contains(&compare.result) || !(0..5).contains(&compare.target);
     if let (Call::Txn(txn), Err((Code::InvalidArgument, _))) = (call, ours)
-        && txn.compare.iter().any(bad)
+        && txn.compare.iter().any(is_invalid)
     {
-        theirs.clone_from(ours);
+        etcd.clone_from(ours);
     }
 }

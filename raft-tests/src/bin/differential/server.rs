@@ -12,7 +12,7 @@ use pb::maintenance_client::MaintenanceClient;
 use tonic::Status;
 use tonic::transport::{Channel, Endpoint};
 
-use crate::watching::{Watched, Watching};
+use crate::watching::{EventsByWatch, WatchStream};
 
 const CALL_TIMEOUT: Duration = Duration::from_secs(20);
 
@@ -26,22 +26,23 @@ pub enum Call {
     Txn(pb::TxnRequest),
     Compact(pb::CompactionRequest),
     Grant(pb::LeaseGrantRequest),
-    /// Grants a lease whose id the server chooses, and revokes it.
-    GrantChosen(i64),
+    /// Grants a lease with this TTL, whose id the server chooses, and revokes it.
+    GrantWithServerId(i64),
     KeepAlive(pb::LeaseKeepAliveRequest),
     Revoke(pb::LeaseRevokeRequest),
     TimeToLive(pb::LeaseTimeToLiveRequest),
     Leases,
     HashKv(pb::HashKvRequest),
+    /// Lists the members, linearizably if true.
     Members(bool),
     Status,
     Alarm(pb::AlarmRequest),
     /// Replaces the watch stream with a new one.
-    WatchStream,
+    OpenWatchStream,
     Watch(pb::WatchCreateRequest),
     CancelWatch(i64),
     /// Collects what the watches have delivered since the last collection.
-    Watched,
+    CollectEvents,
 }
 
 /// A response without its server-specific fields: ids, terms and times.
@@ -60,8 +61,8 @@ pub enum Reply {
     HashKv(pb::HashKvResponse),
     Alarm(pb::AlarmResponse),
     /// A text summary of the response, and its revision.
-    Described(String, i64),
-    Watched(Watched),
+    Summary(String, i64),
+    Events(EventsByWatch),
 }
 
 impl Reply {
@@ -80,8 +81,8 @@ impl Reply {
             Self::Leases(r) => &r.header,
             Self::HashKv(r) => &r.header,
             Self::Alarm(r) => &r.header,
-            Self::Described(_, revision) => return Some(*revision),
-            Self::Watched(_) => return None,
+            Self::Summary(_, revision) => return Some(*revision),
+            Self::Events(_) => return None,
         };
         header.as_ref().map(|header| header.revision)
     }
@@ -96,7 +97,7 @@ pub struct Server {
     lease: LeaseClient<Channel>,
     cluster: ClusterClient<Channel>,
     maintenance: MaintenanceClient<Channel>,
-    watching: Watching,
+    watch_stream: WatchStream,
 }
 
 /// Makes a unary call, and keeps only the revision in the response's header.
@@ -124,7 +125,7 @@ impl Server {
             lease: LeaseClient::new(channel.clone()),
             cluster: ClusterClient::new(channel.clone()),
             maintenance: MaintenanceClient::new(channel.clone()),
-            watching: Watching::new(channel),
+            watch_stream: WatchStream::new(channel),
         })
     }
 
@@ -134,7 +135,7 @@ impl Server {
         let response =
             response.unwrap_or_else(|_| Err(Status::unknown(format!("no response in {CALL_TIMEOUT:?}"))));
         if let Some(revision) = response.as_ref().ok().and_then(Reply::revision) {
-            self.watching.revision = revision;
+            self.watch_stream.revision = revision;
         }
         response.map_err(|status| (status.code(), status.message().to_owned()))
     }
@@ -148,7 +149,7 @@ impl Server {
             Call::Txn(r) => Reply::Txn(unary!(self.kv, txn, r)),
             Call::Compact(r) => Reply::Compact(unary!(self.kv, compact, r)),
             Call::Grant(r) => Reply::Grant(unary!(self.lease, lease_grant, r)),
-            Call::GrantChosen(ttl) => self.grant_chosen(*ttl).await?,
+            Call::GrantWithServerId(ttl) => self.grant_with_server_id(*ttl).await?,
             Call::KeepAlive(r) => Reply::KeepAlive(self.keep_alive(r).await?),
             Call::Revoke(r) => Reply::Revoke(unary!(self.lease, lease_revoke, r)),
             Call::TimeToLive(r) => {
@@ -166,10 +167,10 @@ impl Server {
             Call::Members(linearizable) => self.members(*linearizable).await?,
             Call::Status => self.status().await?,
             Call::Alarm(r) => Reply::Alarm(unary!(self.maintenance, alarm, r)),
-            Call::WatchStream => Reply::Watched(self.watching.open().await?),
-            Call::Watch(r) => Reply::Watched(self.watching.create(r).await?),
-            Call::CancelWatch(id) => Reply::Watched(self.watching.cancel(*id).await?),
-            Call::Watched => Reply::Watched(self.watching.settle().await?),
+            Call::OpenWatchStream => Reply::Events(self.watch_stream.open().await?),
+            Call::Watch(r) => Reply::Events(self.watch_stream.create(r).await?),
+            Call::CancelWatch(id) => Reply::Events(self.watch_stream.cancel(*id).await?),
+            Call::CollectEvents => Reply::Events(self.watch_stream.collect_events().await?),
         })
     }
 
@@ -185,7 +186,7 @@ impl Server {
         Ok(merged)
     }
 
-    async fn grant_chosen(&mut self, ttl: i64) -> Result<Reply, Status> {
+    async fn grant_with_server_id(&mut self, ttl: i64) -> Result<Reply, Status> {
         let mut granted = unary!(self.lease, lease_grant, pb::LeaseGrantRequest { ttl, id: 0 });
         self.lease.lease_revoke(pb::LeaseRevokeRequest { id: granted.id }).await?;
         granted.id = granted.id.signum();
@@ -209,7 +210,7 @@ impl Server {
             let urls = (member.peer_ur_ls.len(), member.client_ur_ls.len());
             format!("{} id {} urls {urls:?} learner {}", member.name, member.id != 0, member.is_learner)
         });
-        Ok(Reply::Described(members.collect::<Vec<_>>().join("; "), revision_of(list.header)))
+        Ok(Reply::Summary(members.collect::<Vec<_>>().join("; "), revision_of(list.header)))
     }
 
     async fn status(&mut self) -> Result<Reply, Status> {
@@ -225,7 +226,7 @@ impl Server {
             // Compare only the bounds, because even an empty etcd has pages in use.
             (0..=status.db_size).contains(&status.db_size_in_use),
         );
-        Ok(Reply::Described(text, header.revision))
+        Ok(Reply::Summary(text, header.revision))
     }
 }
 

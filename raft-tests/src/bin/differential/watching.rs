@@ -16,7 +16,7 @@ use tokio_stream::wrappers::ReceiverStream;
 use tonic::transport::Channel;
 use tonic::{Status, Streaming};
 
-use crate::generate::ANCHOR;
+use crate::generate::ANCHOR_KEY;
 
 /// Interval between progress requests. etcd drops the request while a watch is still catching up.
 const PROGRESS_RETRY_INTERVAL: Duration = Duration::from_millis(50);
@@ -24,11 +24,11 @@ const PROGRESS_RETRY_INTERVAL: Duration = Duration::from_millis(50);
 const ALL_WATCHES: i64 = -1;
 
 /// What each watch has delivered, in order, by watch id.
-pub type Watched = BTreeMap<i64, Vec<Seen>>;
+pub type EventsByWatch = BTreeMap<i64, Vec<Delivery>>;
 
 /// One item that a watch delivers to its client.
 #[derive(Debug, Clone, PartialEq)]
-pub enum Seen {
+pub enum Delivery {
     /// The revision at which the watch was created, and the reason if it was rejected.
     Created(i64, String),
     /// The compact revision and the reason of a cancellation.
@@ -39,10 +39,10 @@ pub enum Seen {
 }
 
 /// The client of one watch stream.
-pub struct Watching {
+pub struct WatchStream {
     client: WatchClient<Channel>,
     stream: Option<(mpsc::Sender<pb::WatchRequest>, Streaming<pb::WatchResponse>)>,
-    seen: Watched,
+    delivered: EventsByWatch,
     /// The position of each open watch.
     positions: BTreeMap<i64, Position>,
     /// Watches that the server ended because of a compaction, and that the client must still cancel.
@@ -54,18 +54,18 @@ pub struct Watching {
 #[derive(Default)]
 struct Position {
     /// The revision of the last progress notification.
-    progress: i64,
+    progress_rev: i64,
     /// The last revision whose events are complete. A fragment leaves its last revision incomplete.
-    complete: i64,
+    complete_rev: i64,
 }
 
-impl Watching {
+impl WatchStream {
     pub fn new(channel: Channel) -> Self {
         let client = WatchClient::new(channel).max_decoding_message_size(usize::MAX);
         Self {
             client,
             stream: None,
-            seen: Watched::new(),
+            delivered: EventsByWatch::new(),
             positions: BTreeMap::new(),
             to_cancel: Vec::new(),
             revision: 1,
@@ -73,66 +73,67 @@ impl Watching {
     }
 
     /// Opens a new stream with one watch, so that progress requests get a response.
-    pub async fn open(&mut self) -> Result<Watched, Status> {
+    pub async fn open(&mut self) -> Result<EventsByWatch, Status> {
         let (sender, receiver) = mpsc::channel(1);
-        let anchor = pb::WatchCreateRequest { key: ANCHOR.into(), ..Default::default() };
+        let anchor = pb::WatchCreateRequest { key: ANCHOR_KEY.into(), ..Default::default() };
         // The call returns only after the server's first response, so queue the request before it.
         let first = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(anchor)) };
         sender.try_send(first).map_err(|_| Status::internal("a new channel has capacity"))?;
         let responses = self.client.watch(ReceiverStream::new(receiver)).await?.into_inner();
         self.stream = Some((sender, responses));
-        self.seen.clear();
+        self.delivered.clear();
         self.positions.clear();
         self.to_cancel.clear();
         self.read_until(|response| response.created).await?;
-        Ok(std::mem::take(&mut self.seen))
+        Ok(std::mem::take(&mut self.delivered))
     }
 
     /// Creates a watch, and waits for the response, so that the watch starts at the same revision on both stores.
-    pub async fn create(&mut self, request: &pb::WatchCreateRequest) -> Result<Watched, Status> {
+    pub async fn create(&mut self, request: &pb::WatchCreateRequest) -> Result<EventsByWatch, Status> {
         self.send(RequestUnion::CreateRequest(request.clone())).await?;
         self.read_until(|response| response.created).await?;
-        Ok(Watched::new())
+        Ok(EventsByWatch::new())
     }
 
     /// Reads all pending events, and then cancels the watch.
-    pub async fn cancel(&mut self, id: i64) -> Result<Watched, Status> {
-        let before = self.settle().await?;
-        let known = self.positions.contains_key(&id);
+    pub async fn cancel(&mut self, id: i64) -> Result<EventsByWatch, Status> {
+        let pending = self.collect_events().await?;
+        let is_open = self.positions.contains_key(&id);
         self.send(RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id: id })).await?;
-        if known {
+        if is_open {
             self.read_until(|response| response.canceled && response.watch_id == id).await?;
         }
-        Ok(before)
+        Ok(pending)
     }
 
     /// Reads until a progress notification shows that all watches have caught up, and returns what they delivered.
-    pub async fn settle(&mut self) -> Result<Watched, Status> {
+    pub async fn collect_events(&mut self) -> Result<EventsByWatch, Status> {
         loop {
-            self.cancel_ended().await?;
+            self.cancel_compacted().await?;
             self.send(RequestUnion::ProgressRequest(pb::WatchProgressRequest {})).await?;
             // The response to an earlier progress request may still be in flight.
-            let now = self.revision;
-            let covers =
-                |response: &pb::WatchResponse| response.header.as_ref().is_some_and(|h| h.revision >= now);
+            let store_revision = self.revision;
+            let covers = |response: &pb::WatchResponse| {
+                response.header.as_ref().is_some_and(|header| header.revision >= store_revision)
+            };
             let progress = self.read_until(|response| {
                 response.watch_id == ALL_WATCHES && is_progress(response) && covers(response)
             });
             match tokio::time::timeout(PROGRESS_RETRY_INTERVAL, progress).await {
                 Ok(read) => {
                     read?;
-                    // Cancel ended watches before a new watch reuses an id.
-                    self.cancel_ended().await?;
+                    // Cancel compacted watches before a new watch reuses an id.
+                    self.cancel_compacted().await?;
                     // A watch's second cancellation leaves an empty entry, at a time that varies. Ignore it.
-                    self.seen.retain(|_, seen| !seen.is_empty());
-                    return Ok(std::mem::take(&mut self.seen));
+                    self.delivered.retain(|_, delivered| !delivered.is_empty());
+                    return Ok(std::mem::take(&mut self.delivered));
                 }
                 Err(_) => continue,
             }
         }
     }
 
-    async fn cancel_ended(&mut self) -> Result<(), Status> {
+    async fn cancel_compacted(&mut self) -> Result<(), Status> {
         for watch_id in std::mem::take(&mut self.to_cancel) {
             self.send(RequestUnion::CancelRequest(pb::WatchCancelRequest { watch_id })).await?;
         }
@@ -145,12 +146,12 @@ impl Watching {
         sender.send(request).await.map_err(|_| Status::unavailable("the watch stream ended"))
     }
 
-    async fn read_until(&mut self, done: impl Fn(&pb::WatchResponse) -> bool) -> Result<(), Status> {
+    async fn read_until(&mut self, is_last: impl Fn(&pb::WatchResponse) -> bool) -> Result<(), Status> {
         loop {
             let (_, responses) = self.stream.as_mut().ok_or_else(|| Status::internal("no stream is open"))?;
             let response = responses.message().await?;
             let response = response.ok_or_else(|| Status::unavailable("the watch stream ended"))?;
-            let last = done(&response);
+            let last = is_last(&response);
             self.record(response);
             if last {
                 return Ok(());
@@ -161,19 +162,20 @@ impl Watching {
     fn record(&mut self, response: pb::WatchResponse) {
         let revision = response.header.as_ref().map_or(0, |header| header.revision);
         if is_progress(&response) {
-            let all = response.watch_id == ALL_WATCHES;
-            let covered = self.positions.iter_mut().filter(|(id, _)| all || **id == response.watch_id);
-            covered.for_each(|(_, position)| position.progress = position.progress.max(revision));
+            let is_broadcast = response.watch_id == ALL_WATCHES;
+            let covered =
+                self.positions.iter_mut().filter(|(id, _)| is_broadcast || **id == response.watch_id);
+            covered.for_each(|(_, position)| position.progress_rev = position.progress_rev.max(revision));
             return;
         }
-        let seen = self.seen.entry(response.watch_id).or_default();
+        let delivered = self.delivered.entry(response.watch_id).or_default();
         if response.created {
-            seen.push(Seen::Created(revision, response.cancel_reason.clone()));
+            delivered.push(Delivery::Created(revision, response.cancel_reason.clone()));
             if !response.canceled {
                 self.positions.insert(response.watch_id, Position::default());
             }
         } else if response.canceled && self.positions.remove(&response.watch_id).is_some() {
-            seen.push(Seen::Canceled(response.compact_revision, response.cancel_reason));
+            delivered.push(Delivery::Canceled(response.compact_revision, response.cancel_reason));
             if response.compact_revision > 0 {
                 // Cancel the watch, as etcd's clients do: etcd sends no progress until then. It responds with a second
                 // cancellation.
@@ -186,17 +188,17 @@ impl Watching {
         let position = self.positions.entry(response.watch_id).or_default();
         for event in response.events {
             let mod_revision = event.kv.as_ref().map_or(0, |kv| kv.mod_revision);
-            if mod_revision <= position.progress.max(position.complete) || mod_revision > revision {
-                let rule = format!(
+            if mod_revision <= position.progress_rev.max(position.complete_rev) || mod_revision > revision {
+                let violation = format!(
                     "revision {mod_revision} after {} and {} in a response at {revision}",
-                    position.progress, position.complete
+                    position.progress_rev, position.complete_rev
                 );
-                seen.push(Seen::Violation(rule));
+                delivered.push(Delivery::Violation(violation));
             }
-            seen.push(Seen::Event(event));
+            delivered.push(Delivery::Event(event));
         }
-        if let Some(Seen::Event(Event { kv: Some(kv), .. })) = seen.last() {
-            position.complete = if response.fragment { kv.mod_revision - 1 } else { kv.mod_revision };
+        if let Some(Delivery::Event(Event { kv: Some(kv), .. })) = delivered.last() {
+            position.complete_rev = if response.fragment { kv.mod_revision - 1 } else { kv.mod_revision };
         }
     }
 }

@@ -55,9 +55,9 @@ async fn main() -> anyhow::Result<()> {
         replica.stop().await?;
         replica.start(new)?;
         store.wait_until_all_serve(&mut replicas).await?;
-        let now = store.check_consistency(&writer).await?;
-        ensure!(now > written, "nothing was written while replica {upgraded} was replaced");
-        written = now;
+        let key_count = store.check_consistency(&writer).await?;
+        ensure!(key_count > written, "nothing was written while replica {upgraded} was replaced");
+        written = key_count;
         println!("{upgraded} of {REPLICAS} replaced: {written} keys, the same everywhere");
         if upgraded < REPLICAS {
             // Only an upgraded leader could raise the feature level too early, so make one the leader.
@@ -79,11 +79,11 @@ async fn main() -> anyhow::Result<()> {
     println!("feature level {FEATURE_LEVEL}, now that all are new");
 
     if old_level < FEATURE_LEVEL {
-        let last = &mut replicas[REPLICAS - 1];
-        last.stop().await?;
-        let output = last.expect_data_rejected(old, old_level).await?;
+        let last_replica = &mut replicas[REPLICAS - 1];
+        last_replica.stop().await?;
+        let output = last_replica.expect_data_rejected(old, old_level).await?;
         println!("the old version rejects the newer data: {output}");
-        last.start(new)?;
+        last_replica.start(new)?;
         store.wait_until_all_serve(&mut replicas).await?;
     }
     store.check_consistency(&writer).await?;

@@ -17,9 +17,9 @@ const POLL_INTERVAL: Duration = Duration::from_millis(20);
 pub struct Replica {
     name: String,
     /// The client address, as HOST:PORT.
-    pub client: String,
-    peer: String,
-    initial: String,
+    pub client_address: String,
+    peer_address: String,
+    initial_cluster: String,
     dir: PathBuf,
     process: Option<Child>,
 }
@@ -45,12 +45,13 @@ impl Replica {
             .map(|port| Ok(port.local_addr()?.to_string()))
             .collect::<anyhow::Result<Vec<_>>>()?;
         let named = || (1..=count).zip(ports.chunks(2)).map(|(number, ports)| (format!("r{number}"), ports));
-        let initial: Vec<String> = named().map(|(name, ports)| format!("\"{name}={}\"", ports[1])).collect();
+        let initial_cluster: Vec<String> =
+            named().map(|(name, ports)| format!("\"{name}={}\"", ports[1])).collect();
         let replica = |(name, ports): (String, &[String])| Self {
             name,
-            client: ports[0].clone(),
-            peer: ports[1].clone(),
-            initial: format!("[{}]", initial.join(",")),
+            client_address: ports[0].clone(),
+            peer_address: ports[1].clone(),
+            initial_cluster: format!("[{}]", initial_cluster.join(",")),
             dir: dir.to_owned(),
             process: None,
         };
@@ -58,21 +59,21 @@ impl Replica {
         Ok(named().map(replica).collect())
     }
 
-    fn log(&self) -> PathBuf {
+    fn log_path(&self) -> PathBuf {
         self.dir.join(format!("{}.log", self.name))
     }
 
     /// Starts the `metastored` in the directory `binaries`.
     pub fn start(&mut self, binaries: &Path) -> anyhow::Result<()> {
-        let log = File::options().create(true).append(true).open(self.log())?;
+        let log = File::options().create(true).append(true).open(self.log_path())?;
         let mut command = Command::new(binaries.join("metastored"));
         command.arg("replica");
         for (key, value) in [
             ("node.name", &self.name),
             ("data-dir", &self.dir.join(&self.name).display().to_string()),
-            ("cluster.initial", &self.initial),
-            ("listen.client", &self.client),
-            ("listen.peer", &self.peer),
+            ("cluster.initial", &self.initial_cluster),
+            ("listen.client", &self.client_address),
+            ("listen.peer", &self.peer_address),
             // Small, so that logs are purged often and lagging replicas need a checkpoint transfer.
             ("checkpoint.min-log-bytes", &"16KiB".to_owned()),
         ] {
@@ -87,7 +88,7 @@ impl Replica {
     pub fn ensure_running(&mut self) -> anyhow::Result<()> {
         let exit = self.process.as_mut().map(Child::try_wait).transpose()?.flatten();
         exit.map_or(Ok(()), |status| {
-            bail!("{} exited with {status}: see {}", self.name, self.log().display())
+            bail!("{} exited with {status}: see {}", self.name, self.log_path().display())
         })
     }
 
@@ -97,7 +98,7 @@ impl Replica {
         let process = self.process.as_ref().context("the replica was not started")?;
         kill_process(Pid::from_child(process), Signal::TERM)?;
         let status = self.wait_for_exit().await?;
-        ensure!(status.success(), "{} exited with {status}: see {}", self.name, self.log().display());
+        ensure!(status.success(), "{} exited with {status}: see {}", self.name, self.log_path().display());
         Ok(())
     }
 
@@ -121,21 +122,21 @@ impl Replica {
         }
         process.kill()?;
         process.wait()?;
-        bail!("{} did not exit within {TIMEOUT:?}: see {}", self.name, self.log().display())
+        bail!("{} did not exit within {TIMEOUT:?}: see {}", self.name, self.log_path().display())
     }
 
     /// Starts an old version, which must reject the data and name both feature levels. Returns its error message.
     pub async fn expect_data_rejected(&mut self, binaries: &Path, level: u32) -> anyhow::Result<String> {
-        let before = std::fs::read(self.log())?.len();
+        let log_start = std::fs::read(self.log_path())?.len();
         self.start(binaries)?;
         let status = self.wait_for_exit().await?;
-        let log = std::fs::read(self.log())?;
-        let output = String::from_utf8_lossy(&log[before..]).trim().to_owned();
+        let log = std::fs::read(self.log_path())?;
+        let output = String::from_utf8_lossy(&log[log_start..]).trim().to_owned();
         ensure!(!status.success(), "{} started on newer data and exited with {status}: {output}", self.name);
-        let last = output.lines().last().unwrap_or_default().to_owned();
-        let names_both =
-            last.contains(&format!("version {FEATURE_LEVEL}")) && last.contains(&format!("reads {level}"));
-        ensure!(names_both, "{} exited with {status} without naming both levels: {last}", self.name);
-        Ok(last)
+        let last_line = output.lines().last().unwrap_or_default().to_owned();
+        let names_both = last_line.contains(&format!("version {FEATURE_LEVEL}"))
+            && last_line.contains(&format!("reads {level}"));
+        ensure!(names_both, "{} exited with {status} without naming both levels: {last_line}", self.name);
+        Ok(last_line)
     }
 }

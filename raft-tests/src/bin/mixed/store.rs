@@ -25,7 +25,7 @@ pub struct Store {
 
 impl Store {
     pub fn new(replicas: &[Replica]) -> anyhow::Result<Self> {
-        let addresses: Vec<String> = replicas.iter().map(|replica| replica.client.clone()).collect();
+        let addresses: Vec<String> = replicas.iter().map(|replica| replica.client_address.clone()).collect();
         let connect = |address| EtcdKv::connect([address], EtcdOptions::default());
         let replicas = addresses.iter().map(connect).collect::<Result<_, _>>()?;
         Ok(Self { addresses, replicas })
@@ -44,7 +44,7 @@ impl Store {
         for (replica, process) in self.replicas.iter().zip(processes) {
             while let Err(error) = replica.range(RangeRequest::get("any")).await {
                 process.ensure_running()?;
-                ensure!(Instant::now() < deadline, "{} does not serve: {error}", process.client);
+                ensure!(Instant::now() < deadline, "{} does not serve: {error}", process.client_address);
                 tokio::time::sleep(POLL_INTERVAL).await;
             }
         }
@@ -102,30 +102,30 @@ impl Store {
     }
 
     /// Writes many times the size of the state to the log, so that the running replicas checkpoint and purge it.
-    pub async fn fill_log(&self, via: usize) -> anyhow::Result<()> {
+    pub async fn fill_log(&self, replica: usize) -> anyhow::Result<()> {
         let request =
             PutRequest { key: "filler".into(), value: vec![0; 64 << 10].into(), ..PutRequest::default() };
         for _ in 0..100 {
-            let written = self.replicas[via].put(request.clone()).await?;
-            self.replicas[via].compact(written.revision).await?;
+            let written = self.replicas[replica].put(request.clone()).await?;
+            self.replicas[replica].compact(written.revision).await?;
         }
         Ok(())
     }
 
     /// Transfers leadership to a replica.
-    pub async fn move_leader(&self, to: usize) -> anyhow::Result<()> {
+    pub async fn move_leader(&self, target: usize) -> anyhow::Result<()> {
         let leader = self.leader().await?;
-        let target_id = self.status(to).await?.header.unwrap_or_default().member_id;
+        let target_id = self.status(target).await?.header.unwrap_or_default().member_id;
         let mut client = MaintenanceClient::connect(format!("http://{}", self.addresses[leader])).await?;
         client.move_leader(pb::MoveLeaderRequest { target_id }).await.context("MoveLeader")?;
         Ok(())
     }
 
-    /// Polls the first `new` replicas for `time`, and returns the highest feature level that they report.
-    pub async fn highest_level_within(&self, new: usize, time: Duration) -> anyhow::Result<u32> {
-        let (deadline, mut highest) = (Instant::now() + time, 0);
+    /// Polls the first `count` replicas for `duration`, and returns the highest feature level that they report.
+    pub async fn highest_level_within(&self, count: usize, duration: Duration) -> anyhow::Result<u32> {
+        let (deadline, mut highest) = (Instant::now() + duration, 0);
         while Instant::now() < deadline {
-            for replica in 0..new {
+            for replica in 0..count {
                 highest = highest.max(self.status(replica).await?.feature_level);
             }
             tokio::time::sleep(POLL_INTERVAL).await;

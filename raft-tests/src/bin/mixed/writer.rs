@@ -13,12 +13,10 @@ use tokio::task::JoinHandle;
 use crate::store::Store;
 
 pub const PREFIX: &str = "mixed/";
-/// The key that is attached to the lease.
-const LEASED: &str = "leased";
-const LEASE: i64 = 77;
+const LEASED_KEY: &str = "leased";
+const LEASE_ID: i64 = 77;
 const TTL: Duration = Duration::from_secs(10);
-/// Writes between two renewals.
-const RENEWED_EVERY: usize = 20;
+const WRITES_PER_RENEWAL: usize = 20;
 /// Pause between two writes, which keeps the load low.
 const PAUSE: Duration = Duration::from_millis(5);
 /// Timeout of a write, including its retries.
@@ -28,7 +26,7 @@ const TIMEOUT: Duration = Duration::from_secs(60);
 pub struct Writer {
     acknowledged: Arc<AtomicUsize>,
     stop: Arc<AtomicBool>,
-    retry: Arc<AtomicBool>,
+    retries_allowed: Arc<AtomicBool>,
     task: JoinHandle<anyhow::Result<()>>,
 }
 
@@ -36,27 +34,32 @@ impl Writer {
     /// Grants the lease and spawns the task.
     pub async fn start(store: &Store) -> anyhow::Result<Self> {
         let client = store.client()?;
-        client.lease_grant(LEASE, TTL).await?;
-        let key = PutRequest { key: LEASED.into(), lease: LEASE, ..PutRequest::default() };
+        client.lease_grant(LEASE_ID, TTL).await?;
+        let key = PutRequest { key: LEASED_KEY.into(), lease: LEASE_ID, ..PutRequest::default() };
         client.put(key).await?;
         let (acknowledged, stop) = (Arc::new(AtomicUsize::new(0)), Arc::new(AtomicBool::new(false)));
-        let retry = Arc::new(AtomicBool::new(false));
-        let task = tokio::spawn(write(client, acknowledged.clone(), stop.clone(), retry.clone()));
-        Ok(Self { acknowledged, stop, retry, task })
+        let retries_allowed = Arc::new(AtomicBool::new(false));
+        let task = tokio::spawn(write_until_stopped(
+            client,
+            acknowledged.clone(),
+            stop.clone(),
+            retries_allowed.clone(),
+        ));
+        Ok(Self { acknowledged, stop, retries_allowed, task })
     }
 
     /// Sets whether a request that gets no response is retried.
     pub fn allow_retries(&self, allow: bool) {
-        self.retry.store(allow, Ordering::SeqCst);
+        self.retries_allowed.store(allow, Ordering::SeqCst);
     }
 
     /// Waits for the next acknowledged write, and returns the total.
     pub async fn next_acknowledged(&self) -> anyhow::Result<usize> {
         let (before, deadline) = (self.acknowledged.load(Ordering::SeqCst), Instant::now() + TIMEOUT);
         loop {
-            let now = self.acknowledged.load(Ordering::SeqCst);
-            if now > before {
-                return Ok(now);
+            let total = self.acknowledged.load(Ordering::SeqCst);
+            if total > before {
+                return Ok(total);
             }
             ensure!(!self.task.is_finished(), "the writer exited because a request failed");
             ensure!(Instant::now() < deadline, "timed out waiting for an acknowledged write");
@@ -79,17 +82,17 @@ impl Writer {
                 "unexpected key, value or version: {kv:?}"
             );
         }
-        let leased = client.range(RangeRequest::get(LEASED)).await?.value.count;
+        let leased = client.range(RangeRequest::get(LEASED_KEY)).await?.value.count;
         ensure!(leased == 1, "the key on the lease is gone");
         Ok(acknowledged)
     }
 }
 
-async fn write(
+async fn write_until_stopped(
     client: EtcdKv,
     acknowledged: Arc<AtomicUsize>,
     stop: Arc<AtomicBool>,
-    retry: Arc<AtomicBool>,
+    retries_allowed: Arc<AtomicBool>,
 ) -> anyhow::Result<()> {
     let mut number = 0;
     while !stop.load(Ordering::SeqCst) {
@@ -99,12 +102,12 @@ async fn write(
             success: vec![Op::put(key(number), value(number))],
             failure: vec![],
         };
-        let written = call(&retry, || client.txn(put.clone())).await;
+        let written = call_with_retries(&retries_allowed, || client.txn(put.clone())).await;
         written.inspect_err(|error| eprintln!("write {number} failed: {error}"))?;
         number += 1;
         acknowledged.store(number, Ordering::SeqCst);
-        if number.is_multiple_of(RENEWED_EVERY) {
-            call(&retry, || client.lease_keep_alive(LEASE))
+        if number.is_multiple_of(WRITES_PER_RENEWAL) {
+            call_with_retries(&retries_allowed, || client.lease_keep_alive(LEASE_ID))
                 .await?
                 .context("the lease expired although it was renewed")?;
         }
@@ -113,7 +116,7 @@ async fn write(
     Ok(())
 }
 
-async fn call<T, F>(retry: &AtomicBool, request: impl Fn() -> F) -> Result<T, KvError>
+async fn call_with_retries<T, F>(retries_allowed: &AtomicBool, request: impl Fn() -> F) -> Result<T, KvError>
 where
     F: Future<Output = Result<T, KvError>>,
 {
@@ -121,7 +124,7 @@ where
     loop {
         match request().await {
             Err(KvError::Unknown(_) | KvError::NotSent(_))
-                if retry.load(Ordering::SeqCst) && Instant::now() < deadline =>
+                if retries_allowed.load(Ordering::SeqCst) && Instant::now() < deadline =>
             {
                 tokio::time::sleep(PAUSE).await;
             }

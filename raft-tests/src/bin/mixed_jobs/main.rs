@@ -42,7 +42,7 @@ async fn main() -> anyhow::Result<()> {
         workload.run(&processes).await;
         workload.check_lists(&processes).await;
         processes.check_indexes();
-        println!("{processes}: {} jobs as expected", workload.jobs());
+        println!("{processes}: {} jobs as expected", workload.job_count());
     }
     // The first release's `doctor` reports a running job's owner key as a violation, because the key has no lease.
     if processes.run_ctl(Old, &["cluster", "init", "--help"]).is_err() {

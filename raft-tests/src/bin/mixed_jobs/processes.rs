@@ -23,6 +23,7 @@ pub enum Version {
 /// One replica, [`DISPATCHERS`] and [`NODES`].
 pub struct Processes {
     pub cluster: Cluster,
+    /// The directories with the binaries of the two versions.
     old: PathBuf,
     new: PathBuf,
     versions: BTreeMap<String, Version>,
@@ -74,8 +75,8 @@ impl Processes {
             // `local-cluster.sh start NAME` takes the binaries from this file.
             let file = self.cluster.path().join("cluster");
             let text = std::fs::read_to_string(&file).expect("the script wrote the file");
-            let rest: Vec<_> = text.lines().filter(|line| !line.starts_with("bin=")).collect();
-            let text = format!("bin={}\n{}\n", self.binaries(*version).display(), rest.join("\n"));
+            let other_lines: Vec<_> = text.lines().filter(|line| !line.starts_with("bin=")).collect();
+            let text = format!("bin={}\n{}\n", self.binaries(*version).display(), other_lines.join("\n"));
             std::fs::write(file, text).expect("the file is writable");
             self.cluster.restart(name);
             self.versions.insert((*name).to_owned(), *version);

@@ -10,10 +10,10 @@ use crate::processes::{DISPATCHERS, NODES, Processes, TIMEOUT, Version};
 /// The submitted jobs and their expected states.
 pub struct Workload {
     jar: String,
-    /// The expected state of each job, by its id. The id is also its run's trigger id.
-    states: BTreeMap<String, &'static str>,
+    /// By job id, which is also its run's trigger id.
+    expected_states: BTreeMap<String, &'static str>,
     /// The job that was left running by the previous stage.
-    running: Option<String>,
+    running_job: Option<String>,
     deleted_runs: usize,
 }
 
@@ -21,20 +21,20 @@ impl Workload {
     pub async fn new(processes: &Processes) -> Self {
         // A node would look for the entry class in a real JAR.
         let jar = processes.cluster.rest(0).upload("app.jar", b"PK\x05\x06 is never opened".to_vec()).await;
-        Self { jar, states: BTreeMap::new(), running: None, deleted_runs: 0 }
+        Self { jar, expected_states: BTreeMap::new(), running_job: None, deleted_runs: 0 }
     }
 
-    pub fn jobs(&self) -> usize {
-        self.states.len()
+    pub fn job_count(&self) -> usize {
+        self.expected_states.len()
     }
 
     /// Runs one stage.
     pub async fn run(&mut self, processes: &Processes) {
-        let rests = [0, 1].map(|index| processes.cluster.rest(index));
+        let dispatchers = [0, 1].map(|index| processes.cluster.rest(index));
         for drained in NODES {
             // This leaves one node for the new jobs, and moves the running job there.
             processes.ctl(Version::Old, &["node", "drain", drained]);
-            for (rest, other) in [(&rests[0], &rests[1]), (&rests[1], &rests[0])] {
+            for (rest, other) in [(&dispatchers[0], &dispatchers[1]), (&dispatchers[1], &dispatchers[0])] {
                 let finished = self.submit(rest, "Hello", "FINISHED").await;
                 self.submit(rest, "Throw", "FAILED").await;
                 self.await_states(other).await;
@@ -43,19 +43,19 @@ impl Workload {
             }
             processes.ctl(Version::Old, &["node", "drain", drained, "--cancel"]);
         }
-        self.cancel_running(&rests[0]).await;
-        self.running = Some(self.submit(&rests[1], "Forever", "RUNNING").await);
+        self.cancel_running(&dispatchers[0]).await;
+        self.running_job = Some(self.submit(&dispatchers[1], "Forever", "RUNNING").await);
     }
 
     pub async fn cancel_running(&mut self, rest: &Rest) {
-        if let Some(job) = self.running.take() {
+        if let Some(job) = self.running_job.take() {
             assert_eq!(rest.patch(&format!("/jobs/{job}")).await.expect("a response").0, 202);
-            self.states.insert(job, "CANCELED");
+            self.expected_states.insert(job, "CANCELED");
         }
     }
 
     async fn submit(&mut self, rest: &Rest, class: &str, state: &'static str) -> String {
-        let id = format!("{:032x}", self.states.len() + 1);
+        let id = format!("{:032x}", self.expected_states.len() + 1);
         let request = json!({ "triggerId": id, "jobId": id, "jarId": self.jar, "entryClass": class });
         eventually_async(TIMEOUT, "the run is admitted", || async {
             match rest.post("/run-async", &request).await {
@@ -64,7 +64,7 @@ impl Workload {
             }
         })
         .await;
-        self.states.insert(id.clone(), state);
+        self.expected_states.insert(id.clone(), state);
         id
     }
 
@@ -72,12 +72,12 @@ impl Workload {
         eventually_async(TIMEOUT, "every job has its expected state", || async {
             let listed = rest.get_ok("/jobs").await;
             let rows = listed["jobs"].as_array().into_iter().flatten();
-            let states: BTreeMap<_, _> =
+            let actual: BTreeMap<_, _> =
                 rows.map(|row| (text(&row["id"]).to_owned(), text(&row["status"]))).collect();
-            if states == self.states {
+            if actual == self.expected_states {
                 Ok(())
             } else {
-                Err(format!("{states:#?}, expected {:#?}", self.states))
+                Err(format!("{actual:#?}, expected {:#?}", self.expected_states))
             }
         })
         .await;
@@ -88,7 +88,8 @@ impl Workload {
         for (index, name) in DISPATCHERS.into_iter().enumerate() {
             let rest = processes.cluster.rest(index);
             self.await_states(&rest).await;
-            let (overview, runs) = (rest.get_ok("/overview").await, self.states.len() - self.deleted_runs);
+            let (overview, runs) =
+                (rest.get_ok("/overview").await, self.expected_states.len() - self.deleted_runs);
             assert_eq!(rest.page("/run-async").await.expect("a response").0, runs, "{name}");
             for (state, field) in [
                 ("RUNNING", "jobs-running"),
@@ -96,7 +97,7 @@ impl Workload {
                 ("FAILED", "jobs-failed"),
                 ("CANCELED", "jobs-cancelled"),
             ] {
-                let ids = self.states.iter().rev().filter(|(_, expected)| **expected == state);
+                let ids = self.expected_states.iter().rev().filter(|(_, expected)| **expected == state);
                 let newest_first: Vec<&str> = ids.map(|(id, _)| id.as_str()).collect();
                 assert_eq!(overview[field], newest_first.len(), "{name}: {overview}");
                 if processes.has_indexes(name) {

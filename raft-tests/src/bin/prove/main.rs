@@ -45,11 +45,11 @@ fn main() -> ExitCode {
         eprintln!("{panic}\n{backtrace}");
         PANICS.lock().expect("the lock is not poisoned").push(panic.to_string());
     }));
-    simulated_libc::begin(seed);
+    simulated_libc::init(seed);
     // Use a new thread, whose thread-local random generators have not been seeded yet.
-    let run = std::thread::Builder::new().name("seed".into()).stack_size(16 << 20);
-    let run = run.spawn(move || sim::run(seed, &options)).expect("a thread can be started");
-    let report = run.join();
+    let builder = std::thread::Builder::new().name("seed".into()).stack_size(16 << 20);
+    let thread = builder.spawn(move || sim::run(seed, &options)).expect("a thread can be started");
+    let report = thread.join();
     let panics = std::mem::take(&mut *PANICS.lock().expect("the lock is not poisoned"));
     let mut report = report.unwrap_or_default();
     report.seed = seed;
@@ -60,11 +60,11 @@ fn main() -> ExitCode {
 
 /// Prints one line of JSON for each injected bug: its name, the checkers that may catch it, and its seed budget.
 fn list_controls() -> ExitCode {
-    for BugDetection { control, by, within } in BUG_DETECTIONS {
+    for BugDetection { control, caught_by, seed_budget } in BUG_DETECTIONS {
         let likely = LIKELY_SEEDS.iter().find(|(bug, _)| *bug == control).map(|(_, seed)| seed);
         println!(
             "{}",
-            serde_json::json!({ "name": control.name(), "by": by, "within": within, "likely": likely })
+            serde_json::json!({ "name": control.name(), "by": caught_by, "within": seed_budget, "likely": likely })
         );
     }
     ExitCode::SUCCESS

@@ -6,23 +6,23 @@ use std::time::Duration;
 
 /// State of the SplitMix64 generator behind `getrandom`.
 static RNG_STATE: AtomicU64 = AtomicU64::new(0);
-/// Virtual time in nanoseconds.
-static NOW: AtomicU64 = AtomicU64::new(0);
+/// The virtual time.
+static NOW_NANOS: AtomicU64 = AtomicU64::new(0);
 /// The initial value of every clock. It is large, so that subtracting a duration does not underflow.
 const START: Duration = Duration::from_secs(1_700_000_000);
 
 /// Seeds the generator and resets the clock.
-pub fn begin(seed: u64) {
+pub fn init(seed: u64) {
     RNG_STATE.store(seed, Ordering::Relaxed);
     set_time(Duration::ZERO);
 }
 
 /// Sets the virtual time that has elapsed since the start of the run.
 pub fn set_time(now: Duration) {
-    NOW.store((START + now).as_nanos() as u64, Ordering::Relaxed);
+    NOW_NANOS.store((START + now).as_nanos() as u64, Ordering::Relaxed);
 }
 
-fn next() -> u64 {
+fn next_random() -> u64 {
     let mut z = RNG_STATE.fetch_add(0x9e37_79b9_7f4a_7c15, Ordering::Relaxed);
     z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);
@@ -35,7 +35,7 @@ fn next() -> u64 {
 unsafe extern "C" fn getrandom(buffer: *mut u8, length: usize, _flags: u32) -> isize {
     for offset in 0..length {
         // SAFETY: the caller guarantees that `buffer` holds `length` bytes.
-        unsafe { buffer.add(offset).write(next() as u8) };
+        unsafe { buffer.add(offset).write(next_random() as u8) };
     }
     length as isize
 }
@@ -44,7 +44,7 @@ unsafe extern "C" fn getrandom(buffer: *mut u8, length: usize, _flags: u32) -> i
 /// `time` must be valid for writes.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn clock_gettime(_clock: libc::clockid_t, time: *mut libc::timespec) -> libc::c_int {
-    let now = Duration::from_nanos(NOW.load(Ordering::Relaxed));
+    let now = Duration::from_nanos(NOW_NANOS.load(Ordering::Relaxed));
     let now = libc::timespec { tv_sec: now.as_secs() as libc::time_t, tv_nsec: now.subsec_nanos().into() };
     // SAFETY: the caller guarantees that `time` is valid for writes.
     unsafe { time.write(now) };

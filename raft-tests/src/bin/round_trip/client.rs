@@ -11,7 +11,7 @@ use tonic::transport::Endpoint;
 /// The password of every user that has one.
 pub const PASSWORD: &str = "round trip";
 /// As a key and as a range end, it selects all keys.
-pub const ALL: &str = "\0";
+pub const ALL_KEYS: &str = "\0";
 
 const LOGIN_TIMEOUT: std::time::Duration = std::time::Duration::from_secs(30);
 
@@ -28,18 +28,18 @@ impl Client {
         let token = Token::default();
         let root = Login { user: "root".into(), password: PASSWORD.into() };
         token.renew(&root, channel.clone(), LOGIN_TIMEOUT).await.context("logging in as root")?;
-        let line = token.on(channel);
+        let authenticated = token.on(channel);
         Ok(Self {
-            kv: KvClient::new(line.clone()).max_decoding_message_size(usize::MAX),
-            lease: LeaseClient::new(line.clone()),
-            watch: WatchClient::new(line.clone()).max_decoding_message_size(usize::MAX),
-            auth: AuthClient::new(line),
+            kv: KvClient::new(authenticated.clone()).max_decoding_message_size(usize::MAX),
+            lease: LeaseClient::new(authenticated.clone()),
+            watch: WatchClient::new(authenticated.clone()).max_decoding_message_size(usize::MAX),
+            auth: AuthClient::new(authenticated),
         })
     }
 
     /// Counts the keys at `revision`, or at the newest for 0.
     pub async fn count(&mut self, revision: i64) -> Result<pb::RangeResponse, tonic::Status> {
-        let (key, range_end) = (ALL.into(), ALL.into());
+        let (key, range_end) = (ALL_KEYS.into(), ALL_KEYS.into());
         let request = pb::RangeRequest { key, range_end, revision, count_only: true, ..Default::default() };
         Ok(self.kv.range(request).await?.into_inner())
     }

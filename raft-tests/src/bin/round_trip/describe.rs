@@ -7,11 +7,11 @@ use meta_api::pb::etcdserverpb::{self as pb, watch_request::RequestUnion};
 use meta_api::pb::mvccpb::KeyValue;
 use tonic::Code;
 
-use crate::client::{ALL, Client, PASSWORD};
+use crate::client::{ALL_KEYS, Client, PASSWORD};
 
 const PAGE_KEYS: i64 = 10_000;
 /// Logins are slow, so only this many users try one.
-const LOGINS: usize = 4;
+const MAX_LOGINS: usize = 4;
 
 /// Counts and checksums a sequence of records.
 #[derive(Default)]
@@ -48,10 +48,10 @@ pub async fn describe(client: &mut Client) -> Result<()> {
     let mut revisions = vec![oldest, oldest.midpoint(revision), revision];
     revisions.dedup();
     for revision in revisions {
-        keys(client, revision).await?.print(&format!("keys at revision {revision}"));
+        digest_keys(client, revision).await?.print(&format!("keys at revision {revision}"));
     }
     if oldest < revision {
-        history(client, oldest, revision).await?.print("events");
+        digest_history(client, oldest, revision).await?.print("events");
     }
     let mut leases = Digest::default();
     for id in client.leases().await? {
@@ -61,7 +61,7 @@ pub async fn describe(client: &mut Client) -> Result<()> {
         leases.add(&[&id.to_le_bytes(), &lease.granted_ttl.to_le_bytes(), &lease.keys.concat()]);
     }
     leases.print("leases");
-    auth(client).await
+    describe_auth(client).await
 }
 
 /// Finds the oldest readable revision by bisection.
@@ -69,7 +69,8 @@ async fn oldest_revision(client: &mut Client, mut readable: i64) -> Result<i64> 
     let mut compacted = 0;
     while compacted + 1 < readable {
         let revision = (compacted + readable) / 2;
-        match client.kv.range(pb::RangeRequest { key: ALL.into(), revision, ..Default::default() }).await {
+        match client.kv.range(pb::RangeRequest { key: ALL_KEYS.into(), revision, ..Default::default() }).await
+        {
             Ok(_) => readable = revision,
             Err(status) if status.code() == Code::OutOfRange => compacted = revision,
             Err(status) => return Err(status.into()),
@@ -78,11 +79,16 @@ async fn oldest_revision(client: &mut Client, mut readable: i64) -> Result<i64> 
     Ok(readable)
 }
 
-async fn keys(client: &mut Client, revision: i64) -> Result<Digest> {
-    let (mut digest, mut key) = (Digest::default(), Bytes::from(ALL));
+async fn digest_keys(client: &mut Client, revision: i64) -> Result<Digest> {
+    let (mut digest, mut key) = (Digest::default(), Bytes::from(ALL_KEYS));
     loop {
-        let request =
-            pb::RangeRequest { key, range_end: ALL.into(), revision, limit: PAGE_KEYS, ..Default::default() };
+        let request = pb::RangeRequest {
+            key,
+            range_end: ALL_KEYS.into(),
+            revision,
+            limit: PAGE_KEYS,
+            ..Default::default()
+        };
         let page = client.kv.range(request).await?.into_inner();
         page.kvs.iter().for_each(|kv| digest.add_version(kv));
         let Some(last) = page.kvs.last().filter(|_| page.more) else { return Ok(digest) };
@@ -90,37 +96,37 @@ async fn keys(client: &mut Client, revision: i64) -> Result<Digest> {
     }
 }
 
-async fn history(client: &mut Client, start_revision: i64, last: i64) -> Result<Digest> {
+async fn digest_history(client: &mut Client, start_revision: i64, last: i64) -> Result<Digest> {
     let create = pb::WatchCreateRequest {
-        key: ALL.into(),
-        range_end: ALL.into(),
+        key: ALL_KEYS.into(),
+        range_end: ALL_KEYS.into(),
         start_revision,
         ..Default::default()
     };
     let request = pb::WatchRequest { request_union: Some(RequestUnion::CreateRequest(create)) };
     let mut responses =
         client.watch.watch(stream::iter([request]).chain(stream::pending())).await?.into_inner();
-    let (mut digest, mut seen) = (Digest::default(), 0);
-    while seen < last {
+    let (mut digest, mut last_seen) = (Digest::default(), 0);
+    while last_seen < last {
         let response = responses.message().await?.context("the watch ended")?;
         ensure!(!response.canceled, "the watch was canceled: {response:?}");
         for event in response.events {
             let kv = event.kv.context("an event has no key")?;
             digest.add_version(&kv);
-            seen = kv.mod_revision;
+            last_seen = kv.mod_revision;
         }
     }
     Ok(digest)
 }
 
-async fn auth(client: &mut Client) -> Result<()> {
+async fn describe_auth(client: &mut Client) -> Result<()> {
     let status = client.auth.auth_status(pb::AuthStatusRequest {}).await?.into_inner();
     println!("authentication: {} at revision {}", status.enabled, status.auth_revision);
     let (mut users, mut roles, mut logins) = (Digest::default(), Digest::default(), Vec::new());
     for name in client.users().await? {
         let user = client.auth.user_get(pb::AuthUserGetRequest { name: name.clone() }).await?.into_inner();
         users.add(&[name.as_bytes(), user.roles.join(",").as_bytes()]);
-        if logins.len() < LOGINS {
+        if logins.len() < MAX_LOGINS {
             let login = pb::AuthenticateRequest { name, password: PASSWORD.into() };
             logins.push(client.auth.authenticate(login).await.is_ok());
         }

@@ -10,13 +10,13 @@ use rand::{RngCore as _, SeedableRng as _, rngs::StdRng};
 
 use crate::client::{Client, PASSWORD};
 
-/// Keys per transaction, below etcd's limit of 128.
-const TXN_KEYS: usize = 100;
+/// Below etcd's limit of 128.
+const KEYS_PER_TXN: usize = 100;
 /// Keeps the history well below the default of `history.max-bytes`, above which Metastore compacts.
 const MAX_HISTORY_KEYS: usize = 50_000;
-/// Keys per deletion, so that none exceeds etcd's request timeout.
-const DELETE_KEYS: usize = 20_000;
-const LEASES: [i64; 4] = [7, 1 << 40, i64::MAX, -7];
+/// Small enough that no deletion exceeds etcd's request timeout.
+const KEYS_PER_DELETE: usize = 20_000;
+const LEASE_IDS: [i64; 4] = [7, 1 << 40, i64::MAX, -7];
 
 pub async fn load(client: &mut Client, case: &str, mib: usize) -> Result<()> {
     match case {
@@ -28,44 +28,44 @@ pub async fn load(client: &mut Client, case: &str, mib: usize) -> Result<()> {
             }
             Ok(())
         }
-        // Leaves with few keys make a tree of three levels, and long names one of at least five.
+        // Large values give etcd's B+tree three levels, and long user names at least five.
         "many-levels" => {
             put(client, 0..3_000, |_| 1_800, 0).await?;
-            users(client, 60, 1_900).await
+            add_users(client, 60, 1_900).await
         }
-        "many-users" => users(client, 500, 0).await,
-        "restored" => mixed(client, 1_000).await,
+        "many-users" => add_users(client, 500, 0).await,
+        "restored" => write_mixed(client, 1_000).await,
         "mixed" => {
-            mixed(client, mib * 1024).await?;
-            users(client, 10, 0).await
+            write_mixed(client, mib * 1024).await?;
+            add_users(client, 10, 0).await
         }
         _ => bail!("unknown case {case:?}"),
     }
 }
 
 /// Writes `keys` live keys of 1 KiB on average, with overwrites, deletes and leases before and after a compaction.
-async fn mixed(client: &mut Client, keys: usize) -> Result<()> {
+async fn write_mixed(client: &mut Client, keys: usize) -> Result<()> {
     let size = |n: usize| n.wrapping_mul(7919) % 2048;
-    let part = (keys / 10).min(MAX_HISTORY_KEYS);
-    put(client, 0..keys + part, size, 0).await?;
-    put(client, 0..part, |n| size(n + 1), 0).await?;
-    for (n, id) in LEASES.into_iter().enumerate() {
+    let history_keys = (keys / 10).min(MAX_HISTORY_KEYS);
+    put(client, 0..keys + history_keys, size, 0).await?;
+    put(client, 0..history_keys, |n| size(n + 1), 0).await?;
+    for (n, id) in LEASE_IDS.into_iter().enumerate() {
         client.lease.lease_grant(pb::LeaseGrantRequest { id, ttl: 86_400 + n as i64 }).await?;
         put(client, n * 10..n * 10 + 10, size, id).await?;
     }
-    delete(client, keys..keys + part / 2).await?;
+    delete(client, keys..keys + history_keys / 2).await?;
     // The compact revision is a deletion, whose tombstones a watch must still see.
-    delete(client, keys + part / 2..keys + part / 2 + 5).await?;
+    delete(client, keys + history_keys / 2..keys + history_keys / 2 + 5).await?;
     compact(client).await?;
-    put(client, part / 2..part, |n| size(n + 2), 0).await?;
-    put(client, keys..keys + 20, size, LEASES[3]).await?;
-    client.lease.lease_revoke(pb::LeaseRevokeRequest { id: LEASES[1] }).await?;
-    put(client, part / 2..part, size, 0).await?;
-    delete(client, keys + part / 2..keys + part).await
+    put(client, history_keys / 2..history_keys, |n| size(n + 2), 0).await?;
+    put(client, keys..keys + 20, size, LEASE_IDS[3]).await?;
+    client.lease.lease_revoke(pb::LeaseRevokeRequest { id: LEASE_IDS[1] }).await?;
+    put(client, history_keys / 2..history_keys, size, 0).await?;
+    delete(client, keys + history_keys / 2..keys + history_keys).await
 }
 
 /// Adds users with a role each, whose names are padded to `name_bytes`, and enables authentication.
-async fn users(client: &mut Client, count: usize, name_bytes: usize) -> Result<()> {
+async fn add_users(client: &mut Client, count: usize, name_bytes: usize) -> Result<()> {
     let names = (0..count).map(|n| format!("{:x<name_bytes$}", format!("user{n:04}")));
     for (n, name) in ["root".to_owned()].into_iter().chain(names).enumerate() {
         let no_password = n % 3 == 2;
@@ -96,8 +96,8 @@ pub async fn clear(client: &mut Client) -> Result<()> {
     }
     let keys = client.count(0).await?.count as usize;
     for first in [keys.saturating_sub(3), keys / 2, 0] {
-        for from in (first..keys + 1_000).step_by(DELETE_KEYS) {
-            delete(client, from..from + DELETE_KEYS).await?;
+        for from in (first..keys + 1_000).step_by(KEYS_PER_DELETE) {
+            delete(client, from..from + KEYS_PER_DELETE).await?;
         }
         put(client, 0..1, |_| 1, 0).await?;
         compact(client).await?;
@@ -115,8 +115,8 @@ async fn put(
     size: impl Fn(usize) -> usize,
     lease: i64,
 ) -> Result<()> {
-    let mut random = vec![0; keys.clone().map(&size).max().unwrap_or(0) + TXN_KEYS];
-    for first in keys.clone().step_by(TXN_KEYS) {
+    let mut random = vec![0; keys.clone().map(&size).max().unwrap_or(0) + KEYS_PER_TXN];
+    for first in keys.clone().step_by(KEYS_PER_TXN) {
         StdRng::seed_from_u64(first as u64).fill_bytes(&mut random);
         let put = |n: usize| {
             let value = Bytes::copy_from_slice(&random[n - first..][..size(n)]);
@@ -124,7 +124,7 @@ async fn put(
             pb::RequestOp { request: Some(Request::RequestPut(put)) }
         };
         // In reverse, so that the order within a revision is not that of the keys.
-        let success = (first..keys.end.min(first + TXN_KEYS)).rev().map(put).collect();
+        let success = (first..keys.end.min(first + KEYS_PER_TXN)).rev().map(put).collect();
         client.kv.txn(pb::TxnRequest { success, ..Default::default() }).await?;
     }
     Ok(())

@@ -4,7 +4,9 @@ use std::time::Duration;
 
 use meta_types::{Command, PutRequest};
 
-use super::scenario::{Scenario, change, delete, get, header, list, put, put_leased, range_reply, swap};
+use super::scenario::{
+    Scenario, compare_and_set, delete, get, header_revision, list, modify_kv, put, put_leased, range_reply,
+};
 use crate::checkers::Replay;
 use crate::history::{Failure, Input, Outcome, Reply};
 
@@ -17,9 +19,9 @@ fn scenario() -> (Scenario, [usize; 6]) {
 }
 
 /// Replaces a put in the log with a command that writes nothing.
-fn lose(scenario: &mut Scenario, key: &str, value: &str) {
+fn lose_put(scenario: &mut Scenario, key: &str, value: &str) {
     for command in
-        scenario.log.iter_mut().filter_map(|entry| entry.batch.as_mut()).flat_map(|b| &mut b.commands)
+        scenario.log.iter_mut().filter_map(|entry| entry.batch.as_mut()).flat_map(|batch| &mut batch.commands)
     {
         if matches!(&command.command, Command::Put(put) if put.key == key && put.value == value) {
             command.command = Command::LeaseTick;
@@ -30,7 +32,7 @@ fn lose(scenario: &mut Scenario, key: &str, value: &str) {
 #[test]
 fn a_lost_write() {
     let (mut scenario, _) = scenario();
-    lose(&mut scenario, "b", "1");
+    lose_put(&mut scenario, "b", "1");
     // No client read the key. The log lacks the write, and its revision does not exist.
     scenario.assert_findings(&["lost", "phantom"]);
 }
@@ -38,7 +40,7 @@ fn a_lost_write() {
 #[test]
 fn a_lost_write_shifts_later_revisions() {
     let (mut scenario, _) = scenario();
-    lose(&mut scenario, "a", "2");
+    lose_put(&mut scenario, "a", "2");
     scenario.assert_findings(&["lost", "wrong-revision", "wrong-answer", "phantom"]);
 }
 
@@ -46,12 +48,12 @@ fn a_lost_write_shifts_later_revisions() {
 fn a_lost_write_that_a_later_read_misses() {
     let mut scenario = Scenario::new();
     scenario.complete(1, put("a", "1"));
-    let kept = scenario.complete(1, put("b", "1"));
-    let acknowledged = scenario.operation(kept).outcome.clone();
-    let lost = scenario.call(1, put("a", "2"));
+    let committed = scenario.complete(1, put("b", "1"));
+    let acknowledged = scenario.operation(committed).outcome.clone();
+    let lost = scenario.invoke(1, put("a", "2"));
     scenario.advance_ms(1);
-    scenario.ret(lost, acknowledged);
-    *header(scenario.operation(lost)) += 1;
+    scenario.respond(lost, acknowledged);
+    *header_revision(scenario.operation(lost)) += 1;
     scenario.advance_ms(1);
     scenario.complete(2, get("a"));
     scenario.assert_findings(&["lost", "phantom", "stale", "linearizability"]);
@@ -84,7 +86,13 @@ fn a_phantom_write() {
 
 #[test]
 fn a_failed_write_that_was_executed() {
-    for failure in [Failure::NotSent, Failure::Rejected { code: 8, message: "too many requests".into() }] {
+    for failure in [
+        Failure::NotSent,
+        Failure::Rejected {
+            code: tonic::Code::ResourceExhausted as i32,
+            message: "too many requests".into(),
+        },
+    ] {
         let (mut scenario, ops) = scenario();
         scenario.operation(ops[5]).outcome = Outcome::Failed(failure);
         scenario.assert_findings(&["denied"]);
@@ -102,21 +110,21 @@ fn a_write_that_the_state_machine_rejected_is_valid() {
 #[test]
 fn two_writes_acknowledged_with_one_revision() {
     let (mut scenario, ops) = scenario();
-    *header(scenario.operation(ops[2])) = 2;
+    *header_revision(scenario.operation(ops[2])) = 2;
     scenario.assert_findings(&["wrong-revision", "stale", "linearizability"]);
 }
 
 #[test]
 fn a_revision_that_does_not_exist() {
     let (mut scenario, ops) = scenario();
-    *header(scenario.operation(ops[3])) = 99;
+    *header_revision(scenario.operation(ops[3])) = 99;
     scenario.assert_findings(&["phantom", "stale"]);
 }
 
 #[test]
 fn a_read_of_a_value_never_written() {
     let (mut scenario, ops) = scenario();
-    change(&mut range_reply(scenario.operation(ops[3])).kvs[0], |kv| kv.value = "9".into());
+    modify_kv(&mut range_reply(scenario.operation(ops[3])).kvs[0], |kv| kv.value = "9".into());
     scenario.assert_findings(&["wrong-answer", "linearizability"]);
 }
 
@@ -138,9 +146,9 @@ fn a_non_atomic_range_read() {
     }
     // The list overlaps all writes, so each key on its own is linearizable.
     let index = scenario.complete(2, list("k/"));
-    scenario.operation(index).call = scenario.history.operations[0].call;
+    scenario.operation(index).invoked_at = scenario.history.operations[0].invoked_at;
     scenario.assert_passes();
-    let old = Replay::of(&scenario.log).model.keys.at(b"k/a", 2).cloned().expect("written at 2");
+    let old = Replay::new(&scenario.log).model.keys.version_at(b"k/a", 2).cloned().expect("written at 2");
     range_reply(scenario.operation(index)).kvs[0] = old;
     scenario.assert_findings(&["wrong-answer"]);
 }
@@ -166,8 +174,8 @@ fn a_delete_that_says_it_deleted_nothing() {
 fn two_compare_and_sets_that_both_succeed() {
     let mut scenario = Scenario::new();
     scenario.complete(1, put("a", "1"));
-    let won = scenario.complete(1, swap("a", 2, "x"));
-    let lost = scenario.complete(2, swap("a", 2, "y"));
+    let won = scenario.complete(1, compare_and_set("a", 2, "x"));
+    let lost = scenario.complete(2, compare_and_set("a", 2, "y"));
     let winner = scenario.operation(won).outcome.clone();
     let Outcome::Ok { revision, .. } = scenario.operation(lost).outcome else {
         panic!("the swap has a response")
@@ -181,28 +189,29 @@ fn two_compare_and_sets_that_both_succeed() {
 fn a_gap_in_the_log() {
     let (mut scenario, _) = scenario();
     scenario.log.remove(3);
-    let (_, found) = scenario.check();
-    assert!(found.iter().any(|finding| finding.name == "replay"), "{found:#?}");
+    let (_, findings) = scenario.check();
+    assert!(findings.iter().any(|finding| finding.name == "replay"), "{findings:#?}");
 }
 
 #[test]
 fn replicas_that_differ_at_the_end() {
     use crate::checkers::final_state;
     let (scenario, _) = scenario();
-    let replay = Replay::of(&scenario.log);
-    assert_eq!(final_state(&replay, &scenario.finals()), []);
-    let corrupt = |how: fn(&mut crate::checkers::FinalState)| {
-        let mut finals = scenario.finals();
-        how(&mut finals[1]);
-        final_state(&replay, &finals).len()
+    let replay = Replay::new(&scenario.log);
+    assert_eq!(final_state(&replay, &scenario.final_states()), []);
+    let corrupt = |modify: fn(&mut crate::checkers::FinalState)| {
+        let mut final_states = scenario.final_states();
+        modify(&mut final_states[1]);
+        final_state(&replay, &final_states).len()
     };
     assert!(corrupt(|state| state.hash ^= 1) > 0);
-    assert!(corrupt(|state| state.recomputed ^= 1) > 0);
+    assert!(corrupt(|state| state.recomputed_hash ^= 1) > 0);
     assert!(corrupt(|state| state.revision -= 1) > 0);
-    assert!(corrupt(|state| state.applied += 1) > 0);
+    assert!(corrupt(|state| state.applied_index += 1) > 0);
     // A lagging replica: its state is correct for its index, but it has not converged.
-    let mut finals = scenario.finals();
+    let mut final_states = scenario.final_states();
     let (revision, hash) = replay.hashes[2];
-    finals[1] = crate::checkers::FinalState { replica: 2, applied: 3, revision, hash, recomputed: hash };
-    assert!(!final_state(&replay, &finals).is_empty());
+    final_states[1] =
+        crate::checkers::FinalState { replica: 2, applied_index: 3, revision, hash, recomputed_hash: hash };
+    assert!(!final_state(&replay, &final_states).is_empty());
 }

@@ -19,6 +19,7 @@ use crate::history::{
 };
 
 const ORIGIN: Origin = Origin { member: 1, boot: 11 };
+pub const LEASE_TICK_MS: u64 = 500;
 
 /// A model store with its log, its clients' history and a manual clock.
 #[derive(Clone)]
@@ -58,7 +59,7 @@ pub fn delete(key: &str) -> Input {
 }
 
 /// A compare-and-set: puts `value` if the key was last written at `revision`, and otherwise reads the key.
-pub fn swap(key: &str, revision: Revision, value: &str) -> Input {
+pub fn compare_and_set(key: &str, revision: Revision, value: &str) -> Input {
     Input::Txn(Txn {
         compare: vec![meta_types::Compare::unchanged(key.to_owned(), revision)],
         success: vec![Op::put(key.to_owned(), value.to_owned())],
@@ -88,7 +89,7 @@ impl Scenario {
 
     fn append(&mut self, batch: Option<Batch>) {
         let index = self.log.len() as u64 + 1;
-        self.log.push(LogEntry { index, term: self.term, at: Some(self.now), batch });
+        self.log.push(LogEntry { index, term: self.term, committed_at: Some(self.now), batch });
     }
 
     /// Commits a command now.
@@ -97,9 +98,9 @@ impl Scenario {
         let stamp = LeaseStamp { term: self.term, lease_time_ms: self.now.as_millis() as u64 };
         let commands = vec![Sequenced { seq: self.seq, command }];
         let batch = Batch { origin: ORIGIN, low_water: 0, stamp: Some(stamp), commands };
-        let done = self.model.apply(self.term, &batch);
+        let results = self.model.apply(self.term, &batch);
         self.append(Some(batch));
-        done.into_iter().next().expect("a new number is executed").outcome
+        results.into_iter().next().expect("a new number is executed").outcome
     }
 
     /// Starts a new term.
@@ -108,13 +109,16 @@ impl Scenario {
         self.append(None);
     }
 
-    /// Advances time as a leader does: commits a lease tick every 500 ms, and expires the leases that are due.
+    /// Advances time as a leader does: commits a lease tick periodically, and expires the leases that are due.
     pub fn tick_leases(&mut self, ms: u64) {
-        for _ in 0..ms / 500 {
-            self.advance_ms(500);
+        for _ in 0..ms / LEASE_TICK_MS {
+            self.advance_ms(LEASE_TICK_MS);
             self.commit(Command::LeaseTick);
             let ids = (1..=9).filter(|id| {
-                self.model.leases.get(*id).is_some_and(|lease| lease.due_ms <= self.model.leases.now_ms())
+                self.model
+                    .leases
+                    .get(*id)
+                    .is_some_and(|lease| lease.expires_at_ms <= self.model.leases.now_ms())
             });
             let ids: Vec<LeaseId> = ids.collect();
             if !ids.is_empty() {
@@ -127,9 +131,10 @@ impl Scenario {
         self.model.keys.revision()
     }
 
-    /// Invokes an operation and returns its index. Its outcome is unknown until `ret` is called.
-    pub fn call(&mut self, client: u64, input: Input) -> usize {
-        let operation = Operation { client, call: self.now, ret: None, input, outcome: Outcome::Unknown };
+    /// Invokes an operation and returns its index. Its outcome is unknown until `respond` is called.
+    pub fn invoke(&mut self, client: u64, input: Input) -> usize {
+        let operation =
+            Operation { client, invoked_at: self.now, returned_at: None, input, outcome: Outcome::Unknown };
         self.history.operations.push(operation);
         self.history.operations.len() - 1
     }
@@ -144,8 +149,9 @@ impl Scenario {
             }
             Input::LeaseTimeToLive(id) => {
                 let now = self.model.leases.now_ms();
-                let left = self.model.leases.get(id).map(|lease| lease.due_ms.saturating_sub(now) / 1000);
-                let reply = Reply::LeaseTimeToLive(left.map(Duration::from_secs));
+                let remaining =
+                    self.model.leases.get(id).map(|lease| lease.expires_at_ms.saturating_sub(now) / 1000);
+                let reply = Reply::LeaseTimeToLive(remaining.map(Duration::from_secs));
                 return Outcome::Ok { revision: None, reply };
             }
             Input::Put(request) => Command::Put(request),
@@ -173,25 +179,28 @@ impl Scenario {
                 return Outcome::Failed(Failure::Compacted { compact_revision });
             }
             Err(rejection) => {
-                return Outcome::Failed(Failure::Rejected { code: 5, message: rejection.to_string() });
+                return Outcome::Failed(Failure::Rejected {
+                    code: tonic::Code::NotFound as i32,
+                    message: rejection.to_string(),
+                });
             }
         };
         Outcome::Ok { revision: has_revision.then_some(outcome.revision), reply }
     }
 
     /// Records an operation's return at the current time.
-    pub fn ret(&mut self, index: usize, outcome: Outcome) {
+    pub fn respond(&mut self, index: usize, outcome: Outcome) {
         let operation = &mut self.history.operations[index];
-        (operation.ret, operation.outcome) = (Some(self.now), outcome);
+        (operation.returned_at, operation.outcome) = (Some(self.now), outcome);
     }
 
     /// Invokes, executes and returns an operation, advancing 1 ms after each step.
     pub fn complete(&mut self, client: u64, input: Input) -> usize {
-        let index = self.call(client, input);
+        let index = self.invoke(client, input);
         self.advance_ms(1);
         let outcome = self.execute(index);
         self.advance_ms(1);
-        self.ret(index, outcome);
+        self.respond(index, outcome);
         self.advance_ms(1);
         index
     }
@@ -203,7 +212,7 @@ impl Scenario {
         let created = Some((self.now, self.revision()));
         self.history.watches.push(WatchHistory {
             client,
-            asked: self.now,
+            requested_at: self.now,
             request,
             created,
             responses: Vec::new(),
@@ -213,7 +222,7 @@ impl Scenario {
 
     /// Delivers all events, one response per revision, followed by a progress notification.
     pub fn deliver(&mut self, index: usize) {
-        let replay = Replay::of(&self.log);
+        let replay = Replay::new(&self.log);
         let revision = self.revision();
         let watch = &mut self.history.watches[index];
         let first = watch.first_revision().expect("the watch was created");
@@ -221,11 +230,13 @@ impl Scenario {
             let events = written.events.iter().filter(|event| watch.request.range.contains(&event.kv.key));
             let events: Vec<Event> = events.cloned().collect();
             if !events.is_empty() {
-                let word = WatchMessage::Events { revision: written.revision, events };
-                watch.responses.push(WatchResponse { at: self.now, word });
+                let message = WatchMessage::Events { revision: written.revision, events };
+                watch.responses.push(WatchResponse { received_at: self.now, message });
             }
         }
-        watch.responses.push(WatchResponse { at: self.now, word: WatchMessage::Progress { revision } });
+        watch
+            .responses
+            .push(WatchResponse { received_at: self.now, message: WatchMessage::Progress { revision } });
     }
 
     pub fn operation(&mut self, index: usize) -> &mut Operation {
@@ -233,11 +244,16 @@ impl Scenario {
     }
 
     /// Returns the final states of three replicas that have converged.
-    pub fn finals(&self) -> Vec<FinalState> {
-        let replay = Replay::of(&self.log);
+    pub fn final_states(&self) -> Vec<FinalState> {
+        let replay = Replay::new(&self.log);
         let (revision, hash) = *replay.hashes.last().expect("the log is not empty");
-        let state =
-            |replica| FinalState { replica, applied: replay.last_index, revision, hash, recomputed: hash };
+        let state = |replica| FinalState {
+            replica,
+            applied_index: replay.last_index,
+            revision,
+            hash,
+            recomputed_hash: hash,
+        };
         (1..=3).map(state).collect()
     }
 
@@ -246,7 +262,7 @@ impl Scenario {
         check_all(&Evidence {
             log: &self.log,
             history: &self.history,
-            finals: &self.finals(),
+            final_states: &self.final_states(),
             recorded: Recorded::All,
             lease_rules: LeaseRules { slack: Duration::ZERO, end: Some(self.now) },
             limits: self.limits,
@@ -255,17 +271,17 @@ impl Scenario {
 
     #[track_caller]
     pub fn assert_passes(&self) -> CheckCounts {
-        let (figures, found) = self.check();
-        assert_eq!(found, []);
-        figures
+        let (counts, findings) = self.check();
+        assert_eq!(findings, []);
+        counts
     }
 
     /// Asserts that the findings have exactly these names.
     #[track_caller]
     pub fn assert_findings(&self, names: &[&str]) {
-        let (_, found) = self.check();
-        let found_names: BTreeSet<&str> = found.iter().map(|finding| finding.name).collect();
-        assert_eq!(found_names, names.iter().copied().collect(), "{found:#?}");
+        let (_, findings) = self.check();
+        let found_names: BTreeSet<&str> = findings.iter().map(|finding| finding.name).collect();
+        assert_eq!(found_names, names.iter().copied().collect(), "{findings:#?}");
     }
 }
 
@@ -277,7 +293,7 @@ pub fn range_reply(operation: &mut Operation) -> &mut meta_types::RangeReply {
 }
 
 /// Returns the revision in the response header.
-pub fn header(operation: &mut Operation) -> &mut Revision {
+pub fn header_revision(operation: &mut Operation) -> &mut Revision {
     match &mut operation.outcome {
         Outcome::Ok { revision: Some(revision), .. } => revision,
         other => panic!("no revision in {other:?}"),
@@ -285,8 +301,8 @@ pub fn header(operation: &mut Operation) -> &mut Revision {
 }
 
 /// Modifies a shared key-value by replacing it with a copy.
-pub fn change(kv: &mut Arc<meta_types::KeyValue>, how: impl FnOnce(&mut meta_types::KeyValue)) {
+pub fn modify_kv(kv: &mut Arc<meta_types::KeyValue>, modify: impl FnOnce(&mut meta_types::KeyValue)) {
     let mut changed = (**kv).clone();
-    how(&mut changed);
+    modify(&mut changed);
     *kv = Arc::new(changed);
 }

@@ -84,11 +84,11 @@ fn an_empty_key_is_rejected_everywhere() {
 #[test]
 fn future_and_compacted_revisions_are_rejected() {
     let mut rig = store([put("a", "1"), put("a", "2"), put("a", "3"), Command::Compact(3)]);
-    let at = |revision| RangeRequest { revision, ..RangeRequest::get("a") };
-    assert_eq!(rig.core.range(&at(1_000_000_000)), Err(Rejection::FutureRevision));
-    assert_eq!(rig.core.range(&at(2)), Err(compacted(3)));
-    assert_eq!(rig.core.range(&at(3)).unwrap().kvs[0].value, "2");
-    assert_eq!(rig.core.range(&at(-5)).unwrap().kvs[0].value, "3");
+    let get_at = |revision| RangeRequest { revision, ..RangeRequest::get("a") };
+    assert_eq!(rig.core.range(&get_at(1_000_000_000)), Err(Rejection::FutureRevision));
+    assert_eq!(rig.core.range(&get_at(2)), Err(compacted(3)));
+    assert_eq!(rig.core.range(&get_at(3)).unwrap().kvs[0].value, "2");
+    assert_eq!(rig.core.range(&get_at(-5)).unwrap().kvs[0].value, "3");
     assert_eq!(rig.run(Command::Compact(1_000_000_000)), Err(Rejection::FutureRevision));
     for revision in [3, 2, 0, -1] {
         assert_eq!(rig.run(Command::Compact(revision)), Err(compacted(3)));
@@ -127,9 +127,9 @@ fn ignore_value_and_ignore_lease_need_the_key_and_nothing_else() {
         assert_eq!(rig.run(Command::Txn(txn)), Err(Rejection::KeyNotFound));
     }
     // If both the key and the lease are missing, the lease is checked first.
-    let neither = PutRequest { lease: 5, ..ignore_value.clone() };
-    assert_eq!(rig.run(Command::Put(neither.clone())), Err(Rejection::LeaseNotFound));
-    assert_eq!(rig.run(Command::Txn(txn_of(vec![Op::Put(neither)]))), Err(Rejection::LeaseNotFound));
+    let both_missing = PutRequest { lease: 5, ..ignore_value.clone() };
+    assert_eq!(rig.run(Command::Put(both_missing.clone())), Err(Rejection::LeaseNotFound));
+    assert_eq!(rig.run(Command::Txn(txn_of(vec![Op::Put(both_missing)]))), Err(Rejection::LeaseNotFound));
     assert_eq!(rig.core.revision(), 1, "a rejected transaction writes nothing");
     let with_value = PutRequest { value: "x".into(), ..ignore_value.clone() };
     assert_eq!(validate(&Command::Put(with_value.clone())), Err(Rejection::ValueProvided));
@@ -272,8 +272,10 @@ fn later_operations_see_earlier_writes_under_one_revision() {
     let outcome = rig.outcome(Command::Txn(txn_of(branch)));
     assert_eq!(outcome.revision, 4);
     let Ok(Response::Txn(reply)) = outcome.result else { panic!("{outcome:?}") };
-    let [_, _, OpReply::Range(now), OpReply::Range(before)] = &reply.replies[..] else { panic!("{reply:?}") };
-    assert_eq!((keys(now), now.count), (vec!["b", "c"], 2));
+    let [_, _, OpReply::Range(current), OpReply::Range(before)] = &reply.replies[..] else {
+        panic!("{reply:?}")
+    };
+    assert_eq!((keys(current), current.count), (vec!["b", "c"], 2));
     assert_eq!((keys(before), before.count), (vec!["a", "b"], 2));
     let history = rig.core.history(4, 10).unwrap();
     let kinds: Vec<_> = history[0].events.iter().map(|event| (event.kind, &event.kv.key[..])).collect();
@@ -295,7 +297,7 @@ fn a_watch_at_the_compact_revision_gets_its_delete() {
     rig.run(Command::Compact(5)).unwrap();
     for restarted in [false, true] {
         let history = rig.core.history(5, 10).unwrap();
-        let seen: Vec<_> = history.iter().map(|h| (h.revision, h.events[0].kind)).collect();
+        let seen: Vec<_> = history.iter().map(|written| (written.revision, written.events[0].kind)).collect();
         assert_eq!(seen, [(5, EventKind::Delete), (6, EventKind::Put)], "restarted: {restarted}");
         assert_eq!(history[0].events[0].prev, None, "the previous version is compacted");
         assert!(rig.core.sweep(1000));
@@ -325,8 +327,8 @@ fn a_range_at_a_compacted_revision_fails_the_whole_transaction() {
     let outcome = rig.outcome(Command::Txn(txn_of(vec![Op::put("q", "1"), old])));
     assert_eq!(outcome.result, Err(compacted(8)));
     assert_eq!((outcome.revision, rig.core.range(&RangeRequest::get("q")).unwrap().count), (11, 0));
-    let ahead = Op::Range(RangeRequest { revision: 12, ..RangeRequest::get("k") });
-    let outcome = rig.outcome(Command::Txn(txn_of(vec![Op::put("q", "1"), ahead])));
+    let future_read = Op::Range(RangeRequest { revision: 12, ..RangeRequest::get("k") });
+    let outcome = rig.outcome(Command::Txn(txn_of(vec![Op::put("q", "1"), future_read])));
     assert_eq!(outcome.result, Err(Rejection::FutureRevision));
 }
 
@@ -340,8 +342,8 @@ fn count_covers_the_whole_range() {
         RangeRequest { range: KeyRange::between("key", "kez"), min_mod_revision: 6, ..Default::default() };
     let reply = rig.core.range(&newest).unwrap();
     assert_eq!((reply.count, reply.more, keys(&reply)), (5, false, vec!["key5"]));
-    let only = RangeRequest { count_only: true, limit: 1, min_mod_revision: 0, ..newest };
-    let reply = rig.core.range(&only).unwrap();
+    let count_only_request = RangeRequest { count_only: true, limit: 1, min_mod_revision: 0, ..newest };
+    let reply = rig.core.range(&count_only_request).unwrap();
     assert_eq!((reply.count, reply.more, reply.kvs.len()), (5, false, 0));
 }
 
@@ -418,18 +420,18 @@ fn a_limit_reduces_the_keys_visited_only_if_the_scan_can_stop_early() {
     for key in ["a", "b", "c", "d", "e"] {
         rig.run(put(key, "")).unwrap();
     }
-    let now = rig.core.snapshot();
+    let snapshot = rig.core.snapshot();
     let page = || RangeRequest { range: from_key("a"), limit: 1, ..RangeRequest::default() };
     let visits = [
         (page(), 2),
-        (RangeRequest { revision: now.revision(), ..page() }, 2),
+        (RangeRequest { revision: snapshot.revision(), ..page() }, 2),
         (RangeRequest { count_only: true, ..page() }, 0),
         (RangeRequest { limit: 0, ..page() }, 5),
-        (RangeRequest { revision: now.revision() - 1, ..page() }, 5),
+        (RangeRequest { revision: snapshot.revision() - 1, ..page() }, 5),
         (RangeRequest { min_mod_revision: 99, ..page() }, 5),
         (RangeRequest { sort_target: SortTarget::Value, sort_order: SortOrder::Ascend, ..page() }, 5),
     ];
     for (request, keys) in visits {
-        assert_eq!(now.keys_to_visit(&request), keys, "{request:?}");
+        assert_eq!(snapshot.keys_to_visit(&request), keys, "{request:?}");
     }
 }

@@ -79,12 +79,13 @@ impl NodeProcess {
     }
 
     /// Reads the next line, which must start with `word`, and returns the rest of it.
-    async fn expect_line(&mut self, word: &str) -> Result<String> {
+    async fn expect_line(&mut self, keyword: &str) -> Result<String> {
         let line = timeout(BOUND, self.stdout.next_line()).await;
-        let line = line.with_context(|| format!("node {} printed no {word} in {BOUND:?}", self.name))??;
-        match line.as_deref().and_then(|line| line.strip_prefix(word)) {
+        let line =
+            line.with_context(|| format!("node {} printed no {keyword} in {BOUND:?}", self.name))??;
+        match line.as_deref().and_then(|line| line.strip_prefix(keyword)) {
             Some(rest) => Ok(rest.trim().to_owned()),
-            None => bail!("node {} printed {line:?} instead of {word}", self.name),
+            None => bail!("node {} printed {line:?} instead of {keyword}", self.name),
         }
     }
 }

@@ -1,4 +1,5 @@
 //! Tests deduplication: a command is executed at most once, even if it is proposed twice, late, or by a retired boot.
+//! A *boot* is one start of a member. It registers as an *origin*, which numbers its commands and retires the previous boot.
 
 use meta_types::limits::MAX_DEDUP_WINDOW;
 use meta_types::{Batch, Command, Op, Origin, PutRequest, RangeRequest, Rejection, Response, Sequenced, Txn};
@@ -19,8 +20,8 @@ fn a_duplicate_changes_nothing_and_has_no_outcome_but_advances_the_log() {
     let batch = rig.batch(vec![put("a"), put("b")], None);
     assert_eq!(rig.apply(batch.clone()).outcomes.len(), 2);
     let (hash, index) = (rig.core.state_hash(), rig.core.applied().unwrap().index);
-    let again = rig.apply(batch);
-    assert_eq!((again.outcomes.len(), again.written.len()), (0, 0));
+    let duplicate = rig.apply(batch);
+    assert_eq!((duplicate.outcomes.len(), duplicate.written.len()), (0, 0));
     assert_eq!((rig.core.state_hash(), version(&rig, "a")), (hash, 1));
     assert_eq!(rig.core.applied().unwrap().index, index + 1);
 }

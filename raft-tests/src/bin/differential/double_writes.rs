@@ -21,7 +21,7 @@ pub fn writes_twice(txn: &pb::TxnRequest) -> bool {
 }
 
 fn branch_writes_twice(branch: &[pb::RequestOp]) -> bool {
-    let all = Writes::of(branch);
+    let all = Writes::from_branch(branch);
     if !all.puts.is_empty() && all.deletes.iter().any(|delete| delete.range_end == "\0") {
         return true;
     }
@@ -30,13 +30,13 @@ fn branch_writes_twice(branch: &[pb::RequestOp]) -> bool {
             .iter()
             .filter_map(|op| if let Some(Request::RequestTxn(txn)) = &op.request { Some(txn) } else { None })
     };
-    let mut earlier: Vec<&Bytes> = Vec::new();
+    let mut earlier_puts: Vec<&Bytes> = Vec::new();
     for txn in nested() {
-        let writes = Writes::of_txn(txn);
-        if earlier.iter().any(|put| writes.deletes.iter().any(|delete| covers(delete, put))) {
+        let writes = Writes::from_txn(txn);
+        if earlier_puts.iter().any(|put| writes.deletes.iter().any(|delete| covers(delete, put))) {
             return true;
         }
-        earlier.extend(writes.puts);
+        earlier_puts.extend(writes.puts);
     }
     nested().any(writes_twice)
 }
@@ -46,22 +46,22 @@ fn covers(delete: &pb::DeleteRangeRequest, key: &Bytes) -> bool {
 }
 
 impl<'a> Writes<'a> {
-    fn of(branch: &'a [pb::RequestOp]) -> Self {
+    fn from_branch(branch: &'a [pb::RequestOp]) -> Self {
         let mut writes = Self::default();
         for op in branch {
             match &op.request {
                 Some(Request::RequestPut(put)) => writes.puts.push(&put.key),
                 Some(Request::RequestDeleteRange(delete)) => writes.deletes.push(delete),
-                Some(Request::RequestTxn(txn)) => writes.add(Self::of_txn(txn)),
+                Some(Request::RequestTxn(txn)) => writes.add(Self::from_txn(txn)),
                 Some(Request::RequestRange(_)) | None => {}
             }
         }
         writes
     }
 
-    fn of_txn(txn: &'a pb::TxnRequest) -> Self {
-        let mut writes = Self::of(&txn.success);
-        writes.add(Self::of(&txn.failure));
+    fn from_txn(txn: &'a pb::TxnRequest) -> Self {
+        let mut writes = Self::from_branch(&txn.success);
+        writes.add(Self::from_branch(&txn.failure));
         writes
     }
 
