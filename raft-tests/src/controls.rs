@@ -10,13 +10,13 @@ pub struct BugDetection {
     /// The bug.
     pub control: Control,
     /// At least one of these checkers and invariants must report it.
-    pub by: &'static [&'static str],
+    pub caught_by: &'static [&'static str],
     /// It must be caught within this many consecutive seeds: twice the number measured from several first seeds.
-    pub within: u32,
+    pub seed_budget: u32,
 }
 
-const fn judged(control: Control, within: u32, by: &'static [&'static str]) -> BugDetection {
-    BugDetection { control, by, within }
+const fn bug(control: Control, seed_budget: u32, caught_by: &'static [&'static str]) -> BugDetection {
+    BugDetection { control, caught_by, seed_budget }
 }
 
 /// The seed that last caught each hard-to-hit bug. Trying it first only saves time. Update it when `cargo xtask prove
@@ -35,13 +35,13 @@ pub const LIKELY_SEEDS: [(Control, u32); 9] = [
 
 /// Every injected bug, in the order of `Control::ALL`.
 pub const BUG_DETECTIONS: [BugDetection; Control::ALL.len()] = [
-    judged(Control::ReadWithoutReadIndex, 15, &["stale", "real-time", "linearizability"]),
-    judged(Control::AckBeforeQuorum, 15, &["committed-quorum", "committed-immutable", "leader-completeness"]),
+    bug(Control::ReadWithoutReadIndex, 15, &["stale", "real-time", "linearizability"]),
+    bug(Control::AckBeforeQuorum, 15, &["committed-quorum", "committed-immutable", "leader-completeness"]),
     // A replica with a gap in its log refuses to start, so the cluster never heals.
-    judged(Control::SkippedFsync, 15, &["durable-log", "committed-quorum", "lost", "heal"]),
-    judged(Control::IndexApartFromData, 40, &["equal-state", "final-state", "seen-state", "revisions"]),
-    judged(Control::DedupForgottenInCheckpoint, 30, &["equal-state", "final-state", "seen-state"]),
-    judged(
+    bug(Control::SkippedFsync, 15, &["durable-log", "committed-quorum", "lost", "heal"]),
+    bug(Control::IndexApartFromData, 40, &["equal-state", "final-state", "seen-state", "revisions"]),
+    bug(Control::DedupForgottenInCheckpoint, 30, &["equal-state", "final-state", "seen-state"]),
+    bug(
         Control::RevokeByDeposedLeader,
         60,
         &[
@@ -55,23 +55,23 @@ pub const BUG_DETECTIONS: [BugDetection; Control::ALL.len()] = [
             "stale",
         ],
     ),
-    judged(Control::ReadyWithoutGuard, 60, &["records", "package-bytes"]),
-    judged(Control::TriggerOutsideTxn, 40, &["records", "one-job", "one-request", "lost-run"]),
-    judged(Control::VoteNotDurable, 20, &["election-safety", "monotonic"]),
-    judged(Control::WatchSkipsAtJump, 100, &["reliable", "resumable", "bookmarkable", "watch-complete"]),
-    judged(Control::LeaseTimeWithoutLeader, 40, &["lease-shortened", "lease-outage", "lease-bounds"]),
-    judged(Control::PurgeBeforeVerified, 15, &["log-order"]),
-    judged(Control::SnapshotOfTwoMoments, 15, &["snapshot"]),
-    judged(Control::HashKvOfNewest, 15, &["hash-kv"]),
-    judged(Control::AlarmsWithoutReadIndex, 45, &["alarms"]),
-    judged(Control::MoveLeaderUnseen, 15, &["move-leader"]),
-    judged(Control::MembersWithoutReadIndex, 40, &["members"]),
-    judged(Control::LockOutOfTurn, 15, &["turn"]),
-    judged(Control::VoteAfterLostLog, 40, &["leader-completeness", "committed-immutable"]),
+    bug(Control::ReadyWithoutGuard, 60, &["records", "package-bytes"]),
+    bug(Control::TriggerOutsideTxn, 40, &["records", "one-job", "one-request", "lost-run"]),
+    bug(Control::VoteNotDurable, 20, &["election-safety", "monotonic"]),
+    bug(Control::WatchSkipsAtJump, 100, &["reliable", "resumable", "bookmarkable", "watch-complete"]),
+    bug(Control::LeaseTimeWithoutLeader, 40, &["lease-shortened", "lease-outage", "lease-bounds"]),
+    bug(Control::PurgeBeforeVerified, 15, &["log-order"]),
+    bug(Control::SnapshotOfTwoMoments, 15, &["snapshot"]),
+    bug(Control::HashKvOfNewest, 15, &["hash-kv"]),
+    bug(Control::AlarmsWithoutReadIndex, 45, &["alarms"]),
+    bug(Control::MoveLeaderUnseen, 15, &["move-leader"]),
+    bug(Control::MembersWithoutReadIndex, 40, &["members"]),
+    bug(Control::LockOutOfTurn, 15, &["turn"]),
+    bug(Control::VoteAfterLostLog, 40, &["leader-completeness", "committed-immutable"]),
 ];
 
 /// Enables an injected bug. Panics if the build lacks the feature `positive-controls`.
-pub fn turn_on(control: Option<Control>) {
+pub fn enable(control: Option<Control>) {
     #[cfg(feature = "positive-controls")]
     meta_types::controls::set(control);
     #[cfg(not(feature = "positive-controls"))]
@@ -79,20 +79,15 @@ pub fn turn_on(control: Option<Control>) {
 }
 
 /// Disables the injected bug, and returns how often its code was reached.
-pub fn turn_off() -> u64 {
+pub fn disable() -> u64 {
     #[cfg(feature = "positive-controls")]
     {
-        let passed = meta_types::controls::passed();
+        let hits = meta_types::controls::passed();
         meta_types::controls::set(None);
-        passed
+        hits
     }
     #[cfg(not(feature = "positive-controls"))]
     0
-}
-
-/// Returns the bug's entry in [`BUG_DETECTIONS`].
-pub fn judges_of(control: Control) -> &'static BugDetection {
-    BUG_DETECTIONS.iter().find(|judged| judged.control == control).unwrap_or(&BUG_DETECTIONS[0])
 }
 
 #[cfg(test)]
@@ -101,10 +96,9 @@ mod tests {
 
     #[test]
     fn every_injected_bug_is_listed_once() {
-        for (judged, control) in BUG_DETECTIONS.iter().zip(Control::ALL) {
-            assert_eq!(judged.control, control, "in the order of `Control::ALL`");
-            assert!(!judged.by.is_empty() && judged.within > 0);
-            assert_eq!(judges_of(control).control, control);
+        for (detection, control) in BUG_DETECTIONS.iter().zip(Control::ALL) {
+            assert_eq!(detection.control, control, "in the order of `Control::ALL`");
+            assert!(!detection.caught_by.is_empty() && detection.seed_budget > 0);
         }
     }
 }

@@ -6,15 +6,15 @@
 
 pub mod checkers;
 pub mod controls;
-pub mod figures;
 pub mod graph;
 pub mod history;
 pub mod invariants;
+pub mod measurements;
+pub mod process_faults;
 pub mod rounds;
 #[cfg(feature = "sim")]
 pub mod sim;
 pub mod soak;
-pub mod strike;
 #[cfg(feature = "sim")]
 pub mod workload;
 
@@ -67,7 +67,7 @@ impl JobCluster {
     }
 
     /// Panics if two attempts of a `Locked` job ran at the same time.
-    pub fn no_overlap(&self) {
+    pub fn assert_no_overlap(&self) {
         let path = self.scratch.path().join("overlaps");
         let overlaps = std::fs::read_to_string(path).unwrap_or_default();
         assert!(overlaps.is_empty(), "two attempts of a job overlapped: {overlaps}");

@@ -15,7 +15,7 @@ use rand::{Rng, SeedableRng};
 use serde_json::Value;
 use testkit::{ClusterOptions, Rest, eventually_async};
 
-use crate::strike::{ProcessFault, Victim, inject};
+use crate::process_faults::{ProcessFault, Victim, inject};
 use crate::{JobCluster, RECOVERY, job_of, job_reaches, run_request};
 
 /// After this time, a client retries on a random dispatcher.
@@ -55,11 +55,11 @@ pub struct Counts {
     /// Starts of main(). Each start beyond `runs` is a failover.
     pub starts: usize,
     /// Submissions, retries included.
-    pub tries: u32,
+    pub requests: u32,
     /// Submissions that failed or timed out.
-    pub unanswered: u32,
+    pub failed_requests: u32,
     /// Leases that the supervisor of a killed process released before they expired.
-    pub released: usize,
+    pub released_leases: usize,
     /// Injected faults, by victim and by "kill" or "stop".
     pub faults: BTreeMap<(Victim, &'static str), u32>,
 }
@@ -75,7 +75,7 @@ impl Counts {
 pub struct Rounds {
     world: JobCluster,
     rng: StdRng,
-    victims: Vec<Victim>,
+    victim_deck: Vec<Victim>,
     jar: String,
     jobs: BTreeSet<String>,
     counts: Counts,
@@ -92,7 +92,7 @@ impl Rounds {
             jar: world.upload().await,
             world,
             rng: StdRng::seed_from_u64(seed),
-            victims: Vec::new(),
+            victim_deck: Vec::new(),
             jobs: BTreeSet::new(),
             counts: Counts::default(),
         }
@@ -108,25 +108,25 @@ impl Rounds {
         let cluster = &self.world.cluster;
         let logs = cluster.pids.keys().map(|name| cluster.path().join(format!("{name}.log")));
         let logs = logs.map(|log| std::fs::read_to_string(log).unwrap_or_default());
-        self.counts.released =
+        self.counts.released_leases =
             logs.map(|log| log.matches("released the lease of a dead process").count()).sum();
         self.counts
     }
 
     async fn round(&mut self, round: u32) {
-        let victim = Victim::draw(&mut self.victims, &mut self.rng);
+        let victim = Victim::draw(&mut self.victim_deck, &mut self.rng);
         let fault = ProcessFault::draw(&mut self.rng);
         let fault_at = Duration::from_millis(self.rng.random_range(0..MAX_FAULT_DELAY_MS));
         let triggers: Vec<String> =
             (0..self.rng.random_range(1..=MAX_RUNS)).map(|n| format!("round-{round}-{n}")).collect();
-        let began = Instant::now();
+        let started_at = Instant::now();
         let races_with_fault = self.rng.random_bool(0.5);
-        // A guard exits with its job, so the job must last until the fault.
+        // A job guard, the parent of a job's process, exits with its job, so the job must last until the fault.
         let min_job_ms = if victim == Victim::Guard { MAX_FAULT_DELAY_MS } else { 0 };
         let mut clients = Vec::new();
         for trigger in &triggers {
             let starts_after = match races_with_fault {
-                true => self.near(fault_at),
+                true => self.draw_time_near(fault_at),
                 false => Duration::ZERO,
             };
             clients.push(tokio::spawn(self.client(trigger, starts_after, min_job_ms)));
@@ -135,32 +135,32 @@ impl Rounds {
         tokio::time::sleep(fault_at).await;
         let injected =
             tokio::task::block_in_place(|| inject(&self.world.cluster, victim, fault, &mut self.rng));
-        let what = match &injected {
+        let context = match &injected {
             Some(injected) => {
                 format!("{fault:?} of {:?} ({}) after {fault_at:?}", injected.victim, injected.name)
             }
             None => format!("no {victim:?} to inject a fault into"),
         };
-        println!("round {round}: {} runs, {what}", triggers.len());
+        println!("round {round}: {} runs, {context}", triggers.len());
         if let Some(injected) = injected {
             let kind = if matches!(fault, ProcessFault::Stop(_)) { "stop" } else { "kill" };
             *self.counts.faults.entry((injected.victim, kind)).or_default() += 1;
             injected.heal(&mut self.world.cluster).await;
         }
         for client in join_all(clients).await {
-            let (tries, unanswered) = client.expect("the client's run is accepted");
-            self.counts.tries += tries;
-            self.counts.unanswered += unanswered;
+            let (requests, failed_requests) = client.expect("the client's run is accepted");
+            self.counts.requests += requests;
+            self.counts.failed_requests += failed_requests;
         }
         for trigger in &triggers {
             self.assert_one_finished_job(trigger).await;
         }
-        self.assert_no_duplicates(&what).await;
-        println!("round {round}: {:.1} s", began.elapsed().as_secs_f64());
+        self.assert_no_duplicates(&context).await;
+        println!("round {round}: {:.1} s", started_at.elapsed().as_secs_f64());
     }
 
     /// Draws a time within `RACE_WINDOW_US` of the fault.
-    fn near(&mut self, fault_at: Duration) -> Duration {
+    fn draw_time_near(&mut self, fault_at: Duration) -> Duration {
         let (before, after) = RACE_WINDOW_US;
         let shift = Duration::from_micros(self.rng.random_range(0..before + after));
         (fault_at + shift).saturating_sub(Duration::from_micros(before))
@@ -187,31 +187,32 @@ impl Rounds {
             // This sleep schedules the submission.
             tokio::time::sleep(starts_after).await;
             let deadline = Instant::now() + SUBMIT_TIMEOUT;
-            let wanted = rng.random_range(1..=2);
-            let (mut tries, mut accepted) = (0, 0);
+            let submissions = rng.random_range(1..=2);
+            let (mut requests, mut accepted) = (0, 0);
             loop {
-                tries += 1;
+                requests += 1;
                 let rest = &dispatchers[rng.random_range(0..dispatchers.len())];
-                let last = match tokio::time::timeout(REQUEST_TIMEOUT, rest.post("/run-async", &request))
-                    .await
-                {
-                    Ok(Ok((200, body))) => {
-                        assert_eq!(body["request-id"], trigger.as_str());
-                        accepted += 1;
-                        if accepted == wanted {
-                            return (tries, tries - accepted);
+                let failure =
+                    match tokio::time::timeout(REQUEST_TIMEOUT, rest.post("/run-async", &request)).await {
+                        Ok(Ok((200, body))) => {
+                            assert_eq!(body["request-id"], trigger.as_str());
+                            accepted += 1;
+                            if accepted == submissions {
+                                return (requests, requests - accepted);
+                            }
+                            continue;
                         }
-                        continue;
-                    }
-                    // The outcome is unknown, or the server is overloaded. Retrying is safe.
-                    Ok(Ok((status, body))) if status >= 500 || status == 429 => format!("{status} {body}"),
-                    Ok(Ok((status, body))) => panic!("{trigger} was rejected: {status} {body}"),
-                    Ok(Err(error)) => error.to_string(),
-                    Err(_) => format!("no response within {REQUEST_TIMEOUT:?}"),
-                };
+                        // The outcome is unknown, or the server is overloaded. Retrying is safe.
+                        Ok(Ok((status, body))) if status >= 500 || status == 429 => {
+                            format!("{status} {body}")
+                        }
+                        Ok(Ok((status, body))) => panic!("{trigger} was rejected: {status} {body}"),
+                        Ok(Err(error)) => error.to_string(),
+                        Err(_) => format!("no response within {REQUEST_TIMEOUT:?}"),
+                    };
                 assert!(
                     Instant::now() < deadline,
-                    "{trigger} was not accepted within {SUBMIT_TIMEOUT:?}: {last}"
+                    "{trigger} was not accepted within {SUBMIT_TIMEOUT:?}: {failure}"
                 );
                 tokio::time::sleep(RETRY_BACKOFF).await;
             }
@@ -231,16 +232,16 @@ impl Rounds {
     }
 
     /// There must be no job without a trigger, no attempt that started twice, and no overlapping processes of a job.
-    async fn assert_no_duplicates(&mut self, what: &str) {
+    async fn assert_no_duplicates(&mut self, context: &str) {
         let rest = self.world.cluster.rest(0);
-        let known: BTreeSet<String> = list_jobs(&rest).await.into_iter().collect();
-        assert_eq!(known, self.jobs, "after {what}: the listed jobs differ from the triggers' jobs");
+        let listed: BTreeSet<String> = list_jobs(&rest).await.into_iter().collect();
+        assert_eq!(listed, self.jobs, "after {context}: the listed jobs differ from the triggers' jobs");
         let overlaps =
             std::fs::read_to_string(self.world.scratch.path().join("overlaps")).unwrap_or_default();
-        assert!(overlaps.is_empty(), "after {what}: started while another child lived: {overlaps}");
+        assert!(overlaps.is_empty(), "after {context}: started while another child lived: {overlaps}");
         let starts = self.world.starts();
         let distinct: BTreeSet<&String> = starts.iter().collect();
-        assert_eq!(distinct.len(), starts.len(), "after {what}: an attempt started twice: {starts:?}");
+        assert_eq!(distinct.len(), starts.len(), "after {context}: an attempt started twice: {starts:?}");
         (self.counts.runs, self.counts.starts) = (self.jobs.len(), starts.len());
     }
 }
@@ -248,14 +249,14 @@ impl Rounds {
 async fn list_jobs(rest: &Rest) -> Vec<String> {
     eventually_async(RECOVERY, "the jobs are listed", || async {
         match rest.get("/jobs").await.map_err(|error| error.to_string())? {
-            (200, body) => Ok(ids(&body)),
+            (200, body) => Ok(job_ids(&body)),
             (status, body) => Err(format!("{status} {body}")),
         }
     })
     .await
 }
 
-fn ids(body: &Value) -> Vec<String> {
+fn job_ids(body: &Value) -> Vec<String> {
     let jobs = body["jobs"].as_array().into_iter().flatten();
     jobs.filter_map(|job| job["id"].as_str()).map(str::to_owned).collect()
 }

@@ -17,11 +17,11 @@ impl Invariant for CommittedImmutable {
         for conflict in step.conflicts {
             violations.push(format!(
                 "{} committed an entry of term {} at index {}, where one of term {} was already committed",
-                conflict.replica, conflict.has.term, conflict.has.index, conflict.committed.term
+                conflict.replica, conflict.entry.term, conflict.entry.index, conflict.committed.term
             ));
         }
-        for (id, effects) in step.changed {
-            let Some(from) = effects.truncated else { continue };
+        for (id, effects) in step.log_effects {
+            let Some(from) = effects.truncated_from else { continue };
             let commit_index = step.before.get(id).map_or(0, |before| before.committed);
             // Entries that a peer's checkpoint replaced are not lost.
             let purged = step.logs.get(id).map_or(0, |log| log.purged());

@@ -13,18 +13,17 @@ use super::step::{Invariant, Step};
 use super::view::ReplicaId;
 
 /// A configuration: one set of voters, or two during joint consensus.
-type Voters = Vec<BTreeSet<ReplicaId>>;
+type Configuration = Vec<BTreeSet<ReplicaId>>;
 
 /// Tracks the configurations that may have committed the last committed entry.
 #[derive(Default)]
 pub struct CommittedQuorum {
-    applied: u64,
+    max_applied: u64,
     /// The configurations of the replicas that had the highest commit index in the previous step.
-    voters: Vec<Voters>,
-    /// The last committed index. `in_force` has the configurations of the step that committed it and of the step
-    /// before.
-    index: u64,
-    in_force: Vec<Voters>,
+    previous_configs: Vec<Configuration>,
+    commit_index: u64,
+    /// The configurations of the step that committed `commit_index`, and of the step before.
+    candidates: Vec<Configuration>,
 }
 
 impl Invariant for CommittedQuorum {
@@ -34,36 +33,38 @@ impl Invariant for CommittedQuorum {
 
     fn check(&mut self, step: &Step<'_>, violations: &mut Vec<String>) {
         for replica in step.alive() {
-            if replica.applied <= self.applied {
+            if replica.applied <= self.max_applied {
                 continue;
             }
-            self.applied = replica.applied;
+            self.max_applied = replica.applied;
             if replica.applied > step.ledger.last() {
-                violations
-                    .push(format!("{} applied {}, which no replica has committed", replica.id, self.applied));
+                violations.push(format!(
+                    "{} applied {}, which no replica has committed",
+                    replica.id, self.max_applied
+                ));
             }
         }
         let Some(mark) = step.ledger.get(step.ledger.last()) else { return };
         let up_to_date = step.alive().filter(|replica| replica.committed == mark.index);
-        let voters: Vec<Voters> = up_to_date.map(|replica| replica.voters.clone()).collect();
-        if voters.is_empty() {
+        let configs: Vec<Configuration> = up_to_date.map(|replica| replica.voters.clone()).collect();
+        if configs.is_empty() {
             return;
         }
-        if self.index != mark.index {
-            self.index = mark.index;
-            self.in_force = std::mem::take(&mut self.voters);
-            self.in_force.extend_from_slice(&voters);
-            self.in_force.retain(|voters| !voters.is_empty());
-            self.in_force.dedup();
+        if self.commit_index != mark.index {
+            self.commit_index = mark.index;
+            self.candidates = std::mem::take(&mut self.previous_configs);
+            self.candidates.extend_from_slice(&configs);
+            self.candidates.retain(|config| !config.is_empty());
+            self.candidates.dedup();
         }
-        self.voters = voters;
-        let holds = |id: &&u64| step.logs.get(id).is_some_and(|log| log.covers_durably(mark));
-        let copies = |set: &BTreeSet<ReplicaId>| set.iter().filter(holds).count();
+        self.previous_configs = configs;
+        let has_entry = |id: &&u64| step.logs.get(id).is_some_and(|log| log.covers_durably(mark));
+        let copies = |set: &BTreeSet<ReplicaId>| set.iter().filter(has_entry).count();
         let lacks_quorum = |set: &&BTreeSet<ReplicaId>| copies(set) * 2 <= set.len();
-        if self.in_force.iter().any(|voters| !voters.iter().any(|set| lacks_quorum(&set))) {
+        if self.candidates.iter().any(|config| !config.iter().any(|set| lacks_quorum(&set))) {
             return;
         }
-        for set in self.in_force.iter().flatten().filter(lacks_quorum) {
+        for set in self.candidates.iter().flatten().filter(lacks_quorum) {
             violations.push(format!(
                 "entry {} of term {} is committed and durable on {} of the {} voters",
                 mark.index,

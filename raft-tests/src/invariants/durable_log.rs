@@ -13,12 +13,12 @@ impl Invariant for DurableLog {
     }
 
     fn check(&mut self, step: &Step<'_>, violations: &mut Vec<String>) {
-        for (id, effects) in step.changed {
-            if let Some(lost) = effects.lost {
-                violations.push(format!("{id} started without entry {lost}, which was durable"));
+        for (id, effects) in step.log_effects {
+            if let Some(first_lost) = effects.first_lost {
+                violations.push(format!("{id} started without entry {first_lost}, which was durable"));
             }
-            if let Some(broken) = &effects.broken {
-                violations.push(format!("{id}: {broken}"));
+            if let Some(illegal_change) = &effects.illegal_change {
+                violations.push(format!("{id}: {illegal_change}"));
             }
         }
         for replica in step.alive() {

@@ -22,10 +22,12 @@ impl Invariant for ElectionSafety {
     fn check(&mut self, step: &Step<'_>, violations: &mut Vec<String>) {
         for replica in step.alive() {
             if replica.is_leader {
-                let first = *self.leaders.entry(replica.term).or_insert(replica.id);
-                if first != replica.id {
-                    violations
-                        .push(format!("{} and {} both lead in term {}", first, replica.id, replica.term));
+                let first_leader = *self.leaders.entry(replica.term).or_insert(replica.id);
+                if first_leader != replica.id {
+                    violations.push(format!(
+                        "{first_leader} and {} both lead in term {}",
+                        replica.id, replica.term
+                    ));
                 }
                 if replica.durable_term < replica.term {
                     violations.push(format!(
@@ -35,8 +37,8 @@ impl Invariant for ElectionSafety {
                 }
             }
             let Some(before) = step.before.get(&replica.id) else { continue };
-            let changed = before.vote.is_some() && replica.vote != before.vote;
-            if before.term == replica.term && changed {
+            let vote_changed = before.vote.is_some() && replica.vote != before.vote;
+            if before.term == replica.term && vote_changed {
                 violations.push(format!(
                     "{} voted for {:?} and then {:?} in term {}",
                     replica.id, before.vote, replica.vote, replica.term

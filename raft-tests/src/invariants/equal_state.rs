@@ -23,15 +23,15 @@ impl Invariant for EqualState {
 
     fn check(&mut self, step: &Step<'_>, violations: &mut Vec<String>) {
         for replica in step.alive() {
-            let now = (replica.applied, replica.revision, replica.state_hash);
+            let current = (replica.applied, replica.revision, replica.state_hash);
             let marks = replica.states.iter().map(|mark| (mark.index, mark.revision, mark.hash));
             // Also compare the current state, which may differ from the result of applying the last entry.
-            for (index, revision, hash) in marks.chain((replica.applied > 0).then_some(now)) {
-                let (first, first_revision, first_hash) =
+            for (index, revision, hash) in marks.chain((replica.applied > 0).then_some(current)) {
+                let (first_replica, first_revision, first_hash) =
                     *self.states.entry(index).or_insert((replica.id, revision, hash));
                 if (first_revision, first_hash) != (revision, hash) {
                     violations.push(format!(
-                        "after entry {index} {first} has revision {first_revision}, hash {first_hash:016x}; \
+                        "after entry {index} {first_replica} has revision {first_revision}, hash {first_hash:016x}; \
                          {} has {revision}, {hash:016x}",
                         replica.id
                     ));

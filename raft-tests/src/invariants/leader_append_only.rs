@@ -15,10 +15,10 @@ impl Invariant for LeaderAppendOnly {
     fn check(&mut self, step: &Step<'_>, violations: &mut Vec<String>) {
         for replica in step.alive().filter(|replica| replica.is_leader) {
             let was_leader = step
-                .before_in_same_boot(replica)
+                .before_unless_restarted(replica)
                 .is_some_and(|before| before.is_leader && before.term == replica.term);
-            let truncated = step.changed.get(&replica.id).and_then(|effects| effects.truncated);
-            if let (true, Some(from)) = (was_leader, truncated) {
+            let truncated_from = step.log_effects.get(&replica.id).and_then(|effects| effects.truncated_from);
+            if let (true, Some(from)) = (was_leader, truncated_from) {
                 violations.push(format!(
                     "{} leads term {} and dropped entries from {from} on",
                     replica.id, replica.term

@@ -11,7 +11,7 @@ use super::view::ReplicaId;
 /// Remembers the terms and leaders that were already checked.
 #[derive(Default)]
 pub struct LeaderCompleteness {
-    seen: BTreeSet<(u64, ReplicaId)>,
+    checked: BTreeSet<(u64, ReplicaId)>,
 }
 
 impl Invariant for LeaderCompleteness {
@@ -21,7 +21,7 @@ impl Invariant for LeaderCompleteness {
 
     fn check(&mut self, step: &Step<'_>, violations: &mut Vec<String>) {
         for replica in step.alive().filter(|replica| replica.is_leader) {
-            if !self.seen.insert((replica.term, replica.id)) {
+            if !self.checked.insert((replica.term, replica.id)) {
                 continue;
             }
             let Some(committed) = step.ledger.last_before_term(replica.term) else { continue };

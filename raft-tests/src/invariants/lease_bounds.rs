@@ -8,8 +8,8 @@ use meta_types::limits::MIN_LEASE_TTL_S;
 
 use super::step::{Invariant, Step};
 
-/// A clock may run fast by 1/`DRIFT`.
-const DRIFT: u32 = 100;
+/// A clock may run fast by 1/`MAX_DRIFT_DIVISOR`.
+const MAX_DRIFT_DIVISOR: u32 = 100;
 
 /// Measures real time from the first step with a replica, before which lease time cannot have started.
 #[derive(Default)]
@@ -28,7 +28,7 @@ impl Invariant for LeaseBounds {
             return;
         }
         let elapsed = step.view.at - *self.start.get_or_insert(step.view.at);
-        let bound_ms = (elapsed + elapsed / DRIFT).as_millis() as u64 + 1;
+        let bound_ms = (elapsed + elapsed / MAX_DRIFT_DIVISOR).as_millis() as u64 + 1;
         for replica in step.alive() {
             if replica.lease_time_ms > bound_ms && replica.lease_time_ms > self.max_reported_ms {
                 self.max_reported_ms = replica.lease_time_ms;

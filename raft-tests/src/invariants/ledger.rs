@@ -12,18 +12,17 @@ pub struct Ledger {
     /// Indexed by log index - 1. The entry is `None` if the replica that committed it had already purged it.
     entries: Vec<(Option<EntryMark>, Duration)>,
     /// For each term, the highest commit index that a replica advanced to in that term.
-    by_term: BTreeMap<u64, u64>,
-    /// Each replica's incarnation, and the commit index that was processed for it.
-    followed: BTreeMap<ReplicaId, (u64, u64)>,
+    max_commit_by_term: BTreeMap<u64, u64>,
+    /// Each replica's incarnation (its start count), and the commit index that was processed for it.
+    processed: BTreeMap<ReplicaId, (u64, u64)>,
 }
 
 /// A replica committed an entry that differs from the ledger's entry at that index.
 #[derive(Debug, Clone, Copy)]
 pub struct Conflict {
-    /// The replica.
     pub replica: ReplicaId,
-    /// The entry it has.
-    pub has: EntryMark,
+    /// The entry in the replica's log.
+    pub entry: EntryMark,
     /// The entry that was committed first.
     pub committed: EntryMark,
 }
@@ -46,33 +45,37 @@ impl Ledger {
 
     /// Returns the last entry that any replica committed in a term below `term`.
     pub fn last_before_term(&self, term: u64) -> Option<EntryMark> {
-        self.get(self.by_term.range(..term).map(|(_, index)| *index).max()?)
+        self.get(self.max_commit_by_term.range(..term).map(|(_, index)| *index).max()?)
     }
 
     /// Records the newly committed entries, and returns those that conflict with the ledger.
-    pub fn follow(&mut self, view: &ClusterView, logs: &BTreeMap<ReplicaId, LogMirror>) -> Vec<Conflict> {
+    pub fn record_commits(
+        &mut self,
+        view: &ClusterView,
+        logs: &BTreeMap<ReplicaId, LogMirror>,
+    ) -> Vec<Conflict> {
         let mut conflicts = Vec::new();
         for replica in view.replicas.iter().filter(|replica| replica.alive) {
-            let (boot, from) = self.followed.get(&replica.id).copied().unwrap_or_default();
+            let (incarnation, processed_index) = self.processed.get(&replica.id).copied().unwrap_or_default();
             // After a restart, check all of the replica's committed entries again.
-            let from = if boot == replica.incarnation { from } else { 0 };
+            let processed_index = if incarnation == replica.incarnation { processed_index } else { 0 };
             let Some(log) = logs.get(&replica.id) else { continue };
-            for index in from.max(log.purged()) + 1..=replica.committed {
-                self.learn(replica.id, log.get(index), index, view.at, &mut conflicts);
+            for index in processed_index.max(log.purged()) + 1..=replica.committed {
+                self.record_commit(replica.id, log.get(index), index, view.at, &mut conflicts);
             }
-            self.followed.insert(replica.id, (replica.incarnation, from.max(replica.committed)));
-            if replica.committed > from {
-                let known = self.by_term.entry(replica.term).or_default();
-                *known = replica.committed.max(*known);
+            self.processed.insert(replica.id, (replica.incarnation, processed_index.max(replica.committed)));
+            if replica.committed > processed_index {
+                let max_commit = self.max_commit_by_term.entry(replica.term).or_default();
+                *max_commit = replica.committed.max(*max_commit);
             }
         }
         conflicts
     }
 
-    fn learn(
+    fn record_commit(
         &mut self,
         replica: ReplicaId,
-        has: Option<EntryMark>,
+        entry: Option<EntryMark>,
         index: u64,
         at: Duration,
         conflicts: &mut Vec<Conflict>,
@@ -80,11 +83,11 @@ impl Ledger {
         while self.last() < index {
             self.entries.push((None, at));
         }
-        let Some(has) = has else { return };
-        let known = &mut self.entries[index as usize - 1].0;
-        match *known {
-            None => *known = Some(has),
-            Some(committed) if committed != has => conflicts.push(Conflict { replica, has, committed }),
+        let Some(entry) = entry else { return };
+        let recorded = &mut self.entries[index as usize - 1].0;
+        match *recorded {
+            None => *recorded = Some(entry),
+            Some(committed) if committed != entry => conflicts.push(Conflict { replica, entry, committed }),
             Some(_) => {}
         }
     }

@@ -19,7 +19,7 @@ impl Invariant for LogMatching {
     }
 
     fn check(&mut self, step: &Step<'_>, violations: &mut Vec<String>) {
-        for (replica, effects) in step.changed {
+        for (replica, effects) in step.log_effects {
             for appended in &effects.appended {
                 let (index, term) = (appended.mark.index, appended.mark.term);
                 let (crc, prev_term) =

@@ -23,8 +23,9 @@ impl Invariant for LogOrder {
                 ("last entry", replica.last_log),
             ];
             for pair in chain.windows(2).filter(|pair| pair[0].1 > pair[1].1) {
-                let [(low, a), (high, b)] = [pair[0], pair[1]];
-                violations.push(format!("{}: {low} {a} is above {high} {b}", replica.id));
+                let [(lower_name, lower), (higher_name, higher)] = [pair[0], pair[1]];
+                violations
+                    .push(format!("{}: {lower_name} {lower} is above {higher_name} {higher}", replica.id));
             }
         }
     }

@@ -7,19 +7,19 @@ use super::view::{EntryMark, LogChange};
 /// One replica's log, without payloads.
 #[derive(Debug, Clone, Default)]
 pub struct LogMirror {
-    purged: (u64, u64),
+    purged_index: u64,
+    purged_term: u64,
     entries: VecDeque<EntryMark>,
-    durable: u64,
+    durable_index: u64,
     /// True from an injected damage until the next recovery.
     is_damaged: bool,
     /// The log before each injected damage. Its acknowledged entries still count towards the quorums of that time.
-    undamaged: Vec<LogMirror>,
+    before_damage: Vec<LogMirror>,
 }
 
 /// An entry that was appended or recovered.
 #[derive(Debug, Clone, Copy)]
 pub struct AppendedEntry {
-    /// The entry.
     pub mark: EntryMark,
     /// Term of the entry before it; 0 before the first.
     pub prev_term: u64,
@@ -27,60 +27,62 @@ pub struct AppendedEntry {
 
 /// What one step's changes did to a log, for the invariants to check.
 #[derive(Debug, Default)]
-pub struct Effects {
+pub struct LogEffects {
     /// The entries that were appended or recovered.
     pub appended: Vec<AppendedEntry>,
     /// The lowest truncated index.
-    pub truncated: Option<u64>,
+    pub truncated_from: Option<u64>,
     /// The first durable index that is missing after a restart.
-    pub lost: Option<u64>,
+    pub first_lost: Option<u64>,
     /// Describes an impossible change, such as an append that leaves a gap.
-    pub broken: Option<String>,
+    pub illegal_change: Option<String>,
 }
 
 impl LogMirror {
     /// Returns the last index, or the purged index if the log is empty.
     pub fn last(&self) -> u64 {
-        self.entries.back().map_or(self.purged.0, |last| last.index)
+        self.entries.back().map_or(self.purged_index, |last| last.index)
     }
 
     /// Index of the last entry that was purged.
     pub fn purged(&self) -> u64 {
-        self.purged.0
+        self.purged_index
     }
 
     /// The entry at an index, if it is in the log.
     pub fn get(&self, index: u64) -> Option<EntryMark> {
         let first = self.entries.front()?.index;
-        let at = usize::try_from(index.checked_sub(first)?).ok()?;
-        self.entries.get(at).copied()
+        let offset = usize::try_from(index.checked_sub(first)?).ok()?;
+        self.entries.get(offset).copied()
     }
 
     /// The term at an index; 0 at index 0.
     pub fn term_at(&self, index: u64) -> Option<u64> {
-        if index == self.purged.0 {
-            return Some(self.purged.1);
+        if index == self.purged_index {
+            return Some(self.purged_term);
         }
         self.get(index).map(|mark| mark.term)
     }
 
     /// True if the entry is in the log, or was purged into a checkpoint.
     pub fn covers(&self, mark: EntryMark) -> bool {
-        mark.index <= self.purged.0 || self.get(mark.index) == Some(mark)
+        mark.index <= self.purged_index || self.get(mark.index) == Some(mark)
     }
 
     /// Like [`Self::covers`], but counts only what would survive a power cut.
     pub fn covers_durably(&self, mark: EntryMark) -> bool {
-        mark.index <= self.purged.0
-            || (mark.index <= self.durable && self.get(mark.index) == Some(mark))
-            || self.undamaged.iter().any(|before| before.covers_durably(mark))
+        mark.index <= self.purged_index
+            || (mark.index <= self.durable_index && self.get(mark.index) == Some(mark))
+            || self.before_damage.iter().any(|before| before.covers_durably(mark))
     }
 
     /// Applies a change, and adds its effects to `effects`.
-    pub fn change(&mut self, change: &LogChange, effects: &mut Effects) {
+    pub fn apply(&mut self, change: &LogChange, effects: &mut LogEffects) {
         match change {
             LogChange::Appended(mark) => self.append(*mark, effects),
-            LogChange::Durable { up_to } => self.durable = self.durable.max((*up_to).min(self.last())),
+            LogChange::Durable { up_to } => {
+                self.durable_index = self.durable_index.max((*up_to).min(self.last()))
+            }
             LogChange::Truncated { from } => self.truncate(*from, effects),
             LogChange::Purged { up_to, term } => self.purge(*up_to, *term),
             LogChange::Stopped => {}
@@ -89,9 +91,9 @@ impl LogMirror {
         }
     }
 
-    fn append(&mut self, mark: EntryMark, effects: &mut Effects) {
+    fn append(&mut self, mark: EntryMark, effects: &mut LogEffects) {
         if mark.index != self.last() + 1 {
-            effects.broken = Some(format!("entry {} appended after {}", mark.index, self.last()));
+            effects.illegal_change = Some(format!("entry {} appended after {}", mark.index, self.last()));
             return;
         }
         let prev_term = self.term_at(self.last()).unwrap_or(0);
@@ -99,9 +101,10 @@ impl LogMirror {
         effects.appended.push(AppendedEntry { mark, prev_term });
     }
 
-    fn truncate(&mut self, from: u64, effects: &mut Effects) {
-        if from <= self.purged.0 {
-            effects.broken = Some(format!("truncated from {from}, but purged up to {}", self.purged.0));
+    fn truncate(&mut self, from: u64, effects: &mut LogEffects) {
+        if from <= self.purged_index {
+            effects.illegal_change =
+                Some(format!("truncated from {from}, but purged up to {}", self.purged_index));
             return;
         }
         if from > self.last() {
@@ -110,36 +113,37 @@ impl LogMirror {
         while self.entries.back().is_some_and(|last| last.index >= from) {
             self.entries.pop_back();
         }
-        self.durable = self.durable.min(self.last());
-        effects.truncated = Some(effects.truncated.map_or(from, |earlier| earlier.min(from)));
+        self.durable_index = self.durable_index.min(self.last());
+        effects.truncated_from = Some(effects.truncated_from.map_or(from, |earlier| earlier.min(from)));
     }
 
     fn purge(&mut self, up_to: u64, term: u64) {
-        if up_to <= self.purged.0 {
+        if up_to <= self.purged_index {
             return;
         }
         while self.entries.front().is_some_and(|first| first.index <= up_to) {
             self.entries.pop_front();
         }
-        self.purged = (up_to, term);
-        self.durable = self.durable.max(up_to);
+        self.purged_index = up_to;
+        self.purged_term = term;
+        self.durable_index = self.durable_index.max(up_to);
     }
 
-    fn recover(&mut self, purged: (u64, u64), entries: &[EntryMark], effects: &mut Effects) {
+    fn recover(&mut self, purged: (u64, u64), entries: &[EntryMark], effects: &mut LogEffects) {
         let mut previous = std::mem::take(self);
-        self.undamaged = std::mem::take(&mut previous.undamaged);
-        self.purged = purged;
+        self.before_damage = std::mem::take(&mut previous.before_damage);
+        (self.purged_index, self.purged_term) = purged;
         for mark in entries {
             self.append(*mark, effects);
         }
-        self.durable = self.last();
+        self.durable_index = self.last();
         if previous.is_damaged {
-            return self.undamaged.push(previous);
+            return self.before_damage.push(previous);
         }
-        let kept = previous.entries.iter().filter(|mark| mark.index <= previous.durable);
-        effects.lost = kept.copied().find(|mark| !self.covers(*mark)).map(|mark| mark.index);
-        if purged.0 < previous.purged.0 {
-            effects.lost = Some(previous.purged.0);
+        let durable_entries = previous.entries.iter().filter(|mark| mark.index <= previous.durable_index);
+        effects.first_lost = durable_entries.copied().find(|mark| !self.covers(*mark)).map(|mark| mark.index);
+        if self.purged_index < previous.purged_index {
+            effects.first_lost = Some(previous.purged_index);
         }
     }
 }

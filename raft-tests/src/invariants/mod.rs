@@ -35,7 +35,7 @@ use std::fmt;
 use std::time::Duration;
 
 use self::ledger::Ledger;
-use self::mirror::{Effects, LogMirror};
+use self::mirror::{LogEffects, LogMirror};
 use self::step::{Invariant, LastSeen, Step};
 
 /// The most violations that are reported for one invariant. The first is usually the cause.
@@ -100,20 +100,15 @@ impl Invariants {
         }
     }
 
-    /// The names of all invariants.
-    pub fn names(&self) -> Vec<&'static str> {
-        self.invariants.iter().map(|invariant| invariant.name()).collect()
-    }
-
     /// Checks the cluster after a step, and returns the violations found in it.
     pub fn check(&mut self, view: &ClusterView) -> Vec<Violation> {
-        let changed = self.apply_log_changes(view);
-        let conflicts = self.ledger.follow(view, &self.logs);
+        let log_effects = self.apply_log_changes(view);
+        let conflicts = self.ledger.record_commits(view, &self.logs);
         let step = Step {
             view,
             logs: &self.logs,
             before: &self.before,
-            changed: &changed,
+            log_effects: &log_effects,
             ledger: &self.ledger,
             conflicts: &conflicts,
         };
@@ -127,7 +122,7 @@ impl Invariants {
             *count += texts.len();
             violations.extend(texts.into_iter().map(|text| Violation { name, at: view.at, text }));
         }
-        self.remember(view);
+        self.update_last_seen(view);
         violations
     }
 
@@ -136,18 +131,18 @@ impl Invariants {
         self.ledger.committed_at(index)
     }
 
-    fn apply_log_changes(&mut self, view: &ClusterView) -> BTreeMap<ReplicaId, Effects> {
-        let mut changed = BTreeMap::new();
+    fn apply_log_changes(&mut self, view: &ClusterView) -> BTreeMap<ReplicaId, LogEffects> {
+        let mut log_effects = BTreeMap::new();
         for replica in view.replicas.iter().filter(|replica| !replica.log_changes.is_empty()) {
             let log = self.logs.entry(replica.id).or_default();
-            let mut effects = Effects::default();
-            replica.log_changes.iter().for_each(|change| log.change(change, &mut effects));
-            changed.insert(replica.id, effects);
+            let mut effects = LogEffects::default();
+            replica.log_changes.iter().for_each(|change| log.apply(change, &mut effects));
+            log_effects.insert(replica.id, effects);
         }
-        changed
+        log_effects
     }
 
-    fn remember(&mut self, view: &ClusterView) {
+    fn update_last_seen(&mut self, view: &ClusterView) {
         for replica in &view.replicas {
             let last_seen = self.before.entry(replica.id).or_default();
             last_seen.update(replica);

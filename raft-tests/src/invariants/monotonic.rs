@@ -22,18 +22,18 @@ impl Invariant for Monotonic {
 
     fn check(&mut self, step: &Step<'_>, violations: &mut Vec<String>) {
         for replica in step.alive() {
-            let mut check_monotonic = |what: &str, before: u64, now: u64| {
-                if now < before {
-                    violations.push(format!("{}: {what} decreased from {before} to {now}", replica.id));
+            let mut check_monotonic = |name: &str, before: u64, after: u64| {
+                if after < before {
+                    violations.push(format!("{}: {name} decreased from {before} to {after}", replica.id));
                 }
             };
             if let Some(before) = step.before.get(&replica.id) {
                 check_monotonic("term", before.term, replica.term);
-                if before.damages == replica.damages {
+                if before.damage_count == replica.damage_count {
                     check_monotonic("purged", before.purged, replica.purged);
                 }
             }
-            if let Some(before) = step.before_in_same_boot(replica) {
+            if let Some(before) = step.before_unless_restarted(replica) {
                 check_monotonic("committed", before.committed, replica.committed);
                 check_monotonic("applied", before.applied, replica.applied);
                 check_monotonic("checkpoint", before.checkpoint, replica.checkpoint);

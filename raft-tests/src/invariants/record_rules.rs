@@ -22,12 +22,12 @@ impl Invariant for RecordRules {
     fn check(&mut self, step: &Step<'_>, violations: &mut Vec<String>) {
         for view in &step.view.records {
             let revision = view.revision();
-            let mut broken = invariants(view);
+            let mut found = invariants(view);
             if let Some(last) = self.last.take().filter(|last| last.revision() + 1 == revision) {
-                broken.extend(step_violations(&last, view));
+                found.extend(step_violations(&last, view));
             }
             violations
-                .extend(broken.into_iter().map(|violation| format!("at revision {revision}: {violation}")));
+                .extend(found.into_iter().map(|violation| format!("at revision {revision}: {violation}")));
             self.last = Some(view.clone());
         }
     }

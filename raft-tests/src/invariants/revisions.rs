@@ -11,9 +11,9 @@ use super::step::{Invariant, Step};
 use super::view::ReplicaId;
 
 /// Revision of an empty store.
-const EMPTY: Revision = 1;
+const INITIAL_REVISION: Revision = 1;
 
-/// Remembers each replica's last incarnation, applied index and revision.
+/// Remembers each replica's last incarnation (its start count), applied index and revision.
 #[derive(Default)]
 pub struct Revisions {
     last: BTreeMap<ReplicaId, (u64, u64, Revision)>,
@@ -26,24 +26,24 @@ impl Invariant for Revisions {
 
     fn check(&mut self, step: &Step<'_>, violations: &mut Vec<String>) {
         for replica in step.alive() {
-            if replica.revision < EMPTY {
+            if replica.revision < INITIAL_REVISION {
                 violations.push(format!("{} is at revision {}", replica.id, replica.revision));
             }
             for mark in &replica.states {
                 let last = self.last.get(&replica.id).copied();
                 let before = match last {
-                    Some((boot, index, revision))
-                        if boot == replica.incarnation && index + 1 == mark.index =>
+                    Some((incarnation, index, revision))
+                        if incarnation == replica.incarnation && index + 1 == mark.index =>
                     {
                         Some(revision)
                     }
-                    _ => (mark.index == 1).then_some(EMPTY),
+                    _ => (mark.index == 1).then_some(INITIAL_REVISION),
                 };
-                let expected = before.map(|before| before + mark.written as Revision);
+                let expected = before.map(|before| before + mark.revisions_written as Revision);
                 if expected.is_some_and(|expected| expected != mark.revision) {
                     violations.push(format!(
                         "{}: entry {} wrote {} revisions and went from {before:?} to {}",
-                        replica.id, mark.index, mark.written, mark.revision
+                        replica.id, mark.index, mark.revisions_written, mark.revision
                     ));
                 }
                 self.last.insert(replica.id, (replica.incarnation, mark.index, mark.revision));

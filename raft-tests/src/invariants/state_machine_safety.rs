@@ -8,11 +8,11 @@ use std::collections::BTreeMap;
 use super::step::{Invariant, Step};
 use super::view::{EntryMark, ReplicaId};
 
-/// Remembers the entry applied at each index, and each replica's incarnation and last checked index.
+/// Remembers the entry applied at each index, and each replica's incarnation (start count) and last checked index.
 #[derive(Default)]
 pub struct StateMachineSafety {
     applied: BTreeMap<u64, EntryMark>,
-    followed: BTreeMap<ReplicaId, (u64, u64)>,
+    checked: BTreeMap<ReplicaId, (u64, u64)>,
 }
 
 impl Invariant for StateMachineSafety {
@@ -23,8 +23,8 @@ impl Invariant for StateMachineSafety {
     fn check(&mut self, step: &Step<'_>, violations: &mut Vec<String>) {
         for replica in step.alive() {
             let Some(log) = step.logs.get(&replica.id) else { continue };
-            let (boot, up_to) = self.followed.get(&replica.id).copied().unwrap_or_default();
-            let from = if boot == replica.incarnation { up_to } else { 0 };
+            let (incarnation, checked_index) = self.checked.get(&replica.id).copied().unwrap_or_default();
+            let from = if incarnation == replica.incarnation { checked_index } else { 0 };
             for index in from.max(log.purged()) + 1..=replica.applied {
                 let Some(mark) = log.get(index) else {
                     violations.push(format!("{} applied {index}, which its log does not have", replica.id));
@@ -38,7 +38,7 @@ impl Invariant for StateMachineSafety {
                     ));
                 }
             }
-            self.followed.insert(replica.id, (replica.incarnation, from.max(replica.applied)));
+            self.checked.insert(replica.id, (replica.incarnation, from.max(replica.applied)));
         }
     }
 }

@@ -5,7 +5,7 @@ use std::collections::BTreeMap;
 use meta_types::Revision;
 
 use super::ledger::{Conflict, Ledger};
-use super::mirror::{Effects, LogMirror};
+use super::mirror::{LogEffects, LogMirror};
 use super::view::{ClusterView, ReplicaId, ReplicaView};
 
 /// A safety property that is checked after every step.
@@ -26,7 +26,7 @@ pub struct Step<'a> {
     /// Each replica's state when it was last seen alive before the step.
     pub before: &'a BTreeMap<ReplicaId, LastSeen>,
     /// The effects on each log that changed in the step.
-    pub changed: &'a BTreeMap<ReplicaId, Effects>,
+    pub log_effects: &'a BTreeMap<ReplicaId, LogEffects>,
     /// Every entry that was ever committed.
     pub ledger: &'a Ledger,
     /// Committed entries that differ from the ledger's.
@@ -36,6 +36,7 @@ pub struct Step<'a> {
 /// The fields of a [`ReplicaView`] that are compared between steps.
 #[derive(Debug, Clone, Default)]
 pub struct LastSeen {
+    /// How often the replica was started.
     pub incarnation: u64,
     pub term: u64,
     pub vote: Option<ReplicaId>,
@@ -43,7 +44,7 @@ pub struct LastSeen {
     pub committed: u64,
     pub applied: u64,
     pub purged: u64,
-    pub damages: u64,
+    pub damage_count: u64,
     pub checkpoint: u64,
     pub revision: Revision,
     pub lease_time_ms: u64,
@@ -64,7 +65,7 @@ impl LastSeen {
             committed: replica.committed,
             applied: replica.applied,
             purged: replica.purged,
-            damages: replica.damages,
+            damage_count: replica.damage_count,
             checkpoint: replica.checkpoint,
             revision: replica.revision,
             lease_time_ms: replica.lease_time_ms,
@@ -79,7 +80,7 @@ impl<'a> Step<'a> {
     }
 
     /// Returns the replica's previous state, unless it has restarted since.
-    pub fn before_in_same_boot(&self, replica: &ReplicaView) -> Option<&LastSeen> {
+    pub fn before_unless_restarted(&self, replica: &ReplicaView) -> Option<&LastSeen> {
         self.before.get(&replica.id).filter(|last_seen| last_seen.incarnation == replica.incarnation)
     }
 }

@@ -33,10 +33,10 @@ pub struct ReplicaView {
     pub id: ReplicaId,
     /// True while its process runs.
     pub alive: bool,
-    /// Its boot count. Volatile state may regress when this changes.
+    /// How often it was started. Volatile state may regress when this changes.
     pub incarnation: u64,
     /// How often its log was damaged on purpose.
-    pub damages: u64,
+    pub damage_count: u64,
     /// Its current term.
     pub term: u64,
     /// The term that is persisted on its disk; 0 = none.
@@ -92,7 +92,7 @@ pub struct StateMark {
     /// The revision after it.
     pub revision: Revision,
     /// Revisions that it wrote.
-    pub written: u64,
+    pub revisions_written: u64,
     /// The state's hash after it.
     pub hash: u64,
 }

@@ -20,7 +20,6 @@ const CHUNKS_PER_SECOND: usize = 20;
 /// What each connection of a limited replica can receive.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub struct Limit {
-    /// The bandwidth.
     pub bytes_per_second: usize,
     /// The connection is reset after this many bytes.
     pub cut_after: usize,
@@ -36,23 +35,24 @@ pub struct LimitedNet {
 
 impl LimitedNet {
     /// Sets or lifts the limit, also for open connections.
-    pub fn set(&self, limit: Option<Limit>) {
-        *self.limit.lock().expect("no holder panics") = limit;
+    pub fn set_limit(&self, limit: Option<Limit>) {
+        *self.limit.lock().expect("the lock is not poisoned") = limit;
     }
 
     fn limit(&self) -> Option<Limit> {
-        *self.limit.lock().expect("no holder panics")
+        *self.limit.lock().expect("the lock is not poisoned")
     }
 
     fn wrap(&self, inner: Box<dyn Connection>) -> Box<dyn Connection> {
-        Box::new(Limited { inner, net: self.clone(), received: 0, pause: None })
+        Box::new(LimitedConnection { inner, net: self.clone(), received_bytes: 0, transmission: None })
     }
 }
 
 impl Net for LimitedNet {
     fn bind<'a>(&'a self, addr: &'a str) -> BoxFuture<'a, io::Result<Box<dyn Listener>>> {
         Box::pin(async move {
-            Ok(Box::new(LimitedPort(SimNet.bind(addr).await?, self.clone())) as Box<dyn Listener>)
+            Ok(Box::new(LimitedListener { inner: SimNet.bind(addr).await?, net: self.clone() })
+                as Box<dyn Listener>)
         })
     }
 
@@ -61,36 +61,39 @@ impl Net for LimitedNet {
     }
 }
 
-struct LimitedPort(Box<dyn Listener>, LimitedNet);
+struct LimitedListener {
+    inner: Box<dyn Listener>,
+    net: LimitedNet,
+}
 
-impl Listener for LimitedPort {
+impl Listener for LimitedListener {
     fn accept(&self) -> BoxFuture<'_, io::Result<Box<dyn Connection>>> {
-        Box::pin(async move { Ok(self.1.wrap(self.0.accept().await?)) })
+        Box::pin(async move { Ok(self.net.wrap(self.inner.accept().await?)) })
     }
 
     fn local_addr(&self) -> io::Result<SocketAddr> {
-        self.0.local_addr()
+        self.inner.local_addr()
     }
 }
 
-struct Limited {
+struct LimitedConnection {
     inner: Box<dyn Connection>,
     net: LimitedNet,
     /// Bytes received under a limit.
-    received: usize,
+    received_bytes: usize,
     /// The transmission time of the last chunk.
-    pause: Option<Pin<Box<Sleep>>>,
+    transmission: Option<Pin<Box<Sleep>>>,
 }
 
-impl AsyncRead for Limited {
+impl AsyncRead for LimitedConnection {
     fn poll_read(self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &mut ReadBuf<'_>) -> Poll<io::Result<()>> {
         let this = self.get_mut();
         let Some(limit) = this.net.limit() else { return Pin::new(&mut this.inner).poll_read(cx, buf) };
-        if let Some(pause) = &mut this.pause {
-            ready!(pause.as_mut().poll(cx));
-            this.pause = None;
+        if let Some(transmission) = &mut this.transmission {
+            ready!(transmission.as_mut().poll(cx));
+            this.transmission = None;
         }
-        if this.received >= limit.cut_after {
+        if this.received_bytes >= limit.cut_after {
             return Poll::Ready(Err(io::ErrorKind::ConnectionReset.into()));
         }
         let size = buf.remaining().min(limit.bytes_per_second / CHUNKS_PER_SECOND);
@@ -98,15 +101,15 @@ impl AsyncRead for Limited {
         ready!(Pin::new(&mut this.inner).poll_read(cx, &mut chunk))?;
         let read = chunk.filled().len();
         buf.advance(read);
-        this.received += read;
+        this.received_bytes += read;
         // A timer takes a whole tick, which is too long for the few bytes of a frame's header.
         let millis = (read * 1000 / limit.bytes_per_second) as u64;
-        this.pause = (millis > 0).then(|| Box::pin(tokio::time::sleep(Duration::from_millis(millis))));
+        this.transmission = (millis > 0).then(|| Box::pin(tokio::time::sleep(Duration::from_millis(millis))));
         Poll::Ready(Ok(()))
     }
 }
 
-impl AsyncWrite for Limited {
+impl AsyncWrite for LimitedConnection {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
         Pin::new(&mut self.inner).poll_write(cx, buf)
     }

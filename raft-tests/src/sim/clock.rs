@@ -28,38 +28,31 @@ struct Rate {
 pub const NOMINAL_RATE: u32 = 1000;
 
 impl SimClock {
-    /// Creates an accurate clock.
-    pub fn new() -> Self {
-        Self(Arc::new(Mutex::new(Rate {
-            since: Duration::ZERO,
-            value: Duration::ZERO,
-            per_mille: NOMINAL_RATE,
-        })))
-    }
-
     /// Changes the rate from virtual time `now` on, without a jump.
     pub fn set_rate(&self, now: Duration, per_mille: u32) {
         let mut rate = self.0.lock();
-        let value = rate.at(now);
+        let value = rate.read_at(now);
         *rate = Rate { since: now, value, per_mille };
     }
 }
 
 impl Default for SimClock {
+    /// Creates an accurate clock.
     fn default() -> Self {
-        Self::new()
+        let rate = Rate { since: Duration::ZERO, value: Duration::ZERO, per_mille: NOMINAL_RATE };
+        Self(Arc::new(Mutex::new(rate)))
     }
 }
 
 impl Rate {
-    fn at(&self, now: Duration) -> Duration {
+    fn read_at(&self, now: Duration) -> Duration {
         self.value + now.saturating_sub(self.since) * self.per_mille / NOMINAL_RATE
     }
 }
 
 impl Clock for SimClock {
     fn now(&self) -> Duration {
-        self.0.lock().at(virtual_now())
+        self.0.lock().read_at(virtual_now())
     }
 }
 
@@ -69,12 +62,12 @@ mod tests {
 
     #[test]
     fn a_clock_that_was_slow_stays_behind() {
-        let clock = SimClock::new();
-        let at = |ms: u64| clock.0.lock().at(Duration::from_millis(ms));
-        assert_eq!(at(100), Duration::from_millis(100));
+        let clock = SimClock::default();
+        let read_at_ms = |ms: u64| clock.0.lock().read_at(Duration::from_millis(ms));
+        assert_eq!(read_at_ms(100), Duration::from_millis(100));
         clock.set_rate(Duration::from_millis(100), 500);
-        assert_eq!(at(300), Duration::from_millis(200));
+        assert_eq!(read_at_ms(300), Duration::from_millis(200));
         clock.set_rate(Duration::from_millis(300), NOMINAL_RATE);
-        assert_eq!(at(400), Duration::from_millis(300));
+        assert_eq!(read_at_ms(400), Duration::from_millis(300));
     }
 }

@@ -11,7 +11,7 @@ use parking_lot::Mutex;
 use tokio::io::{AsyncRead, AsyncWrite, ReadBuf};
 
 /// A write of this size has entries or a part of a checkpoint. Heartbeats and votes are smaller.
-const DATA_BYTES: usize = 128;
+const MIN_DATA_WRITE_BYTES: usize = 128;
 
 /// The outgoing connections of one replica: for each peer address, the one that last carried data.
 #[derive(Debug, Clone, Default)]
@@ -32,7 +32,8 @@ pub struct Hold(Arc<Mutex<Responses>>);
 impl DataConnections {
     /// Tracks a new connection to `addr`.
     pub fn wrap(&self, addr: &str, inner: Box<dyn Connection>) -> Box<dyn Connection> {
-        Box::new(Delayed { inner, addr: addr.to_owned(), all: self.clone(), responses: Arc::default() })
+        let connections = self.clone();
+        Box::new(Delayed { inner, addr: addr.to_owned(), connections, responses: Arc::default() })
     }
 
     /// Starts to hold the responses from `addr`. Returns `None` if no open connection has carried data to it.
@@ -60,10 +61,11 @@ impl Drop for Hold {
     }
 }
 
+/// A connection whose responses can be held.
 struct Delayed {
     inner: Box<dyn Connection>,
     addr: String,
-    all: DataConnections,
+    connections: DataConnections,
     responses: Arc<Mutex<Responses>>,
 }
 
@@ -101,8 +103,8 @@ impl AsyncRead for Delayed {
 
 impl AsyncWrite for Delayed {
     fn poll_write(mut self: Pin<&mut Self>, cx: &mut Context<'_>, buf: &[u8]) -> Poll<io::Result<usize>> {
-        if buf.len() >= DATA_BYTES {
-            self.all.0.lock().insert(self.addr.clone(), Arc::downgrade(&self.responses));
+        if buf.len() >= MIN_DATA_WRITE_BYTES {
+            self.connections.0.lock().insert(self.addr.clone(), Arc::downgrade(&self.responses));
         }
         let written = ready!(Pin::new(&mut self.inner).poll_write(cx, buf));
         self.delay_error(written, buf.len())

@@ -52,7 +52,7 @@ pub enum Kind {
     SlowTransfer,
     /// Packet loss. Each lost segment breaks its connection.
     Loss,
-    /// A clock is slow, stands still, or is a little fast.
+    /// A clock runs slow, stops, or runs slightly fast.
     Clock,
     /// A leadership transfer.
     LeaderMove,
@@ -62,7 +62,7 @@ pub enum Kind {
     DamagedTable,
     /// A file of the log is cut short, lost, corrupt or stale.
     DamagedLog,
-    /// The leader and one follower acknowledge writes alone. Then that follower loses them, and the leader is away.
+    /// The leader and one follower acknowledge writes alone. Then that follower loses them, and the leader is down.
     LostMajority,
     /// A follower's acknowledgement arrives after the leader has detected the loss of that follower's log.
     LateResponse,
@@ -85,7 +85,7 @@ pub enum Fault {
     PowerCutAll,
     /// Syncs fail from the next one on.
     FailingSync { replica: usize },
-    /// The disk is full after `room` more bytes.
+    /// The disk is full after `room` more bytes are written.
     FullDisk { replica: usize, room: u64 },
     /// Each disk operation takes up to `max_ms`.
     SlowDisk { replica: usize, max_ms: u64 },
@@ -142,7 +142,7 @@ impl Kind {
     /// The kinds that are drawn at random times. [`Self::Replace`] and [`Self::Relocate`] are planned separately,
     /// because they run to completion. [`Self::SlowTransfer`] is planned with a crash, and [`Self::LateResponse`] at
     /// most once.
-    pub const ALL: &'static [Self] = &[
+    pub const RANDOM: &'static [Self] = &[
         Self::CrashShort,
         Self::CrashLong,
         Self::PowerCutShort,
@@ -173,7 +173,7 @@ impl Kind {
 
     /// Draws a fault of this kind, or `None` if it does not apply. Only `damage_target` may have its files damaged, so
     /// that the cluster can always recover.
-    pub fn fault(self, rng: &SimRng, victim: usize, damage_target: usize) -> Option<Fault> {
+    pub fn draw(self, rng: &SimRng, victim: usize, damage_target: usize) -> Option<Fault> {
         let crash = |power_cut| Fault::Crash { replica: Some(victim), power_cut };
         Some(match self {
             // It precedes all other faults: see `first_start`.

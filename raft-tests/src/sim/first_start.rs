@@ -7,7 +7,7 @@ use super::node::DiskFault;
 use super::world::World;
 
 /// When the power cuts are armed: the directories exist, and no member has proposed yet.
-const ARM_AT: Duration = Duration::from_millis(1500);
+const ARM_POWER_CUTS_AT: Duration = Duration::from_millis(1500);
 /// How long a majority may take to form a cluster, including restarts and repeated ballots.
 const FORM_TIMEOUT: Duration = Duration::from_secs(40);
 
@@ -20,30 +20,24 @@ impl World {
         let (absent, present) = order.split_at(rng.within(1, order.len() as u64 / 2) as usize);
         for replica in absent {
             // Some arrive during the ballots, and race with the first majority.
-            let down = if rng.one_in(3) { rng.millis(1900, 5000) } else { FORM_TIMEOUT * 2 };
-            self.crash(*replica, false, down);
+            let downtime = if rng.one_in(3) { rng.millis(1900, 5000) } else { FORM_TIMEOUT * 2 };
+            self.crash(*replica, false, downtime);
         }
-        self.step_until(ARM_AT, |_| false);
+        self.step_until(ARM_POWER_CUTS_AT, |_| false);
         for replica in present.iter().filter(|_| rng.one_in(2)) {
-            self.nodes[*replica].set_disk_fault(DiskFault::PowerOff { after: rng.below(30) });
+            self.nodes[*replica].set_disk_fault(DiskFault::PowerOff { after_writes: rng.below(30) });
         }
-        let formed = self.step_until(FORM_TIMEOUT, |world| {
-            let serves = |replica: &usize| {
-                world.nodes[*replica].handle().is_some_and(|handle| handle.status().borrow().serving)
-            };
-            present.iter().all(serves)
-        });
-        if !formed {
+        if !self.step_until(FORM_TIMEOUT, |world| present.iter().all(|replica| world.is_serving(*replica))) {
             return false;
         }
         present.iter().for_each(|replica| self.nodes[*replica].set_disk_fault(DiskFault::None));
         self.step_until(rng.millis(0, 3000), |_| false);
         for replica in absent {
-            if self.restarts.contains_key(replica) {
+            if self.restart_at.contains_key(replica) {
                 self.restart(*replica);
             }
         }
-        *self.injected.entry(Kind::LateFounder).or_default() += 1;
+        *self.fault_counts.entry(Kind::LateFounder).or_default() += 1;
         true
     }
 }

@@ -9,7 +9,7 @@ use super::fault::{Fault, Kind, Split};
 use super::late_response::LateResponse;
 use super::log_damage::LogDamage;
 use super::node::{DiskFault, Process};
-use super::plan::Planned;
+use super::plan::PlannedFault;
 use super::world::World;
 
 /// Long enough for the other replicas to elect a leader, if they wrongly can.
@@ -27,36 +27,39 @@ enum Heal {
     StopPacketLoss,
     /// Disarms a replica's disk fault, once its error count exceeds this count from the time of the injection.
     ResetDisk(usize, u64),
-    ResetDiskSpeed(usize),
+    ResetDiskLatency(usize),
     ResetClock(usize),
 }
 
 /// The scheduled and the active faults of a run.
 pub struct Faults {
-    scheduled: Vec<Planned>,
-    active: Vec<(Duration, Planned, Heal)>,
+    scheduled: Vec<PlannedFault>,
+    /// Each with its end time.
+    active: Vec<(Duration, PlannedFault, Heal)>,
     late_response: Option<LateResponse>,
-    disk: (Duration, Duration),
-    latency: Duration,
+    /// Minimum and maximum.
+    base_disk_latency: (Duration, Duration),
+    base_latency: Duration,
 }
 
 impl Faults {
     /// Schedules the planned faults relative to the current time.
-    pub fn new(world: &World, planned: &[Planned], setting: &super::plan::Setting) -> Self {
-        let from = world.now();
-        let scheduled = planned.iter().map(|planned| Planned { at: from + planned.at, ..planned.clone() });
+    pub fn new(world: &World, planned: &[PlannedFault], setting: &super::plan::Setting) -> Self {
+        let start = world.now();
+        let scheduled =
+            planned.iter().map(|planned| PlannedFault { at: start + planned.at, ..planned.clone() });
         Self {
             scheduled: scheduled.collect(),
             active: Vec::new(),
             late_response: None,
-            disk: setting.disk,
-            latency: setting.latency.1,
+            base_disk_latency: setting.disk,
+            base_latency: setting.latency.1,
         }
     }
 
     /// Heals and injects the faults that are due. A fault whose precondition fails, such as a leader crash without a
     /// leader, is retried at the next step.
-    pub fn drive(&mut self, world: &mut World) {
+    pub fn advance(&mut self, world: &mut World) {
         let now = world.now();
         self.late_response = self.late_response.take().and_then(|fault| fault.advance(world));
         for (end, planned, heal) in std::mem::take(&mut self.active) {
@@ -79,7 +82,7 @@ impl Faults {
     }
 
     /// The planned faults that were not injected, or have had no effect yet.
-    pub fn pending(&self, world: &World) -> Vec<String> {
+    pub fn not_injected(&self, world: &World) -> Vec<String> {
         let scheduled = self.scheduled.iter().map(|planned| format!("{:?}", planned.fault));
         let active = self.active.iter().filter(|(_, planned, _)| !raised_alarm(world, &planned.fault));
         let active = active.map(|(_, planned, _)| format!("{:?}", planned.fault));
@@ -87,15 +90,15 @@ impl Faults {
     }
 
     /// True if a fault is scheduled or active.
-    pub fn any(&self) -> bool {
+    pub fn has_remaining(&self) -> bool {
         !self.scheduled.is_empty() || !self.active.is_empty() || self.late_response.is_some()
     }
 
-    /// Heals all active faults, except partitions and holds that involve a replica outside `core`. Those stay until
-    /// [`Self::end`].
-    pub fn keep_outside(&mut self, world: &mut World, core: &[usize]) {
+    /// Heals all active faults, except partitions and holds that involve a replica outside `majority`. Those stay until
+    /// [`Self::heal_all`].
+    pub fn heal_within(&mut self, world: &mut World, majority: &[usize]) {
         self.scheduled.clear();
-        let is_inside = |(a, b): &(usize, usize)| core.contains(a) && core.contains(b);
+        let is_inside = |(a, b): &(usize, usize)| majority.contains(a) && majority.contains(b);
         for (end, planned, heal) in std::mem::take(&mut self.active) {
             let (healed, kept) = match heal {
                 Heal::Unblock(edges) => {
@@ -113,59 +116,61 @@ impl Faults {
         }
     }
 
-    /// Cuts a replica off from the others until [`Self::end`].
+    /// Cuts a replica off from the others until [`Self::heal_all`].
     pub fn isolate(&mut self, world: &mut World, replica: usize) {
         let fault = Fault::Split(Split::Single(replica));
-        self.begin(
-            world,
-            &Planned { at: world.now(), lasts: Duration::ZERO, kind: Kind::SplitSingle, fault },
-        );
+        let planned =
+            PlannedFault { at: world.now(), duration: Duration::ZERO, kind: Kind::SplitSingle, fault };
+        self.begin(world, &planned);
     }
 
     /// Cancels the scheduled faults, heals the active ones, and restarts every crashed replica.
-    pub fn end(&mut self, world: &mut World) {
-        world.nodes.iter().for_each(|node| node.speed.set(self.disk.0, self.disk.1));
+    pub fn heal_all(&mut self, world: &mut World) {
+        world.nodes.iter().for_each(|node| node.disk_latency.set(self.base_disk_latency));
         self.scheduled.clear();
         self.late_response = None;
         for (_, planned, heal) in std::mem::take(&mut self.active) {
             self.heal(world, &planned, heal);
         }
-        let down: Vec<usize> = world.restarts.keys().copied().collect();
-        down.into_iter().for_each(|replica| world.restart(replica));
+        let crashed: Vec<usize> = world.restart_at.keys().copied().collect();
+        crashed.into_iter().for_each(|replica| world.restart(replica));
     }
 
-    fn begin(&mut self, world: &mut World, planned: &Planned) -> bool {
-        let Some(heal) = self.inject(world, planned) else { return false };
-        world.trace.note(world.now(), format_args!("fault {:?} for {:?}", planned.fault, planned.lasts));
-        match heal {
-            Injected::Complete => *world.injected.entry(planned.kind).or_default() += 1,
+    fn begin(&mut self, world: &mut World, planned: &PlannedFault) -> bool {
+        let Some(injected) = self.inject(world, planned) else { return false };
+        world.trace.record(world.now(), format_args!("fault {:?} for {:?}", planned.fault, planned.duration));
+        match injected {
+            Injected::Complete => *world.fault_counts.entry(planned.kind).or_default() += 1,
             Injected::Attempted => {}
-            Injected::Until(heal) => self.active.push((world.now() + planned.lasts, planned.clone(), heal)),
+            Injected::Until(heal) => {
+                self.active.push((world.now() + planned.duration, planned.clone(), heal))
+            }
         }
         true
     }
 
     /// Returns `None` if the fault cannot be injected now.
-    fn inject(&mut self, world: &mut World, planned: &Planned) -> Option<Injected> {
+    fn inject(&mut self, world: &mut World, planned: &PlannedFault) -> Option<Injected> {
         let until = |heal| Some(Injected::Until(heal));
         match planned.fault {
             Fault::Crash { .. }
             | Fault::PowerCutAll
             | Fault::DamagedCheckpoint { .. }
             | Fault::DamagedTable { .. } => {
-                crash(world, &planned.fault, planned.lasts).then_some(Injected::Complete)
+                crash(world, &planned.fault, planned.duration).then_some(Injected::Complete)
             }
             Fault::DamagedLog { replica, damage } => {
-                world.damage_log(replica, damage, planned.lasts).then_some(Injected::Complete)
+                world.damage_log(replica, damage, planned.duration).then_some(Injected::Complete)
             }
             Fault::LostMajority { replica } => {
-                let (leader, all) = (world.leader()?, world.nodes.len());
-                let others = (0..all).map(|offset| (leader + offset) % all).filter(|other| *other != replica);
-                let majority: Vec<usize> = [replica].into_iter().chain(others).take(all / 2 + 1).collect();
-                let rest = (0..all).filter(|other| !majority.contains(other));
-                let edges = rest.flat_map(|a| majority.iter().flat_map(move |b| [(a, *b), (*b, a)]));
+                let (leader, size) = (world.leader()?, world.nodes.len());
+                let others =
+                    (0..size).map(|offset| (leader + offset) % size).filter(|other| *other != replica);
+                let majority: Vec<usize> = [replica].into_iter().chain(others).take(size / 2 + 1).collect();
+                let minority = (0..size).filter(|other| !majority.contains(other));
+                let edges = minority.flat_map(|a| majority.iter().flat_map(move |b| [(a, *b), (*b, a)]));
                 let edges: Vec<_> = edges.collect();
-                world.links.block(&mut world.sim, &edges, true);
+                world.links.block(&mut world.sim, &edges);
                 until(Heal::LoseMajority(edges, majority))
             }
             Fault::LateResponse { replica, to_probe } => {
@@ -182,19 +187,19 @@ impl Faults {
             Fault::Replace { replica } => world.replace(replica).then_some(Injected::Complete),
             Fault::Relocate { replica } => world.relocate(replica).then_some(Injected::Complete),
             Fault::PowerCutSoon { replica, operations } => {
-                self.inject_disk_fault(world, replica, DiskFault::PowerOff { after: operations })
+                self.inject_disk_fault(world, replica, DiskFault::PowerOff { after_writes: operations })
             }
             Fault::FailingSync { replica } => self.inject_disk_fault(world, replica, DiskFault::FailingSync),
             Fault::FullDisk { replica, room } => {
-                self.inject_disk_fault(world, replica, DiskFault::Full { room })
+                self.inject_disk_fault(world, replica, DiskFault::Full { free_bytes: room })
             }
             Fault::SlowDisk { replica, max_ms } => {
                 let max = Duration::from_millis(max_ms);
-                world.nodes[replica].speed.set(max / 4, max);
-                // Three entries wait for the disk in turn: the stamp that makes a lease due, an earlier expiry that
+                world.nodes[replica].disk_latency.set((max / 4, max));
+                // Three entries wait for the disk in turn: the timestamp that expires a lease, an earlier expiry that
                 // is still in flight, and the lease's own.
-                world.lease_delay += 3 * max;
-                until(Heal::ResetDiskSpeed(replica))
+                world.lease_slack += 3 * max;
+                until(Heal::ResetDiskLatency(replica))
             }
             Fault::Split(ref split) => {
                 let leader = world.leader();
@@ -202,12 +207,12 @@ impl Faults {
                     return None;
                 }
                 let edges = world.links.edges_cut_by(split, leader);
-                world.links.block(&mut world.sim, &edges, true);
+                world.links.block(&mut world.sim, &edges);
                 until(Heal::Unblock(edges))
             }
             Fault::Hold { replica } => {
                 let edges = world.links.peer_edges(replica);
-                world.links.hold(&mut world.sim, &edges, true);
+                world.links.hold(&mut world.sim, &edges);
                 until(Heal::Release(edges))
             }
             Fault::Latency { from, to, ms } => {
@@ -216,7 +221,7 @@ impl Faults {
                 until(Heal::ResetLatency(edge))
             }
             Fault::SlowTransfer { replica, limit } => {
-                world.nodes[replica].net.set(Some(limit));
+                world.nodes[replica].net.set_limit(Some(limit));
                 until(Heal::ResetBandwidth(replica))
             }
             Fault::Loss { one_in } => {
@@ -225,7 +230,7 @@ impl Faults {
             }
             Fault::Clock { replica, per_mille } => {
                 world.nodes[replica].clock.set_rate(world.now(), per_mille);
-                world.lease_delay += planned.lasts * NOMINAL_RATE.saturating_sub(per_mille) / NOMINAL_RATE;
+                world.lease_slack += planned.duration * NOMINAL_RATE.saturating_sub(per_mille) / NOMINAL_RATE;
                 until(Heal::ResetClock(replica))
             }
         }
@@ -234,41 +239,38 @@ impl Faults {
     /// A disk has one fault at a time. An earlier one that has had no effect yet delays this one.
     fn inject_disk_fault(&mut self, world: &mut World, replica: usize, fault: DiskFault) -> Option<Injected> {
         let same_disk = |heal: &Heal| matches!(heal, Heal::ResetDisk(other, _) if *other == replica);
-        if let Some(at) = self.active.iter().position(|(_, _, heal)| same_disk(heal)) {
-            if !raised_alarm(world, &self.active[at].1.fault) {
+        if let Some(index) = self.active.iter().position(|(_, _, heal)| same_disk(heal)) {
+            if !raised_alarm(world, &self.active[index].1.fault) {
                 return None;
             }
-            let (_, planned, heal) = self.active.remove(at);
+            let (_, planned, heal) = self.active.remove(index);
             self.heal(world, &planned, heal);
         }
-        let before = world.nodes[replica].disk_errors();
+        let errors_before = world.nodes[replica].disk_errors();
         world.nodes[replica].set_disk_fault(fault);
-        Some(Injected::Until(Heal::ResetDisk(replica, before)))
+        Some(Injected::Until(Heal::ResetDisk(replica, errors_before)))
     }
 
-    fn heal(&self, world: &mut World, planned: &Planned, heal: Heal) {
-        world.trace.note(world.now(), format_args!("lifted {:?}", planned.fault));
-        *world.injected.entry(planned.kind).or_default() += 1;
+    fn heal(&self, world: &mut World, planned: &PlannedFault, heal: Heal) {
+        world.trace.record(world.now(), format_args!("lifted {:?}", planned.fault));
+        *world.fault_counts.entry(planned.kind).or_default() += 1;
         match heal {
-            Heal::Unblock(edges) => world.links.block(&mut world.sim, &edges, false),
+            Heal::Unblock(edges) => world.links.unblock(&mut world.sim, &edges),
             Heal::LoseMajority(edges, majority) => {
-                world.links.block(&mut world.sim, &edges, false);
+                world.links.unblock(&mut world.sim, &edges);
                 if world.damage_log(majority[0], LogDamage::Stale, Duration::ZERO) {
                     for other in &majority[1..] {
-                        crash(
-                            world,
-                            &Fault::Crash { replica: Some(*other), power_cut: false },
-                            MAJORITY_DOWNTIME,
-                        );
+                        let kill = Fault::Crash { replica: Some(*other), power_cut: false };
+                        crash(world, &kill, MAJORITY_DOWNTIME);
                     }
                 }
             }
-            Heal::Release(edges) => world.links.hold(&mut world.sim, &edges, false),
-            Heal::ResetLatency(edge) => world.links.set_max_latency(&world.sim, edge, self.latency),
-            Heal::ResetBandwidth(replica) => world.nodes[replica].net.set(None),
+            Heal::Release(edges) => world.links.release(&mut world.sim, &edges),
+            Heal::ResetLatency(edge) => world.links.set_max_latency(&world.sim, edge, self.base_latency),
+            Heal::ResetBandwidth(replica) => world.nodes[replica].net.set_limit(None),
             Heal::StopPacketLoss => world.links.set_loss(&mut world.sim, None),
             Heal::ResetDisk(replica, _) => world.nodes[replica].set_disk_fault(DiskFault::None),
-            Heal::ResetDiskSpeed(replica) => world.nodes[replica].speed.set(self.disk.0, self.disk.1),
+            Heal::ResetDiskLatency(replica) => world.nodes[replica].disk_latency.set(self.base_disk_latency),
             Heal::ResetClock(replica) => world.nodes[replica].clock.set_rate(world.now(), NOMINAL_RATE),
         }
     }
@@ -294,7 +296,7 @@ fn raised_alarm(world: &World, fault: &Fault) -> bool {
 /// A disk fault is healed only after it has caused an I/O error.
 fn took_effect(world: &World, heal: &Heal) -> bool {
     match heal {
-        Heal::ResetDisk(replica, before) => world.nodes[*replica].disk_errors() > *before,
+        Heal::ResetDisk(replica, errors_before) => world.nodes[*replica].disk_errors() > *errors_before,
         _ => true,
     }
 }
@@ -302,7 +304,7 @@ fn took_effect(world: &World, heal: &Heal) -> bool {
 /// Removes all free space from a disk that should have filled up, but where purges have outpaced writes.
 fn fill_disk(world: &World, fault: &Fault) {
     if let Fault::FullDisk { replica, .. } = *fault {
-        world.nodes[replica].set_disk_fault(DiskFault::Full { room: 0 });
+        world.nodes[replica].set_disk_fault(DiskFault::Full { free_bytes: 0 });
     }
 }
 
@@ -310,13 +312,13 @@ fn is_up(world: &World, replica: usize) -> bool {
     matches!(world.nodes[replica].process(), Process::Starting | Process::Running)
 }
 
-fn crash(world: &mut World, fault: &Fault, down: Duration) -> bool {
+fn crash(world: &mut World, fault: &Fault, downtime: Duration) -> bool {
     match *fault {
         Fault::Crash { replica, power_cut } => {
             let Some(replica) = replica.or_else(|| world.leader()) else { return false };
             let up = is_up(world, replica);
             if up {
-                world.crash(replica, power_cut, down);
+                world.crash(replica, power_cut, downtime);
             }
             up
         }
@@ -326,8 +328,8 @@ fn crash(world: &mut World, fault: &Fault, down: Duration) -> bool {
             }
             for replica in 0..world.nodes.len() {
                 // Machines come back one by one.
-                let after = world.rng.millis(0, 1000);
-                world.crash(replica, true, down + after);
+                let stagger = world.rng.millis(0, 1000);
+                world.crash(replica, true, downtime + stagger);
             }
             true
         }
@@ -335,7 +337,7 @@ fn crash(world: &mut World, fault: &Fault, down: Duration) -> bool {
             if !is_up(world, replica) || !world.nodes[replica].has_checkpoint() {
                 return false;
             }
-            world.crash(replica, true, down);
+            world.crash(replica, true, downtime);
             world.nodes[replica].damage_checkpoint(newest, lost)
         }
         Fault::DamagedTable { replica, values, lost, power_cut } => {
@@ -343,7 +345,7 @@ fn crash(world: &mut World, fault: &Fault, down: Duration) -> bool {
                 return false;
             }
             if power_cut {
-                world.crash(replica, true, down);
+                world.crash(replica, true, downtime);
             }
             world.nodes[replica].damage_table(values, lost)
         }

@@ -14,7 +14,7 @@ use super::log_damage::LogDamage;
 use super::world::World;
 
 /// The limit of each phase. It is below the timeout of an append, after which the leader discards the response.
-const PHASE: Duration = Duration::from_millis(900);
+const PHASE_TIMEOUT: Duration = Duration::from_millis(900);
 
 /// The fault in progress.
 pub struct LateResponse {
@@ -22,8 +22,8 @@ pub struct LateResponse {
     term: u64,
     follower: usize,
     member_id: u64,
-    /// The follower's boot count after the last restart that this fault caused.
-    boots: u64,
+    /// The follower's start count after the last restart that this fault caused.
+    expected_starts: u64,
     phase: Phase,
     deadline: Duration,
 }
@@ -33,11 +33,11 @@ enum Phase {
     /// The leader detects the first loss.
     FirstLoss,
     /// The follower has accepted an append or a probe.
-    Match,
+    Matched,
     /// The follower responds to the next one.
     Response(Hold),
     /// The leader detects that the log is lost.
-    Loss(Hold),
+    LogLoss(Hold),
     /// The deadline. The response is delivered, and each step checks what the leader counts.
     End,
 }
@@ -51,15 +51,15 @@ impl LateResponse {
             term: world.nodes[leader].handle()?.inspect().term,
             follower,
             member_id: world.nodes[follower].handle()?.inspect().member_id,
-            boots: world.nodes[follower].boots(),
-            phase: Phase::Match,
-            deadline: world.now() + PHASE,
+            expected_starts: world.nodes[follower].start_count(),
+            phase: Phase::Matched,
+            deadline: world.now() + PHASE_TIMEOUT,
         };
         if !world.is_serving(follower) {
             return None;
         }
         if to_probe && world.damage_log(follower, LogDamage::Stale, Duration::ZERO) {
-            fault.boots += 1;
+            fault.expected_starts += 1;
             fault.phase = Phase::FirstLoss;
         }
         Some(fault)
@@ -69,41 +69,41 @@ impl LateResponse {
     pub fn advance(mut self, world: &mut World) -> Option<Self> {
         let leader = world.nodes[self.leader].handle()?;
         let has_same_leader = world.leader() == Some(self.leader) && leader.inspect().term == self.term;
-        if !has_same_leader || world.nodes[self.follower].boots() > self.boots || world.now() > self.deadline
-        {
+        let has_restarted = world.nodes[self.follower].start_count() > self.expected_starts;
+        if !has_same_leader || has_restarted || world.now() > self.deadline {
             return None;
         }
         let matched = leader.matched_index(self.member_id);
         self.phase = match self.phase {
-            Phase::FirstLoss if matched.is_none() => Phase::Match,
-            Phase::Match if matched.is_some() => {
+            Phase::FirstLoss if matched.is_none() => Phase::Matched,
+            Phase::Matched if matched.is_some() => {
                 let addr = world.nodes[self.follower].peer_addr();
                 Phase::Response(world.nodes[self.leader].net.outgoing.hold(&addr)?)
             }
             Phase::Response(hold) if hold.has_response() && matched.is_some() => {
-                if !world.kill_and_damage_log(self.follower, LogDamage::AllMissing, Duration::ZERO) {
+                if !world.crash_and_damage(self.follower, LogDamage::AllMissing, Duration::ZERO) {
                     return None;
                 }
-                self.boots += 1;
-                Phase::Loss(hold)
+                self.expected_starts += 1;
+                Phase::LogLoss(hold)
             }
-            Phase::Loss(hold) if matched.is_none() => {
+            Phase::LogLoss(hold) if matched.is_none() => {
                 drop(hold);
-                world.trace.note(world.now(), "delivered a response from before the loss of a log");
-                *world.injected.entry(Kind::LateResponse).or_default() += 1;
+                world.trace.record(world.now(), "delivered a response from before the loss of a log");
+                *world.fault_counts.entry(Kind::LateResponse).or_default() += 1;
                 Phase::End
             }
             Phase::End => {
-                self.check(world, matched);
+                self.check_matched_index(world, matched);
                 return Some(self);
             }
             _ => return Some(self),
         };
-        self.deadline = world.now() + PHASE;
+        self.deadline = world.now() + PHASE_TIMEOUT;
         Some(self)
     }
 
-    fn check(&self, world: &mut World, matched: Option<u64>) {
+    fn check_matched_index(&self, world: &mut World, matched: Option<u64>) {
         let Some(follower) = world.nodes[self.follower].handle() else { return };
         let stored = follower.log().last().map(|last| last.index).max(follower.inspect().checkpoint);
         if matched > stored {

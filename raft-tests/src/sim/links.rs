@@ -16,13 +16,13 @@ pub struct Links {
     replicas: usize,
     blocked: BTreeMap<Edge, u32>,
     held: BTreeMap<Edge, u32>,
-    loss: Option<u64>,
+    loss_one_in: Option<u64>,
 }
 
 impl Links {
     /// Creates a fully connected network.
     pub fn new(hosts: Vec<String>, replicas: usize) -> Self {
-        Self { hosts, replicas, blocked: BTreeMap::new(), held: BTreeMap::new(), loss: None }
+        Self { hosts, replicas, blocked: BTreeMap::new(), held: BTreeMap::new(), loss_one_in: None }
     }
 
     /// Returns the edges that a partition blocks. `leader` is used only by [`Split::Leader`].
@@ -37,17 +37,17 @@ impl Links {
             }
             edges
         };
-        let rotated = |turn: usize, at: usize| (at + turn) % n;
+        let rotated = |by: usize, replica: usize| (replica + by) % n;
         match *split {
-            Split::Halves { turn } => between(&|at| rotated(turn, at) < n / 2, None),
-            Split::Single(alone) => between(&|at| at == alone, None),
+            Split::Halves { turn } => between(&|replica| rotated(turn, replica) < n / 2, None),
+            Split::Single(isolated) => between(&|replica| replica == isolated, None),
             Split::Leader => {
                 let leader = leader.unwrap_or(0);
                 // The leader and the next replicas, up to the largest minority.
-                between(&|at| rotated(n - leader, at) < n / 2, None)
+                between(&|replica| rotated(n - leader, replica) < n / 2, None)
             }
-            Split::OneWay(from, step) => vec![(from, (from + step) % n)],
-            Split::Bridge(bridge) => between(&|at| rotated(n - bridge, at) <= n / 2, Some(bridge)),
+            Split::OneWay(from, offset) => vec![(from, (from + offset) % n)],
+            Split::Bridge(bridge) => between(&|replica| rotated(n - bridge, replica) <= n / 2, Some(bridge)),
             Split::Ring => ring(n),
             Split::Clients(replica) => {
                 (n..self.hosts.len()).flat_map(|client| [(replica, client), (client, replica)]).collect()
@@ -60,25 +60,38 @@ impl Links {
         (0..self.replicas).filter(|other| *other != replica).map(|other| (replica, other)).collect()
     }
 
-    /// Adds or removes one block on each edge.
-    pub fn block(&mut self, sim: &mut Sim<'_>, edges: &[Edge], on: bool) {
+    pub fn block(&mut self, sim: &mut Sim<'_>, edges: &[Edge]) {
         for edge in edges {
-            count(&mut self.blocked, *edge, on);
+            *self.blocked.entry(*edge).or_default() += 1;
             self.apply(sim, *edge);
         }
     }
 
-    /// Adds or removes one hold on each link, in both directions.
-    pub fn hold(&mut self, sim: &mut Sim<'_>, edges: &[Edge], on: bool) {
+    pub fn unblock(&mut self, sim: &mut Sim<'_>, edges: &[Edge]) {
         for edge in edges {
-            count(&mut self.held, ordered(*edge), on);
+            remove_fault(&mut self.blocked, *edge);
+            self.apply(sim, *edge);
+        }
+    }
+
+    /// Adds one hold to each link, which queues its messages in both directions.
+    pub fn hold(&mut self, sim: &mut Sim<'_>, edges: &[Edge]) {
+        for edge in edges {
+            *self.held.entry(undirected(*edge)).or_default() += 1;
+            self.apply(sim, *edge);
+        }
+    }
+
+    pub fn release(&mut self, sim: &mut Sim<'_>, edges: &[Edge]) {
+        for edge in edges {
+            remove_fault(&mut self.held, undirected(*edge));
             self.apply(sim, *edge);
         }
     }
 
     /// Drops messages between replicas with probability 1/`one_in`, or stops dropping them.
     pub fn set_loss(&mut self, sim: &mut Sim<'_>, one_in: Option<u64>) {
-        self.loss = one_in;
+        self.loss_one_in = one_in;
         for a in 0..self.replicas {
             for b in a + 1..self.replicas {
                 self.apply(sim, (a, b));
@@ -87,8 +100,8 @@ impl Links {
     }
 
     /// Sets the upper bound of a link's random latency.
-    pub fn set_max_latency(&self, sim: &Sim<'_>, (a, b): Edge, to: Duration) {
-        sim.set_link_max_message_latency(self.hosts[a].as_str(), self.hosts[b].as_str(), to);
+    pub fn set_max_latency(&self, sim: &Sim<'_>, (a, b): Edge, max: Duration) {
+        sim.set_link_max_message_latency(self.hosts[a].as_str(), self.hosts[b].as_str(), max);
     }
 
     /// Gives every message on a link this latency.
@@ -97,13 +110,13 @@ impl Links {
     }
 
     fn apply(&self, sim: &mut Sim<'_>, edge: Edge) {
-        let (a, b) = ordered(edge);
+        let (a, b) = undirected(edge);
         let (from, to) = (self.hosts[a].as_str(), self.hosts[b].as_str());
         let (forward, backward) = (self.blocked.contains_key(&(a, b)), self.blocked.contains_key(&(b, a)));
         let held = self.held.contains_key(&(a, b));
         // turmoil's random repair of a lossy link would also heal a partition or a hold, so those suspend the loss.
-        let loss = self.loss.filter(|_| !(forward || backward || held) && b < self.replicas);
-        sim.set_link_fail_rate(from, to, loss.map_or(0.0, |one_in| 1.0 / one_in as f64));
+        let loss_one_in = self.loss_one_in.filter(|_| !(forward || backward || held) && b < self.replicas);
+        sim.set_link_fail_rate(from, to, loss_one_in.map_or(0.0, |one_in| 1.0 / one_in as f64));
         sim.release(from, to);
         if forward {
             sim.partition_oneway(from, to);
@@ -117,13 +130,13 @@ impl Links {
     }
 }
 
-fn ordered((a, b): Edge) -> Edge {
+fn undirected((a, b): Edge) -> Edge {
     (a.min(b), a.max(b))
 }
 
-fn count(edges: &mut BTreeMap<Edge, u32>, edge: Edge, on: bool) {
+fn remove_fault(edges: &mut BTreeMap<Edge, u32>, edge: Edge) {
     let faults = edges.entry(edge).or_default();
-    *faults = if on { *faults + 1 } else { faults.saturating_sub(1) };
+    *faults = faults.saturating_sub(1);
     if *faults == 0 {
         edges.remove(&edge);
     }
@@ -131,14 +144,14 @@ fn count(edges: &mut BTreeMap<Edge, u32>, edge: Edge, on: bool) {
 
 /// Returns the edges to block so that each replica reaches only its nearest neighbours, which form a majority with it.
 fn ring(n: usize) -> Vec<Edge> {
-    let near = n / 4 + usize::from(n == 3);
+    let max_distance = n / 4 + usize::from(n == 3);
     let mut edges = Vec::new();
     for a in 0..n {
         for b in (0..n).filter(|b| *b != a) {
-            let step = (b + n - a) % n;
-            let distance = step.min(n - step);
+            let offset = (b + n - a) % n;
+            let distance = offset.min(n - offset);
             // Three replicas are all neighbours: there one link of the ring is missing.
-            let cut = if n == 3 { (a, b) == (0, 2) || (a, b) == (2, 0) } else { distance > near };
+            let cut = if n == 3 { (a, b) == (0, 2) || (a, b) == (2, 0) } else { distance > max_distance };
             if cut {
                 edges.push((a, b));
             }
@@ -156,9 +169,9 @@ mod tests {
         Links::new(hosts, n)
     }
 
-    /// Returns the replicas whose messages reach `at`, including itself.
-    fn reachable(n: usize, edges: &[Edge], at: usize) -> Vec<usize> {
-        (0..n).filter(|other| *other == at || !edges.contains(&(*other, at))).collect()
+    /// Returns the replicas whose messages reach `replica`, including itself.
+    fn reachable(n: usize, edges: &[Edge], replica: usize) -> Vec<usize> {
+        (0..n).filter(|other| *other == replica || !edges.contains(&(*other, replica))).collect()
     }
 
     #[test]
@@ -177,7 +190,7 @@ mod tests {
             for bridge in 0..n {
                 let edges = links(n).edges_cut_by(&Split::Bridge(bridge), None);
                 assert_eq!(reachable(n, &edges, bridge).len(), n);
-                assert!((0..n).filter(|at| *at != bridge).all(|at| reachable(n, &edges, at).len() < n));
+                assert!((0..n).filter(|to| *to != bridge).all(|to| reachable(n, &edges, to).len() < n));
             }
         }
     }
@@ -185,7 +198,7 @@ mod tests {
     #[test]
     fn in_a_ring_each_replica_reaches_a_different_majority() {
         let edges = links(5).edges_cut_by(&Split::Ring, None);
-        let peers: Vec<Vec<usize>> = (0..5).map(|at| reachable(5, &edges, at)).collect();
+        let peers: Vec<Vec<usize>> = (0..5).map(|replica| reachable(5, &edges, replica)).collect();
         assert!(peers.iter().all(|peers| peers.len() == 3));
         let different: std::collections::BTreeSet<_> = peers.iter().collect();
         assert_eq!(different.len(), 5);

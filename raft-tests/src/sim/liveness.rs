@@ -1,7 +1,7 @@
 //! Checks liveness while faults last: a majority that stays connected must serve, even if it is slow.
 //!
 //! The other seeds ask for progress only after all faults have ended. Here the faults stop changing at a random moment.
-//! A random majority, the core, gets working links and running processes, but its disks and links may be slow.
+//! A random majority gets working links and running processes, but its disks and links may be slow.
 //! Every other fault becomes permanent. Writes, reads and lease renewals must go on, in few terms.
 
 use std::time::Duration;
@@ -12,27 +12,28 @@ use super::load::Load;
 use super::rng::SimRng;
 use super::world::World;
 
-/// How long the core may take to serve. Connections that a fault has broken time out first, and a replica that
+/// How long the majority may take to serve. Connections that a fault has broken time out first, and a replica that
 /// starts or fetches a checkpoint needs dozens of disk operations.
-const RECOVER_WITHIN: Duration = Duration::from_secs(120);
-/// How long the core must then go on serving.
+const RECOVERY_TIMEOUT: Duration = Duration::from_secs(120);
+/// How long the majority must then go on serving.
 const SERVE_FOR: Duration = Duration::from_secs(8);
 /// The longest time between two successful calls of one kind.
 const MAX_GAP: Duration = Duration::from_secs(8);
 /// The most terms that may pass in the whole phase.
 const MAX_TERMS: u64 = 4;
+const STALLED_SYNC: Duration = Duration::from_secs(10);
 /// Longer than any run.
 const FOREVER: Duration = Duration::from_secs(3600);
 
 /// The state that a liveness seed keeps its cluster in.
 #[derive(Debug, Clone)]
 pub struct Liveness {
-    /// The longest disk operation in the core.
-    sync: Duration,
-    /// The shortest one. With both equal, the replicas tend to act in lockstep.
-    shortest_sync: Duration,
+    /// The longest disk operation in the majority.
+    max_sync: Duration,
+    /// The shortest disk operation. With both equal, the replicas tend to act in lockstep.
+    min_sync: Duration,
     round_trip: Duration,
-    /// If false, the current leader is in the core, and so it need not change.
+    /// If false, the current leader is in the majority, and so it need not change.
     excludes_leader: bool,
     rng: SimRng,
 }
@@ -58,10 +59,10 @@ impl Liveness {
 
     /// Draws disk and network latencies within the availability guarantee (`docs/learn/guarantees.md`).
     pub fn draw(rng: SimRng) -> Self {
-        let sync = Duration::from_millis(*rng.pick(&[2, 100, 300, 600, 1000, 1000]));
+        let max_sync = Duration::from_millis(*rng.pick(&[2, 100, 300, 600, 1000, 1000]));
         Self {
-            sync,
-            shortest_sync: if rng.one_in(2) { sync } else { sync / 4 },
+            max_sync,
+            min_sync: if rng.one_in(2) { max_sync } else { max_sync / 4 },
             round_trip: Duration::from_millis(*rng.pick(&[2, 30, 150])),
             excludes_leader: !rng.one_in(3),
             rng,
@@ -70,75 +71,76 @@ impl Liveness {
 
     /// Runs the phase, and returns what went wrong. The caller ends the faults.
     pub fn check(&self, world: &mut World, faults: &mut Faults, load: &Load) -> Result<(), String> {
-        let (began, first_term) = (world.now(), highest_term(world));
-        let core = self.choose_core(world);
-        world.trace.note(began, format_args!("liveness of {core:?}: {self}"));
-        faults.keep_outside(world, &core);
+        let (start, first_term) = (world.now(), highest_term(world));
+        let majority = self.choose_majority(world);
+        world.trace.record(start, format_args!("liveness of {majority:?}: {self}"));
+        faults.heal_within(world, &majority);
         self.slow_down(world);
         for replica in 0..world.nodes.len() {
-            match (core.contains(&replica), world.restarts.contains_key(&replica)) {
+            match (majority.contains(&replica), world.restart_at.contains_key(&replica)) {
                 (true, true) => world.restart(replica),
                 (true, false) => {}
-                (false, true) => drop(world.restarts.insert(replica, began + FOREVER)),
-                (false, false) => self.fail(world, faults, replica),
+                (false, true) => drop(world.restart_at.insert(replica, start + FOREVER)),
+                (false, false) => self.inject_permanent_fault(world, faults, replica),
             }
         }
         // Lease time runs slowly while commits do.
-        world.lease_delay += RECOVER_WITHIN + SERVE_FOR;
-        *world.injected.entry(Kind::SlowMajority).or_default() += 1;
+        world.lease_slack += RECOVERY_TIMEOUT + SERVE_FOR;
+        *world.fault_counts.entry(Kind::SlowMajority).or_default() += 1;
 
-        let core_runs = |world: &World| core.iter().all(|replica| world.nodes[*replica].handle().is_some());
-        let many_terms = |world: &World| highest_term(world) > first_term + MAX_TERMS;
-        let recovered = |world: &World| {
-            core_runs(world) && load.served_since() > began.max(world.now().saturating_sub(MAX_GAP / 2))
+        let is_running =
+            |world: &World| majority.iter().all(|replica| world.nodes[*replica].handle().is_some());
+        let keeps_electing = |world: &World| highest_term(world) > first_term + MAX_TERMS;
+        let serves_again = |world: &World| {
+            is_running(world) && load.served_since() > start.max(world.now().saturating_sub(MAX_GAP / 2))
         };
-        let recovers = world.step_until(RECOVER_WITHIN, |world| recovered(world) || many_terms(world));
+        let has_recovered =
+            world.step_until(RECOVERY_TIMEOUT, |world| serves_again(world) || keeps_electing(world));
         let end = world.now() + SERVE_FOR;
         let has_gap = |world: &World| world.now() > load.last_served() + MAX_GAP;
         let has_served = || load.served_since() > end;
-        if recovers {
-            world.step_until(FOREVER, |world| has_served() || has_gap(world) || many_terms(world));
+        if has_recovered {
+            world.step_until(FOREVER, |world| has_served() || has_gap(world) || keeps_electing(world));
         }
-        let failure = if many_terms(world) {
+        let terms = highest_term(world).saturating_sub(first_term);
+        let failure = if keeps_electing(world) {
             "keeps electing"
-        } else if !recovers {
+        } else if !has_recovered {
             "does not serve"
         } else if !has_served() {
             "stops serving"
         } else {
-            let terms = highest_term(world).saturating_sub(first_term);
-            world.trace.note(world.now(), format_args!("live in {terms} terms"));
+            world.trace.record(world.now(), format_args!("live in {terms} terms"));
             return Ok(());
         };
-        let terms = highest_term(world).saturating_sub(first_term);
-        Err(format!("the majority {core:?} {failure} with {self}; {terms} terms have passed"))
+        Err(format!("the majority {majority:?} {failure} with {self}; {terms} terms have passed"))
     }
 
-    fn choose_core(&self, world: &World) -> Vec<usize> {
-        let all = world.nodes.len();
+    fn choose_majority(&self, world: &World) -> Vec<usize> {
+        let replicas = world.nodes.len();
         let leader = world.leader().unwrap_or(0);
-        let mut others: Vec<usize> = (0..all).filter(|replica| *replica != leader).collect();
+        let mut others: Vec<usize> = (0..replicas).filter(|replica| *replica != leader).collect();
         self.rng.shuffle(&mut others);
         let leader = (!self.excludes_leader).then_some(leader);
-        leader.into_iter().chain(others).take(all / 2 + 1).collect()
+        leader.into_iter().chain(others).take(replicas / 2 + 1).collect()
     }
 
-    /// Slows every replica, also outside the core, as shared storage would.
+    /// Slows every replica, also outside the majority, as shared storage would.
     fn slow_down(&self, world: &World) {
         for (replica, node) in world.nodes.iter().enumerate() {
-            node.speed.set(self.shortest_sync, self.sync);
+            node.disk_latency.set((self.min_sync, self.max_sync));
             for edge in world.links.peer_edges(replica) {
                 world.links.set_latency(&world.sim, edge, self.round_trip / 2);
             }
         }
     }
 
-    /// Gives a replica outside the core one more permanent fault, or none.
-    fn fail(&self, world: &mut World, faults: &mut Faults, replica: usize) {
+    /// Gives a replica outside the majority one more permanent fault, or none.
+    fn inject_permanent_fault(&self, world: &mut World, faults: &mut Faults, replica: usize) {
         match self.rng.below(4) {
             0 => world.crash(replica, false, FOREVER),
             1 => faults.isolate(world, replica),
-            2 => world.nodes[replica].speed.set(Duration::from_secs(10), Duration::from_secs(10)),
+            2 => world.nodes[replica].disk_latency.set((STALLED_SYNC, STALLED_SYNC)),
             _ => {}
         }
     }
@@ -146,11 +148,8 @@ impl Liveness {
 
 impl std::fmt::Display for Liveness {
     fn fmt(&self, f: &mut std::fmt::Formatter<'_>) -> std::fmt::Result {
-        write!(
-            f,
-            "syncs of {:?} to {:?} and round trips of {:?}",
-            self.shortest_sync, self.sync, self.round_trip
-        )
+        let Self { min_sync, max_sync, round_trip, .. } = self;
+        write!(f, "syncs of {min_sync:?} to {max_sync:?} and round trips of {round_trip:?}")
     }
 }
 

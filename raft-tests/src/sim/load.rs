@@ -11,14 +11,14 @@ use meta_types::{PutRequest, RangeRequest};
 use records::{Scope, View};
 use tokio::sync::watch;
 
-use super::line::{CounterWrites, LockWorker};
+use super::locks::{CounterWrites, LockWorker};
 use super::net;
 use super::operator::Operator;
 use super::plan::Plan;
 use super::rng::SimRng;
 use super::world::World;
 use crate::history::{Clock, History, Recorder, RecordingKv};
-use crate::workload::{self, Connect, Counters, DomainOptions, Env, KvOptions, Options, Stage, Truth};
+use crate::workload::{self, Connect, DomainOptions, Env, KvOptions, Options, Stage, Truth};
 
 /// The size of each host's range of client ids.
 const IDS_PER_HOST: u64 = 100_000;
@@ -37,27 +37,27 @@ pub struct Load {
 
 #[derive(Default)]
 struct Shared {
-    running: Cell<u64>,
+    running_hosts: Cell<u64>,
     /// When a probe's write was last acknowledged, by host.
-    served: RefCell<Vec<Duration>>,
+    last_probe_ack: RefCell<Vec<Duration>>,
     /// The last successful write, read and lease renewal of the liveness probe.
-    live: [Cell<Success>; 3],
+    last_successes: [Cell<Success>; 3],
     /// The runs, jobs and packages that are still in progress.
     unsettled: RefCell<Vec<String>>,
+    /// What happened to job processes and package copies, outside the store.
     truth: Truth,
     counter_writes: Rc<CounterWrites>,
-    tally: RefCell<Vec<Counters>>,
 }
 
 #[derive(Clone, Copy, Default)]
 struct Success {
-    began: Duration,
-    ended: Duration,
+    invoked_at: Duration,
+    completed_at: Duration,
 }
 
 /// One client's host.
 struct Host {
-    number: usize,
+    index: usize,
     seed: u64,
     replicas: Vec<String>,
     /// The clock's resolution. Timestamps do not order the events of different hosts within one step.
@@ -75,50 +75,50 @@ impl Load {
     pub fn start(world: &mut World, plan: &Plan, clients: &[String], rng: &SimRng) -> Self {
         let (stage, stages) = watch::channel(Stage::Faults);
         let load = Self { recorder: Recorder::default(), stage, shared: Rc::default() };
-        load.shared.running.set(clients.len() as u64);
-        load.shared.served.replace(vec![Duration::ZERO; clients.len()]);
-        for (number, client) in clients.iter().enumerate() {
+        load.shared.running_hosts.set(clients.len() as u64);
+        load.shared.last_probe_ack.replace(vec![Duration::ZERO; clients.len()]);
+        for (index, client) in clients.iter().enumerate() {
             let rng = rng.fork(client);
             let host = Host {
-                number,
+                index,
                 seed: rng.below(u64::MAX),
                 replicas: plan.setting.names.clone(),
                 tick: plan.setting.tick,
-                options: options(number, plan.domain),
-                probes_liveness: plan.liveness.is_some() && number == 0,
+                options: options(index, plan.with_jobs),
+                probes_liveness: plan.liveness.is_some() && index == 0,
                 rng,
                 recorder: load.recorder.clone(),
                 stages: stages.clone(),
                 shared: load.shared.clone(),
             };
-            world.client(client, host.run());
+            world.add_client(client, host.run());
         }
         load
     }
 
     /// Advances the workload to a stage.
-    pub fn stage(&self, stage: Stage) {
+    pub fn set_stage(&self, stage: Stage) {
         self.stage.send_replace(stage);
     }
 
-    /// True once every client has ended.
-    pub fn ended(&self) -> bool {
-        self.shared.running.get() == 0
+    /// True once every client has exited.
+    pub fn has_finished(&self) -> bool {
+        self.shared.running_hosts.get() == 0
     }
 
     /// True if every probe had a write acknowledged in the last second.
     pub fn serves(&self, now: Duration) -> bool {
-        self.shared.served.borrow().iter().all(|at| now.saturating_sub(*at) < Duration::from_secs(1))
+        self.shared.last_probe_ack.borrow().iter().all(|at| now.saturating_sub(*at) < Duration::from_secs(1))
     }
 
     /// Returns the latest time after which a write, a read and a lease renewal have each begun and succeeded.
     pub fn served_since(&self) -> Duration {
-        self.shared.live.iter().map(|last| last.get().began).min().unwrap_or_default()
+        self.shared.last_successes.iter().map(|last| last.get().invoked_at).min().unwrap_or_default()
     }
 
     /// Returns the latest time after which a write, a read and a lease renewal have each ended successfully.
     pub fn last_served(&self) -> Duration {
-        self.shared.live.iter().map(|last| last.get().ended).min().unwrap_or_default()
+        self.shared.last_successes.iter().map(|last| last.get().completed_at).min().unwrap_or_default()
     }
 
     /// The runs, jobs and packages that are still in progress.
@@ -127,13 +127,13 @@ impl Load {
     }
 
     /// Returns the violations that the workload observed outside the store.
-    pub fn findings(&self) -> Vec<String> {
+    pub fn job_violations(&self) -> Vec<String> {
         self.shared.truth.findings()
     }
 
     /// Returns the violations of mutual exclusion in locks and elections.
     pub fn lock_violations(&self) -> Vec<String> {
-        self.shared.counter_writes.findings()
+        self.shared.counter_writes.violations()
     }
 
     /// Returns the operations recorded so far.
@@ -143,29 +143,31 @@ impl Load {
 }
 
 /// Repeats a call forever, and records the last successful one.
-async fn repeat(
+async fn repeat_probe(
     name: &str,
     clock: Clock,
-    succeeded: &Cell<Success>,
+    last_success: &Cell<Success>,
     mut call: impl AsyncFnMut() -> Result<(), KvError>,
 ) {
     loop {
-        let began = clock.now();
+        let invoked_at = clock.now();
         match call().await {
-            Ok(()) => succeeded.set(Success { began, ended: clock.now() }),
-            Err(error) => tracing::warn!(name, ?began, ended = ?clock.now(), %error, "liveness probe failed"),
+            Ok(()) => last_success.set(Success { invoked_at, completed_at: clock.now() }),
+            Err(error) => {
+                tracing::warn!(name, ?invoked_at, failed_at = ?clock.now(), %error, "liveness probe failed")
+            }
         }
         tokio::time::sleep(PROBE_INTERVAL).await;
     }
 }
 
 /// The first host runs most of the store's clients. The second runs a few, and the workload of runs, jobs and packages.
-fn options(number: usize, domain: bool) -> Options {
+fn options(index: usize, with_jobs: bool) -> Options {
     let pause = Duration::from_millis(200);
     let domain =
-        domain.then_some(DomainOptions { nodes: 3, dispatchers: 2, run_users: 2, deployers: 2, pause });
+        with_jobs.then_some(DomainOptions { nodes: 3, dispatchers: 2, run_users: 2, deployers: 2, pause });
     let kv = KvOptions { keys: 3, pause: Duration::from_millis(50) };
-    match number {
+    match index {
         0 => Options {
             kv_clients: 3,
             kv,
@@ -183,39 +185,38 @@ impl Host {
         let clock = Clock::with_skew(self.tick);
         let stages = self.stages.clone();
         let env = Env::new(self.connect(), self.recorder.clone(), clock, stages, self.seed);
-        self.shared.tally.borrow_mut().push(env.tally.clone());
-        let first = self.number as u64 * IDS_PER_HOST + 1;
+        let first_id = self.index as u64 * IDS_PER_HOST + 1;
         let truth = self.shared.truth.clone();
-        let work = workload::run(&env, &truth, self.options, first);
+        let work = workload::run(&env, &truth, self.options, first_id);
         tokio::join!(
             work,
-            env.until_over(self.probe(&env, clock, first - 1)),
-            env.until_over(self.probe_liveness(clock, first + IDS_PER_HOST / 4)),
+            env.until_over(self.probe(&env, clock, first_id - 1)),
+            env.until_over(self.probe_liveness(clock, first_id + IDS_PER_HOST / 4)),
             env.until_over(self.poll_unsettled(&env)),
-            self.operate(&env, clock, first + IDS_PER_HOST / 2),
-            self.contend_for_locks(&env, first + IDS_PER_HOST * 3 / 4)
+            self.run_operator(&env, clock, first_id + IDS_PER_HOST / 2),
+            self.contend_for_locks(&env, first_id + IDS_PER_HOST * 3 / 4)
         );
-        self.shared.running.set(self.shared.running.get() - 1);
+        self.shared.running_hosts.set(self.shared.running_hosts.get() - 1);
     }
 
     /// Most clients know every replica. Some are pinned to one, so that they would observe its stale state.
     fn connect(&self) -> Connect {
         let (replicas, rng) = (self.replicas.clone(), self.rng.fork("connect"));
         // Dispatchers, nodes and their users have higher ids, and are never pinned.
-        let max_pinned_id = if self.number == 0 { 8 } else { 3 };
+        let max_pinned_id = if self.index == 0 { 8 } else { 3 };
         Arc::new(move |client| {
             let rng = rng.fork(&client.to_string());
             let pinned = client % IDS_PER_HOST <= max_pinned_id && rng.one_in(2);
-            let known = if pinned { vec![rng.pick(&replicas).clone()] } else { replicas.clone() };
+            let endpoints = if pinned { vec![rng.pick(&replicas).clone()] } else { replicas.clone() };
             let options = EtcdOptions { call_timeout: CALL_TIMEOUT, ..EtcdOptions::default() };
-            let kv = net::client(&known, options, Arc::new(rng)).expect("host names are valid endpoints");
+            let kv = net::client(&endpoints, options, Arc::new(rng)).expect("host names are valid endpoints");
             Arc::new(kv)
         })
     }
 
     /// The operator, on the first host. A liveness seed has none, because its leadership transfers would count as terms.
-    async fn operate(&self, env: &Env, clock: Clock, id: u64) {
-        if self.number > 0 || self.probes_liveness {
+    async fn run_operator(&self, env: &Env, clock: Clock, id: u64) {
+        if self.index > 0 || self.probes_liveness {
             return;
         }
         let replicas = net::channels(&self.replicas, &EtcdOptions::default());
@@ -225,24 +226,23 @@ impl Host {
     }
 
     /// Runs two clients of the Lock and Election services.
-    async fn contend_for_locks(&self, env: &Env, first: u64) {
+    async fn contend_for_locks(&self, env: &Env, first_id: u64) {
         let replicas = net::channels(&self.replicas, &EtcdOptions::default());
         let replicas = replicas.expect("host names are valid endpoints");
-        let waiter = |id| {
-            let (client, replicas, counter_writes) =
-                (env.client(id), replicas.clone(), self.shared.counter_writes.clone());
-            LockWorker { client, replicas, counter_writes }.run()
+        let lock_worker = |id| {
+            let counter_writes = self.shared.counter_writes.clone();
+            LockWorker { client: env.client(id), replicas: replicas.clone(), counter_writes }.run()
         };
-        tokio::join!(waiter(first), waiter(first + 1));
+        tokio::join!(lock_worker(first_id), lock_worker(first_id + 1));
     }
 
     async fn probe(&self, env: &Env, clock: Clock, id: u64) {
-        let kv = env.door(id);
+        let kv = env.recording_kv(id);
         for number in 0u64.. {
-            let (key, value) = (format!("/probe/{}", self.number), number.to_string());
+            let (key, value) = (format!("/probe/{}", self.index), number.to_string());
             let put = PutRequest { key: key.into(), value: value.into(), ..PutRequest::default() };
             if kv.put(put).await.is_ok() {
-                self.shared.served.borrow_mut()[self.number] = clock.now();
+                self.shared.last_probe_ack.borrow_mut()[self.index] = clock.now();
             }
             tokio::time::sleep(PROBE_INTERVAL).await;
         }
@@ -257,7 +257,7 @@ impl Host {
         let client: Arc<dyn Kv> = Arc::new(client.expect("host names are valid endpoints"));
         let [writer, reader, holder] =
             [id, id + 1, id + 2].map(|id| RecordingKv::new(client.clone(), self.recorder.clone(), clock, id));
-        let [written, read, renewed] = &self.shared.live;
+        let [last_write, last_read, last_renewal] = &self.shared.last_successes;
         let mut writes = 0;
         let write = async || {
             writes += 1;
@@ -274,10 +274,11 @@ impl Host {
             let ttl = holder.lease_keep_alive(id).await?;
             ttl.map(drop).ok_or_else(|| KvError::Unknown("the lease has expired".into()))
         };
+        let read = async || reader.range(RangeRequest::get("/live")).await.map(drop);
         tokio::join!(
-            repeat("write", clock, written, write),
-            repeat("read", clock, read, async || reader.range(RangeRequest::get("/live")).await.map(drop)),
-            repeat("renewal", clock, renewed, renew)
+            repeat_probe("write", clock, last_write, write),
+            repeat_probe("read", clock, last_read, read),
+            repeat_probe("renewal", clock, last_renewal, renew)
         );
     }
 

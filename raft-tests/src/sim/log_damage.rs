@@ -9,6 +9,7 @@ use super::rng::SimRng;
 use super::world::World;
 
 const LOG_DIR: &str = "/data/log";
+/// Records how far the log reached, so that a replica detects a log that has become shorter.
 const WATERMARK: &str = "/data/watermark";
 
 /// What happens to a log.
@@ -29,7 +30,6 @@ pub enum LogDamage {
 }
 
 impl LogDamage {
-    /// Every kind.
     pub const ALL: [Self; 6] =
         [Self::Short, Self::Missing, Self::AllMissing, Self::Flipped, Self::Stale, Self::NoWatermark];
 
@@ -40,12 +40,12 @@ impl LogDamage {
         let Some(newest) = segments.last() else { return };
         let path = if self == Self::Stale || rng.one_in(2) { newest } else { rng.pick(&segments) };
         let mut bytes = disk.contents(path).unwrap_or_default();
-        let written = bytes.iter().rposition(|byte| *byte != 0).unwrap_or(0);
-        let at = rng.below(written as u64 + 1) as usize;
+        let last_written = bytes.iter().rposition(|byte| *byte != 0).unwrap_or(0);
+        let offset = rng.below(last_written as u64 + 1) as usize;
         match self {
-            Self::Short => bytes.truncate(at),
-            Self::Flipped => bytes[at] ^= 1 << rng.below(8),
-            Self::Stale => bytes[at..].fill(0),
+            Self::Short => bytes.truncate(offset),
+            Self::Flipped => bytes[offset] ^= 1 << rng.below(8),
+            Self::Stale => bytes[offset..].fill(0),
             Self::Missing => return disk.lose(path),
             Self::AllMissing => return segments.iter().for_each(|path| disk.lose(path)),
             Self::NoWatermark => return disk.lose(Path::new(WATERMARK)),
@@ -61,12 +61,12 @@ impl World {
     }
 
     /// Kills a serving replica and damages its log. False if that cannot be done now.
-    pub(super) fn damage_log(&mut self, replica: usize, damage: LogDamage, down: Duration) -> bool {
-        self.is_serving(replica) && self.kill_and_damage_log(replica, damage, down)
+    pub(super) fn damage_log(&mut self, replica: usize, damage: LogDamage, downtime: Duration) -> bool {
+        self.is_serving(replica) && self.crash_and_damage(replica, damage, downtime)
     }
 
     /// Like [`Self::damage_log`], also for a replica whose log is being refilled.
-    pub(super) fn kill_and_damage_log(&mut self, replica: usize, damage: LogDamage, down: Duration) -> bool {
+    pub(super) fn crash_and_damage(&mut self, replica: usize, damage: LogDamage, downtime: Duration) -> bool {
         let node = self.nodes[replica].clone();
         let watermark = node.disk().contents(Path::new(WATERMARK));
         // A replacement loses a second disk.
@@ -74,11 +74,11 @@ impl World {
         else {
             return false;
         };
-        self.crash(replica, false, down);
+        self.crash(replica, false, downtime);
         // The kernel writes it back long before a file is damaged.
         node.disk().put(Path::new(WATERMARK), watermark);
         damage.apply(&node.disk(), &self.rng);
-        self.observer.note_damage(replica);
+        self.observer.record_damage(replica);
         true
     }
 }

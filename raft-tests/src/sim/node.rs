@@ -17,7 +17,7 @@ use super::clock::SimClock;
 use super::net::{CLIENT_PORT, PEER_PORT, SimNet};
 use super::plan::Setting;
 use super::rng::SimRng;
-use super::workers::{DiskSpeed, SimWorkers};
+use super::workers::{DiskLatency, SimWorkers};
 
 /// Where a replica's files are, on its own disk.
 const DATA_DIR: &str = "/data";
@@ -32,7 +32,7 @@ pub enum Process {
     /// Running as a member.
     Running,
     /// Exited with this error, for example after a disk failure.
-    Ended(String),
+    Exited(String),
     /// Killed by the simulator, or not started yet.
     Down,
 }
@@ -45,8 +45,7 @@ pub struct Node {
     pub peer_port: Cell<u16>,
     setting: Rc<Setting>,
     disk: RefCell<MemDisk>,
-    /// The latency of its disk.
-    pub speed: DiskSpeed,
+    pub disk_latency: DiskLatency,
     /// Its network to its peers.
     pub net: LimitedNet,
     /// Its monotonic clock.
@@ -54,7 +53,7 @@ pub struct Node {
     rng: SimRng,
     process: RefCell<Process>,
     handle: RefCell<Option<RaftHandle>>,
-    boots: Cell<u64>,
+    start_count: Cell<u64>,
     disk_fault: Cell<DiskFault>,
     /// The I/O errors of the disks that were replaced.
     past_disk_errors: Cell<u64>,
@@ -66,7 +65,6 @@ pub struct Node {
 enum AdminRequest {
     /// Transfer the leadership to this member.
     MoveLeader(u64),
-    /// Change the membership.
     Change(MemberChange),
 }
 
@@ -80,27 +78,26 @@ pub enum DiskFault {
     None,
     /// Syncs fail from the next one on.
     FailingSync,
-    /// The disk is full after `room` more bytes.
-    Full { room: u64 },
-    /// Power fails during a write, once `after` more write operations have completed.
-    PowerOff { after: u64 },
+    /// The disk is full after `free_bytes` more bytes.
+    Full { free_bytes: u64 },
+    /// Power fails during a write, once `after_writes` more write operations have completed.
+    PowerOff { after_writes: u64 },
 }
 
 impl Node {
     /// A replica on an empty disk.
     pub fn new(name: String, setting: Rc<Setting>, rng: &SimRng) -> Self {
-        let (min, max) = setting.disk;
         Self {
             rng: rng.fork(&name),
             name,
             peer_port: Cell::new(PEER_PORT),
             disk: RefCell::default(),
-            speed: DiskSpeed::new(min, max),
+            disk_latency: DiskLatency::new(setting.disk),
             net: LimitedNet::default(),
-            clock: SimClock::new(),
+            clock: SimClock::default(),
             process: RefCell::new(Process::Down),
             handle: RefCell::default(),
-            boots: Cell::new(0),
+            start_count: Cell::new(0),
             disk_fault: Cell::default(),
             past_disk_errors: Cell::default(),
             requests: RefCell::default(),
@@ -110,16 +107,16 @@ impl Node {
 
     /// Runs one process, until it fails to start or exits with an error.
     pub async fn run(self: Rc<Self>) {
-        self.boots.set(self.boots.get() + 1);
+        self.start_count.set(self.start_count.get() + 1);
         self.process.replace(Process::Starting);
-        let end = match self.start().await {
+        let exit_reason = match self.start().await {
             Ok(replica) => {
                 let (requests, mut receiver) = mpsc::unbounded_channel();
                 self.requests.replace(Some(requests));
                 self.process.replace(Process::Running);
                 loop {
                     tokio::select! {
-                        why = replica.failed() => break why,
+                        error = replica.failed() => break error,
                         Some(request) = receiver.recv() => match request {
                             AdminRequest::MoveLeader(to) => replica.raft().transfer_leader(to).await,
                             AdminRequest::Change(change) => {
@@ -132,7 +129,7 @@ impl Node {
             }
             Err(error) => error.to_string(),
         };
-        self.process.replace(Process::Ended(end));
+        self.process.replace(Process::Exited(exit_reason));
     }
 
     async fn start(&self) -> Result<Replica, StartError> {
@@ -145,16 +142,16 @@ impl Node {
         let options = self.options();
         let address = |port: &dyn meta_raft::Listener| port.local_addr().map_err(StartError::Address);
         let mut raft = options.raft(address(&*ports.client)?, address(&*ports.peer)?)?;
-        self.tune(&mut raft);
+        self.shrink_storage(&mut raft);
         let seams = Seams {
             clock: Arc::new(self.clock.clone()),
             rng: Arc::new(self.rng.clone()),
             disk: Arc::new(self.disk.borrow().clone()),
             net: Arc::new(self.net.clone()),
-            workers: Arc::new(SimWorkers { disk_speed: self.speed.clone(), rng: self.rng.clone() }),
+            workers: Arc::new(SimWorkers { disk_latency: self.disk_latency.clone(), rng: self.rng.clone() }),
         };
-        let joined = |raft: &RaftHandle| drop(self.handle.replace(Some(raft.clone())));
-        Replica::start_with(options, raft, seams, ports, &Shutdown::new(), joined).await
+        let on_raft_created = |raft: &RaftHandle| drop(self.handle.replace(Some(raft.clone())));
+        Replica::start_with(options, raft, seams, ports, &Shutdown::new(), on_raft_created).await
     }
 
     /// The peer address of its next start.
@@ -183,14 +180,14 @@ impl Node {
     }
 
     /// Shrinks segments, checkpoints and caches, so that a short run rotates, purges and evicts.
-    fn tune(&self, raft: &mut RaftOptions) {
+    fn shrink_storage(&self, raft: &mut RaftOptions) {
         raft.checkpoints = CheckpointOptions {
             min_log_bytes: self.setting.checkpoint_bytes,
             kind: CheckpointKind::Disk,
             // Replicas need not agree on these.
             inline_bytes: *self.rng.pick(&[16, 16, 1 << 10]),
             cache_bytes: *self.rng.pick(&[0, 8 << 10]),
-            incremental: self.boots() > self.setting.boots_with_full_checkpoints,
+            incremental: self.start_count() > self.setting.boots_with_full_checkpoints,
         };
         raft.wal = WalOptions {
             segment_bytes: self.setting.segment_bytes,
@@ -205,14 +202,13 @@ impl Node {
         self.handle.borrow().clone()
     }
 
-    /// Returns the state of the current process.
     pub fn process(&self) -> Process {
         self.process.borrow().clone()
     }
 
     /// How often it was started.
-    pub fn boots(&self) -> u64 {
-        self.boots.get()
+    pub fn start_count(&self) -> u64 {
+        self.start_count.get()
     }
 
     /// Asks this replica, the leader, to transfer the leadership to member `to`.
@@ -233,7 +229,7 @@ impl Node {
     }
 
     /// Replaces the disk with an empty, healthy one.
-    pub fn lose_disk(&self) {
+    pub fn replace_disk(&self) {
         // Counts as an I/O error, so that a fault that is armed on the old disk can be healed.
         self.past_disk_errors.set(self.disk_errors() + 1);
         self.disk.replace(MemDisk::default());
@@ -241,29 +237,29 @@ impl Node {
     }
 
     /// Records a crash. Without a power cut, all writes survive. With one, the synced writes survive, and the seed in
-    /// `power_cut` selects which others do.
-    pub fn on_crash(&self, power_cut: Option<u64>) {
+    /// `power_cut_seed` selects which others do.
+    pub fn on_crash(&self, power_cut_seed: Option<u64>) {
         self.handle.take();
         self.requests.take();
         self.process.replace(Process::Down);
-        if let Some(seed) = power_cut {
+        if let Some(seed) = power_cut_seed {
             let was_off = self.disk.borrow().is_off();
-            let after = self.disk.borrow().crash(seed);
-            self.disk.replace(after);
+            let recovered = self.disk.borrow().crash(seed);
+            self.disk.replace(recovered);
             if was_off {
                 self.disk_fault.set(DiskFault::None);
             }
-            self.arm();
+            self.apply_disk_fault();
         }
     }
 
     /// Arms a disk fault, replacing the previous one.
     pub fn set_disk_fault(&self, disk_fault: DiskFault) {
         self.disk_fault.set(disk_fault);
-        self.arm();
+        self.apply_disk_fault();
     }
 
-    fn arm(&self) {
+    fn apply_disk_fault(&self) {
         let disk = self.disk.borrow();
         let faults = MemDiskFaults::default();
         disk.set_faults(match self.disk_fault.get() {
@@ -271,11 +267,11 @@ impl Node {
             DiskFault::FailingSync => {
                 MemDiskFaults { fail_sync_at: Some(disk.syncs()), fail_syncs_after: true, ..faults }
             }
-            DiskFault::Full { room } => {
-                MemDiskFaults { capacity_bytes: Some(disk.used_bytes() + room), ..faults }
+            DiskFault::Full { free_bytes } => {
+                MemDiskFaults { capacity_bytes: Some(disk.used_bytes() + free_bytes), ..faults }
             }
-            DiskFault::PowerOff { after } => {
-                MemDiskFaults { power_off_at: Some(disk.operations() + after), ..faults }
+            DiskFault::PowerOff { after_writes } => {
+                MemDiskFaults { power_off_at: Some(disk.operations() + after_writes), ..faults }
             }
         });
     }
@@ -290,47 +286,46 @@ impl Node {
         self.disk.borrow().clone()
     }
 
-    /// Flips a bit in the newest or the previous checkpoint, or deletes it if `lost`. False if there is none.
-    pub fn damage_checkpoint(&self, newest: bool, lost: bool) -> bool {
+    /// Flips a bit in the newest or the previous checkpoint, or deletes it if `delete`. False if there is none.
+    pub fn damage_checkpoint(&self, newest: bool, delete: bool) -> bool {
         let disk = self.disk();
         let mut files = disk.list(Path::new(CHECKPOINT_DIR)).unwrap_or_default();
         files.retain(|name| name.starts_with("generation-"));
-        let at = files.len().saturating_sub(if newest { 1 } else { 2 });
-        let Some(name) = files.get(at) else { return false };
-        self.damage(&Path::new(CHECKPOINT_DIR).join(name), lost);
+        let index = files.len().saturating_sub(if newest { 1 } else { 2 });
+        let Some(name) = files.get(index) else { return false };
+        self.damage(&Path::new(CHECKPOINT_DIR).join(name), delete);
         true
     }
 
     /// Returns the names of the finished tables of values, or of versions.
-    pub fn tables(&self, values: bool) -> Vec<String> {
+    pub fn tables(&self, of_values: bool) -> Vec<String> {
         let mut files = self.disk().list(Path::new(TABLE_DIR)).unwrap_or_default();
-        files.retain(|name| name.starts_with("values-") == values && !name.contains('.'));
+        files.retain(|name| name.starts_with("values-") == of_values && !name.contains('.'));
         files
     }
 
     /// Damages or loses a random table of values, or of versions. False if there is none.
-    pub fn damage_table(&self, values: bool, lost: bool) -> bool {
-        let files = self.tables(values);
+    pub fn damage_table(&self, of_values: bool, delete: bool) -> bool {
+        let files = self.tables(of_values);
         if !files.is_empty() {
-            self.damage(&Path::new(TABLE_DIR).join(self.rng.pick(&files)), lost);
+            self.damage(&Path::new(TABLE_DIR).join(self.rng.pick(&files)), delete);
         }
         !files.is_empty()
     }
 
-    fn damage(&self, path: &Path, lost: bool) {
+    fn damage(&self, path: &Path, delete: bool) {
         let disk = self.disk();
-        if lost {
+        if delete {
             return disk.lose(path);
         }
         let mut bytes = disk.contents(path).unwrap_or_default();
-        let at = self.rng.below(bytes.len().max(1) as u64) as usize;
-        if let Some(byte) = bytes.get_mut(at) {
+        let index = self.rng.below(bytes.len().max(1) as u64) as usize;
+        if let Some(byte) = bytes.get_mut(index) {
             *byte ^= 1 << self.rng.below(8);
         }
         disk.put(path, bytes);
     }
 
-    /// True if it has a checkpoint.
     pub fn has_checkpoint(&self) -> bool {
         let files = self.disk().list(Path::new(CHECKPOINT_DIR)).unwrap_or_default();
         files.iter().any(|name| name.starts_with("generation-"))

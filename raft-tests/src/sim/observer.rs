@@ -14,14 +14,15 @@ use super::node::Node;
 use super::trace::Trace;
 use crate::invariants::{ClusterView, EntryMark, LogChange, ReplicaView};
 
+/// Entry payloads, by index and term.
+type Payloads = BTreeMap<(u64, u64), Bytes>;
+
 /// What a replica had applied at some moment.
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
-pub struct Sample {
+pub struct StateSample {
     /// Index of the last entry.
     pub index: u64,
-    /// The state's revision.
     pub revision: i64,
-    /// The state's hash.
     pub hash: u64,
 }
 
@@ -30,14 +31,15 @@ pub struct Sample {
 struct ReplicaTracker {
     /// The member id, or 0 before the first start.
     id: u64,
-    boot: u64,
-    up: bool,
+    /// The start count of the observed process.
+    incarnation: u64,
+    is_up: bool,
     /// True if its log was damaged since it was last up.
     is_damaged: bool,
-    damages: u64,
-    entries: BTreeMap<u64, u64>,
-    durable: u64,
-    purged: u64,
+    damage_count: u64,
+    term_by_index: BTreeMap<u64, u64>,
+    durable_index: u64,
+    purged_index: u64,
     last_view: ReplicaView,
 }
 
@@ -45,18 +47,16 @@ struct ReplicaTracker {
 #[derive(Default)]
 pub struct Observer {
     trackers: Vec<ReplicaTracker>,
-    /// Payloads by index and term.
-    pub entries: BTreeMap<(u64, u64), Bytes>,
+    pub payloads: Payloads,
     /// States seen, by index.
-    pub samples: BTreeMap<u64, Sample>,
+    pub samples: BTreeMap<u64, StateSample>,
     /// The term of each index that any replica knew to be committed.
-    pub committed: BTreeMap<u64, u64>,
+    pub committed_terms: BTreeMap<u64, u64>,
     /// The leader's member id, by term.
     pub leaders: BTreeMap<u64, u64>,
 }
 
 impl Observer {
-    /// Creates an observer that has seen nothing yet.
     pub fn new(replicas: usize) -> Self {
         Self { trackers: (0..replicas).map(|_| ReplicaTracker::default()).collect(), ..Self::default() }
     }
@@ -67,7 +67,7 @@ impl Observer {
     }
 
     /// A replica's log has been damaged, so its next start may find less than was durable.
-    pub fn note_damage(&mut self, replica: usize) {
+    pub fn record_damage(&mut self, replica: usize) {
         self.trackers[replica].is_damaged = true;
     }
 
@@ -92,8 +92,8 @@ impl Observer {
         let tracker = &mut self.trackers[replica];
         let mut log_changes = Vec::new();
         let handle = node.handle();
-        if tracker.up && (handle.is_none() || tracker.boot != node.boots()) {
-            tracker.up = false;
+        if tracker.is_up && (handle.is_none() || tracker.incarnation != node.start_count()) {
+            tracker.is_up = false;
             log_changes.push(LogChange::Stopped);
         }
         let Some(handle) = handle else {
@@ -103,150 +103,142 @@ impl Observer {
         };
         let inspection = handle.inspect();
         tracker.id = inspection.member_id;
-        if !tracker.up {
-            tracker.start(node.boots(), handle.log(), &mut self.entries, &mut log_changes);
+        if !tracker.is_up {
+            tracker.record_start(node.start_count(), handle.log(), &mut self.payloads, &mut log_changes);
         }
-        tracker.follow(handle.log(), &mut self.entries, &mut log_changes);
-        let applied = one_based(handle.core().read().applied().map(|at| at.index));
-        let committed = known_committed(&inspection, applied, tracker.last());
-        let offered = one_based(inspection.offered);
+        tracker.record_log_changes(handle.log(), &mut self.payloads, &mut log_changes);
+        let applied = one_based(handle.core().read().applied().map(|position| position.index));
+        let committed = known_committed(&inspection, applied, tracker.last_index());
+        let received_checkpoint = one_based(inspection.offered);
         // Installing a peer's checkpoint updates the state, the log and the commit index one after another.
-        let covered = offered.max(one_based(inspection.checkpoint)) >= committed;
-        let is_installing = offered > applied || (committed > tracker.last() && covered);
+        let checkpoint_covers_commit = received_checkpoint.max(one_based(inspection.checkpoint)) >= committed;
+        let is_installing =
+            received_checkpoint > applied || (committed > tracker.last_index() && checkpoint_covers_commit);
         let had_gap = tracker.has_gap(handle.log());
-        tracker.follow_purge(handle.log(), &mut log_changes);
+        tracker.record_purge(handle.log(), &mut log_changes);
         if had_gap {
             // Once the purge up to the checkpoint is durable, the entries after it can be recorded.
-            tracker.follow(handle.log(), &mut self.entries, &mut log_changes);
+            tracker.record_log_changes(handle.log(), &mut self.payloads, &mut log_changes);
         }
-        let now = if is_installing || tracker.has_gap(handle.log()) {
+        let current_view = if is_installing || tracker.has_gap(handle.log()) {
             // The installation is not durable yet, so a power cut would undo it. Report the replica's previous state,
             // or report it as down if this process has had none.
-            let (incarnation, last_log) = (tracker.boot, tracker.last());
-            let alive = tracker.last_view.alive && tracker.last_view.incarnation == tracker.boot;
+            let (incarnation, last_log) = (tracker.incarnation, tracker.last_index());
+            let alive = tracker.last_view.alive && tracker.last_view.incarnation == tracker.incarnation;
             ReplicaView { alive, incarnation, last_log, is_leader: false, ..tracker.last_view.clone() }
         } else {
             let from = tracker.last_view.committed.min(committed) + 1;
-            self.committed.extend(tracker.entries.range(from..committed + 1));
+            self.committed_terms.extend(tracker.term_by_index.range(from..committed + 1));
             ReplicaView { committed, ..tracker.view(&handle, &inspection) }
         };
-        let view = ReplicaView { id: inspection.member_id, log_changes, ..now };
-        self.note(at, &node.name, replica, &view, trace);
+        let view = ReplicaView { id: inspection.member_id, log_changes, ..current_view };
+        self.record(at, &node.name, replica, &view, trace);
         self.trackers[replica].last_view = view.clone();
         Some(view)
     }
 
-    fn note(&mut self, at: Duration, name: &str, replica: usize, view: &ReplicaView, trace: &mut Trace) {
+    fn record(&mut self, at: Duration, name: &str, replica: usize, view: &ReplicaView, trace: &mut Trace) {
         let tracker = &self.trackers[replica];
         if view.leader != tracker.last_view.leader || view.term != tracker.last_view.term {
-            trace.note(at, format_args!("{name} term {} leader {:?}", view.term, view.leader));
+            trace.record(at, format_args!("{name} term {} leader {:?}", view.term, view.leader));
         }
         if view.is_leader {
             self.leaders.insert(view.term, view.id);
         }
         for change in &view.log_changes {
-            trace.note(at, format_args!("{name} {}", describe(change)));
+            trace.record(at, format_args!("{name} {}", describe(change)));
         }
         if view.applied != tracker.last_view.applied {
-            trace.note(at, format_args!("{name} applied {} hash {:016x}", view.applied, view.state_hash));
+            trace.record(at, format_args!("{name} applied {} hash {:016x}", view.applied, view.state_hash));
         }
-        let sample = Sample { index: view.applied, revision: view.revision, hash: view.state_hash };
+        let sample = StateSample { index: view.applied, revision: view.revision, hash: view.state_hash };
         self.samples.entry(sample.index).or_insert(sample);
     }
 }
 
 impl ReplicaTracker {
     /// Records a restart, and the log that the new process recovered.
-    fn start(
+    fn record_start(
         &mut self,
-        boot: u64,
+        incarnation: u64,
         log: &Wal,
-        payloads: &mut BTreeMap<(u64, u64), Bytes>,
+        payloads: &mut Payloads,
         changes: &mut Vec<LogChange>,
     ) {
-        self.up = true;
-        self.boot = boot;
+        self.is_up = true;
+        self.incarnation = incarnation;
         if std::mem::take(&mut self.is_damaged) {
-            self.damages += 1;
+            self.damage_count += 1;
             changes.push(LogChange::Damaged);
         }
         let purged = log.durably_purged();
-        self.purged = index_of(purged);
-        self.durable = index_of(log.durable());
-        self.entries.clear();
+        self.purged_index = index_of(purged);
+        self.durable_index = index_of(log.durable());
+        self.term_by_index.clear();
         let first = one_based(log.first_index()).max(1);
-        let entries =
-            (first..=self.durable).filter_map(|index| self.record_entry(log, index, payloads)).collect();
-        changes.push(LogChange::Found { purged: (self.purged, purged.map_or(0, |at| at.term)), entries });
+        let entries = (first..=self.durable_index)
+            .filter_map(|index| self.record_entry(log, index, payloads))
+            .collect();
+        changes.push(LogChange::Found { purged: (self.purged_index, term_of(purged)), entries });
     }
 
-    fn last(&self) -> u64 {
-        self.entries.last_key_value().map_or(self.purged, |(last, _)| *last)
+    fn last_index(&self) -> u64 {
+        self.term_by_index.last_key_value().map_or(self.purged_index, |(last, _)| *last)
     }
 
     /// True if there is a gap between the observed entries and the log's first entry, as after a peer's checkpoint.
     fn has_gap(&self, log: &Wal) -> bool {
         let first_kept = log.first_index().map_or(index_of(log.last()), |first| first) + 1;
-        first_kept > self.last() + 1
+        first_kept > self.last_index() + 1
     }
 
-    /// Reads and records the entry at an index.
-    fn record_entry(
-        &mut self,
-        log: &Wal,
-        index: u64,
-        payloads: &mut BTreeMap<(u64, u64), Bytes>,
-    ) -> Option<EntryMark> {
-        let raw = index - 1;
-        let term = log.position(raw).filter(|_| log.first_index().is_some_and(|first| first <= raw))?.term;
+    fn record_entry(&mut self, log: &Wal, index: u64, payloads: &mut Payloads) -> Option<EntryMark> {
+        let openraft_index = index - 1;
+        let is_stored = log.first_index().is_some_and(|first| first <= openraft_index);
+        let term = log.position(openraft_index).filter(|_| is_stored)?.term;
         let payload = match payloads.get(&(index, term)) {
             // By Log Matching, which is checked separately, index and term identify the payload.
-            Some(known) if log.read(raw..raw + 1).is_err() => known.clone(),
-            _ => log.read(raw..raw + 1).ok()?.pop()?.payload,
+            Some(known) if log.read(openraft_index..openraft_index + 1).is_err() => known.clone(),
+            _ => log.read(openraft_index..openraft_index + 1).ok()?.pop()?.payload,
         };
         let crc = crc32c::crc32c(&payload);
         payloads.entry((index, term)).or_insert(payload);
-        self.entries.insert(index, term);
+        self.term_by_index.insert(index, term);
         Some(EntryMark { index, term, crc })
     }
 
     /// Records the truncations, appends and syncs since the last step.
-    fn follow(
-        &mut self,
-        log: &Wal,
-        payloads: &mut BTreeMap<(u64, u64), Bytes>,
-        changes: &mut Vec<LogChange>,
-    ) {
+    fn record_log_changes(&mut self, log: &Wal, payloads: &mut Payloads, changes: &mut Vec<LogChange>) {
         let last = index_of(log.last());
         let first_kept = log.first_index().map_or(last, |first| first) + 1;
-        let same = |index: u64, term: u64| {
+        let is_unchanged = |index: u64, term: u64| {
             index < first_kept || log.position(index - 1).is_some_and(|position| position.term == term)
         };
-        let mut cut = self.replaced_from(log);
-        if let Some(from) = cut {
-            drop(self.entries.split_off(&from));
+        let mut truncated_from = self.replaced_from(log);
+        if let Some(from) = truncated_from {
+            drop(self.term_by_index.split_off(&from));
         }
-        while let Some((&index, &term)) = self.entries.last_key_value()
-            && !same(index, term)
+        while let Some((&index, &term)) = self.term_by_index.last_key_value()
+            && !is_unchanged(index, term)
         {
-            self.entries.pop_last();
-            cut = Some(index);
+            self.term_by_index.pop_last();
+            truncated_from = Some(index);
         }
-        if let Some(from) = cut {
-            self.durable = self.durable.min(from - 1);
+        if let Some(from) = truncated_from {
+            self.durable_index = self.durable_index.min(from - 1);
             changes.push(LogChange::Truncated { from });
         }
-        let next = self.last() + 1;
+        let next = self.last_index() + 1;
         // Entries after a peer's checkpoint are recorded only once the purge up to it is durable.
-        let until = if self.has_gap(log) { 0 } else { last };
-        for index in next..=until {
+        let last_to_record = if self.has_gap(log) { 0 } else { last };
+        for index in next..=last_to_record {
             // A log that has failed cannot be read.
             let Some(mark) = self.record_entry(log, index, payloads) else { break };
             changes.push(LogChange::Appended(mark));
         }
-        let durable = index_of(log.durable()).min(self.last());
-        if durable > self.durable {
-            self.durable = durable;
+        let durable = index_of(log.durable()).min(self.last_index());
+        if durable > self.durable_index {
+            self.durable_index = durable;
             changes.push(LogChange::Durable { up_to: durable });
         }
     }
@@ -255,17 +247,17 @@ impl ReplicaTracker {
     /// evidence is the term at the purge point. Returns the first truncated index.
     fn replaced_from(&self, log: &Wal) -> Option<u64> {
         let purged = log.purged()?;
-        let observed_term = self.entries.get(&index_of(Some(purged)))?;
+        let observed_term = self.term_by_index.get(&index_of(Some(purged)))?;
         (*observed_term != purged.term).then_some(self.last_view.committed + 1)
     }
 
     /// Records a purge only once it is durable, because a power cut undoes it until then.
-    fn follow_purge(&mut self, log: &Wal, changes: &mut Vec<LogChange>) {
+    fn record_purge(&mut self, log: &Wal, changes: &mut Vec<LogChange>) {
         let purged = log.durably_purged();
-        if index_of(purged) > self.purged {
-            self.purged = index_of(purged);
-            self.entries.retain(|index, _| *index > index_of(purged));
-            changes.push(LogChange::Purged { up_to: self.purged, term: purged.map_or(0, |at| at.term) });
+        if index_of(purged) > self.purged_index {
+            self.purged_index = index_of(purged);
+            self.term_by_index.retain(|index, _| *index > index_of(purged));
+            changes.push(LogChange::Purged { up_to: self.purged_index, term: term_of(purged) });
         }
     }
 
@@ -280,21 +272,21 @@ impl ReplicaTracker {
     fn view(&self, handle: &RaftHandle, inspection: &Inspection) -> ReplicaView {
         let core = handle.core();
         let core = core.read();
-        let applied = one_based(core.applied().map(|at| at.index));
+        let applied = one_based(core.applied().map(|position| position.index));
         ReplicaView {
             id: inspection.member_id,
             alive: true,
-            incarnation: self.boot,
-            damages: self.damages,
+            incarnation: self.incarnation,
+            damage_count: self.damage_count,
             term: inspection.term,
             durable_term: handle.log().durable_vote().map_or(0, |vote| vote.term),
             vote: self.vote(inspection),
             is_leader: inspection.leads,
             leader: inspection.leader,
             voters: inspection.voters.clone(),
-            last_log: self.last(),
+            last_log: self.last_index(),
             applied,
-            purged: self.purged,
+            purged: self.purged_index,
             // A received checkpoint counts only once it is installed.
             checkpoint: one_based(inspection.checkpoint).min(applied),
             revision: core.revision(),
@@ -336,6 +328,10 @@ fn index_of(position: Option<Position>) -> u64 {
     one_based(position.map(|position| position.index))
 }
 
+fn term_of(position: Option<Position>) -> u64 {
+    position.map_or(0, |position| position.term)
+}
+
 #[cfg(test)]
 mod tests {
     use std::path::Path;
@@ -363,7 +359,7 @@ mod tests {
     /// Five entries of term 1, two of them committed; then a leader's checkpoint of term 2 replaces the rest.
     #[test]
     fn a_truncation_hidden_by_a_checkpoint_is_detected() {
-        for (term, cut) in [(2, true), (1, false)] {
+        for (term, has_conflict) in [(2, true), (1, false)] {
             let disk = Arc::new(MemDisk::new());
             let (log, _) = Wal::open(disk, Path::new("/log"), WalOptions::default()).unwrap();
             let entry = |index| LogEntry { position: Position { term: 1, index }, payload: Bytes::new() };
@@ -371,20 +367,20 @@ mod tests {
             log.sync().unwrap();
             let (mut payloads, mut changes) = (BTreeMap::new(), Vec::new());
             let mut tracker = ReplicaTracker::default();
-            tracker.start(1, &log, &mut payloads, &mut changes);
+            tracker.record_start(1, &log, &mut payloads, &mut changes);
             tracker.last_view.committed = 2;
-            assert_eq!(tracker.last(), 5);
+            assert_eq!(tracker.last_index(), 5);
 
             log.truncate_after(Some(1)).unwrap();
             log.purge(Position { term, index: 3 }).unwrap();
             log.sync().unwrap();
             changes.clear();
-            tracker.follow(&log, &mut payloads, &mut changes);
+            tracker.record_log_changes(&log, &mut payloads, &mut changes);
             let found = changes.iter().find(|change| matches!(change, LogChange::Truncated { .. }));
-            let from = if cut { 3 } else { 5 };
+            let from = if has_conflict { 3 } else { 5 };
             assert_eq!(found, Some(&LogChange::Truncated { from }), "{changes:?}");
-            assert_eq!(tracker.has_gap(&log), cut, "the log continues after the checkpoint");
-            tracker.follow_purge(&log, &mut changes);
+            assert_eq!(tracker.has_gap(&log), has_conflict, "the log continues after the checkpoint");
+            tracker.record_purge(&log, &mut changes);
             assert_eq!(changes.last(), Some(&LogChange::Purged { up_to: 4, term }));
         }
     }

@@ -16,13 +16,13 @@ use tonic::transport::Channel;
 use tonic::{Code, Request, Status};
 
 use super::load::CALL_TIMEOUT;
-use crate::history::{At, Clock, Input, MemberResponse, OperatorResponse, Outcome, Recorder, Reply};
+use crate::history::{Clock, Input, MemberResponse, OperatorResponse, Outcome, Recorder, Reply, Timestamp};
 use crate::workload::Client;
 
 /// Mean pause between two calls.
-const PAUSE: Duration = Duration::from_millis(250);
+const MEAN_PAUSE: Duration = Duration::from_millis(250);
 /// Snapshots that are taken in a row. A single one rarely overlaps a write, which is the case worth checking.
-const SNAPSHOTS: usize = 6;
+const SNAPSHOTS_IN_A_ROW: usize = 6;
 /// The longest time that an alarm stays raised.
 const MAX_ALARM_DURATION: Duration = Duration::from_millis(400);
 /// Alarms are raised for this nonexistent member, to distinguish them from a replica's own.
@@ -36,9 +36,7 @@ pub struct Operator {
     pub client: Client,
     /// The replicas, by name.
     pub replicas: Vec<(String, Channel)>,
-    /// Records its calls.
     pub recorder: Recorder,
-    /// Timestamps its calls.
     pub clock: Clock,
     /// The learner that it added, or may have added.
     pub learner: Option<Learner>,
@@ -60,48 +58,48 @@ impl Operator {
         let env = self.client.env.clone();
         env.until_over(async {
             loop {
-                self.client.pause(PAUSE).await;
+                self.client.pause(MEAN_PAUSE).await;
                 // Any call may fail under faults. Only the responses are checked.
-                let _ = self.step().await;
+                let _ = self.random_call().await;
             }
         })
         .await;
     }
 
-    async fn step(&mut self) -> CallResult {
+    async fn random_call(&mut self) -> CallResult {
         if !self.client.env.is_fault_phase() {
             self.clear_alarms().await?;
         }
-        match self.client.chance.below(100) {
-            0..20 => self.snapshots().await,
-            20..50 => self.hashes().await,
-            50..70 => self.stream().await,
+        match self.client.rng.below(100) {
+            0..20 => self.download_snapshots().await,
+            20..50 => self.read_hashes().await,
+            50..70 => self.stream_range().await,
             70..75 => self.move_leader().await,
-            75..82 if self.client.env.is_fault_phase() => self.alarm().await,
+            75..82 if self.client.env.is_fault_phase() => self.raise_alarm().await,
             75..85 => self.read_alarms().await.map(drop),
-            _ => self.members().await,
+            _ => self.change_learner().await,
         }
     }
 
     fn pick_replica(&mut self) -> (String, Channel) {
-        self.client.chance.pick(&self.replicas).expect("there are replicas").clone()
+        self.client.rng.pick(&self.replicas).expect("there are replicas").clone()
     }
 
-    fn record(&self, replica: &str, call: At, word: OperatorResponse) {
-        let told = MemberResponse { replica: replica.to_owned(), call, ret: self.clock.now(), word };
-        self.recorder.told(told);
+    fn record(&self, replica: &str, invoked_at: Timestamp, message: OperatorResponse) {
+        let (replica, returned_at) = (replica.to_owned(), self.clock.now());
+        self.recorder.member_response(MemberResponse { replica, invoked_at, returned_at, message });
     }
 
-    async fn snapshots(&mut self) -> CallResult {
-        for _ in 0..SNAPSHOTS {
-            self.snapshot().await?;
+    async fn download_snapshots(&mut self) -> CallResult {
+        for _ in 0..SNAPSHOTS_IN_A_ROW {
+            self.download_snapshot().await?;
         }
         Ok(())
     }
 
     /// Downloads a whole snapshot from one replica.
-    async fn snapshot(&mut self) -> CallResult {
-        let ((replica, channel), call) = (self.pick_replica(), self.clock.called());
+    async fn download_snapshot(&mut self) -> CallResult {
+        let ((replica, channel), invoked_at) = (self.pick_replica(), self.clock.invocation_time());
         let work = async {
             let mut stream =
                 MaintenanceClient::new(channel).snapshot(pb::SnapshotRequest {}).await?.into_inner();
@@ -112,59 +110,64 @@ impl Operator {
             }
             Ok(OperatorResponse::Snapshot { revision, chunks })
         };
-        let word = with_timeout(work).await?;
-        self.record(&replica, call, word);
+        let response = with_timeout(work).await?;
+        self.record(&replica, invoked_at, response);
         Ok(())
     }
 
-    /// Hashes of all replicas at one revision, which some may not have yet.
-    async fn hashes(&mut self) -> CallResult {
-        let asked = (self.client.env.newest() - self.client.chance.below(10) as Revision).max(1);
+    /// Reads the hashes of all replicas at one revision, which some may not have yet.
+    async fn read_hashes(&mut self) -> CallResult {
+        let requested_revision =
+            (self.client.env.newest_revision() - self.client.rng.below(10) as Revision).max(1);
         for (replica, channel) in self.replicas.clone() {
-            let call = self.clock.called();
-            let request = with_deadline(pb::HashKvRequest { revision: asked });
+            let invoked_at = self.clock.invocation_time();
+            let request = with_deadline(pb::HashKvRequest { revision: requested_revision });
             let Ok(response) = with_timeout(MaintenanceClient::new(channel).hash_kv(request)).await else {
                 continue;
             };
             let pb::HashKvResponse { header, hash, compact_revision, hash_revision } = response.into_inner();
             let compact_revision = compact_revision.max(0);
             let revision = header.unwrap_or_default().revision;
-            self.record(
-                &replica,
-                call,
-                OperatorResponse::HashKv { revision, asked, hash_revision, compact_revision, hash },
-            );
+            let message = OperatorResponse::HashKv {
+                revision,
+                requested_revision,
+                hash_revision,
+                compact_revision,
+                hash,
+            };
+            self.record(&replica, invoked_at, message);
         }
         Ok(())
     }
 
     /// Streams a range, which the checkers treat as an ordinary read.
-    async fn stream(&mut self) -> CallResult {
+    async fn stream_range(&mut self) -> CallResult {
         let (_, channel) = self.pick_replica();
-        let prefix = ["k/", "l/", "/"][self.client.chance.below(3)];
+        let prefix = ["k/", "l/", "/"][self.client.rng.below(3)];
         let request = RangeRequest {
-            serializable: self.client.chance.one_in(3),
-            limit: if self.client.chance.one_in(4) { 2 } else { 0 },
+            serializable: self.client.rng.one_in(3),
+            limit: if self.client.rng.one_in(4) { 2 } else { 0 },
             ..RangeRequest::prefix(prefix)
         };
-        let pending = self.recorder.call(self.client.id, self.clock.called(), Input::Range(request.clone()));
+        let input = Input::Range(request.clone());
+        let pending = self.recorder.record_invocation(self.client.id, self.clock.invocation_time(), input);
         let work = async {
-            let asked = with_deadline(range_request_to_wire(request));
-            let mut stream = KvClient::new(channel).range_stream(asked).await?.into_inner();
-            let (mut whole, mut revision) = (RangeReply::default(), None);
+            let wire_request = with_deadline(range_request_to_wire(request));
+            let mut stream = KvClient::new(channel).range_stream(wire_request).await?.into_inner();
+            let (mut merged, mut revision) = (RangeReply::default(), None);
             while let Some(part) = stream.message().await? {
                 let part = part.range_response.unwrap_or_default();
                 revision = part.header.as_ref().map(|header| header.revision);
                 let RangeReply { kvs, more, count } = range_reply_from_wire(part);
-                whole.kvs.extend(kvs);
-                (whole.more, whole.count) = (more, count);
+                merged.kvs.extend(kvs);
+                (merged.more, merged.count) = (more, count);
             }
-            Ok((revision, whole))
+            Ok((revision, merged))
         };
         // A read without a response stays unknown in the history, and constrains nothing.
         let (revision, reply) = with_timeout(work).await?;
         let outcome = Outcome::Ok { revision, reply: Reply::Range(reply) };
-        self.recorder.returned(pending, self.clock.now(), outcome);
+        self.recorder.record_return(pending, self.clock.now(), outcome);
         Ok(())
     }
 
@@ -184,19 +187,19 @@ impl Operator {
             }
             let others = listed.members.iter().filter(|member| member.id != leader && !member.is_learner);
             let others: Vec<u64> = others.map(|member| member.id).collect();
-            let Some(member) = self.client.chance.pick(&others).copied() else { return Ok(()) };
-            let call = self.clock.called();
+            let Some(member) = self.client.rng.pick(&others).copied() else { return Ok(()) };
+            let invoked_at = self.clock.invocation_time();
             let request = with_deadline(pb::MoveLeaderRequest { target_id: member });
             let moved = with_timeout(MaintenanceClient::new(channel).move_leader(request)).await?;
             let to_term = moved.into_inner().header.unwrap_or_default().raft_term;
-            self.record(&replica, call, OperatorResponse::Leads { member, from_term, to_term });
+            self.record(&replica, invoked_at, OperatorResponse::MoveLeader { member, from_term, to_term });
             return Ok(());
         }
         Ok(())
     }
 
     /// Briefly raises a NOSPACE alarm, which rejects the writes that need space.
-    async fn alarm(&mut self) -> CallResult {
+    async fn raise_alarm(&mut self) -> CallResult {
         let raised = self.change_alarm(AlarmAction::Activate).await;
         self.read_alarms().await?;
         self.client.sleep(Duration::ZERO, MAX_ALARM_DURATION).await;
@@ -218,23 +221,23 @@ impl Operator {
     async fn clear_alarms(&mut self) -> CallResult {
         while self.read_alarms().await?.iter().any(|(member, _)| *member == FAKE_MEMBER_ID) {
             let _ = self.change_alarm(AlarmAction::Deactivate).await;
-            self.client.pause(PAUSE / 4).await;
+            self.client.pause(MEAN_PAUSE / 4).await;
         }
         Ok(())
     }
 
     async fn read_alarms(&mut self) -> Result<BTreeSet<(u64, i32)>, Status> {
-        let ((replica, channel), call) = (self.pick_replica(), self.clock.called());
+        let ((replica, channel), invoked_at) = (self.pick_replica(), self.clock.invocation_time());
         let request = pb::AlarmRequest { action: AlarmAction::Get.into(), ..pb::AlarmRequest::default() };
         let response = with_timeout(MaintenanceClient::new(channel).alarm(with_deadline(request))).await?;
         let alarms =
             response.into_inner().alarms.iter().map(|alarm| (alarm.member_id, alarm.alarm)).collect();
-        self.record(&replica, call, OperatorResponse::Alarms(BTreeSet::clone(&alarms)));
+        self.record(&replica, invoked_at, OperatorResponse::Alarms(BTreeSet::clone(&alarms)));
         Ok(alarms)
     }
 
     /// Adds or removes the learner, and checks that the member lists agree.
-    async fn members(&mut self) -> CallResult {
+    async fn change_learner(&mut self) -> CallResult {
         let (_, channel) = self.pick_replica();
         let mut cluster = ClusterClient::new(channel);
         match self.learner {
@@ -250,7 +253,7 @@ impl Operator {
                     Err(_) => self.find_learner().await?,
                 }
             }
-            Some(Learner { id, .. }) if self.client.chance.one_in(2) => {
+            Some(Learner { id, .. }) if self.client.rng.one_in(2) => {
                 self.learner = Some(Learner { id, may_be_removed: true });
                 match with_timeout(cluster.member_remove(with_deadline(pb::MemberRemoveRequest { id }))).await
                 {
@@ -269,18 +272,18 @@ impl Operator {
 
     async fn find_learner(&mut self) -> CallResult {
         let members = list_members(self.pick_replica().1).await?;
-        let own = members.iter().find(|member| member.peer_ur_ls.iter().any(|url| url == LEARNER_URL));
-        self.learner = own.map(|member| Learner { id: member.id, may_be_removed: false });
+        let learner = members.iter().find(|member| member.peer_ur_ls.iter().any(|url| url == LEARNER_URL));
+        self.learner = learner.map(|member| Learner { id: member.id, may_be_removed: false });
         Ok(())
     }
 
     /// Lists the members on all replicas at once, because only one that lags can return a stale list.
-    async fn check_listed(&mut self, member: u64, should: bool) -> CallResult {
+    async fn check_listed(&mut self, member: u64, expected: bool) -> CallResult {
         let this = &*self;
         let checks = this.replicas.iter().map(|(replica, channel)| async move {
-            let call = this.clock.called();
-            let is = list_members(channel.clone()).await?.iter().any(|listed| listed.id == member);
-            this.record(replica, call, OperatorResponse::Listed { member, is, should });
+            let invoked_at = this.clock.invocation_time();
+            let is_listed = list_members(channel.clone()).await?.iter().any(|listed| listed.id == member);
+            this.record(replica, invoked_at, OperatorResponse::MemberList { member, is_listed, expected });
             Ok(())
         });
         futures_util::future::join_all(checks).await.into_iter().collect()
@@ -300,7 +303,7 @@ pub(super) fn with_deadline<T>(message: T) -> Request<T> {
 }
 
 /// Applies the call timeout on the client's side.
-pub(super) async fn with_timeout<T>(call: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
-    let response = tokio::time::timeout(CALL_TIMEOUT, call).await;
-    response.unwrap_or_else(|_| Err(Status::deadline_exceeded("no answer")))
+pub(super) async fn with_timeout<T>(request: impl Future<Output = Result<T, Status>>) -> Result<T, Status> {
+    let response = tokio::time::timeout(CALL_TIMEOUT, request).await;
+    response.unwrap_or_else(|_| Err(Status::deadline_exceeded("no response")))
 }

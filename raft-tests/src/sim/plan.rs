@@ -14,7 +14,6 @@ use super::rng::SimRng;
 /// The cluster's configuration. Its `Debug` output is part of the trace hash.
 #[derive(Debug, Clone)]
 pub struct Setting {
-    /// Names of the replicas.
     pub names: Vec<String>,
     /// Whether a minority is absent at the first start.
     pub late_founders: bool,
@@ -30,7 +29,6 @@ pub struct Setting {
     pub checkpoint_bytes: u64,
     /// For how many starts each replica writes full checkpoints, as before an upgrade.
     pub boots_with_full_checkpoints: u64,
-    /// Size of a log segment.
     pub segment_bytes: u64,
     /// The virtual time of one step.
     pub tick: Duration,
@@ -38,11 +36,11 @@ pub struct Setting {
 
 /// A scheduled fault.
 #[derive(Debug, Clone)]
-pub struct Planned {
+pub struct PlannedFault {
     /// The start, relative to the beginning of the fault window.
     pub at: Duration,
     /// The duration, or the downtime of a crash. Instantaneous faults ignore it.
-    pub lasts: Duration,
+    pub duration: Duration,
     /// Its category in the report.
     pub kind: Kind,
     /// Its target and parameters.
@@ -52,12 +50,11 @@ pub struct Planned {
 /// Everything a seed decides.
 #[derive(Debug, Clone)]
 pub struct Plan {
-    /// The cluster.
     pub setting: Setting,
     /// The faults, by time.
-    pub faults: Vec<Planned>,
+    pub faults: Vec<PlannedFault>,
     /// Whether the workload also has packages, runs and jobs.
-    pub domain: bool,
+    pub with_jobs: bool,
     /// How long faults are injected.
     pub fault_window: Duration,
     /// If set, a majority must serve before the faults are healed.
@@ -69,11 +66,10 @@ const TIMINGS: [(u64, u64, u64); 5] =
     [(100, 500, 800), (100, 500, 800), (100, 500, 800), (30, 150, 300), (150, 800, 1500)];
 
 /// One seed in this many checks liveness.
-const LIVENESS_SHARE: u64 = 6;
+const LIVENESS_ONE_IN: u64 = 6;
 
 impl Plan {
-    /// Draws a plan.
-    pub fn of(rng: &SimRng) -> Self {
+    pub fn draw(rng: &SimRng) -> Self {
         let replicas = if rng.one_in(3) { 5 } else { 3 };
         let ms = Duration::from_millis;
         let (heartbeat, election_min, election_max) = *rng.pick(&TIMINGS);
@@ -91,12 +87,12 @@ impl Plan {
             segment_bytes: *rng.pick(&[8 << 10, 32 << 10]),
             tick: ms(2),
         };
-        if rng.fork("mode").one_in(LIVENESS_SHARE) {
-            return Self::of_liveness(setting, &rng.fork("liveness"));
+        if rng.fork("mode").one_in(LIVENESS_ONE_IN) {
+            return Self::draw_liveness(setting, &rng.fork("liveness"));
         }
         let fault_window = rng.millis(5_000, 14_000);
         let damage_target = rng.below(replicas) as usize;
-        let mut faults = faults(rng, Kind::ALL, replicas as usize, damage_target, fault_window);
+        let mut faults = draw_faults(rng, Kind::RANDOM, replicas as usize, damage_target, fault_window);
         faults.extend(late_response(&rng.fork("late response"), damage_target, fault_window));
         faults.extend(slow_transfer(&rng.fork("slow transfer"), replicas, fault_window));
         faults.extend(member_change(&rng.fork("replacement"), Kind::Replace, replicas, fault_window));
@@ -105,22 +101,22 @@ impl Plan {
         if faults.iter().any(|planned| planned.kind == Kind::DamagedTable) {
             setting.boots_with_full_checkpoints = 0;
         }
-        Self { setting, faults, domain: rng.one_in(2), fault_window, liveness: None }
+        Self { setting, faults, with_jobs: rng.one_in(2), fault_window, liveness: None }
     }
 
     /// The availability guarantee assumes the default timings.
-    fn of_liveness(setting: Setting, rng: &SimRng) -> Self {
+    fn draw_liveness(setting: Setting, rng: &SimRng) -> Self {
         let Timing { heartbeat, election_min, election_max, .. } = Timing::default();
         // Slow disks need more virtual time. With the smallest checkpoints, a follower would fetch one after another.
         let (tick, checkpoint_bytes) = (Duration::from_millis(5), 16 << 10);
         let setting =
             Setting { heartbeat, election: (election_min, election_max), tick, checkpoint_bytes, ..setting };
         let fault_window = rng.millis(500, 4_000);
-        let faults = faults(rng, Liveness::FAULTS, setting.names.len(), 0, fault_window);
+        let faults = draw_faults(rng, Liveness::FAULTS, setting.names.len(), 0, fault_window);
         Self {
             setting,
             faults,
-            domain: false,
+            with_jobs: false,
             fault_window,
             liveness: Some(Liveness::draw(rng.fork("speeds"))),
         }
@@ -128,20 +124,20 @@ impl Plan {
 }
 
 /// When the last planned fault ends on each resource that allows only one at a time.
-struct Busy {
+struct BusyUntil {
     disk: Vec<Duration>,
     clock: Vec<Duration>,
     loss: Duration,
 }
 
-fn faults(
+fn draw_faults(
     rng: &SimRng,
     kinds: &[Kind],
     replicas: usize,
     damage_target: usize,
     fault_window: Duration,
-) -> Vec<Planned> {
-    let mut busy = Busy {
+) -> Vec<PlannedFault> {
+    let mut busy_until = BusyUntil {
         disk: vec![Duration::ZERO; replicas],
         clock: vec![Duration::ZERO; replicas],
         loss: Duration::ZERO,
@@ -150,12 +146,12 @@ fn faults(
     let mut at = rng.millis(0, 2000);
     while at < fault_window {
         let kind = *rng.pick(kinds);
-        let lasts = draw_duration(rng, kind).min(fault_window.saturating_sub(at));
+        let duration = draw_duration(rng, kind).min(fault_window.saturating_sub(at));
         let victim = rng.below(replicas as u64) as usize;
-        if let Some(fault) = kind.fault(rng, victim, damage_target)
-            && busy.reserve(&fault, at, at + lasts)
+        if let Some(fault) = kind.draw(rng, victim, damage_target)
+            && busy_until.reserve(&fault, at, at + duration)
         {
-            faults.push(Planned { at, lasts, kind, fault });
+            faults.push(PlannedFault { at, duration, kind, fault });
             at += rng.millis(200, 3000);
         }
     }
@@ -163,29 +159,29 @@ fn faults(
 }
 
 /// Plans a late response in half of the seeds. It is tried once, and counted only if it was delivered.
-fn late_response(rng: &SimRng, damage_target: usize, fault_window: Duration) -> Option<Planned> {
+fn late_response(rng: &SimRng, damage_target: usize, fault_window: Duration) -> Option<PlannedFault> {
     let kind = Kind::LateResponse;
     let at = rng.millis(500, fault_window.as_millis() as u64 / 2);
-    let fault = kind.fault(rng, damage_target, damage_target)?;
-    rng.one_in(2).then_some(Planned { at, lasts: Duration::ZERO, kind, fault })
+    let fault = kind.draw(rng, damage_target, damage_target)?;
+    rng.one_in(2).then_some(PlannedFault { at, duration: Duration::ZERO, kind, fault })
 }
 
 /// Plans a membership change of this kind in a third of the seeds.
-fn member_change(rng: &SimRng, kind: Kind, replicas: u64, fault_window: Duration) -> Option<Planned> {
+fn member_change(rng: &SimRng, kind: Kind, replicas: u64, fault_window: Duration) -> Option<PlannedFault> {
     let at = rng.millis(0, fault_window.as_millis() as u64 / 2);
-    let fault = kind.fault(rng, rng.below(replicas) as usize, 0)?;
-    rng.one_in(3).then_some(Planned { at, lasts: Duration::ZERO, kind, fault })
+    let fault = kind.draw(rng, rng.below(replicas) as usize, 0)?;
+    rng.one_in(3).then_some(PlannedFault { at, duration: Duration::ZERO, kind, fault })
 }
 
 /// In some seeds a replica is down for the first half of the faults, usually long enough to need a checkpoint, and
 /// catches up over a limited link during the second half.
-fn slow_transfer(rng: &SimRng, replicas: u64, fault_window: Duration) -> Vec<Planned> {
+fn slow_transfer(rng: &SimRng, replicas: u64, fault_window: Duration) -> Vec<PlannedFault> {
     if !rng.one_in(5) {
         return Vec::new();
     }
     let victim = rng.below(replicas) as usize;
     let plan = |(kind, at): (Kind, Duration)| {
-        Some(Planned { at, lasts: fault_window / 2, kind, fault: kind.fault(rng, victim, 0)? })
+        Some(PlannedFault { at, duration: fault_window / 2, kind, fault: kind.draw(rng, victim, 0)? })
     };
     [(Kind::CrashLong, Duration::ZERO), (Kind::SlowTransfer, fault_window / 2)]
         .into_iter()
@@ -202,7 +198,7 @@ fn draw_duration(rng: &SimRng, kind: Kind) -> Duration {
     }
 }
 
-impl Busy {
+impl BusyUntil {
     /// Reserves the fault's resource until `until`. Returns false if another fault still occupies it.
     fn reserve(&mut self, fault: &Fault, at: Duration, until: Duration) -> bool {
         let end = match fault {

@@ -7,7 +7,7 @@ use meta_raft::MemberChange;
 use super::world::World;
 
 /// Interval between requests to the leader, until its state shows the update.
-const RETRY: Duration = Duration::from_secs(1);
+const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 
 /// A move in progress.
 #[derive(Debug, Clone)]
@@ -21,8 +21,8 @@ pub struct Relocation {
 impl World {
     /// Starts to move a replica. Returns false if that is not possible now.
     pub(super) fn relocate(&mut self, replica: usize) -> bool {
-        let replaced = self.replacement.as_ref().is_some_and(|current| current.replica == replica);
-        let replica = if replaced { (replica + 1) % self.nodes.len() } else { replica };
+        let is_being_replaced = self.replacement.as_ref().is_some_and(|current| current.replica == replica);
+        let replica = if is_being_replaced { (replica + 1) % self.nodes.len() } else { replica };
         let Some(handle) = self.nodes[replica].handle() else { return false };
         let (id, port) = (handle.inspect().member_id, self.nodes[replica].peer_port.get() + 1);
         self.relocation = Some(Relocation { replica, id, port, retry_at: self.now() });
@@ -33,20 +33,20 @@ impl World {
     pub(super) fn continue_relocation(&mut self) {
         let Some(Relocation { replica, id, port, retry_at }) = self.relocation.clone() else { return };
         let Some(leader) = self.leader() else { return };
-        let Some(leading) = self.nodes[leader].handle() else { return };
+        let Some(members) = self.nodes[leader].handle().map(|handle| handle.members()) else { return };
         let peer_addr = format!("{}:{port}", self.nodes[replica].name);
-        if leading.members().iter().any(|listed| listed.id == id && listed.member.peer_addr == peer_addr) {
-            self.trace.note(self.now(), format_args!("moved to {peer_addr}"));
+        if members.iter().any(|listed| listed.id == id && listed.member.peer_addr == peer_addr) {
+            self.trace.record(self.now(), format_args!("moved to {peer_addr}"));
             self.relocation = None;
             self.nodes[replica].peer_port.set(port);
             // A replica that another fault keeps down starts on the new port later.
-            if !self.restarts.contains_key(&replica) {
-                let down = self.rng.millis(50, 1000);
-                self.crash(replica, false, down);
+            if !self.restart_at.contains_key(&replica) {
+                let downtime = self.rng.millis(50, 1000);
+                self.crash(replica, false, downtime);
             }
         } else if self.now() >= retry_at {
             self.nodes[leader].change_members(MemberChange::Update { id, peer_addr });
-            self.relocation = Some(Relocation { replica, id, port, retry_at: self.now() + RETRY });
+            self.relocation = Some(Relocation { replica, id, port, retry_at: self.now() + RETRY_INTERVAL });
         }
     }
 }

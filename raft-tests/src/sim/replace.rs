@@ -13,7 +13,9 @@ const RETRY_INTERVAL: Duration = Duration::from_secs(1);
 #[derive(Debug, Clone)]
 pub struct Replacement {
     pub(super) replica: usize,
+    /// The id of the member that is removed.
     old: u64,
+    /// The id of the member that is added.
     new: u64,
     step: Step,
     /// When to send the next request to the leader.
@@ -22,7 +24,6 @@ pub struct Replacement {
 
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 enum Step {
-    /// The old member is being removed.
     Removing,
     /// The disk is wiped, and the new member is being added.
     Placing,
@@ -35,7 +36,7 @@ impl World {
     pub(super) fn replace(&mut self, replica: usize) -> bool {
         let Some(leader) = self.leader().filter(|_| self.replacement.is_none()) else { return false };
         let replica = if replica == leader { (replica + 1) % self.nodes.len() } else { replica };
-        if self.relocation.as_ref().is_some_and(|current| current.replica == replica) {
+        if self.relocation.as_ref().is_some_and(|relocation| relocation.replica == replica) {
             return false;
         }
         let Some(handle) = self.nodes[replica].handle() else { return false };
@@ -47,54 +48,54 @@ impl World {
 
     /// Advances the replacement if the leader's membership shows the last change, and otherwise retries the request.
     pub(super) fn continue_replacement(&mut self) {
-        let Some(mut current) = self.replacement.take() else { return };
-        let Some(leader) = self.leader() else { return self.replacement = Some(current) };
-        let Some(leading) = self.nodes[leader].handle() else { return self.replacement = Some(current) };
-        let members = leading.members();
+        let Some(mut replacement) = self.replacement.take() else { return };
+        let Some(leader) = self.leader() else { return self.replacement = Some(replacement) };
+        let Some(handle) = self.nodes[leader].handle() else { return self.replacement = Some(replacement) };
+        let members = handle.members();
         let is_member = |id: u64| members.iter().any(|member| member.id == id);
-        let is_voter = members.iter().any(|member| member.id == current.new && member.voter);
-        let next = match current.step {
-            Step::Removing if !is_member(current.old) => Step::Placing,
-            Step::Placing if is_member(current.new) => Step::Joining,
+        let is_voter = members.iter().any(|member| member.id == replacement.new && member.voter);
+        let next = match replacement.step {
+            Step::Removing if !is_member(replacement.old) => Step::Placing,
+            Step::Placing if is_member(replacement.new) => Step::Joining,
             Step::Joining if is_voter => {
-                return self.trace.note(self.now(), format_args!("replaced {current:?}"));
+                return self.trace.record(self.now(), format_args!("replaced {replacement:?}"));
             }
             step => step,
         };
-        if next != current.step {
-            current.step = next;
-            current.ask_at = self.now();
+        if next != replacement.step {
+            replacement.step = next;
+            replacement.ask_at = self.now();
             match next {
-                Step::Placing => self.lose_disk(current.replica),
-                Step::Joining => self.restart(current.replica),
+                Step::Placing => self.replace_disk(replacement.replica),
+                Step::Joining => self.restart(replacement.replica),
                 Step::Removing => {}
             }
-        } else if self.now() >= current.ask_at {
-            let peer_addr = self.nodes[current.replica].peer_addr();
-            match current.step {
+        } else if self.now() >= replacement.ask_at {
+            let peer_addr = self.nodes[replacement.replica].peer_addr();
+            match replacement.step {
                 Step::Removing => {
-                    self.nodes[leader].change_members(MemberChange::Remove { id: current.old });
+                    self.nodes[leader].change_members(MemberChange::Remove { id: replacement.old });
                 }
                 Step::Placing => {
-                    let change = MemberChange::Add { id: current.new, peer_addr, learner: false };
+                    let change = MemberChange::Add { id: replacement.new, peer_addr, learner: false };
                     self.nodes[leader].change_members(change);
                 }
                 // The new member claims its slot and is promoted automatically.
                 Step::Joining => {}
             }
-            current.ask_at = self.now() + RETRY_INTERVAL;
+            replacement.ask_at = self.now() + RETRY_INTERVAL;
         }
-        self.replacement = Some(current);
+        self.replacement = Some(replacement);
     }
 
     /// Simulates a new machine with the same host name and an empty disk.
-    fn lose_disk(&mut self, replica: usize) {
+    fn replace_disk(&mut self, replica: usize) {
         let node = self.nodes[replica].clone();
-        self.trace.note(self.now(), format_args!("{} has a new disk", node.name));
+        self.trace.record(self.now(), format_args!("{} has a new disk", node.name));
         self.sim.crash(node.name.as_str());
         node.on_crash(None);
-        node.lose_disk();
+        node.replace_disk();
         self.observer.forget(replica);
-        self.restarts.remove(&replica);
+        self.restart_at.remove(&replica);
     }
 }

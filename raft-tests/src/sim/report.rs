@@ -34,7 +34,7 @@ pub struct Report {
     /// Terms with a leader.
     pub leaders: u64,
     /// Starts of replicas.
-    pub boots: u64,
+    pub replica_starts: u64,
     /// Simulation steps. The invariants are checked after each.
     pub steps: u64,
     /// Virtual time, in milliseconds.
@@ -42,13 +42,13 @@ pub struct Report {
     /// Faults that took effect, by kind.
     pub faults: BTreeMap<String, u64>,
     /// Checked responses to the operator, by kind.
-    pub told: BTreeMap<String, u64>,
+    pub operator_responses: BTreeMap<String, u64>,
     /// How often the code of the enabled injected bug was reached.
-    pub control_passed: u64,
+    pub injected_bug_hits: u64,
     /// The violations, each as `NAME at TIME: TEXT`.
     pub violations: Vec<String>,
     /// The trace's hash: equal for equal runs.
-    pub trace: u64,
+    pub trace_hash: u64,
 }
 
 impl Report {
@@ -68,14 +68,14 @@ impl Report {
             "histories": self.histories,
             "entries": self.entries,
             "leaders": self.leaders,
-            "boots": self.boots,
+            "boots": self.replica_starts,
             "steps": self.steps,
             "virtual_ms": self.virtual_ms,
             "faults": self.faults,
-            "told": self.told,
-            "control_passed": self.control_passed,
+            "told": self.operator_responses,
+            "control_passed": self.injected_bug_hits,
             "violations": self.violations,
-            "trace": format!("{:016x}", self.trace),
+            "trace": format!("{:016x}", self.trace_hash),
         })
     }
 }

@@ -7,6 +7,10 @@ use std::time::Duration;
 use meta_types::seams::Rng;
 use parking_lot::Mutex;
 
+/// The parameters of the 64-bit FNV-1a hash.
+pub(super) const FNV_OFFSET_BASIS: u64 = 0xcbf2_9ce4_8422_2325;
+pub(super) const FNV_PRIME: u64 = 0x100_0000_01b3;
+
 /// splitmix64, seeded. Clones share the state.
 #[derive(Debug, Clone)]
 pub struct SimRng(Arc<Mutex<u64>>);
@@ -19,9 +23,9 @@ impl SimRng {
 
     /// Derives a generator from the current state and `name`, without advancing this one.
     pub fn fork(&self, name: &str) -> Self {
-        let mut hash = 0xcbf2_9ce4_8422_2325 ^ *self.0.lock();
+        let mut hash = FNV_OFFSET_BASIS ^ *self.0.lock();
         for byte in name.bytes() {
-            hash = (hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3);
+            hash = (hash ^ u64::from(byte)).wrapping_mul(FNV_PRIME);
         }
         Self::new(mix(hash))
     }
@@ -67,6 +71,7 @@ impl Rng for SimRng {
     }
 }
 
+/// splitmix64's output function.
 fn mix(mut z: u64) -> u64 {
     z = (z ^ (z >> 30)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
     z = (z ^ (z >> 27)).wrapping_mul(0x94d0_49bb_1331_11eb);

@@ -27,7 +27,7 @@ use crate::workload::Stage;
 /// How long a healthy cluster may take to form.
 const FORM_TIMEOUT: Duration = Duration::from_secs(15);
 /// Extra time for the faults whose precondition has not held yet.
-const OVERTIME: Duration = Duration::from_secs(15);
+const INJECTION_GRACE: Duration = Duration::from_secs(15);
 /// How long a cluster may take to converge after the faults. Broken connections must time out, and a replica may need a
 /// checkpoint.
 const CONVERGE_TIMEOUT: Duration = Duration::from_secs(40);
@@ -51,7 +51,7 @@ pub struct Options {
 
 /// Runs a seed.
 pub fn run(seed: u64, options: &Options) -> Report {
-    let plan = Plan::of(&SimRng::new(seed).fork("plan"));
+    let plan = Plan::draw(&SimRng::new(seed).fork("plan"));
     run_plan(seed, &plan, options)
 }
 
@@ -63,81 +63,82 @@ fn run_plan(seed: u64, plan: &Plan, options: &Options) -> Report {
     let clients = vec!["c1".to_owned(), "c2".to_owned()];
     let mut world = World::new(plan, &clients, &rng, trace, options.set_system_time);
     let load = Load::start(&mut world, plan, &clients, &rng);
-    world.trace.note(Duration::ZERO, format_args!("seed {seed} {:?}", plan.setting));
-    controls::turn_on(options.control);
-    let completed = phases(&mut world, plan, &load);
+    world.trace.record(Duration::ZERO, format_args!("seed {seed} {:?}", plan.setting));
+    controls::enable(options.control);
+    let completed = run_phases(&mut world, plan, &load);
     // Disable the bug first, because the final checks replay the log through the same code.
-    let control_passed = controls::turn_off();
+    let injected_bug_hits = controls::disable();
     let history = load.history();
-    for text in load.findings() {
+    for text in load.job_violations() {
         world.violation("domain", text);
     }
     for text in load.lock_violations() {
         world.violation("turn", text);
     }
     let replicas = world.nodes.len() as u64;
-    let mut report = Report { seed, replicas, control_passed, ..Report::default() };
+    let mut report = Report { seed, replicas, injected_bug_hits, ..Report::default() };
     if world.violations.is_empty() {
         verdict::check(&mut world, &history, &mut report);
     }
     if completed.is_none() && world.violations.is_empty() {
         world.violation("run", "a phase failed without reporting a violation".into());
     }
-    verdict::explain(&mut world);
-    report.count(&world);
+    verdict::log_committed_entries(&mut world);
+    report.add_world_counts(&world);
     report
 }
 
 /// Runs all phases before the verdict. Returns `None` if one failed, which records a violation.
-fn phases(world: &mut World, plan: &Plan, load: &Load) -> Option<()> {
+fn run_phases(world: &mut World, plan: &Plan, load: &Load) -> Option<()> {
     if plan.setting.late_founders && !world.form_with_a_majority() {
-        world.stuck("settle", "a majority formed no cluster");
+        world.report_stall("settle", "a majority formed no cluster");
         return None;
     }
     if !world.step_until(FORM_TIMEOUT, World::converged) {
-        world.stuck("settle", "no cluster was formed");
+        world.report_stall("settle", "no cluster was formed");
         return None;
     }
     let mut faults = Faults::new(world, &plan.faults, &plan.setting);
-    let end = world.now() + plan.fault_window;
+    let window_end = world.now() + plan.fault_window;
     // The liveness phase begins in the middle of the faults.
-    let last = if plan.liveness.is_some() { end } else { end + OVERTIME };
-    while world.now() < end || (faults.any() && world.now() < last) {
+    let deadline = if plan.liveness.is_some() { window_end } else { window_end + INJECTION_GRACE };
+    while world.now() < window_end || (faults.has_remaining() && world.now() < deadline) {
         if !world.violations.is_empty() {
             return None;
         }
-        faults.drive(world);
+        faults.advance(world);
         world.step();
     }
     if let Some(liveness) = &plan.liveness {
         if let Err(failure) = liveness.check(world, &mut faults, load) {
-            world.stuck("liveness", &failure);
+            world.report_stall("liveness", &failure);
             return None;
         }
     } else {
-        for missed in faults.pending(world) {
+        for missed in faults.not_injected(world) {
             world.violation("fault-not-injected", missed);
         }
     }
-    world.trace.note(world.now(), "faults end");
-    faults.end(world);
-    load.stage(Stage::Recovery);
-    if !world.step_until(CONVERGE_TIMEOUT, |world| load.serves(world.now()) && world.nodes_up()) {
-        world.stuck("heal", "the cluster does not serve again");
+    world.trace.record(world.now(), "faults end");
+    faults.heal_all(world);
+    load.set_stage(Stage::Recovery);
+    if !world.step_until(CONVERGE_TIMEOUT, |world| load.serves(world.now()) && world.all_serve()) {
+        world.report_stall("heal", "the cluster does not serve again");
         return None;
     }
     let serve_until = world.now() + SERVE_FOR;
     if !world.step_until(SETTLE_TIMEOUT, |world| world.now() >= serve_until && load.unsettled().is_empty()) {
-        world.stuck("settle", &format!("runs, jobs or packages did not settle: {:?}", load.unsettled()));
+        let problem = format!("runs, jobs or packages did not settle: {:?}", load.unsettled());
+        world.report_stall("settle", &problem);
         return None;
     }
-    load.stage(Stage::Over);
-    if !world.step_until(FINISH_TIMEOUT, |_| load.ended()) {
-        world.stuck("finish", "the clients did not exit");
+    load.set_stage(Stage::Over);
+    if !world.step_until(FINISH_TIMEOUT, |_| load.has_finished()) {
+        world.report_stall("finish", "the clients did not exit");
         return None;
     }
     if !world.step_until(CONVERGE_TIMEOUT, World::converged) {
-        world.stuck("converge", "the replicas did not converge");
+        world.report_stall("converge", "the replicas did not converge");
         return None;
     }
     world.violations.is_empty().then_some(())
@@ -145,9 +146,9 @@ fn phases(world: &mut World, plan: &Plan, load: &Load) -> Option<()> {
 
 impl World {
     /// Records a lack of progress, unless an earlier violation already explains it.
-    fn stuck(&mut self, phase: &'static str, what: &str) {
+    fn report_stall(&mut self, phase: &'static str, problem: &str) {
         if self.violations.is_empty() {
-            let text = format!("{what}; {}", self.describe());
+            let text = format!("{problem}; {}", self.describe());
             self.violation(phase, text);
         }
     }
@@ -156,19 +157,19 @@ impl World {
 #[cfg(test)]
 mod tests {
     use super::super::fault::{Fault, Kind};
-    use super::super::plan::Planned;
+    use super::super::plan::PlannedFault;
     use super::*;
 
     fn report_of(fault: Fault, kind: Kind) -> Report {
-        let (at, lasts) = (Duration::from_millis(500), Duration::from_millis(500));
-        report_of_all(vec![Planned { at, lasts, kind, fault }])
+        let (at, duration) = (Duration::from_millis(500), Duration::from_millis(500));
+        report_of_all(vec![PlannedFault { at, duration, kind, fault }])
     }
 
-    fn report_of_all(faults: Vec<Planned>) -> Report {
-        let mut plan = Plan::of(&SimRng::new(1).fork("plan"));
-        plan.fault_window = faults.iter().map(|planned| planned.at + planned.lasts).max().unwrap();
+    fn report_of_all(faults: Vec<PlannedFault>) -> Report {
+        let mut plan = Plan::draw(&SimRng::new(1).fork("plan"));
+        plan.fault_window = faults.iter().map(|planned| planned.at + planned.duration).max().unwrap();
         plan.faults = faults;
-        plan.domain = false;
+        plan.with_jobs = false;
         plan.liveness = None;
         // No log grows so large that it is checkpointed.
         plan.setting.checkpoint_bytes = 1 << 30;
@@ -186,9 +187,9 @@ mod tests {
 
     fn check_late_response(to_probe: bool) {
         // One of the three replicas may be the leader.
-        let faults = (0..3).map(|replica| Planned {
+        let faults = (0..3).map(|replica| PlannedFault {
             at: Duration::from_secs(2 + 3 * replica as u64),
-            lasts: Duration::ZERO,
+            duration: Duration::ZERO,
             kind: Kind::LateResponse,
             fault: Fault::LateResponse { replica, to_probe },
         });

@@ -4,26 +4,26 @@ use std::fmt;
 use std::io::{BufWriter, Write};
 use std::time::Duration;
 
+use super::rng::{FNV_OFFSET_BASIS, FNV_PRIME};
+
 /// The running FNV-1a hash of the events, and the optional event log.
 pub struct Trace {
     hash: u64,
-    lines: u64,
     file: Option<BufWriter<std::fs::File>>,
 }
 
 impl Trace {
     /// Creates a trace. With a file, the events are also written to it.
     pub fn new(file: Option<std::fs::File>) -> Self {
-        Self { hash: 0xcbf2_9ce4_8422_2325, lines: 0, file: file.map(BufWriter::new) }
+        Self { hash: FNV_OFFSET_BASIS, file: file.map(BufWriter::new) }
     }
 
     /// Records and hashes an event at a virtual time.
-    pub fn note(&mut self, at: Duration, event: impl fmt::Display) {
+    pub fn record(&mut self, at: Duration, event: impl fmt::Display) {
         let line = format!("{:>10.4} {event}\n", at.as_secs_f64());
         for byte in line.bytes() {
-            self.hash = (self.hash ^ u64::from(byte)).wrapping_mul(0x100_0000_01b3);
+            self.hash = (self.hash ^ u64::from(byte)).wrapping_mul(FNV_PRIME);
         }
-        self.lines += 1;
         if let Some(file) = &mut self.file
             && let Err(error) = file.write_all(line.as_bytes())
         {
@@ -33,21 +33,15 @@ impl Trace {
     }
 
     /// Writes a line to the event log without hashing it.
-    pub fn explain(&mut self, text: impl fmt::Display) {
+    pub fn write_unhashed(&mut self, text: impl fmt::Display) {
         if let Some(file) = &mut self.file {
-            // `note` reports write errors.
+            // `record` reports write errors.
             let _ = writeln!(file, "           {text}");
         }
     }
 
-    /// The hash so far.
     pub fn hash(&self) -> u64 {
         self.hash
-    }
-
-    /// Events so far.
-    pub fn lines(&self) -> u64 {
-        self.lines
     }
 }
 

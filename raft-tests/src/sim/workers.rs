@@ -11,21 +11,21 @@ use super::rng::SimRng;
 
 /// The latency range of a disk. Clones share it, so that a fault can slow a running replica.
 #[derive(Debug, Clone)]
-pub struct DiskSpeed {
+pub struct DiskLatency {
     min_us: Arc<AtomicU64>,
     max_us: Arc<AtomicU64>,
 }
 
-impl DiskSpeed {
+impl DiskLatency {
     /// Each operation takes between `min` and `max`.
-    pub fn new(min: Duration, max: Duration) -> Self {
-        let disk_speed = Self { min_us: Arc::default(), max_us: Arc::default() };
-        disk_speed.set(min, max);
-        disk_speed
+    pub fn new((min, max): (Duration, Duration)) -> Self {
+        let disk_latency = Self { min_us: Arc::default(), max_us: Arc::default() };
+        disk_latency.set((min, max));
+        disk_latency
     }
 
     /// Changes the range for future operations.
-    pub fn set(&self, min: Duration, max: Duration) {
+    pub fn set(&self, (min, max): (Duration, Duration)) {
         self.min_us.store(min.as_micros() as u64, Ordering::Relaxed);
         self.max_us.store(max.as_micros() as u64, Ordering::Relaxed);
     }
@@ -34,15 +34,14 @@ impl DiskSpeed {
 /// The threads of one replica.
 #[derive(Debug, Clone)]
 pub struct SimWorkers {
-    /// The latency of its disk.
-    pub disk_speed: DiskSpeed,
+    pub disk_latency: DiskLatency,
     /// Draws each operation's latency.
     pub rng: SimRng,
 }
 
 impl SimWorkers {
     fn draw_latency(&self) -> Duration {
-        let (min, max) = (&self.disk_speed.min_us, &self.disk_speed.max_us);
+        let (min, max) = (&self.disk_latency.min_us, &self.disk_latency.max_us);
         let (min, max) = (min.load(Ordering::Relaxed), max.load(Ordering::Relaxed));
         Duration::from_micros(self.rng.within(min, max.max(min)))
     }

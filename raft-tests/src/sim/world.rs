@@ -26,15 +26,15 @@ pub struct World {
     pub(super) observer: Observer,
     pub(super) trace: Trace,
     /// When each crashed replica restarts.
-    pub(super) restarts: BTreeMap<usize, Duration>,
+    pub(super) restart_at: BTreeMap<usize, Duration>,
     /// A replica that is being replaced.
     pub(super) replacement: Option<Replacement>,
     /// A replica that is being moved.
     pub(super) relocation: Option<Relocation>,
     /// The total time by which slow clocks and disks may have extended a lease.
-    pub(super) lease_delay: Duration,
-    /// Faults that took effect.
-    pub(super) injected: BTreeMap<Kind, u64>,
+    pub(super) lease_slack: Duration,
+    /// How many faults of each kind took effect.
+    pub(super) fault_counts: BTreeMap<Kind, u64>,
     pub(super) invariants: Invariants,
     /// The violations found so far. Any of them fails the run.
     pub violations: Vec<Violation>,
@@ -91,11 +91,11 @@ impl World {
             nodes,
             rng: rng.fork("world"),
             trace,
-            restarts: BTreeMap::new(),
+            restart_at: BTreeMap::new(),
             replacement: None,
             relocation: None,
-            lease_delay: Duration::ZERO,
-            injected: BTreeMap::new(),
+            lease_slack: Duration::ZERO,
+            fault_counts: BTreeMap::new(),
             invariants: Invariants::new(),
             violations: Vec::new(),
             tick: plan.setting.tick,
@@ -105,7 +105,7 @@ impl World {
     }
 
     /// Runs a future on a new client host.
-    pub fn client<F>(&mut self, name: &str, work: F)
+    pub fn add_client<F>(&mut self, name: &str, work: F)
     where
         F: Future<Output = ()> + 'static,
     {
@@ -133,40 +133,40 @@ impl World {
         self.violations.extend(self.invariants.check(&view));
         for replica in 0..self.nodes.len() {
             match self.nodes[replica].process() {
-                Process::Ended(why) => {
-                    self.trace.note(now, format_args!("{} ended: {why}", self.nodes[replica].name));
+                Process::Exited(error) => {
+                    self.trace.record(now, format_args!("{} ended: {error}", self.nodes[replica].name));
                     let power_cut = self.nodes[replica].disk().is_off();
-                    let down = self.rng.millis(200, 1500);
-                    self.crash(replica, power_cut, down);
+                    let downtime = self.rng.millis(200, 1500);
+                    self.crash(replica, power_cut, downtime);
                 }
                 Process::Starting | Process::Running if self.nodes[replica].disk().is_off() => {
-                    let down = self.rng.millis(200, 1500);
-                    self.crash(replica, true, down);
+                    let downtime = self.rng.millis(200, 1500);
+                    self.crash(replica, true, downtime);
                 }
                 Process::Starting | Process::Running | Process::Down => {}
             }
         }
-        let due: Vec<usize> =
-            self.restarts.iter().filter(|(_, at)| **at <= now).map(|(replica, _)| *replica).collect();
-        due.into_iter().for_each(|replica| self.restart(replica));
+        let to_restart: Vec<usize> =
+            self.restart_at.iter().filter(|(_, at)| **at <= now).map(|(replica, _)| *replica).collect();
+        to_restart.into_iter().for_each(|replica| self.restart(replica));
         self.continue_replacement();
         self.continue_relocation();
     }
 
-    /// Kills a replica, and schedules its restart after `down`. A power cut also loses unsynced writes.
-    pub(super) fn crash(&mut self, replica: usize, power_cut: bool, down: Duration) {
+    /// Kills a replica, and schedules its restart after `downtime`. A power cut also loses unsynced writes.
+    pub(super) fn crash(&mut self, replica: usize, power_cut: bool, downtime: Duration) {
         let node = self.nodes[replica].clone();
-        self.trace.note(self.now(), format_args!("{} down, power cut {power_cut}", node.name));
+        self.trace.record(self.now(), format_args!("{} down, power cut {power_cut}", node.name));
         self.sim.crash(node.name.as_str());
         node.on_crash(power_cut.then(|| self.rng.below(u64::MAX)));
-        self.restarts.insert(replica, self.now() + down);
+        self.restart_at.insert(replica, self.now() + downtime);
     }
 
     /// Starts a replica's process again.
     pub(super) fn restart(&mut self, replica: usize) {
-        self.restarts.remove(&replica);
+        self.restart_at.remove(&replica);
         let node = self.nodes[replica].clone();
-        self.trace.note(self.now(), format_args!("{} up", node.name));
+        self.trace.record(self.now(), format_args!("{} up", node.name));
         self.sim.bounce(node.name.as_str());
     }
 
@@ -200,27 +200,24 @@ impl World {
     /// True if every replica runs, knows the same leader and has applied all that is in the leader's log.
     pub fn converged(&self) -> bool {
         let Some(leader) = self.leader() else { return false };
-        let Some(leading) = self.nodes[leader].handle() else { return false };
-        let last = leading.log().last().map_or(0, |last| last.index);
-        let (id, hash) = (leading.inspect().member_id, leading.core().read().state_hash());
+        let Some(leader_handle) = self.nodes[leader].handle() else { return false };
+        let last = leader_handle.log().last().map_or(0, |last| last.index);
+        let (id, hash) = (leader_handle.inspect().member_id, leader_handle.core().read().state_hash());
         self.nodes.iter().all(|node| {
             let Some(handle) = node.handle() else { return false };
             let inspection = handle.inspect();
             let (core, serving) = (handle.core(), handle.status().borrow().serving);
             let core = core.read();
-            let applied = core.applied().map_or(0, |at| at.index);
+            let applied = core.applied().map_or(0, |position| position.index);
             serving && inspection.leader == Some(id) && applied == last && core.state_hash() == hash
         })
     }
 
     /// True if every replica serves, and none is being replaced or moved.
-    pub fn nodes_up(&self) -> bool {
+    pub fn all_serve(&self) -> bool {
         self.replacement.is_none()
             && self.relocation.is_none()
-            && self
-                .nodes
-                .iter()
-                .all(|node| node.handle().is_some_and(|handle| handle.status().borrow().serving))
+            && (0..self.nodes.len()).all(|replica| self.is_serving(replica))
     }
 
     /// Summarizes each replica's Raft status, for the message of a liveness violation.

@@ -1,6 +1,6 @@
 //! Scenarios that violate the invariants of elections and logs.
 
-use super::rig::{Rig, entry};
+use super::rig::{HASH_PER_ENTRY, Rig, entry};
 
 #[test]
 fn two_leaders_in_one_term() {
@@ -143,7 +143,7 @@ fn a_committed_entry_truncated() {
     let mut rig = Rig::with_entries(2);
     rig.truncate(3, 2).commit(3, 1);
     let replica = rig.replica(3);
-    (replica.applied, replica.revision, replica.state_hash) = (1, 2, 7);
+    (replica.applied, replica.revision, replica.state_hash) = (1, 2, HASH_PER_ENTRY);
     rig.assert_violates(&["committed-immutable", "monotonic"]);
 }
 

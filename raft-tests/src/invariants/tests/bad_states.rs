@@ -8,7 +8,7 @@ use meta_types::KeyValue;
 use records::{Scope, View};
 
 use super::super::{LeaseMark, StateMark};
-use super::rig::{Rig, entry};
+use super::rig::{HASH_PER_ENTRY, Rig, entry};
 
 #[test]
 fn purged_beyond_the_checkpoint() {
@@ -71,7 +71,7 @@ fn monotonic_values_that_decrease() {
 
     let mut rig = Rig::with_entries(2);
     let replica = rig.replica(2);
-    (replica.applied, replica.revision, replica.state_hash) = (1, 2, 7);
+    (replica.applied, replica.revision, replica.state_hash) = (1, 2, HASH_PER_ENTRY);
     rig.assert_violates(&["monotonic"]);
 
     let mut rig = Rig::with_entries(2);
@@ -117,8 +117,9 @@ fn a_revision_left_out() {
     for id in 1..=3 {
         rig.append(id, entry(2, 1)).durable(id, 2).commit(id, 2);
         let replica = rig.replica(id);
-        (replica.applied, replica.revision, replica.state_hash) = (2, 4, 14);
-        replica.states.push(StateMark { index: 2, revision: 4, written: 1, hash: 14 });
+        let hash = 2 * HASH_PER_ENTRY;
+        (replica.applied, replica.revision, replica.state_hash) = (2, 4, hash);
+        replica.states.push(StateMark { index: 2, revision: 4, revisions_written: 1, hash });
     }
     rig.assert_violates(&["revisions"]);
 }
@@ -161,7 +162,7 @@ fn inconsistent_records() {
     let mut rig = Rig::with_entries(1);
     rig.view.records.push(records(2, Vec::new()));
     assert_eq!(rig.step(), []);
-    // A pin of a job that is not there.
+    // A job that does not exist pins a package.
     let key = format!("/icp/pin/lib/1.0/{}", "0".repeat(32));
     let pin = KeyValue { key: key.into(), value: r#"{"v":1,"op":"o"}"#.into(), ..KeyValue::default() };
     rig.view.records.push(records(3, vec![pin]));

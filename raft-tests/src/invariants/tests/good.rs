@@ -1,6 +1,6 @@
 //! Legal scenarios: lost elections, conflicting suffixes, a crash, a purge, and a checkpoint from a peer.
 
-use super::rig::{Rig, entry};
+use super::rig::{HASH_PER_ENTRY, Rig, entry};
 
 #[test]
 fn a_legal_scenario_has_no_violations() {
@@ -54,15 +54,12 @@ fn a_legal_scenario_has_no_violations() {
     rig.replica(1).checkpoint = 6;
     rig.purge(1, 6, 4).commit(1, 6);
     let replica = rig.replica(1);
-    (replica.applied, replica.revision, replica.state_hash) = (6, 7, 42);
+    (replica.applied, replica.revision, replica.state_hash) = (6, 7, 6 * HASH_PER_ENTRY);
     assert_eq!(rig.step(), []);
 
     // A restart may show an older state, and a checkpoint that was damaged falls back.
-    rig.stop(3).start(
-        3,
-        3,
-        (1..=6).map(|index| entry(index, [1, 1, 1, 2, 4, 4][index as usize - 1])).collect(),
-    );
+    let terms = [1, 1, 1, 2, 4, 4];
+    rig.stop(3).start(3, 3, (1..=6).map(|index| entry(index, terms[index as usize - 1])).collect());
     assert_eq!(rig.step(), []);
 
     assert_eq!(rig.invariants.committed_at(4).map(|at| at.as_millis()), Some(50));

@@ -7,6 +7,9 @@ use super::super::{
     ClusterView, EntryMark, Invariants, LogChange, ReplicaId, ReplicaView, StateMark, Violation,
 };
 
+/// The fake state hash is this multiple of the applied index.
+pub const HASH_PER_ENTRY: u64 = 7;
+
 /// Three replicas, 1 to 3, and the invariants that watch them.
 pub struct Rig {
     pub view: ClusterView,
@@ -97,7 +100,8 @@ impl Rig {
     /// Applies the next entry, which writes one revision.
     pub fn apply(&mut self, id: ReplicaId, index: u64) -> &mut Self {
         let replica = self.replica(id);
-        let mark = StateMark { index, revision: 1 + index as i64, written: 1, hash: 7 * index };
+        let (revision, hash) = (1 + index as i64, HASH_PER_ENTRY * index);
+        let mark = StateMark { index, revision, revisions_written: 1, hash };
         (replica.applied, replica.revision, replica.state_hash) = (index, mark.revision, mark.hash);
         replica.states.push(mark);
         self
@@ -116,7 +120,7 @@ impl Rig {
         replica.incarnation += 1;
         replica.last_log = entries.last().map_or(replica.purged, |last| last.index);
         (replica.committed, replica.applied, replica.checkpoint) = (checkpoint, checkpoint, checkpoint);
-        (replica.revision, replica.state_hash) = (1 + checkpoint as i64, 7 * checkpoint);
+        (replica.revision, replica.state_hash) = (1 + checkpoint as i64, HASH_PER_ENTRY * checkpoint);
         (replica.lease_time_ms, replica.leader) = (0, None);
         let purged = (replica.purged, u64::from(replica.purged > 0));
         self.push_change(id, LogChange::Found { purged, entries })
@@ -139,7 +143,7 @@ impl Rig {
     #[track_caller]
     pub fn assert_violates(&mut self, names: &[&str]) {
         let found = self.step();
-        let broken: BTreeSet<&str> = found.iter().map(|violation| violation.name).collect();
-        assert_eq!(broken, names.iter().copied().collect(), "{found:#?}");
+        let violated: BTreeSet<&str> = found.iter().map(|violation| violation.name).collect();
+        assert_eq!(violated, names.iter().copied().collect(), "{found:#?}");
     }
 }

@@ -16,7 +16,7 @@ pub enum Victim {
     Dispatcher,
     /// Any node.
     JobMaster,
-    /// The guard of a running job.
+    /// A job guard: the process between a node and a running job's process.
     Guard,
     /// The store's current leader.
     Leader,
@@ -93,7 +93,7 @@ pub fn inject(
 ) -> Option<ActiveFault> {
     let deadline = Instant::now() + VICTIM_TIMEOUT;
     let (name, pid) = loop {
-        if let Some(found) = find(cluster, victim, rng) {
+        if let Some(found) = find_victim(cluster, victim, rng) {
             break found;
         }
         if Instant::now() > deadline {
@@ -111,7 +111,7 @@ pub fn inject(
     Some(ActiveFault { name, victim, pid, fault })
 }
 
-fn find(cluster: &Cluster, victim: Victim, rng: &mut impl Rng) -> Option<(String, u32)> {
+fn find_victim(cluster: &Cluster, victim: Victim, rng: &mut impl Rng) -> Option<(String, u32)> {
     match victim {
         Victim::Dispatcher => pick(&processes(cluster, "dispatcher-"), rng),
         Victim::JobMaster => pick(&processes(cluster, "jobmaster-"), rng),
@@ -153,12 +153,12 @@ impl ActiveFault {
 }
 
 fn processes(cluster: &Cluster, prefix: &str) -> Vec<(String, u32)> {
-    let all = cluster.pids.iter().filter(|(name, _)| name.starts_with(prefix));
-    all.map(|(name, pid)| (name.clone(), *pid)).collect()
+    let candidates = cluster.pids.iter().filter(|(name, _)| name.starts_with(prefix));
+    candidates.map(|(name, pid)| (name.clone(), *pid)).collect()
 }
 
-fn pick(all: &[(String, u32)], rng: &mut impl Rng) -> Option<(String, u32)> {
-    all.get(rng.random_range(0..all.len().max(1))).cloned()
+fn pick(candidates: &[(String, u32)], rng: &mut impl Rng) -> Option<(String, u32)> {
+    candidates.get(rng.random_range(0..candidates.len().max(1))).cloned()
 }
 
 /// Returns the name of a replica that reports itself as the leader.
@@ -167,7 +167,8 @@ pub fn leader(cluster: &Cluster) -> Option<String> {
     let status: serde_json::Value = serde_json::from_slice(&status.stdout).ok()?;
     let is_leader = |row: &serde_json::Value| row["Status"]["leader"] == row["Status"]["header"]["member_id"];
     let endpoint = status.as_array()?.iter().find(|row| is_leader(row))?["Endpoint"].as_str()?.to_owned();
-    let number = cluster.endpoints.iter().position(|of| of == endpoint.trim_start_matches("https://"))? + 1;
+    let number =
+        cluster.endpoints.iter().position(|known| known == endpoint.trim_start_matches("https://"))? + 1;
     Some(format!("replica-{number}"))
 }
 
@@ -182,20 +183,20 @@ pub fn children(pid: u32) -> Vec<u32> {
 
 /// Returns a process's children, recursively.
 pub fn descendants(pid: u32) -> Vec<u32> {
-    let own = children(pid);
-    let below: Vec<u32> = own.iter().flat_map(|child| descendants(*child)).collect();
-    [own, below].concat()
+    let direct = children(pid);
+    let indirect: Vec<u32> = direct.iter().flat_map(|child| descendants(*child)).collect();
+    [direct, indirect].concat()
 }
 
 /// Process ids of this machine whose environment carries the job's id.
 pub fn processes_of(job: &str) -> Vec<u32> {
-    let mark = format!("JOB_ID={job}");
+    let variable = format!("JOB_ID={job}");
     let Ok(entries) = std::fs::read_dir("/proc") else { return Vec::new() };
     entries
         .filter_map(|entry| entry.ok()?.file_name().to_str()?.parse::<u32>().ok())
         .filter(|pid| {
             let environ = std::fs::read(format!("/proc/{pid}/environ")).unwrap_or_default();
-            environ.split(|byte| *byte == 0).any(|pair| pair == mark.as_bytes())
+            environ.split(|byte| *byte == 0).any(|pair| pair == variable.as_bytes())
         })
         .collect()
 }
@@ -230,7 +231,7 @@ pub fn is_gone(pid: u32) -> bool {
     std::fs::read(format!("/proc/{pid}/cmdline")).map_or(true, |line| line.is_empty())
 }
 
-/// A fenced job's processes must exit within this time after their paused node resumes.
+/// A paused node that has lost its lease must kill its jobs' processes within this time after it resumes.
 pub const GONE_WITHIN: Duration = Duration::from_secs(1);
 
 /// Waits for a process to exit. Returns when it was last seen alive and first seen gone, both relative to `since`. A
@@ -239,12 +240,12 @@ pub async fn until_gone(pid: u32, since: Instant) -> (Duration, Duration) {
     let poll = move || {
         let mut alive_at = Duration::ZERO;
         loop {
-            let now = since.elapsed();
+            let elapsed = since.elapsed();
             if is_gone(pid) {
                 return (alive_at, since.elapsed());
             }
-            alive_at = now;
-            assert!(now < RECOVERY, "process {pid} did not exit");
+            alive_at = elapsed;
+            assert!(elapsed < RECOVERY, "process {pid} did not exit");
             std::thread::sleep(Duration::from_millis(1));
         }
     };

@@ -20,31 +20,32 @@ use crate::checkers::LOCK_QUEUES;
 use crate::workload::Client;
 
 /// Mean pause between two acquisitions.
-const PAUSE: Duration = Duration::from_millis(150);
+const MEAN_PAUSE: Duration = Duration::from_millis(150);
 /// The longest pause between the holder's read and its write.
 const MAX_HOLD: Duration = Duration::from_millis(80);
-/// Shortest and longest lease, in seconds. Some expire while their owner waits for the lock or holds it.
-const TTL_S: (usize, usize) = (1, 3);
+/// Leases are so short that some expire while their owner waits for the lock or holds it.
+const MIN_TTL_S: usize = 1;
+const MAX_TTL_S: usize = 3;
 
 /// The client that wrote each counter value, by service.
 #[derive(Default)]
 pub struct CounterWrites {
-    written: RefCell<BTreeMap<(&'static str, u64), u64>>,
-    findings: RefCell<Vec<String>>,
+    writers: RefCell<BTreeMap<(&'static str, u64), u64>>,
+    violations: RefCell<Vec<String>>,
 }
 
 impl CounterWrites {
     /// Returns the violations of mutual exclusion.
-    pub fn findings(&self) -> Vec<String> {
-        self.findings.borrow().clone()
+    pub fn violations(&self) -> Vec<String> {
+        self.violations.borrow().clone()
     }
 
-    fn record_write(&self, service: &'static str, number: u64, client: u64) {
-        if let Some(other) = self.written.borrow_mut().insert((service, number), client) {
+    fn record_write(&self, service: &'static str, counter_value: u64, client: u64) {
+        if let Some(other) = self.writers.borrow_mut().insert((service, counter_value), client) {
             let text = format!(
-                "clients {other} and {client} held the {service} at the same time: both wrote {number}"
+                "clients {other} and {client} held the {service} at the same time: both wrote {counter_value}"
             );
-            self.findings.borrow_mut().push(text);
+            self.violations.borrow_mut().push(text);
         }
     }
 }
@@ -61,7 +62,7 @@ pub struct LockWorker {
     pub client: Client,
     /// The replicas, by name.
     pub replicas: Vec<(String, Channel)>,
-    /// Shared by all waiters.
+    /// Shared by all lock workers.
     pub counter_writes: Rc<CounterWrites>,
 }
 
@@ -71,24 +72,25 @@ impl LockWorker {
         let env = self.client.env.clone();
         env.until_over(async {
             loop {
-                self.client.pause(PAUSE).await;
-                let service = if self.client.chance.one_in(2) { Service::Lock } else { Service::Election };
+                self.client.pause(MEAN_PAUSE).await;
+                let service = if self.client.rng.one_in(2) { Service::Lock } else { Service::Election };
                 // Any call may fail under faults, and a lock is lost when its lease expires.
-                let _ = self.hold_once(service).await;
+                let _ = self.acquire_and_increment(service).await;
             }
         })
         .await;
     }
 
-    async fn hold_once(&mut self, service: Service) -> Option<()> {
-        let ttl = TTL_S.0 + self.client.chance.below(TTL_S.1 - TTL_S.0 + 1);
+    async fn acquire_and_increment(&mut self, service: Service) -> Option<()> {
+        let ttl = MIN_TTL_S + self.client.rng.below(MAX_TTL_S - MIN_TTL_S + 1);
         let lease = self.client.kv.lease_grant(0, Duration::from_secs(ttl as u64)).await.ok()?.id;
-        let held = self.acquire(service, lease).await;
-        if let Some(held) = &held {
-            self.increment(service, &held.key).await;
+        let owner_key = self.acquire(service, lease).await;
+        if let Some(owner_key) = &owner_key {
+            self.increment(service, &owner_key.key).await;
         }
-        match (held, self.client.chance.below(3)) {
-            (Some(held), 0) => self.release(service, held).await,
+        // Releases the lock, revokes the lease, or lets the lease expire.
+        match (owner_key, self.client.rng.below(3)) {
+            (Some(owner_key), 0) => self.release(service, owner_key).await,
             (_, 1) => drop(self.client.kv.lease_revoke(lease).await),
             _ => {}
         }
@@ -97,16 +99,13 @@ impl LockWorker {
 
     /// Waits for the lock or the leadership, and returns the key that holds it.
     async fn acquire(&mut self, service: Service, lease: LeaseId) -> Option<LeaderKey> {
-        let (_, channel) = self.client.chance.pick(&self.replicas)?.clone();
+        let (_, channel) = self.client.rng.pick(&self.replicas)?.clone();
         let name = Bytes::from(format!("{LOCK_QUEUES}{}", service.name()));
         match service {
             Service::Lock => {
                 let mut lock = LockClient::new(channel);
-                let key = with_timeout(lock.lock(with_deadline(LockRequest { name, lease })))
-                    .await
-                    .ok()?
-                    .into_inner()
-                    .key;
+                let request = LockRequest { name, lease };
+                let key = with_timeout(lock.lock(with_deadline(request))).await.ok()?.into_inner().key;
                 Some(LeaderKey { key, ..LeaderKey::default() })
             }
             Service::Election => {
@@ -118,16 +117,16 @@ impl LockWorker {
         }
     }
 
-    async fn increment(&mut self, service: Service, held: &Bytes) -> Option<()> {
-        let counter = format!("turn/{}", service.name());
-        let current = self.client.kv.range(RangeRequest::get(counter.clone())).await.ok()?;
-        let next = current.value.kvs.first().map_or(0, |kv| number_in(&kv.value)) + 1;
+    async fn increment(&mut self, service: Service, owner_key: &Bytes) -> Option<()> {
+        let counter_key = format!("turn/{}", service.name());
+        let current = self.client.kv.range(RangeRequest::get(counter_key.clone())).await.ok()?;
+        let next = current.value.kvs.first().map_or(0, |kv| parse_counter(&kv.value)) + 1;
         self.client.sleep(Duration::ZERO, MAX_HOLD).await;
         // The checkers need every written value to be unique.
-        let value = format!("{next}.{}.{:x}", self.client.id, self.client.chance.bits());
+        let value = format!("{next}.{}.{:x}", self.client.id, self.client.rng.bits());
         let txn = Txn {
-            compare: vec![Compare::exists(held.clone())],
-            success: vec![Op::put(counter, value)],
+            compare: vec![Compare::exists(owner_key.clone())],
+            success: vec![Op::put(counter_key, value)],
             ..Txn::default()
         };
         if self.client.kv.txn(txn).await.ok()?.value.succeeded {
@@ -137,28 +136,27 @@ impl LockWorker {
         Some(())
     }
 
-    async fn release(&mut self, service: Service, held: LeaderKey) {
-        let Some((_, channel)) = self.client.chance.pick(&self.replicas).cloned() else { return };
+    async fn release(&mut self, service: Service, owner_key: LeaderKey) {
+        let Some((_, channel)) = self.client.rng.pick(&self.replicas).cloned() else { return };
         // If the request fails, the lease's expiry releases the lock.
         match service {
             Service::Lock => {
                 let mut lock = LockClient::new(channel);
-                drop(with_timeout(lock.unlock(with_deadline(UnlockRequest { key: held.key }))).await);
+                drop(with_timeout(lock.unlock(with_deadline(UnlockRequest { key: owner_key.key }))).await);
             }
             Service::Election => {
                 let mut election = ElectionClient::new(channel);
-                drop(
-                    with_timeout(election.resign(with_deadline(ResignRequest { leader: Some(held) }))).await,
-                );
+                let request = ResignRequest { leader: Some(owner_key) };
+                drop(with_timeout(election.resign(with_deadline(request))).await);
             }
         }
     }
 }
 
 /// Parses the counter from a value `COUNTER.CLIENT.NONCE`.
-fn number_in(value: &[u8]) -> u64 {
-    let number = std::str::from_utf8(value).ok().and_then(|text| text.split('.').next()?.parse().ok());
-    number.expect("only waiters write here")
+fn parse_counter(value: &[u8]) -> u64 {
+    let counter_value = std::str::from_utf8(value).ok().and_then(|text| text.split('.').next()?.parse().ok());
+    counter_value.expect("only lock workers write the counter")
 }
 
 impl Service {

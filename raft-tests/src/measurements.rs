@@ -26,7 +26,7 @@ impl Latencies {
     }
 
     /// Formats a summary such as `p50 1.2 ms, p99 3.4 ms (of 100)`.
-    pub fn told(&self) -> String {
+    pub fn summary(&self) -> String {
         format!("p50 {}, p99 {} (of {})", ms(self.percentile(50)), ms(self.percentile(99)), self.0.len())
     }
 }
@@ -80,16 +80,18 @@ fn parse_ticks(field: Option<&str>) -> Duration {
 }
 
 /// Returns the whole machine's user CPU time and steal time.
-pub fn machine() -> [Duration; 2] {
+pub fn machine_cpu() -> [Duration; 2] {
     let stat = std::fs::read_to_string("/proc/stat").unwrap_or_default();
     let fields: Vec<&str> = stat.lines().next().unwrap_or_default().split_whitespace().collect();
-    let at = |field: usize| parse_ticks(fields.get(field).copied());
-    [at(1) + at(2), at(8)]
+    let ticks = |field: usize| parse_ticks(fields.get(field).copied());
+    let (user, nice, steal) = (ticks(1), ticks(2), ticks(8));
+    [user + nice, steal]
 }
 
 /// Returns the bytes written to all physical disks. `/proc/PID/io` would overcount, because it charges a whole large
 /// folio for each write to the page cache.
-pub fn written() -> u64 {
+pub fn disk_bytes_written() -> u64 {
+    const SECTORS_WRITTEN_FIELD: usize = 6;
     let disks = std::fs::read_dir("/sys/block").into_iter().flatten().flatten();
     // These devices are backed by other disks or by memory.
     let is_physical =
@@ -97,7 +99,7 @@ pub fn written() -> u64 {
     let disks = disks.filter(|disk| is_physical(&disk.file_name().to_string_lossy()));
     let sectors = disks.filter_map(|disk| {
         let stat = std::fs::read_to_string(disk.path().join("stat")).ok()?;
-        stat.split_whitespace().nth(6)?.parse::<u64>().ok()
+        stat.split_whitespace().nth(SECTORS_WRITTEN_FIELD)?.parse::<u64>().ok()
     });
     // The kernel counts 512-byte sectors, whatever the disk's sector size.
     sectors.sum::<u64>() * 512
@@ -105,15 +107,15 @@ pub fn written() -> u64 {
 
 /// Returns the resident set size, which counts shared pages in full.
 pub fn rss_mib(pid: u32) -> f64 {
-    field(pid, "status", "VmRSS:") / 1024.0
+    proc_field_kib(pid, "status", "VmRSS:") / 1024.0
 }
 
 /// Returns the proportional set size, which divides shared pages among the processes that map them.
 pub fn pss_mib(pid: u32) -> f64 {
-    field(pid, "smaps_rollup", "Pss:") / 1024.0
+    proc_field_kib(pid, "smaps_rollup", "Pss:") / 1024.0
 }
 
-fn field(pid: u32, file: &str, name: &str) -> f64 {
+fn proc_field_kib(pid: u32, file: &str, name: &str) -> f64 {
     let text = std::fs::read_to_string(format!("/proc/{pid}/{file}")).unwrap_or_default();
     let line = text.lines().find_map(|line| line.strip_prefix(name));
     line.and_then(|rest| rest.split_whitespace().next()?.parse().ok()).unwrap_or(0.0)
@@ -128,19 +130,19 @@ mod tests {
         let mut samples = Latencies::default();
         assert_eq!(samples.percentile(99), Duration::ZERO);
         samples.extend((1..=200).rev().map(Duration::from_millis));
-        let of = |percent| samples.percentile(percent).as_millis();
-        assert_eq!((of(50), of(99), of(100)), (100, 198, 200));
+        let percentile_ms = |percent| samples.percentile(percent).as_millis();
+        assert_eq!((percentile_ms(50), percentile_ms(99), percentile_ms(100)), (100, 198, 200));
     }
 
     #[test]
     fn reports_memory_and_cpu_time_of_this_process() {
-        let me = std::process::id();
-        assert!(rss_mib(me) > 1.0 && pss_mib(me) > 0.1);
+        let pid = std::process::id();
+        assert!(rss_mib(pid) > 1.0 && pss_mib(pid) > 0.1);
         assert_eq!(cpu(0), Duration::ZERO);
         let mut sum = 0_u64;
-        while user_cpu(me) == Duration::ZERO {
+        while user_cpu(pid) == Duration::ZERO {
             sum = std::hint::black_box(sum + 1);
         }
-        assert!(user_cpu(me) <= cpu(me) && user_cpu(me) <= machine()[0]);
+        assert!(user_cpu(pid) <= cpu(pid) && user_cpu(pid) <= machine_cpu()[0]);
     }
 }
