@@ -7,7 +7,7 @@ use std::time::{Duration, Instant};
 
 use anyhow::{Context as _, Result, ensure};
 use futures_util::{StreamExt as _, TryStreamExt as _, stream};
-use raft_tests::figures::cpu;
+use raft_tests::measurements::cpu;
 use rustix::io::Errno;
 use rustix::process::{Pid, Signal, kill_process, setpriority_process};
 use serde_json::{Value, json};
