@@ -11,48 +11,39 @@ pub struct FinalState {
     /// The replica's id.
     pub replica: u64,
     /// Index of the last applied entry.
-    pub applied: u64,
+    pub applied_index: u64,
     /// The state's revision.
     pub revision: Revision,
     /// The incrementally maintained state hash.
     pub hash: u64,
     /// The state hash, recomputed from scratch.
-    pub recomputed: u64,
+    pub recomputed_hash: u64,
 }
 
 /// Compares the replicas with each other and with the log.
-pub fn final_state(replay: &Replay, finals: &[FinalState]) -> Vec<Finding> {
-    let mut findings = Findings::of("final-state");
-    for state in finals {
-        if state.hash != state.recomputed {
-            findings.add(None, format!("{}: incremental and recomputed hash differ", state.replica));
+pub fn final_state(replay: &Replay, final_states: &[FinalState]) -> Vec<Finding> {
+    let mut findings = Findings::new("final-state");
+    for &FinalState { replica, applied_index, revision, hash, recomputed_hash } in final_states {
+        if hash != recomputed_hash {
+            findings.add(None, format!("{replica}: incremental and recomputed hash differ"));
         }
-        let expected = state.applied.checked_sub(1).and_then(|index| replay.hashes.get(index as usize));
-        match expected {
-            Some(expected) if *expected != (state.revision, state.hash) => findings.add(
-                None,
-                format!(
-                    "{} has revision {} and hash {:016x} after entry {}, the replay has {} and {:016x}",
-                    state.replica, state.revision, state.hash, state.applied, expected.0, expected.1
-                ),
+        let text = match applied_index.checked_sub(1).and_then(|index| replay.hashes.get(index as usize)) {
+            Some(expected) if *expected == (revision, hash) => continue,
+            Some((expected_revision, expected_hash)) => format!(
+                "{replica} has revision {revision} and hash {hash:016x} after entry {applied_index}, \
+                 the replay has {expected_revision} and {expected_hash:016x}"
             ),
-            Some(_) => {}
-            None => findings.add(
-                None,
-                format!("{} applied {}, the log ends at {}", state.replica, state.applied, replay.last_index),
-            ),
-        }
+            None => format!("{replica} applied {applied_index}, the log ends at {}", replay.last_index),
+        };
+        findings.add(None, text);
     }
-    for pair in finals.windows(2) {
+    for pair in final_states.windows(2) {
         let [a, b] = pair else { continue };
         if a.revision != b.revision {
-            let text = format!(
-                "{} stayed at revision {}, {} is at {}",
-                a.replica, a.revision, b.replica, b.revision
-            );
-            findings.add(None, text);
-        } else if a.applied == b.applied && a.hash != b.hash {
-            let text = format!("{} and {} differ at entry {}", a.replica, b.replica, a.applied);
+            let text = format!("{} stayed at revision {}", a.replica, a.revision);
+            findings.add(None, format!("{text}, {} is at {}", b.replica, b.revision));
+        } else if a.applied_index == b.applied_index && a.hash != b.hash {
+            let text = format!("{} and {} differ at entry {}", a.replica, b.replica, a.applied_index);
             findings.add(None, text);
         }
     }

@@ -28,9 +28,9 @@ const EXPIRY_GRACE: Duration = Duration::from_secs(1);
 /// The part of an outage that may count against a lease, because a leader cannot notice an outage at once.
 const OUTAGE_DETECTION: Duration = Duration::from_secs(1);
 /// Responses report TTLs in whole seconds.
-const ROUNDING: Duration = Duration::from_secs(1);
+const TTL_ROUNDING: Duration = Duration::from_secs(1);
 /// Clocks drift by at most 1/N.
-const DRIFT: u32 = 100;
+const DRIFT_DIVISOR: u32 = 100;
 
 /// The time bounds of the lease checker.
 #[derive(Debug, Clone, Copy)]
@@ -51,126 +51,126 @@ impl Default for LeaseRules {
 #[derive(Debug, Clone)]
 struct Lifetime {
     ttl: Duration,
-    granted: Option<Duration>,
-    renewed: Option<Duration>,
-    ended: Option<End>,
+    granted_at: Option<Duration>,
+    renewed_at: Option<Duration>,
+    end: Option<LeaseEnd>,
 }
 
 #[derive(Debug, Clone, Copy)]
-struct End {
-    at: Option<Duration>,
+struct LeaseEnd {
+    time: Option<Duration>,
+    /// False if the lease was revoked.
     expired: bool,
 }
 
 /// Checks every lease operation in the history, and every lease in the log.
 pub fn leases(replay: &Replay, log: &[LogEntry], history: &History, rules: &LeaseRules) -> Vec<Finding> {
-    let mut findings = Findings::of("lease");
-    let lives = lives(replay, &mut findings);
+    let mut findings = Findings::new("lease");
+    let lifetimes = derive_lifetimes(replay, &mut findings);
     let renewals = renewals(history);
     for operation in &history.operations {
-        check_response(&lives, operation, rules, &mut findings);
+        check_response(&lifetimes, operation, rules, &mut findings);
         check_remaining_ttl(&renewals, operation, &mut findings);
     }
-    let outages = Outages::of(log, rules.end);
-    for (id, life) in lives.iter().flat_map(|(id, lives)| lives.iter().map(move |life| (id, life))) {
-        check_late(*id, life, &outages, rules, &mut findings);
-        check_outage(*id, life, &renewals, &outages, &mut findings);
+    let outages = Outages::from_log(log, rules.end);
+    for (id, lease) in lifetimes.iter().flat_map(|(id, all)| all.iter().map(move |lease| (id, lease))) {
+        check_overdue(*id, lease, &outages, rules.slack, &mut findings);
+        check_outage(*id, lease, &renewals, &outages, &mut findings);
     }
     findings.into_vec()
 }
 
 /// Derives the lifetimes of each lease id from the log. An id can be granted again after its lease has ended.
-fn lives(replay: &Replay, findings: &mut Findings) -> BTreeMap<LeaseId, Vec<Lifetime>> {
-    let mut lives: BTreeMap<LeaseId, Vec<Lifetime>> = BTreeMap::new();
-    let mut due: BTreeMap<LeaseId, u64> = BTreeMap::new();
+fn derive_lifetimes(replay: &Replay, findings: &mut Findings) -> BTreeMap<LeaseId, Vec<Lifetime>> {
+    let mut lifetimes: BTreeMap<LeaseId, Vec<Lifetime>> = BTreeMap::new();
+    let mut deadlines: BTreeMap<LeaseId, u64> = BTreeMap::new();
     for executed in &replay.executed {
         let Ok(response) = &executed.outcome.result else { continue };
-        let Executed { at, lease_time_ms: now, .. } = *executed;
+        let Executed { committed_at, lease_time_ms, .. } = *executed;
         match (&executed.command, response) {
             (Command::LeaseGrant { id, .. }, Response::LeaseGrant { ttl, .. }) => {
                 let ttl = Duration::from_secs(ttl.unsigned_abs());
-                due.insert(*id, now + ttl.as_millis() as u64);
-                let life = Lifetime { ttl, granted: at, renewed: at, ended: None };
-                lives.entry(*id).or_default().push(life);
+                deadlines.insert(*id, lease_time_ms + ttl.as_millis() as u64);
+                let lease = Lifetime { ttl, granted_at: committed_at, renewed_at: committed_at, end: None };
+                lifetimes.entry(*id).or_default().push(lease);
             }
             (Command::LeaseKeepAlive { ids }, _) => {
                 for id in ids {
-                    let life = lives.get_mut(id).and_then(|lives| lives.last_mut());
-                    if let (Some(due), Some(life)) = (due.get_mut(id), life) {
-                        life.renewed = at;
-                        *due = now + life.ttl.as_millis() as u64;
+                    let lease = lifetimes.get_mut(id).and_then(|lifetimes| lifetimes.last_mut());
+                    if let (Some(deadline), Some(lease)) = (deadlines.get_mut(id), lease) {
+                        lease.renewed_at = committed_at;
+                        *deadline = lease_time_ms + lease.ttl.as_millis() as u64;
                     }
                 }
             }
             (Command::LeaseRevoke { id }, _) => {
-                due.remove(id);
-                end(&mut lives, *id, End { at, expired: false });
+                deadlines.remove(id);
+                record_end(&mut lifetimes, *id, LeaseEnd { time: committed_at, expired: false });
             }
             (Command::LeaseExpire { term, ids }, _) => {
-                let mut gone = Vec::new();
-                for id in ids.iter().filter(|id| due.get(id).is_some_and(|due| *due <= now)) {
-                    if *term == executed.term {
-                        gone.push(*id);
-                    }
-                }
-                check_expiry(executed, &gone, findings);
-                for id in gone {
-                    due.remove(&id);
-                    end(&mut lives, id, End { at, expired: true });
+                let is_due = |id: &LeaseId| deadlines.get(id).is_some_and(|time| *time <= lease_time_ms);
+                let expired_ids: Vec<LeaseId> =
+                    ids.iter().copied().filter(|id| *term == executed.term && is_due(id)).collect();
+                check_expiry(executed, &expired_ids, findings);
+                for id in expired_ids {
+                    deadlines.remove(&id);
+                    record_end(&mut lifetimes, id, LeaseEnd { time: committed_at, expired: true });
                 }
             }
             _ => {}
         }
     }
-    lives
+    lifetimes
 }
 
-fn end(lives: &mut BTreeMap<LeaseId, Vec<Lifetime>>, id: LeaseId, end: End) {
-    if let Some(life) = lives.get_mut(&id).and_then(|lives| lives.last_mut()) {
-        life.ended.get_or_insert(end);
+fn record_end(lifetimes: &mut BTreeMap<LeaseId, Vec<Lifetime>>, id: LeaseId, end: LeaseEnd) {
+    if let Some(lease) = lifetimes.get_mut(&id).and_then(|lifetimes| lifetimes.last_mut()) {
+        lease.end.get_or_insert(end);
     }
 }
 
-/// An expiry deletes only the keys of leases in `gone`, which were due and were expired by the current leader.
-fn check_expiry(executed: &Executed, gone: &[LeaseId], findings: &mut Findings) {
+/// An expiry deletes only the keys of leases in `expired_ids`, which were due and were expired by the current leader.
+fn check_expiry(executed: &Executed, expired_ids: &[LeaseId], findings: &mut Findings) {
     for event in executed.events.iter().flat_map(|events| events.events.iter()) {
-        let lease = event.prev.as_ref().map_or(0, |prev| prev.lease);
-        if !gone.contains(&lease) {
+        let lease_id = event.prev.as_ref().map_or(0, |prev| prev.lease);
+        if !expired_ids.contains(&lease_id) {
             let text = format!("entry {} of term {} deleted {event:?}", executed.index, executed.term);
-            findings.add_as("lease-deposed", executed.at, text);
+            findings.add_as("lease-deposed", executed.committed_at, text);
         }
     }
 }
 
 fn check_response(
-    lives: &BTreeMap<LeaseId, Vec<Lifetime>>,
+    lifetimes: &BTreeMap<LeaseId, Vec<Lifetime>>,
     operation: &Operation,
     rules: &LeaseRules,
     findings: &mut Findings,
 ) {
-    let (Outcome::Ok { reply, .. }, Some(ret)) = (&operation.outcome, operation.ret) else { return };
-    let none = Vec::new();
-    let lives_of = |id: &LeaseId| lives.get(id).unwrap_or(&none);
-    let call = operation.call;
+    let Outcome::Ok { reply, .. } = &operation.outcome else { return };
+    let Some(returned_at) = operation.returned_at else { return };
+    let lifetimes_of = |id: &LeaseId| lifetimes.get(id).map(Vec::as_slice).unwrap_or_default();
+    let invoked_at = operation.invoked_at;
     match (&operation.input, reply) {
         (Input::LeaseGrant { .. }, Reply::LeaseGrant { id, ttl })
         | (Input::LeaseKeepAlive(id), Reply::LeaseKeepAlive(Some(ttl))) => {
-            check_alive(*id, lives_of(id), call, ret, findings);
-            check_ttl_honoured(*id, lives_of(id), call, ret, *ttl, rules, findings);
+            check_alive(*id, lifetimes_of(id), invoked_at, returned_at, findings);
+            check_ttl_honoured(*id, lifetimes_of(id), invoked_at, returned_at, *ttl, rules, findings);
         }
-        (Input::LeaseTimeToLive(id), Reply::LeaseTimeToLive(Some(left))) => {
-            check_alive(*id, lives_of(id), call, ret, findings);
-            if lives_of(id).iter().all(|life| *left > life.ttl) {
-                let text = format!("lease {id} has {left:?} left, more than was granted");
-                findings.add_as("lease-ghost", Some(ret), text);
+        (Input::LeaseTimeToLive(id), Reply::LeaseTimeToLive(Some(remaining))) => {
+            check_alive(*id, lifetimes_of(id), invoked_at, returned_at, findings);
+            if lifetimes_of(id).iter().all(|lease| *remaining > lease.ttl) {
+                let text = format!("lease {id} has {remaining:?} left, more than was granted");
+                findings.add_as("lease-ghost", Some(returned_at), text);
             }
         }
         (Input::LeaseKeepAlive(id), Reply::LeaseKeepAlive(None))
         | (Input::LeaseTimeToLive(id), Reply::LeaseTimeToLive(None)) => {
-            let alive = lives_of(id).iter().find(|life| life.was_alive_throughout(call, ret + rules.slack));
-            if let Some(life) = alive {
-                let text = format!("{} got \"not found\" for live lease {id}: {life:?}", operation.client);
-                findings.add_as("lease-lost", Some(ret), text);
+            let alive = lifetimes_of(id)
+                .iter()
+                .find(|lease| lease.was_alive_throughout(invoked_at, returned_at + rules.slack));
+            if let Some(lease) = alive {
+                let text = format!("{} got \"not found\" for live lease {id}: {lease:?}", operation.client);
+                findings.add_as("lease-lost", Some(returned_at), text);
             }
         }
         _ => {}
@@ -180,45 +180,46 @@ fn check_response(
 impl Lifetime {
     /// True if the lease was certainly alive for the whole interval.
     fn was_alive_throughout(&self, from: Duration, to: Duration) -> bool {
-        let began = self.granted.is_some_and(|granted| granted < from);
-        began && self.ended.is_none_or(|end| end.at.is_some_and(|at| at > to))
+        let began = self.granted_at.is_some_and(|granted_at| granted_at < from);
+        began && self.end.is_none_or(|end| end.time.is_some_and(|time| time > to))
     }
 
     /// True if the lease may have been alive at or after `from`.
     fn may_be_alive_at(&self, from: Duration) -> bool {
-        self.ended.is_none_or(|end| end.at.is_none_or(|at| at >= from))
+        self.end.is_none_or(|end| end.time.is_none_or(|time| time >= from))
     }
 }
 
-fn check_alive(id: LeaseId, lives: &[Lifetime], call: Duration, ret: Duration, findings: &mut Findings) {
-    if !lives.iter().any(|life| life.may_be_alive_at(call)) {
-        let text = format!("lease {id} was reported alive to a call at {call:?}; the log has {lives:?}");
-        findings.add_as("lease-ghost", Some(ret), text);
+/// A lease that a call from `from` to `to` reports as alive has not ended before that call.
+fn check_alive(id: LeaseId, lifetimes: &[Lifetime], from: Duration, to: Duration, findings: &mut Findings) {
+    if !lifetimes.iter().any(|lease| lease.may_be_alive_at(from)) {
+        let text = format!("lease {id} was reported alive to a call at {from:?}; the log has {lifetimes:?}");
+        findings.add_as("lease-ghost", Some(to), text);
     }
 }
 
 /// After an acknowledged renewal, the lease lives for its TTL, counted from the call.
 fn check_ttl_honoured(
     id: LeaseId,
-    lives: &[Lifetime],
-    call: Duration,
-    ret: Duration,
+    lifetimes: &[Lifetime],
+    invoked_at: Duration,
+    returned_at: Duration,
     ttl: Duration,
     rules: &LeaseRules,
     findings: &mut Findings,
 ) {
     // The renewal applies to the last lifetime that began before the response.
-    let began = |life: &&Lifetime| life.granted.is_none_or(|granted| granted <= ret + rules.slack);
-    let Some(life) = lives.iter().rfind(began) else { return };
-    if life.ttl != ttl {
-        let text = format!("lease {id} was granted {:?} but the response has TTL {ttl:?}", life.ttl);
-        findings.add_as("lease-shortened", Some(ret), text);
+    let began = |lease: &&Lifetime| lease.granted_at.is_none_or(|time| time <= returned_at + rules.slack);
+    let Some(lease) = lifetimes.iter().rfind(began) else { return };
+    if lease.ttl != ttl {
+        let text = format!("lease {id} was granted {:?} but the response has TTL {ttl:?}", lease.ttl);
+        findings.add_as("lease-shortened", Some(returned_at), text);
     }
-    let Some(End { at: Some(at), expired: true }) = life.ended else { return };
+    let Some(LeaseEnd { time: Some(time), expired: true }) = lease.end else { return };
     // A fast clock shortens the lease by its drift.
-    if at >= call && at < call + ttl - ttl / DRIFT {
-        let text = format!("lease {id} was renewed at {call:?} for {ttl:?} and expired at {at:?}");
-        findings.add_as("lease-shortened", Some(at), text);
+    if time >= invoked_at && time < invoked_at + ttl - ttl / DRIFT_DIVISOR {
+        let text = format!("lease {id} was renewed at {invoked_at:?} for {ttl:?} and expired at {time:?}");
+        findings.add_as("lease-shortened", Some(time), text);
     }
 }
 
@@ -228,13 +229,14 @@ type Renewals = BTreeMap<LeaseId, Vec<(Duration, Duration, Duration)>>;
 fn renewals(history: &History) -> Renewals {
     let mut renewals: Renewals = BTreeMap::new();
     for operation in &history.operations {
-        let (Outcome::Ok { reply, .. }, Some(ret)) = (&operation.outcome, operation.ret) else { continue };
+        let Outcome::Ok { reply, .. } = &operation.outcome else { continue };
+        let Some(returned_at) = operation.returned_at else { continue };
         let (id, ttl) = match (&operation.input, reply) {
             (Input::LeaseGrant { .. }, Reply::LeaseGrant { id, ttl }) => (*id, *ttl),
             (Input::LeaseKeepAlive(id), Reply::LeaseKeepAlive(Some(ttl))) => (*id, *ttl),
             _ => continue,
         };
-        renewals.entry(id).or_default().push((operation.call, ret, ttl));
+        renewals.entry(id).or_default().push((operation.invoked_at, returned_at, ttl));
     }
     renewals
 }
@@ -242,14 +244,16 @@ fn renewals(history: &History) -> Renewals {
 /// The reported remaining TTL is at least what the last acknowledged renewal guarantees.
 fn check_remaining_ttl(renewals: &Renewals, operation: &Operation, findings: &mut Findings) {
     let Input::LeaseTimeToLive(id) = &operation.input else { return };
-    let Outcome::Ok { reply: Reply::LeaseTimeToLive(Some(left)), .. } = &operation.outcome else { return };
-    let (Some(renewals), Some(ret)) = (renewals.get(id), operation.ret) else { return };
-    let before = renewals.iter().filter(|(_, returned, _)| *returned < operation.call);
-    let Some((call, _, ttl)) = before.max() else { return };
-    let min_left = ttl.saturating_sub(ret - *call + *ttl / DRIFT + ROUNDING);
-    if *left < min_left {
-        let text = format!("lease {id} was renewed at {call:?} for {ttl:?} and has {left:?} left");
-        findings.add_as("lease-shortened", Some(ret), text);
+    let Outcome::Ok { reply: Reply::LeaseTimeToLive(Some(remaining)), .. } = &operation.outcome else {
+        return;
+    };
+    let (Some(renewals), Some(returned_at)) = (renewals.get(id), operation.returned_at) else { return };
+    let before = renewals.iter().filter(|(_, returned_at, _)| *returned_at < operation.invoked_at);
+    let Some((invoked_at, _, ttl)) = before.max() else { return };
+    let min_remaining = ttl.saturating_sub(returned_at - *invoked_at + *ttl / DRIFT_DIVISOR + TTL_ROUNDING);
+    if *remaining < min_remaining {
+        let text = format!("lease {id} was renewed at {invoked_at:?} for {ttl:?} and has {remaining:?} left");
+        findings.add_as("lease-shortened", Some(returned_at), text);
     }
 }
 
@@ -260,31 +264,32 @@ struct Outages {
 }
 
 impl Outages {
-    fn of(log: &[LogEntry], end: Option<Duration>) -> Self {
-        Self { commits: log.iter().filter_map(|entry| Some((entry.at?, entry.term))).collect(), end }
+    fn from_log(log: &[LogEntry], end: Option<Duration>) -> Self {
+        let commits = log.iter().filter_map(|entry| Some((entry.committed_at?, entry.term))).collect();
+        Self { commits, end }
     }
 
     /// Returns the time between `from` and `to` that may count against a lease.
     fn available(&self, from: Duration, to: Duration) -> Duration {
-        let commits = self.commits.iter().map(|(at, _)| *at).filter(|at| (from..to).contains(at));
+        let commits = self.commits.iter().map(|(time, _)| *time).filter(|time| (from..to).contains(time));
         let times: Vec<_> = [from].into_iter().chain(commits).chain([to]).collect();
         times.windows(2).map(|pair| pair[1].saturating_sub(pair[0]).min(OUTAGE_DETECTION)).sum()
     }
 
     /// Returns how late a lease may expire that was renewed at `from` and is alive until `to`.
     fn allowed_delay(&self, from: Duration, to: Duration) -> Duration {
-        let mut last = (from, None);
+        let (mut last_time, mut last_term) = (from, None);
         let mut delay = EXPIRY_GRACE;
-        let within = self.commits.iter().filter(|(at, _)| (from..=to).contains(at));
-        for (at, term) in within.map(|(at, term)| (*at, Some(*term))).chain([(to, None)]) {
-            let gap = at.saturating_sub(last.0);
+        let within = self.commits.iter().filter(|(time, _)| (from..=to).contains(time));
+        for (time, term) in within.map(|(time, term)| (*time, Some(*term))).chain([(to, None)]) {
+            let gap = time.saturating_sub(last_time);
             if gap > MAX_COMMIT_GAP {
                 delay += gap;
             }
-            if last.1.is_some() && term.is_some() && term != last.1 {
+            if last_term.is_some() && term.is_some() && term != last_term {
                 delay += EXPIRY_GRACE;
             }
-            last = (at, term.or(last.1));
+            (last_time, last_term) = (time, term.or(last_term));
         }
         delay
     }
@@ -293,37 +298,35 @@ impl Outages {
 /// A holder cannot renew during an outage, so only the time in which the store was available counts against the TTL.
 fn check_outage(
     id: LeaseId,
-    life: &Lifetime,
+    lease: &Lifetime,
     renewals: &Renewals,
     outages: &Outages,
     findings: &mut Findings,
 ) {
-    let Some(End { at: Some(end), expired: true }) = life.ended else { return };
-    let answered = renewals.get(&id).into_iter().flatten().filter(|(_, returned, _)| *returned < end);
-    let Some((renewed, ..)) = answered.max() else { return };
-    let available = outages.available(*renewed, end);
-    let had_outage = available < end - *renewed;
-    if had_outage && available < life.ttl - life.ttl / DRIFT {
+    let Some(LeaseEnd { time: Some(end), expired: true }) = lease.end else { return };
+    let acknowledged = renewals.get(&id).into_iter().flatten().filter(|(_, time, _)| *time < end);
+    let Some((renewed_at, ..)) = acknowledged.max() else { return };
+    let available = outages.available(*renewed_at, end);
+    let had_outage = available < end - *renewed_at;
+    if had_outage && available < lease.ttl - lease.ttl / DRIFT_DIVISOR {
         let text = format!(
-            "lease {id} of {:?} was renewed at {renewed:?} and expired at {end:?}, but the store was available for only {available:?}",
-            life.ttl
+            "lease {id} of {:?} was renewed at {renewed_at:?} and expired at {end:?}, but the store was available for only {available:?}",
+            lease.ttl
         );
         findings.add_as("lease-outage", Some(end), text);
     }
 }
 
-fn check_late(id: LeaseId, life: &Lifetime, outages: &Outages, rules: &LeaseRules, findings: &mut Findings) {
-    let Some(renewed) = life.renewed else { return };
-    let alive_until = match life.ended {
-        Some(End { expired: false, .. }) => return,
-        Some(End { at, .. }) => at,
-        None => outages.end,
-    };
-    let Some(until) = alive_until else { return };
-    let max_lifetime = life.ttl + life.ttl / DRIFT + outages.allowed_delay(renewed, until) + rules.slack;
-    if until > renewed + max_lifetime {
+fn check_overdue(id: LeaseId, lease: &Lifetime, outages: &Outages, slack: Duration, findings: &mut Findings) {
+    let Some(renewed_at) = lease.renewed_at else { return };
+    let was_revoked = lease.end.is_some_and(|end| !end.expired);
+    let alive_until = lease.end.map_or(outages.end, |end| end.time);
+    let (Some(until), false) = (alive_until, was_revoked) else { return };
+    let ttl = lease.ttl;
+    let max_lifetime = ttl + ttl / DRIFT_DIVISOR + outages.allowed_delay(renewed_at, until) + slack;
+    if until > renewed_at + max_lifetime {
         let text =
-            format!("lease {id} of {:?} was last renewed at {renewed:?} and lived until {until:?}", life.ttl);
+            format!("lease {id} of {ttl:?} was last renewed at {renewed_at:?} and lived until {until:?}");
         findings.add_as("lease-overdue", Some(until), text);
     }
 }

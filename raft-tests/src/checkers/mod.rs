@@ -8,10 +8,10 @@
 //! ```
 //! A checker returns findings, and passes if there are none. A checker that cannot finish reports that as a finding.
 
+mod exactly_once;
 mod final_state;
 mod leases;
 mod linearizability;
-mod matching;
 mod operators;
 mod replay;
 mod runs;
@@ -20,10 +20,10 @@ mod tests;
 mod watches;
 mod witness;
 
+pub use self::exactly_once::{LOCK_QUEUES, Matching, Recorded};
 pub use self::final_state::{FinalState, final_state};
 pub use self::leases::{LeaseRules, leases};
 pub use self::linearizability::{Limits, linearizability};
-pub use self::matching::{LOCK_QUEUES, Matching, Recorded};
 pub use self::operators::operators;
 pub use self::replay::{Executed, LogEntry, Replay};
 pub use self::runs::runs;
@@ -32,7 +32,7 @@ pub use self::witness::witness;
 
 use std::time::Duration;
 
-use crate::history::History;
+use crate::history::{History, JobEventKind};
 pub use crate::invariants::Violation as Finding;
 
 /// Further findings of a checker are dropped.
@@ -41,27 +41,27 @@ const MAX_FINDINGS: usize = 20;
 /// Collects the findings of one checker.
 pub(crate) struct Findings {
     name: &'static str,
-    found: Vec<Finding>,
+    findings: Vec<Finding>,
 }
 
 impl Findings {
-    pub(crate) fn of(name: &'static str) -> Self {
-        Self { name, found: Vec::new() }
+    pub(crate) fn new(name: &'static str) -> Self {
+        Self { name, findings: Vec::new() }
     }
 
-    pub(crate) fn add(&mut self, at: Option<Duration>, text: String) {
-        self.add_as(self.name, at, text);
+    pub(crate) fn add(&mut self, time: Option<Duration>, text: String) {
+        self.add_as(self.name, time, text);
     }
 
     /// Adds a finding under the name of a specific property instead of the checker's name.
-    pub(crate) fn add_as(&mut self, name: &'static str, at: Option<Duration>, text: String) {
-        if self.found.len() < MAX_FINDINGS {
-            self.found.push(Finding { name, at: at.unwrap_or_default(), text });
+    pub(crate) fn add_as(&mut self, name: &'static str, time: Option<Duration>, text: String) {
+        if self.findings.len() < MAX_FINDINGS {
+            self.findings.push(Finding { name, at: time.unwrap_or_default(), text });
         }
     }
 
     pub(crate) fn into_vec(self) -> Vec<Finding> {
-        self.found
+        self.findings
     }
 }
 
@@ -72,7 +72,7 @@ pub struct Evidence<'a> {
     /// The recorded operations and events.
     pub history: &'a History,
     /// The replicas' states after recovery. If empty, convergence and the completeness of watches are not checked.
-    pub finals: &'a [FinalState],
+    pub final_states: &'a [FinalState],
     /// Whether the history covers every writer.
     pub recorded: Recorded,
     /// The time bounds of the lease checker.
@@ -111,21 +111,21 @@ pub struct CheckCounts {
 /// Runs every checker.
 pub fn check_all(evidence: &Evidence<'_>) -> (CheckCounts, Vec<Finding>) {
     let history = evidence.history;
-    let replay = Replay::of(evidence.log);
-    let matching = Matching::of(&replay, history, evidence.recorded);
-    let watch_rules = WatchRules { expect_complete: !evidence.finals.is_empty() };
-    let mut found = replay.findings.clone();
-    found.extend(matching.findings.iter().cloned());
-    found.extend(witness(&replay, history, &matching));
-    found.extend(linearizability(&replay, history, &matching, evidence.limits));
-    found.extend(watches(&replay, history, watch_rules));
-    found.extend(leases(&replay, evidence.log, history, &evidence.lease_rules));
-    found.extend(runs(history));
-    found.extend(final_state(&replay, evidence.finals));
-    (figures(&replay, history, &matching), found)
+    let replay = Replay::new(evidence.log);
+    let matching = Matching::new(&replay, history, evidence.recorded);
+    let watch_rules = WatchRules { expect_complete: !evidence.final_states.is_empty() };
+    let mut findings = replay.findings.clone();
+    findings.extend(matching.findings.iter().cloned());
+    findings.extend(witness(&replay, history, &matching));
+    findings.extend(linearizability(&replay, history, &matching, evidence.limits));
+    findings.extend(watches(&replay, history, watch_rules));
+    findings.extend(leases(&replay, evidence.log, history, &evidence.lease_rules));
+    findings.extend(runs(history));
+    findings.extend(final_state(&replay, evidence.final_states));
+    (check_counts(&replay, history, &matching), findings)
 }
 
-fn figures(replay: &Replay, history: &History, matching: &Matching) -> CheckCounts {
+fn check_counts(replay: &Replay, history: &History, matching: &Matching) -> CheckCounts {
     let operations = &history.operations;
     let unknown: Vec<usize> = (0..operations.len()).filter(|index| operations[*index].is_unknown()).collect();
     let ok = operations.iter().filter(|operation| operation.is_ok()).count();
@@ -134,16 +134,12 @@ fn figures(replay: &Replay, history: &History, matching: &Matching) -> CheckCoun
         ok,
         failed: operations.len() - ok - unknown.len(),
         unknown: unknown.len(),
-        unknown_committed: unknown.iter().filter(|index| matching.executed(**index).is_some()).count(),
+        unknown_committed: unknown.iter().filter(|index| matching.command_index(**index).is_some()).count(),
         commands: replay.executed.len(),
         revisions: usize::try_from(replay.revision() - 1).unwrap_or(0),
         watches: history.watches.len(),
         watch_events: history.watches.iter().map(|watch| watch.events().count()).sum(),
         run_calls: history.runs.len(),
-        job_starts: history
-            .jobs
-            .iter()
-            .filter(|job| job.kind == crate::history::JobEventKind::Started)
-            .count(),
+        job_starts: history.jobs.iter().filter(|job| job.kind == JobEventKind::Started).count(),
     }
 }

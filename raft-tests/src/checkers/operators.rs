@@ -22,65 +22,70 @@ use crate::history::{MemberResponse, OperatorResponse};
 const NO_SPACE: i32 = 1;
 const CORRUPT: i32 = 2;
 
-/// Checks every response. `leaders` maps each term to its leader, and `grain` is the maximum clock skew.
+/// Checks every response. `leaders` maps each term to its leader, and `max_skew` is the maximum clock skew.
 pub fn operators(
     replay: &Replay,
     log: &[LogEntry],
-    told: &[MemberResponse],
+    responses: &[MemberResponse],
     leaders: &BTreeMap<u64, u64>,
-    grain: Duration,
+    max_skew: Duration,
 ) -> Vec<Finding> {
-    let mut findings = Findings::of("operators");
-    if told.is_empty() {
+    let mut findings = Findings::new("operators");
+    if responses.is_empty() {
         return Vec::new();
     }
-    let states = StateHistory::of(log);
-    for record in told {
-        let (name, checked) = match &record.word {
+    let states = StateHistory::from_log(log);
+    for response in responses {
+        let (name, result) = match &response.message {
             OperatorResponse::Snapshot { revision, chunks } => {
-                ("snapshot", snapshot(replay, *revision, chunks))
+                ("snapshot", check_snapshot(replay, *revision, chunks))
             }
-            OperatorResponse::HashKv { .. } => ("hash-kv", states.hash_kv(&record.word)),
+            OperatorResponse::HashKv { .. } => ("hash-kv", states.check_hash_kv(&response.message)),
             OperatorResponse::Alarms(alarms) => {
-                ("alarms", states.alarms(alarms, record.call, record.ret + grain))
+                ("alarms", states.check_alarms(alarms, response.invoked_at, response.returned_at + max_skew))
             }
-            OperatorResponse::Leads { member, from_term, to_term } => {
-                let led =
+            OperatorResponse::MoveLeader { member, from_term, to_term } => {
+                let was_leader =
                     leaders.range(*from_term.min(to_term)..=*to_term).any(|(_, leader)| leader == member);
-                let wrong = || format!("{member:x} was not the leader in terms {from_term} to {to_term}");
-                ("move-leader", led.then_some(()).ok_or_else(wrong))
+                let error = || format!("{member:x} was not the leader in terms {from_term} to {to_term}");
+                ("move-leader", was_leader.then_some(()).ok_or_else(error))
             }
-            OperatorResponse::Listed { member, is, should } => {
-                let wrong = || format!("{member:x} is listed: {is}, expected: {should}");
-                ("members", (is == should).then_some(()).ok_or_else(wrong))
+            OperatorResponse::MemberList { member, is_listed, expected } => {
+                let error = || format!("{member:x} is listed: {is_listed}, expected: {expected}");
+                ("members", (is_listed == expected).then_some(()).ok_or_else(error))
             }
         };
-        if let Err(why) = checked {
-            findings.add_as(name, Some(record.ret), format!("{} responded: {why}", record.replica));
+        if let Err(reason) = result {
+            let text = format!("{} responded: {reason}", response.replica);
+            findings.add_as(name, Some(response.returned_at), text);
         }
     }
     findings.into_vec()
 }
 
+/// Pairs of member id and protobuf alarm type.
+type Alarms = BTreeSet<(u64, i32)>;
+
 /// An entry's commit time, and the alarms after it.
 struct AfterEntry {
-    at: Option<Duration>,
-    alarms: BTreeSet<(u64, i32)>,
+    committed_at: Option<Duration>,
+    alarms: Alarms,
 }
 
 /// The store's intermediate states, from a replay of the log.
+#[derive(Default)]
 struct StateHistory {
-    moments: Vec<AfterEntry>,
+    entries: Vec<AfterEntry>,
     /// The feature levels at each pair of (revision, compact revision) that the store passed through.
-    levels: BTreeMap<(Revision, Revision), BTreeSet<u32>>,
+    feature_levels: BTreeMap<(Revision, Revision), BTreeSet<u32>>,
     /// The last state of each compact revision.
-    compacted: BTreeMap<Revision, Snapshot>,
+    last_states: BTreeMap<Revision, Snapshot>,
 }
 
 impl StateHistory {
-    fn of(log: &[LogEntry]) -> Self {
+    fn from_log(log: &[LogEntry]) -> Self {
         let mut core = Core::new();
-        let mut states = Self { moments: Vec::new(), levels: BTreeMap::new(), compacted: BTreeMap::new() };
+        let mut states = Self::default();
         for entry in log {
             let position = EntryPosition { index: entry.index, term: entry.term };
             match &entry.batch {
@@ -89,52 +94,58 @@ impl StateHistory {
             }
             let on_wire = |kind| if kind == AlarmKind::Corrupt { CORRUPT } else { NO_SPACE };
             let alarms = core.alarms().iter().map(|alarm| (alarm.member, on_wire(alarm.kind))).collect();
-            states.moments.push(AfterEntry { at: entry.at, alarms });
+            states.entries.push(AfterEntry { committed_at: entry.committed_at, alarms });
             let level = core.cluster().map_or(0, |cluster| cluster.feature_level);
-            states.levels.entry((core.revision(), core.compact_revision())).or_default().insert(level);
-            states.compacted.insert(core.compact_revision(), core.snapshot());
+            let revisions = (core.revision(), core.compact_revision());
+            states.feature_levels.entry(revisions).or_default().insert(level);
+            states.last_states.insert(core.compact_revision(), core.snapshot());
         }
         states
     }
 
-    fn hash_kv(&self, word: &OperatorResponse) -> Result<(), String> {
-        let OperatorResponse::HashKv { revision, asked, hash_revision, compact_revision, hash } = word else {
+    fn check_hash_kv(&self, message: &OperatorResponse) -> Result<(), String> {
+        let OperatorResponse::HashKv { revision, requested_revision, hash_revision, compact_revision, hash } =
+            message
+        else {
             return Ok(());
         };
-        if *asked > 0 && asked != hash_revision {
-            return Err(format!("asked for revision {asked}: {word:?}"));
+        if *requested_revision > 0 && requested_revision != hash_revision {
+            return Err(format!("asked for revision {requested_revision}: {message:?}"));
         }
-        let Some(levels) = self.levels.get(&(*revision, *compact_revision)) else {
-            return Err(format!("the store never had this pair of revisions: {word:?}"));
+        let Some(levels) = self.feature_levels.get(&(*revision, *compact_revision)) else {
+            return Err(format!("the store never had this pair of revisions: {message:?}"));
         };
-        let state = &self.compacted[compact_revision];
+        let state = &self.last_states[compact_revision];
         let expected: Vec<_> =
-            levels.iter().map(|level| state.hash_kv(*hash_revision, *level).map(fold)).collect();
-        if expected.contains(&Ok(*hash)) { Ok(()) } else { Err(format!("expected {expected:?}: {word:?}")) }
+            levels.iter().map(|level| state.hash_kv(*hash_revision, *level).map(fold_to_u32)).collect();
+        let is_correct = expected.contains(&Ok(*hash));
+        is_correct.then_some(()).ok_or_else(|| format!("expected {expected:?}: {message:?}"))
     }
 
-    fn alarms(&self, told: &BTreeSet<(u64, i32)>, call: Duration, ret: Duration) -> Result<(), String> {
-        let before = self.moments.partition_point(|moment| moment.at.is_some_and(|at| at <= call));
-        let until = self.moments.partition_point(|moment| moment.at.is_some_and(|at| at <= ret));
-        let mut possible = self.moments[before.saturating_sub(1)..until].iter().map(|moment| &moment.alarms);
-        if possible.any(|alarms| alarms == told) {
+    fn check_alarms(&self, reported: &Alarms, from: Duration, to: Duration) -> Result<(), String> {
+        let committed_by = |limit: Duration| {
+            self.entries.partition_point(|entry| entry.committed_at.is_some_and(|time| time <= limit))
+        };
+        let (first, last) = (committed_by(from), committed_by(to));
+        let mut possible = self.entries[first.saturating_sub(1)..last].iter().map(|entry| &entry.alarms);
+        if possible.any(|alarms| alarms == reported) {
             return Ok(());
         }
-        Err(format!("alarms {told:?}, which match no entry from {before} to {until}"))
+        Err(format!("alarms {reported:?}, which match no entry from {first} to {last}"))
     }
 }
 
 /// Folds a hash into the 32 bits of the protocol's field.
-fn fold(hash: u64) -> u32 {
+fn fold_to_u32(hash: u64) -> u32 {
     (hash ^ (hash >> 32)) as u32
 }
 
-fn snapshot(replay: &Replay, revision: Revision, chunks: &[(Vec<u8>, u64)]) -> Result<(), String> {
-    let mut rest: u64 = chunks.iter().map(|(chunk, _)| chunk.len() as u64).sum();
+fn check_snapshot(replay: &Replay, revision: Revision, chunks: &[(Vec<u8>, u64)]) -> Result<(), String> {
+    let mut remaining: u64 = chunks.iter().map(|(chunk, _)| chunk.len() as u64).sum();
     for (chunk, declared) in chunks {
-        rest -= chunk.len() as u64;
-        if rest != *declared {
-            return Err(format!("a snapshot announced {declared} remaining bytes, but {rest} followed"));
+        remaining -= chunk.len() as u64;
+        if remaining != *declared {
+            return Err(format!("a snapshot announced {declared} remaining bytes, but {remaining} followed"));
         }
     }
     let file: Vec<u8> = chunks.iter().flat_map(|(chunk, _)| chunk).copied().collect();
@@ -146,19 +157,16 @@ fn snapshot(replay: &Replay, revision: Revision, chunks: &[(Vec<u8>, u64)]) -> R
     let summary = reader.finish().map_err(|error| error.to_string())?;
     let core = Core::import(records.into_iter()).map_err(|error| error.to_string())?;
     // Raft indexes start at 0, and `LogEntry` indexes at 1.
-    let entries = core.applied().map_or(0, |at| at.index as usize + 1);
-    let expected = entries.checked_sub(1).and_then(|at| replay.hashes.get(at));
+    let entries = core.applied().map_or(0, |position| position.index as usize + 1);
+    let expected = entries.checked_sub(1).and_then(|index| replay.hashes.get(index));
     let actual = (core.revision(), core.recompute_hash());
     if expected != Some(&actual) {
         return Err(format!("a snapshot after entry {entries} has {actual:?}, expected {expected:?}"));
     }
     // Many entries take no revision, so the index reveals a header and a body from different moments more often.
-    if summary.index != core.applied().map_or(0, |at| at.index) {
-        return Err(format!(
-            "a snapshot whose header has index {}, and its state {:?}",
-            summary.index,
-            core.applied()
-        ));
+    let (header_index, applied) = (summary.index, core.applied());
+    if header_index != applied.map_or(0, |position| position.index) {
+        return Err(format!("a snapshot whose header has index {header_index}, and its state {applied:?}"));
     }
     let declared = (summary.revision, summary.compact_revision, summary.keys, revision);
     let restored = (core.revision(), core.compact_revision(), core.key_count(), core.revision());

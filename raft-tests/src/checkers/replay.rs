@@ -10,6 +10,9 @@ use meta_types::{Batch, Command, Origin, Outcome, Revision, RevisionEvents};
 
 use super::{Finding, Findings};
 
+/// The revision of the first write. An empty store is at revision 1.
+const FIRST_REVISION: Revision = 2;
+
 /// One committed entry.
 #[derive(Debug, Clone)]
 pub struct LogEntry {
@@ -18,7 +21,7 @@ pub struct LogEntry {
     /// The term it was appended in.
     pub term: u64,
     /// When it was first known to be committed ([`crate::invariants::Invariants::committed_at`]).
-    pub at: Option<Duration>,
+    pub committed_at: Option<Duration>,
     /// The payload; `None` for a blank or membership entry.
     pub batch: Option<Batch>,
 }
@@ -31,8 +34,8 @@ pub struct Executed {
     /// Its entry's term.
     pub term: u64,
     /// When its entry was first known to be committed.
-    pub at: Option<Duration>,
-    /// The proposer.
+    pub committed_at: Option<Duration>,
+    /// The proposer: a member, and the id of its current process.
     pub origin: Origin,
     /// The proposer's sequence number.
     pub seq: u64,
@@ -60,13 +63,13 @@ pub struct Replay {
     pub hashes: Vec<(Revision, u64)>,
     /// Disagreements between `core` and `model`, and gaps in the log.
     pub findings: Vec<Finding>,
-    /// Each revision's writer (an index into `executed`) and events, at position `revision - 2`.
+    /// Each revision's writer (an index into `executed`) and events, at position `revision - FIRST_REVISION`.
     written: Vec<(usize, RevisionEvents)>,
 }
 
 impl Replay {
     /// Replays a log.
-    pub fn of(log: &[LogEntry]) -> Self {
+    pub fn new(log: &[LogEntry]) -> Self {
         let mut replay = Self {
             last_index: 0,
             executed: Vec::new(),
@@ -76,11 +79,11 @@ impl Replay {
             findings: Vec::new(),
             written: Vec::new(),
         };
-        let mut findings = Findings::of("replay");
+        let mut findings = Findings::new("replay");
         for entry in log {
             if entry.index != replay.last_index + 1 {
                 let text = format!("the log goes from entry {} to {}", replay.last_index, entry.index);
-                findings.add(entry.at, text);
+                findings.add(entry.committed_at, text);
                 break;
             }
             replay.last_index = entry.index;
@@ -105,22 +108,22 @@ impl Replay {
     }
 
     /// The command that wrote a revision, as an index of `executed`.
-    pub fn writer(&self, revision: Revision) -> Option<usize> {
+    pub fn writer_index(&self, revision: Revision) -> Option<usize> {
         self.written_at(revision).map(|(executed, _)| *executed)
     }
 
     fn written_at(&self, revision: Revision) -> Option<&(usize, RevisionEvents)> {
-        self.written.get(usize::try_from(revision.checked_sub(2)?).ok()?)
+        self.written.get(usize::try_from(revision.checked_sub(FIRST_REVISION)?).ok()?)
     }
 
     /// Everything written from a revision on.
     pub fn events_from(&self, revision: Revision) -> impl Iterator<Item = &RevisionEvents> {
-        let skip = usize::try_from(revision.saturating_sub(2)).unwrap_or(0);
+        let skip = usize::try_from(revision.saturating_sub(FIRST_REVISION)).unwrap_or(0);
         self.written.iter().skip(skip).map(|(_, events)| events)
     }
 
     /// The final compact revision; 0 if the store was never compacted.
-    pub fn compacted(&self) -> Revision {
+    pub fn compact_revision(&self) -> Revision {
         self.model.keys.compacted().unwrap_or(0)
     }
 
@@ -130,40 +133,42 @@ impl Replay {
             self.core.skip(position);
             return;
         };
-        let real = self.core.apply(position, batch.clone());
-        let modelled = self.model.apply(entry.term, batch);
-        let commands: BTreeMap<u64, &Command> = batch.commands.iter().map(|s| (s.seq, &s.command)).collect();
-        let mut disagree = |text: String| findings.add(entry.at, format!("entry {}: {text}", entry.index));
-        let seqs: Vec<u64> = real.outcomes.iter().map(|(seq, _)| *seq).collect();
-        if seqs != modelled.iter().map(|done| done.seq).collect::<Vec<_>>() {
-            disagree(format!("meta_core executed the commands {seqs:?}, the model {:?}", modelled.len()));
+        let actual = self.core.apply(position, batch.clone());
+        let results = self.model.apply(entry.term, batch);
+        let commands: BTreeMap<u64, &Command> =
+            batch.commands.iter().map(|item| (item.seq, &item.command)).collect();
+        let mut disagree =
+            |text: String| findings.add(entry.committed_at, format!("entry {}: {text}", entry.index));
+        let seqs: Vec<u64> = actual.outcomes.iter().map(|(seq, _)| *seq).collect();
+        if seqs != results.iter().map(|result| result.seq).collect::<Vec<_>>() {
+            disagree(format!("meta_core executed the commands {seqs:?}, the model {:?}", results.len()));
         }
-        for ((seq, outcome), done) in real.outcomes.iter().zip(&modelled) {
-            if *outcome != done.outcome {
-                disagree(format!("command {seq}: meta_core says {outcome:?}, the model {:?}", done.outcome));
+        for ((seq, outcome), model) in actual.outcomes.iter().zip(&results) {
+            if *outcome != model.outcome {
+                disagree(format!("command {seq}: meta_core says {outcome:?}, the model {:?}", model.outcome));
             }
         }
-        let events: Vec<RevisionEvents> = modelled.iter().flat_map(|done| done.events.clone()).collect();
-        if events != real.events() {
-            disagree(format!("meta_core wrote {:?}, the model {events:?}", real.written));
+        let events: Vec<RevisionEvents> = results.iter().flat_map(|result| result.events.clone()).collect();
+        if events != actual.events() {
+            disagree(format!("meta_core wrote {:?}, the model {events:?}", actual.written));
         }
         if self.core.lease_time_ms() != self.model.leases.now_ms() {
             disagree("meta_core and the model differ in lease time".into());
         }
-        for done in modelled {
-            let Some(command) = commands.get(&done.seq) else { continue };
-            for events in &done.events {
+        for result in results {
+            let Some(command) = commands.get(&result.seq) else { continue };
+            for events in &result.events {
                 self.written.push((self.executed.len(), events.clone()));
             }
             self.executed.push(Executed {
                 index: entry.index,
                 term: entry.term,
-                at: entry.at,
+                committed_at: entry.committed_at,
                 origin: batch.origin,
-                seq: done.seq,
+                seq: result.seq,
                 command: (*command).clone(),
-                outcome: done.outcome,
-                events: done.events,
+                outcome: result.outcome,
+                events: result.events,
                 lease_time_ms: self.model.leases.now_ms(),
             });
         }

@@ -33,26 +33,26 @@ pub struct WatchRules {
 
 /// Checks every watch.
 pub fn watches(replay: &Replay, history: &History, rules: WatchRules) -> Vec<Finding> {
-    let mut findings = Findings::of("watch");
+    let mut findings = Findings::new("watch");
     for watch in &history.watches {
-        let Some(first) = watch.first_revision() else { continue };
+        let Some(start) = watch.first_revision() else { continue };
         let mut checker = WatchChecker {
             replay,
             watch,
             findings: &mut findings,
-            due: expected(replay, &watch.request.range, first),
-            next: 0,
-            position: first - 1,
-            last: None,
+            expected: expected_events(replay, &watch.request.range, start),
+            next_index: 0,
+            claimed_revision: start - 1,
+            last_event: None,
         };
         checker.run(rules);
     }
     findings.into_vec()
 }
 
-/// Returns the events that a watch must deliver, starting at revision `first`.
-fn expected<'a>(replay: &'a Replay, range: &KeyRange, first: Revision) -> Vec<&'a Event> {
-    let events = replay.events_from(first).flat_map(|events| events.events.iter());
+/// Returns the events that a watch must deliver, starting at revision `start`.
+fn expected_events<'a>(replay: &'a Replay, range: &KeyRange, start: Revision) -> Vec<&'a Event> {
+    let events = replay.events_from(start).flat_map(|events| events.events.iter());
     events.filter(|event| range.contains(&event.kv.key)).collect()
 }
 
@@ -61,132 +61,134 @@ struct WatchChecker<'a, 'b> {
     replay: &'a Replay,
     watch: &'a WatchHistory,
     findings: &'b mut Findings,
-    due: Vec<&'a Event>,
-    /// The position in `due` of the next expected event.
-    next: usize,
+    expected: Vec<&'a Event>,
+    /// The position in `expected` of the next expected event.
+    next_index: usize,
     /// The revision up to which the watch claims to have delivered everything.
-    position: Revision,
+    claimed_revision: Revision,
     /// The highest delivered revision, and the index of the last response with an event.
-    last: Option<(Revision, usize)>,
+    last_event: Option<(Revision, usize)>,
 }
 
 impl WatchChecker<'_, '_> {
     fn run(&mut self, rules: WatchRules) {
-        let mut ended = false;
-        for (number, response) in self.watch.responses.iter().enumerate() {
-            match &response.word {
+        let mut is_closed = false;
+        for (response_index, response) in self.watch.responses.iter().enumerate() {
+            match &response.message {
                 WatchMessage::Events { revision, events } => {
                     for event in events {
-                        self.event(event, number, response.at);
+                        self.check_event(event, response_index, response.received_at);
                     }
-                    self.bookmark(*revision, response.at);
+                    self.check_progress(*revision, response.received_at);
                 }
-                WatchMessage::Progress { revision } => self.bookmark(*revision, response.at),
+                WatchMessage::Progress { revision } => self.check_progress(*revision, response.received_at),
                 WatchMessage::Compacted { compact_revision } => {
-                    self.compacted(*compact_revision, response.at);
-                    ended = true;
+                    self.check_compacted(*compact_revision, response.received_at);
+                    is_closed = true;
                 }
-                WatchMessage::Ended(_) => ended = true,
+                WatchMessage::Closed(_) => is_closed = true,
             }
         }
-        if rules.expect_complete && !ended && self.watch.created.is_some() && self.next < self.due.len() {
-            let text = format!(
-                "{} of {} events were never delivered, first {:?}",
-                self.due.len() - self.next,
-                self.due.len(),
-                self.due[self.next]
-            );
+        let is_open = !is_closed && self.watch.created.is_some();
+        if rules.expect_complete
+            && is_open
+            && let Some(first) = self.expected.get(self.next_index)
+        {
+            let (missing, total) = (self.expected.len() - self.next_index, self.expected.len());
+            let text = format!("{missing} of {total} events were never delivered, first {first:?}");
             self.report("watch-complete", None, text);
         }
     }
 
-    fn report(&mut self, name: &'static str, at: Option<Duration>, text: String) {
-        let WatchHistory { client, asked, request, .. } = self.watch;
-        let text = format!("watch of {client}, requested at {asked:?} for {request:?}: {text}");
-        self.findings.add_as(name, at, text);
+    fn report(&mut self, name: &'static str, time: Option<Duration>, text: String) {
+        let WatchHistory { client, requested_at, request, .. } = self.watch;
+        let text = format!("watch of {client}, requested at {requested_at:?} for {request:?}: {text}");
+        self.findings.add_as(name, time, text);
     }
 
-    fn event(&mut self, event: &Event, number: usize, at: Duration) {
+    fn check_event(&mut self, event: &Event, response_index: usize, time: Duration) {
         let revision = event.kv.mod_revision;
         if !self.watch.request.range.contains(&event.kv.key) {
-            self.report("filterable", Some(at), format!("{event:?} is outside the range"));
+            self.report("filterable", Some(time), format!("{event:?} is outside the range"));
             return;
         }
-        if self.watch.first_revision().is_some_and(|first| revision < first) {
-            self.report("resumable", Some(at), format!("{event:?} precedes the start revision"));
+        if self.watch.first_revision().is_some_and(|start| revision < start) {
+            self.report("resumable", Some(time), format!("{event:?} precedes the start revision"));
             return;
         }
-        match self.last {
+        match self.last_event {
             Some((last, _)) if revision < last => {
-                self.report("ordered", Some(at), format!("{event:?} came after revision {last}"));
+                self.report("ordered", Some(time), format!("{event:?} came after revision {last}"));
             }
-            Some((last, response)) if revision == last && response != number => {
-                self.report("atomic", Some(at), format!("revision {revision} is spread over responses"));
+            Some((last, response)) if revision == last && response != response_index => {
+                self.report("atomic", Some(time), format!("revision {revision} is spread over responses"));
             }
             _ => {}
         }
-        self.last = Some((self.last.map_or(revision, |(last, _)| last.max(revision)), number));
-        self.check_sequence(event, at);
+        self.last_event =
+            Some((self.last_event.map_or(revision, |(last, _)| last.max(revision)), response_index));
+        self.check_sequence(event, time);
     }
 
     /// Checks that the event is the next expected one.
-    fn check_sequence(&mut self, event: &Event, at: Duration) {
+    fn check_sequence(&mut self, event: &Event, time: Duration) {
         let revision = event.kv.mod_revision;
-        let from = self.due.partition_point(|due| due.kv.mod_revision < revision);
+        let from = self.expected.partition_point(|event| event.kv.mod_revision < revision);
         let mut same_revision =
-            (from..self.due.len()).take_while(|index| self.due[*index].kv.mod_revision == revision);
-        let Some(index) = same_revision.find(|index| self.due[*index].kv.key == event.kv.key) else {
-            self.report("reliable", Some(at), format!("{event:?} never happened"));
+            (from..self.expected.len()).take_while(|index| self.expected[*index].kv.mod_revision == revision);
+        let Some(index) = same_revision.find(|index| self.expected[*index].kv.key == event.kv.key) else {
+            self.report("reliable", Some(time), format!("{event:?} never happened"));
             return;
         };
-        let due = self.due[index];
-        if index < self.next {
-            self.report("unique", Some(at), format!("{event:?} is a duplicate"));
-        } else if index > self.next {
-            let name = if self.next == 0 { "resumable" } else { "reliable" };
-            self.report(name, Some(at), format!("{event:?} skipped {:?}", self.due[self.next]));
+        let expected = self.expected[index];
+        if index < self.next_index {
+            self.report("unique", Some(time), format!("{event:?} is a duplicate"));
+        } else if index > self.next_index {
+            let name = if self.next_index == 0 { "resumable" } else { "reliable" };
+            self.report(name, Some(time), format!("{event:?} skipped {:?}", self.expected[self.next_index]));
         }
-        self.next = self.next.max(index + 1);
-        self.check_content(event, due, at);
+        self.next_index = self.next_index.max(index + 1);
+        self.check_content(event, expected, time);
     }
 
-    fn check_content(&mut self, event: &Event, due: &Event, at: Duration) {
+    fn check_content(&mut self, event: &Event, expected: &Event, time: Duration) {
         let is_create =
             |event: &Event| event.kind == EventKind::Put && event.kv.create_revision == event.kv.mod_revision;
-        if is_create(event) != is_create(due) || event.kv.version != due.kv.version {
-            self.report("is-create", Some(at), format!("{event:?}, expected {due:?}"));
-        } else if event.kind != due.kind || event.kv != due.kv {
-            self.report("reliable", Some(at), format!("{event:?}, expected {due:?}"));
+        if is_create(event) != is_create(expected) || event.kv.version != expected.kv.version {
+            self.report("is-create", Some(time), format!("{event:?}, expected {expected:?}"));
+        } else if event.kind != expected.kind || event.kv != expected.kv {
+            self.report("reliable", Some(time), format!("{event:?}, expected {expected:?}"));
         }
-        let wanted = due.prev.as_ref().filter(|_| self.watch.request.prev_kv);
+        let expected_prev = expected.prev.as_ref().filter(|_| self.watch.request.prev_kv);
         // A compaction at or above the event's revision removes the previous version.
-        let may_be_compacted = self.replay.compacted() >= event.kv.mod_revision && event.prev.is_none();
-        if event.prev.as_ref() != wanted && !may_be_compacted {
-            self.report("prev-kv", Some(at), format!("{event:?}, expected prev {wanted:?}"));
+        let may_be_compacted =
+            self.replay.compact_revision() >= event.kv.mod_revision && event.prev.is_none();
+        if event.prev.as_ref() != expected_prev && !may_be_compacted {
+            self.report("prev-kv", Some(time), format!("{event:?}, expected prev {expected_prev:?}"));
         }
     }
 
-    fn bookmark(&mut self, revision: Revision, at: Duration) {
-        if let Some(missing) = self.due.get(self.next).filter(|due| due.kv.mod_revision <= revision) {
-            self.report("bookmarkable", Some(at), format!("progress to {revision} skipped {missing:?}"));
+    fn check_progress(&mut self, revision: Revision, time: Duration) {
+        if let Some(missing) =
+            self.expected.get(self.next_index).filter(|event| event.kv.mod_revision <= revision)
+        {
+            self.report("bookmarkable", Some(time), format!("progress to {revision} skipped {missing:?}"));
         }
-        if self.last.is_some_and(|(last, _)| revision < last) || revision > self.replay.revision() {
-            self.report(
-                "bookmarkable",
-                Some(at),
-                format!("position {revision} after events of {:?}", self.last),
-            );
+        if self.last_event.is_some_and(|(last, _)| revision < last) || revision > self.replay.revision() {
+            let text = format!("position {revision} after events of {:?}", self.last_event);
+            self.report("bookmarkable", Some(time), text);
         }
-        self.position = self.position.max(revision);
+        self.claimed_revision = self.claimed_revision.max(revision);
     }
 
-    fn compacted(&mut self, compact_revision: Revision, at: Duration) {
-        if compact_revision > self.replay.compacted() {
+    fn check_compacted(&mut self, compact_revision: Revision, time: Duration) {
+        if compact_revision > self.replay.compact_revision() {
             let text = format!("ended as compacted to {compact_revision}, which never happened");
-            self.report("watch-compacted", Some(at), text);
-        } else if self.position + 1 >= compact_revision {
-            let text = format!("ended as compacted to {compact_revision} having reached {}", self.position);
-            self.report("watch-compacted", Some(at), text);
+            self.report("watch-compacted", Some(time), text);
+        } else if self.claimed_revision + 1 >= compact_revision {
+            let text =
+                format!("ended as compacted to {compact_revision} having reached {}", self.claimed_revision);
+            self.report("watch-compacted", Some(time), text);
         }
     }
 }

@@ -12,42 +12,42 @@ use std::time::Duration;
 
 use meta_types::{Op, OpReply, Rejection, Revision, Txn, TxnReply};
 
-use super::matching::{Matching, is_reply};
+use super::exactly_once::{Matching, reply_matches};
 use super::replay::Replay;
 use super::{Finding, Findings};
 use crate::history::{Failure, History, Input, Operation, Outcome, Reply, WatchMessage};
 
 /// Checks the four rules for every operation.
 pub fn witness(replay: &Replay, history: &History, matching: &Matching) -> Vec<Finding> {
-    let mut findings = Findings::of("witness");
+    let mut findings = Findings::new("witness");
     for (index, operation) in history.operations.iter().enumerate() {
-        check_response(replay, operation, matching.executed(index), &mut findings);
+        check_response(replay, operation, matching.command_index(index), &mut findings);
     }
-    let mut sweep = Sweep {
+    let mut checker = OrderChecker {
         replay,
         history,
         matching,
         findings,
-        seen: 1,
-        seen_at: Duration::ZERO,
-        compacted: 0,
+        max_revision: 1,
+        observed_at: Duration::ZERO,
+        max_compaction: 0,
         last_command: None,
     };
-    sweep.run();
-    sweep.findings.into_vec()
+    checker.run();
+    checker.findings.into_vec()
 }
 
 /// Rule 1: correct responses.
-fn check_response(replay: &Replay, operation: &Operation, executed: Option<usize>, findings: &mut Findings) {
+fn check_response(replay: &Replay, operation: &Operation, command: Option<usize>, findings: &mut Findings) {
     let Outcome::Ok { revision, reply } = &operation.outcome else { return };
     if let Some(revision) = revision.filter(|revision| !(1..=replay.revision()).contains(revision)) {
         let text = format!("{} got revision {revision}, which does not exist", operation.client);
-        findings.add_as("phantom", operation.ret, text);
+        findings.add_as("phantom", operation.returned_at, text);
         return;
     }
-    let is_correct = match (&operation.input, reply, revision, executed) {
-        (_, reply, _, Some(executed)) => match &replay.executed[executed].outcome.result {
-            Ok(response) => is_reply(reply, response),
+    let is_correct = match (&operation.input, reply, revision, command) {
+        (_, reply, _, Some(command)) => match &replay.executed[command].outcome.result {
+            Ok(response) => reply_matches(reply, response),
             // A client that retries a revocation treats "lease not found" as success.
             Err(error) => {
                 *error == Rejection::LeaseNotFound && matches!(operation.input, Input::LeaseRevoke(_))
@@ -63,12 +63,12 @@ fn check_response(replay: &Replay, operation: &Operation, executed: Option<usize
         _ => true,
     };
     if !is_correct {
-        let expected = expected(replay, operation, executed);
+        let expected = describe_expected(replay, operation, command);
         let text = format!(
             "{} sent {:?} and got {reply:?} at revision {revision:?}, expected {expected}",
             operation.client, operation.input
         );
-        findings.add_as("wrong-answer", operation.ret, text);
+        findings.add_as("wrong-answer", operation.returned_at, text);
     }
 }
 
@@ -82,10 +82,10 @@ fn read_txn(replay: &Replay, txn: &Txn, revision: Revision) -> TxnReply {
     TxnReply { succeeded, replies: txn.branch(succeeded).iter().filter_map(reply).collect() }
 }
 
-fn expected(replay: &Replay, operation: &Operation, executed: Option<usize>) -> String {
+fn describe_expected(replay: &Replay, operation: &Operation, command_index: Option<usize>) -> String {
     let revision = operation.revision().unwrap_or(0);
-    match (&operation.input, executed) {
-        (_, Some(executed)) => format!("{:?}", replay.executed[executed].outcome),
+    match (&operation.input, command_index) {
+        (_, Some(command_index)) => format!("{:?}", replay.executed[command_index].outcome),
         (Input::Range(request), None) => format!("{:?}", replay.model.keys.range(request, revision)),
         (Input::Txn(txn), None) => format!("{:?}", read_txn(replay, txn, revision)),
         _ => "another response".into(),
@@ -105,92 +105,92 @@ fn is_linearizable(input: &Input) -> bool {
     }
 }
 
-/// An event of the sweep. Calls sort first, so a return and a call at the same time are concurrent.
-enum Moment {
-    Called(usize),
+/// An event in the history. Calls sort first, so a return and a call at the same time are concurrent.
+enum TimelineEvent {
+    Invoked(usize),
     Returned(usize),
-    Watched(Revision),
+    WatchDelivered(Revision),
 }
 
 /// Walks through the history in time order, and tracks the newest state that any client has observed.
-struct Sweep<'a> {
+struct OrderChecker<'a> {
     replay: &'a Replay,
     history: &'a History,
     matching: &'a Matching,
     findings: Findings,
     /// The highest revision in any response or watch so far.
-    seen: Revision,
-    /// When it was seen first.
-    seen_at: Duration,
+    max_revision: Revision,
+    /// When `max_revision` was first observed.
+    observed_at: Duration,
     /// The highest acknowledged compaction.
-    compacted: Revision,
+    max_compaction: Revision,
     /// The last command, in log order, among the operations that have succeeded so far.
     last_command: Option<usize>,
 }
 
-impl Sweep<'_> {
+impl OrderChecker<'_> {
     fn run(&mut self) {
-        let mut moments: Vec<(Duration, u8, Moment)> = Vec::new();
+        let mut timeline: Vec<(Duration, u8, TimelineEvent)> = Vec::new();
         for (index, operation) in self.history.operations.iter().enumerate() {
-            moments.push((operation.call, 0, Moment::Called(index)));
-            if let Some(ret) = operation.ret {
-                moments.push((ret, 1, Moment::Returned(index)));
+            timeline.push((operation.invoked_at, 0, TimelineEvent::Invoked(index)));
+            if let Some(returned_at) = operation.returned_at {
+                timeline.push((returned_at, 1, TimelineEvent::Returned(index)));
             }
         }
         for response in self.history.watches.iter().flat_map(|watch| &watch.responses) {
             if let WatchMessage::Events { revision, .. } | WatchMessage::Progress { revision } =
-                &response.word
+                &response.message
             {
-                moments.push((response.at, 1, Moment::Watched(*revision)));
+                timeline.push((response.received_at, 1, TimelineEvent::WatchDelivered(*revision)));
             }
         }
-        moments.sort_by_key(|(time, order, _)| (*time, *order));
-        for (now, _, moment) in moments {
-            match moment {
-                Moment::Called(index) => self.called(index),
-                Moment::Returned(index) => self.returned(index),
-                Moment::Watched(revision) => self.saw(revision, now),
+        timeline.sort_by_key(|(time, order, _)| (*time, *order));
+        for (time, _, event) in timeline {
+            match event {
+                TimelineEvent::Invoked(index) => self.on_invocation(index),
+                TimelineEvent::Returned(index) => self.on_return(index),
+                TimelineEvent::WatchDelivered(revision) => self.observe_revision(revision, time),
             }
         }
     }
 
-    fn saw(&mut self, revision: Revision, now: Duration) {
-        if revision > self.seen {
-            (self.seen, self.seen_at) = (revision, now);
+    fn observe_revision(&mut self, revision: Revision, time: Duration) {
+        if revision > self.max_revision {
+            (self.max_revision, self.observed_at) = (revision, time);
         }
     }
 
-    fn called(&mut self, index: usize) {
+    fn on_invocation(&mut self, index: usize) {
         let operation = &self.history.operations[index];
-        let executed = self.matching.executed(index);
-        self.check_not_stale(operation, executed);
-        if let (Some(executed), Some(last_command)) = (executed, self.last_command)
-            && executed < last_command
+        let command_index = self.matching.command_index(index);
+        self.check_not_stale(operation, command_index);
+        if let (Some(command_index), Some(last_command)) = (command_index, self.last_command)
+            && command_index < last_command
         {
             let text = format!(
                 "{:?} was called after {:?} had returned, but is before it in the log",
                 operation.input, self.replay.executed[last_command].command
             );
-            self.findings.add_as("real-time", operation.ret, text);
+            self.findings.add_as("real-time", operation.returned_at, text);
         }
         self.check_historical_read(operation);
     }
 
     /// Rule 2: no stale reads.
-    fn check_not_stale(&mut self, operation: &Operation, executed: Option<usize>) {
+    fn check_not_stale(&mut self, operation: &Operation, command_index: Option<usize>) {
         if !is_linearizable(&operation.input) {
             return;
         }
-        let wrote = executed.is_some_and(|executed| !self.replay.executed[executed].events.is_empty());
+        let wrote = command_index.is_some_and(|index| !self.replay.executed[index].events.is_empty());
         let logged_revision =
-            executed.filter(|_| wrote).map(|executed| self.replay.executed[executed].outcome.revision);
+            command_index.filter(|_| wrote).map(|index| self.replay.executed[index].outcome.revision);
         let Some(revision) = operation.revision().or(logged_revision) else { return };
-        if revision < self.seen || (wrote && revision == self.seen) {
+        if revision < self.max_revision || (wrote && revision == self.max_revision) {
             let text = format!(
                 "{} got revision {revision} at {:?}, after revision {} was seen at {:?}: {:?}",
-                operation.client, operation.call, self.seen, self.seen_at, operation.input
+                operation.client, operation.invoked_at, self.max_revision, self.observed_at, operation.input
             );
-            self.findings.add_as("stale", operation.ret, text);
+            self.findings.add_as("stale", operation.returned_at, text);
         }
     }
 
@@ -200,43 +200,48 @@ impl Sweep<'_> {
         if request.serializable || request.revision <= 0 {
             return;
         }
-        let asked = request.revision;
+        let requested = request.revision;
         let text = match &operation.outcome {
-            Outcome::Ok { .. } if asked < self.compacted => {
-                format!("revision {asked} was read after a compaction to {}", self.compacted)
+            Outcome::Ok { .. } if requested < self.max_compaction => {
+                format!("revision {requested} was read after a compaction to {}", self.max_compaction)
             }
-            Outcome::Failed(Failure::Compacted { compact_revision }) if asked >= *compact_revision => {
-                format!("revision {asked} was rejected as compacted to {compact_revision}")
+            Outcome::Failed(Failure::Compacted { compact_revision }) if requested >= *compact_revision => {
+                format!("revision {requested} was rejected as compacted to {compact_revision}")
             }
             Outcome::Failed(Failure::Compacted { compact_revision })
-                if *compact_revision > self.replay.compacted() =>
+                if *compact_revision > self.replay.compact_revision() =>
             {
                 format!(
-                    "revision {asked} was rejected as compacted, but no compaction reached {compact_revision}"
+                    "revision {requested} was rejected as compacted, but no compaction reached {compact_revision}"
                 )
             }
             Outcome::Failed(Failure::Rejected { message, .. })
-                if *message == Rejection::FutureRevision.to_string() && asked <= self.seen =>
+                if *message == Rejection::FutureRevision.to_string() && requested <= self.max_revision =>
             {
-                format!("revision {asked} was rejected as future, but {} was already seen", self.seen)
+                format!(
+                    "revision {requested} was rejected as future, but {} was already seen",
+                    self.max_revision
+                )
             }
             _ => return,
         };
-        self.findings.add_as("history", operation.ret, text);
+        self.findings.add_as("history", operation.returned_at, text);
     }
 
-    fn returned(&mut self, index: usize) {
+    fn on_return(&mut self, index: usize) {
         let operation = &self.history.operations[index];
         if let Some(revision) = operation.revision() {
-            self.saw(revision, operation.ret.unwrap_or_default());
+            self.observe_revision(revision, operation.returned_at.unwrap_or_default());
         }
         match (&operation.input, &operation.outcome) {
-            (Input::Compact(revision), Outcome::Ok { .. }) => self.compacted = self.compacted.max(*revision),
+            (Input::Compact(revision), Outcome::Ok { .. }) => {
+                self.max_compaction = self.max_compaction.max(*revision)
+            }
             (_, Outcome::Ok { .. }) => {}
             (_, Outcome::Failed(_) | Outcome::Unknown) => return,
         }
-        if let Some(executed) = self.matching.executed(index) {
-            self.last_command = self.last_command.max(Some(executed));
+        if let Some(command_index) = self.matching.command_index(index) {
+            self.last_command = self.last_command.max(Some(command_index));
         }
     }
 }

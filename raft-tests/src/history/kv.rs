@@ -8,7 +8,7 @@ use meta_types::{
     Txn, TxnReply,
 };
 
-use super::At;
+use super::Timestamp;
 
 /// One invocation and its completion.
 #[derive(Debug, Clone, PartialEq)]
@@ -16,9 +16,9 @@ pub struct Operation {
     /// The client's id. It only appears in the text of findings, so a client may have concurrent operations.
     pub client: u64,
     /// When the call was made.
-    pub call: At,
+    pub invoked_at: Timestamp,
     /// When it returned; `None` if it never did.
-    pub ret: Option<At>,
+    pub returned_at: Option<Timestamp>,
     /// The request.
     pub input: Input,
     /// The result, as the client saw it.
@@ -132,7 +132,7 @@ impl Input {
 
 impl Outcome {
     /// Classifies a client error as a definite failure or an unknown outcome.
-    pub fn of_error(error: &KvError) -> Self {
+    pub fn from_error(error: &KvError) -> Self {
         match error {
             KvError::Rejected { code, message } => {
                 Self::Failed(Failure::Rejected { code: *code, message: message.clone() })

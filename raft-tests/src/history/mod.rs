@@ -15,11 +15,11 @@ pub use self::operators::{MemberResponse, OperatorResponse};
 pub use self::recorder::{Clock, History, Pending, Recorder, WatchId};
 pub use self::recording_kv::RecordingKv;
 pub use self::runs::{
-    Answer, CopyOnNode, JobEvent, JobEventKind, PackageSeen, RunInput, RunOperation, RunOutcome,
+    CopyOnNode, JobEvent, JobEventKind, PackageObservation, RunInput, RunOperation, RunOutcome, RunResponse,
 };
 pub use self::watch::{WatchHistory, WatchMessage, WatchResponse};
 
 use std::time::Duration;
 
 /// The time since the start of the run. It is virtual in a simulation.
-pub type At = Duration;
+pub type Timestamp = Duration;

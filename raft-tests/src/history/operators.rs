@@ -4,7 +4,7 @@ use std::collections::BTreeSet;
 
 use meta_types::Revision;
 
-use super::At;
+use super::Timestamp;
 
 /// One replica's response to an operator's request.
 #[derive(Debug, Clone, PartialEq)]
@@ -12,11 +12,11 @@ pub struct MemberResponse {
     /// The replica that received the request.
     pub replica: String,
     /// When the request was sent.
-    pub call: At,
+    pub invoked_at: Timestamp,
     /// When the response was complete.
-    pub ret: At,
+    pub returned_at: Timestamp,
     /// The response body.
-    pub word: OperatorResponse,
+    pub message: OperatorResponse,
 }
 
 /// The body of a maintenance or cluster response.
@@ -34,7 +34,7 @@ pub enum OperatorResponse {
         /// The revision in the header.
         revision: Revision,
         /// The requested revision.
-        asked: Revision,
+        requested_revision: Revision,
         /// The revision that the replica reports to have hashed.
         hash_revision: Revision,
         /// The replica's compact revision.
@@ -45,7 +45,7 @@ pub enum OperatorResponse {
     /// The active alarms, as pairs of member id and protobuf alarm type.
     Alarms(BTreeSet<(u64, i32)>),
     /// A successful leadership transfer.
-    Leads {
+    MoveLeader {
         /// The target of the transfer.
         member: u64,
         /// The term before the request.
@@ -54,13 +54,13 @@ pub enum OperatorResponse {
         to_term: u64,
     },
     /// Whether the member list contains a member that only this operator adds and removes.
-    Listed {
+    MemberList {
         /// The member's id.
         member: u64,
         /// Whether the member is listed.
-        is: bool,
+        is_listed: bool,
         /// Whether the member must be listed.
-        should: bool,
+        expected: bool,
     },
 }
 
@@ -71,7 +71,7 @@ impl OperatorResponse {
             Self::Snapshot { .. } => "Snapshot",
             Self::HashKv { .. } => "HashKv",
             Self::Alarms(_) => "Alarms",
-            Self::Leads { .. } => "MoveLeader",
+            Self::MoveLeader { .. } => "MoveLeader",
             Self::Listed { .. } => "Members",
         }
     }

@@ -7,8 +7,8 @@ use meta_types::Revision;
 use parking_lot::Mutex;
 
 use super::{
-    At, Input, JobEvent, MemberResponse, Operation, Outcome, PackageSeen, RunOperation, WatchHistory,
-    WatchMessage, WatchResponse,
+    Input, JobEvent, MemberResponse, Operation, Outcome, PackageObservation, RunOperation, Timestamp,
+    WatchHistory, WatchMessage, WatchResponse,
 };
 
 /// Everything that clients and nodes observed in one run.
@@ -23,9 +23,9 @@ pub struct History {
     /// Starts and exits of job processes.
     pub jobs: Vec<JobEvent>,
     /// Observations of packages.
-    pub packages: Vec<PackageSeen>,
+    pub packages: Vec<PackageObservation>,
     /// Responses of the maintenance and cluster APIs.
-    pub told: Vec<MemberResponse>,
+    pub member_responses: Vec<MemberResponse>,
 }
 
 /// A call whose return is not recorded yet. Dropping it leaves the outcome unknown.
@@ -41,28 +41,28 @@ pub struct WatchId(usize);
 #[derive(Debug, Clone, Copy)]
 pub struct Clock {
     start: tokio::time::Instant,
-    grain: At,
+    max_skew: Timestamp,
 }
 
 impl Clock {
     /// A clock that starts now.
     pub fn start() -> Self {
-        Self::with_skew(At::ZERO)
+        Self::with_skew(Timestamp::ZERO)
     }
 
-    /// A clock for clients whose times may differ by up to `grain`, as they do within one step of a simulation.
-    pub fn with_skew(grain: At) -> Self {
-        Self { start: tokio::time::Instant::now(), grain }
+    /// A clock for clients whose times may differ by up to `max_skew`, as they do within one step of a simulation.
+    pub fn with_skew(max_skew: Timestamp) -> Self {
+        Self { start: tokio::time::Instant::now(), max_skew }
     }
 
     /// The time since the clock started.
-    pub fn now(&self) -> At {
+    pub fn now(&self) -> Timestamp {
         self.start.elapsed()
     }
 
     /// The call time to record: backdated by the skew, so that concurrent operations never appear ordered.
-    pub fn called(&self) -> At {
-        self.now().saturating_sub(self.grain)
+    pub fn invocation_time(&self) -> Timestamp {
+        self.now().saturating_sub(self.max_skew)
     }
 }
 
@@ -89,53 +89,54 @@ impl Recorder {
     }
 
     /// Records an invocation. Its outcome is unknown until its return is recorded.
-    pub fn call(&self, client: u64, call: At, input: Input) -> Pending {
+    pub fn record_invocation(&self, client: u64, invoked_at: Timestamp, input: Input) -> Pending {
         let operations = &mut self.history.lock().operations;
-        operations.push(Operation { client, call, ret: None, input, outcome: Outcome::Unknown });
+        let outcome = Outcome::Unknown;
+        operations.push(Operation { client, invoked_at, returned_at: None, input, outcome });
         Pending(operations.len() - 1)
     }
 
     /// Records an operation's completion.
-    pub fn returned(&self, pending: Pending, ret: At, outcome: Outcome) {
+    pub fn record_return(&self, pending: Pending, returned_at: Timestamp, outcome: Outcome) {
         let operation = &mut self.history.lock().operations[pending.0];
-        operation.ret = Some(ret);
+        operation.returned_at = Some(returned_at);
         operation.outcome = outcome;
     }
 
     /// Records a watch request.
-    pub fn watch(&self, client: u64, asked: At, request: WatchRequest) -> WatchId {
+    pub fn record_watch(&self, client: u64, requested_at: Timestamp, request: WatchRequest) -> WatchId {
         let watches = &mut self.history.lock().watches;
-        watches.push(WatchHistory { client, asked, request, created: None, responses: Vec::new() });
+        watches.push(WatchHistory { client, requested_at, request, created: None, responses: Vec::new() });
         WatchId(watches.len() - 1)
     }
 
     /// Records that the store confirmed a watch at `revision`.
-    pub fn watch_created(&self, id: WatchId, at: At, revision: Revision) {
-        self.history.lock().watches[id.0].created = Some((at, revision));
+    pub fn watch_created(&self, id: WatchId, created_at: Timestamp, revision: Revision) {
+        self.history.lock().watches[id.0].created = Some((created_at, revision));
     }
 
     /// Records a response on a watch stream.
-    pub fn watch_response(&self, id: WatchId, at: At, word: WatchMessage) {
-        self.history.lock().watches[id.0].responses.push(WatchResponse { at, word });
+    pub fn watch_response(&self, id: WatchId, received_at: Timestamp, message: WatchMessage) {
+        self.history.lock().watches[id.0].responses.push(WatchResponse { received_at, message });
     }
 
     /// Records a request to the run API, after it has completed or was abandoned.
-    pub fn run(&self, operation: RunOperation) {
+    pub fn record_run(&self, operation: RunOperation) {
         self.history.lock().runs.push(operation);
     }
 
     /// Records an event of a job's process.
-    pub fn job(&self, event: JobEvent) {
+    pub fn record_job(&self, event: JobEvent) {
         self.history.lock().jobs.push(event);
     }
 
     /// Records an observation of a package.
-    pub fn package(&self, seen: PackageSeen) {
-        self.history.lock().packages.push(seen);
+    pub fn record_package(&self, observation: PackageObservation) {
+        self.history.lock().packages.push(observation);
     }
 
     /// Records a maintenance or cluster response.
-    pub fn told(&self, told: MemberResponse) {
-        self.history.lock().told.push(told);
+    pub fn member_response(&self, response: MemberResponse) {
+        self.history.lock().member_responses.push(response);
     }
 }

@@ -34,21 +34,21 @@ impl RecordingKv {
         call: impl Future<Output = Result<T, KvError>>,
         to_reply: impl FnOnce(&T) -> (Option<Revision>, Reply),
     ) -> Result<T, KvError> {
-        let pending = self.recorder.call(self.client, self.clock.called(), input);
+        let pending = self.recorder.record_invocation(self.client, self.clock.invocation_time(), input);
         let result = call.await;
         let outcome = match &result {
             Ok(value) => {
                 let (revision, reply) = to_reply(value);
                 Outcome::Ok { revision, reply }
             }
-            Err(error) => Outcome::of_error(error),
+            Err(error) => Outcome::from_error(error),
         };
-        self.recorder.returned(pending, self.clock.now(), outcome);
+        self.recorder.record_return(pending, self.clock.now(), outcome);
         result
     }
 
     fn record_batch(&self, id: WatchId, batch: &Result<WatchBatch, KvError>) {
-        let word = match batch {
+        let message = match batch {
             Ok(WatchBatch { revision, events }) if events.is_empty() => {
                 WatchMessage::Progress { revision: *revision }
             }
@@ -58,13 +58,13 @@ impl RecordingKv {
             Err(KvError::Compacted { compact_revision }) => {
                 WatchMessage::Compacted { compact_revision: *compact_revision }
             }
-            Err(error) => WatchMessage::Ended(error.to_string()),
+            Err(error) => WatchMessage::Closed(error.to_string()),
         };
-        self.recorder.watch_response(id, self.clock.now(), word);
+        self.recorder.watch_response(id, self.clock.now(), message);
     }
 }
 
-fn revisioned<T: Clone>(
+fn with_revision<T: Clone>(
     wrap: impl Fn(T) -> Reply,
 ) -> impl FnOnce(&Revisioned<T>) -> (Option<Revision>, Reply) {
     move |response| (Some(response.revision), wrap(response.value.clone()))
@@ -74,12 +74,12 @@ fn revisioned<T: Clone>(
 impl Kv for RecordingKv {
     async fn range(&self, request: RangeRequest) -> Result<Revisioned<RangeReply>, KvError> {
         let input = Input::Range(request.clone());
-        self.record(input, self.inner.range(request), revisioned(Reply::Range)).await
+        self.record(input, self.inner.range(request), with_revision(Reply::Range)).await
     }
 
     async fn put(&self, request: PutRequest) -> Result<Revisioned<PutReply>, KvError> {
         let input = Input::Put(request.clone());
-        self.record(input, self.inner.put(request), revisioned(Reply::Put)).await
+        self.record(input, self.inner.put(request), with_revision(Reply::Put)).await
     }
 
     async fn delete_range(
@@ -87,12 +87,12 @@ impl Kv for RecordingKv {
         request: DeleteRangeRequest,
     ) -> Result<Revisioned<DeleteRangeReply>, KvError> {
         let input = Input::DeleteRange(request.clone());
-        self.record(input, self.inner.delete_range(request), revisioned(Reply::DeleteRange)).await
+        self.record(input, self.inner.delete_range(request), with_revision(Reply::DeleteRange)).await
     }
 
     async fn txn(&self, txn: Txn) -> Result<Revisioned<TxnReply>, KvError> {
         let input = Input::Txn(txn.clone());
-        self.record(input, self.inner.txn(txn), revisioned(Reply::Txn)).await
+        self.record(input, self.inner.txn(txn), with_revision(Reply::Txn)).await
     }
 
     async fn compact(&self, revision: Revision) -> Result<(), KvError> {
@@ -106,7 +106,7 @@ impl Kv for RecordingKv {
     }
 
     async fn lease_keep_alive(&self, id: LeaseId) -> Result<Option<Duration>, KvError> {
-        let to_reply = |left: &Option<Duration>| (None, Reply::LeaseKeepAlive(*left));
+        let to_reply = |remaining: &Option<Duration>| (None, Reply::LeaseKeepAlive(*remaining));
         self.record(Input::LeaseKeepAlive(id), self.inner.lease_keep_alive(id), to_reply).await
     }
 
@@ -115,12 +115,12 @@ impl Kv for RecordingKv {
     }
 
     async fn lease_time_to_live(&self, id: LeaseId) -> Result<Option<Duration>, KvError> {
-        let to_reply = |left: &Option<Duration>| (None, Reply::LeaseTimeToLive(*left));
+        let to_reply = |remaining: &Option<Duration>| (None, Reply::LeaseTimeToLive(*remaining));
         self.record(Input::LeaseTimeToLive(id), self.inner.lease_time_to_live(id), to_reply).await
     }
 
     async fn watch(&self, request: WatchRequest) -> Result<Watcher, KvError> {
-        let id = self.recorder.watch(self.client, self.clock.called(), request.clone());
+        let id = self.recorder.record_watch(self.client, self.clock.invocation_time(), request.clone());
         let watcher = match self.inner.watch(request).await {
             Ok(watcher) => watcher,
             Err(error) => {

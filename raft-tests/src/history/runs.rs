@@ -2,7 +2,7 @@
 
 use meta_types::Revision;
 
-use super::At;
+use super::Timestamp;
 
 /// One request to the run API.
 #[derive(Debug, Clone, PartialEq)]
@@ -10,10 +10,10 @@ pub struct RunOperation {
     /// The client's id.
     pub client: u64,
     /// When the call was made.
-    pub call: At,
+    pub invoked_at: Timestamp,
     /// When it returned; `None` if it never did.
-    pub ret: Option<At>,
-    /// The trigger id.
+    pub returned_at: Option<Timestamp>,
+    /// The trigger id: the client's idempotency key, which identifies the run.
     pub trigger: String,
     /// The request.
     pub input: RunInput,
@@ -39,7 +39,7 @@ pub enum RunInput {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub enum RunOutcome {
     /// A response arrived.
-    Ok(Answer),
+    Ok(RunResponse),
     /// The request definitely had no effect (503, or not sent).
     Failed(String),
     /// The request may have taken effect.
@@ -48,15 +48,15 @@ pub enum RunOutcome {
 
 /// A response of the run API.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub enum Answer {
+pub enum RunResponse {
     /// POST: 200, accepted now or before.
     Accepted,
     /// POST: 409, the trigger belongs to a different request.
-    OtherRequest,
+    TriggerConflict,
     /// POST: 409, the run was deleted.
     WasDeleted,
     /// POST: rejected (no such package, package not ready, bad request). Nothing is stored.
-    Refused(String),
+    Rejected(String),
     /// GET: the run exists and has not completed.
     InProgress,
     /// GET: completed with this job.
@@ -81,7 +81,7 @@ pub enum Answer {
 #[derive(Debug, Clone, PartialEq, Eq)]
 pub struct JobEvent {
     /// When the event happened.
-    pub at: At,
+    pub time: Timestamp,
     /// The node.
     pub node: String,
     /// The trigger whose run created the job.
@@ -90,7 +90,7 @@ pub struct JobEvent {
     pub job: String,
     /// The attempt, from 1.
     pub attempt: u32,
-    /// The owner's epoch the process was started under.
+    /// The fencing token of the job's owner when it started the process.
     pub epoch: Revision,
     /// What happened.
     pub kind: JobEventKind,
@@ -109,11 +109,11 @@ pub enum JobEventKind {
 
 /// An observation of a package: its record at one revision, and the nodes' disks at the same time.
 #[derive(Debug, Clone, PartialEq, Eq)]
-pub struct PackageSeen {
+pub struct PackageObservation {
     /// When the disks were read.
-    pub at: At,
+    pub time: Timestamp,
     /// `name:version`.
-    pub unit: String,
+    pub package: String,
     /// True if its record is READY.
     pub ready: bool,
     /// Digest of its manifest, once it has one.
@@ -130,5 +130,5 @@ pub struct CopyOnNode {
     /// True if the store says PRESENT for the node's current incarnation.
     pub present: bool,
     /// Digest of the files on the node's disk; `None` if it has none.
-    pub on_disk: Option<String>,
+    pub disk_digest: Option<String>,
 }

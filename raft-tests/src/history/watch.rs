@@ -3,7 +3,7 @@
 use meta_client::WatchRequest;
 use meta_types::{Event, Revision};
 
-use super::At;
+use super::Timestamp;
 
 /// One watch stream.
 #[derive(Debug, Clone)]
@@ -11,11 +11,11 @@ pub struct WatchHistory {
     /// The client's id.
     pub client: u64,
     /// When the request was sent.
-    pub asked: At,
+    pub requested_at: Timestamp,
     /// The request. A `start_revision` of 0 starts after the current revision.
     pub request: WatchRequest,
     /// When it was created, and the store's revision then; `None` if it never was.
-    pub created: Option<(At, Revision)>,
+    pub created: Option<(Timestamp, Revision)>,
     /// The responses, in order of arrival.
     pub responses: Vec<WatchResponse>,
 }
@@ -24,9 +24,9 @@ pub struct WatchHistory {
 #[derive(Debug, Clone)]
 pub struct WatchResponse {
     /// When the response arrived.
-    pub at: At,
+    pub received_at: Timestamp,
     /// The response body.
-    pub word: WatchMessage,
+    pub message: WatchMessage,
 }
 
 /// The body of a watch response.
@@ -50,15 +50,15 @@ pub enum WatchMessage {
         compact_revision: Revision,
     },
     /// The watch ended for another reason: the client closed it, or the stream failed permanently.
-    Ended(String),
+    Closed(String),
 }
 
 impl WatchHistory {
     /// Every delivered event, in order.
     pub fn events(&self) -> impl Iterator<Item = &Event> {
-        self.responses.iter().flat_map(|response| match &response.word {
+        self.responses.iter().flat_map(|response| match &response.message {
             WatchMessage::Events { events, .. } => events.as_slice(),
-            WatchMessage::Progress { .. } | WatchMessage::Compacted { .. } | WatchMessage::Ended(_) => &[],
+            WatchMessage::Progress { .. } | WatchMessage::Compacted { .. } | WatchMessage::Closed(_) => &[],
         })
     }
 

@@ -35,8 +35,8 @@ pub struct Counters(Arc<Mutex<BTreeMap<&'static str, u64>>>);
 
 impl Counters {
     /// Increments a counter.
-    pub fn count(&self, what: &'static str) {
-        *self.0.lock().entry(what).or_default() += 1;
+    pub fn count(&self, name: &'static str) {
+        *self.0.lock().entry(name).or_default() += 1;
     }
 
     /// Returns all counters.
@@ -45,8 +45,8 @@ impl Counters {
     }
 
     /// Returns one counter, or 0 if its event never happened.
-    pub fn of(&self, what: &str) -> u64 {
-        self.0.lock().get(what).copied().unwrap_or(0)
+    pub fn get(&self, name: &str) -> u64 {
+        self.0.lock().get(name).copied().unwrap_or(0)
     }
 }
 
@@ -59,10 +59,10 @@ pub struct Env {
     /// Timestamps the history.
     pub clock: Clock,
     /// Counts the workload's events.
-    pub tally: Counters,
+    pub counters: Counters,
     stage: watch::Receiver<Stage>,
     /// The highest revision that any client has observed.
-    newest: Arc<AtomicI64>,
+    newest_revision: Arc<AtomicI64>,
     seed: u64,
 }
 
@@ -81,8 +81,8 @@ impl Env {
         stage: watch::Receiver<Stage>,
         seed: u64,
     ) -> Self {
-        let tally = Counters::default();
-        Self { connect, recorder, clock, tally, stage, newest: Arc::default(), seed }
+        let counters = Counters::default();
+        Self { connect, recorder, clock, counters, stage, newest_revision: Arc::default(), seed }
     }
 
     /// The stage now.
@@ -97,7 +97,7 @@ impl Env {
 
     /// Waits for `stage` or a later one. Also returns if the sender of stages is dropped.
     pub async fn reached(&self, stage: Stage) {
-        let _ = self.stage.clone().wait_for(|now| *now >= stage).await;
+        let _ = self.stage.clone().wait_for(|current| *current >= stage).await;
     }
 
     /// Runs `work` until it completes or the run is over.
@@ -110,29 +110,30 @@ impl Env {
     }
 
     /// The highest revision that any client has observed.
-    pub fn newest(&self) -> Revision {
-        self.newest.load(Ordering::Relaxed).max(1)
+    pub fn newest_revision(&self) -> Revision {
+        self.newest_revision.load(Ordering::Relaxed).max(1)
     }
 
     /// Records that a client has observed `revision`.
     pub fn observe_revision(&self, revision: Revision) {
-        self.newest.fetch_max(revision, Ordering::Relaxed);
+        self.newest_revision.fetch_max(revision, Ordering::Relaxed);
     }
 
-    /// Returns an independent random stream for `who`, so that one client's draws do not affect another's.
-    pub fn chance(&self, who: u64) -> WorkloadRng {
-        // Decorrelate consecutive ids.
-        let mixed = (self.seed ^ who.wrapping_mul(0x9e37_79b9_7f4a_7c15)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
+    /// Returns an independent random stream for `stream_id`, so that one client's draws do not affect another's.
+    pub fn rng_for(&self, stream_id: u64) -> WorkloadRng {
+        // Decorrelate consecutive ids, with the constants of splitmix64.
+        let mixed =
+            (self.seed ^ stream_id.wrapping_mul(0x9e37_79b9_7f4a_7c15)).wrapping_mul(0xbf58_476d_1ce4_e5b9);
         WorkloadRng::new(mixed ^ (mixed >> 31))
     }
 
     /// Creates a client with its own recording connection and random stream.
     pub fn client(&self, id: u64) -> Client {
-        Client { id, kv: Arc::new(self.door(id)), chance: self.chance(id), env: self.clone() }
+        Client { id, kv: Arc::new(self.recording_kv(id)), rng: self.rng_for(id), env: self.clone() }
     }
 
     /// Opens a recording connection to the store for client `id`.
-    pub fn door(&self, id: u64) -> RecordingKv {
+    pub fn recording_kv(&self, id: u64) -> RecordingKv {
         RecordingKv::new((self.connect)(id), self.recorder.clone(), self.clock, id)
     }
 }
@@ -158,8 +159,8 @@ impl WorkloadRng {
     }
 
     /// A random element; `None` if the slice is empty.
-    pub fn pick<'a, T>(&mut self, from: &'a [T]) -> Option<&'a T> {
-        from.get(self.below(from.len()))
+    pub fn pick<'a, T>(&mut self, items: &'a [T]) -> Option<&'a T> {
+        items.get(self.below(items.len()))
     }
 
     /// A uniformly distributed duration in `min..=max`.
@@ -181,7 +182,7 @@ pub struct Client {
     /// The recording connection to the store.
     pub kv: Arc<RecordingKv>,
     /// The client's own random stream.
-    pub chance: WorkloadRng,
+    pub rng: WorkloadRng,
     /// The state that all clients share.
     pub env: Env,
 }
@@ -189,18 +190,18 @@ pub struct Client {
 impl Client {
     /// Sleeps for a random time with the given mean.
     pub async fn pause(&mut self, mean: Duration) {
-        let pause = self.chance.between(mean / 4, mean * 7 / 4);
+        let pause = self.rng.between(mean / 4, mean * 7 / 4);
         tokio::time::sleep(pause).await;
     }
 
     /// Sleeps for a random time in `min..=max`.
     pub async fn sleep(&mut self, min: Duration, max: Duration) {
-        let pause = self.chance.between(min, max);
+        let pause = self.rng.between(min, max);
         tokio::time::sleep(pause).await;
     }
 
     /// Increments a counter of the [`Counters`].
-    pub fn count(&self, what: &'static str) {
-        self.env.tally.count(what);
+    pub fn count(&self, name: &'static str) {
+        self.env.counters.count(name);
     }
 }

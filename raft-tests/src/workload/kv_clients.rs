@@ -18,7 +18,7 @@ pub const PREFIX: &str = "k/";
 /// Maximum attempts of a compare-and-set whose responses are lost.
 const MAX_ATTEMPTS: usize = 3;
 /// Maximum padding of an occasional large value, in bytes.
-const LONG_VALUE: usize = 6_000;
+const MAX_PADDING: usize = 6_000;
 
 /// Settings of the key-value clients.
 #[derive(Debug, Clone, Copy)]
@@ -33,13 +33,13 @@ pub struct KvOptions {
 pub struct KvClient {
     client: Client,
     options: KvOptions,
-    written: u64,
+    write_count: u64,
 }
 
 impl KvClient {
     /// Creates an idle client.
     pub fn new(client: Client, options: KvOptions) -> Self {
-        Self { client, options, written: 0 }
+        Self { client, options, write_count: 0 }
     }
 
     /// Sends operations until the run is over.
@@ -55,7 +55,7 @@ impl KvClient {
     }
 
     async fn step(&mut self) {
-        match self.client.chance.below(100) {
+        match self.client.rng.below(100) {
             0..20 => self.put().await,
             20..28 => self.delete().await,
             28..55 => self.read().await,
@@ -67,26 +67,22 @@ impl KvClient {
     }
 
     fn key(&mut self) -> Bytes {
-        format!("{PREFIX}{}", self.client.chance.below(self.options.keys)).into()
+        format!("{PREFIX}{}", self.client.rng.below(self.options.keys)).into()
     }
 
     /// A value that no other call writes.
     fn value(&mut self) -> Bytes {
-        self.written += 1;
-        let mut value = format!("{}.{}", self.client.id, self.written);
-        if self.client.chance.one_in(40) {
-            value.push_str(&"x".repeat(self.client.chance.below(LONG_VALUE)));
+        self.write_count += 1;
+        let mut value = format!("{}.{}", self.client.id, self.write_count);
+        if self.client.rng.one_in(40) {
+            value.push_str(&"x".repeat(self.client.rng.below(MAX_PADDING)));
         }
         value.into()
     }
 
     async fn put(&mut self) {
-        let request = PutRequest {
-            key: self.key(),
-            value: self.value(),
-            prev_kv: self.client.chance.one_in(3),
-            ..PutRequest::default()
-        };
+        let (key, value) = (self.key(), self.value());
+        let request = PutRequest { key, value, prev_kv: self.client.rng.one_in(3), ..PutRequest::default() };
         self.client.count("put");
         if let Ok(reply) = self.client.kv.put(request).await {
             self.client.env.observe_revision(reply.revision);
@@ -94,13 +90,13 @@ impl KvClient {
     }
 
     async fn delete(&mut self) {
-        let range = match self.client.chance.below(8) {
+        let range = match self.client.rng.below(8) {
             0 => KeyRange::prefix(PREFIX),
             1 => KeyRange::between(self.key(), self.key()),
             _ => KeyRange::one(self.key()),
         };
         self.client.count("delete");
-        let request = DeleteRangeRequest { range, prev_kv: self.client.chance.one_in(2) };
+        let request = DeleteRangeRequest { range, prev_kv: self.client.rng.one_in(2) };
         if let Ok(reply) = self.client.kv.delete_range(request).await {
             self.client.env.observe_revision(reply.revision);
         }
@@ -113,26 +109,26 @@ impl KvClient {
     }
 
     async fn read(&mut self) {
-        let single = self.client.chance.one_in(2);
+        let single = self.client.rng.one_in(2);
         let mut request = if single { RangeRequest::get(self.key()) } else { RangeRequest::prefix(PREFIX) };
-        match self.client.chance.below(10) {
-            0 => request.limit = 1 + self.client.chance.below(3) as i64,
+        match self.client.rng.below(10) {
+            0 => request.limit = 1 + self.client.rng.below(3) as i64,
             1 => request.keys_only = true,
             2 => request.count_only = true,
             3 => (request.sort_order, request.sort_target) = (SortOrder::Descend, SortTarget::Mod),
             _ => {}
         }
-        request.serializable = self.client.chance.one_in(3);
+        request.serializable = self.client.rng.one_in(3);
         self.client.count(if request.serializable { "read serializable" } else { "read" });
         self.range(request).await;
     }
 
     /// Reads at a recent revision, or at the next one, which may not exist yet.
     async fn read_at_revision(&mut self) {
-        let back = self.client.chance.below(40) as Revision - 1;
+        let lag = self.client.rng.below(40) as Revision - 1;
         let request = RangeRequest {
-            revision: (self.client.env.newest() - back).max(1),
-            serializable: self.client.chance.one_in(2),
+            revision: (self.client.env.newest_revision() - lag).max(1),
+            serializable: self.client.rng.one_in(2),
             ..RangeRequest::prefix(PREFIX)
         };
         self.client.count("read at a revision");
@@ -144,7 +140,7 @@ impl KvClient {
         let key = self.key();
         let Some(read) = self.range(RangeRequest::get(key.clone())).await else { return };
         let precondition = match read.value.kvs.first() {
-            Some(found) => Compare::unchanged(key.clone(), found.mod_revision),
+            Some(kv) => Compare::unchanged(key.clone(), kv.mod_revision),
             None => Compare::absent(key.clone()),
         };
         for attempt in 0..MAX_ATTEMPTS {
@@ -176,8 +172,8 @@ impl KvClient {
         if from == to {
             return;
         }
-        let (one, two, three) = (self.value(), self.value(), self.value());
-        let compare = match self.client.chance.below(4) {
+        let (to_value, other_value, else_value) = (self.value(), self.value(), self.value());
+        let compare = match self.client.rng.below(4) {
             0 => Compare::exists(from.clone()),
             1 => Compare::empty_prefix(format!("{PREFIX}none")),
             2 => self.revision_below(from.clone()),
@@ -188,13 +184,17 @@ impl KvClient {
             success: vec![
                 Op::get(from.clone()),
                 Op::delete(from),
-                Op::put(to.clone(), one),
-                Op::put(other.clone(), two),
+                Op::put(to.clone(), to_value),
+                Op::put(other.clone(), other_value),
                 Op::Range(RangeRequest::prefix(PREFIX)),
             ],
-            failure: vec![Op::Range(RangeRequest::prefix(PREFIX)), Op::put(to, three), Op::delete(other)],
+            failure: vec![
+                Op::Range(RangeRequest::prefix(PREFIX)),
+                Op::put(to, else_value),
+                Op::delete(other),
+            ],
         };
-        let txn = if self.client.chance.one_in(4) { self.nested(txn) } else { txn };
+        let txn = if self.client.rng.one_in(4) { self.nested(txn) } else { txn };
         self.client.count("txn");
         // The history records the outcome.
         let _ = self.txn(txn).await;
@@ -215,12 +215,12 @@ impl KvClient {
     }
 
     fn revision_below(&mut self, key: Bytes) -> Compare {
-        let target = CompareTarget::ModRevision(self.client.env.newest());
+        let target = CompareTarget::ModRevision(self.client.env.newest_revision());
         Compare { range: KeyRange::one(key), result: CompareResult::Less, target }
     }
 
     async fn read_txn(&mut self) {
-        let serializable = self.client.chance.one_in(4);
+        let serializable = self.client.rng.one_in(4);
         let ranges = [RangeRequest::get(self.key()), RangeRequest::prefix(PREFIX)];
         let success = ranges.into_iter().map(|range| Op::Range(RangeRequest { serializable, ..range }));
         let txn = Txn { success: success.collect(), ..Txn::default() };
@@ -231,13 +231,13 @@ impl KvClient {
 }
 
 /// Compacts periodically, usually a little behind the newest revision.
-pub async fn compact(mut client: Client, every: Duration) {
+pub async fn compact(mut client: Client, interval: Duration) {
     let env = client.env.clone();
     env.until_over(async {
         loop {
-            client.pause(every).await;
-            let back = [0, 5, 20, 60][client.chance.below(4)];
-            let revision = (client.env.newest() - back).max(1);
+            client.pause(interval).await;
+            let lag = [0, 5, 20, 60][client.rng.below(4)];
+            let revision = (client.env.newest_revision() - lag).max(1);
             client.count("compact");
             // A rejection is expected if the store is already compacted further.
             let _ = client.kv.compact(revision).await;

@@ -18,14 +18,14 @@ const TTL_S: (usize, usize) = (1, 3);
 /// How long after its TTL a client waits for a lease to expire.
 const EXPIRY_TIMEOUT: Duration = Duration::from_secs(8);
 /// Maximum delay of a late renewal. The leader checks for expired leases four times a second.
-const MAX_LATENESS: Duration = Duration::from_millis(300);
+const MAX_RENEWAL_DELAY: Duration = Duration::from_millis(300);
 const POLL_INTERVAL: Duration = Duration::from_millis(250);
 
 /// Holds one lease at a time.
 pub struct LeaseClient {
     client: Client,
     pause: Duration,
-    written: u64,
+    write_count: u64,
 }
 
 #[derive(Clone, Copy)]
@@ -37,7 +37,7 @@ struct Lease {
 impl LeaseClient {
     /// Creates an idle client.
     pub fn new(client: Client, pause: Duration) -> Self {
-        Self { client, pause, written: 0 }
+        Self { client, pause, write_count: 0 }
     }
 
     /// Takes one lease after another through its life cycle, until the run is over.
@@ -55,48 +55,47 @@ impl LeaseClient {
     }
 
     async fn grant(&mut self) -> Option<Lease> {
-        let ttl = TTL_S.0 + self.client.chance.below(TTL_S.1 - TTL_S.0 + 1);
+        let ttl = TTL_S.0 + self.client.rng.below(TTL_S.1 - TTL_S.0 + 1);
         // An explicit id lets the client look the lease up after a lost response. With 0, the store chooses.
-        let chosen = (self.client.chance.bits() as i64).unsigned_abs() as LeaseId;
-        let id = if self.client.chance.one_in(2) { chosen.max(1) } else { 0 };
+        let random_id = (self.client.rng.bits() as i64).unsigned_abs() as LeaseId;
+        let id = if self.client.rng.one_in(2) { random_id.max(1) } else { 0 };
         self.client.count("lease grant");
         match self.client.kv.lease_grant(id, Duration::from_secs(ttl as u64)).await {
             Ok(granted) => Some(Lease { id: granted.id, ttl: granted.ttl }),
             Err(KvError::Unknown(_)) if id != 0 => {
-                let left = self.client.kv.lease_time_to_live(id).await.ok().flatten()?;
-                Some(Lease { id, ttl: left })
+                let remaining = self.client.kv.lease_time_to_live(id).await.ok().flatten()?;
+                Some(Lease { id, ttl: remaining })
             }
             Err(_) => None,
         }
     }
 
     async fn exercise(&mut self, lease: Lease) {
-        for _ in 0..1 + self.client.chance.below(3) {
-            self.attach(lease).await;
+        for _ in 0..1 + self.client.rng.below(3) {
+            self.attach_key(lease).await;
         }
-        match self.client.chance.below(4) {
+        match self.client.rng.below(4) {
             0 => self.renew_in_time(lease).await,
-            _ => self.renew_late(lease).await,
+            _ => self.renew_after_ttl(lease).await,
         }
-        match self.client.chance.below(3) {
+        match self.client.rng.below(3) {
             0 => self.revoke(lease).await,
             _ => self.await_expiry(lease).await,
         }
     }
 
     fn key(&mut self) -> Bytes {
-        let shared = self.client.chance.one_in(3);
-        let name = if shared {
-            format!("{PREFIX}{}", self.client.chance.below(SHARED_KEYS))
+        let name = if self.client.rng.one_in(3) {
+            format!("{PREFIX}{}", self.client.rng.below(SHARED_KEYS))
         } else {
-            format!("{PREFIX}{}/{}", self.client.id, self.client.chance.below(3))
+            format!("{PREFIX}{}/{}", self.client.id, self.client.rng.below(3))
         };
         name.into()
     }
 
-    async fn attach(&mut self, lease: Lease) {
-        self.written += 1;
-        let value = format!("{}.{}", self.client.id, self.written).into();
+    async fn attach_key(&mut self, lease: Lease) {
+        self.write_count += 1;
+        let value = format!("{}.{}", self.client.id, self.write_count).into();
         let request = PutRequest { key: self.key(), value, lease: lease.id, ..PutRequest::default() };
         self.client.count("put on a lease");
         if let Ok(reply) = self.client.kv.put(request).await {
@@ -117,26 +116,26 @@ impl LeaseClient {
     }
 
     async fn renew_in_time(&mut self, lease: Lease) {
-        for _ in 0..2 + self.client.chance.below(6) {
+        for _ in 0..2 + self.client.rng.below(6) {
             self.client.sleep(lease.ttl / 5, lease.ttl / 2).await;
             if !self.renew(lease).await {
                 return;
             }
-            if self.client.chance.one_in(3) {
-                self.attach(lease).await;
+            if self.client.rng.one_in(3) {
+                self.attach_key(lease).await;
             }
         }
     }
 
     /// Renews just after the TTL has elapsed, so that the renewal races with the expiry.
-    async fn renew_late(&mut self, lease: Lease) {
-        for _ in 0..2 + self.client.chance.below(6) {
-            self.client.sleep(lease.ttl, lease.ttl + MAX_LATENESS).await;
+    async fn renew_after_ttl(&mut self, lease: Lease) {
+        for _ in 0..2 + self.client.rng.below(6) {
+            self.client.sleep(lease.ttl, lease.ttl + MAX_RENEWAL_DELAY).await;
             if !self.renew(lease).await {
                 return;
             }
-            if self.client.chance.one_in(3) {
-                self.attach(lease).await;
+            if self.client.rng.one_in(3) {
+                self.attach_key(lease).await;
             }
             self.poll(lease).await;
         }
@@ -152,21 +151,21 @@ impl LeaseClient {
     /// Reads the remaining TTL and the leased keys. Returns `Some(None)` if the lease is gone.
     async fn poll(&mut self, lease: Lease) -> Option<Option<Duration>> {
         self.client.count("lease time-to-live");
-        let left = self.client.kv.lease_time_to_live(lease.id).await.ok();
+        let remaining = self.client.kv.lease_time_to_live(lease.id).await.ok();
         if let Ok(reply) = self.client.kv.range(RangeRequest::prefix(PREFIX)).await {
             self.client.env.observe_revision(reply.revision);
         }
-        left
+        remaining
     }
 
     /// Polls until the lease has expired, for a bounded time, and then tries to attach a key to it.
     async fn await_expiry(&mut self, lease: Lease) {
         self.client.sleep(lease.ttl / 2, lease.ttl).await;
-        let end = Instant::now() + lease.ttl + EXPIRY_TIMEOUT;
-        while Instant::now() < end {
+        let deadline = Instant::now() + lease.ttl + EXPIRY_TIMEOUT;
+        while Instant::now() < deadline {
             if self.poll(lease).await == Some(None) {
                 self.client.count("lease ran out");
-                return self.attach(lease).await;
+                return self.attach_key(lease).await;
             }
             self.client.pause(POLL_INTERVAL).await;
         }

@@ -49,13 +49,8 @@ pub struct Options {
 
 impl Default for Options {
     fn default() -> Self {
-        let domain = DomainOptions {
-            nodes: 3,
-            dispatchers: 2,
-            run_users: 2,
-            deployers: 2,
-            pause: Duration::from_millis(150),
-        };
+        let pause = Duration::from_millis(150);
+        let domain = DomainOptions { nodes: 3, dispatchers: 2, run_users: 2, deployers: 2, pause };
         Self {
             kv_clients: 4,
             kv: KvOptions { keys: 3, pause: Duration::from_millis(30) },
@@ -69,26 +64,26 @@ impl Default for Options {
 
 /// Runs all clients until [`Stage::Over`]. The job layer reports violations outside the store to `truth`.
 ///
-/// Client ids start at `first`. With several hosts, give each host its own ids, and run the job layer on only one.
-pub async fn run(env: &Env, truth: &Truth, options: Options, first: u64) {
-    let mut ids = first..;
+/// Client ids start at `first_id`. With several hosts, give each host its own ids, and run the job layer on only one.
+pub async fn run(env: &Env, truth: &Truth, options: Options, first_id: u64) {
+    let mut ids = first_id..;
     let mut client = || env.client(ids.next().expect("the id range is unbounded"));
-    let mut all: FuturesUnordered<BoxFuture<'_, ()>> = FuturesUnordered::new();
+    let mut tasks: FuturesUnordered<BoxFuture<'_, ()>> = FuturesUnordered::new();
     for _ in 0..options.kv_clients {
-        all.push(Box::pin(KvClient::new(client(), options.kv).run()));
+        tasks.push(Box::pin(KvClient::new(client(), options.kv).run()));
     }
-    if let Some(every) = options.compact_every {
-        all.push(Box::pin(kv_clients::compact(client(), every)));
+    if let Some(interval) = options.compact_every {
+        tasks.push(Box::pin(kv_clients::compact(client(), interval)));
     }
     for _ in 0..options.watchers {
-        all.push(Box::pin(watchers::watch(client())));
+        tasks.push(Box::pin(watchers::watch(client())));
     }
     for _ in 0..options.lease_clients {
-        all.push(Box::pin(LeaseClient::new(client(), options.kv.pause).run()));
+        tasks.push(Box::pin(LeaseClient::new(client(), options.kv.pause).run()));
     }
-    let first = client().id;
+    let first_id = client().id;
     if let Some(domain) = options.domain {
-        all.push(Box::pin(domain::run(env, truth, domain, first)));
+        tasks.push(Box::pin(domain::run(env, truth, domain, first_id)));
     }
-    while all.next().await.is_some() {}
+    while tasks.next().await.is_some() {}
 }

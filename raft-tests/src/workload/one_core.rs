@@ -21,27 +21,29 @@ use super::env::WorkloadRng;
 use crate::checkers::{FinalState, LogEntry};
 use crate::history::Clock;
 
+/// The only proposer: member 1, in its first process.
 const ORIGIN: Origin = Origin { member: 1, boot: 1 };
 const TERM: u64 = 1;
 /// Interval between two checks for expired leases.
 const LEASE_CHECK_INTERVAL: Duration = Duration::from_millis(250);
 /// Minimum and maximum one-way latency.
 const LATENCY: (Duration, Duration) = (Duration::from_micros(200), Duration::from_millis(6));
-/// Delay of a late request. It exceeds the client's timeout, so the write is applied after the client has given up.
-const LATE_DELAY: Duration = Duration::from_millis(900);
+/// Delay of a delayed request. It exceeds the client's timeout, so the write is applied after the client has given up.
+const REQUEST_DELAY: Duration = Duration::from_millis(900);
 /// How long a client waits for a response before it reports an unknown outcome.
 const CLIENT_TIMEOUT: Duration = Duration::from_millis(500);
 /// A serializable read is served from one of this many most recent states.
 const RECENT_STATES: usize = 30;
 /// Maximum number of revisions in one watch batch.
 const WATCH_BATCH: usize = 64;
+const MAX_EXPIRY_BATCH: usize = 100;
 
 /// A store of one state machine. Clones share the state.
 #[derive(Clone)]
 pub struct OneCore {
     state: Arc<Mutex<State>>,
     /// Wakes watches in FIFO order. A `watch` channel would wake them in random order, which breaks determinism.
-    written: Arc<Notify>,
+    write_notify: Arc<Notify>,
     clock: Clock,
 }
 
@@ -49,12 +51,12 @@ struct State {
     core: Core,
     log: Vec<LogEntry>,
     seq: u64,
-    chance: WorkloadRng,
+    rng: WorkloadRng,
     /// A fault is injected into one in this many writes, or into none if it is 0.
     write_fault_one_in: usize,
     /// The same for linearizable and serializable reads.
     read_fault_one_in: usize,
-    recent: VecDeque<Snapshot>,
+    recent_states: VecDeque<Snapshot>,
     records: Vec<records::View>,
 }
 
@@ -64,25 +66,25 @@ enum Delivery {
     NotSent,
     RequestLost,
     ResponseLost,
-    Late,
+    Delayed,
 }
 
 impl OneCore {
     /// Creates an empty store that injects a fault into one in `write_fault_one_in` writes, or into none if that is 0.
-    pub fn new(clock: Clock, chance: WorkloadRng, write_fault_one_in: usize) -> Self {
+    pub fn new(clock: Clock, rng: WorkloadRng, write_fault_one_in: usize) -> Self {
         let core = Core::new();
-        let recent = VecDeque::from([core.snapshot()]);
+        let recent_states = VecDeque::from([core.snapshot()]);
         let state = State {
             core,
             log: vec![],
             seq: 0,
-            chance,
+            rng,
             write_fault_one_in,
             read_fault_one_in: 0,
-            recent,
+            recent_states,
             records: vec![],
         };
-        let store = Self { state: Arc::new(Mutex::new(state)), written: Arc::default(), clock };
+        let store = Self { state: Arc::new(Mutex::new(state)), write_notify: Arc::default(), clock };
         let registered = store.apply(Command::RegisterOrigin);
         debug_assert!(registered.is_ok(), "the first command of an origin registers it");
         store
@@ -100,7 +102,7 @@ impl OneCore {
             tokio::time::sleep(LEASE_CHECK_INTERVAL).await;
             let (has_leases, ids) = {
                 let core = &self.state.lock().core;
-                (!core.leases().is_empty(), core.due_leases(100))
+                (!core.leases().is_empty(), core.due_leases(MAX_EXPIRY_BATCH))
             };
             let command = match (has_leases, ids.is_empty()) {
                 (false, _) => continue,
@@ -120,8 +122,9 @@ impl OneCore {
     /// Returns the current revision and hashes, for comparison with a replay of the log.
     pub fn final_state(&self) -> FinalState {
         let state = self.state.lock();
-        let (hash, recomputed) = (state.core.state_hash(), state.core.recompute_hash());
-        FinalState { replica: 1, applied: state.seq, revision: state.core.revision(), hash, recomputed }
+        let (hash, recomputed_hash) = (state.core.state_hash(), state.core.recompute_hash());
+        let revision = state.core.revision();
+        FinalState { replica: 1, applied_index: state.seq, revision, hash, recomputed_hash }
     }
 
     /// Takes the views of the run, job and package records. There is one for each write that changed them.
@@ -131,7 +134,7 @@ impl OneCore {
 
     /// Returns the current run, job and package records.
     pub fn records(&self) -> records::View {
-        records_of(&self.state.lock().core)
+        read_records(&self.state.lock().core)
     }
 
     fn apply(&self, command: Command) -> Result<(Revision, Response), KvError> {
@@ -144,44 +147,44 @@ impl OneCore {
         let commands = vec![Sequenced { seq: index, command }];
         let batch = Batch { origin: ORIGIN, low_water: index, stamp, commands };
         let mut applied = state.core.apply(EntryPosition { index, term: TERM }, batch.clone());
-        let at = Some(self.clock.now());
-        state.log.push(LogEntry { index, term: TERM, at, batch: Some(batch) });
-        state.recent.push_back(state.core.snapshot());
-        if state.recent.len() > RECENT_STATES {
-            state.recent.pop_front();
+        let committed_at = Some(self.clock.now());
+        state.log.push(LogEntry { index, term: TERM, committed_at, batch: Some(batch) });
+        state.recent_states.push_back(state.core.snapshot());
+        if state.recent_states.len() > RECENT_STATES {
+            state.recent_states.pop_front();
         }
         let is_record = |event: &Event| event.kv.key.starts_with(b"/");
         if applied.events().iter().any(|revision| revision.events.iter().any(is_record)) {
-            state.records.push(records_of(&state.core));
+            state.records.push(read_records(&state.core));
         }
-        self.written.notify_waiters();
+        self.write_notify.notify_waiters();
         let (_, outcome) = applied.outcomes.pop().ok_or_else(unknown_outcome)?;
         outcome.result.map(|response| (outcome.revision, response)).map_err(rejected)
     }
 
     fn latency(&self) -> Duration {
-        self.state.lock().chance.between(LATENCY.0, LATENCY.1)
+        self.state.lock().rng.between(LATENCY.0, LATENCY.1)
     }
 
     fn draw_delivery(&self) -> Delivery {
         let state = &mut *self.state.lock();
-        if state.write_fault_one_in == 0 || !state.chance.one_in(state.write_fault_one_in) {
+        if state.write_fault_one_in == 0 || !state.rng.one_in(state.write_fault_one_in) {
             return Delivery::Normal;
         }
-        match state.chance.below(5) {
+        match state.rng.below(5) {
             0 => Delivery::NotSent,
             1 => Delivery::RequestLost,
-            2 => Delivery::Late,
+            2 => Delivery::Delayed,
             _ => Delivery::ResponseLost,
         }
     }
 
     fn draw_read_fault(&self) -> Result<(), KvError> {
         let state = &mut *self.state.lock();
-        if state.read_fault_one_in == 0 || !state.chance.one_in(state.read_fault_one_in) {
+        if state.read_fault_one_in == 0 || !state.rng.one_in(state.read_fault_one_in) {
             return Ok(());
         }
-        Err(if state.chance.one_in(4) { KvError::NotSent("no leader".into()) } else { unknown_outcome() })
+        Err(if state.rng.one_in(4) { KvError::NotSent("no leader".into()) } else { unknown_outcome() })
     }
 
     async fn write(&self, command: Command) -> Result<(Revision, Response), KvError> {
@@ -192,10 +195,10 @@ impl OneCore {
             Delivery::NotSent => return Err(KvError::NotSent("no leader".into())),
             Delivery::RequestLost => {}
             Delivery::ResponseLost => drop(self.apply(command)),
-            Delivery::Late => {
+            Delivery::Delayed => {
                 let store = self.clone();
                 drop(tokio::spawn(async move {
-                    tokio::time::sleep(LATE_DELAY).await;
+                    tokio::time::sleep(REQUEST_DELAY).await;
                     // The client has timed out, so the outcome is discarded.
                     let _ = store.apply(command);
                 }));
@@ -213,12 +216,12 @@ impl OneCore {
     /// Waits until the revision is written.
     async fn wait_for_revision(&self, revision: Revision) {
         loop {
-            let mut written = std::pin::pin!(self.written.notified());
-            written.as_mut().enable();
+            let mut notified = std::pin::pin!(self.write_notify.notified());
+            notified.as_mut().enable();
             if self.state.lock().core.revision() >= revision {
                 return;
             }
-            written.await;
+            notified.await;
         }
     }
 
@@ -231,7 +234,7 @@ impl OneCore {
     }
 }
 
-fn records_of(core: &Core) -> records::View {
+fn read_records(core: &Core) -> records::View {
     let ranges = records::Scope::everything().and_indexes().ranges().to_vec();
     let read = |range: &meta_types::KeyRange| {
         let request = RangeRequest { range: range.clone(), ..RangeRequest::default() };
@@ -263,8 +266,8 @@ impl Kv for OneCore {
             self.draw_read_fault()?;
             let snapshot = {
                 let state = &mut *self.state.lock();
-                let index = state.chance.below(state.recent.len());
-                state.recent[index].clone()
+                let index = state.rng.below(state.recent_states.len());
+                state.recent_states[index].clone()
             };
             let value = snapshot.range(&request).map_err(rejected)?;
             return Ok(Revisioned { revision: snapshot.revision(), value });
@@ -307,7 +310,7 @@ impl Kv for OneCore {
 
     async fn lease_grant(&self, id: LeaseId, ttl: Duration) -> Result<LeaseGranted, KvError> {
         let id = match id {
-            0 => ((self.state.lock().chance.bits() as i64).unsigned_abs() >> 1).max(1) as LeaseId,
+            0 => ((self.state.lock().rng.bits() as i64).unsigned_abs() >> 1).max(1) as LeaseId,
             chosen => chosen,
         };
         match self.write(Command::LeaseGrant { id, ttl: ttl.as_secs() as i64 }).await? {
@@ -334,22 +337,19 @@ impl Kv for OneCore {
 
     async fn lease_time_to_live(&self, id: LeaseId) -> Result<Option<Duration>, KvError> {
         // etcd reports whole seconds.
-        let left = |core: &Core| core.lease(id).map(|lease| Duration::from_secs(lease.remaining_ms / 1000));
-        self.read(left).await
+        let remaining =
+            |core: &Core| core.lease(id).map(|lease| Duration::from_secs(lease.remaining_ms / 1000));
+        self.read(remaining).await
     }
 
     async fn watch(&self, request: WatchRequest) -> Result<Watcher, KvError> {
         tokio::time::sleep(self.latency()).await;
         let created_at = self.state.lock().core.revision();
-        let from = if request.start_revision > 0 { request.start_revision } else { created_at + 1 };
+        let next_revision = if request.start_revision > 0 { request.start_revision } else { created_at + 1 };
         let progress = Progress::default();
-        let watch = WatchStream {
-            store: self.clone(),
-            request,
-            next: from,
-            progress: progress.clone(),
-            ended: false,
-        };
+        let store = self.clone();
+        let watch =
+            WatchStream { store, request, next_revision, progress: progress.clone(), is_closed: false };
         let batches = stream::unfold(watch, WatchStream::next_batch).boxed();
         Ok(Watcher { created_at, batches, progress })
     }
@@ -359,37 +359,37 @@ impl Kv for OneCore {
 struct WatchStream {
     store: OneCore,
     request: WatchRequest,
-    next: Revision,
+    next_revision: Revision,
     progress: Progress,
-    ended: bool,
+    is_closed: bool,
 }
 
 impl WatchStream {
     async fn next_batch(mut self) -> Option<(Result<WatchBatch, KvError>, Self)> {
-        while !self.ended {
+        while !self.is_closed {
             tokio::select! {
                 biased;
-                () = self.store.wait_for_revision(self.next) => {}
+                () = self.store.wait_for_revision(self.next_revision) => {}
                 () = self.progress.asked() => {
                     let revision = self.store.state.lock().core.revision();
-                    if revision < self.next {
+                    if revision < self.next_revision {
                         return Some((Ok(WatchBatch { revision, events: Vec::new() }), self));
                     }
                 }
             }
             tokio::time::sleep(self.store.latency()).await;
-            let history = self.store.state.lock().core.history(self.next, WATCH_BATCH);
+            let history = self.store.state.lock().core.history(self.next_revision, WATCH_BATCH);
             match history {
                 Err(rejection) => {
-                    self.ended = true;
+                    self.is_closed = true;
                     return Some((Err(rejected(rejection)), self));
                 }
                 Ok(revisions) => {
                     let Some(last) = revisions.last().map(|revision| revision.revision) else { continue };
-                    self.next = last + 1;
+                    self.next_revision = last + 1;
                     let events = revisions.iter().flat_map(|revision| revision.events.iter());
-                    let wanted = events.filter(|event| self.request.range.contains(&event.kv.key));
-                    let events: Vec<Event> = wanted.map(|event| self.as_requested(event)).collect();
+                    let in_range = events.filter(|event| self.request.range.contains(&event.kv.key));
+                    let events: Vec<Event> = in_range.map(|event| self.as_requested(event)).collect();
                     if !events.is_empty() {
                         return Some((Ok(WatchBatch { revision: last, events }), self));
                     }

@@ -20,7 +20,7 @@ const RECOVERY_TIMEOUT: Duration = Duration::from_secs(30);
 const POLL_INTERVAL: Duration = Duration::from_millis(500);
 
 /// The result of running one seed.
-pub struct Seen {
+pub struct SeedResult {
     /// The committed log.
     pub log: Vec<LogEntry>,
     /// The recorded operations and events.
@@ -37,41 +37,41 @@ pub struct Seen {
     pub end: Duration,
 }
 
-/// Runs one seed: `storm_s` virtual seconds of faults, then the recovery phase.
-pub fn run(seed: u64, storm_s: u64) -> Seen {
+/// Runs one seed: `fault_seconds` virtual seconds of faults, then the recovery phase.
+pub fn run(seed: u64, fault_seconds: u64) -> SeedResult {
     let runtime = tokio::runtime::Builder::new_current_thread().enable_time().start_paused(true).build();
     let runtime = runtime.expect("a runtime can be made");
-    runtime.block_on(run_async(seed, Duration::from_secs(storm_s)))
+    runtime.block_on(run_async(seed, Duration::from_secs(fault_seconds)))
 }
 
-async fn run_async(seed: u64, storm: Duration) -> Seen {
+async fn run_async(seed: u64, fault_duration: Duration) -> SeedResult {
     let (clock, recorder, truth) = (Clock::start(), Recorder::new(), Truth::default());
     let (stage, stages) = watch::channel(Stage::Faults);
     let store = OneCore::new(clock, WorkloadRng::new(seed), FAULT_ONE_IN);
     let kv: Arc<dyn Kv> = Arc::new(store.clone());
     let env = Env::new(Arc::new(move |_| kv.clone()), recorder.clone(), clock, stages, seed);
     let advance_stages = async {
-        tokio::time::sleep(storm).await;
+        tokio::time::sleep(fault_duration).await;
         stage.send_replace(Stage::Recovery);
-        let end = tokio::time::Instant::now() + RECOVERY_TIMEOUT;
-        while tokio::time::Instant::now() < end && !unsettled(&store.records()).is_empty() {
+        let deadline = tokio::time::Instant::now() + RECOVERY_TIMEOUT;
+        while tokio::time::Instant::now() < deadline && !unsettled(&store.records()).is_empty() {
             tokio::time::sleep(POLL_INTERVAL).await;
         }
-        let left = unsettled(&store.records());
+        let unfinished = unsettled(&store.records());
         stage.send_replace(Stage::Over);
-        left
+        unfinished
     };
     let workload = Box::pin(run_workload(&env, &truth, Options::default(), 1));
     let unsettled = tokio::select! {
         biased;
         () = store.expire_leases() => Vec::new(),
-        (left, ()) = async { tokio::join!(advance_stages, workload) } => left,
+        (unfinished, ()) = async { tokio::join!(advance_stages, workload) } => unfinished,
     };
-    Seen {
+    SeedResult {
         log: store.log(),
         history: recorder.take(),
         records: store.take_records(),
-        counts: env.tally.counts(),
+        counts: env.counters.counts(),
         findings: truth.findings(),
         unsettled,
         end: clock.now(),
@@ -79,19 +79,19 @@ async fn run_async(seed: u64, storm: Duration) -> Seen {
 }
 
 /// Runs the checkers and invariants, and returns one line per violation.
-pub fn check(seen: &Seen) -> Vec<String> {
+pub fn check(result: &SeedResult) -> Vec<String> {
     let evidence = Evidence {
-        log: &seen.log,
-        history: &seen.history,
-        finals: &[],
+        log: &result.log,
+        history: &result.history,
+        final_states: &[],
         recorded: Recorded::All,
-        lease_rules: LeaseRules { end: Some(seen.end), ..LeaseRules::default() },
+        lease_rules: LeaseRules { end: Some(result.end), ..LeaseRules::default() },
         limits: Limits::default(),
     };
-    let (_, found) = checkers::check_all(&evidence);
-    let mut violations: Vec<String> = found.iter().map(ToString::to_string).collect();
-    let view = ClusterView { at: seen.end, records: seen.records.clone(), ..ClusterView::default() };
+    let (_, findings) = checkers::check_all(&evidence);
+    let mut violations: Vec<String> = findings.iter().map(ToString::to_string).collect();
+    let view = ClusterView { at: result.end, records: result.records.clone(), ..ClusterView::default() };
     violations.extend(Invariants::new().check(&view).iter().map(ToString::to_string));
-    violations.extend(seen.findings.iter().cloned());
+    violations.extend(result.findings.iter().cloned());
     violations
 }

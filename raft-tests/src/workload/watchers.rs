@@ -1,6 +1,6 @@
 //! Runs clients that watch a key, a prefix or all keys, from the current, a past or a future revision.
 //!
-//! A client follows a watch for a while and closes it. It then resumes after the last revision that it saw, or starts
+//! A client reads a watch for a while and closes it. It then resumes after the last revision that it saw, or starts
 //! another watch. Watches that outlive their replica also exercise the client library's own resumption.
 
 use std::time::Duration;
@@ -12,20 +12,20 @@ use meta_types::{KeyRange, Revision};
 use super::env::Client;
 
 /// Backoff after a failed watch.
-const RETRY: Duration = Duration::from_millis(150);
-/// Range of the time for which a client follows a watch.
+const BACKOFF: Duration = Duration::from_millis(150);
+/// Range of the time for which a client reads a watch.
 const WATCH_DURATION: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(8));
 
 /// Range of the interval between progress requests.
-const PROGRESS: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
+const PROGRESS_INTERVAL: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
 
 enum WatchEnd {
     /// The client closed the watch, after receiving everything up to this revision.
-    ByClient(Option<Revision>),
+    Closed(Option<Revision>),
     /// The revisions that the watch needs are compacted.
     Compacted,
     /// The watch failed, or could not be created.
-    Broken,
+    Failed,
 }
 
 /// Opens one watch after another until the run is over.
@@ -35,20 +35,20 @@ pub async fn watch(mut client: Client) {
         let mut resume: Option<(WatchRequest, Revision)> = None;
         loop {
             let request = match resume.take() {
-                Some((request, seen)) => {
+                Some((request, last_revision)) => {
                     client.count("watch resumed");
-                    WatchRequest { start_revision: seen + 1, ..request }
+                    WatchRequest { start_revision: last_revision + 1, ..request }
                 }
                 None => random_request(&mut client),
             };
-            match follow(&mut client, request.clone()).await {
-                WatchEnd::ByClient(Some(seen)) if !client.chance.one_in(4) => {
-                    client.sleep(Duration::ZERO, RETRY * 4).await;
-                    resume = Some((request, seen));
+            match read_watch(&mut client, request.clone()).await {
+                WatchEnd::Closed(Some(last_revision)) if !client.rng.one_in(4) => {
+                    client.sleep(Duration::ZERO, BACKOFF * 4).await;
+                    resume = Some((request, last_revision));
                 }
-                WatchEnd::ByClient(_) => {}
+                WatchEnd::Closed(_) => {}
                 WatchEnd::Compacted => client.count("watch compacted"),
-                WatchEnd::Broken => client.pause(RETRY).await,
+                WatchEnd::Failed => client.pause(BACKOFF).await,
             }
         }
     })
@@ -56,55 +56,52 @@ pub async fn watch(mut client: Client) {
 }
 
 fn random_request(client: &mut Client) -> WatchRequest {
-    let newest = client.env.newest();
-    let (start_revision, what) = match client.chance.below(10) {
+    let newest = client.env.newest_revision();
+    let (start_revision, counter) = match client.rng.below(10) {
         0..4 => (0, "watch from now"),
-        4..8 => ((newest - client.chance.below(100) as Revision).max(1), "watch from before"),
-        _ => (newest + 1 + client.chance.below(10) as Revision, "watch from later"),
+        4..8 => ((newest - client.rng.below(100) as Revision).max(1), "watch from before"),
+        _ => (newest + 1 + client.rng.below(10) as Revision, "watch from later"),
     };
-    client.count(what);
-    let range = match client.chance.below(6) {
+    client.count(counter);
+    let range = match client.rng.below(6) {
         0 => KeyRange::between("\0", "\0"),
         1 => KeyRange::prefix("l/"),
-        2 => KeyRange::one(format!("k/{}", client.chance.below(4))),
+        2 => KeyRange::one(format!("k/{}", client.rng.below(4))),
         3 => KeyRange::prefix("/"),
         _ => KeyRange::prefix("k/"),
     };
-    WatchRequest { range, start_revision, prev_kv: client.chance.one_in(2) }
+    WatchRequest { range, start_revision, prev_kv: client.rng.one_in(2) }
 }
 
-async fn follow(client: &mut Client, request: WatchRequest) -> WatchEnd {
+async fn read_watch(client: &mut Client, request: WatchRequest) -> WatchEnd {
     let mut watcher = match client.kv.watch(request).await {
         Ok(watcher) => watcher,
         Err(KvError::Compacted { .. }) => return WatchEnd::Compacted,
-        Err(_) => return WatchEnd::Broken,
+        Err(_) => return WatchEnd::Failed,
     };
     client.env.observe_revision(watcher.created_at);
-    let end = tokio::time::Instant::now() + client.chance.between(WATCH_DURATION.0, WATCH_DURATION.1);
+    let deadline = tokio::time::Instant::now() + client.rng.between(WATCH_DURATION.0, WATCH_DURATION.1);
     // Half of the watches never request progress.
-    let progress_interval = if client.chance.one_in(2) {
-        client.chance.between(PROGRESS.0, PROGRESS.1)
-    } else {
-        PROGRESS.1 * 100
-    };
+    let (min, max) = PROGRESS_INTERVAL;
+    let progress_interval = if client.rng.one_in(2) { client.rng.between(min, max) } else { max * 100 };
     let mut next_progress = tokio::time::Instant::now() + progress_interval;
-    let mut seen = None;
+    let mut last_revision = None;
     loop {
-        match tokio::time::timeout_at(next_progress.min(end), watcher.batches.next()).await {
-            Err(_) if next_progress < end => {
+        match tokio::time::timeout_at(next_progress.min(deadline), watcher.batches.next()).await {
+            Err(_) if next_progress < deadline => {
                 watcher.progress.ask();
-                client.env.tally.count("watch asked how far");
+                client.env.counters.count("watch asked how far");
                 next_progress += progress_interval;
             }
-            Err(_) => return WatchEnd::ByClient(seen),
+            Err(_) => return WatchEnd::Closed(last_revision),
             Ok(Some(Ok(batch))) => {
                 client.env.observe_revision(batch.revision);
                 let counter = if batch.events.is_empty() { "watch told how far" } else { "watch batch" };
-                client.env.tally.count(counter);
-                seen = Some(batch.revision);
+                client.env.counters.count(counter);
+                last_revision = Some(batch.revision);
             }
             Ok(Some(Err(KvError::Compacted { .. }))) => return WatchEnd::Compacted,
-            Ok(Some(Err(_)) | None) => return WatchEnd::Broken,
+            Ok(Some(Err(_)) | None) => return WatchEnd::Failed,
         }
     }
 }

@@ -14,38 +14,38 @@ pub struct Group {
 }
 
 /// Groups actions that share a key, directly or transitively, using union-find.
-pub fn of(actions: Vec<Action>) -> Vec<Group> {
-    let mut numbers: BTreeMap<Bytes, usize> = BTreeMap::new();
+pub fn partition(actions: Vec<Action>) -> Vec<Group> {
+    let mut key_ids: BTreeMap<Bytes, usize> = BTreeMap::new();
     let mut parents: Vec<usize> = Vec::new();
     for action in &actions {
-        let mut first = None;
+        let mut first_root = None;
         for key in &action.keys {
-            let number = *numbers.entry(key.clone()).or_insert_with(|| {
+            let key_id = *key_ids.entry(key.clone()).or_insert_with(|| {
                 parents.push(parents.len());
                 parents.len() - 1
             });
-            let root = root(&mut parents, number);
-            match first {
-                None => first = Some(root),
-                Some(first) => parents[root] = first,
+            let root = find_root(&mut parents, key_id);
+            match first_root {
+                None => first_root = Some(root),
+                Some(first_root) => parents[root] = first_root,
             }
         }
     }
     let mut groups: BTreeMap<usize, Group> = BTreeMap::new();
     for action in actions {
         // An action without keys constrains nothing.
-        let Some(number) = action.keys.first().map(|key| numbers[key]) else { continue };
-        let group = groups.entry(root(&mut parents, number)).or_default();
+        let Some(key_id) = action.keys.first().map(|key| key_ids[key]) else { continue };
+        let group = groups.entry(find_root(&mut parents, key_id)).or_default();
         group.keys.extend(action.keys.iter().cloned());
         group.actions.push(action);
     }
     groups.into_values().collect()
 }
 
-fn root(parents: &mut [usize], mut number: usize) -> usize {
-    while parents[number] != number {
-        parents[number] = parents[parents[number]];
-        number = parents[number];
+fn find_root(parents: &mut [usize], mut key_id: usize) -> usize {
+    while parents[key_id] != key_id {
+        parents[key_id] = parents[parents[key_id]];
+        key_id = parents[key_id];
     }
-    number
+    key_id
 }

@@ -15,7 +15,7 @@ mod groups;
 mod search;
 mod state;
 
-use super::matching::Matching;
+use super::exactly_once::Matching;
 use super::replay::Replay;
 use super::{Finding, Findings};
 use crate::history::History;
@@ -42,17 +42,17 @@ pub fn linearizability(
     matching: &Matching,
     limits: Limits,
 ) -> Vec<Finding> {
-    let mut findings = Findings::of("linearizability");
-    let actions = actions::of(replay, history, matching);
-    for group in groups::of(actions) {
+    let mut findings = Findings::new("linearizability");
+    let actions = actions::from_history(replay, history, matching);
+    for group in groups::partition(actions) {
         match search::search(&group, limits.steps) {
             SearchOutcome::Linearizable => {}
-            SearchOutcome::Illegal { stuck } => {
+            SearchOutcome::NotLinearizable { stuck } => {
                 let keys = group.keys.len();
                 let text = format!("cannot linearize {stuck} (a group of {keys} keys)");
-                findings.add(Some(stuck.call), text);
+                findings.add(Some(stuck.invoked_at), text);
             }
-            SearchOutcome::GaveUp => {
+            SearchOutcome::StepLimitReached => {
                 let (actions, keys) = (group.actions.len(), group.keys.len());
                 let text =
                     format!("gave up on {actions} actions on {keys} keys after {} steps", limits.steps);

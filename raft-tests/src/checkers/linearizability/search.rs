@@ -10,11 +10,11 @@ use super::state::State;
 pub enum SearchOutcome<'a> {
     Linearizable,
     /// No linearization exists. `stuck` had to follow the longest linearizable prefix, and could not.
-    Illegal {
+    NotLinearizable {
         stuck: &'a Action,
     },
     /// The search reached its step limit.
-    GaveUp,
+    StepLimitReached,
 }
 
 /// The call or the return of an action that is not linearized yet.
@@ -39,19 +39,19 @@ struct Timeline {
 
 impl Timeline {
     fn new(actions: &[Action]) -> Self {
-        let mut moments: Vec<(Duration, bool, usize)> = Vec::new();
+        let mut events: Vec<(Duration, bool, usize)> = Vec::new();
         for (index, action) in actions.iter().enumerate() {
-            moments.push((action.call, false, index));
-            if let Some(ret) = action.ret {
+            events.push((action.invoked_at, false, index));
+            if let Some(returned_at) = action.returned_at {
                 // Contradictory bounds collapse to an instant.
-                moments.push((ret.max(action.call), true, index));
+                events.push((returned_at.max(action.invoked_at), true, index));
             }
         }
         // Calls sort first, so a return and a call at the same time are concurrent.
-        moments.sort();
+        events.sort();
         let mut nodes = vec![Node { action: NONE, is_call: false, prev: NONE, next: NONE }];
         let mut returns = vec![NONE; actions.len()];
-        for (_, is_return, action) in moments {
+        for (_, is_return, action) in events {
             let index = nodes.len();
             nodes[index - 1].next = index;
             nodes.push(Node { action, is_call: !is_return, prev: index - 1, next: NONE });
@@ -91,7 +91,7 @@ impl Timeline {
             calls.push(index);
             index = self.nodes[index].next;
         }
-        calls.sort_by_key(|call| actions[self.nodes[*call].action].hint);
+        calls.sort_by_key(|call| actions[self.nodes[*call].action].priority);
         calls
     }
 
@@ -108,19 +108,19 @@ impl Timeline {
     }
 
     /// Removes a call and its return from the list.
-    fn lift(&mut self, call: usize) {
+    fn remove_action(&mut self, call: usize) {
         self.unlink(call);
-        let ret = self.returns[self.nodes[call].action];
-        if ret != NONE {
-            self.unlink(ret);
+        let return_node = self.returns[self.nodes[call].action];
+        if return_node != NONE {
+            self.unlink(return_node);
         }
     }
 
-    /// Undoes `lift`.
-    fn unlift(&mut self, call: usize) {
-        let ret = self.returns[self.nodes[call].action];
-        if ret != NONE {
-            self.relink(ret);
+    /// Undoes `remove_action`.
+    fn restore_action(&mut self, call: usize) {
+        let return_node = self.returns[self.nodes[call].action];
+        if return_node != NONE {
+            self.relink(return_node);
         }
         self.relink(call);
     }
@@ -155,55 +155,55 @@ type Cache = BTreeSet<(Linearized, u64)>;
 struct Frame {
     candidates: Vec<usize>,
     next: usize,
-    taken: usize,
-    before: State,
+    chosen_call: usize,
+    state_before: State,
 }
 
 /// Searches for an order that respects real time and reproduces every observed result.
-pub fn search(group: &Group, mut steps: u64) -> SearchOutcome<'_> {
+pub fn search(group: &Group, mut steps_left: u64) -> SearchOutcome<'_> {
     let actions = &group.actions;
     let mut timeline = Timeline::new(actions);
-    let mut remaining = timeline.returns.iter().filter(|ret| **ret != NONE).count();
-    let mut taken = Linearized::default();
+    let mut remaining = timeline.returns.iter().filter(|return_node| **return_node != NONE).count();
+    let mut linearized = Linearized::default();
     let mut cache = Cache::default();
     let mut state = State::default();
     let mut stack: Vec<Frame> = Vec::new();
-    let mut stuck = (usize::MAX, None);
+    let (mut min_remaining, mut stuck) = (usize::MAX, None);
     let (mut candidates, mut next) = (timeline.candidates(actions, &state), 0);
     while remaining > 0 {
-        if steps == 0 {
-            return SearchOutcome::GaveUp;
+        if steps_left == 0 {
+            return SearchOutcome::StepLimitReached;
         }
-        steps -= 1;
+        steps_left -= 1;
         if let Some(call) = candidates.get(next).copied() {
             next += 1;
             let action = timeline.nodes[call].action;
-            let Some(after) = state.after(&actions[action]) else { continue };
-            taken.add(action);
-            if !cache.insert((taken, after.sum())) {
-                taken.remove(action);
+            let Some(after) = state.apply(&actions[action]) else { continue };
+            linearized.add(action);
+            if !cache.insert((linearized, after.hash_sum())) {
+                linearized.remove(action);
                 continue;
             }
-            timeline.lift(call);
+            timeline.remove_action(call);
             remaining -= usize::from(timeline.returns[action] != NONE);
-            let before = std::mem::replace(&mut state, after);
-            stack.push(Frame { candidates, next, taken: call, before });
+            let state_before = std::mem::replace(&mut state, after);
+            stack.push(Frame { candidates, next, chosen_call: call, state_before });
             (candidates, next) = (timeline.candidates(actions, &state), 0);
             continue;
         }
         // No candidate fits: backtrack.
-        if remaining < stuck.0 {
-            stuck = (remaining, timeline.first_return());
+        if remaining < min_remaining {
+            (min_remaining, stuck) = (remaining, timeline.first_return());
         }
         let Some(frame) = stack.pop() else {
-            let stuck = stuck.1.expect("an action that has to return is left");
-            return SearchOutcome::Illegal { stuck: &actions[stuck] };
+            let stuck = stuck.expect("an action that has to return is left");
+            return SearchOutcome::NotLinearizable { stuck: &actions[stuck] };
         };
-        let action = timeline.nodes[frame.taken].action;
-        taken.remove(action);
-        timeline.unlift(frame.taken);
+        let action = timeline.nodes[frame.chosen_call].action;
+        linearized.remove(action);
+        timeline.restore_action(frame.chosen_call);
         remaining += usize::from(timeline.returns[action] != NONE);
-        (state, candidates, next) = (frame.before, frame.candidates, frame.next);
+        (state, candidates, next) = (frame.state_before, frame.candidates, frame.next);
     }
     SearchOutcome::Linearizable
 }

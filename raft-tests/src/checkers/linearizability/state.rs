@@ -17,7 +17,7 @@ use super::actions::{Action, Effect};
 #[derive(Debug, Clone, Default)]
 pub struct State {
     keys: BTreeMap<Bytes, Arc<KeyValue>>,
-    sum: u64,
+    hash_sum: u64,
 }
 
 /// `DefaultHasher::new` has fixed keys, so the search is deterministic.
@@ -29,66 +29,64 @@ fn hash(kv: &KeyValue) -> u64 {
 
 impl State {
     /// Returns the state's hash. The search ignores the risk of a collision.
-    pub fn sum(&self) -> u64 {
-        self.sum
+    pub fn hash_sum(&self) -> u64 {
+        self.hash_sum
     }
 
     fn insert(&mut self, kv: KeyValue) {
         self.remove(&kv.key.clone());
-        self.sum = self.sum.wrapping_add(hash(&kv));
+        self.hash_sum = self.hash_sum.wrapping_add(hash(&kv));
         self.keys.insert(kv.key.clone(), Arc::new(kv));
     }
 
     fn remove(&mut self, key: &Bytes) {
         if let Some(old) = self.keys.remove(key) {
-            self.sum = self.sum.wrapping_sub(hash(&old));
+            self.hash_sum = self.hash_sum.wrapping_sub(hash(&old));
         }
     }
 
     /// True if the action changes nothing and observed exactly this state.
     pub fn satisfies_read(&self, action: &Action) -> bool {
         match &action.effect {
-            Effect::Read(key, seen) => self.keys.get(key) == seen.as_ref(),
-            Effect::Delete { key, was_there: Some(false) } => !self.keys.contains_key(key),
-            Effect::Delete { .. } | Effect::Put { .. } | Effect::DropLease { .. } | Effect::Txn { .. } => {
-                false
-            }
+            Effect::Read(key, observed) => self.keys.get(key) == observed.as_ref(),
+            Effect::Delete { key, existed: Some(false) } => !self.keys.contains_key(key),
+            _ => false,
         }
     }
 
     /// Returns the state after an action, or `None` if the action's observed result contradicts this state.
-    pub fn after(&self, action: &Action) -> Option<Self> {
+    pub fn apply(&self, action: &Action) -> Option<Self> {
         match &action.effect {
             Effect::Read(..) => self.satisfies_read(action).then(|| self.clone()),
-            Effect::Put { request, revision, saw } => {
+            Effect::Put { request, revision, observed } => {
                 let before = self.keys.get(&request.key);
-                if saw.as_ref().is_some_and(|saw| saw.as_ref() != before) {
+                if observed.as_ref().is_some_and(|observed| observed.as_ref() != before) {
                     return None;
                 }
                 let mut after = self.clone();
                 after.put(request, *revision)?;
                 Some(after)
             }
-            Effect::Delete { key, was_there } => {
-                let is_there = self.keys.contains_key(key);
-                if was_there.is_some_and(|was_there| was_there != is_there) {
+            Effect::Delete { key, existed } => {
+                let exists = self.keys.contains_key(key);
+                if existed.is_some_and(|existed| existed != exists) {
                     return None;
                 }
                 let mut after = self.clone();
                 after.remove(key);
                 Some(after)
             }
-            Effect::DropLease { key, lease } => {
+            Effect::DeleteIfLeased { key, lease } => {
                 let mut after = self.clone();
                 if after.keys.get(key).is_some_and(|kv| kv.lease == *lease) {
                     after.remove(key);
                 }
                 Some(after)
             }
-            Effect::Txn { txn, revision, saw } => {
+            Effect::Txn { txn, revision, observed } => {
                 let mut after = self.clone();
-                let reply = after.run(txn, *revision)?;
-                saw.as_ref().is_none_or(|saw| is_same(saw, &reply, txn)).then_some(after)
+                let reply = after.execute_txn(txn, *revision)?;
+                observed.as_ref().is_none_or(|observed| replies_match(observed, &reply, txn)).then_some(after)
             }
         }
     }
@@ -111,12 +109,12 @@ impl State {
         Some(PutReply { prev_kv: before.filter(|_| request.prev_kv) })
     }
 
-    fn within<'a>(&'a self, range: &'a KeyRange) -> impl Iterator<Item = &'a Arc<KeyValue>> + 'a {
+    fn kvs_in<'a>(&'a self, range: &'a KeyRange) -> impl Iterator<Item = &'a Arc<KeyValue>> + 'a {
         self.keys.values().filter(|kv| range.contains(&kv.key))
     }
 
     fn delete(&mut self, request: &DeleteRangeRequest) -> DeleteRangeReply {
-        let removed: Vec<Arc<KeyValue>> = self.within(&request.range).cloned().collect();
+        let removed: Vec<Arc<KeyValue>> = self.kvs_in(&request.range).cloned().collect();
         removed.iter().for_each(|kv| self.remove(&kv.key));
         DeleteRangeReply {
             deleted: removed.len() as i64,
@@ -125,18 +123,18 @@ impl State {
     }
 
     /// Executes a transaction. The group contains every key that it reads, so the reply is complete.
-    fn run(&mut self, txn: &Txn, revision: Revision) -> Option<TxnReply> {
+    fn execute_txn(&mut self, txn: &Txn, revision: Revision) -> Option<TxnReply> {
         let before = self.clone();
-        self.run_branch(txn, &before, revision)
+        self.execute_branch(txn, &before, revision)
     }
 
     fn holds(&self, compare: &Compare) -> bool {
-        let mut kvs = self.within(&compare.range).peekable();
+        let mut kvs = self.kvs_in(&compare.range).peekable();
         if kvs.peek().is_none() { holds(None, compare) } else { kvs.all(|kv| holds(Some(kv), compare)) }
     }
 
     /// Every compare, including nested ones, is evaluated against the state before the transaction.
-    fn run_branch(&mut self, txn: &Txn, before: &Self, revision: Revision) -> Option<TxnReply> {
+    fn execute_branch(&mut self, txn: &Txn, before: &Self, revision: Revision) -> Option<TxnReply> {
         let succeeded = txn.compare.iter().all(|compare| before.holds(compare));
         let mut replies = Vec::new();
         for op in txn.branch(succeeded) {
@@ -144,7 +142,7 @@ impl State {
                 Op::Range(request) => OpReply::Range(self.range(request)),
                 Op::Put(request) => OpReply::Put(self.put(request, revision)?),
                 Op::DeleteRange(request) => OpReply::DeleteRange(self.delete(request)),
-                Op::Txn(inner) => OpReply::Txn(self.run_branch(inner, before, revision)?),
+                Op::Txn(inner) => OpReply::Txn(self.execute_branch(inner, before, revision)?),
             });
         }
         Some(TxnReply { succeeded, replies })
@@ -152,22 +150,24 @@ impl State {
 
     /// Reads the whole range, ignoring the request's options.
     fn range(&self, request: &RangeRequest) -> RangeReply {
-        let kvs: Vec<Arc<KeyValue>> = self.within(&request.range).cloned().collect();
+        let kvs: Vec<Arc<KeyValue>> = self.kvs_in(&request.range).cloned().collect();
         RangeReply { count: kvs.len() as i64, more: false, kvs }
     }
 }
 
 /// True if the replies are equal. Ranges with options are skipped, because the model ignores options.
-fn is_same(saw: &TxnReply, reply: &TxnReply, txn: &Txn) -> bool {
+fn replies_match(observed: &TxnReply, reply: &TxnReply, txn: &Txn) -> bool {
     let is_plain = |request: &RangeRequest| {
         *request == RangeRequest { range: request.range.clone(), ..RangeRequest::default() }
     };
-    let same = |((saw, reply), op): ((&OpReply, &OpReply), &Op)| match (op, saw, reply) {
-        (Op::Range(request), ..) => !is_plain(request) || saw == reply,
-        (Op::Txn(inner), OpReply::Txn(saw), OpReply::Txn(reply)) => is_same(saw, reply, inner),
-        (Op::Put(_) | Op::DeleteRange(_) | Op::Txn(_), ..) => saw == reply,
+    let op_matches = |((observed, reply), op): ((&OpReply, &OpReply), &Op)| match (op, observed, reply) {
+        (Op::Range(request), ..) => !is_plain(request) || observed == reply,
+        (Op::Txn(inner), OpReply::Txn(observed), OpReply::Txn(reply)) => {
+            replies_match(observed, reply, inner)
+        }
+        (Op::Put(_) | Op::DeleteRange(_) | Op::Txn(_), ..) => observed == reply,
     };
-    saw.succeeded == reply.succeeded
-        && saw.replies.len() == reply.replies.len()
-        && saw.replies.iter().zip(&reply.replies).zip(txn.branch(reply.succeeded)).all(same)
+    observed.succeeded == reply.succeeded
+        && observed.replies.len() == reply.replies.len()
+        && observed.replies.iter().zip(&reply.replies).zip(txn.branch(reply.succeeded)).all(op_matches)
 }

@@ -3,11 +3,12 @@
 use std::time::Duration;
 
 use meta_types::{Command, PutRequest};
+use tonic::Code;
 
 use super::scenario::{
     Scenario, compare_and_set, delete, get, header_revision, list, modify_kv, put, put_leased, range_reply,
 };
-use crate::checkers::Replay;
+use crate::checkers::{FinalState, Replay, final_state};
 use crate::history::{Failure, Input, Outcome, Reply};
 
 /// Five calls on one key and one on another.
@@ -20,9 +21,8 @@ fn scenario() -> (Scenario, [usize; 6]) {
 
 /// Replaces a put in the log with a command that writes nothing.
 fn lose_put(scenario: &mut Scenario, key: &str, value: &str) {
-    for command in
-        scenario.log.iter_mut().filter_map(|entry| entry.batch.as_mut()).flat_map(|batch| &mut batch.commands)
-    {
+    let batches = scenario.log.iter_mut().filter_map(|entry| entry.batch.as_mut());
+    for command in batches.flat_map(|batch| &mut batch.commands) {
         if matches!(&command.command, Command::Put(put) if put.key == key && put.value == value) {
             command.command = Command::LeaseTick;
         }
@@ -86,13 +86,9 @@ fn a_phantom_write() {
 
 #[test]
 fn a_failed_write_that_was_executed() {
-    for failure in [
-        Failure::NotSent,
-        Failure::Rejected {
-            code: tonic::Code::ResourceExhausted as i32,
-            message: "too many requests".into(),
-        },
-    ] {
+    let overloaded =
+        Failure::Rejected { code: Code::ResourceExhausted as i32, message: "too many requests".into() };
+    for failure in [Failure::NotSent, overloaded] {
         let (mut scenario, ops) = scenario();
         scenario.operation(ops[5]).outcome = Outcome::Failed(failure);
         scenario.assert_findings(&["denied"]);
@@ -195,11 +191,10 @@ fn a_gap_in_the_log() {
 
 #[test]
 fn replicas_that_differ_at_the_end() {
-    use crate::checkers::final_state;
     let (scenario, _) = scenario();
     let replay = Replay::new(&scenario.log);
     assert_eq!(final_state(&replay, &scenario.final_states()), []);
-    let corrupt = |modify: fn(&mut crate::checkers::FinalState)| {
+    let corrupt = |modify: fn(&mut FinalState)| {
         let mut final_states = scenario.final_states();
         modify(&mut final_states[1]);
         final_state(&replay, &final_states).len()
@@ -211,7 +206,6 @@ fn replicas_that_differ_at_the_end() {
     // A lagging replica: its state is correct for its index, but it has not converged.
     let mut final_states = scenario.final_states();
     let (revision, hash) = replay.hashes[2];
-    final_states[1] =
-        crate::checkers::FinalState { replica: 2, applied_index: 3, revision, hash, recomputed_hash: hash };
+    final_states[1] = FinalState { replica: 2, applied_index: 3, revision, hash, recomputed_hash: hash };
     assert!(!final_state(&replay, &final_states).is_empty());
 }

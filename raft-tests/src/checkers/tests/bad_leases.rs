@@ -4,14 +4,14 @@ use std::time::Duration;
 
 use meta_types::Command;
 
-use super::scenario::{Scenario, put_leased};
+use super::scenario::{LEASE_TICK_MS, Scenario, put_leased};
 use crate::checkers::{LeaseRules, Replay, leases};
 use crate::history::{Input, Outcome, Reply};
 
 const TTL: Duration = Duration::from_secs(3);
 
 /// A lease with a key, granted at about one second and not renewed since.
-fn granted() -> Scenario {
+fn scenario_with_lease() -> Scenario {
     let mut scenario = Scenario::new();
     scenario.complete(1, Input::LeaseGrant { id: 1, ttl: TTL });
     scenario.complete(1, put_leased("l", "x", 1));
@@ -24,29 +24,30 @@ fn ok(reply: Reply) -> Outcome {
 
 #[test]
 fn a_lease_that_expires_early() {
-    let mut scenario = granted();
+    let mut scenario = scenario_with_lease();
     scenario.tick_leases(4000);
     scenario.assert_passes();
     // Halve the real time of every commit, so that lease time runs twice as fast.
     for entry in &mut scenario.log {
-        entry.at = entry.at.map(|time| Duration::from_secs(1) + (time - Duration::from_secs(1)) / 2);
+        entry.committed_at =
+            entry.committed_at.map(|time| Duration::from_secs(1) + (time - Duration::from_secs(1)) / 2);
     }
     scenario.assert_findings(&["lease-shortened"]);
 }
 
 #[test]
 fn a_lost_renewal() {
-    let mut scenario = granted();
+    let mut scenario = scenario_with_lease();
     scenario.tick_leases(2000);
-    let index = scenario.call(1, Input::LeaseKeepAlive(1));
-    scenario.ret(index, ok(Reply::LeaseKeepAlive(Some(TTL))));
+    let index = scenario.invoke(1, Input::LeaseKeepAlive(1));
+    scenario.respond(index, ok(Reply::LeaseKeepAlive(Some(TTL))));
     scenario.tick_leases(2000);
     scenario.assert_findings(&["lease-shortened"]);
 }
 
 #[test]
 fn a_renewal_with_a_wrong_ttl() {
-    let mut scenario = granted();
+    let mut scenario = scenario_with_lease();
     let index = scenario.complete(1, Input::LeaseKeepAlive(1));
     scenario.operation(index).outcome = ok(Reply::LeaseKeepAlive(Some(TTL - Duration::from_secs(1))));
     scenario.assert_findings(&["lease-shortened"]);
@@ -54,7 +55,7 @@ fn a_renewal_with_a_wrong_ttl() {
 
 #[test]
 fn a_remaining_ttl_that_is_too_short() {
-    let mut scenario = granted();
+    let mut scenario = scenario_with_lease();
     let index = scenario.complete(1, Input::LeaseTimeToLive(1));
     scenario.assert_passes();
     scenario.operation(index).outcome = ok(Reply::LeaseTimeToLive(Some(Duration::from_secs(1))));
@@ -67,7 +68,7 @@ fn a_live_lease_reported_as_gone() {
         (Input::LeaseKeepAlive(1), Reply::LeaseKeepAlive(None)),
         (Input::LeaseTimeToLive(1), Reply::LeaseTimeToLive(None)),
     ] {
-        let mut scenario = granted();
+        let mut scenario = scenario_with_lease();
         let index = scenario.complete(1, input);
         scenario.operation(index).outcome = ok(reply);
         scenario.assert_findings(&["lease-lost"]);
@@ -80,7 +81,7 @@ fn a_revoked_lease_reported_as_alive() {
         (Input::LeaseKeepAlive(1), Reply::LeaseKeepAlive(Some(TTL))),
         (Input::LeaseTimeToLive(1), Reply::LeaseTimeToLive(Some(Duration::from_secs(3)))),
     ] {
-        let mut scenario = granted();
+        let mut scenario = scenario_with_lease();
         scenario.complete(1, Input::LeaseRevoke(1));
         let index = scenario.complete(1, input);
         scenario.assert_passes();
@@ -91,7 +92,7 @@ fn a_revoked_lease_reported_as_alive() {
 
 #[test]
 fn a_remaining_ttl_above_the_granted_ttl() {
-    let mut scenario = granted();
+    let mut scenario = scenario_with_lease();
     let index = scenario.complete(1, Input::LeaseTimeToLive(1));
     scenario.operation(index).outcome = ok(Reply::LeaseTimeToLive(Some(TTL * 2)));
     scenario.assert_findings(&["lease-ghost"]);
@@ -99,9 +100,9 @@ fn a_remaining_ttl_above_the_granted_ttl() {
 
 /// A scenario in which the leader never expires the lease.
 fn never_expired(ms: u64, outage: Duration, elections: u64) -> Scenario {
-    let mut scenario = granted();
-    for _ in 0..ms / 500 {
-        scenario.advance_ms(500);
+    let mut scenario = scenario_with_lease();
+    for _ in 0..ms / LEASE_TICK_MS {
+        scenario.advance_ms(LEASE_TICK_MS);
         scenario.commit(Command::LeaseTick);
     }
     scenario.now += outage;
@@ -125,12 +126,12 @@ fn a_lease_that_expires_late() {
 
 #[test]
 fn a_renewal_restarts_the_ttl() {
-    let mut scenario = granted();
+    let mut scenario = scenario_with_lease();
     scenario.tick_leases(2500);
-    let index = scenario.call(1, Input::LeaseKeepAlive(1));
+    let index = scenario.invoke(1, Input::LeaseKeepAlive(1));
     scenario.execute(index);
     for _ in 0..6 {
-        scenario.advance_ms(500);
+        scenario.advance_ms(LEASE_TICK_MS);
         scenario.commit(Command::LeaseTick);
     }
     scenario.assert_passes();
@@ -138,9 +139,9 @@ fn a_renewal_restarts_the_ttl() {
 
 #[test]
 fn a_lease_expired_by_a_deposed_leader() {
-    let mut scenario = granted();
+    let mut scenario = scenario_with_lease();
     scenario.tick_leases(3000);
-    let mut replay = Replay::of(&scenario.log);
+    let mut replay = Replay::new(&scenario.log);
     let rules = LeaseRules { slack: Duration::ZERO, end: None };
     assert_eq!(leases(&replay, &scenario.log, &scenario.history, &rules), []);
     // Pretend that the state machine applied an expiry from the leader of another term.
@@ -149,13 +150,13 @@ fn a_lease_expired_by_a_deposed_leader() {
             *term += 1;
         }
     }
-    let found = leases(&replay, &scenario.log, &scenario.history, &rules);
-    assert!(found.iter().any(|finding| finding.name == "lease-deposed"), "{found:#?}");
+    let findings = leases(&replay, &scenario.log, &scenario.history, &rules);
+    assert!(findings.iter().any(|finding| finding.name == "lease-deposed"), "{findings:#?}");
 }
 
 #[test]
 fn a_lease_that_expires_because_of_an_outage() {
-    let mut scenario = granted();
+    let mut scenario = scenario_with_lease();
     scenario.advance_ms(10_000);
     scenario.tick_leases(500);
     scenario.assert_findings(&["lease-outage"]);

@@ -49,14 +49,13 @@ fn snapshot(core: &Core) -> OperatorResponse {
         revision: core.revision(),
         compact_revision: core.compact_revision(),
         keys: core.key_count(),
-        index: core.applied().map_or(0, |at| at.index),
+        index: core.applied().map_or(0, |position| position.index),
         ..Summary::default()
     };
     let mut file = head(&summary);
     let mut frozen = core.freeze();
-    for (key, value) in
-        std::iter::from_fn(|| Some(frozen.step(1 << 20)).filter(|step| !step.is_empty())).flatten()
-    {
+    let steps = std::iter::from_fn(|| Some(frozen.step(1 << 20)).filter(|step| !step.is_empty()));
+    for (key, value) in steps.flatten() {
         push_record(&mut file, &key, &value);
     }
     let mut checksum = Checksum::default();
@@ -69,7 +68,7 @@ fn hash_kv(core: &Core) -> OperatorResponse {
     let hash = core.snapshot().hash_at(6).unwrap();
     OperatorResponse::HashKv {
         revision: core.revision(),
-        asked: 6,
+        requested_revision: 6,
         hash_revision: 6,
         compact_revision: core.compact_revision(),
         hash: (hash ^ (hash >> 32)) as u32,
@@ -77,12 +76,14 @@ fn hash_kv(core: &Core) -> OperatorResponse {
 }
 
 /// Returns the names of the findings for a response that has just arrived.
-fn found(scenario: &Scenario, word: OperatorResponse) -> Vec<&'static str> {
-    let (replica, call, ret) = ("r1".to_owned(), scenario.now - Duration::from_millis(1), scenario.now);
-    let told = [MemberResponse { replica, call, ret, word }];
+fn finding_names(scenario: &Scenario, message: OperatorResponse) -> Vec<&'static str> {
+    let (replica, invoked_at, returned_at) =
+        ("r1".to_owned(), scenario.now - Duration::from_millis(1), scenario.now);
+    let responses = [MemberResponse { replica, invoked_at, returned_at, message }];
     let leaders = BTreeMap::from([(1, 11), (2, 12), (3, 13)]);
-    let found = operators(&Replay::of(&scenario.log), &scenario.log, &told, &leaders, Duration::ZERO);
-    found.iter().map(|finding| finding.name).collect()
+    let findings =
+        operators(&Replay::new(&scenario.log), &scenario.log, &responses, &leaders, Duration::ZERO);
+    findings.iter().map(|finding| finding.name).collect()
 }
 
 /// Each chunk, with the number of bytes that it announced as remaining.
@@ -92,14 +93,14 @@ type Chunks = Vec<(Vec<u8>, u64)>;
 fn snapshots() {
     let scenario = scenario();
     let correct = core(&scenario);
-    assert!(found(&scenario, snapshot(&correct)).is_empty());
+    assert!(finding_names(&scenario, snapshot(&correct)).is_empty());
 
     let corrupted = |corrupt: fn(&mut i64, &mut Chunks)| {
         let OperatorResponse::Snapshot { mut revision, mut chunks } = snapshot(&correct) else {
             unreachable!()
         };
         corrupt(&mut revision, &mut chunks);
-        found(&scenario, OperatorResponse::Snapshot { revision, chunks })
+        finding_names(&scenario, OperatorResponse::Snapshot { revision, chunks })
     };
     assert_eq!(corrupted(|revision, _| *revision -= 1), ["snapshot"], "another revision in the header");
     assert_eq!(corrupted(|_, chunks| chunks[0].1 += 1), ["snapshot"], "wrong remaining bytes");
@@ -110,23 +111,24 @@ fn snapshots() {
     let mut other = scenario.clone();
     let last = other.log.iter_mut().rev().find_map(|entry| entry.batch.as_mut()).unwrap();
     last.commands[0].command = Command::SetAlarm { alarm: ALARM, raised: true };
-    assert_eq!(found(&scenario, snapshot(&core(&other))), ["snapshot"]);
+    assert_eq!(finding_names(&scenario, snapshot(&core(&other))), ["snapshot"]);
 }
 
 #[test]
 fn hashes() {
     let scenario = scenario();
     let correct = core(&scenario);
-    assert!(found(&scenario, hash_kv(&correct)).is_empty());
+    assert!(finding_names(&scenario, hash_kv(&correct)).is_empty());
     let corrupted = |corrupt: fn(&mut i64, &mut i64, &mut i64, &mut u32)| {
-        let mut word = hash_kv(&correct);
-        if let OperatorResponse::HashKv { revision, hash_revision, compact_revision, hash, .. } = &mut word {
+        let mut message = hash_kv(&correct);
+        if let OperatorResponse::HashKv { revision, hash_revision, compact_revision, hash, .. } = &mut message
+        {
             corrupt(revision, hash_revision, compact_revision, hash);
         }
-        found(&scenario, word)
+        finding_names(&scenario, message)
     };
     assert_eq!(corrupted(|_, _, _, hash| *hash ^= 1), ["hash-kv"]);
-    assert_eq!(corrupted(|_, of, _, _| *of -= 1), ["hash-kv"], "not the requested revision");
+    assert_eq!(corrupted(|_, hashed, _, _| *hashed -= 1), ["hash-kv"], "not the requested revision");
     assert_eq!(corrupted(|_, _, compacted, _| *compacted = 0), ["hash-kv"], "wrong compact revision");
 }
 
@@ -135,14 +137,14 @@ fn alarms_leaders_and_members() {
     let scenario = scenario();
     let alarms =
         |alarms: &[(u64, i32)]| OperatorResponse::Alarms(BTreeSet::from_iter(alarms.iter().copied()));
-    assert!(found(&scenario, alarms(&[])).is_empty());
-    assert_eq!(found(&scenario, alarms(&[(7, 1)])), ["alarms"], "the alarm was cleared");
+    assert!(finding_names(&scenario, alarms(&[])).is_empty());
+    assert_eq!(finding_names(&scenario, alarms(&[(7, 1)])), ["alarms"], "the alarm was cleared");
 
-    let leads = |member| OperatorResponse::Leads { member, from_term: 1, to_term: 2 };
-    assert!(found(&scenario, leads(12)).is_empty());
-    assert_eq!(found(&scenario, leads(13)), ["move-leader"], "leader of a later term");
+    let moved_to = |member| OperatorResponse::MoveLeader { member, from_term: 1, to_term: 2 };
+    assert!(finding_names(&scenario, moved_to(12)).is_empty());
+    assert_eq!(finding_names(&scenario, moved_to(13)), ["move-leader"], "leader of a later term");
 
-    let listed = |is| OperatorResponse::Listed { member: 5, is, should: true };
-    assert!(found(&scenario, listed(true)).is_empty());
-    assert_eq!(found(&scenario, listed(false)), ["members"]);
+    let listed = |is_listed| OperatorResponse::MemberList { member: 5, is_listed, expected: true };
+    assert!(finding_names(&scenario, listed(true)).is_empty());
+    assert_eq!(finding_names(&scenario, listed(false)), ["members"]);
 }

@@ -1,34 +1,35 @@
 //! Tests that the checkers find violations of real-time order, and that an unfinished search is reported.
 
-use meta_types::RangeRequest;
+use meta_types::{Op, RangeRequest, Txn};
+use tonic::Code;
 
-use super::scenario::{Scenario, get, list, put, swap};
+use super::scenario::{Scenario, compare_and_set, get, list, put};
 use crate::checkers::{Limits, Matching, Recorded, Replay, linearizability, witness};
-use crate::history::{Failure, Input, Outcome};
+use crate::history::{Failure, Input, Outcome, Reply};
 
 /// Two puts of a key, and a read that starts after the second has returned but sees the first.
-fn stale() -> Scenario {
+fn stale_read_scenario() -> Scenario {
     let mut scenario = Scenario::new();
     scenario.complete(1, put("a", "1"));
-    let read = scenario.call(2, get("a"));
-    let seen = scenario.execute(read);
+    let read = scenario.invoke(2, get("a"));
+    let outcome = scenario.execute(read);
     scenario.complete(1, put("a", "2"));
-    scenario.operation(read).call = scenario.now;
+    scenario.operation(read).invoked_at = scenario.now;
     scenario.advance_ms(1);
-    scenario.ret(read, seen);
+    scenario.respond(read, outcome);
     scenario
 }
 
 #[test]
 fn a_stale_read() {
-    stale().assert_findings(&["stale", "linearizability"]);
+    stale_read_scenario().assert_findings(&["stale", "linearizability"]);
 }
 
 #[test]
 fn a_stale_read_that_lies_about_its_revision() {
-    let mut scenario = stale();
+    let mut scenario = stale_read_scenario();
     let index = scenario.history.operations.iter().position(|op| op.client == 2).expect("the read");
-    *super::scenario::header(scenario.operation(index)) = scenario.revision();
+    *super::scenario::header_revision(scenario.operation(index)) = scenario.revision();
     scenario.assert_findings(&["wrong-answer", "linearizability"]);
 }
 
@@ -37,16 +38,16 @@ fn a_read_older_than_what_a_watch_showed() {
     let mut scenario = Scenario::new();
     scenario.complete(1, put("a", "1"));
     let watch = scenario.watch(9, "", 0);
-    let read = scenario.call(2, get("a"));
-    let seen = scenario.execute(read);
+    let read = scenario.invoke(2, get("a"));
+    let outcome = scenario.execute(read);
     // The write never returns, so only the watch proves that it happened.
-    let write = scenario.call(1, put("a", "2"));
+    let write = scenario.invoke(1, put("a", "2"));
     scenario.execute(write);
     scenario.deliver(watch);
     scenario.advance_ms(1);
-    scenario.operation(read).call = scenario.now;
+    scenario.operation(read).invoked_at = scenario.now;
     scenario.advance_ms(1);
-    scenario.ret(read, seen);
+    scenario.respond(read, outcome);
     scenario.assert_findings(&["stale"]);
 }
 
@@ -54,33 +55,33 @@ fn a_read_older_than_what_a_watch_showed() {
 fn a_non_monotonic_read() {
     let mut scenario = Scenario::new();
     scenario.complete(1, put("a", "1"));
-    let old = scenario.call(2, get("a"));
-    let seen = scenario.execute(old);
+    let old = scenario.invoke(2, get("a"));
+    let outcome = scenario.execute(old);
     // The write never returns. Once one read has seen it, every later read must see it.
-    let write = scenario.call(1, put("a", "2"));
+    let write = scenario.invoke(1, put("a", "2"));
     scenario.execute(write);
     scenario.complete(3, get("a"));
-    scenario.operation(old).call = scenario.now;
+    scenario.operation(old).invoked_at = scenario.now;
     scenario.advance_ms(1);
-    scenario.ret(old, seen);
+    scenario.respond(old, outcome);
     scenario.assert_findings(&["stale", "linearizability"]);
 }
 
 #[test]
 fn writes_logged_against_real_time_order() {
     let mut scenario = Scenario::new();
-    let first = scenario.call(1, put("a", "1"));
-    let second = scenario.call(2, put("b", "1"));
+    let first = scenario.invoke(1, put("a", "1"));
+    let second = scenario.invoke(2, put("b", "1"));
     scenario.advance_ms(1);
     let (b, a) = (scenario.execute(second), scenario.execute(first));
     scenario.advance_ms(1);
-    scenario.ret(first, a);
-    scenario.ret(second, b);
+    scenario.respond(first, a);
+    scenario.respond(second, b);
     scenario.assert_passes();
     // Now `b` is called only after `a` had returned, but is before it in the log.
     scenario.advance_ms(1);
-    scenario.operation(second).call = scenario.now;
-    scenario.operation(second).ret = Some(scenario.now);
+    scenario.operation(second).invoked_at = scenario.now;
+    scenario.operation(second).returned_at = Some(scenario.now);
     scenario.assert_findings(&["stale", "real-time"]);
 }
 
@@ -100,10 +101,11 @@ fn a_read_of_a_compacted_revision() {
 
 #[test]
 fn a_rejected_read_of_an_available_revision() {
+    let message = meta_types::Rejection::FutureRevision.to_string();
     let rejections = [
         (2, Failure::Compacted { compact_revision: 2 }),
         (1, Failure::Compacted { compact_revision: 2 }),
-        (2, Failure::Rejected { code: 11, message: meta_types::Rejection::FutureRevision.to_string() }),
+        (2, Failure::Rejected { code: Code::OutOfRange as i32, message }),
     ];
     for (revision, failure) in rejections {
         let mut scenario = Scenario::new();
@@ -115,11 +117,11 @@ fn a_rejected_read_of_an_available_revision() {
 }
 
 /// Runs only the linearizability search, without the revision witness.
-fn searched(scenario: &Scenario, limits: Limits) -> Vec<&'static str> {
-    let replay = Replay::of(&scenario.log);
-    let matching = Matching::of(&replay, &scenario.history, Recorded::All);
-    let found = linearizability(&replay, &scenario.history, &matching, limits);
-    found.iter().map(|finding| finding.name).collect()
+fn search_findings(scenario: &Scenario, limits: Limits) -> Vec<&'static str> {
+    let replay = Replay::new(&scenario.log);
+    let matching = Matching::new(&replay, &scenario.history, Recorded::All);
+    let findings = linearizability(&replay, &scenario.history, &matching, limits);
+    findings.iter().map(|finding| finding.name).collect()
 }
 
 #[test]
@@ -127,21 +129,16 @@ fn the_search_checks_transactions_across_keys() {
     let mut scenario = Scenario::new();
     scenario.complete(1, put("a", "1"));
     scenario.complete(1, put("b", "1"));
-    let txn = meta_types::Txn {
-        compare: vec![],
-        success: vec![meta_types::Op::put("a", "2"), meta_types::Op::get("b")],
-        failure: vec![],
-    };
+    let txn = Txn { compare: vec![], success: vec![Op::put("a", "2"), Op::get("b")], failure: vec![] };
     let index = scenario.complete(1, Input::Txn(txn));
-    assert!(searched(&scenario, Limits::default()).is_empty());
-    let Outcome::Ok { reply: crate::history::Reply::Txn(reply), .. } = &mut scenario.operation(index).outcome
-    else {
+    assert!(search_findings(&scenario, Limits::default()).is_empty());
+    let Outcome::Ok { reply: Reply::Txn(reply), .. } = &mut scenario.operation(index).outcome else {
         panic!("the transaction has a response")
     };
     let meta_types::OpReply::Range(range) = &mut reply.replies[1] else { panic!("a range") };
     range.kvs.clear();
     range.count = 0;
-    assert_eq!(searched(&scenario, Limits::default()), ["linearizability"]);
+    assert_eq!(search_findings(&scenario, Limits::default()), ["linearizability"]);
 }
 
 #[test]
@@ -149,28 +146,29 @@ fn many_concurrent_operations_are_searched_in_few_steps() {
     let mut scenario = Scenario::new();
     for round in 0..60 {
         let calls: Vec<usize> =
-            (0..8).map(|client| scenario.call(client, put("a", &format!("{round}/{client}")))).collect();
-        let reads: Vec<usize> = (8..12).map(|client| scenario.call(client, list(""))).collect();
+            (0..8).map(|client| scenario.invoke(client, put("a", &format!("{round}/{client}")))).collect();
+        let reads: Vec<usize> = (8..12).map(|client| scenario.invoke(client, list(""))).collect();
         scenario.advance_ms(1);
         for index in calls.into_iter().rev().chain(reads) {
             let outcome = scenario.execute(index);
-            scenario.ret(index, outcome);
+            scenario.respond(index, outcome);
         }
         // Every tenth round has a write that never returns.
         if round % 10 == 0 {
-            let index = scenario.call(20, swap("a", scenario.revision(), &format!("{round}/swap")));
+            let index =
+                scenario.invoke(20, compare_and_set("a", scenario.revision(), &format!("{round}/swap")));
             scenario.execute(index);
         }
         scenario.advance_ms(1);
     }
-    assert!(searched(&scenario, Limits { steps: 200_000 }).is_empty());
+    assert!(search_findings(&scenario, Limits { steps: 200_000 }).is_empty());
 }
 
 #[test]
 fn a_search_that_gives_up_is_a_finding() {
-    let scenario = stale();
-    assert_eq!(searched(&scenario, Limits { steps: 2 }), ["gave-up"]);
-    let replay = Replay::of(&scenario.log);
-    let matching = Matching::of(&replay, &scenario.history, Recorded::All);
+    let scenario = stale_read_scenario();
+    assert_eq!(search_findings(&scenario, Limits { steps: 2 }), ["gave-up"]);
+    let replay = Replay::new(&scenario.log);
+    let matching = Matching::new(&replay, &scenario.history, Recorded::All);
     assert!(!witness(&replay, &scenario.history, &matching).is_empty());
 }

@@ -4,41 +4,44 @@ use std::collections::BTreeSet;
 use std::time::Duration;
 
 use crate::checkers::runs;
+use crate::history::RunResponse::{Accepted, Cancelling, Deleted, InProgress, NotFound, TriggerConflict};
 use crate::history::{
-    Answer, CopyOnNode, History, JobEvent, JobEventKind, PackageSeen, RunInput, RunOperation, RunOutcome,
+    CopyOnNode, History, JobEvent, JobEventKind, PackageObservation, RunInput, RunOperation, RunOutcome,
+    RunResponse,
 };
 
 /// The history of one trigger. Each step takes a second.
 #[derive(Default)]
 struct Scenario {
-    now: u64,
+    now_s: u64,
     history: History,
 }
 
 impl Scenario {
-    fn call(&mut self, input: RunInput, outcome: RunOutcome) -> &mut Self {
-        let (call, ret) = (Duration::from_secs(self.now), Duration::from_millis(self.now * 1000 + 500));
+    fn invoke(&mut self, input: RunInput, outcome: RunOutcome) -> &mut Self {
+        let invoked_at = Duration::from_secs(self.now_s);
+        let returned_at = Some(invoked_at + Duration::from_millis(500));
         let trigger = "t".to_owned();
-        self.history.runs.push(RunOperation { client: 1, call, ret: Some(ret), trigger, input, outcome });
-        self.now += 1;
+        self.history.runs.push(RunOperation { client: 1, invoked_at, returned_at, trigger, input, outcome });
+        self.now_s += 1;
         self
     }
 
-    fn post(&mut self, fingerprint: &str, answer: Answer) -> &mut Self {
-        self.call(RunInput::Post { fingerprint: fingerprint.into() }, RunOutcome::Ok(answer))
+    fn post(&mut self, fingerprint: &str, response: RunResponse) -> &mut Self {
+        self.invoke(RunInput::Post { fingerprint: fingerprint.into() }, RunOutcome::Ok(response))
     }
 
-    fn get(&mut self, answer: Answer) -> &mut Self {
-        self.call(RunInput::Get, RunOutcome::Ok(answer))
+    fn get(&mut self, response: RunResponse) -> &mut Self {
+        self.invoke(RunInput::Get, RunOutcome::Ok(response))
     }
 
-    fn delete(&mut self, answer: Answer) -> &mut Self {
-        self.call(RunInput::Delete, RunOutcome::Ok(answer))
+    fn delete(&mut self, response: RunResponse) -> &mut Self {
+        self.invoke(RunInput::Delete, RunOutcome::Ok(response))
     }
 
     fn job(&mut self, job: &str, node: &str, attempt: u32, kind: JobEventKind) -> &mut Self {
         self.history.jobs.push(JobEvent {
-            at: Duration::from_secs(self.now),
+            time: Duration::from_secs(self.now_s),
             node: node.into(),
             trigger: "t".into(),
             job: job.into(),
@@ -46,7 +49,7 @@ impl Scenario {
             epoch: 10 * i64::from(attempt),
             kind,
         });
-        self.now += 1;
+        self.now_s += 1;
         self
     }
 
@@ -64,31 +67,31 @@ impl Scenario {
 
     #[track_caller]
     fn assert_findings(&self, names: &[&str]) {
-        let found = runs(&self.history);
-        let found_names: BTreeSet<&str> = found.iter().map(|finding| finding.name).collect();
-        assert_eq!(found_names, names.iter().copied().collect(), "{found:#?}");
+        let findings = runs(&self.history);
+        let found_names: BTreeSet<&str> = findings.iter().map(|finding| finding.name).collect();
+        assert_eq!(found_names, names.iter().copied().collect(), "{findings:#?}");
     }
 }
 
-fn completed(job: &str) -> Answer {
-    Answer::Completed { job: job.into() }
+fn completed(job: &str) -> RunResponse {
+    RunResponse::Completed { job: job.into() }
 }
 
 /// A valid run that is submitted repeatedly, fails over, and completes.
-fn run() -> Scenario {
+fn completed_run() -> Scenario {
     let mut scenario = Scenario::default();
-    scenario.call(RunInput::Post { fingerprint: "f".into() }, RunOutcome::Unknown);
-    scenario.post("f", Answer::Accepted).post("f", Answer::Accepted).post("g", Answer::OtherRequest);
-    scenario.get(Answer::InProgress).started("n1", 1).ended("n1", 1).started("n2", 2).created("n2", 2);
+    scenario.invoke(RunInput::Post { fingerprint: "f".into() }, RunOutcome::Unknown);
+    scenario.post("f", Accepted).post("f", Accepted).post("g", TriggerConflict);
+    scenario.get(InProgress).started("n1", 1).ended("n1", 1).started("n2", 2).created("n2", 2);
     scenario.get(completed("j")).get(completed("j"));
     scenario
 }
 
 #[test]
 fn a_run_that_fails_over_and_is_deleted_is_valid() {
-    let mut scenario = run();
+    let mut scenario = completed_run();
     // The job already exists, so it keeps running and may fail over after the run is deleted.
-    scenario.delete(Answer::Deleted).get(Answer::NotFound).post("f", Answer::WasDeleted);
+    scenario.delete(Deleted).get(NotFound).post("f", RunResponse::WasDeleted);
     scenario.ended("n2", 2).started("n3", 3);
     scenario.assert_findings(&[]);
 }
@@ -96,26 +99,26 @@ fn a_run_that_fails_over_and_is_deleted_is_valid() {
 #[test]
 fn a_run_deleted_before_it_created_a_job_is_valid() {
     let mut scenario = Scenario::default();
-    scenario.post("f", Answer::Accepted).started("n1", 1);
+    scenario.post("f", Accepted).started("n1", 1);
     // The first DELETE returns 202, so the process may live until the second returns 200.
-    scenario.delete(Answer::Cancelling).ended("n1", 1).delete(Answer::Deleted).get(Answer::NotFound);
+    scenario.delete(Cancelling).ended("n1", 1).delete(Deleted).get(NotFound);
     scenario.assert_findings(&[]);
 }
 
 #[test]
 fn rejected_requests_are_valid() {
     let mut scenario = Scenario::default();
-    scenario.post("f", Answer::Refused("no such package".into())).get(Answer::NotFound);
-    scenario.call(RunInput::Get, RunOutcome::Failed("no dispatcher".into()));
+    scenario.post("f", RunResponse::Rejected("no such package".into())).get(NotFound);
+    scenario.invoke(RunInput::Get, RunOutcome::Failed("no dispatcher".into()));
     scenario.assert_findings(&[]);
 }
 
 #[test]
 fn two_jobs_of_one_trigger() {
-    let mut scenario = run();
+    let mut scenario = completed_run();
     scenario.ended("n2", 2).job("other", "n1", 1, JobEventKind::Started);
     scenario.assert_findings(&["one-job"]);
-    let mut scenario = run();
+    let mut scenario = completed_run();
     scenario.history.runs.last_mut().expect("a GET").outcome = RunOutcome::Ok(completed("other"));
     scenario.assert_findings(&["one-job", "lost-run"]);
 }
@@ -123,69 +126,69 @@ fn two_jobs_of_one_trigger() {
 #[test]
 fn a_job_of_a_rejected_request() {
     let mut scenario = Scenario::default();
-    scenario.post("f", Answer::Refused("not ready".into())).started("n1", 1);
+    scenario.post("f", RunResponse::Rejected("not ready".into())).started("n1", 1);
     scenario.assert_findings(&["one-job"]);
 }
 
 #[test]
 fn two_requests_accepted() {
-    let mut scenario = run();
-    scenario.post("g", Answer::Accepted);
+    let mut scenario = completed_run();
+    scenario.post("g", Accepted);
     scenario.assert_findings(&["one-request"]);
 }
 
 #[test]
 fn an_identical_request_rejected_as_different() {
-    let mut scenario = run();
-    scenario.post("f", Answer::OtherRequest);
+    let mut scenario = completed_run();
+    scenario.post("f", TriggerConflict);
     scenario.assert_findings(&["one-request"]);
     let mut scenario = Scenario::default();
-    scenario.post("f", Answer::OtherRequest);
+    scenario.post("f", TriggerConflict);
     scenario.assert_findings(&["one-request"]);
 }
 
 #[test]
 fn an_accepted_run_not_found() {
     let mut scenario = Scenario::default();
-    scenario.post("f", Answer::Accepted).get(Answer::NotFound);
+    scenario.post("f", Accepted).get(NotFound);
     scenario.assert_findings(&["lost-run"]);
     // A DELETE with unknown outcome explains the 404.
     let mut scenario = Scenario::default();
-    scenario.post("f", Answer::Accepted).call(RunInput::Delete, RunOutcome::Unknown).get(Answer::NotFound);
+    scenario.post("f", Accepted).invoke(RunInput::Delete, RunOutcome::Unknown).get(NotFound);
     scenario.assert_findings(&[]);
 }
 
 #[test]
 fn a_completed_run_that_is_in_progress_again() {
-    let mut scenario = run();
-    scenario.get(Answer::InProgress);
+    let mut scenario = completed_run();
+    scenario.get(InProgress);
     scenario.assert_findings(&["lost-run"]);
 }
 
 #[test]
 fn a_deleted_run_that_comes_back() {
-    let mut scenario = run();
-    scenario.delete(Answer::Deleted).get(completed("j"));
+    let mut scenario = completed_run();
+    scenario.delete(Deleted).get(completed("j"));
     scenario.assert_findings(&["lost-run"]);
 }
 
 #[test]
 fn two_attempts_at_once() {
-    let mut scenario = run();
+    let mut scenario = completed_run();
     scenario.started("n3", 3);
     scenario.assert_findings(&["two-attempts"]);
 }
 
 #[test]
 fn one_attempt_twice() {
-    let mut scenario = run();
+    let mut scenario = completed_run();
     scenario.ended("n2", 2).started("n3", 2);
     scenario.assert_findings(&["two-attempts"]);
 }
 
 #[test]
 fn an_attempt_under_an_old_epoch() {
-    let mut scenario = run();
+    let mut scenario = completed_run();
     scenario.ended("n2", 2).started("n3", 3);
     scenario.history.jobs.last_mut().expect("a start").epoch = 15;
     scenario.assert_findings(&["two-attempts"]);
@@ -194,36 +197,36 @@ fn an_attempt_under_an_old_epoch() {
 #[test]
 fn a_start_after_the_deletion() {
     let mut scenario = Scenario::default();
-    scenario.post("f", Answer::Accepted).delete(Answer::Deleted).started("n1", 1);
+    scenario.post("f", Accepted).delete(Deleted).started("n1", 1);
     scenario.assert_findings(&["start-after-delete"]);
 }
 
 #[test]
 fn a_process_alive_after_the_deletion() {
     let mut scenario = Scenario::default();
-    scenario.post("f", Answer::Accepted).started("n1", 1).delete(Answer::Deleted).ended("n1", 1);
+    scenario.post("f", Accepted).started("n1", 1).delete(Deleted).ended("n1", 1);
     scenario.assert_findings(&["start-after-delete"]);
 }
 
 #[test]
 fn packages_with_other_bytes() {
-    let copy = |present, on_disk: Option<&str>| CopyOnNode {
+    let copy = |present, disk_digest: Option<&str>| CopyOnNode {
         node: "n1".into(),
         present,
-        on_disk: on_disk.map(str::to_owned),
+        disk_digest: disk_digest.map(str::to_owned),
     };
-    let seen = |ready, digest: Option<&str>, copy| PackageSeen {
-        at: Duration::ZERO,
-        unit: "lib:1.0".into(),
+    let observed = |ready, digest: Option<&str>, copy| PackageObservation {
+        time: Duration::ZERO,
+        package: "lib:1.0".into(),
         ready,
         digest: digest.map(str::to_owned),
         copies: vec![copy],
     };
-    let check = |seen| runs(&History { packages: vec![seen], ..History::default() }).len();
-    assert_eq!(check(seen(true, Some("d"), copy(true, Some("d")))), 0);
-    assert_eq!(check(seen(true, Some("d"), copy(false, None))), 0);
-    assert_eq!(check(seen(false, None, copy(false, Some("half")))), 0);
-    assert_eq!(check(seen(true, Some("d"), copy(true, Some("e")))), 1);
-    assert_eq!(check(seen(true, Some("d"), copy(true, None))), 1);
-    assert_eq!(check(seen(true, None, copy(false, None))), 1);
+    let check = |observed| runs(&History { packages: vec![observed], ..History::default() }).len();
+    assert_eq!(check(observed(true, Some("d"), copy(true, Some("d")))), 0);
+    assert_eq!(check(observed(true, Some("d"), copy(false, None))), 0);
+    assert_eq!(check(observed(false, None, copy(false, Some("half")))), 0);
+    assert_eq!(check(observed(true, Some("d"), copy(true, Some("e")))), 1);
+    assert_eq!(check(observed(true, Some("d"), copy(true, None))), 1);
+    assert_eq!(check(observed(true, None, copy(false, None))), 1);
 }

@@ -1,19 +1,18 @@
 //! Tests that the checkers find a violation of each watch guarantee.
 
-use meta_types::{Event, KeyRange};
+use meta_types::{Event, KeyRange, Op, Txn};
 
-use super::scenario::{Scenario, change, delete, put};
+use super::scenario::{Scenario, delete, modify_kv, put};
 use crate::history::{Input, WatchHistory, WatchMessage, WatchResponse};
 
 /// A watch from revision 3 that received five revisions, one of which changed two keys.
-fn watched() -> (Scenario, usize) {
+fn scenario_with_watch() -> (Scenario, usize) {
     let mut scenario = Scenario::new();
     scenario.complete(1, put("a/1", "0"));
     scenario.complete(1, put("a/1", "1"));
     scenario.complete(1, put("a/2", "1"));
-    let both = [meta_types::Op::put("a/1", "2"), meta_types::Op::put("a/2", "2")];
-    scenario
-        .complete(1, Input::Txn(meta_types::Txn { success: both.to_vec(), ..meta_types::Txn::default() }));
+    let both = [Op::put("a/1", "2"), Op::put("a/2", "2")];
+    scenario.complete(1, Input::Txn(Txn { success: both.to_vec(), ..Txn::default() }));
     scenario.complete(1, put("b/1", "1"));
     scenario.complete(1, delete("a/1"));
     scenario.complete(1, put("a/1", "3"));
@@ -24,17 +23,17 @@ fn watched() -> (Scenario, usize) {
     (scenario, watch)
 }
 
-fn events(watch: &mut WatchHistory, at: usize) -> &mut Vec<Event> {
-    match &mut watch.responses[at].word {
+fn events(watch: &mut WatchHistory, index: usize) -> &mut Vec<Event> {
+    match &mut watch.responses[index].message {
         WatchMessage::Events { events, .. } => events,
         other => panic!("not events: {other:?}"),
     }
 }
 
 #[track_caller]
-fn assert_finds(how: impl FnOnce(&mut WatchHistory), names: &[&str]) {
-    let (mut scenario, watch) = watched();
-    how(&mut scenario.history.watches[watch]);
+fn assert_finds(modify: impl FnOnce(&mut WatchHistory), names: &[&str]) {
+    let (mut scenario, watch) = scenario_with_watch();
+    modify(&mut scenario.history.watches[watch]);
     scenario.assert_findings(names);
 }
 
@@ -51,8 +50,8 @@ fn events_in_the_wrong_order() {
 #[test]
 fn an_event_twice() {
     let twice = |watch: &mut WatchHistory| {
-        let again = events(watch, 0)[0].clone();
-        events(watch, 0).push(again);
+        let duplicate = events(watch, 0)[0].clone();
+        events(watch, 0).push(duplicate);
     };
     assert_finds(twice, &["unique"]);
 }
@@ -61,10 +60,10 @@ fn an_event_twice() {
 fn a_revision_in_two_responses() {
     let split = |watch: &mut WatchHistory| {
         let second = events(watch, 2).pop().expect("two keys");
-        let WatchResponse { at, .. } = watch.responses[2];
-        let word = WatchMessage::Events { revision: 5, events: vec![second] };
-        watch.responses.insert(3, WatchResponse { at, word });
-        let WatchMessage::Events { revision, .. } = &mut watch.responses[2].word else { panic!("events") };
+        let WatchResponse { received_at, .. } = watch.responses[2];
+        let message = WatchMessage::Events { revision: 5, events: vec![second] };
+        watch.responses.insert(3, WatchResponse { received_at, message });
+        let WatchMessage::Events { revision, .. } = &mut watch.responses[2].message else { panic!("events") };
         *revision = 4;
     };
     assert_finds(split, &["atomic", "bookmarkable"]);
@@ -82,15 +81,15 @@ fn an_event_left_out_of_its_revision() {
 
 #[test]
 fn a_phantom_event() {
-    let made_up = |watch: &mut WatchHistory| {
-        change(&mut events(watch, 1)[0].kv, |kv| kv.key = "a/9".into());
+    let phantom = |watch: &mut WatchHistory| {
+        modify_kv(&mut events(watch, 1)[0].kv, |kv| kv.key = "a/9".into());
     };
-    assert_finds(made_up, &["reliable", "bookmarkable"]);
+    assert_finds(phantom, &["reliable", "bookmarkable"]);
 }
 
 #[test]
 fn an_event_with_another_value() {
-    assert_finds(|watch| change(&mut events(watch, 1)[0].kv, |kv| kv.value = "9".into()), &["reliable"]);
+    assert_finds(|watch| modify_kv(&mut events(watch, 1)[0].kv, |kv| kv.value = "9".into()), &["reliable"]);
 }
 
 #[test]
@@ -116,7 +115,7 @@ fn progress_before_the_events() {
 #[test]
 fn progress_beyond_the_last_revision() {
     let beyond = |watch: &mut WatchHistory| {
-        let Some(WatchResponse { word: WatchMessage::Progress { revision }, .. }) =
+        let Some(WatchResponse { message: WatchMessage::Progress { revision }, .. }) =
             watch.responses.last_mut()
         else {
             panic!("a progress notification")
@@ -131,7 +130,7 @@ fn the_wrong_previous_version() {
     let none = |watch: &mut WatchHistory| events(watch, 0)[0].prev = None;
     assert_finds(none, &["prev-kv"]);
     let other = |watch: &mut WatchHistory| {
-        change(events(watch, 0)[0].prev.as_mut().expect("a version before"), |kv| kv.value = "9".into());
+        modify_kv(events(watch, 0)[0].prev.as_mut().expect("a version before"), |kv| kv.value = "9".into());
     };
     assert_finds(other, &["prev-kv"]);
     assert_finds(|watch| watch.request.prev_kv = false, &["prev-kv"]);
@@ -139,27 +138,27 @@ fn the_wrong_previous_version() {
 
 #[test]
 fn an_update_reported_as_a_creation_and_the_reverse() {
-    let looks_new = |watch: &mut WatchHistory| {
-        change(&mut events(watch, 0)[0].kv, |kv| (kv.create_revision, kv.version) = (kv.mod_revision, 1));
+    let as_creation = |watch: &mut WatchHistory| {
+        modify_kv(&mut events(watch, 0)[0].kv, |kv| (kv.create_revision, kv.version) = (kv.mod_revision, 1));
     };
-    assert_finds(looks_new, &["is-create"]);
-    let looks_old = |watch: &mut WatchHistory| {
-        change(&mut events(watch, 1)[0].kv, |kv| kv.create_revision = 2);
+    assert_finds(as_creation, &["is-create"]);
+    let as_update = |watch: &mut WatchHistory| {
+        modify_kv(&mut events(watch, 1)[0].kv, |kv| kv.create_revision = 2);
     };
-    assert_finds(looks_old, &["is-create"]);
+    assert_finds(as_update, &["is-create"]);
 }
 
 #[test]
 fn a_watch_wrongly_cancelled_as_compacted() {
     let compacted = |compact_revision| {
         move |watch: &mut WatchHistory| {
-            let word = WatchMessage::Compacted { compact_revision };
-            watch.responses.push(WatchResponse { at: watch.responses[0].at, word });
+            let message = WatchMessage::Compacted { compact_revision };
+            watch.responses.push(WatchResponse { received_at: watch.responses[0].received_at, message });
         }
     };
     assert_finds(compacted(5), &["watch-compacted"]);
     // The compaction happened, but the watch had already passed it.
-    let (mut scenario, watch) = watched();
+    let (mut scenario, watch) = scenario_with_watch();
     scenario.complete(1, Input::Compact(5));
     compacted(5)(&mut scenario.history.watches[watch]);
     scenario.assert_findings(&["watch-compacted"]);
@@ -167,13 +166,14 @@ fn a_watch_wrongly_cancelled_as_compacted() {
 
 #[test]
 fn events_that_are_never_delivered() {
-    let short = |watch: &mut WatchHistory| watch.responses.truncate(2);
-    assert_finds(short, &["watch-complete"]);
+    let truncated = |watch: &mut WatchHistory| watch.responses.truncate(2);
+    assert_finds(truncated, &["watch-complete"]);
     // A watch that its client closed need not be complete.
-    let left = |watch: &mut WatchHistory| {
+    let closed = |watch: &mut WatchHistory| {
         watch.responses.truncate(2);
-        let at = watch.responses[0].at;
-        watch.responses.push(WatchResponse { at, word: WatchMessage::Ended("the client left".into()) });
+        let received_at = watch.responses[0].received_at;
+        let message = WatchMessage::Closed("the client left".into());
+        watch.responses.push(WatchResponse { received_at, message });
     };
-    assert_finds(left, &[]);
+    assert_finds(closed, &[]);
 }

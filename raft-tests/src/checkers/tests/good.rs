@@ -6,59 +6,61 @@ use meta_types::{
     Command, Compare, DeleteRangeRequest, KeyRange, Op, RangeRequest, SortOrder, SortTarget, Txn,
 };
 
-use super::scenario::{Scenario, delete, get, list, put, put_leased, swap};
+use super::scenario::{Scenario, compare_and_set, delete, get, list, put, put_leased};
 use crate::history::{Failure, Input, Outcome, Reply};
 
 #[test]
 fn concurrent_calls_and_unknown_outcomes_are_valid() {
     let mut scenario = Scenario::new();
-    let all = scenario.watch(9, "", 0);
+    let watch_all = scenario.watch(9, "", 0);
     scenario.complete(1, put("a", "1"));
-    let late = scenario.watch(9, "a", 2);
+    let watch_a = scenario.watch(9, "a", 2);
 
     // Two writes overlap with two reads; one read sees neither, the other both.
-    let first = scenario.call(1, put("a", "2"));
-    let second = scenario.call(2, put("a", "3"));
-    let early = scenario.call(3, get("a"));
-    let both = scenario.call(4, get("a"));
+    let first = scenario.invoke(1, put("a", "2"));
+    let second = scenario.invoke(2, put("a", "3"));
+    let old_read = scenario.invoke(3, get("a"));
+    let new_read = scenario.invoke(4, get("a"));
     scenario.advance_ms(1);
-    let saw = scenario.execute(early);
-    let wrote = scenario.execute(second);
-    let over = scenario.execute(first);
-    let saw_both = scenario.execute(both);
+    let old_result = scenario.execute(old_read);
+    let second_result = scenario.execute(second);
+    let first_result = scenario.execute(first);
+    let new_result = scenario.execute(new_read);
     scenario.advance_ms(1);
-    for (index, outcome) in [(both, saw_both), (first, over), (second, wrote), (early, saw)] {
-        scenario.ret(index, outcome);
+    for (index, outcome) in
+        [(new_read, new_result), (first, first_result), (second, second_result), (old_read, old_result)]
+    {
+        scenario.respond(index, outcome);
     }
 
     // Unknown outcomes: one write is never executed, one is, and one is executed after its client gave up.
-    scenario.call(1, put("a", "never"));
-    let done = scenario.call(1, put("b", "done"));
-    scenario.execute(done);
-    let later = scenario.call(1, put("c", "later"));
+    scenario.invoke(1, put("a", "never"));
+    let executed = scenario.invoke(1, put("b", "done"));
+    scenario.execute(executed);
+    let delayed = scenario.invoke(1, put("c", "later"));
     scenario.advance_ms(1);
-    scenario.ret(later, Outcome::Unknown);
+    scenario.respond(delayed, Outcome::Unknown);
     scenario.complete(2, get("c"));
-    scenario.execute(later);
+    scenario.execute(delayed);
     scenario.complete(2, get("c"));
 
     // Rejected and no-op writes take no revision. The deletes are identical, and one has an unknown outcome.
-    scenario.complete(3, swap("a", 99, "no"));
-    let deleted = scenario.call(3, delete("b"));
+    scenario.complete(3, compare_and_set("a", 99, "no"));
+    let deleted = scenario.invoke(3, delete("b"));
     scenario.execute(deleted);
     scenario.complete(4, delete("b"));
     scenario.complete(4, delete("b"));
     scenario.complete(5, put_leased("d", "1", 77));
-    let rejected = scenario.call(5, put("e", "1"));
-    scenario.ret(rejected, Outcome::Failed(Failure::NotSent));
+    let rejected = scenario.invoke(5, put("e", "1"));
+    scenario.respond(rejected, Outcome::Failed(Failure::NotSent));
 
     scenario.advance_ms(5);
-    scenario.deliver(all);
-    scenario.deliver(late);
-    let figures = scenario.assert_passes();
-    assert_eq!((figures.unknown, figures.unknown_committed), (4, 3));
-    assert_eq!((figures.failed, figures.watches), (2, 2));
-    assert!(figures.watch_events > 6);
+    scenario.deliver(watch_all);
+    scenario.deliver(watch_a);
+    let counts = scenario.assert_passes();
+    assert_eq!((counts.unknown, counts.unknown_committed), (4, 3));
+    assert_eq!((counts.failed, counts.watches), (2, 2));
+    assert!(counts.watch_events > 6);
 }
 
 #[test]
@@ -69,18 +71,13 @@ fn transactions_ranges_and_compactions_are_valid() {
     }
     scenario.complete(1, list("k/"));
     let prefix = KeyRange::prefix("k/");
-    for (order, target) in [
+    for (sort_order, sort_target) in [
         (SortOrder::Descend, SortTarget::Key),
         (SortOrder::Ascend, SortTarget::Value),
         (SortOrder::None, SortTarget::Mod),
     ] {
-        let request = RangeRequest {
-            range: prefix.clone(),
-            limit: 2,
-            sort_order: order,
-            sort_target: target,
-            ..RangeRequest::default()
-        };
+        let range = prefix.clone();
+        let request = RangeRequest { range, limit: 2, sort_order, sort_target, ..RangeRequest::default() };
         scenario.complete(2, Input::Range(request));
     }
     scenario.complete(2, Input::Range(RangeRequest { count_only: true, ..RangeRequest::prefix("") }));
@@ -97,18 +94,19 @@ fn transactions_ranges_and_compactions_are_valid() {
         failure: vec![],
     };
     scenario.complete(1, Input::Txn(txn));
-    scenario.complete(3, swap("k/2", 3, "bb"));
-    scenario.complete(3, swap("k/2", 3, "bbb"));
+    scenario.complete(3, compare_and_set("k/2", 3, "bb"));
+    scenario.complete(3, compare_and_set("k/2", 3, "bbb"));
     scenario.complete(3, Input::DeleteRange(DeleteRangeRequest { range: prefix, prev_kv: true }));
 
     // A compaction cancels a watch that lags behind it, and reads below it are rejected.
     let watch = scenario.watch(9, "k/", 2);
     scenario.complete(1, Input::Compact(4));
-    let word = crate::history::WatchMessage::Compacted { compact_revision: 4 };
-    let response = crate::history::WatchResponse { at: scenario.now, word };
+    let message = crate::history::WatchMessage::Compacted { compact_revision: 4 };
+    let response = crate::history::WatchResponse { received_at: scenario.now, message };
     scenario.history.watches[watch].responses.push(response);
-    let old = scenario.call(2, Input::Range(RangeRequest { revision: 2, ..RangeRequest::get("k/1") }));
-    scenario.ret(old, Outcome::Failed(Failure::Compacted { compact_revision: 4 }));
+    let compacted_read =
+        scenario.invoke(2, Input::Range(RangeRequest { revision: 2, ..RangeRequest::get("k/1") }));
+    scenario.respond(compacted_read, Outcome::Failed(Failure::Compacted { compact_revision: 4 }));
     scenario.complete(2, Input::Compact(2));
     scenario.assert_passes();
 }
@@ -119,11 +117,11 @@ fn revoking_an_expired_lease_may_succeed() {
     let mut scenario = Scenario::new();
     scenario.complete(1, Input::LeaseGrant { id: 1, ttl: Duration::from_secs(2) });
     scenario.tick_leases(8000);
-    let index = scenario.call(1, Input::LeaseRevoke(1));
+    let index = scenario.invoke(1, Input::LeaseRevoke(1));
     let rejected = scenario.execute(index);
     assert!(matches!(rejected, Outcome::Failed(Failure::Rejected { .. })));
     scenario.advance_ms(1);
-    scenario.ret(index, Outcome::Ok { revision: None, reply: Reply::Done });
+    scenario.respond(index, Outcome::Ok { revision: None, reply: Reply::Done });
     scenario.assert_passes();
 }
 
@@ -131,15 +129,15 @@ fn revoking_an_expired_lease_may_succeed() {
 #[test]
 fn a_grant_may_be_retried_after_its_first_lease_expired() {
     let ttl = Duration::from_secs(2);
-    for answered in [true, false] {
+    for has_response in [true, false] {
         let mut scenario = Scenario::new();
-        let index = scenario.call(1, Input::LeaseGrant { id: 0, ttl });
+        let index = scenario.invoke(1, Input::LeaseGrant { id: 0, ttl });
         scenario.commit(Command::LeaseGrant { id: 7, ttl: 2 });
         scenario.tick_leases(8000);
         scenario.commit(Command::LeaseGrant { id: 7, ttl: 2 });
         scenario.advance_ms(1);
-        if answered {
-            scenario.ret(index, Outcome::Ok { revision: None, reply: Reply::LeaseGrant { id: 7, ttl } });
+        if has_response {
+            scenario.respond(index, Outcome::Ok { revision: None, reply: Reply::LeaseGrant { id: 7, ttl } });
         }
         scenario.assert_passes();
     }
@@ -147,17 +145,17 @@ fn a_grant_may_be_retried_after_its_first_lease_expired() {
 
 /// A commit may be observed late, after another client has sent an identical request.
 #[test]
-fn an_unnamed_grant_matches_a_call_from_before_its_commit() {
+fn a_grant_with_id_0_matches_a_call_from_before_its_commit() {
     let grant = || Input::LeaseGrant { id: 0, ttl: Duration::from_secs(60) };
     let mut scenario = Scenario::new();
-    scenario.call(1, grant());
+    scenario.invoke(1, grant());
     scenario.advance_ms(1);
     scenario.commit(Command::LeaseGrant { id: 7, ttl: 60 });
     scenario.complete(2, put("a", "1"));
-    scenario.call(3, grant());
+    scenario.invoke(3, grant());
     scenario.advance_ms(1);
-    let late = scenario.now;
-    scenario.log.iter_mut().for_each(|entry| entry.at = Some(late));
+    let observed_at = scenario.now;
+    scenario.log.iter_mut().for_each(|entry| entry.committed_at = Some(observed_at));
     scenario.assert_passes();
 }
 
@@ -166,12 +164,12 @@ fn serializable_reads_may_be_stale() {
     let mut scenario = Scenario::new();
     scenario.complete(1, put("a", "1"));
     let stale = RangeRequest { serializable: true, ..RangeRequest::get("a") };
-    let index = scenario.call(2, Input::Range(stale));
-    let seen = scenario.execute(index);
+    let index = scenario.invoke(2, Input::Range(stale));
+    let outcome = scenario.execute(index);
     scenario.complete(1, put("a", "2"));
-    scenario.operation(index).call = scenario.now;
+    scenario.operation(index).invoked_at = scenario.now;
     scenario.advance_ms(1);
-    scenario.ret(index, seen);
+    scenario.respond(index, outcome);
     scenario.assert_passes();
 }
 
@@ -200,12 +198,10 @@ fn leases_that_expire_on_time_are_valid() {
     let outage_end = scenario.now;
     scenario.now = outage_start;
     scenario.elect();
-    for entry in scenario.log.iter_mut().rev().take(1) {
-        entry.at = Some(outage_end);
-    }
+    scenario.log.last_mut().expect("the new term's entry").committed_at = Some(outage_end);
     scenario.tick_leases(2000);
     for entry in scenario.log.iter_mut().filter(|entry| entry.term == 2).skip(1) {
-        entry.at = entry.at.map(|time| time + (outage_end - outage_start));
+        entry.committed_at = entry.committed_at.map(|time| time + (outage_end - outage_start));
     }
     scenario.now += outage_end - outage_start;
     scenario.complete(1, list("l/"));

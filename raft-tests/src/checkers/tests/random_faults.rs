@@ -8,29 +8,32 @@ use proptest::strategy::{Strategy, ValueTree};
 use proptest::test_runner::TestRunner;
 
 use super::random;
-use super::scenario::{Scenario, change, header, range_reply};
+use super::scenario::{Scenario, header_revision, modify_kv, range_reply};
 use crate::history::{Failure, Input, Operation, Outcome, Reply, WatchMessage};
 
 /// Injects an anomaly at the eligible position that the number selects. Returns false if there is none.
 type Inject = fn(&mut Scenario, usize) -> bool;
 
+/// A prime, so that each round selects another position.
+const SELECTOR_STRIDE: usize = 7919;
+
 /// Each anomaly, with the findings of which at least one must be reported.
 const FAULTS: &[(&str, Inject, &[&str])] = &[
-    ("an acknowledged write is lost", lose, &["lost"]),
-    ("a write is executed twice", duplicate, &["duplicated"]),
+    ("an acknowledged write is lost", lose_write, &["lost"]),
+    ("a write is executed twice", duplicate_write, &["duplicated"]),
     ("a phantom write", add_phantom, &["phantom"]),
-    ("a failed write is executed", deny, &["denied"]),
+    ("a failed write is executed", report_write_as_failed, &["denied"]),
     ("a write acknowledged at another revision", change_revision, &["wrong-revision"]),
     ("a stale read", stale_read, &["stale"]),
     ("a stale read with a current header", stale_read_with_current_header, &["wrong-answer"]),
-    ("a read of a value never written", mangle, &["wrong-answer"]),
-    ("a write against real-time order", delay, &["stale", "real-time"]),
+    ("a read of a value never written", corrupt_read_value, &["wrong-answer"]),
+    ("a write against real-time order", delay_write, &["stale", "real-time"]),
     ("a watch without an event", skip_event, &["reliable", "resumable", "watch-complete", "bookmarkable"]),
     ("a watch with an event twice", repeat_event, &["unique"]),
     ("a watch out of order", swap_responses, &["ordered"]),
     ("a watch with the wrong previous version", drop_prev, &["prev-kv"]),
     ("a watch with the wrong mark of creation", mark_created, &["is-create"]),
-    ("a lease with more left than granted", stretch_lease, &["lease-ghost"]),
+    ("a lease with more left than granted", inflate_lease_ttl, &["lease-ghost"]),
 ];
 
 #[test]
@@ -38,18 +41,19 @@ fn every_fault_is_found_wherever_it_is() {
     let mut runner = TestRunner::deterministic();
     let mut injected: BTreeMap<&str, usize> = BTreeMap::new();
     for round in 0..30_usize {
-        let drawn = random::drawn().new_tree(&mut runner).expect("a vector can be drawn").current();
-        let scenario = random::scenario(&drawn);
-        for (fault, inject, names) in FAULTS {
+        let numbers =
+            random::random_numbers().new_tree(&mut runner).expect("a vector can be drawn").current();
+        let scenario = random::scenario(&numbers);
+        for (fault, inject, expected_findings) in FAULTS {
             let mut scenario = scenario.clone();
             scenario.limits.steps = 20_000;
-            if !inject(&mut scenario, round * 7919) {
+            if !inject(&mut scenario, round * SELECTOR_STRIDE) {
                 continue;
             }
             *injected.entry(fault).or_default() += 1;
-            let (_, found) = scenario.check();
-            let is_reported = found.iter().any(|finding| names.contains(&finding.name));
-            assert!(is_reported, "round {round}, {fault}: {found:#?}");
+            let (_, findings) = scenario.check();
+            let is_reported = findings.iter().any(|finding| expected_findings.contains(&finding.name));
+            assert!(is_reported, "round {round}, {fault}: {findings:#?}");
         }
     }
     for (fault, ..) in FAULTS {
@@ -57,12 +61,12 @@ fn every_fault_is_found_wherever_it_is() {
     }
 }
 
-/// Selects one of the operations that satisfy `suits`.
-fn pick(scenario: &Scenario, index: usize, suits: impl Fn(&Operation) -> bool) -> Option<usize> {
-    let suitable: Vec<usize> = (0..scenario.history.operations.len())
-        .filter(|index| suits(&scenario.history.operations[*index]))
+/// Selects one of the operations that satisfy `is_eligible`.
+fn pick(scenario: &Scenario, selector: usize, is_eligible: impl Fn(&Operation) -> bool) -> Option<usize> {
+    let eligible: Vec<usize> = (0..scenario.history.operations.len())
+        .filter(|index| is_eligible(&scenario.history.operations[*index]))
         .collect();
-    suitable.get(index.checked_rem(suitable.len())?).copied()
+    eligible.get(selector.checked_rem(eligible.len())?).copied()
 }
 
 fn plain_put(operation: &Operation) -> Option<&PutRequest> {
@@ -72,8 +76,10 @@ fn plain_put(operation: &Operation) -> Option<&PutRequest> {
     }
 }
 
-fn lose(scenario: &mut Scenario, index: usize) -> bool {
-    let Some(index) = pick(scenario, index, |operation| plain_put(operation).is_some()) else { return false };
+fn lose_write(scenario: &mut Scenario, selector: usize) -> bool {
+    let Some(index) = pick(scenario, selector, |op| plain_put(op).is_some()) else {
+        return false;
+    };
     let lost = Command::Put(plain_put(&scenario.history.operations[index]).expect("it was picked").clone());
     let batches = scenario.log.iter_mut().filter_map(|entry| entry.batch.as_mut());
     for command in batches.flat_map(|batch| &mut batch.commands).filter(|command| command.command == lost) {
@@ -82,98 +88,102 @@ fn lose(scenario: &mut Scenario, index: usize) -> bool {
     true
 }
 
-fn duplicate(scenario: &mut Scenario, index: usize) -> bool {
-    let Some(index) = pick(scenario, index, |operation| plain_put(operation).is_some()) else { return false };
-    let again = plain_put(&scenario.history.operations[index]).expect("it was picked").clone();
-    scenario.commit(Command::Put(again));
+fn duplicate_write(scenario: &mut Scenario, selector: usize) -> bool {
+    let Some(index) = pick(scenario, selector, |op| plain_put(op).is_some()) else {
+        return false;
+    };
+    let request = plain_put(&scenario.history.operations[index]).expect("it was picked").clone();
+    scenario.commit(Command::Put(request));
     true
 }
 
 fn add_phantom(scenario: &mut Scenario, _: usize) -> bool {
-    scenario.commit(Command::Put(PutRequest {
-        key: "k/0".into(),
-        value: "made up".into(),
-        ..PutRequest::default()
-    }));
+    let request = PutRequest { key: "k/0".into(), value: "made up".into(), ..PutRequest::default() };
+    scenario.commit(Command::Put(request));
     true
 }
 
-fn deny(scenario: &mut Scenario, index: usize) -> bool {
-    let Some(index) = pick(scenario, index, |operation| plain_put(operation).is_some()) else { return false };
+fn report_write_as_failed(scenario: &mut Scenario, selector: usize) -> bool {
+    let Some(index) = pick(scenario, selector, |op| plain_put(op).is_some()) else {
+        return false;
+    };
     scenario.operation(index).outcome = Outcome::Failed(Failure::NotSent);
     true
 }
 
-fn change_revision(scenario: &mut Scenario, index: usize) -> bool {
-    let Some(index) = pick(scenario, index, |operation| plain_put(operation).is_some()) else { return false };
-    *header(scenario.operation(index)) -= 1;
+fn change_revision(scenario: &mut Scenario, selector: usize) -> bool {
+    let Some(index) = pick(scenario, selector, |op| plain_put(op).is_some()) else {
+        return false;
+    };
+    *header_revision(scenario.operation(index)) -= 1;
     true
 }
 
 /// Makes a linearizable read return stale data. With `keep_header`, the response still claims the current revision.
-fn make_read_stale(scenario: &mut Scenario, index: usize, keep_header: bool) -> bool {
+fn make_read_stale(scenario: &mut Scenario, selector: usize, keep_header: bool) -> bool {
     let stale_reply = |operation: &Operation| {
         let Input::Range(request) = &operation.input else { return None };
         if request.serializable || !operation.is_ok() {
             return None;
         }
-        let before = scenario.history.operations.iter().filter(|other| other.ret < Some(operation.call));
-        let seen = before.filter_map(Operation::revision).max()?;
-        let then = scenario.model.keys.range(request, seen - 1);
-        let now = scenario.model.keys.range(request, operation.revision()?);
-        (seen > 1 && (!keep_header || then != now)).then_some((seen - 1, then))
+        let earlier =
+            scenario.history.operations.iter().filter(|other| other.returned_at < Some(operation.invoked_at));
+        let max_revision = earlier.filter_map(Operation::revision).max()?;
+        let stale = scenario.model.keys.range(request, max_revision - 1);
+        let current = scenario.model.keys.range(request, operation.revision()?);
+        (max_revision > 1 && (!keep_header || stale != current)).then_some((max_revision - 1, stale))
     };
-    let Some(index) = pick(scenario, index, |operation| stale_reply(operation).is_some()) else {
+    let Some(index) = pick(scenario, selector, |op| stale_reply(op).is_some()) else {
         return false;
     };
     let (revision, reply) = stale_reply(&scenario.history.operations[index]).expect("it was picked");
     *range_reply(scenario.operation(index)) = reply;
     if !keep_header {
-        *header(scenario.operation(index)) = revision;
+        *header_revision(scenario.operation(index)) = revision;
     }
     true
 }
 
-fn stale_read(scenario: &mut Scenario, index: usize) -> bool {
-    make_read_stale(scenario, index, false)
+fn stale_read(scenario: &mut Scenario, selector: usize) -> bool {
+    make_read_stale(scenario, selector, false)
 }
 
-fn stale_read_with_current_header(scenario: &mut Scenario, index: usize) -> bool {
-    make_read_stale(scenario, index, true)
+fn stale_read_with_current_header(scenario: &mut Scenario, selector: usize) -> bool {
+    make_read_stale(scenario, selector, true)
 }
 
-fn mangle(scenario: &mut Scenario, index: usize) -> bool {
+fn corrupt_read_value(scenario: &mut Scenario, selector: usize) -> bool {
     let has_keys = |operation: &Operation| match &operation.outcome {
         Outcome::Ok { reply: Reply::Range(reply), .. } => !reply.kvs.is_empty(),
         _ => false,
     };
-    let Some(index) = pick(scenario, index, has_keys) else { return false };
-    change(&mut range_reply(scenario.operation(index)).kvs[0], |kv| kv.value = "never was".into());
+    let Some(index) = pick(scenario, selector, has_keys) else { return false };
+    modify_kv(&mut range_reply(scenario.operation(index)).kvs[0], |kv| kv.value = "never was".into());
     true
 }
 
 /// Moves a write's call and return to the end of the history, against its position in the log.
-fn delay(scenario: &mut Scenario, index: usize) -> bool {
+fn delay_write(scenario: &mut Scenario, selector: usize) -> bool {
     let last = scenario.revision();
-    let suits = |operation: &Operation| {
+    let is_eligible = |operation: &Operation| {
         plain_put(operation).is_some() && operation.revision().is_some_and(|revision| revision < last)
     };
-    let Some(index) = pick(scenario, index, suits) else { return false };
+    let Some(index) = pick(scenario, selector, is_eligible) else { return false };
     scenario.advance_ms(1);
     let now = scenario.now;
     let operation = scenario.operation(index);
-    (operation.call, operation.ret) = (now, Some(now + Duration::from_millis(1)));
+    (operation.invoked_at, operation.returned_at) = (now, Some(now + Duration::from_millis(1)));
     true
 }
 
 /// Returns the positions of the matching events, as indexes of (watch, response, event).
-fn positions(scenario: &Scenario, suits: impl Fn(&Event) -> bool) -> Vec<(usize, usize, usize)> {
+fn positions(scenario: &Scenario, is_eligible: impl Fn(&Event) -> bool) -> Vec<(usize, usize, usize)> {
     let mut positions = Vec::new();
     for (watch, history) in scenario.history.watches.iter().enumerate() {
         for (response, received) in history.responses.iter().enumerate() {
-            let WatchMessage::Events { events, .. } = &received.word else { continue };
-            let suitable = (0..events.len()).filter(|event| suits(&events[*event]));
-            positions.extend(suitable.map(|event| (watch, response, event)));
+            let WatchMessage::Events { events, .. } = &received.message else { continue };
+            let eligible = (0..events.len()).filter(|event| is_eligible(&events[*event]));
+            positions.extend(eligible.map(|event| (watch, response, event)));
         }
     }
     positions
@@ -181,53 +191,54 @@ fn positions(scenario: &Scenario, suits: impl Fn(&Event) -> bool) -> Vec<(usize,
 
 fn corrupt_event(
     scenario: &mut Scenario,
-    index: usize,
-    suits: impl Fn(&Event) -> bool,
-    how: impl FnOnce(&mut Vec<Event>, usize),
+    selector: usize,
+    is_eligible: impl Fn(&Event) -> bool,
+    modify: impl FnOnce(&mut Vec<Event>, usize),
 ) -> bool {
-    let positions = positions(scenario, suits);
-    let Some(position) = index.checked_rem(positions.len()) else { return false };
+    let positions = positions(scenario, is_eligible);
+    let Some(position) = selector.checked_rem(positions.len()) else { return false };
     let (watch, response, event) = positions[position];
-    let WatchMessage::Events { events, .. } = &mut scenario.history.watches[watch].responses[response].word
+    let WatchMessage::Events { events, .. } =
+        &mut scenario.history.watches[watch].responses[response].message
     else {
         return false;
     };
-    how(events, event);
+    modify(events, event);
     true
 }
 
-fn skip_event(scenario: &mut Scenario, index: usize) -> bool {
-    corrupt_event(scenario, index, |_| true, |events, event| drop(events.remove(event)))
+fn skip_event(scenario: &mut Scenario, selector: usize) -> bool {
+    corrupt_event(scenario, selector, |_| true, |events, event| drop(events.remove(event)))
 }
 
-fn repeat_event(scenario: &mut Scenario, index: usize) -> bool {
-    corrupt_event(scenario, index, |_| true, |events, event| events.insert(event, events[event].clone()))
+fn repeat_event(scenario: &mut Scenario, selector: usize) -> bool {
+    corrupt_event(scenario, selector, |_| true, |events, event| events.insert(event, events[event].clone()))
 }
 
-fn drop_prev(scenario: &mut Scenario, index: usize) -> bool {
-    corrupt_event(scenario, index, |event| event.prev.is_some(), |events, event| events[event].prev = None)
+fn drop_prev(scenario: &mut Scenario, selector: usize) -> bool {
+    corrupt_event(scenario, selector, |event| event.prev.is_some(), |events, event| events[event].prev = None)
 }
 
-fn mark_created(scenario: &mut Scenario, index: usize) -> bool {
+fn mark_created(scenario: &mut Scenario, selector: usize) -> bool {
     let is_update = |event: &Event| event.kv.version > 1;
-    corrupt_event(scenario, index, is_update, |events, event| {
-        change(&mut events[event].kv, |kv| kv.create_revision = kv.mod_revision);
+    corrupt_event(scenario, selector, is_update, |events, event| {
+        modify_kv(&mut events[event].kv, |kv| kv.create_revision = kv.mod_revision);
     })
 }
 
-fn swap_responses(scenario: &mut Scenario, index: usize) -> bool {
+fn swap_responses(scenario: &mut Scenario, selector: usize) -> bool {
     let responses = &mut scenario.history.watches[0].responses;
     // The last response is a progress notification.
     let Some(pairs) = responses.len().checked_sub(2).filter(|pairs| *pairs > 0) else { return false };
-    responses.swap(index % pairs, index % pairs + 1);
+    responses.swap(selector % pairs, selector % pairs + 1);
     true
 }
 
-fn stretch_lease(scenario: &mut Scenario, index: usize) -> bool {
+fn inflate_lease_ttl(scenario: &mut Scenario, selector: usize) -> bool {
     let reports_ttl = |operation: &Operation| {
         matches!(operation.outcome, Outcome::Ok { reply: Reply::LeaseTimeToLive(Some(_)), .. })
     };
-    let Some(index) = pick(scenario, index, reports_ttl) else { return false };
+    let Some(index) = pick(scenario, selector, reports_ttl) else { return false };
     let reply = Reply::LeaseTimeToLive(Some(Duration::from_secs(60)));
     scenario.operation(index).outcome = Outcome::Ok { revision: None, reply };
     true

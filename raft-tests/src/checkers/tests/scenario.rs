@@ -10,6 +10,7 @@ use meta_types::{
     Batch, Command, DeleteRangeRequest, Event, KeyRange, LeaseId, LeaseStamp, Op, Origin, PutRequest,
     RangeRequest, Rejection, Response, Revision, Sequenced, Txn,
 };
+use tonic::Code;
 
 use crate::checkers::{
     CheckCounts, Evidence, FinalState, Finding, LeaseRules, Limits, LogEntry, Recorded, Replay, check_all,
@@ -34,11 +35,7 @@ pub struct Scenario {
 }
 
 pub fn put(key: &str, value: &str) -> Input {
-    Input::Put(PutRequest {
-        key: key.to_owned().into(),
-        value: value.to_owned().into(),
-        ..PutRequest::default()
-    })
+    put_leased(key, value, 0)
 }
 
 pub fn put_leased(key: &str, value: &str, lease: LeaseId) -> Input {
@@ -114,13 +111,10 @@ impl Scenario {
         for _ in 0..ms / LEASE_TICK_MS {
             self.advance_ms(LEASE_TICK_MS);
             self.commit(Command::LeaseTick);
-            let ids = (1..=9).filter(|id| {
-                self.model
-                    .leases
-                    .get(*id)
-                    .is_some_and(|lease| lease.expires_at_ms <= self.model.leases.now_ms())
-            });
-            let ids: Vec<LeaseId> = ids.collect();
+            let leases = &self.model.leases;
+            let is_due =
+                |id: &LeaseId| leases.get(*id).is_some_and(|lease| lease.expires_at_ms <= leases.now_ms());
+            let ids: Vec<LeaseId> = (1..=9).filter(is_due).collect();
             if !ids.is_empty() {
                 self.commit(Command::LeaseExpire { term: self.term, ids });
             }
@@ -179,10 +173,8 @@ impl Scenario {
                 return Outcome::Failed(Failure::Compacted { compact_revision });
             }
             Err(rejection) => {
-                return Outcome::Failed(Failure::Rejected {
-                    code: tonic::Code::NotFound as i32,
-                    message: rejection.to_string(),
-                });
+                let message = rejection.to_string();
+                return Outcome::Failed(Failure::Rejected { code: Code::NotFound as i32, message });
             }
         };
         Outcome::Ok { revision: has_revision.then_some(outcome.revision), reply }
@@ -210,13 +202,8 @@ impl Scenario {
         let range = KeyRange::prefix(prefix.to_owned());
         let request = WatchRequest { range, start_revision, prev_kv: true };
         let created = Some((self.now, self.revision()));
-        self.history.watches.push(WatchHistory {
-            client,
-            requested_at: self.now,
-            request,
-            created,
-            responses: Vec::new(),
-        });
+        let watch = WatchHistory { client, requested_at: self.now, request, created, responses: Vec::new() };
+        self.history.watches.push(watch);
         self.history.watches.len() - 1
     }
 
@@ -234,9 +221,8 @@ impl Scenario {
                 watch.responses.push(WatchResponse { received_at: self.now, message });
             }
         }
-        watch
-            .responses
-            .push(WatchResponse { received_at: self.now, message: WatchMessage::Progress { revision } });
+        let message = WatchMessage::Progress { revision };
+        watch.responses.push(WatchResponse { received_at: self.now, message });
     }
 
     pub fn operation(&mut self, index: usize) -> &mut Operation {
@@ -247,13 +233,8 @@ impl Scenario {
     pub fn final_states(&self) -> Vec<FinalState> {
         let replay = Replay::new(&self.log);
         let (revision, hash) = *replay.hashes.last().expect("the log is not empty");
-        let state = |replica| FinalState {
-            replica,
-            applied_index: replay.last_index,
-            revision,
-            hash,
-            recomputed_hash: hash,
-        };
+        let applied_index = replay.last_index;
+        let state = |replica| FinalState { replica, applied_index, revision, hash, recomputed_hash: hash };
         (1..=3).map(state).collect()
     }
 

@@ -19,9 +19,14 @@ pub const POLL_INTERVAL: Duration = Duration::from_millis(120);
 /// Longest injected pause between the read and the write.
 const MAX_PAUSE: Duration = Duration::from_millis(900);
 
+/// The epoch (fencing token) of a create's first coordinator.
+pub const FIRST_EPOCH: u64 = 1;
+/// The size of the only file of a simulated package.
+pub const JAR_BYTES: u64 = 3;
+
 /// A client's request to create a package.
 #[derive(Debug, Clone)]
-pub struct Create {
+pub struct CreateRequest {
     /// The package.
     pub unit: UnitId,
     /// The operation's id.
@@ -42,25 +47,26 @@ pub struct Create {
 #[derive(Debug, Clone, Copy, PartialEq, Eq)]
 pub enum ContentKnown {
     /// The manifest and the files arrive with the reservation.
-    Reserved,
+    AtReservation,
     /// The manifest arrives with the reservation, and the files later.
-    Listed,
+    ManifestFirst,
     /// Both arrive after the reservation.
-    Received,
+    AfterReservation,
     /// The files are already on the nodes, and only need to be registered.
     Preinstalled,
 }
 
 /// A manifest of one file and its digest.
 pub fn manifest(content: &str) -> (String, Manifest) {
-    let file = ManifestFile { path: "app.jar".into(), size: 3, hash: content.to_owned(), executable: false };
+    let hash = content.to_owned();
+    let file = ManifestFile { path: "app.jar".into(), size: JAR_BYTES, hash, executable: false };
     (format!("digest-{content}"), Manifest { files: vec![file], holders: vec![], extra: Default::default() })
 }
 
 /// Coordinates one create, starting with the reservation.
-pub async fn create(session: &Session, truth: &Truth, mut chance: WorkloadRng, create: Create) {
+pub async fn create(session: &Session, truth: &Truth, mut rng: WorkloadRng, create: CreateRequest) {
     if create.content_known == ContentKnown::Preinstalled {
-        return super::register::register(session, truth, chance, create).await;
+        return super::register::register(session, truth, rng, create).await;
     }
     let (digest, content) = manifest(&create.content);
     let intent = Reserve {
@@ -68,8 +74,9 @@ pub async fn create(session: &Session, truth: &Truth, mut chance: WorkloadRng, c
         op: create.op.clone(),
         origin: UnitOrigin::Icp,
         coordinator: session.me.clone(),
-        manifest: (create.content_known != ContentKnown::Received).then(|| (digest.clone(), content.clone())),
-        uploading: create.content_known == ContentKnown::Listed,
+        manifest: (create.content_known != ContentKnown::AfterReservation)
+            .then(|| (digest.clone(), content.clone())),
+        uploading: create.content_known == ContentKnown::ManifestFirst,
         targets: create.targets.clone(),
         policy: create.policy,
         request: create.request.clone().map(|request| (request, 0)),
@@ -83,38 +90,38 @@ pub async fn create(session: &Session, truth: &Truth, mut chance: WorkloadRng, c
         session.execute("package reserved", &scope, |view| packages::reserve_package(view, &intent)).await;
     let Ok(Reserved::Started { .. }) = reserved else { return };
     let package = PackageRef { unit: create.unit.clone(), op: create.op.clone() };
-    truth.publish(&session.me.node, &package, &digest);
-    session.maybe_crash(&mut chance, 5).await;
-    if create.content_known != ContentKnown::Reserved {
+    truth.write_files(&session.me.node, &package, &digest);
+    session.crash_one_in(&mut rng, 5).await;
+    if create.content_known != ContentKnown::AtReservation {
         let announced = session.execute("package announced", &scope, |view| {
-            packages::announce(view, &create.unit, &create.op, 1, &digest, &content)
+            packages::announce(view, &create.unit, &create.op, FIRST_EPOCH, &digest, &content)
         });
         // `drive_create` detects a takeover or a forced removal.
         let _ = announced.await;
     }
-    drive_create(session, truth, &mut chance, &package, 1).await;
+    drive_create(session, truth, &mut rng, &package, FIRST_EPOCH).await;
 }
 
 /// Drives a create as the coordinator of `epoch`, until it is READY, rolled back or taken over.
 pub async fn drive_create(
     session: &Session,
     truth: &Truth,
-    chance: &mut WorkloadRng,
+    rng: &mut WorkloadRng,
     package: &PackageRef,
     epoch: u64,
 ) {
     let PackageRef { unit, op } = package;
-    let end = Instant::now() + CREATE_TIMEOUT;
+    let deadline = Instant::now() + CREATE_TIMEOUT;
     loop {
-        let view = session.load(scope_of(session, package).await).await;
+        let view = session.load(package_scope(session, package).await).await;
         // A rejection means that the package is gone or belongs to another operation.
         let Ok(progress) = packages::progress(&view, unit, op) else { return };
         let reason = match progress {
             Progress::Enough => {
-                if chance.one_in(2) {
-                    truth.pause(unit, true);
-                    tokio::time::sleep(chance.between(Duration::ZERO, MAX_PAUSE)).await;
-                    truth.pause(unit, false);
+                if rng.one_in(2) {
+                    truth.set_paused(unit, true);
+                    tokio::time::sleep(rng.between(Duration::ZERO, MAX_PAUSE)).await;
+                    truth.set_paused(unit, false);
                 }
                 let plan = packages::ready(&view, unit, op, epoch);
                 let rejected = plan.is_err();
@@ -123,7 +130,7 @@ pub async fn drive_create(
                 }
                 continue;
             }
-            Progress::Waiting { .. } if Instant::now() < end => {
+            Progress::Waiting { .. } if Instant::now() < deadline => {
                 tokio::time::sleep(POLL_INTERVAL).await;
                 continue;
             }
@@ -140,12 +147,11 @@ pub async fn drive_create(
 }
 
 /// Returns the scope that covers the package and the outcome of its request.
-async fn scope_of(session: &Session, package: &PackageRef) -> Scope {
-    let view: View = session.load(Scope::package(&package.unit)).await;
-    let found = view.get(&records::keys::UnitKey::new(&package.unit)).ok().flatten();
-    let request = found.and_then(|found| found.request.clone());
+async fn package_scope(session: &Session, package: &PackageRef) -> Scope {
     let scope = Scope::package(&package.unit);
-    match request {
+    let view: View = session.load(scope.clone()).await;
+    let record = view.get(&records::keys::UnitKey::new(&package.unit)).ok().flatten();
+    match record.and_then(|record| record.request.clone()) {
         Some(request) => scope.and_request(&request),
         None => scope,
     }

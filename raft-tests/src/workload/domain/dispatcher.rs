@@ -15,12 +15,14 @@ use records::record::{
     UnitState,
 };
 use records::runs::{self, Admission, Advance, Delete};
-use records::{Class, Failure, JobId, Rejection, Scope, TriggerId, UnitId, View, carry_out};
+use records::{
+    Class, Failure, JobId, Rejection, Scope, TriggerId, UnitId, View, carry_out as plan_and_commit,
+};
 use tokio::time::Instant;
 
 use super::process::Session;
 use super::truth::Truth;
-use crate::history::{Answer, RunOutcome};
+use crate::history::{RunOutcome, RunResponse};
 use crate::workload::env::{Env, WorkloadRng};
 
 const RECONCILE_INTERVAL: Duration = Duration::from_millis(180);
@@ -31,6 +33,8 @@ const COORDINATOR_GRACE: Duration = Duration::from_millis(1_500);
 /// How long a DELETE waits for the run's process to stop.
 const DELETE_TIMEOUT: Duration = Duration::from_secs(2);
 const POLL_INTERVAL: Duration = Duration::from_millis(100);
+/// Separates a dispatcher's random stream from those of the clients.
+const RNG_SALT: u64 = 0xd15_9a7c;
 
 /// Restart strategies with few attempts and short delays, so that jobs exhaust their budgets.
 const STRATEGIES: [RestartStrategy; 4] = [
@@ -47,6 +51,9 @@ const STRATEGIES: [RestartStrategy; 4] = [
     }),
 ];
 
+/// For each create's operation id, when it was first seen without a coordinator.
+type OrphanedSince = BTreeMap<String, Instant>;
+
 /// One incarnation of a dispatcher.
 #[derive(Clone)]
 pub struct Dispatcher {
@@ -58,27 +65,27 @@ pub struct Dispatcher {
 impl Dispatcher {
     /// Runs the reconcile loop until the future is dropped.
     pub async fn work(self) {
-        let _open = self.truth.open_dispatcher(self.session.clone());
-        let mut chance = self.env.chance(self.session.me.incarnation as u64 ^ 0xd15_9a7c);
-        let mut seen: BTreeMap<JobId, (Revision, Instant)> = BTreeMap::new();
-        let mut lost: BTreeMap<String, Instant> = BTreeMap::new();
+        let _registration = self.truth.open_dispatcher(self.session.clone());
+        let mut rng = self.env.rng_for(self.session.me.incarnation as u64 ^ RNG_SALT);
+        let mut first_seen: BTreeMap<JobId, (Revision, Instant)> = BTreeMap::new();
+        let mut orphaned_since = OrphanedSince::new();
         loop {
-            tokio::time::sleep(chance.between(RECONCILE_INTERVAL / 2, RECONCILE_INTERVAL * 3 / 2)).await;
+            tokio::time::sleep(rng.between(RECONCILE_INTERVAL / 2, RECONCILE_INTERVAL * 3 / 2)).await;
             let view = self.session.load(Scope::everything().and_all::<IndexStatusKey>()).await;
             // Every simulated process maintains the indexes, so they are complete from the start and can be checked.
             if !index::is_trusted(&view).unwrap_or(true) {
                 self.session.commit("indexes trusted", &view, index::publish(&view, view.revision())).await;
             }
-            self.drive_runs(&view, &mut chance).await;
-            self.drive_jobs(&view, &mut seen).await;
-            self.clean_packages(&view, &mut chance, &mut lost).await;
+            self.drive_runs(&view, &mut rng).await;
+            self.drive_jobs(&view, &mut first_seen).await;
+            self.clean_packages(&view, &mut rng, &mut orphaned_since).await;
         }
     }
 
-    async fn drive_runs(&self, view: &View, chance: &mut WorkloadRng) {
+    async fn drive_runs(&self, view: &View, rng: &mut WorkloadRng) {
         let Session { me, lease, .. } = &self.session;
         let orphans = runs::orphans(view).unwrap_or_default();
-        if let Some(trigger) = chance.pick(&orphans) {
+        if let Some(trigger) = rng.pick(&orphans) {
             self.session.commit("run adopted", view, runs::adopt(view, trigger, me, *lease)).await;
         }
         for (trigger, _, epoch) in runs::mine(view, me).unwrap_or_default() {
@@ -88,55 +95,48 @@ impl Dispatcher {
     }
 
     /// Claim timeouts and restart delays run on this process's clock, from when it first saw the job's revision.
-    async fn drive_jobs(&self, view: &View, seen: &mut BTreeMap<JobId, (Revision, Instant)>) {
+    async fn drive_jobs(&self, view: &View, first_seen: &mut BTreeMap<JobId, (Revision, Instant)>) {
         let ownerless = jobs::ownerless(view).unwrap_or_default();
-        seen.retain(|job, (revision, _)| {
-            ownerless.iter().any(|(other, found)| other == job && found.mod_revision == *revision)
+        first_seen.retain(|job, (revision, _)| {
+            ownerless.iter().any(|(other, record)| other == job && record.mod_revision == *revision)
         });
-        for (job, found) in ownerless {
-            let on = found
-                .placed
-                .as_ref()
-                .map(|at| NodeRef { node: at.node.clone(), incarnation: at.incarnation });
-            let (_, since) = *seen.entry(job.clone()).or_insert((found.mod_revision, Instant::now()));
-            let give_up_on = on.filter(|_| since.elapsed() > CLAIM_TIMEOUT);
+        for (job, record) in ownerless {
+            let placed = record.placed.as_ref();
+            let placed_on = placed.map(|on| NodeRef { node: on.node.clone(), incarnation: on.incarnation });
+            let (_, since) = *first_seen.entry(job.clone()).or_insert((record.mod_revision, Instant::now()));
+            let give_up_on = placed_on.filter(|_| since.elapsed() > CLAIM_TIMEOUT);
             let waited_ms = since.elapsed().as_millis() as u64;
             let request = Drive { job, waited_ms, give_up_on, retention: 0, now_ms: 0 };
             self.session.commit("job driven", view, jobs::drive(view, &request)).await;
         }
     }
 
-    async fn clean_packages(
-        &self,
-        view: &View,
-        chance: &mut WorkloadRng,
-        lost: &mut BTreeMap<String, Instant>,
-    ) {
-        for (key, found) in view.all::<UnitKey>().unwrap_or_default() {
+    async fn clean_packages(&self, view: &View, rng: &mut WorkloadRng, orphaned_since: &mut OrphanedSince) {
+        for (key, record) in view.all::<UnitKey>().unwrap_or_default() {
             let unit = &key.unit;
-            for (row, _) in view.under::<CopyKey>(&copies_of(unit)).unwrap_or_default() {
-                let plan = packages::dead_copy(view, unit, &row.node);
+            for (copy, _) in view.under::<CopyKey>(&copies_prefix(unit)).unwrap_or_default() {
+                let plan = packages::dead_copy(view, unit, &copy.node);
                 self.session.commit("dead copy removed", view, plan).await;
             }
-            match found.state {
+            match record.state {
                 UnitState::Creating => {
-                    let plan = packages::coordinator_lost(view, unit, &found.op);
-                    let since = *lost.entry(found.op.clone()).or_insert_with(Instant::now);
+                    let plan = packages::coordinator_lost(view, unit, &record.op);
+                    let since = *orphaned_since.entry(record.op.clone()).or_insert_with(Instant::now);
                     if plan.is_err() {
-                        lost.remove(&found.op);
-                    } else if since.elapsed() > COORDINATOR_GRACE || chance.one_in(8) {
+                        orphaned_since.remove(&record.op);
+                    } else if since.elapsed() > COORDINATOR_GRACE || rng.one_in(8) {
                         self.session.commit("create without coordinator undone", view, plan).await;
                     }
                 }
                 UnitState::Removing | UnitState::Purging => {
-                    let Some(digest) = found.manifest.clone() else {
-                        let plan = packages::finish(view, unit, &found.op);
+                    let Some(digest) = record.manifest.clone() else {
+                        let plan = packages::finish(view, unit, &record.op);
                         self.session.commit("package gone", view, plan).await;
                         continue;
                     };
                     let scope = Scope::package(unit).and_manifest(&digest);
                     let fresh = self.session.load(scope).await;
-                    let plan = packages::finish(&fresh, unit, &found.op);
+                    let plan = packages::finish(&fresh, unit, &record.op);
                     self.session.commit("package gone", &fresh, plan).await;
                 }
                 UnitState::Ready => {}
@@ -145,7 +145,7 @@ impl Dispatcher {
     }
 }
 
-fn copies_of(unit: &UnitId) -> String {
+fn copies_prefix(unit: &UnitId) -> String {
     records::keys::below(<CopyKey as meta_client::TypedKey>::PREFIX, unit)
 }
 
@@ -158,15 +158,15 @@ pub struct Post {
     pub program: UnitId,
 }
 
+/// A response, or the outcome of a request that got none.
+type RunApiResult = Result<RunResponse, RunOutcome>;
+
 /// Handles a POST.
-pub async fn post(session: &Session, chance: &mut WorkloadRng, request: &Post) -> RunOutcome {
-    match try_post(session, chance, request).await {
-        Ok(answer) => RunOutcome::Ok(answer),
-        Err(outcome) => outcome,
-    }
+pub async fn post(session: &Session, rng: &mut WorkloadRng, request: &Post) -> RunOutcome {
+    try_post(session, rng, request).await.map_or_else(|outcome| outcome, RunOutcome::Ok)
 }
 
-async fn try_post(session: &Session, chance: &mut WorkloadRng, request: &Post) -> Result<Answer, RunOutcome> {
+async fn try_post(session: &Session, rng: &mut WorkloadRng, request: &Post) -> RunApiResult {
     let stated = StatedRequest {
         jar_digest: Some("d".into()),
         entry_class: Some(request.fingerprint.clone()),
@@ -176,15 +176,15 @@ async fn try_post(session: &Session, chance: &mut WorkloadRng, request: &Post) -
     let (options, actor) = (Default::default(), records::ownership::Actor::ANONYMOUS);
     match runs::find_admitted(&view, runs::Lookup::new(&request.trigger, &stated, &options, &actor)) {
         Ok(None) => {}
-        Ok(Some(_)) => return Ok(Answer::Accepted),
-        Err(rejection) => return of_rejection(rejection),
+        Ok(Some(_)) => return Ok(RunResponse::Accepted),
+        Err(rejection) => return from_rejection(rejection),
     }
     let view = load_view(session, Scope::default().and_key(&UnitKey::new(&request.program))).await?;
     let program = match packages::ready_package(&view, &request.program) {
         Ok(program) => program,
-        Err(rejection) => return of_rejection(rejection),
+        Err(rejection) => return from_rejection(rejection),
     };
-    let restart = STRATEGIES[chance.below(STRATEGIES.len())];
+    let restart = STRATEGIES[rng.below(STRATEGIES.len())];
     let spec = JobSpec {
         engine: Default::default(),
         name: "app".into(),
@@ -199,19 +199,20 @@ async fn try_post(session: &Session, chance: &mut WorkloadRng, request: &Post) -
         allow_non_restored_state: false,
         configuration: Default::default(),
         restart,
-        on_lost_store: if chance.one_in(2) { OnLostStore::Keep } else { OnLostStore::Kill },
+        on_lost_store: if rng.one_in(2) { OnLostStore::Keep } else { OnLostStore::Kill },
     };
-    let job = JobId::from_random(chance.bits());
+    let job = JobId::from_random(rng.bits());
     let admit = Admission::new(request.trigger.clone(), stated, job, spec, session.me.clone(), session.lease);
     let scope = Scope::run(&request.trigger).and_job(&admit.job).and_nodes();
     let scope = scope.and_key(&UnitKey::new(&request.program));
-    match carry_out(&*session.kv, &scope, |view| runs::admit_run(view, &admit)).await {
-        Ok(done) => {
-            session.maybe_crash(chance, 12).await;
-            session.env.tally.count(if done.answer.new { "run admitted" } else { "run admitted before" });
-            Ok(Answer::Accepted)
+    match plan_and_commit(&*session.kv, &scope, |view| runs::admit_run(view, &admit)).await {
+        Ok(committed) => {
+            session.crash_one_in(rng, 12).await;
+            let counter = if committed.answer.new { "run admitted" } else { "run admitted before" };
+            session.env.counters.count(counter);
+            Ok(RunResponse::Accepted)
         }
-        Err(failure) => of_failure(failure),
+        Err(failure) => from_failure(failure),
     }
 }
 
@@ -220,20 +221,20 @@ async fn load_view(session: &Session, scope: Scope) -> Result<View, RunOutcome> 
     View::load(&*session.kv, scope).await.map_err(|error| RunOutcome::Failed(error.to_string()))
 }
 
-fn of_rejection(rejection: Rejection) -> Result<Answer, RunOutcome> {
+fn from_rejection(rejection: Rejection) -> RunApiResult {
     match rejection.class {
-        Class::Different => Ok(Answer::OtherRequest),
-        Class::Deleted => Ok(Answer::WasDeleted),
+        Class::Different => Ok(RunResponse::TriggerConflict),
+        Class::Deleted => Ok(RunResponse::WasDeleted),
         Class::NotFound | Class::UnitNotReady | Class::BadRequest | Class::JobIdInUse => {
-            Ok(Answer::Refused(rejection.text))
+            Ok(RunResponse::Rejected(rejection.text))
         }
         _ => Err(RunOutcome::Failed(rejection.text)),
     }
 }
 
-fn of_failure(failure: Failure) -> Result<Answer, RunOutcome> {
+fn from_failure(failure: Failure) -> RunApiResult {
     match failure {
-        Failure::Refused(rejection) => of_rejection(rejection),
+        Failure::Refused(rejection) => from_rejection(rejection),
         Failure::Store(KvError::Unknown(_)) | Failure::Contended => Err(RunOutcome::Unknown),
         Failure::Store(error) => Err(RunOutcome::Failed(error.to_string())),
     }
@@ -246,10 +247,10 @@ pub async fn get(session: &Session, trigger: &TriggerId) -> RunOutcome {
         Err(outcome) => return outcome,
     };
     let result = match runs::run(&view, trigger) {
-        Ok(Some(found)) if found.run.phase != Phase::Completed => {
-            return RunOutcome::Ok(Answer::InProgress);
+        Ok(Some(record)) if record.run.phase != Phase::Completed => {
+            return RunOutcome::Ok(RunResponse::InProgress);
         }
-        Ok(Some(found)) => found.run.result.clone(),
+        Ok(Some(record)) => record.run.result.clone(),
         Ok(None) | Err(_) => match view.get(&RunTokenKey::new(trigger)) {
             Ok(Some(token)) => match &token.end {
                 TokenEnd::Completed(result) => Some(result.clone()),
@@ -259,43 +260,40 @@ pub async fn get(session: &Session, trigger: &TriggerId) -> RunOutcome {
         },
     };
     RunOutcome::Ok(match result {
-        Some(RunResult::Jobid(job)) => Answer::Completed { job: job.to_string() },
-        Some(RunResult::FailureCause(cause)) => Answer::RunFailed { class: cause.class },
-        None => Answer::NotFound,
+        Some(RunResult::Jobid(job)) => RunResponse::Completed { job: job.to_string() },
+        Some(RunResult::FailureCause(cause)) => RunResponse::RunFailed { class: cause.class },
+        None => RunResponse::NotFound,
     })
 }
 
 /// Handles a DELETE, and waits a bounded time for the run's process to stop.
 pub async fn delete(session: &Session, trigger: &TriggerId) -> RunOutcome {
-    match try_delete(session, trigger).await {
-        Ok(answer) => RunOutcome::Ok(answer),
-        Err(outcome) => outcome,
-    }
+    try_delete(session, trigger).await.map_or_else(|outcome| outcome, RunOutcome::Ok)
 }
 
-async fn try_delete(session: &Session, trigger: &TriggerId) -> Result<Answer, RunOutcome> {
+async fn try_delete(session: &Session, trigger: &TriggerId) -> RunApiResult {
     let view = load_view(session, Scope::run(trigger)).await?;
-    let found = runs::run(&view, trigger).ok().flatten().map(|found| found.run.job.clone());
+    let run_job = runs::run(&view, trigger).ok().flatten().map(|record| record.run.job.clone());
     let token = view.get(&RunTokenKey::new(trigger)).ok().flatten().map(|token| token.job.clone());
-    let Some(job) = found.or(token) else { return Ok(Answer::NotFound) };
+    let Some(job) = run_job.or(token) else { return Ok(RunResponse::NotFound) };
     let request = Delete { trigger: trigger.clone(), token_retention: 0, job_retention: 0, now_ms: 0 };
     let scope = Scope::run(trigger).and_job(&job);
-    let deleted = match carry_out(&*session.kv, &scope, |view| runs::delete(view, &request)).await {
-        Ok(done) => done.answer,
+    let deleted = match plan_and_commit(&*session.kv, &scope, |view| runs::delete(view, &request)).await {
+        Ok(committed) => committed.answer,
         Err(Failure::Refused(rejection)) if rejection.class == Class::NotFound => {
-            return Ok(Answer::NotFound);
+            return Ok(RunResponse::NotFound);
         }
-        Err(failure) => return of_failure(failure),
+        Err(failure) => return from_failure(failure),
     };
-    session.env.tally.count("run deleted");
-    let end = Instant::now() + DELETE_TIMEOUT;
+    session.env.counters.count("run deleted");
+    let deadline = Instant::now() + DELETE_TIMEOUT;
     let mut settled = deleted.settled;
-    while !settled && Instant::now() < end {
+    while !settled && Instant::now() < deadline {
         tokio::time::sleep(POLL_INTERVAL).await;
         let view = load_view(session, Scope::default().and_job(&deleted.job)).await;
         settled = view.is_ok_and(|view| runs::is_settled(&view, &deleted.job).unwrap_or(false));
     }
-    Ok(if settled { Answer::Deleted } else { Answer::Cancelling })
+    Ok(if settled { RunResponse::Deleted } else { RunResponse::Cancelling })
 }
 
 /// Requests a job's cancellation. The result shows only in the records.
@@ -304,7 +302,7 @@ pub async fn cancel(session: &Session, job: &JobId) {
     let Ok(view) = View::load(&*session.kv, Scope::default().and_job(job)).await else { return };
     let Ok(plan) = jobs::request_cancel(&view, &request) else { return };
     if let Ok(Commit::Done(_)) = commit(&*session.kv, plan.txn(), view.revision()).await {
-        session.env.tally.count("job cancel asked");
+        session.env.counters.count("job cancel asked");
     }
 }
 

@@ -1,5 +1,5 @@
 //! Simulates a job's owner: fetch and use the packages, count the attempt, run main(), and report its exit. Each step
-//! is planned again after a lost response, and the owner stops when its epoch ends.
+//! is planned again after a lost response, and the owner stops when its epoch (fencing token) ends.
 
 use std::time::Duration;
 
@@ -12,35 +12,36 @@ use records::record::{Job, JobState, OnLostStore, PackageRef, RestartStrategy};
 use records::{JobId, Scope, View};
 use tokio::time::Instant;
 
-use super::kept::{AttemptGuard, Running};
+use super::coordinator::PACKAGE_BYTES;
+use super::kept::{Attempt, AttemptGuard};
 use super::node::Node;
-use super::truth::Main;
+use super::truth::MainProcess;
 use crate::workload::env::WorkloadRng;
 
 /// Range of main()'s run time.
 const RUN_TIME: (Duration, Duration) = (Duration::from_millis(50), Duration::from_millis(2_500));
 /// Interval at which the owner checks for a cancellation or a drain.
 const POLL_INTERVAL: Duration = Duration::from_millis(200);
-/// One in N polls of a kept job cuts its node off from the store, to exercise `on-lost-store: keep`.
-const CUT_OFF_ONCE_IN: usize = 3;
+/// One in N polls of a kept job (`on-lost-store: keep`) cuts its node off from the store.
+const CUT_OFF_ONE_IN: usize = 3;
 /// Range of the time that fetching a package takes.
-pub const FETCH: (Duration, Duration) = (Duration::from_millis(5), Duration::from_millis(150));
+pub const FETCH_TIME: (Duration, Duration) = (Duration::from_millis(5), Duration::from_millis(150));
 
 /// Why an attempt does not start.
 enum Abort {
     /// The epoch or the job has ended.
-    Over,
+    EpochEnded,
     /// The job must end in this state.
-    End(JobState),
+    EndJob(JobState),
     /// The job must be released to another node.
-    Elsewhere,
+    Release,
 }
 
 /// How an attempt ended on its node.
 #[derive(Clone, Copy)]
 pub enum Exit {
     /// The job ended in this state. The flag is true if main() had created the job.
-    Over(JobState, bool),
+    Terminal(JobState, bool),
     /// main() failed. The flag is true if it had created the job.
     MainFailed(bool),
     /// The node releases the job, for example because of a drain.
@@ -48,14 +49,14 @@ pub enum Exit {
 }
 
 /// Runs one attempt of a job that the node has claimed under `epoch`.
-pub async fn own(node: &Node, mut chance: WorkloadRng, job: JobId, epoch: Revision) {
+pub async fn run_claimed(node: &Node, mut rng: WorkloadRng, job: JobId, epoch: Revision) {
     let session = &node.session;
     let scope = Scope::default().and_job(&job);
-    match prepare(node, &mut chance, &job, epoch).await {
+    match prepare(node, &mut rng, &job, epoch).await {
         Ok(()) => {}
-        Err(Abort::Over) => return,
-        Err(Abort::End(state)) => return end(node, &job, epoch, state, false).await,
-        Err(Abort::Elsewhere) => {
+        Err(Abort::EpochEnded) => return,
+        Err(Abort::EndJob(state)) => return end_job(node, &job, epoch, state, false).await,
+        Err(Abort::Release) => {
             let release = |view: &View| {
                 jobs::release_job(view, jobs::Release::new(&job, epoch, "not here", 0).unstarted(None))
             };
@@ -65,85 +66,85 @@ pub async fn own(node: &Node, mut chance: WorkloadRng, job: JobId, epoch: Revisi
         }
     }
     let view = session.load(scope.clone()).await;
-    let Ok(Some(found)) = jobs::job(&view, &job) else { return };
-    let packages: Vec<PackageRef> = found.job.packages().cloned().collect();
+    let Ok(Some(stored)) = jobs::job(&view, &job) else { return };
+    let packages: Vec<PackageRef> = stored.job.packages().cloned().collect();
     let start = Scope::start(&job, &packages, &session.me.node);
-    let attempt =
+    let attempt_number =
         session.execute("attempt started", &start, |view| jobs::start_attempt(view, &job, epoch, 0));
-    let Ok(attempt) = attempt.await else {
-        return end(node, &job, epoch, JobState::Failed, false).await;
+    let Ok(attempt_number) = attempt_number.await else {
+        return end_job(node, &job, epoch, JobState::Failed, false).await;
     };
-    session.maybe_crash(&mut chance, 25).await;
-    for package in packages.iter().filter(|package| !node.may_run_on(package)) {
+    session.crash_one_in(&mut rng, 25).await;
+    for package in packages.iter().filter(|package| !node.has_package(package)) {
         node.truth.report(format!("job {job} starts on {package:?}, which is not on {}", session.me.node));
     }
-    let trigger = found.job.trigger.to_string();
-    let running = Running {
-        main: Some(Main::start(&node.env, &session.me, &trigger, &job, attempt, epoch)),
-        is_kept: found.job.spec.on_lost_store == OnLostStore::Keep,
+    let trigger = stored.job.trigger.to_string();
+    let attempt = Attempt {
+        main: Some(MainProcess::start(&node.env, &session.me, &trigger, &job, attempt_number, epoch)),
+        is_kept: stored.job.spec.on_lost_store == OnLostStore::Keep,
         started_at: Instant::now(),
-        remaining: chance.between(RUN_TIME.0, RUN_TIME.1),
+        remaining: rng.between(RUN_TIME.0, RUN_TIME.1),
         is_created: false,
         exit: None,
         job,
         packages,
         epoch,
     };
-    supervise(node, &mut chance, AttemptGuard::new(running, session, &node.kept)).await;
+    supervise(node, &mut rng, AttemptGuard::new(attempt, session, &node.kept)).await;
 }
 
 /// Reattaches to an attempt that an earlier incarnation kept, if its epoch is still current. main() does not restart.
-pub async fn reattach(node: &Node, mut chance: WorkloadRng, running: Running) {
-    let (session, job, epoch) = (&node.session, running.job.clone(), running.epoch);
-    let mut hold = AttemptGuard::new(running, session, &node.kept);
+pub async fn reattach(node: &Node, mut rng: WorkloadRng, attempt: Attempt) {
+    let (session, job, epoch) = (&node.session, attempt.job.clone(), attempt.epoch);
+    let mut guard = AttemptGuard::new(attempt, session, &node.kept);
     let view = session.load(Scope::default().and_job(&job)).await;
-    let found = jobs::job(&view, &job).ok().flatten().filter(|found| found.epoch == Some(epoch));
-    let Some(found) = found else {
-        session.env.tally.count("kept job was over");
-        return hold.end();
+    let stored = jobs::job(&view, &job).ok().flatten().filter(|stored| stored.epoch == Some(epoch));
+    let Some(stored) = stored else {
+        session.env.counters.count("kept job was over");
+        return guard.discard();
     };
-    let is_over = hold.running.as_ref().is_none_or(|running| running.exit.is_some());
-    if !is_over {
-        let used = use_packages(node, &mut chance, &job, &found.job, epoch).await;
-        let packages: Vec<PackageRef> = found.job.packages().cloned().collect();
+    let has_exited = guard.attempt.as_ref().is_none_or(|attempt| attempt.exit.is_some());
+    if !has_exited {
+        let used = use_packages(node, &mut rng, &job, &stored.job, epoch).await;
+        let packages: Vec<PackageRef> = stored.job.packages().cloned().collect();
         let scope = Scope::start(&job, &packages, &session.me.node).and_nodes();
         let exit = match used {
             Ok(()) => {
                 let resume = |view: &View| jobs::resume(view, &job, epoch, &session.me);
                 if session.execute("kept job resumed", &scope, resume).await.is_err() {
-                    return hold.end();
+                    return guard.discard();
                 }
                 None
             }
-            Err(Abort::Over) => return hold.end(),
-            Err(Abort::End(state)) => Some(Exit::Over(state, false)),
-            Err(Abort::Elsewhere) => Some(Exit::Released),
+            Err(Abort::EpochEnded) => return guard.discard(),
+            Err(Abort::EndJob(state)) => Some(Exit::Terminal(state, false)),
+            Err(Abort::Release) => Some(Exit::Released),
         };
-        if let Some(running) = hold.running.as_mut().filter(|_| exit.is_some()) {
-            (running.main, running.exit) = (None, exit);
+        if let Some(attempt) = guard.attempt.as_mut().filter(|_| exit.is_some()) {
+            (attempt.main, attempt.exit) = (None, exit);
         }
     }
-    supervise(node, &mut chance, hold).await;
+    supervise(node, &mut rng, guard).await;
 }
 
 /// Waits for main() to exit, and reports the exit to the store.
-async fn supervise(node: &Node, chance: &mut WorkloadRng, mut hold: AttemptGuard<'_>) {
-    let Some(running) = &mut hold.running else { return };
-    let exit = match running.exit {
+async fn supervise(node: &Node, rng: &mut WorkloadRng, mut guard: AttemptGuard<'_>) {
+    let Some(attempt) = &mut guard.attempt else { return };
+    let exit = match attempt.exit {
         Some(exit) => exit,
         None => {
-            let exit = run(node, chance, running).await;
-            running.main = None;
-            running.exit = Some(exit);
+            let exit = run_main(node, rng, attempt).await;
+            attempt.main = None;
+            attempt.exit = Some(exit);
             exit
         }
     };
-    let (session, job, epoch) = (&node.session, running.job.clone(), running.epoch);
+    let (session, job, epoch) = (&node.session, attempt.job.clone(), attempt.epoch);
     let scope = Scope::default().and_job(&job);
     // A rejection means that the epoch has ended, and the next owner decides.
     let _ = match exit {
-        Exit::Over(state, created) => {
-            end(node, &job, epoch, state, created).await;
+        Exit::Terminal(state, created) => {
+            end_job(node, &job, epoch, state, created).await;
             Ok(())
         }
         Exit::Released => {
@@ -152,42 +153,42 @@ async fn supervise(node: &Node, chance: &mut WorkloadRng, mut hold: AttemptGuard
             session.execute("job released", &scope, release).await
         }
         Exit::MainFailed(created) => {
-            let ran_ms = running.started_at.elapsed().as_millis() as u64;
-            let random = chance.bits() as u32;
+            let ran_ms = attempt.started_at.elapsed().as_millis() as u64;
+            let random = rng.bits() as u32;
             let request = MainFailed { ending: ending(JobState::Failed, created), ran_ms, dice: random };
             let failed = |view: &View| jobs::main_failed(view, &job, epoch, &request);
             session.execute("main failed", &scope, failed).await.map(drop)
         }
     };
-    hold.end();
+    guard.discard();
 }
 
 /// Checks that the attempt may start, and makes its packages available.
-async fn prepare(node: &Node, chance: &mut WorkloadRng, job: &JobId, epoch: Revision) -> Result<(), Abort> {
+async fn prepare(node: &Node, rng: &mut WorkloadRng, job: &JobId, epoch: Revision) -> Result<(), Abort> {
     let session = &node.session;
     let view = session.load(Scope::default().and_job(job)).await;
-    let Ok(Some(found)) = jobs::job(&view, job) else { return Err(Abort::Over) };
-    if found.epoch != Some(epoch) || found.job.state.is_terminal() {
-        return Err(Abort::Over);
+    let Ok(Some(stored)) = jobs::job(&view, job) else { return Err(Abort::EpochEnded) };
+    if stored.epoch != Some(epoch) || stored.job.state.is_terminal() {
+        return Err(Abort::EpochEnded);
     }
-    if found.cancel_wished {
-        return Err(Abort::End(JobState::Canceled));
+    if stored.cancel_wished {
+        return Err(Abort::EndJob(JobState::Canceled));
     }
-    if chance.one_in(15) {
-        return Err(Abort::Elsewhere);
+    if rng.one_in(15) {
+        return Err(Abort::Release);
     }
-    if chance.one_in(2) && start_at_once(node, job, &found.job, epoch).await {
+    if rng.one_in(2) && start_in_one_txn(node, job, &stored.job, epoch).await {
         return Ok(());
     }
-    use_packages(node, chance, job, &found.job, epoch).await
+    use_packages(node, rng, job, &stored.job, epoch).await
 }
 
 /// Begins the uses and the attempt in one transaction, if the packages are on disk. The later start finds the attempt.
-async fn start_at_once(node: &Node, job: &JobId, record: &Job, epoch: Revision) -> bool {
+async fn start_in_one_txn(node: &Node, job: &JobId, record: &Job, epoch: Revision) -> bool {
     let session = &node.session;
     let packages: Vec<PackageRef> = record.packages().cloned().collect();
     let view = session.load(Scope::start_with_uses(job, &packages, &session.me.node)).await;
-    if packages.iter().any(|package| node.truth.on_disk(&session.me.node, package).is_none()) {
+    if packages.iter().any(|package| node.truth.disk_digest(&session.me.node, package).is_none()) {
         return false;
     }
     let plan = jobs::start_with_uses(&view, job, epoch, session.lease, 0);
@@ -197,14 +198,14 @@ async fn start_at_once(node: &Node, job: &JobId, record: &Job, epoch: Revision) 
 /// Fetches each package, and records its use by this incarnation.
 async fn use_packages(
     node: &Node,
-    chance: &mut WorkloadRng,
+    rng: &mut WorkloadRng,
     job: &JobId,
     record: &Job,
     epoch: Revision,
 ) -> Result<(), Abort> {
     let session = &node.session;
     for package in record.packages().cloned().collect::<Vec<_>>() {
-        fetch(node, chance, job, &package).await?;
+        fetch(node, rng, job, &package).await?;
         let request = BeginUse {
             unit: package.unit.clone(),
             op: package.op.clone(),
@@ -218,17 +219,12 @@ async fn use_packages(
         };
         let scope = Scope::package(&package.unit).and_key(&JobOwnerKey::new(job));
         let begun = session.execute("use begun", &scope, |view| packages::begin_use(view, &request)).await;
-        begun.map_err(|_| Abort::Elsewhere)?;
+        begun.map_err(|_| Abort::Release)?;
     }
     Ok(())
 }
 
-async fn fetch(
-    node: &Node,
-    chance: &mut WorkloadRng,
-    job: &JobId,
-    package: &PackageRef,
-) -> Result<(), Abort> {
+async fn fetch(node: &Node, rng: &mut WorkloadRng, job: &JobId, package: &PackageRef) -> Result<(), Abort> {
     let session = &node.session;
     let report = CopyReport {
         unit: package.unit.clone(),
@@ -237,62 +233,64 @@ async fn fetch(
         for_job: Some(job.clone()),
     };
     let scope = Scope::package(&package.unit);
-    if node.truth.on_disk(&session.me.node, package).is_none() {
+    if node.truth.disk_digest(&session.me.node, package).is_none() {
         let fetching = session.execute("copy fetching", &scope, |view| packages::fetching(view, &report, 0));
-        fetching.await.map_err(|_| Abort::End(JobState::Failed))?;
-        tokio::time::sleep(chance.between(FETCH.0, FETCH.1)).await;
+        fetching.await.map_err(|_| Abort::EndJob(JobState::Failed))?;
+        tokio::time::sleep(rng.between(FETCH_TIME.0, FETCH_TIME.1)).await;
         let holders = node.truth.holders(&package.unit, &package.op);
-        let Some((_, digest)) = chance.pick(&holders) else { return Err(Abort::Elsewhere) };
-        node.truth.publish(&session.me.node, package, digest);
+        let Some((_, digest)) = rng.pick(&holders) else { return Err(Abort::Release) };
+        node.truth.write_files(&session.me.node, package, digest);
     }
     // A draining copy rejects this write. `begin_use` decides whether the copy may still be used.
-    let _ = session.execute("copy present", &scope, |view| packages::present(view, &report, 3)).await;
+    let _ = session.execute("copy present", &scope, |view| packages::present(view, &report, JAR_BYTES)).await;
     Ok(())
 }
 
 /// Runs main() to its end.
-async fn run(node: &Node, chance: &mut WorkloadRng, running: &mut Running) -> Exit {
-    let (session, epoch, job) = (&node.session, running.epoch, running.job.clone());
+async fn run_main(node: &Node, rng: &mut WorkloadRng, attempt: &mut Attempt) -> Exit {
+    let (session, epoch, job) = (&node.session, attempt.epoch, attempt.job.clone());
     let (scope, job) = (Scope::default().and_job(&job).and_nodes(), &job);
-    if !running.is_created && chance.one_in(6) {
-        tokio::time::sleep(running.remaining / 4).await;
+    if !attempt.is_created && rng.one_in(6) {
+        tokio::time::sleep(attempt.remaining / 4).await;
         return Exit::MainFailed(false);
     }
-    if let Some(main) = running.main.as_mut().filter(|_| !running.is_created) {
+    if let Some(main) = attempt.main.as_mut().filter(|_| !attempt.is_created) {
         main.created();
     }
     let is_created =
         session.execute("job created", &scope, |view| jobs::created(view, job, epoch, 0)).await.is_ok();
-    running.is_created = is_created;
-    while !running.remaining.is_zero() && !node.is_killed(job) {
-        let step = running.remaining.min(POLL_INTERVAL);
+    attempt.is_created = is_created;
+    while !attempt.remaining.is_zero() && !node.is_killed(job) {
+        let step = attempt.remaining.min(POLL_INTERVAL);
         tokio::time::sleep(step).await;
-        running.remaining -= step;
-        if running.is_kept {
-            session.maybe_cut_off(chance, CUT_OFF_ONCE_IN).await;
+        attempt.remaining -= step;
+        if attempt.is_kept {
+            session.cut_off_one_in(rng, CUT_OFF_ONE_IN).await;
         }
         let view = session.load(scope.clone()).await;
-        let Ok(Some(found)) = jobs::job(&view, job) else { return Exit::Over(JobState::Failed, is_created) };
-        if found.epoch != Some(epoch) {
-            return Exit::Over(JobState::Failed, is_created);
+        let Ok(Some(stored)) = jobs::job(&view, job) else {
+            return Exit::Terminal(JobState::Failed, is_created);
+        };
+        if stored.epoch != Some(epoch) {
+            return Exit::Terminal(JobState::Failed, is_created);
         }
-        if found.cancel_wished {
+        if stored.cancel_wished {
             let plan = jobs::cancelling(&view, job, epoch);
             session.commit("job cancelling", &view, plan).await;
-            return Exit::Over(JobState::Canceled, is_created);
+            return Exit::Terminal(JobState::Canceled, is_created);
         }
         let is_drained = nodes::is_draining(&view, &session.me.node).unwrap_or(false);
-        if is_drained && found.job.spec.restart != RestartStrategy::None {
+        if is_drained && stored.job.spec.restart != RestartStrategy::None {
             return Exit::Released;
         }
     }
     if node.is_killed(job) || !is_created {
-        return Exit::Over(JobState::Failed, is_created);
+        return Exit::Terminal(JobState::Failed, is_created);
     }
-    if chance.one_in(4) { Exit::MainFailed(is_created) } else { Exit::Over(JobState::Finished, is_created) }
+    if rng.one_in(4) { Exit::MainFailed(is_created) } else { Exit::Terminal(JobState::Finished, is_created) }
 }
 
-async fn end(node: &Node, job: &JobId, epoch: Revision, state: JobState, created: bool) {
+async fn end_job(node: &Node, job: &JobId, epoch: Revision, state: JobState, created: bool) {
     let ending = ending(state, created);
     let scope = Scope::default().and_job(job);
     // A rejection means that the epoch has ended, and the next owner decides.

@@ -1,4 +1,4 @@
-//! Tracks a node's running attempts, and those that outlive the node's lease (`on-lost-store: keep`).
+//! Tracks a node's running attempts, and the kept ones: those that outlive its lease (`on-lost-store: keep`).
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -11,18 +11,18 @@ use tokio::time::Instant;
 
 use super::job::Exit;
 use super::process::Session;
-use super::truth::Main;
+use super::truth::MainProcess;
 
 /// A started attempt, as its node sees it.
-pub struct Running {
+pub struct Attempt {
     pub job: JobId,
     pub packages: Vec<PackageRef>,
-    /// The owner's epoch.
+    /// The owner's epoch (fencing token).
     pub epoch: Revision,
     /// Whether the attempt survives the loss of the node's lease.
     pub is_kept: bool,
     /// `None` once main() has exited.
-    pub main: Option<Main>,
+    pub main: Option<MainProcess>,
     pub started_at: Instant,
     /// The remaining run time, unless the attempt is stopped.
     pub remaining: Duration,
@@ -34,41 +34,41 @@ pub struct Running {
 
 /// The attempts that one incarnation of a node passes to the next. Clones share the list.
 #[derive(Clone, Default)]
-pub struct Kept(Arc<Mutex<Vec<Running>>>);
+pub struct KeptAttempts(Arc<Mutex<Vec<Attempt>>>);
 
-impl Kept {
+impl KeptAttempts {
     /// Removes and returns all attempts.
-    pub fn take(&self) -> Vec<Running> {
+    pub fn take(&self) -> Vec<Attempt> {
         std::mem::take(&mut *self.0.lock())
     }
 }
 
-/// Ends its attempt when dropped. If the node has only lost its lease, a kept attempt moves to [`Kept`] instead.
+/// Ends its attempt when dropped. If the node has only lost its lease, a kept attempt moves to [`KeptAttempts`] instead.
 pub struct AttemptGuard<'a> {
-    pub running: Option<Running>,
+    pub attempt: Option<Attempt>,
     session: &'a Session,
-    kept: &'a Kept,
+    kept: &'a KeptAttempts,
 }
 
 impl<'a> AttemptGuard<'a> {
     /// Guards an attempt that runs under `session`.
-    pub fn new(running: Running, session: &'a Session, kept: &'a Kept) -> Self {
-        Self { running: Some(running), session, kept }
+    pub fn new(attempt: Attempt, session: &'a Session, kept: &'a KeptAttempts) -> Self {
+        Self { attempt: Some(attempt), session, kept }
     }
 
     /// Discards the attempt, so that it is not passed on.
-    pub fn end(mut self) {
-        self.running = None;
+    pub fn discard(mut self) {
+        self.attempt = None;
     }
 }
 
 impl Drop for AttemptGuard<'_> {
     fn drop(&mut self) {
-        if let Some(running) = self.running.take().filter(|running| running.is_kept)
+        if let Some(attempt) = self.attempt.take().filter(|attempt| attempt.is_kept)
             && self.session.is_cut_off()
         {
-            self.session.env.tally.count("main kept without a lease");
-            self.kept.0.lock().push(running);
+            self.session.env.counters.count("main kept without a lease");
+            self.kept.0.lock().push(attempt);
         }
     }
 }

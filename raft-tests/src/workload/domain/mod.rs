@@ -22,7 +22,7 @@ use futures_util::stream::FuturesUnordered;
 use records::record::Role;
 
 use self::dispatcher::Dispatcher;
-use self::kept::Kept;
+use self::kept::KeptAttempts;
 use self::node::Node;
 use self::process::Process;
 pub use self::settled::unsettled;
@@ -48,28 +48,28 @@ pub struct DomainOptions {
 /// Jobs a node can run at a time.
 const SLOTS: u32 = 3;
 
-/// Runs the job layer until the run is over. Client ids start at `first`.
-pub async fn run(env: &Env, truth: &Truth, options: DomainOptions, first: u64) {
-    let mut ids = first..;
+/// Runs the job layer until the run is over. Client ids start at `first_id`.
+pub async fn run(env: &Env, truth: &Truth, options: DomainOptions, first_id: u64) {
+    let mut ids = first_id..;
     let mut client = || env.client(ids.next().expect("the id range is unbounded"));
-    let mut all: FuturesUnordered<BoxFuture<'_, ()>> = FuturesUnordered::new();
+    let mut tasks: FuturesUnordered<BoxFuture<'_, ()>> = FuturesUnordered::new();
     for number in 1..=options.nodes {
         let process = Process { name: format!("n{number}"), role: Role::Jobmaster, slots: SLOTS };
-        let kept = Kept::default();
+        let kept = KeptAttempts::default();
         let work = move |session| Node::new(session, truth.clone(), env.clone(), kept.clone()).work();
-        all.push(Box::pin(process.run(client(), work)));
+        tasks.push(Box::pin(process.run(client(), work)));
     }
     for number in 1..=options.dispatchers {
         let process = Process { name: format!("d{number}"), role: Role::Dispatcher, slots: 0 };
         let work = |session| Dispatcher { session, truth: truth.clone(), env: env.clone() }.work();
-        all.push(Box::pin(process.run(client(), work)));
+        tasks.push(Box::pin(process.run(client(), work)));
     }
     for _ in 0..options.run_users {
-        all.push(Box::pin(RunUser::new(client(), truth.clone(), options.pause).run()));
+        tasks.push(Box::pin(RunUser::new(client(), truth.clone(), options.pause).run()));
     }
     for _ in 0..options.deployers {
-        all.push(Box::pin(users::deploy(client(), truth.clone(), options.pause)));
+        tasks.push(Box::pin(users::deploy(client(), truth.clone(), options.pause)));
     }
-    all.push(Box::pin(users::inspect(client(), truth.clone(), options.pause * 2)));
-    while all.next().await.is_some() {}
+    tasks.push(Box::pin(users::inspect(client(), truth.clone(), options.pause * 2)));
+    while tasks.next().await.is_some() {}
 }

@@ -1,8 +1,8 @@
 //! Simulates a process's life cycle: register under a lease, renew it, crash or lose the lease, and restart. All its
-//! work is one future, so a crash stops everything at once. Only kept jobs survive the loss of the lease.
+//! work is one future, so a crash stops everything at once. Only jobs with `on-lost-store: keep` survive the loss of
+//! the lease.
 //!
-//! Like a real process, it trusts its lease for one TTL from when it sent the last acknowledged renewal, and then
-//! stops.
+//! A process trusts its lease for one TTL from when it sent the last acknowledged renewal, and then stops.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use meta_client::{Commit, Kv, commit};
 use meta_types::{LeaseId, Revision, Txn};
 use records::nodes::{Register, register};
 use records::record::{Capability, Node, NodeRef, Role};
-use records::{Failure, Plan, Rejection, Scope, View, carry_out};
+use records::{Failure, Plan, Rejection, Scope, View, carry_out as plan_and_commit};
 use tokio::sync::Notify;
 use tokio::time::Instant;
 
@@ -24,13 +24,13 @@ use crate::workload::env::{Client, Env, Stage, WorkloadRng};
 const TTL: Duration = Duration::from_secs(3);
 const RENEWALS_PER_TTL: u32 = 5;
 /// Backoff after a failed store operation.
-pub const RETRY: Duration = Duration::from_millis(150);
+pub const BACKOFF: Duration = Duration::from_millis(150);
 /// Range of a process's uptime during the fault phase.
 const UPTIME: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(16));
 /// A frozen process resumes after at most this many TTLs.
 const MAX_FROZEN_TTLS: u32 = 3;
 /// One write in N freezes its process during the fault phase.
-const FROZEN_ONCE_IN: u64 = 60;
+const FREEZE_ONE_IN: u64 = 60;
 /// Range of the downtime after a crash. A short one restarts the process before its old lease has expired.
 const DOWNTIME: (Duration, Duration) = (Duration::from_millis(100), Duration::from_secs(5));
 
@@ -46,15 +46,15 @@ pub struct Process {
 /// One incarnation of a process.
 #[derive(Clone)]
 pub struct Session {
-    /// Name and incarnation.
+    /// This process's name and incarnation, which changes with each registration.
     pub me: NodeRef,
-    /// The lease of the registration; 0 for a user.
+    /// The lease of the registration; 0 for an API client, which does not register.
     pub lease: LeaseId,
     /// The recording connection to the store.
     pub kv: Arc<RecordingKv>,
     /// The state that all clients share.
     pub env: Env,
-    death: Arc<Notify>,
+    crash_signal: Arc<Notify>,
     cut_off: Arc<AtomicBool>,
 }
 
@@ -64,8 +64,8 @@ impl Process {
         let env = client.env.clone();
         env.until_over(async {
             loop {
-                let (session, until) = self.boot(&mut client).await;
-                let uptime = client.chance.between(UPTIME.0, UPTIME.1);
+                let (session, lease_deadline) = self.start_session(&mut client).await;
+                let uptime = client.rng.between(UPTIME.0, UPTIME.1);
                 let killed = async {
                     tokio::time::sleep(uptime).await;
                     if !env.is_fault_phase() {
@@ -76,24 +76,24 @@ impl Process {
                 tokio::select! {
                     biased;
                     () = killed => {
-                        env.tally.count("process killed");
+                        env.counters.count("process killed");
                         is_killed = true;
                     }
-                    () = session.death.notified() => {
-                        let how = if session.is_cut_off() { "process cut off" } else { "process died in the middle" };
-                        env.tally.count(how);
+                    () = session.crash_signal.notified() => {
+                        let counter = if session.is_cut_off() { "process cut off" } else { "process died in the middle" };
+                        env.counters.count(counter);
                     }
-                    () = session.hold_lease(until) => env.tally.count("process lost its lease"),
+                    () = session.hold_lease(lease_deadline) => env.counters.count("process lost its lease"),
                     () = work(session.clone()) => {}
                 }
                 // Its supervisor releases the lease, unless the whole host has failed.
-                if is_killed && client.chance.one_in(2) && client.kv.lease_revoke(session.lease).await.is_ok() {
-                    env.tally.count("lease released by the supervisor");
+                if is_killed && client.rng.one_in(2) && client.kv.lease_revoke(session.lease).await.is_ok() {
+                    env.counters.count("lease released by the supervisor");
                 }
-                let downtime = client.chance.between(DOWNTIME.0, DOWNTIME.1);
+                let downtime = client.rng.between(DOWNTIME.0, DOWNTIME.1);
                 tokio::select! {
                     biased;
-                    () = env.reached(Stage::Recovery) => client.pause(RETRY).await,
+                    () = env.reached(Stage::Recovery) => client.pause(BACKOFF).await,
                     () = tokio::time::sleep(downtime) => {}
                 }
             }
@@ -102,29 +102,31 @@ impl Process {
     }
 
     /// Registers the process. Returns the session and the deadline up to which its lease can be trusted.
-    async fn boot(&self, client: &mut Client) -> (Session, Instant) {
+    async fn start_session(&self, client: &mut Client) -> (Session, Instant) {
         loop {
-            let sent = Instant::now();
+            let sent_at = Instant::now();
             let Ok(lease) = client.kv.lease_grant(0, TTL).await else {
-                client.pause(RETRY).await;
+                client.pause(BACKOFF).await;
                 continue;
             };
-            let request = Register { name: self.name.clone(), node: self.node(client), lease: lease.id };
-            match carry_out(&*client.kv, &Scope::registration(), |view| register(view, &request)).await {
-                Ok(done) => {
+            let request =
+                Register { name: self.name.clone(), node: self.node_record(client), lease: lease.id };
+            match plan_and_commit(&*client.kv, &Scope::registration(), |view| register(view, &request)).await
+            {
+                Ok(committed) => {
                     client.count("process registered");
-                    return (Session::of(client, done.answer, lease.id), sent + lease.ttl);
+                    return (Session::new(client, committed.answer, lease.id), sent_at + lease.ttl);
                 }
                 Err(Failure::Refused(_)) => client.count("process waits for its predecessor"),
                 Err(_) => {}
             }
             // The registration may have committed despite the error. Revoking the lease removes it.
             let _ = client.kv.lease_revoke(lease.id).await;
-            client.pause(RETRY * 2).await;
+            client.pause(BACKOFF * 2).await;
         }
     }
 
-    fn node(&self, client: &mut Client) -> Node {
+    fn node_record(&self, client: &mut Client) -> Node {
         let mut node = Node {
             roles: vec![self.role],
             rest_address: None,
@@ -133,7 +135,7 @@ impl Process {
             version: String::new(),
             java: None,
             single_enable: None,
-            boot: format!("{:032x}", client.chance.bits()),
+            boot: format!("{:032x}", client.rng.bits()),
             started_at_ms: 0,
             work_dir: Some(format!("work of {}", self.name)),
             flink: None,
@@ -147,17 +149,17 @@ impl Process {
 }
 
 /// Renews the lease, and returns once it can no longer be trusted.
-async fn keep_alive(session: &Session, mut until: Instant) {
-    let every = TTL / RENEWALS_PER_TTL;
+async fn keep_alive(session: &Session, mut lease_deadline: Instant) {
+    let interval = TTL / RENEWALS_PER_TTL;
     loop {
-        let next = Instant::now() + every;
-        if next >= until {
-            return tokio::time::sleep_until(until).await;
+        let next = Instant::now() + interval;
+        if next >= lease_deadline {
+            return tokio::time::sleep_until(lease_deadline).await;
         }
         tokio::time::sleep_until(next).await;
-        let sent = Instant::now();
-        match tokio::time::timeout_at(until, session.kv.lease_keep_alive(session.lease)).await {
-            Ok(Ok(Some(ttl))) => until = until.max(sent + ttl),
+        let sent_at = Instant::now();
+        match tokio::time::timeout_at(lease_deadline, session.kv.lease_keep_alive(session.lease)).await {
+            Ok(Ok(Some(ttl))) => lease_deadline = lease_deadline.max(sent_at + ttl),
             // The lease is gone, or its deadline has passed.
             Ok(Ok(None)) | Err(_) => return,
             Ok(Err(_)) => {}
@@ -167,14 +169,14 @@ async fn keep_alive(session: &Session, mut until: Instant) {
 
 impl Session {
     /// Creates a session on the client's connection.
-    pub fn of(client: &Client, me: NodeRef, lease: LeaseId) -> Self {
+    pub fn new(client: &Client, me: NodeRef, lease: LeaseId) -> Self {
         let (kv, env) = (client.kv.clone(), client.env.clone());
-        Self { me, lease, kv, env, death: Arc::default(), cut_off: Arc::default() }
+        Self { me, lease, kv, env, crash_signal: Arc::default(), cut_off: Arc::default() }
     }
 
     /// Keeps the lease alive. Once that fails, marks the process as cut off and returns.
-    async fn hold_lease(&self, until: Instant) {
-        keep_alive(self, until).await;
+    async fn hold_lease(&self, lease_deadline: Instant) {
+        keep_alive(self, lease_deadline).await;
         self.cut_off.store(true, Ordering::Relaxed);
     }
 
@@ -184,51 +186,51 @@ impl Session {
     }
 
     /// A crash point: during the fault phase, crashes the process with probability `1 / once_in`.
-    pub async fn maybe_crash(&self, chance: &mut WorkloadRng, once_in: usize) {
-        if chance.one_in(once_in) && self.env.is_fault_phase() {
-            self.death.notify_one();
+    pub async fn crash_one_in(&self, rng: &mut WorkloadRng, n: usize) {
+        if rng.one_in(n) && self.env.is_fault_phase() {
+            self.crash_signal.notify_one();
             std::future::pending::<()>().await;
         }
     }
 
     /// During the fault phase, cuts the process off from the store with probability `1 / once_in`.
-    pub async fn maybe_cut_off(&self, chance: &mut WorkloadRng, once_in: usize) {
-        if chance.one_in(once_in) && self.env.is_fault_phase() {
+    pub async fn cut_off_one_in(&self, rng: &mut WorkloadRng, n: usize) {
+        if rng.one_in(n) && self.env.is_fault_phase() {
             self.cut_off.store(true, Ordering::Relaxed);
-            self.death.notify_one();
+            self.crash_signal.notify_one();
             std::future::pending::<()>().await;
         }
     }
 
     /// Decides whether the process freezes before this write, and for how long.
-    fn freeze_duration(&self, what: &str) -> Option<Duration> {
+    fn freeze_duration(&self, counter: &str) -> Option<Duration> {
         // A hash replaces a random draw, and is just as reproducible.
         let mut hasher = DefaultHasher::new();
-        (what, &self.me.node, self.env.newest()).hash(&mut hasher);
+        (counter, &self.me.node, self.env.newest_revision()).hash(&mut hasher);
         let hash = hasher.finish();
-        // Users have no lease, and never freeze.
-        let hit = hash.is_multiple_of(FROZEN_ONCE_IN) && self.env.is_fault_phase() && self.lease != 0;
-        hit.then(|| TTL + TTL * (hash / FROZEN_ONCE_IN % u64::from(MAX_FROZEN_TTLS)) as u32)
+        // API clients have no lease, and never freeze.
+        let freezes = hash.is_multiple_of(FREEZE_ONE_IN) && self.env.is_fault_phase() && self.lease != 0;
+        freezes.then(|| TTL + TTL * (hash / FREEZE_ONE_IN % u64::from(MAX_FROZEN_TTLS)) as u32)
     }
 
     /// Simulates a pause between read and write that outlasts the lease. The process then commits its stale plan,
-    /// unaware of any successor, so only the plan's preconditions can fence it. Never returns.
-    async fn freeze(&self, length: Duration, txn: &Txn, read_revision: Revision) {
-        self.env.tally.count("process frozen");
+    /// unaware of any successor, so only the plan's preconditions can reject it. Never returns.
+    async fn freeze(&self, duration: Duration, txn: &Txn, read_revision: Revision) {
+        self.env.counters.count("process frozen");
         let (this, txn) = (self.clone(), txn.clone());
         tokio::spawn(async move {
             let env = this.env.clone();
             env.until_over(async {
-                tokio::time::sleep(length).await;
+                tokio::time::sleep(duration).await;
                 match commit(&*this.kv, &txn, read_revision).await {
-                    Ok(Commit::Done(_)) => this.env.tally.count("thawed process wrote"),
-                    Ok(Commit::Conflict) => this.env.tally.count("thawed process was refused"),
+                    Ok(Commit::Done(_)) => this.env.counters.count("thawed process wrote"),
+                    Ok(Commit::Conflict) => this.env.counters.count("thawed process was refused"),
                     Err(_) => {}
                 }
             })
             .await;
         });
-        self.death.notify_one();
+        self.crash_signal.notify_one();
         std::future::pending::<()>().await;
     }
 
@@ -237,7 +239,7 @@ impl Session {
         loop {
             match View::load(&*self.kv, scope.clone()).await {
                 Ok(view) => return view,
-                Err(_) => tokio::time::sleep(RETRY).await,
+                Err(_) => tokio::time::sleep(BACKOFF).await,
             }
         }
     }
@@ -245,7 +247,7 @@ impl Session {
     /// Tries once to commit a plan made on `view`, however stale that is. Returns the plan's result if it committed.
     pub async fn commit<T>(
         &self,
-        what: &'static str,
+        counter: &'static str,
         view: &View,
         plan: Result<Plan<T>, Rejection>,
     ) -> Option<T> {
@@ -253,16 +255,16 @@ impl Session {
         if plan.is_empty() {
             return Some(plan.answer(view.revision()));
         }
-        if let Some(length) = self.freeze_duration(what) {
-            self.freeze(length, plan.txn(), view.revision()).await;
+        if let Some(duration) = self.freeze_duration(counter) {
+            self.freeze(duration, plan.txn(), view.revision()).await;
         }
         match commit(&*self.kv, plan.txn(), view.revision()).await {
             Ok(Commit::Done(revision)) => {
-                self.env.tally.count(what);
+                self.env.counters.count(counter);
                 Some(plan.answer(revision))
             }
             Ok(Commit::Conflict) => {
-                self.env.tally.count("plan met a conflict");
+                self.env.counters.count("plan met a conflict");
                 None
             }
             Err(_) => None,
@@ -272,27 +274,27 @@ impl Session {
     /// Loads, plans and commits, retrying until the plan commits or the planner rejects the request.
     pub async fn execute<T: Send>(
         &self,
-        what: &'static str,
+        counter: &'static str,
         scope: &Scope,
         planner: impl Fn(&View) -> Result<Plan<T>, Rejection> + Send + Sync,
     ) -> Result<T, Rejection> {
-        if let Some(length) = self.freeze_duration(what) {
+        if let Some(duration) = self.freeze_duration(counter) {
             let view = self.load(scope.clone()).await;
             let plan = planner(&view)?;
             if !plan.is_empty() {
-                self.freeze(length, plan.txn(), view.revision()).await;
+                self.freeze(duration, plan.txn(), view.revision()).await;
             }
         }
         loop {
-            match carry_out(&*self.kv, scope, &planner).await {
-                Ok(done) => {
-                    if done.wrote {
-                        self.env.tally.count(what);
+            match plan_and_commit(&*self.kv, scope, &planner).await {
+                Ok(committed) => {
+                    if committed.wrote {
+                        self.env.counters.count(counter);
                     }
-                    return Ok(done.answer);
+                    return Ok(committed.answer);
                 }
                 Err(Failure::Refused(rejection)) => return Err(rejection),
-                Err(Failure::Store(_) | Failure::Contended) => tokio::time::sleep(RETRY).await,
+                Err(Failure::Store(_) | Failure::Contended) => tokio::time::sleep(BACKOFF).await,
             }
         }
     }

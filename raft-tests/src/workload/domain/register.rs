@@ -9,13 +9,15 @@ use records::record::{CopyState, PackageRef, Policy, Unit, UnitOrigin};
 use records::{Scope, UnitId, View};
 use tokio::time::Instant;
 
-use super::coordinator::{CREATE_TIMEOUT, Create, POLL_INTERVAL, drive_create, manifest};
+use super::coordinator::{
+    CREATE_TIMEOUT, CreateRequest, FIRST_EPOCH, JAR_BYTES, POLL_INTERVAL, drive_create, manifest,
+};
 use super::process::Session;
 use super::truth::Truth;
 use crate::workload::env::WorkloadRng;
 
 /// Coordinates one register, starting with the reservation.
-pub async fn register(session: &Session, truth: &Truth, mut chance: WorkloadRng, create: Create) {
+pub async fn register(session: &Session, truth: &Truth, mut rng: WorkloadRng, create: CreateRequest) {
     let intent = Reserve {
         unit: create.unit.clone(),
         op: create.op.clone(),
@@ -33,34 +35,36 @@ pub async fn register(session: &Session, truth: &Truth, mut chance: WorkloadRng,
     let reserved =
         session.execute("register reserved", &scope, |view| packages::reserve_package(view, &intent)).await;
     let Ok(Reserved::Started { .. }) = reserved else { return };
-    session.maybe_crash(&mut chance, 5).await;
+    session.crash_one_in(&mut rng, 5).await;
     let package = PackageRef { unit: create.unit, op: create.op };
     let PackageRef { unit, op } = &package;
     // `None` means that the package is gone, was taken over, or belongs to another operation.
     let Some(inspections) = await_inspections(session, &package).await else { return };
     let Some(digest) = agreed_digest(&inspections) else {
-        let plan = |view: &View| packages::abort(view, unit, op, 1, "the nodes hold different files");
+        let plan =
+            |view: &View| packages::abort(view, unit, op, FIRST_EPOCH, "the nodes hold different files");
         // A rejection means that another process has ended the operation.
         let _ = session.execute("register aborted", &scope, plan).await;
         return;
     };
     let (digest, files) = manifest(digest.trim_start_matches("digest-"));
     let scope = scope.and_manifest(&digest);
-    let announced = session
-        .execute("register announced", &scope, |view| packages::announce(view, unit, op, 1, &digest, &files));
+    let announced = session.execute("register announced", &scope, |view| {
+        packages::announce(view, unit, op, FIRST_EPOCH, &digest, &files)
+    });
     // `drive_create` detects a takeover or a forced removal.
     let _ = announced.await;
-    session.maybe_crash(&mut chance, 5).await;
-    drive_create(session, truth, &mut chance, &package, 1).await;
+    session.crash_one_in(&mut rng, 5).await;
+    drive_create(session, truth, &mut rng, &package, FIRST_EPOCH).await;
 }
 
 /// Waits until every target has inspected its files. Returns the partial results after a timeout.
 async fn await_inspections(session: &Session, package: &PackageRef) -> Option<Inspections> {
-    let end = Instant::now() + CREATE_TIMEOUT;
+    let deadline = Instant::now() + CREATE_TIMEOUT;
     loop {
         let view = session.load(Scope::package(&package.unit)).await;
         let inspections = packages::inspections(&view, &package.unit, &package.op).ok()?;
-        if inspections.waiting.is_empty() || Instant::now() >= end {
+        if inspections.waiting.is_empty() || Instant::now() >= deadline {
             return Some(inspections);
         }
         tokio::time::sleep(POLL_INTERVAL).await;
@@ -75,30 +79,30 @@ fn agreed_digest(inspections: &Inspections) -> Option<String> {
 }
 
 /// Takes a target's next step: reports the digest of its files, or adopts them once that digest is announced.
-pub async fn target_step(session: &Session, truth: &Truth, view: &View, unit: &UnitId, found: &Stored<Unit>) {
+pub async fn run_target(session: &Session, truth: &Truth, view: &View, unit: &UnitId, stored: &Stored<Unit>) {
     let node = &session.me.node;
-    let row = view.get(&CopyKey::new(unit, node)).ok().flatten();
-    let row = row.filter(|row| row.op == found.op && row.incarnation == session.me.incarnation);
-    if !found.targets.contains(node) || row.as_ref().is_some_and(|row| row.state != CopyState::Fetching) {
+    let copy = view.get(&CopyKey::new(unit, node)).ok().flatten();
+    let copy = copy.filter(|copy| copy.op == stored.op && copy.incarnation == session.me.incarnation);
+    if !stored.targets.contains(node) || copy.as_ref().is_some_and(|copy| copy.state != CopyState::Fetching) {
         return;
     }
     let report =
-        CopyReport { unit: unit.clone(), op: found.op.clone(), me: session.me.clone(), for_job: None };
-    let Some(digest) = truth.preinstalled(node, unit) else {
+        CopyReport { unit: unit.clone(), op: stored.op.clone(), me: session.me.clone(), for_job: None };
+    let Some(digest) = truth.preinstalled_digest(node, unit) else {
         session.commit("register found nothing", view, packages::failed(view, &report, "MISSING")).await;
         return;
     };
-    match (&row, &found.manifest) {
+    match (&copy, &stored.manifest) {
         (None, _) => {
             tokio::time::sleep(Duration::from_millis(20)).await;
-            let plan = packages::inspected(view, &report, &digest, 3);
+            let plan = packages::inspected(view, &report, &digest, JAR_BYTES);
             session.commit("register inspected", view, plan).await;
         }
         (Some(_), Some(announced)) if *announced == digest => {
             // The files are published on disk before the store records the copy.
-            let package = PackageRef { unit: unit.clone(), op: found.op.clone() };
-            truth.publish(node, &package, &digest);
-            let plan = packages::adopted(view, &report, &digest, 3);
+            let package = PackageRef { unit: unit.clone(), op: stored.op.clone() };
+            truth.write_files(node, &package, &digest);
+            let plan = packages::adopted(view, &report, &digest, JAR_BYTES);
             session.commit("register adopted", view, plan).await;
         }
         (Some(_), Some(_)) => {

@@ -23,14 +23,14 @@ pub fn unsettled(view: &View) -> Vec<String> {
             unfinished.push(format!("{} is {:?}", key.encode(), unit.state));
         }
     }
-    keys::<PinKey>(view, &mut unfinished);
-    keys::<UseKey>(view, &mut unfinished);
-    keys::<JobOwnerKey>(view, &mut unfinished);
-    keys::<JobCancelKey>(view, &mut unfinished);
-    keys::<RunOwnerKey>(view, &mut unfinished);
+    add_leftover_keys::<PinKey>(view, &mut unfinished);
+    add_leftover_keys::<UseKey>(view, &mut unfinished);
+    add_leftover_keys::<JobOwnerKey>(view, &mut unfinished);
+    add_leftover_keys::<JobCancelKey>(view, &mut unfinished);
+    add_leftover_keys::<RunOwnerKey>(view, &mut unfinished);
     unfinished
 }
 
-fn keys<K: TypedKey>(view: &View, unfinished: &mut Vec<String>) {
+fn add_leftover_keys<K: TypedKey>(view: &View, unfinished: &mut Vec<String>) {
     unfinished.extend(view.all::<K>().unwrap_or_default().into_iter().map(|(key, _)| key.encode()));
 }

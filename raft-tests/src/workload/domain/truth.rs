@@ -8,13 +8,13 @@ use records::UnitId;
 use records::record::{NodeRef, PackageRef};
 use tokio::sync::{mpsc, watch};
 
-use super::coordinator::Create;
+use super::coordinator::CreateRequest;
 use super::process::Session;
 use crate::history::{JobEvent, JobEventKind};
 use crate::workload::env::{Env, WorkloadRng};
 
 /// A node's name, and a package on its disk.
-type OnDisk = (String, PackageRef);
+type DiskKey = (String, PackageRef);
 
 /// The ground truth outside the store: disks and reachable processes. Clones share it.
 #[derive(Clone, Default)]
@@ -22,10 +22,11 @@ pub struct Truth(Arc<Mutex<State>>);
 
 #[derive(Default)]
 struct State {
-    disks: BTreeMap<OnDisk, String>,
+    /// The digest of each package on each node.
+    disks: BTreeMap<DiskKey, String>,
     preinstalled: BTreeMap<(String, UnitId), String>,
     dispatchers: BTreeMap<String, DispatcherHandle>,
-    coordinators: BTreeMap<String, mpsc::UnboundedSender<Create>>,
+    coordinators: BTreeMap<String, mpsc::UnboundedSender<CreateRequest>>,
     paused: BTreeSet<UnitId>,
     findings: Vec<String>,
 }
@@ -46,31 +47,31 @@ impl Truth {
     }
 
     /// Reports a violation.
-    pub fn report(&self, what: String) {
-        self.0.lock().findings.push(what);
+    pub fn report(&self, violation: String) {
+        self.0.lock().findings.push(violation);
     }
 
     /// The digest of the files of a package that a node has.
-    pub fn on_disk(&self, node: &str, package: &PackageRef) -> Option<String> {
+    pub fn disk_digest(&self, node: &str, package: &PackageRef) -> Option<String> {
         self.0.lock().disks.get(&(node.to_owned(), package.clone())).cloned()
     }
 
     /// Writes a package's files to a node's disk.
-    pub fn publish(&self, node: &str, package: &PackageRef, digest: &str) {
+    pub fn write_files(&self, node: &str, package: &PackageRef, digest: &str) {
         self.0.lock().disks.insert((node.to_owned(), package.clone()), digest.to_owned());
     }
 
     /// The digest of the files that a user has preinstalled on a node for a register.
-    pub fn preinstalled(&self, node: &str, unit: &UnitId) -> Option<String> {
+    pub fn preinstalled_digest(&self, node: &str, unit: &UnitId) -> Option<String> {
         self.0.lock().preinstalled.get(&(node.to_owned(), unit.clone())).cloned()
     }
 
     /// Preinstalls files on every live node. `unequal` gives the first node another digest, or no files.
-    pub fn preinstall(&self, unit: &UnitId, digest: &str, unequal: Option<Option<&str>>) {
+    pub fn preinstall(&self, unit: &UnitId, digest: &str, first_override: Option<Option<&str>>) {
         let mut state = self.0.lock();
         let nodes: Vec<String> = state.coordinators.keys().cloned().collect();
-        for (at, node) in nodes.into_iter().enumerate() {
-            let content = if at == 0 { unequal.unwrap_or(Some(digest)) } else { Some(digest) };
+        for (index, node) in nodes.into_iter().enumerate() {
+            let content = if index == 0 { first_override.unwrap_or(Some(digest)) } else { Some(digest) };
             let key = (node, unit.clone());
             match content {
                 Some(content) => state.preinstalled.insert(key, content.to_owned()),
@@ -80,14 +81,14 @@ impl Truth {
     }
 
     /// Deletes a package's files from a node's disk.
-    pub fn delete(&self, node: &str, package: &PackageRef) {
+    pub fn delete_files(&self, node: &str, package: &PackageRef) {
         self.0.lock().disks.remove(&(node.to_owned(), package.clone()));
     }
 
     /// Every package on a node's disk.
-    pub fn disk_of(&self, node: &str) -> Vec<PackageRef> {
+    pub fn packages_on(&self, node: &str) -> Vec<PackageRef> {
         let state = self.0.lock();
-        state.disks.keys().filter(|(on, _)| on == node).map(|(_, package)| package.clone()).collect()
+        state.disks.keys().filter(|(holder, _)| holder == node).map(|(_, package)| package.clone()).collect()
     }
 
     /// Nodes with files of an operation, and their digests.
@@ -98,16 +99,16 @@ impl Truth {
     }
 
     /// Picks two live dispatchers, which are the same one if only one is alive.
-    pub fn two_dispatchers(&self, chance: &mut WorkloadRng) -> Option<(DispatcherHandle, DispatcherHandle)> {
+    pub fn two_dispatchers(&self, rng: &mut WorkloadRng) -> Option<(DispatcherHandle, DispatcherHandle)> {
         let live: Vec<_> = self.0.lock().dispatchers.values().cloned().collect();
-        let first = chance.below(live.len());
+        let first = rng.below(live.len());
         let one = live.get(first)?.clone();
         let other = live.get((first + 1) % live.len())?.clone();
         Some((one, other))
     }
 
     /// Records whether a package's coordinator is paused between its read and its write.
-    pub fn pause(&self, unit: &UnitId, paused: bool) {
+    pub fn set_paused(&self, unit: &UnitId, paused: bool) {
         let state = &mut self.0.lock().paused;
         if paused {
             state.insert(unit.clone())
@@ -117,14 +118,14 @@ impl Truth {
     }
 
     /// Returns a package whose coordinator is paused, so that a removal can race with the pending write.
-    pub fn paused(&self) -> Option<UnitId> {
+    pub fn paused_package(&self) -> Option<UnitId> {
         self.0.lock().paused.first().cloned()
     }
 
     /// Sends a create to a random live node. Returns false if there is none.
-    pub fn create(&self, chance: &mut WorkloadRng, create: Create) -> bool {
+    pub fn send_create(&self, rng: &mut WorkloadRng, create: CreateRequest) -> bool {
         let live: Vec<_> = self.0.lock().coordinators.values().cloned().collect();
-        chance.pick(&live).is_some_and(|node| node.send(create).is_ok())
+        rng.pick(&live).is_some_and(|node| node.send(create).is_ok())
     }
 
     /// Makes a dispatcher reachable until the result is dropped.
@@ -136,7 +137,7 @@ impl Truth {
     }
 
     /// Makes a node's coordinator reachable until the result is dropped.
-    pub fn open_coordinator(&self, name: &str, sender: mpsc::UnboundedSender<Create>) -> Registration {
+    pub fn open_coordinator(&self, name: &str, sender: mpsc::UnboundedSender<CreateRequest>) -> Registration {
         self.0.lock().coordinators.insert(name.to_owned(), sender);
         Registration { truth: self.clone(), name: name.to_owned(), _alive: None }
     }
@@ -158,13 +159,13 @@ impl Drop for Registration {
 }
 
 /// A job's running main(). Dropping it records the exit.
-pub struct Main {
+pub struct MainProcess {
     env: Env,
     event: JobEvent,
     is_created: bool,
 }
 
-impl Main {
+impl MainProcess {
     /// Records the start of main().
     pub fn start(
         env: &Env,
@@ -175,7 +176,7 @@ impl Main {
         epoch: i64,
     ) -> Self {
         let event = JobEvent {
-            at: env.clock.now(),
+            time: env.clock.now(),
             node: node.node.clone(),
             trigger: trigger.to_owned(),
             job: job.to_string(),
@@ -183,7 +184,7 @@ impl Main {
             epoch,
             kind: JobEventKind::Started,
         };
-        env.recorder.job(event.clone());
+        env.recorder.record_job(event.clone());
         Self { env: env.clone(), event, is_created: false }
     }
 
@@ -192,14 +193,14 @@ impl Main {
         if std::mem::replace(&mut self.is_created, true) {
             return;
         }
-        let at = self.env.clock.now();
-        self.env.recorder.job(JobEvent { at, kind: JobEventKind::Created, ..self.event.clone() });
+        let time = self.env.clock.now();
+        self.env.recorder.record_job(JobEvent { time, kind: JobEventKind::Created, ..self.event.clone() });
     }
 }
 
-impl Drop for Main {
+impl Drop for MainProcess {
     fn drop(&mut self) {
-        let at = self.env.clock.now();
-        self.env.recorder.job(JobEvent { at, kind: JobEventKind::Ended, ..self.event.clone() });
+        let time = self.env.clock.now();
+        self.env.recorder.record_job(JobEvent { time, kind: JobEventKind::Ended, ..self.event.clone() });
     }
 }

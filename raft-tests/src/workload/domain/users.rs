@@ -11,21 +11,27 @@ use records::packages::{self, Remove, Targets};
 use records::record::{CopyState, NodeRef, PackageRef, Policy, UnitState};
 use records::{Scope, TriggerId, UnitId, View};
 
-use super::coordinator::{ContentKnown, Create};
+use super::coordinator::ContentKnown::{AfterReservation, AtReservation, ManifestFirst, Preinstalled};
+use super::coordinator::CreateRequest;
 use super::dispatcher::{self, Post};
 use super::process::Session;
 use super::truth::{DispatcherHandle, Truth};
-use crate::history::{Answer, CopyOnNode, PackageSeen, RunInput, RunOperation, RunOutcome};
+use crate::history::{CopyOnNode, PackageObservation, RunInput, RunOperation, RunOutcome, RunResponse};
 use crate::workload::env::{Client, Stage};
 
 /// Few packages, so that operations on them conflict.
-const UNITS: [(&str, &str); 3] = [("app", "1"), ("app", "2"), ("lib", "1")];
+const PACKAGES: [(&str, &str); 3] = [("app", "1"), ("app", "2"), ("lib", "1")];
 /// Users pick among this many of the newest triggers.
-const RECENT: usize = 5;
+const RECENT_TRIGGERS: usize = 5;
 
-fn unit_of(at: usize) -> UnitId {
-    let (name, version) = UNITS[at % UNITS.len()];
+fn package_id(index: usize) -> UnitId {
+    let (name, version) = PACKAGES[index % PACKAGES.len()];
     UnitId::new(name, version).expect("a valid name and version")
+}
+
+/// A session without a lease, because a user does not register.
+fn user_session(client: &Client) -> Session {
+    Session::new(client, NodeRef { node: "user".into(), incarnation: 0 }, 0)
 }
 
 /// Sends random requests about runs, jobs and drains.
@@ -58,8 +64,8 @@ impl RunUser {
                     self.step(&mut next_trigger).await;
                 } else {
                     self.end_drains().await;
-                    let trigger = trigger_of(self.client.chance.below(next_trigger + RECENT));
-                    self.send(&trigger, || RunRequest::Get, 0).await;
+                    let trigger = trigger_id(self.client.rng.below(next_trigger + RECENT_TRIGGERS));
+                    self.send(&trigger, || RunRequest::Get, false).await;
                 }
             }
         })
@@ -67,15 +73,15 @@ impl RunUser {
     }
 
     async fn step(&mut self, next_trigger: &mut usize) {
-        if self.client.chance.one_in(3) {
+        if self.client.rng.one_in(3) {
             *next_trigger += 1;
         }
         // Each user counts on its own, so users both collide on triggers and reach new ones.
-        let trigger = trigger_of(*next_trigger + self.client.chance.below(RECENT));
-        match self.client.chance.below(15) {
+        let trigger = trigger_id(*next_trigger + self.client.rng.below(RECENT_TRIGGERS));
+        match self.client.rng.below(15) {
             0..6 => self.post(&trigger).await,
-            6..9 => self.send(&trigger, || RunRequest::Get, 0).await,
-            9..11 => self.send(&trigger, || RunRequest::Delete, 0).await,
+            6..9 => self.send(&trigger, || RunRequest::Get, false).await,
+            9..11 => self.send(&trigger, || RunRequest::Delete, false).await,
             11 => self.cancel().await,
             12 | 13 => self.cancel_waiting().await,
             _ => self.drain().await,
@@ -86,13 +92,15 @@ impl RunUser {
     async fn drain(&mut self) {
         let Ok(view) = View::load(&*self.client.kv, Scope::jobs()).await else { return };
         let drained: Vec<NodeDrainKey> = view.keys().unwrap_or_default();
-        if let Some(NodeDrainKey { node }) = self.client.chance.pick(&drained) {
-            self.operator().commit("drain ended", &view, nodes::cancel_drain(&view, node)).await;
+        if let Some(NodeDrainKey { node }) = self.client.rng.pick(&drained) {
+            user_session(&self.client).commit("drain ended", &view, nodes::cancel_drain(&view, node)).await;
             return;
         }
         let owned = view.all::<JobOwnerKey>().unwrap_or_default();
-        if let Some((_, owner)) = self.client.chance.pick(&owned) {
-            self.operator().commit("node drained", &view, nodes::drain(&view, &owner.node, 0)).await;
+        if let Some((_, owner)) = self.client.rng.pick(&owned) {
+            user_session(&self.client)
+                .commit("node drained", &view, nodes::drain(&view, &owner.node, 0))
+                .await;
         }
     }
 
@@ -100,63 +108,53 @@ impl RunUser {
     async fn end_drains(&self) {
         let Ok(view) = View::load(&*self.client.kv, Scope::nodes()).await else { return };
         for NodeDrainKey { node } in view.keys().unwrap_or_default() {
-            self.operator().commit("drain ended", &view, nodes::cancel_drain(&view, &node)).await;
+            user_session(&self.client).commit("drain ended", &view, nodes::cancel_drain(&view, &node)).await;
         }
-    }
-
-    fn operator(&self) -> Session {
-        Session::of(&self.client, NodeRef { node: "user".into(), incarnation: 0 }, 0)
     }
 
     /// Submits a run to one dispatcher or to two at once. Sometimes the request conflicts with the trigger's usual one.
     async fn post(&mut self, trigger: &TriggerId) {
-        let program = unit_of(self.client.chance.below(UNITS.len()));
+        let program = package_id(self.client.rng.below(PACKAGES.len()));
         let mut fingerprint = format!("f{}", trigger.as_str());
-        if self.client.chance.one_in(6) {
+        if self.client.rng.one_in(6) {
             fingerprint.push_str("-other");
         }
-        let intent =
+        let make_post =
             || Post { trigger: trigger.clone(), fingerprint: fingerprint.clone(), program: program.clone() };
-        let at_once = 1 + self.client.chance.below(2);
-        self.send(trigger, || RunRequest::Post(intent()), at_once - 1).await;
+        let send_twice = self.client.rng.below(2) == 1;
+        self.send(trigger, || RunRequest::Post(make_post()), send_twice).await;
     }
 
-    /// Sends a request to one dispatcher, and concurrently to a second one if `others` is not 0.
-    async fn send(&mut self, trigger: &TriggerId, intent: impl Fn() -> RunRequest, others: usize) {
-        let Some((one, other)) = self.truth.two_dispatchers(&mut self.client.chance) else { return };
-        if others == 0 {
-            self.send_to(&one, trigger, intent()).await;
+    /// Sends a request to one dispatcher, and concurrently to a second one with `send_twice`.
+    async fn send(&mut self, trigger: &TriggerId, make_request: impl Fn() -> RunRequest, send_twice: bool) {
+        let Some((one, other)) = self.truth.two_dispatchers(&mut self.client.rng) else { return };
+        if !send_twice {
+            self.send_to(&one, trigger, make_request()).await;
             return;
         }
-        let mut second = Self {
-            client: Client {
-                id: self.client.id,
-                kv: self.client.kv.clone(),
-                chance: self.client.env.chance(self.client.chance.bits() as u64),
-                env: self.client.env.clone(),
-            },
-            truth: self.truth.clone(),
-            pause: self.pause,
-        };
+        let rng = self.client.env.rng_for(self.client.rng.bits() as u64);
+        let client =
+            Client { id: self.client.id, kv: self.client.kv.clone(), rng, env: self.client.env.clone() };
+        let mut second = Self::new(client, self.truth.clone(), self.pause);
         tokio::join!(
-            Box::pin(self.send_to(&one, trigger, intent())),
-            Box::pin(second.send_to(&other, trigger, intent())),
+            Box::pin(self.send_to(&one, trigger, make_request())),
+            Box::pin(second.send_to(&other, trigger, make_request())),
         );
     }
 
     /// Sends and records one request. The outcome is unknown if the dispatcher dies in the meantime.
     async fn send_to(&mut self, handle: &DispatcherHandle, trigger: &TriggerId, request: RunRequest) {
-        let call = self.client.env.clock.called();
+        let invoked_at = self.client.env.clock.invocation_time();
         let input = match &request {
             RunRequest::Post(post) => RunInput::Post { fingerprint: post.fingerprint.clone() },
             RunRequest::Get => RunInput::Get,
             RunRequest::Delete => RunInput::Delete,
         };
         let mut liveness = handle.liveness.clone();
-        let chance = &mut self.client.chance;
+        let rng = &mut self.client.rng;
         let response = async {
             match &request {
-                RunRequest::Post(post) => dispatcher::post(&handle.session, chance, post).await,
+                RunRequest::Post(post) => dispatcher::post(&handle.session, rng, post).await,
                 RunRequest::Get => dispatcher::get(&handle.session, trigger).await,
                 RunRequest::Delete => dispatcher::delete(&handle.session, trigger).await,
             }
@@ -168,24 +166,27 @@ impl RunUser {
         };
         self.client.count(match (&input, &outcome) {
             (RunInput::Post { .. }, RunOutcome::Unknown) => "run POST unanswered",
-            (RunInput::Post { .. }, RunOutcome::Ok(Answer::OtherRequest)) => "run POST of another request",
-            (RunInput::Post { .. }, RunOutcome::Ok(Answer::WasDeleted)) => "run POST after DELETE",
+            (RunInput::Post { .. }, RunOutcome::Ok(RunResponse::TriggerConflict)) => {
+                "run POST of another request"
+            }
+            (RunInput::Post { .. }, RunOutcome::Ok(RunResponse::WasDeleted)) => "run POST after DELETE",
             (RunInput::Post { .. }, _) => "run POST",
-            (RunInput::Get, RunOutcome::Ok(Answer::Completed { .. })) => "run seen completed",
+            (RunInput::Get, RunOutcome::Ok(RunResponse::Completed { .. })) => "run seen completed",
             (RunInput::Get, _) => "run GET",
             (RunInput::Delete, _) => "run DELETE",
         });
         let unknown = outcome == RunOutcome::Unknown;
-        let ret = (!unknown).then(|| self.client.env.clock.now());
+        let returned_at = (!unknown).then(|| self.client.env.clock.now());
         let (client, trigger) = (self.client.id, trigger.to_string());
-        self.client.env.recorder.run(RunOperation { client, call, ret, trigger, input, outcome });
+        let operation = RunOperation { client, invoked_at, returned_at, trigger, input, outcome };
+        self.client.env.recorder.record_run(operation);
     }
 
     async fn cancel(&mut self) {
-        let Some((one, _)) = self.truth.two_dispatchers(&mut self.client.chance) else { return };
+        let Some((one, _)) = self.truth.two_dispatchers(&mut self.client.rng) else { return };
         let Ok(view) = View::load(&*self.client.kv, Scope::jobs()).await else { return };
         let owned = view.all::<JobOwnerKey>().unwrap_or_default();
-        if let Some((key, _)) = self.client.chance.pick(&owned) {
+        if let Some((key, _)) = self.client.rng.pick(&owned) {
             dispatcher::cancel(&one.session, &key.job).await;
         }
     }
@@ -193,18 +194,18 @@ impl RunUser {
     /// Force-cancels a job whose node is unreachable. Only created jobs qualify: otherwise a DELETE could return 200
     /// while the process is alive, which a forced cancel permits but the checker would report.
     async fn cancel_waiting(&mut self) {
-        let Some((one, _)) = self.truth.two_dispatchers(&mut self.client.chance) else { return };
+        let Some((one, _)) = self.truth.two_dispatchers(&mut self.client.rng) else { return };
         let Ok(view) = View::load(&*self.client.kv, Scope::jobs()).await else { return };
         let all = jobs::jobs(&view).unwrap_or_default();
         let waits = |job: &jobs::JobView| jobs::lost_host(&view, job).is_ok_and(|waits| waits.is_some());
         let waiting: Vec<_> = all.into_iter().filter(|job| job.job.is_created() && waits(job)).collect();
-        if let Some(job) = self.client.chance.pick(&waiting) {
+        if let Some(job) = self.client.rng.pick(&waiting) {
             dispatcher::cancel_by_force(&one.session, &view, &job.id).await;
         }
     }
 }
 
-fn trigger_of(number: usize) -> TriggerId {
+fn trigger_id(number: usize) -> TriggerId {
     format!("t{number}").parse().expect("a valid trigger")
 }
 
@@ -218,23 +219,23 @@ pub async fn deploy(mut client: Client, truth: Truth, pause: Duration) {
                 return env.reached(Stage::Over).await;
             }
             let Ok(view) = View::load(&*client.kv, Scope::packages()).await else { continue };
-            let missing = (0..UNITS.len()).map(unit_of).find(|unit| is_missing(&view, unit));
-            let any = unit_of(client.chance.below(UNITS.len()));
-            let unit = missing.filter(|_| client.chance.one_in(2)).unwrap_or(any);
-            if let Some(paused) = truth.paused().filter(|_| client.chance.one_in(2)) {
+            let missing = (0..PACKAGES.len()).map(package_id).find(|unit| is_missing(&view, unit));
+            let random_package = package_id(client.rng.below(PACKAGES.len()));
+            let unit = missing.filter(|_| client.rng.one_in(2)).unwrap_or(random_package);
+            if let Some(paused) = truth.paused_package().filter(|_| client.rng.one_in(2)) {
                 remove(&client, &view, paused, true).await;
                 continue;
             }
-            match view.get(&UnitKey::new(&unit)).ok().flatten().map(|found| found.state) {
+            match view.get(&UnitKey::new(&unit)).ok().flatten().map(|record| record.state) {
                 None => create(&mut client, &truth, unit),
-                Some(UnitState::Creating) if client.chance.one_in(8) => {
+                Some(UnitState::Creating) if client.rng.one_in(8) => {
                     remove(&client, &view, unit, true).await;
                 }
-                Some(UnitState::Ready) if client.chance.one_in(16) => {
-                    let forced = client.chance.one_in(3);
+                Some(UnitState::Ready) if client.rng.one_in(16) => {
+                    let forced = client.rng.one_in(3);
                     remove(&client, &view, unit, forced).await;
                 }
-                Some(UnitState::Ready) if client.chance.one_in(8) => create(&mut client, &truth, unit),
+                Some(UnitState::Ready) if client.rng.one_in(8) => create(&mut client, &truth, unit),
                 _ => {}
             }
         }
@@ -247,43 +248,36 @@ fn is_missing(view: &View, unit: &UnitId) -> bool {
 }
 
 fn create(client: &mut Client, truth: &Truth, unit: UnitId) {
-    let chance = &mut client.chance;
-    let op = format!("{:032x}", chance.bits());
-    let targets = [Targets::Live, Targets::Some(2), Targets::Some(1)][chance.below(3)].clone();
-    let known =
-        [ContentKnown::Reserved, ContentKnown::Listed, ContentKnown::Received, ContentKnown::Preinstalled];
-    let content_known = known[chance.below(known.len())];
-    let content = format!("c{}", chance.below(2));
-    if content_known == ContentKnown::Preinstalled {
-        let unequal = [None, None, Some(Some("digest-other")), Some(None)][chance.below(4)];
-        truth.preinstall(&unit, &format!("digest-{content}"), unequal);
+    let rng = &mut client.rng;
+    let op = format!("{:032x}", rng.bits());
+    let targets = [Targets::Live, Targets::Some(2), Targets::Some(1)][rng.below(3)].clone();
+    let choices = [AtReservation, ManifestFirst, AfterReservation, Preinstalled];
+    let content_known = choices[rng.below(choices.len())];
+    let content = format!("c{}", rng.below(2));
+    if content_known == Preinstalled {
+        let first_override = [None, None, Some(Some("digest-other")), Some(None)][rng.below(4)];
+        truth.preinstall(&unit, &format!("digest-{content}"), first_override);
     }
-    let create = Create {
+    let create = CreateRequest {
         unit,
         content,
         content_known,
         targets,
-        policy: [Policy::All, Policy::Majority, Policy::Copies(1)][chance.below(3)],
-        request: chance.one_in(2).then(|| format!("r{op}")),
+        policy: [Policy::All, Policy::Majority, Policy::Copies(1)][rng.below(3)],
+        request: rng.one_in(2).then(|| format!("r{op}")),
         op,
     };
-    if truth.create(chance, create) {
+    if truth.send_create(rng, create) {
         client.count("package create asked");
     }
 }
 
 async fn remove(client: &Client, view: &View, unit: UnitId, forced: bool) {
-    let user = NodeRef { node: "user".into(), incarnation: 0 };
-    let session = Session::of(client, user, 0);
+    let session = user_session(client);
     let intent = Remove { unit, op: None, reason: "removed".into() };
     if forced {
-        session
-            .commit(
-                "package removed by force",
-                view,
-                packages::force_remove_as(view, &intent, &records::ownership::Actor::ANONYMOUS),
-            )
-            .await;
+        let plan = packages::force_remove_as(view, &intent, &records::ownership::Actor::ANONYMOUS);
+        session.commit("package removed by force", view, plan).await;
     } else {
         session.commit("package removed", view, packages::remove(view, &intent)).await;
     }
@@ -301,32 +295,30 @@ pub async fn inspect(mut client: Client, truth: Truth, pause: Duration) {
                 .all::<UnitKey>()
                 .unwrap_or_default()
                 .into_iter()
-                .map(|(key, found)| (truth.holders(&key.unit, &found.op), env.clock.now(), key, found))
+                .map(|(key, record)| (truth.holders(&key.unit, &record.op), env.clock.now(), key, record))
                 .collect();
             let Ok(after) = View::load(&*client.kv, Scope::packages()).await else { continue };
-            for (holders, at, key, found) in disks {
-                let package = PackageRef { unit: key.unit.clone(), op: found.op.clone() };
-                let rows = rows(&before, &package);
-                let same = after.get(&key).ok().flatten().map(|now| now.mod_revision);
-                if same != Some(found.mod_revision) || rows != self::rows(&after, &package) {
+            for (holders, time, key, record) in disks {
+                let package = PackageRef { unit: key.unit.clone(), op: record.op.clone() };
+                let stored = copy_records(&before, &package);
+                let current_revision = after.get(&key).ok().flatten().map(|current| current.mod_revision);
+                if current_revision != Some(record.mod_revision) || stored != copy_records(&after, &package) {
                     continue;
                 }
                 client.count("package seen");
-                let mut copies: Vec<CopyOnNode> = Vec::new();
-                for (node, present) in rows.into_iter().map(|(node, present, _)| (node, present)) {
-                    copies.push(CopyOnNode { node, present, on_disk: None });
-                }
+                let to_copy = |(node, present, _)| CopyOnNode { node, present, disk_digest: None };
+                let mut copies: Vec<CopyOnNode> = stored.into_iter().map(to_copy).collect();
                 for (node, digest) in holders {
                     match copies.iter_mut().find(|copy| copy.node == node) {
-                        Some(copy) => copy.on_disk = Some(digest),
-                        None => copies.push(CopyOnNode { node, present: false, on_disk: Some(digest) }),
+                        Some(copy) => copy.disk_digest = Some(digest),
+                        None => copies.push(CopyOnNode { node, present: false, disk_digest: Some(digest) }),
                     }
                 }
-                env.recorder.package(PackageSeen {
-                    at,
-                    unit: key.unit.to_string(),
-                    ready: found.state == UnitState::Ready,
-                    digest: found.manifest.clone(),
+                env.recorder.record_package(PackageObservation {
+                    time,
+                    package: key.unit.to_string(),
+                    ready: record.state == UnitState::Ready,
+                    digest: record.manifest.clone(),
                     copies,
                 });
             }
@@ -336,15 +328,18 @@ pub async fn inspect(mut client: Client, truth: Truth, pause: Duration) {
 }
 
 /// Returns each copy's node, whether the node's current incarnation reports it PRESENT, and its revision.
-fn rows(view: &View, package: &PackageRef) -> Vec<(String, bool, i64)> {
+fn copy_records(view: &View, package: &PackageRef) -> Vec<(String, bool, i64)> {
     let prefix = records::keys::below(CopyKey::PREFIX, &package.unit);
-    let rows = view.under::<CopyKey>(&prefix).unwrap_or_default();
-    rows.into_iter()
-        .map(|(key, row)| {
-            let boot = view.get(&NodeKey::new(&key.node)).ok().flatten().map(|node| node.create_revision);
-            let present =
-                row.state == CopyState::Present && row.op == package.op && boot == Some(row.incarnation);
-            (key.node, present, row.mod_revision)
+    let stored = view.under::<CopyKey>(&prefix).unwrap_or_default();
+    stored
+        .into_iter()
+        .map(|(key, copy)| {
+            let incarnation =
+                view.get(&NodeKey::new(&key.node)).ok().flatten().map(|node| node.create_revision);
+            let present = copy.state == CopyState::Present
+                && copy.op == package.op
+                && incarnation == Some(copy.incarnation);
+            (key.node, present, copy.mod_revision)
         })
         .collect()
 }

@@ -28,8 +28,8 @@ pub enum Recorded {
 
 /// A one-to-one mapping between operations of the history and executed commands.
 pub struct Matching {
-    of_operation: Vec<Option<usize>>,
-    of_executed: Vec<Option<usize>>,
+    op_to_command: Vec<Option<usize>>,
+    command_to_op: Vec<Option<usize>>,
     /// Writes that were lost, duplicated, never sent, executed despite a failure, or acknowledged at a wrong revision.
     pub findings: Vec<Finding>,
 }
@@ -38,46 +38,46 @@ pub struct Matching {
 #[derive(Default)]
 struct SameContent {
     operations: Vec<usize>,
-    executed: Vec<usize>,
+    commands: Vec<usize>,
 }
 
 impl Matching {
     /// Matches each operation to its command.
-    pub fn of(replay: &Replay, history: &History, recorded: Recorded) -> Self {
+    pub fn new(replay: &Replay, history: &History, recorded: Recorded) -> Self {
         let mut groups: BTreeMap<Vec<u8>, SameContent> = BTreeMap::new();
         for (index, operation) in history.operations.iter().enumerate() {
-            if let Some(command) = command_of(operation) {
+            if let Some(command) = to_command(operation) {
                 groups.entry(content_key(&command)).or_default().operations.push(index);
             }
         }
         for (index, executed) in replay.executed.iter().enumerate() {
             if is_client_command(&executed.command) {
-                groups.entry(content_key(&executed.command)).or_default().executed.push(index);
+                groups.entry(content_key(&executed.command)).or_default().commands.push(index);
             }
         }
         let mut matcher = Matcher {
             replay,
             history,
             recorded,
-            of_operation: vec![None; history.operations.len()],
-            of_executed: vec![None; replay.executed.len()],
-            unnamed: Vec::new(),
-            findings: Findings::of("committed-once"),
+            op_to_command: vec![None; history.operations.len()],
+            command_to_op: vec![None; replay.executed.len()],
+            auto_id_grants: Vec::new(),
+            findings: Findings::new("committed-once"),
         };
         groups.values().for_each(|group| matcher.match_group(group));
-        matcher.match_unnamed_grants();
-        let Matcher { of_operation, of_executed, findings, .. } = matcher;
-        Self { of_operation, of_executed, findings: findings.into_vec() }
+        matcher.match_auto_id_grants();
+        let Matcher { op_to_command, command_to_op, findings, .. } = matcher;
+        Self { op_to_command, command_to_op, findings: findings.into_vec() }
     }
 
     /// Returns an operation's command, as an index into [`Replay::executed`].
-    pub fn executed(&self, operation: usize) -> Option<usize> {
-        self.of_operation.get(operation).copied().flatten()
+    pub fn command_index(&self, operation: usize) -> Option<usize> {
+        self.op_to_command.get(operation).copied().flatten()
     }
 
     /// Returns a command's operation, as an index into [`History::operations`].
-    pub fn operation(&self, executed: usize) -> Option<usize> {
-        self.of_executed.get(executed).copied().flatten()
+    pub fn operation_index(&self, command_index: usize) -> Option<usize> {
+        self.command_to_op.get(command_index).copied().flatten()
     }
 }
 
@@ -85,10 +85,10 @@ struct Matcher<'a> {
     replay: &'a Replay,
     history: &'a History,
     recorded: Recorded,
-    of_operation: Vec<Option<usize>>,
-    of_executed: Vec<Option<usize>>,
-    /// Lease grants whose id appears in no operation.
-    unnamed: Vec<usize>,
+    op_to_command: Vec<Option<usize>>,
+    command_to_op: Vec<Option<usize>>,
+    /// Lease grants whose id appears in no operation, because the client requested id 0 (any id).
+    auto_id_grants: Vec<usize>,
     findings: Findings,
 }
 
@@ -96,126 +96,131 @@ impl Matcher<'_> {
     /// Matches each command, in log order, to the eligible operation that returned first. An operation with unknown
     /// outcome is chosen only if there is no other.
     fn match_group(&mut self, group: &SameContent) {
-        for executed in group.executed.iter().copied() {
-            let step = &self.replay.executed[executed];
+        for command_index in group.commands.iter().copied() {
+            let executed = &self.replay.executed[command_index];
             let operations = &self.history.operations;
-            let is_free = |index: &usize| {
-                self.of_operation[*index].is_none()
-                    && step.at.is_none_or(|known| operations[*index].call <= known)
+            let is_unmatched = |index: &usize| {
+                self.op_to_command[*index].is_none()
+                    && executed.committed_at.is_none_or(|time| operations[*index].invoked_at <= time)
             };
-            let free = || group.operations.iter().copied().filter(is_free);
-            let acknowledged = free().filter(|index| has_response_of(&operations[*index], step));
-            let unknown =
-                || free().filter(|index| operations[*index].is_unknown() && step.outcome.result.is_ok());
+            let unmatched = || group.operations.iter().copied().filter(is_unmatched);
+            let acknowledged = unmatched().filter(|index| response_matches(&operations[*index], executed));
+            let was_applied = executed.outcome.result.is_ok();
+            let unknown = || unmatched().filter(|index| operations[*index].is_unknown() && was_applied);
             let chosen = acknowledged
-                .min_by_key(|index| operations[*index].ret)
-                .or_else(|| unknown().min_by_key(|index| operations[*index].call));
+                .min_by_key(|index| operations[*index].returned_at)
+                .or_else(|| unknown().min_by_key(|index| operations[*index].invoked_at));
             if let Some(operation) = chosen {
-                self.pair(operation, executed);
+                self.pair(operation, command_index);
             }
         }
         for index in group.operations.iter().copied() {
-            if self.of_operation[index].is_none() && self.history.operations[index].is_ok() {
-                self.report_mismatch(index, &group.executed);
+            if self.op_to_command[index].is_none() && self.history.operations[index].is_ok() {
+                self.report_mismatch(index, &group.commands);
             }
         }
-        for executed in group.executed.iter().copied() {
-            if self.of_executed[executed].is_none() && self.replay.executed[executed].outcome.result.is_ok() {
-                self.report_unmatched(executed, group);
+        for command_index in group.commands.iter().copied() {
+            if self.is_unmatched_success(command_index) {
+                self.report_unmatched(command_index, group);
             }
         }
     }
 
-    fn pair(&mut self, operation: usize, executed: usize) {
-        self.of_operation[operation] = Some(executed);
-        self.of_executed[executed] = Some(operation);
+    fn is_unmatched_success(&self, command: usize) -> bool {
+        self.command_to_op[command].is_none() && self.replay.executed[command].outcome.result.is_ok()
+    }
+
+    fn pair(&mut self, operation: usize, command_index: usize) {
+        self.op_to_command[operation] = Some(command_index);
+        self.command_to_op[command_index] = Some(operation);
     }
 
     /// Handles an acknowledged operation whose response matches no command. It is still paired with a command of the
     /// same content, if there is one, so that the difference is reported only once.
-    fn report_mismatch(&mut self, index: usize, among: &[usize]) {
+    fn report_mismatch(&mut self, index: usize, commands: &[usize]) {
         let operation = &self.history.operations[index];
         let revision = operation.revision();
-        let is_free = |executed: &&usize| {
-            self.of_executed[**executed].is_none() && self.replay.executed[**executed].outcome.result.is_ok()
-        };
+        let is_unmatched = |command: &&usize| self.is_unmatched_success(**command);
         let at_revision =
-            |executed: &&usize| Some(self.replay.executed[**executed].outcome.revision) == revision;
-        let claim =
+            |command: &&usize| Some(self.replay.executed[**command].outcome.revision) == revision;
+        let acknowledgement =
             format!("{} acknowledged {:?} at revision {revision:?}", operation.client, operation.input);
-        let free = || among.iter().filter(is_free);
-        if let Some(executed) = free().find(at_revision).copied() {
-            self.pair(index, executed);
-        } else if let Some(executed) = free().next().copied() {
-            let actual = self.replay.executed[executed].outcome.revision;
-            let text = format!("{claim}, the log has it at {actual}");
-            self.findings.add_as("wrong-revision", operation.ret, text);
-            self.pair(index, executed);
+        let unmatched = || commands.iter().filter(is_unmatched);
+        if let Some(command_index) = unmatched().find(at_revision).copied() {
+            self.pair(index, command_index);
+        } else if let Some(command_index) = unmatched().next().copied() {
+            let actual = self.replay.executed[command_index].outcome.revision;
+            let text = format!("{acknowledgement}, the log has it at {actual}");
+            self.findings.add_as("wrong-revision", operation.returned_at, text);
+            self.pair(index, command_index);
         } else {
-            let instead = revision.and_then(|revision| self.replay.writer(revision));
-            let instead = instead.map(|writer| &self.replay.executed[writer].command);
-            let text = format!("{claim}, but the log lacks it; that revision is {instead:?}");
-            self.findings.add_as("lost", operation.ret, text);
+            let actual_writer = revision.and_then(|revision| self.replay.writer_index(revision));
+            let actual_writer = actual_writer.map(|writer| &self.replay.executed[writer].command);
+            let text = format!("{acknowledgement}, but the log lacks it; that revision is {actual_writer:?}");
+            self.findings.add_as("lost", operation.returned_at, text);
         }
     }
 
     /// Reports a committed command that no acknowledged or unknown operation accounts for.
-    fn report_unmatched(&mut self, executed: usize, group: &SameContent) {
-        let step = &self.replay.executed[executed];
+    fn report_unmatched(&mut self, command_index: usize, group: &SameContent) {
+        let executed = &self.replay.executed[command_index];
         let operations = &self.history.operations;
-        let denied = group.operations.iter().find(|index| {
-            matches!(operations[**index].outcome, Outcome::Failed(_)) && self.of_operation[**index].is_none()
+        let failed = group.operations.iter().find(|index| {
+            matches!(operations[**index].outcome, Outcome::Failed(_)) && self.op_to_command[**index].is_none()
         });
-        let (name, why) = match denied {
+        let (name, reason) = match failed {
             Some(index) => ("denied", format!("{} was told that it failed", operations[*index].client)),
             None if self.is_repeated_grant(group) => return,
             None if !group.operations.is_empty() => ("duplicated", "more often than it was sent".into()),
-            None if matches!(step.command, Command::LeaseGrant { .. }) => return self.unnamed.push(executed),
-            None => return self.report_phantom(executed),
+            None if matches!(executed.command, Command::LeaseGrant { .. }) => {
+                return self.auto_id_grants.push(command_index);
+            }
+            None => return self.report_phantom(command_index),
         };
-        let text = format!("{name}: entry {} executed {:?}: {why}", step.index, step.command);
-        self.findings.add_as(name, step.at, text);
+        let text = format!("{name}: entry {} executed {:?}: {reason}", executed.index, executed.command);
+        self.findings.add_as(name, executed.committed_at, text);
     }
 
     /// Reports a command that no client sent.
-    fn report_phantom(&mut self, executed: usize) {
-        let step = &self.replay.executed[executed];
-        if self.recorded == Recorded::All && !matches!(step.command, Command::Compact(_)) {
-            let text =
-                format!("phantom: entry {} executed {:?}: no client sent it", step.index, step.command);
-            self.findings.add_as("phantom", step.at, text);
+    fn report_phantom(&mut self, command_index: usize) {
+        let Executed { index, command, committed_at, .. } = &self.replay.executed[command_index];
+        if self.recorded == Recorded::All && !matches!(command, Command::Compact(_)) {
+            let text = format!("phantom: entry {index} executed {command:?}: no client sent it");
+            self.findings.add_as("phantom", *committed_at, text);
         }
     }
 
     /// Matches the grants that requested id 0. Runs after all other commands are matched.
-    fn match_unnamed_grants(&mut self) {
-        let mut unnamed = std::mem::take(&mut self.unnamed);
-        unnamed.sort_unstable();
-        for (position, executed) in unnamed.iter().copied().enumerate() {
-            let command = &self.replay.executed[executed].command;
+    fn match_auto_id_grants(&mut self) {
+        let mut auto_id_grants = std::mem::take(&mut self.auto_id_grants);
+        auto_id_grants.sort_unstable();
+        for (position, command_index) in auto_id_grants.iter().copied().enumerate() {
+            let command = &self.replay.executed[command_index].command;
             let is_same = |other: &usize| {
-                self.of_executed[*other].is_some() && self.replay.executed[*other].command == *command
+                self.command_to_op[*other].is_some() && self.replay.executed[*other].command == *command
             };
             // See `is_repeated_grant`: one operation was retried after its first lease had ended.
-            let is_repeated = unnamed[..position].iter().any(is_same);
-            if !is_repeated && !self.match_unnamed_grant(executed) {
-                self.report_phantom(executed);
+            let is_repeated = auto_id_grants[..position].iter().any(is_same);
+            if !is_repeated && !self.match_auto_id_grant(command_index) {
+                self.report_phantom(command_index);
             }
         }
     }
 
     /// Returns an upper bound of a command's commit time: it was observed in the log, or a later one was acknowledged.
-    fn committed_by(&self, executed: usize) -> Option<Duration> {
-        let later =
-            self.of_executed[executed + 1..].iter().flatten().map(|index| &self.history.operations[*index]);
-        let acknowledged = later.filter(|operation| operation.is_ok()).filter_map(|operation| operation.ret);
-        acknowledged.chain(self.replay.executed[executed].at).min()
+    fn latest_commit_time(&self, command_index: usize) -> Option<Duration> {
+        let later = self.command_to_op[command_index + 1..]
+            .iter()
+            .flatten()
+            .map(|index| &self.history.operations[*index]);
+        let acknowledged = later.filter(|op| op.is_ok()).filter_map(|op| op.returned_at);
+        acknowledged.chain(self.replay.executed[command_index].committed_at).min()
     }
 
     /// True if the duplicate is a harmless retry of a grant with id 0. The client picks one id for all its retries, so
     /// a retry succeeds only after the first lease has ended, and no caller ever saw that lease.
     fn is_repeated_grant(&self, group: &SameContent) -> bool {
-        let operations = group.executed.iter().filter_map(|executed| self.of_executed[*executed]);
+        let operations = group.commands.iter().filter_map(|index| self.command_to_op[*index]);
         operations
             .map(|operation| &self.history.operations[operation].input)
             .any(|input| matches!(input, Input::LeaseGrant { id: 0, .. }))
@@ -223,32 +228,33 @@ impl Matcher<'_> {
 
     /// Matches a grant to an operation with id 0 and unknown outcome. Picks the last one called before the commit,
     /// which leaves the earlier operations for earlier commands.
-    fn match_unnamed_grant(&mut self, executed: usize) -> bool {
-        let known = self.committed_by(executed);
-        let unnamed = |index: &usize| {
+    fn match_auto_id_grant(&mut self, command_index: usize) -> bool {
+        let commit_time = self.latest_commit_time(command_index);
+        let is_candidate = |index: &usize| {
             let operation = &self.history.operations[*index];
-            let requested = matches!(operation.input, Input::LeaseGrant { id: 0, .. });
-            let before = known.is_none_or(|known| operation.call <= known);
-            requested && before && operation.is_unknown() && self.of_operation[*index].is_none()
+            let is_auto_id = matches!(operation.input, Input::LeaseGrant { id: 0, .. });
+            let is_earlier = commit_time.is_none_or(|commit_time| operation.invoked_at <= commit_time);
+            is_auto_id && is_earlier && operation.is_unknown() && self.op_to_command[*index].is_none()
         };
-        let unnamed = (0..self.history.operations.len()).filter(unnamed);
-        let last = unnamed.max_by_key(|index| self.history.operations[*index].call);
+        let candidates = (0..self.history.operations.len()).filter(is_candidate);
+        let last = candidates.max_by_key(|index| self.history.operations[*index].invoked_at);
         let Some(operation) = last else { return false };
-        self.pair(operation, executed);
+        self.pair(operation, command_index);
         true
     }
 }
 
 /// True if the command's result is the response that the operation received.
-fn has_response_of(operation: &Operation, step: &Executed) -> bool {
-    match (&operation.outcome, &step.outcome.result) {
+fn response_matches(operation: &Operation, executed: &Executed) -> bool {
+    match (&operation.outcome, &executed.outcome.result) {
         (Outcome::Ok { revision, reply }, Ok(response)) => {
-            revision.is_none_or(|revision| revision == step.outcome.revision) && is_reply(reply, response)
+            revision.is_none_or(|revision| revision == executed.outcome.revision)
+                && reply_matches(reply, response)
         }
         (Outcome::Failed(Failure::Rejected { .. } | Failure::Compacted { .. }), Err(_)) => true,
         // A client that retries a revocation treats "lease not found" as success.
         (Outcome::Ok { .. }, Err(error)) => {
-            *error == Rejection::LeaseNotFound && matches!(step.command, Command::LeaseRevoke { .. })
+            *error == Rejection::LeaseNotFound && matches!(executed.command, Command::LeaseRevoke { .. })
         }
         _ => false,
     }
@@ -281,19 +287,19 @@ fn is_client_command(command: &Command) -> bool {
 }
 
 /// Returns the command that an operation becomes in the log, if it can be identified.
-fn command_of(operation: &Operation) -> Option<Command> {
+fn to_command(operation: &Operation) -> Option<Command> {
     match &operation.input {
         Input::Put(request) => Some(Command::Put(request.clone())),
         Input::DeleteRange(request) => Some(Command::DeleteRange(request.clone())),
         Input::Txn(txn) if !txn.is_read_only() => Some(Command::Txn(txn.clone())),
         Input::Compact(revision) => Some(Command::Compact(*revision)),
-        Input::LeaseGrant { id, .. } => Some(Command::LeaseGrant { id: granted(operation, *id)?, ttl: 0 }),
+        Input::LeaseGrant { id, .. } => Some(Command::LeaseGrant { id: granted_id(operation, *id)?, ttl: 0 }),
         Input::LeaseRevoke(id) => Some(Command::LeaseRevoke { id: *id }),
         Input::Range(_) | Input::Txn(_) | Input::LeaseKeepAlive(_) | Input::LeaseTimeToLive(_) => None,
     }
 }
 
-fn granted(operation: &Operation, requested: LeaseId) -> Option<LeaseId> {
+fn granted_id(operation: &Operation, requested: LeaseId) -> Option<LeaseId> {
     match &operation.outcome {
         Outcome::Ok { reply: Reply::LeaseGrant { id, .. }, .. } => Some(*id),
         _ => (requested != 0).then_some(requested),
@@ -310,7 +316,7 @@ fn content_key(command: &Command) -> Vec<u8> {
 }
 
 /// True if a client's reply equals the model's response.
-pub(super) fn is_reply(reply: &Reply, response: &Response) -> bool {
+pub(super) fn reply_matches(reply: &Reply, response: &Response) -> bool {
     match (reply, response) {
         (Reply::Put(actual), Response::Put(expected)) => actual == expected,
         (Reply::DeleteRange(actual), Response::DeleteRange(expected)) => actual == expected,
