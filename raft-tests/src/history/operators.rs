@@ -72,7 +72,7 @@ impl OperatorResponse {
             Self::HashKv { .. } => "HashKv",
             Self::Alarms(_) => "Alarms",
             Self::MoveLeader { .. } => "MoveLeader",
-            Self::Listed { .. } => "Members",
+            Self::MemberList { .. } => "Members",
         }
     }
 }
