@@ -368,6 +368,16 @@ impl<'a> SnapshotTracker<'a> {
         Ok(())
     }
 
+    /// Records that the job has finished, which deletes its checkpoints, when its JobManager can no longer report that.
+    pub async fn note_finished(&mut self) {
+        self.write(Observed::Ended {
+            state: JobState::Finished,
+            report: Report::default(),
+            is_undrained: false,
+        })
+        .await;
+    }
+
     /// Handles a job that the cluster does not have. If this node sees its checkpoints, it looks for the last one.
     pub async fn note_forgotten(&mut self) -> Result<(), ClusterError> {
         let directory = match report::checkpoint_directory(self.flink, &self.owner.id, &self.known).await {

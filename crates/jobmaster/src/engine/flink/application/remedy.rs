@@ -7,14 +7,17 @@ const HADOOP: &str = "Flink itself must find Hadoop's JARs: put them into flink-
 const PLUGIN: &str = "put the file system's JAR into flink-home/plugins/NAME/ among the run's files";
 const ATTACHED: &str =
     "main() needs the result of its job: set execution.attached to true in the run's config";
+const LOST_ROWS: &str =
+    "the rows of collect() and print() do not survive the loss of a JobManager: submit the run again";
 
 /// The first sign that a failure has selects the remedy.
-const REMEDIES: [(&str, &str); 5] = [
+const REMEDIES: [(&str, &str); 6] = [
     ("ClassNotFoundException: org.apache.hadoop", HADOOP),
     ("NoClassDefFoundError: org/apache/hadoop", HADOOP),
     ("file system implementation for scheme 'hdfs'", HADOOP),
     ("file system implementation for scheme", PLUGIN),
     ("Job was submitted in detached mode", ATTACHED),
+    ("no job execution result can be fetched", LOST_ROWS),
 ];
 
 /// The remedy is indented, because the last line that is not is the summary of the failure.

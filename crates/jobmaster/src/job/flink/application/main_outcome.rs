@@ -167,16 +167,19 @@ impl JobManager<'_> {
     }
 
     /// Returns the end of a run whose main() has exited, or `None` if another JobManager must continue.
-    async fn after_system_exit(&self, job: &KnownJob, code: i32) -> Option<StopReason> {
+    async fn after_system_exit(&mut self, job: &KnownJob, code: i32) -> Option<StopReason> {
         // Only a JobManager can find the savepoint of a stop.
         let is_stopping = self.owner.cached().is_some_and(|record| record.has_unsettled_stop());
         let job = match job {
             KnownJob::Finished if is_stopping => return None,
             // main() has lost its connection to a job that may still be sound.
             KnownJob::Unknown(_) if self.is_created => return None,
+            // After a failover, main() may fail for a passing reason before it gets to its job.
+            KnownJob::NotSubmitted if self.is_created && code != 0 => return None,
             KnownJob::Running if self.has_finished => &KnownJob::Finished,
             job => job,
         };
+        self.has_finished |= *job == KnownJob::Finished;
         let dir = self.dir.clone();
         let cause = match job.trace() {
             Some(trace) => refused(self.summary(trace).await).text,

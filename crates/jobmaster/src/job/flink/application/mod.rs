@@ -233,7 +233,9 @@ impl<'a> JobManager<'a> {
                 // The job may fail now, and no JobManager has said which checkpoint is its last.
                 let has_ended =
                     matches!(halt, StopReason::Over { created: true, .. }) && !self.job.has_unsettled_stop();
-                if has_ended || (!self.is_listed && self.may_fail_job(&halt)) {
+                if has_ended && self.has_finished {
+                    tracker.note_finished().await;
+                } else if has_ended || (!self.is_listed && self.may_fail_job(&halt)) {
                     let _ = tracker.note_forgotten().await;
                 }
                 return JobManagerEnd::Dead(halt);

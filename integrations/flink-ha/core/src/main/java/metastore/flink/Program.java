@@ -5,14 +5,20 @@ import java.lang.reflect.InvocationTargetException;
 import java.lang.reflect.Method;
 import java.lang.reflect.Modifier;
 import java.util.Arrays;
+import java.util.HashMap;
 import java.util.List;
+import java.util.Map;
 import java.util.Optional;
 import java.util.concurrent.CompletionException;
 import javax.annotation.Nullable;
+import org.apache.flink.api.common.JobExecutionResult;
 import org.apache.flink.api.common.JobID;
+import org.apache.flink.api.common.accumulators.AccumulatorHelper;
 import org.apache.flink.configuration.Configuration;
 import org.apache.flink.runtime.jobmaster.JobResult;
 import org.apache.flink.util.FlinkException;
+import org.apache.flink.util.OptionalFailure;
+import org.apache.flink.util.SerializedValue;
 
 /**
  * The entry class of an application. It calls the program's main(), lets that submit only one job, and reports its end to the
@@ -40,11 +46,11 @@ public final class Program {
         Term term = backend.election.term();
         ClassLoader loader = Thread.currentThread().getContextClassLoader();
         MainReport report = new MainReport(reportFile, term::isActive);
-        SingleJob job = new SingleJob(report, id -> awaitStoredResult(backend, term, id));
+        SingleJob job = new SingleJob(report, id -> awaitStoredResult(backend, term, id, loader));
         report.running();
         // It stays after main() has returned, because a thread of the program may exit later.
         Runtime.getRuntime().addShutdownHook(new Thread(() -> {
-            if (isExitOfProgram(loader)) {
+            if (isExitOfProgram()) {
                 job.reportExit();
             }
         }, "metastore-exit-report"));
@@ -78,7 +84,7 @@ public final class Program {
     }
 
     /** Flink reports the end of a job before it stores the result. Until then, a new JobManager would run the job again. */
-    private static void awaitStoredResult(Backend backend, Term term, JobID job) {
+    private static JobExecutionResult awaitStoredResult(Backend backend, Term term, JobID job, ClassLoader loader) {
         DirtyResults<JobResult> results = backend.results(backend.keys.jobResults());
         try {
             while (!results.has(job)) {
@@ -87,7 +93,13 @@ public final class Program {
                 }
                 Thread.sleep(POLL_MILLIS);
             }
-        } catch (IOException | InterruptedException e) {
+            JobResult stored = results.get(job);
+            // collect() has only its last rows there. It must fail, and not take them for all.
+            Map<String, SerializedValue<OptionalFailure<Object>>> accumulators = new HashMap<>(stored.getAccumulatorResults());
+            accumulators.keySet().removeIf(name -> name.startsWith("tableResultCollect_"));
+            return new JobExecutionResult(
+                    job, stored.getNetRuntime(), AccumulatorHelper.deserializeAccumulators(accumulators, loader));
+        } catch (IOException | ClassNotFoundException | InterruptedException e) {
             throw new CompletionException(e);
         }
     }
@@ -117,9 +129,8 @@ public final class Program {
     }
 
     /** True if the JVM shuts down because the program has called exit, and not because of a signal or of Flink. */
-    private static boolean isExitOfProgram(ClassLoader loader) {
-        return Thread.getAllStackTraces().entrySet().stream()
-                .anyMatch(thread -> thread.getKey().getContextClassLoader() == loader && hasBegunExit(thread.getValue()));
+    private static boolean isExitOfProgram() {
+        return Thread.getAllStackTraces().values().stream().anyMatch(Program::hasBegunExit);
     }
 
     /** A thread that calls exit during a shutdown only blocks. The one that has begun the shutdown runs the hooks. */

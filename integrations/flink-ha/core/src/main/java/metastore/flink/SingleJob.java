@@ -4,9 +4,11 @@ import java.util.Optional;
 import java.util.concurrent.Callable;
 import java.util.concurrent.CompletableFuture;
 import java.util.concurrent.ExecutionException;
-import java.util.function.Consumer;
+import java.util.function.Function;
 import javax.annotation.Nullable;
+import org.apache.flink.api.common.JobExecutionResult;
 import org.apache.flink.api.common.JobID;
+import org.apache.flink.api.common.JobStatus;
 import org.apache.flink.core.execution.JobClient;
 import org.apache.flink.core.execution.PipelineExecutor;
 import org.apache.flink.core.execution.PipelineExecutorFactory;
@@ -34,13 +36,13 @@ final class SingleJob {
             + "INSERT statements in a statement set, or use a SQL script, one run for each job, or a session cluster";
 
     private final MainReport report;
-    private final Consumer<JobID> awaitStoredResult;
+    private final Function<JobID, JobExecutionResult> awaitStoredResult;
     private State state = State.NONE;
     private String failureTrace = "";
     @Nullable private JobClient client;
     @Nullable private FlinkRuntimeException rejection;
 
-    SingleJob(MainReport report, Consumer<JobID> awaitStoredResult) {
+    SingleJob(MainReport report, Function<JobID, JobExecutionResult> awaitStoredResult) {
         this.report = report;
         this.awaitStoredResult = awaitStoredResult;
     }
@@ -124,12 +126,20 @@ final class SingleJob {
     /** The state is recorded before main() gets the result, and therefore before it can exit. */
     private synchronized JobClient watch(JobClient jobClient) {
         client = jobClient;
-        return Proxies.intercept(jobClient, "getJobExecutionResult", getResult -> ((CompletableFuture<?>) getResult.call())
-                .thenApplyAsync(result -> {
-                    awaitStoredResult.accept(jobClient.getJobID());
-                    return result;
-                }, task -> new Thread(task, "metastore-job-result").start())
+        JobClient watched = Proxies.intercept(jobClient, "getJobExecutionResult", call -> ((CompletableFuture<?>) call.call())
+                .thenApplyAsync(result -> whenStored(jobClient.getJobID(), (JobExecutionResult) result),
+                        task -> new Thread(task, "metastore-job-result").start())
                 .whenComplete((result, failure) -> observe(stateAfter(failure), failure)));
+        return Proxies.intercept(watched, "getJobStatus", call -> ((CompletableFuture<?>) call.call())
+                .thenCompose(status -> ((JobStatus) status).isGloballyTerminalState()
+                        ? watched.getJobExecutionResult().<Object>handle((result, failure) -> status)
+                        : CompletableFuture.<Object>completedFuture(status)));
+    }
+
+    /** Flink has no accumulators for a job that has ended under an earlier JobManager, but the stored result has. */
+    private JobExecutionResult whenStored(JobID job, JobExecutionResult reported) {
+        JobExecutionResult stored = awaitStoredResult.apply(job);
+        return reported.getAllAccumulatorResults().isEmpty() ? stored : reported;
     }
 
     private static State stateAfter(@Nullable Throwable failure) {

@@ -8,26 +8,33 @@ import java.lang.reflect.Proxy;
 import java.nio.file.Path;
 import java.util.ArrayList;
 import java.util.List;
+import java.util.Map;
 import java.util.Optional;
 import java.util.concurrent.CompletableFuture;
 import java.util.function.Function;
 import java.util.stream.Stream;
+import org.apache.flink.api.common.JobExecutionResult;
 import org.apache.flink.api.common.JobID;
+import org.apache.flink.api.common.JobStatus;
 import org.apache.flink.configuration.Configuration;
 import org.apache.flink.core.execution.JobClient;
 import org.apache.flink.core.execution.PipelineExecutor;
 import org.apache.flink.core.execution.PipelineExecutorFactory;
 import org.apache.flink.core.execution.PipelineExecutorServiceLoader;
 import org.apache.flink.runtime.client.DuplicateJobSubmissionException;
+import org.apache.flink.util.OptionalFailure;
 import org.junit.jupiter.api.BeforeEach;
 import org.junit.jupiter.api.Test;
 import org.junit.jupiter.api.io.TempDir;
 
 class SingleJobTest {
+    private static final JobExecutionResult STORED = new JobExecutionResult(new JobID(), 1, Map.of("n", OptionalFailure.of(3)));
+
     private final List<String> calls = new ArrayList<>();
     private final JobClient client = stub(JobClient.class, method -> {
         calls.add(method);
-        return method.equals("getJobID") ? new JobID() : CompletableFuture.completedFuture(null);
+        Object response = method.equals("getJobStatus") ? JobStatus.FINISHED : new JobExecutionResult(new JobID(), 1, Map.of());
+        return method.equals("getJobID") ? new JobID() : CompletableFuture.completedFuture(response);
     });
     private Path report;
     private SingleJob job;
@@ -35,7 +42,7 @@ class SingleJobTest {
     @BeforeEach
     void start(@TempDir Path directory) {
         report = directory.resolve("report");
-        job = new SingleJob(new MainReport(new NodeFile(report.toString()), () -> true), id -> calls.add("await stored result"));
+        job = new SingleJob(new MainReport(new NodeFile(report.toString()), () -> true), id -> STORED);
     }
 
     @Test
@@ -55,9 +62,13 @@ class SingleJobTest {
         List<CompletableFuture<JobClient>> responses = new ArrayList<>(List.of(
                 CompletableFuture.failedFuture(DuplicateJobSubmissionException.ofGloballyTerminated(new JobID())),
                 CompletableFuture.completedFuture(client)));
-        submit((pipeline, configuration, loader) -> responses.remove(0)).getJobExecutionResult().get();
-        assertThat(calls).contains("await stored result");
+        assertThat(submit((pipeline, configuration, loader) -> responses.remove(0)).getJobExecutionResult().get())
+                .isSameAs(STORED);
+    }
 
+    @Test
+    void mainKnowsOfTheEndOfAJobWhoseStatusItHasPolled() throws Exception {
+        submit((pipeline, configuration, loader) -> CompletableFuture.completedFuture(client)).getJobStatus().get();
         job.reportExit();
         assertThat(report).content().startsWith("exited FINISHED\n");
     }
