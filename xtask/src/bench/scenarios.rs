@@ -35,11 +35,11 @@ enum Target {
     TimesMetric(f64, &'static str),
     /// At most this value.
     AtMost(f64),
-    /// No target: the metric is only a baseline for others.
-    NoTarget,
+    /// The metric is only a baseline for others.
+    Baseline,
 }
 
-use Target::{AtMost, FractionOfEtcd, NoTarget, TimesMetric};
+use Target::{AtMost, Baseline, FractionOfEtcd, TimesMetric};
 
 /// Which metrics a round measures. Most targets do not depend on etcd, so etcd measures their metrics only in the first round.
 #[derive(Clone, Copy)]
@@ -79,12 +79,12 @@ const IDLE_P99: &str = "put p99 with 1 M keys, ms";
 
 /// The metrics and their targets, in the order of their measurement.
 const METRICS: [(&str, Target); 17] = [
-    (NO_WATCHERS, NoTarget),
+    (NO_WATCHERS, Baseline),
     ("the same with 4,000 watchers, ms", TimesMetric(2.0, NO_WATCHERS)),
     ("20,000 leases expire together: delay until the last is revoked, ms", AtMost(1000.0)),
     ("put p99 meanwhile, ms", AtMost(20.0)),
     ("memory with 1 M keys, idle for 30 s, MiB", FractionOfEtcd(0.5)),
-    (IDLE_P99, NoTarget),
+    (IDLE_P99, Baseline),
     ("the same while a snapshot is saved, ms", TimesMetric(2.0, IDLE_P99)),
     ("the same while all is read, ms", TimesMetric(2.0, IDLE_P99)),
     ("the same while history is compacted, ms", TimesMetric(2.0, IDLE_P99)),
@@ -94,7 +94,7 @@ const METRICS: [(&str, Target); 17] = [
     ("the same with the log at its longest, ms", FractionOfEtcd(0.5)),
     ("put p99 right after, while a checkpoint is written, ms", TimesMetric(2.0, IDLE_P99)),
     ("bytes written a put, checkpoints included", FractionOfEtcd(0.5)),
-    ("memory of three with 1 M puts over 10,000 keys, MiB", NoTarget),
+    ("memory of three with 1 M puts over 10,000 keys, MiB", Baseline),
     ("the same compacted, idle for 30 s, MiB", FractionOfEtcd(1.0 / 3.0)),
 ];
 
@@ -284,7 +284,7 @@ fn check_target(target: &Target, columns: &[(&str, Vec<f64>)], position: usize) 
             (format!("below {times} times"), index.and_then(|index| Some(ours?[index] * times)))
         }
         AtMost(bound) => (format!("below {bound}"), Some(*bound)),
-        NoTarget => return (String::new(), ""),
+        Baseline => return (String::new(), ""),
     };
     let verdict = match (ours, bound) {
         (Some(ours), Some(bound)) if ours[position] <= bound => "met",

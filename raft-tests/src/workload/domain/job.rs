@@ -12,7 +12,7 @@ use records::record::{Job, JobState, OnLostStore, PackageRef, RestartStrategy};
 use records::{JobId, Scope, View};
 use tokio::time::Instant;
 
-use super::coordinator::PACKAGE_BYTES;
+use super::coordinator::JAR_BYTES;
 use super::kept::{Attempt, AttemptGuard};
 use super::node::Node;
 use super::truth::MainProcess;
