@@ -127,7 +127,7 @@ fn print(globals: &Globals, items: &[(&str, Verdict)]) -> std::io::Result<()> {
 fn has_only_replicas(view: &View, listed: Option<&[String]>) -> Result<bool, Failure> {
     let expects_none = match listed {
         Some(listed) => listed.is_empty(),
-        None => departed(view)?.is_empty() && view.keys::<JobKey>()?.is_empty(),
+        None => departed(view)?.is_empty() && view.all::<JobKey>()?.is_empty(),
     };
     Ok(expects_none && view.keys::<NodeKey>()?.is_empty())
 }
