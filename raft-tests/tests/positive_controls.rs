@@ -1,4 +1,5 @@
-//! Tests that the workload catches the bugs injected into the planners, on a single state machine without Raft.
+//! Injects bugs (`Control`s) into the planners, the functions that build the job service's transactions. The simulated
+//! workload runs on one state machine without Raft, and its checkers must catch each bug within a few seeds.
 
 use meta_types::controls::{Control, passed, set};
 use raft_tests::workload::testing::{check, run};

@@ -1,5 +1,5 @@
-//! Measures what the loss of the coordinator, the process that drives a package operation, costs `icp create` and `icp register`.
-//! Also measures how soon Ctrl-C frees the package's name.
+//! Measures how much longer `metactl icp create` and `icp register` take if their *coordinator*, the node that drives the
+//! operation, is killed. Both add a package (ICP) to all nodes. Also measures how soon Ctrl-C frees the package's name.
 //! Run with `cargo run --release -p bench --bin coordinator_failover` on an idle machine. It uses default settings.
 
 use std::io::Write as _;
@@ -17,8 +17,7 @@ const NODES: usize = 3;
 const EXIT_SIGINT: i32 = 130;
 const PACKAGE: &str = "big:1";
 const STATUS_PATH: &str = "/icp/big/1";
-/// How long a command may take to reserve its package.
-const RESERVE_TIMEOUT: Duration = Duration::from_secs(60);
+const PACKAGE_RESERVATION_TIMEOUT: Duration = Duration::from_secs(60);
 
 #[derive(Parser)]
 struct Args {
@@ -39,7 +38,7 @@ async fn main() -> Result<()> {
     let file = cluster.path().join("big.bin");
     write_random(&file, args.mib)?;
     for verb in ["create", "register"] {
-        let (mut undisturbed, mut takeovers, mut with_kill) =
+        let (mut undisturbed, mut failovers, mut with_kill) =
             (Latencies::default(), Latencies::default(), Latencies::default());
         for round in 0..args.rounds {
             let (child, _) = start_command(&cluster, verb, &file).await?;
@@ -53,14 +52,14 @@ async fn main() -> Result<()> {
             tokio::time::sleep(duration * round / (2 * args.rounds)).await;
             let killed_at = Instant::now();
             cluster.kill(&coordinator);
-            takeovers.push(until_replaced(&cluster, &coordinator, killed_at).await?);
+            failovers.push(until_replaced(&cluster, &coordinator, killed_at).await?);
             with_kill.push(wait_for_exit(child, reserved_at)?);
             remove(&mut cluster, Some(&coordinator));
         }
         println!("icp {verb} of {} MiB on {NODES} nodes", args.mib);
         print_times("from the reservation to the exit", &undisturbed);
         print_times("the same with the coordinator killed", &with_kill);
-        print_times("from the kill to the next coordinator", &takeovers);
+        print_times("from the kill to the next coordinator", &failovers);
         let time_lost = with_kill.percentile(100).saturating_sub(undisturbed.percentile(50));
         println!("  time lost, at most: {}", ms(time_lost));
     }
@@ -106,7 +105,7 @@ async fn start_command(cluster: &Cluster, verb: &str, file: &Path) -> Result<(Ch
         if let Some(coordinator) = rest.get(STATUS_PATH).await?.1["coordinator"].as_str() {
             return Ok((child, coordinator.to_owned()));
         }
-        ensure!(start.elapsed() < RESERVE_TIMEOUT, "icp {verb} did not reserve {PACKAGE}");
+        ensure!(start.elapsed() < PACKAGE_RESERVATION_TIMEOUT, "icp {verb} did not reserve {PACKAGE}");
         tokio::time::sleep(Duration::from_millis(5)).await;
     }
 }

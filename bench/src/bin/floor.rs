@@ -23,8 +23,7 @@ use tonic::{Request, Response, Status};
 
 /// The capacity of the disk's queue. It exceeds the requests that a load generator has in flight.
 const QUEUE_CAPACITY: usize = 4096;
-/// The size of the value that every read returns.
-const VALUE_BYTES: usize = 256;
+const READ_VALUE_BYTES: usize = 256;
 
 /// The bytes to append, and the channel that acknowledges their sync.
 type QueuedPut = (Vec<u8>, oneshot::Sender<()>);
@@ -38,7 +37,7 @@ impl Kv for Floor {
     type RangeStreamStream = Pin<Box<dyn Stream<Item = Result<RangeStreamResponse, Status>> + Send>>;
 
     async fn range(&self, request: Request<RangeRequest>) -> Result<Response<RangeResponse>, Status> {
-        let value = Bytes::from_static(&[7; VALUE_BYTES]);
+        let value = Bytes::from_static(&[7; READ_VALUE_BYTES]);
         let kv = KeyValue { key: request.into_inner().key, value, ..KeyValue::default() };
         Ok(Response::new(RangeResponse { header: header(), kvs: vec![kv], count: 1, more: false }))
     }
@@ -62,7 +61,7 @@ impl Kv for Floor {
     }
 
     async fn txn(&self, _: Request<TxnRequest>) -> Result<Response<TxnResponse>, Status> {
-        // `load` fills its keys with transactions before it reads them.
+        // Always succeeds, because the `load` benchmark writes its keys with transactions before it reads them.
         Ok(Response::new(TxnResponse { header: header(), succeeded: true, ..TxnResponse::default() }))
     }
 

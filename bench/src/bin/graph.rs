@@ -23,7 +23,8 @@ fn main() -> Result<()> {
     std::fs::write(&output, draw(&panels, METRICS.len())).with_context(|| format!("writing {output}"))
 }
 
-/// A panel for each fault and round-trip time, with the median gaps. The durations of a sync are evenly spaced.
+/// Plots the median *gap*, the time without writes after the loss of the leader, with one panel for each kind of fault and
+/// round-trip time. The x axis lists the sync durations at equal distances, not to scale.
 fn gap_panels(rows: &[Value]) -> Vec<Panel> {
     let number = |row: &Value, field: &str| row[field].as_u64().unwrap_or_default();
     let sync_durations: BTreeSet<u64> = rows.iter().map(|row| number(row, "sync_ms")).collect();

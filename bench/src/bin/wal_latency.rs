@@ -1,5 +1,5 @@
-//! Measures the latency of a synced WAL append of 256 bytes, for several batch sizes and amounts of zero-filled space ahead. Run
-//! with `cargo run --release -p bench --bin wal_latency -- DIRECTORY`.
+//! Measures the latency of a synced WAL append of 256-byte entries. It varies the batch size, and how much space the WAL
+//! zero-fills ahead of its writes. Run with `cargo run --release -p bench --bin wal_latency -- DIRECTORY`.
 
 use std::path::PathBuf;
 use std::sync::Arc;

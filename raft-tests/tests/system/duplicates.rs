@@ -1,5 +1,5 @@
-//! Submits each run several times at once while leaders and dispatchers are killed. Each trigger id must create exactly one
-//! job, which every replica must know as soon as it is acknowledged.
+//! Submits three copies of each run at once to a real cluster, while leaders and dispatchers are killed. Each trigger id
+//! (the run's idempotency key) must create exactly one job. Every replica must know the job once the run is acknowledged.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -12,9 +12,9 @@ use testkit::{Rest, eventually_async};
 /// The runs that are submitted together, so that they share transactions.
 const CONCURRENT_RUNS: usize = 12;
 /// Leaves CPU time to the tests that run concurrently.
-const PAUSE: Duration = Duration::from_millis(250);
+const PAUSE_BETWEEN_BATCHES: Duration = Duration::from_millis(250);
 
-/// Sends a request to the servers in turn, from the one at `first`, until one succeeds. It may fail only as unavailable.
+/// Sends a request to the servers in turn, from the one at `first`, until one succeeds. Panics on any status but 200 or 503.
 async fn retry(servers: &[Rest], first: usize, path: &str, body: Option<&Value>) -> Value {
     eventually_async(RECOVERY, path, || async {
         for rest in servers.iter().cycle().skip(first).take(servers.len()) {
@@ -57,7 +57,7 @@ async fn campaign_duplicate_submissions_create_one_job_under_kills() {
         }
         world
     });
-    // Returns the job that a replica shows after the acknowledgement.
+    // Submits a run that no node fits, so it stays queued. Returns its number and the job id that a replica then reports.
     let submit = async |number: usize, copy: usize| {
         let mut run = run_request(&jar, &format!("t{number}"), "Hello", &[]);
         run["require"] = json!({ "zone": "none" });
@@ -72,7 +72,7 @@ async fn campaign_duplicate_submissions_create_one_job_under_kills() {
         for (number, job) in join_all(copies).await {
             assert_eq!(*jobs.entry(number).or_insert_with(|| job.clone()), job, "run t{number} has two jobs");
         }
-        tokio::time::sleep(PAUSE).await;
+        tokio::time::sleep(PAUSE_BETWEEN_BATCHES).await;
     }
     let world = fault_task.await.unwrap();
     println!("{} runs", jobs.len());

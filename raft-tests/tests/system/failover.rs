@@ -1,5 +1,6 @@
-//! Tests that a supervisor releases the lease of a killed process, and only once it is dead. No lease expires in these tests.
-//! A *guard* is the process that runs one job. A *kept* job has `on-lost-store: keep`, and never moves to another node.
+//! Kills real nodes and dispatchers. Each has a *supervisor* process, which must release the server's lease, but only
+//! after the server and its jobs are dead. Leases last ten minutes here, so work can move only through such a release.
+//! A *guard* is the parent process of one job. A *kept* job has `on-lost-store: keep`, and never moves to another node.
 
 use std::fs::File;
 use std::process::{Child, Command, Stdio};
@@ -58,7 +59,7 @@ async fn a_job_moves_only_after_its_processes_are_dead() {
     let (job, owner) =
         start_job(&world, run_request(&world.upload().await, "t", "Locked", &[&directory, "600"])).await;
     let (node, attempt) = (world.cluster.pids[&owner], processes_of(&job));
-    // A paused guard does not kill its attempt, so the supervisor must.
+    // A paused guard cannot kill the job's processes, so the supervisor must.
     let _guard = Stopped::stop(&children(node));
     send(node, Signal::KILL);
     let key = format!("/job-owner/{job}");
@@ -124,7 +125,7 @@ async fn the_runs_of_a_killed_dispatcher_are_adopted() {
 }
 
 #[test]
-fn a_node_without_jobs_and_a_dispatcher_are_released() {
+fn a_killed_dispatcher_and_a_killed_idle_node_are_reported_lost_before_their_leases_expire() {
     let cluster = Cluster::start(&long_leases(ClusterOptions::new(1, 1, 1)));
     for name in ["jobmaster-1", "dispatcher-1"] {
         cluster.kill(name);
@@ -133,7 +134,7 @@ fn a_node_without_jobs_and_a_dispatcher_are_released() {
 }
 
 #[test]
-fn without_its_supervisor_a_process_is_released_by_its_restart_or_by_the_command() {
+fn without_a_supervisor_a_restart_or_metastored_release_frees_the_lease() {
     let mut cluster = Cluster::start(&long_leases(ClusterOptions::new(1, 1, 1)));
     for role in ["dispatcher", "jobmaster"] {
         let name = format!("{role}-1");
@@ -146,7 +147,7 @@ fn without_its_supervisor_a_process_is_released_by_its_restart_or_by_the_command
 
         cluster.kill(&name);
         assert_eq!(state_of(&cluster, &name), "alive");
-        // Returns once the new process is registered.
+        // `restart` returns once the new process has registered, which requires the release of the old lease.
         cluster.restart(&name);
 
         kill_supervisor(cluster.pids[&name]);
@@ -158,7 +159,7 @@ fn without_its_supervisor_a_process_is_released_by_its_restart_or_by_the_command
 }
 
 #[test]
-fn a_clean_stop_dismisses_the_supervisor() {
+fn the_supervisor_exits_silently_after_a_clean_shutdown() {
     let cluster = Cluster::start(&long_leases(ClusterOptions::new(1, 0, 1)));
     let pid = cluster.pids["jobmaster-1"];
     eventually(RECOVERY, "the supervisor starts", || supervisor_of(pid).ok_or_else(String::new));
@@ -207,7 +208,7 @@ impl Drop for Container {
 }
 
 #[test]
-fn as_pid_1_the_supervisor_is_the_parent() {
+fn in_a_container_pid_1_is_the_supervisor_and_the_server_is_its_child() {
     if testkit::lacks_namespaces(&Container::UNSHARE) {
         return;
     }
@@ -223,7 +224,7 @@ fn as_pid_1_the_supervisor_is_the_parent() {
     let servers = children(container.init_pid());
     assert_eq!(servers.len(), 1, "the server starts no second supervisor");
     send(servers[0], Signal::KILL);
-    assert_eq!(container.exit_code(), Some(137));
+    assert_eq!(container.exit_code(), Some(137), "128 + SIGKILL");
     assert_eq!(state_of(&cluster, Container::NODE), "lost");
 
     let mut container = Container::start(&cluster);

@@ -1,6 +1,6 @@
-//! Tests fencing while nodes and job guards (the parents of jobs) are paused, killed or cut off. The first attempt must
-//! be dead before the second starts, and a former owner's writes must be rejected.
-//! For more rounds, run `ROUNDS=20 cargo test --test system frozen:: -- --nocapture`.
+//! Tests fencing on a real cluster while nodes and *guards* (the parent process of each job) are paused, killed or cut
+//! off from the store. A job's first attempt must be dead before the second starts, and the store must reject the writes
+//! of the job's former node. For more rounds, run `ROUNDS=20 cargo test --test system frozen:: -- --nocapture`.
 
 use meta_client::{Commit, EtcdKv, EtcdOptions, commit};
 use meta_types::Revision;
@@ -45,7 +45,6 @@ impl Scenario {
         self.wait_for_starts(1).await;
     }
 
-    /// The node that owns the job.
     async fn owner(&self) -> String {
         owner_of(&self.rest, &self.trigger).await
     }
@@ -96,7 +95,8 @@ async fn campaign_a_job_moves_when_its_node_is_paused_beyond_its_lease() {
     }
 }
 
-/// Plans the write with which the current owner would finish the job. Returns its epoch, the revision read, and the plan.
+/// Builds the transaction with which the job's node would mark the job as finished. Returns the node's fencing token
+/// (*epoch*), the revision that was read, and the transaction's plan.
 async fn plan_finish(kv: &EtcdKv, job: &JobId) -> (Revision, Revision, Plan<JobState>) {
     let view = View::load(kv, Scope::default().and_job(job)).await.unwrap();
     let epoch = view.get(&JobOwnerKey::new(job)).unwrap().expect("an owner").create_revision;
@@ -110,7 +110,8 @@ fn successful_exit() -> Ending {
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_node_paused_with_its_guard_and_job_is_fenced_when_it_resumes() {
-    // As on a host of its own: the successor does not find the first child, so only its guard can kill it.
+    // An `Unmarked` job clears its environment, so the next node cannot find and kill it, as if on another host.
+    // The guard is paused too, so only the guard's kernel timer can kill the job at its deadline.
     let scenario = Scenario::start("Unmarked").await;
     let kv = store_client(&scenario.world.cluster, &scenario.world.cluster.endpoints, EtcdOptions::default());
     let id: JobId = scenario.job.parse().unwrap();
@@ -159,14 +160,14 @@ async fn a_job_is_killed_while_the_store_and_the_dispatcher_are_paused_for_three
     let scenario = Scenario::start("Locked").await;
     let owner = scenario.owner().await;
     let replicas: Vec<u32> = (1..=3).map(|number| scenario.pid(&format!("replica-{number}"))).collect();
-    let guard = children(scenario.pid(&owner));
+    let guards = children(scenario.pid(&owner));
     scenario.world.cluster.faults().injects_outage();
     let paused_replicas = Stopped::stop(&replicas);
     let paused_dispatcher = Stopped::stop(&[scenario.pid("dispatcher-1")]);
-    // Nothing renews the lease or promises to wait, so the child is dead before the lease ends.
-    eventually_async(RECOVERY, "the child dies", || async {
+    // The node can neither renew its lease nor get the dispatcher's promise not to move the job, so the job must die.
+    eventually_async(RECOVERY, "the guard exits", || async {
         let alive: Vec<u32> =
-            children(scenario.pid(&owner)).into_iter().filter(|pid| guard.contains(pid)).collect();
+            children(scenario.pid(&owner)).into_iter().filter(|pid| guards.contains(pid)).collect();
         if alive.is_empty() { Ok(()) } else { Err(format!("{alive:?}")) }
     })
     .await;

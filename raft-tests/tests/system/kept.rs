@@ -1,6 +1,6 @@
-//! Tests *kept* jobs, those with `on-lost-store: keep` (docs/jobs/restarts.md). They survive an outage that kills other
-//! jobs, and never get a second attempt. One that is force-cancelled while its node is paused dies when the node resumes.
-//! For a longer pause, run `FROZEN_SECONDS=30 cargo test --test system kept:: -- --nocapture`.
+//! Tests *kept* jobs, those with `on-lost-store: keep` (docs/jobs/restarts.md), by pausing real replicas or a node for
+//! longer than the node's lease. A kept job must neither die nor start a second time. If it is force-cancelled while its
+//! node is paused, it must die when the node resumes. `FROZEN_SECONDS=30` makes the node's pause longer.
 
 use std::time::{Duration, Instant};
 
@@ -82,7 +82,7 @@ impl Scenario {
         .await
     }
 
-    /// Waits until the job's status says that it waits for its node, or until it no longer does.
+    /// Polls until the run's status has a `waiting` reason (`is_waiting`), or until it has none.
     async fn expect_waiting(&self, job: &Job, is_waiting: bool) {
         eventually_async(RECOVERY, &format!("{} waits for its node: {is_waiting}", job.trigger), || async {
             let run = self.run_status(job).await;
@@ -126,7 +126,7 @@ async fn an_outage_of_three_leases_kills_only_the_jobs_that_are_not_kept() {
     scenario.world.cluster.faults().injects_outage();
     let paused_at = Instant::now();
     let outage = Stopped::stop(&replicas);
-    // The last renewal preceded the outage, so the other jobs must be dead within one lease: they may be restarted then.
+    // The node's lease can expire one TTL after the pause began, so the two jobs that are not kept must be dead by then.
     let gone =
         tokio::join!(until_gone(restarting.main_pid, paused_at), until_gone(no_restart.main_pid, paused_at));
     for (job, (alive_for, gone)) in [(&restarting, gone.0), (&no_restart, gone.1)] {

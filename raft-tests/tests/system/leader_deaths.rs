@@ -1,5 +1,5 @@
-//! Kills and stops leaders while 64 clients write. Writes to surviving replicas must succeed, no write may be applied
-//! twice, no acknowledged write may be lost, and renewed leases must not expire.
+//! Kills or shuts down the leader of three real replicas while 64 clients write. Writes to surviving replicas must
+//! succeed. No write may be applied twice, no acknowledged write may be lost, and renewed leases must not expire.
 //! `ROUNDS=30 cargo test --test system leader_deaths:: -- --nocapture` prints the counts.
 
 use std::collections::BTreeMap;
@@ -18,11 +18,9 @@ use testkit::{Cluster, ClusterOptions, eventually, eventually_async};
 /// Concurrent writers. Each is connected to one of the three replicas.
 const WRITERS: usize = 64;
 /// The share of writes to surviving replicas that must be acknowledged when a leader is killed.
-const ACKNOWLEDGED_PER_MILLE: usize = 990;
+const MIN_ACKNOWLEDGED_PER_MILLE: usize = 990;
+const KEYS_PER_PAGE: i64 = 20_000;
 
-const PAGE_KEYS: i64 = 20_000;
-
-/// A write and its outcome.
 struct Write {
     key: String,
     replica: usize,
@@ -155,7 +153,7 @@ async fn versions(kv: &EtcdKv) -> BTreeMap<String, i64> {
     let mut from = "w/".to_owned();
     loop {
         let range = KeyRange::between(from.clone(), "w0");
-        let page = RangeRequest { range, limit: PAGE_KEYS, keys_only: true, ..RangeRequest::default() };
+        let page = RangeRequest { range, limit: KEYS_PER_PAGE, keys_only: true, ..RangeRequest::default() };
         let read = || async { kv.range(page.clone()).await.map_err(|error| error.to_string()) };
         let found = eventually_async(RECOVERY, "a page is read", read).await.value;
         let text = |key: &[u8]| String::from_utf8(key.to_vec()).expect("keys are UTF-8");
@@ -185,7 +183,7 @@ async fn write_during_leader_restarts(signal: Signal) -> (usize, usize) {
 #[tokio::test(flavor = "multi_thread")]
 async fn campaign_almost_all_writes_to_survivors_succeed_when_the_leader_is_killed() {
     let (sent, acknowledged) = write_during_leader_restarts(Signal::KILL).await;
-    assert!(acknowledged * 1000 >= sent * ACKNOWLEDGED_PER_MILLE, "{acknowledged} of {sent}");
+    assert!(acknowledged * 1000 >= sent * MIN_ACKNOWLEDGED_PER_MILLE, "{acknowledged} of {sent}");
 }
 
 #[tokio::test(flavor = "multi_thread")]

@@ -1,4 +1,6 @@
-//! Tests clusters of real processes under faults.
+//! Tests clusters of real processes under faults. *Replicas* form the Raft store, *dispatchers* serve the REST API and
+//! schedule jobs, and *nodes* (`jobmaster-N`) run them. A *run* is a request for one job, and its *trigger id* is its
+//! idempotency key. Jobs are the shell scripts of `testkit::fake_java`. `metactl doctor` checks the stored records.
 
 mod duplicates;
 mod failover;

@@ -1,4 +1,5 @@
-//! Tests that an operator can see and kill jobs while the store is unavailable.
+//! Kills replicas of a real cluster until the store is unavailable (an *outage*) while a job runs. An operator
+//! must still be able to read the job's last known status, marked as stale, and to kill the job.
 
 use raft_tests::process_faults::processes_of;
 use raft_tests::{JobCluster, RECOVERY, job_of, job_reaches, run_request};
@@ -8,8 +9,8 @@ use testkit::eventually;
 const EXIT_UNAVAILABLE: i32 = 3;
 const EXIT_CONFLICT: i32 = 4;
 
-/// Starts a job under the trigger id `forever`, and waits until its owner key has a *fence*, which lists the
-/// dispatchers (*witnesses*) whose promises keep the job running during an outage.
+/// Starts a job under the trigger id `forever`, and waits until the job's owner key lists its *witnesses*:
+/// the dispatchers that keep the job running during an outage, by promising its node not to move the job.
 async fn running_job(replicas: usize) -> (JobCluster, String) {
     let world = JobCluster::start(replicas, 1, 1, |options| options.set("node.lease", "15s"));
     let request = run_request(&world.upload().await, "forever", "OnceForever", &[&world.starts_file()]);
@@ -68,6 +69,7 @@ async fn without_a_quorum_a_token_reads_the_last_known_status_and_nothing_newer(
         serde_json::from_str(&metactl(&world, &["-o", "json", "cluster", "status"]).1).unwrap();
     let running = &status["outage"]["nodes"][0]["jobs"][0];
     assert_eq!((&status["verdict"], &running["job"]), (&json!("no quorum"), &json!(job)), "{status}");
+    // The job may run for what remains of `node.outage-timeout`, which is 30 minutes.
     assert!((1_500_000..1_800_000).contains(&running["limit-in-ms"].as_u64().unwrap()));
 
     for page in ["/ui/runs", "/ui/runs/forever", "/ui/outage"] {
@@ -90,7 +92,7 @@ async fn without_any_replica_an_admin_reads_and_kills_a_job_which_then_stays_can
     wait_for_stale_output(&world, &["job", "list"], &job);
     wait_for_stale_output(&world, &["job", "logs", &job[..8]], "OnceForever job=");
 
-    // A dispatcher that starts now knows the node only from its requests for promises.
+    // Without a store, the restarted dispatcher learns of the node only when the node asks for a promise.
     world.cluster.kill("dispatcher-1");
     world.cluster.restart("dispatcher-1");
     eventually(RECOVERY, "cluster status lists the job", || {

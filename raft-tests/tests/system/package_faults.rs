@@ -1,4 +1,5 @@
-//! Kills nodes during package operations. A package must end up READY on all nodes or rolled back, without leftovers.
+//! Kills real nodes while a *package* (a versioned set of files for jobs; `icp` in commands and paths) is created or
+//! removed. The package must end up READY or deleted, and a deleted package must leave no files on any node.
 
 use std::path::PathBuf;
 
@@ -32,7 +33,7 @@ fn package_files(world: &JobCluster, node: &str) -> Vec<PathBuf> {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_coordinator_killed_during_a_create_leaves_nothing_and_the_next_create_succeeds() {
+async fn a_create_is_rolled_back_if_the_receiving_node_is_killed_and_the_next_create_succeeds() {
     let mut world = JobCluster::start(3, 1, 2, |options| options.set("icp.grace", "1s"));
     let ctl = world.cluster.ctl();
     let nodes = ctl.json(&["node", "list"]);
@@ -73,7 +74,7 @@ async fn a_coordinator_killed_during_a_create_leaves_nothing_and_the_next_create
 /// A job's package is removed between the kill and the restart of its node. The job restarts with the package, and the
 /// removal completes when the job ends.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_package_is_removed_while_the_jobmaster_process_of_its_job_dies_and_comes_back() {
+async fn the_removal_of_a_package_waits_for_its_job_even_if_the_node_restarts() {
     let mut world = JobCluster::start(3, 1, 2, |options| options.set("node.reattach-timeout", "0s"));
     let ctl = world.cluster.ctl();
     let file = world.scratch.path().join("app.jar");

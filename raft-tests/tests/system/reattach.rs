@@ -1,6 +1,11 @@
-//! Tests that jobs outlive their node's process, and that an attempt which cannot be reattached dies before the next starts.
-//! A *guard* is the parent process of one job. A job's *fence* lists the dispatchers (*witnesses*) whose promises keep it
-//! running during an outage.
+//! Restarts and kills the real process of a node while it runs a job. The node's next process must *reattach* to the
+//! job: adopt it without restarting it. Otherwise the old *attempt* (one start of the job) must die before the next starts.
+//!
+//! - A *guard* is the parent process of one job. It outlives the node's process, and kills the job at a deadline.
+//! - A *supervisor* watches the node's process, and releases the node's lease after that process has died.
+//! - A job's *owner key* names its node. The key's *fence* lists some dispatchers, the *witnesses*.
+//! - During an *outage* of the store, the node cannot renew its lease. It asks each witness to promise not to move the
+//!   job for one more lease TTL, and extends the guard's deadline only if all witnesses promise.
 
 use raft_tests::process_faults::{children, is_gone, kill_supervisor, processes_of, send};
 use raft_tests::rounds::steady_leases;
@@ -64,7 +69,7 @@ impl Scenario {
         self.wait_until("the process has exited", || is_gone(pid));
     }
 
-    /// Restarts the node, and waits until its new incarnation owns the job.
+    /// Restarts the node, and waits until its new process owns the job. SIGUSR2 is the signal for a graceful restart.
     fn restart_node(&mut self, signal: Signal) {
         let before = self.owner_record();
         self.stop_node(signal);
@@ -77,6 +82,7 @@ impl Scenario {
         self.world.assert_no_overlap();
     }
 
+    /// Lets the job exit, and checks that it finishes after exactly `starts` attempts.
     async fn finish(&self, starts: usize) {
         std::fs::write(self.world.scratch.path().join("go"), "").unwrap();
         job_reaches(&self.world.cluster.rest(0), &self.job, "FINISHED").await;
@@ -106,7 +112,7 @@ async fn a_job_outlives_restarts_and_crashes_of_a_node_and_of_a_hosting_dispatch
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_job_that_ends_without_a_node_is_recorded_and_a_reattached_one_can_be_stopped() {
+async fn sigterm_stops_a_reattached_job_and_an_exit_while_the_node_is_down_is_recorded() {
     let mut scenario = Scenario::start(NODE, json!({})).await;
     scenario.restart_node(Signal::USR2);
     scenario.stop_node(Signal::TERM);
@@ -128,14 +134,14 @@ async fn a_job_that_ends_without_a_node_is_recorded_and_a_reattached_one_can_be_
 
 #[tokio::test(flavor = "multi_thread")]
 async fn a_job_outlives_an_outage_in_which_its_node_restarts_but_not_the_loss_of_its_witness() {
-    // Long enough for a restart on a busy machine.
+    // The lease is long enough for a restart of the node on a busy machine.
     let mut scenario =
         Scenario::start_with(NODE, json!({}), |options| steady_leases(options).set("node.lease", "10s"))
             .await;
     scenario.world.cluster.kill("replica-1");
     scenario.stop_node(Signal::KILL);
     scenario.world.cluster.restart(NODE);
-    // The fault outlasts the lease.
+    // The outage outlasts the lease, so only the promises of the witness, dispatcher-1, keep the job alive.
     tokio::time::sleep(std::time::Duration::from_secs(11)).await;
     assert!(!is_gone(scenario.main_pid), "killed by the outage");
     scenario.world.cluster.kill("dispatcher-1");
@@ -149,10 +155,11 @@ async fn a_job_outlives_an_outage_in_which_its_node_restarts_but_not_the_loss_of
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_start_that_fails_leaves_no_job_running_for_ever() {
+async fn a_job_is_killed_if_the_next_process_of_its_node_fails_to_start() {
     let scenario = Scenario::start(NODE, json!({ "on-lost-store": "keep" })).await;
     kill_supervisor(scenario.node_pid());
     scenario.stop_node(Signal::KILL);
+    // A file in place of the package directory makes the node's startup fail.
     let store = scenario.work_dir().join("icp-store");
     std::fs::rename(&store, scenario.work_dir().join("aside"))
         .and_then(|()| std::fs::write(&store, ""))
@@ -164,7 +171,7 @@ async fn a_start_that_fails_leaves_no_job_running_for_ever() {
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_job_whose_node_and_witness_are_replaced_says_how_to_move_it() {
+async fn metactl_suggests_declare_dead_for_jobs_whose_node_and_only_witness_are_replaced() {
     let mut scenario = Scenario::start_with("dispatcher-1", json!({}), |options| {
         steady_leases(options).set("dispatcher.slots", "2")
     })
@@ -183,6 +190,8 @@ async fn a_job_whose_node_and_witness_are_replaced_says_how_to_move_it() {
     kill_supervisor(scenario.node_pid());
     scenario.stop_node(Signal::KILL);
     guards.into_iter().for_each(|guard| send(guard, Signal::KILL));
+    // Without these files, the dispatcher restarts as a new host. It is not the jobs' witness, so it may move them
+    // only after `node.outage-timeout` (30 min), or after an operator declares the old host dead.
     std::fs::remove_file(scenario.work_dir().join("id")).unwrap();
     std::fs::remove_dir_all(scenario.work_dir().join("jobs")).unwrap();
     scenario.world.cluster.restart(scenario.node);
@@ -205,7 +214,7 @@ async fn a_job_whose_node_and_witness_are_replaced_says_how_to_move_it() {
     scenario.finish(2).await;
 }
 
-/// Nomad's issue 1795: after a reboot, the node starts nothing from its own files while the store cannot be asked.
+/// Nomad's issue 1795: a rebooted node must not restart a job from its local files while the store is down.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_rebooted_node_starts_nothing_by_itself() {
     let mut scenario = Scenario::start(NODE, json!({})).await;
@@ -216,9 +225,9 @@ async fn a_rebooted_node_starts_nothing_by_itself() {
     scenario.world.cluster.ctl().ok(&["job", "cancel", &scenario.job]);
     scenario.world.cluster.kill("replica-1");
     scenario.world.cluster.restart(NODE);
-    let pipes = scenario.work_dir().join("guards");
-    eventually(RECOVERY, "the takeover", || {
-        (pipes.read_dir().unwrap().count() == 0).then_some(()).ok_or(String::new())
+    let guard_pipes = scenario.work_dir().join("guards");
+    eventually(RECOVERY, "the restarted node deletes the control pipes of its dead guards", || {
+        (guard_pipes.read_dir().unwrap().count() == 0).then_some(()).ok_or(String::new())
     });
     assert!(processes_of(&scenario.job).is_empty());
     scenario.world.cluster.restart("replica-1");
@@ -226,9 +235,10 @@ async fn a_rebooted_node_starts_nothing_by_itself() {
     scenario.wait_for_starts(1);
 }
 
-/// Nomad's issue 17424: the job has lost its owner while the node was away, and the node's first view may not show that.
+/// Nomad's issue 17424: the job's owner key is deleted while the node is down. The restarted node may first read stale
+/// data that still has the key, but it must kill the old attempt.
 #[tokio::test(flavor = "multi_thread")]
-async fn a_reattached_attempt_whose_epoch_has_ended_is_killed_before_the_next_starts() {
+async fn an_attempt_whose_owner_key_was_deleted_is_killed_before_the_next_starts() {
     let mut scenario = Scenario::start(NODE, json!({})).await;
     kill_supervisor(scenario.node_pid());
     scenario.stop_node(Signal::KILL);
@@ -250,20 +260,21 @@ async fn an_attempt_that_cannot_be_reattached_is_killed() {
         kill_supervisor(scenario.node_pid());
         scenario.stop_node(Signal::KILL);
         if damage == "a later protocol" {
+            // The guard's stdout is the file from which a node reattaches. Its protocol version follows the first page.
             let file = std::fs::File::options().write(true).open(format!("/proc/{guard}/fd/1")).unwrap();
             file.write_all_at(br#"{"protocol":9"#, 4096).unwrap();
         } else {
             std::fs::remove_dir_all(scenario.work_dir().join("guards")).unwrap();
         }
         scenario.world.cluster.restart(NODE);
-        assert!(is_gone(main_pid), "{damage}: the node has registered");
+        assert!(is_gone(main_pid), "{damage}: the old attempt still runs after the node has registered");
         scenario.wait_for_starts(starts);
     }
     scenario.finish(3).await;
 }
 
 #[tokio::test(flavor = "multi_thread")]
-async fn a_cordon_and_the_deadline_of_a_drain_let_a_batch_job_finish() {
+async fn a_cordon_leaves_a_job_running_and_a_drain_stops_it_only_at_the_deadline() {
     let scenario = Scenario::start(NODE, json!({})).await;
     let (ctl, rest) = (scenario.world.cluster.ctl(), scenario.world.cluster.rest(0));
     ctl.ok(&["node", "cordon", NODE]);

@@ -1,5 +1,6 @@
-//! Submits runs while random processes are killed and paused. For a longer campaign, run
-//! `ROUNDS=200 cargo test --test system rounds:: -- --nocapture`. `SEED=N` repeats one.
+//! Runs the campaign of `raft_tests::rounds` on a real cluster. In each *round*, clients submit runs while one random
+//! process is killed or paused. Each run must create exactly one job, and that job must finish. For a longer campaign,
+//! run `ROUNDS=200 cargo test --test system rounds:: -- --nocapture`. `SEED=N` repeats a campaign's random choices.
 
 use raft_tests::process_faults::Victim;
 use raft_tests::rounds::{Counts, Rounds};
@@ -9,10 +10,10 @@ async fn campaign_every_run_has_one_job_that_ends_whatever_dies() {
     let rounds = testkit::rounds(testkit::campaign_size(2, 20));
     let seed = testkit::seed().unwrap_or_else(rand::random);
     println!("SEED={seed}");
-    check(&Rounds::start(seed).await.run(rounds).await);
+    assert_faults_had_effect(&Rounds::start(seed).await.run(rounds).await);
 }
 
-fn check(counts: &Counts) {
+fn assert_faults_had_effect(counts: &Counts) {
     println!("{counts:?}");
     // In 100 rounds, at least one fault must have interrupted a submission.
     assert!(counts.rounds < 100 || counts.failed_requests > 0);

@@ -1,5 +1,5 @@
-//! Reproduces failures that users of similar systems reported: client timeouts, shutdowns during requests, and the loss
-//! of the dispatcher that received a JAR.
+//! Reproduces, on real clusters, failures that users of similar systems reported: client timeouts, shutdowns during
+//! requests, and the loss of the dispatcher that received a JAR. Each acknowledged run must create exactly one job.
 
 use std::time::{Duration, Instant};
 
@@ -10,7 +10,7 @@ use rustix::process::Signal;
 use serde_json::json;
 use testkit::{ClusterOptions, Rest, eventually_async};
 
-/// A lease that outlasts every test, so that work can move only by a handover.
+/// A lease that outlasts every test, so that work moves only if a process releases it, never by lease expiry.
 const LEASE: &str = "10m";
 
 pub fn long_leases(options: ClusterOptions) -> ClusterOptions {
@@ -24,7 +24,7 @@ async fn wait_for_exit(pid: u32) {
     .await;
 }
 
-/// Waits until the job's main() has started `wanted` times, and asserts that the attempts are numbered consecutively.
+/// Waits until the job's main() has started `count` times, and asserts that the attempts are numbered consecutively.
 async fn wait_for_starts(world: &JobCluster, job: &str, count: usize) {
     let starts = || world.starts_of(job);
     eventually_async(RECOVERY, "main() starts", || async {
@@ -47,7 +47,6 @@ async fn an_impatient_client_and_a_dead_leader_make_one_job() {
     let started_at = Instant::now();
     for attempt in 0..6 {
         let rest = world.cluster.rest(attempt % 2);
-        // The run takes 20 s; every wait for its end times out.
         let submit_and_wait = async {
             let (status, body) = rest.post("/run-async", &request).await.unwrap();
             assert_eq!((status, body["request-id"].as_str()), (200, Some("T1")), "{body}");
@@ -61,7 +60,7 @@ async fn an_impatient_client_and_a_dead_leader_make_one_job() {
     world.cluster.kill_leader();
     let (first, second) = (world.cluster.rest(0), world.cluster.rest(1));
     let job = job_of(&second, "T1").await;
-    assert!(started_at.elapsed() >= MAIN_DURATION, "completed when main() made the job, not before");
+    assert!(started_at.elapsed() >= MAIN_DURATION, "the run completed before main() created its job");
     assert_eq!(job_of(&first, "T1").await, job);
     job_reaches(&first, &job, "FINISHED").await;
     assert_eq!(world.starts(), [format!("{job} 1")], "main() started once");
@@ -194,8 +193,8 @@ async fn a_rejected_duplicate_leaves_the_running_job_recoverable() {
             let (status, body) =
                 rest.post("/run-async", &request_for(&format!("again-{round}"))).await.unwrap();
             assert_eq!(status, 409, "{body}");
-            let sync = json!({ "jobId": id, "entryClass": "Hello" });
-            let (status, body) = rest.post(&format!("/jars/{jar}/run"), &sync).await.unwrap();
+            let synchronous_run = json!({ "jobId": id, "entryClass": "Hello" });
+            let (status, body) = rest.post(&format!("/jars/{jar}/run"), &synchronous_run).await.unwrap();
             assert_eq!(status, 400, "{body}");
         }
     }

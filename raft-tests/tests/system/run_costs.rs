@@ -1,4 +1,5 @@
-//! Counts the transactions and the bytes that a whole run writes.
+//! Watches the store while one job runs on a real cluster. From submission to completion, the run must write exactly
+//! six transactions and fewer than 9,000 bytes.
 
 use std::collections::BTreeSet;
 
@@ -13,7 +14,7 @@ async fn a_run_takes_six_transactions() {
     let world = JobCluster::start(1, 1, 1, |options| options);
     let (jar, rest) = (world.upload().await, world.cluster.rest(0));
     let kv = store_client(&world.cluster, &world.cluster.endpoints, EtcdOptions::default());
-    // A run whose node claims it late is placed again, so the cheapest run counts.
+    // If the node is slow to claim a job, the scheduler places the job again. The test then retries with a new run.
     eventually_async(RECOVERY, "a run takes six transactions", || async {
         let trigger = format!("run-{}", rand::random::<u32>());
         let request = WatchRequest { range: KeyRange::prefix("/"), ..WatchRequest::default() };
@@ -29,7 +30,7 @@ async fn a_run_takes_six_transactions() {
         while !(touches(&events, "/job-index/") && touches(&events, "/run-index/")) {
             events.extend(watcher.batches.next().await.unwrap().unwrap().events.into_iter().filter(is_ours));
         }
-        // Only a run that is slow reports its progress, in a write of one record.
+        // A slow run also writes progress updates of one record each. They do not count.
         let is_progress = |txn: &&[Event]| txn.len() == 1 && (touches(txn, "/run/") || touches(txn, "/job/"));
         let txns = events.chunk_by(|a, b| a.kv.mod_revision == b.kv.mod_revision);
         let written: Vec<_> = txns.filter(|txn| !is_progress(txn)).flatten().map(|event| &event.kv).collect();

@@ -1,4 +1,4 @@
-//! Deletes a run while its main() is running. The process must die, and the trigger id must not run again.
+//! Deletes a run while its main() is running. The process must die, and a resubmission of the run must be rejected.
 
 use std::time::Duration;
 
@@ -22,7 +22,7 @@ async fn a_deleted_runs_main_is_gone_and_its_id_does_not_run_again() {
         if processes_of(&job).is_empty() { Err("the job has no process".to_owned()) } else { Ok(()) }
     })
     .await;
-    // Longer than a job without `signal` takes to count as created.
+    // Without the `signal` setting, the run would complete within these 1.5 s.
     let waited = second.get_ok("/run-async/T9?wait=1500ms").await;
     assert_eq!(
         (&waited["status"]["id"], &waited["run"]["phase"]),

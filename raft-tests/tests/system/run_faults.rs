@@ -1,4 +1,4 @@
-//! Kills replicas, dispatchers and nodes during runs. No run may be lost, and no two attempts may overlap.
+//! Kills real replicas, dispatchers and nodes during runs (job submissions). Each run must create exactly one job.
 
 use std::time::Duration;
 
@@ -111,7 +111,7 @@ async fn two_dispatchers_and_one_trigger_make_one_job_fifty_times() {
     world.cluster.ctl().ok(&["doctor"]);
 }
 
-/// Matches the longest election on a busy machine, and exceeds a store call's default timeout.
+/// How long the store has no quorum: as long as a slow election, and longer than a store call's default timeout.
 const OUTAGE_DURATION: Duration = Duration::from_secs(6);
 
 #[tokio::test(flavor = "multi_thread")]

@@ -16,6 +16,8 @@ const JAVA: &str = r#"#!/bin/sh
 for script; do :; done
 exec sh -c "$script"
 "#;
+const EXIT_USAGE: i32 = 2;
+const EXIT_JOB_FAILED: i32 = 10;
 
 struct TestEnv {
     cluster: Cluster,
@@ -99,7 +101,7 @@ fn a_time_limit_stops_the_job_gracefully_also_after_a_failover() {
     for trigger in ["short", "moved"] {
         let waited = env.ctl.run(&["run", "wait", trigger, "--timeout", "90s"]);
         assert!(
-            waited.status.code() == Some(10) && output_text(&waited).contains("time limit"),
+            waited.status.code() == Some(EXIT_JOB_FAILED) && output_text(&waited).contains("time limit"),
             "{waited:?}"
         );
     }
@@ -113,11 +115,12 @@ fn each_attempt_gets_the_current_secret_and_no_file_keeps_it() {
     let script = r#"echo "[$DB] [$(cat db.txt)]" | tr a-z A-Z; [ "$JOB_ATTEMPT" != 1 ] || exec sleep 600"#;
     env.submit("t", "--secret-env DB=db --secret-file db.txt=db", script);
     env.wait_for("run status t", "secret db does not exist");
-    assert_eq!(env.put_secret("db", "\n").status.code(), Some(2));
-    let misplaced = env.ctl.run(&["secret", "put", "db", "hunter-one"]);
+    assert_eq!(env.put_secret("db", "\n").status.code(), Some(EXIT_USAGE));
+    let value_as_argument = env.ctl.run(&["secret", "put", "db", "hunter-one"]);
     assert!(
-        misplaced.status.code() == Some(2) && !output_text(&misplaced).contains("hunter"),
-        "{misplaced:?}"
+        value_as_argument.status.code() == Some(EXIT_USAGE)
+            && !output_text(&value_as_argument).contains("hunter"),
+        "{value_as_argument:?}"
     );
     assert!(env.put_secret("db", "hunter-one\n").status.success());
     env.wait_for("run logs t", "[HUNTER-ONE] [HUNTER-ONE]");
@@ -185,7 +188,10 @@ fn a_deployment_keeps_a_process_running_and_replaces_it() {
     env.cluster.kill("dispatcher-1");
     assert!(apply(&env, "echo two; exec sleep 600").status.success());
     let broken = apply(&env, "echo no luck >&2; exit 3");
-    assert!(broken.status.code() == Some(10) && output_text(&broken).contains("no luck"), "{broken:?}");
+    assert!(
+        broken.status.code() == Some(EXIT_JOB_FAILED) && output_text(&broken).contains("no luck"),
+        "{broken:?}"
+    );
     env.wait_for("deployment list", "running");
     env.wait_for("deployment logs service", "two");
 
@@ -200,7 +206,7 @@ fn a_deployment_keeps_a_process_running_and_replaces_it() {
 }
 
 #[test]
-fn a_schedule_starts_each_due_time_once_while_dispatchers_die_and_another_is_damaged() {
+fn a_schedule_fires_once_per_due_time_despite_killed_dispatchers_and_a_corrupt_schedule() {
     let mut env = TestEnv::start(ClusterOptions::new(1, 2, 1));
     let (file, jar) = (env.cluster.path().join("tick.yaml"), binaries::root().join("examples/hello.jar"));
     env.ok("put /run-schedule/damaged {");
@@ -226,9 +232,9 @@ fn a_schedule_starts_each_due_time_once_while_dispatchers_die_and_another_is_dam
     triggers.sort_unstable();
     env.wait_for(&format!("run logs {}", triggers[0]), "tick 2");
     let output = env.ok(&format!("run logs {}", triggers[0]));
-    let first: u64 = output.split_whitespace().last().unwrap().parse().unwrap();
-    assert_eq!(output.trim(), format!("tick {} {first}", records::time::rfc3339(first * 1000)));
-    let expected = (first..)
+    let first_second: u64 = output.split_whitespace().last().unwrap().parse().unwrap();
+    assert_eq!(output.trim(), format!("tick {} {first_second}", records::time::rfc3339(first_second * 1000)));
+    let expected = (first_second..)
         .map(|second| format!("tick-{}", records::time::rfc3339(second * 1000).replace(['-', ':'], "")));
     assert_eq!(triggers, expected.take(triggers.len()).collect::<Vec<_>>());
 

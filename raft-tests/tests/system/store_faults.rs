@@ -1,5 +1,5 @@
-//! Tests that acknowledged writes survive the kill of all replicas, also during a checkpoint, and that a paused
-//! leader serves no stale read. `ROUNDS=60` sets the number of kills and pauses.
+//! Kills and pauses real replicas. Acknowledged writes must survive the kill of all replicas, even during a checkpoint
+//! of the store, and a paused leader must serve no stale read. `ROUNDS=60` sets the number of kills and pauses.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicI64, Ordering};
@@ -78,7 +78,6 @@ async fn campaign_a_replica_that_is_killed_again_and_again_opens_every_time() {
                 }
             });
         }
-        // Kill the replica at a random moment.
         tokio::time::sleep(Duration::from_millis(rand::random_range(100..1_000))).await;
         block_in_place(|| {
             cluster.kill("replica-1");
@@ -95,7 +94,7 @@ async fn campaign_a_replica_that_is_killed_again_and_again_opens_every_time() {
     }
 }
 
-/// A deposed leader that resumes still receives heartbeat responses from before its pause. They must not confirm a read.
+/// A deposed leader that resumes must not confirm a read with heartbeat responses from before its pause.
 #[tokio::test(flavor = "multi_thread")]
 async fn a_paused_leader_serves_no_stale_read() {
     let cluster = Cluster::start(&ClusterOptions::new(3, 0, 0));
@@ -133,6 +132,7 @@ async fn a_paused_leader_serves_no_stale_read() {
         let name = block_in_place(|| eventually(RECOVERY, "a leader", find_leader));
         let before = acknowledged.load(Ordering::SeqCst);
         let paused = Stopped::stop(&[cluster.pids[&name]]);
+        // Both pauses are long enough for the other replicas to elect a new leader.
         tokio::time::sleep(Duration::from_millis(if round % 2 == 0 { 2_500 } else { 3_500 })).await;
         drop(paused);
         eventually_async(RECOVERY, "writes resume", || async {

@@ -14,8 +14,7 @@ use crate::client::Client;
 use crate::leases;
 use crate::options::Options;
 
-/// The page size of a full read, in keys.
-const PAGE_KEYS: i64 = 50_000;
+const KEYS_PER_PAGE: i64 = 50_000;
 /// The TTL of the leases that expire together. It must exceed the time needed to grant them all.
 const LEASE_SECONDS: u32 = 15;
 
@@ -83,7 +82,7 @@ async fn read_all_keys(options: &Options, mut client: Client) -> Result<()> {
     let mut key = options.key(0);
     loop {
         let range_end = options.key(options.keys);
-        let request = RangeRequest { key, range_end, limit: PAGE_KEYS, ..RangeRequest::default() };
+        let request = RangeRequest { key, range_end, limit: KEYS_PER_PAGE, ..RangeRequest::default() };
         let response = client.kv.range(request).await?.into_inner();
         match response.kvs.last() {
             Some(last) if response.more => key = [&last.key[..], b"\0"].concat().into(),

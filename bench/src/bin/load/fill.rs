@@ -15,15 +15,14 @@ use crate::requests::txn_op;
 
 /// Puts per transaction. etcd's limit is 128.
 const PUTS_PER_TXN: u32 = 100;
-/// The number of transactions in flight.
-const CONCURRENCY: usize = 8;
+const TXNS_IN_FLIGHT: usize = 8;
 
 /// Writes each key `--versions` times.
 pub async fn run(options: &Arc<Options>, clients: &[Client]) -> Result<()> {
     let batches = options.keys.div_ceil(PUTS_PER_TXN);
     let next_batch = Arc::new(AtomicU32::new(0));
     let mut tasks = JoinSet::new();
-    for number in 0..CONCURRENCY {
+    for number in 0..TXNS_IN_FLIGHT {
         let (options, next_batch, mut client) =
             (options.clone(), next_batch.clone(), clients[number % clients.len()].clone());
         tasks.spawn(async move {

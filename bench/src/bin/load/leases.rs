@@ -12,8 +12,7 @@ use tokio::task::JoinSet;
 use crate::client::{Client, put};
 use crate::options::Options;
 
-/// The number of grants in flight.
-const CONCURRENCY: u32 = 64;
+const GRANTS_IN_FLIGHT: u32 = 64;
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 /// The times at which the first grant started and the last one completed.
@@ -27,7 +26,7 @@ pub async fn grant(options: &Arc<Options>, clients: &[Client], ttl_seconds: u32)
     let first = Instant::now();
     let next_lease = Arc::new(AtomicU32::new(0));
     let mut tasks = JoinSet::new();
-    for number in 0..CONCURRENCY as usize {
+    for number in 0..GRANTS_IN_FLIGHT as usize {
         let (options, next_lease, mut client) =
             (options.clone(), next_lease.clone(), clients[number % clients.len()].clone());
         tasks.spawn(async move {

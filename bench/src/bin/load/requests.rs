@@ -21,8 +21,7 @@ use crate::client::{Client, put};
 use crate::metrics::{Outcomes, Usage, report};
 use crate::options::{Options, Workload};
 
-/// The initial period that is not measured, in which connections and caches warm up.
-const WARM_UP: Duration = Duration::from_secs(1);
+const UNMEASURED_WARM_UP: Duration = Duration::from_secs(1);
 /// The shortest measurement of a background operation, because the server may continue the operation after its response.
 const MIN_WINDOW: Duration = Duration::from_secs(3);
 /// A TTL that outlasts any single operation.
@@ -30,7 +29,7 @@ const LEASE_SECONDS: i64 = 60;
 
 /// Runs all clients through the warm-up and the measurement, and returns the report.
 pub async fn run(options: &Arc<Options>, clients: &[Client]) -> Result<Value> {
-    let measure_from = Instant::now() + WARM_UP;
+    let measure_from = Instant::now() + UNMEASURED_WARM_UP;
     let end = measure_from + Duration::from_secs(options.seconds.into());
     let window = Arc::new(Window::new(options.background_op));
     let mut tasks = JoinSet::new();
@@ -192,7 +191,6 @@ impl Worker {
     }
 }
 
-/// Wraps a request as an operation of a transaction.
 pub fn txn_op(request: Request) -> RequestOp {
     RequestOp { request: Some(request) }
 }

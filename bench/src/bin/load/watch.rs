@@ -18,25 +18,22 @@ use crate::client::{Client, connect_watches, put};
 use crate::metrics::{Outcomes, Usage, report};
 use crate::options::Options;
 
-/// The default number of puts per second.
-const DEFAULT_RATE: u32 = 100;
+const DEFAULT_PUTS_PER_SECOND: u32 = 100;
 /// The initial period whose puts are not measured.
 const WARM_UP: Duration = Duration::from_secs(1);
-/// The longest wait for the next event.
-const EVENT_TIMEOUT: Duration = Duration::from_secs(10);
+const NEXT_EVENT_TIMEOUT: Duration = Duration::from_secs(10);
 
 /// The send time of each put, in nanoseconds since `epoch`. A put's value starts with its index in `nanos`.
 struct SendTimes {
     epoch: Instant,
     nanos: Vec<AtomicU64>,
-    /// The number of initial puts that are not measured.
     warm_up_puts: usize,
 }
 
 /// Opens the streams, sends the puts, and waits until each stream has received every event. A missing event is an error. The
 /// report also has the latency of the puts.
 pub async fn run(options: &Arc<Options>, clients: &[Client]) -> Result<Value> {
-    let rate = options.rate.unwrap_or(DEFAULT_RATE);
+    let rate = options.rate.unwrap_or(DEFAULT_PUTS_PER_SECOND);
     let warm_up_puts = (WARM_UP.as_secs_f64() * f64::from(rate)) as usize;
     let puts = warm_up_puts + (rate * options.seconds) as usize;
     let watches = connect_watches(options).await?;
@@ -108,7 +105,7 @@ async fn open(client: &mut WatchClient<Channel>, options: &Options) -> Result<St
 async fn receive_events(mut stream: Streaming<WatchResponse>, sent: Arc<SendTimes>) -> Result<Outcomes> {
     let (mut outcomes, mut count) = (Outcomes::default(), 0);
     while count < sent.nanos.len() {
-        let next = tokio::time::timeout(EVENT_TIMEOUT, stream.message()).await;
+        let next = tokio::time::timeout(NEXT_EVENT_TIMEOUT, stream.message()).await;
         let message = next.with_context(|| format!("only {count} of {} events came", sent.nanos.len()))??;
         let received_at = sent.epoch.elapsed();
         for event in message.context("a watch ended")?.events {

@@ -1,7 +1,7 @@
-//! Compares the operations of an admin on a new secured cluster and on an aged one.
+//! Times an admin's operations, such as restarts and listings, on a new secured cluster and on an *aged* one.
 //!
-//! In both, the dispatcher and the node are upgraded from the latest release while a job runs. The aged one has many finished
-//! runs with their directories, 1,000 suspended deployments, and one with 1,000 generations among them.
+//! The aged cluster has many finished runs with their directories, and 1,000 suspended deployments. One deployment has 1,000
+//! generations (versions). In both clusters, the dispatcher and the node are upgraded from the latest release while a job runs.
 
 use std::fs;
 use std::os::unix::fs::symlink;
@@ -24,7 +24,6 @@ use crate::submissions::TeamMember;
 use crate::{report, report_median};
 
 const NODE: &str = "jobmaster-1";
-/// Stands in for `java`.
 const FAKE_JAVA: &str = "#!/bin/sh\necho started\ncase $* in *forever) exec sleep 86400;; esac\n";
 const DEPLOYMENTS: usize = 1_000;
 const GENERATIONS: usize = 1_000;
@@ -49,7 +48,7 @@ pub async fn measure(released: &Path, bin: &Path, finished: usize, rounds: usize
     compare_submissions(&new, &aged, bin, rounds).await
 }
 
-/// Starts the release's replica and ours in turn, on the same data.
+/// Restarts the replica on the same data, alternately with the latest release and with this build.
 async fn compare_replicas(setup: &mut Setup, released: &Path, bin: &Path, rounds: usize) -> Result<()> {
     let (mut times, mut memory) = (Vec::new(), Vec::new());
     let mut restart = async |from: &Path| {
@@ -82,7 +81,7 @@ async fn compare_doctor(target: &Target, bin: &Path, rounds: usize) -> Result<()
 async fn compare_submissions(new: &Setup, aged: &Setup, bin: &Path, rounds: usize) -> Result<()> {
     let members = (TeamMember::create(&new.target, bin).await?, TeamMember::create(&aged.target, bin).await?);
     let rate_of = async |member: &TeamMember<'_>| {
-        // Lets the other cluster write the wait reasons of its last burst.
+        // The other cluster is still recording why its newly queued runs wait. Let it finish, because both share the CPU.
         tokio::time::sleep(history::SETTLE).await;
         anyhow::Ok(member.submit(SUBMISSIONS).await?.per_second)
     };
@@ -95,7 +94,6 @@ async fn compare_submissions(new: &Setup, aged: &Setup, bin: &Path, rounds: usiz
     Ok(())
 }
 
-/// Returns the milliseconds that a command of `metactl` takes.
 async fn metactl_ms(target: &Target, bin: &Path, command: &str) -> Result<f64> {
     let started = Instant::now();
     target.metactl(bin, command).await?;
@@ -212,7 +210,7 @@ impl Setup {
     }
 }
 
-/// Writes the records, and returns the directories of the real runs' jobs.
+/// Fills the store with finished runs and deployments. Returns the directories of the jobs that really ran.
 async fn age(target: &Target, kv: &EtcdKv, finished: usize) -> Result<Vec<PathBuf>> {
     target.run_all(0..REAL_RUNS).await?;
     history::copy_runs(target, kv, finished).await?;

@@ -1,6 +1,6 @@
-//! Compares the console's pages with 2,000 runs and 20 nodes, and with many more runs and 200 nodes.
-//!
-//! Two nodes are processes. The others are copies of one node's registration and of its records of three packages.
+//! Compares the load times of the web console's pages with 2,000 runs and 20 nodes, and with many more runs and
+//! 200 nodes. Only two nodes are processes. The others exist only in the store, as copies of one node's
+//! registration and package records.
 
 use std::ops::Range;
 use std::path::Path;

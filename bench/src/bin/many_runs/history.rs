@@ -18,7 +18,6 @@ use records::record::Run;
 use crate::load::{TRIGGER, Target};
 use crate::report;
 
-/// The number of runs that really run.
 pub const REAL_RUNS: usize = 2_000;
 /// Lets allocators return free memory, and background work end.
 pub const SETTLE: Duration = Duration::from_secs(15);
@@ -115,7 +114,7 @@ pub fn id_of_copy(job: &str, copy: usize) -> String {
 async fn write_copy(kv: &EtcdKv, templates: &[Template], copy: usize) -> Result<()> {
     let max_keys_per_run =
         templates.iter().map(|template| template.keys.len()).max().context("no run has finished")?;
-    // As in a real history, in which only the records of a few minutes share a lease.
+    // Each copy gets its own lease, because in a real cluster only the runs of a few minutes share one.
     let lease = kv.lease_grant(0, Duration::from_secs(7 * 24 * 3600)).await?.id;
     let write = |batch: &[Template]| {
         let mut success = Vec::new();

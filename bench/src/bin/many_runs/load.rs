@@ -9,9 +9,8 @@ use serde_json::{Value, json};
 use testkit::cluster::{Cluster, ClusterOptions};
 use testkit::rest::Rest;
 
-/// The clients that submit concurrently.
 pub const CLIENTS: usize = 16;
-/// Replaces `java`.
+/// The program that jobs run instead of `java`.
 pub const NO_OP: &str = "/bin/true";
 /// The prefix of every trigger id, which is the client's name for a run.
 pub const TRIGGER: &str = "run-0000-";
@@ -83,7 +82,6 @@ impl Target {
         stream::iter(numbers).map(Ok).try_for_each_concurrent(CLIENTS, |number| self.run(number)).await
     }
 
-    /// Returns the ids of the processes of a role.
     pub fn pids(&self, role: &str) -> Vec<u32> {
         self.cluster.pids.iter().filter(|(name, _)| name.starts_with(role)).map(|(_, pid)| *pid).collect()
     }

@@ -1,4 +1,4 @@
-//! Measures what runs cost as their number and the cluster grow. `cargo xtask bench --runs` builds and runs it.
+//! Measures how the cost of job runs grows with their number and with the cluster. `cargo xtask bench --runs` builds and runs it.
 //!
 //! Except in the comparison with Nomad, jobs are `/bin/true`, so the figures are those of the job service and not of a JVM.
 
@@ -97,7 +97,7 @@ fn report(label: &str, baseline: f64, measured: f64, target: &str) {
     println!("| {label} | {baseline:.1} | {measured:.1} | {:.2} | {target} |", measured / baseline);
 }
 
-/// Reports the round with the median ratio. Each round is a pair of baseline and measured value.
+/// Reports the round with the median ratio. Each round is one repetition, as `(baseline, measured)`.
 fn report_median(label: &str, mut rounds: Vec<(f64, f64)>, target: &str) {
     eprintln!("{label}: {rounds:.0?}");
     rounds.sort_by(|a, b| (a.1 / a.0).total_cmp(&(b.1 / b.0)));

@@ -1,8 +1,8 @@
 //! Compares short JVM jobs per second on four slots with Nomad, and with `xargs -P`, which is the upper bound. Also measures
-//! Nomad's dispatches.
+//! Nomad's rate of `job dispatch`, the baseline for `submissions`.
 //!
-//! For the jobs, both servers are single processes that keep their state on disk. Each job requests 1 CPU and 512 MiB. Nomad
-//! runs in a network namespace of its own, so it can reach no other address.
+//! In the job comparison, Metastore and Nomad are single processes that keep their state on disk. Each job requests 1 CPU and
+//! 512 MiB. Nomad runs in a network namespace of its own, so it can reach no other address.
 
 use std::path::Path;
 use std::process::Stdio;
@@ -18,7 +18,7 @@ use crate::clients::{self, Client};
 use crate::report;
 
 const JOBS: usize = 200;
-/// What a node passes to the JVM of a job with these limits. Nomad and xargs pass them too, because they choose its collector.
+/// The options that Metastore gives such a job's JVM. They select the garbage collector, so Nomad and xargs pass them too.
 const JVM_OPTIONS: [&str; 2] = ["-Xmx128m", "-XX:ActiveProcessorCount=1"];
 const TIMEOUT: Duration = Duration::from_secs(600);
 /// Set in the process that runs inside the namespace.
@@ -58,7 +58,7 @@ pub fn is_isolated() -> bool {
     std::env::var_os(ISOLATED_ENV).is_some()
 }
 
-/// Runs a part in a new network namespace, and prints its rows.
+/// Reruns this program for one benchmark in a new network namespace, and prints its table without the two header lines.
 pub async fn isolate(part: &str, released: &Path, bin: &Path, rounds: usize) -> Result<()> {
     let mut unshare = Command::new("unshare");
     unshare

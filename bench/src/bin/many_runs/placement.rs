@@ -1,8 +1,8 @@
 //! Compares the CPU time that the scheduler needs to place one run, with 10 nodes and 500 waiting runs, and with 1,000
 //! nodes and 50,000. The nodes are only records in a snapshot.
 //!
-//! Every slot is taken. In each step one job leaves its node and one run arrives. Only the scheduler's rounds are timed,
-//! including those that record wait reasons.
+//! Every slot is taken. In each step one job leaves its node and one run arrives. Only the scheduler's planning passes
+//! (*rounds*) are timed, including those that only record why a run waits.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -60,7 +60,7 @@ fn micros_per_run(nodes: usize, waiting: usize) -> Result<f64> {
         Simulation { records: Snapshot::new(0, vec![KeyRange::prefix("")], []), ..Simulation::default() };
     (0..nodes).try_for_each(|number| cluster.add_node(number))?;
     (0..nodes * SLOTS + waiting).try_for_each(|_| cluster.submit())?;
-    // The second time, the delay before the first wait reason has passed.
+    // The first call fills the slots. The second, after the scheduler's delay, records why the other runs wait.
     for _ in 0..2 {
         cluster.schedule_after(1_000)?;
     }

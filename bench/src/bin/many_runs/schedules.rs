@@ -1,4 +1,5 @@
-//! Measures what idle schedules cost a dispatcher, and how fast it admits schedules that fire together.
+//! Measures the CPU that idle cron schedules cost a dispatcher, and how fast it creates (*admits*) the runs of
+//! schedules that fire together.
 
 use std::path::Path;
 use std::time::{Duration, Instant, UNIX_EPOCH};

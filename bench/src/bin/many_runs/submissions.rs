@@ -1,7 +1,7 @@
 //! Compares submissions per second with the latest release and with Nomad. Also compares status queries with plain etcd gets.
 //!
-//! The cluster is secured, and the clients have the token of a team's member. No node fits the runs, so that only their
-//! admission counts.
+//! The cluster is secured, and the clients have the token of a team's member. No node fits the runs, so no job starts and only
+//! the submission is measured.
 
 use std::path::Path;
 use std::time::Duration;
@@ -26,8 +26,7 @@ const SUBMISSIONS: usize = 10_000;
 const QUERIES: usize = 20_000;
 /// The runs whose status is queried: first finished ones, and then running ones.
 const QUERIED_RUNS: usize = 100;
-/// The gRPC connections to each replica.
-const CHANNELS: usize = 3;
+const CHANNELS_PER_REPLICA: usize = 3;
 
 struct Round {
     submissions: Throughput,
@@ -100,7 +99,7 @@ async fn query_running(bin: &Path) -> Result<f64> {
 /// Reads the records of the finished runs through etcd's API.
 async fn measure_gets(target: &Target) -> Result<f64> {
     let (cluster, mut channels) = (&target.cluster, Vec::new());
-    for endpoint in cluster.endpoints.iter().cycle().take(CHANNELS * cluster.endpoints.len()) {
+    for endpoint in cluster.endpoints.iter().cycle().take(CHANNELS_PER_REPLICA * cluster.endpoints.len()) {
         channels.push(etcd::channel(&cluster.url(endpoint), &EtcdOptions::default(), &cluster.connector())?);
     }
     let mut clients: Vec<_> = channels.into_iter().cycle().take(CLIENTS).map(KvClient::new).collect();

@@ -23,18 +23,14 @@ use crate::report;
 
 /// The nodes that [`Target::start`] starts itself.
 const INITIAL_NODES: usize = 2;
-/// The nodes that connect through the counting proxy.
-const OBSERVED: usize = 8;
-const WINDOW: Duration = Duration::from_secs(30);
-/// The runs per node within [`WINDOW`].
+const PROXIED_NODES: usize = 8;
+const LOAD_DURATION: Duration = Duration::from_secs(30);
 const RUNS_PER_NODE: usize = 6;
-
-/// The packages that are created on all nodes.
 const PACKAGES: usize = 5;
 /// The time after which the nodes have reacted to a change.
 const SETTLE: Duration = Duration::from_secs(3);
 
-/// The bytes that the store sends to one observed node.
+/// The bytes that the store sends to one of the proxied nodes.
 struct Traffic {
     per_job: f64,
     per_create: f64,
@@ -50,7 +46,7 @@ pub async fn measure(bin: &Path) -> Result<()> {
         report(&name, metric(&few), metric(&many), target);
     };
     report_row("job that it ran", |traffic| traffic.per_job, "at most 2");
-    // The record of such a package lists all nodes, and so does the search for a source.
+    // This grows with the cluster: the package's record lists all nodes, and so does a node's search for a copy to fetch.
     report_row("create on all nodes", |traffic| traffic.per_create, "at most 20");
     report_row("restart of another node", |traffic| traffic.per_restart, "at most 2");
     report_row("removal from all nodes", |traffic| traffic.per_removal, "at most 20");
@@ -64,7 +60,7 @@ async fn measure_cluster(bin: &Path, nodes: usize) -> Result<Traffic> {
     let proxy = start_proxy(store.parse()?, received.clone()).await?.to_string();
     let mut children = Vec::new();
     for number in 0..nodes - INITIAL_NODES {
-        let endpoint = if number < OBSERVED { &proxy } else { &store };
+        let endpoint = if number < PROXIED_NODES { &proxy } else { &store };
         children.push(start_node(bin, target.cluster.path(), number, endpoint)?);
         sleep(Duration::from_millis(50)).await;
     }
@@ -77,7 +73,7 @@ async fn measure_cluster(bin: &Path, nodes: usize) -> Result<Traffic> {
 
     let (runs, started) = (RUNS_PER_NODE * nodes, tokio::time::Instant::now());
     let run_on_schedule = async |number: usize| {
-        tokio::time::sleep_until(started + WINDOW.mul_f64((number + 1) as f64 / runs as f64)).await;
+        tokio::time::sleep_until(started + LOAD_DURATION.mul_f64((number + 1) as f64 / runs as f64)).await;
         match number % 3 {
             0 => target.run(number).await,
             1 => run_attached(&target, number).await,
@@ -87,7 +83,7 @@ async fn measure_cluster(bin: &Path, nodes: usize) -> Result<Traffic> {
     futures_util::future::try_join_all((0..runs).map(run_on_schedule)).await?;
     let bytes = bytes_since_last().await;
     let mut observed_runs = 0;
-    for number in 0..OBSERVED {
+    for number in 0..PROXIED_NODES {
         observed_runs += target.rest.page(&format!("/run-async?order=newest&node=extra-{number}")).await?.0;
     }
     eprintln!("{nodes} nodes: the observed ones ran {observed_runs} jobs and received {bytes} bytes");
@@ -97,14 +93,14 @@ async fn measure_cluster(bin: &Path, nodes: usize) -> Result<Traffic> {
     for number in 0..PACKAGES {
         metactl(&target, bin, &format!("icp create lib{number}:1 {}", file.display())).await?;
     }
-    let per_create = bytes_since_last().await / (PACKAGES * OBSERVED) as f64;
+    let per_create = bytes_since_last().await / (PACKAGES * PROXIED_NODES) as f64;
     target.cluster.kill("jobmaster-1");
     target.cluster.restart("jobmaster-1");
-    let per_restart = bytes_since_last().await / OBSERVED as f64;
+    let per_restart = bytes_since_last().await / PROXIED_NODES as f64;
     for number in 0..PACKAGES {
         metactl(&target, bin, &format!("icp remove lib{number}:1")).await?;
     }
-    let per_removal = bytes_since_last().await / (PACKAGES * OBSERVED) as f64;
+    let per_removal = bytes_since_last().await / (PACKAGES * PROXIED_NODES) as f64;
     for child in &mut children {
         child.kill().await?;
     }

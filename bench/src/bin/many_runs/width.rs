@@ -1,5 +1,5 @@
-//! Takes a secured cluster of many real nodes through a killed leader, a create, the loss of a tenth of its nodes, and a long
-//! queue. Its jobs are `sleep`. It fails if a job starts again without a reason, and reports what each step takes.
+//! Times a secured cluster of many real nodes, whose jobs sleep, through four steps: kill the leader, create a package on all
+//! nodes, kill a tenth of the nodes, and queue 10,000 runs. It fails if any step restarts a job whose node is alive.
 
 use std::collections::BTreeMap;
 use std::path::Path;
@@ -18,9 +18,9 @@ use crate::load::{TRIGGER, Target};
 
 const JOBS: usize = 2000;
 const WAITING: usize = 10_000;
-/// The jobs that start at the same time. All nodes share the machine's cores.
-const STARTING: usize = 8;
-/// Outlasts a node's lease.
+/// Few jobs start at once, because all nodes share the machine's cores.
+const CONCURRENCY: usize = 8;
+/// How long idle CPU is sampled, and how long jobs are watched after the leader's kill. It outlasts a node's lease.
 const OBSERVATION: Duration = Duration::from_secs(30);
 const STEP_LIMIT: Duration = Duration::from_secs(600);
 
@@ -34,7 +34,8 @@ pub async fn measure(bin: &Path, nodes: usize) -> Result<()> {
     for pid in ["replica", "dispatcher"].into_iter().flat_map(|role| target.pids(role)) {
         raise_priority(pid).context("failed to raise the priority of a server, which needs root")?;
     }
-    let starts = stream::iter(0..JOBS).map(Ok).try_for_each_concurrent(STARTING, |number| target.run(number));
+    let starts =
+        stream::iter(0..JOBS).map(Ok).try_for_each_concurrent(CONCURRENCY, |number| target.run(number));
     timed(&format!("start {JOBS} jobs on {nodes} nodes"), starts).await?;
     let before = until_running(&target, bin, JOBS).await?;
     report_idle_cost(&target).await;
@@ -60,18 +61,20 @@ pub async fn measure(bin: &Path, nodes: usize) -> Result<()> {
     let after =
         timed(&format!("move the jobs of {} killed nodes", lost.len()), until(&target, bin, has_moved))
             .await?;
-    let is_undisturbed =
-        |(job, place): (&String, &(String, String))| lost.contains(&place.0) || after[job] == *place;
+    let is_undisturbed = |(job, placement): (&String, &(String, String))| {
+        lost.contains(&placement.0) || after[job] == *placement
+    };
     ensure!(before.iter().all(is_undisturbed), "a job of a surviving node has restarted");
 
     let submissions = stream::iter(0..WAITING).map(Ok);
-    let submissions = submissions.try_for_each_concurrent(STARTING, |number| submit_waiting(&target, number));
+    let submissions =
+        submissions.try_for_each_concurrent(CONCURRENCY, |number| submit_waiting(&target, number));
     timed(&format!("submit {WAITING} runs that no node fits"), submissions).await?;
     timed("start a further job", target.run(JOBS)).await?;
     timed("`job list --limit 100`", target.metactl(bin, "job list --limit 100")).await?;
     timed("`doctor`", target.metactl(bin, "doctor")).await?;
     let last = until_running(&target, bin, JOBS + 1).await?;
-    ensure!(after.iter().all(|(job, place)| last[job] == *place), "the queue has restarted a job");
+    ensure!(after.iter().all(|(job, placement)| last[job] == *placement), "the queue has restarted a job");
     Ok(())
 }
 

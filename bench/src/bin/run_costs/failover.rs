@@ -15,7 +15,7 @@ use crate::trial;
 
 const ROUNDS: usize = 10;
 
-/// Prints the times for separate nodes, and for dispatchers that host them.
+/// Prints the times for separate nodes, and for dispatchers that run jobs themselves.
 pub async fn measure() -> Result<()> {
     for (layout, jobmasters) in [("separate nodes", 2), ("dispatchers that host jobs", 0)] {
         let scratch = tempfile::tempdir()?;

@@ -12,12 +12,10 @@ use crate::trial;
 use raft_tests::measurements::{Latencies, ms, ratio};
 
 const ROUNDS: usize = 40;
-/// The longest wait for main() to start.
-const START_TIMEOUT: Duration = Duration::from_secs(30);
+const MAIN_START_TIMEOUT: Duration = Duration::from_secs(30);
 /// main() writes its own timestamp, so this interval does not affect the result.
 const POLL_INTERVAL: Duration = Duration::from_millis(5);
 
-/// Prints both latencies and their ratio.
 pub async fn measure() -> Result<()> {
     let scratch = tempfile::tempdir()?;
     let jar = trial::build(scratch.path())?;
@@ -64,12 +62,12 @@ pub fn unix_time() -> Duration {
 
 /// Waits until main() has written its timestamp to `file`, and returns it.
 pub async fn wait_for_timestamp(file: &Path) -> Result<Duration> {
-    let deadline = tokio::time::Instant::now() + START_TIMEOUT;
+    let deadline = tokio::time::Instant::now() + MAIN_START_TIMEOUT;
     loop {
         if let Ok(text) = std::fs::read_to_string(file) {
             return Ok(Duration::from_micros(text.parse()?));
         }
-        ensure!(tokio::time::Instant::now() < deadline, "no main() began within {START_TIMEOUT:?}");
+        ensure!(tokio::time::Instant::now() < deadline, "no main() began within {MAIN_START_TIMEOUT:?}");
         tokio::time::sleep(POLL_INTERVAL).await;
     }
 }

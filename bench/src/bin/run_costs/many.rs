@@ -6,13 +6,12 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use meta_client::{EtcdKv, EtcdOptions, Kv};
 use meta_types::RangeRequest;
+use raft_tests::measurements::{Latencies, cpu, ms, rss_mib};
 use raft_tests::{JobCluster, run_request};
 use records::keys::JobKey;
 use records::record::JobState;
 use records::{Scope, View};
 use testkit::{Rest, eventually_async};
-
-use raft_tests::measurements::{Latencies, cpu, ms, rss_mib};
 
 const RUNS: usize = 10_000;
 const RUNNING_JOBS: usize = 500;
@@ -29,7 +28,6 @@ const IDLE_PERIOD: Duration = Duration::from_secs(30);
 /// The longest wait for the jobs to start, and for the cluster to become quiescent.
 const TIMEOUT: Duration = Duration::from_secs(300);
 
-/// Prints the latencies, the memory and the idle CPU usage.
 pub async fn measure() -> Result<()> {
     let setup = JobCluster::start(3, 2, 1, |o| {
         o.unsecured("the figures are of the loopback default").set("node.slots", RUNNING_JOBS.to_string())
@@ -88,7 +86,7 @@ pub async fn wait_until_running(endpoints: &[String], jobs: usize) -> Result<()>
     Ok(())
 }
 
-/// Waits until the writes stop. The scheduler writes one wait reason for each queued job.
+/// Waits until the writes stop. After the submissions, the scheduler still records why each queued job waits.
 pub async fn wait_until_quiescent(endpoints: &[String]) -> Result<()> {
     let kv = EtcdKv::connect(endpoints, EtcdOptions::default())?;
     let started = Instant::now();

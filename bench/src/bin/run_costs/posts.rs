@@ -5,9 +5,8 @@ use std::time::{Duration, Instant};
 use anyhow::{Result, ensure};
 use meta_client::{EtcdKv, EtcdOptions, Kv};
 use meta_types::{Compare, Op, PutRequest, Txn};
-use raft_tests::{JobCluster, run_request};
-
 use raft_tests::measurements::{Latencies, ratio};
+use raft_tests::{JobCluster, run_request};
 
 const ROUNDS: usize = 1000;
 /// The approximate size of the records of a run and its job.

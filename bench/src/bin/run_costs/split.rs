@@ -1,4 +1,5 @@
-//! Compares the resource usage of a dispatcher that hosts its JobMasters with one whose JobMasters run in a separate process.
+//! Compares the CPU and memory usage of a dispatcher that runs 500 jobs itself with one that leaves them to a separate
+//! node (JobMaster).
 
 use std::time::Duration;
 
@@ -10,9 +11,8 @@ use crate::many::{print_idle_usage, submit_sleepers, wait_until_running};
 use raft_tests::measurements::{cpu, pss_mib, rss_mib};
 
 const JOBS: usize = 500;
-const GUARD_PERIOD: Duration = Duration::from_secs(10);
+const GUARD_SAMPLE_PERIOD: Duration = Duration::from_secs(10);
 
-/// Prints the dispatcher's CPU and memory usage for 500 jobs, in both layouts.
 pub async fn measure() -> Result<()> {
     for (layout, jobmasters) in [("split off", 1), ("hosted inside", 0)] {
         let (key, slots) =
@@ -40,8 +40,8 @@ async fn print_guard_usage(host: u32) {
     let guards = children(host);
     let total = || guards.iter().map(|pid| cpu(*pid)).sum::<Duration>();
     let before = total();
-    tokio::time::sleep(GUARD_PERIOD).await;
-    let percent = 100.0 * total().saturating_sub(before).as_secs_f64() / GUARD_PERIOD.as_secs_f64();
+    tokio::time::sleep(GUARD_SAMPLE_PERIOD).await;
+    let percent = 100.0 * total().saturating_sub(before).as_secs_f64() / GUARD_SAMPLE_PERIOD.as_secs_f64();
     let memory: f64 = guards.iter().map(|pid| pss_mib(*pid)).sum();
     println!("{} guards: {percent:.1} % CPU, {memory:.1} MiB (Pss)", guards.len());
 }

@@ -5,7 +5,6 @@ use std::process::Command;
 
 use anyhow::{Context, Result, ensure};
 
-/// The program's main class.
 pub const CLASS: &str = "Trial";
 
 /// Compiles the program into a JAR in `directory`, and returns the JAR's path.

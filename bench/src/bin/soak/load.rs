@@ -24,12 +24,8 @@ const MAX_IN_FLIGHT: usize = 1000;
 /// Only this many of the newest leases are renewed. Older ones expire.
 const RENEWED_LEASES: usize = 100;
 const TTL: Duration = Duration::from_secs(10);
-/// The longest time that a watch stays open.
-const MAX_WATCH_MS: u64 = 20_000;
-/// The tolerated number of failures per thousand successful operations.
+const MAX_WATCH_LIFETIME_MS: u64 = 20_000;
 const MAX_FAILURES_PER_MILLE: u64 = 1;
-
-/// Only this many failures are printed.
 const MAX_PRINTED_FAILURES: u64 = 10;
 
 struct Shared {
@@ -40,7 +36,6 @@ struct Shared {
     failed: AtomicU64,
 }
 
-/// A handle to the running load.
 pub struct Load {
     shared: Arc<Shared>,
     pacer: JoinHandle<()>,
@@ -183,7 +178,7 @@ async fn watch(kv: &EtcdKv) -> Result<(), KvError> {
     let prefix = format!("soak/{:02}", rand::rng().random_range(0..KEYS / 100));
     let range = KeyRange::prefix(prefix);
     let mut watcher = kv.watch(WatchRequest { range, ..WatchRequest::default() }).await?;
-    let duration = Duration::from_millis(rand::rng().random_range(0..MAX_WATCH_MS));
+    let duration = Duration::from_millis(rand::rng().random_range(0..MAX_WATCH_LIFETIME_MS));
     let deadline = tokio::time::sleep(duration);
     tokio::pin!(deadline);
     loop {

@@ -1,9 +1,10 @@
-//! Looks for resource leaks: runs three replicas under a steady load, and samples each process every ten seconds.
+//! Looks for resource leaks. It runs three real replicas under a steady load, and samples the memory, disk usage, file
+//! descriptors and threads of each replica every ten seconds. `--rate` is in operations per second.
 //!
-//!     soak [--minutes 60] [--rate 300] [--out target/soak]
+//!     cargo run --release -p bench --bin soak -- [--minutes 60] [--rate 300] [--out target/soak]
 //!
-//! Writes `samples.csv` and `soak.svg`, and prints each metric's slope over the last three quarters of the run, in percent of its
-//! mean per hour. A run of 30 minutes or more fails if a slope exceeds 2%. Run with `cargo run --release -p bench --bin soak`.
+//! It writes `samples.csv` and `soak.svg`, and prints how fast each metric grows. The first quarter of the run is a warm-up and
+//! does not count. A run of 30 minutes or more fails if a metric's total over all replicas grows by more than 2% per hour.
 
 mod load;
 
@@ -16,17 +17,18 @@ use raft_tests::soak::{self, Samples};
 use testkit::{Cluster, ClusterOptions};
 
 const SAMPLE_INTERVAL: Duration = Duration::from_secs(10);
-/// The slopes of a shorter run are too noisy to check.
+/// In a shorter run, the growth rates (slopes) are too noisy to check.
 const MIN_CHECKED_MINUTES: u64 = 30;
+const GRAPH_COLUMNS: usize = 1;
 
 #[tokio::main]
 async fn main() -> Result<()> {
-    let Arguments { minutes, rate, out } = arguments()?;
-    std::fs::create_dir_all(&out).with_context(|| format!("making {}", out.display()))?;
-    // With the default retention of one hour, the history would grow for the whole run. The small log threshold causes about one
-    // checkpoint per minute.
+    let Arguments { minutes, rate, out } = parse_arguments()?;
+    std::fs::create_dir_all(&out).with_context(|| format!("failed to create {}", out.display()))?;
+    // Compact the MVCC history every minute: with the default of one hour, the growing history would look like a leak.
+    // A log of 4 MiB makes each replica write a checkpoint about once a minute.
     let options = ClusterOptions::new(3, 0, 0)
-        .unsecured("the figures are of the loopback default")
+        .unsecured("measures the default setup on loopback, which has no TLS")
         .set("auto-compaction.periodic", "1m")
         .set("checkpoint.min-log-bytes", "4MiB");
     let cluster = Cluster::start(&options);
@@ -38,16 +40,16 @@ async fn main() -> Result<()> {
         ticks.tick().await;
         samples.sample(started.elapsed(), &cluster)?;
     }
-    let summary = load.stop().await;
-    std::fs::write(out.join("soak.svg"), graph::draw(&samples.panels(), 1))?;
-    let rising = soak::find_leaks(&samples.by_process);
+    let load_summary = load.stop().await;
+    std::fs::write(out.join("soak.svg"), graph::draw(&samples.panels(), GRAPH_COLUMNS))?;
+    let growing_metrics = soak::find_leaks(&samples.by_process);
     println!("samples and graph: {}", out.display());
-    println!("{}", summary?);
+    println!("{}", load_summary?);
     if minutes < MIN_CHECKED_MINUTES {
         println!("slopes not checked: {minutes} minutes are too short");
         return Ok(());
     }
-    ensure!(rising.is_empty(), "these metrics grow: {}", rising.join(", "));
+    ensure!(growing_metrics.is_empty(), "these metrics grow: {}", growing_metrics.join(", "));
     Ok(())
 }
 
@@ -57,7 +59,7 @@ struct Arguments {
     out: PathBuf,
 }
 
-fn arguments() -> Result<Arguments> {
+fn parse_arguments() -> Result<Arguments> {
     let out = testkit::binaries::root().join("target/soak");
     let mut arguments = Arguments { minutes: 60, rate: load::DEFAULT_RATE, out };
     let mut args = std::env::args().skip(1);
@@ -67,7 +69,7 @@ fn arguments() -> Result<Arguments> {
             "--minutes" => arguments.minutes = value.parse().with_context(|| format!("--minutes {value}"))?,
             "--rate" => arguments.rate = value.parse().with_context(|| format!("--rate {value}"))?,
             "--out" => arguments.out = value.into(),
-            _ => bail!("{flag} is unknown; there are --minutes N, --rate OPERATIONS and --out DIR"),
+            _ => bail!("unknown flag {flag}; expected --minutes N, --rate OPERATIONS or --out DIR"),
         }
     }
     ensure!(arguments.rate > 0, "--rate must be positive");
