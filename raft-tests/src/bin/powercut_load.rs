@@ -42,7 +42,7 @@ async fn main() -> Result<()> {
         Command::new(&command[0]).args(&command[1..]).spawn().context("starting the replica")?;
     let endpoints: Vec<String> = endpoints.split(',').map(str::to_owned).collect();
     let kv = Arc::new(EtcdKv::connect(&endpoints, EtcdOptions::default())?);
-    wait_until_it_serves(&kv, &mut replica).await?;
+    wait_until_serving(&kv, &mut replica).await?;
     match mode {
         "write" => write_forever(kv, &ack_path, acknowledged).await,
         "verify" => {
@@ -66,7 +66,7 @@ fn read_acknowledged(path: &str) -> Result<BTreeMap<String, u64>> {
     Ok(last)
 }
 
-async fn wait_until_it_serves(kv: &EtcdKv, replica: &mut Child) -> Result<()> {
+async fn wait_until_serving(kv: &EtcdKv, replica: &mut Child) -> Result<()> {
     let deadline = std::time::Instant::now() + START_TIMEOUT;
     loop {
         if let Some(status) = replica.try_wait()? {

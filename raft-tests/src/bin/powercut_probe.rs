@@ -1,6 +1,6 @@
 //! Tests the WAL and sled checkpoints across a power cut, without Raft: `powercut_probe write|verify DATA_DIR
-//! ACKNOWLEDGED_FILE`. `write` appends entries, builds checkpoint generations, and records each as acknowledged once it
-//! is durable. After the power cut, `verify` checks that they survived.
+//! ACKNOWLEDGED_FILE`. `write` appends entries and builds checkpoints (*generations*), and lists each in
+//! ACKNOWLEDGED_FILE once it is durable. After the power cut, `verify` checks that the listed writes survived.
 
 use std::fs::OpenOptions;
 use std::io::{self, Write};

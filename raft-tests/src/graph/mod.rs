@@ -103,16 +103,15 @@ mod tests {
     use super::*;
 
     #[test]
-    fn the_largest_value_touches_the_top_and_the_last_the_right() {
+    fn a_line_is_scaled_to_fill_its_panel() {
         let svg = draw(&[panel("puts", &["r1"])], 1);
         assert!(svg.contains("points=\"40.0,157.5 1240.0,60.0\""), "{svg}");
         assert!(svg.contains("puts, up to 4.0") && svg.contains(">r1<") && svg.contains(">seconds<"));
         assert!(!draw(&[panel("nothing", &[])], 2).contains("NaN"));
     }
 
-    /// A panel may lack some of the names.
     #[test]
-    fn a_name_has_one_colour() {
+    fn a_line_keeps_its_colour_in_a_panel_that_lacks_other_lines() {
         let svg = draw(&[panel("puts", &["floor", "r1"]), panel("gets", &["r1"])], 2);
         let lines = |colour: &str| svg.matches(&format!("stroke=\"{colour}\"")).count();
         assert_eq!((lines(COLOURS[0]), lines(COLOURS[1])), (1, 2), "{svg}");

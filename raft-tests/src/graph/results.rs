@@ -21,6 +21,7 @@ pub fn panels(rows: &[Value]) -> Vec<Panel> {
     let mut lines: BTreeMap<PanelKey<'_>, BTreeMap<&str, Series>> = BTreeMap::new();
     for row in rows {
         let text = |field: &str| row[field].as_str().unwrap_or_default();
+        // `over` names the parameter that the benchmark varied.
         let x_field = row["over"].as_str().unwrap_or("clients");
         for (column, (metric, _)) in METRICS.iter().enumerate() {
             let (Some(x), Some(value)) = (row[x_field].as_u64(), row[*metric].as_f64()) else { continue };

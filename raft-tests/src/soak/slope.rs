@@ -1,4 +1,4 @@
-//! Detects leaks: a metric that grows over the last three quarters of its samples.
+//! Detects resource leaks: metrics that grow too fast. The first quarter of the samples is warm-up, and is ignored.
 
 use std::collections::BTreeMap;
 
@@ -60,7 +60,7 @@ mod tests {
     use super::*;
 
     #[test]
-    fn a_line_has_its_slope_and_a_sawtooth_has_none() {
+    fn a_steady_rise_counts_as_growth_but_a_sawtooth_does_not() {
         let rising: Vec<_> = (0..100).map(|n| (f64::from(n) * 36.0, 95.0 + f64::from(n) * 0.1)).collect();
         let (mean, slope) = mean_and_growth(&rising);
         assert!((mean - 99.95).abs() < 0.01 && (slope - 10.0).abs() < 0.1, "{mean} {slope}");
@@ -70,7 +70,7 @@ mod tests {
     }
 
     #[test]
-    fn a_leak_is_growth_but_a_shift_between_processes_is_not() {
+    fn a_growing_total_is_a_leak_but_a_shift_between_processes_is_not() {
         let series = |value_at: &dyn Fn(f64) -> f64| -> Vec<Sample> {
             (0..360).map(|n| (f64::from(n) * 10.0, [value_at(f64::from(n)), 1.0, 1.0, 1.0])).collect()
         };
@@ -81,7 +81,7 @@ mod tests {
         assert_eq!(find_leaks(&leaks.into()), ["resident KiB"]);
     }
 
-    /// Such peaks occur when a WAL segment is allocated before the previous one is deleted.
+    /// Disk usage peaks when a WAL segment is allocated before the previous one is deleted.
     #[test]
     fn peaks_neither_cause_nor_hide_growth() {
         let disk = |rise: f64| -> Vec<(f64, f64)> {

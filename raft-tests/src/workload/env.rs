@@ -18,9 +18,9 @@ use crate::history::{Clock, Recorder, RecordingKv};
 /// The phase of a run. It only advances.
 #[derive(Debug, Clone, Copy, PartialEq, Eq, PartialOrd, Ord)]
 pub enum Stage {
-    /// The fault phase: all clients are active, and the job layer's processes crash.
+    /// The fault phase: all clients are active, and the processes of the job layer (the simulated scheduler) crash.
     Faults,
-    /// The recovery phase: store clients continue, while the job layer stops crashing, takes no new work, and drains.
+    /// The recovery phase: store clients continue, while the job layer stops crashing and finishes its work.
     Recovery,
     /// All clients stop at once. Operations in flight keep an unknown outcome.
     Over,
@@ -148,7 +148,7 @@ impl WorkloadRng {
         Self(StdRng::seed_from_u64(seed))
     }
 
-    /// A number below `bound`; 0 for 0.
+    /// A random number in `0..bound`, or 0 if `bound` is 0.
     pub fn below(&mut self, bound: usize) -> usize {
         if bound == 0 { 0 } else { self.0.random_range(0..bound) }
     }

@@ -37,7 +37,6 @@ pub struct KvClient {
 }
 
 impl KvClient {
-    /// Creates an idle client.
     pub fn new(client: Client, options: KvOptions) -> Self {
         Self { client, options, write_count: 0 }
     }

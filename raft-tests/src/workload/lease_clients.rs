@@ -14,7 +14,7 @@ pub const PREFIX: &str = "l/";
 /// Keys that all lease clients share, so that they move from lease to lease.
 const SHARED_KEYS: usize = 3;
 /// Range of the requested TTL in seconds. The store may raise it to its minimum.
-const TTL_S: (usize, usize) = (1, 3);
+const TTL_SECONDS: (usize, usize) = (1, 3);
 /// How long after its TTL a client waits for a lease to expire.
 const EXPIRY_TIMEOUT: Duration = Duration::from_secs(8);
 /// Maximum delay of a late renewal. The leader checks for expired leases four times a second.
@@ -35,7 +35,6 @@ struct Lease {
 }
 
 impl LeaseClient {
-    /// Creates an idle client.
     pub fn new(client: Client, pause: Duration) -> Self {
         Self { client, pause, write_count: 0 }
     }
@@ -55,7 +54,7 @@ impl LeaseClient {
     }
 
     async fn grant(&mut self) -> Option<Lease> {
-        let ttl = TTL_S.0 + self.client.rng.below(TTL_S.1 - TTL_S.0 + 1);
+        let ttl = TTL_SECONDS.0 + self.client.rng.below(TTL_SECONDS.1 - TTL_SECONDS.0 + 1);
         // An explicit id lets the client look the lease up after a lost response. With 0, the store chooses.
         let random_id = (self.client.rng.bits() as i64).unsigned_abs() as LeaseId;
         let id = if self.client.rng.one_in(2) { random_id.max(1) } else { 0 };
@@ -148,7 +147,7 @@ impl LeaseClient {
         self.poll(lease).await;
     }
 
-    /// Reads the remaining TTL and the leased keys. Returns `Some(None)` if the lease is gone.
+    /// Reads the remaining TTL and the leased keys. Returns `Some(None)` if the lease is gone, `None` on an error.
     async fn poll(&mut self, lease: Lease) -> Option<Option<Duration>> {
         self.client.count("lease time-to-live");
         let remaining = self.client.kv.lease_time_to_live(lease.id).await.ok();

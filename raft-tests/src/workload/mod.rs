@@ -5,7 +5,7 @@
 //! | key-value clients, compactor | read, write and compare-and-set a few hot keys, to maximize conflicts |
 //! | watchers | watch from current, past and future revisions, and resume |
 //! | lease clients | renew leases on time or late, revoke them, or let them expire |
-//! | [`domain`] | simulate nodes, dispatchers and users with the real planners of `records` |
+//! | [`domain`], the *job layer* | simulate the job scheduler's processes and users, with its real transactions |
 //!
 //! All time comes from `tokio::time` and all randomness from the seed, so a seed is reproducible. A write without a
 //! response is recorded as unknown, and is only retried under a precondition.

@@ -1,5 +1,5 @@
 //! Implements `Kv` on a single state machine, without Raft, and keeps its log for the checkers. A seeded network model
-//! delays and loses requests and responses. The workload's tests run on it, and catch a planner's bug within seconds.
+//! delays and loses requests and responses. The workload's tests use this store, because it is faster than a cluster.
 
 use std::collections::VecDeque;
 use std::sync::Arc;
@@ -54,7 +54,7 @@ struct State {
     rng: WorkloadRng,
     /// A fault is injected into one in this many writes, or into none if it is 0.
     write_fault_one_in: usize,
-    /// The same for linearizable and serializable reads.
+    /// One in this many reads fails, or none if it is 0.
     read_fault_one_in: usize,
     recent_states: VecDeque<Snapshot>,
     records: Vec<records::View>,
@@ -127,7 +127,7 @@ impl OneCore {
         FinalState { replica: 1, applied_index: state.seq, revision, hash, recomputed_hash }
     }
 
-    /// Takes the views of the run, job and package records. There is one for each write that changed them.
+    /// Takes the snapshots of the job scheduler's records. There is one for each write that changed a record.
     pub fn take_records(&self) -> Vec<records::View> {
         std::mem::take(&mut self.state.lock().records)
     }
@@ -213,7 +213,6 @@ impl OneCore {
         Err(unknown_outcome())
     }
 
-    /// Waits until the revision is written.
     async fn wait_for_revision(&self, revision: Revision) {
         loop {
             let mut notified = std::pin::pin!(self.write_notify.notified());
@@ -355,7 +354,6 @@ impl Kv for OneCore {
     }
 }
 
-/// The state of one watch stream.
 struct WatchStream {
     store: OneCore,
     request: WatchRequest,

@@ -1,4 +1,4 @@
-//! Runs the workload of one seed on [`OneCore`] in virtual time, and checks its history.
+//! Runs the workload of one seed in virtual time against [`OneCore`], a store without Raft, and checks the history.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -13,7 +13,7 @@ use crate::checkers::{self, Evidence, LeaseRules, Limits, LogEntry, Recorded};
 use crate::history::{Clock, History, Recorder};
 use crate::invariants::{ClusterView, Invariants};
 
-/// One write in N meets an injected fault.
+/// One write in this many fails, is delayed, or loses its response.
 const FAULT_ONE_IN: usize = 25;
 /// Virtual time in which all work in progress must finish after the fault phase.
 const RECOVERY_TIMEOUT: Duration = Duration::from_secs(30);
@@ -25,7 +25,7 @@ pub struct SeedResult {
     pub log: Vec<LogEntry>,
     /// The recorded operations and events.
     pub history: History,
-    /// The job layer's records after each change.
+    /// The records of the job layer (the simulated scheduler) after each change.
     pub records: Vec<records::View>,
     /// The workload's event counters.
     pub counts: BTreeMap<&'static str, u64>,

@@ -15,7 +15,6 @@ use super::env::Client;
 const BACKOFF: Duration = Duration::from_millis(150);
 /// Range of the time for which a client reads a watch.
 const WATCH_DURATION: (Duration, Duration) = (Duration::from_millis(200), Duration::from_secs(8));
-
 /// Range of the interval between progress requests.
 const PROGRESS_INTERVAL: (Duration, Duration) = (Duration::from_millis(50), Duration::from_secs(1));
 

@@ -1,4 +1,7 @@
-//! Runs one crash point: prepares the package, kills a process at the step, and checks the outcome.
+//! Runs one crash point: starts an operation on a package, pauses a node `Before` or `After` one of its writes, and
+//! kills the victim. Then checks that the package is READY on all nodes (`Everywhere`) or on none (`Undone`).
+//!
+//! `First` is the node that coordinates the operation, `Second` is the other node, and `Leader` is the store's leader.
 
 use std::time::{Duration, Instant};
 
@@ -20,7 +23,6 @@ use crate::trap::When::After;
 use crate::world::{NODES, World};
 use crate::{client, wishes};
 
-/// Delay before a failed write is retried.
 const RETRY_DELAY: Duration = Duration::from_millis(100);
 
 /// Runs the point on the cluster in `world`, and starts a cluster if there is none.
@@ -64,9 +66,9 @@ fn keep_logs(world: Option<&World>, point: Point) -> String {
 
 struct Crash<'a> {
     world: &'a mut World,
-    /// The package under test.
+    /// The name and version of the package under test.
     app: UnitId,
-    /// The index of `point` in the table.
+    /// The index of `point` in `points()`.
     index: usize,
     point: Point,
 }
@@ -150,7 +152,7 @@ impl Crash<'_> {
         Ok(killed_replica)
     }
 
-    /// Starts the operation without waiting for its result. For `RemovePinned`, returns the job that pins the package.
+    /// Starts the operation without waiting for its result. For `RemovePinned`, returns the job that blocks removal.
     async fn start_operation(&self, operation: Operation) -> Result<Option<JobId>> {
         let (app, kv, node) = (self.app.clone(), &*self.world.kv, self.world.coordinator.target());
         match operation {
@@ -188,7 +190,7 @@ impl Crash<'_> {
         drop(tokio::spawn(client::post(self.app.clone(), self.world.target_node.target(), "/pull")));
     }
 
-    /// Waits for the outcome that the table expects, and returns the one that occurred.
+    /// Waits for an outcome that the crash point allows, and returns that outcome.
     async fn check_outcome(&self) -> Result<Outcome> {
         let (operation, .., expected) = self.point;
         let (app, disks) = (&self.app, self.world.disks());

@@ -1,14 +1,14 @@
-//! Kills a process with SIGKILL at each step of each package operation, and checks that the operation is atomic.
+//! Checks that creating, fetching or removing a package (a set of files that nodes store for jobs) survives a SIGKILL.
 //!
-//!     crash_points             runs all crash points, or with CRASH_POINT=TEXT those whose description contains TEXT
-//!     crash_points node ...    runs one node, which takes commands on stdin; the first form starts it
+//! The cluster has real processes: three replicas, a dispatcher and two nodes. One node coordinates the operation, and
+//! the other, the *target*, receives a copy. A *crash point* names a step at which a node pauses, and the victim that
+//! is then killed: the coordinator, the target or the store's leader. The paused node resumes if it survived.
 //!
-//! The table of crash points and the checks are shared with the in-process tests in `crates/jobmaster/tests/node/crashes`. Here
-//! three replicas, a dispatcher and two nodes are real processes. A node pauses at the step, and the coordinator, the target or the
-//! store's leader is killed. The paused node resumes if it survived. The package must then be READY everywhere or rolled back
-//! everywhere, with no leftover record or file, and `metactl doctor` must be clean.
+//! The package must end up READY everywhere or rolled back everywhere, with no leftover record or file, and `metactl
+//! doctor` must pass. The crash points and checks are shared with the tests in `crates/jobmaster/tests/node/crashes`.
 //!
 //! Run `cargo run -p raft-tests --features tools --bin crash_points`. It exits with 1 if a point fails or is not run.
+//! `CRASH_POINT=TEXT` selects the points whose description contains TEXT. The test starts nodes as `crash_points node`.
 
 #[path = "../../../../crates/jobmaster/tests/node/crashes/client.rs"]
 mod client;
@@ -20,7 +20,7 @@ mod node_process;
 #[path = "../../../../crates/jobmaster/tests/node/crashes/points.rs"]
 mod points;
 mod summary;
-// The trap's simulated crash is unused, because nodes die by SIGKILL here.
+// `trap` pauses a node at a step. Its simulated crash is unused, because nodes die by SIGKILL here.
 #[allow(dead_code)]
 #[path = "../../../../crates/jobmaster/tests/node/crashes/trap.rs"]
 mod trap;

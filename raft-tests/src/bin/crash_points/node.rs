@@ -1,11 +1,9 @@
-//! Runs one node as a child process, which reads commands from stdin and reports events on stdout, one per line:
+//! Runs a node that can pause at a step of a package operation, so that the parent process can inject a crash there.
+//! The node reads commands from stdin and exits when stdin closes. It prints one event per line:
 //!
-//!     registered ADDRESS       printed once, at startup
-//!     trap POINT  -> armed     the node will pause at the step of the point with this index in the table
-//!                    sprung    the node has paused at the step
-//!     go                       resumes the node
-//!
-//! The node exits when stdin closes, so it does not outlive its parent.
+//! * `registered ADDRESS` at startup.
+//! * `armed` after the command `trap N`, which makes the node pause at the step of crash point number N.
+//! * `sprung` once the node has paused. The command `go` resumes it.
 
 use std::path::Path;
 use std::sync::Arc;
@@ -27,7 +25,6 @@ use crate::trap::{Fate, Trap, TrapKv};
 /// The TTL of a node's lease. It is short, so that a dead node is detected soon.
 pub const LEASE_TTL: Duration = Duration::from_secs(3);
 
-/// Runs the node until stdin closes.
 pub async fn run(arguments: &[String]) -> Result<()> {
     let [name, endpoints, work_dir, java, cert_dir] = arguments else {
         bail!("usage: node NAME ENDPOINTS WORK-DIR JAVA CERTIFICATES")
@@ -88,7 +85,7 @@ fn set_trap(kv: Arc<TrapKv>, index: &str) -> Result<()> {
     Ok(())
 }
 
-/// If the leader dies after the write was applied, the node loses the response. Otherwise the node only pauses.
+/// If the victim is the leader and dies after the step's write, the node loses the response. Otherwise it only pauses.
 fn trap_of((_, _, step, when, victim, _): Point) -> Trap {
     let fate = if victim == Leader && when == After { Fate::Unanswered { away: 0 } } else { Fate::Held };
     Trap { step, when, fate }

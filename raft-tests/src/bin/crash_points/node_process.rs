@@ -58,7 +58,7 @@ impl NodeProcess {
         Disk { node: &self.name, work_dir: &self.work_dir }
     }
 
-    /// Makes the node pause at the step of the point with this index in the table.
+    /// Makes the node pause at the step of the crash point with this index in `points::points()`.
     pub async fn set_trap(&mut self, index: usize) -> Result<()> {
         self.stdin.write_all(format!("trap {index}\n").as_bytes()).await?;
         self.expect_line("armed").await.map(drop)
@@ -72,13 +72,12 @@ impl NodeProcess {
         Ok(self.stdin.write_all(b"go\n").await?)
     }
 
-    /// Sends SIGKILL and waits for the exit.
     pub async fn kill(&mut self) -> Result<()> {
         ensure!(self.process.try_wait()?.is_none(), "node {} exited before it was killed", self.name);
         Ok(self.process.kill().await?)
     }
 
-    /// Reads the next line, which must start with `word`, and returns the rest of it.
+    /// Reads the next line, which must start with `keyword`, and returns the rest of it.
     async fn expect_line(&mut self, keyword: &str) -> Result<String> {
         let line = timeout(BOUND, self.stdout.next_line()).await;
         let line =

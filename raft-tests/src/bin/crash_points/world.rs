@@ -1,4 +1,4 @@
-//! Runs a secured cluster of real processes: three replicas, a dispatcher and two nodes.
+//! Runs the cluster for the crash points: three replicas, a dispatcher and two nodes, as real processes with TLS.
 
 use std::sync::Arc;
 use std::time::{Duration, Instant};
@@ -17,7 +17,7 @@ use crate::judge::{self, BOUND, Disk};
 use crate::node_process::NodeProcess;
 use crate::wishes;
 
-/// The coordinator and the target.
+/// The node that coordinates each package operation, and the *target* node, which receives a copy of the package.
 pub const NODES: [&str; 2] = ["jobmaster-1", "jobmaster-2"];
 /// How long the dispatcher waits before it rolls back a dead coordinator's create. It is long enough for a surviving
 /// node to complete the create first.
@@ -31,7 +31,7 @@ const GC_TIMEOUT: Duration = Duration::from_secs(180);
 /// The cluster under test. Dropping it stops all processes.
 pub struct World {
     pub kv: Arc<dyn Kv>,
-    /// A dispatcher that exists only as a record. The test admits runs in its name.
+    /// A dispatcher that exists only as a record. The test submits jobs in its name.
     pub dispatcher: NodeRef,
     pub dispatcher_lease: i64,
     pub coordinator: NodeProcess,
@@ -41,7 +41,7 @@ pub struct World {
 
 impl World {
     pub async fn start() -> Result<Self> {
-        // The dispatcher places jobs and reconciles, and is no target of a package.
+        // The real dispatcher places jobs and rolls back abandoned creates. It stores no packages.
         let cluster =
             Cluster::start(&ClusterOptions::new(3, 1, NODES.len()).set("icp.grace", ROLLBACK_GRACE));
         // Replace the cluster's own nodes with nodes that can pause at a step.
@@ -98,7 +98,6 @@ impl World {
         Ok(())
     }
 
-    /// Fails if `metactl doctor` finds a problem.
     pub fn doctor(&self) -> Result<()> {
         let output = self.cluster.ctl().run(&["doctor"]);
         let text = String::from_utf8_lossy(&output.stdout);
@@ -106,7 +105,6 @@ impl World {
         Ok(())
     }
 
-    /// Waits until the nodes have deleted all blobs.
     pub async fn wait_for_blob_collection(&self) -> Result<()> {
         let blobs = || self.disks().map(|disk| judge::tree(&disk.work_dir.join("icp-store/blobs"))).concat();
         let poll = async {

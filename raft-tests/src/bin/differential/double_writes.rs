@@ -1,8 +1,8 @@
 //! Detects transactions that write a key twice, which Metastore rejects but etcd accepts. The generator skips them,
 //! because the stores would diverge.
 //!
-//! etcd misses the overlap of a put and a delete in two cases: the delete covers all keys from some key on, or both are
-//! in nested transactions and the delete is in the later one.
+//! etcd misses the overlap of a put and a delete in two cases. In the first, the delete's range has no upper bound. In
+//! the second, the put is in one nested transaction and the delete is in a later one.
 
 use bytes::Bytes;
 use meta_api::pb::etcdserverpb as pb;

@@ -1,4 +1,4 @@
-//! Generates random calls from a seed. They share a few keys, so that they conflict, and some have an invalid field.
+//! Generates random calls from a seed. The calls share a few keys, so that they conflict. Some have an invalid field.
 
 use std::collections::VecDeque;
 
@@ -16,10 +16,9 @@ use crate::server::{Call, CallResult, Reply};
 const KEYS: u8 = 10;
 /// Every stream watches this key, so that it always has a watch and gets progress notifications.
 pub const ANCHOR_KEY: &str = "~anchor";
-/// Number of lease ids.
-const LEASES: i64 = 8;
+const LEASE_ID_COUNT: i64 = 8;
 /// Outlasts the run, because the two stores would expire a lease at different times.
-const TTL_S: i64 = 100_000;
+const LEASE_TTL_SECONDS: i64 = 100_000;
 /// Probability that a field gets a boundary or invalid value.
 const EDGE_CASE_PROBABILITY: f64 = 0.01;
 const MAX_TXN_DEPTH: u32 = 3;
@@ -46,7 +45,6 @@ impl Generator {
         }
     }
 
-    /// Records the store's revision from a response.
     pub fn observe(&mut self, response: &CallResult) {
         if let Some(revision) = response.as_ref().ok().and_then(Reply::revision) {
             self.revision = revision;
@@ -61,7 +59,7 @@ impl Generator {
             0..280 => Call::Put(self.put()),
             280..480 => Call::Range(self.range()),
             480..510 => {
-                // etcd sorts each chunk by itself where no order is given, and loses keys.
+                // Avoid a sort target without a sort order: etcd then sorts each chunk separately, and loses keys.
                 let range = self.range();
                 let sort_target = if range.sort_order == 0 { 0 } else { range.sort_target };
                 Call::RangeStream(pb::RangeRequest { sort_target, ..range })
@@ -92,14 +90,14 @@ impl Generator {
         let id = self.lease();
         match self.rng.random_range(0..10) {
             0..3 => {
-                let ttl = self.or_edge_case(TTL_S);
-                if ttl < TTL_S {
+                let ttl = self.or_edge_case(LEASE_TTL_SECONDS);
+                if ttl < LEASE_TTL_SECONDS {
                     // Revoke the lease before it can expire.
                     self.queued.push_back(Call::Revoke(pb::LeaseRevokeRequest { id }));
                 }
                 Call::Grant(pb::LeaseGrantRequest { ttl, id: if id == 0 { 1 } else { id } })
             }
-            3 => Call::GrantWithServerId(self.or_edge_case(TTL_S)),
+            3 => Call::GrantWithServerId(self.or_edge_case(LEASE_TTL_SECONDS)),
             4 => Call::KeepAlive(pb::LeaseKeepAliveRequest { id }),
             5 | 6 => Call::Revoke(pb::LeaseRevokeRequest { id }),
             7 | 8 => Call::TimeToLive(pb::LeaseTimeToLiveRequest { id, keys: self.rng.random() }),
@@ -220,6 +218,7 @@ impl Generator {
     }
 
     fn branch(&mut self, depth: u32) -> Vec<pb::RequestOp> {
+        // A rare long branch can exceed etcd's limit of 128 operations.
         let max_ops = if self.rng.random_bool(0.002) { 140 } else { 4 };
         let count = self.rng.random_range(0..max_ops);
         (0..count).map(|_| pb::RequestOp { request: self.op(depth) }).collect()
@@ -295,7 +294,7 @@ impl Generator {
     }
 
     fn lease(&mut self) -> i64 {
-        let id = self.rng.random_range(1..=LEASES);
+        let id = self.rng.random_range(1..=LEASE_ID_COUNT);
         self.or_edge_case(id)
     }
 

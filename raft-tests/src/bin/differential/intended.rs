@@ -7,7 +7,7 @@ use tonic::Code;
 use crate::server::{Call, CallResult, Reply};
 use crate::watching::Delivery;
 
-/// Rewrites etcd's response (the second argument) to remove one intended difference from ours (the third).
+/// Rewrites etcd's response (the second argument) to remove one intended difference from Metastore's (the third).
 type Normalize = fn(&Call, &mut CallResult, &CallResult);
 
 const INTENDED: &[(&str, Normalize)] = &[
@@ -20,7 +20,7 @@ const INTENDED: &[(&str, Normalize)] = &[
     ("a second passed between the two responses", remaining_ttl),
 ];
 
-/// Returns the reasons why the responses differ, which are empty if they are equal. `None` is an unexplained difference.
+/// Lists the intended differences between two responses. Returns `None` if the responses also differ in another way.
 pub fn explain(call: &Call, etcd: &CallResult, ours: &CallResult) -> Option<Vec<&'static str>> {
     if etcd == ours {
         return Some(Vec::new());

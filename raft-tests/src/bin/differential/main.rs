@@ -1,6 +1,6 @@
 //! Sends the same random calls to etcd and to Metastore, and compares the responses (differential testing).
 //!
-//! `differential ETCD METASTORE SEED OPERATIONS`: the first two are the HOST:PORT of empty single-member clusters.
+//! `differential ETCD METASTORE SEED OPERATIONS`: ETCD and METASTORE are the HOST:PORT of empty one-member clusters.
 //! Calls are sequential, so both stores see the same history. [`intended`] lists the intended differences. Any other
 //! difference is printed with its request, and makes the exit code 1.
 

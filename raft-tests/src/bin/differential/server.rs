@@ -66,7 +66,6 @@ pub enum Reply {
 }
 
 impl Reply {
-    /// Returns the revision in the response's header.
     pub fn revision(&self) -> Option<i64> {
         let header = match self {
             Self::Range(r) => &r.header,
@@ -116,7 +115,6 @@ fn normalize_header(header: &mut Option<pb::ResponseHeader>) {
 }
 
 impl Server {
-    /// Connects to HOST:PORT.
     pub async fn connect(address: &str) -> Result<Self> {
         let endpoint = Endpoint::from_shared(format!("http://{address}"))?.tcp_nodelay(true);
         let channel = endpoint.connect().await.with_context(|| format!("connecting to {address}"))?;

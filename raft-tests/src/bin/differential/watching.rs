@@ -1,8 +1,8 @@
-//! Reads a watch stream up to a revision that is the same on both stores.
+//! Reads a watch stream of etcd or Metastore up to the store's current revision, so that their events can be compared.
 //!
 //! How events are batched into responses depends on timing, so only each watch's sequence of events is compared. Each
-//! response is also checked against two rules: a revision is not split without `fragment`, and no event follows a
-//! progress notification that covers it.
+//! response is also checked against two rules. Only a response with the `fragment` flag may split a revision's events.
+//! No event may arrive after a progress notification that covers its revision.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -38,7 +38,6 @@ pub enum Delivery {
     Violation(String),
 }
 
-/// The client of one watch stream.
 pub struct WatchStream {
     client: WatchClient<Channel>,
     stream: Option<(mpsc::Sender<pb::WatchRequest>, Streaming<pb::WatchResponse>)>,

@@ -1,12 +1,11 @@
 //! Tests a rolling upgrade of three replicas, from an older release to this version, while a client writes.
 //!
-//! ```text
-//! mixed OLD NEW DIR     directories with each version's binaries, and one for data and logs, which is emptied
-//! ```
+//! Usage: `mixed OLD NEW DIR`. OLD and NEW are the directories with each version's binaries. DIR is emptied, and then
+//! holds the data and logs. `cargo xtask conformance mixed` builds both versions and runs this test.
 //!
-//! At each stage the leader changes, all replicas hold the same keys, and the feature level stays where it was until the
-//! last old replica is gone. No acknowledged write is lost, and a lease that the client renews survives. If the feature
-//! level rises, the old version must reject the newer data. `cargo xtask conformance mixed` builds both and runs it.
+//! After each replica's upgrade, all replicas must hold the same keys. The cluster's *feature level*, the version of
+//! its formats and commands, must not rise until the last old replica is gone. If it rises then, the old version must
+//! reject the newer data. No acknowledged write may be lost, and a lease that the client renews must survive.
 //!
 //! The replicas are not secured, because the old version may be the first release, which has no TLS.
 
@@ -95,8 +94,8 @@ async fn main() -> anyhow::Result<()> {
     Ok(())
 }
 
-/// Makes each replica the leader in turn, and kills it. It restarts only when it needs a checkpoint to catch up, so
-/// that elections, leadership transfers and checkpoints all cross between the two versions.
+/// Makes each replica the leader in turn, kills it, and restarts it once it is so far behind that it needs a checkpoint
+/// (Raft snapshot). Elections, leadership transfers and checkpoint transfers thus all occur between the two versions.
 async fn rotate_and_kill_leaders<'a>(
     store: &Store,
     replicas: &mut [Replica],

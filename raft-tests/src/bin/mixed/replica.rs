@@ -10,8 +10,7 @@ use anyhow::{Context as _, bail, ensure};
 use meta_types::limits::FEATURE_LEVEL;
 use rustix::process::{Pid, Signal, kill_process};
 
-/// Timeout for a process to exit.
-const TIMEOUT: Duration = Duration::from_secs(60);
+const EXIT_TIMEOUT: Duration = Duration::from_secs(60);
 const POLL_INTERVAL: Duration = Duration::from_millis(20);
 
 pub struct Replica {
@@ -102,7 +101,6 @@ impl Replica {
         Ok(())
     }
 
-    /// Sends SIGKILL and waits for the exit.
     pub fn kill(&mut self) -> anyhow::Result<()> {
         self.ensure_running()?;
         let mut process = self.process.take().context("the replica was not started")?;
@@ -112,7 +110,7 @@ impl Replica {
     }
 
     async fn wait_for_exit(&mut self) -> anyhow::Result<ExitStatus> {
-        let deadline = Instant::now() + TIMEOUT;
+        let deadline = Instant::now() + EXIT_TIMEOUT;
         let mut process = self.process.take().context("the replica was not started")?;
         while Instant::now() < deadline {
             if let Some(status) = process.try_wait()? {
@@ -122,10 +120,11 @@ impl Replica {
         }
         process.kill()?;
         process.wait()?;
-        bail!("{} did not exit within {TIMEOUT:?}: see {}", self.name, self.log_path().display())
+        bail!("{} did not exit within {EXIT_TIMEOUT:?}: see {}", self.name, self.log_path().display())
     }
 
-    /// Starts an old version, which must reject the data and name both feature levels. Returns its error message.
+    /// Starts an old version, which must reject the data. Returns its error message, which must name the data's format
+    /// version (feature level) and `level`, the highest one that the old version reads.
     pub async fn expect_data_rejected(&mut self, binaries: &Path, level: u32) -> anyhow::Result<String> {
         let log_start = std::fs::read(self.log_path())?.len();
         self.start(binaries)?;

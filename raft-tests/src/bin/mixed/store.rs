@@ -1,4 +1,4 @@
-//! Queries and checks the cluster with this version's client.
+//! Queries and checks the replicas of a rolling upgrade, through this version's client library.
 
 use std::path::Path;
 use std::process::Command;
@@ -112,7 +112,6 @@ impl Store {
         Ok(())
     }
 
-    /// Transfers leadership to a replica.
     pub async fn move_leader(&self, target: usize) -> anyhow::Result<()> {
         let leader = self.leader().await?;
         let target_id = self.status(target).await?.header.unwrap_or_default().member_id;
@@ -121,7 +120,7 @@ impl Store {
         Ok(())
     }
 
-    /// Polls the first `count` replicas for `duration`, and returns the highest feature level that they report.
+    /// Polls the first `count` replicas for `duration`, and returns the highest feature level (format version) seen.
     pub async fn highest_level_within(&self, count: usize, duration: Duration) -> anyhow::Result<u32> {
         let (deadline, mut highest) = (Instant::now() + duration, 0);
         while Instant::now() < deadline {
@@ -133,7 +132,6 @@ impl Store {
         Ok(highest)
     }
 
-    /// Waits until all replicas report this feature level.
     pub async fn wait_for_level(&self, level: u32) -> anyhow::Result<()> {
         let deadline = Instant::now() + TIMEOUT;
         for replica in 0..self.replicas.len() {

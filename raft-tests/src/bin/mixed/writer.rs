@@ -1,5 +1,5 @@
-//! Writes new keys continuously, and keeps a lease alive. A failed request fails the test, except while replicas are
-//! being killed, when it is retried.
+//! Writes new keys continuously during the upgrade, and keeps a lease alive. A failed request fails the test. The
+//! exception is the phase that kills replicas, in which the writer retries a request that got no response.
 
 use std::sync::Arc;
 use std::sync::atomic::{AtomicBool, AtomicUsize, Ordering};
@@ -22,7 +22,6 @@ const PAUSE: Duration = Duration::from_millis(5);
 /// Timeout of a write, including its retries.
 const TIMEOUT: Duration = Duration::from_secs(60);
 
-/// The handle of the writing task.
 pub struct Writer {
     acknowledged: Arc<AtomicUsize>,
     stop: Arc<AtomicBool>,
@@ -31,7 +30,6 @@ pub struct Writer {
 }
 
 impl Writer {
-    /// Grants the lease and spawns the task.
     pub async fn start(store: &Store) -> anyhow::Result<Self> {
         let client = store.client()?;
         client.lease_grant(LEASE_ID, TTL).await?;

@@ -1,13 +1,11 @@
-//! Upgrades the dispatchers and nodes of a released cluster one by one, rolls them back, and upgrades them
-//! again, while jobs run.
+//! Tests a rolling upgrade and rollback of dispatchers (REST servers that place jobs) and nodes (which run the jobs).
 //!
-//! ```text
-//! mixed_jobs OLD NEW     directories with the binaries of the two versions
-//! ```
+//! Usage: `mixed_jobs OLD NEW`, the directories with the binaries of a released version and of this version.
+//! `cargo xtask conformance mixed` builds both versions and runs this test.
 //!
-//! At each stage, every dispatcher submits jobs to every node, and one job keeps running into the next stage. Then every
-//! dispatcher's lists must show all jobs, the indexes must be trusted exactly if all processes have them, and `doctor`
-//! must find nothing. `cargo xtask conformance mixed` builds both versions and runs it.
+//! Each stage replaces some processes, submits jobs through every dispatcher to every node, and leaves one job running.
+//! Then every dispatcher must list all jobs, and the consistency check `metactl doctor` must pass. The store's job
+//! indexes must be marked as complete if and only if every process has a version that maintains them.
 
 mod processes;
 mod workload;
@@ -33,7 +31,7 @@ async fn main() -> anyhow::Result<()> {
         &[("jobmaster-2", New)],
         &[("dispatcher-1", Old)],
         &[("dispatcher-1", New)],
-        // Both stop before either starts, so no new dispatcher sees the released ones and withdraws the status.
+        // Both stop before either restarts, so no new dispatcher is left to mark the indexes as incomplete.
         &[("dispatcher-1", Old), ("dispatcher-2", Old)],
         &[("dispatcher-1", New), ("dispatcher-2", New)],
     ];

@@ -27,7 +27,7 @@ pub struct Processes {
     old: PathBuf,
     new: PathBuf,
     versions: BTreeMap<String, Version>,
-    /// False if the old version is from before the indexes.
+    /// False if the old version does not maintain the store's job indexes.
     old_has_indexes: bool,
     _java: tempfile::TempDir,
 }
@@ -48,7 +48,7 @@ impl Processes {
         Ok(processes)
     }
 
-    /// True if the process writes the indexes, and has the filtered lists.
+    /// True if the process's version maintains the job indexes, and can therefore filter and sort its lists.
     pub fn has_indexes(&self, name: &str) -> bool {
         self.old_has_indexes || self.versions[name] == Version::New
     }
@@ -60,7 +60,7 @@ impl Processes {
         }
     }
 
-    /// Stops all of these processes, last first, and then starts each with its version.
+    /// Stops all the named processes, in reverse order, and then starts each with the given version.
     pub fn replace(&mut self, changes: &[(&str, Version)]) {
         for (name, _) in changes.iter().rev() {
             let pid = self.cluster.pids[*name];
@@ -97,9 +97,10 @@ impl Processes {
         self.run_ctl(version, arguments).unwrap_or_else(|error| panic!("{error}"))
     }
 
-    /// Waits for the index status that the versions call for, and for a clean `doctor`.
+    /// Waits until the index status, a key that marks the job indexes as complete, exists if and only if every process
+    /// maintains the indexes. Then waits until `metactl doctor` finds no problem.
     pub fn check_indexes(&self) {
-        // Without such a dispatcher, no process writes or deletes the status.
+        // Only a dispatcher that maintains the indexes writes or deletes the status.
         if DISPATCHERS.iter().any(|name| self.has_indexes(name)) {
             let is_complete = self.versions.keys().all(|name| self.has_indexes(name));
             eventually(TIMEOUT, "the status exists exactly if every process has indexes", || {
@@ -115,7 +116,7 @@ impl Processes {
     }
 }
 
-/// Returns a secured cluster's options, if the old version can be secured.
+/// Returns the cluster's options, with TLS if the old version supports it.
 fn options_for(old: &Path) -> anyhow::Result<ClusterOptions> {
     let options = ClusterOptions::new(1, DISPATCHERS.len(), NODES.len());
     let has_init =

@@ -7,10 +7,9 @@ use testkit::{Rest, eventually_async};
 
 use crate::processes::{DISPATCHERS, NODES, Processes, TIMEOUT, Version};
 
-/// The submitted jobs and their expected states.
 pub struct Workload {
     jar: String,
-    /// By job id, which is also its run's trigger id.
+    /// By job id. The id is also the idempotency key (`triggerId`) of the *run*, the request that starts the job.
     expected_states: BTreeMap<String, &'static str>,
     /// The job that was left running by the previous stage.
     running_job: Option<String>,
@@ -19,7 +18,7 @@ pub struct Workload {
 
 impl Workload {
     pub async fn new(processes: &Processes) -> Self {
-        // A node would look for the entry class in a real JAR.
+        // The JAR is invalid on purpose: in a real JAR, the node would look for the entry class.
         let jar = processes.cluster.rest(0).upload("app.jar", b"PK\x05\x06 is never opened".to_vec()).await;
         Self { jar, expected_states: BTreeMap::new(), running_job: None, deleted_runs: 0 }
     }
@@ -28,11 +27,11 @@ impl Workload {
         self.expected_states.len()
     }
 
-    /// Runs one stage.
+    /// Runs finishing and failing jobs through each dispatcher on each node, and then replaces the running job.
     pub async fn run(&mut self, processes: &Processes) {
         let dispatchers = [0, 1].map(|index| processes.cluster.rest(index));
         for drained in NODES {
-            // This leaves one node for the new jobs, and moves the running job there.
+            // The drain leaves one node for the new jobs, and moves the running job there.
             processes.ctl(Version::Old, &["node", "drain", drained]);
             for (rest, other) in [(&dispatchers[0], &dispatchers[1]), (&dispatchers[1], &dispatchers[0])] {
                 let finished = self.submit(rest, "Hello", "FINISHED").await;

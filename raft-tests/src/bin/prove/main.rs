@@ -20,7 +20,7 @@ static PANICS: Mutex<Vec<String>> = Mutex::new(Vec::new());
 fn main() -> ExitCode {
     let arguments: Vec<String> = std::env::args().skip(1).collect();
     if arguments.iter().any(|argument| argument == "--controls") {
-        return list_controls();
+        return list_injected_bugs();
     }
     let mut arguments = arguments.into_iter();
     let Some(seed) = arguments.next().and_then(|seed| seed.parse().ok()) else {
@@ -58,8 +58,9 @@ fn main() -> ExitCode {
     ExitCode::from(u8::from(!report.violations.is_empty()))
 }
 
-/// Prints one line of JSON for each injected bug: its name, the checkers that may catch it, and its seed budget.
-fn list_controls() -> ExitCode {
+/// Prints one line of JSON for each injected bug (*control*): its name, the checkers that may catch it, the number of
+/// seeds within which they must catch it, and a seed that is likely to expose it.
+fn list_injected_bugs() -> ExitCode {
     for BugDetection { control, caught_by, seed_budget } in BUG_DETECTIONS {
         let likely = LIKELY_SEEDS.iter().find(|(bug, _)| *bug == control).map(|(_, seed)| seed);
         println!(

@@ -6,12 +6,10 @@ use std::time::Duration;
 
 /// State of the SplitMix64 generator behind `getrandom`.
 static RNG_STATE: AtomicU64 = AtomicU64::new(0);
-/// The virtual time.
-static NOW_NANOS: AtomicU64 = AtomicU64::new(0);
+static VIRTUAL_NOW_NANOS: AtomicU64 = AtomicU64::new(0);
 /// The initial value of every clock. It is large, so that subtracting a duration does not underflow.
 const START: Duration = Duration::from_secs(1_700_000_000);
 
-/// Seeds the generator and resets the clock.
 pub fn init(seed: u64) {
     RNG_STATE.store(seed, Ordering::Relaxed);
     set_time(Duration::ZERO);
@@ -19,7 +17,7 @@ pub fn init(seed: u64) {
 
 /// Sets the virtual time that has elapsed since the start of the run.
 pub fn set_time(now: Duration) {
-    NOW_NANOS.store((START + now).as_nanos() as u64, Ordering::Relaxed);
+    VIRTUAL_NOW_NANOS.store((START + now).as_nanos() as u64, Ordering::Relaxed);
 }
 
 fn next_random() -> u64 {
@@ -44,7 +42,7 @@ unsafe extern "C" fn getrandom(buffer: *mut u8, length: usize, _flags: u32) -> i
 /// `time` must be valid for writes.
 #[unsafe(no_mangle)]
 unsafe extern "C" fn clock_gettime(_clock: libc::clockid_t, time: *mut libc::timespec) -> libc::c_int {
-    let now = Duration::from_nanos(NOW_NANOS.load(Ordering::Relaxed));
+    let now = Duration::from_nanos(VIRTUAL_NOW_NANOS.load(Ordering::Relaxed));
     let now = libc::timespec { tv_sec: now.as_secs() as libc::time_t, tv_nsec: now.subsec_nanos().into() };
     // SAFETY: the caller guarantees that `time` is valid for writes.
     unsafe { time.write(now) };

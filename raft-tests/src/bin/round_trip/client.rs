@@ -37,7 +37,7 @@ impl Client {
         })
     }
 
-    /// Counts the keys at `revision`, or at the newest for 0.
+    /// Counts the keys at `revision`, or at the newest revision if `revision` is 0.
     pub async fn count(&mut self, revision: i64) -> Result<pb::RangeResponse, tonic::Status> {
         let (key, range_end) = (ALL_KEYS.into(), ALL_KEYS.into());
         let request = pb::RangeRequest { key, range_end, revision, count_only: true, ..Default::default() };
@@ -48,7 +48,6 @@ impl Client {
         Ok(self.count(0).await?.header.context("no header")?.revision)
     }
 
-    /// Returns the ids of the leases, sorted.
     pub async fn leases(&mut self) -> Result<Vec<i64>> {
         let leases = self.lease.lease_leases(pb::LeaseLeasesRequest {}).await?.into_inner().leases;
         let mut ids: Vec<i64> = leases.iter().map(|lease| lease.id).collect();

@@ -1,4 +1,4 @@
-//! Prints a store's contents as its clients see them. Two stores are equal if the lines are.
+//! Prints a store's contents as its clients see them. The test treats two stores as equal if their output is equal.
 
 use anyhow::{Context as _, Result, ensure};
 use bytes::Bytes;
@@ -13,7 +13,6 @@ const PAGE_KEYS: i64 = 10_000;
 /// Logins are slow, so only this many users try one.
 const MAX_LOGINS: usize = 4;
 
-/// Counts and checksums a sequence of records.
 #[derive(Default)]
 struct Digest {
     records: u64,

@@ -1,4 +1,4 @@
-//! Fills a store with the data of a case, and clears it again. The data is the same in every run.
+//! Fills a store with a named data set (a *case*), and clears it again. A data set is the same in every run.
 
 use std::ops::Range;
 
@@ -10,12 +10,13 @@ use rand::{RngCore as _, SeedableRng as _, rngs::StdRng};
 
 use crate::client::{Client, PASSWORD};
 
-/// Below etcd's limit of 128.
+/// Below etcd's limit of 128 operations in a transaction.
 const KEYS_PER_TXN: usize = 100;
 /// Keeps the history well below the default of `history.max-bytes`, above which Metastore compacts.
 const MAX_HISTORY_KEYS: usize = 50_000;
 /// Small enough that no deletion exceeds etcd's request timeout.
 const KEYS_PER_DELETE: usize = 20_000;
+/// Includes ids that are wider than 32 bits, and a negative one.
 const LEASE_IDS: [i64; 4] = [7, 1 << 40, i64::MAX, -7];
 
 pub async fn load(client: &mut Client, case: &str, mib: usize) -> Result<()> {
@@ -86,7 +87,7 @@ async fn add_users(client: &mut Client, count: usize, name_bytes: usize) -> Resu
     Ok(())
 }
 
-/// Deletes the newest records first: they are in the last nodes of each tree, which the writer filled least.
+/// Deletes the newest records first: they are in each B+tree's last pages, which Metastore's snapshot fills least.
 pub async fn clear(client: &mut Client) -> Result<()> {
     for name in client.users().await?.into_iter().rev().filter(|name| name != "root") {
         client.auth.user_delete(pb::AuthUserDeleteRequest { name }).await?;

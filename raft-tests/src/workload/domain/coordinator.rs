@@ -1,5 +1,8 @@
-//! Simulates the coordinator of a package create: reserve, announce, wait for the copies, then mark READY or roll back.
-//! It sometimes pauses between reading and writing, as a real process can.
+//! Simulates the *coordinator*, the node that creates a package (`unit` in the code). It reserves the name, announces
+//! the content, waits until other nodes have copied the files, and then marks the package READY or rolls it back.
+//!
+//! The coordinator sometimes pauses between a read and its write, or crashes. Another node may then take the create
+//! over under a higher *epoch* (fencing token).
 
 use std::time::Duration;
 
@@ -19,7 +22,6 @@ pub const POLL_INTERVAL: Duration = Duration::from_millis(120);
 /// Longest injected pause between the read and the write.
 const MAX_PAUSE: Duration = Duration::from_millis(900);
 
-/// The epoch (fencing token) of a create's first coordinator.
 pub const FIRST_EPOCH: u64 = 1;
 /// The size of the only file of a simulated package.
 pub const JAR_BYTES: u64 = 3;
@@ -27,7 +29,7 @@ pub const JAR_BYTES: u64 = 3;
 /// A client's request to create a package.
 #[derive(Debug, Clone)]
 pub struct CreateRequest {
-    /// The package.
+    /// The package's name and version.
     pub unit: UnitId,
     /// The operation's id.
     pub op: String,
@@ -56,14 +58,12 @@ pub enum ContentKnown {
     Preinstalled,
 }
 
-/// A manifest of one file and its digest.
 pub fn manifest(content: &str) -> (String, Manifest) {
     let hash = content.to_owned();
     let file = ManifestFile { path: "app.jar".into(), size: JAR_BYTES, hash, executable: false };
     (format!("digest-{content}"), Manifest { files: vec![file], holders: vec![], extra: Default::default() })
 }
 
-/// Coordinates one create, starting with the reservation.
 pub async fn create(session: &Session, truth: &Truth, mut rng: WorkloadRng, create: CreateRequest) {
     if create.content_known == ContentKnown::Preinstalled {
         return super::register::register(session, truth, rng, create).await;
@@ -146,7 +146,7 @@ pub async fn drive_create(
     }
 }
 
-/// Returns the scope that covers the package and the outcome of its request.
+/// Returns the keys to read: the package's records, and the outcome stored under the create's idempotency key.
 async fn package_scope(session: &Session, package: &PackageRef) -> Scope {
     let scope = Scope::package(&package.unit);
     let view: View = session.load(scope.clone()).await;

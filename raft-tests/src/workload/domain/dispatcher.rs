@@ -1,5 +1,6 @@
-//! Simulates a dispatcher: serves the run API, adopts and advances runs, places jobs, and cleans up packages. It plans
-//! on views that may be stale, so safety depends on the plans' preconditions.
+//! Simulates a dispatcher. It serves the API for *runs*: requests to start a job, with a *trigger* as idempotency key.
+//! It also adopts the runs of dead dispatchers, places jobs on nodes, and cleans up packages (`unit` in the code).
+//! It builds transactions from reads (*views*) that may be stale, so safety depends on their preconditions.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -28,7 +29,7 @@ use crate::workload::env::{Env, WorkloadRng};
 const RECONCILE_INTERVAL: Duration = Duration::from_millis(180);
 /// A placement is abandoned if its node does not claim the job within this time.
 const CLAIM_TIMEOUT: Duration = Duration::from_millis(1_500);
-/// How long a create may be without a coordinator before it is rolled back.
+/// How long the dispatcher waits before it rolls back a package create whose coordinating node has died.
 const COORDINATOR_GRACE: Duration = Duration::from_millis(1_500);
 /// How long a DELETE waits for the run's process to stop.
 const DELETE_TIMEOUT: Duration = Duration::from_secs(2);
@@ -54,7 +55,7 @@ const STRATEGIES: [RestartStrategy; 4] = [
 /// For each create's operation id, when it was first seen without a coordinator.
 type OrphanedSince = BTreeMap<String, Instant>;
 
-/// One incarnation of a dispatcher.
+/// A dispatcher, from its registration until it crashes or loses its lease.
 #[derive(Clone)]
 pub struct Dispatcher {
     pub session: Session,
@@ -149,19 +150,17 @@ fn copies_prefix(unit: &UnitId) -> String {
     records::keys::below(<CopyKey as meta_client::TypedKey>::PREFIX, unit)
 }
 
-/// A request to submit a run.
 pub struct Post {
     pub trigger: TriggerId,
     /// Identifies the request's content.
     pub fingerprint: String,
-    /// The package it runs.
+    /// The package with the job's program.
     pub program: UnitId,
 }
 
 /// A response, or the outcome of a request that got none.
 type RunApiResult = Result<RunResponse, RunOutcome>;
 
-/// Handles a POST.
 pub async fn post(session: &Session, rng: &mut WorkloadRng, request: &Post) -> RunOutcome {
     try_post(session, rng, request).await.map_or_else(|outcome| outcome, RunOutcome::Ok)
 }
@@ -240,7 +239,6 @@ fn from_failure(failure: Failure) -> RunApiResult {
     }
 }
 
-/// Handles a GET.
 pub async fn get(session: &Session, trigger: &TriggerId) -> RunOutcome {
     let view = match load_view(session, Scope::run(trigger)).await {
         Ok(view) => view,

@@ -1,5 +1,6 @@
-//! Simulates a job's owner: fetch and use the packages, count the attempt, run main(), and report its exit. Each step
-//! is planned again after a lost response, and the owner stops when its epoch (fencing token) ends.
+//! Simulates one *attempt* of a job on the node that owns it: fetch the packages, record their use, run main(), and
+//! report its exit. The node retries a step after a lost response, and stops when its *epoch* (fencing token) ends.
+//! A job is *created* once its main() has started successfully. A failure before that is not retried.
 
 use std::time::Duration;
 
@@ -93,7 +94,7 @@ pub async fn run_claimed(node: &Node, mut rng: WorkloadRng, job: JobId, epoch: R
     supervise(node, &mut rng, AttemptGuard::new(attempt, session, &node.kept)).await;
 }
 
-/// Reattaches to an attempt that an earlier incarnation kept, if its epoch is still current. main() does not restart.
+/// Resumes supervising an attempt that kept running while the node had no lease, if its epoch is still current.
 pub async fn reattach(node: &Node, mut rng: WorkloadRng, attempt: Attempt) {
     let (session, job, epoch) = (&node.session, attempt.job.clone(), attempt.epoch);
     let mut guard = AttemptGuard::new(attempt, session, &node.kept);
@@ -183,7 +184,8 @@ async fn prepare(node: &Node, rng: &mut WorkloadRng, job: &JobId, epoch: Revisio
     use_packages(node, rng, job, &stored.job, epoch).await
 }
 
-/// Begins the uses and the attempt in one transaction, if the packages are on disk. The later start finds the attempt.
+/// Records the use of the packages and starts the attempt in one transaction, if the packages are on disk. The
+/// `start_attempt` in `run_claimed` then finds that the attempt has already started.
 async fn start_in_one_txn(node: &Node, job: &JobId, record: &Job, epoch: Revision) -> bool {
     let session = &node.session;
     let packages: Vec<PackageRef> = record.packages().cloned().collect();
@@ -195,7 +197,7 @@ async fn start_in_one_txn(node: &Node, job: &JobId, record: &Job, epoch: Revisio
     session.commit("attempt started with its uses", &view, plan).await.is_some()
 }
 
-/// Fetches each package, and records its use by this incarnation.
+/// Fetches each package, and records in the store that the job uses it.
 async fn use_packages(
     node: &Node,
     rng: &mut WorkloadRng,
@@ -246,7 +248,6 @@ async fn fetch(node: &Node, rng: &mut WorkloadRng, job: &JobId, package: &Packag
     Ok(())
 }
 
-/// Runs main() to its end.
 async fn run_main(node: &Node, rng: &mut WorkloadRng, attempt: &mut Attempt) -> Exit {
     let (session, epoch, job) = (&node.session, attempt.epoch, attempt.job.clone());
     let (scope, job) = (Scope::default().and_job(&job).and_nodes(), &job);

@@ -1,4 +1,5 @@
-//! Tracks a node's running attempts, and the kept ones: those that outlive its lease (`on-lost-store: keep`).
+//! Tracks the *attempts* (executions of a job's main()) on a simulated node. With `on-lost-store: keep`, an attempt is
+//! *kept*: it continues when the node loses its lease, and the node resumes supervising it after registering again.
 
 use std::sync::Arc;
 use std::time::Duration;
@@ -32,12 +33,11 @@ pub struct Attempt {
     pub exit: Option<Exit>,
 }
 
-/// The attempts that one incarnation of a node passes to the next. Clones share the list.
+/// The kept attempts, which wait here until their node has registered again. Clones share the list.
 #[derive(Clone, Default)]
 pub struct KeptAttempts(Arc<Mutex<Vec<Attempt>>>);
 
 impl KeptAttempts {
-    /// Removes and returns all attempts.
     pub fn take(&self) -> Vec<Attempt> {
         std::mem::take(&mut *self.0.lock())
     }
@@ -51,7 +51,6 @@ pub struct AttemptGuard<'a> {
 }
 
 impl<'a> AttemptGuard<'a> {
-    /// Guards an attempt that runs under `session`.
     pub fn new(attempt: Attempt, session: &'a Session, kept: &'a KeptAttempts) -> Self {
         Self { attempt: Some(attempt), session, kept }
     }

@@ -1,7 +1,8 @@
-//! Simulates the job layer (the "domain"): nodes, dispatchers and users that run the real planners of `records`.
+//! Simulates the job layer (the "domain"). Users upload *packages* (sets of files) and submit *runs* (requests to start
+//! a job). *Dispatchers* accept the runs and place their jobs on *nodes*, which store the packages and run the jobs.
 //!
-//! Only the planners, their preconditions and the store are real. A disk is a map, an HTTP request is a function call,
-//! and a process is a future that is dropped to simulate a crash.
+//! Only the store and the *planners* are real: the functions of `records` that turn a request into a transaction with
+//! preconditions. A disk is a map, an HTTP request is a function call, and a crash drops the process's future.
 
 mod coordinator;
 mod dispatcher;
@@ -45,8 +46,7 @@ pub struct DomainOptions {
     pub pause: Duration,
 }
 
-/// Jobs a node can run at a time.
-const SLOTS: u32 = 3;
+const JOBS_PER_NODE: u32 = 3;
 
 /// Runs the job layer until the run is over. Client ids start at `first_id`.
 pub async fn run(env: &Env, truth: &Truth, options: DomainOptions, first_id: u64) {
@@ -54,7 +54,7 @@ pub async fn run(env: &Env, truth: &Truth, options: DomainOptions, first_id: u64
     let mut client = || env.client(ids.next().expect("the id range is unbounded"));
     let mut tasks: FuturesUnordered<BoxFuture<'_, ()>> = FuturesUnordered::new();
     for number in 1..=options.nodes {
-        let process = Process { name: format!("n{number}"), role: Role::Jobmaster, slots: SLOTS };
+        let process = Process { name: format!("n{number}"), role: Role::Jobmaster, slots: JOBS_PER_NODE };
         let kept = KeptAttempts::default();
         let work = move |session| Node::new(session, truth.clone(), env.clone(), kept.clone()).work();
         tasks.push(Box::pin(process.run(client(), work)));

@@ -1,4 +1,5 @@
-//! Simulates a node: it keeps copies of packages, claims and runs the jobs placed on it, and coordinates creates.
+//! Simulates a node. It stores copies of packages (`unit` in the code), coordinates package creates, and claims and
+//! runs the jobs that are placed on it. It reports a violation if it deletes a package that one of its jobs is using.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::sync::Arc;
@@ -28,13 +29,13 @@ use crate::workload::env::{Env, WorkloadRng};
 const PACKAGE_INTERVAL: Duration = Duration::from_millis(200);
 const CLAIM_INTERVAL: Duration = Duration::from_millis(120);
 
-/// One incarnation of a node.
+/// One *incarnation* of a node: its life from one registration until it crashes or loses its lease.
 #[derive(Clone)]
 pub struct Node {
     pub session: Session,
     pub truth: Truth,
     pub env: Env,
-    /// The kept attempts (`on-lost-store: keep`), which survive from one incarnation to the next.
+    /// The *kept* attempts: job executions that survive into the next incarnation (`on-lost-store: keep`).
     pub kept: KeptAttempts,
     memory: Arc<Mutex<NodeMemory>>,
 }
@@ -49,9 +50,8 @@ struct NodeMemory {
     purged: BTreeSet<PackageRef>,
 }
 
-/// A job for the node to run.
 enum JobTask {
-    /// A newly claimed job, with the epoch of the claim.
+    /// A newly claimed job, with the epoch (fencing token) of the claim.
     Claimed(JobId, Revision),
     /// An attempt that an earlier incarnation kept.
     Reattach(Box<Attempt>),
@@ -63,7 +63,6 @@ struct OwnedJob {
 }
 
 impl Node {
-    /// A node that has just registered.
     pub fn new(session: Session, truth: Truth, env: Env, kept: KeptAttempts) -> Self {
         Self { session, truth, env, kept, memory: Arc::default() }
     }

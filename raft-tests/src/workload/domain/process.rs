@@ -1,8 +1,8 @@
-//! Simulates a process's life cycle: register under a lease, renew it, crash or lose the lease, and restart. All its
-//! work is one future, so a crash stops everything at once. Only jobs with `on-lost-store: keep` survive the loss of
-//! the lease.
+//! Simulates the life cycle of a node or dispatcher: register under a lease, renew it, crash or lose the lease, and
+//! restart. Each registration starts a new *incarnation*. An incarnation's work is one future, so a crash stops all of
+//! it at once. Only jobs with `on-lost-store: keep` survive the loss of the lease.
 //!
-//! A process trusts its lease for one TTL from when it sent the last acknowledged renewal, and then stops.
+//! A process stops working one TTL after it sent its last acknowledged renewal.
 
 use std::hash::{DefaultHasher, Hash, Hasher};
 use std::sync::Arc;
@@ -20,10 +20,8 @@ use tokio::time::Instant;
 use crate::history::RecordingKv;
 use crate::workload::env::{Client, Env, Stage, WorkloadRng};
 
-/// The TTL of a process's lease.
 const TTL: Duration = Duration::from_secs(3);
 const RENEWALS_PER_TTL: u32 = 5;
-/// Backoff after a failed store operation.
 pub const BACKOFF: Duration = Duration::from_millis(150);
 /// Range of a process's uptime during the fault phase.
 const UPTIME: (Duration, Duration) = (Duration::from_millis(500), Duration::from_secs(16));
@@ -86,7 +84,7 @@ impl Process {
                     () = session.hold_lease(lease_deadline) => env.counters.count("process lost its lease"),
                     () = work(session.clone()) => {}
                 }
-                // Its supervisor releases the lease, unless the whole host has failed.
+                // A killed process's supervisor revokes the lease, unless the whole host has failed.
                 if is_killed && client.rng.one_in(2) && client.kv.lease_revoke(session.lease).await.is_ok() {
                     env.counters.count("lease released by the supervisor");
                 }
@@ -185,7 +183,7 @@ impl Session {
         self.cut_off.load(Ordering::Relaxed)
     }
 
-    /// A crash point: during the fault phase, crashes the process with probability `1 / once_in`.
+    /// A crash point: during the fault phase, crashes the process with probability `1 / n`.
     pub async fn crash_one_in(&self, rng: &mut WorkloadRng, n: usize) {
         if rng.one_in(n) && self.env.is_fault_phase() {
             self.crash_signal.notify_one();
@@ -193,7 +191,7 @@ impl Session {
         }
     }
 
-    /// During the fault phase, cuts the process off from the store with probability `1 / once_in`.
+    /// During the fault phase, cuts the process off from the store with probability `1 / n`.
     pub async fn cut_off_one_in(&self, rng: &mut WorkloadRng, n: usize) {
         if rng.one_in(n) && self.env.is_fault_phase() {
             self.cut_off.store(true, Ordering::Relaxed);
@@ -244,7 +242,8 @@ impl Session {
         }
     }
 
-    /// Tries once to commit a plan made on `view`, however stale that is. Returns the plan's result if it committed.
+    /// Tries once to commit `plan`, a transaction that was built from the possibly stale read `view`. If it commits,
+    /// increments `counter` and returns the plan's result.
     pub async fn commit<T>(
         &self,
         counter: &'static str,

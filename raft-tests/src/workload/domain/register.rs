@@ -1,4 +1,5 @@
-//! Simulates the coordinator and the targets of a register: a create whose files are already on the nodes.
+//! Simulates a *register*: creating a package (`unit`) from files that are already on the *target* nodes. Each target
+//! reports the digest of its files. The coordinating node announces the digest if all agree, and aborts otherwise.
 
 use std::time::Duration;
 
@@ -16,7 +17,6 @@ use super::process::Session;
 use super::truth::Truth;
 use crate::workload::env::WorkloadRng;
 
-/// Coordinates one register, starting with the reservation.
 pub async fn register(session: &Session, truth: &Truth, mut rng: WorkloadRng, create: CreateRequest) {
     let intent = Reserve {
         unit: create.unit.clone(),

@@ -1,4 +1,4 @@
-//! Checks liveness: once faults and new requests stop, all work in progress must finish.
+//! Checks the job scheduler's liveness: once faults and new requests stop, all work in progress must finish.
 
 use meta_client::TypedKey;
 use records::View;

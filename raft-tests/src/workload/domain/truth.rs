@@ -61,12 +61,13 @@ impl Truth {
         self.0.lock().disks.insert((node.to_owned(), package.clone()), digest.to_owned());
     }
 
-    /// The digest of the files that a user has preinstalled on a node for a register.
+    /// The digest of the files that a user has put on a node in advance, to register them as the package `unit`.
     pub fn preinstalled_digest(&self, node: &str, unit: &UnitId) -> Option<String> {
         self.0.lock().preinstalled.get(&(node.to_owned(), unit.clone())).cloned()
     }
 
-    /// Preinstalls files on every live node. `unequal` gives the first node another digest, or no files.
+    /// Preinstalls files on every live node. If `first_override` is `Some(Some(other))`, the first node gets files with
+    /// the digest `other`. If it is `Some(None)`, the first node gets no files.
     pub fn preinstall(&self, unit: &UnitId, digest: &str, first_override: Option<Option<&str>>) {
         let mut state = self.0.lock();
         let nodes: Vec<String> = state.coordinators.keys().cloned().collect();
@@ -91,7 +92,7 @@ impl Truth {
         state.disks.keys().filter(|(holder, _)| holder == node).map(|(_, package)| package.clone()).collect()
     }
 
-    /// Nodes with files of an operation, and their digests.
+    /// Returns the name and digest for each node that has the files of the package create `op`.
     pub fn holders(&self, unit: &UnitId, op: &str) -> Vec<(String, String)> {
         let state = self.0.lock();
         let held = state.disks.iter().filter(|((_, package), _)| package.unit == *unit && package.op == op);
@@ -107,7 +108,7 @@ impl Truth {
         Some((one, other))
     }
 
-    /// Records whether a package's coordinator is paused between its read and its write.
+    /// Records whether a package's coordinator, the node that creates it, is paused between its read and its write.
     pub fn set_paused(&self, unit: &UnitId, paused: bool) {
         let state = &mut self.0.lock().paused;
         if paused {
@@ -122,7 +123,7 @@ impl Truth {
         self.0.lock().paused.first().cloned()
     }
 
-    /// Sends a create to a random live node. Returns false if there is none.
+    /// Asks a random live node to create a package. Returns false if there is none.
     pub fn send_create(&self, rng: &mut WorkloadRng, create: CreateRequest) -> bool {
         let live: Vec<_> = self.0.lock().coordinators.values().cloned().collect();
         rng.pick(&live).is_some_and(|node| node.send(create).is_ok())
@@ -166,7 +167,6 @@ pub struct MainProcess {
 }
 
 impl MainProcess {
-    /// Records the start of main().
     pub fn start(
         env: &Env,
         node: &NodeRef,

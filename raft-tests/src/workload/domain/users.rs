@@ -1,5 +1,5 @@
-//! Simulates users. Run users submit, read, delete and cancel runs, and drain nodes. Deployers create and remove
-//! packages. An inspector compares the package records with the disks.
+//! Simulates users. Run users submit, read and delete *runs* (requests to start a job), cancel jobs, and drain nodes.
+//! Deployers create and remove packages. An inspector records the packages' state and files for the checkers.
 
 use std::time::Duration;
 
@@ -21,7 +21,7 @@ use crate::workload::env::{Client, Stage};
 
 /// Few packages, so that operations on them conflict.
 const PACKAGES: [(&str, &str); 3] = [("app", "1"), ("app", "2"), ("lib", "1")];
-/// Users pick among this many of the newest triggers.
+/// Users pick among this many of the newest triggers. A *trigger* is a run's idempotency key.
 const RECENT_TRIGGERS: usize = 5;
 
 fn package_id(index: usize) -> UnitId {
@@ -48,7 +48,6 @@ enum RunRequest {
 }
 
 impl RunUser {
-    /// Creates an idle user.
     pub fn new(client: Client, truth: Truth, pause: Duration) -> Self {
         Self { client, truth, pause }
     }
@@ -112,7 +111,7 @@ impl RunUser {
         }
     }
 
-    /// Submits a run to one dispatcher or to two at once. Sometimes the request conflicts with the trigger's usual one.
+    /// Submits a run to one dispatcher or to two at once. Sometimes it reuses the trigger for a different request.
     async fn post(&mut self, trigger: &TriggerId) {
         let program = package_id(self.client.rng.below(PACKAGES.len()));
         let mut fingerprint = format!("f{}", trigger.as_str());
@@ -191,8 +190,8 @@ impl RunUser {
         }
     }
 
-    /// Force-cancels a job whose node is unreachable. Only created jobs qualify: otherwise a DELETE could return 200
-    /// while the process is alive, which a forced cancel permits but the checker would report.
+    /// Force-cancels a job whose node is unreachable. It skips jobs that main() has not created yet. For those, a
+    /// DELETE could return 200 while main() is alive. A forced cancel permits that, but the checker would report it.
     async fn cancel_waiting(&mut self) {
         let Some((one, _)) = self.truth.two_dispatchers(&mut self.client.rng) else { return };
         let Ok(view) = View::load(&*self.client.kv, Scope::jobs()).await else { return };
@@ -209,7 +208,6 @@ fn trigger_id(number: usize) -> TriggerId {
     format!("t{number}").parse().expect("a valid trigger")
 }
 
-/// Creates packages, and removes them.
 pub async fn deploy(mut client: Client, truth: Truth, pause: Duration) {
     let env = client.env.clone();
     env.until_over(async {

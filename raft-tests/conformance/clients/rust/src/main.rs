@@ -1,4 +1,5 @@
-//! The tour with the crate etcd-client (README.md).
+//! Checks that the `etcd-client` crate works against the cluster at `$ENDPOINTS`: put, get, transaction, lease, watch
+//! and compaction. During the watch, the shell command in `$KILL_LEADER` kills the leader.
 
 use std::time::Duration;
 
@@ -26,54 +27,54 @@ async fn main() -> Done {
     client.put("rust/l", "x", Some(PutOptions::new().with_lease(lease))).await?;
     let (mut keeper, mut renewed) = client.lease_keep_alive(lease).await?;
     keeper.keep_alive().await?;
-    assert_eq!(renewed.message().await?.map(|answer| answer.ttl()), Some(60));
+    assert_eq!(renewed.message().await?.map(|response| response.ttl()), Some(60));
 
-    watch_through_a_kill(&mut client).await?;
+    watch_across_leader_kill(&mut client).await?;
 
-    until_done(async || client.clone().lease_revoke(lease).await).await?;
-    let left = until_done(async || client.clone().get("rust/l", None).await).await?;
-    assert_eq!(left.count(), 0);
-    let now = left.header().map_or(0, |header| header.revision());
-    until_done(async || match client.clone().compact(now, None).await {
-        // The first try was carried out, and its answer lost.
+    with_retries(async || client.clone().lease_revoke(lease).await).await?;
+    let leased_keys = with_retries(async || client.clone().get("rust/l", None).await).await?;
+    assert_eq!(leased_keys.count(), 0);
+    let revision_now = leased_keys.header().map_or(0, |header| header.revision());
+    with_retries(async || match client.clone().compact(revision_now, None).await {
+        // An earlier attempt was applied, but its response was lost.
         Err(error) if is_compacted(&error) => Ok(()),
         done => done.map(drop),
     })
     .await?;
-    let is_refused = until_done(async || {
-        match client.clone().get("rust/a", Some(GetOptions::new().with_revision(now - 1))).await {
+    let is_rejected = with_retries(async || {
+        match client.clone().get("rust/a", Some(GetOptions::new().with_revision(revision_now - 1))).await {
             Err(error) if is_compacted(&error) => Ok(true),
             read => read.map(|_| false),
         }
     });
-    assert!(is_refused.await?, "a compacted revision was read");
+    assert!(is_rejected.await?, "a compacted revision was read");
     Ok(())
 }
 
-/// This client does not take up a watch that its server broke off: its user goes on from the last revision seen.
-async fn watch_through_a_kill(client: &mut Client) -> Done {
-    let mut next = client.get("rust/a", None).await?.header().map_or(0, |header| header.revision()) + 1;
+/// `etcd-client` does not resume a watch after its server dies, so this function resumes after the last revision seen.
+async fn watch_across_leader_kill(client: &mut Client) -> Done {
+    let mut resume_at = client.get("rust/a", None).await?.header().map_or(0, |header| header.revision()) + 1;
     client.put("rust/w1", "1", None).await?;
     let mut seen = Vec::new();
     let mut killed = false;
     while seen.len() < 2 {
-        let from = WatchOptions::new().with_prefix().with_start_revision(next);
+        let from = WatchOptions::new().with_prefix().with_start_revision(resume_at);
         let Ok((_watcher, mut watch)) = client.watch("rust/w", Some(from)).await else {
             tokio::time::sleep(Duration::from_millis(100)).await;
             continue;
         };
-        while let Ok(Some(answer)) = watch.message().await {
-            for event in answer.events() {
+        while let Ok(Some(response)) = watch.message().await {
+            for event in response.events() {
                 assert_eq!(event.event_type(), EventType::Put);
                 let kv = event.kv().expect("an event has a key");
-                next = kv.mod_revision() + 1;
+                resume_at = kv.mod_revision() + 1;
                 seen.push(kv.value_str()?.to_owned());
             }
             if seen.len() == 1 && !killed {
                 killed = true;
                 let kill = std::env::var("KILL_LEADER")?;
                 assert!(tokio::process::Command::new("sh").args(["-c", &kill]).output().await?.status.success());
-                until_done(async || client.clone().put("rust/w2", "2", None).await).await?;
+                with_retries(async || client.clone().put("rust/w2", "2", None).await).await?;
             }
             if seen.len() == 2 {
                 break;
@@ -88,8 +89,8 @@ fn is_compacted(error: &Error) -> bool {
     matches!(error, Error::GRpcStatus(status) if status.message().contains("has been compacted"))
 }
 
-/// Repeats what nobody answered: this client sends some of its calls to the dead replica, and does not repeat them.
-async fn until_done<T>(call: impl AsyncFn() -> Result<T, Error>) -> Result<T, Error> {
+/// Retries a failed call. `etcd-client` sends some calls to the dead replica, and does not retry them itself.
+async fn with_retries<T>(call: impl AsyncFn() -> Result<T, Error>) -> Result<T, Error> {
     for _ in 0..20 {
         if let Ok(done) = call().await {
             return Ok(done);
