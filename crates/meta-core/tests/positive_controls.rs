@@ -1,4 +1,5 @@
-//! Checks that this crate's injected bugs have their intended effect, and only while they are enabled.
+//! Tests the bugs that can be injected into the state machine to prove that the simulator's checks work. Each test runs
+//! one scenario without and with its bug (a `Control`), and asserts that only the second result is wrong.
 
 #[path = "suite/rig.rs"]
 #[expect(dead_code, reason = "the suite uses more of it")]

@@ -69,7 +69,7 @@ impl Keyspace {
         self.versions.values().map(Vec::as_slice)
     }
 
-    /// The events from a revision on. Those of the compacted revision have lost their previous values.
+    /// The events from a revision on. The events at the compact revision have no previous values.
     pub fn history(&self, from: Revision) -> Result<Vec<RevisionEvents>, Rejection> {
         if from < self.compacted.unwrap_or(NOT_COMPACTED) {
             return Err(self.compacted_error());
@@ -174,7 +174,7 @@ impl Keyspace {
     }
 }
 
-/// Avoids `KeyRange::contains`, which the code under test uses.
+/// Reimplements `KeyRange::contains`, so that the model does not share a bug with the code under test.
 pub(super) fn in_range(range: &KeyRange, key: &[u8]) -> bool {
     match &range.end[..] {
         b"" => key == range.key,

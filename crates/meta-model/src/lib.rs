@@ -1,7 +1,7 @@
 //! Implements the store's state machine naively, as the reference for tests. It is not a public API.
 //!
-//! It keeps every version and every applied sequence number, and serves a request by scanning them. It shares no code with
-//! `meta-core`, so that a bug there shows as a difference. That crate's property test and the simulator both use it.
+//! The model keeps every version of every key, and serves a request by scanning them. It shares no code with the real
+//! state machine, `meta-core`, so a bug in either shows as a difference. Property tests and the simulator compare them.
 
 mod keyspace;
 mod leases;
@@ -32,7 +32,6 @@ pub struct Model {
     pub feature_level: u32,
     /// The alarms that are raised.
     pub alarms: BTreeSet<Alarm>,
-    /// The deduplication state.
     origins: Origins,
 }
 

@@ -5,7 +5,6 @@ use std::collections::{BTreeMap, BTreeSet};
 
 use meta_types::{Origin, Rejection};
 
-/// Each member's boots in order, and each origin's low-water mark and applied sequence numbers.
 #[derive(Debug, Clone, Default)]
 pub(super) struct Origins {
     boots: BTreeMap<u64, Vec<u64>>,
@@ -18,7 +17,7 @@ impl Origins {
         self.boots.get(&origin.member).and_then(|boots| boots.last()) == Some(&origin.boot)
     }
 
-    /// Raises the origin's low-water mark. Commands below it are rejected from now on.
+    /// Raises the origin's low-water mark. Commands with a lower sequence number are rejected from now on.
     pub(super) fn raise_low_water(&mut self, origin: Origin, low_water: u64) {
         if self.is_current(origin) {
             let mark = self.low_water_marks.entry(origin).or_default();

@@ -55,7 +55,6 @@ impl<'a> Write<'a> {
         PutReply { prev_kv: prev.filter(|_| request.prev_kv) }
     }
 
-    /// Deletes a key if it exists.
     pub(super) fn delete(&mut self, key: &Bytes) {
         if let Some(prev) = self.keys.version_at(key, NEWEST).cloned() {
             let mod_revision = self.keys.revision + 1;
@@ -158,7 +157,7 @@ fn check_txn(txn: &Txn) -> Result<(), Rejection> {
     })
 }
 
-/// Rejects a transaction in which two operations that can both run put the same key, or put and delete it.
+/// Rejects a transaction that could put a key twice, or both put and delete it. `leaves` are its flattened operations.
 fn check_duplicate_keys(leaves: &[Leaf<'_>]) -> Result<(), Rejection> {
     let conflicts = |one: &Leaf<'_>, other: &Leaf<'_>| match (one.op, other.op) {
         (Op::Put(one), Op::Put(other)) => one.key == other.key,

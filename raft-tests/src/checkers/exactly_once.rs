@@ -1,7 +1,8 @@
 //! Matches the operations of the history to the commands of the committed log, and checks exactly-once execution.
 //!
-//! An acknowledged write is in the log exactly once, at the acknowledged revision. A write with unknown outcome is
-//! there at most once. A failed write is not there, nor is a command that no client sent. Commands are identified by
+//! An acknowledged write must be in the log exactly once, at the acknowledged revision. A write with unknown outcome
+//! may be there at most once. A failed write must not be there, nor a *phantom*: a command that no client sent.
+//! Workloads write unique values, so content identifies a command. Identical commands are matched in order.
 //! content, so workloads write unique values. Identical commands, such as two deletes of a key, are matched in order.
 
 use std::collections::BTreeMap;
@@ -34,7 +35,6 @@ pub struct Matching {
     pub findings: Vec<Finding>,
 }
 
-/// Operations and commands with identical content.
 #[derive(Default)]
 struct SameContent {
     operations: Vec<usize>,
@@ -181,7 +181,6 @@ impl Matcher<'_> {
         self.findings.add_as(name, executed.committed_at, text);
     }
 
-    /// Reports a command that no client sent.
     fn report_phantom(&mut self, command_index: usize) {
         let Executed { index, command, committed_at, .. } = &self.replay.executed[command_index];
         if self.recorded == Recorded::All && !matches!(command, Command::Compact(_)) {
@@ -207,7 +206,7 @@ impl Matcher<'_> {
         }
     }
 
-    /// Returns an upper bound of a command's commit time: it was observed in the log, or a later one was acknowledged.
+    /// Returns a time by which the command was committed: its observed commit, or the return of a later command.
     fn latest_commit_time(&self, command_index: usize) -> Option<Duration> {
         let later = self.command_to_op[command_index + 1..]
             .iter()

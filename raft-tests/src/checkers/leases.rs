@@ -1,16 +1,18 @@
-//! Checks that a lease never expires before its TTL, and does expire once it is no longer renewed.
+//! Checks that a lease never expires before its TTL, and does expire once it is no longer renewed. The checker compares
+//! the lease responses that clients received with the grants, renewals and expiries in the committed log.
+//!
+//! An *outage* is a period in which the cluster commits nothing, for example because it has no quorum. Clients cannot
+//! renew leases then. A leader commits regularly while leases exist, so an outage is a long gap between commits.
 //!
 //! | finding | violation |
 //! |---|---|
-//! | lease-shortened | a lease expired, or reported less time left, before (call time of an acknowledged renewal) + TTL |
-//! | lease-outage | a lease expired before the store had been available for a whole TTL since the last renewal |
-//! | lease-lost | a response reports a lease as gone, but it is alive in the log |
-//! | lease-ghost | a response reports a lease as alive that ended before the call, or with more time left than its TTL |
-//! | lease-overdue | a lease outlived its last renewal by more than TTL + outage + 1 s (+ 1 s per leader change) |
+//! | lease-shortened | a lease expired less than one TTL after a client sent a grant or renewal that succeeded |
+//! | lease-shortened | a response reports a wrong TTL, or less time left than the last renewal guarantees |
+//! | lease-outage | a lease expired only because the time of an outage was counted against its TTL |
+//! | lease-lost | a response reports a lease as gone, but the lease is alive in the log |
+//! | lease-ghost | a response reports an ended lease as alive, or reports more time left than the lease's TTL |
+//! | lease-overdue | a lease outlived its last renewal by more than TTL + outages + 1 s (+ 1 s per leader change) |
 //! | lease-deposed | a lease was expired by a deposed leader, or before its deadline |
-//!
-//! An outage is a gap between commits that is longer than the interval at which the leader commits lease time. The time
-//! of a log entry is the time at which it was first observed as committed.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -21,21 +23,21 @@ use super::replay::{Executed, LogEntry, Replay};
 use super::{Finding, Findings};
 use crate::history::{History, Input, Operation, Outcome, Reply};
 
-/// The longest gap between commits while leases exist. A longer gap is an outage.
+/// When judging whether a lease is overdue, a longer gap between commits counts as an outage.
 const MAX_COMMIT_GAP: Duration = Duration::from_millis(600);
 /// How late a lease may expire, not counting outages. Each leader change adds the same again.
 const EXPIRY_GRACE: Duration = Duration::from_secs(1);
-/// The part of an outage that may count against a lease, because a leader cannot notice an outage at once.
+/// The first second of an outage may count against a TTL, because a leader cannot notice an outage at once.
 const OUTAGE_DETECTION: Duration = Duration::from_secs(1);
 /// Responses report TTLs in whole seconds.
 const TTL_ROUNDING: Duration = Duration::from_secs(1);
-/// Clocks drift by at most 1/N.
+/// Clocks drift by at most 1%, so a lease may be shorter or longer by its TTL divided by this number.
 const DRIFT_DIVISOR: u32 = 100;
 
 /// The time bounds of the lease checker.
 #[derive(Debug, Clone, Copy)]
 pub struct LeaseRules {
-    /// The longest delay between an entry's commit and its observation.
+    /// The longest delay between an entry's commit and its recorded time, at which the commit was first observed.
     pub slack: Duration,
     /// When the run ended. With `None`, leases that are still alive are not checked for being overdue.
     pub end: Option<Duration>,
@@ -59,7 +61,7 @@ struct Lifetime {
 #[derive(Debug, Clone, Copy)]
 struct LeaseEnd {
     time: Option<Duration>,
-    /// False if the lease was revoked.
+    /// True if the lease expired, and false if a client revoked it.
     expired: bool,
 }
 
@@ -129,7 +131,7 @@ fn record_end(lifetimes: &mut BTreeMap<LeaseId, Vec<Lifetime>>, id: LeaseId, end
     }
 }
 
-/// An expiry deletes only the keys of leases in `expired_ids`, which were due and were expired by the current leader.
+/// Checks that an expiry deleted only keys of `expired_ids`: the due leases that the current leader expired.
 fn check_expiry(executed: &Executed, expired_ids: &[LeaseId], findings: &mut Findings) {
     for event in executed.events.iter().flat_map(|events| events.events.iter()) {
         let lease_id = event.prev.as_ref().map_or(0, |prev| prev.lease);
@@ -190,7 +192,7 @@ impl Lifetime {
     }
 }
 
-/// A lease that a call from `from` to `to` reports as alive has not ended before that call.
+/// Checks a response that reported a lease as alive: the lease must not have ended before the call at `from`.
 fn check_alive(id: LeaseId, lifetimes: &[Lifetime], from: Duration, to: Duration, findings: &mut Findings) {
     if !lifetimes.iter().any(|lease| lease.may_be_alive_at(from)) {
         let text = format!("lease {id} was reported alive to a call at {from:?}; the log has {lifetimes:?}");
@@ -198,7 +200,7 @@ fn check_alive(id: LeaseId, lifetimes: &[Lifetime], from: Duration, to: Duration
     }
 }
 
-/// After an acknowledged renewal, the lease lives for its TTL, counted from the call.
+/// Checks that after a successful grant or renewal, the lease lived for its TTL, counted from the call.
 fn check_ttl_honoured(
     id: LeaseId,
     lifetimes: &[Lifetime],
@@ -241,7 +243,7 @@ fn renewals(history: &History) -> Renewals {
     renewals
 }
 
-/// The reported remaining TTL is at least what the last acknowledged renewal guarantees.
+/// Checks that a reported remaining TTL is at least what the last acknowledged renewal guarantees.
 fn check_remaining_ttl(renewals: &Renewals, operation: &Operation, findings: &mut Findings) {
     let Input::LeaseTimeToLive(id) = &operation.input else { return };
     let Outcome::Ok { reply: Reply::LeaseTimeToLive(Some(remaining)), .. } = &operation.outcome else {
@@ -269,14 +271,14 @@ impl Outages {
         Self { commits, end }
     }
 
-    /// Returns the time between `from` and `to` that may count against a lease.
+    /// Returns for how long the store was available: the time from `from` to `to`, less the detectable outages.
     fn available(&self, from: Duration, to: Duration) -> Duration {
         let commits = self.commits.iter().map(|(time, _)| *time).filter(|time| (from..to).contains(time));
         let times: Vec<_> = [from].into_iter().chain(commits).chain([to]).collect();
         times.windows(2).map(|pair| pair[1].saturating_sub(pair[0]).min(OUTAGE_DETECTION)).sum()
     }
 
-    /// Returns how late a lease may expire that was renewed at `from` and is alive until `to`.
+    /// Returns how late a lease may expire, given the outages and leader changes between `from` and `to`.
     fn allowed_delay(&self, from: Duration, to: Duration) -> Duration {
         let (mut last_time, mut last_term) = (from, None);
         let mut delay = EXPIRY_GRACE;
@@ -295,7 +297,7 @@ impl Outages {
     }
 }
 
-/// A holder cannot renew during an outage, so only the time in which the store was available counts against the TTL.
+/// Checks that the store was available for a whole TTL between the last renewal of a lease and its expiry.
 fn check_outage(
     id: LeaseId,
     lease: &Lifetime,

@@ -1,4 +1,4 @@
-//! Checks the clients' history against the committed log, after a run has ended.
+//! Checks the clients' history against the committed Raft log, after a simulation has ended.
 //!
 //! ```text
 //!  committed log ──> Replay (meta_core and the reference model) ──┐
@@ -6,7 +6,7 @@
 //!  History ───────────────────────────────────────────────────────┘            │
 //!       witness · linearizability · watches · leases · runs · final state <────┘
 //! ```
-//! A checker returns findings, and passes if there are none. A checker that cannot finish reports that as a finding.
+//! A checker returns *findings* (violations), and passes if there are none. Being unable to finish is a finding too.
 
 mod exactly_once;
 mod final_state;
@@ -35,10 +35,9 @@ use std::time::Duration;
 use crate::history::{History, JobEventKind};
 pub use crate::invariants::Violation as Finding;
 
-/// Further findings of a checker are dropped.
+/// Each checker reports at most this many findings.
 const MAX_FINDINGS: usize = 20;
 
-/// Collects the findings of one checker.
 pub(crate) struct Findings {
     name: &'static str,
     findings: Vec<Finding>,
@@ -108,7 +107,7 @@ pub struct CheckCounts {
     pub job_starts: usize,
 }
 
-/// Runs every checker.
+/// Runs every checker except [`operators()`], which also needs the leader of each term.
 pub fn check_all(evidence: &Evidence<'_>) -> (CheckCounts, Vec<Finding>) {
     let history = evidence.history;
     let replay = Replay::new(evidence.log);

@@ -1,11 +1,11 @@
-//! Checks the responses of the maintenance and cluster APIs against the committed log.
+//! Checks the responses of etcd's maintenance and cluster APIs, which operators use, against the committed log.
 //!
-//! * Snapshot: the file is complete, and restores to the state of the replay and the reference model at its index.
-//! * HashKV: the hash equals the replay's at the requested revision, and the store was at the response's revision and
-//!   compact revision after some entry. So replicas agree on the hash of a revision.
+//! * Snapshot: the file is complete, and restores to the same state as a replay of the log up to the snapshot's index.
+//! * HashKV: the hash equals that of the replay at the requested revision, so all replicas agree on it. The revision
+//!   and the compact revision in the response are a pair that the store really had.
 //! * Alarms: the list equals the store's alarms at some point between the call and the response.
 //! * MoveLeader: the target was the leader in one of the terms between the call and the response.
-//! * MemberList: a member that a single operator adds and removes is listed exactly while it is a member.
+//! * MemberList: a member that the workload adds and removes is listed exactly while it is a member.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -18,7 +18,7 @@ use super::replay::{LogEntry, Replay};
 use super::{Finding, Findings};
 use crate::history::{MemberResponse, OperatorResponse};
 
-/// NOSPACE and CORRUPT on the wire.
+/// The values of NOSPACE and CORRUPT in etcd's protobuf enum `AlarmType`.
 const NO_SPACE: i32 = 1;
 const CORRUPT: i32 = 2;
 
@@ -66,7 +66,6 @@ pub fn operators(
 /// Pairs of member id and protobuf alarm type.
 type Alarms = BTreeSet<(u64, i32)>;
 
-/// An entry's commit time, and the alarms after it.
 struct AfterEntry {
     committed_at: Option<Duration>,
     alarms: Alarms,
@@ -76,7 +75,7 @@ struct AfterEntry {
 #[derive(Default)]
 struct StateHistory {
     entries: Vec<AfterEntry>,
-    /// The feature levels at each pair of (revision, compact revision) that the store passed through.
+    /// The cluster's feature levels, which select the hash function, at each pair of (revision, compact revision).
     feature_levels: BTreeMap<(Revision, Revision), BTreeSet<u32>>,
     /// The last state of each compact revision.
     last_states: BTreeMap<Revision, Snapshot>,
@@ -163,7 +162,7 @@ fn check_snapshot(replay: &Replay, revision: Revision, chunks: &[(Vec<u8>, u64)]
     if expected != Some(&actual) {
         return Err(format!("a snapshot after entry {entries} has {actual:?}, expected {expected:?}"));
     }
-    // Many entries take no revision, so the index reveals a header and a body from different moments more often.
+    // If the header and the body are from different moments, the index differs even when the revision does not.
     let (header_index, applied) = (summary.index, core.applied());
     if header_index != applied.map_or(0, |position| position.index) {
         return Err(format!("a snapshot whose header has index {header_index}, and its state {applied:?}"));

@@ -1,5 +1,5 @@
-//! Replays the committed log on both `meta_core` and the reference model. Any disagreement between them is a finding.
-//! The other checkers compare the history with the model.
+//! Replays the committed log on the real state machine (`meta_core`) and on a naive reference model (`meta_model`), and
+//! reports any disagreement between them. The other checkers compare the clients' history with this replay.
 
 use std::collections::BTreeMap;
 use std::time::Duration;
@@ -45,7 +45,7 @@ pub struct Executed {
     pub outcome: Outcome,
     /// The revisions it wrote.
     pub events: Vec<RevisionEvents>,
-    /// Lease time when it was executed.
+    /// The replicated clock by which leases expire, when the command was executed.
     pub lease_time_ms: u64,
 }
 

@@ -1,4 +1,7 @@
-//! Checks the guarantees for runs, jobs and packages against what clients and nodes observed.
+//! Checks the guarantees of the job scheduler against what clients and nodes observed.
+//!
+//! A client submits a *run* under a *trigger* id, its idempotency key. The run creates a job from a *package* of code.
+//! An *attempt* is one start of the job's process, and its *epoch* is the fencing token of the job's owner.
 //!
 //! | finding | violation |
 //! |---|---|
@@ -6,11 +9,8 @@
 //! | one-request | one trigger accepted two different requests, or rejected an identical request as different |
 //! | lost-run | an accepted run is not found, a completed run changes its result, or a deleted run reappears |
 //! | two-attempts | two processes of a job overlapped, an attempt started twice, or one started under an old epoch |
-//! | start-after-delete | a process of a run without a job is alive after the run's DELETE returned 200 |
+//! | start-after-delete | DELETE returned 200 before the run created its job, but a process of the run is alive later |
 //! | package-bytes | a package is READY, but a copy that is recorded as present is missing or has other content |
-//!
-//! A trigger id is the idempotency key of a run. An epoch is the fencing token of a job's owner.
-//! Deleting a run that has already created its job does not stop that job.
 
 use std::collections::{BTreeMap, BTreeSet};
 use std::time::Duration;
@@ -20,7 +20,6 @@ use crate::history::{
     History, JobEvent, JobEventKind, PackageObservation, RunInput, RunOperation, RunOutcome, RunResponse,
 };
 
-/// The requests and job events of one trigger id.
 #[derive(Default)]
 struct Trigger<'a> {
     requests: Vec<&'a RunOperation>,
@@ -136,6 +135,7 @@ fn check_no_start_after_delete(name: &str, trigger: &Trigger<'_>, findings: &mut
     let Some(deleted_at) = deletions.filter_map(|op| op.returned_at).min() else { return };
     let before_deletion = |event: &&&JobEvent| event.time <= deleted_at;
     let is_created = |event: &&JobEvent| event.kind == JobEventKind::Created;
+    // Deleting a run that has already created its job does not stop that job.
     if trigger.events.iter().take_while(before_deletion).any(is_created) {
         return;
     }
@@ -163,7 +163,7 @@ fn check_no_start_after_delete(name: &str, trigger: &Trigger<'_>, findings: &mut
 }
 
 fn check_one_attempt_at_a_time(trigger: &Trigger<'_>, findings: &mut Findings) {
-    // Per job: the live processes, and the last attempt with its epoch.
+    // Per job: the live processes as (node, attempt), and the last start as (attempt, epoch).
     let mut running: BTreeMap<&str, BTreeSet<(&str, u32)>> = BTreeMap::new();
     let mut last: BTreeMap<&str, (u32, i64)> = BTreeMap::new();
     for event in &trigger.events {

@@ -50,13 +50,11 @@ pub fn watches(replay: &Replay, history: &History, rules: WatchRules) -> Vec<Fin
     findings.into_vec()
 }
 
-/// Returns the events that a watch must deliver, starting at revision `start`.
 fn expected_events<'a>(replay: &'a Replay, range: &KeyRange, start: Revision) -> Vec<&'a Event> {
     let events = replay.events_from(start).flat_map(|events| events.events.iter());
     events.filter(|event| range.contains(&event.kv.key)).collect()
 }
 
-/// The state of checking one watch.
 struct WatchChecker<'a, 'b> {
     replay: &'a Replay,
     watch: &'a WatchHistory,
@@ -127,11 +125,10 @@ impl WatchChecker<'_, '_> {
         }
         self.last_event =
             Some((self.last_event.map_or(revision, |(last, _)| last.max(revision)), response_index));
-        self.check_sequence(event, time);
+        self.check_is_next_expected(event, time);
     }
 
-    /// Checks that the event is the next expected one.
-    fn check_sequence(&mut self, event: &Event, time: Duration) {
+    fn check_is_next_expected(&mut self, event: &Event, time: Duration) {
         let revision = event.kv.mod_revision;
         let from = self.expected.partition_point(|event| event.kv.mod_revision < revision);
         let mut same_revision =

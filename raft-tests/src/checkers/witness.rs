@@ -1,9 +1,10 @@
-//! Checks linearizability in one pass, using the revision in each response as a witness of the order.
+//! Checks that the clients' history is linearizable, without a search. The revisions in the responses show the order in
+//! which the store claims to have run the operations. This claimed order is the *witness*. The checker verifies the
+//! witness against the replay of the committed log on the reference model, by four rules:
 //!
-//! 1. Correct responses: a response's revision exists. A read equals the replay at that revision, and the response to a
-//!    write equals the model's.
+//! 1. Correct responses: the revision in a response exists, and the response equals the model's at that revision.
 //! 2. No stale reads: if A returned before B was called, B's revision is at least A's, and greater if B wrote.
-//!    Serializable reads may lag, but every later linearizable operation sees what they or a watch have seen.
+//!    B is exempt if it is a serializable read. A may be any operation, or a watch response.
 //! 3. Real-time order: if A returned before B was called, A's command precedes B's in the log.
 //! 4. Historical reads: no read below an acknowledged compaction succeeds, and a revision that a client has seen is
 //!    never rejected as a future revision.
@@ -105,7 +106,7 @@ fn is_linearizable(input: &Input) -> bool {
     }
 }
 
-/// An event in the history. Calls sort first, so a return and a call at the same time are concurrent.
+/// At equal times, calls (order 0) sort before responses (order 1), so the two count as concurrent.
 enum TimelineEvent {
     Invoked(usize),
     Returned(usize),

@@ -1,7 +1,7 @@
 //! Records the history that the checkers read: operations with their times and outcomes, watches, runs and jobs.
 //!
 //! An operation that never returned has no return time and an unknown outcome. [`RecordingKv`] records every call to a
-//! `Kv`. The workload passes other events, such as runs and job processes, to the [`Recorder`] itself.
+//! `Kv`, the store's client interface. Workloads pass the job scheduler's events directly to the [`Recorder`].
 
 mod kv;
 mod operators;

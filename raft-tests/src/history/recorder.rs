@@ -1,4 +1,4 @@
-//! Collects the history of a run from all its clients.
+//! Collects what all clients and nodes observe during one simulation, as the history that the checkers read.
 
 use std::sync::Arc;
 

@@ -1,4 +1,4 @@
-//! Wraps a `Kv` and records every operation and watch response.
+//! Wraps a client of the store (a `Kv`), and records every operation and watch response for the checkers.
 
 use std::sync::Arc;
 use std::time::Duration;

@@ -1,4 +1,5 @@
-//! Defines the recorded events of the job layer: requests to the run API, job processes and packages.
+//! Defines the recorded events of the job scheduler: requests to the run API, job processes and packages.
+//! A *run* is a client's request to start a job, and a *package* holds the job's code.
 
 use meta_types::Revision;
 
@@ -88,7 +89,7 @@ pub struct JobEvent {
     pub trigger: String,
     /// The job's id.
     pub job: String,
-    /// The attempt, from 1.
+    /// Which start of the job's process this is, counted from 1.
     pub attempt: u32,
     /// The fencing token of the job's owner when it started the process.
     pub epoch: Revision,
@@ -103,7 +104,7 @@ pub enum JobEventKind {
     Started,
     /// The job exists, so its run may complete. Recorded before the node reports that to the store.
     Created,
-    /// The process is dead: it exited, its job guard killed it, or its host crashed.
+    /// The process is dead: it exited, its supervisor (the job guard) killed it, or its host crashed.
     Ended,
 }
 
@@ -127,7 +128,7 @@ pub struct PackageObservation {
 pub struct CopyOnNode {
     /// The node.
     pub node: String,
-    /// True if the store says PRESENT for the node's current incarnation.
+    /// True if the store records this copy as PRESENT for the node's current incarnation.
     pub present: bool,
     /// Digest of the files on the node's disk; `None` if it has none.
     pub disk_digest: Option<String>,

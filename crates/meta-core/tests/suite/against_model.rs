@@ -1,5 +1,5 @@
-//! Runs random steps on the state machine and on the reference model, and compares them after each step. A checkpoint
-//! that is loaded and then given the rest of the log must reach the same state.
+//! Runs random steps on the real state machine and on a naive reference model, and compares their responses and states.
+//! Some steps save a checkpoint (a snapshot), load it and replay the rest of the log. The state must not change.
 
 use bytes::Bytes;
 use meta_core::{ClusterInfo, Core, Frozen, KeyChanges, Record};
@@ -14,7 +14,7 @@ use crate::increments::{SavedCheckpoint, VERSION_TAG};
 use crate::rig::{FIRST_BOOT, Rig, replay};
 use crate::strategies::{command, lease, range_request, reading_txn};
 
-/// What the state machine charges for an old version, in addition to its key and value, and for an event.
+/// The bytes that `history_bytes` counts for each old version, beyond its key and value, and for each event.
 const VERSION_OVERHEAD_BYTES: u64 = 160;
 const EVENT_OVERHEAD_BYTES: u64 = 96;
 const UNREGISTERED_BOOT: u64 = FIRST_BOOT - 1;
@@ -23,7 +23,7 @@ const UNREGISTERED_BOOT: u64 = FIRST_BOOT - 1;
 enum Step {
     /// Proposes new commands, and optionally advances lease time by some milliseconds.
     Propose(Vec<Command>, Option<u64>),
-    /// Proposes a lease time from an earlier term, which must be ignored.
+    /// Proposes a lease time (the replicated clock of leases) from an earlier term, which must be ignored.
     StaleLeaseTime(u64),
     /// Proposes the n-th batch from the end again.
     Duplicate(usize),
@@ -227,7 +227,7 @@ impl Harness {
         let origin = Origin { member: 1, boot: self.current_boot.saturating_sub(1).max(UNREGISTERED_BOOT) };
         let command = if is_registration { Command::RegisterOrigin } else { Command::LeaseTick };
         let commands = vec![Sequenced { seq: 1, command }];
-        // Registering a new boot would retire the current one.
+        // Never register `UNREGISTERED_BOOT`: it would count as the newest boot, and retire the current one.
         if origin.boot > UNREGISTERED_BOOT || !is_registration {
             self.apply(Batch { origin, low_water: 1, stamp: None, commands });
         }
@@ -302,14 +302,13 @@ impl Harness {
         self.continue_with(restored);
     }
 
-    /// Applies the rest of the log to a state from a checkpoint, which is tested from here on.
+    /// Applies the rest of the log to a state that was loaded from a checkpoint, and continues the test with it.
     fn continue_with(&mut self, mut restored: Core) {
         replay(&mut restored, &self.rig.log);
         (self.rig.core, self.increment) = (restored, None);
     }
 }
 
-/// Asserts that the whole observable state equals the model's.
 fn assert_matches_model(core: &Core, model: &Model) {
     let keys = &model.keys;
     let compacted = keys.compacted().unwrap_or(0);

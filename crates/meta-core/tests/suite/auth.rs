@@ -41,7 +41,7 @@ fn run_as(rig: &mut Rig, who: &Identity, command: Command) -> CommandResult {
     rig.run(Command::AsUser { who: who.clone(), command: Box::new(command) })
 }
 
-/// Enables authentication with two users: `root`, and `u`, which may read `ro`, write `wo`, and do both in `p..q`.
+/// Returns the store, `root`, and the user `u`, which may read `ro`, write `wo`, and do both in `p..q`.
 fn with_auth_enabled() -> (Rig, Identity, Identity) {
     let mut rig = Rig::new();
     for change in [
@@ -62,7 +62,7 @@ fn with_auth_enabled() -> (Rig, Identity, Identity) {
 }
 
 #[test]
-fn a_user_may_do_what_its_roles_allow_and_root_everything() {
+fn a_user_is_limited_by_its_roles_and_root_is_not() {
     let (mut rig, root, user) = with_auth_enabled();
     let with_prev_kv = |put: PutRequest| PutRequest { prev_kv: true, ..put };
     let delete = |range| DeleteRangeRequest { range, prev_kv: false };

@@ -1,4 +1,5 @@
-//! Builds states from the versions of another store, and compares them with states that applied the same writes.
+//! Tests the import of etcd's data. `Builder` takes etcd's MVCC key versions in revision order, and builds a state with
+//! the same history. That state must serve the same reads and events as a state that executed the original writes.
 
 use meta_core::{Builder, Core, EntryPosition};
 use meta_types::limits::MAX_LEASE_TTL_S;
@@ -29,7 +30,8 @@ fn reference_state() -> Core {
     core
 }
 
-fn build_from_versions(compact_revision: Revision, history_max_bytes: u64) -> Core {
+/// Imports every version of the reference state. 0 means "never compacted" and "no size limit", respectively.
+fn import_reference_state(compact_revision: Revision, history_max_bytes: u64) -> Core {
     let (source, mut builder) = (reference_state(), Builder::new(compact_revision, history_max_bytes));
     for revision in source.history(1, usize::MAX).unwrap() {
         revision.events.iter().for_each(|event| builder.version((*event.kv).clone()).unwrap());
@@ -61,18 +63,18 @@ fn assert_same_history(core: &Core) {
 }
 
 #[test]
-fn an_unfinished_compaction_is_completed_at_every_revision() {
+fn an_import_with_any_compact_revision_equals_a_store_compacted_there() {
     for compact_revision in 0..=reference_state().revision() {
-        let core = build_from_versions(compact_revision, 0);
+        let core = import_reference_state(compact_revision, 0);
         assert_eq!(core.compact_revision(), compact_revision);
         assert_same_history(&core);
     }
 }
 
 #[test]
-fn history_above_the_limit_is_compacted() {
+fn an_import_compacts_history_that_exceeds_the_size_limit() {
     for limit in [1, 1_000, 2_000] {
-        let core = build_from_versions(0, limit);
+        let core = import_reference_state(0, limit);
         assert!(core.compact_revision() > 2 && (limit == 1 || core.history_bytes() <= limit));
         assert_same_history(&core);
     }
@@ -91,12 +93,13 @@ fn put(key: &'static str, revision: Revision, lease: i64) -> KeyValue {
 }
 
 #[test]
-fn irregular_data_of_etcd_survives_a_checkpoint() {
+fn an_import_accepts_a_missing_lease_and_a_key_changed_twice_in_one_revision() {
     let mut builder = Builder::new(0, 0);
     let deleted = KeyValue { version: 0, create_revision: 0, ..put("twice", 2, 0) };
     for kv in [put("twice", 2, 0), put("leased", 2, 7), deleted, put("lease is gone", 3, 8)] {
         builder.version(kv).unwrap();
     }
+    // Lease 7 has a TTL of 60 s, with 10 s left. Lease 8 is missing, so the import gives it the maximum TTL.
     builder.lease(7, 60, 10);
     builder.user("root".into(), None, vec!["root".into()]);
     builder.auth(true, 1, [1; 32]);
@@ -109,10 +112,10 @@ fn irregular_data_of_etcd_survives_a_checkpoint() {
 }
 
 #[test]
-fn gaps_and_disorder_are_rejected() {
-    for (revisions, last) in [([2, 4], 4), ([3, 2], 3), ([2, 3], 4)] {
+fn an_import_rejects_missing_or_out_of_order_revisions() {
+    for (revisions, final_revision) in [([2, 4], 4), ([3, 2], 3), ([2, 3], 4)] {
         let mut builder = Builder::new(0, 0);
         let added = revisions.into_iter().try_for_each(|revision| builder.version(put("k", revision, 0)));
-        assert!(added.and_then(|()| builder.finish(last).map(drop)).is_err(), "{revisions:?}");
+        assert!(added.and_then(|()| builder.finish(final_revision).map(drop)).is_err(), "{revisions:?}");
     }
 }

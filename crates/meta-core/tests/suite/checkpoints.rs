@@ -1,4 +1,5 @@
-//! Tests checkpoints: old formats still load, corrupt ones are rejected, and later writes do not change a frozen state.
+//! Tests checkpoints, the state machine's snapshots. `freeze` takes a point-in-time view, which is exported
+//! as key-value *records*. Old formats must still load, and corrupt records must be rejected.
 
 use std::fs;
 use std::path::PathBuf;
@@ -73,7 +74,7 @@ pub fn unhex(text: &str) -> Vec<u8> {
 }
 
 #[test]
-fn version_1_is_written_byte_for_byte_and_loads() {
+fn format_1_matches_its_golden_file_and_loads() {
     let rig = sample();
     let lines = records(&rig.core, usize::MAX).into_iter().map(|(k, v)| format!("{} {}\n", hex(&k), hex(&v)));
     let written: String = lines.collect();
@@ -211,7 +212,7 @@ fn the_hash_of_a_revision_does_not_depend_on_freeing_compacted_versions() {
 }
 
 #[test]
-fn hash_kv_includes_the_history_only_while_older_members_may_exist() {
+fn hash_kv_includes_the_history_only_below_feature_level_5() {
     let mut rig = sample();
     for value in ["1", "2"] {
         rig.run(put(b"overwritten", value, 0)).unwrap();
@@ -287,7 +288,7 @@ fn a_checkpoint_during_a_sweep_equals_one_after_it() {
 }
 
 #[test]
-fn a_compaction_to_a_size_removes_no_more_than_needed() {
+fn compacting_to_a_size_limit_removes_no_more_history_than_needed() {
     let mut rig = Rig::new();
     for n in 0..200u8 {
         let request = PutRequest { key: "k".into(), value: vec![n; 500].into(), ..PutRequest::default() };

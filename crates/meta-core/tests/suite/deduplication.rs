@@ -1,5 +1,6 @@
-//! Tests deduplication: a command is executed at most once, even if it is proposed twice, late, or by a retired boot.
-//! A *boot* is one start of a member. It registers as an *origin*, which numbers its commands and retires the previous boot.
+//! Tests that the state machine executes a command at most once, even if it is proposed twice or arrives late.
+//! Each start of a member (a *boot*) registers as a new *origin*, which numbers its commands. Commands are rejected if
+//! their member has booted again since, or if their number is below the *low-water mark* that their origin has set.
 
 use meta_types::limits::MAX_DEDUP_WINDOW;
 use meta_types::{Batch, Command, Op, Origin, PutRequest, RangeRequest, Rejection, Response, Sequenced, Txn};

@@ -34,7 +34,6 @@ fn txn_of(success: Vec<Op>) -> Txn {
     Txn { success, ..Txn::default() }
 }
 
-/// Returns a store that has applied these commands. Each must succeed.
 fn store(commands: impl IntoIterator<Item = Command>) -> Rig {
     let mut rig = Rig::new();
     for command in commands {
@@ -98,7 +97,7 @@ fn future_and_compacted_revisions_are_rejected() {
 
 /// Outside a transaction, a negative revision reads the newest state.
 #[test]
-fn a_revision_below_zero_is_compacted_in_a_transaction() {
+fn a_transaction_rejects_a_negative_revision_as_compacted() {
     let mut rig = store([put("a", "1")]);
     let read = |revision| txn_of(vec![Op::Range(RangeRequest { revision, ..RangeRequest::get("a") })]);
     let write =
@@ -116,7 +115,7 @@ fn a_revision_below_zero_is_compacted_in_a_transaction() {
 }
 
 #[test]
-fn ignore_value_and_ignore_lease_need_the_key_and_nothing_else() {
+fn ignore_value_and_ignore_lease_require_an_existing_key_and_an_empty_field() {
     let ignore_value = PutRequest { key: "a".into(), ignore_value: true, ..PutRequest::default() };
     let ignore_lease =
         PutRequest { key: "a".into(), value: "w".into(), ignore_lease: true, ..PutRequest::default() };
@@ -249,7 +248,7 @@ fn every_value_compare_on_a_missing_key_is_false() {
 }
 
 #[test]
-fn a_range_compare_needs_every_key_and_an_empty_one_is_a_missing_key() {
+fn a_range_compare_must_hold_for_every_key_and_treats_an_empty_range_as_a_missing_key() {
     let rig = store([put("p/a", "1"), put("p/b", "1"), put("p/c", "2")]);
     let succeeded =
         |compare| rig.core.read_txn(&Txn { compare: vec![compare], ..Txn::default() }).unwrap().succeeded;
@@ -386,7 +385,7 @@ fn keys_only_keeps_revisions_and_lease() {
 }
 
 #[test]
-fn a_key_put_again_after_its_delete_is_a_new_one() {
+fn a_recreated_key_has_version_1_and_a_new_create_revision() {
     let mut rig = store([put("k", "1"), put("k", "2"), delete(KeyRange::one("k")), put("k", "3")]);
     let kv = rig.core.range(&RangeRequest::get("k")).unwrap().kvs[0].clone();
     assert_eq!((kv.create_revision, kv.version), (5, 1));

@@ -1,4 +1,5 @@
-//! Keeps incremental checkpoints in memory, as a replica keeps them on disk, and tests their format.
+//! Tests incremental checkpoints, which save only the key versions that changed since the last checkpoint. The state
+//! machine evicts saved (*stored*) values from memory, and loads them on demand. `SavedCheckpoint` simulates the disk.
 
 use std::collections::BTreeMap;
 use std::sync::Arc;
@@ -12,7 +13,7 @@ use crate::rig::Rig;
 /// The first key byte of a checkpoint record that holds a version of a key.
 pub const VERSION_TAG: u8 = 0x13;
 
-/// The stored values of one checkpoint. Those of every third revision count as cached.
+/// The stored values of one checkpoint. The values of every third revision count as cached, to test both paths.
 #[derive(Clone, Default)]
 struct StoredValues(BTreeMap<VersionId, Vec<u8>>);
 
@@ -83,7 +84,7 @@ fn save(core: &mut Core) -> SavedCheckpoint {
 }
 
 #[test]
-fn version_2_is_written_byte_for_byte_and_loads() {
+fn format_2_matches_its_golden_file_and_loads() {
     let mut rig = sample();
     let saved = save(&mut rig.core);
     let records = saved.records.iter().map(|(key, value)| format!("{} {}\n", hex(key), hex(value)));
@@ -122,7 +123,7 @@ fn an_unreadable_value_is_an_error_and_never_empty() {
     let (batch, mut loaded) = (rig.batch(vec![Command::Put(keep_value)], None), Default::default());
     assert!(rig.core.needs(&batch, &mut loaded).unwrap().load(&mut loaded).is_err());
 
-    // A value that is only returned does not hold up the entry.
+    // If only the response needs the value, the entry is applied without it, and loading the response fails.
     let batch = rig.batch(
         vec![Command::Txn(Txn { success: vec![Op::get("k"), Op::delete("k")], ..Txn::default() })],
         None,
@@ -132,7 +133,8 @@ fn an_unreadable_value_is_an_error_and_never_empty() {
     assert!(deferred.remove(0).1.load(applied.outcomes[0].1.result.as_mut().unwrap()).is_err());
 }
 
-/// Returns a state as earlier releases restored it, with the index 0 in every version. One revision wrote `keys`.
+/// Writes `keys` in one revision, and restores the state as earlier releases did: they gave every version the index 0
+/// within its revision. A version's record ends with that index, in four bytes.
 pub fn restored_by_an_earlier_release(keys: &[&'static str]) -> Core {
     let mut rig = Rig::new();
     let success = keys.iter().map(|key| Op::put(*key, *key)).collect();

@@ -1,10 +1,11 @@
-//! Tests leases. Lease time advances only through the log, and a deposed leader can neither advance it nor expire a lease.
+//! Tests leases on the state machine. They expire by *lease time*, a replicated clock that the leader advances by
+//! stamping log entries. A deposed leader can neither advance lease time nor expire a lease.
 
 use meta_types::{Command, EventKind, LeaseId, LeaseStamp, PutRequest, RangeRequest, Response};
 
 use crate::rig::Rig;
 
-/// More leases than any test grants.
+/// The most leases that `due_leases` may return. No test grants this many.
 const LIMIT: usize = 9;
 
 fn put(key: &'static str, lease: LeaseId) -> Command {
@@ -102,7 +103,7 @@ fn expiry_requires_an_elapsed_ttl_and_the_current_term() {
     rig.term = 2;
     rig.run(expire(1)).unwrap();
     assert_eq!(key_count(&rig), 1, "the leader that proposed it is deposed");
-    // A renewal that came first wins.
+    // A renewal that precedes the expiry in the log keeps the lease alive.
     rig.run(Command::LeaseKeepAlive { ids: vec![1] }).unwrap();
     rig.run(expire(2)).unwrap();
     assert_eq!(key_count(&rig), 1, "renewed");
@@ -114,7 +115,7 @@ fn expiry_requires_an_elapsed_ttl_and_the_current_term() {
 }
 
 #[test]
-fn each_expired_lease_has_a_revision_of_its_own_and_the_longest_overdue_comes_first() {
+fn leases_expire_in_deadline_order_each_in_its_own_revision() {
     let mut rig = with_lease(1, 20, &["b"]);
     for id in [2, 3, 4] {
         rig.run(Command::LeaseGrant { id, ttl: 10 }).unwrap();

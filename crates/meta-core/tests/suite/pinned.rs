@@ -1,5 +1,5 @@
-//! Tests that a pinned state (a snapshot for export) yields its versions in revision order, for any window size and
-//! despite later writes.
+//! Tests the export of a *pinned* state, a point-in-time view that later writes do not change. The export must yield
+//! key versions in revision order, for any *window*: the number of versions that it sorts at a time.
 
 use meta_types::{Command, KeyValue};
 use proptest::prelude::*;
@@ -11,7 +11,7 @@ proptest! {
     #![proptest_config(ProptestConfig::with_cases(64))]
 
     #[test]
-    fn versions_are_the_compacted_state_and_then_the_history(
+    fn an_export_yields_the_keys_at_the_compaction_and_then_every_later_event(
         commands_before in prop::collection::vec(command(), 0..80),
         commands_after in prop::collection::vec(command(), 0..20),
         window in 1..20usize,
@@ -56,7 +56,7 @@ fn restored_versions_of_one_revision_get_distinct_indexes() {
 }
 
 #[test]
-fn leases_are_in_unsigned_order() {
+fn leases_are_exported_in_the_order_of_their_unsigned_ids() {
     let mut rig = Rig::new();
     for id in [-1, i64::MAX, 7, i64::MIN] {
         rig.run(Command::LeaseGrant { id, ttl: 60 }).unwrap();

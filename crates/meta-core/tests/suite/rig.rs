@@ -1,9 +1,9 @@
-//! Drives the state machine without Raft. It assigns sequence numbers as a proposer does, and indexes as the log does.
+//! Drives the state machine without Raft. The test fixture `Rig` numbers commands and log entries as a replica would.
 
 use meta_core::{Applied, Core, EntryPosition};
 use meta_types::{Batch, Command, LeaseStamp, Origin, Outcome, Rejection, Response, Sequenced};
 
-/// The id of the member's first start.
+/// The boot id of the member's first start. The value is arbitrary.
 pub const FIRST_BOOT: u64 = 100;
 
 /// A state machine, the log that it has applied, and the proposer's state.
@@ -62,12 +62,11 @@ impl Rig {
         applied.outcomes.remove(0).1
     }
 
-    /// Applies one command, and returns its response or rejection.
     pub fn run(&mut self, command: Command) -> Result<Response, Rejection> {
         self.outcome(command).result
     }
 
-    /// Applies an entry that is stamped with lease time `ms`. Lease time never decreases.
+    /// Advances lease time, the replicated clock by which leases expire, to `ms`. A lower value has no effect.
     pub fn set_lease_time(&mut self, ms: u64) {
         let batch = self.batch(vec![Command::LeaseTick], Some(ms));
         self.apply(batch);

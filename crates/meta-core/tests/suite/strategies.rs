@@ -1,4 +1,5 @@
-//! Generates random commands and requests. They share a few keys and leases, so that they conflict.
+//! Generates random commands and requests for the property tests. All use the same few keys and leases, so that they
+//! conflict. Some are invalid on purpose. In `prop_oneof!`, the number before `=>` is the weight of that alternative.
 
 use bytes::Bytes;
 use meta_types::{
@@ -7,12 +8,13 @@ use meta_types::{
 };
 use proptest::prelude::*;
 
+/// Keys that test the edges of ranges: some are prefixes of others, or contain the lowest or the highest byte.
 const KEYS: [&[u8]; 12] =
     [b"\0", b"a", b"a\0", b"a\0\x01", b"a\x01", b"aa", b"ab", b"b", b"b\xff", b"c", b"d/1", b"d/2"];
 
 pub fn key() -> impl Strategy<Value = Bytes> {
     prop_oneof![
-        40 => (0..KEYS.len()).prop_map(|n| Bytes::from_static(KEYS[n])),
+        40 => (0..KEYS.len()).prop_map(|index| Bytes::from_static(KEYS[index])),
         1 => Just(Bytes::new()),
     ]
 }
@@ -39,6 +41,7 @@ fn put() -> impl Strategy<Value = PutRequest> {
     let rarely = || proptest::bool::weighted(0.1);
     (key(), value(), lease, any::<bool>(), rarely(), rarely()).prop_map(
         |(key, value, lease, prev_kv, ignore_value, ignore_lease)| PutRequest {
+            // An `ignore_*` flag requires an empty field. Short keys keep the field, to make invalid puts.
             value: if ignore_value && key.len() > 1 { Bytes::new() } else { value },
             lease: if ignore_lease && key.len() > 1 { 0 } else { lease },
             key,
@@ -53,9 +56,10 @@ fn delete() -> impl Strategy<Value = DeleteRangeRequest> {
     (range(), any::<bool>()).prop_map(|(range, prev_kv)| DeleteRangeRequest { range, prev_kv })
 }
 
-/// The revision is an offset, which `against_model` resolves: 1 is the current revision, and 0 the next.
+/// The `revision` field counts backwards: 0 is the next revision, 1 the current one, 2 the one before, and `i64::MAX`
+/// means unset. `against_model` converts it to a real revision, as it does for the argument of `Compact`.
 pub fn range_request() -> impl Strategy<Value = RangeRequest> {
-    let bound = || prop_oneof![4 => Just(0i64), 1 => 1..40i64];
+    let revision_filter = || prop_oneof![4 => Just(0i64), 1 => 1..40i64];
     let order = prop_oneof![Just(SortOrder::None), Just(SortOrder::Ascend), Just(SortOrder::Descend)];
     let target = prop_oneof![
         2 => Just(SortTarget::Key),
@@ -66,7 +70,7 @@ pub fn range_request() -> impl Strategy<Value = RangeRequest> {
     ];
     let revision = prop_oneof![2 => Just(i64::MAX), 2 => 0..30i64];
     let flags = (proptest::bool::weighted(0.1), proptest::bool::weighted(0.2));
-    let filters = (bound(), bound(), bound(), bound());
+    let filters = (revision_filter(), revision_filter(), revision_filter(), revision_filter());
     (range(), -1..5i64, revision, order, target, flags, filters).prop_map(
         |(range, limit, revision, sort_order, sort_target, (count_only, keys_only), filters)| RangeRequest {
             range,
@@ -116,12 +120,11 @@ fn txn_of(op: impl Strategy<Value = Op> + Clone) -> impl Strategy<Value = Txn> {
         .prop_map(|(compare, success, failure)| Txn { compare, success, failure })
 }
 
-/// A transaction of ranges only.
 pub fn reading_txn() -> impl Strategy<Value = Txn> {
     txn_of(read().boxed())
 }
 
-/// A transaction that may contain nested ones.
+/// A transaction with nested ones. `prop_recursive` takes the depth, the total size and the size of a branch.
 pub fn txn() -> impl Strategy<Value = Txn> {
     let op = leaf_op().boxed().prop_recursive(
         2,
@@ -154,7 +157,7 @@ fn anonymous_command() -> impl Strategy<Value = Command> {
         4 => (prop_oneof![lease(), Just(0)], -1..6i64).prop_map(|(id, ttl)| Command::LeaseGrant { id, ttl }),
         1 => lease().prop_map(|id| Command::LeaseRevoke { id }),
         1 => ids().prop_map(|ids| Command::LeaseKeepAlive { ids }),
-        2 => (0..2u64, ids()).prop_map(|(term, ids)| Command::LeaseExpire { term, ids }),
+        2 => (0..2u64, ids()).prop_map(|(terms_ago, ids)| Command::LeaseExpire { term: terms_ago, ids }),
         1 => Just(Command::LeaseTick),
         1 => (1..3u64, 0..3u32).prop_map(|(cluster_id, feature_level)| Command::SetCluster {
             cluster_id,

@@ -1,4 +1,4 @@
-//! Splits operations into actions on as few keys as possible, each with the interval in which it took effect.
+//! Splits the clients' operations into *actions*, the steps that the search orders. Each has as few keys as possible.
 
 use std::collections::BTreeSet;
 use std::fmt;
@@ -49,7 +49,6 @@ impl fmt::Display for Action {
     }
 }
 
-/// Returns the actions of a history.
 pub fn from_history(replay: &Replay, history: &History, matching: &Matching) -> Vec<Action> {
     let mut splitter = Splitter { all_keys: all_keys(replay, history), actions: Vec::new() };
     for operation in &history.operations {
@@ -151,7 +150,6 @@ impl Splitter {
         }
     }
 
-    /// Adds a successful read.
     fn add_read(&mut self, operation: &Operation) {
         let Outcome::Ok { revision: Some(revision), reply } = &operation.outcome else { return };
         let (revision, span) = (*revision, (operation.invoked_at, operation.returned_at));
@@ -242,7 +240,7 @@ impl Splitter {
     }
 }
 
-/// Returns for each command the latest call time up to it in the log, and the earliest return time from it on.
+/// Returns the interval in which each command took effect: after all earlier calls, and before all later returns.
 fn bounds(replay: &Replay, history: &History, matching: &Matching) -> Vec<(Duration, Option<Duration>)> {
     let acknowledged = |index: usize| {
         let operation = &history.operations[matching.operation_index(index)?];

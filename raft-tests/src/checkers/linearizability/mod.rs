@@ -5,7 +5,7 @@
 //! is searched on its own.
 //!
 //! The committed log resolves writes with unknown outcome first: a write that is not in the log never happened.
-//! Revisions identify versions and suggest which action to try first, but the verdict does not trust their order.
+//! The search uses revisions to identify versions and to choose what to try first, but never as proof of an order.
 //!
 //! The algorithm is Wing and Gong's, with Lowe's cache of (linearized actions, state). It is bounded by steps instead
 //! of time, so the verdict does not depend on the machine. Reaching the bound is a finding, not a pass.

@@ -1,4 +1,4 @@
-//! Searches for a linearization of one group's actions, depth first with backtracking.
+//! Searches depth first for a linearization of one group: the actions (reads and writes) on a set of connected keys.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -9,11 +9,10 @@ use super::state::State;
 
 pub enum SearchOutcome<'a> {
     Linearizable,
-    /// No linearization exists. `stuck` had to follow the longest linearizable prefix, and could not.
+    /// No linearization exists. `stuck` is the action at which the longest valid order could not continue.
     NotLinearizable {
         stuck: &'a Action,
     },
-    /// The search reached its step limit.
     StepLimitReached,
 }
 
@@ -107,7 +106,6 @@ impl Timeline {
         None
     }
 
-    /// Removes a call and its return from the list.
     fn remove_action(&mut self, call: usize) {
         self.unlink(call);
         let return_node = self.returns[self.nodes[call].action];
@@ -116,7 +114,6 @@ impl Timeline {
         }
     }
 
-    /// Undoes `remove_action`.
     fn restore_action(&mut self, call: usize) {
         let return_node = self.returns[self.nodes[call].action];
         if return_node != NONE {

@@ -1,4 +1,4 @@
-//! Models the sequential key-value store against which the search validates each action.
+//! Models a sequential key-value store. The linearizability search applies each action (a read or a write) to it.
 
 use std::collections::BTreeMap;
 use std::hash::{DefaultHasher, Hash, Hasher};

@@ -1,4 +1,4 @@
-//! Tests that the checkers find wrong responses, and lost, duplicated or phantom writes.
+//! Corrupts valid histories, to test that the checkers find wrong responses and lost, duplicated or phantom writes.
 
 use std::time::Duration;
 
@@ -11,7 +11,7 @@ use super::scenario::{
 use crate::checkers::{FinalState, Replay, final_state};
 use crate::history::{Failure, Input, Outcome, Reply};
 
-/// Five calls on one key and one on another.
+/// Returns a valid scenario and the indexes of its operations: put, get, put, get and delete of `a`, then put of `b`.
 fn scenario() -> (Scenario, [usize; 6]) {
     let mut scenario = Scenario::new();
     let ops = [put("a", "1"), get("a"), put("a", "2"), get("a"), delete("a"), put("b", "1")];
@@ -30,7 +30,7 @@ fn lose_put(scenario: &mut Scenario, key: &str, value: &str) {
 }
 
 #[test]
-fn a_lost_write() {
+fn finds_a_lost_write() {
     let (mut scenario, _) = scenario();
     lose_put(&mut scenario, "b", "1");
     // No client read the key. The log lacks the write, and its revision does not exist.
@@ -38,14 +38,14 @@ fn a_lost_write() {
 }
 
 #[test]
-fn a_lost_write_shifts_later_revisions() {
+fn finds_a_lost_write_that_shifts_later_revisions() {
     let (mut scenario, _) = scenario();
     lose_put(&mut scenario, "a", "2");
     scenario.assert_findings(&["lost", "wrong-revision", "wrong-answer", "phantom"]);
 }
 
 #[test]
-fn a_lost_write_that_a_later_read_misses() {
+fn finds_a_lost_write_that_a_later_read_misses() {
     let mut scenario = Scenario::new();
     scenario.complete(1, put("a", "1"));
     let committed = scenario.complete(1, put("b", "1"));
@@ -60,7 +60,7 @@ fn a_lost_write_that_a_later_read_misses() {
 }
 
 #[test]
-fn a_write_executed_twice() {
+fn finds_a_write_executed_twice() {
     let (mut scenario, _) = scenario();
     let Input::Put(request) = put("b", "1") else { unreachable!() };
     scenario.commit(Command::Put(request));
@@ -69,7 +69,7 @@ fn a_write_executed_twice() {
 
 /// A grant with an explicit id is never retried, so a second execution is a duplicate.
 #[test]
-fn a_named_lease_granted_twice() {
+fn finds_a_lease_with_an_explicit_id_granted_twice() {
     let mut scenario = Scenario::new();
     scenario.complete(1, Input::LeaseGrant { id: 7, ttl: Duration::from_secs(2) });
     scenario.tick_leases(8000);
@@ -78,14 +78,14 @@ fn a_named_lease_granted_twice() {
 }
 
 #[test]
-fn a_phantom_write() {
+fn finds_a_phantom_write() {
     let (mut scenario, _) = scenario();
     scenario.commit(Command::Put(PutRequest { key: "z".into(), ..PutRequest::default() }));
     scenario.assert_findings(&["phantom"]);
 }
 
 #[test]
-fn a_failed_write_that_was_executed() {
+fn finds_a_failed_write_that_was_executed() {
     let overloaded =
         Failure::Rejected { code: Code::ResourceExhausted as i32, message: "too many requests".into() };
     for failure in [Failure::NotSent, overloaded] {
@@ -104,28 +104,28 @@ fn a_write_that_the_state_machine_rejected_is_valid() {
 }
 
 #[test]
-fn two_writes_acknowledged_with_one_revision() {
+fn finds_two_writes_acknowledged_with_one_revision() {
     let (mut scenario, ops) = scenario();
     *header_revision(scenario.operation(ops[2])) = 2;
     scenario.assert_findings(&["wrong-revision", "stale", "linearizability"]);
 }
 
 #[test]
-fn a_revision_that_does_not_exist() {
+fn finds_a_revision_that_does_not_exist() {
     let (mut scenario, ops) = scenario();
     *header_revision(scenario.operation(ops[3])) = 99;
     scenario.assert_findings(&["phantom", "stale"]);
 }
 
 #[test]
-fn a_read_of_a_value_never_written() {
+fn finds_a_read_of_a_value_never_written() {
     let (mut scenario, ops) = scenario();
     modify_kv(&mut range_reply(scenario.operation(ops[3])).kvs[0], |kv| kv.value = "9".into());
     scenario.assert_findings(&["wrong-answer", "linearizability"]);
 }
 
 #[test]
-fn a_read_that_misses_a_key() {
+fn finds_a_read_that_misses_a_key() {
     let (mut scenario, ops) = scenario();
     let reply = range_reply(scenario.operation(ops[3]));
     reply.kvs.clear();
@@ -134,7 +134,7 @@ fn a_read_that_misses_a_key() {
 }
 
 #[test]
-fn a_non_atomic_range_read() {
+fn finds_a_non_atomic_range_read() {
     let mut scenario = Scenario::new();
     for value in ["1", "2"] {
         scenario.complete(1, put("k/a", value));
@@ -150,14 +150,14 @@ fn a_non_atomic_range_read() {
 }
 
 #[test]
-fn a_wrong_count() {
+fn finds_a_wrong_count() {
     let (mut scenario, ops) = scenario();
     range_reply(scenario.operation(ops[3])).count = 2;
     scenario.assert_findings(&["wrong-answer"]);
 }
 
 #[test]
-fn a_delete_that_says_it_deleted_nothing() {
+fn finds_a_delete_that_says_it_deleted_nothing() {
     let (mut scenario, ops) = scenario();
     let Outcome::Ok { reply: Reply::DeleteRange(reply), .. } = &mut scenario.operation(ops[4]).outcome else {
         panic!("the delete succeeded")
@@ -167,7 +167,7 @@ fn a_delete_that_says_it_deleted_nothing() {
 }
 
 #[test]
-fn two_compare_and_sets_that_both_succeed() {
+fn finds_two_compare_and_sets_that_both_succeed() {
     let mut scenario = Scenario::new();
     scenario.complete(1, put("a", "1"));
     let won = scenario.complete(1, compare_and_set("a", 2, "x"));
@@ -182,7 +182,7 @@ fn two_compare_and_sets_that_both_succeed() {
 }
 
 #[test]
-fn a_gap_in_the_log() {
+fn finds_a_gap_in_the_log() {
     let (mut scenario, _) = scenario();
     scenario.log.remove(3);
     let (_, findings) = scenario.check();
@@ -190,7 +190,7 @@ fn a_gap_in_the_log() {
 }
 
 #[test]
-fn replicas_that_differ_at_the_end() {
+fn finds_replicas_that_differ_at_the_end() {
     let (scenario, _) = scenario();
     let replay = Replay::new(&scenario.log);
     assert_eq!(final_state(&replay, &scenario.final_states()), []);

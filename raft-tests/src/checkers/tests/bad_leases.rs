@@ -23,7 +23,7 @@ fn ok(reply: Reply) -> Outcome {
 }
 
 #[test]
-fn a_lease_that_expires_early() {
+fn finds_a_lease_that_expires_early() {
     let mut scenario = scenario_with_lease();
     scenario.tick_leases(4000);
     scenario.assert_passes();
@@ -36,7 +36,7 @@ fn a_lease_that_expires_early() {
 }
 
 #[test]
-fn a_lost_renewal() {
+fn finds_a_lost_renewal() {
     let mut scenario = scenario_with_lease();
     scenario.tick_leases(2000);
     let index = scenario.invoke(1, Input::LeaseKeepAlive(1));
@@ -46,7 +46,7 @@ fn a_lost_renewal() {
 }
 
 #[test]
-fn a_renewal_with_a_wrong_ttl() {
+fn finds_a_renewal_with_a_wrong_ttl() {
     let mut scenario = scenario_with_lease();
     let index = scenario.complete(1, Input::LeaseKeepAlive(1));
     scenario.operation(index).outcome = ok(Reply::LeaseKeepAlive(Some(TTL - Duration::from_secs(1))));
@@ -54,7 +54,7 @@ fn a_renewal_with_a_wrong_ttl() {
 }
 
 #[test]
-fn a_remaining_ttl_that_is_too_short() {
+fn finds_a_remaining_ttl_that_is_too_short() {
     let mut scenario = scenario_with_lease();
     let index = scenario.complete(1, Input::LeaseTimeToLive(1));
     scenario.assert_passes();
@@ -63,7 +63,7 @@ fn a_remaining_ttl_that_is_too_short() {
 }
 
 #[test]
-fn a_live_lease_reported_as_gone() {
+fn finds_a_live_lease_reported_as_gone() {
     for (input, reply) in [
         (Input::LeaseKeepAlive(1), Reply::LeaseKeepAlive(None)),
         (Input::LeaseTimeToLive(1), Reply::LeaseTimeToLive(None)),
@@ -76,7 +76,7 @@ fn a_live_lease_reported_as_gone() {
 }
 
 #[test]
-fn a_revoked_lease_reported_as_alive() {
+fn finds_a_revoked_lease_reported_as_alive() {
     for (input, reply) in [
         (Input::LeaseKeepAlive(1), Reply::LeaseKeepAlive(Some(TTL))),
         (Input::LeaseTimeToLive(1), Reply::LeaseTimeToLive(Some(Duration::from_secs(3)))),
@@ -91,14 +91,14 @@ fn a_revoked_lease_reported_as_alive() {
 }
 
 #[test]
-fn a_remaining_ttl_above_the_granted_ttl() {
+fn finds_a_remaining_ttl_above_the_granted_ttl() {
     let mut scenario = scenario_with_lease();
     let index = scenario.complete(1, Input::LeaseTimeToLive(1));
     scenario.operation(index).outcome = ok(Reply::LeaseTimeToLive(Some(TTL * 2)));
     scenario.assert_findings(&["lease-ghost"]);
 }
 
-/// A scenario in which the leader never expires the lease.
+/// The leader ticks for `ms`, then an outage (no commits) and elections follow. The leader never expires the lease.
 fn never_expired(ms: u64, outage: Duration, elections: u64) -> Scenario {
     let mut scenario = scenario_with_lease();
     for _ in 0..ms / LEASE_TICK_MS {
@@ -114,7 +114,7 @@ fn never_expired(ms: u64, outage: Duration, elections: u64) -> Scenario {
 }
 
 #[test]
-fn a_lease_that_expires_late() {
+fn finds_a_lease_that_expires_late() {
     never_expired(3500, Duration::ZERO, 0).assert_passes();
     never_expired(5000, Duration::ZERO, 0).assert_findings(&["lease-overdue"]);
     // An outage extends the deadline by its duration, and an election by one second.
@@ -138,7 +138,7 @@ fn a_renewal_restarts_the_ttl() {
 }
 
 #[test]
-fn a_lease_expired_by_a_deposed_leader() {
+fn finds_a_lease_expired_by_a_deposed_leader() {
     let mut scenario = scenario_with_lease();
     scenario.tick_leases(3000);
     let mut replay = Replay::new(&scenario.log);
@@ -155,7 +155,7 @@ fn a_lease_expired_by_a_deposed_leader() {
 }
 
 #[test]
-fn a_lease_that_expires_because_of_an_outage() {
+fn finds_a_lease_that_expires_because_of_an_outage() {
     let mut scenario = scenario_with_lease();
     scenario.advance_ms(10_000);
     scenario.tick_leases(500);

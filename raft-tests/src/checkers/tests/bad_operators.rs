@@ -43,7 +43,7 @@ fn core(scenario: &Scenario) -> Core {
     core
 }
 
-/// A snapshot in two chunks.
+/// A snapshot in two chunks: the data, then its checksum.
 fn snapshot(core: &Core) -> OperatorResponse {
     let summary = Summary {
         revision: core.revision(),
@@ -90,7 +90,7 @@ fn finding_names(scenario: &Scenario, message: OperatorResponse) -> Vec<&'static
 type Chunks = Vec<(Vec<u8>, u64)>;
 
 #[test]
-fn snapshots() {
+fn only_an_intact_snapshot_of_a_committed_state_passes() {
     let scenario = scenario();
     let correct = core(&scenario);
     assert!(finding_names(&scenario, snapshot(&correct)).is_empty());
@@ -115,7 +115,7 @@ fn snapshots() {
 }
 
 #[test]
-fn hashes() {
+fn finds_a_wrong_hash_or_revision_in_a_hash_kv_response() {
     let scenario = scenario();
     let correct = core(&scenario);
     assert!(finding_names(&scenario, hash_kv(&correct)).is_empty());
@@ -133,7 +133,7 @@ fn hashes() {
 }
 
 #[test]
-fn alarms_leaders_and_members() {
+fn finds_a_stale_alarm_a_wrong_leader_and_a_missing_member() {
     let scenario = scenario();
     let alarms =
         |alarms: &[(u64, i32)]| OperatorResponse::Alarms(BTreeSet::from_iter(alarms.iter().copied()));

@@ -21,12 +21,12 @@ fn stale_read_scenario() -> Scenario {
 }
 
 #[test]
-fn a_stale_read() {
+fn finds_a_stale_read() {
     stale_read_scenario().assert_findings(&["stale", "linearizability"]);
 }
 
 #[test]
-fn a_stale_read_that_lies_about_its_revision() {
+fn finds_a_stale_read_that_claims_the_current_revision() {
     let mut scenario = stale_read_scenario();
     let index = scenario.history.operations.iter().position(|op| op.client == 2).expect("the read");
     *super::scenario::header_revision(scenario.operation(index)) = scenario.revision();
@@ -34,7 +34,7 @@ fn a_stale_read_that_lies_about_its_revision() {
 }
 
 #[test]
-fn a_read_older_than_what_a_watch_showed() {
+fn finds_a_read_older_than_what_a_watch_showed() {
     let mut scenario = Scenario::new();
     scenario.complete(1, put("a", "1"));
     let watch = scenario.watch(9, "", 0);
@@ -52,7 +52,7 @@ fn a_read_older_than_what_a_watch_showed() {
 }
 
 #[test]
-fn a_non_monotonic_read() {
+fn finds_a_non_monotonic_read() {
     let mut scenario = Scenario::new();
     scenario.complete(1, put("a", "1"));
     let old = scenario.invoke(2, get("a"));
@@ -68,7 +68,7 @@ fn a_non_monotonic_read() {
 }
 
 #[test]
-fn writes_logged_against_real_time_order() {
+fn finds_writes_logged_against_real_time_order() {
     let mut scenario = Scenario::new();
     let first = scenario.invoke(1, put("a", "1"));
     let second = scenario.invoke(2, put("b", "1"));
@@ -86,7 +86,7 @@ fn writes_logged_against_real_time_order() {
 }
 
 #[test]
-fn a_read_of_a_compacted_revision() {
+fn finds_a_read_of_a_compacted_revision() {
     let mut scenario = Scenario::new();
     for value in ["1", "2", "3"] {
         scenario.complete(1, put("a", value));
@@ -100,7 +100,7 @@ fn a_read_of_a_compacted_revision() {
 }
 
 #[test]
-fn a_rejected_read_of_an_available_revision() {
+fn finds_a_rejected_read_of_an_available_revision() {
     let message = meta_types::Rejection::FutureRevision.to_string();
     let rejections = [
         (2, Failure::Compacted { compact_revision: 2 }),
@@ -116,7 +116,7 @@ fn a_rejected_read_of_an_available_revision() {
     }
 }
 
-/// Runs only the linearizability search, without the revision witness.
+/// Runs only the linearizability search, and returns the names of its findings.
 fn search_findings(scenario: &Scenario, limits: Limits) -> Vec<&'static str> {
     let replay = Replay::new(&scenario.log);
     let matching = Matching::new(&replay, &scenario.history, Recorded::All);
@@ -165,7 +165,7 @@ fn many_concurrent_operations_are_searched_in_few_steps() {
 }
 
 #[test]
-fn a_search_that_gives_up_is_a_finding() {
+fn reaching_the_step_limit_is_a_finding() {
     let scenario = stale_read_scenario();
     assert_eq!(search_findings(&scenario, Limits { steps: 2 }), ["gave-up"]);
     let replay = Replay::new(&scenario.log);

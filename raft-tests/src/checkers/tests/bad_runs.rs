@@ -1,4 +1,6 @@
-//! Tests the checker of runs, jobs and packages on histories with one anomaly.
+//! Tests the checker of the job scheduler on scripted histories, each valid or with one anomaly.
+//! A client submits a *run* under a *trigger* id, its idempotency key. Equal *fingerprints* mean identical requests.
+//! The run creates a job. An *attempt* is one start of the job's process, and its *epoch* is a fencing token.
 
 use std::collections::BTreeSet;
 use std::time::Duration;
@@ -114,7 +116,7 @@ fn rejected_requests_are_valid() {
 }
 
 #[test]
-fn two_jobs_of_one_trigger() {
+fn finds_two_jobs_of_one_trigger() {
     let mut scenario = completed_run();
     scenario.ended("n2", 2).job("other", "n1", 1, JobEventKind::Started);
     scenario.assert_findings(&["one-job"]);
@@ -124,21 +126,21 @@ fn two_jobs_of_one_trigger() {
 }
 
 #[test]
-fn a_job_of_a_rejected_request() {
+fn finds_a_job_of_a_rejected_request() {
     let mut scenario = Scenario::default();
     scenario.post("f", RunResponse::Rejected("not ready".into())).started("n1", 1);
     scenario.assert_findings(&["one-job"]);
 }
 
 #[test]
-fn two_requests_accepted() {
+fn finds_two_different_requests_accepted_for_one_trigger() {
     let mut scenario = completed_run();
     scenario.post("g", Accepted);
     scenario.assert_findings(&["one-request"]);
 }
 
 #[test]
-fn an_identical_request_rejected_as_different() {
+fn finds_an_identical_request_rejected_as_different() {
     let mut scenario = completed_run();
     scenario.post("f", TriggerConflict);
     scenario.assert_findings(&["one-request"]);
@@ -148,7 +150,7 @@ fn an_identical_request_rejected_as_different() {
 }
 
 #[test]
-fn an_accepted_run_not_found() {
+fn finds_an_accepted_run_not_found() {
     let mut scenario = Scenario::default();
     scenario.post("f", Accepted).get(NotFound);
     scenario.assert_findings(&["lost-run"]);
@@ -159,35 +161,35 @@ fn an_accepted_run_not_found() {
 }
 
 #[test]
-fn a_completed_run_that_is_in_progress_again() {
+fn finds_a_completed_run_that_is_in_progress_again() {
     let mut scenario = completed_run();
     scenario.get(InProgress);
     scenario.assert_findings(&["lost-run"]);
 }
 
 #[test]
-fn a_deleted_run_that_comes_back() {
+fn finds_a_deleted_run_that_comes_back() {
     let mut scenario = completed_run();
     scenario.delete(Deleted).get(completed("j"));
     scenario.assert_findings(&["lost-run"]);
 }
 
 #[test]
-fn two_attempts_at_once() {
+fn finds_two_attempts_at_once() {
     let mut scenario = completed_run();
     scenario.started("n3", 3);
     scenario.assert_findings(&["two-attempts"]);
 }
 
 #[test]
-fn one_attempt_twice() {
+fn finds_an_attempt_that_starts_twice() {
     let mut scenario = completed_run();
     scenario.ended("n2", 2).started("n3", 2);
     scenario.assert_findings(&["two-attempts"]);
 }
 
 #[test]
-fn an_attempt_under_an_old_epoch() {
+fn finds_an_attempt_under_an_old_epoch() {
     let mut scenario = completed_run();
     scenario.ended("n2", 2).started("n3", 3);
     scenario.history.jobs.last_mut().expect("a start").epoch = 15;
@@ -195,21 +197,21 @@ fn an_attempt_under_an_old_epoch() {
 }
 
 #[test]
-fn a_start_after_the_deletion() {
+fn finds_a_start_after_the_deletion() {
     let mut scenario = Scenario::default();
     scenario.post("f", Accepted).delete(Deleted).started("n1", 1);
     scenario.assert_findings(&["start-after-delete"]);
 }
 
 #[test]
-fn a_process_alive_after_the_deletion() {
+fn finds_a_process_alive_after_the_deletion() {
     let mut scenario = Scenario::default();
     scenario.post("f", Accepted).started("n1", 1).delete(Deleted).ended("n1", 1);
     scenario.assert_findings(&["start-after-delete"]);
 }
 
 #[test]
-fn packages_with_other_bytes() {
+fn finds_a_ready_package_with_a_missing_or_different_copy() {
     let copy = |present, disk_digest: Option<&str>| CopyOnNode {
         node: "n1".into(),
         present,

@@ -1,4 +1,4 @@
-//! Tests that the checkers find a violation of each watch guarantee.
+//! Corrupts a valid watch stream, to test that the checkers find a violation of each of etcd's watch guarantees.
 
 use meta_types::{Event, KeyRange, Op, Txn};
 
@@ -38,17 +38,17 @@ fn assert_finds(modify: impl FnOnce(&mut WatchHistory), names: &[&str]) {
 }
 
 #[test]
-fn an_event_of_another_key() {
+fn finds_an_event_outside_the_watched_range() {
     assert_finds(|watch| watch.request.range = KeyRange::prefix("a/1"), &["filterable"]);
 }
 
 #[test]
-fn events_in_the_wrong_order() {
+fn finds_events_in_the_wrong_order() {
     assert_finds(|watch| watch.responses.swap(0, 1), &["ordered", "resumable", "unique", "bookmarkable"]);
 }
 
 #[test]
-fn an_event_twice() {
+fn finds_an_event_delivered_twice() {
     let twice = |watch: &mut WatchHistory| {
         let duplicate = events(watch, 0)[0].clone();
         events(watch, 0).push(duplicate);
@@ -57,7 +57,7 @@ fn an_event_twice() {
 }
 
 #[test]
-fn a_revision_in_two_responses() {
+fn finds_a_revision_in_two_responses() {
     let split = |watch: &mut WatchHistory| {
         let second = events(watch, 2).pop().expect("two keys");
         let WatchResponse { received_at, .. } = watch.responses[2];
@@ -70,17 +70,17 @@ fn a_revision_in_two_responses() {
 }
 
 #[test]
-fn an_event_left_out() {
+fn finds_an_event_left_out() {
     assert_finds(|watch| drop(watch.responses.remove(1)), &["reliable"]);
 }
 
 #[test]
-fn an_event_left_out_of_its_revision() {
+fn finds_an_event_left_out_of_its_revision() {
     assert_finds(|watch| drop(events(watch, 2).remove(0)), &["reliable"]);
 }
 
 #[test]
-fn a_phantom_event() {
+fn finds_a_phantom_event() {
     let phantom = |watch: &mut WatchHistory| {
         modify_kv(&mut events(watch, 1)[0].kv, |kv| kv.key = "a/9".into());
     };
@@ -88,23 +88,23 @@ fn a_phantom_event() {
 }
 
 #[test]
-fn an_event_with_another_value() {
+fn finds_an_event_with_another_value() {
     assert_finds(|watch| modify_kv(&mut events(watch, 1)[0].kv, |kv| kv.value = "9".into()), &["reliable"]);
 }
 
 #[test]
-fn an_event_from_before_the_start() {
+fn finds_an_event_from_before_the_start() {
     assert_finds(|watch| watch.request.start_revision = 4, &["resumable"]);
 }
 
 #[test]
-fn a_first_event_left_out() {
+fn finds_a_first_event_left_out() {
     assert_finds(|watch| drop(watch.responses.remove(0)), &["resumable"]);
     assert_finds(|watch| watch.request.start_revision = 2, &["resumable"]);
 }
 
 #[test]
-fn progress_before_the_events() {
+fn finds_progress_before_the_events() {
     let early = |watch: &mut WatchHistory| {
         let progress = watch.responses.pop().expect("a progress notification");
         watch.responses.insert(1, progress);
@@ -113,7 +113,7 @@ fn progress_before_the_events() {
 }
 
 #[test]
-fn progress_beyond_the_last_revision() {
+fn finds_progress_beyond_the_last_revision() {
     let beyond = |watch: &mut WatchHistory| {
         let Some(WatchResponse { message: WatchMessage::Progress { revision }, .. }) =
             watch.responses.last_mut()
@@ -126,7 +126,7 @@ fn progress_beyond_the_last_revision() {
 }
 
 #[test]
-fn the_wrong_previous_version() {
+fn finds_the_wrong_previous_version() {
     let none = |watch: &mut WatchHistory| events(watch, 0)[0].prev = None;
     assert_finds(none, &["prev-kv"]);
     let other = |watch: &mut WatchHistory| {
@@ -137,7 +137,7 @@ fn the_wrong_previous_version() {
 }
 
 #[test]
-fn an_update_reported_as_a_creation_and_the_reverse() {
+fn finds_an_update_reported_as_a_creation_and_the_reverse() {
     let as_creation = |watch: &mut WatchHistory| {
         modify_kv(&mut events(watch, 0)[0].kv, |kv| (kv.create_revision, kv.version) = (kv.mod_revision, 1));
     };
@@ -149,7 +149,7 @@ fn an_update_reported_as_a_creation_and_the_reverse() {
 }
 
 #[test]
-fn a_watch_wrongly_cancelled_as_compacted() {
+fn finds_a_watch_wrongly_cancelled_as_compacted() {
     let compacted = |compact_revision| {
         move |watch: &mut WatchHistory| {
             let message = WatchMessage::Compacted { compact_revision };
@@ -165,7 +165,7 @@ fn a_watch_wrongly_cancelled_as_compacted() {
 }
 
 #[test]
-fn events_that_are_never_delivered() {
+fn finds_events_that_are_never_delivered() {
     let truncated = |watch: &mut WatchHistory| watch.responses.truncate(2);
     assert_finds(truncated, &["watch-complete"]);
     // A watch that its client closed need not be complete.

@@ -125,7 +125,7 @@ fn revoking_an_expired_lease_may_succeed() {
     scenario.assert_passes();
 }
 
-/// A client that requests id 0 uses one id for all its retries. The first lease expired before any caller saw it.
+/// For id 0 (any id), the client library picks an id and reuses it in retries. Here the first grant expires unseen.
 #[test]
 fn a_grant_may_be_retried_after_its_first_lease_expired() {
     let ttl = Duration::from_secs(2);
@@ -192,7 +192,7 @@ fn leases_that_expire_on_time_are_valid() {
     scenario.complete(1, Input::LeaseTimeToLive(2));
     scenario.complete(1, Input::LeaseTimeToLive(1));
 
-    // During an outage lease time stops, and the next leader resumes it from there.
+    // Nothing is committed for 20 s. The clock by which leases expire stops, and the next leader resumes it.
     let outage_start = scenario.now;
     scenario.advance_ms(20_000);
     let outage_end = scenario.now;

@@ -1,4 +1,4 @@
-//! Generates valid random histories on the reference model, with concurrent clients, lost responses and leases.
+//! Generates valid random histories with concurrent clients, lost responses and leases. The checkers must accept them.
 
 use std::time::Duration;
 
@@ -12,7 +12,6 @@ use crate::history::{Input, Outcome};
 struct Choices<'a>(std::slice::Iter<'a, u16>);
 
 impl Choices<'_> {
-    /// A number below `bound`.
     fn below(&mut self, bound: u64) -> Option<u64> {
         self.0.next().map(|number| u64::from(*number) % bound)
     }
@@ -23,7 +22,6 @@ type Client = Option<(usize, Option<Outcome>)>;
 
 const CLIENTS: u64 = 5;
 
-/// Builds the scenario that the random numbers describe.
 pub fn scenario(numbers: &[u16]) -> Scenario {
     let mut choices = Choices(numbers.iter());
     let mut scenario = Scenario::new();

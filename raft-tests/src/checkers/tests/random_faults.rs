@@ -11,13 +11,13 @@ use super::random;
 use super::scenario::{Scenario, header_revision, modify_kv, range_reply};
 use crate::history::{Failure, Input, Operation, Outcome, Reply, WatchMessage};
 
-/// Injects an anomaly at the eligible position that the number selects. Returns false if there is none.
+/// Injects an anomaly at one of the eligible positions, chosen by the `usize` (the *selector*). False if none exists.
 type Inject = fn(&mut Scenario, usize) -> bool;
 
-/// A prime, so that each round selects another position.
+/// A prime that spreads the selectors, so that each random history gets its anomaly at a different position.
 const SELECTOR_STRIDE: usize = 7919;
 
-/// Each anomaly, with the findings of which at least one must be reported.
+/// Each anomaly: its description, its injector, and finding names. The checkers must report at least one of them.
 const FAULTS: &[(&str, Inject, &[&str])] = &[
     ("an acknowledged write is lost", lose_write, &["lost"]),
     ("a write is executed twice", duplicate_write, &["duplicated"]),
@@ -37,7 +37,7 @@ const FAULTS: &[(&str, Inject, &[&str])] = &[
 ];
 
 #[test]
-fn every_fault_is_found_wherever_it_is() {
+fn every_anomaly_is_found_at_random_positions() {
     let mut runner = TestRunner::deterministic();
     let mut injected: BTreeMap<&str, usize> = BTreeMap::new();
     for round in 0..30_usize {
@@ -61,7 +61,6 @@ fn every_fault_is_found_wherever_it_is() {
     }
 }
 
-/// Selects one of the operations that satisfy `is_eligible`.
 fn pick(scenario: &Scenario, selector: usize, is_eligible: impl Fn(&Operation) -> bool) -> Option<usize> {
     let eligible: Vec<usize> = (0..scenario.history.operations.len())
         .filter(|index| is_eligible(&scenario.history.operations[*index]))

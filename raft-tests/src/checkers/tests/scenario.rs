@@ -1,4 +1,5 @@
-//! Builds a valid log and history on the reference model. A test scripts a scenario, and then corrupts either of them.
+//! Builds a valid Raft log and client history by running operations on the reference model. A test of the checkers
+//! scripts such a `Scenario`, corrupts its log or its history, and asserts which findings the checkers report.
 
 use std::collections::BTreeSet;
 use std::sync::Arc;
@@ -89,7 +90,6 @@ impl Scenario {
         self.log.push(LogEntry { index, term: self.term, committed_at: Some(self.now), batch });
     }
 
-    /// Commits a command now.
     pub fn commit(&mut self, command: Command) -> meta_types::Outcome {
         self.seq += 1;
         let stamp = LeaseStamp { term: self.term, lease_time_ms: self.now.as_millis() as u64 };
@@ -100,7 +100,7 @@ impl Scenario {
         results.into_iter().next().expect("a new number is executed").outcome
     }
 
-    /// Starts a new term.
+    /// Starts a new term, with the blank entry that a new leader commits.
     pub fn elect(&mut self) {
         self.term += 1;
         self.append(None);
@@ -186,7 +186,7 @@ impl Scenario {
         (operation.returned_at, operation.outcome) = (Some(self.now), outcome);
     }
 
-    /// Invokes, executes and returns an operation, advancing 1 ms after each step.
+    /// Invokes an operation, executes it and responds, advancing 1 ms after each step. Returns its index.
     pub fn complete(&mut self, client: u64, input: Input) -> usize {
         let index = self.invoke(client, input);
         self.advance_ms(1);
@@ -238,7 +238,6 @@ impl Scenario {
         (1..=3).map(state).collect()
     }
 
-    /// Runs every checker.
     pub fn check(&self) -> (CheckCounts, Vec<Finding>) {
         check_all(&Evidence {
             log: &self.log,
@@ -273,7 +272,6 @@ pub fn range_reply(operation: &mut Operation) -> &mut meta_types::RangeReply {
     }
 }
 
-/// Returns the revision in the response header.
 pub fn header_revision(operation: &mut Operation) -> &mut Revision {
     match &mut operation.outcome {
         Outcome::Ok { revision: Some(revision), .. } => revision,
